@@ -1,4 +1,4 @@
-//! Compiles the protocols of others into Rust without protoc. The crates `core` and `raft` compile those in roost/.
+//! Compiles the third-party protobuf files without protoc. The `core` and `raft` crates compile Roost's own, in roost/.
 mod generator;
 
 use std::error::Error;
@@ -7,13 +7,13 @@ use std::path::PathBuf;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut files: Vec<PathBuf> = Vec::new();
-    for folder in ["milvus", "etcd", "otlp"] {
-        println!("cargo:rerun-if-changed={folder}");
-        for entry in fs::read_dir(folder)? {
+    for dir in ["milvus", "etcd", "otlp"] {
+        println!("cargo:rerun-if-changed={dir}");
+        for entry in fs::read_dir(dir)? {
             files.push(entry?.path());
         }
     }
-    // So that a build does not depend on the file system's order.
+    // Sort, so that the output does not depend on the directory order.
     files.sort();
     let mut compiler = protox::Compiler::new(["."])?;
     compiler.include_imports(true).include_source_info(true).open_files(files)?;

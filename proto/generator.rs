@@ -1,15 +1,15 @@
-//! Generates the clients and servers of gRPC services, under the names of tonic's generator. Servers have no
-//! compression and no interceptors: the ingress does both.
+//! Generates gRPC clients and servers with the same names as tonic's generator. The servers support neither compression
+//! nor interceptors, because the ingress handles both.
 //!
-//! tonic's own code compiles its whole stack again for each method, which was a fifth of `roostd`. Here a unary method
-//! only decodes and encodes its messages. `src/rpc.rs` does the rest, once for all methods.
+//! tonic's generated code instantiates its whole stack for each method, which would make up a fifth of `roostd`. Here a
+//! unary method only decodes and encodes its messages, and `src/rpc.rs` does the rest once for all methods.
 
 use std::fmt::Write;
 
 use heck::{ToSnakeCase, ToUpperCamelCase};
 use prost_build::{Method, Service, ServiceGenerator};
 
-/// The generator for a build script.
+/// The service generator that build scripts pass to prost.
 pub struct Generator {
     /// The path of `src/rpc.rs`, as the generated code sees it.
     pub runtime: &'static str,
@@ -29,7 +29,7 @@ impl Generator {
         let Generator { runtime, .. } = self;
         let Service { name, .. } = service;
         let module = name.to_snake_case();
-        let methods = each(service, |method| self.client_method(service, method));
+        let methods = render_methods(service, |method| self.client_method(service, method));
         format!(
             "pub mod {module}_client {{
                 use {runtime} as rpc;
@@ -47,8 +47,8 @@ impl Generator {
     fn client_method(&self, service: &Service, method: &Method) -> String {
         let Generator { codec, .. } = self;
         let Method { name, .. } = method;
-        let input = in_module(&method.input_type);
-        let output = in_module(&method.output_type);
+        let input = type_path(&method.input_type);
+        let output = type_path(&method.output_type);
         let path = path(service, method);
         let request = if method.client_streaming {
             format!("impl tonic::IntoStreamingRequest<Message = {input}>")
@@ -57,7 +57,7 @@ impl Generator {
         };
         let reply = if method.server_streaming { format!("tonic::Streaming<{output}>") } else { output };
         let conversion = if method.client_streaming { "into_streaming_request" } else { "into_request" };
-        let body = match streaming(method) {
+        let body = match streaming_kind(method) {
             None => "rpc::reply(rpc::call(&mut self.inner, path, rpc::request(request)).await)".to_owned(),
             Some(kind) => format!(
                 "rpc::ready(&mut self.inner).await?; self.inner.{kind}(request, path, {codec}::default()).await"
@@ -76,7 +76,7 @@ impl Generator {
         let Generator { runtime, .. } = self;
         let Service { name, package, proto_name, .. } = service;
         let module = name.to_snake_case();
-        let signatures = each(service, signature);
+        let signatures = render_methods(service, signature);
         let routes: String = service.methods.iter().map(|method| self.route(service, method)).collect();
         format!(
             "pub mod {module}_server {{
@@ -96,11 +96,11 @@ impl Generator {
         let Generator { codec, .. } = self;
         let Method { name, .. } = method;
         let path = path(service, method);
-        let Some(kind) = streaming(method) else {
+        let Some(kind) = streaming_kind(method) else {
             let handler = format!("|service, request| Ok(rpc::encoded(service.{name}(rpc::decoded(request)?)))");
             return format!("{path:?} => call.unary(service, {handler}),\n");
         };
-        let request = request_of(method);
+        let request = request_type(method);
         format!(
             "{path:?} => {{
                 let (mut grpc, request) = call.streaming({codec}::default());
@@ -111,31 +111,31 @@ impl Generator {
     }
 }
 
-/// Returns the code of all methods, each below its comment.
-fn each(service: &Service, code: impl Fn(&Method) -> String) -> String {
-    let mut all = String::new();
+/// Concatenates the generated code of all methods, each preceded by its doc comment.
+fn render_methods(service: &Service, render: impl Fn(&Method) -> String) -> String {
+    let mut out = String::new();
     for method in &service.methods {
-        method.comments.append_with_indent(0, &mut all);
-        all.push_str(&code(method));
+        method.comments.append_with_indent(0, &mut out);
+        out.push_str(&render(method));
     }
-    all
+    out
 }
 
 fn signature(method: &Method) -> String {
     let mut code = String::new();
-    let mut reply = in_module(&method.output_type);
+    let mut reply = type_path(&method.output_type);
     if method.server_streaming {
         let stream = format!("{}Stream", method.proto_name.to_upper_camel_case());
         let bounds = format!("tonic::codegen::tokio_stream::Stream<Item = Result<{reply}, tonic::Status>>");
         _ = writeln!(code, "type {stream}: {bounds} + Send + 'static;");
         reply = format!("Self::{stream}");
     }
-    _ = writeln!(code, "async fn {}(&self, request: {}) -> rpc::Answer<{reply}>;", method.name, request_of(method));
+    _ = writeln!(code, "async fn {}(&self, request: {}) -> rpc::Answer<{reply}>;", method.name, request_type(method));
     code
 }
 
-fn request_of(method: &Method) -> String {
-    let input = in_module(&method.input_type);
+fn request_type(method: &Method) -> String {
+    let input = type_path(&method.input_type);
     if method.client_streaming {
         format!("tonic::Request<tonic::Streaming<{input}>>")
     } else {
@@ -143,8 +143,8 @@ fn request_of(method: &Method) -> String {
     }
 }
 
-/// Returns tonic's name for the kind of a method that streams.
-fn streaming(method: &Method) -> Option<&'static str> {
+/// Returns tonic's name for the method's streaming mode, or `None` for a unary method.
+fn streaming_kind(method: &Method) -> Option<&'static str> {
     match (method.client_streaming, method.server_streaming) {
         (false, false) => None,
         (false, true) => Some("server_streaming"),
@@ -157,7 +157,7 @@ fn path(service: &Service, method: &Method) -> String {
     format!("/{}.{}/{}", service.package, service.proto_name, method.proto_name)
 }
 
-/// Returns the path of a message's type, as a module below its package sees it.
-fn in_module(message: &str) -> String {
+/// Returns the path of a message type as seen from a submodule of its package.
+fn type_path(message: &str) -> String {
     if message == "()" || message.starts_with("::") { message.to_owned() } else { format!("super::{message}") }
 }

@@ -1,4 +1,4 @@
-//! Compiles the peers' protocol without needing protoc, and gives RocksDB the processor's CRC-32C.
+//! Compiles the peer protocol without protoc, and makes RocksDB use hardware CRC-32C.
 
 use std::env;
 use std::error::Error;
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 fn main() -> Result<(), Box<dyn Error>> {
     compile_protocol()?;
-    // The library of scripts/lib/rocksdb.sh has the instructions already.
+    // The prebuilt library from scripts/lib/rocksdb.sh already uses the CRC instructions.
     println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");
     if env::var_os("ROCKSDB_LIB_DIR").is_none() && env::var("TARGET")?.starts_with("x86_64-unknown-linux") {
         compile_checksums()?;
@@ -23,8 +23,8 @@ fn compile_protocol() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// RocksDB chooses its CRC-32C when it is compiled, and `cargo install --git` ignores the flags of .cargo/config.toml.
-/// This object is linked before RocksDB's archive, so the linker never takes the one that computes by table.
+/// RocksDB selects its CRC-32C code at compile time, and `cargo install --git` ignores the flags in .cargo/config.toml.
+/// This object is linked before RocksDB's archive, so the linker never picks the table-based implementation.
 fn compile_checksums() -> Result<(), Box<dyn Error>> {
     let sources = PathBuf::from(env::var("DEP_ROCKSDB_CARGO_MANIFEST_DIR")?).join("rocksdb");
     cc::Build::new()

@@ -1,5 +1,5 @@
-//! The codecs of the generated clients and servers. They let prost work on plain slices: through tonic's buffers, each
-//! byte of a number costs a call.
+//! The codecs of the generated clients and servers. They let prost work on plain slices, because going through tonic's
+//! buffers costs a function call for each byte of a varint.
 
 use std::marker::PhantomData;
 
@@ -8,11 +8,11 @@ use prost::bytes::{Buf, BufMut, Bytes};
 use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// The codec of streams.
+/// The codec for streaming calls.
 pub struct SliceCodec<Sent, Received>(PhantomData<(Sent, Received)>);
 
-/// The encoder and decoder of one message.
-pub struct Slices<T>(PhantomData<T>);
+/// Encodes and decodes one message type.
+pub struct SliceCoder<T>(PhantomData<T>);
 
 impl<Sent, Received> Default for SliceCodec<Sent, Received> {
     fn default() -> Self {
@@ -23,32 +23,32 @@ impl<Sent, Received> Default for SliceCodec<Sent, Received> {
 impl<Sent: Message + 'static, Received: Message + Default + 'static> Codec for SliceCodec<Sent, Received> {
     type Encode = Sent;
     type Decode = Received;
-    type Encoder = Slices<Sent>;
-    type Decoder = Slices<Received>;
+    type Encoder = SliceCoder<Sent>;
+    type Decoder = SliceCoder<Received>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        Slices(PhantomData)
+        SliceCoder(PhantomData)
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        Slices(PhantomData)
+        SliceCoder(PhantomData)
     }
 }
 
-impl<T: Message> Encoder for Slices<T> {
+impl<T: Message> Encoder for SliceCoder<T> {
     type Item = T;
     type Error = Status;
 
     fn encode(&mut self, message: T, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
         let bytes = message.encode_to_vec();
-        // A large message is in memory at most twice.
+        // Drop the message early, so that at most two copies of it are in memory.
         drop(message);
         out.put_slice(&bytes);
         Ok(())
     }
 }
 
-impl<T: Message + Default> Decoder for Slices<T> {
+impl<T: Message + Default> Decoder for SliceCoder<T> {
     type Item = T;
     type Error = Status;
 
@@ -62,12 +62,12 @@ impl<T: Message + Default> Decoder for Slices<T> {
 /// The codec of unary calls, whose messages are encoded and decoded outside of tonic.
 pub(crate) struct BytesCodec;
 
-/// Most messages are small, and tonic would allocate 8 KiB for each. A larger one reserves its size at once.
+/// Most messages are small, but tonic would allocate 8 KiB for each. A larger message grows the buffer in one step.
 fn small_buffers() -> BufferSettings {
-    const FIRST_BYTES: usize = 512;
+    const INITIAL_BYTES: usize = 512;
     /// tonic's default.
-    const SENT_AT_BYTES: usize = 32 << 10;
-    BufferSettings::new(FIRST_BYTES, SENT_AT_BYTES)
+    const YIELD_THRESHOLD: usize = 32 << 10;
+    BufferSettings::new(INITIAL_BYTES, YIELD_THRESHOLD)
 }
 
 impl Codec for BytesCodec {

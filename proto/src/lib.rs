@@ -1,5 +1,5 @@
-//! The wire that Roost shares with others, one module for each package: Milvus 2.6's contract between its processes and
-//! with its clients, etcd v3's, and OpenTelemetry's for traces.
+//! Generated code for the third-party protocols that Roost speaks, one module per package: Milvus 2.6's internal and
+//! client APIs, the etcd v3 API, and OpenTelemetry traces.
 
 pub mod codec;
 pub mod rpc;
@@ -15,7 +15,7 @@ pub use packages::{authpb, etcdserverpb, milvus, mvccpb, otlp, v3electionpb, v3l
 use milvus::proto::common::Status;
 use milvus::proto::milvus::BoolResponse;
 
-/// The reply of a call without a result.
+/// The success status, for calls that return no value.
 impl From<()> for Status {
     fn from((): ()) -> Self {
         Status::default()

@@ -1,5 +1,5 @@
-//! What the generated clients and servers share. Unary calls pass through tonic as bytes, so that its generic code is
-//! compiled once and not for each method.
+//! Runtime support for the generated clients and servers. Unary calls pass through tonic as bytes, so that its generic
+//! code is compiled once instead of once per method.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -20,21 +20,20 @@ pub use crate::{client, server};
 
 /// The result of a call.
 pub type Answer<T> = Result<Response<T>, Status>;
-/// A running handler.
-pub type Handling<'a, T> = Pin<Box<dyn Future<Output = Answer<T>> + Send + 'a>>;
-/// A call that a server has accepted.
+pub type HandlerFuture<'a, T> = Pin<Box<dyn Future<Output = Answer<T>> + Send + 'a>>;
+/// The future that resolves to a server's HTTP response.
 pub type Serving = tonic::codegen::BoxFuture<http::Response<Body>, Infallible>;
 /// Decodes a request and starts its handler.
-pub type Unary<T> = fn(&T, Request<Bytes>) -> Result<Handling<'_, Vec<u8>>, Status>;
+pub type UnaryMethod<T> = fn(&T, Request<Bytes>) -> Result<HandlerFuture<'_, Vec<u8>>, Status>;
 
-/// The largest messages of a server, if they differ from tonic's defaults.
+/// A server's message size limits. `None` selects tonic's default.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Limits {
     pub decoding: Option<usize>,
     pub encoding: Option<usize>,
 }
 
-/// A request on its way to a method.
+/// An incoming request that has not been dispatched to its method yet.
 pub struct Call {
     pub request: http::Request<Body>,
     pub limits: Limits,
@@ -45,11 +44,13 @@ impl Call {
         self.request.uri().path()
     }
 
-    pub fn unary<T: Send + Sync + 'static>(self, service: Arc<T>, method: Unary<T>) -> Serving {
-        self.serve(Erased(Some(Box::new(move |request| Box::pin(async move { method(&service, request)?.await })))))
+    pub fn unary<T: Send + Sync + 'static>(self, service: Arc<T>, method: UnaryMethod<T>) -> Serving {
+        self.serve(ErasedHandler(Some(Box::new(move |request| {
+            Box::pin(async move { method(&service, request)?.await })
+        }))))
     }
 
-    fn serve(self, handler: Erased) -> Serving {
+    fn serve(self, handler: ErasedHandler) -> Serving {
         let (mut grpc, request) = self.streaming(BytesCodec);
         Box::pin(async move { Ok(grpc.unary(handler, request).await) })
     }
@@ -60,14 +61,14 @@ impl Call {
     }
 }
 
-/// The handler of one unary call, without the type of its service.
-struct Erased(Option<Box<Start>>);
+/// The handler of one unary call, with the service type erased.
+struct ErasedHandler(Option<Box<HandlerFn>>);
 
-type Start = dyn FnOnce(Request<Bytes>) -> Handling<'static, Vec<u8>> + Send;
+type HandlerFn = dyn FnOnce(Request<Bytes>) -> HandlerFuture<'static, Vec<u8>> + Send;
 
-impl tonic::server::UnaryService<Bytes> for Erased {
+impl tonic::server::UnaryService<Bytes> for ErasedHandler {
     type Response = Vec<u8>;
-    type Future = Handling<'static, Vec<u8>>;
+    type Future = HandlerFuture<'static, Vec<u8>>;
 
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
         match self.0.take() {
@@ -80,11 +81,11 @@ impl tonic::server::UnaryService<Bytes> for Erased {
 /// The handler of a streaming method.
 pub struct Handler<T, R, A> {
     service: Arc<T>,
-    method: fn(&T, R) -> Handling<'_, A>,
+    method: fn(&T, R) -> HandlerFuture<'_, A>,
 }
 
 impl<T, R, A> Handler<T, R, A> {
-    pub fn new(service: Arc<T>, method: fn(&T, R) -> Handling<'_, A>) -> Self {
+    pub fn new(service: Arc<T>, method: fn(&T, R) -> HandlerFuture<'_, A>) -> Self {
         Handler { service, method }
     }
 }
@@ -92,7 +93,7 @@ impl<T, R, A> Handler<T, R, A> {
 impl<T: Send + Sync + 'static, R: Send + 'static, A: 'static> Service<R> for Handler<T, R, A> {
     type Response = Response<A>;
     type Error = Status;
-    type Future = Handling<'static, A>;
+    type Future = HandlerFuture<'static, A>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
         Poll::Ready(Ok(()))
@@ -105,55 +106,55 @@ impl<T: Send + Sync + 'static, R: Send + 'static, A: 'static> Service<R> for Han
     }
 }
 
-/// Answers a call of an unknown method.
+/// Responds to a call to an unknown method.
 pub fn unimplemented() -> Serving {
     Box::pin(async { Ok(Status::unimplemented("").into_http()) })
 }
 
-/// Decodes the request of a server.
+/// Decodes a request on the server side.
 pub fn decoded<M: Message + Default>(request: Request<Bytes>) -> Result<Request<M>, Status> {
     let (metadata, extensions, bytes) = request.into_parts();
     match M::decode(&bytes[..]) {
         Ok(message) => Ok(Request::from_parts(metadata, extensions, message)),
-        Err(error) => Err(undecodable(&error)),
+        Err(error) => Err(decode_error(&error)),
     }
 }
 
-/// Encodes the reply of a server.
-pub fn encoded<'a, M: Message + 'a>(handling: Handling<'a, M>) -> Handling<'a, Vec<u8>> {
+/// Encodes a response on the server side.
+pub fn encoded<'a, M: Message + 'a>(future: HandlerFuture<'a, M>) -> HandlerFuture<'a, Vec<u8>> {
     Box::pin(async move {
-        let (metadata, message, extensions) = handling.await?.into_parts();
+        let (metadata, message, extensions) = future.await?.into_parts();
         Ok(Response::from_parts(metadata, message.encode_to_vec(), extensions))
     })
 }
 
-/// Encodes the request of a client.
+/// Encodes a request on the client side.
 pub fn request<M: Message>(request: Request<M>) -> Request<Vec<u8>> {
     let (metadata, extensions, message) = request.into_parts();
     Request::from_parts(metadata, extensions, message.encode_to_vec())
 }
 
-/// Decodes the reply that a client has got.
-pub fn reply<M: Message + Default>(answer: Answer<Bytes>) -> Answer<M> {
-    let (metadata, bytes, extensions) = answer?.into_parts();
+/// Decodes a response on the client side.
+pub fn reply<M: Message + Default>(result: Answer<Bytes>) -> Answer<M> {
+    let (metadata, bytes, extensions) = result?.into_parts();
     match M::decode(&bytes[..]) {
         Ok(message) => Ok(Response::from_parts(metadata, message, extensions)),
-        Err(error) => Err(undecodable(&error)),
+        Err(error) => Err(decode_error(&error)),
     }
 }
 
-fn undecodable(error: &prost::DecodeError) -> Status {
+fn decode_error(error: &prost::DecodeError) -> Status {
     Status::internal(error.to_string())
 }
 
-/// Returns the path of a method, and tells the client's interceptors its name.
+/// Returns a method's path, and stores its name in `extensions` for the client's interceptors.
 pub fn address(path: &'static str, extensions: &mut http::Extensions) -> PathAndQuery {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
     extensions.insert(tonic::GrpcMethod::new(service, method));
     PathAndQuery::from_static(path)
 }
 
-/// Waits until the connection of a client takes a call.
+/// Waits until the client's connection can accept a call.
 pub async fn ready<T: GrpcService<Body>>(client: &mut tonic::client::Grpc<T>) -> Result<(), Status> {
     client.ready().await.map_err(|error| Status::unknown(format!("Service was not ready: {}", error.into())))
 }
@@ -222,7 +223,7 @@ macro_rules! client {
     };
 }
 
-/// Defines the server of a service, beside its `SERVICE_NAME` and its function `route`.
+/// Defines a service's server type. `SERVICE_NAME` and the function `route` must be in scope.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! server {

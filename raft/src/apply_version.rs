@@ -3,7 +3,7 @@
 
 use crate::machine::Machine;
 
-/// Returns the version that this process announces. It does not execute entries of a newer one.
+/// Returns the apply version that this process announces. It refuses to apply entries of a newer version.
 #[cfg(feature = "failpoints")]
 pub fn supported<M: Machine>() -> u32 {
     use std::sync::OnceLock;
@@ -14,7 +14,7 @@ pub fn supported<M: Machine>() -> u32 {
     older.map_or(M::APPLY_VERSION, |older| older.min(M::APPLY_VERSION))
 }
 
-/// Returns the version that this process announces. It does not execute entries of a newer one.
+/// Returns the apply version that this process announces. It refuses to apply entries of a newer version.
 #[cfg(not(feature = "failpoints"))]
 #[inline(always)]
 pub fn supported<M: Machine>() -> u32 {

@@ -1,5 +1,5 @@
-//! The encodings of stored and sent data: a version byte and bincode for small records, a fixed header for log entries.
-//! Golden tests pin both, because other versions read them from disks and connections.
+//! On-disk and wire encodings: a version byte plus bincode for small records, and a fixed header for log entries.
+//! Golden tests pin both, because other Roost versions must be able to read them.
 
 use std::io;
 
@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::record;
-use crate::types::{Command, CommandKind, CommittedLeaderId, Entry, LogId, Payload};
+use crate::types::{CommandKind, CommittedLeaderId, LogCommand, LogEntry, LogId, Payload};
 
 /// First byte of every encoding in this module.
 pub const VERSION: u8 = 1;
@@ -19,8 +19,8 @@ fn config() -> impl bincode::config::Config {
     bincode::config::standard().with_limit::<DECODE_LIMIT>()
 }
 
-pub(crate) fn corrupt(what: impl std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what.to_string())
+pub(crate) fn corrupt(message: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message.to_string())
 }
 
 /// Encodes a small record: version byte, then bincode (standard configuration).
@@ -30,7 +30,7 @@ pub fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
     Ok(out)
 }
 
-/// Works as [`encode`], but appends to `out`.
+/// Like [`encode`], but appends to `out`.
 pub fn encode_into<T: Serialize>(value: &T, out: &mut Vec<u8>) -> io::Result<()> {
     out.push(VERSION);
     bincode::serde::encode_into_std_write(value, out, bincode::config::standard()).map_err(io::Error::other)?;
@@ -60,18 +60,18 @@ const APP: u8 = 1;
 const SYSTEM: u8 = 2;
 const MEMBERSHIP: u8 = 3;
 const APP_BATCH: u8 = 4;
-const HEADER: usize = 1 + 8 + 8 + 1;
+const HEADER_BYTES: usize = 1 + 8 + 8 + 1;
 
 /// Encodes a log entry: version, term, index and tag. Commands add the fence term, the proposer and the payload. The
 /// payload's bytes are copied, never re-encoded.
-pub fn encode_entry(entry: &Entry) -> io::Result<Vec<u8>> {
+pub fn encode_entry(entry: &LogEntry) -> io::Result<Vec<u8>> {
     let mut out = Vec::new();
     encode_entry_into(entry, &mut out)?;
     Ok(out)
 }
 
-/// Works as [`encode_entry`], but appends to `out`.
-pub fn encode_entry_into(entry: &Entry, out: &mut Vec<u8>) -> io::Result<()> {
+/// Like [`encode_entry`], but appends to `out`.
+pub fn encode_entry_into(entry: &LogEntry, out: &mut Vec<u8>) -> io::Result<()> {
     let (tag, head, body): (u8, Option<(u64, u64)>, Bytes) = match &entry.payload {
         Payload::Blank => (BLANK, None, Bytes::new()),
         Payload::Normal(command) => {
@@ -84,7 +84,7 @@ pub fn encode_entry_into(entry: &Entry, out: &mut Vec<u8>) -> io::Result<()> {
         }
         Payload::Membership(membership) => (MEMBERSHIP, None, record::encode(membership)?.into()),
     };
-    out.reserve(HEADER + 16 + body.len());
+    out.reserve(HEADER_BYTES + 16 + body.len());
     out.push(VERSION);
     out.extend_from_slice(&entry.log_id.committed_leader_id().to_be_bytes());
     out.extend_from_slice(&entry.log_id.index().to_be_bytes());
@@ -98,8 +98,8 @@ pub fn encode_entry_into(entry: &Entry, out: &mut Vec<u8>) -> io::Result<()> {
 }
 
 /// Decodes the output of [`encode_entry`]. The payload shares `bytes`.
-pub fn decode_entry(mut bytes: Bytes) -> io::Result<Entry> {
-    if bytes.len() < HEADER {
+pub fn decode_entry(mut bytes: Bytes) -> io::Result<LogEntry> {
+    if bytes.len() < HEADER_BYTES {
         return Err(corrupt(format!("log entry of {} bytes is shorter than its header", bytes.len())));
     }
     let version = take::<1>(&mut bytes)?[0];
@@ -111,7 +111,7 @@ pub fn decode_entry(mut bytes: Bytes) -> io::Result<Entry> {
     let payload = match take::<1>(&mut bytes)?[0] {
         BLANK => Payload::Blank,
         MEMBERSHIP => Payload::Membership(record::decode(&bytes)?),
-        tag @ (APP | SYSTEM | APP_BATCH) => Payload::Normal(Command {
+        tag @ (APP | SYSTEM | APP_BATCH) => Payload::Normal(LogCommand {
             kind: match tag {
                 APP => CommandKind::App,
                 SYSTEM => CommandKind::System,
@@ -123,15 +123,15 @@ pub fn decode_entry(mut bytes: Bytes) -> io::Result<Entry> {
         }),
         tag => return Err(corrupt(format!("log entry {index} has the unknown tag {tag}"))),
     };
-    Ok(Entry { log_id: LogId::new(CommittedLeaderId::new(term), index), payload })
+    Ok(LogEntry { log_id: LogId::new(CommittedLeaderId::new(term), index), payload })
 }
 
 /// Appends the output of `fill`, preceded by its length as a big-endian u32. An error leaves `out` unchanged.
-pub fn sized(out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> io::Result<()> {
+pub fn length_prefixed(out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> io::Result<()> {
     let start = out.len();
     out.extend_from_slice(&[0; 4]);
-    let filled = fill(out).and_then(|()| u32::try_from(out.len() - start - 4).map_err(io::Error::other));
-    match filled {
+    let result = fill(out).and_then(|()| u32::try_from(out.len() - start - 4).map_err(io::Error::other));
+    match result {
         Ok(length) => {
             out[start..start + 4].copy_from_slice(&length.to_be_bytes());
             Ok(())
@@ -181,12 +181,12 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn entry(payload: Payload) -> Entry {
-        Entry { log_id: LogId::new(CommittedLeaderId::new(3), 7), payload }
+    fn entry(payload: Payload) -> LogEntry {
+        LogEntry { log_id: LogId::new(CommittedLeaderId::new(3), 7), payload }
     }
 
-    fn command(data: &[u8]) -> Command {
-        Command { kind: CommandKind::App, term: 3, proposer: 2, data: Bytes::copy_from_slice(data) }
+    fn command(data: &[u8]) -> LogCommand {
+        LogCommand { kind: CommandKind::App, term: 3, proposer: 2, data: Bytes::copy_from_slice(data) }
     }
 
     fn hex(bytes: &[u8]) -> String {
@@ -202,7 +202,7 @@ mod tests {
                 "01000000000000000300000000000000070100000000000000030000000000000002616263",
             ),
             (
-                Payload::Normal(Command {
+                Payload::Normal(LogCommand {
                     kind: CommandKind::AppBatch,
                     ..command(&encode_batch([Bytes::from_static(b"a"), Bytes::from_static(b"bc")].iter()).unwrap())
                 }),
@@ -250,9 +250,9 @@ mod tests {
             index in any::<u64>(),
             data in proptest::collection::vec(any::<u8>(), 0..100),
         ) {
-            let entry = Entry {
+            let entry = LogEntry {
                 log_id: LogId::new(CommittedLeaderId::new(term), index),
-                payload: Payload::Normal(Command {
+                payload: Payload::Normal(LogCommand {
                     kind: CommandKind::System,
                     term,
                     proposer: index,

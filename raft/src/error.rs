@@ -1,9 +1,9 @@
 //! Errors that the host returns. Fatal errors are not among them: they stop the node (`Host::failure`).
 
 use crate::host::DiskFault;
-use crate::log::OpenError;
+use crate::log::LogOpenError;
 use crate::storage::damage::is_damage;
-use crate::storage::marker::Refused;
+use crate::storage::marker::DiskError;
 use crate::types::NodeId;
 
 /// Why a proposal was not executed, or may not have been executed.
@@ -11,7 +11,7 @@ use crate::types::NodeId;
 pub enum ProposeError {
     #[error("this node is not the leader")]
     NotLeader { leader: Option<NodeId> },
-    /// The entry may be committed already, later or never. Callers may only resend the same request.
+    /// The entry may already be committed, or commit later, or never. The only safe retry is the same request.
     #[error("leadership changed while the entry was in flight; it may or may not be executed")]
     Unknown,
     #[error("too many proposals are in flight")]
@@ -26,7 +26,7 @@ pub enum ProposeError {
     Stopped,
 }
 
-/// Why a linearizable read cannot be answered here now.
+/// Why this node cannot serve a linearizable read right now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     #[error("this node is not the leader in the requested term")]
@@ -45,7 +45,7 @@ pub enum ReadError {
 
 /// Why a membership change or leadership transfer failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ChangeError {
+pub enum MembershipError {
     #[error("this node is not the leader")]
     NotLeader { leader: Option<NodeId> },
     #[error("{0}")]
@@ -56,21 +56,21 @@ pub enum ChangeError {
     #[error("{0}")]
     Lagging(String),
     /// After this change nothing could be committed any more, not even a change that reverts it.
-    #[error("the change leaves voters {voters:?} without a majority: only {answering:?} answered and can append")]
-    NoQuorum { voters: Vec<NodeId>, answering: Vec<NodeId> },
+    #[error("the change leaves voters {voters:?} without a majority: only {responsive:?} answered and can append")]
+    NoQuorum { voters: Vec<NodeId>, responsive: Vec<NodeId> },
     #[error("timed out: {0}")]
     TimedOut(String),
     #[error("this node has stopped")]
     Stopped,
 }
 
-/// Why a node does not start.
+/// Why a node failed to start.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum HostStartError {
     #[error(transparent)]
-    Refused(#[from] Refused),
+    Refused(#[from] DiskError),
     #[error(transparent)]
-    Log(#[from] OpenError),
+    Log(#[from] LogOpenError),
     #[error("{0}")]
     Config(String),
     #[error("storage: {0}")]
@@ -79,15 +79,15 @@ pub enum StartError {
     Raft(String),
 }
 
-impl StartError {
-    /// Returns why each further start on this disk would fail too, if it would.
+impl HostStartError {
+    /// Returns the disk fault, if every restart on this disk would fail in the same way.
     pub fn disk_fault(&self) -> Option<DiskFault> {
         match self {
-            Self::Io(error) | Self::Refused(Refused::Io(error)) | Self::Log(OpenError::Io(error)) => {
+            Self::Io(error) | Self::Refused(DiskError::Io(error)) | Self::Log(LogOpenError::Io(error)) => {
                 is_damage(error).then_some(DiskFault::Damaged)
             }
-            Self::Refused(Refused::Condemned(_)) | Self::Log(_) => Some(DiskFault::Damaged),
-            Self::Refused(_) => Some(DiskFault::Misplaced),
+            Self::Refused(DiskError::Unusable(_)) | Self::Log(_) => Some(DiskFault::Damaged),
+            Self::Refused(_) => Some(DiskFault::Foreign),
             Self::Config(_) | Self::Raft(_) => None,
         }
     }

@@ -8,7 +8,7 @@ pub fn point(name: &str) {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     static ARMED: OnceLock<Option<(String, u64)>> = OnceLock::new();
-    static PASSED: AtomicU64 = AtomicU64::new(0);
+    static HITS: AtomicU64 = AtomicU64::new(0);
 
     let armed = ARMED.get_or_init(|| {
         let spec = std::env::var("ROOST_FAILPOINTS").ok()?;
@@ -17,7 +17,7 @@ pub fn point(name: &str) {
     });
     if let Some((armed, hit)) = armed
         && armed == name
-        && PASSED.fetch_add(1, Ordering::SeqCst) + 1 == *hit
+        && HITS.fetch_add(1, Ordering::SeqCst) + 1 == *hit
     {
         eprintln!("failpoint {name}: abort");
         std::process::abort();

@@ -1,5 +1,5 @@
-//! The small key-value interface that state machines use. RocksDB implements it in production, an ordered map in models
-//! and simulations. No code above this file names a storage engine.
+//! The small key-value interface that state machines use. RocksDB implements it in production, and an ordered map in
+//! models and simulations. Higher layers do not depend on a particular storage engine.
 
 mod rows;
 
@@ -7,23 +7,23 @@ use std::io;
 use std::ops::{Bound, ControlFlow};
 use std::sync::OnceLock;
 
-pub use rows::{Rows, Slot};
+pub use rows::{RowKey, RowMap};
 
 /// A named key space with its own order (a RocksDB column family).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Space(pub u8);
 
 impl Space {
-    /// Local facts of this disk: marker, vote, applied position. Never replicated, never in a snapshot.
+    /// Node-local metadata: marker, vote and applied position. It is neither replicated nor included in snapshots.
     pub const META: Space = Space(0);
     /// The Raft log. Never in a snapshot.
     pub const LOG: Space = Space(1);
-    /// Replicated facts of the host itself: apply version, feature announcements, alarms.
+    /// The host's own replicated state: apply version, node announcements and alarms.
     pub const SYSTEM: Space = Space(2);
-    /// Replicated facts of the application: its typed tables.
+    /// The application's replicated, typed tables.
     pub const STATE: Space = Space(3);
 
-    /// Replicated facts of the application: current rows of its key space.
+    /// The current rows of the application's replicated key space.
     pub const KEYS: Space = Space(4);
     /// Replicated, not hashed: the key space's history in the order of its revisions.
     pub const REVISIONS: Space = Space(5);
@@ -38,7 +38,7 @@ impl Space {
 
     /// Returns whether the state hash covers this space. History is excluded: it repeats earlier contents of covered
     /// rows, and hashing it would double the cost of a write.
-    pub fn hashed(self) -> bool {
+    pub fn is_hashed(self) -> bool {
         !matches!(self, Space::META | Space::LOG | Space::REVISIONS | Space::VERSIONS)
     }
 
@@ -54,7 +54,7 @@ impl Space {
 }
 
 /// Receives each row of a scan, and returns whether to continue.
-pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<ControlFlow<()>> + 'a;
+pub type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<ControlFlow<()>> + 'a;
 
 /// A half-open or unbounded range of keys.
 #[derive(Clone, Copy, Debug)]
@@ -82,8 +82,8 @@ impl<'a> KeyRange<'a> {
     }
 }
 
-/// Returns the bound before a key, or no bound.
-fn open_end(end: Option<&[u8]>) -> Bound<&[u8]> {
+/// Returns an exclusive upper bound, or an unbounded one for `None`.
+fn upper_bound(end: Option<&[u8]>) -> Bound<&[u8]> {
     end.map_or(Bound::Unbounded, Bound::Excluded)
 }
 
@@ -104,16 +104,16 @@ pub trait Read: Send + Sync {
     fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
 
     /// Visits rows in key order (descending when `reverse`).
-    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()>;
-    /// Scans forwards, and leaves the caches to the rows that are in use.
-    fn scan_uncached(&self, space: Space, range: KeyRange<'_>, visit: &mut Visit<'_>) -> io::Result<()> {
+    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()>;
+    /// Scans forward without filling the caches, so that hot rows are not evicted.
+    fn scan_uncached(&self, space: Space, range: KeyRange<'_>, visit: &mut Visitor<'_>) -> io::Result<()> {
         self.scan(space, range, false, visit)
     }
 
     /// Visits every row whose key starts with `prefix`, ascending.
-    fn scan_prefix(&self, space: Space, prefix: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
+    fn scan_prefix(&self, space: Space, prefix: &[u8], visit: &mut Visitor<'_>) -> io::Result<()> {
         let end = prefix_end(prefix);
-        self.scan(space, KeyRange { from: Bound::Included(prefix), to: open_end(end.as_deref()) }, false, visit)
+        self.scan(space, KeyRange { from: Bound::Included(prefix), to: upper_bound(end.as_deref()) }, false, visit)
     }
 }
 
@@ -122,7 +122,7 @@ pub trait Read: Send + Sync {
 pub struct Batch {
     pub ops: Vec<(Space, Vec<u8>, Option<Vec<u8>>)>,
     /// Ranges to delete before `ops` are written. A range without an end covers everything from its first key on.
-    pub cleared: Vec<(Space, Vec<u8>, Option<Vec<u8>>)>,
+    pub range_deletes: Vec<(Space, Vec<u8>, Option<Vec<u8>>)>,
 }
 
 impl Batch {
@@ -136,16 +136,16 @@ impl Batch {
 
     /// Deletes `from..to`; takes effect before every put of the same batch.
     pub fn clear(&mut self, space: Space, from: impl Into<Vec<u8>>, to: impl Into<Vec<u8>>) {
-        self.cleared.push((space, from.into(), Some(to.into())));
+        self.range_deletes.push((space, from.into(), Some(to.into())));
     }
 
     /// Deletes every row of the space; takes effect before every put of the same batch.
     pub fn clear_all(&mut self, space: Space) {
-        self.cleared.push((space, Vec::new(), None));
+        self.range_deletes.push((space, Vec::new(), None));
     }
 
     pub fn is_empty(&self) -> bool {
-        self.ops.is_empty() && self.cleared.is_empty()
+        self.ops.is_empty() && self.range_deletes.is_empty()
     }
 }
 
@@ -153,17 +153,17 @@ impl Batch {
 /// done, so that a rejected command can be rolled back to its savepoint.
 pub struct Txn<'a> {
     base: &'a dyn Read,
-    rows: Rows,
-    undo: Vec<(Slot, Option<Option<Vec<u8>>>)>,
+    rows: RowMap,
+    undo: Vec<(RowKey, Option<Option<Vec<u8>>>)>,
     bytes: usize,
-    /// The first error of `base`. It is kept here, so that no caller can hide it or pass another error off as one.
+    /// The first error from `base`. It is recorded here, so that callers can neither swallow nor fake a storage error.
     storage_error: OnceLock<(io::ErrorKind, String)>,
-    is_doubted: bool,
+    is_suspect: bool,
 }
 
-/// Memory that a write takes in a [`Txn`] in addition to its bytes. It influences which commands of a shared entry are
-/// executed (see `BATCHED_WRITE_BYTES_MAX` in apply/store.rs), so changing it needs a new apply version.
-const ROW_BYTES: usize = 128;
+/// The memory that a write uses in a [`Txn`] on top of its bytes. It affects which commands of a batched entry are
+/// executed (see `ENTRY_WRITE_BYTES_MAX` in apply/store.rs), so changing it needs a new apply version.
+const ROW_OVERHEAD: usize = 128;
 
 /// A point in a [`Txn`] to roll back to.
 #[derive(Clone, Copy, Debug)]
@@ -173,11 +173,11 @@ impl<'a> Txn<'a> {
     pub fn new(base: &'a dyn Read) -> Self {
         Txn {
             base,
-            rows: Rows::default(),
+            rows: RowMap::default(),
             undo: Vec::new(),
             bytes: 0,
             storage_error: OnceLock::new(),
-            is_doubted: false,
+            is_suspect: false,
         }
     }
 
@@ -198,7 +198,7 @@ impl<'a> Txn<'a> {
 
     fn set(&mut self, space: Space, key: Vec<u8>, value: Option<Vec<u8>>) {
         // The key is stored twice. Writes that are rolled back count as well.
-        self.bytes += ROW_BYTES + 2 * key.len() + value.as_ref().map_or(0, Vec::len);
+        self.bytes += ROW_OVERHEAD + 2 * key.len() + value.as_ref().map_or(0, Vec::len);
         let old = self.rows.insert(space, key.clone(), value);
         self.undo.push(((space, key), old));
     }
@@ -209,19 +209,19 @@ impl<'a> Txn<'a> {
         self.bytes
     }
 
-    /// Returns the current point. A later [`Txn::rollback`] to it keeps everything written before.
-    pub fn mark(&self) -> Savepoint {
+    /// Returns a savepoint. A later [`Txn::rollback`] to it keeps everything written so far.
+    pub fn savepoint(&self) -> Savepoint {
         Savepoint(self.undo.len())
     }
 
-    /// Ends all savepoints. The next command then reuses their memory while the processor still caches it.
+    /// Releases all savepoints, so that the next command reuses their memory while it is still in the CPU cache.
     pub(crate) fn release_savepoints(&mut self) {
         self.undo.clear();
     }
 
-    /// Undoes every write since `mark`.
-    pub fn rollback(&mut self, mark: Savepoint) {
-        while self.undo.len() > mark.0 {
+    /// Undoes every write since `savepoint`.
+    pub fn rollback(&mut self, savepoint: Savepoint) {
+        while self.undo.len() > savepoint.0 {
             let Some(((space, key), old)) = self.undo.pop() else { return };
             match old {
                 Some(value) => self.rows.insert(space, key, value),
@@ -230,41 +230,43 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Fails if the storage has failed a read of this transaction. Only such an error may stop a node: all others
-    /// follow from the rows and the command, and would stop every node alike.
+    /// Fails if any read of this transaction hit a storage error. Only storage errors may stop a node: any other error
+    /// is deterministic, and would stop every node.
     pub fn check_storage(&self) -> io::Result<()> {
         self.storage_error.get().map_or(Ok(()), |(kind, text)| Err(io::Error::new(*kind, text.clone())))
     }
 
-    fn storage_failed(&self, error: &io::Error) {
+    fn record_storage_error(&self, error: &io::Error) {
         self.storage_error.get_or_init(|| (error.kind(), error.to_string()));
     }
 
-    /// Reports rows that contradict each other. Only this node may have them, so the host soon compares its state with
-    /// that of the voters.
-    pub fn doubt(&mut self) {
-        self.is_doubted = true;
+    /// Reports inconsistent rows. The corruption may be local to this node, so the host soon compares its state hash
+    /// with the voters'.
+    pub fn mark_suspect(&mut self) {
+        self.is_suspect = true;
     }
 
-    pub fn is_doubted(&self) -> bool {
-        self.is_doubted
+    pub fn is_suspect(&self) -> bool {
+        self.is_suspect
     }
 
-    /// Scans the rows below this transaction, and tells the storage's errors from those of `visit`.
-    fn scan_base(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
-        let mut visited = Ok(());
+    /// Scans `base`, and distinguishes storage errors from errors that `visit` returns.
+    fn scan_base(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()> {
+        let mut result = Ok(());
         let mut until_error = |key: &[u8], value: &[u8]| {
             visit(key, value).or_else(|error| {
-                visited = Err(error);
+                result = Err(error);
                 Ok(ControlFlow::Break(()))
             })
         };
-        self.base.scan(space, range, reverse, &mut until_error).inspect_err(|error| self.storage_failed(error))?;
-        visited
+        self.base
+            .scan(space, range, reverse, &mut until_error)
+            .inspect_err(|error| self.record_storage_error(error))?;
+        result
     }
 
     /// Returns the rows to write.
-    pub fn into_rows(self) -> Rows {
+    pub fn into_rows(self) -> RowMap {
         self.rows
     }
 }
@@ -273,34 +275,34 @@ impl Read for Txn<'_> {
     fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         match self.rows.get(space, key) {
             Some(row) => Ok(row.clone()),
-            None => self.base.get(space, key).inspect_err(|error| self.storage_failed(error)),
+            None => self.base.get(space, key).inspect_err(|error| self.record_storage_error(error)),
         }
     }
 
-    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
-        let own = self.rows.range(space, range);
-        let own: Box<dyn Iterator<Item = _>> = if reverse { Box::new(own.rev()) } else { Box::new(own) };
-        let mut own = own.map(|(key, value)| (key.as_slice(), value.as_deref())).peekable();
-        let before = |a: &[u8], b: &[u8]| if reverse { a > b } else { a < b };
+    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()> {
+        let overlay = self.rows.range(space, range);
+        let overlay: Box<dyn Iterator<Item = _>> = if reverse { Box::new(overlay.rev()) } else { Box::new(overlay) };
+        let mut overlay = overlay.map(|(key, value)| (key.as_slice(), value.as_deref())).peekable();
+        let precedes = |a: &[u8], b: &[u8]| if reverse { a > b } else { a < b };
         let mut stopped = false;
         self.scan_base(space, range, reverse, &mut |key, value| {
-            while let Some((mine, row)) = own.next_if(|(mine, _)| before(mine, key)) {
+            while let Some((txn_key, row)) = overlay.next_if(|(txn_key, _)| precedes(txn_key, key)) {
                 if let Some(row) = row
-                    && visit(mine, row)?.is_break()
+                    && visit(txn_key, row)?.is_break()
                 {
                     stopped = true;
                     return Ok(ControlFlow::Break(()));
                 }
             }
-            let step = match own.next_if(|(mine, _)| *mine == key) {
+            let flow = match overlay.next_if(|(txn_key, _)| *txn_key == key) {
                 Some((_, None)) => ControlFlow::Continue(()),
                 Some((_, Some(row))) => visit(key, row)?,
                 None => visit(key, value)?,
             };
-            stopped = step.is_break();
-            Ok(step)
+            stopped = flow.is_break();
+            Ok(flow)
         })?;
-        for (key, row) in own {
+        for (key, row) in overlay {
             if stopped {
                 break;
             }
@@ -315,21 +317,21 @@ impl Read for Txn<'_> {
 /// In-memory tables, for models and unit tests.
 #[derive(Clone, Debug, Default)]
 pub struct MemTables {
-    rows: Rows,
+    rows: RowMap,
 }
 
 impl MemTables {
     /// Writes the rows of [`Txn::into_rows`].
-    pub fn commit(&mut self, rows: Rows) {
+    pub fn commit(&mut self, rows: RowMap) {
         for (space, key, value) in rows.into_ops() {
             self.set(space, key, value);
         }
     }
 
-    /// Writes a batch: first its cleared ranges, then its rows.
+    /// Writes a batch: first its range deletions, then its rows.
     pub fn write(&mut self, batch: &Batch) {
-        for (space, from, to) in &batch.cleared {
-            self.delete(*space, KeyRange { from: Bound::Included(from), to: open_end(to.as_deref()) });
+        for (space, from, to) in &batch.range_deletes {
+            self.delete(*space, KeyRange { from: Bound::Included(from), to: upper_bound(to.as_deref()) });
         }
         for (space, key, value) in &batch.ops {
             self.set(*space, key.clone(), value.clone());
@@ -353,8 +355,8 @@ impl MemTables {
     }
 
     fn delete(&mut self, space: Space, range: KeyRange<'_>) {
-        let doomed: Vec<_> = self.rows.range(space, range).map(|(key, _)| key.clone()).collect();
-        for key in doomed {
+        let keys: Vec<_> = self.rows.range(space, range).map(|(key, _)| key.clone()).collect();
+        for key in keys {
             self.rows.remove(space, &key);
         }
     }
@@ -365,7 +367,7 @@ impl Read for MemTables {
         Ok(self.rows.get(space, key).cloned().flatten())
     }
 
-    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
+    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()> {
         let rows = self.rows.range(space, range);
         let rows: Box<dyn Iterator<Item = _>> = if reverse { Box::new(rows.rev()) } else { Box::new(rows) };
         for (key, value) in rows {

@@ -40,25 +40,25 @@ pub trait Machine: Send + Sync + 'static {
         events: &mut Vec<Self::Event>,
     ) -> io::Result<Vec<u8>>;
 
-    /// Returns what a reply adds to the size of a shared entry, which decides how many of its commands are executed.
-    /// It must be the same on every node, also if their replies differ.
+    /// Returns how many bytes a reply counts toward a batched entry's limit, which decides how many of its commands are
+    /// executed. The result must be the same on every node, even if their replies differ.
     fn counted_bytes(&self, _apply_version: u32, reply: &[u8]) -> usize {
         reply.len()
     }
 
     /// Returns whether executing the command may take much longer than receiving it. Must not execute it.
-    fn is_long(&self, _command: &[u8]) -> bool {
+    fn is_slow(&self, _command: &[u8]) -> bool {
         false
     }
 
-    /// Returns whether only subscribers to all events receive this event. Most commands produce such events, and waking
-    /// every other subscriber would cost more than the command.
-    fn is_common(_event: &Self::Event) -> bool {
+    /// Returns whether the event is delivered only to `all_events` subscribers. Most commands produce routine events,
+    /// and waking every other subscriber would cost more than the command itself.
+    fn is_routine(_event: &Self::Event) -> bool {
         false
     }
 
     /// Returns a new sweeper, if the machine leaves dead rows behind.
-    fn sweeper(&self) -> Option<Box<dyn Sweeper>> {
+    fn sweeper(&self) -> Option<Box<dyn RowSweeper>> {
         None
     }
 
@@ -66,16 +66,16 @@ pub trait Machine: Send + Sync + 'static {
     fn describe(&self, command: &[u8]) -> String;
 
     /// Called with a consistent view after a start or a snapshot installation, before any request is served.
-    fn restored(&self, view: &dyn Read) -> io::Result<()>;
+    fn on_restore(&self, view: &dyn Read) -> io::Result<()>;
 }
 
-/// Finds dead rows: rows outside the state hash on which no read and no later command depends. Each node deletes them
-/// by itself while apply goes on.
+/// Finds dead rows: rows outside the state hash that no read or later command depends on. Each node deletes them
+/// independently, concurrently with apply.
 ///
-/// The state must be sound after every batch, because a crash or a snapshot may cut the work there. A new sweeper then
-/// takes over, and must find the rest.
-pub trait Sweeper: Send {
-    /// Does a bounded piece of work. Returns its deletions, which may be none, or `None` if no dead row is left. The
-    /// view may still show the rows of earlier steps.
+/// The state must be consistent after every batch, because a crash or a snapshot may interrupt the sweep there. A new
+/// sweeper then takes over, and must find the remaining rows.
+pub trait RowSweeper: Send {
+    /// Does a bounded amount of work. Returns a possibly empty batch of deletions, or `None` if no dead row is left.
+    /// The view may still contain rows that earlier steps deleted.
     fn step(&mut self, view: &dyn Read, apply_version: u32) -> io::Result<Option<Batch>>;
 }

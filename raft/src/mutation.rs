@@ -1,13 +1,13 @@
-//! Deliberate errors. `scripts/chaos --mutations` uses them to prove that its checkers detect errors. Without the
-//! `mutations` feature they compile to nothing. `ROOST_MUTATION` selects the error that a process makes.
+//! Deliberate bugs for mutation testing. `scripts/chaos --mutations` uses them to prove that its checkers work. Without
+//! the `mutations` feature they compile to nothing. `ROOST_MUTATION` selects the bug to inject.
 
-/// Returns whether this process makes the named error.
+/// Returns whether the named bug is injected into this process.
 #[cfg(feature = "mutations")]
 pub fn active(name: &str) -> bool {
     use std::sync::OnceLock;
 
-    static CHOSEN: OnceLock<Option<String>> = OnceLock::new();
-    CHOSEN.get_or_init(|| std::env::var("ROOST_MUTATION").ok()).as_deref() == Some(name)
+    static FIRST_AUTO_LEASE: OnceLock<Option<String>> = OnceLock::new();
+    FIRST_AUTO_LEASE.get_or_init(|| std::env::var("ROOST_MUTATION").ok()).as_deref() == Some(name)
 }
 
 /// Returns `false`: this build has no mutations.

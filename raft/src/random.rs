@@ -9,13 +9,12 @@ thread_local! {
     static SEEDED: RefCell<Option<SmallRng>> = const { RefCell::new(None) };
 }
 
-/// Seeds all random numbers that this crate draws on the current thread from now on.
+/// Seeds all random numbers that this crate generates on the current thread from now on.
 pub fn seed(seed: u64) {
     SEEDED.set(Some(SmallRng::seed_from_u64(seed)));
 }
 
-/// Returns a random number.
-pub fn number() -> u64 {
+pub fn next_u64() -> u64 {
     SEEDED.with_borrow_mut(|seeded| match seeded {
         Some(rng) => rng.next_u64(),
         None => rand::random(),
@@ -31,14 +30,14 @@ mod tests {
         let draw = |seeded: u64| {
             let thread = std::thread::spawn(move || {
                 seed(seeded);
-                [number(), number()]
+                [next_u64(), next_u64()]
             });
             thread.join().unwrap()
         };
         assert_eq!(draw(1), draw(1));
         assert_ne!(draw(1), draw(2));
         seed(1);
-        let other = std::thread::spawn(|| [number(), number()]).join().unwrap();
-        assert_ne!(other, [number(), number()]);
+        let other = std::thread::spawn(|| [next_u64(), next_u64()]).join().unwrap();
+        assert_ne!(other, [next_u64(), next_u64()]);
     }
 }

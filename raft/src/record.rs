@@ -1,6 +1,6 @@
-//! The formats of Raft's facts on disks and connections. openraft may change its types with each release, but these
-//! formats stay. Its `serde` feature is off, so that the compiler rejects a fact without a format. A format changes
-//! only with an apply version, because other builds vote with this one, and read its disk after a rollback.
+//! Stable on-disk and wire formats for openraft's types, which may change with each openraft release. openraft's
+//! `serde` feature is off, so that serializing a type without a format here fails to compile. A format may change only
+//! with an apply version, because other builds run in the same cluster, and read this build's disk after a rollback.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,10 +12,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, corrupt};
-use crate::types::{CommittedLeaderId, LogId, Member, Membership, NodeId, StoredMembership, TypeConfig, Vote};
+use crate::types::{CommittedLeaderId, LogId, Member, NodeId, RaftMembership, StoredMembership, TypeConfig, Vote};
 
-/// A fact that has a type in openraft and a format here.
-pub trait Recorded: Sized {
+/// Converts an openraft type to and from its stable serialized form.
+pub trait StableFormat: Sized {
     type Record: Serialize + DeserializeOwned;
 
     fn to_record(&self) -> Self::Record;
@@ -24,33 +24,33 @@ pub trait Recorded: Sized {
     fn from_record(record: Self::Record) -> io::Result<Self>;
 }
 
-/// Encodes a fact in the same way as [`codec::encode`].
-pub fn encode<T: Recorded>(fact: &T) -> io::Result<Vec<u8>> {
-    codec::encode(&fact.to_record())
+/// Encodes a value's record with [`codec::encode`].
+pub fn encode<T: StableFormat>(value: &T) -> io::Result<Vec<u8>> {
+    codec::encode(&value.to_record())
 }
 
 /// Decodes the output of [`encode`].
-pub fn decode<T: Recorded>(bytes: &[u8]) -> io::Result<T> {
+pub fn decode<T: StableFormat>(bytes: &[u8]) -> io::Result<T> {
     T::from_record(codec::decode(bytes)?)
 }
 
-/// Serializes fields of our own types: `#[serde(with = "record::field")]`.
+/// Serializes an openraft type as a field of one of our own types: `#[serde(with = "record::field")]`.
 pub mod field {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    use super::Recorded;
+    use super::StableFormat;
 
-    pub fn serialize<T: Recorded, S: Serializer>(fact: &T, serializer: S) -> Result<S::Ok, S::Error> {
-        fact.to_record().serialize(serializer)
+    pub fn serialize<T: StableFormat, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
+        value.to_record().serialize(serializer)
     }
 
-    pub fn deserialize<'de, T: Recorded, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
+    pub fn deserialize<'de, T: StableFormat, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
         T::from_record(T::Record::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }
 
-impl<T: Recorded> Recorded for Option<T> {
+impl<T: StableFormat> StableFormat for Option<T> {
     type Record = Option<T::Record>;
 
     fn to_record(&self) -> Self::Record {
@@ -62,7 +62,7 @@ impl<T: Recorded> Recorded for Option<T> {
     }
 }
 
-impl<T: Recorded, E: Recorded> Recorded for Result<T, E> {
+impl<T: StableFormat, E: StableFormat> StableFormat for Result<T, E> {
     type Record = Result<T::Record, E::Record>;
 
     fn to_record(&self) -> Self::Record {
@@ -77,10 +77,10 @@ impl<T: Recorded, E: Recorded> Recorded for Result<T, E> {
     }
 }
 
-/// Facts that are recorded without a conversion.
+/// Implements the trait for types that need no conversion.
 macro_rules! plain {
     ($($fact:ty),*) => {$(
-        impl Recorded for $fact {
+        impl StableFormat for $fact {
             type Record = $fact;
 
             fn to_record(&self) -> Self {
@@ -102,7 +102,7 @@ pub struct LogIdRecord {
     index: u64,
 }
 
-impl Recorded for LogId {
+impl StableFormat for LogId {
     type Record = LogIdRecord;
 
     fn to_record(&self) -> LogIdRecord {
@@ -122,7 +122,7 @@ pub struct VoteRecord {
     committed: bool,
 }
 
-impl Recorded for Vote {
+impl StableFormat for Vote {
     type Record = VoteRecord;
 
     fn to_record(&self) -> VoteRecord {
@@ -138,13 +138,13 @@ impl Recorded for Vote {
 
 #[derive(Serialize, Deserialize)]
 pub struct MembershipRecord {
-    /// Contains two sets while the voters change.
+    /// Contains two sets during joint consensus.
     voters: Vec<BTreeSet<NodeId>>,
     /// Contains learners, too.
     members: BTreeMap<NodeId, Member>,
 }
 
-impl Recorded for Membership {
+impl StableFormat for RaftMembership {
     type Record = MembershipRecord;
 
     fn to_record(&self) -> MembershipRecord {
@@ -156,7 +156,7 @@ impl Recorded for Membership {
         if record.voters.iter().any(BTreeSet::is_empty) {
             return Err(corrupt("a membership without voters"));
         }
-        Membership::new(record.voters, record.members).map_err(corrupt)
+        RaftMembership::new(record.voters, record.members).map_err(corrupt)
     }
 }
 
@@ -166,7 +166,7 @@ pub struct StoredMembershipRecord {
     membership: MembershipRecord,
 }
 
-impl Recorded for StoredMembership {
+impl StableFormat for StoredMembership {
     type Record = StoredMembershipRecord;
 
     fn to_record(&self) -> StoredMembershipRecord {
@@ -174,8 +174,8 @@ impl Recorded for StoredMembership {
     }
 
     fn from_record(record: StoredMembershipRecord) -> io::Result<Self> {
-        let membership = Membership::from_record(record.membership)?;
-        Ok(StoredMembership::new(Recorded::from_record(record.log_id)?, membership))
+        let membership = RaftMembership::from_record(record.membership)?;
+        Ok(StoredMembership::new(StableFormat::from_record(record.log_id)?, membership))
     }
 }
 
@@ -186,7 +186,7 @@ pub struct VoteRequestRecord {
     leadership_transfer: bool,
 }
 
-impl Recorded for VoteRequest<TypeConfig> {
+impl StableFormat for VoteRequest<TypeConfig> {
     type Record = VoteRequestRecord;
 
     fn to_record(&self) -> VoteRequestRecord {
@@ -198,10 +198,10 @@ impl Recorded for VoteRequest<TypeConfig> {
     }
 
     fn from_record(record: VoteRequestRecord) -> io::Result<Self> {
-        let request = Self::new(Vote::from_record(record.vote)?, Recorded::from_record(record.last_log_id)?);
-        // The leader that hands over is the one of the term before. The voter knows which node that is.
-        let former = Vote::new_committed(request.vote.leader_id.term.saturating_sub(1), 0);
-        Ok(VoteRequest { leadership_transfer_from: record.leadership_transfer.then_some(former), ..request })
+        let request = Self::new(Vote::from_record(record.vote)?, StableFormat::from_record(record.last_log_id)?);
+        // The transfer comes from the previous term's leader. Node 0 is a placeholder that the voter fills in.
+        let old_leader = Vote::new_committed(request.vote.leader_id.term.saturating_sub(1), 0);
+        Ok(VoteRequest { leadership_transfer_from: record.leadership_transfer.then_some(old_leader), ..request })
     }
 }
 
@@ -212,7 +212,7 @@ pub struct VoteResponseRecord {
     last_log_id: Option<LogIdRecord>,
 }
 
-impl Recorded for VoteResponse<TypeConfig> {
+impl StableFormat for VoteResponse<TypeConfig> {
     type Record = VoteResponseRecord;
 
     fn to_record(&self) -> VoteResponseRecord {
@@ -224,7 +224,7 @@ impl Recorded for VoteResponse<TypeConfig> {
     }
 
     fn from_record(record: VoteResponseRecord) -> io::Result<Self> {
-        let last_log_id = Recorded::from_record(record.last_log_id)?;
+        let last_log_id = StableFormat::from_record(record.last_log_id)?;
         Ok(VoteResponse::new(Vote::from_record(record.vote)?, last_log_id, record.granted))
     }
 }
@@ -236,7 +236,7 @@ pub struct TransferLeaderRecord {
     last_log_id: Option<LogIdRecord>,
 }
 
-impl Recorded for TransferLeaderRequest<TypeConfig> {
+impl StableFormat for TransferLeaderRequest<TypeConfig> {
     type Record = TransferLeaderRecord;
 
     fn to_record(&self) -> TransferLeaderRecord {
@@ -248,7 +248,7 @@ impl Recorded for TransferLeaderRequest<TypeConfig> {
     }
 
     fn from_record(record: TransferLeaderRecord) -> io::Result<Self> {
-        let last_log_id = Recorded::from_record(record.last_log_id)?;
+        let last_log_id = StableFormat::from_record(record.last_log_id)?;
         Ok(TransferLeaderRequest::new(Vote::from_record(record.from)?, record.to, last_log_id))
     }
 }
@@ -259,7 +259,7 @@ pub enum TransferRefusedRecord {
     LogNotFlushed { expected: Option<LogIdRecord>, actual: Option<LogIdRecord> },
 }
 
-impl Recorded for TransferLeaderError<TypeConfig> {
+impl StableFormat for TransferLeaderError<TypeConfig> {
     type Record = TransferRefusedRecord;
 
     fn to_record(&self) -> TransferRefusedRecord {
@@ -280,14 +280,14 @@ impl Recorded for TransferLeaderError<TypeConfig> {
                 actual: Vote::from_record(actual)?,
             },
             TransferRefusedRecord::LogNotFlushed { expected, actual } => TransferLeaderError::LogNotFlushed {
-                expected: Recorded::from_record(expected)?,
-                actual: Recorded::from_record(actual)?,
+                expected: StableFormat::from_record(expected)?,
+                actual: StableFormat::from_record(actual)?,
             },
         })
     }
 }
 
-impl Recorded for SnapshotResponse<TypeConfig> {
+impl StableFormat for SnapshotResponse<TypeConfig> {
     type Record = VoteRecord;
 
     fn to_record(&self) -> VoteRecord {
@@ -305,19 +305,19 @@ pub enum AppendRefusedRecord {
     HigherVote(VoteRecord),
 }
 
-impl Recorded for StreamAppendError<TypeConfig> {
+impl StableFormat for StreamAppendError<TypeConfig> {
     type Record = AppendRefusedRecord;
 
     fn to_record(&self) -> AppendRefusedRecord {
         match self {
-            StreamAppendError::Conflict(at) => AppendRefusedRecord::Conflict(at.to_record()),
+            StreamAppendError::Conflict(log_id) => AppendRefusedRecord::Conflict(log_id.to_record()),
             StreamAppendError::HigherVote(vote) => AppendRefusedRecord::HigherVote(vote.to_record()),
         }
     }
 
     fn from_record(record: AppendRefusedRecord) -> io::Result<Self> {
         Ok(match record {
-            AppendRefusedRecord::Conflict(at) => StreamAppendError::Conflict(LogId::from_record(at)?),
+            AppendRefusedRecord::Conflict(log_id) => StreamAppendError::Conflict(LogId::from_record(log_id)?),
             AppendRefusedRecord::HigherVote(vote) => StreamAppendError::HigherVote(Vote::from_record(vote)?),
         })
     }

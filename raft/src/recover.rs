@@ -1,8 +1,8 @@
-//! Executes the whole log of a stopped node, offline, and writes the resulting state as a snapshot file.
+//! Replays the whole Raft log of a stopped node offline, and writes the resulting state as a snapshot file.
 //!
-//! The node may not know that the last entries of its log were committed, although their clients were answered. After
-//! the loss of the majority no node can tell, so all are executed. Each was proposed by a leader, so that is a state
-//! which the cluster could have reached. It must not return to the old cluster: the work is done on a copy.
+//! The node may not know that its last entries were committed, even though their clients got a reply. Once the majority
+//! is lost no node can tell, so all entries are applied. Each was proposed by a leader, so the cluster could have
+//! reached the resulting state. That state must never rejoin the old cluster, so the replay works on a copy.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
@@ -14,39 +14,45 @@ use openraft::storage::{RaftLogStorage, RaftSnapshotBuilder, RaftStateMachine};
 
 use crate::apply::StateStore;
 use crate::codec::corrupt;
-use crate::log::{LogStore, OpenError};
+use crate::log::{LogOpenError, LogStore};
 use crate::machine::Machine;
 use crate::storage::engine::Engine;
-use crate::storage::marker::{ClusterId, Marker, Refused};
+use crate::storage::marker::{ClusterId, DiskError, DiskMarker};
 use crate::storage::rocks::{RocksBudget, RocksEngine};
-use crate::storage::wal::Wal;
+use crate::storage::wal::WalSyncer;
 use crate::types::{Member, NodeId};
 
-const MARK: &str = "synced.mark";
+const MARK_FILE: &str = "synced.mark";
 
 /// The state of a node after its last entry.
 #[derive(Clone, Debug)]
-pub struct Replayed {
-    /// A snapshot file in the work folder.
+pub struct ReplayedState {
+    /// A snapshot file in the work directory.
     pub file: PathBuf,
     pub node_id: NodeId,
     /// The node's addresses in the last membership of its log.
     pub member: Member,
     pub cluster_id: ClusterId,
-    /// The last entry that the node had executed itself.
+    /// The last index that the node had applied before the replay.
     pub applied_index: u64,
     pub last_log_index: u64,
 }
 
-/// Executes the log in `data_dir`, which is not changed and must not be in use. `work` is a new folder on the same file
-/// system, which the caller removes. With `expected`, the disk of another node is refused.
-pub fn replay<M: Machine>(data_dir: &Path, work: &Path, expected: Option<NodeId>, machine: M) -> io::Result<Replayed> {
+/// Replays the log in `data_dir`, which stays unchanged and must not be in use. `work_dir` is a new directory on the
+/// same file system, which the caller removes. If `expected` is set, any other node's disk is refused.
+pub fn replay<M: Machine>(
+    data_dir: &Path,
+    work_dir: &Path,
+    expected: Option<NodeId>,
+    machine: M,
+) -> io::Result<ReplayedState> {
     if !data_dir.join("db").join("CURRENT").exists() {
         return Err(io::Error::new(io::ErrorKind::NotFound, "it contains no data of a node"));
     }
-    let copy = work.join("copy");
+    let copy = work_dir.join("copy");
     copy_disk(data_dir, &copy)?;
-    let replayed = futures::executor::block_on(replay_copy(&copy, work.join("recovered.snapshot"), expected, machine))?;
+    let replayed =
+        futures::executor::block_on(replay_copy(&copy, work_dir.join("recovered.snapshot"), expected, machine))?;
     fs::remove_dir_all(copy)?;
     Ok(replayed)
 }
@@ -56,26 +62,33 @@ async fn replay_copy<M: Machine>(
     file: PathBuf,
     expected: Option<NodeId>,
     machine: M,
-) -> io::Result<Replayed> {
+) -> io::Result<ReplayedState> {
     let engine: Arc<dyn Engine> = Arc::new(RocksEngine::open(&copy.join("db"), RocksBudget::default())?);
-    let (node_id, cluster_id) = identity(engine.as_ref(), expected)?;
-    let wal = Wal::start(engine.clone(), &copy.join(MARK))?;
-    let mut log = LogStore::open(engine.clone(), wal.clone()).map_err(unusable_log)?;
+    let (node_id, cluster_id) = read_identity(engine.as_ref(), expected)?;
+    let wal = WalSyncer::start(engine.clone(), &copy.join(MARK_FILE))?;
+    let mut log = LogStore::open(engine.clone(), wal.clone()).map_err(to_recovery_error)?;
     let mut store = StateStore::open(engine, wal, copy.join("snapshots"), machine)?;
     let applied_index = store.applied_state().await?.0.map_or(0, |id| id.index());
-    execute_rest(&mut log, &mut store).await?;
+    apply_remaining(&mut log, &mut store).await?;
     let (last, membership) = store.applied_state().await?;
-    let removed = || corrupt(format!("node {node_id} is not a member of its cluster; use another node or a backup"));
-    let member = membership.get_node(&node_id).cloned().ok_or_else(removed)?;
+    let not_member = || corrupt(format!("node {node_id} is not a member of its cluster; use another node or a backup"));
+    let member = membership.get_node(&node_id).cloned().ok_or_else(not_member)?;
     let snapshot = store.get_snapshot_builder().await.build_snapshot().await?;
     let mut out = BufWriter::new(File::create_new(&file)?);
     snapshot.snapshot.write_to(&mut out)?;
     out.flush()?;
-    Ok(Replayed { file, node_id, member, cluster_id, applied_index, last_log_index: last.map_or(0, |id| id.index()) })
+    Ok(ReplayedState {
+        file,
+        node_id,
+        member,
+        cluster_id,
+        applied_index,
+        last_log_index: last.map_or(0, |id| id.index()),
+    })
 }
 
 /// Executes the entries after the applied one, a few megabytes at a time.
-async fn execute_rest<M: Machine>(log: &mut LogStore, store: &mut StateStore<M>) -> io::Result<()> {
+async fn apply_remaining<M: Machine>(log: &mut LogStore, store: &mut StateStore<M>) -> io::Result<()> {
     let last = log.get_log_state().await?.last_log_id;
     loop {
         let applied = store.applied_state().await?.0;
@@ -92,48 +105,50 @@ async fn execute_rest<M: Machine>(log: &mut LogStore, store: &mut StateStore<M>)
     }
 }
 
-fn identity(engine: &dyn Engine, expected: Option<NodeId>) -> io::Result<(NodeId, ClusterId)> {
-    let unused = || corrupt("this node has never belonged to a cluster");
-    let found = Marker::read(engine)?.ok_or_else(unused)?;
-    let marker = Marker::open(engine, expected.unwrap_or(found.node_id)).map_err(|refused| match refused {
-        Refused::Condemned(why) => corrupt(format!("this disk must not be used: {why}; use another node or a backup")),
-        refused => io::Error::other(refused),
+fn read_identity(engine: &dyn Engine, expected: Option<NodeId>) -> io::Result<(NodeId, ClusterId)> {
+    let no_cluster = || corrupt("this node has never belonged to a cluster");
+    let stored = DiskMarker::read(engine)?.ok_or_else(no_cluster)?;
+    let marker = DiskMarker::open(engine, expected.unwrap_or(stored.node_id)).map_err(|error| match error {
+        DiskError::Unusable(reason) => {
+            corrupt(format!("this disk must not be used: {reason}; use another node or a backup"))
+        }
+        error => io::Error::other(error),
     })?;
-    Ok((marker.node_id, marker.cluster_id.ok_or_else(unused)?))
+    Ok((marker.node_id, marker.cluster_id.ok_or_else(no_cluster)?))
 }
 
-/// Replaces the advice of the log's errors, which needs a running cluster.
-fn unusable_log(error: OpenError) -> io::Error {
-    let why = match error {
-        OpenError::Io(error) => return error,
-        OpenError::NoMark => format!("{MARK} is missing or damaged, so the log may be incomplete"),
-        OpenError::Lost { found_index, synced, .. } => {
+/// Rewords a log error, because its usual advice assumes a running cluster.
+fn to_recovery_error(error: LogOpenError) -> io::Error {
+    let reason = match error {
+        LogOpenError::Io(error) => return error,
+        LogOpenError::NoMark => format!("{MARK_FILE} is missing or damaged, so the log may be incomplete"),
+        LogOpenError::Lost { found_index, synced, .. } => {
             format!("the disk has lost data: its log ends at index {found_index}, but {} was durable", synced.index)
         }
     };
-    corrupt(format!("{why}; use another node or a backup"))
+    corrupt(format!("{reason}; use another node or a backup"))
 }
 
 fn copy_disk(from: &Path, to: &Path) -> io::Result<()> {
-    for folder in ["db", "snapshots"] {
-        fs::create_dir_all(to.join(folder))?;
-        if from.join(folder).exists() {
-            copy_files(&from.join(folder), &to.join(folder))?;
+    for dir in ["db", "snapshots"] {
+        fs::create_dir_all(to.join(dir))?;
+        if from.join(dir).exists() {
+            copy_files(&from.join(dir), &to.join(dir))?;
         }
     }
-    if from.join(MARK).exists() {
-        fs::copy(from.join(MARK), to.join(MARK))?;
+    if from.join(MARK_FILE).exists() {
+        fs::copy(from.join(MARK_FILE), to.join(MARK_FILE))?;
     }
     Ok(())
 }
 
-/// Links the files that are never changed, which are most of the data, and copies the others.
+/// Hard-links the immutable files, which hold most of the data, and copies the others.
 fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let (source, target) = (entry.path(), to.join(entry.file_name()));
         let is_immutable = source.extension().is_some_and(|extension| extension == "sst" || extension == "snapshot");
-        // Some file systems have no links.
+        // Some file systems do not support hard links.
         let is_linked = is_immutable && fs::hard_link(&source, &target).is_ok();
         if !is_linked && source.is_file() {
             fs::copy(&source, &target)?;

@@ -1,4 +1,4 @@
-//! Creates a disk of a new cluster from a snapshot file, offline.
+//! Creates a node's data directory for a new cluster from a snapshot file, offline.
 //!
 //! Every node of the new cluster restores the same file with the same members and gets the same state. The result
 //! therefore contains nothing of this run or machine except the disk's incarnation. The cluster id is new, so that
@@ -14,14 +14,14 @@ use openraft::Membership;
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 
-use crate::apply::Position;
+use crate::apply::AppliedPosition;
 use crate::codec::corrupt;
 use crate::kv::{Batch, Txn};
 use crate::lineage;
 use crate::log::mark_purged;
 use crate::snapshot::{self, SnapshotData, SnapshotFile, SnapshotHeader};
 use crate::storage::engine::Engine;
-use crate::storage::marker::{ClusterId, Marker};
+use crate::storage::marker::{ClusterId, DiskMarker};
 use crate::storage::rocks::{RocksBudget, RocksEngine};
 use crate::storage::wal::create_mark;
 use crate::system;
@@ -30,9 +30,8 @@ use crate::types::{CommittedLeaderId, LogId, Member, NodeId, StoredMembership};
 /// How far log indexes skip ahead: more than any cluster writes between its last backup and its loss.
 const INDEX_MARGIN: u64 = 1_000_000_000;
 
-/// The result of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Restored {
+pub struct RestoredCluster {
     pub cluster_id: ClusterId,
     /// The index at which the new cluster's log begins.
     pub index: u64,
@@ -46,34 +45,35 @@ pub fn restore(
     node_id: NodeId,
     members: &BTreeMap<NodeId, Member>,
     rewrite: impl Fn(&mut Txn<'_>) -> io::Result<()>,
-) -> io::Result<Restored> {
-    make_disk(file, data_dir, (node_id, members), rewrite, |old| takes_most_addresses(old, members))
+) -> io::Result<RestoredCluster> {
+    create_data_dir(file, data_dir, (node_id, members), rewrite, |old| reuses_most_addresses(old, members))
 }
 
-/// Like [`restore`], for the state of a survivor. The new cluster always replaces the old one.
+/// Like [`restore`], but for state recovered from a surviving node. The new cluster always supersedes the old one.
 pub fn restore_survivor(
     file: &Path,
     data_dir: &Path,
     node_id: NodeId,
     members: &BTreeMap<NodeId, Member>,
     rewrite: impl Fn(&mut Txn<'_>) -> io::Result<()>,
-) -> io::Result<Restored> {
-    make_disk(file, data_dir, (node_id, members), rewrite, |_| true)
+) -> io::Result<RestoredCluster> {
+    create_data_dir(file, data_dir, (node_id, members), rewrite, |_| true)
 }
 
-/// Any other restore may be a trial on a spare machine, and must not fence the original.
-fn takes_most_addresses(old: &SnapshotHeader, members: &BTreeMap<NodeId, Member>) -> bool {
+/// Whether `members` reuse a majority of the old voters' addresses. If not, the restore may be a trial on a spare
+/// machine, and must not fence the original cluster.
+fn reuses_most_addresses(old: &SnapshotHeader, members: &BTreeMap<NodeId, Member>) -> bool {
     let voters: Vec<&Member> = old.membership.voter_ids().filter_map(|id| old.membership.get_node(&id)).collect();
     voters.iter().filter(|voter| members.values().any(|new| new.peer == voter.peer)).count() > voters.len() / 2
 }
 
-fn make_disk(
+fn create_data_dir(
     file: &Path,
     data_dir: &Path,
     (node_id, members): (NodeId, &BTreeMap<NodeId, Member>),
     rewrite: impl Fn(&mut Txn<'_>) -> io::Result<()>,
-    replaces: impl Fn(&SnapshotHeader) -> bool,
-) -> io::Result<Restored> {
+    supersedes: impl Fn(&SnapshotHeader) -> bool,
+) -> io::Result<RestoredCluster> {
     if !members.contains_key(&node_id) {
         return Err(corrupt(format!("node {node_id} is not one of the members")));
     }
@@ -86,18 +86,18 @@ fn make_disk(
     let snapshots = data_dir.join("snapshots");
     std::fs::create_dir_all(&snapshots)?;
     let copy = snapshots.join("restoring.snapshot");
-    io::copy(&mut snapshot::content(file)?, &mut File::create_new(&copy)?)?;
+    io::copy(&mut snapshot::open_content(file)?, &mut File::create_new(&copy)?)?;
     let staged = snapshot::stage(SnapshotData::File(SnapshotFile { path: copy, ..verified }), &snapshots)?;
     snapshot::install(&engine, &staged)?;
     let cluster_id = new_cluster_id(&staged, members);
-    let parent = staged.header.cluster_id.filter(|_| replaces(&staged.header));
-    let index = found_cluster(&engine, parent, members, rewrite)?;
-    let mut marker = Marker::open(&engine, node_id).map_err(io::Error::other)?;
+    let parent = staged.header.cluster_id.filter(|_| supersedes(&staged.header));
+    let index = init_cluster(&engine, parent, members, rewrite)?;
+    let mut marker = DiskMarker::open(&engine, node_id).map_err(io::Error::other)?;
     marker.join(&engine, cluster_id).map_err(io::Error::other)?;
     engine.sync()?;
     create_mark(&data_dir.join("synced.mark"))?;
     File::open(data_dir)?.sync_all()?;
-    Ok(Restored { cluster_id, index })
+    Ok(RestoredCluster { cluster_id, index })
 }
 
 /// Returns an id that is equal on every node that restores the same backup with the same members.
@@ -115,13 +115,13 @@ fn new_cluster_id(file: &SnapshotFile, members: &BTreeMap<NodeId, Member>) -> Cl
 }
 
 /// Places the state at the beginning of a new cluster's log.
-fn found_cluster(
+fn init_cluster(
     engine: &dyn Engine,
     parent: Option<ClusterId>,
     members: &BTreeMap<NodeId, Member>,
     rewrite: impl Fn(&mut Txn<'_>) -> io::Result<()>,
 ) -> io::Result<u64> {
-    let mut position = Position::read(engine)?;
+    let mut position = AppliedPosition::read(engine)?;
     let last = position.applied.map_or(0, |id| id.index());
     // The first entry of every cluster has term 0. The new disks have no vote, so the first election is in term 1. An
     // old, higher term here would make every later log id smaller than this one.
@@ -151,7 +151,7 @@ fn found_cluster(
 }
 
 /// Returns whether a running node has this data directory open.
-pub fn in_use(data_dir: &Path) -> io::Result<bool> {
+pub fn is_in_use(data_dir: &Path) -> io::Result<bool> {
     let lock = match OpenOptions::new().read(true).write(true).open(data_dir.join("db").join("LOCK")) {
         Ok(lock) => lock,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),

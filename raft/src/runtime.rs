@@ -11,9 +11,9 @@ use crate::random;
 
 /// openraft's own Tokio adapter, with election timeouts that a simulation can seed.
 #[derive(Debug)]
-pub struct Runtime(TokioRuntime);
+pub struct RaftRuntime(TokioRuntime);
 
-impl AsyncRuntime for Runtime {
+impl AsyncRuntime for RaftRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
@@ -62,11 +62,11 @@ impl AsyncRuntime for Runtime {
 
     /// openraft uses it for election timeouts only.
     fn thread_rng() -> SmallRng {
-        SmallRng::seed_from_u64(random::number())
+        SmallRng::seed_from_u64(random::next_u64())
     }
 
     fn new(threads: usize) -> Self {
-        Runtime(TokioRuntime::new(threads))
+        RaftRuntime(TokioRuntime::new(threads))
     }
 
     fn block_on<F, T>(&mut self, future: F) -> T

@@ -1,5 +1,5 @@
-//! The host's own replicated facts: the disk of each node, the apply version that all nodes can execute, and alarms.
-//! They are stored in `Space::SYSTEM`, are part of snapshots and count towards the state hash.
+//! The host's own replicated state: each node's disk, the apply version that all nodes support, and alarms. It is
+//! stored in `Space::SYSTEM`, included in snapshots and covered by the state hash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,9 +18,9 @@ use crate::types::NodeId;
 /// A condition that needs attention until an operator or the node itself clears it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum AlarmKind {
-    /// A member's disk is nearly full. If the other voters are no majority, only urgent proposals are accepted.
+    /// A member's disk is nearly full. Unless the other voters form a majority, only urgent proposals are accepted.
     NoSpace,
-    /// A member's state hash differed from that of most voters at an equal applied index. With node 0, no majority
+    /// A member's state hash differed from the majority's at the same applied index. Node id 0 means that no majority
     /// agrees on a hash.
     Corrupt,
 }
@@ -47,30 +47,30 @@ pub struct Alarm {
 
 /// The cluster's record of a node, except its address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeFacts {
+pub struct MemberRecord {
     /// The disk that the node runs on. Another disk under this id is rejected.
     pub incarnation: u64,
     /// The highest apply version that the node's binary can execute.
     pub apply_version: u32,
-    /// The node was removed for good, and its id is never used again.
+    /// The node was removed permanently, and its id is never reused.
     pub retired: bool,
 }
 
-/// The name of a node, and the terms on which it joined. It stays after the node's removal.
+/// A node's name and how it joined the cluster. The record is kept after the node is removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enrolment {
     pub name: String,
     pub peer: String,
-    /// The members whose place it takes.
+    /// The members that this node replaces.
     pub replaces: BTreeSet<NodeId>,
-    /// The leader makes it a voter once it has caught up.
+    /// Whether the node is waiting to be promoted to voter, which the leader does once it has caught up.
     pub awaits_vote: bool,
 }
 
-/// A change to these facts.
+/// A change to the host's replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SystemCommand {
-    /// A node announces its disk and its binary.
+    /// A node announces its disk and the highest apply version that it supports.
     Announce {
         node: NodeId,
         incarnation: u64,
@@ -92,12 +92,12 @@ pub enum SystemCommand {
         at: u64,
         hash: StateHash,
     },
-    /// Needs the apply version [`ENROLMENT_SINCE`].
+    /// Stores a node's enrolment. Requires apply version [`ENROLMENT_SINCE`].
     Enrol {
         node: NodeId,
         enrolment: Enrolment,
     },
-    /// Needs the apply version [`crate::lineage::LINEAGE_SINCE`]. The first one stays.
+    /// Stores the lineage unless one exists. Requires apply version [`crate::lineage::LINEAGE_SINCE`].
     RecordLineage(Lineage),
 }
 
@@ -118,7 +118,6 @@ impl fmt::Display for SystemCommand {
     }
 }
 
-/// The answer to a [`SystemCommand`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SystemReply {
     Done,
@@ -128,56 +127,56 @@ pub enum SystemReply {
 
 /// The apply version of a cluster before it is raised for the first time.
 pub const FIRST_APPLY_VERSION: u32 = 1;
-/// The first apply version that records whether a cluster began with it.
-const FOUNDING_SINCE: u32 = 10;
+/// The first apply version at which a new cluster records its initial version.
+const INITIAL_VERSION_SINCE: u32 = 10;
 /// The first apply version in which nodes have names.
 pub const ENROLMENT_SINCE: u32 = 10;
-const VERSION: &[u8] = b"apply-version";
-const FOUNDING_VERSION: &[u8] = b"founding-version";
-const NODE: &[u8] = b"node/";
-const ENROLMENT: &[u8] = b"enrolment/";
-const ALARM: &[u8] = b"alarm/";
+const VERSION_KEY: &[u8] = b"apply-version";
+const INITIAL_VERSION_KEY: &[u8] = b"founding-version";
+const NODE_PREFIX: &[u8] = b"node/";
+const ENROLMENT_PREFIX: &[u8] = b"enrolment/";
+const ALARM_PREFIX: &[u8] = b"alarm/";
 
 fn node_key(node: NodeId) -> Vec<u8> {
-    [NODE, &node.to_be_bytes()].concat()
+    [NODE_PREFIX, &node.to_be_bytes()].concat()
 }
 
 fn alarm_key(alarm: Alarm) -> Vec<u8> {
-    [ALARM, &[alarm.kind as u8], &alarm.node.to_be_bytes()].concat()
+    [ALARM_PREFIX, &[alarm.kind as u8], &alarm.node.to_be_bytes()].concat()
 }
 
 /// Returns the version with which entries are executed.
 pub fn apply_version(read: &dyn Read) -> io::Result<u32> {
-    match read.get(Space::SYSTEM, VERSION)? {
+    match read.get(Space::SYSTEM, VERSION_KEY)? {
         Some(bytes) => codec::decode(&bytes),
         None => Ok(FIRST_APPLY_VERSION),
     }
 }
 
-/// Whether the cluster began with this apply version or a later one, and was not upgraded to it. A cluster that has not
-/// raised its version yet is just beginning.
-pub fn is_founded_since(read: &dyn Read, version: u32) -> io::Result<bool> {
-    match read.get(Space::SYSTEM, FOUNDING_VERSION)? {
+/// Whether the cluster was created with this apply version or a later one, rather than upgraded to it. A cluster that
+/// has not raised its version yet is still being created, and so counts too.
+pub fn is_created_since(read: &dyn Read, version: u32) -> io::Result<bool> {
+    match read.get(Space::SYSTEM, INITIAL_VERSION_KEY)? {
         Some(bytes) => Ok(codec::decode::<u32>(&bytes)? >= version),
         None => Ok(apply_version(read)? == FIRST_APPLY_VERSION),
     }
 }
 
 /// Returns the cluster's record of `node`.
-pub fn node_facts(read: &dyn Read, node: NodeId) -> io::Result<Option<NodeFacts>> {
+pub fn member_record(read: &dyn Read, node: NodeId) -> io::Result<Option<MemberRecord>> {
     read.get(Space::SYSTEM, &node_key(node))?.map(|bytes| codec::decode(&bytes)).transpose()
 }
 
 /// Returns the records of all present and former nodes.
-pub(crate) fn all_node_facts(read: &dyn Read) -> io::Result<BTreeMap<NodeId, NodeFacts>> {
-    by_node(read, NODE)
+pub(crate) fn member_records(read: &dyn Read) -> io::Result<BTreeMap<NodeId, MemberRecord>> {
+    scan_by_node(read, NODE_PREFIX)
 }
 
 pub(crate) fn enrolments(read: &dyn Read) -> io::Result<BTreeMap<NodeId, Enrolment>> {
-    by_node(read, ENROLMENT)
+    scan_by_node(read, ENROLMENT_PREFIX)
 }
 
-fn by_node<T: DeserializeOwned>(read: &dyn Read, prefix: &[u8]) -> io::Result<BTreeMap<NodeId, T>> {
+fn scan_by_node<T: DeserializeOwned>(read: &dyn Read, prefix: &[u8]) -> io::Result<BTreeMap<NodeId, T>> {
     let mut rows = BTreeMap::new();
     read.scan_prefix(Space::SYSTEM, prefix, &mut |key, value| {
         let node = key.last_chunk().ok_or_else(|| codec::corrupt("the key of a node has no id"))?;
@@ -189,7 +188,7 @@ fn by_node<T: DeserializeOwned>(read: &dyn Read, prefix: &[u8]) -> io::Result<BT
 
 /// Deletes the disks, names and alarms of all nodes, as the first step of creating a new cluster.
 pub(crate) fn delete_nodes(txn: &mut Txn<'_>) -> io::Result<()> {
-    for prefix in [NODE, ENROLMENT, ALARM] {
+    for prefix in [NODE_PREFIX, ENROLMENT_PREFIX, ALARM_PREFIX] {
         let mut keys = Vec::new();
         txn.scan_prefix(Space::SYSTEM, prefix, &mut |key, _| {
             keys.push(key.to_vec());
@@ -202,12 +201,12 @@ pub(crate) fn delete_nodes(txn: &mut Txn<'_>) -> io::Result<()> {
 
 /// Returns every raised alarm.
 pub fn alarms(read: &dyn Read) -> io::Result<Vec<Alarm>> {
-    let mut found = Vec::new();
-    read.scan_prefix(Space::SYSTEM, ALARM, &mut |_, value| {
-        found.push(codec::decode(value)?);
+    let mut alarms = Vec::new();
+    read.scan_prefix(Space::SYSTEM, ALARM_PREFIX, &mut |_, value| {
+        alarms.push(codec::decode(value)?);
         Ok(ControlFlow::Continue(()))
     })?;
-    Ok(found)
+    Ok(alarms)
 }
 
 /// Executes one system command.
@@ -217,17 +216,17 @@ pub fn apply(command: &SystemCommand, txn: &mut Txn<'_>) -> io::Result<SystemRep
             announce(txn, *node, *incarnation, *apply_version)
         }
         SystemCommand::RaiseApplyVersion { version } => {
-            let before = apply_version(txn)?;
-            if before == FIRST_APPLY_VERSION && *version >= FOUNDING_SINCE {
-                txn.put(Space::SYSTEM, FOUNDING_VERSION, codec::encode(version)?);
+            let previous = apply_version(txn)?;
+            if previous == FIRST_APPLY_VERSION && *version >= INITIAL_VERSION_SINCE {
+                txn.put(Space::SYSTEM, INITIAL_VERSION_KEY, codec::encode(version)?);
             }
-            txn.put(Space::SYSTEM, VERSION, codec::encode(&before.max(*version))?);
+            txn.put(Space::SYSTEM, VERSION_KEY, codec::encode(&previous.max(*version))?);
             Ok(SystemReply::Done)
         }
         SystemCommand::Retire { node } => {
-            let known = node_facts(txn, *node)?;
-            let facts = known.unwrap_or(NodeFacts { incarnation: 0, apply_version: 0, retired: true });
-            txn.put(Space::SYSTEM, node_key(*node), codec::encode(&NodeFacts { retired: true, ..facts })?);
+            let stored = member_record(txn, *node)?;
+            let record = stored.unwrap_or(MemberRecord { incarnation: 0, apply_version: 0, retired: true });
+            txn.put(Space::SYSTEM, node_key(*node), codec::encode(&MemberRecord { retired: true, ..record })?);
             for kind in AlarmKind::ALL {
                 txn.delete(Space::SYSTEM, alarm_key(Alarm { kind, node: *node }));
             }
@@ -244,25 +243,25 @@ pub fn apply(command: &SystemCommand, txn: &mut Txn<'_>) -> io::Result<SystemRep
         SystemCommand::CompareHash { .. } => Ok(SystemReply::Done),
         SystemCommand::RecordLineage(lineage) => lineage.record(txn).map(|()| SystemReply::Done),
         SystemCommand::Enrol { node, enrolment } => {
-            txn.put(Space::SYSTEM, [ENROLMENT, &node.to_be_bytes()].concat(), codec::encode(enrolment)?);
+            txn.put(Space::SYSTEM, [ENROLMENT_PREFIX, &node.to_be_bytes()].concat(), codec::encode(enrolment)?);
             Ok(SystemReply::Done)
         }
     }
 }
 
 fn announce(txn: &mut Txn<'_>, node: NodeId, incarnation: u64, apply_version: u32) -> io::Result<SystemReply> {
-    match node_facts(txn, node)? {
-        Some(known) if known.retired => {
+    match member_record(txn, node)? {
+        Some(stored) if stored.retired => {
             Ok(SystemReply::Refused(format!("node id {node} was removed and is never reused")))
         }
-        Some(known) if known.incarnation != incarnation => Ok(SystemReply::Refused(format!(
+        Some(stored) if stored.incarnation != incarnation => Ok(SystemReply::Refused(format!(
             "node {node} is on record with disk {:016x}, not {incarnation:016x}; use `roostctl member replace` for a \
              new disk",
-            known.incarnation
+            stored.incarnation
         ))),
         _ => {
-            let facts = NodeFacts { incarnation, apply_version, retired: false };
-            txn.put(Space::SYSTEM, node_key(node), codec::encode(&facts)?);
+            let record = MemberRecord { incarnation, apply_version, retired: false };
+            txn.put(Space::SYSTEM, node_key(node), codec::encode(&record)?);
             Ok(SystemReply::Done)
         }
     }
@@ -304,7 +303,7 @@ mod tests {
             for version in raises {
                 run(&mut tables, SystemCommand::RaiseApplyVersion { version: *version });
             }
-            assert_eq!(is_founded_since(&tables, 10).unwrap(), is_founded, "{raises:?}");
+            assert_eq!(is_created_since(&tables, 10).unwrap(), is_founded, "{raises:?}");
         }
     }
 

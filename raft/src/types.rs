@@ -6,7 +6,7 @@ use bytes::Bytes;
 use openraft::impls::{ProgressResponder, leader_id_std};
 use serde::{Deserialize, Serialize};
 
-/// A node's number. Never reused within a cluster.
+/// A node id. It is never reused within a cluster.
 pub type NodeId = u64;
 
 /// The addresses of a member. Stored in the replicated membership.
@@ -37,7 +37,7 @@ pub enum CommandKind {
 
 /// One proposal in the log. The proposer encodes the payload once; from then on it is shared.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Command {
+pub struct LogCommand {
     pub kind: CommandKind,
     /// The term in which the proposer was the leader. An entry that is appended in another term is not executed.
     pub term: u64,
@@ -46,13 +46,13 @@ pub struct Command {
     pub data: Bytes,
 }
 
-impl fmt::Debug for Command {
+impl fmt::Debug for LogCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}(term {}, node {}, {} bytes)", self.kind, self.term, self.proposer, self.data.len())
     }
 }
 
-impl fmt::Display for Command {
+impl fmt::Display for LogCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
     }
@@ -60,24 +60,24 @@ impl fmt::Display for Command {
 
 /// The result of executing an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum EntryOutcome {
     /// Nothing to execute: a blank or membership entry.
     Empty,
     /// The reply of the state machine, or of a system command.
     Reply(Vec<u8>),
-    /// Not executed: the entry was appended in another term than the command's.
+    /// The command was skipped, because the entry was appended in a different term than it was proposed in.
     Fenced,
     /// The replies to a batch, in the order of its commands.
     Replies(Vec<Vec<u8>>),
 }
 
-impl Outcome {
+impl EntryOutcome {
     /// Returns the total size of all replies.
     pub fn bytes(&self) -> usize {
         match self {
-            Outcome::Empty | Outcome::Fenced => 0,
-            Outcome::Reply(reply) => reply.len(),
-            Outcome::Replies(replies) => replies.iter().map(Vec::len).sum(),
+            EntryOutcome::Empty | EntryOutcome::Fenced => 0,
+            EntryOutcome::Reply(reply) => reply.len(),
+            EntryOutcome::Replies(replies) => replies.iter().map(Vec::len).sum(),
         }
     }
 }
@@ -87,19 +87,19 @@ impl Outcome {
 pub struct TypeConfig;
 
 impl openraft::RaftTypeConfig for TypeConfig {
-    type D = Command;
-    type R = Outcome;
+    type D = LogCommand;
+    type R = EntryOutcome;
     type NodeId = NodeId;
     type Node = Member;
     type Term = u64;
     // One leader per term, so that a fence by term is also a fence by leader.
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Membership = Membership;
+    type Membership = RaftMembership;
     type MembershipEdit = openraft::ChangeMembers<NodeId, Member>;
-    type Payload = openraft::EntryPayload<Command, Membership>;
+    type Payload = openraft::EntryPayload<LogCommand, RaftMembership>;
     type Entry = openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = crate::runtime::Runtime;
+    type AsyncRuntime = crate::runtime::RaftRuntime;
     type Responder<T>
         = ProgressResponder<Self, T>
     where
@@ -115,9 +115,9 @@ impl openraft::RaftTypeConfig for TypeConfig {
 pub type CommittedLeaderId = openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>;
 pub type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
-pub type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
+pub type LogEntry = openraft::type_config::alias::EntryOf<TypeConfig>;
 pub type Payload = openraft::type_config::alias::EntryPayloadOf<TypeConfig>;
-pub type Membership = openraft::Membership<NodeId, Member>;
+pub type RaftMembership = openraft::Membership<NodeId, Member>;
 pub type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 

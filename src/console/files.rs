@@ -1,4 +1,4 @@
-//! The files of the pages. They are compiled in as they are written, so the build needs no tool for them.
+//! Serves the console's static files. They are embedded unprocessed, so the build needs no JavaScript toolchain.
 
 use std::sync::LazyLock;
 
@@ -6,16 +6,16 @@ use http::header::{self, HeaderMap, HeaderValue};
 use http::{Response, StatusCode};
 use tonic::body::Body;
 
-use super::reply::{self, Refusal};
+use super::reply::{self, HttpError};
 
-/// Only the manual has the meanings of settings, so their page reads it.
-const MEANINGS: (&str, &str) = ("settings.md", include_str!("../../docs/reference/settings.md"));
+/// The settings page takes its descriptions from the manual, which is the only place that has them.
+const SETTINGS_DOC: (&str, &str) = ("settings.md", include_str!("../../docs/reference/settings.md"));
 
 macro_rules! files {
-    ($($name:literal),* $(,)?) => { &[MEANINGS, $(($name, include_str!(concat!("web/", $name)))),*] };
+    ($($name:literal),* $(,)?) => { &[SETTINGS_DOC, $(($name, include_str!(concat!("web/", $name)))),*] };
 }
 
-/// Names and contents.
+/// The name and content of each embedded file.
 const FILES: &[(&str, &str)] = files![
     "action.js",
     "api.js",
@@ -49,29 +49,29 @@ const FILES: &[(&str, &str)] = files![
     "widgets.js",
 ];
 
-/// One tag for all files, because they change together.
-static TAG: LazyLock<String> = LazyLock::new(|| {
+/// All files share one ETag, because they change together.
+static ETAG: LazyLock<String> = LazyLock::new(|| {
     let mut hasher = blake3::Hasher::new();
     FILES.iter().for_each(|(_, content)| _ = hasher.update(content.as_bytes()));
     format!("\"{}\"", hasher.finalize())
 });
 
-/// `path` is what follows the console's own.
-pub fn serve(path: &str, headers: &HeaderMap) -> Result<Response<Body>, Refusal> {
+/// Serves a static file. `path` is the request path without the console's prefix.
+pub fn serve(path: &str, headers: &HeaderMap) -> Result<Response<Body>, HttpError> {
     let name = match path.strip_prefix('/') {
-        // All links are relative, so that a proxy may put the console below any path.
-        None => return Ok(reply::with(StatusCode::FOUND, &[(header::LOCATION, "webui/")], Body::empty())),
+        // All links are relative, so that a reverse proxy can mount the console under any path.
+        None => return Ok(reply::build(StatusCode::FOUND, &[(header::LOCATION, "webui/")], Body::empty())),
         Some("") => "index.html",
         Some(name) => name,
     };
-    let found = FILES.iter().find(|(known, _)| *known == name);
-    let (_, content) = found.ok_or_else(|| Refusal::new(StatusCode::NOT_FOUND, "the console has no such file"))?;
-    let about = [(header::CONTENT_TYPE, media_type(name)), (header::CACHE_CONTROL, "no-cache")];
-    let mut response = match headers.get(header::IF_NONE_MATCH).is_some_and(|tag| tag == TAG.as_str()) {
-        true => reply::with(StatusCode::NOT_MODIFIED, &about, Body::empty()),
-        false => reply::with(StatusCode::OK, &about, Body::new((*content).to_owned())),
+    let file = FILES.iter().find(|(file_name, _)| *file_name == name);
+    let (_, content) = file.ok_or_else(|| HttpError::new(StatusCode::NOT_FOUND, "the console has no such file"))?;
+    let file_headers = [(header::CONTENT_TYPE, media_type(name)), (header::CACHE_CONTROL, "no-cache")];
+    let mut response = match headers.get(header::IF_NONE_MATCH).is_some_and(|tag| tag == ETAG.as_str()) {
+        true => reply::build(StatusCode::NOT_MODIFIED, &file_headers, Body::empty()),
+        false => reply::build(StatusCode::OK, &file_headers, Body::new((*content).to_owned())),
     };
-    response.headers_mut().extend(HeaderValue::from_str(&TAG).map(|tag| (header::ETAG, tag)));
+    response.headers_mut().extend(HeaderValue::from_str(&ETAG).map(|tag| (header::ETAG, tag)));
     Ok(response)
 }
 

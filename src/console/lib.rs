@@ -1,21 +1,21 @@
-//! The web console, at `/webui/` of the HTTP listener.
+//! The web console, served at `/webui/` on the HTTP listener.
 //!
-//! It has no facts of its own. The pages in `web/` ask for verbs of `roostctl`, which run in this process under the
-//! visitor's name, and draw their JSON. Roles and the audit log are therefore those of the internal listener.
+//! The pages in `web/` get all their data by sending `roostctl` commands, which run in this process as the logged-in
+//! user, and render the JSON output. The internal listener's role checks and audit log therefore apply.
 //!
-//! | Request | Answer |
+//! | Request | Response |
 //! | --- | --- |
-//! | `GET /webui/FILE` | a file of the pages, for everyone |
-//! | `POST /webui/api/login` | a token for an operator's password or for the cluster's secret |
+//! | `GET /webui/FILE` | a static file; needs no login |
+//! | `POST /webui/api/login` | a token, in exchange for an operator's password or the cluster secret |
 //! | `POST /webui/api/visitor` | the caller's name and role |
 //! | `POST /webui/api/run` | the outcome of a command |
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
+mod auth;
 mod files;
 mod origin;
 mod reply;
 mod token;
-mod visitor;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -26,8 +26,8 @@ use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use roost_core::access::OperatorGuard;
-use roost_raft::network::Secret;
-use roostctl::embedded::{self, Line, Outcome};
+use roost_raft::network::SharedSecret;
+use roostctl::embedded::{self, CommandLine, CommandOutput};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::runtime::Handle;
@@ -37,106 +37,108 @@ use tonic::body::Body;
 use tonic::transport::server::TcpConnectInfo;
 use tower::util::BoxCloneSyncService;
 
-use reply::Refusal;
-use visitor::Visitor;
+use auth::ConsoleUser;
+use reply::HttpError;
 
-/// The path below which the console answers.
+/// The console's URL path prefix.
 pub const PATH: &str = "/webui";
 
-/// A request is a login or a command line.
+/// A request body holds only a login or a command line.
 const BODY_BYTES_MAX: usize = 64 << 10;
-const BODY_WAIT: Duration = Duration::from_secs(10);
-/// Each command holds a thread. A page has up to six at a time.
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Limits concurrent commands, because each occupies a thread. One page runs up to six at a time.
 const COMMANDS_MAX: usize = 64;
 
-/// Records a refused caller: its name, its address, the path and the refusal.
-pub type Denied = Box<dyn Fn(&str, Option<SocketAddr>, &str, &Status) + Send + Sync>;
+/// Records a denied request, given the user name, remote address, request path and error.
+pub type DenialHook = Box<dyn Fn(&str, Option<SocketAddr>, &str, &Status) + Send + Sync>;
 
-/// What the console needs of its node.
-pub struct Node {
+/// The parts of the local node that the console depends on.
+pub struct ConsoleDeps {
     pub id: u64,
-    /// The ingress and the services of the internal listener, without its check of the secret.
+    /// The internal listener's ingress and services, without the cluster secret check.
     pub internal: BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>,
     pub operators: Arc<OperatorGuard>,
-    /// The cluster's secret, if it has one.
-    pub secret: Option<Secret>,
+    /// The cluster secret, if one is configured.
+    pub secret: Option<SharedSecret>,
     /// Whether `roostctl` needs no login on this machine.
     pub is_open_on_loopback: bool,
-    pub denied: Denied,
+    pub on_denied: DenialHook,
 }
 
 pub struct Console {
-    node: Node,
-    commands: Arc<Semaphore>,
+    node: ConsoleDeps,
+    permits: Arc<Semaphore>,
 }
 
 impl Console {
-    pub fn new(node: Node) -> Self {
-        Console { node, commands: Arc::new(Semaphore::new(COMMANDS_MAX)) }
+    pub fn new(node: ConsoleDeps) -> Self {
+        Console { node, permits: Arc::new(Semaphore::new(COMMANDS_MAX)) }
     }
 
-    /// Answers a request whose path begins with [`PATH`].
-    pub async fn answer(&self, request: Request<Body>, connection: TcpConnectInfo) -> Response<Body> {
+    /// Handles a request whose path starts with [`PATH`].
+    pub async fn handle(&self, request: Request<Body>, connection: TcpConnectInfo) -> Response<Body> {
         let (request, body) = request.into_parts();
         let path = request.uri.path().strip_prefix(PATH).unwrap_or_default();
-        let answer = match (&request.method, path.strip_prefix("/api/")) {
-            (&Method::POST, Some(call)) => self.call(call, &request, body, connection).await,
+        let result = match (&request.method, path.strip_prefix("/api/")) {
+            (&Method::POST, Some(endpoint)) => self.endpoint(endpoint, &request, body, connection).await,
             (&Method::GET | &Method::HEAD, None) => files::serve(path, &request.headers),
-            _ => Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "files take GET, and the API takes POST")),
+            _ => Err(HttpError::new(StatusCode::METHOD_NOT_ALLOWED, "files take GET, and the API takes POST")),
         };
-        reply::guarded(answer.unwrap_or_else(Refusal::into_response))
+        reply::with_security_headers(result.unwrap_or_else(HttpError::into_response))
     }
 
-    async fn call(
+    async fn endpoint(
         &self,
         name: &str,
         request: &Parts,
         body: Body,
         connection: TcpConnectInfo,
-    ) -> Result<Response<Body>, Refusal> {
+    ) -> Result<Response<Body>, HttpError> {
         if let Err(reason) = origin::check(&request.headers) {
-            (self.node.denied)("", connection.remote_addr(), request.uri.path(), &Status::permission_denied(reason));
-            return Err(Refusal::new(StatusCode::FORBIDDEN, reason));
+            (self.node.on_denied)("", connection.remote_addr(), request.uri.path(), &Status::permission_denied(reason));
+            return Err(HttpError::new(StatusCode::FORBIDDEN, reason));
         }
         let text = match name {
-            "login" => json!({ "token": self.node.log_in(read(body).await?, request, &connection).await? }).to_string(),
-            "visitor" => self.introduce(&self.node.admit(request, connection).await?),
-            "run" => {
-                let visitor = self.node.admit(request, connection).await?;
-                printed(&self.run(read(body).await?, visitor).await?)
+            "login" => {
+                json!({ "token": self.node.log_in(read_json(body).await?, request, &connection).await? }).to_string()
             }
-            _ => return Err(Refusal::new(StatusCode::NOT_FOUND, "the console has no such call")),
+            "visitor" => self.user_json(&self.node.authenticate(request, connection).await?),
+            "run" => {
+                let user = self.node.authenticate(request, connection).await?;
+                outcome_json(&self.run(read_json(body).await?, user).await?)
+            }
+            _ => return Err(HttpError::new(StatusCode::NOT_FOUND, "the console has no such call")),
         };
         Ok(reply::json(StatusCode::OK, text))
     }
 
-    fn introduce(&self, visitor: &Visitor) -> String {
-        let (name, role) = (visitor.name(), visitor.role().name());
+    fn user_json(&self, user: &ConsoleUser) -> String {
+        let (name, role) = (user.name(), user.role().name());
         json!({ "name": name, "role": role, "node": self.node.id, "version": env!("CARGO_PKG_VERSION") }).to_string()
     }
 
-    async fn run(&self, line: Line, visitor: Visitor) -> Result<Outcome, Refusal> {
-        let busy = |_| Refusal::new(StatusCode::TOO_MANY_REQUESTS, "too many commands are running on this node");
-        let permit = self.commands.clone().try_acquire_owned().map_err(busy)?;
-        let (node, services) = (format!("node {}", self.node.id), visitor.services(self.node.internal.clone()));
-        let running = tokio::task::spawn_blocking(move || {
+    async fn run(&self, line: CommandLine, user: ConsoleUser) -> Result<CommandOutput, HttpError> {
+        let busy = |_| HttpError::new(StatusCode::TOO_MANY_REQUESTS, "too many commands are running on this node");
+        let permit = self.permits.clone().try_acquire_owned().map_err(busy)?;
+        let (node, services) = (format!("node {}", self.node.id), user.services(self.node.internal.clone()));
+        let task = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             embedded::run(&line, &node, services, &Handle::current())
         });
-        running.await.map_err(|error| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
+        task.await.map_err(|error| HttpError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
     }
 }
 
-/// The documents are passed on as `roostctl` has written them.
-fn printed(Outcome { documents, notes, error, exit_code }: &Outcome) -> String {
+/// Builds the response body. The JSON documents that `roostctl` printed are embedded verbatim.
+fn outcome_json(CommandOutput { documents, notes, error, exit_code }: &CommandOutput) -> String {
     let (output, notes, error) = (documents.join(","), json!(notes), json!(error));
     format!(r#"{{"exit_code":{exit_code},"error":{error},"notes":{notes},"output":[{output}]}}"#)
 }
 
-async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Refusal> {
-    let arriving = tokio::time::timeout(BODY_WAIT, Limited::new(body, BODY_BYTES_MAX).collect());
-    let late = |_| Refusal::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time");
-    let large = |_| Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "the body is incomplete, or larger than 64 KiB");
-    let bytes = arriving.await.map_err(late)?.map_err(large)?.to_bytes();
-    serde_json::from_slice(&bytes).map_err(|error| Refusal::new(StatusCode::BAD_REQUEST, error.to_string()))
+async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, HttpError> {
+    let receive = tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect());
+    let timed_out = |_| HttpError::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time");
+    let too_large = |_| HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, "the body is incomplete, or larger than 64 KiB");
+    let bytes = receive.await.map_err(timed_out)?.map_err(too_large)?.to_bytes();
+    serde_json::from_slice(&bytes).map_err(|error| HttpError::new(StatusCode::BAD_REQUEST, error.to_string()))
 }

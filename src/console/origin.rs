@@ -1,35 +1,33 @@
-//! Tells the console's own pages from other pages in the same browser.
+//! Protects the console against cross-site request forgery (CSRF) and DNS rebinding.
 
 use std::net::IpAddr;
 
 use http::{HeaderMap, Uri, header};
 
-/// A form or an image cannot send a header. A script of another page must ask first, and is never allowed.
-const MARK: &str = "roost-console";
+/// Forms and images cannot set headers, and a cross-origin script needs a CORS preflight, which is never granted.
+const CSRF_HEADER: &str = "roost-console";
 
-/// Refuses a request that a page of another origin has caused.
+/// Rejects cross-origin requests.
 pub fn check(headers: &HeaderMap) -> Result<(), &'static str> {
-    if !headers.contains_key(MARK) {
+    if !headers.contains_key(CSRF_HEADER) {
         return Err("calls of the console need the header Roost-Console");
     }
-    // Browsers send it only with TLS and to loopback. Origin and Host differ behind many proxies, so they are no test.
+    // Browsers send this header only over TLS or to loopback. Comparing Origin to Host would fail behind many proxies.
     match headers.get("sec-fetch-site") {
         Some(site) if site != "same-origin" => Err("the console answers only its own pages"),
         _ => Ok(()),
     }
 }
 
-/// Returns whether the browser itself has addressed this machine. A page whose name was made to resolve to loopback has
-/// not, and neither has the visitor of a proxy that runs here.
+/// Returns whether the browser addressed a loopback host directly. This excludes a page whose domain was rebound to
+/// loopback, and a request forwarded by a reverse proxy on this machine.
 pub fn is_loopback(headers: &HeaderMap) -> bool {
-    let names_loopback = |value: &header::HeaderValue| {
+    let is_local = |value: &header::HeaderValue| {
         let uri = Uri::try_from(value.as_bytes()).ok();
         uri.as_ref().and_then(Uri::host).is_some_and(is_loopback_host)
     };
     let is_forwarded = ["forwarded", "x-forwarded-for", "x-real-ip"].iter().any(|name| headers.contains_key(*name));
-    !is_forwarded
-        && headers.get(header::HOST).is_some_and(names_loopback)
-        && headers.get(header::ORIGIN).is_none_or(names_loopback)
+    !is_forwarded && headers.get(header::HOST).is_some_and(is_local) && headers.get(header::ORIGIN).is_none_or(is_local)
 }
 
 fn is_loopback_host(host: &str) -> bool {
@@ -47,9 +45,9 @@ mod tests {
 
     #[test]
     fn only_a_marked_request_of_the_same_origin_passes() {
-        assert!(check(&headers(&[(MARK, "1")])).is_ok());
-        assert!(check(&headers(&[(MARK, "1"), ("sec-fetch-site", "same-origin")])).is_ok());
-        assert!(check(&headers(&[(MARK, "1"), ("sec-fetch-site", "same-site")])).is_err(), "another port");
+        assert!(check(&headers(&[(CSRF_HEADER, "1")])).is_ok());
+        assert!(check(&headers(&[(CSRF_HEADER, "1"), ("sec-fetch-site", "same-origin")])).is_ok());
+        assert!(check(&headers(&[(CSRF_HEADER, "1"), ("sec-fetch-site", "same-site")])).is_err(), "another port");
         assert!(check(&headers(&[("sec-fetch-site", "same-origin")])).is_err());
     }
 

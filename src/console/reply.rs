@@ -1,4 +1,4 @@
-//! The form of the console's answers, and the headers that confine its pages.
+//! Builds the console's HTTP responses and their security headers.
 
 use http::header::{self, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
@@ -6,21 +6,20 @@ use serde_json::json;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-/// Pages load only the console's own files, and no other page can frame them. Trusted types make the browser refuse
-/// every way from a text to markup, so a user's text stays text whatever a script does with it.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+/// Pages may load only the console's own files and cannot be framed. Trusted Types make the browser reject every
+/// conversion of a string to markup, so user-supplied text cannot inject HTML even if a script mishandles it.
+const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
-/// Why a request is not answered.
 #[derive(Debug)]
-pub struct Refusal {
+pub struct HttpError {
     status: StatusCode,
     reason: String,
 }
 
-impl Refusal {
+impl HttpError {
     pub fn new(status: StatusCode, reason: impl Into<String>) -> Self {
-        Refusal { status, reason: reason.into() }
+        HttpError { status, reason: reason.into() }
     }
 
     pub fn into_response(self) -> Response<Body> {
@@ -28,39 +27,38 @@ impl Refusal {
     }
 }
 
-impl From<Status> for Refusal {
+impl From<Status> for HttpError {
     fn from(status: Status) -> Self {
         match status.code() {
-            Code::Unauthenticated => Refusal::new(StatusCode::UNAUTHORIZED, status.message()),
-            _ => Refusal::new(StatusCode::SERVICE_UNAVAILABLE, status.message()),
+            Code::Unauthenticated => HttpError::new(StatusCode::UNAUTHORIZED, status.message()),
+            _ => HttpError::new(StatusCode::SERVICE_UNAVAILABLE, status.message()),
         }
     }
 }
 
 pub fn json(status: StatusCode, text: String) -> Response<Body> {
     let headers = [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")];
-    with(status, &headers, Body::new(text))
+    build(status, &headers, Body::new(text))
 }
 
-pub fn with(status: StatusCode, headers: &[(HeaderName, &'static str)], body: Body) -> Response<Body> {
+pub fn build(status: StatusCode, headers: &[(HeaderName, &'static str)], body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
-    add(&mut response, headers);
+    add_headers(&mut response, headers);
     response
 }
 
-/// Adds the headers that every answer has.
-pub fn guarded(mut response: Response<Body>) -> Response<Body> {
+pub fn with_security_headers(mut response: Response<Body>) -> Response<Body> {
     let headers = [
-        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CONTENT_SECURITY_POLICY, CSP),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "same-origin"),
     ];
-    add(&mut response, &headers);
+    add_headers(&mut response, &headers);
     response
 }
 
-fn add(response: &mut Response<Body>, headers: &[(HeaderName, &'static str)]) {
+fn add_headers(response: &mut Response<Body>, headers: &[(HeaderName, &'static str)]) {
     let pairs = headers.iter().map(|(name, value)| (name.clone(), HeaderValue::from_static(value)));
     response.headers_mut().extend(pairs);
 }

@@ -1,7 +1,7 @@
-//! What the coordinators of a running node share. [`cluster`] is the path to the log and the leader, and [`state`] the
-//! state machine behind it.
+//! The infrastructure shared by all coordinators of a node. [`cluster`] gives access to the Raft log and the leader,
+//! and [`state`] is the replicated state machine.
 //!
-//! Modules may use only those above them in this list, which a test checks.
+//! A module may depend only on the modules declared above it. A test enforces this.
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub use roost_state_machine::{error, limits, pb, state};
@@ -35,7 +35,7 @@ pub mod services;
 #[allow(clippy::unwrap_used, clippy::panic, reason = "only tests use it")]
 pub mod testing;
 
-/// The version of Milvus whose API Roost implements. Milvus' nodes compare it, and clients while no node is known.
+/// The Milvus version whose API Roost implements. Milvus' nodes check it, and clients see it until a node registers.
 pub const MILVUS_VERSION: &str = "2.6.20";
-/// The same with Roost's own version, for operators.
+/// The Milvus version combined with Roost's own version, as shown to operators.
 pub const VERSION: &str = concat!("2.6.20-roost-", env!("CARGO_PKG_VERSION"));

@@ -1,4 +1,4 @@
-//! An in-memory replica of one node for unit tests, which decide whether it leads.
+//! An in-memory Raft node for unit tests. The test controls whether it is the leader.
 
 use std::io;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use roost_raft::apply::AppliedEvents;
 use roost_raft::kv::{MemTables, Txn};
-use roost_raft::machine::{ApplyContext, Machine, Sweeper};
+use roost_raft::machine::{ApplyContext, Machine, RowSweeper};
 use roost_raft::system::{self, SystemCommand};
 use roost_raft::types::Leadership;
 use tokio::sync::{broadcast, watch};
@@ -17,57 +17,57 @@ use crate::cluster::call::Call;
 use crate::cluster::leader::Leader;
 use crate::cluster::leader::clock::{GuardedClock, SystemClock};
 use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::{Applied, ChangeFeed, Error, Peer, Proposal, Replica};
+use crate::cluster::raft_node::{AppliedCommand, ChangeFeed, ClusterMember, Proposal, RaftNode, RaftNodeError};
 use crate::state::keyspace::HistorySweeper;
 use crate::state::{Event, Roost, View};
 
-/// Event batches that a subscriber may fall behind. The number is small so that tests reach it.
+/// Number of event batches by which a subscriber may lag. It is small, so that tests can exceed it.
 const EVENTS_MAX: usize = 64;
 
-/// Applies proposals to in-memory tables, which several replicas may share.
-pub struct SoloReplica {
+/// Applies proposals to in-memory tables, which several nodes may share.
+pub struct SoloRaftNode {
     pub id: u64,
-    tables: Arc<Mutex<Tables>>,
+    tables: Arc<Mutex<SharedTables>>,
     leadership: watch::Sender<Leadership>,
     /// While set, proposals are executed but reported as unknown.
-    pub lose_answers: AtomicBool,
+    pub lose_replies: AtomicBool,
     /// While set, proposals never complete.
     pub stall: AtomicBool,
     /// While set, proposals are rejected as by a cluster with an outdated member.
     pub outdated: AtomicBool,
-    /// Number of proposals that were rejected for this reason.
-    pub refused: AtomicU64,
+    /// Number of proposals that were rejected because of `outdated`.
+    pub rejected_count: AtomicU64,
     /// The apply version of the oldest member. Newer commands are rejected.
     pub apply_version_max: AtomicU32,
-    /// While set, this node has a successor of which it does not know. Counts the checks that failed for this reason.
+    /// While set, this node has been deposed without knowing it. The value counts the leadership checks that failed.
     pub deposed: Mutex<Option<u64>>,
     /// Simulates a member that has raised NOSPACE.
     pub disk_full: AtomicBool,
     pub alarms: Mutex<Vec<roost_raft::system::Alarm>>,
-    pub members: Mutex<Vec<Peer>>,
+    pub members: Mutex<Vec<ClusterMember>>,
     pub cluster: Mutex<String>,
 }
 
-pub struct Tables {
-    /// Views share them until the next write.
+pub struct SharedTables {
+    /// Copied on write, so that views can share the rows.
     rows: Arc<MemTables>,
     index: u64,
-    /// The current leader's term. Proposals and checks of a deposed replica fail even before it notices.
+    /// The current leader's term. Proposals and checks of a deposed node fail even before it notices.
     term: u64,
     events: broadcast::Sender<Arc<AppliedEvents<Event>>>,
     all_events: broadcast::Sender<Arc<AppliedEvents<Event>>>,
 }
 
-impl Default for Tables {
+impl Default for SharedTables {
     fn default() -> Self {
         let (events, all_events) = (broadcast::Sender::new(EVENTS_MAX), broadcast::Sender::new(EVENTS_MAX));
-        Tables { rows: Arc::default(), index: 0, term: 0, events, all_events }
+        SharedTables { rows: Arc::default(), index: 0, term: 0, events, all_events }
     }
 }
 
-impl Tables {
+impl SharedTables {
     fn publish(&self, events: Vec<Event>) {
-        let common = !events.is_empty() && events.iter().all(Event::is_of_plain_keys);
+        let common = !events.is_empty() && events.iter().all(Event::is_non_session_key_change);
         let batch = Arc::new(AppliedEvents { index: self.index, events });
         let _ = self.all_events.send(batch.clone());
         if !common {
@@ -76,20 +76,20 @@ impl Tables {
     }
 }
 
-impl SoloReplica {
+impl SoloRaftNode {
     pub fn new() -> Arc<Self> {
-        Self::sharing(1, Arc::default())
+        Self::with_tables(1, Arc::default())
     }
 
-    pub fn sharing(id: u64, tables: Arc<Mutex<Tables>>) -> Arc<Self> {
-        Arc::new(SoloReplica {
+    pub fn with_tables(id: u64, tables: Arc<Mutex<SharedTables>>) -> Arc<Self> {
+        Arc::new(SoloRaftNode {
             id,
             tables,
             leadership: watch::Sender::new(Leadership::default()),
-            lose_answers: AtomicBool::new(false),
+            lose_replies: AtomicBool::new(false),
             stall: AtomicBool::new(false),
             outdated: AtomicBool::new(false),
-            refused: AtomicU64::new(0),
+            rejected_count: AtomicU64::new(0),
             apply_version_max: AtomicU32::new(Roost::APPLY_VERSION),
             deposed: Mutex::default(),
             disk_full: AtomicBool::new(false),
@@ -104,10 +104,10 @@ impl SoloReplica {
         self.leadership.send_replace(Leadership { term, leader: Some(self.id), is_self: true });
     }
 
-    /// Begins to lead with a clock that has settled, and returns what a task of that term gets.
+    /// Becomes the leader with a verified clock, and returns the handle for that term's tasks.
     pub fn leader(self: &Arc<Self>, term: u64) -> Leader {
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
-        clock.settled_for(term);
+        clock.mark_verified(term);
         self.lead(term);
         Leader::new(Proposer::new(self.clone(), clock), term)
     }
@@ -116,7 +116,7 @@ impl SoloReplica {
         self.leadership.send_replace(Leadership { term, leader, is_self: false });
     }
 
-    /// Writes rows like another part of the state machine.
+    /// Writes rows directly, standing in for another part of the state machine.
     pub fn write(&self, change: impl FnOnce(&mut Txn<'_>) -> Vec<Event>) {
         let mut tables = self.tables.lock();
         tables.index += 1;
@@ -128,13 +128,13 @@ impl SoloReplica {
         tables.publish(events);
     }
 
-    /// Makes the tables those of a cluster that began with an older apply version.
+    /// Simulates a cluster that was created with an older apply version.
     pub fn upgrade_from(&self, older: u32) {
         self.raise_apply_version(older);
         self.raise_apply_version(Roost::APPLY_VERSION);
     }
 
-    /// Records the version in the tables. Proposals are applied with the newest one all the same.
+    /// Records the version in the tables. Proposals are still applied with the newest version.
     pub fn raise_apply_version(&self, version: u32) {
         self.write(|txn| {
             system::apply(&SystemCommand::RaiseApplyVersion { version }, txn).unwrap();
@@ -143,34 +143,34 @@ impl SoloReplica {
     }
 
     /// Publishes the event for an installed snapshot, which replaces all rows.
-    pub fn installed(&self) {
+    pub fn notify_snapshot_installed(&self) {
         self.tables.lock().publish(Vec::new());
     }
 
-    fn leading(&self) -> Option<u64> {
+    fn leader_term(&self) -> Option<u64> {
         let seen = *self.leadership.borrow();
         (seen.is_self && self.tables.lock().term == seen.term).then_some(seen.term)
     }
 }
 
 #[tonic::async_trait]
-impl Replica for SoloReplica {
+impl RaftNode for SoloRaftNode {
     fn node_id(&self) -> u64 {
         self.id
     }
 
-    async fn propose(&self, proposal: Proposal) -> Result<Applied, Error> {
+    async fn propose(&self, proposal: Proposal) -> Result<AppliedCommand, RaftNodeError> {
         while self.stall.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let apply_version = self.apply_version_max.load(Ordering::Relaxed);
         if self.outdated.load(Ordering::Relaxed) || proposal.min_apply_version > apply_version {
-            self.refused.fetch_add(1, Ordering::Relaxed);
-            return Err(Error::Refused("a member is too old".into()));
+            self.rejected_count.fetch_add(1, Ordering::Relaxed);
+            return Err(RaftNodeError::Unsupported("a member is too old".into()));
         }
-        let term = self.leading().ok_or(Error::NotLeader)?;
+        let term = self.leader_term().ok_or(RaftNodeError::NotLeader)?;
         if proposal.term.is_some_and(|named| named != term) {
-            return Err(Error::NotLeader);
+            return Err(RaftNodeError::NotLeader);
         }
         let mut tables = self.tables.lock();
         tables.index += 1;
@@ -179,20 +179,20 @@ impl Replica for SoloReplica {
         let (reply, rows) = {
             let mut txn = Txn::new(tables.rows.as_ref());
             let reply = Roost.apply(&context, &proposal.command, &mut txn, &mut events).unwrap();
-            assert!(!txn.is_doubted(), "{:?}", crate::state::invariant::alarms(&txn));
+            assert!(!txn.is_suspect(), "{:?}", crate::state::invariant::alarms(&txn));
             (reply, txn.into_rows())
         };
         Arc::make_mut(&mut tables.rows).commit(rows);
         if !events.is_empty() {
             tables.publish(events);
         }
-        if self.lose_answers.load(Ordering::Relaxed) {
-            return Err(Error::Unknown("the test lost the answer".into()));
+        if self.lose_replies.load(Ordering::Relaxed) {
+            return Err(RaftNodeError::Unknown("the test lost the answer".into()));
         }
-        Ok(Applied { index: context.index, term, reply })
+        Ok(AppliedCommand { index: context.index, term, reply })
     }
 
-    async fn swept(&self, _index: u64) {
+    async fn wait_compacted(&self, _index: u64) {
         let apply_version = self.apply_version_max.load(Ordering::Relaxed);
         let (mut tables, mut sweeper) = (self.tables.lock(), HistorySweeper::default());
         while let Some(batch) = sweeper.step(tables.rows.as_ref(), apply_version).unwrap() {
@@ -200,9 +200,9 @@ impl Replica for SoloReplica {
         }
     }
 
-    async fn read_barrier(&self, _deadline: Instant) -> Result<u64, Error> {
+    async fn read_barrier(&self, _deadline: Instant) -> Result<u64, RaftNodeError> {
         if self.leadership.borrow().leader.is_none() {
-            return Err(Error::NoQuorum("no leader".into()));
+            return Err(RaftNodeError::NoQuorum("no leader".into()));
         }
         Ok(self.tables.lock().index)
     }
@@ -223,16 +223,16 @@ impl Replica for SoloReplica {
         self.leadership.subscribe()
     }
 
-    async fn confirm_leader(&self, term: u64) -> Result<(), Error> {
+    async fn confirm_leader(&self, term: u64) -> Result<(), RaftNodeError> {
         tokio::task::yield_now().await;
         if let Some(failed) = self.deposed.lock().as_mut() {
             *failed += 1;
-            return Err(Error::NotLeader);
+            return Err(RaftNodeError::NotLeader);
         }
-        if self.leading() == Some(term) { Ok(()) } else { Err(Error::NotLeader) }
+        if self.leader_term() == Some(term) { Ok(()) } else { Err(RaftNodeError::NotLeader) }
     }
 
-    fn members(&self) -> Vec<Peer> {
+    fn members(&self) -> Vec<ClusterMember> {
         self.members.lock().clone()
     }
 
@@ -240,7 +240,7 @@ impl Replica for SoloReplica {
         self.alarms.lock().clone()
     }
 
-    fn disk_full(&self) -> bool {
+    fn is_disk_full(&self) -> bool {
         self.disk_full.load(Ordering::Relaxed)
     }
 
@@ -248,9 +248,9 @@ impl Replica for SoloReplica {
         self.cluster.lock().clone()
     }
 
-    async fn hand_over(&self) {}
+    async fn transfer_leadership(&self) {}
 
-    async fn failed(&self) -> String {
+    async fn wait_failed(&self) -> String {
         std::future::pending().await
     }
 
@@ -264,9 +264,9 @@ pub fn call() -> Call {
 }
 
 /// Waits until the condition holds, and returns false if it does not within a minute.
-pub async fn holds_soon(mut holds: impl AsyncFnMut() -> bool) -> bool {
+pub async fn eventually(mut condition: impl AsyncFnMut() -> bool) -> bool {
     let waiting = async {
-        while !holds().await {
+        while !condition().await {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
@@ -274,6 +274,6 @@ pub async fn holds_soon(mut holds: impl AsyncFnMut() -> bool) -> bool {
 }
 
 /// Waits until the condition holds, and fails with `what` if it does not.
-pub async fn soon(what: &str, mut holds: impl FnMut() -> bool) {
-    assert!(holds_soon(async || holds()).await, "timed out: {what}");
+pub async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    assert!(eventually(async || condition()).await, "timed out: {what}");
 }

@@ -1,25 +1,25 @@
-//! `roostctl alarm list|disarm`.
+//! `roostctl alarm list|disarm`: lists and clears the cluster's alarms.
 
 use clap::Subcommand;
 use serde::Serialize;
 
 use super::Context;
 use super::confirm::confirm;
-use super::exit::Failure;
+use super::exit::CtlError;
 use super::output::{Report, warn};
-use super::view::{AlarmView, alarm_table, views};
+use super::view::{AlarmView, alarm_table, to_views};
 use roost_core::pb::admin::{AlarmDisarmRequest, AlarmListRequest};
 
-const JSON: &str = "JSON: {\"alarms\": [{\"kind\", \"node_id\", \"message\"}]}";
+const JSON_HELP: &str = "JSON: {\"alarms\": [{\"kind\", \"node_id\", \"message\"}]}";
 const KINDS: [&str; 3] = ["NOSPACE", "CORRUPT", "INVARIANT"];
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// List the raised alarms
-    #[command(after_help = JSON)]
+    #[command(after_help = JSON_HELP)]
     List,
     /// Clear alarms whose cause is gone; prints the cleared alarms
-    #[command(after_help = JSON)]
+    #[command(after_help = JSON_HELP)]
     Disarm {
         /// Only alarms of this kind: NOSPACE, CORRUPT or INVARIANT
         #[arg(long)]
@@ -30,32 +30,32 @@ pub enum Command {
     },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::List => list(context).await,
-        Command::Disarm { kind, node } => disarm(context, kind, node).await,
+        Command::List => list(ctx).await,
+        Command::Disarm { kind, node } => disarm(ctx, kind, node).await,
     }
 }
 
-async fn list(context: &Context) -> Result<(), Failure> {
-    let session = context.dialer.any().await?;
-    let rpc = session.call(AlarmListRequest {}, async |mut client, it| client.alarm_list(it).await);
-    let alarms = Alarms { alarms: views(rpc.await?.alarms) };
-    context.output.print(&alarms)
+async fn list(ctx: &Context) -> Result<(), CtlError> {
+    let session = ctx.dialer.any_node().await?;
+    let rpc = session.call_admin(AlarmListRequest {}, async |mut client, req| client.alarm_list(req).await);
+    let alarms = Alarms { alarms: to_views(rpc.await?.alarms) };
+    ctx.output.print(&alarms)
 }
 
-async fn disarm(context: &Context, kind: Option<String>, node: Option<u64>) -> Result<(), Failure> {
+async fn disarm(ctx: &Context, kind: Option<String>, node: Option<u64>) -> Result<(), CtlError> {
     let kind = kind.map(|kind| kind.to_ascii_uppercase());
     if let Some(kind) = kind.as_deref().filter(|kind| !KINDS.contains(kind)) {
         warn(&format!("--kind {kind} is unknown; known are {}", KINDS.join(", ")));
     }
-    let what = kind.as_deref().unwrap_or("every");
-    let whose = node.map_or_else(String::new, |node| format!(" of node {node}"));
-    confirm(context.yes, &format!("Clear {what} alarm{whose}? Writes that it blocked will resume."))?;
+    let kind_label = kind.as_deref().unwrap_or("every");
+    let node_suffix = node.map_or_else(String::new, |node| format!(" of node {node}"));
+    confirm(ctx.yes, &format!("Clear {kind_label} alarm{node_suffix}? Writes that it blocked will resume."))?;
     let request = AlarmDisarmRequest { kind: kind.unwrap_or_default(), node_id: node.unwrap_or_default() };
-    let rpc = context.dialer.on_leader(request, async |mut client, it| client.alarm_disarm(it).await);
-    let alarms = Alarms { alarms: views(rpc.await?.alarms) };
-    context.output.print(&alarms)
+    let rpc = ctx.dialer.call_leader(request, async |mut client, req| client.alarm_disarm(req).await);
+    let alarms = Alarms { alarms: to_views(rpc.await?.alarms) };
+    ctx.output.print(&alarms)
 }
 
 #[derive(Debug, Serialize)]

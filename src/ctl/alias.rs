@@ -1,12 +1,12 @@
-//! `roostctl alias list|describe|create|alter|drop`.
+//! `roostctl alias list|describe|create|alter|drop`: manages collection aliases.
 
 use clap::Subcommand;
 use serde::Serialize;
 
 use super::Context;
 use super::confirm::confirm;
-use super::exit::Failure;
-use super::output::{Done, Report, facts, warn};
+use super::exit::CtlError;
+use super::output::{DoneReport, Report, format_pairs, warn};
 use roost_core::pb::milvus::{
     AlterAliasRequest, CreateAliasRequest, DescribeAliasRequest, DropAliasRequest, ListAliasesRequest,
 };
@@ -25,14 +25,14 @@ pub enum Command {
         #[arg(long)]
         collection: Option<String>,
         #[command(flatten)]
-        place: DatabaseArg,
+        scope: DatabaseArg,
     },
     /// Show the collection that an alias refers to
     #[command(after_help = DESCRIBE_JSON)]
     Describe {
         alias: String,
         #[command(flatten)]
-        place: DatabaseArg,
+        scope: DatabaseArg,
     },
     /// Create an alias for a collection
     #[command(after_help = DONE_JSON)]
@@ -42,7 +42,7 @@ pub enum Command {
         #[arg(long)]
         collection: String,
         #[command(flatten)]
-        place: DatabaseArg,
+        scope: DatabaseArg,
     },
     /// Point an alias to another collection
     #[command(after_help = DONE_JSON)]
@@ -52,14 +52,14 @@ pub enum Command {
         #[arg(long)]
         collection: String,
         #[command(flatten)]
-        place: DatabaseArg,
+        scope: DatabaseArg,
     },
     /// Drop an alias; succeeds if it does not exist
     #[command(after_help = DONE_JSON)]
     Drop {
         alias: String,
         #[command(flatten)]
-        place: DatabaseArg,
+        scope: DatabaseArg,
     },
 }
 
@@ -72,7 +72,7 @@ pub struct DatabaseArg {
 }
 
 impl DatabaseArg {
-    /// Warns about a `--db` that only says where `--collection` is, if there is no such option.
+    /// Warns if `--db` is given without `--collection`, because its only purpose is to qualify the collection name.
     pub fn warn_if_unused(&self, collection: Option<&str>) {
         if collection.is_none() && self.db != DEFAULT_DATABASE {
             warn("--db has no effect without --collection: the command covers all databases");
@@ -80,54 +80,55 @@ impl DatabaseArg {
     }
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::List { collection, place } => list(context, place.db, collection.unwrap_or_default()).await,
-        Command::Describe { alias, place } => describe(context, place.db, alias).await,
-        Command::Create { alias, collection, place } => create(context, place.db, collection, &alias).await,
-        Command::Alter { alias, collection, place } => alter(context, place.db, collection, &alias).await,
-        Command::Drop { alias, place } => drop(context, place.db, &alias).await,
+        Command::List { collection, scope } => list(ctx, scope.db, collection.unwrap_or_default()).await,
+        Command::Describe { alias, scope } => describe(ctx, scope.db, alias).await,
+        Command::Create { alias, collection, scope } => create(ctx, scope.db, collection, &alias).await,
+        Command::Alter { alias, collection, scope } => alter(ctx, scope.db, collection, &alias).await,
+        Command::Drop { alias, scope } => drop(ctx, scope.db, &alias).await,
     }
 }
 
-fn done(context: &Context, name: &str, done: &'static str) -> Result<(), Failure> {
-    context.output.print(&Done { kind: "alias", name, done })
+fn print_done(ctx: &Context, name: &str, done: &'static str) -> Result<(), CtlError> {
+    ctx.output.print(&DoneReport { kind: "alias", name, done })
 }
 
-async fn list(context: &Context, db_name: String, collection_name: String) -> Result<(), Failure> {
-    let session = context.dialer.any().await?;
+async fn list(ctx: &Context, db_name: String, collection_name: String) -> Result<(), CtlError> {
+    let session = ctx.dialer.any_node().await?;
     let request = ListAliasesRequest { db_name, collection_name, ..Default::default() };
-    let aliases = session.ask(request, async |mut client, it| client.list_aliases(it).await).await?.aliases;
-    context.output.print(&Aliases { aliases })
+    let aliases =
+        session.call_rootcoord(request, async |mut client, req| client.list_aliases(req).await).await?.aliases;
+    ctx.output.print(&Aliases { aliases })
 }
 
-async fn describe(context: &Context, db_name: String, alias: String) -> Result<(), Failure> {
-    let session = context.dialer.any().await?;
+async fn describe(ctx: &Context, db_name: String, alias: String) -> Result<(), CtlError> {
+    let session = ctx.dialer.any_node().await?;
     let request = DescribeAliasRequest { db_name, alias, ..Default::default() };
-    let found = session.ask(request, async |mut client, it| client.describe_alias(it).await).await?;
-    context.output.print(&Alias { alias: found.alias, database: found.db_name, collection: found.collection })
+    let response = session.call_rootcoord(request, async |mut client, req| client.describe_alias(req).await).await?;
+    ctx.output.print(&Alias { alias: response.alias, database: response.db_name, collection: response.collection })
 }
 
-async fn create(context: &Context, db_name: String, collection_name: String, alias: &str) -> Result<(), Failure> {
-    let session = context.dialer.with_leader().await?;
+async fn create(ctx: &Context, db_name: String, collection_name: String, alias: &str) -> Result<(), CtlError> {
+    let session = ctx.dialer.with_leader().await?;
     let request = CreateAliasRequest { db_name, collection_name, alias: alias.to_owned(), ..Default::default() };
-    session.ask(request, async |mut client, it| client.create_alias(it).await).await?;
-    done(context, alias, "created")
+    session.call_rootcoord(request, async |mut client, req| client.create_alias(req).await).await?;
+    print_done(ctx, alias, "created")
 }
 
-async fn alter(context: &Context, db_name: String, collection_name: String, alias: &str) -> Result<(), Failure> {
-    let session = context.dialer.with_leader().await?;
+async fn alter(ctx: &Context, db_name: String, collection_name: String, alias: &str) -> Result<(), CtlError> {
+    let session = ctx.dialer.with_leader().await?;
     let request = AlterAliasRequest { db_name, collection_name, alias: alias.to_owned(), ..Default::default() };
-    session.ask(request, async |mut client, it| client.alter_alias(it).await).await?;
-    done(context, alias, "altered")
+    session.call_rootcoord(request, async |mut client, req| client.alter_alias(req).await).await?;
+    print_done(ctx, alias, "altered")
 }
 
-async fn drop(context: &Context, db_name: String, alias: &str) -> Result<(), Failure> {
-    confirm(context.yes, &format!("Drop alias {alias} of database {db_name}?"))?;
-    let session = context.dialer.with_leader().await?;
+async fn drop(ctx: &Context, db_name: String, alias: &str) -> Result<(), CtlError> {
+    confirm(ctx.yes, &format!("Drop alias {alias} of database {db_name}?"))?;
+    let session = ctx.dialer.with_leader().await?;
     let request = DropAliasRequest { db_name, alias: alias.to_owned(), ..Default::default() };
-    session.ask(request, async |mut client, it| client.drop_alias(it).await).await?;
-    done(context, alias, "dropped")
+    session.call_rootcoord(request, async |mut client, req| client.drop_alias(req).await).await?;
+    print_done(ctx, alias, "dropped")
 }
 
 #[derive(Debug, Serialize)]
@@ -153,7 +154,7 @@ struct Alias {
 
 impl Report for Alias {
     fn table(&self) -> String {
-        facts(&[
+        format_pairs(&[
             ("alias", self.alias.clone()),
             ("database", self.database.clone()),
             ("collection", self.collection.clone()),

@@ -1,5 +1,5 @@
-//! `roostctl backup now|list|verify|restore|skip-wal|remove`. With a node's configuration, `list`, `verify` and
-//! `restore` read `backup.url` themselves and need no cluster.
+//! `roostctl backup now|list|verify|restore|skip-wal|remove`. Given a node's configuration, `list`, `verify` and
+//! `restore` read `backup.url` directly and need no running cluster.
 
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
@@ -11,20 +11,20 @@ use tonic::{Request, Response, Status};
 
 use super::Context;
 use super::confirm::confirm;
-use super::data::time;
-use super::exit::{Failure, one_line};
+use super::data::format_time;
+use super::exit::{CtlError, one_line};
 use super::limits;
 use super::node_config::ConfigFiles;
-use super::output::{Done, Report, facts, table, warn};
-use super::session::Secured;
-use super::snapshot::restore::{NodeArgs, Restored as RestoredNode};
+use super::output::{DoneReport, Report, format_pairs, table, warn};
+use super::session::AuthChannel;
+use super::snapshot::restore::{NodeArgs, RestoredNode};
 use roost_core::client::data::SkipWalRequest;
 use roost_core::config::Config;
 use roost_core::pb::backup::backups_client::BackupsClient;
 use roost_core::pb::backup::*;
 use roost_core::pb::store::Backup;
 use roost_core::state::backup::parse_name;
-use roost_core::vault::{self, SCRATCH, Scratch, Vault};
+use roost_core::vault::{self, BackupStore, SCRATCH_DIR, ScratchDir};
 
 const NOW_JSON: &str = "\
 Waits until the backup is verified. --timeout limits each wait for the leader, not the whole backup.
@@ -84,208 +84,213 @@ pub enum Command {
     Remove { name: String },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::Now => context.output.print(&now(context).await?),
-        Command::List { files } if !files.are_given() => {
-            let ListBackupsResponse { backups, missing, .. } = kept(context).await?;
-            let line = |backup: Backup| Line { missing: missing.contains(&backup.name), ..Line::from(backup) };
-            context.output.print(&List { backups: backups.into_iter().map(line).collect() })
+        Command::Now => ctx.output.print(&backup_now(ctx).await?),
+        Command::List { files } if !files.is_set() => {
+            let ListBackupsResponse { backups, missing, .. } = list_backups(ctx).await?;
+            let to_view =
+                |backup: Backup| BackupView { missing: missing.contains(&backup.name), ..BackupView::from(backup) };
+            ctx.output.print(&BackupList { backups: backups.into_iter().map(to_view).collect() })
         }
         Command::List { files } => {
-            let (backups, unreadable) = open(&files.load(None, None)?).await?.backups().await.map_err(failed)?;
-            unreadable.iter().for_each(|why| warn(why));
-            context.output.print(&List { backups: backups.into_iter().map(Line::from).collect() })
+            let (backups, unreadable) =
+                open_store(&files.load(None, None)?).await?.backups().await.map_err(to_error)?;
+            unreadable.iter().for_each(|reason| warn(reason));
+            ctx.output.print(&BackupList { backups: backups.into_iter().map(BackupView::from).collect() })
         }
-        Command::Verify { name, files } if !files.are_given() => {
-            report(context, verify_on_leader(context, name).await?)
+        Command::Verify { name, files } if !files.is_set() => {
+            print_verification(ctx, verify_on_leader(ctx, name).await?)
         }
-        Command::Verify { name, files } => report(context, verify_here(&files.load(None, None)?, name).await?),
-        Command::Restore { name, node } => restore(context, name, &node).await,
-        Command::SkipWal => skip_wal(context).await,
+        Command::Verify { name, files } => {
+            print_verification(ctx, verify_offline(&files.load(None, None)?, name).await?)
+        }
+        Command::Restore { name, node } => restore(ctx, name, &node).await,
+        Command::SkipWal => skip_wal(ctx).await,
         Command::Remove { name } => {
-            confirm(context.yes, &format!("Remove backup {}?", one_line(&name)))?;
-            let (session, asked) = (context.dialer.with_leader().await?, RemoveBackupRequest { name: name.clone() });
-            session.of(asked, async |channel, it| client(channel).remove_backup(it).await).await?;
-            context.output.print(&Done { kind: "backup", name: &name, done: "removed" })
+            confirm(ctx.yes, &format!("Remove backup {}?", one_line(&name)))?;
+            let (session, request) = (ctx.dialer.with_leader().await?, RemoveBackupRequest { name: name.clone() });
+            session.call(request, async |channel, req| client(channel).remove_backup(req).await).await?;
+            ctx.output.print(&DoneReport { kind: "backup", name: &name, done: "removed" })
         }
     }
 }
 
-fn client(channel: Secured) -> BackupsClient<Secured> {
+fn client(channel: AuthChannel) -> BackupsClient<AuthChannel> {
     BackupsClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX)
 }
 
-fn failed(why: String) -> Failure {
-    Failure::Failed(one_line(&why))
+fn to_error(reason: String) -> CtlError {
+    CtlError::Failed(one_line(&reason))
 }
 
-/// Makes a call that may be repeated. It outlasts the loss of a node, within the timeout.
-async fn ask<Q: Clone, A, F>(
-    context: &Context,
+/// Makes an idempotent call and retries it until the timeout, so that it survives a node failure.
+async fn call_with_retry<Q: Clone, A, F>(
+    ctx: &Context,
     message: Q,
-    rpc: impl Fn(BackupsClient<Secured>, Request<Q>) -> F,
-) -> Result<A, Failure>
+    rpc: impl Fn(BackupsClient<AuthChannel>, Request<Q>) -> F,
+) -> Result<A, CtlError>
 where
     F: Future<Output = Result<Response<A>, Status>>,
 {
-    let deadline = Instant::now() + context.dialer.timeout;
+    let deadline = Instant::now() + ctx.dialer.timeout;
     loop {
-        let session = context.dialer.with_leader_until(deadline).await?;
+        let session = ctx.dialer.with_leader_until(deadline).await?;
         let call = async |channel, request| match rpc(client(channel), request).await {
-            Err(status) if is_passing(&status) && limits::may_retry(deadline) => Ok(Response::new(None)),
-            answer => answer.map(|answer| answer.map(Some)),
+            Err(status) if is_transient(&status) && limits::may_retry(deadline) => Ok(Response::new(None)),
+            response => response.map(|response| response.map(Some)),
         };
-        match session.of(message.clone(), call).await? {
-            Some(answer) => return Ok(answer),
-            None => sleep(limits::CTL_RETRY_PAUSE).await,
+        match session.call(message.clone(), call).await? {
+            Some(response) => return Ok(response),
+            None => sleep(limits::CTL_RETRY_DELAY).await,
         }
     }
 }
 
-fn is_passing(status: &Status) -> bool {
+fn is_transient(status: &Status) -> bool {
     status.code() == tonic::Code::Unavailable || super::exit::is_transport(status)
 }
 
-async fn kept(context: &Context) -> Result<ListBackupsResponse, Failure> {
-    ask(context, ListBackupsRequest {}, async |mut client, it| client.list_backups(it).await).await
+async fn list_backups(ctx: &Context) -> Result<ListBackupsResponse, CtlError> {
+    call_with_retry(ctx, ListBackupsRequest {}, async |mut client, req| client.list_backups(req).await).await
 }
 
-async fn now(context: &Context) -> Result<Line, Failure> {
-    let asked = StartBackupRequest {};
-    let wanted = ask(context, asked, async |mut client, it| client.start_backup(it).await).await?.number;
+async fn backup_now(ctx: &Context) -> Result<BackupView, CtlError> {
+    let request = StartBackupRequest {};
+    let min_number =
+        call_with_retry(ctx, request, async |mut client, req| client.start_backup(req).await).await?.number;
     loop {
-        let ListBackupsResponse { backups, book, .. } = kept(context).await?;
-        let book = book.unwrap_or_default();
-        let suits = |(series, number): (&str, u64)| series == book.series && number >= wanted;
-        if let Some(backup) = backups.into_iter().rfind(|backup| parse_name(&backup.name).is_some_and(suits)) {
-            return Ok(Line::from(backup));
+        let ListBackupsResponse { backups, book: state, .. } = list_backups(ctx).await?;
+        let state = state.unwrap_or_default();
+        let is_requested = |(series, number): (&str, u64)| series == state.series && number >= min_number;
+        if let Some(backup) = backups.into_iter().rfind(|backup| parse_name(&backup.name).is_some_and(is_requested)) {
+            return Ok(BackupView::from(backup));
         }
-        if book.failed_number >= wanted && !book.failure.is_empty() {
-            return Err(failed(format!("the backup has failed: {}", book.failure)));
+        if state.failed_number >= min_number && !state.failure.is_empty() {
+            return Err(to_error(format!("the backup has failed: {}", state.failure)));
         }
-        if book.wanted == 0 {
-            return Err(failed("the backup was removed at once".to_owned()));
+        if state.wanted == 0 {
+            return Err(to_error("the backup was removed at once".to_owned()));
         }
-        sleep(limits::CTL_RETRY_PAUSE).await;
+        sleep(limits::CTL_RETRY_DELAY).await;
     }
 }
 
-async fn verify_on_leader(context: &Context, name: Option<String>) -> Result<Verification, Failure> {
-    let asked = VerifyBackupRequest { name: name.unwrap_or_default(), ticket: random() };
+async fn verify_on_leader(ctx: &Context, name: Option<String>) -> Result<Verification, CtlError> {
+    let request = VerifyBackupRequest { name: name.unwrap_or_default(), ticket: random() };
     loop {
-        let rpc = ask(context, asked.clone(), async |mut client, it| client.verify_backup(it).await);
+        let rpc = call_with_retry(ctx, request.clone(), async |mut client, req| client.verify_backup(req).await);
         match rpc.await?.verification {
             Some(verification) => return Ok(verification),
-            None => sleep(limits::CTL_RETRY_PAUSE).await,
+            None => sleep(limits::CTL_RETRY_DELAY).await,
         }
     }
 }
 
-async fn verify_here(config: &Config, name: Option<String>) -> Result<Verification, Failure> {
-    let vault = open(config).await?;
-    let found = find(&vault, name).await?;
-    let folder = std::env::temp_dir().join(format!("roost-verify-{:016x}", random()));
-    vault::verify(config, &vault, &found, Scratch::new(folder, None).map_err(failed)?).await.map_err(failed)
+async fn verify_offline(config: &Config, name: Option<String>) -> Result<Verification, CtlError> {
+    let store = open_store(config).await?;
+    let backup = find_backup(&store, name).await?;
+    let dir = std::env::temp_dir().join(format!("roost-verify-{:016x}", random()));
+    vault::verify(config, &store, &backup, ScratchDir::new(dir, None).map_err(to_error)?).await.map_err(to_error)
 }
 
 fn random() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }
 
-fn report(context: &Context, found: Verification) -> Result<(), Failure> {
-    context.output.print(&found)?;
-    match found.missing_files {
+fn print_verification(ctx: &Context, result: Verification) -> Result<(), CtlError> {
+    ctx.output.print(&result)?;
+    match result.missing_files {
         0 => Ok(()),
-        count => Err(failed(format!("the object store lacks {count} files of backup {}", found.name))),
+        count => Err(to_error(format!("the object store lacks {count} files of backup {}", result.name))),
     }
 }
 
-async fn open(config: &Config) -> Result<Vault, Failure> {
-    Vault::open(config).await.map_err(failed)
+async fn open_store(config: &Config) -> Result<BackupStore, CtlError> {
+    BackupStore::open(config).await.map_err(to_error)
 }
 
-async fn find(vault: &Vault, name: Option<String>) -> Result<Backup, Failure> {
+async fn find_backup(store: &BackupStore, name: Option<String>) -> Result<Backup, CtlError> {
     if let Some(name) = name {
-        return vault.backup(&name).await.map_err(failed);
+        return store.backup(&name).await.map_err(to_error);
     }
-    let (backups, unreadable) = vault.backups().await.map_err(failed)?;
+    let (backups, unreadable) = store.backups().await.map_err(to_error)?;
     match unreadable.first() {
-        Some(why) => Err(failed(format!("{why}. It may be the newest backup: name the one you mean"))),
-        None => vault.newest(&backups).await.cloned().map_err(failed),
+        Some(reason) => Err(to_error(format!("{reason}. It may be the newest backup: name the one you mean"))),
+        None => store.newest(&backups).await.cloned().map_err(to_error),
     }
 }
 
-async fn restore(context: &Context, name: Option<String>, node: &NodeArgs) -> Result<(), Failure> {
-    let config = node.configuration()?;
-    let target = node.target_in(&config)?;
-    let vault = open(&config).await?;
-    let is_named = name.is_some();
-    let found = find(&vault, name).await?;
-    target.confirm(context)?;
-    check_files(&config, &vault, &found, &target.data_dir, is_named).await?;
-    let scratch = scratch_in(&target.data_dir)?;
-    vault.download(&found, &scratch.file()).await.map_err(failed)?;
+async fn restore(ctx: &Context, name: Option<String>, node: &NodeArgs) -> Result<(), CtlError> {
+    let config = node.load_config()?;
+    let target = node.target_from_config(&config)?;
+    let store = open_store(&config).await?;
+    let is_explicit = name.is_some();
+    let backup = find_backup(&store, name).await?;
+    target.confirm(ctx)?;
+    check_files(&config, &store, &backup, &target.data_dir, is_explicit).await?;
+    let scratch = create_scratch_dir(&target.data_dir)?;
+    store.download(&backup, &scratch.file()).await.map_err(to_error)?;
     let node = target.restore(&scratch.file())?;
-    context.output.print(&Restored { name: found.name, node })
+    ctx.output.print(&RestoreReport { name: backup.name, node })
 }
 
-/// Only the operator may choose a backup that lacks files. Nodes that chose by what they find could differ.
+/// Rejects a backup with missing files unless the operator named it. An automatic fallback could differ between nodes.
 async fn check_files(
     config: &Config,
-    vault: &Vault,
+    store: &BackupStore,
     backup: &Backup,
     dir: &Path,
-    is_named: bool,
-) -> Result<(), Failure> {
+    is_explicit: bool,
+) -> Result<(), CtlError> {
     let name = &backup.name;
-    match vault::verify(config, vault, backup, scratch_in(dir)?).await {
+    match vault::verify(config, store, backup, create_scratch_dir(dir)?).await {
         Ok(Verification { missing_files: 0, .. }) => {}
-        Ok(Verification { missing_files, .. }) if is_named => {
+        Ok(Verification { missing_files, .. }) if is_explicit => {
             warn(&format!(
                 "the object store lacks {missing_files} files of backup {name}: their collections cannot load"
             ));
         }
         Ok(Verification { missing_files, .. }) => {
-            return Err(failed(format!(
+            return Err(to_error(format!(
                 "the object store lacks {missing_files} files of the newest backup, {name}: find a whole one with \
                  `roostctl backup verify NAME`, and name the one you mean"
             )));
         }
-        Err(why) => warn(&format!("the files of backup {name} are not checked: {}", one_line(&why))),
+        Err(reason) => warn(&format!("the files of backup {name} are not checked: {}", one_line(&reason))),
     }
     Ok(())
 }
 
-/// Returns the loss that skipping causes. It is skipped only if that is the accepted one.
-async fn ask_to_skip(context: &Context, accepted_loss: String) -> Result<String, Failure> {
-    let (session, asked) = (context.dialer.with_leader().await?, SkipWalRequest { accepted_loss });
-    Ok(session.of(asked, async |channel, it| super::data::client(channel).skip_wal(it).await).await?.loss)
+/// Returns the data loss that skipping the WAL causes. The WAL is skipped only if that equals `accepted_loss`.
+async fn send_skip_wal(ctx: &Context, accepted_loss: String) -> Result<String, CtlError> {
+    let (session, request) = (ctx.dialer.with_leader().await?, SkipWalRequest { accepted_loss });
+    Ok(session.call(request, async |channel, req| super::data::client(channel).skip_wal(req).await).await?.loss)
 }
 
-async fn skip_wal(context: &Context) -> Result<(), Failure> {
-    let loss = ask_to_skip(context, String::new()).await?;
+async fn skip_wal(ctx: &Context) -> Result<(), CtlError> {
+    let loss = send_skip_wal(ctx, String::new()).await?;
     if loss.is_empty() {
-        return Err(failed("no part of the WAL needs to be skipped".to_owned()));
+        return Err(to_error("no part of the WAL needs to be skipped".to_owned()));
     }
     let question = "Go on without the inserts and deletes that were not flushed before the backup?";
-    confirm(context.yes, &format!("{}. {question}", one_line(&loss)))?;
-    let now = ask_to_skip(context, loss.clone()).await?;
-    if !now.is_empty() && now != loss {
-        return Err(failed(format!("nothing was skipped, because the reason has changed: {now}")));
+    confirm(ctx.yes, &format!("{}. {question}", one_line(&loss)))?;
+    let current_loss = send_skip_wal(ctx, loss.clone()).await?;
+    if !current_loss.is_empty() && current_loss != loss {
+        return Err(to_error(format!("nothing was skipped, because the reason has changed: {current_loss}")));
     }
-    let done = Done { kind: "wal", name: "milvus", done: "skipped" };
-    context.output.print(&done.worded("streaming nodes may take channels now".to_owned()))
+    let done = DoneReport { kind: "wal", name: "milvus", done: "skipped" };
+    ctx.output.print(&done.with_text("streaming nodes may take channels now".to_owned()))
 }
 
-/// A container may have no other room than its volume.
-fn scratch_in(data_dir: &Path) -> Result<Scratch, Failure> {
-    std::fs::create_dir_all(data_dir).map_err(|error| Failure::io(data_dir.display(), &error))?;
-    Scratch::new(data_dir.join(SCRATCH), None).map_err(failed)
+/// Uses the data directory, because a container may have no writable space outside its volume.
+fn create_scratch_dir(data_dir: &Path) -> Result<ScratchDir, CtlError> {
+    std::fs::create_dir_all(data_dir).map_err(|error| CtlError::io(data_dir.display(), &error))?;
+    ScratchDir::new(data_dir.join(SCRATCH_DIR), None).map_err(to_error)
 }
 
 #[derive(Debug, Serialize)]
-struct Line {
+struct BackupView {
     name: String,
     time_ms: u64,
     bytes: u64,
@@ -295,28 +300,28 @@ struct Line {
     missing: bool,
 }
 
-impl From<Backup> for Line {
+impl From<Backup> for BackupView {
     fn from(Backup { name, begun_ms, bytes, index, cluster_id, node_id, .. }: Backup) -> Self {
-        Line { name, time_ms: begun_ms, bytes, index, cluster_id, node_id, missing: false }
+        BackupView { name, time_ms: begun_ms, bytes, index, cluster_id, node_id, missing: false }
     }
 }
 
-impl Report for Line {
+impl Report for BackupView {
     fn table(&self) -> String {
         format!("backup {} is written and verified: {} bytes, up to entry {}", self.name, self.bytes, self.index)
     }
 }
 
 #[derive(Debug, Serialize)]
-struct List {
-    backups: Vec<Line>,
+struct BackupList {
+    backups: Vec<BackupView>,
 }
 
-impl Report for List {
+impl Report for BackupList {
     fn table(&self) -> String {
-        let row = |line: &Line| {
-            let (name, state) = (line.name.clone(), if line.missing { "missing" } else { "kept" }.to_owned());
-            vec![name, time(line.time_ms), line.bytes.to_string(), line.node_id.to_string(), state]
+        let row = |view: &BackupView| {
+            let (name, state) = (view.name.clone(), if view.missing { "missing" } else { "kept" }.to_owned());
+            vec![name, format_time(view.time_ms), view.bytes.to_string(), view.node_id.to_string(), state]
         };
         table(&["NAME", "TIME", "BYTES", "NODE", "STATE"], self.backups.iter().map(row))
     }
@@ -331,18 +336,18 @@ impl Report for Verification {
             ("files", format!("{}, of which {} are missing", self.files, self.missing_files)),
         ];
         pairs.extend(self.examples.iter().map(|file| ("missing", one_line(file))));
-        facts(&pairs)
+        format_pairs(&pairs)
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Restored {
+struct RestoreReport {
     name: String,
     #[serde(flatten)]
     node: RestoredNode,
 }
 
-impl Report for Restored {
+impl Report for RestoreReport {
     fn table(&self) -> String {
         format!("backup {} is restored\n{}", self.name, self.node.table())
     }

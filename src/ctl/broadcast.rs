@@ -1,12 +1,12 @@
-//! `roostctl broadcast list|show|cancel`.
+//! `roostctl broadcast list|show|cancel`: inspects and cancels messages that are broadcast to the WAL.
 
 use clap::Subcommand;
 use serde::Serialize;
 
 use super::Context;
 use super::channel::client;
-use super::exit::{Failure, one_line};
-use super::output::{Done, Report, facts, or_dash, table};
+use super::exit::{CtlError, one_line};
+use super::output::{DoneReport, Report, format_pairs, or_dash, table};
 use roost_core::pb::roost_streaming::{
     AbandonBroadcastRequest, Broadcast, BroadcastChannel, DescribeBroadcastRequest, DescribeBroadcastResponse,
     ListBroadcastsRequest,
@@ -39,49 +39,49 @@ pub enum Command {
     Cancel { id: i64 },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::List { finished, after } => list(context, finished, after).await,
-        Command::Show { id } => show(context, id).await,
-        Command::Cancel { id } => cancel(context, id).await,
+        Command::List { finished, after } => list(ctx, finished, after).await,
+        Command::Show { id } => show(ctx, id).await,
+        Command::Cancel { id } => cancel(ctx, id).await,
     }
 }
 
-async fn list(context: &Context, finished: bool, after: i64) -> Result<(), Failure> {
-    let session = context.dialer.any().await?;
+async fn list(ctx: &Context, finished: bool, after: i64) -> Result<(), CtlError> {
+    let session = ctx.dialer.any_node().await?;
     let state = if finished { "tombstone" } else { "pending" }.to_owned();
     let request = ListBroadcastsRequest { state, after };
-    let found = session.of(request, async |channel, it| client(channel).list_broadcasts(it).await).await?;
-    let broadcasts = found.broadcasts.into_iter().map(Line::from).collect();
-    context.output.print(&Lines { pending: found.pending, tombstones: found.tombstones, broadcasts })
+    let response = session.call(request, async |channel, req| client(channel).list_broadcasts(req).await).await?;
+    let broadcasts = response.broadcasts.into_iter().map(BroadcastView::from).collect();
+    ctx.output.print(&BroadcastList { pending: response.pending, tombstones: response.tombstones, broadcasts })
 }
 
-async fn show(context: &Context, id: i64) -> Result<(), Failure> {
-    let session = context.dialer.with_leader().await?;
+async fn show(ctx: &Context, id: i64) -> Result<(), CtlError> {
+    let session = ctx.dialer.with_leader().await?;
     let request = DescribeBroadcastRequest { id };
-    let rpc = session.of(request, async |channel, it| client(channel).describe_broadcast(it).await);
-    context.output.print(&Shown::from(rpc.await?))
+    let rpc = session.call(request, async |channel, req| client(channel).describe_broadcast(req).await);
+    ctx.output.print(&BroadcastDetails::from(rpc.await?))
 }
 
-async fn cancel(context: &Context, id: i64) -> Result<(), Failure> {
-    let session = context.dialer.with_leader().await?;
-    let asked = AbandonBroadcastRequest { id };
-    if !session.of(asked, async |channel, it| client(channel).abandon_broadcast(it).await).await?.changed {
-        let why = "it has begun, is finished, or belongs to the catalogue";
-        return Err(Failure::Failed(format!("broadcast {id} was not cancelled: {why}")));
+async fn cancel(ctx: &Context, id: i64) -> Result<(), CtlError> {
+    let session = ctx.dialer.with_leader().await?;
+    let request = AbandonBroadcastRequest { id };
+    if !session.call(request, async |channel, req| client(channel).abandon_broadcast(req).await).await?.changed {
+        let reason = "it has begun, is finished, or belongs to the catalogue";
+        return Err(CtlError::Failed(format!("broadcast {id} was not cancelled: {reason}")));
     }
-    context.output.print(&Done { kind: "broadcast", name: &id.to_string(), done: "is taken back" })
+    ctx.output.print(&DoneReport { kind: "broadcast", name: &id.to_string(), done: "is taken back" })
 }
 
 #[derive(Debug, Serialize)]
-struct Lines {
+struct BroadcastList {
     pending: u64,
     tombstones: u64,
-    broadcasts: Vec<Line>,
+    broadcasts: Vec<BroadcastView>,
 }
 
 #[derive(Debug, Serialize)]
-struct Line {
+struct BroadcastView {
     id: i64,
     r#type: String,
     state: String,
@@ -95,9 +95,9 @@ struct Line {
     finished_ms: Option<u64>,
 }
 
-impl From<Broadcast> for Line {
+impl From<Broadcast> for BroadcastView {
     fn from(row: Broadcast) -> Self {
-        Line {
+        BroadcastView {
             id: row.id,
             r#type: row.r#type,
             state: row.state,
@@ -113,8 +113,8 @@ impl From<Broadcast> for Line {
     }
 }
 
-impl Line {
-    /// Returns the stage in one word.
+impl BroadcastView {
+    /// Returns the text for the STAGE column, which refines the `pending` state.
     fn stage(&self) -> &str {
         match (self.state.as_str(), self.begun, self.waits_for) {
             ("pending", true, _) => "begun",
@@ -124,18 +124,18 @@ impl Line {
         }
     }
 
-    fn by(&self) -> &'static str {
+    fn origin(&self) -> &'static str {
         if self.own { "catalogue" } else { "caller" }
     }
 }
 
-impl Report for Lines {
+impl Report for BroadcastList {
     fn table(&self) -> String {
-        let row = |line: &Line| {
-            let acked = format!("{}/{}", line.acked, line.channels);
-            let (id, bytes) = (line.id.to_string(), line.bytes.to_string());
-            let stage = line.stage().to_owned();
-            vec![id, line.r#type.clone(), stage, acked, or_dash(line.waits_for), line.by().to_owned(), bytes]
+        let row = |view: &BroadcastView| {
+            let acked = format!("{}/{}", view.acked, view.channels);
+            let (id, bytes) = (view.id.to_string(), view.bytes.to_string());
+            let stage = view.stage().to_owned();
+            vec![id, view.r#type.clone(), stage, acked, or_dash(view.waits_for), view.origin().to_owned(), bytes]
         };
         let header = ["ID", "TYPE", "STAGE", "ACKED", "WAITS FOR", "BY", "BYTES"];
         let counts = format!("{} pending, {} finished", self.pending, self.tombstones);
@@ -147,18 +147,18 @@ impl Report for Lines {
 }
 
 #[derive(Debug, Serialize)]
-struct Shown {
+struct BroadcastDetails {
     #[serde(flatten)]
-    line: Line,
+    line: BroadcastView,
     ack_sync_up: bool,
     resource_keys: Vec<String>,
     attempts: u32,
     error: Option<String>,
-    vchannels: Vec<Channel>,
+    vchannels: Vec<ChannelAck>,
 }
 
 #[derive(Debug, Serialize)]
-struct Channel {
+struct ChannelAck {
     vchannel: String,
     pchannel: String,
     acked: bool,
@@ -166,38 +166,38 @@ struct Channel {
     time_tick: u64,
 }
 
-impl From<DescribeBroadcastResponse> for Shown {
-    fn from(found: DescribeBroadcastResponse) -> Self {
+impl From<DescribeBroadcastResponse> for BroadcastDetails {
+    fn from(response: DescribeBroadcastResponse) -> Self {
         let channel = |BroadcastChannel { vchannel, pchannel, acked, message_id, time_tick }| {
             let message_id = Some(message_id).filter(|id: &String| !id.is_empty());
-            Channel { vchannel, pchannel, acked, message_id, time_tick }
+            ChannelAck { vchannel, pchannel, acked, message_id, time_tick }
         };
-        let broadcast = found.broadcast.unwrap_or_default();
-        Shown {
+        let broadcast = response.broadcast.unwrap_or_default();
+        BroadcastDetails {
             ack_sync_up: broadcast.ack_sync_up,
-            line: Line::from(broadcast),
-            resource_keys: found.resource_keys,
-            attempts: found.attempts,
-            error: Some(found.error).filter(|error| !error.is_empty()),
-            vchannels: found.channels.into_iter().map(channel).collect(),
+            line: BroadcastView::from(broadcast),
+            resource_keys: response.resource_keys,
+            attempts: response.attempts,
+            error: Some(response.error).filter(|error| !error.is_empty()),
+            vchannels: response.channels.into_iter().map(channel).collect(),
         }
     }
 }
 
-impl Report for Shown {
+impl Report for BroadcastDetails {
     fn table(&self) -> String {
-        let head = facts(&[
+        let head = format_pairs(&[
             ("id", self.line.id.to_string()),
             ("type", self.line.r#type.clone()),
             ("stage", self.line.stage().to_owned()),
-            ("by", self.line.by().to_owned()),
+            ("by", self.line.origin().to_owned()),
             ("waits for", or_dash(self.line.waits_for)),
             ("acknowledged by", if self.ack_sync_up { "consumption" } else { "append" }.to_owned()),
             ("resources", self.resource_keys.join(" ")),
             ("failed", self.attempts.to_string()),
             ("last error", or_dash(self.error.as_deref().map(one_line))),
         ]);
-        let row = |channel: &Channel| {
+        let row = |channel: &ChannelAck| {
             let acked = if channel.acked { "yes" } else { "no" }.to_owned();
             vec![channel.vchannel.clone(), channel.pchannel.clone(), acked, or_dash(channel.message_id.clone())]
         };
@@ -217,30 +217,33 @@ mod tests {
     fn a_list_for_people() {
         let waiting = Broadcast { waits_for: 7, own: true, ..broadcast(8) };
         let begun = Broadcast { begun: true, acked: 1, bytes: 9, ..broadcast(7) };
-        let broadcasts = [begun, waiting].map(Line::from).into();
+        let broadcasts = [begun, waiting].map(BroadcastView::from).into();
         let expected = "ID  TYPE            STAGE  ACKED  WAITS FOR  BY         BYTES\n\
                         7   DropCollection  begun  1/2    -          caller     9\n\
                         8   DropCollection  waits  0/2    7          catalogue  0\n\
                         2 pending, 3 finished";
-        assert_eq!(Lines { pending: 2, tombstones: 3, broadcasts }.table(), expected);
-        assert_eq!(Lines { pending: 0, tombstones: 3, broadcasts: Vec::new() }.table(), "0 pending, 3 finished");
+        assert_eq!(BroadcastList { pending: 2, tombstones: 3, broadcasts }.table(), expected);
+        assert_eq!(
+            BroadcastList { pending: 0, tombstones: 3, broadcasts: Vec::new() }.table(),
+            "0 pending, 3 finished"
+        );
     }
 
     #[test]
     fn one_broadcast_for_people_and_for_programs() {
         let channel =
             BroadcastChannel { vchannel: "p_1v0".into(), pchannel: "p".into(), acked: true, ..Default::default() };
-        let found = DescribeBroadcastResponse {
+        let response = DescribeBroadcastResponse {
             broadcast: Some(broadcast(7)),
             channels: vec![channel],
             resource_keys: vec!["Cluster:@R".into()],
             attempts: 2,
             error: "no node\nowns p".into(),
         };
-        let shown = Shown::from(found);
-        let programs = serde_json::to_string(&shown).unwrap();
+        let details = BroadcastDetails::from(response);
+        let programs = serde_json::to_string(&details).unwrap();
         assert!(programs.starts_with(r#"{"id":7,"type":"DropCollection","state":"pending","#), "{programs}");
-        let people = shown.table();
+        let people = details.table();
         assert!(people.contains("last error:      no node owns p"), "{people}");
         assert!(people.ends_with("VCHANNEL  PCHANNEL  ACKED  MESSAGE\np_1v0     p         yes    -"), "{people}");
     }

@@ -1,17 +1,17 @@
-//! `roostctl call list`: the calls of the last minutes, by method and user.
+//! `roostctl call list`: shows RPC statistics for the last few minutes, by method and by user.
 
 use clap::{Subcommand, value_parser};
 use serde::Serialize;
 
 use super::Context;
-use super::data::time;
-use super::exit::{Failure, one_line};
+use super::data::format_time;
+use super::exit::{CtlError, one_line};
 use super::output::{Report, or_dash, table};
 use roost_core::limits;
 use roost_core::pb::calls::calls_client::CallsClient;
 use roost_core::pb::calls::{Group, ListCallsRequest, ListCallsResponse, SlowCall, Tally};
 
-const JSON: &str = "\
+const JSON_HELP: &str = "\
 JSON: {\"step_ms\", \"end_ms\": the end of the last step, which is still running, \"nodes\": [id], \"missing\": [id],
   \"in_flight\", \"series\": {\"calls\": [n], \"failures\": [n], \"p50_ms\": [or null], \"p99_ms\": [or null]},
   \"methods\": [{\"method\", \"service\", \"calls\", \"ok\", \"refused\", \"denied\", \"retry\", \"error\",
@@ -19,16 +19,16 @@ JSON: {\"step_ms\", \"end_ms\": the end of the last step, which is still running
   \"users\": [the same with \"user\" for \"method\" and \"service\"], \"slow\": [{\"time_ms\", \"node\", \"method\",
   \"user\", \"source\", \"outcome\", \"took_ms\", \"phases\": [{\"name\", \"ms\"}], \"trace_id\": or null}]}.
   A failure is a call that is not ok.";
-const COUNTS: [&str; 8] = ["CALLS", "REFUSED", "DENIED", "RETRY", "ERROR", "P50_MS", "P99_MS", "LAST_ERROR"];
+const COUNT_COLUMNS: [&str; 8] = ["CALLS", "REFUSED", "DENIED", "RETRY", "ERROR", "P50_MS", "P99_MS", "LAST_ERROR"];
 const SLOW_HEADER: [&str; 7] = ["SLOW_CALL", "ENDED", "NODE", "USER", "OUTCOME", "MS", "LONGEST_PHASES"];
-/// What the table shows of the slow calls.
-const SLOW_ROWS: usize = 10;
-const SLOW_PHASES: usize = 3;
+/// Limits on the slow calls that the table lists, and on the phases that it shows for each call.
+const SLOW_CALLS_MAX: usize = 10;
+const SLOW_PHASES_MAX: usize = 3;
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Show the calls that all members have answered lately, by method and user, and the slow ones
-    #[command(after_help = JSON)]
+    #[command(after_help = JSON_HELP)]
     List {
         /// How far to look back, up to 15
         #[arg(long, value_name = "N", default_value_t = 15, value_parser = value_parser!(u32).range(1..=15))]
@@ -45,26 +45,26 @@ pub enum Command {
     },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     let Command::List { minutes, method, user, all } = command;
     let request = ListCallsRequest { minutes, method, user, all, end_ms: 0 };
-    let session = context.dialer.any().await?;
-    let listed = session.of(request, async |channel, it| {
-        CallsClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX).list_calls(it).await
+    let session = ctx.dialer.any_node().await?;
+    let response = session.call(request, async |channel, req| {
+        CallsClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX).list_calls(req).await
     });
-    context.output.print(&Calls::from(listed.await?))
+    ctx.output.print(&CallStats::from(response.await?))
 }
 
 #[derive(Debug, Serialize)]
-struct Calls {
+struct CallStats {
     step_ms: u64,
     end_ms: u64,
     nodes: Vec<u64>,
     missing: Vec<u64>,
     in_flight: u64,
     series: Series,
-    methods: Vec<MethodLine>,
-    users: Vec<UserLine>,
+    methods: Vec<MethodStats>,
+    users: Vec<UserStats>,
     slow: Vec<SlowCall>,
 }
 
@@ -77,7 +77,7 @@ struct Series {
 }
 
 #[derive(Debug, Serialize)]
-struct MethodLine {
+struct MethodStats {
     method: String,
     service: String,
     #[serde(flatten)]
@@ -85,7 +85,7 @@ struct MethodLine {
 }
 
 #[derive(Debug, Serialize)]
-struct UserLine {
+struct UserStats {
     user: String,
     #[serde(flatten)]
     counts: Counts,
@@ -105,17 +105,17 @@ struct Counts {
     series: Vec<u64>,
 }
 
-fn failures(tally: &Tally) -> u64 {
+fn count_failures(tally: &Tally) -> u64 {
     tally.refused + tally.denied + tally.retry + tally.error
 }
 
 impl Counts {
     fn new(tally: Option<Tally>, series: Vec<u64>) -> Self {
         let tally = tally.unwrap_or_default();
-        let failures = failures(&tally);
-        let Tally { ok, refused, denied, retry, error, p50_ms, p99_ms, last_error, .. } = tally;
+        let failures = count_failures(&tally);
+        let Tally { ok, refused, denied: err, retry, error, p50_ms, p99_ms, last_error, .. } = tally;
         let last_error = (failures > 0).then_some(last_error);
-        Counts { calls: ok + failures, ok, refused, denied, retry, error, p50_ms, p99_ms, last_error, series }
+        Counts { calls: ok + failures, ok, refused, denied: err, retry, error, p50_ms, p99_ms, last_error, series }
     }
 
     fn row(&self, name: String) -> Vec<String> {
@@ -126,39 +126,48 @@ impl Counts {
     }
 }
 
-impl From<ListCallsResponse> for Calls {
-    fn from(listed: ListCallsResponse) -> Self {
-        let ListCallsResponse { step_ms, end_ms, nodes, missing, in_flight, steps, methods, users, slow } = listed;
+impl From<ListCallsResponse> for CallStats {
+    fn from(response: ListCallsResponse) -> Self {
+        let ListCallsResponse { step_ms, end_ms, nodes, missing, in_flight, steps, methods, users, slow } = response;
         let series = Series {
-            calls: steps.iter().map(|step| step.ok + failures(step)).collect(),
-            failures: steps.iter().map(failures).collect(),
+            calls: steps.iter().map(|step| step.ok + count_failures(step)).collect(),
+            failures: steps.iter().map(count_failures).collect(),
             p50_ms: steps.iter().map(|step| step.p50_ms).collect(),
             p99_ms: steps.iter().map(|step| step.p99_ms).collect(),
         };
-        let of_method = |Group { name, service, tally, series }| MethodLine {
+        let method_stats = |Group { name, service, tally, series }| MethodStats {
             method: name,
             service,
             counts: Counts::new(tally, series),
         };
-        let of_user = |Group { name, tally, series, .. }| UserLine { user: name, counts: Counts::new(tally, series) };
-        let methods = methods.into_iter().map(of_method).collect();
-        let users = users.into_iter().map(of_user).collect();
-        Calls { step_ms, end_ms, nodes, missing, in_flight, series, methods, users, slow }
+        let user_stats =
+            |Group { name, tally, series, .. }| UserStats { user: name, counts: Counts::new(tally, series) };
+        let methods = methods.into_iter().map(method_stats).collect();
+        let users = users.into_iter().map(user_stats).collect();
+        CallStats { step_ms, end_ms, nodes, missing, in_flight, series, methods, users, slow }
     }
 }
 
-fn user(name: &str) -> String {
+fn format_user(name: &str) -> String {
     or_dash((!name.is_empty()).then(|| one_line(name)))
 }
 
 fn slow_row(call: &SlowCall) -> Vec<String> {
-    let phases = call.phases.iter().take(SLOW_PHASES).map(|phase| format!("{} {:.0}", phase.name, phase.ms));
+    let phases = call.phases.iter().take(SLOW_PHASES_MAX).map(|phase| format!("{} {:.0}", phase.name, phase.ms));
     let (node, took) = (call.node.to_string(), format!("{:.0}", call.took_ms));
     let phases = phases.collect::<Vec<_>>().join(", ");
-    vec![call.method.clone(), time(call.time_ms), node, user(&call.user), call.outcome.clone(), took, phases]
+    vec![
+        call.method.clone(),
+        format_time(call.time_ms),
+        node,
+        format_user(&call.user),
+        call.outcome.clone(),
+        took,
+        phases,
+    ]
 }
 
-impl Report for Calls {
+impl Report for CallStats {
     fn table(&self) -> String {
         let minutes = self.series.calls.len() as u64 * self.step_ms / 60_000;
         let calls: u64 = self.series.calls.iter().sum();
@@ -168,16 +177,19 @@ impl Report for Calls {
         }
         let mut parts = vec![summary];
         if !self.methods.is_empty() {
-            let header = |first| [&[first][..], &COUNTS].concat();
-            let methods = self.methods.iter().map(|line| {
-                let service = line.service.rsplit('.').next().unwrap_or_default();
-                line.counts.row(format!("{service}/{}", line.method))
+            let header = |first| [&[first][..], &COUNT_COLUMNS].concat();
+            let methods = self.methods.iter().map(|stats| {
+                let service = stats.service.rsplit('.').next().unwrap_or_default();
+                stats.counts.row(format!("{service}/{}", stats.method))
             });
             parts.push(table(&header("METHOD"), methods));
-            parts.push(table(&header("USER"), self.users.iter().map(|line| line.counts.row(user(&line.user)))));
+            parts.push(table(
+                &header("USER"),
+                self.users.iter().map(|stats| stats.counts.row(format_user(&stats.user))),
+            ));
         }
         if !self.slow.is_empty() {
-            parts.push(table(&SLOW_HEADER, self.slow.iter().take(SLOW_ROWS).map(slow_row)));
+            parts.push(table(&SLOW_HEADER, self.slow.iter().take(SLOW_CALLS_MAX).map(slow_row)));
         }
         parts.iter().map(|part| part.trim_end()).collect::<Vec<_>>().join("\n\n")
     }

@@ -1,4 +1,4 @@
-//! `roostctl collection-snapshot list|show|create|drop|unpin|restore|jobs`.
+//! `roostctl collection-snapshot list|show|create|drop|unpin|restore|jobs`: manages snapshots of single collections.
 
 use clap::{Subcommand, value_parser};
 use serde::Serialize;
@@ -7,11 +7,11 @@ use tonic::{Request, Response, Status};
 use super::Context;
 use super::alias::DatabaseArg;
 use super::confirm::confirm;
-use super::data::{Selection, continued, text_or_dash, time, time_or_dash};
-use super::exit::{Failure, one_line};
-use super::output::{Done, Report, facts, table};
-use super::session::Secured;
-use super::storage::size;
+use super::data::{ListArgs, format_time, text_or_dash, time_or_dash, with_page_hint};
+use super::exit::{CtlError, one_line};
+use super::output::{DoneReport, Report, format_pairs, table};
+use super::session::AuthChannel;
+use super::storage::format_size;
 use roost_core::client::data::collection_snapshots_client::CollectionSnapshotsClient;
 use roost_core::client::data::{
     CollectionSnapshot, CreateCollectionSnapshotRequest, ListCollectionSnapshotsResponse, ListRestoreJobsResponse,
@@ -45,15 +45,15 @@ The state is planning, copying, revealing, undoing, completed or failed. The col
 pub enum Command {
     /// List snapshots of collections, oldest first
     #[command(after_help = LIST_JSON)]
-    List(Selection),
+    List(ListArgs),
     /// Show one snapshot with its partitions, indexes and pins
     #[command(after_help = SHOW_JSON)]
-    Show(Named),
+    Show(SnapshotArgs),
     /// Take a snapshot of a collection
     #[command(after_help = CREATE_HELP)]
     Create {
         #[command(flatten)]
-        snapshot: Named,
+        snapshot: SnapshotArgs,
         /// A note for people
         #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
         description: Option<String>,
@@ -63,7 +63,7 @@ pub enum Command {
     },
     /// Drop a snapshot; garbage collection takes the files that only it has kept
     #[command(after_help = DROP_JSON)]
-    Drop(Named),
+    Drop(SnapshotArgs),
     /// End a client's pin, so that its snapshot can be dropped
     #[command(after_help = UNPIN_JSON)]
     Unpin {
@@ -74,7 +74,7 @@ pub enum Command {
     #[command(after_help = RESTORE_HELP)]
     Restore {
         #[command(flatten)]
-        snapshot: Named,
+        snapshot: SnapshotArgs,
         /// Name of the new collection
         #[arg(long = "as", value_name = "NEW_NAME")]
         new_name: String,
@@ -84,188 +84,188 @@ pub enum Command {
     },
     /// List restores, oldest first; an ended one stays for three hours
     #[command(after_help = JOBS_JSON)]
-    Jobs(Selection),
+    Jobs(ListArgs),
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Named {
+pub struct SnapshotArgs {
     /// Name, alias or id of the collection
     collection: String,
     /// Name of the snapshot
     name: String,
     #[command(flatten)]
-    place: DatabaseArg,
+    scope: DatabaseArg,
 }
 
-impl From<Named> for SnapshotName {
-    fn from(Named { collection, name, place }: Named) -> Self {
-        SnapshotName { db_name: place.db, collection, name }
+impl From<SnapshotArgs> for SnapshotName {
+    fn from(SnapshotArgs { collection, name, scope }: SnapshotArgs) -> Self {
+        SnapshotName { db_name: scope.db, collection, name }
     }
 }
 
-type Client = CollectionSnapshotsClient<Secured>;
+type Client = CollectionSnapshotsClient<AuthChannel>;
 
 #[derive(Clone, Copy)]
-enum Through {
+enum Route {
     AnyNode,
     Leader,
 }
 
 async fn call<Q, A, F>(
-    context: &Context,
-    through: Through,
+    ctx: &Context,
+    route: Route,
     message: Q,
     rpc: impl FnOnce(Client, Request<Q>) -> F,
-) -> Result<A, Failure>
+) -> Result<A, CtlError>
 where
     F: Future<Output = Result<Response<A>, Status>>,
 {
-    let session = match through {
-        Through::AnyNode => context.dialer.any().await?,
-        Through::Leader => context.dialer.with_leader().await?,
+    let session = match route {
+        Route::AnyNode => ctx.dialer.any_node().await?,
+        Route::Leader => ctx.dialer.with_leader().await?,
     };
     let client = |channel| Client::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX);
-    session.of(message, |channel, request| rpc(client(channel), request)).await
+    session.call(message, |channel, request| rpc(client(channel), request)).await
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
         Command::List(selection) => {
-            let rpc = |mut client: Client, asked| async move { client.list_collection_snapshots(asked).await };
-            context.output.print(&call(context, Through::AnyNode, selection.filter(None, None), rpc).await?)
+            let rpc = |mut client: Client, request| async move { client.list_collection_snapshots(request).await };
+            ctx.output.print(&call(ctx, Route::AnyNode, selection.into_filter(None, None), rpc).await?)
         }
         Command::Show(snapshot) => {
-            let rpc = |mut client: Client, asked| async move { client.describe_collection_snapshot(asked).await };
-            let found = call(context, Through::AnyNode, SnapshotName::from(snapshot), rpc).await?;
-            let snapshot = found.snapshot.unwrap_or_default();
-            context.output.print(&Shown { snapshot, partitions: found.partitions, indexes: found.indexes })
+            let rpc = |mut client: Client, request| async move { client.describe_collection_snapshot(request).await };
+            let response = call(ctx, Route::AnyNode, SnapshotName::from(snapshot), rpc).await?;
+            let snapshot = response.snapshot.unwrap_or_default();
+            ctx.output.print(&SnapshotDetails { snapshot, partitions: response.partitions, indexes: response.indexes })
         }
         Command::Create { snapshot, description, protect } => {
             let (name, description) = (snapshot.name.clone(), description.unwrap_or_default());
             let snapshot = Some(snapshot.into());
-            let asked = CreateCollectionSnapshotRequest { snapshot, description, protection_seconds: protect };
-            let rpc = |mut client: Client, asked| async move { client.create_collection_snapshot(asked).await };
-            call(context, Through::Leader, asked, rpc).await?;
-            context.output.print(&Done { kind: "snapshot", name: &name, done: "created" })
+            let request = CreateCollectionSnapshotRequest { snapshot, description, protection_seconds: protect };
+            let rpc = |mut client: Client, request| async move { client.create_collection_snapshot(request).await };
+            call(ctx, Route::Leader, request, rpc).await?;
+            ctx.output.print(&DoneReport { kind: "snapshot", name: &name, done: "created" })
         }
-        Command::Drop(snapshot) => remove(context, snapshot).await,
-        Command::Unpin { id } => unpin(context, id).await,
+        Command::Drop(snapshot) => remove(ctx, snapshot).await,
+        Command::Unpin { id } => unpin(ctx, id).await,
         Command::Restore { snapshot, new_name, to_db } => {
-            let database = to_db.unwrap_or_else(|| snapshot.place.db.clone());
+            let database = to_db.unwrap_or_else(|| snapshot.scope.db.clone());
             let (new_db_name, new_collection) = (database.clone(), new_name.clone());
-            let asked =
+            let request =
                 RestoreCollectionSnapshotRequest { snapshot: Some(snapshot.into()), new_db_name, new_collection };
-            let rpc = |mut client: Client, asked| async move { client.restore_collection_snapshot(asked).await };
-            let job = call(context, Through::Leader, asked, rpc).await?.job_id;
-            context.output.print(&Begun { job, database, collection: new_name })
+            let rpc = |mut client: Client, request| async move { client.restore_collection_snapshot(request).await };
+            let job = call(ctx, Route::Leader, request, rpc).await?.job_id;
+            ctx.output.print(&RestoreReport { job, database, collection: new_name })
         }
         Command::Jobs(selection) => {
-            let rpc = |mut client: Client, asked| async move { client.list_restore_jobs(asked).await };
-            context.output.print(&call(context, Through::AnyNode, selection.filter(None, None), rpc).await?)
+            let rpc = |mut client: Client, request| async move { client.list_restore_jobs(request).await };
+            ctx.output.print(&call(ctx, Route::AnyNode, selection.into_filter(None, None), rpc).await?)
         }
     }
 }
 
-async fn remove(context: &Context, snapshot: Named) -> Result<(), Failure> {
+async fn remove(ctx: &Context, snapshot: SnapshotArgs) -> Result<(), CtlError> {
     let (name, collection) = (one_line(&snapshot.name), one_line(&snapshot.collection));
-    confirm(context.yes, &format!("Drop snapshot {name} of collection {collection}?"))?;
-    let rpc = |mut client: Client, asked| async move { client.drop_collection_snapshot(asked).await };
-    if !call(context, Through::Leader, SnapshotName::from(snapshot), rpc).await?.changed {
-        return Err(Failure::Failed(format!("collection {collection} has no snapshot {name}")));
+    confirm(ctx.yes, &format!("Drop snapshot {name} of collection {collection}?"))?;
+    let rpc = |mut client: Client, request| async move { client.drop_collection_snapshot(request).await };
+    if !call(ctx, Route::Leader, SnapshotName::from(snapshot), rpc).await?.changed {
+        return Err(CtlError::Failed(format!("collection {collection} has no snapshot {name}")));
     }
-    context.output.print(&Done { kind: "snapshot", name: &name, done: "dropped" })
+    ctx.output.print(&DoneReport { kind: "snapshot", name: &name, done: "dropped" })
 }
 
-async fn unpin(context: &Context, id: i64) -> Result<(), Failure> {
-    confirm(context.yes, &format!("End pin {id}? A snapshot whose collection is dropped goes with its last pin."))?;
-    let rpc = |mut client: Client, asked| async move { client.unpin_collection_snapshot(asked).await };
-    if !call(context, Through::Leader, UnpinCollectionSnapshotRequest { pin_id: id }, rpc).await?.changed {
-        return Err(Failure::Failed(format!("no client has a pin {id}")));
+async fn unpin(ctx: &Context, id: i64) -> Result<(), CtlError> {
+    confirm(ctx.yes, &format!("End pin {id}? A snapshot whose collection is dropped goes with its last pin."))?;
+    let rpc = |mut client: Client, request| async move { client.unpin_collection_snapshot(request).await };
+    if !call(ctx, Route::Leader, UnpinCollectionSnapshotRequest { pin_id: id }, rpc).await?.changed {
+        return Err(CtlError::Failed(format!("no client has a pin {id}")));
     }
-    context.output.print(&Done { kind: "pin", name: &id.to_string(), done: "ended" })
+    ctx.output.print(&DoneReport { kind: "pin", name: &id.to_string(), done: "ended" })
 }
 
 impl Report for ListCollectionSnapshotsResponse {
     fn table(&self) -> String {
-        let row = |line: &CollectionSnapshot| {
+        let row = |info: &CollectionSnapshot| {
             vec![
-                line.database.clone(),
-                line.collection.clone(),
-                one_line(&line.name),
-                line.state.clone(),
-                time(line.created_ms),
-                line.rows.to_string(),
-                size(line.bytes),
-                line.pins.len().to_string(),
+                info.database.clone(),
+                info.collection.clone(),
+                one_line(&info.name),
+                info.state.clone(),
+                format_time(info.created_ms),
+                info.rows.to_string(),
+                format_size(info.bytes),
+                info.pins.len().to_string(),
             ]
         };
         let header = ["DATABASE", "COLLECTION", "NAME", "STATE", "CREATED", "ROWS", "SIZE", "PINS"];
-        continued(table(&header, self.snapshots.iter().map(row)), &self.next)
+        with_page_hint(table(&header, self.snapshots.iter().map(row)), &self.next)
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Shown {
+struct SnapshotDetails {
     #[serde(flatten)]
     snapshot: CollectionSnapshot,
     partitions: Vec<String>,
     indexes: Vec<String>,
 }
 
-impl Report for Shown {
+impl Report for SnapshotDetails {
     fn table(&self) -> String {
-        let line = &self.snapshot;
-        let text = facts(&[
-            ("name", one_line(&line.name)),
-            ("collection", format!("{}.{} ({})", line.database, line.collection, line.collection_id)),
-            ("state", line.state.clone()),
-            ("description", text_or_dash(&line.description)),
-            ("created", time(line.created_ms)),
-            ("complete until", time(line.complete_until_ms)),
-            ("protected until", time_or_dash(line.protected_until_ms)),
-            ("content", format!("{} rows in {} segments, {}", line.rows, line.segments, size(line.bytes))),
+        let info = &self.snapshot;
+        let text = format_pairs(&[
+            ("name", one_line(&info.name)),
+            ("collection", format!("{}.{} ({})", info.database, info.collection, info.collection_id)),
+            ("state", info.state.clone()),
+            ("description", text_or_dash(&info.description)),
+            ("created", format_time(info.created_ms)),
+            ("complete until", format_time(info.complete_until_ms)),
+            ("protected until", time_or_dash(info.protected_until_ms)),
+            ("content", format!("{} rows in {} segments, {}", info.rows, info.segments, format_size(info.bytes))),
             ("partitions", text_or_dash(&self.partitions.join(", "))),
             ("indexes", text_or_dash(&self.indexes.join(", "))),
         ]);
-        if line.pins.is_empty() {
+        if info.pins.is_empty() {
             return text;
         }
         let row = |pin: &SnapshotPin| {
             let holder = if pin.of_restore { "restore" } else { "client" };
             vec![pin.id.to_string(), holder.to_owned(), time_or_dash(pin.expires_ms)]
         };
-        format!("{text}\n\n{}", table(&["PIN", "OF", "EXPIRES"], line.pins.iter().map(row)))
+        format!("{text}\n\n{}", table(&["PIN", "OF", "EXPIRES"], info.pins.iter().map(row)))
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Begun {
+struct RestoreReport {
     job: i64,
     database: String,
     collection: String,
 }
 
-impl Report for Begun {
+impl Report for RestoreReport {
     fn table(&self) -> String {
-        let Begun { job, database, collection } = self;
+        let RestoreReport { job, database, collection } = self;
         format!("restore {job} into {database}.{collection} has begun; see `roostctl collection-snapshot jobs`")
     }
 }
 
 impl Report for ListRestoreJobsResponse {
     fn table(&self) -> String {
-        let row = |line: &RestoreJob| {
+        let row = |job: &RestoreJob| {
             vec![
-                line.id.to_string(),
-                one_line(&line.snapshot),
-                format!("{}.{}", line.database, line.collection),
-                line.state.clone(),
-                format!("{} of {}", line.copied_segments, line.segments),
-                time(line.created_ms),
-                text_or_dash(&line.reason),
+                job.id.to_string(),
+                one_line(&job.snapshot),
+                format!("{}.{}", job.database, job.collection),
+                job.state.clone(),
+                format!("{} of {}", job.copied_segments, job.segments),
+                format_time(job.created_ms),
+                text_or_dash(&job.reason),
             ]
         };
         let header = ["ID", "SNAPSHOT", "INTO", "STATE", "SEGMENTS", "CREATED", "REASON"];
-        continued(table(&header, self.jobs.iter().map(row)), &self.next)
+        with_page_hint(table(&header, self.jobs.iter().map(row)), &self.next)
     }
 }

@@ -1,12 +1,12 @@
-//! `roostctl compaction list|show|run`.
+//! `roostctl compaction list|show|run`: inspects compactions and starts manual ones.
 
 use clap::Subcommand;
 use serde::Serialize;
 
 use super::alias::DatabaseArg;
-use super::data::{Selection, ask, client, continued, present, set, text_or_dash, time_or_dash};
-use super::exit::Failure;
-use super::output::{Report, facts, or_dash, table};
+use super::data::{ListArgs, call_data, client, non_empty, non_zero, text_or_dash, time_or_dash, with_page_hint};
+use super::exit::CtlError;
+use super::output::{Report, format_pairs, or_dash, table};
 use super::{Context, option};
 use roost_core::client::data::{
     Compaction, DescribeCompactionRequest, DescribeCompactionResponse, ListCompactionsRequest, ListCompactionsResponse,
@@ -26,12 +26,12 @@ pub enum Command {
     #[command(after_help = LIST_JSON)]
     List {
         #[command(flatten)]
-        selection: Selection,
+        selection: ListArgs,
         /// Only those of this partition of the collection: its name or id
         #[arg(long, requires = "collection", conflicts_with = "requested")]
         partition: Option<String>,
         /// Only those in this state; completed and failed need --requested
-        #[arg(long, ignore_case = true, value_parser = option::word(&["waiting", "running", "completed", "failed"]))]
+        #[arg(long, ignore_case = true, value_parser = option::one_of(&["waiting", "running", "completed", "failed"]))]
         state: Option<String>,
         /// List the requests of users instead, including those that ended in the last day
         #[arg(long)]
@@ -46,7 +46,7 @@ pub enum Command {
         /// Name, alias or id of the collection
         collection: String,
         #[command(flatten)]
-        place: DatabaseArg,
+        scope: DatabaseArg,
         /// Compact only this partition: its name or id
         #[arg(long)]
         partition: Option<String>,
@@ -59,29 +59,29 @@ pub enum Command {
     },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
         Command::List { selection, partition, state, requested } => {
-            let asked = ListCompactionsRequest { filter: Some(selection.filter(partition, state)), requested };
-            let rpc = ask(context, asked, async |mut data, it| data.list_compactions(it).await);
-            context.output.print(&rpc.await?)
+            let request = ListCompactionsRequest { filter: Some(selection.into_filter(partition, state)), requested };
+            let rpc = call_data(ctx, request, async |mut data, req| data.list_compactions(req).await);
+            ctx.output.print(&rpc.await?)
         }
         Command::Show { id } => {
-            let asked = DescribeCompactionRequest { id };
-            let rpc = ask(context, asked, async |mut data, it| data.describe_compaction(it).await);
-            context.output.print(&Shown::from(rpc.await?))
+            let request = DescribeCompactionRequest { id };
+            let rpc = call_data(ctx, request, async |mut data, req| data.describe_compaction(req).await);
+            ctx.output.print(&CompactionDetails::from(rpc.await?))
         }
-        Command::Run { collection, place, partition, deletes, cluster } => {
+        Command::Run { collection, scope, partition, deletes, cluster } => {
             let kind = match (deletes, cluster) {
                 (true, _) => "deletes",
                 (_, true) => "cluster",
                 _ => "",
             };
-            let session = context.dialer.with_leader().await?;
+            let session = ctx.dialer.with_leader().await?;
             let partition = partition.unwrap_or_default();
-            let asked = RunCompactionRequest { db_name: place.db, collection, partition, kind: kind.to_owned() };
-            let rpc = session.of(asked, async |channel, it| client(channel).run_compaction(it).await);
-            context.output.print(&rpc.await?)
+            let request = RunCompactionRequest { db_name: scope.db, collection, partition, kind: kind.to_owned() };
+            let rpc = session.call(request, async |channel, req| client(channel).run_compaction(req).await);
+            ctx.output.print(&rpc.await?)
         }
     }
 }
@@ -104,8 +104,8 @@ fn row(compaction: &Compaction) -> Vec<String> {
         text_or_dash(&compaction.kind),
         compaction.state.clone(),
         compaction.collection_id.to_string(),
-        or_dash(set(compaction.partition_id)),
-        or_dash(set(compaction.node)),
+        or_dash(non_zero(compaction.partition_id)),
+        or_dash(non_zero(compaction.node)),
         compaction.attempt.to_string(),
         compaction.sources.len().to_string(),
         compaction.targets.len().to_string(),
@@ -114,44 +114,44 @@ fn row(compaction: &Compaction) -> Vec<String> {
 
 impl Report for ListCompactionsResponse {
     fn table(&self) -> String {
-        continued(table(&HEADER, self.compactions.iter().map(row)), &self.next)
+        with_page_hint(table(&HEADER, self.compactions.iter().map(row)), &self.next)
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Shown {
+struct CompactionDetails {
     #[serde(flatten)]
     compaction: Compaction,
     waits_for: Option<String>,
     parts: Vec<Compaction>,
 }
 
-impl From<DescribeCompactionResponse> for Shown {
-    fn from(found: DescribeCompactionResponse) -> Self {
-        Shown {
-            compaction: found.compaction.unwrap_or_default(),
-            waits_for: present(found.waits_for),
-            parts: found.parts,
+impl From<DescribeCompactionResponse> for CompactionDetails {
+    fn from(response: DescribeCompactionResponse) -> Self {
+        CompactionDetails {
+            compaction: response.compaction.unwrap_or_default(),
+            waits_for: non_empty(response.waits_for),
+            parts: response.parts,
         }
     }
 }
 
-impl Report for Shown {
+impl Report for CompactionDetails {
     fn table(&self) -> String {
-        let line = &self.compaction;
-        let ids = |ids: &[i64]| or_dash(present(ids.iter().map(i64::to_string).collect::<Vec<_>>().join(" ")));
-        let text = facts(&[
-            ("id", line.id.to_string()),
-            ("kind", text_or_dash(&line.kind)),
-            ("state", line.state.clone()),
+        let compaction = &self.compaction;
+        let ids = |ids: &[i64]| or_dash(non_empty(ids.iter().map(i64::to_string).collect::<Vec<_>>().join(" ")));
+        let text = format_pairs(&[
+            ("id", compaction.id.to_string()),
+            ("kind", text_or_dash(&compaction.kind)),
+            ("state", compaction.state.clone()),
             ("waits for", or_dash(self.waits_for.clone())),
-            ("collection", line.collection_id.to_string()),
-            ("partition", or_dash(set(line.partition_id))),
-            ("vchannel", text_or_dash(&line.vchannel)),
-            ("node", or_dash(set(line.node))),
-            ("started", time_or_dash(line.started_ms)),
-            ("replaces", ids(&line.sources)),
-            ("new segments", ids(&line.targets)),
+            ("collection", compaction.collection_id.to_string()),
+            ("partition", or_dash(non_zero(compaction.partition_id))),
+            ("vchannel", text_or_dash(&compaction.vchannel)),
+            ("node", or_dash(non_zero(compaction.node))),
+            ("started", time_or_dash(compaction.started_ms)),
+            ("replaces", ids(&compaction.sources)),
+            ("new segments", ids(&compaction.targets)),
         ]);
         match self.parts.is_empty() {
             true => text,
@@ -169,8 +169,9 @@ mod tests {
         let (kind, state) = ("request".to_owned(), "running".to_owned());
         let request = Compaction { id: 7, kind, state, sources: vec![1, 2], ..Compaction::default() };
         let part = Compaction { id: 8, kind: "merge".into(), partition_id: 5, node: 3, ..request.clone() };
-        let found = DescribeCompactionResponse { compaction: Some(request), parts: vec![part], ..Default::default() };
-        let people = Shown::from(found).table();
+        let response =
+            DescribeCompactionResponse { compaction: Some(request), parts: vec![part], ..Default::default() };
+        let people = CompactionDetails::from(response).table();
         assert!(people.contains("replaces:     1 2\nnew segments: -"), "{people}");
         assert!(people.ends_with("8   merge  running  0           5          3     0        2        0"), "{people}");
     }

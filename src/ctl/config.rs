@@ -6,10 +6,10 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use super::Context;
-use super::exit::{Failure, one_line};
+use super::exit::{CtlError, one_line};
 use super::output::{self, Report, table};
-use super::session::{Secured, Session};
-use roost_core::config::milvus_keys::{self, Effect, normalized};
+use super::session::{AuthChannel, CtlSession};
+use roost_core::config::milvus_keys::{self, KeyEffect, normalize};
 use roost_core::limits;
 use roost_core::pb::settings::settings_client::SettingsClient;
 use roost_core::pb::settings::{
@@ -66,102 +66,102 @@ pub enum Command {
     },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::Show { pattern, changed, node } => show(context, pattern.as_deref(), changed, node).await,
-        Command::Diff => context.output.print(&Diff::of(settings(context, true).await?)),
+        Command::Show { pattern, changed, node } => show(ctx, pattern.as_deref(), changed, node).await,
+        Command::Diff => ctx.output.print(&Diff::new(fetch_from_any_node(ctx, true).await?)),
         Command::Set { pairs, milvus } => {
-            let changes = pairs.iter().map(|pair| assignment(pair)).collect::<Result<_, _>>()?;
-            change(context, changes, milvus).await
+            let changes = pairs.iter().map(|pair| parse_assignment(pair)).collect::<Result<_, _>>()?;
+            change(ctx, changes, milvus).await
         }
         Command::Unset { keys, milvus } => {
-            change(context, keys.into_iter().map(|key| Change { key, value: None }).collect(), milvus).await
+            change(ctx, keys.into_iter().map(|key| Change { key, value: None }).collect(), milvus).await
         }
     }
 }
 
-pub fn client(channel: Secured) -> SettingsClient<Secured> {
+pub fn client(channel: AuthChannel) -> SettingsClient<AuthChannel> {
     SettingsClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX)
 }
 
-/// The error does not repeat the word, which may be a secret.
-fn assignment(pair: &str) -> Result<Change, Failure> {
-    let (key, value) = pair.split_once('=').ok_or_else(|| Failure::Usage("write each setting as KEY=VALUE".into()))?;
+/// Parses `KEY=VALUE`. The error does not quote the argument, which may contain a secret.
+fn parse_assignment(pair: &str) -> Result<Change, CtlError> {
+    let (key, value) = pair.split_once('=').ok_or_else(|| CtlError::Usage("write each setting as KEY=VALUE".into()))?;
     Ok(Change { key: key.trim().to_owned(), value: Some(value.to_owned()) })
 }
 
-async fn settings(context: &Context, all_members: bool) -> Result<ShowSettingsResponse, Failure> {
-    ask(&context.dialer.any().await?, all_members).await
+async fn fetch_from_any_node(ctx: &Context, all_members: bool) -> Result<ShowSettingsResponse, CtlError> {
+    fetch_settings(&ctx.dialer.any_node().await?, all_members).await
 }
 
-pub async fn ask(session: &Session, all_members: bool) -> Result<ShowSettingsResponse, Failure> {
+pub async fn fetch_settings(session: &CtlSession, all_members: bool) -> Result<ShowSettingsResponse, CtlError> {
     let request = ShowSettingsRequest { all_members };
-    session.of(request, async |channel, it| client(channel).show_settings(it).await).await
+    session.call(request, async |channel, req| client(channel).show_settings(req).await).await
 }
 
 /// Returns the value of a setting on the first node that answers.
-pub async fn value(context: &Context, key: &str) -> Result<String, Failure> {
-    let mut all = settings(context, false).await?.nodes.into_iter().flat_map(|node| node.settings);
-    let found = all.find(|setting| setting.key == key);
-    found.map(|setting| setting.value).ok_or_else(|| Failure::Failed(format!("the node has no setting {key}")))
+pub async fn get_value(ctx: &Context, key: &str) -> Result<String, CtlError> {
+    let mut settings = fetch_from_any_node(ctx, false).await?.nodes.into_iter().flat_map(|node| node.settings);
+    let setting = settings.find(|setting| setting.key == key);
+    setting.map(|setting| setting.value).ok_or_else(|| CtlError::Failed(format!("the node has no setting {key}")))
 }
 
-async fn show(context: &Context, pattern: Option<&str>, changed: bool, node: Option<u64>) -> Result<(), Failure> {
-    let ShowSettingsResponse { nodes, unconfirmed } = settings(context, node.is_some()).await?;
-    let Some(mut shown) = nodes.into_iter().find(|one| node.is_none_or(|id| id == one.node)) else {
-        let silent = unconfirmed.into_iter().find(|one| Some(one.node) == node);
-        let reason = silent.map_or("it is not a member".to_owned(), |one| one_line(&one.reason));
-        return Err(Failure::Failed(format!("node {}: {reason}", node.unwrap_or(0))));
+async fn show(ctx: &Context, pattern: Option<&str>, changed: bool, node: Option<u64>) -> Result<(), CtlError> {
+    let ShowSettingsResponse { nodes, unconfirmed } = fetch_from_any_node(ctx, node.is_some()).await?;
+    let Some(mut member) = nodes.into_iter().find(|entry| node.is_none_or(|id| id == entry.node)) else {
+        let unresponsive = unconfirmed.into_iter().find(|entry| Some(entry.node) == node);
+        let reason = unresponsive.map_or("it is not a member".to_owned(), |entry| one_line(&entry.reason));
+        return Err(CtlError::Failed(format!("node {}: {reason}", node.unwrap_or(0))));
     };
     if let Some(pattern) = pattern {
-        shown.settings.retain(|setting| matches(pattern, &setting.key));
-        if shown.settings.is_empty() {
-            return Err(Failure::Failed(format!("no setting matches {}", one_line(pattern))));
+        member.settings.retain(|setting| matches(pattern, &setting.key));
+        if member.settings.is_empty() {
+            return Err(CtlError::Failed(format!("no setting matches {}", one_line(pattern))));
         }
     }
-    shown.settings.retain(|setting| !changed || is_changed(setting));
-    if !shown.current {
+    member.settings.retain(|setting| !changed || is_changed(setting));
+    if !member.current {
         output::warn("no leader answered, so the node may lack the latest changes");
     }
-    let of_milvus = shown.settings.iter().filter(|setting| setting.scope == "milvus");
-    let names = of_milvus.map(|setting| (setting.key.as_str(), spelled(&setting.key))).collect();
-    context.output.print(&Shown { all: &shown, names })
+    let milvus_settings = member.settings.iter().filter(|setting| setting.scope == "milvus");
+    let names = milvus_settings.map(|setting| (setting.key.as_str(), display_name(&setting.key))).collect();
+    ctx.output.print(&SettingsReport { all: &member, names })
 }
 
-/// Returns a key without the folder that marks those of Milvus.
+/// Strips the prefix that marks a Milvus setting.
 pub fn stored_name(key: &str) -> &str {
     key.strip_prefix("config/").unwrap_or(key)
 }
 
-/// Milvus' keys are stored in lower case and without dots. Returns a known one as milvus.yaml has it.
-pub fn spelled(key: &str) -> &str {
+/// Returns a known Milvus key as it is spelled in milvus.yaml. Keys are stored in lower case and without dots.
+pub fn display_name(key: &str) -> &str {
     let name = stored_name(key);
     let mut spellings = milvus_keys::find(name).into_iter().flat_map(|row| row.fallbacks.iter().chain([&row.name]));
-    spellings.find(|spelling| normalized(spelling) == name).map_or(name, |spelling| spelling)
+    spellings.find(|spelling| normalize(spelling) == name).map_or(name, |spelling| spelling)
 }
 
 fn matches(pattern: &str, key: &str) -> bool {
     let effect = milvus_keys::find(pattern).map(|row| row.effect);
-    normalized(key).contains(&normalized(pattern))
-        || matches!(effect, Some(Effect::Taken { setting, .. }) if setting == key)
+    normalize(key).contains(&normalize(pattern))
+        || matches!(effect, Some(KeyEffect::Mapped { setting, .. }) if setting == key)
 }
 
 fn is_changed(setting: &Setting) -> bool {
     setting.value != setting.default_value || setting.pending.is_some() || setting.scope == "milvus"
 }
 
-async fn change(context: &Context, changes: Vec<Change>, milvus_names: bool) -> Result<(), Failure> {
-    let session = context.dialer.with_leader().await?;
+async fn change(ctx: &Context, changes: Vec<Change>, milvus_names: bool) -> Result<(), CtlError> {
+    let session = ctx.dialer.with_leader().await?;
     let request = ChangeSettingsRequest { changes, milvus_names };
-    let answer = session.of(request, async |channel, it| client(channel).change_settings(it).await).await?;
-    answer.warnings.iter().for_each(|warning| output::warn(warning));
-    context.output.print(&answer)
+    let response = session.call(request, async |channel, req| client(channel).change_settings(req).await).await?;
+    response.warnings.iter().for_each(|warning| output::warn(warning));
+    ctx.output.print(&response)
 }
 
 fn settings_table(settings: &[Setting]) -> String {
     let row = |setting: &Setting| {
         let pending = setting.pending.as_ref().map_or("-".to_owned(), |next| format!("restart: {}", cell(next)));
-        let key = one_line(spelled(&setting.key));
+        let key = one_line(display_name(&setting.key));
         vec![key, setting.scope.clone(), cell(&setting.value), one_line(&setting.origin), pending]
     };
     table(&["KEY", "SCOPE", "VALUE", "ORIGIN", "PENDING"], settings.iter().map(row))
@@ -172,28 +172,29 @@ fn cell(value: &str) -> String {
 }
 
 /// Returns a line for the nodes that have confirmed, and one for each of the others.
-pub fn confirmations(confirmed: &[u64], unconfirmed: &[Unconfirmed]) -> Vec<String> {
-    let done = (!confirmed.is_empty()).then(|| format!("confirmed by nodes {}", listed(confirmed)));
-    let missing = unconfirmed.iter().map(|one| format!("node {} did not confirm: {}", one.node, one_line(&one.reason)));
+pub fn format_confirmations(confirmed: &[u64], unconfirmed: &[Unconfirmed]) -> Vec<String> {
+    let done = (!confirmed.is_empty()).then(|| format!("confirmed by nodes {}", join_ids(confirmed)));
+    let missing =
+        unconfirmed.iter().map(|entry| format!("node {} did not confirm: {}", entry.node, one_line(&entry.reason)));
     done.into_iter().chain(missing).collect()
 }
 
-fn listed(nodes: &[u64]) -> String {
+fn join_ids(nodes: &[u64]) -> String {
     nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
 }
 
 #[derive(Debug, Serialize)]
-struct Shown<'s> {
+struct SettingsReport<'s> {
     #[serde(flatten)]
     all: &'s NodeSettings,
     names: BTreeMap<&'s str, &'s str>,
 }
 
-impl Report for Shown<'_> {
+impl Report for SettingsReport<'_> {
     fn table(&self) -> String {
         let NodeSettings { settings, ignored, log_directives, .. } = self.all;
         let mut lines = vec![settings_table(settings)];
-        lines.extend(ignored.iter().map(|one| one_line(&format!("ignored: {}: {}", one.key, one.reason))));
+        lines.extend(ignored.iter().map(|entry| one_line(&format!("ignored: {}: {}", entry.key, entry.reason))));
         if !log_directives.is_empty() {
             lines.push(format!("added to log.level: {}", one_line(log_directives)));
         }
@@ -204,7 +205,7 @@ impl Report for Shown<'_> {
 impl Report for ChangeSettingsResponse {
     fn table(&self) -> String {
         let mut lines = Vec::from_iter((!self.settings.is_empty()).then(|| settings_table(&self.settings)));
-        lines.extend(confirmations(&self.confirmed, &self.unconfirmed));
+        lines.extend(format_confirmations(&self.confirmed, &self.unconfirmed));
         lines.join("\n")
     }
 }
@@ -212,12 +213,12 @@ impl Report for ChangeSettingsResponse {
 #[derive(Debug, Serialize)]
 struct Diff {
     nodes: Vec<u64>,
-    settings: Vec<Difference>,
+    settings: Vec<SettingDiff>,
     unconfirmed: Vec<Unconfirmed>,
 }
 
 #[derive(Debug, Default, Serialize)]
-struct Difference {
+struct SettingDiff {
     key: String,
     default_value: String,
     scope: String,
@@ -227,7 +228,7 @@ struct Difference {
 }
 
 impl Diff {
-    fn of(ShowSettingsResponse { mut nodes, unconfirmed }: ShowSettingsResponse) -> Self {
+    fn new(ShowSettingsResponse { mut nodes, unconfirmed }: ShowSettingsResponse) -> Self {
         nodes.sort_by_key(|member| member.node);
         let mut by_key = BTreeMap::<&str, Vec<(u64, &Setting)>>::new();
         for member in &nodes {
@@ -235,55 +236,56 @@ impl Diff {
                 by_key.entry(&setting.key).or_default().push((member.node, setting));
             }
         }
-        let settings = by_key.values().filter_map(|found| Difference::of(found, nodes.len())).collect();
+        let settings = by_key.values().filter_map(|by_node| SettingDiff::new(by_node, nodes.len())).collect();
         Diff { nodes: nodes.iter().map(|member| member.node).collect(), settings, unconfirmed }
     }
 }
 
-impl Difference {
+impl SettingDiff {
     /// Returns `None` if all nodes have the default.
-    fn of(found: &[(u64, &Setting)], nodes: usize) -> Option<Self> {
-        let (_, first) = found.first()?;
+    fn new(by_node: &[(u64, &Setting)], node_count: usize) -> Option<Self> {
+        let (_, first) = by_node.first()?;
         // Older versions send no fingerprints.
-        let prints: BTreeSet<&str> = found.iter().map(|(_, setting)| setting.fingerprint.as_str()).collect();
-        let are_other_secrets = prints.iter().filter(|print| !print.is_empty()).count() > 1;
-        let shown = |setting: &Setting| match are_other_secrets {
+        let fingerprints: BTreeSet<&str> = by_node.iter().map(|(_, setting)| setting.fingerprint.as_str()).collect();
+        let secrets_differ = fingerprints.iter().filter(|hash| !hash.is_empty()).count() > 1;
+        let display = |setting: &Setting| match secrets_differ {
             true => format!("(secret {})", setting.fingerprint),
             false => setting.value.clone(),
         };
-        let differs = found.len() < nodes || found.iter().any(|(_, setting)| shown(setting) != shown(first));
-        (differs || found.iter().any(|(_, setting)| is_changed(setting))).then(|| Difference {
+        let differs =
+            by_node.len() < node_count || by_node.iter().any(|(_, setting)| display(setting) != display(first));
+        (differs || by_node.iter().any(|(_, setting)| is_changed(setting))).then(|| SettingDiff {
             key: first.key.clone(),
             default_value: first.default_value.clone(),
             scope: first.scope.clone(),
-            values: found.iter().map(|(node, setting)| (*node, shown(setting))).collect(),
+            values: by_node.iter().map(|(node, setting)| (*node, display(setting))).collect(),
             differs,
-            pending: found.iter().filter(|(_, setting)| setting.pending.is_some()).map(|(node, _)| *node).collect(),
+            pending: by_node.iter().filter(|(_, setting)| setting.pending.is_some()).map(|(node, _)| *node).collect(),
         })
     }
 
-    /// Returns one row if the nodes agree, and else one for each node.
+    /// Returns a single row if all nodes agree, and otherwise one row per node.
     fn rows(&self) -> Vec<Vec<String>> {
         let row = |nodes: String, value: &str, pending: &[u64]| {
-            let pending = if pending.is_empty() { "-".to_owned() } else { format!("restart of {}", listed(pending)) };
+            let pending = if pending.is_empty() { "-".to_owned() } else { format!("restart of {}", join_ids(pending)) };
             vec![one_line(&self.key), nodes, cell(value), cell(&self.default_value), pending]
         };
         if !self.differs {
             return self.values.values().take(1).map(|value| row("all".to_owned(), value, &self.pending)).collect();
         }
-        let of_node = |(node, value): (&u64, &String)| {
+        let node_row = |(node, value): (&u64, &String)| {
             let pending: Vec<u64> = self.pending.iter().copied().filter(|id| id == node).collect();
             row(node.to_string(), value, &pending)
         };
-        self.values.iter().map(of_node).collect()
+        self.values.iter().map(node_row).collect()
     }
 }
 
 impl Report for Diff {
     fn table(&self) -> String {
-        let rows = self.settings.iter().flat_map(Difference::rows);
+        let rows = self.settings.iter().flat_map(SettingDiff::rows);
         let mut lines = vec![table(&["KEY", "NODE", "VALUE", "DEFAULT", "PENDING"], rows)];
-        lines.extend(confirmations(&[], &self.unconfirmed));
+        lines.extend(format_confirmations(&[], &self.unconfirmed));
         lines.join("\n")
     }
 }
@@ -306,7 +308,7 @@ mod tests {
     #[test]
     fn a_diff_has_what_differs_from_the_default_or_between_nodes() {
         let nodes = vec![member(2, ["1", "5", "1"]), member(1, ["1", "5", "7"])];
-        let table = Diff::of(ShowSettingsResponse { nodes, unconfirmed: Vec::new() }).table();
+        let table = Diff::new(ShowSettingsResponse { nodes, unconfirmed: Vec::new() }).table();
         let rows: Vec<String> =
             table.lines().skip(1).map(|row| Vec::from_iter(row.split_whitespace()).join(" ")).collect();
         assert_eq!(rows, ["changed all 5 1 -", "split 1 7 1 -", "split 2 1 1 -"]);

@@ -1,6 +1,6 @@
 //! Connects to the cluster. Endpoints are tried in turn until one answers; `--timeout` limits the whole attempt.
 //!
-//! A TCP connection proves nothing about a stopped process, so each endpoint must first answer a probe (LeaderShow).
+//! A suspended process still accepts TCP connections, so each endpoint must first respond to a probe (LeaderShow).
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,17 +14,16 @@ use tonic::body::Body;
 use tonic::{Request, Response, Status};
 use tower::ServiceExt;
 
-use super::exit::{self, Failure};
-use super::login::Login;
-use super::session::{self, Client, Secured, Session};
+use super::exit::{self, CtlError};
+use super::login::CtlLogin;
+use super::session::{self, AdminApi, AuthChannel, CtlSession};
 use super::tls::{self, TlsArgs};
 use super::{limits, option};
 use roost_core::cluster::peers::Peers;
 use roost_core::pb::admin::{LeaderShowRequest, LeaderShowResponse};
 use roost_core::tls::Connector;
 
-/// Maximum of `roostctl --timeout`. A day is longer than any operator waits, and can be added to an instant without
-/// overflow.
+/// Upper limit for `roostctl --timeout`. No operator waits a day, and adding a day to an `Instant` cannot overflow.
 const CTL_TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
 
 /// The options for connecting to the cluster. They are accepted before and after the command.
@@ -53,7 +52,7 @@ pub struct ConnectArgs {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     address: String,
-    /// It was written with `https://`.
+    /// Whether the address was given with `https://`.
     pub needs_tls: bool,
 }
 
@@ -61,7 +60,7 @@ impl FromStr for Endpoint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        // A variable may still have its quotes, and a list of addresses is split before this.
+        // An environment variable may still contain quotes. They may be unpaired, as lists are already split here.
         let text = text.trim().trim_matches(['"', '\'']).trim();
         if text.is_empty() {
             return Err("the address is empty; check the option or ROOSTCTL_ENDPOINTS, and their commas".to_owned());
@@ -75,11 +74,11 @@ impl FromStr for Endpoint {
             "https" => true,
             _ => return Err(format!("'{text}' is not HOST:PORT")),
         };
-        let bare = rest.trim_end_matches('/');
-        let authority: http::uri::Authority = bare.parse().map_err(|_| format!("'{text}' is not HOST:PORT"))?;
+        let address = rest.trim_end_matches('/');
+        let authority: http::uri::Authority = address.parse().map_err(|_| format!("'{text}' is not HOST:PORT"))?;
         match authority.port_u16() {
             Some(port) if port > 0 && !authority.host().is_empty() => {
-                Ok(Endpoint { address: bare.to_owned(), needs_tls })
+                Ok(Endpoint { address: address.to_owned(), needs_tls })
             }
             _ => Err(format!("'{text}' is not HOST:PORT: it needs a host, and a port from 1 to 65535")),
         }
@@ -94,77 +93,83 @@ impl fmt::Display for Endpoint {
 
 /// Parses a time with a unit, or seconds.
 fn parse_timeout(text: &str) -> Result<Duration, String> {
-    let time = option::duration(text, Duration::from_secs(1))?;
+    let time = option::parse_duration(text, Duration::from_secs(1))?;
     if !(Duration::from_millis(1)..=CTL_TIMEOUT_MAX).contains(&time) {
         return Err(format!("not between 1ms and {} s", CTL_TIMEOUT_MAX.as_secs()));
     }
     Ok(time)
 }
 
-fn no_answer(endpoint: &Endpoint) -> String {
+fn timeout_message(endpoint: &Endpoint) -> String {
     format!("{endpoint}: no answer in time")
 }
 
 /// Opens sessions with nodes.
-pub struct Dialer {
+pub struct CtlDialer {
     endpoints: Vec<Endpoint>,
     /// Adds the cluster's secret to each call, as the nodes do among themselves.
     peers: Peers,
-    /// The services of the only endpoint, if that is this process.
-    local: Option<Secured>,
+    /// The in-process services, if the command runs inside a node. That node is then the only endpoint.
+    local: Option<AuthChannel>,
     pub tls: TlsArgs,
     pub timeout: Duration,
 }
 
-impl Dialer {
-    pub fn new(args: &ConnectArgs, login: &Login) -> Self {
+impl CtlDialer {
+    pub fn new(args: &ConnectArgs, login: &CtlLogin) -> Self {
         let peers = login.peers();
-        Dialer { endpoints: args.endpoints.clone(), peers, local: None, tls: args.tls.clone(), timeout: args.timeout }
+        CtlDialer {
+            endpoints: args.endpoints.clone(),
+            peers,
+            local: None,
+            tls: args.tls.clone(),
+            timeout: args.timeout,
+        }
     }
 
-    /// For commands that run inside a node. `name` stands for its address in messages.
-    pub fn local(name: &str, services: Secured, timeout: Duration) -> Self {
+    /// Returns a dialer for commands that run inside a node. Messages show `name` in place of an address.
+    pub fn local(name: &str, services: AuthChannel, timeout: Duration) -> Self {
         let endpoints = vec![Endpoint { address: name.to_owned(), needs_tls: false }];
-        Dialer { endpoints, peers: Peers::new(None), local: Some(services), tls: TlsArgs::default(), timeout }
+        CtlDialer { endpoints, peers: Peers::new(None), local: Some(services), tls: TlsArgs::default(), timeout }
     }
 
-    /// Returns a dialer for the same nodes, for a command that runs beside this one.
-    pub fn another(&self, login: &Login) -> Self {
+    /// Returns a separate dialer for the same nodes, for a command that runs concurrently with this one.
+    pub fn with_login(&self, login: &CtlLogin) -> Self {
         let (endpoints, local, tls) = (self.endpoints.clone(), self.local.clone(), self.tls.clone());
-        Dialer { endpoints, peers: login.peers(), local, tls, timeout: self.timeout }
+        CtlDialer { endpoints, peers: login.peers(), local, tls, timeout: self.timeout }
     }
 
     /// Returns a session with the first node that answers.
-    pub async fn any(&self) -> Result<Session, Failure> {
+    pub async fn any_node(&self) -> Result<CtlSession, CtlError> {
         let deadline = Instant::now() + self.timeout;
-        Ok(self.first_answer(deadline, |_| true).await?.0)
+        Ok(self.connect_first(deadline, |_| true).await?.0)
     }
 
-    /// Returns a session with the first node that has a leader. Waits for an election, within the timeout.
-    pub async fn with_leader(&self) -> Result<Session, Failure> {
+    /// Returns a session with the first node that knows a leader. Waits for an election until the timeout.
+    pub async fn with_leader(&self) -> Result<CtlSession, CtlError> {
         self.with_leader_until(Instant::now() + self.timeout).await
     }
 
-    /// The same for one of several attempts, which share the timeout.
-    pub async fn with_leader_until(&self, deadline: Instant) -> Result<Session, Failure> {
-        let mut leaderless = None;
+    /// Like [`Self::with_leader`], but takes a deadline, so that several attempts can share one timeout.
+    pub async fn with_leader_until(&self, deadline: Instant) -> Result<CtlSession, CtlError> {
+        let mut no_leader_error = None;
         loop {
-            let outcome = self.first_answer(deadline, |answer| answer.leader.is_some()).await;
-            let again_at = Instant::now() + limits::CTL_RETRY_PAUSE;
+            let outcome = self.connect_first(deadline, |response| response.leader.is_some()).await;
+            let retry_at = Instant::now() + limits::CTL_RETRY_DELAY;
             match outcome {
-                Err(failure @ Failure::NoLeader(_)) if again_at < deadline => leaderless = Some(failure),
-                Err(Failure::Unreachable(_)) if again_at < deadline => {}
+                Err(failure @ CtlError::NoLeader(_)) if retry_at < deadline => no_leader_error = Some(failure),
+                Err(CtlError::Unreachable(_)) if retry_at < deadline => {}
                 // The last round may have had too little time for an answer.
-                Err(failure @ Failure::Unreachable(_)) => return Err(leaderless.unwrap_or(failure)),
+                Err(failure @ CtlError::Unreachable(_)) => return Err(no_leader_error.unwrap_or(failure)),
                 outcome => return Ok(outcome?.0),
             }
-            sleep_until(again_at).await;
+            sleep_until(retry_at).await;
         }
     }
 
     /// Makes one call that the leader must execute. The call is repeated, within the timeout, while the servers report
     /// that it was not executed because the leader changed.
-    pub async fn on_leader<Q, A, F>(&self, message: Q, rpc: impl Fn(Client, Request<Q>) -> F) -> Result<A, Failure>
+    pub async fn call_leader<Q, A, F>(&self, message: Q, rpc: impl Fn(AdminApi, Request<Q>) -> F) -> Result<A, CtlError>
     where
         Q: Clone,
         F: Future<Output = Result<Response<A>, Status>>,
@@ -172,98 +177,105 @@ impl Dialer {
         let deadline = Instant::now() + self.timeout;
         loop {
             let session = self.with_leader_until(deadline).await?;
-            match session.call(message.clone(), &rpc).await {
-                Err(Failure::NoLeader(_)) if limits::may_retry(deadline) => {
-                    sleep(limits::CTL_RETRY_PAUSE).await;
+            match session.call_admin(message.clone(), &rpc).await {
+                Err(CtlError::NoLeader(_)) if limits::may_retry(deadline) => {
+                    sleep(limits::CTL_RETRY_DELAY).await;
                 }
                 outcome => return outcome,
             }
         }
     }
 
-    /// Probes all endpoints at the same time and returns their answers. Once one has answered, the others have little
-    /// time left.
-    pub async fn every(&self) -> Vec<(Endpoint, Result<LeaderShowResponse, Failure>)> {
+    /// Probes all endpoints concurrently and returns their responses. After the first success, the remaining endpoints
+    /// get at most one probe timeout.
+    pub async fn probe_all(&self) -> Vec<(Endpoint, Result<LeaderShowResponse, CtlError>)> {
         let mut deadline = Instant::now() + self.timeout;
-        let ask = |(place, endpoint)| self.probe(endpoint, deadline).map(move |outcome| (place, outcome));
-        let mut open: FuturesUnordered<_> = self.endpoints.iter().enumerate().map(ask).collect();
-        let mut answers: Vec<_> =
-            self.endpoints.iter().map(|endpoint| Err(Failure::Unreachable(no_answer(endpoint)))).collect();
-        while let Ok(Some((place, outcome))) = timeout_at(deadline, open.next()).await {
+        let probe = |(index, endpoint)| self.probe(endpoint, deadline).map(move |outcome| (index, outcome));
+        let mut probes: FuturesUnordered<_> = self.endpoints.iter().enumerate().map(probe).collect();
+        let mut responses: Vec<_> =
+            self.endpoints.iter().map(|endpoint| Err(CtlError::Unreachable(timeout_message(endpoint)))).collect();
+        while let Ok(Some((index, outcome))) = timeout_at(deadline, probes.next()).await {
             if outcome.is_ok() {
                 deadline = deadline.min(Instant::now() + limits::CTL_PROBE_TIMEOUT);
             }
-            answers[place] = outcome.map(|(_, answer)| answer);
+            responses[index] = outcome.map(|(_, response)| response);
         }
-        self.endpoints.iter().cloned().zip(answers).collect()
+        self.endpoints.iter().cloned().zip(responses).collect()
     }
 
     /// Returns a session with the node at this address, without trying others.
-    pub async fn exactly(&self, address: &str) -> Result<Session, Failure> {
-        let endpoint = address.parse().map_err(Failure::Failed)?;
+    pub async fn connect_to(&self, address: &str) -> Result<CtlSession, CtlError> {
+        let endpoint = address.parse().map_err(CtlError::Failed)?;
         Ok(self.probe(&endpoint, Instant::now() + self.timeout).await?.0)
     }
 
-    /// Begins with the next endpoint when one has failed or is slow. A slow one may still answer up to the deadline.
-    async fn first_answer(
+    /// Probes the endpoints in order, moving on when one fails or is slow. A slow probe may still win until `deadline`.
+    async fn connect_first(
         &self,
         deadline: Instant,
-        suits: impl Fn(&LeaderShowResponse) -> bool,
-    ) -> Result<(Session, LeaderShowResponse), Failure> {
-        let share = deadline.saturating_duration_since(Instant::now()) / self.endpoints.len().max(1) as u32;
+        accept: impl Fn(&LeaderShowResponse) -> bool,
+    ) -> Result<(CtlSession, LeaderShowResponse), CtlError> {
+        let time_slice = deadline.saturating_duration_since(Instant::now()) / self.endpoints.len().max(1) as u32;
         let mut untried = self.endpoints.iter().enumerate();
-        let mut open = FuturesUnordered::new();
-        let mut unreachable: Vec<String> = self.endpoints.iter().map(no_answer).collect();
-        let mut answered = None;
+        let mut probes = FuturesUnordered::new();
+        let mut unreachable: Vec<String> = self.endpoints.iter().map(timeout_message).collect();
+        let mut node_error = None;
         loop {
             let next = untried.next();
-            open.extend(next.map(|(place, endpoint)| self.probe(endpoint, deadline).map(move |found| (place, found))));
-            let patience = Instant::now() + share.min(limits::CTL_PROBE_TIMEOUT);
-            match timeout_at(patience, open.next()).await {
-                Ok(Some((_, Ok((session, answer))))) if suits(&answer) => return Ok((session, answer)),
+            probes.extend(
+                next.map(|(index, endpoint)| self.probe(endpoint, deadline).map(move |result| (index, result))),
+            );
+            let next_probe_at = Instant::now() + time_slice.min(limits::CTL_PROBE_TIMEOUT);
+            match timeout_at(next_probe_at, probes.next()).await {
+                Ok(Some((_, Ok((session, response))))) if accept(&response) => return Ok((session, response)),
                 Ok(Some((_, Ok((session, _))))) => {
-                    answered = Some(Failure::NoLeader(format!("{} reports none", session.node)));
+                    node_error = Some(CtlError::NoLeader(format!("{} reports none", session.node)));
                 }
-                Ok(Some((place, Err(Failure::Unreachable(why))))) => unreachable[place] = why,
-                // A refusal is more informative than an unreachable node.
-                Ok(Some((_, Err(failure)))) => answered = answered.or(Some(failure)),
-                // A node that has answered may say more when it is asked again.
-                Err(_) if next.is_some() || answered.is_none() => {}
-                Ok(None) | Err(_) => return Err(answered.unwrap_or(Failure::Unreachable(unreachable.join("; ")))),
+                Ok(Some((index, Err(CtlError::Unreachable(reason))))) => unreachable[index] = reason,
+                // An error response is more informative than an unreachable node.
+                Ok(Some((_, Err(failure)))) => node_error = node_error.or(Some(failure)),
+                // Wait for slow probes only if no node has responded: a node that has may do better on a retry.
+                Err(_) if next.is_some() || node_error.is_none() => {}
+                Ok(None) | Err(_) => return Err(node_error.unwrap_or(CtlError::Unreachable(unreachable.join("; ")))),
             }
         }
     }
 
-    /// Connects and requests the leader before `deadline`, until which the session lasts too.
-    async fn probe(&self, endpoint: &Endpoint, deadline: Instant) -> Result<(Session, LeaderShowResponse), Failure> {
-        let absent = |why: String| Failure::Unreachable(format!("{endpoint}: {why}"));
+    /// Connects and asks the node for the leader. `deadline` applies to the probe and to the returned session.
+    async fn probe(
+        &self,
+        endpoint: &Endpoint,
+        deadline: Instant,
+    ) -> Result<(CtlSession, LeaderShowResponse), CtlError> {
+        let unreachable = |reason: String| CtlError::Unreachable(format!("{endpoint}: {reason}"));
         let connector = self.tls.connector(&self.endpoints)?;
         let hint = match connector.is_plain() {
             true => "a node that requires TLS needs --cacert",
             false => "a node that verifies its callers needs --cert and --key",
         };
-        let asking = async {
-            let channel = self.open(&connector, endpoint).await.map_err(absent)?;
-            let answer = session::admin(channel.clone()).leader_show(LeaderShowRequest {}).await.map_err(|status| {
-                match exit::is_transport(&status) {
-                    true => absent(format!("{} ({hint})", exit::cause(&status))),
-                    false => Failure::from_status(&endpoint.address, &status),
-                }
-            })?;
+        let handshake = async {
+            let channel = self.open(&connector, endpoint).await.map_err(unreachable)?;
+            let response =
+                session::admin_client(channel.clone()).leader_show(LeaderShowRequest {}).await.map_err(|status| {
+                    match exit::is_transport(&status) {
+                        true => unreachable(format!("{} ({hint})", exit::root_cause(&status))),
+                        false => CtlError::from_status(&endpoint.address, &status),
+                    }
+                })?;
             let (node, started) = (endpoint.address.clone(), Instant::now());
-            let session = Session { channel, node, deadline, started };
-            Ok((session, answer.into_inner()))
+            let session = CtlSession { channel, node, deadline, started };
+            Ok((session, response.into_inner()))
         };
-        timeout_at(deadline, asking).await.unwrap_or_else(|_| Err(Failure::Unreachable(no_answer(endpoint))))
+        timeout_at(deadline, handshake).await.unwrap_or_else(|_| Err(CtlError::Unreachable(timeout_message(endpoint))))
     }
 
-    async fn open(&self, connector: &Connector, endpoint: &Endpoint) -> Result<Secured, String> {
+    async fn open(&self, connector: &Connector, endpoint: &Endpoint) -> Result<AuthChannel, String> {
         if let Some(services) = self.local.as_ref().filter(|_| self.endpoints.contains(endpoint)) {
             return Ok(services.clone());
         }
         let channel = self.peers.authenticated(tls::open(connector, endpoint).await?);
         let channel = ServiceExt::<http::Request<Body>>::map_response(channel, |response| response.map(Body::new));
-        Ok(Secured::new(channel.map_err(|error| Status::from_error(error.into()))))
+        Ok(AuthChannel::new(channel.map_err(|error| Status::from_error(error.into()))))
     }
 }
 
@@ -299,18 +311,18 @@ mod tests {
     #[tokio::test]
     async fn dead_and_silent_endpoints_are_named_within_the_timeout() {
         // A listener that never accepts simulates a stopped process: TCP connects, but nothing answers.
-        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let args = ConnectArgs {
             endpoints: vec![
                 dead.to_string().parse().unwrap(),
-                silent.local_addr().unwrap().to_string().parse().unwrap(),
+                unresponsive.local_addr().unwrap().to_string().parse().unwrap(),
             ],
             tls: TlsArgs::default(),
             timeout: Duration::from_millis(300),
         };
         let started = Instant::now();
-        let failure = Dialer::new(&args, &Login::default()).any().await.err().unwrap();
+        let failure = CtlDialer::new(&args, &CtlLogin::default()).any_node().await.err().unwrap();
         assert_eq!(failure.exit_code(), 3, "{failure}");
         let text = failure.to_string();
         assert!(text.contains(&dead.to_string()) && text.contains("no answer in time"), "{text}");

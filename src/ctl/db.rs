@@ -1,4 +1,4 @@
-//! `roostctl db list|describe|create|alter|drop`.
+//! `roostctl db list|describe|create|alter|drop`: manages databases.
 
 use std::collections::BTreeMap;
 
@@ -6,9 +6,9 @@ use clap::{ArgGroup, Subcommand};
 use serde::Serialize;
 
 use super::confirm::confirm;
-use super::exit::Failure;
-use super::output::{Done, Report, facts, table};
-use super::tso::given_at;
+use super::exit::CtlError;
+use super::output::{DoneReport, Report, format_pairs, table};
+use super::tso::format_ts;
 use super::{Context, property};
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::milvus::{CreateDatabaseRequest, DropDatabaseRequest, ListDatabasesRequest};
@@ -50,73 +50,75 @@ pub enum Command {
     Drop { name: String },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::List => list(context).await,
-        Command::Describe { name } => describe(context, name).await,
-        Command::Create { name, properties } => create(context, &name, property::prepared(properties)).await,
+        Command::List => list(ctx).await,
+        Command::Describe { name } => describe(ctx, name).await,
+        Command::Create { name, properties } => create(ctx, &name, property::normalize(properties)).await,
         Command::Alter { name, set, unset } => {
-            alter(context, &name, property::prepared(set), property::deleted(unset)).await
+            alter(ctx, &name, property::normalize(set), property::keys_to_delete(unset)).await
         }
-        Command::Drop { name } => drop(context, &name).await,
+        Command::Drop { name } => drop(ctx, &name).await,
     }
 }
 
-fn done(context: &Context, name: &str, done: &'static str) -> Result<(), Failure> {
-    context.output.print(&Done { kind: "database", name, done })
+fn print_done(ctx: &Context, name: &str, done: &'static str) -> Result<(), CtlError> {
+    ctx.output.print(&DoneReport { kind: "database", name, done })
 }
 
-async fn list(context: &Context) -> Result<(), Failure> {
-    let session = context.dialer.any().await?;
-    let rpc = session.ask(ListDatabasesRequest::default(), async |mut client, it| client.list_databases(it).await);
+async fn list(ctx: &Context) -> Result<(), CtlError> {
+    let session = ctx.dialer.any_node().await?;
+    let rpc = session
+        .call_rootcoord(ListDatabasesRequest::default(), async |mut client, req| client.list_databases(req).await);
     let list = rpc.await?;
     let rows = list.db_names.into_iter().zip(list.db_ids).zip(list.created_timestamp);
-    let databases = rows.map(|((name, id), created_timestamp)| Entry { name, id, created_timestamp }).collect();
-    context.output.print(&Databases { databases })
+    let databases =
+        rows.map(|((name, id), created_timestamp)| DatabaseSummary { name, id, created_timestamp }).collect();
+    ctx.output.print(&Databases { databases })
 }
 
-async fn describe(context: &Context, name: String) -> Result<(), Failure> {
-    let session = context.dialer.any().await?;
+async fn describe(ctx: &Context, name: String) -> Result<(), CtlError> {
+    let session = ctx.dialer.any_node().await?;
     let request = DescribeDatabaseRequest { db_name: name, ..Default::default() };
-    let found = session.ask(request, async |mut client, it| client.describe_database(it).await).await?;
-    context.output.print(&Database {
-        name: found.db_name,
-        id: found.db_id,
-        created_timestamp: found.created_timestamp,
-        properties: property::map(found.properties),
+    let response = session.call_rootcoord(request, async |mut client, req| client.describe_database(req).await).await?;
+    ctx.output.print(&Database {
+        name: response.db_name,
+        id: response.db_id,
+        created_timestamp: response.created_timestamp,
+        properties: property::to_map(response.properties),
     })
 }
 
-async fn create(context: &Context, name: &str, properties: Vec<KeyValuePair>) -> Result<(), Failure> {
-    let session = context.dialer.with_leader().await?;
+async fn create(ctx: &Context, name: &str, properties: Vec<KeyValuePair>) -> Result<(), CtlError> {
+    let session = ctx.dialer.with_leader().await?;
     let request = CreateDatabaseRequest { db_name: name.to_owned(), properties, ..Default::default() };
-    session.ask(request, async |mut client, it| client.create_database(it).await).await?;
-    done(context, name, "created")
+    session.call_rootcoord(request, async |mut client, req| client.create_database(req).await).await?;
+    print_done(ctx, name, "created")
 }
 
-async fn alter(context: &Context, name: &str, set: Vec<KeyValuePair>, unset: Vec<String>) -> Result<(), Failure> {
-    let session = context.dialer.with_leader().await?;
+async fn alter(ctx: &Context, name: &str, set: Vec<KeyValuePair>, unset: Vec<String>) -> Result<(), CtlError> {
+    let session = ctx.dialer.with_leader().await?;
     let request =
         AlterDatabaseRequest { db_name: name.to_owned(), properties: set, delete_keys: unset, ..Default::default() };
-    session.ask(request, async |mut client, it| client.alter_database(it).await).await?;
-    done(context, name, "altered")
+    session.call_rootcoord(request, async |mut client, req| client.alter_database(req).await).await?;
+    print_done(ctx, name, "altered")
 }
 
-async fn drop(context: &Context, name: &str) -> Result<(), Failure> {
-    confirm(context.yes, &format!("Drop database {name}?"))?;
-    let session = context.dialer.with_leader().await?;
+async fn drop(ctx: &Context, name: &str) -> Result<(), CtlError> {
+    confirm(ctx.yes, &format!("Drop database {name}?"))?;
+    let session = ctx.dialer.with_leader().await?;
     let request = DropDatabaseRequest { db_name: name.to_owned(), ..Default::default() };
-    session.ask(request, async |mut client, it| client.drop_database(it).await).await?;
-    done(context, name, "dropped")
+    session.call_rootcoord(request, async |mut client, req| client.drop_database(req).await).await?;
+    print_done(ctx, name, "dropped")
 }
 
 #[derive(Debug, Serialize)]
 struct Databases {
-    databases: Vec<Entry>,
+    databases: Vec<DatabaseSummary>,
 }
 
 #[derive(Debug, Serialize)]
-struct Entry {
+struct DatabaseSummary {
     name: String,
     id: i64,
     created_timestamp: u64,
@@ -124,7 +126,9 @@ struct Entry {
 
 impl Report for Databases {
     fn table(&self) -> String {
-        let row = |entry: &Entry| vec![entry.name.clone(), entry.id.to_string(), given_at(entry.created_timestamp)];
+        let row = |entry: &DatabaseSummary| {
+            vec![entry.name.clone(), entry.id.to_string(), format_ts(entry.created_timestamp)]
+        };
         table(&["NAME", "ID", "CREATED"], self.databases.iter().map(row))
     }
 }
@@ -139,11 +143,11 @@ struct Database {
 
 impl Report for Database {
     fn table(&self) -> String {
-        facts(&[
+        format_pairs(&[
             ("name", self.name.clone()),
             ("id", self.id.to_string()),
-            ("created", given_at(self.created_timestamp)),
-            ("properties", property::line(&self.properties)),
+            ("created", format_ts(self.created_timestamp)),
+            ("properties", property::to_line(&self.properties)),
         ])
     }
 }
@@ -160,6 +164,6 @@ mod tests {
         assert_eq!(database.table(), people);
         let programs = r#"{"name":"a","id":100,"created_timestamp":0,"properties":{"k":"v"}}"#;
         assert_eq!(serde_json::to_string(&database).unwrap(), programs);
-        assert_eq!(Done { kind: "database", name: "a", done: "created" }.table(), "database a created");
+        assert_eq!(DoneReport { kind: "database", name: "a", done: "created" }.table(), "database a created");
     }
 }

@@ -1,7 +1,7 @@
-//! Runs verbs of `roostctl` inside a node, for the web console.
+//! Runs `roostctl` commands inside a node, for the web console.
 //!
-//! Only the verbs and options of `VERBS` exist here. None of them reads a file or names an address, so a caller
-//! reaches nothing but the node's services, which check its role.
+//! Only the commands and options in `ALLOWED_COMMANDS` are available. None of them reads a file or takes an address, so
+//! a caller can reach only the node's own services, which check the caller's role.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,194 +12,198 @@ use futures::future::LocalBoxFuture;
 use serde::Deserialize;
 use tokio::runtime::Handle;
 
-use super::connect::Dialer;
-use super::exit::{Failure, one_line};
-use super::login::Login;
-use super::output::{self, Output};
+use super::connect::CtlDialer;
+use super::exit::{CtlError, one_line};
+use super::login::CtlLogin;
+use super::output::{self, Printer};
 use super::*;
 
-pub use super::session::Secured as Services;
+pub use super::session::AuthChannel as Services;
 
-/// A page asks again soon, and must not collect calls that wait for a leader.
-const READ: Duration = Duration::from_secs(3);
-/// Enough for a backup's verification, or for the check of an undrop's files.
-const ACTION: Duration = Duration::from_secs(60);
+/// Short, because console pages poll frequently, and calls that wait for a leader must not pile up.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// Long enough to verify a backup, or to check the files for an undrop.
+const ACTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Each verb, with its options and its timeout.
-const VERBS: &[(&str, &[&str], Duration)] = &[
-    ("alarm disarm", &["kind", "node"], ACTION),
-    ("alarm list", &[], READ),
-    ("backup list", &[], READ),
-    ("backup now", &[], ACTION),
-    ("backup verify", &[], ACTION),
-    ("broadcast list", &[], READ),
-    ("call list", &["all", "method", "minutes", "user"], READ),
-    ("channel list", &[], READ),
-    ("cluster status", &[], READ),
-    ("collection describe", &["db"], READ),
-    ("collection undrop", &["db", "id"], ACTION),
-    ("collection-snapshot create", &["db"], ACTION),
-    ("collection-snapshot drop", &["db"], ACTION),
-    ("collection-snapshot jobs", &["after"], READ),
-    ("collection-snapshot list", &["after", "collection", "db"], READ),
-    ("collection-snapshot restore", &["as", "db"], ACTION),
-    ("compaction run", &["db"], ACTION),
-    ("config diff", &[], READ),
-    ("config set", &[], ACTION),
-    ("config show", &[], READ),
-    ("config unset", &[], ACTION),
-    ("event list", &["kind", "last", "stale"], READ),
-    ("file-resource list", &[], READ),
-    ("file-resource remove", &[], ACTION),
-    ("gc list", &[], READ),
-    ("gc pause", &["minutes"], ACTION),
-    ("gc release", &[], ACTION),
-    ("gc resume", &["collection", "ticket"], ACTION),
-    ("gc run", &["dry-run"], ACTION),
-    ("grant explain", &["collection", "database"], READ),
-    ("grant list", &[], READ),
-    ("import-job abort", &[], ACTION),
-    ("import-job commit", &[], ACTION),
-    ("import-job list", &["after"], READ),
-    ("index list", &["after", "collection", "db", "state"], READ),
-    ("leader transfer", &[], ACTION),
-    ("load list", &["unfinished"], READ),
-    ("load plan", &["db"], READ),
-    ("load release", &["db"], ACTION),
-    ("load start", &["db"], ACTION),
-    ("node drain", &["undo"], ACTION),
-    ("node freeze", &["undo"], ACTION),
-    ("node list", &["stale"], READ),
-    ("node recoveries", &[], READ),
-    ("operator list", &[], READ),
-    ("problems", &["cached"], READ),
-    ("quota describe", &[], READ),
-    ("replica list", &["db"], READ),
-    ("segment explain", &[], READ),
-    ("segment list", &["after", "collection", "db"], READ),
-    ("storage list", &["limit", "match", "offset", "sort"], READ),
-    ("task cancel", &[], ACTION),
-    ("task list", &["after"], READ),
-    ("user list", &[], READ),
+/// Each allowed command, with its allowed options and its timeout.
+const ALLOWED_COMMANDS: &[(&str, &[&str], Duration)] = &[
+    ("alarm disarm", &["kind", "node"], ACTION_TIMEOUT),
+    ("alarm list", &[], READ_TIMEOUT),
+    ("backup list", &[], READ_TIMEOUT),
+    ("backup now", &[], ACTION_TIMEOUT),
+    ("backup verify", &[], ACTION_TIMEOUT),
+    ("broadcast list", &[], READ_TIMEOUT),
+    ("call list", &["all", "method", "minutes", "user"], READ_TIMEOUT),
+    ("channel list", &[], READ_TIMEOUT),
+    ("cluster status", &[], READ_TIMEOUT),
+    ("collection describe", &["db"], READ_TIMEOUT),
+    ("collection undrop", &["db", "id"], ACTION_TIMEOUT),
+    ("collection-snapshot create", &["db"], ACTION_TIMEOUT),
+    ("collection-snapshot drop", &["db"], ACTION_TIMEOUT),
+    ("collection-snapshot jobs", &["after"], READ_TIMEOUT),
+    ("collection-snapshot list", &["after", "collection", "db"], READ_TIMEOUT),
+    ("collection-snapshot restore", &["as", "db"], ACTION_TIMEOUT),
+    ("compaction run", &["db"], ACTION_TIMEOUT),
+    ("config diff", &[], READ_TIMEOUT),
+    ("config set", &[], ACTION_TIMEOUT),
+    ("config show", &[], READ_TIMEOUT),
+    ("config unset", &[], ACTION_TIMEOUT),
+    ("event list", &["kind", "last", "stale"], READ_TIMEOUT),
+    ("file-resource list", &[], READ_TIMEOUT),
+    ("file-resource remove", &[], ACTION_TIMEOUT),
+    ("gc list", &[], READ_TIMEOUT),
+    ("gc pause", &["minutes"], ACTION_TIMEOUT),
+    ("gc release", &[], ACTION_TIMEOUT),
+    ("gc resume", &["collection", "ticket"], ACTION_TIMEOUT),
+    ("gc run", &["dry-run"], ACTION_TIMEOUT),
+    ("grant explain", &["collection", "database"], READ_TIMEOUT),
+    ("grant list", &[], READ_TIMEOUT),
+    ("import-job abort", &[], ACTION_TIMEOUT),
+    ("import-job commit", &[], ACTION_TIMEOUT),
+    ("import-job list", &["after"], READ_TIMEOUT),
+    ("index list", &["after", "collection", "db", "state"], READ_TIMEOUT),
+    ("leader transfer", &[], ACTION_TIMEOUT),
+    ("load list", &["unfinished"], READ_TIMEOUT),
+    ("load plan", &["db"], READ_TIMEOUT),
+    ("load release", &["db"], ACTION_TIMEOUT),
+    ("load start", &["db"], ACTION_TIMEOUT),
+    ("node drain", &["undo"], ACTION_TIMEOUT),
+    ("node freeze", &["undo"], ACTION_TIMEOUT),
+    ("node list", &["stale"], READ_TIMEOUT),
+    ("node recoveries", &[], READ_TIMEOUT),
+    ("operator list", &[], READ_TIMEOUT),
+    ("problems", &["cached"], READ_TIMEOUT),
+    ("quota describe", &[], READ_TIMEOUT),
+    ("replica list", &["db"], READ_TIMEOUT),
+    ("segment explain", &[], READ_TIMEOUT),
+    ("segment list", &["after", "collection", "db"], READ_TIMEOUT),
+    ("storage list", &["limit", "match", "offset", "sort"], READ_TIMEOUT),
+    ("task cancel", &[], ACTION_TIMEOUT),
+    ("task list", &["after"], READ_TIMEOUT),
+    ("user list", &[], READ_TIMEOUT),
 ];
 
-/// A command line in parts, so that no value can pass for an option.
+/// A structured command line, so that a value can never be mistaken for an option.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Line {
+pub struct CommandLine {
     /// The noun and its verb, such as `load start`.
     pub verb: String,
-    /// By their long names. A switch has no value.
+    /// The options by long name. A flag has no value.
     pub options: BTreeMap<String, Option<String>>,
     pub arguments: Vec<String>,
 }
 
-/// What a command has printed, and how it has ended.
+/// The captured output and exit status of a command.
 #[derive(Debug)]
-pub struct Outcome {
-    /// The documents of `-o json`. A command may print one and still fail.
+pub struct CommandOutput {
+    /// The JSON documents that `-o json` prints. A command may print a document and still fail.
     pub documents: Vec<String>,
-    /// What would go to stderr.
+    /// The messages that would go to stderr.
     pub notes: Vec<String>,
     pub error: Option<String>,
     pub exit_code: u8,
 }
 
 /// Runs a command as if with `--yes`, and blocks the thread meanwhile. `node` names the node in messages.
-pub fn run(line: &Line, node: &str, services: Services, runtime: &Handle) -> Outcome {
-    let (output, captured) = Output::capturing();
-    let (ended, notes) = output::keeping_notes(|| {
-        let dialer = Dialer::local(node, services, line.timeout()?);
-        let context = Context { dialer, login: Login::default(), output, yes: true };
-        runtime.block_on(start(&context, line)?)
+pub fn run(line: &CommandLine, node: &str, services: Services, runtime: &Handle) -> CommandOutput {
+    let (output, captured) = Printer::capturing();
+    let (result, notes) = output::capture_notes(|| {
+        let dialer = CtlDialer::local(node, services, line.validate()?);
+        let ctx = Context { dialer, login: CtlLogin::default(), output, yes: true };
+        runtime.block_on(start(&ctx, line)?)
     });
-    let exit_code = ended.as_ref().err().map_or(0, Failure::exit_code);
-    Outcome { documents: captured.take(), notes, error: ended.err().map(|failure| failure.to_string()), exit_code }
+    let exit_code = result.as_ref().err().map_or(0, CtlError::exit_code);
+    CommandOutput {
+        documents: captured.take(),
+        notes,
+        error: result.err().map(|failure| failure.to_string()),
+        exit_code,
+    }
 }
 
-type Running<'a> = LocalBoxFuture<'a, Result<(), Failure>>;
+type CommandFuture<'a> = LocalBoxFuture<'a, Result<(), CtlError>>;
 
-/// Parses only the noun that is used. Building all of the command line would take longer than most calls.
-fn start<'a>(context: &'a Context, line: &Line) -> Result<Running<'a>, Failure> {
+/// Builds the parser for the given noun only. Building the whole CLI would take longer than most calls.
+fn start<'a>(ctx: &'a Context, line: &CommandLine) -> Result<CommandFuture<'a>, CtlError> {
     Ok(match line.verb.split(' ').next().unwrap_or_default() {
-        "alarm" => alarm::run(context, line.verb()?).boxed_local(),
-        "backup" => backup::run(context, line.verb()?).boxed_local(),
-        "broadcast" => broadcast::run(context, line.verb()?).boxed_local(),
-        "call" => call::run(context, line.verb()?).boxed_local(),
-        "channel" => channel::run(context, line.verb()?).boxed_local(),
-        "cluster" => cluster::run(context, line.verb()?).boxed_local(),
-        "collection" => collection::run(context, line.verb()?).boxed_local(),
-        "collection-snapshot" => collection_snapshot::run(context, line.verb()?).boxed_local(),
-        "compaction" => compaction::run(context, line.verb()?).boxed_local(),
-        "config" => config::run(context, line.verb()?).boxed_local(),
-        "event" => event::run(context, line.verb()?).boxed_local(),
-        "file-resource" => file_resource::run(context, line.verb()?).boxed_local(),
-        "gc" => gc::run(context, line.verb()?).boxed_local(),
-        "grant" => grant::run(context, line.verb()?).boxed_local(),
-        "import-job" => import_job::run(context, line.verb()?).boxed_local(),
-        "index" => index::run(context, line.verb()?).boxed_local(),
-        "leader" => leader::run(context, line.verb()?).boxed_local(),
-        "load" => load::run(context, line.verb()?).boxed_local(),
-        "node" => node::run(context, line.verb()?).boxed_local(),
-        "operator" => operator::run(context, line.verb()?).boxed_local(),
-        "problems" => problems::run(context, line.noun()?).boxed_local(),
-        "quota" => quota::run(context, line.verb()?).boxed_local(),
-        "replica" => replica::run(context, line.verb()?).boxed_local(),
-        "segment" => segment::run(context, line.verb()?).boxed_local(),
-        "storage" => storage::run(context, line.verb()?).boxed_local(),
-        "task" => task::run(context, line.verb()?).boxed_local(),
-        "user" => user::run(context, line.verb()?).boxed_local(),
-        _ => return Err(line.unknown()),
+        "alarm" => alarm::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "backup" => backup::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "broadcast" => broadcast::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "call" => call::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "channel" => channel::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "cluster" => cluster::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "collection" => collection::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "collection-snapshot" => collection_snapshot::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "compaction" => compaction::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "config" => config::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "event" => event::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "file-resource" => file_resource::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "gc" => gc::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "grant" => grant::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "import-job" => import_job::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "index" => index::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "leader" => leader::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "load" => load::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "node" => node::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "operator" => operator::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "problems" => problems::run(ctx, line.parse_args()?).boxed_local(),
+        "quota" => quota::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "replica" => replica::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "segment" => segment::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "storage" => storage::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "task" => task::run(ctx, line.parse_subcommand()?).boxed_local(),
+        "user" => user::run(ctx, line.parse_subcommand()?).boxed_local(),
+        _ => return Err(line.unknown_command()),
     })
 }
 
-impl Line {
-    /// Fails unless the verb and all options are permitted.
-    fn timeout(&self) -> Result<Duration, Failure> {
+impl CommandLine {
+    /// Checks that the command and all its options are allowed, and returns the command's timeout.
+    fn validate(&self) -> Result<Duration, CtlError> {
         let (verb, options, timeout) =
-            VERBS.iter().find(|(verb, ..)| *verb == self.verb).ok_or_else(|| self.unknown())?;
+            ALLOWED_COMMANDS.iter().find(|(verb, ..)| *verb == self.verb).ok_or_else(|| self.unknown_command())?;
         match self.options.keys().find(|name| !options.contains(&name.as_str())) {
-            Some(name) => Err(Failure::Usage(format!("`{verb}` has no option --{} in the console", one_line(name)))),
+            Some(name) => Err(CtlError::Usage(format!("`{verb}` has no option --{} in the console", one_line(name)))),
             None => Ok(*timeout),
         }
     }
 
-    fn unknown(&self) -> Failure {
-        Failure::Usage(format!("`{}` is no command of the console", one_line(&self.verb)))
+    fn unknown_command(&self) -> CtlError {
+        CtlError::Usage(format!("`{}` is no command of the console", one_line(&self.verb)))
     }
 
-    fn words(&self) -> Vec<String> {
+    fn to_argv(&self) -> Vec<String> {
         let option = |(name, value): (&String, &Option<String>)| match value {
             Some(value) => format!("--{name}={value}"),
             None => format!("--{name}"),
         };
-        let mut words: Vec<String> = self.verb.split(' ').map(str::to_owned).collect();
-        words.extend(self.options.iter().map(option));
-        words.push("--".to_owned());
-        words.extend(self.arguments.iter().cloned());
-        words
+        let mut argv: Vec<String> = self.verb.split(' ').map(str::to_owned).collect();
+        argv.extend(self.options.iter().map(option));
+        argv.push("--".to_owned());
+        argv.extend(self.arguments.iter().cloned());
+        argv
     }
 
-    /// Parses the line of a noun that has verbs.
-    fn verb<T: Subcommand>(&self) -> Result<T, Failure> {
-        T::from_arg_matches(&self.matches(T::augment_subcommands)?).map_err(usage)
+    fn parse_subcommand<T: Subcommand>(&self) -> Result<T, CtlError> {
+        T::from_arg_matches(&self.matches(T::augment_subcommands)?).map_err(usage_error)
     }
 
-    /// Parses the line of a noun that is a command by itself.
-    fn noun<T: Args>(&self) -> Result<T, Failure> {
-        T::from_arg_matches(&self.matches(T::augment_args)?).map_err(usage)
+    /// Parses the arguments of a command that has no subcommands.
+    fn parse_args<T: Args>(&self) -> Result<T, CtlError> {
+        T::from_arg_matches(&self.matches(T::augment_args)?).map_err(usage_error)
     }
 
-    fn matches(&self, define: fn(clap::Command) -> clap::Command) -> Result<clap::ArgMatches, Failure> {
-        define(clap::Command::new("roostctl")).try_get_matches_from(self.words()).map_err(usage)
+    fn matches(&self, define: fn(clap::Command) -> clap::Command) -> Result<clap::ArgMatches, CtlError> {
+        define(clap::Command::new("roostctl")).try_get_matches_from(self.to_argv()).map_err(usage_error)
     }
 }
 
-/// Keeps the complaint, without the usage that follows it.
-fn usage(error: clap::Error) -> Failure {
+/// Keeps clap's error message and drops the usage text that follows it.
+fn usage_error(error: clap::Error) -> CtlError {
     let text = error.to_string();
-    let complaint = text.split("\n\n").next().unwrap_or_default();
-    Failure::Usage(one_line(complaint.trim_start_matches("error: ")))
+    let message = text.split("\n\n").next().unwrap_or_default();
+    CtlError::Usage(one_line(message.trim_start_matches("error: ")))
 }
 
 #[cfg(test)]
@@ -208,21 +212,25 @@ mod tests {
 
     use super::*;
 
-    fn line(verb: &str, options: &[(&str, &str)], arguments: &[&str]) -> Line {
+    fn line(verb: &str, options: &[(&str, &str)], arguments: &[&str]) -> CommandLine {
         let options = options.iter().map(|(name, value)| ((*name).to_owned(), Some((*value).to_owned()))).collect();
-        Line { verb: verb.to_owned(), options, arguments: arguments.iter().map(|word| (*word).to_owned()).collect() }
+        CommandLine {
+            verb: verb.to_owned(),
+            options,
+            arguments: arguments.iter().map(|word| (*word).to_owned()).collect(),
+        }
     }
 
     #[test]
     fn all_verbs_and_options_exist_and_none_takes_a_path_or_a_variable() {
         let root = Cli::command();
-        for (verb, options, _) in VERBS {
+        for (verb, options, _) in ALLOWED_COMMANDS {
             let command = verb.split(' ').fold(&root, |command, word| command.find_subcommand(word).expect(verb));
-            let option = |name: &&str| command.get_arguments().find(|one| one.get_long() == Some(name)).expect(name);
+            let option = |name: &&str| command.get_arguments().find(|arg| arg.get_long() == Some(name)).expect(name);
             for reachable in options.iter().map(option).chain(command.get_positionals()) {
                 assert!(reachable.get_value_parser().type_id() != std::any::TypeId::of::<PathBuf>(), "{verb}");
             }
-            // The variables would be those of the server.
+            // Environment variables would be read from the server's process.
             assert!(command.get_arguments().all(|argument| argument.get_env().is_none()), "{verb}");
         }
     }
@@ -236,17 +244,17 @@ mod tests {
             line("backup list", &[("config", "/etc/passwd")], &[]),
             line("event list", &[("follow", "")], &[]),
         ] {
-            assert_eq!(refused.timeout().unwrap_err().exit_code(), 2, "{refused:?}");
+            assert_eq!(refused.validate().unwrap_err().exit_code(), 2, "{refused:?}");
         }
     }
 
     #[test]
     fn a_value_never_becomes_an_option() {
-        let parsed = line("backup verify", &[], &["--config=/etc/passwd"]).verb().unwrap();
+        let parsed = line("backup verify", &[], &["--config=/etc/passwd"]).parse_subcommand().unwrap();
         let backup::Command::Verify { name, files } = parsed else { panic!("{parsed:?}") };
-        assert_eq!((name.as_deref(), files.are_given()), (Some("--config=/etc/passwd"), false));
-        let parsed = line("load release", &[("db", "--help")], &["a b"]).verb().unwrap();
+        assert_eq!((name.as_deref(), files.is_set()), (Some("--config=/etc/passwd"), false));
+        let parsed = line("load release", &[("db", "--help")], &["a b"]).parse_subcommand().unwrap();
         let load::Command::Release(of) = parsed else { panic!("{parsed:?}") };
-        assert_eq!((of.place.db.as_str(), of.collection.as_str()), ("--help", "a b"));
+        assert_eq!((of.scope.db.as_str(), of.collection.as_str()), ("--help", "a b"));
     }
 }

@@ -1,5 +1,4 @@
-//! The reasons why a command ends: one error type for the whole CLI, and an exit code for each of its kinds. The codes
-//! are part of the interface, and programs depend on them.
+//! The CLI's error type, with an exit code for each kind of error. Exit codes are a stable interface for scripts.
 
 use std::error::Error as _;
 use std::io;
@@ -7,11 +6,11 @@ use std::time::Duration;
 
 use tonic::{Code, Status};
 
-use roost_core::error::UNFINISHED;
+use roost_core::error::UNFINISHED_SUFFIX;
 use roost_core::error::code::UNAVAILABLE;
 use roost_core::pb::common;
 
-/// Metadata key of the reason for a refusal, which is more precise than gRPC's code.
+/// The gRPC metadata key for an error's reason, which is more precise than the status code.
 pub const REASON_KEY: &str = "roost-reason";
 
 /// Shown below every `--help`.
@@ -29,7 +28,7 @@ Data goes to stdout, everything else to stderr.";
 
 /// Every error that ends a command early.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum CtlError {
     #[error("{0}")]
     Failed(String),
     #[error("{0}")]
@@ -39,7 +38,7 @@ pub enum Failure {
     #[error("the cluster has no leader: {0}")]
     NoLeader(String),
     #[error("not confirmed: {0}")]
-    Refused(String),
+    NotConfirmed(String),
     #[error("the cluster is {0}")]
     Unhealthy(String),
     /// The reader of stdout is gone: there is nothing left to do, and no message to print.
@@ -47,36 +46,36 @@ pub enum Failure {
     StdoutClosed,
 }
 
-impl Failure {
+impl CtlError {
     /// Returns the process's exit code.
     pub fn exit_code(&self) -> u8 {
         match self {
-            Failure::StdoutClosed => 0,
-            Failure::Failed(_) => 1,
-            Failure::Usage(_) => 2,
-            Failure::Unreachable(_) => 3,
-            Failure::NoLeader(_) => 4,
-            Failure::Refused(_) => 5,
-            Failure::Unhealthy(_) => 6,
+            CtlError::StdoutClosed => 0,
+            CtlError::Failed(_) => 1,
+            CtlError::Usage(_) => 2,
+            CtlError::Unreachable(_) => 3,
+            CtlError::NoLeader(_) => 4,
+            CtlError::NotConfirmed(_) => 5,
+            CtlError::Unhealthy(_) => 6,
         }
     }
 
     /// Returns whether there is no message for stderr.
     pub fn is_silent(&self) -> bool {
-        matches!(self, Failure::StdoutClosed)
+        matches!(self, CtlError::StdoutClosed)
     }
 
     /// Converts a gRPC error from `node`.
     pub fn from_status(node: &str, status: &Status) -> Self {
         let text = one_line(status.message());
         if is_no_leader(status) {
-            return Failure::NoLeader(format!("{node}: {text}"));
+            return CtlError::NoLeader(format!("{node}: {text}"));
         }
-        Failure::Failed(match status.code() {
+        CtlError::Failed(match status.code() {
             _ if is_transport(status) => {
                 format!(
                     "{node}: connection lost ({}); the outcome is unknown, check it before repeating the command",
-                    cause(status)
+                    root_cause(status)
                 )
             }
             Code::DeadlineExceeded | Code::Cancelled => {
@@ -85,7 +84,7 @@ impl Failure {
             Code::Unauthenticated if text.contains("secret") => {
                 format!("{node}: {text} (set ROOST_CLUSTER_SECRET or --secret-file, or log in with --operator)")
             }
-            // A service that exists has this code too, for what it cannot do yet.
+            // An existing service also returns this code, for operations that it does not support yet.
             Code::Unimplemented if text.contains("unsupported operation") => format!("{node}: {text}"),
             Code::Unimplemented => format!("{node}: no admin API here (is it a node's internal address?): {text}"),
             _ if text.is_empty() => format!("{node}: {}", status.code()),
@@ -93,31 +92,30 @@ impl Failure {
         })
     }
 
-    /// Converts an error of Milvus' API, whose code 2 means that no leader was available in time, unless the change is
-    /// committed.
+    /// Converts a Milvus status. Code 2 means that no leader was available in time, unless the change was committed.
     pub fn from_milvus(node: &str, status: &common::Status) -> Self {
         let text = format!("{node}: {}", one_line(&status.reason));
-        let has_no_leader = status.code == UNAVAILABLE && !status.reason.ends_with(UNFINISHED);
-        if has_no_leader { Failure::NoLeader(text) } else { Failure::Failed(text) }
+        let has_no_leader = status.code == UNAVAILABLE && !status.reason.ends_with(UNFINISHED_SUFFIX);
+        if has_no_leader { CtlError::NoLeader(text) } else { CtlError::Failed(text) }
     }
 
     /// Returns the error for a call that took longer than its caller could wait.
     pub fn timed_out(node: &str, waited: Duration) -> Self {
         let waited_s = waited.as_secs_f64();
-        Failure::Failed(format!("{node}: no answer within {waited_s:.1} s; the outcome is unknown"))
+        CtlError::Failed(format!("{node}: no answer within {waited_s:.1} s; the outcome is unknown"))
     }
 
     /// Returns the error for a local I/O failure of `what`.
     pub fn io(what: impl std::fmt::Display, error: &io::Error) -> Self {
-        Failure::Failed(format!("{what}: {}", one_line(&error.to_string())))
+        CtlError::Failed(format!("{what}: {}", one_line(&error.to_string())))
     }
 }
 
 /// Returns whether the server did nothing because it is not the leader, or because there is none.
 fn is_no_leader(status: &Status) -> bool {
-    // Only the admin service gives a reason. The others have the text of the ingress or of a read barrier.
-    let says_so = status.code() == Code::Unavailable && status.message().contains("no leader ");
-    says_so || matches!(reason(status), Some("no-leader" | "not-leader"))
+    // Only the admin service sets a reason. Other services pass on the error text of the ingress or a read barrier.
+    let has_no_leader = status.code() == Code::Unavailable && status.message().contains("no leader ");
+    has_no_leader || matches!(reason(status), Some("no-leader" | "not-leader"))
 }
 
 /// Returns whether the error comes from the connection and not from the server's handler.
@@ -127,7 +125,7 @@ pub fn is_transport(status: &Status) -> bool {
 
 /// Returns whether another attempt may succeed: the leader changed, the connection broke, or an earlier attempt has not
 /// ended yet.
-pub fn is_passing(status: &Status) -> bool {
+pub fn is_transient(status: &Status) -> bool {
     let busy = reason(status) == Some("busy");
     busy || is_transport(status) || status.code() == Code::Unavailable || is_no_leader(status)
 }
@@ -138,7 +136,7 @@ fn reason(status: &Status) -> Option<&str> {
 }
 
 /// Returns the innermost cause of a transport error: the outer ones only contain "transport error".
-pub fn cause(error: &(dyn std::error::Error + 'static)) -> String {
+pub fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {
         innermost = source;
@@ -146,11 +144,11 @@ pub fn cause(error: &(dyn std::error::Error + 'static)) -> String {
     one_line(&innermost.to_string())
 }
 
-/// Converts text from elsewhere to one bounded line without control characters, which is safe for a terminal.
+/// Converts untrusted text to one line of bounded length without control characters, which is safe for a terminal.
 pub fn one_line(text: &str) -> String {
     const CHARS_MAX: usize = 500;
-    let words: String = text.chars().take(CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
-    words.trim().to_owned()
+    let line: String = text.chars().take(CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
+    line.trim().to_owned()
 }
 
 #[cfg(test)]
@@ -161,13 +159,13 @@ mod tests {
     fn every_failure_has_its_documented_code() {
         let text = String::new;
         let codes = [
-            (Failure::StdoutClosed, 0),
-            (Failure::Failed(text()), 1),
-            (Failure::Usage(text()), 2),
-            (Failure::Unreachable(text()), 3),
-            (Failure::NoLeader(text()), 4),
-            (Failure::Refused(text()), 5),
-            (Failure::Unhealthy(text()), 6),
+            (CtlError::StdoutClosed, 0),
+            (CtlError::Failed(text()), 1),
+            (CtlError::Usage(text()), 2),
+            (CtlError::Unreachable(text()), 3),
+            (CtlError::NoLeader(text()), 4),
+            (CtlError::NotConfirmed(text()), 5),
+            (CtlError::Unhealthy(text()), 6),
         ];
         for (failure, code) in codes {
             assert_eq!(failure.exit_code(), code, "{failure:?}");
@@ -178,17 +176,17 @@ mod tests {
     #[test]
     fn no_leader_is_recognized_by_its_reason_and_not_by_its_code() {
         let mut status = Status::unavailable("election in progress");
-        assert_eq!(Failure::from_status("n", &status).exit_code(), 1);
+        assert_eq!(CtlError::from_status("n", &status).exit_code(), 1);
         status.metadata_mut().insert(REASON_KEY, tonic::metadata::MetadataValue::from_static("no-leader"));
-        assert_eq!(Failure::from_status("n", &status).exit_code(), 4);
-        assert!(is_passing(&status));
+        assert_eq!(CtlError::from_status("n", &status).exit_code(), 4);
+        assert!(is_transient(&status));
     }
 
     #[test]
     fn milvus_errors_are_failures_unless_there_is_no_leader() {
         let refused = |code, reason: &str| {
             let status = common::Status { code, reason: reason.into(), ..common::Status::default() };
-            let failure = Failure::from_milvus("n:1", &status);
+            let failure = CtlError::from_milvus("n:1", &status);
             (failure.exit_code(), failure.to_string())
         };
         assert_eq!(refused(800, "database not\nfound"), (1, "n:1: database not found".to_owned()));
@@ -198,9 +196,9 @@ mod tests {
     #[test]
     fn an_unfinished_attempt_is_waited_for() {
         let mut status = Status::resource_exhausted("too many replacements");
-        assert!(!is_passing(&status));
+        assert!(!is_transient(&status));
         status.metadata_mut().insert(REASON_KEY, tonic::metadata::MetadataValue::from_static("busy"));
-        assert!(is_passing(&status));
+        assert!(is_transient(&status));
     }
 
     #[test]
@@ -211,7 +209,7 @@ mod tests {
 
     #[test]
     fn a_wrong_secret_says_how_to_pass_it() {
-        let failure = Failure::from_status("n:1", &Status::unauthenticated("wrong secret"));
+        let failure = CtlError::from_status("n:1", &Status::unauthenticated("wrong secret"));
         assert!(failure.to_string().contains("ROOST_CLUSTER_SECRET"), "{failure}");
     }
 }

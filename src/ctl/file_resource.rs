@@ -1,12 +1,12 @@
-//! `roostctl file-resource list|add|remove`.
+//! `roostctl file-resource list|add|remove`: manages the dictionaries and word lists that analyzers use.
 
 use clap::Subcommand;
 
 use super::Context;
 use super::confirm::confirm;
-use super::data::{ask, client, text_or_dash};
-use super::exit::{Failure, one_line};
-use super::output::{Done, Report, table};
+use super::data::{call_data, client, text_or_dash};
+use super::exit::{CtlError, one_line};
+use super::output::{DoneReport, Report, table};
 use roost_core::client::data::{
     AddResourceRequest, FileResource, ListResourcesRequest, ListResourcesResponse, RemoveResourceRequest,
 };
@@ -33,42 +33,42 @@ pub enum Command {
     Remove { name: String },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
         Command::List => {
-            let asked = ListResourcesRequest {};
-            let rpc = ask(context, asked, async |mut data, it| data.list_resources(it).await);
-            context.output.print(&rpc.await?)
+            let request = ListResourcesRequest {};
+            let rpc = call_data(ctx, request, async |mut data, req| data.list_resources(req).await);
+            ctx.output.print(&rpc.await?)
         }
         Command::Add { name, path } => {
-            let session = context.dialer.with_leader().await?;
-            let asked = AddResourceRequest { name: name.clone(), path };
-            session.of(asked, async |channel, it| client(channel).add_resource(it).await).await?;
-            context.output.print(&Done { kind: KIND, name: &name, done: "added" })
+            let session = ctx.dialer.with_leader().await?;
+            let request = AddResourceRequest { name: name.clone(), path };
+            session.call(request, async |channel, req| client(channel).add_resource(req).await).await?;
+            ctx.output.print(&DoneReport { kind: KIND, name: &name, done: "added" })
         }
         Command::Remove { name } => {
-            confirm(context.yes, &format!("Remove the file resource {}?", one_line(&name)))?;
-            let session = context.dialer.with_leader().await?;
-            let asked = RemoveResourceRequest { name: name.clone() };
-            if !session.of(asked, async |channel, it| client(channel).remove_resource(it).await).await?.changed {
-                return Err(Failure::Failed(format!("there is no file resource {}", one_line(&name))));
+            confirm(ctx.yes, &format!("Remove the file resource {}?", one_line(&name)))?;
+            let session = ctx.dialer.with_leader().await?;
+            let request = RemoveResourceRequest { name: name.clone() };
+            if !session.call(request, async |channel, req| client(channel).remove_resource(req).await).await?.changed {
+                return Err(CtlError::Failed(format!("there is no file resource {}", one_line(&name))));
             }
-            context.output.print(&Done { kind: KIND, name: &name, done: "removed" })
+            ctx.output.print(&DoneReport { kind: KIND, name: &name, done: "removed" })
         }
     }
 }
 
 impl Report for ListResourcesResponse {
     fn table(&self) -> String {
-        let row = |one: &FileResource| vec![one_line(&one.name), one.id.to_string(), one_line(&one.path), users(one)];
+        let row = |res: &FileResource| vec![one_line(&res.name), res.id.to_string(), one_line(&res.path), used_by(res)];
         table(&["NAME", "ID", "PATH", "USED BY"], self.resources.iter().map(row))
     }
 }
 
-fn users(resource: &FileResource) -> String {
-    let named = text_or_dash(&resource.used_by.join(", "));
+fn used_by(resource: &FileResource) -> String {
+    let names = text_or_dash(&resource.used_by.join(", "));
     match resource.uses.saturating_sub(resource.used_by.len() as u64) {
-        0 => named,
-        more => format!("{named} and {more} more"),
+        0 => names,
+        more => format!("{names} and {more} more"),
     }
 }

@@ -1,4 +1,4 @@
-//! `roostctl gc list|show|run|pause|resume|release`: the deletion of files that are no longer needed.
+//! `roostctl gc list|show|run|pause|resume|release`: controls garbage collection in the object store.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use tokio::time::sleep;
 
 use super::alias::DatabaseArg;
 use super::confirm::confirm;
-use super::data::{ask, client, set, time, time_or_dash};
-use super::exit::{Failure, one_line};
+use super::data::{call_data, client, format_time, non_zero, time_or_dash};
+use super::exit::{CtlError, one_line};
 use super::limits;
-use super::output::{Done, Report, facts, table};
-use super::session::Session;
+use super::output::{DoneReport, Report, format_pairs, table};
+use super::session::CtlSession;
 use super::{Context, option};
 use roost_core::client::data::{
     DescribeGarbageRunRequest, GarbagePause, GarbageRun, ListGarbageRunsRequest, ListGarbageRunsResponse,
@@ -50,7 +50,7 @@ pub enum Command {
     #[command(after_help = DONE_JSON)]
     Pause {
         #[command(flatten)]
-        scope: Scope,
+        scope: PauseScope,
         /// How long: minutes, or a time such as 2h
         #[arg(long = "minutes", value_name = "TIME", default_value = "60", value_parser = parse_pause)]
         length: Duration,
@@ -59,7 +59,7 @@ pub enum Command {
     #[command(after_help = DONE_JSON)]
     Resume {
         #[command(flatten)]
-        scope: Scope,
+        scope: PauseScope,
     },
     /// Allow deletions that were held back, after a look at a dry run
     #[command(after_help = DONE_JSON)]
@@ -72,18 +72,18 @@ pub enum Command {
 
 /// What a pause protects.
 #[derive(Debug, clap::Args)]
-pub struct Scope {
+pub struct PauseScope {
     /// Only this collection: its name, alias or id
     #[arg(long)]
     collection: Option<String>,
     #[command(flatten)]
-    place: DatabaseArg,
+    scope: DatabaseArg,
     /// Name of the pause; pauses with different names are independent
     #[arg(long, default_value = "roostctl")]
     ticket: String,
 }
 
-impl Scope {
+impl PauseScope {
     /// Returns the name for messages.
     fn name(&self) -> String {
         self.collection.clone().unwrap_or_else(|| "all collections".to_owned())
@@ -92,81 +92,81 @@ impl Scope {
 
 fn parse_pause(text: &str) -> Result<Duration, String> {
     const DAYS_MAX: u64 = 365;
-    let length = option::duration(text, Duration::from_secs(60))?;
+    let length = option::parse_duration(text, Duration::from_secs(60))?;
     if !(1..=DAYS_MAX * 86_400).contains(&length.as_secs()) {
         return Err(format!("not between a second and {DAYS_MAX} days"));
     }
     Ok(length)
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
         Command::List => {
-            let asked = ListGarbageRunsRequest {};
-            let rpc = ask(context, asked, async |mut data, it| data.list_garbage_runs(it).await);
-            context.output.print(&rpc.await?)
+            let request = ListGarbageRunsRequest {};
+            let rpc = call_data(ctx, request, async |mut data, req| data.list_garbage_runs(req).await);
+            ctx.output.print(&rpc.await?)
         }
-        Command::Show { id } => context.output.print(&described(&context.dialer.any().await?, id).await?),
+        Command::Show { id } => ctx.output.print(&describe(&ctx.dialer.any_node().await?, id).await?),
         Command::Run { dry_run: dry, wait } => {
-            let session = context.dialer.with_leader().await?;
-            let asked = StartGarbageRunRequest { dry };
-            let id = session.of(asked, async |channel, it| client(channel).start_garbage_run(it).await).await?.id;
-            let mut run = described(&session, id).await?;
+            let session = ctx.dialer.with_leader().await?;
+            let request = StartGarbageRunRequest { dry };
+            let id = session.call(request, async |channel, req| client(channel).start_garbage_run(req).await).await?.id;
+            let mut run = describe(&session, id).await?;
             while wait && run.ended_ms == 0 {
-                if session.remaining() <= limits::CTL_RETRY_PAUSE {
-                    return Err(Failure::Failed(format!("run {id} has not ended yet (see `roostctl gc show {id}`)")));
+                if session.remaining() <= limits::CTL_RETRY_DELAY {
+                    return Err(CtlError::Failed(format!("run {id} has not ended yet (see `roostctl gc show {id}`)")));
                 }
-                sleep(limits::CTL_RETRY_PAUSE).await;
-                run = described(&session, id).await?;
+                sleep(limits::CTL_RETRY_DELAY).await;
+                run = describe(&session, id).await?;
             }
-            context.output.print(&run)
+            ctx.output.print(&run)
         }
         Command::Pause { scope, length } => {
             let (name, seconds) = (scope.name(), length.as_secs());
-            let Scope { collection, place, ticket } = scope;
-            place.warn_if_unused(collection.as_deref());
-            let (db_name, collection) = (place.db, collection.unwrap_or_default());
-            let asked = PauseGarbageCollectionRequest { db_name, collection, ticket, seconds };
-            let session = context.dialer.with_leader().await?;
-            session.of(asked, async |channel, it| client(channel).pause_garbage_collection(it).await).await?;
-            done(context, &name, "paused")
+            let PauseScope { collection, scope, ticket } = scope;
+            scope.warn_if_unused(collection.as_deref());
+            let (db_name, collection) = (scope.db, collection.unwrap_or_default());
+            let request = PauseGarbageCollectionRequest { db_name, collection, ticket, seconds };
+            let session = ctx.dialer.with_leader().await?;
+            session.call(request, async |channel, req| client(channel).pause_garbage_collection(req).await).await?;
+            print_done(ctx, &name, "paused")
         }
         Command::Resume { scope } => {
             let name = scope.name();
-            let Scope { collection, place, ticket } = scope;
-            place.warn_if_unused(collection.as_deref());
-            let (db_name, collection) = (place.db, collection.unwrap_or_default());
-            let asked = ResumeGarbageCollectionRequest { db_name, collection, ticket };
-            let session = context.dialer.with_leader().await?;
-            session.of(asked, async |channel, it| client(channel).resume_garbage_collection(it).await).await?;
-            done(context, &name, "resumed")
+            let PauseScope { collection, scope, ticket } = scope;
+            scope.warn_if_unused(collection.as_deref());
+            let (db_name, collection) = (scope.db, collection.unwrap_or_default());
+            let request = ResumeGarbageCollectionRequest { db_name, collection, ticket };
+            let session = ctx.dialer.with_leader().await?;
+            session.call(request, async |channel, req| client(channel).resume_garbage_collection(req).await).await?;
+            print_done(ctx, &name, "resumed")
         }
-        Command::Release { adopt } => release(context, adopt).await,
+        Command::Release { adopt } => release(ctx, adopt).await,
     }
 }
 
-async fn release(context: &Context, adopt: bool) -> Result<(), Failure> {
+async fn release(ctx: &Context, adopt: bool) -> Result<(), CtlError> {
     let files = if adopt { "the files, also those of other clusters," } else { "the files" };
-    confirm(context.yes, &format!("Delete {files} that the last dry run has shown?"))?;
-    let session = context.dialer.with_leader().await?;
-    let rpc = session.of(ReleaseGarbageCollectionRequest {}, |channel, request| async move {
+    confirm(ctx.yes, &format!("Delete {files} that the last dry run has shown?"))?;
+    let session = ctx.dialer.with_leader().await?;
+    let rpc = session.call(ReleaseGarbageCollectionRequest {}, |channel, request| async move {
         match adopt {
             true => client(channel).adopt_foreign_files(request).await,
             false => client(channel).release_garbage_collection(request).await,
         }
     });
     rpc.await?;
-    done(context, "all collections", "released")
+    print_done(ctx, "all collections", "released")
 }
 
-fn done(context: &Context, name: &str, done: &'static str) -> Result<(), Failure> {
-    let sentence = format!("garbage collection is {done} for {name}");
-    context.output.print(&Done { kind: "garbage collection", name, done }.worded(sentence))
+fn print_done(ctx: &Context, name: &str, done: &'static str) -> Result<(), CtlError> {
+    let message = format!("garbage collection is {done} for {name}");
+    ctx.output.print(&DoneReport { kind: "garbage collection", name, done }.with_text(message))
 }
 
-async fn described(session: &Session, id: i64) -> Result<GarbageRun, Failure> {
-    let asked = DescribeGarbageRunRequest { id };
-    session.of(asked, async |channel, it| client(channel).describe_garbage_run(it).await).await
+async fn describe(session: &CtlSession, id: i64) -> Result<GarbageRun, CtlError> {
+    let request = DescribeGarbageRunRequest { id };
+    session.call(request, async |channel, req| client(channel).describe_garbage_run(req).await).await
 }
 
 impl Report for ListGarbageRunsResponse {
@@ -174,7 +174,7 @@ impl Report for ListGarbageRunsResponse {
         let row = |run: &GarbageRun| {
             let (files, bytes, failed) = (run.files.to_string(), run.bytes.to_string(), run.failed_files.to_string());
             let dry = if run.dry { "yes" } else { "no" }.to_owned();
-            vec![run.id.to_string(), run.state.clone(), dry, time(run.created_ms), files, bytes, failed]
+            vec![run.id.to_string(), run.state.clone(), dry, format_time(run.created_ms), files, bytes, failed]
         };
         let mut lines = Vec::new();
         if !self.held.is_empty() {
@@ -186,8 +186,9 @@ impl Report for ListGarbageRunsResponse {
             lines.push(format!("deletions are held back because {}: {next}", one_line(&self.held)));
         }
         lines.extend(self.pauses.iter().map(|GarbagePause { collection_id, ticket, until_ms }| {
-            let of = set(*collection_id).map_or_else(|| "all collections".to_owned(), |id| format!("collection {id}"));
-            format!("paused for {of} until {} (ticket {})", time(*until_ms), one_line(ticket))
+            let scope =
+                non_zero(*collection_id).map_or_else(|| "all collections".to_owned(), |id| format!("collection {id}"));
+            format!("paused for {scope} until {} (ticket {})", format_time(*until_ms), one_line(ticket))
         }));
         let header = ["RUN", "STATE", "DRY", "CREATED", "FILES", "BYTES", "FAILED"];
         lines.push(table(&header, self.runs.iter().map(row)));
@@ -199,10 +200,10 @@ impl Report for GarbageRun {
     fn table(&self) -> String {
         let verb = if self.dry { "would delete" } else { "deleted" };
         let deleted = format!("{} files of {} bytes", self.files, self.bytes);
-        let text = facts(&[
+        let text = format_pairs(&[
             ("run", self.id.to_string()),
             ("state", self.state.clone()),
-            ("created", time(self.created_ms)),
+            ("created", format_time(self.created_ms)),
             ("ended", time_or_dash(self.ended_ms)),
             (verb, deleted),
             ("segments", self.segments.to_string()),
@@ -211,12 +212,12 @@ impl Report for GarbageRun {
         ]);
         let errors = self.errors.iter().map(|error| format!("error: {}", one_line(error)));
         let files = self.examples.iter().map(|file| one_line(file));
-        std::iter::once(text).chain(errors).chain(files).chain(findings(self)).collect::<Vec<_>>().join("\n")
+        std::iter::once(text).chain(errors).chain(files).chain(format_findings(self)).collect::<Vec<_>>().join("\n")
     }
 }
 
-/// Describes the odd keys, and the foreign and the missing files.
-fn findings(run: &GarbageRun) -> Vec<String> {
+/// Describes the keys that are not valid file names, the files of other clusters, and the missing files.
+fn format_findings(run: &GarbageRun) -> Vec<String> {
     let mut lines = Vec::new();
     if run.odd_keys > 0 {
         lines.push(format!("odd: {} keys are no file names, and are kept:", run.odd_keys));

@@ -1,4 +1,4 @@
-//! `roostctl grant list|add|remove|condition|explain`.
+//! `roostctl grant list|add|remove|condition|explain`: manages the privileges that are granted to roles.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -8,8 +8,8 @@ use serde::Serialize;
 
 use super::Context;
 use super::confirm::confirm;
-use super::exit::Failure;
-use super::output::{Done, Report, or_dash, table, warn};
+use super::exit::CtlError;
+use super::output::{DoneReport, Report, or_dash, table, warn};
 use roost_core::pb::access::{ExplainRequest, ExplainResponse, Grant, ListGrantsRequest, SetConditionRequest};
 use roost_core::pb::milvus::{
     GrantEntity, GrantorEntity, ObjectEntity, OperatePrivilegeRequest, OperatePrivilegeType, PrivilegeEntity,
@@ -17,11 +17,11 @@ use roost_core::pb::milvus::{
 };
 use roost_core::state::access::ROOT;
 
-const JSON: &str =
+const JSON_HELP: &str =
     "JSON: {\"grants\": [{\"role\", \"privilege\", \"database\", \"object\", \"type\", \"grantor\", \"condition\"}]}";
-const JSON_EXPLAIN: &str = "JSON: {\"allowed\", \"reason\", \"grants\": [{\"role\", ..., \"holds\"}]}";
+const EXPLAIN_JSON: &str = "JSON: {\"allowed\", \"reason\", \"grants\": [{\"role\", ..., \"holds\"}]}";
 const DONE_JSON: &str = "JSON: {\"kind\": \"grant\", \"name\", \"done\"}";
-const CONDITION: &str = "\
+const CONDITION_HELP: &str = "\
 A condition is a CEL expression over user, database, collection, address (the client's), time (\"HH:MM\", UTC)
 and weekday (1 is Monday). The grant applies only if it is true:
   roostctl grant condition reader Search --database sales 'address.startsWith(\"10.\") && time < \"18:00\"'
@@ -31,7 +31,7 @@ JSON: {\"kind\": \"grant\", \"name\", \"done\"}";
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// List the grants of all roles, or of one
-    #[command(after_help = JSON)]
+    #[command(after_help = JSON_HELP)]
     List {
         #[arg(long)]
         role: Option<String>,
@@ -43,17 +43,17 @@ pub enum Command {
     #[command(after_help = DONE_JSON)]
     Remove(GrantArgs),
     /// Set the condition of a grant; an empty one removes it
-    #[command(after_help = CONDITION)]
+    #[command(after_help = CONDITION_HELP)]
     Condition {
         #[command(flatten)]
-        what: GrantArgs,
+        args: GrantArgs,
         /// Collection, Global or User, if the grant was created for an object type
         #[arg(long = "type", default_value = "", value_parser = parse_object_type)]
         object_type: String,
         condition: String,
     },
     /// Explain why a user has a privilege, or what is missing
-    #[command(after_help = JSON_EXPLAIN)]
+    #[command(after_help = EXPLAIN_JSON)]
     Explain {
         user: String,
         privilege: String,
@@ -88,74 +88,74 @@ impl fmt::Display for GrantArgs {
     }
 }
 
-/// Returns Milvus' spelling of an object type. The server reports a grant that does not exist.
+/// Normalizes an object type to Milvus' spelling. An unknown type passes, and the server reports the missing grant.
 fn parse_object_type(text: &str) -> Result<String, Infallible> {
-    let known = ["Collection", "Global", "User"].into_iter().find(|known| known.eq_ignore_ascii_case(text));
-    Ok(known.unwrap_or(text).to_owned())
+    let name = ["Collection", "Global", "User"].into_iter().find(|name| name.eq_ignore_ascii_case(text));
+    Ok(name.unwrap_or(text).to_owned())
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::List { role } => list(context, role.unwrap_or_default()).await,
-        Command::Add(what) => add(context, what).await,
-        Command::Remove(what) => remove(context, what).await,
-        Command::Condition { what, object_type, condition } => set(context, what, object_type, condition).await,
+        Command::List { role } => list(ctx, role.unwrap_or_default()).await,
+        Command::Add(args) => add(ctx, args).await,
+        Command::Remove(args) => remove(ctx, args).await,
+        Command::Condition { args, object_type, condition } => set_condition(ctx, args, object_type, condition).await,
         Command::Explain { user, privilege, database, collection, address } => {
             let request = ExplainRequest { user, privilege, database, object: collection, address, at_ms: 0 };
-            let session = context.dialer.any().await?;
-            let rpc = session.grants(request, async |mut client, it| client.explain(it).await);
-            context.output.print(&Explained::from(rpc.await?))
+            let session = ctx.dialer.any_node().await?;
+            let rpc = session.call_access(request, async |mut client, req| client.explain(req).await);
+            ctx.output.print(&Explanation::from(rpc.await?))
         }
     }
 }
 
-async fn grants_of(context: &Context, role: &str) -> Result<Vec<Grant>, Failure> {
-    let session = context.dialer.any().await?;
+async fn fetch_grants(ctx: &Context, role: &str) -> Result<Vec<Grant>, CtlError> {
+    let session = ctx.dialer.any_node().await?;
     let request = ListGrantsRequest { role: role.to_owned() };
-    Ok(session.grants(request, async |mut client, it| client.list_grants(it).await).await?.grants)
+    Ok(session.call_access(request, async |mut client, req| client.list_grants(req).await).await?.grants)
 }
 
-async fn list(context: &Context, role: String) -> Result<(), Failure> {
-    let grants = grants_of(context, &role).await?.into_iter().map(|grant| View::of(grant, None)).collect();
-    context.output.print(&Grants { grants })
+async fn list(ctx: &Context, role: String) -> Result<(), CtlError> {
+    let grants = fetch_grants(ctx, &role).await?.into_iter().map(|grant| GrantView::new(grant, None)).collect();
+    ctx.output.print(&Grants { grants })
 }
 
-async fn add(context: &Context, what: GrantArgs) -> Result<(), Failure> {
-    operate(context, &what, OperatePrivilegeType::Grant, None).await?;
-    context.output.print(&Done { kind: "grant", name: &what.to_string(), done: "added" })
+async fn add(ctx: &Context, args: GrantArgs) -> Result<(), CtlError> {
+    operate_privilege(ctx, &args, OperatePrivilegeType::Grant, None).await?;
+    ctx.output.print(&DoneReport { kind: "grant", name: &args.to_string(), done: "added" })
 }
 
-/// Removes what `grant list` shows under these names, also if it was granted for an object type.
-async fn remove(context: &Context, what: GrantArgs) -> Result<(), Failure> {
-    confirm(context.yes, &format!("Revoke the grant of {what}?"))?;
-    let name = what.to_string();
-    let is_meant = |grant: &Grant| {
-        (&grant.privilege, &grant.database, &grant.object) == (&what.privilege, &what.database, &what.collection)
+/// Revokes every grant that `grant list` shows under these names, including grants for a specific object type.
+async fn remove(ctx: &Context, args: GrantArgs) -> Result<(), CtlError> {
+    confirm(ctx.yes, &format!("Revoke the grant of {args}?"))?;
+    let name = args.to_string();
+    let is_target = |grant: &Grant| {
+        (&grant.privilege, &grant.database, &grant.object) == (&args.privilege, &args.database, &args.collection)
     };
-    let before = grants_of(context, &what.role).await?;
-    let mut outcome = operate(context, &what, OperatePrivilegeType::Revoke, None).await;
-    for left in grants_of(context, &what.role).await?.into_iter().filter(is_meant) {
-        outcome = operate(context, &what, OperatePrivilegeType::Revoke, Some(left.object_type)).await;
+    let before = fetch_grants(ctx, &args.role).await?;
+    let mut outcome = operate_privilege(ctx, &args, OperatePrivilegeType::Revoke, None).await;
+    for remaining in fetch_grants(ctx, &args.role).await?.into_iter().filter(is_target) {
+        outcome = operate_privilege(ctx, &args, OperatePrivilegeType::Revoke, Some(remaining.object_type)).await;
     }
     outcome?;
-    let after = grants_of(context, &what.role).await?;
-    if after.iter().any(is_meant) {
-        return Err(Failure::Failed(format!("the grant {name} is still there")));
+    let after = fetch_grants(ctx, &args.role).await?;
+    if after.iter().any(is_target) {
+        return Err(CtlError::Failed(format!("the grant {name} is still there")));
     }
     if after == before {
         warn(&format!("there was no grant {name}; `roostctl grant list` shows the role's grants"));
     }
-    context.output.print(&Done { kind: "grant", name: &name, done: "removed" })
+    ctx.output.print(&DoneReport { kind: "grant", name: &name, done: "removed" })
 }
 
-/// Without an object type, that follows from the privilege.
-async fn operate(
-    context: &Context,
-    what: &GrantArgs,
+/// Grants or revokes a privilege. Without `object_type`, the server derives the type from the privilege.
+async fn operate_privilege(
+    ctx: &Context,
+    args: &GrantArgs,
     operation: OperatePrivilegeType,
     object_type: Option<String>,
-) -> Result<(), Failure> {
-    let GrantArgs { role, privilege, database, collection } = what.clone();
+) -> Result<(), CtlError> {
+    let GrantArgs { role, privilege, database, collection } = args.clone();
     let version = if object_type.is_some() { "" } else { "v2" }.to_owned();
     let grantor = GrantorEntity {
         user: Some(UserEntity { name: ROOT.to_owned() }),
@@ -169,37 +169,37 @@ async fn operate(
         db_name: database,
     };
     let request = OperatePrivilegeRequest { entity: Some(entity), r#type: operation.into(), version, base: None };
-    let session = context.dialer.with_leader().await?;
-    session.ask(request, async |mut client, it| client.operate_privilege(it).await).await?;
+    let session = ctx.dialer.with_leader().await?;
+    session.call_rootcoord(request, async |mut client, req| client.operate_privilege(req).await).await?;
     Ok(())
 }
 
-async fn set(context: &Context, what: GrantArgs, object_type: String, condition: String) -> Result<(), Failure> {
-    let name = what.to_string();
-    let GrantArgs { role, privilege, database, collection } = what;
+async fn set_condition(ctx: &Context, args: GrantArgs, object_type: String, condition: String) -> Result<(), CtlError> {
+    let name = args.to_string();
+    let GrantArgs { role, privilege, database, collection } = args;
     let done = if condition.is_empty() { "unconditional" } else { "conditional" };
     let grantor = String::new();
     let grant = Grant { role, object_type, database, object: collection, privilege, grantor, condition };
-    let session = context.dialer.with_leader().await?;
+    let session = ctx.dialer.with_leader().await?;
     let request = SetConditionRequest { grant: Some(grant) };
-    session.grants(request, async |mut client, it| client.set_condition(it).await).await?;
-    context.output.print(&Done { kind: "grant", name: &name, done }.worded(format!("grant {name} is now {done}")))
+    session.call_access(request, async |mut client, req| client.set_condition(req).await).await?;
+    ctx.output.print(&DoneReport { kind: "grant", name: &name, done }.with_text(format!("grant {name} is now {done}")))
 }
 
 #[derive(Debug, Serialize)]
 struct Grants {
-    grants: Vec<View>,
+    grants: Vec<GrantView>,
 }
 
 #[derive(Debug, Serialize)]
-struct Explained {
+struct Explanation {
     allowed: bool,
     reason: String,
-    grants: Vec<View>,
+    grants: Vec<GrantView>,
 }
 
 #[derive(Debug, Serialize)]
-struct View {
+struct GrantView {
     role: String,
     privilege: String,
     database: String,
@@ -212,48 +212,48 @@ struct View {
     holds: Option<bool>,
 }
 
-impl View {
-    fn of(grant: Grant, holds: Option<bool>) -> Self {
+impl GrantView {
+    fn new(grant: Grant, holds: Option<bool>) -> Self {
         let Grant { role, object_type, database, object, privilege, grantor, condition } = grant;
         let condition = Some(condition).filter(|condition| !condition.is_empty());
-        View { role, privilege, database, object, r#type: object_type, grantor, condition, holds }
+        GrantView { role, privilege, database, object, r#type: object_type, grantor, condition, holds }
     }
 
     fn row(&self) -> Vec<String> {
-        let place = format!("{}.{}", self.database, self.object);
-        vec![self.role.clone(), self.privilege.clone(), place, self.r#type.clone(), or_dash(self.condition.clone())]
+        let resource = format!("{}.{}", self.database, self.object);
+        vec![self.role.clone(), self.privilege.clone(), resource, self.r#type.clone(), or_dash(self.condition.clone())]
     }
 }
 
-impl From<ExplainResponse> for Explained {
+impl From<ExplainResponse> for Explanation {
     fn from(response: ExplainResponse) -> Self {
         let ExplainResponse { allowed, reason, grants } = response;
         let view = |relevant: roost_core::pb::access::RelevantGrant| {
-            View::of(relevant.grant.unwrap_or_default(), Some(relevant.holds))
+            GrantView::new(relevant.grant.unwrap_or_default(), Some(relevant.holds))
         };
-        Explained { allowed, reason, grants: grants.into_iter().map(view).collect() }
+        Explanation { allowed, reason, grants: grants.into_iter().map(view).collect() }
     }
 }
 
 impl Report for Grants {
     fn table(&self) -> String {
-        table(&["ROLE", "PRIVILEGE", "ON", "TYPE", "CONDITION"], self.grants.iter().map(View::row))
+        table(&["ROLE", "PRIVILEGE", "ON", "TYPE", "CONDITION"], self.grants.iter().map(GrantView::row))
     }
 }
 
-impl Report for Explained {
+impl Report for Explanation {
     fn table(&self) -> String {
-        let verdict = format!("{}: {}", if self.allowed { "allowed" } else { "denied" }, self.reason);
+        let decision = format!("{}: {}", if self.allowed { "allowed" } else { "denied" }, self.reason);
         if self.grants.is_empty() {
-            return verdict;
+            return decision;
         }
-        let row = |view: &View| {
+        let row = |view: &GrantView| {
             let mut row = view.row();
             row.push(if view.holds == Some(true) { "yes".to_owned() } else { "no".to_owned() });
             row
         };
         let rows = self.grants.iter().map(row);
-        format!("{verdict}\n{}", table(&["ROLE", "PRIVILEGE", "ON", "TYPE", "CONDITION", "HOLDS"], rows))
+        format!("{decision}\n{}", table(&["ROLE", "PRIVILEGE", "ON", "TYPE", "CONDITION", "HOLDS"], rows))
     }
 }
 
@@ -277,6 +277,6 @@ mod tests {
         let expected = "denied: why\n\
                         ROLE    PRIVILEGE  ON         TYPE        CONDITION    HOLDS\n\
                         reader  Search     default.*  Collection  weekday < 6  no";
-        assert_eq!(Explained::from(response).table(), expected);
+        assert_eq!(Explanation::from(response).table(), expected);
     }
 }

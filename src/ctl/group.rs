@@ -1,4 +1,4 @@
-//! `roostctl group list|create|alter|transfer|drop`.
+//! `roostctl group list|create|alter|transfer|drop`: manages the resource groups of query nodes.
 
 use std::collections::BTreeMap;
 
@@ -6,9 +6,9 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use super::confirm::confirm;
-use super::exit::{Failure, one_line};
-use super::output::{Done, Report, table};
-use super::query::{DONE_JSON, coordinator, listed};
+use super::exit::{CtlError, one_line};
+use super::output::{DoneReport, Report, table};
+use super::query::{DONE_JSON, call_querycoord, join_list};
 use super::replica::TransferArgs;
 use super::{Context, option, property};
 use roost_core::pb::common::KeyValuePair;
@@ -17,7 +17,7 @@ use roost_core::pb::milvus::{
 };
 use roost_core::pb::query::{DescribeResourceGroupRequest, ResourceGroupInfo, UpdateResourceGroupsRequest};
 use roost_core::pb::rg::{ResourceGroupConfig, ResourceGroupLimit, ResourceGroupNodeFilter, ResourceGroupTransfer};
-use roost_core::state::name::resource_group_name;
+use roost_core::state::name::check_resource_group;
 
 const LIST_JSON: &str = "\
 JSON: {\"groups\": [{\"name\", \"requests\", \"limits\", \"nodes\", \"replicas\", \"transfer_from\", \"transfer_to\",
@@ -52,10 +52,10 @@ pub struct GroupArgs {
     #[arg(long, value_name = "NODES")]
     limits: Option<i32>,
     /// The groups from which it prefers to take
-    #[arg(long, value_name = "GROUP", num_args = 0.., value_delimiter = ',', value_parser = option::trimmed)]
+    #[arg(long, value_name = "GROUP", num_args = 0.., value_delimiter = ',', value_parser = option::trim)]
     transfer_from: Option<Vec<String>>,
     /// The groups to which it prefers to give
-    #[arg(long, value_name = "GROUP", num_args = 0.., value_delimiter = ',', value_parser = option::trimmed)]
+    #[arg(long, value_name = "GROUP", num_args = 0.., value_delimiter = ',', value_parser = option::trim)]
     transfer_to: Option<Vec<String>>,
     /// It accepts only nodes with these labels
     #[arg(long, value_name = "KEY=VALUE", num_args = 0.., value_parser = property::parse)]
@@ -63,8 +63,8 @@ pub struct GroupArgs {
 }
 
 impl GroupArgs {
-    /// Returns the name, and the old configuration with these changes.
-    fn over(self, old: ResourceGroupConfig) -> (String, ResourceGroupConfig) {
+    /// Returns the group's name, and `old` with the given options applied.
+    fn apply_to(self, old: ResourceGroupConfig) -> (String, ResourceGroupConfig) {
         let nodes = |node_num| ResourceGroupLimit { node_num };
         let groups = |names: Vec<String>| {
             names.into_iter().map(|resource_group| ResourceGroupTransfer { resource_group }).collect()
@@ -81,52 +81,53 @@ impl GroupArgs {
     }
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     let (name, done) = match command {
-        Command::List => return list(context).await,
+        Command::List => return list(ctx).await,
         Command::Create(args) => {
-            let (name, config) = args.over(ResourceGroupConfig::default());
-            resource_group_name(&name).map_err(|why| Failure::Usage(why.reason()))?;
+            let (name, config) = args.apply_to(ResourceGroupConfig::default());
+            check_resource_group(&name).map_err(|reason| CtlError::Usage(reason.reason()))?;
             let request = CreateResourceGroupRequest { base: None, resource_group: name.clone(), config: Some(config) };
-            coordinator(context, request, async |api, it| api.create_resource_group(it).await).await?;
+            call_querycoord(ctx, request, async |api, req| api.create_resource_group(req).await).await?;
             (name, "created")
         }
         Command::Alter(args) => {
-            let old = describe(context, args.name.clone()).await?.config.unwrap_or_default();
-            let (name, config) = args.over(old);
+            let old = describe(ctx, args.name.clone()).await?.config.unwrap_or_default();
+            let (name, config) = args.apply_to(old);
             let request = UpdateResourceGroupsRequest { base: None, resource_groups: [(name.clone(), config)].into() };
-            coordinator(context, request, async |api, it| api.update_resource_groups(it).await).await?;
+            call_querycoord(ctx, request, async |api, req| api.update_resource_groups(req).await).await?;
             (name, "altered")
         }
         Command::Transfer(TransferArgs { from: source_resource_group, to, count: num_node }) => {
             let request =
                 TransferNodeRequest { base: None, source_resource_group, target_resource_group: to.clone(), num_node };
-            coordinator(context, request, async |api, it| api.transfer_node(it).await).await?;
+            call_querycoord(ctx, request, async |api, req| api.transfer_node(req).await).await?;
             (to, "enlarged")
         }
         Command::Drop { name } => {
-            confirm(context.yes, &format!("Drop resource group {name}?"))?;
+            confirm(ctx.yes, &format!("Drop resource group {name}?"))?;
             let request = DropResourceGroupRequest { base: None, resource_group: name.clone() };
-            coordinator(context, request, async |api, it| api.drop_resource_group(it).await).await?;
+            call_querycoord(ctx, request, async |api, req| api.drop_resource_group(req).await).await?;
             (name, "dropped")
         }
     };
-    context.output.print(&Done { kind: "group", name: &name, done })
+    ctx.output.print(&DoneReport { kind: "group", name: &name, done })
 }
 
-async fn describe(context: &Context, resource_group: String) -> Result<ResourceGroupInfo, Failure> {
+async fn describe(ctx: &Context, resource_group: String) -> Result<ResourceGroupInfo, CtlError> {
     let request = DescribeResourceGroupRequest { base: None, resource_group };
-    let found = coordinator(context, request, async |api, it| api.describe_resource_group(it).await).await?;
-    Ok(found.resource_group.unwrap_or_default())
+    let response = call_querycoord(ctx, request, async |api, req| api.describe_resource_group(req).await).await?;
+    Ok(response.resource_group.unwrap_or_default())
 }
 
-async fn list(context: &Context) -> Result<(), Failure> {
+async fn list(ctx: &Context) -> Result<(), CtlError> {
     let (request, mut groups) = (ListResourceGroupsRequest::default(), Vec::new());
-    for name in coordinator(context, request, async |api, it| api.list_resource_groups(it).await).await?.resource_groups
+    for name in
+        call_querycoord(ctx, request, async |api, req| api.list_resource_groups(req).await).await?.resource_groups
     {
-        groups.push(Group::from(describe(context, name).await?));
+        groups.push(Group::from(describe(ctx, name).await?));
     }
-    context.output.print(&Groups { groups })
+    ctx.output.print(&Groups { groups })
 }
 
 #[derive(Debug, Serialize)]
@@ -149,7 +150,7 @@ struct Group {
 impl From<ResourceGroupInfo> for Group {
     fn from(info: ResourceGroupInfo) -> Self {
         let config = info.config.unwrap_or_default();
-        let names = |all: Vec<ResourceGroupTransfer>| all.into_iter().map(|one| one.resource_group).collect();
+        let names = |list: Vec<ResourceGroupTransfer>| list.into_iter().map(|item| item.resource_group).collect();
         Group {
             name: info.name,
             requests: config.requests.unwrap_or_default().node_num,
@@ -158,18 +159,22 @@ impl From<ResourceGroupInfo> for Group {
             replicas: info.num_loaded_replica.values().sum(),
             transfer_from: names(config.transfer_from),
             transfer_to: names(config.transfer_to),
-            labels: property::map(config.node_filter.unwrap_or_default().node_labels),
+            labels: property::to_map(config.node_filter.unwrap_or_default().node_labels),
         }
     }
 }
 
 impl Report for Groups {
     fn table(&self) -> String {
-        let row = |one: &Group| {
-            let numbers = [one.requests, one.limits, one.replicas].map(|number| number.to_string());
-            let lists =
-                [listed(&one.nodes), listed(&one.transfer_from), listed(&one.transfer_to), property::line(&one.labels)];
-            [one_line(&one.name)].into_iter().chain(numbers).chain(lists).collect()
+        let row = |rg: &Group| {
+            let numbers = [rg.requests, rg.limits, rg.replicas].map(|number| number.to_string());
+            let lists = [
+                join_list(&rg.nodes),
+                join_list(&rg.transfer_from),
+                join_list(&rg.transfer_to),
+                property::to_line(&rg.labels),
+            ];
+            [one_line(&rg.name)].into_iter().chain(numbers).chain(lists).collect()
         };
         table(&["NAME", "REQUESTS", "LIMITS", "REPLICAS", "NODES", "FROM", "TO", "LABELS"], self.groups.iter().map(row))
     }

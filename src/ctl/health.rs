@@ -1,18 +1,18 @@
-//! `roostctl health`: the checks of members, coordinators, nodes and loaded collections.
+//! `roostctl health`: runs health checks on members, coordinators, worker nodes and loaded collections.
 
 use super::Context;
-use super::exit::{Failure, one_line};
+use super::exit::{CtlError, one_line};
 use super::output::{Report, table};
 use roost_core::limits;
 use roost_core::pb::monitor::monitor_client::MonitorClient;
 use roost_core::pb::monitor::{Check, CheckHealthRequest, CheckHealthResponse};
 
-pub const JSON: &str = "\
+pub const JSON_HELP: &str = "\
 JSON: {\"state\": Healthy|Degraded|Unhealthy,
   \"checks\": [{\"scope\", \"name\", \"state\", \"message\", \"time_ms\", \"duration_us\"}]}";
 
 #[derive(Debug, clap::Args)]
-pub struct Command {
+pub struct HealthArgs {
     /// Also list the collections that are healthy
     #[arg(long)]
     all: bool,
@@ -21,22 +21,22 @@ pub struct Command {
     allow_degraded: bool,
 }
 
-pub async fn run(context: &Context, Command { all, allow_degraded }: Command) -> Result<(), Failure> {
-    let session = context.dialer.with_leader().await?;
-    let rpc = session.of(CheckHealthRequest { all }, async |channel, it| {
-        MonitorClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX).check_health(it).await
+pub async fn run(ctx: &Context, HealthArgs { all, allow_degraded }: HealthArgs) -> Result<(), CtlError> {
+    let session = ctx.dialer.with_leader().await?;
+    let rpc = session.call(CheckHealthRequest { all }, async |channel, req| {
+        MonitorClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX).check_health(req).await
     });
-    let found = rpc.await?;
-    context.output.print(&found)?;
-    judge(&found.state, allow_degraded)
+    let response = rpc.await?;
+    ctx.output.print(&response)?;
+    ensure_healthy(&response.state, allow_degraded)
 }
 
-/// Returns the end of a command that has found this state.
-pub fn judge(state: &str, allow_degraded: bool) -> Result<(), Failure> {
+/// Maps a health state to the command's result, which determines the exit code.
+pub fn ensure_healthy(state: &str, allow_degraded: bool) -> Result<(), CtlError> {
     match state {
         "Healthy" => Ok(()),
         "Degraded" if allow_degraded => Ok(()),
-        state => Err(Failure::Unhealthy(state.to_lowercase())),
+        state => Err(CtlError::Unhealthy(state.to_lowercase())),
     }
 }
 

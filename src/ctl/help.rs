@@ -1,8 +1,8 @@
-//! The list of commands in `roostctl --help`. clap has only one list, so the groups are written into its template.
+//! Groups the commands in `roostctl --help`. clap supports only a flat list, so the groups go into a help template.
 
 use clap::Command;
 
-/// What the operator wants to do, and the commands for it.
+/// Each operator task, with the commands that serve it.
 pub const GROUPS: [(&str, &[&str]); 9] = [
     ("find out what is wrong", &["problems", "status", "health", "event", "call", "log", "alarm", "debug"]),
     ("run the Roost nodes", &["cluster", "member", "leader", "config", "version"]),
@@ -16,7 +16,7 @@ pub const GROUPS: [(&str, &[&str]); 9] = [
 ];
 
 /// Returns the program with its commands grouped in the help. Manual pages and completions do not use the template.
-pub fn grouped(program: Command) -> Command {
+pub fn group_commands(program: Command) -> Command {
     let (header, literal) = (program.get_styles().get_header(), program.get_styles().get_literal());
     let width = program.get_subcommands().map(|noun| noun.get_name().len()).max().unwrap_or(0);
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();

@@ -1,12 +1,12 @@
-//! `roostctl import-job list|show|commit|abort`.
+//! `roostctl import-job list|show|commit|abort`: manages bulk import jobs.
 
 use clap::Subcommand;
 use serde::Serialize;
 
 use super::confirm::confirm;
-use super::data::{Selection, ask, client, continued, text_or_dash, time, time_or_dash};
-use super::exit::{Failure, one_line};
-use super::output::{Done, Report, facts, table};
+use super::data::{ListArgs, call_data, client, format_time, text_or_dash, time_or_dash, with_page_hint};
+use super::exit::{CtlError, one_line};
+use super::output::{DoneReport, Report, format_pairs, table};
 use super::{Context, option};
 use roost_core::client::data::{
     AbortImportJobRequest, CommitImportJobRequest, DescribeImportJobRequest, DescribeImportJobResponse, ImportFile,
@@ -29,13 +29,13 @@ pub enum Command {
     #[command(after_help = LIST_JSON)]
     List {
         #[command(flatten)]
-        selection: Selection,
+        selection: ListArgs,
         /// Only those into this partition of the collection: its name or id
         #[arg(long, requires = "collection")]
         partition: Option<String>,
         /// Only those in this state
         #[arg(long, ignore_case = true)]
-        #[arg(value_parser = option::word(STATES))]
+        #[arg(value_parser = option::one_of(STATES))]
         state: Option<String>,
     },
     /// Show one bulk import with its files
@@ -49,52 +49,52 @@ pub enum Command {
     Abort { id: i64 },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
         Command::List { selection, partition, state } => {
-            let asked = selection.filter(partition, state);
-            let rpc = ask(context, asked, async |mut data, it| data.list_import_jobs(it).await);
-            context.output.print(&rpc.await?)
+            let request = selection.into_filter(partition, state);
+            let rpc = call_data(ctx, request, async |mut data, req| data.list_import_jobs(req).await);
+            ctx.output.print(&rpc.await?)
         }
         Command::Show { id } => {
-            let asked = DescribeImportJobRequest { id };
-            let rpc = ask(context, asked, async |mut data, it| data.describe_import_job(it).await);
-            context.output.print(&Shown::from(rpc.await?))
+            let request = DescribeImportJobRequest { id };
+            let rpc = call_data(ctx, request, async |mut data, req| data.describe_import_job(req).await);
+            ctx.output.print(&JobDetails::from(rpc.await?))
         }
         Command::Commit { id } => {
-            let session = context.dialer.with_leader().await?;
-            let asked = CommitImportJobRequest { id };
-            session.of(asked, async |channel, it| client(channel).commit_import_job(it).await).await?;
-            context.output.print(&Done { kind: "import", name: &id.to_string(), done: "committed" })
+            let session = ctx.dialer.with_leader().await?;
+            let request = CommitImportJobRequest { id };
+            session.call(request, async |channel, req| client(channel).commit_import_job(req).await).await?;
+            ctx.output.print(&DoneReport { kind: "import", name: &id.to_string(), done: "committed" })
         }
         Command::Abort { id } => {
-            confirm(context.yes, &format!("End import {id} without its rows?"))?;
-            let session = context.dialer.with_leader().await?;
-            let asked = AbortImportJobRequest { id };
-            if !session.of(asked, async |channel, it| client(channel).abort_import_job(it).await).await?.changed {
-                return Err(Failure::Failed(format!(
+            confirm(ctx.yes, &format!("End import {id} without its rows?"))?;
+            let session = ctx.dialer.with_leader().await?;
+            let request = AbortImportJobRequest { id };
+            if !session.call(request, async |channel, req| client(channel).abort_import_job(req).await).await?.changed {
+                return Err(CtlError::Failed(format!(
                     "import {id} was not aborted, because it has ended or is committed"
                 )));
             }
-            context.output.print(&Done { kind: "import", name: &id.to_string(), done: "aborted" })
+            ctx.output.print(&DoneReport { kind: "import", name: &id.to_string(), done: "aborted" })
         }
     }
 }
 
 impl Report for ListImportJobsResponse {
     fn table(&self) -> String {
-        let row = |line: &ImportJob| {
-            let reason = text_or_dash(&line.reason);
-            let (collection, state) = (line.collection.clone(), line.state.clone());
-            vec![line.id.to_string(), collection, state, time(line.created_ms), reason]
+        let row = |job: &ImportJob| {
+            let reason = text_or_dash(&job.reason);
+            let (collection, state) = (job.collection.clone(), job.state.clone());
+            vec![job.id.to_string(), collection, state, format_time(job.created_ms), reason]
         };
         let header = ["ID", "COLLECTION", "STATE", "CREATED", "REASON"];
-        continued(table(&header, self.jobs.iter().map(row)), &self.next)
+        with_page_hint(table(&header, self.jobs.iter().map(row)), &self.next)
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Shown {
+struct JobDetails {
     #[serde(flatten)]
     job: ImportJob,
     percent: i64,
@@ -103,26 +103,26 @@ struct Shown {
     files: Vec<ImportFile>,
 }
 
-impl From<DescribeImportJobResponse> for Shown {
-    fn from(found: DescribeImportJobResponse) -> Self {
-        let DescribeImportJobResponse { job, percent, rows, imported_rows, files } = found;
-        Shown { job: job.unwrap_or_default(), percent, rows, imported_rows, files }
+impl From<DescribeImportJobResponse> for JobDetails {
+    fn from(response: DescribeImportJobResponse) -> Self {
+        let DescribeImportJobResponse { job, percent, rows, imported_rows, files } = response;
+        JobDetails { job: job.unwrap_or_default(), percent, rows, imported_rows, files }
     }
 }
 
-impl Report for Shown {
+impl Report for JobDetails {
     fn table(&self) -> String {
-        let line = &self.job;
-        let text = facts(&[
-            ("id", line.id.to_string()),
-            ("collection", format!("{} ({})", line.collection, line.collection_id)),
-            ("state", line.state.clone()),
-            ("reason", text_or_dash(&line.reason)),
+        let job = &self.job;
+        let text = format_pairs(&[
+            ("id", job.id.to_string()),
+            ("collection", format!("{} ({})", job.collection, job.collection_id)),
+            ("state", job.state.clone()),
+            ("reason", text_or_dash(&job.reason)),
             ("progress", format!("{} %", self.percent)),
             ("rows", format!("{} of {}", self.imported_rows, self.rows)),
-            ("tasks left", line.tasks_left.to_string()),
-            ("created", time(line.created_ms)),
-            ("ended", time_or_dash(line.ended_ms)),
+            ("tasks left", job.tasks_left.to_string()),
+            ("created", format_time(job.created_ms)),
+            ("ended", time_or_dash(job.ended_ms)),
         ]);
         if self.files.is_empty() {
             return text;
@@ -142,12 +142,12 @@ mod tests {
     fn one_import_for_people_and_for_programs() {
         let job = ImportJob { id: 7, collection: "books".into(), reason: "bad\nfile".into(), ..ImportJob::default() };
         let file = ImportFile { name: "[a.parquet]".into(), bytes: 9, rows: 4, percent: 50 };
-        let found = DescribeImportJobResponse { job: Some(job), files: vec![file], rows: 4, ..Default::default() };
-        let shown = Shown::from(found);
-        let people = shown.table();
+        let response = DescribeImportJobResponse { job: Some(job), files: vec![file], rows: 4, ..Default::default() };
+        let details = JobDetails::from(response);
+        let people = details.table();
         assert!(people.contains("reason:     bad file"), "{people}");
         assert!(people.ends_with("[a.parquet]  9      4     50 %"), "{people}");
-        let programs = serde_json::to_value(&shown).unwrap();
+        let programs = serde_json::to_value(&details).unwrap();
         assert_eq!((&programs["ended_ms"], &programs["files"][0]["rows"]), (&serde_json::Value::Null, &4.into()));
     }
 

@@ -1,4 +1,4 @@
-//! `roostctl index list|show|explain`.
+//! `roostctl index list|show|explain`: shows indexes and their build progress.
 
 use std::collections::BTreeMap;
 
@@ -6,9 +6,9 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use super::alias::DatabaseArg;
-use super::data::{Selection, ask, continued, text_or_dash};
-use super::exit::{Failure, one_line};
-use super::output::{Report, facts, table};
+use super::data::{ListArgs, call_data, text_or_dash, with_page_hint};
+use super::exit::{CtlError, one_line};
+use super::output::{Report, format_pairs, table};
 use super::{Context, option};
 use roost_core::client::data::{DescribeIndexRequest, DescribeIndexResponse, Index, IndexCause, ListIndexesResponse};
 
@@ -27,112 +27,112 @@ pub enum Command {
     #[command(after_help = LIST_JSON)]
     List {
         #[command(flatten)]
-        selection: Selection,
+        selection: ListArgs,
         /// Only those in this state
-        #[arg(long, ignore_case = true, value_parser = option::word(&["building", "finished", "failed"]))]
+        #[arg(long, ignore_case = true, value_parser = option::one_of(&["building", "finished", "failed"]))]
         state: Option<String>,
     },
     /// Show one index with its parameters
     #[command(after_help = SHOW_JSON)]
     Show {
         #[command(flatten)]
-        named: Named,
+        named: IndexArgs,
     },
     /// Explain why segments lack an index
     #[command(after_help = EXPLAIN_JSON)]
     Explain {
         #[command(flatten)]
-        named: Named,
+        named: IndexArgs,
     },
 }
 
 /// One index.
 #[derive(Debug, clap::Args)]
-pub struct Named {
+pub struct IndexArgs {
     /// Name, alias or id of the collection
     collection: String,
     /// Name or id of the index
     index: String,
     #[command(flatten)]
-    place: DatabaseArg,
+    scope: DatabaseArg,
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
         Command::List { selection, state } => {
-            let asked = selection.filter(None, state);
-            let rpc = ask(context, asked, async |mut data, it| data.list_indexes(it).await);
-            context.output.print(&rpc.await?)
+            let request = selection.into_filter(None, state);
+            let rpc = call_data(ctx, request, async |mut data, req| data.list_indexes(req).await);
+            ctx.output.print(&rpc.await?)
         }
         Command::Show { named } => {
-            let DescribeIndexResponse { index, params, .. } = described(context, named).await?;
-            context.output.print(&Shown { index: index.unwrap_or_default(), params })
+            let DescribeIndexResponse { index, params, .. } = describe(ctx, named).await?;
+            ctx.output.print(&IndexDetails { index: index.unwrap_or_default(), params })
         }
-        Command::Explain { named } => context.output.print(&Explained::from(described(context, named).await?)),
+        Command::Explain { named } => ctx.output.print(&Explanation::from(describe(ctx, named).await?)),
     }
 }
 
-async fn described(context: &Context, named: Named) -> Result<DescribeIndexResponse, Failure> {
-    let asked = DescribeIndexRequest { db_name: named.place.db, collection: named.collection, index: named.index };
-    ask(context, asked, async |mut data, it| data.describe_index(it).await).await
+async fn describe(ctx: &Context, args: IndexArgs) -> Result<DescribeIndexResponse, CtlError> {
+    let request = DescribeIndexRequest { db_name: args.scope.db, collection: args.collection, index: args.index };
+    call_data(ctx, request, async |mut data, req| data.describe_index(req).await).await
 }
 
 impl Report for ListIndexesResponse {
     fn table(&self) -> String {
-        let row = |line: &Index| {
-            let segments = format!("{}/{}", line.indexed_segments, line.segments);
-            let rows = format!("{}/{}", line.indexed_rows, line.rows);
-            let (name, collection) = (line.name.clone(), line.collection.clone());
-            vec![line.id.to_string(), name, collection, line.r#type.clone(), line.state.clone(), segments, rows]
+        let row = |index: &Index| {
+            let segments = format!("{}/{}", index.indexed_segments, index.segments);
+            let rows = format!("{}/{}", index.indexed_rows, index.rows);
+            let (name, collection) = (index.name.clone(), index.collection.clone());
+            vec![index.id.to_string(), name, collection, index.r#type.clone(), index.state.clone(), segments, rows]
         };
         let header = ["ID", "NAME", "COLLECTION", "TYPE", "STATE", "SEGMENTS", "ROWS"];
-        continued(table(&header, self.indexes.iter().map(row)), &self.next)
+        with_page_hint(table(&header, self.indexes.iter().map(row)), &self.next)
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Shown {
+struct IndexDetails {
     #[serde(flatten)]
     index: Index,
     params: BTreeMap<String, String>,
 }
 
-impl Report for Shown {
+impl Report for IndexDetails {
     fn table(&self) -> String {
-        let line = &self.index;
+        let index = &self.index;
         let params = self.params.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>();
-        facts(&[
-            ("id", line.id.to_string()),
-            ("name", line.name.clone()),
-            ("collection", format!("{} ({})", line.collection, line.collection_id)),
-            ("field", line.field_id.to_string()),
-            ("type", line.r#type.clone()),
+        format_pairs(&[
+            ("id", index.id.to_string()),
+            ("name", index.name.clone()),
+            ("collection", format!("{} ({})", index.collection, index.collection_id)),
+            ("field", index.field_id.to_string()),
+            ("type", index.r#type.clone()),
             ("parameters", one_line(&params.join(" "))),
-            ("state", line.state.clone()),
-            ("rows", format!("{} of {}", line.indexed_rows, line.rows)),
-            ("segments", format!("{} of {}", line.indexed_segments, line.segments)),
-            ("failed segments", line.failed_segments.to_string()),
-            ("last error", text_or_dash(&line.reason)),
+            ("state", index.state.clone()),
+            ("rows", format!("{} of {}", index.indexed_rows, index.rows)),
+            ("segments", format!("{} of {}", index.indexed_segments, index.segments)),
+            ("failed segments", index.failed_segments.to_string()),
+            ("last error", text_or_dash(&index.reason)),
         ])
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Explained {
+struct Explanation {
     id: i64,
     state: String,
     causes: Vec<IndexCause>,
     partial: bool,
 }
 
-impl From<DescribeIndexResponse> for Explained {
-    fn from(found: DescribeIndexResponse) -> Self {
-        let index = found.index.unwrap_or_default();
-        Explained { id: index.id, state: index.state, causes: found.causes, partial: found.partial }
+impl From<DescribeIndexResponse> for Explanation {
+    fn from(response: DescribeIndexResponse) -> Self {
+        let index = response.index.unwrap_or_default();
+        Explanation { id: index.id, state: index.state, causes: response.causes, partial: response.partial }
     }
 }
 
-impl Report for Explained {
+impl Report for Explanation {
     fn table(&self) -> String {
         let line = |IndexCause { text, segments, example }: &IndexCause| match segments {
             1 => format!("segment {example}: {}", one_line(text)),
@@ -155,13 +155,13 @@ mod tests {
     #[test]
     fn causes_are_counted() {
         let cause = |segments, example| IndexCause { text: "no data node".into(), segments, example };
-        let mut found = DescribeIndexResponse { causes: vec![cause(3, 7), cause(1, 8)], ..Default::default() };
-        let people = Explained::from(found.clone()).table();
+        let mut response = DescribeIndexResponse { causes: vec![cause(3, 7), cause(1, 8)], ..Default::default() };
+        let people = Explanation::from(response.clone()).table();
         assert_eq!(people, "3 segments, such as 7: no data node\nsegment 8: no data node");
-        found.causes.clear();
-        assert_eq!(Explained::from(found.clone()).table(), "every flushed segment has the index");
-        found.partial = true;
-        assert!(Explained::from(found).table().contains("more segments"));
+        response.causes.clear();
+        assert_eq!(Explanation::from(response.clone()).table(), "every flushed segment has the index");
+        response.partial = true;
+        assert!(Explanation::from(response).table().contains("more segments"));
     }
 
     #[test]

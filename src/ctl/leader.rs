@@ -1,12 +1,12 @@
-//! `roostctl leader show|transfer`.
+//! `roostctl leader show|transfer`: shows the Raft leader or transfers the leadership.
 
 use clap::Subcommand;
 use serde::Serialize;
 
 use super::Context;
 use super::connect::Endpoint;
-use super::exit::Failure;
-use super::output::{Report, facts, note, or_dash};
+use super::exit::CtlError;
+use super::output::{Report, format_pairs, note, or_dash};
 use roost_core::pb::admin::{Address, LeaderShowResponse, LeaderTransferRequest, LeaderTransferResponse};
 
 const SHOW_JSON: &str = "\
@@ -28,24 +28,24 @@ pub enum Command {
     },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::Show => show(context).await,
-        Command::Transfer { to } => transfer(context, to).await,
+        Command::Show => show(ctx).await,
+        Command::Transfer { to } => transfer(ctx, to).await,
     }
 }
 
 #[derive(Debug, PartialEq, Serialize)]
-struct Leader {
+struct LeaderView {
     leader: Option<u64>,
     term: u64,
     address: Option<Address>,
 }
 
-impl Report for Leader {
+impl Report for LeaderView {
     fn table(&self) -> String {
         let address = self.address.clone().unwrap_or_default();
-        facts(&[
+        format_pairs(&[
             ("leader", or_dash(self.leader)),
             ("term", self.term.to_string()),
             ("peer", address.peer),
@@ -55,51 +55,50 @@ impl Report for Leader {
     }
 }
 
-async fn show(context: &Context) -> Result<(), Failure> {
-    let leader = newest(context.dialer.every().await)?;
-    context.output.print(&leader)?;
+async fn show(ctx: &Context) -> Result<(), CtlError> {
+    let leader = latest_leader(ctx.dialer.probe_all().await)?;
+    ctx.output.print(&leader)?;
     match leader.leader {
         Some(_) => Ok(()),
-        None => Err(Failure::NoLeader(format!("none was elected in term {}", leader.term))),
+        None => Err(CtlError::NoLeader(format!("none was elected in term {}", leader.term))),
     }
 }
 
-/// Returns the answer with the highest term. Within a term, a node that has a leader is more up to date than one
-/// without.
-fn newest(answers: Vec<(Endpoint, Result<LeaderShowResponse, Failure>)>) -> Result<Leader, Failure> {
+/// Picks the response with the highest term. Within a term, a node that knows the leader is more up to date.
+fn latest_leader(responses: Vec<(Endpoint, Result<LeaderShowResponse, CtlError>)>) -> Result<LeaderView, CtlError> {
     let mut newest: Option<LeaderShowResponse> = None;
     let mut failures = Vec::new();
-    for (_, answer) in answers {
-        match answer {
-            Ok(answer) => {
-                let rank = |answer: &LeaderShowResponse| (answer.term, answer.leader.is_some());
-                if newest.as_ref().is_none_or(|newest| rank(newest) < rank(&answer)) {
-                    newest = Some(answer);
+    for (_, response) in responses {
+        match response {
+            Ok(response) => {
+                let rank = |response: &LeaderShowResponse| (response.term, response.leader.is_some());
+                if newest.as_ref().is_none_or(|newest| rank(newest) < rank(&response)) {
+                    newest = Some(response);
                 }
             }
             Err(failure) => failures.push(failure),
         }
     }
     match newest {
-        Some(newest) => Ok(Leader {
+        Some(newest) => Ok(LeaderView {
             leader: newest.leader,
             term: newest.term,
             address: newest.address.filter(|_| newest.leader.is_some()),
         }),
-        None => Err(most_telling(failures)),
+        None => Err(most_informative(failures)),
     }
 }
 
-/// Returns the most informative failure. A refusal is more informative than an unreachable node.
-fn most_telling(failures: Vec<Failure>) -> Failure {
-    let (away, refusing): (Vec<_>, Vec<_>) =
-        failures.into_iter().partition(|failure| matches!(failure, Failure::Unreachable(_)));
-    let texts = away.iter().map(|failure| match failure {
-        Failure::Unreachable(why) => why.clone(),
+/// Prefers a node's error response over connection errors, which are otherwise merged into one.
+fn most_informative(failures: Vec<CtlError>) -> CtlError {
+    let (unreachable, others): (Vec<_>, Vec<_>) =
+        failures.into_iter().partition(|failure| matches!(failure, CtlError::Unreachable(_)));
+    let reasons = unreachable.iter().map(|failure| match failure {
+        CtlError::Unreachable(reason) => reason.clone(),
         other => other.to_string(),
     });
-    let away = texts.collect::<Vec<_>>().join("; ");
-    refusing.into_iter().next().unwrap_or(Failure::Unreachable(away))
+    let unreachable = reasons.collect::<Vec<_>>().join("; ");
+    others.into_iter().next().unwrap_or(CtlError::Unreachable(unreachable))
 }
 
 impl Report for LeaderTransferResponse {
@@ -108,15 +107,15 @@ impl Report for LeaderTransferResponse {
     }
 }
 
-async fn transfer(context: &Context, to: Option<u64>) -> Result<(), Failure> {
-    // The server's timeout is a little shorter than ours, so that its reason arrives.
-    let timeout_ms = u32::try_from(context.dialer.timeout.as_millis() * 8 / 10).unwrap_or(u32::MAX);
+async fn transfer(ctx: &Context, to: Option<u64>) -> Result<(), CtlError> {
+    // Give the server a slightly shorter timeout than ours, so that its error arrives before we time out.
+    let timeout_ms = u32::try_from(ctx.dialer.timeout.as_millis() * 8 / 10).unwrap_or(u32::MAX);
     let request = LeaderTransferRequest { to, timeout_ms };
-    let done = context.dialer.on_leader(request, async |mut client, it| client.leader_transfer(it).await).await?;
-    if done.from == done.to {
-        note(&format!("node {} is already the leader; nothing to do", done.to));
+    let response = ctx.dialer.call_leader(request, async |mut client, req| client.leader_transfer(req).await).await?;
+    if response.from == response.to {
+        note(&format!("node {} is already the leader; nothing to do", response.to));
     }
-    context.output.print(&done)
+    ctx.output.print(&response)
 }
 
 #[cfg(test)]
@@ -124,27 +123,29 @@ mod tests {
     use super::*;
     use roost_core::pb::admin::Address;
 
-    fn answered(term: u64, leader: Option<u64>) -> (Endpoint, Result<LeaderShowResponse, Failure>) {
+    fn reachable(term: u64, leader: Option<u64>) -> (Endpoint, Result<LeaderShowResponse, CtlError>) {
         let address = leader.map(|id| Address { client: format!("c{id}:1"), ..Default::default() });
         ("n:1".parse().unwrap(), Ok(LeaderShowResponse { leader, term, address }))
     }
 
-    fn away() -> (Endpoint, Result<LeaderShowResponse, Failure>) {
-        ("n:1".parse().unwrap(), Err(Failure::Unreachable("n:1: refused".into())))
+    fn unreachable() -> (Endpoint, Result<LeaderShowResponse, CtlError>) {
+        ("n:1".parse().unwrap(), Err(CtlError::Unreachable("n:1: refused".into())))
     }
 
     #[test]
     fn an_isolated_former_leader_is_outvoted_by_its_term() {
-        let leader = newest(vec![answered(3, Some(1)), away(), answered(4, Some(2)), answered(4, None)]).unwrap();
+        let leader =
+            latest_leader(vec![reachable(3, Some(1)), unreachable(), reachable(4, Some(2)), reachable(4, None)])
+                .unwrap();
         assert_eq!((leader.leader, leader.term), (Some(2), 4));
         assert_eq!(leader.address.unwrap().client, "c2:1");
     }
 
     #[test]
     fn the_documented_json() {
-        let leader = newest(vec![answered(9, None)]).unwrap();
+        let leader = latest_leader(vec![reachable(9, None)]).unwrap();
         assert_eq!(serde_json::to_string(&leader).unwrap(), r#"{"leader":null,"term":9,"address":null}"#);
-        let leader = newest(vec![answered(9, Some(3))]).unwrap();
+        let leader = latest_leader(vec![reachable(9, Some(3))]).unwrap();
         assert_eq!(
             serde_json::to_string(&leader).unwrap(),
             r#"{"leader":3,"term":9,"address":{"peer":"","client":"c3:1","internal":""}}"#
@@ -153,8 +154,8 @@ mod tests {
 
     #[test]
     fn no_answer_is_unreachable_and_a_refusal_wins() {
-        assert_eq!(newest(vec![away(), away()]).unwrap_err().exit_code(), 3);
-        let refusing = ("n:2".parse().unwrap(), Err(Failure::Failed("n:2: wrong secret".into())));
-        assert_eq!(newest(vec![away(), refusing]).unwrap_err().exit_code(), 1);
+        assert_eq!(latest_leader(vec![unreachable(), unreachable()]).unwrap_err().exit_code(), 3);
+        let others = ("n:2".parse().unwrap(), Err(CtlError::Failed("n:2: wrong secret".into())));
+        assert_eq!(latest_leader(vec![unreachable(), others]).unwrap_err().exit_code(), 1);
     }
 }

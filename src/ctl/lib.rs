@@ -1,8 +1,7 @@
-//! `roostctl`, the operators' command line: `roostctl <noun> <verb>`, with one file for each noun.
+//! `roostctl`, the command-line tool for operators: `roostctl <noun> <verb>`, with one module per noun.
 //!
-//! A verb builds a request, makes one call through `connect`, and converts the answer into a report that `output`
-//! prints.
-//! Data goes to stdout and everything else to stderr; `exit` lists the exit codes.
+//! A command builds a request, sends it through `connect`, and converts the response into a report that `output`
+//! prints. Data goes to stdout and everything else to stderr; `exit` lists the exit codes.
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 mod alarm;
@@ -77,9 +76,9 @@ use std::sync::Arc;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
-use connect::{ConnectArgs, Dialer};
-use exit::Failure;
-use output::{Format, Output};
+use connect::{ConnectArgs, CtlDialer};
+use exit::CtlError;
+use output::{OutputFormat, Printer};
 
 /// What `--version` prints: Roost's version, and the commit that was built.
 const BUILD: &str = env!("ROOST_BUILD");
@@ -97,7 +96,7 @@ struct Cli {
     /// table for people, json for programs (documented in each command's --help)
     #[arg(short = 'o', long = "output", value_name = "FORMAT", global = true, default_value = "table")]
     #[arg(ignore_case = true)]
-    format: Format,
+    format: OutputFormat,
 
     /// Confirm a destructive command without a prompt
     #[arg(short = 'y', long, global = true)]
@@ -113,19 +112,19 @@ enum Noun {
     #[command(after_help = cluster::STATUS_JSON)]
     Status,
     /// Show the versions of roostctl and of the members
-    #[command(after_help = version::JSON)]
+    #[command(after_help = version::JSON_HELP)]
     Version,
     /// Check, initialize or recover the cluster
     #[command(subcommand)]
     Cluster(cluster::Command),
     /// Show what is wrong, since when, why, and what to do; needs no leader
-    #[command(after_help = problems::JSON)]
-    Problems(problems::Command),
+    #[command(after_help = problems::JSON_HELP)]
+    Problems(problems::ProblemsArgs),
     /// Check members, coordinators, Milvus' nodes and loaded collections
-    #[command(after_help = health::JSON)]
-    Health(health::Command),
+    #[command(after_help = health::JSON_HELP)]
+    Health(health::HealthArgs),
     /// Check that the stored tables agree with each other
-    #[command(after_help = doctor::JSON)]
+    #[command(after_help = doctor::JSON_HELP)]
     Doctor,
     /// Collect the state of all nodes for a report
     #[command(subcommand)]
@@ -237,10 +236,10 @@ enum Noun {
     Node(node::Command),
     /// Move a Milvus cluster in, or import keys from an etcd
     #[command(subcommand)]
-    Import(etcd::Import),
+    Import(etcd::ImportSubcommand),
     /// Move the cluster back to Milvus' coordinators, or export keys to an etcd
     #[command(subcommand)]
-    Export(etcd::Export),
+    Export(etcd::ExportSubcommand),
     /// Make a CA and certificates for TLS
     #[command(subcommand)]
     Cert(cert::Command),
@@ -254,24 +253,24 @@ enum Noun {
     },
 }
 
-/// The context of every verb, in addition to its own arguments.
+/// The state that every command needs in addition to its own arguments.
 struct Context {
-    dialer: Dialer,
-    login: login::Login,
-    output: Output,
+    dialer: CtlDialer,
+    login: login::CtlLogin,
+    output: Printer,
     yes: bool,
 }
 
 /// Runs a command line, and prints its result.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let matches = help::grouped(Cli::command()).try_get_matches_from(args);
+    let matches = help::group_commands(Cli::command()).try_get_matches_from(args);
     let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
-        Err(mut answer) => {
-            option::hide_credentials(&mut answer);
+        Err(mut error) => {
+            option::hide_credentials(&mut error);
             // --help and --version also end here. A closed stdout or stderr does not matter.
-            let _ = answer.print();
-            return ExitCode::from(if answer.use_stderr() { 2 } else { 0 });
+            let _ = error.print();
+            return ExitCode::from(if error.use_stderr() { 2 } else { 0 });
         }
     };
     let variables = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
@@ -279,11 +278,11 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let outcome = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::io("cannot start", &error))
+        .map_err(|error| CtlError::io("cannot start", &error))
         .and_then(|runtime| {
-            let outcome = runtime.block_on(execute(cli, Arc::new(output::stdout)));
-            // A look-up of a host name cannot be cancelled, and may outlast the timeout.
-            runtime.shutdown_timeout(limits::CTL_RETRY_PAUSE);
+            let outcome = runtime.block_on(execute(cli, Arc::new(output::write_stdout)));
+            // A DNS lookup cannot be cancelled and may outlast the timeout, so wait for it only briefly.
+            runtime.shutdown_timeout(limits::CTL_RETRY_DELAY);
             outcome
         });
     match outcome {
@@ -297,73 +296,73 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-async fn execute(cli: Cli, write: output::Sink) -> Result<(), Failure> {
-    let output = Output { format: cli.format, write };
+async fn execute(cli: Cli, write: output::OutputSink) -> Result<(), CtlError> {
+    let output = Printer { format: cli.format, write };
     let login = cli.login.read()?;
-    let dialer = Dialer::new(&cli.connect, &login);
+    let dialer = CtlDialer::new(&cli.connect, &login);
     dispatch(Context { dialer, login, output, yes: cli.yes }, cli.noun).await
 }
 
-async fn dispatch(context: Context, noun: Noun) -> Result<(), Failure> {
+async fn dispatch(ctx: Context, noun: Noun) -> Result<(), CtlError> {
     match noun {
-        Noun::Status => cluster::run(&context, cluster::Command::Status).await,
-        Noun::Version => version::run(&context).await,
-        Noun::Cluster(command) => cluster::run(&context, command).await,
-        Noun::Member(command) => member::run(&context, command).await,
-        Noun::Leader(command) => leader::run(&context, command).await,
-        Noun::Backup(command) => backup::run(&context, command).await,
-        Noun::Snapshot(command) => snapshot::run(&context, command).await,
-        Noun::Tso(command) => tso::run(&context, command).await,
-        Noun::State(command) => state::run(&context, command).await,
-        Noun::Config(command) => config::run(&context, command).await,
-        Noun::Log(command) => log::run(&context, command).await,
-        Noun::Alarm(command) => alarm::run(&context, command).await,
-        Noun::Db(command) => db::run(&context, command).await,
-        Noun::Collection(command) => collection::run(&context, command).await,
-        Noun::CollectionSnapshot(command) => collection_snapshot::run(&context, command).await,
-        Noun::Partition(command) => partition::run(&context, command).await,
-        Noun::Alias(command) => alias::run(&context, command).await,
-        Noun::Segment(command) => segment::run(&context, command).await,
-        Noun::Index(command) => index::run(&context, command).await,
-        Noun::Compaction(command) => compaction::run(&context, command).await,
-        Noun::Storage(command) => storage::run(&context, command).await,
-        Noun::Task(command) => task::run(&context, command).await,
-        Noun::ImportJob(command) => import_job::run(&context, command).await,
-        Noun::FileResource(command) => file_resource::run(&context, command).await,
-        Noun::Gc(command) => gc::run(&context, command).await,
-        Noun::Health(command) => health::run(&context, command).await,
-        Noun::Problems(command) => problems::run(&context, command).await,
-        Noun::Debug(command) => debug::run(&context, command).await,
-        Noun::Doctor => doctor::run(&context).await,
-        Noun::Call(command) => call::run(&context, command).await,
-        Noun::Event(command) => event::run(&context, command).await,
-        Noun::Load(command) => load::run(&context, command).await,
-        Noun::Replica(command) => replica::run(&context, command).await,
-        Noun::Group(command) => group::run(&context, command).await,
-        Noun::Channel(command) => channel::run(&context, command).await,
-        Noun::Operator(command) => operator::run(&context, command).await,
-        Noun::User(command) => user::run(&context, command).await,
-        Noun::Role(command) => role::run(&context, command).await,
-        Noun::Grant(command) => grant::run(&context, command).await,
-        Noun::Broadcast(command) => broadcast::run(&context, command).await,
-        Noun::Quota(command) => quota::run(&context, command).await,
-        Noun::Node(command) => node::run(&context, command).await,
-        Noun::Import(command) => etcd::import(&context, command).await,
-        Noun::Export(command) => etcd::export(&context, command).await,
-        Noun::Cert(command) => cert::run(&context, command),
+        Noun::Status => cluster::run(&ctx, cluster::Command::Status).await,
+        Noun::Version => version::run(&ctx).await,
+        Noun::Cluster(command) => cluster::run(&ctx, command).await,
+        Noun::Member(command) => member::run(&ctx, command).await,
+        Noun::Leader(command) => leader::run(&ctx, command).await,
+        Noun::Backup(command) => backup::run(&ctx, command).await,
+        Noun::Snapshot(command) => snapshot::run(&ctx, command).await,
+        Noun::Tso(command) => tso::run(&ctx, command).await,
+        Noun::State(command) => state::run(&ctx, command).await,
+        Noun::Config(command) => config::run(&ctx, command).await,
+        Noun::Log(command) => log::run(&ctx, command).await,
+        Noun::Alarm(command) => alarm::run(&ctx, command).await,
+        Noun::Db(command) => db::run(&ctx, command).await,
+        Noun::Collection(command) => collection::run(&ctx, command).await,
+        Noun::CollectionSnapshot(command) => collection_snapshot::run(&ctx, command).await,
+        Noun::Partition(command) => partition::run(&ctx, command).await,
+        Noun::Alias(command) => alias::run(&ctx, command).await,
+        Noun::Segment(command) => segment::run(&ctx, command).await,
+        Noun::Index(command) => index::run(&ctx, command).await,
+        Noun::Compaction(command) => compaction::run(&ctx, command).await,
+        Noun::Storage(command) => storage::run(&ctx, command).await,
+        Noun::Task(command) => task::run(&ctx, command).await,
+        Noun::ImportJob(command) => import_job::run(&ctx, command).await,
+        Noun::FileResource(command) => file_resource::run(&ctx, command).await,
+        Noun::Gc(command) => gc::run(&ctx, command).await,
+        Noun::Health(command) => health::run(&ctx, command).await,
+        Noun::Problems(command) => problems::run(&ctx, command).await,
+        Noun::Debug(command) => debug::run(&ctx, command).await,
+        Noun::Doctor => doctor::run(&ctx).await,
+        Noun::Call(command) => call::run(&ctx, command).await,
+        Noun::Event(command) => event::run(&ctx, command).await,
+        Noun::Load(command) => load::run(&ctx, command).await,
+        Noun::Replica(command) => replica::run(&ctx, command).await,
+        Noun::Group(command) => group::run(&ctx, command).await,
+        Noun::Channel(command) => channel::run(&ctx, command).await,
+        Noun::Operator(command) => operator::run(&ctx, command).await,
+        Noun::User(command) => user::run(&ctx, command).await,
+        Noun::Role(command) => role::run(&ctx, command).await,
+        Noun::Grant(command) => grant::run(&ctx, command).await,
+        Noun::Broadcast(command) => broadcast::run(&ctx, command).await,
+        Noun::Quota(command) => quota::run(&ctx, command).await,
+        Noun::Node(command) => node::run(&ctx, command).await,
+        Noun::Import(command) => etcd::import(&ctx, command).await,
+        Noun::Export(command) => etcd::export(&ctx, command).await,
+        Noun::Cert(command) => cert::run(&ctx, command),
         Noun::Manuals { folder } => write_manuals(&folder),
-        Noun::Completion { shell } => completion(&context, shell),
+        Noun::Completion { shell } => completion(&ctx, shell),
     }
 }
 
-fn write_manuals(folder: &Path) -> Result<(), Failure> {
-    roost_core::process::manuals::write(Cli::command(), folder).map_err(|error| Failure::io(folder.display(), &error))
+fn write_manuals(dir: &Path) -> Result<(), CtlError> {
+    roost_core::process::manuals::write(Cli::command(), dir).map_err(|error| CtlError::io(dir.display(), &error))
 }
 
-fn completion(context: &Context, shell: Shell) -> Result<(), Failure> {
+fn completion(ctx: &Context, shell: Shell) -> Result<(), CtlError> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "roostctl", &mut script);
-    (context.output.write)(String::from_utf8_lossy(&script).trim_end())
+    (ctx.output.write)(String::from_utf8_lossy(&script).trim_end())
 }
 
 #[cfg(test)]

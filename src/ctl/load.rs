@@ -1,14 +1,14 @@
-//! `roostctl load list|start|release|plan|explain|move|balance`.
+//! `roostctl load list|start|release|plan|explain|move|balance`: loads collections and controls segment placement.
 
 use clap::Subcommand;
 use serde::Serialize;
 
 use super::Context;
 use super::confirm::confirm;
-use super::data::set;
-use super::exit::{Failure, one_line};
-use super::output::{Report, facts, or_dash, table};
-use super::query::{CollectionArg, DONE_JSON, coordinator, listed, serving};
+use super::data::non_zero;
+use super::exit::{CtlError, one_line};
+use super::output::{Report, format_pairs, or_dash, table};
+use super::query::{CollectionArg, DONE_JSON, call_querycoord, call_serving, join_list};
 use super::replica::ReplicaArgs;
 use roost_core::config::SegmentPolicy;
 use roost_core::pb::query::{LoadBalanceRequest, LoadCollectionRequest, ReleaseCollectionRequest};
@@ -36,9 +36,9 @@ pub enum Command {
     #[command(after_help = DONE_JSON)]
     Start {
         #[command(flatten)]
-        of: CollectionArg,
+        target: CollectionArg,
         #[command(flatten)]
-        wanted: ReplicaArgs,
+        desired: ReplicaArgs,
     },
     /// Release a collection; its searches fail from then on
     #[command(after_help = DONE_JSON)]
@@ -47,7 +47,7 @@ pub enum Command {
     #[command(after_help = PLAN_JSON)]
     Plan {
         #[command(flatten)]
-        of: CollectionArg,
+        target: CollectionArg,
         /// Plan with this policy in place of the one in use
         #[arg(long)]
         policy: Option<SegmentPolicy>,
@@ -62,7 +62,7 @@ pub enum Command {
     #[command(after_help = DONE_JSON)]
     Move {
         #[command(flatten)]
-        of: CollectionArg,
+        target: CollectionArg,
         #[arg(long, value_name = "SERVER_ID")]
         from: i64,
         /// Default: the other nodes of the replica
@@ -90,68 +90,74 @@ pub enum Command {
     },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
-    let name = |policy: Option<SegmentPolicy>| policy.map_or("", SegmentPolicy::name).to_owned();
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
+    let policy_name = |policy: Option<SegmentPolicy>| policy.map_or("", SegmentPolicy::name).to_owned();
     match command {
-        Command::List { unfinished } => list(context, unfinished).await,
-        Command::Start { of, wanted } => {
-            let ((collection_id, _), (replica_number, resource_groups)) = (of.find(context).await?, wanted.parts());
+        Command::List { unfinished } => list(ctx, unfinished).await,
+        Command::Start { target, desired } => {
+            let ((collection_id, _), (replica_number, resource_groups)) =
+                (target.resolve(ctx).await?, desired.into_parts());
             let request =
                 LoadCollectionRequest { collection_id, replica_number, resource_groups, ..Default::default() };
-            coordinator(context, request, async |api, it| api.load_collection(it).await).await?;
-            of.done(context, "loading")
+            call_querycoord(ctx, request, async |api, req| api.load_collection(req).await).await?;
+            target.print_done(ctx, "loading")
         }
-        Command::Release(of) => {
-            confirm(context.yes, &format!("Release collection {}?", of.collection))?;
-            let request = ReleaseCollectionRequest { collection_id: of.find(context).await?.0, ..Default::default() };
-            coordinator(context, request, async |api, it| api.release_collection(it).await).await?;
-            of.done(context, "released")
+        Command::Release(target) => {
+            confirm(ctx.yes, &format!("Release collection {}?", target.collection))?;
+            let request =
+                ReleaseCollectionRequest { collection_id: target.resolve(ctx).await?.0, ..Default::default() };
+            call_querycoord(ctx, request, async |api, req| api.release_collection(req).await).await?;
+            target.print_done(ctx, "released")
         }
-        Command::Plan { of, policy, explain } => {
-            let request = PlanLoadRequest { db_name: of.place.db, collection: of.collection, policy: name(policy) };
-            let plan = serving(context, request, async |api, it| api.plan_load(it).await).await?;
-            context.output.print(&Planned { plan, explain })
+        Command::Plan { target, policy, explain } => {
+            let request = PlanLoadRequest {
+                db_name: target.scope.db,
+                collection: target.collection,
+                policy: policy_name(policy),
+            };
+            let plan = call_serving(ctx, request, async |api, req| api.plan_load(req).await).await?;
+            ctx.output.print(&PlanReport { plan, explain })
         }
-        Command::Explain(of) => explain(context, of).await,
-        Command::Move { of, from, to, segment } => {
+        Command::Explain(target) => explain(ctx, target).await,
+        Command::Move { target, from, to, segment } => {
             let request = LoadBalanceRequest {
-                collection_id: of.loaded(context).await?,
+                collection_id: target.loaded_id(ctx).await?,
                 source_node_i_ds: vec![from],
                 dst_node_i_ds: to,
                 sealed_segment_i_ds: segment,
                 ..Default::default()
             };
-            coordinator(context, request, async |api, it| api.load_balance(it).await).await?;
-            of.done(context, "moved")
+            call_querycoord(ctx, request, async |api, req| api.load_balance(req).await).await?;
+            target.print_done(ctx, "moved")
         }
         Command::Balance { policy, configured, suspend, resume } => {
-            let policy = (configured || policy.is_some()).then(|| name(policy));
+            let policy = (configured || policy.is_some()).then(|| policy_name(policy));
             let request = SetBalanceRequest { policy, suspended: (suspend || resume).then_some(suspend) };
-            context.output.print(&serving(context, request, async |api, it| api.set_balance(it).await).await?)
+            ctx.output.print(&call_serving(ctx, request, async |api, req| api.set_balance(req).await).await?)
         }
     }
 }
 
-async fn list(context: &Context, only_unfinished: bool) -> Result<(), Failure> {
-    let mut found = serving(context, ListLoadsRequest {}, async |api, it| api.list_loads(it).await).await?;
+async fn list(ctx: &Context, only_unfinished: bool) -> Result<(), CtlError> {
+    let mut response = call_serving(ctx, ListLoadsRequest {}, async |api, req| api.list_loads(req).await).await?;
     let is_finished =
         |load: &Load| load.percent == 100 && load.error.is_empty() && load.answering == Some(load.replicas);
-    found.loads.retain(|load| !(only_unfinished && is_finished(load)));
-    context.output.print(&found)
+    response.loads.retain(|load| !(only_unfinished && is_finished(load)));
+    ctx.output.print(&response)
 }
 
-async fn explain(context: &Context, of: CollectionArg) -> Result<(), Failure> {
-    let (id, _) = of.find(context).await?;
-    let request = PlanLoadRequest { db_name: of.place.db, collection: of.collection, policy: String::new() };
-    let mut plan = serving(context, request, async |api, it| api.plan_load(it).await).await?;
-    let loads = serving(context, ListLoadsRequest {}, async |api, it| api.list_loads(it).await).await?.loads;
+async fn explain(ctx: &Context, target: CollectionArg) -> Result<(), CtlError> {
+    let (id, _) = target.resolve(ctx).await?;
+    let request = PlanLoadRequest { db_name: target.scope.db, collection: target.collection, policy: String::new() };
+    let mut plan = call_serving(ctx, request, async |api, req| api.plan_load(req).await).await?;
+    let loads = call_serving(ctx, ListLoadsRequest {}, async |api, req| api.list_loads(req).await).await?.loads;
     let progress = match loads.iter().find(|load| load.collection_id == id) {
         None => "no load is requested; `roostctl load start` begins one".to_owned(),
         Some(load) if load.error.is_empty() => format!("the load is at {}%", load.percent),
         Some(load) => format!("the load is at {}%: {}", load.percent, one_line(&load.error)),
     };
     plan.notes.insert(0, progress);
-    context.output.print(&Planned { plan, explain: true })
+    ctx.output.print(&PlanReport { plan, explain: true })
 }
 
 impl Report for ListLoadsResponse {
@@ -163,7 +169,7 @@ impl Report for ListLoadsResponse {
                 load.database.clone(),
                 load.collection.clone(),
                 percent,
-                listed(&load.groups),
+                join_list(&load.groups),
                 load.answering.map_or("-".to_owned(), |answering| format!("{answering}/{}", load.replicas)),
                 one_line(&load.error),
             ]
@@ -174,42 +180,42 @@ impl Report for ListLoadsResponse {
 
 impl Report for Balance {
     fn table(&self) -> String {
-        facts(&[("policy", self.policy.clone()), ("suspended", self.suspended.to_string())])
+        format_pairs(&[("policy", self.policy.clone()), ("suspended", self.suspended.to_string())])
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Planned {
+struct PlanReport {
     #[serde(flatten)]
     plan: PlanLoadResponse,
     #[serde(skip)]
     explain: bool,
 }
 
-impl Report for Planned {
+impl Report for PlanReport {
     fn table(&self) -> String {
         let PlanLoadResponse { policy, loaded, channels, segments, scores, notes } = &self.plan;
-        let placement = |one: &Placement| {
-            let numbers = [one.segment, one.rows, one.node].map(|number| or_dash(set(number)));
-            [one.replica.to_string(), one.channel.clone()]
+        let placement_row = |item: &Placement| {
+            let numbers = [item.segment, item.rows, item.node].map(|number| or_dash(non_zero(number)));
+            [item.replica.to_string(), item.channel.clone()]
                 .into_iter()
                 .chain(numbers)
-                .chain([one.reason.clone()])
+                .chain([item.reason.clone()])
                 .collect()
         };
-        let score = |one: &Score| {
+        let score_row = |item: &Score| {
             let numbers =
-                [one.replica, one.node, one.segments, one.rows, one.all_rows].map(|number| number.to_string());
-            numbers.into_iter().chain([format!("{:.1}", one.score), one.channel.clone()]).collect()
+                [item.replica, item.node, item.segments, item.rows, item.all_rows].map(|number| number.to_string());
+            numbers.into_iter().chain([format!("{:.1}", item.score), item.channel.clone()]).collect()
         };
         let mut head = vec![("policy", policy.clone()), ("loaded", loaded.to_string())];
         head.extend(notes.iter().map(|note| ("note", note.clone())));
-        let placements = channels.iter().chain(segments).map(placement);
+        let placements = channels.iter().chain(segments).map(placement_row);
         let mut parts =
-            vec![facts(&head), table(&["REPLICA", "CHANNEL", "SEGMENT", "ROWS", "NODE", "WHY"], placements)];
+            vec![format_pairs(&head), table(&["REPLICA", "CHANNEL", "SEGMENT", "ROWS", "NODE", "WHY"], placements)];
         if self.explain {
             let header = ["REPLICA", "NODE", "SEGMENTS", "ROWS", "ALL_ROWS", "SCORE", "ONLY_CHANNEL"];
-            parts.push(table(&header, scores.iter().map(score)));
+            parts.push(table(&header, scores.iter().map(score_row)));
         }
         parts.join("\n\n")
     }

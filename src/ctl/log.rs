@@ -1,24 +1,25 @@
-//! `roostctl log`: the committed entries, one per line, and the level of the nodes' own logs.
+//! `roostctl log tail|level`: prints committed Raft log entries, or changes the nodes' logging level.
 
 use std::time::Duration;
 
 use clap::Subcommand;
 
 use super::Context;
-use super::config::{client, confirmations};
-use super::exit::{Failure, one_line};
+use super::config::{client, format_confirmations};
+use super::exit::{CtlError, one_line};
 use super::option;
 use super::output::Report;
 use roost_core::pb::admin::{LogEntry, LogTailRequest};
 use roost_core::pb::settings::{SetLogLevelRequest, SetLogLevelResponse};
 
-const JSON: &str = "JSON: one object a line: {\"index\", \"term\", \"kind\": command|membership|blank|..., \"text\"}";
+const JSON_HELP: &str =
+    "JSON: one object a line: {\"index\", \"term\", \"kind\": command|membership|blank|..., \"text\"}";
 const LEVEL_JSON: &str = "JSON: {\"confirmed\": [NODE], \"unconfirmed\": [{\"node\", \"reason\"}]}";
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Show committed log entries of a node, oldest first
-    #[command(after_help = JSON)]
+    #[command(after_help = JSON_HELP)]
     Tail {
         /// Number of the newest entries to show
         #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 20, conflicts_with = "from")]
@@ -37,7 +38,7 @@ pub enum Command {
         #[arg(required_unless_present = "reset")]
         directives: Option<String>,
         /// How long they hold, such as 10m; by default until the node restarts
-        #[arg(long = "for", value_name = "TIME", value_parser = parse_time)]
+        #[arg(long = "for", value_name = "TIME", value_parser = parse_duration)]
         time: Option<Duration>,
         /// Only this member
         #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
@@ -48,9 +49,9 @@ pub enum Command {
     },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::Tail { last, from, follow } => tail(context, last, from, follow).await,
+        Command::Tail { last, from, follow } => tail(ctx, last, from, follow).await,
         Command::Level { directives, time, node, reset: _ } => {
             let request = SetLogLevelRequest {
                 directives: directives.unwrap_or_default(),
@@ -58,41 +59,46 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
                 node: node.unwrap_or(0),
                 forwarded: false,
             };
-            level(context, request).await
+            set_level(ctx, request).await
         }
     }
 }
 
-/// A bare number is seconds.
-fn parse_time(text: &str) -> Result<Duration, String> {
-    let time = option::duration(text, Duration::from_secs(1))?;
+/// A number without a unit means seconds.
+fn parse_duration(text: &str) -> Result<Duration, String> {
+    let time = option::parse_duration(text, Duration::from_secs(1))?;
     if time.as_millis() == 0 { Err("the time is shorter than 1ms".to_owned()) } else { Ok(time) }
 }
 
-async fn level(context: &Context, request: SetLogLevelRequest) -> Result<(), Failure> {
-    let session = context.dialer.any().await?;
-    let answer = session.of(request, async |channel, it| client(channel).set_log_level(it).await).await?;
-    context.output.print(&answer)?;
-    if answer.confirmed.is_empty() { Err(Failure::Failed("no node has changed its level".to_owned())) } else { Ok(()) }
+async fn set_level(ctx: &Context, request: SetLogLevelRequest) -> Result<(), CtlError> {
+    let session = ctx.dialer.any_node().await?;
+    let response = session.call(request, async |channel, req| client(channel).set_log_level(req).await).await?;
+    ctx.output.print(&response)?;
+    if response.confirmed.is_empty() {
+        Err(CtlError::Failed("no node has changed its level".to_owned()))
+    } else {
+        Ok(())
+    }
 }
 
 impl Report for SetLogLevelResponse {
     fn table(&self) -> String {
-        confirmations(&self.confirmed, &self.unconfirmed).join("\n")
+        format_confirmations(&self.confirmed, &self.unconfirmed).join("\n")
     }
 }
 
-async fn tail(context: &Context, last: u32, from: Option<u64>, follow: bool) -> Result<(), Failure> {
+async fn tail(ctx: &Context, last: u32, from: Option<u64>, follow: bool) -> Result<(), CtlError> {
     if last == 0 && from.is_none() && !follow {
         return Ok(());
     }
-    let session = context.dialer.any().await?;
+    let session = ctx.dialer.any_node().await?;
     // A quiet cluster may commit nothing for hours. HTTP/2 pings detect a node that is gone.
-    let idle = (!follow).then_some(context.dialer.timeout);
+    let idle_timeout = (!follow).then_some(ctx.dialer.timeout);
     let request = LogTailRequest { from_index: from, last, follow };
-    let mut feed = session.open(request, idle, async |mut client, it| client.log_tail(it).await).await?;
-    while let Some(entry) = feed.next().await? {
-        context.output.print_line(&entry)?;
+    let mut stream =
+        session.open_stream(request, idle_timeout, async |mut client, req| client.log_tail(req).await).await?;
+    while let Some(entry) = stream.next().await? {
+        ctx.output.print_line(&entry)?;
     }
     Ok(())
 }

@@ -1,14 +1,14 @@
-//! What `roostctl` shows to be let in.
+//! The credentials with which `roostctl` authenticates: the cluster secret, or an operator's name and password.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
 
 use clap::Args;
 
-use super::exit::Failure;
+use super::exit::CtlError;
 use super::user::warn_about_password;
 use roost_core::cluster::peers::Peers;
-use roost_core::config::{Secret, read_password, read_secrets, unquoted};
+use roost_core::config::{Secret, read_password, read_secrets, unquote};
 
 const PASSWORD_VARIABLE: &str = "ROOST_OPERATOR_PASSWORD";
 
@@ -31,66 +31,67 @@ pub struct LoginArgs {
     operator_password_file: Option<PathBuf>,
 }
 
-/// Takes a secret as `roostd` does.
+/// Parses a secret the same way as `roostd`, which strips surrounding quotes.
 pub fn parse_secret(text: &str) -> Result<String, Infallible> {
-    Ok(unquoted(text).to_owned())
+    Ok(unquote(text).to_owned())
 }
 
-/// Unlike clap's own parser, accepts the empty value of a variable.
+/// Unlike clap's own parser, this accepts an empty environment variable.
 fn parse_path(text: &str) -> Result<PathBuf, Infallible> {
-    Ok(unquoted(text.trim()).into())
+    Ok(unquote(text.trim()).into())
 }
 
 /// The credentials, read from their files.
 #[derive(Default)]
-pub struct Login {
+pub struct CtlLogin {
     pub secret: Option<String>,
-    /// A name with its password.
+    /// The operator's name and password.
     pub operator: Option<(String, Secret)>,
 }
 
 impl LoginArgs {
-    pub fn read(&self) -> Result<Login, Failure> {
-        match self.operator.as_deref().map(|name| unquoted(name.trim())).filter(|name| !name.is_empty()) {
-            // A variable of the whole machine may name a file of secrets that this operator cannot read.
-            Some(name) => Ok(Login {
+    pub fn read(&self) -> Result<CtlLogin, CtlError> {
+        match self.operator.as_deref().map(|name| unquote(name.trim())).filter(|name| !name.is_empty()) {
+            // Ignore errors: a system-wide variable may point to a secret file that this operator cannot read.
+            Some(name) => Ok(CtlLogin {
                 secret: self.secret().unwrap_or_default(),
-                operator: Some((name.to_owned(), self.password().inspect(|it| warn_about_password(it.expose()))?)),
+                operator: Some((name.to_owned(), self.password().inspect(|pw| warn_about_password(pw.expose()))?)),
             }),
             None if self.operator_password_file.is_some() => {
-                Err(Failure::Usage("--operator-password-file needs --operator".to_owned()))
+                Err(CtlError::Usage("--operator-password-file needs --operator".to_owned()))
             }
-            None => Ok(Login { secret: self.secret()?, operator: None }),
+            None => Ok(CtlLogin { secret: self.secret()?, operator: None }),
         }
     }
 
-    fn password(&self) -> Result<Secret, Failure> {
+    fn password(&self) -> Result<Secret, CtlError> {
         if let Some(path) = &self.operator_password_file {
-            return read_password(path).map_err(|reason| Failure::Usage(format!("--operator-password-file: {reason}")));
+            return read_password(path)
+                .map_err(|reason| CtlError::Usage(format!("--operator-password-file: {reason}")));
         }
         match std::env::var(PASSWORD_VARIABLE) {
-            Ok(password) if !password.is_empty() => Ok(Secret::new(unquoted(password.trim_end_matches(['\r', '\n'])))),
-            _ => Err(Failure::Usage(format!("--operator needs {PASSWORD_VARIABLE} or --operator-password-file"))),
+            Ok(password) if !password.is_empty() => Ok(Secret::new(unquote(password.trim_end_matches(['\r', '\n'])))),
+            _ => Err(CtlError::Usage(format!("--operator needs {PASSWORD_VARIABLE} or --operator-password-file"))),
         }
     }
 
-    fn secret(&self) -> Result<Option<String>, Failure> {
+    fn secret(&self) -> Result<Option<String>, CtlError> {
         if let Some(secret) = self.secret.clone().filter(|secret| !secret.is_empty()) {
             return Ok(Some(secret));
         }
         let Some(path) = self.secret_file.as_ref().filter(|path| !path.as_os_str().is_empty()) else { return Ok(None) };
-        let secrets = read_secrets(path).map_err(|reason| Failure::Usage(format!("--secret-file: {reason}")))?;
+        let secrets = read_secrets(path).map_err(|reason| CtlError::Usage(format!("--secret-file: {reason}")))?;
         Ok(secrets.first().map(|secret| secret.expose().to_owned()))
     }
 }
 
-impl Login {
-    /// Returns what adds the credentials to each call.
+impl CtlLogin {
+    /// Returns the `Peers` that attaches these credentials to each call.
     pub fn peers(&self) -> Peers {
         if let Some((name, password)) = &self.operator {
-            return Peers::new(None).logged_in(name, password.expose());
+            return Peers::new(None).with_login(name, password.expose());
         }
         let user = ["SUDO_USER", "USER"].iter().find_map(|name| std::env::var(name).ok());
-        Peers::new(self.secret.as_deref()).for_operator(user.as_deref().unwrap_or("roostctl"))
+        Peers::new(self.secret.as_deref()).with_operator(user.as_deref().unwrap_or("roostctl"))
     }
 }

@@ -1,4 +1,4 @@
-//! The program `roostctl`. All of it is in the library, which the web console uses too.
+//! The `roostctl` binary. All logic is in the library, which the web console also uses.
 
 fn main() -> std::process::ExitCode {
     roostctl::run(std::env::args_os())

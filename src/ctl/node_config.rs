@@ -1,12 +1,12 @@
-//! The configuration of a node, for the commands that work offline. It is read as `roostd` reads it.
+//! Loads a node's configuration the same way as `roostd`, for the commands that work offline.
 
 use std::path::PathBuf;
 
-use super::exit::Failure;
+use super::exit::CtlError;
 use super::output::warn;
-use roost_core::config::{Args, Config, ConfigError, Overrides, Sources};
+use roost_core::config::{Config, ConfigError, ConfigOverrides, ConfigSources, RoostdArgs};
 
-/// The options that make others needless, for `required_unless_present_any`.
+/// The options that supply a configuration, and so make other options optional (`required_unless_present_any`).
 pub const OPTIONS: [&str; 2] = ["config", "milvus_config"];
 
 #[derive(clap::Args, Debug)]
@@ -20,16 +20,25 @@ pub struct ConfigFiles {
 }
 
 impl ConfigFiles {
-    pub fn are_given(&self) -> bool {
+    pub fn is_set(&self) -> bool {
         self.config.is_some() || self.milvus_config.is_some()
     }
 
-    /// Reads the files and the variables of this process, and prints the warnings. The arguments override both.
-    pub fn load(&self, node_id: Option<u64>, data_dir: Option<PathBuf>) -> Result<Config, Failure> {
+    /// Reads the files and the environment, and prints any warnings. `node_id` and `data_dir` override both sources.
+    pub fn load(&self, node_id: Option<u64>, data_dir: Option<PathBuf>) -> Result<Config, CtlError> {
         let config = self.config.clone();
-        let args = Args { config, milvus_config: self.milvus_config.clone(), node_id, data_dir, ..Args::default() };
-        let invalid = |error: ConfigError| Failure::Usage(error.to_string());
-        let resolved = Sources::of_process(&args).map_err(invalid)?.resolve(&Overrides::default()).map_err(invalid)?;
+        let args = RoostdArgs {
+            config,
+            milvus_config: self.milvus_config.clone(),
+            node_id,
+            data_dir,
+            ..RoostdArgs::default()
+        };
+        let invalid = |error: ConfigError| CtlError::Usage(error.to_string());
+        let resolved = ConfigSources::from_process(&args)
+            .map_err(invalid)?
+            .resolve(&ConfigOverrides::default())
+            .map_err(invalid)?;
         resolved.warnings.iter().for_each(|warning| warn(&warning.to_string()));
         Ok(resolved.config)
     }

@@ -1,4 +1,4 @@
-//! `roostctl operator list|add|role|password|remove`.
+//! `roostctl operator list|add|role|password|remove`: manages the accounts that may use `roostctl`.
 
 use clap::{Subcommand, ValueEnum};
 use serde::Serialize;
@@ -6,10 +6,10 @@ use tonic::{Request, Response, Status};
 
 use super::Context;
 use super::confirm::confirm;
-use super::exit::Failure;
-use super::output::{Done, Report, table};
-use super::session::Secured;
-use super::user::{PasswordArgs, hashed};
+use super::exit::CtlError;
+use super::output::{DoneReport, Report, table};
+use super::session::AuthChannel;
+use super::user::{PasswordArgs, hash_password};
 use roost_core::pb::access::operators_client::OperatorsClient;
 use roost_core::pb::access::{ListOperatorsRequest, OperatorChange};
 use roost_core::pb::store::OperatorRole;
@@ -27,7 +27,7 @@ pub enum Command {
         name: String,
         /// What the operator may do
         #[arg(long, ignore_case = true)]
-        role: Role,
+        role: OperatorRoleArg,
         #[command(flatten)]
         password: PasswordArgs,
     },
@@ -36,7 +36,7 @@ pub enum Command {
     Role {
         name: String,
         #[arg(ignore_case = true)]
-        role: Role,
+        role: OperatorRoleArg,
     },
     /// Set your own password, or as an admin that of any operator
     #[command(after_help = DONE_JSON)]
@@ -51,7 +51,7 @@ pub enum Command {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum Role {
+pub enum OperatorRoleArg {
     /// Reads the state of the cluster
     Viewer = OperatorRole::Viewer as isize,
     /// Also loads, balances, drains and compacts
@@ -60,66 +60,68 @@ pub enum Role {
     Admin = OperatorRole::Admin as isize,
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
-    let of = |name: &str| OperatorChange { name: name.to_owned(), ..OperatorChange::default() };
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
+    let change_for = |name: &str| OperatorChange { name: name.to_owned(), ..OperatorChange::default() };
     let (name, done) = match command {
-        Command::List => return list(context).await,
+        Command::List => return list(ctx).await,
         Command::Add { name, role, password } => {
-            let change = OperatorChange { role: role as i32, password_hash: hashed(&password)?, ..of(&name) };
-            call(context, change, async |api, it| api.add_operator(it).await).await?;
+            let change =
+                OperatorChange { role: role as i32, password_hash: hash_password(&password)?, ..change_for(&name) };
+            call(ctx, change, async |api, req| api.add_operator(req).await).await?;
             (name, "added")
         }
         Command::Role { name, role } => {
-            let change = OperatorChange { role: role as i32, ..of(&name) };
-            call(context, change, async |api, it| api.set_operator_role(it).await).await?;
+            let change = OperatorChange { role: role as i32, ..change_for(&name) };
+            call(ctx, change, async |api, req| api.set_operator_role(req).await).await?;
             (name, "changed")
         }
         Command::Password { name, password } => {
-            let change = OperatorChange { password_hash: hashed(&password)?, ..of(&name) };
-            match context.login.operator.as_ref().is_some_and(|(own, _)| *own == name) {
-                true => call(context, change, async |api, it| api.set_own_password(it).await).await?,
-                false => call(context, change, async |api, it| api.set_operator_password(it).await).await?,
+            let change = OperatorChange { password_hash: hash_password(&password)?, ..change_for(&name) };
+            match ctx.login.operator.as_ref().is_some_and(|(login_name, _)| *login_name == name) {
+                true => call(ctx, change, async |api, req| api.set_own_password(req).await).await?,
+                false => call(ctx, change, async |api, req| api.set_operator_password(req).await).await?,
             };
             (name, "changed")
         }
         Command::Remove { name } => {
-            confirm(context.yes, &format!("Remove operator {name}?"))?;
-            call(context, of(&name), async |api, it| api.remove_operator(it).await).await?;
+            confirm(ctx.yes, &format!("Remove operator {name}?"))?;
+            call(ctx, change_for(&name), async |api, req| api.remove_operator(req).await).await?;
             (name, "removed")
         }
     };
-    context.output.print(&Done { kind: "operator", name: &name, done })
+    ctx.output.print(&DoneReport { kind: "operator", name: &name, done })
 }
 
 async fn call<Q, A>(
-    context: &Context,
+    ctx: &Context,
     message: Q,
-    rpc: impl AsyncFnOnce(&mut OperatorsClient<Secured>, Request<Q>) -> Result<Response<A>, Status>,
-) -> Result<A, Failure> {
-    let session = context.dialer.with_leader().await?;
+    rpc: impl AsyncFnOnce(&mut OperatorsClient<AuthChannel>, Request<Q>) -> Result<Response<A>, Status>,
+) -> Result<A, CtlError> {
+    let session = ctx.dialer.with_leader().await?;
     let mut client = OperatorsClient::new(session.channel.clone());
-    session.answered(rpc(&mut client, session.timed(message))).await
+    session.await_response(rpc(&mut client, session.request(message))).await
 }
 
-async fn list(context: &Context) -> Result<(), Failure> {
-    let found = call(context, ListOperatorsRequest {}, async |api, it| api.list_operators(it).await).await?;
-    let operators = found.operators.into_iter().map(|one| Line { role: one.role().name(), name: one.name }).collect();
-    context.output.print(&List { operators })
-}
-
-#[derive(Debug, Serialize)]
-struct List {
-    operators: Vec<Line>,
+async fn list(ctx: &Context) -> Result<(), CtlError> {
+    let response = call(ctx, ListOperatorsRequest {}, async |api, req| api.list_operators(req).await).await?;
+    let operators =
+        response.operators.into_iter().map(|op| OperatorView { role: op.role().name(), name: op.name }).collect();
+    ctx.output.print(&OperatorList { operators })
 }
 
 #[derive(Debug, Serialize)]
-struct Line {
+struct OperatorList {
+    operators: Vec<OperatorView>,
+}
+
+#[derive(Debug, Serialize)]
+struct OperatorView {
     name: String,
     role: &'static str,
 }
 
-impl Report for List {
+impl Report for OperatorList {
     fn table(&self) -> String {
-        table(&["OPERATOR", "ROLE"], self.operators.iter().map(|one| vec![one.name.clone(), one.role.to_owned()]))
+        table(&["OPERATOR", "ROLE"], self.operators.iter().map(|op| vec![op.name.clone(), op.role.to_owned()]))
     }
 }

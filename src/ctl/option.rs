@@ -1,4 +1,4 @@
-//! The values of options and variables, as people type them: words in any case, times with units, lists with blanks.
+//! Lenient parsers for options and environment variables: case-insensitive choices, durations, and lists with spaces.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -8,8 +8,8 @@ use clap::error::{ContextKind, ContextValue};
 
 use roost_core::config::value;
 
-/// The variables with roostctl's prefix.
-const VARIABLES: [&str; 6] = [
+/// The known environment variables with the `ROOSTCTL_` prefix.
+const ENV_VARS: [&str; 6] = [
     "ROOSTCTL_ENDPOINTS",
     "ROOSTCTL_CACERT",
     "ROOSTCTL_CERT",
@@ -18,36 +18,36 @@ const VARIABLES: [&str; 6] = [
     "ROOSTCTL_ETCD_PASSWORD",
 ];
 
-/// Accepts one of these words in lower case. With `ignore_case`, it accepts any case, and returns the lower one.
-pub fn word(words: &'static [&'static str]) -> impl TypedValueParser<Value = String> {
-    PossibleValuesParser::new(words.iter().copied()).map(|word: String| word.to_ascii_lowercase())
+/// Accepts one of the lower-case `choices`. With `ignore_case`, accepts any case and converts it to lower case.
+pub fn one_of(choices: &'static [&'static str]) -> impl TypedValueParser<Value = String> {
+    PossibleValuesParser::new(choices.iter().copied()).map(|word: String| word.to_ascii_lowercase())
 }
 
-/// Takes a name from a list such as `a, b`.
-pub fn trimmed(text: &str) -> Result<String, Infallible> {
+/// Trims one item of a list such as `a, b`.
+pub fn trim(text: &str) -> Result<String, Infallible> {
     Ok(text.trim().to_owned())
 }
 
-/// Parses a time with a unit, or a number of `bare` units.
-pub fn duration(text: &str, bare: Duration) -> Result<Duration, String> {
+/// Parses a duration. A number without a unit is multiplied by `default_unit`.
+pub fn parse_duration(text: &str, default_unit: Duration) -> Result<Duration, String> {
     let text = text.trim();
     // Unlike a setting, an option may have a fraction of a millisecond.
-    let units = [("", bare), ("ms", Duration::from_millis(1)), ("s", Duration::from_secs(1))];
+    let units = [("", default_unit), ("ms", Duration::from_millis(1)), ("s", Duration::from_secs(1))];
     let seconds = units.into_iter().find_map(|(suffix, unit)| {
         let amount: f64 = text.strip_suffix(suffix)?.trim_end().parse().ok()?;
         Some(amount * unit.as_secs_f64())
     });
     let time = match seconds {
         Some(seconds) => Duration::try_from_secs_f64(seconds).ok(),
-        None => value::duration_ms(text).ok().map(Duration::from_millis),
+        None => value::parse_duration_ms(text).ok().map(Duration::from_millis),
     };
     time.ok_or_else(|| "not a time such as 500ms, 10s, 5m or 2h".to_owned())
 }
 
-/// Returns a warning for each variable that has roostctl's prefix and no effect.
+/// Returns a warning for each unknown environment variable with the `ROOSTCTL_` prefix.
 pub fn unknown_variables(names: impl Iterator<Item = String>) -> Vec<String> {
-    let unknown = names.filter(|name| name.starts_with("ROOSTCTL_") && !VARIABLES.contains(&name.as_str()));
-    let known = format!("{} and ROOST_CLUSTER_SECRET", VARIABLES.join(", "));
+    let unknown = names.filter(|name| name.starts_with("ROOSTCTL_") && !ENV_VARS.contains(&name.as_str()));
+    let known = format!("{} and ROOST_CLUSTER_SECRET", ENV_VARS.join(", "));
     unknown.map(|name| format!("the variable {name} has no effect; roostctl reads {known}")).collect()
 }
 
@@ -69,10 +69,10 @@ mod tests {
     fn a_bare_number_has_the_unit_of_its_option() {
         let minute = Duration::from_secs(60);
         for (text, seconds) in [("5", 300), (" 1.5 ", 90), ("90s", 90), ("2000 ms", 2), ("5m", 300), ("2h", 7200)] {
-            assert_eq!(duration(text, minute), Ok(Duration::from_secs(seconds)), "{text}");
+            assert_eq!(parse_duration(text, minute), Ok(Duration::from_secs(seconds)), "{text}");
         }
         for text in ["", "s", "-1", "NaN", "inf", "1e30", "5 apples"] {
-            assert!(duration(text, minute).is_err(), "{text}");
+            assert!(parse_duration(text, minute).is_err(), "{text}");
         }
     }
 

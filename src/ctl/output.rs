@@ -9,12 +9,12 @@ use comfy_table::{ContentArrangement, Table, presets};
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use super::exit::{Failure, one_line};
+use super::exit::{CtlError, one_line};
 use super::terminal;
 
 /// The values of `-o`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Format {
+pub enum OutputFormat {
     #[default]
     Table,
     Json,
@@ -22,18 +22,18 @@ pub enum Format {
 
 /// A result to print. Its `Serialize` form is the stable interface for programs: fields are added, never renamed.
 pub trait Report: Serialize {
-    /// Returns the form for people.
+    /// Returns the human-readable form.
     fn table(&self) -> String;
 }
 
-/// Takes one text, and ends it with a line break.
-pub type Sink = Arc<dyn Fn(&str) -> Result<(), Failure> + Send + Sync>;
+/// Writes a string, followed by a newline.
+pub type OutputSink = Arc<dyn Fn(&str) -> Result<(), CtlError> + Send + Sync>;
 
-/// The texts that an [`Output`] has kept.
+/// The documents that a capturing printer has collected.
 #[derive(Clone, Default)]
-pub struct Captured(Arc<Mutex<Vec<String>>>);
+pub struct CapturedOutput(Arc<Mutex<Vec<String>>>);
 
-impl Captured {
+impl CapturedOutput {
     pub fn take(&self) -> Vec<String> {
         std::mem::take(&mut self.0.lock())
     }
@@ -41,81 +41,80 @@ impl Captured {
 
 /// How a command's data is printed, and where.
 #[derive(Clone)]
-pub struct Output {
-    pub format: Format,
-    pub write: Sink,
+pub struct Printer {
+    pub format: OutputFormat,
+    pub write: OutputSink,
 }
 
-impl Output {
-    /// Returns an output that keeps its JSON instead of printing it.
-    pub fn capturing() -> (Output, Captured) {
-        let captured = Captured::default();
+impl Printer {
+    /// Returns a printer that collects its JSON in memory instead of printing it.
+    pub fn capturing() -> (Printer, CapturedOutput) {
+        let captured = CapturedOutput::default();
         let texts = captured.0.clone();
-        let keep = move |text: &str| {
+        let capture = move |text: &str| {
             texts.lock().push(text.to_owned());
             Ok(())
         };
-        (Output { format: Format::Json, write: Arc::new(keep) }, captured)
+        (Printer { format: OutputFormat::Json, write: Arc::new(capture) }, captured)
     }
 
     /// Prints one report as one document.
-    pub fn print<R: Report>(&self, report: &R) -> Result<(), Failure> {
+    pub fn print<R: Report>(&self, report: &R) -> Result<(), CtlError> {
         (self.write)(&self.render(report)?)
     }
 
     /// Prints one item of a stream, as a line for people or as one line of JSON.
-    pub fn print_line<R: Report>(&self, item: &R) -> Result<(), Failure> {
+    pub fn print_line<R: Report>(&self, item: &R) -> Result<(), CtlError> {
         (self.write)(&match self.format {
-            Format::Table => item.table(),
-            Format::Json => serde_json::to_string(item).map_err(unrenderable)?,
+            OutputFormat::Table => item.table(),
+            OutputFormat::Json => serde_json::to_string(item).map_err(render_error)?,
         })
     }
 
-    fn render<R: Report>(&self, report: &R) -> Result<String, Failure> {
+    fn render<R: Report>(&self, report: &R) -> Result<String, CtlError> {
         match self.format {
-            Format::Table => Ok(report.table()),
-            Format::Json => serde_json::to_string_pretty(report).map_err(unrenderable),
+            OutputFormat::Table => Ok(report.table()),
+            OutputFormat::Json => serde_json::to_string_pretty(report).map_err(render_error),
         }
     }
 }
 
-fn unrenderable(error: serde_json::Error) -> Failure {
-    Failure::Failed(format!("cannot render the answer: {error}"))
+fn render_error(error: serde_json::Error) -> CtlError {
+    CtlError::Failed(format!("cannot render the answer: {error}"))
 }
 
-/// Writes to the process's stdout.
-pub fn stdout(text: &str) -> Result<(), Failure> {
-    write_line(&mut io::stdout().lock(), &terminal::page(text))
+pub fn write_stdout(text: &str) -> Result<(), CtlError> {
+    write_line(&mut io::stdout().lock(), &terminal::escape_output(text))
 }
 
-fn write_line(out: &mut dyn Write, text: &str) -> Result<(), Failure> {
-    let written = out.write_all(text.as_bytes()).and_then(|()| out.write_all(b"\n")).and_then(|()| out.flush());
-    written.map_err(|error| match error.kind() {
-        io::ErrorKind::BrokenPipe => Failure::StdoutClosed,
-        _ => Failure::io("stdout", &error),
+fn write_line(out: &mut dyn Write, text: &str) -> Result<(), CtlError> {
+    let result = out.write_all(text.as_bytes()).and_then(|()| out.write_all(b"\n")).and_then(|()| out.flush());
+    result.map_err(|error| match error.kind() {
+        io::ErrorKind::BrokenPipe => CtlError::StdoutClosed,
+        _ => CtlError::io("stdout", &error),
     })
 }
 
 thread_local! {
-    static KEPT_NOTES: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
+    static CAPTURED_NOTES: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
 }
 
-/// Returns the messages of `command` instead of printing them. Inside a node, stderr is the log.
-pub fn keeping_notes<T>(command: impl FnOnce() -> T) -> (T, Vec<String>) {
-    KEPT_NOTES.set(Some(Vec::new()));
-    (command(), KEPT_NOTES.take().unwrap_or_default())
+/// Runs `command` and returns its stderr messages instead of printing them, because a node's stderr is its log.
+pub fn capture_notes<T>(command: impl FnOnce() -> T) -> (T, Vec<String>) {
+    CAPTURED_NOTES.set(Some(Vec::new()));
+    (command(), CAPTURED_NOTES.take().unwrap_or_default())
 }
 
 /// Prints a message on stderr. `eprintln!` would panic if stderr is closed.
 pub fn note(text: &str) {
-    if KEPT_NOTES.with_borrow_mut(|kept| kept.as_mut().map(|notes| notes.push(text.to_owned()))).is_some() {
+    if CAPTURED_NOTES.with_borrow_mut(|slot| slot.as_mut().map(|notes| notes.push(text.to_owned()))).is_some() {
         return;
     }
     // A closed stderr has no reader, and the command's work matters more than its messages.
-    let _ = writeln!(io::stderr().lock(), "{}", terminal::page(text));
+    let _ = writeln!(io::stderr().lock(), "{}", terminal::escape_output(text));
 }
 
-/// Writes a warning to stderr: the command goes on.
+/// Prints a non-fatal warning on stderr.
 pub fn warn(text: &str) {
     note(&format!("roostctl: warning: {}", one_line(text)));
 }
@@ -126,7 +125,7 @@ pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> St
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(header.iter().copied());
     for row in rows {
-        table.add_row(row.iter().map(|text| terminal::cell(text)));
+        table.add_row(row.iter().map(|text| terminal::escape_cell(text)));
     }
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
@@ -135,61 +134,66 @@ pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> St
 }
 
 /// Returns aligned `name: value` lines.
-pub fn facts(pairs: &[(&str, String)]) -> String {
+pub fn format_pairs(pairs: &[(&str, String)]) -> String {
     let width = pairs.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
     let lines = pairs.iter().map(|(name, value)| {
-        format!("{:<pad$} {}", format!("{}:", terminal::cell(name)), terminal::cell(value), pad = width + 1)
+        format!(
+            "{:<pad$} {}",
+            format!("{}:", terminal::escape_cell(name)),
+            terminal::escape_cell(value),
+            pad = width + 1
+        )
     });
     lines.collect::<Vec<_>>().join("\n")
 }
 
 /// The result of a command that changes one thing. JSON: {"kind", "name", "done"}.
 #[derive(Debug, Serialize)]
-pub struct Done<'a> {
+pub struct DoneReport<'a> {
     pub kind: &'static str,
     pub name: &'a str,
     pub done: &'static str,
 }
 
-impl Report for Done<'_> {
+impl Report for DoneReport<'_> {
     fn table(&self) -> String {
         format!("{} {} {}", self.kind, one_line(self.name), self.done)
     }
 }
 
-/// A result whose three words make no sentence. Its JSON is that of [`Done`].
+/// A [`DoneReport`] with a custom message, for when "kind name done" does not read as a sentence. The JSON is the same.
 #[derive(Debug, Serialize)]
-pub struct Worded<'a> {
+pub struct DoneMessage<'a> {
     #[serde(flatten)]
-    done: Done<'a>,
+    done: DoneReport<'a>,
     #[serde(skip)]
     sentence: String,
 }
 
-impl<'a> Done<'a> {
-    pub fn worded(self, sentence: String) -> Worded<'a> {
-        Worded { done: self, sentence }
+impl<'a> DoneReport<'a> {
+    pub fn with_text(self, sentence: String) -> DoneMessage<'a> {
+        DoneMessage { done: self, sentence }
     }
 }
 
-impl Report for Worded<'_> {
+impl Report for DoneMessage<'_> {
     fn table(&self) -> String {
         one_line(&self.sentence)
     }
 }
 
-/// Returns things with a name, related names and a description: a single one as lines, several as rows.
-pub fn named(header: [&str; 3], things: &[(&str, &[String], &str)]) -> String {
-    if let [(name, belonging, description)] = things {
+/// Formats users or roles, given as name, related names and description: one as `name: value` lines, more as a table.
+pub fn format_entities(header: [&str; 3], entities: &[(&str, &[String], &str)]) -> String {
+    if let [(name, related, description)] = entities {
         let labels = header.map(str::to_ascii_lowercase);
-        let values = [(*name).to_owned(), belonging.join(", "), (*description).to_owned()];
+        let values = [(*name).to_owned(), related.join(", "), (*description).to_owned()];
         let pairs: Vec<_> = labels.iter().map(String::as_str).zip(values).collect();
-        return facts(&pairs);
+        return format_pairs(&pairs);
     }
-    let row = |(name, belonging, description): &(&str, &[String], &str)| {
-        vec![(*name).to_owned(), belonging.join(","), (*description).to_owned()]
+    let row = |(name, related, description): &(&str, &[String], &str)| {
+        vec![(*name).to_owned(), related.join(","), (*description).to_owned()]
     };
-    table(&header, things.iter().map(row))
+    table(&header, entities.iter().map(row))
 }
 
 /// Returns the text of a value, or a dash if the value is missing.
@@ -228,22 +232,22 @@ mod tests {
     #[test]
     fn the_same_report_in_both_formats() {
         let pair = Pair { left: 12345, right: None };
-        let people = Output { format: Format::Table, write: Arc::new(stdout) }.render(&pair).unwrap();
+        let people = Printer { format: OutputFormat::Table, write: Arc::new(write_stdout) }.render(&pair).unwrap();
         assert_eq!(people, "LEFT   RIGHT\n12345  -");
-        let programs = Output { format: Format::Json, write: Arc::new(stdout) }.render(&pair).unwrap();
+        let programs = Printer { format: OutputFormat::Json, write: Arc::new(write_stdout) }.render(&pair).unwrap();
         assert_eq!(programs, "{\n  \"left\": 12345,\n  \"right\": null\n}");
     }
 
     #[test]
     fn a_closed_stdout_is_a_quiet_end() {
         let failure = write_line(&mut Closed, "x").unwrap_err();
-        assert!(matches!(failure, Failure::StdoutClosed));
+        assert!(matches!(failure, CtlError::StdoutClosed));
         assert!(failure.is_silent());
         assert_eq!(failure.exit_code(), 0);
     }
 
     #[test]
-    fn facts_are_aligned() {
-        assert_eq!(facts(&[("a", "1".into()), ("long", "2".into())]), "a:    1\nlong: 2");
+    fn pairs_are_aligned() {
+        assert_eq!(format_pairs(&[("a", "1".into()), ("long", "2".into())]), "a:    1\nlong: 2");
     }
 }

@@ -1,4 +1,4 @@
-//! `roostctl partition list|describe|create|drop`.
+//! `roostctl partition list|describe|create|drop`: manages the partitions of a collection.
 
 use clap::Subcommand;
 use serde::Serialize;
@@ -6,9 +6,9 @@ use serde::Serialize;
 use super::Context;
 use super::alias::DatabaseArg;
 use super::confirm::confirm;
-use super::exit::Failure;
-use super::output::{Done, Report, facts, table};
-use super::tso::given_at;
+use super::exit::CtlError;
+use super::output::{DoneReport, Report, format_pairs, table};
+use super::tso::format_ts;
 use roost_core::pb::milvus::{CreatePartitionRequest, DropPartitionRequest, ShowPartitionsRequest};
 
 const LIST_JSON: &str = "JSON: {\"partitions\": [{\"name\", \"id\", \"created_timestamp\"}]}";
@@ -23,7 +23,7 @@ pub enum Command {
     List {
         collection: String,
         #[command(flatten)]
-        place: DatabaseArg,
+        scope: DatabaseArg,
     },
     /// Show one partition
     #[command(after_help = DESCRIBE_JSON)]
@@ -31,7 +31,7 @@ pub enum Command {
         collection: String,
         name: String,
         #[command(flatten)]
-        place: DatabaseArg,
+        scope: DatabaseArg,
     },
     /// Create a partition; succeeds if it exists
     #[command(after_help = DONE_JSON)]
@@ -39,7 +39,7 @@ pub enum Command {
         collection: String,
         name: String,
         #[command(flatten)]
-        place: DatabaseArg,
+        scope: DatabaseArg,
     },
     /// Drop a partition with all its data; succeeds if it does not exist
     #[command(after_help = DONE_JSON)]
@@ -47,49 +47,49 @@ pub enum Command {
         collection: String,
         name: String,
         #[command(flatten)]
-        place: DatabaseArg,
+        scope: DatabaseArg,
     },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::List { collection, place } => {
-            let partitions = partitions(context, place.db, collection).await?;
-            context.output.print(&Partitions { partitions })
+        Command::List { collection, scope } => {
+            let partitions = fetch_all(ctx, scope.db, collection).await?;
+            ctx.output.print(&Partitions { partitions })
         }
-        Command::Describe { collection, name, place } => {
-            let missing = Failure::Failed(format!("collection {collection} has no partition {name}"));
-            let all = partitions(context, place.db, collection).await?;
-            context.output.print(&all.into_iter().find(|partition| partition.name == name).ok_or(missing)?)
+        Command::Describe { collection, name, scope } => {
+            let not_found = CtlError::Failed(format!("collection {collection} has no partition {name}"));
+            let all = fetch_all(ctx, scope.db, collection).await?;
+            ctx.output.print(&all.into_iter().find(|partition| partition.name == name).ok_or(not_found)?)
         }
-        Command::Create { collection, name, place } => create(context, place.db, collection, &name).await,
-        Command::Drop { collection, name, place } => drop(context, place.db, collection, &name).await,
+        Command::Create { collection, name, scope } => create(ctx, scope.db, collection, &name).await,
+        Command::Drop { collection, name, scope } => drop(ctx, scope.db, collection, &name).await,
     }
 }
 
-async fn partitions(context: &Context, db_name: String, collection_name: String) -> Result<Vec<Partition>, Failure> {
-    let session = context.dialer.any().await?;
+async fn fetch_all(ctx: &Context, db_name: String, collection_name: String) -> Result<Vec<Partition>, CtlError> {
+    let session = ctx.dialer.any_node().await?;
     let request = ShowPartitionsRequest { db_name, collection_name, ..Default::default() };
-    let list = session.ask(request, async |mut client, it| client.show_partitions(it).await).await?;
+    let list = session.call_rootcoord(request, async |mut client, req| client.show_partitions(req).await).await?;
     let rows = list.partition_names.into_iter().zip(list.partition_i_ds).zip(list.created_timestamps);
     Ok(rows.map(|((name, id), created_timestamp)| Partition { name, id, created_timestamp }).collect())
 }
 
-async fn create(context: &Context, db_name: String, collection_name: String, name: &str) -> Result<(), Failure> {
-    let session = context.dialer.with_leader().await?;
+async fn create(ctx: &Context, db_name: String, collection_name: String, name: &str) -> Result<(), CtlError> {
+    let session = ctx.dialer.with_leader().await?;
     let partition_name = name.to_owned();
     let request = CreatePartitionRequest { db_name, collection_name, partition_name, ..Default::default() };
-    session.ask(request, async |mut client, it| client.create_partition(it).await).await?;
-    context.output.print(&Done { kind: "partition", name, done: "created" })
+    session.call_rootcoord(request, async |mut client, req| client.create_partition(req).await).await?;
+    ctx.output.print(&DoneReport { kind: "partition", name, done: "created" })
 }
 
-async fn drop(context: &Context, db_name: String, collection_name: String, name: &str) -> Result<(), Failure> {
-    confirm(context.yes, &format!("Drop partition {name} of {db_name}.{collection_name} and everything in it?"))?;
-    let session = context.dialer.with_leader().await?;
+async fn drop(ctx: &Context, db_name: String, collection_name: String, name: &str) -> Result<(), CtlError> {
+    confirm(ctx.yes, &format!("Drop partition {name} of {db_name}.{collection_name} and everything in it?"))?;
+    let session = ctx.dialer.with_leader().await?;
     let partition_name = name.to_owned();
     let request = DropPartitionRequest { db_name, collection_name, partition_name, ..Default::default() };
-    session.ask(request, async |mut client, it| client.drop_partition(it).await).await?;
-    context.output.print(&Done { kind: "partition", name, done: "dropped" })
+    session.call_rootcoord(request, async |mut client, req| client.drop_partition(req).await).await?;
+    ctx.output.print(&DoneReport { kind: "partition", name, done: "dropped" })
 }
 
 #[derive(Debug, Serialize)]
@@ -106,17 +106,17 @@ struct Partition {
 
 impl Report for Partitions {
     fn table(&self) -> String {
-        let row = |one: &Partition| vec![one.name.clone(), one.id.to_string(), given_at(one.created_timestamp)];
+        let row = |part: &Partition| vec![part.name.clone(), part.id.to_string(), format_ts(part.created_timestamp)];
         table(&["NAME", "ID", "CREATED"], self.partitions.iter().map(row))
     }
 }
 
 impl Report for Partition {
     fn table(&self) -> String {
-        facts(&[
+        format_pairs(&[
             ("name", self.name.clone()),
             ("id", self.id.to_string()),
-            ("created", given_at(self.created_timestamp)),
+            ("created", format_ts(self.created_timestamp)),
         ])
     }
 }

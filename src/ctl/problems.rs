@@ -1,14 +1,14 @@
-//! `roostctl problems`: what is wrong, since when, why, and what to do.
+//! `roostctl problems`: lists the cluster's current problems, each with its start time, cause and remedy.
 
 use super::Context;
-use super::data::time;
-use super::exit::{Failure, one_line};
-use super::health::judge;
+use super::data::format_time;
+use super::exit::{CtlError, one_line};
+use super::health::ensure_healthy;
 use super::output::Report;
 use roost_core::pb::monitor::monitor_client::MonitorClient;
 use roost_core::pb::monitor::{ListProblemsRequest, ListProblemsResponse, Problem};
 
-pub const JSON: &str = "\
+pub const JSON_HELP: &str = "\
 JSON: {\"state\": Healthy|Degraded|Unhealthy, \"node\": the member that answered,
   \"complete\": false without the leader's checks, \"checked_ms\", \"omitted\": problems after the first 50,
   \"age_ms\": of the checks, or 0 if they began after the call,
@@ -16,7 +16,7 @@ JSON: {\"state\": Healthy|Degraded|Unhealthy, \"node\": the member that answered
                 \"commands\": [line], \"database\": or null, \"collection\": or null}]}";
 
 #[derive(Debug, clap::Args)]
-pub struct Command {
+pub struct ProblemsArgs {
     /// Exit with 0 if the cluster is degraded
     #[arg(long)]
     allow_degraded: bool,
@@ -25,24 +25,25 @@ pub struct Command {
     cached: bool,
 }
 
-pub async fn run(context: &Context, Command { allow_degraded, cached }: Command) -> Result<(), Failure> {
-    let session = context.dialer.any().await?;
-    let rpc = session
-        .of(ListProblemsRequest { cached }, async |channel, it| MonitorClient::new(channel).list_problems(it).await);
-    let found = rpc.await?;
-    context.output.print(&found)?;
-    judge(verdict(&found), allow_degraded)
+pub async fn run(ctx: &Context, ProblemsArgs { allow_degraded, cached }: ProblemsArgs) -> Result<(), CtlError> {
+    let session = ctx.dialer.any_node().await?;
+    let rpc = session.call(ListProblemsRequest { cached }, async |channel, req| {
+        MonitorClient::new(channel).list_problems(req).await
+    });
+    let response = rpc.await?;
+    ctx.output.print(&response)?;
+    ensure_healthy(effective_state(&response), allow_degraded)
 }
 
 /// A cluster that was checked only in part is not known to be healthy.
-fn verdict(found: &ListProblemsResponse) -> &str {
-    if found.state == "Healthy" && !found.complete { "Degraded" } else { &found.state }
+fn effective_state(response: &ListProblemsResponse) -> &str {
+    if response.state == "Healthy" && !response.complete { "Degraded" } else { &response.state }
 }
 
-fn paragraph(problem: &Problem) -> String {
+fn format_problem(problem: &Problem) -> String {
     let mut lines = vec![
         one_line(&format!("{}: {} [{}]", problem.state, problem.title, problem.kind)),
-        format!("  since: {}", time(problem.since_ms)),
+        format!("  since: {}", format_time(problem.since_ms)),
         format!("  why:   {}", one_line(&problem.cause)),
         format!("  do:    {}", one_line(&problem.remedy)),
     ];
@@ -52,7 +53,7 @@ fn paragraph(problem: &Problem) -> String {
 
 impl Report for ListProblemsResponse {
     fn table(&self) -> String {
-        let mut parts: Vec<String> = self.problems.iter().map(paragraph).collect();
+        let mut parts: Vec<String> = self.problems.iter().map(format_problem).collect();
         if self.omitted > 0 {
             parts.push(format!("and {} more problems", self.omitted));
         }
@@ -74,10 +75,10 @@ mod tests {
 
     #[test]
     fn all_is_well_only_with_the_leaders_checks() {
-        let found = |complete| ListProblemsResponse { node: 2, complete, ..Default::default() }.table();
-        assert_eq!(found(true), "no problems");
-        assert!(found(false).starts_with("node 2 has checked only the members"));
+        let response = |complete| ListProblemsResponse { node: 2, complete, ..Default::default() }.table();
+        assert_eq!(response(true), "no problems");
+        assert!(response(false).starts_with("node 2 has checked only the members"));
         let old = ListProblemsResponse { state: "Healthy".into(), age_ms: 2500, ..Default::default() };
-        assert!(old.table().ends_with("began 2.5 s ago") && verdict(&old) == "Degraded");
+        assert!(old.table().ends_with("began 2.5 s ago") && effective_state(&old) == "Degraded");
     }
 }

@@ -1,7 +1,7 @@
-//! Properties on the command line and in reports: `KEY=VALUE`.
+//! Parses and formats collection and database properties (`KEY=VALUE`).
 //!
-//! Milvus stores any property, and ignores a key or a value that it cannot read. So the values of its own keys are
-//! converted to its form here, and what would have no effect gets a warning.
+//! Milvus stores any property, and silently ignores keys and values that it cannot parse. So this module normalizes the
+//! values of known keys to Milvus' format, and warns about properties that would have no effect.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +15,11 @@ const MIB: f64 = 1_048_576.0;
 /// Converts a value to the form that Milvus reads.
 type Conversion = fn(&str) -> Result<String, String>;
 
-/// Milvus' properties of collections and databases, by the form of their values.
-const KNOWN: [(Conversion, &[&str]); 5] = [
-    (seconds, &[TTL_SECONDS]),
+/// Milvus' collection and database properties, grouped by the conversion that their values need.
+const KNOWN_PROPERTIES: [(Conversion, &[&str]); 5] = [
+    (to_seconds, &[TTL_SECONDS]),
     (
-        megabytes,
+        to_megabytes,
         &[
             "collection.insertRate.max.mb",
             "collection.insertRate.min.mb",
@@ -33,7 +33,7 @@ const KNOWN: [(Conversion, &[&str]); 5] = [
         ],
     ),
     (
-        plain_switch,
+        to_bool,
         &[
             AUTO_COMPACTION,
             ISOLATION,
@@ -52,7 +52,7 @@ const KNOWN: [(Conversion, &[&str]); 5] = [
         ],
     ),
     (
-        number,
+        to_number,
         &[
             "collection.queryRate.max.qps",
             "collection.queryRate.min.qps",
@@ -64,7 +64,7 @@ const KNOWN: [(Conversion, &[&str]); 5] = [
         ],
     ),
     (
-        unchanged,
+        identity,
         &[
             "collection.description",
             "collection.on.truncating",
@@ -73,10 +73,10 @@ const KNOWN: [(Conversion, &[&str]); 5] = [
         ],
     ),
 ];
-/// A key with one of these beginnings is meant for Milvus.
-const PREFIXES: [&str; 5] = ["collection.", "database.", "partition.", "partitionkey.", "mmap."];
+/// A key with one of these prefixes is assumed to be a Milvus property.
+const MILVUS_PREFIXES: [&str; 5] = ["collection.", "database.", "partition.", "partitionkey.", "mmap."];
 
-/// Parses one `KEY=VALUE`, without the blanks around each. The value may be empty or contain further equals signs.
+/// Parses `KEY=VALUE` and trims both parts. The value may be empty or contain further equals signs.
 pub fn parse(text: &str) -> Result<KeyValuePair, String> {
     match text.split_once('=') {
         Some((key, value)) if !key.trim().is_empty() => {
@@ -86,82 +86,84 @@ pub fn parse(text: &str) -> Result<KeyValuePair, String> {
     }
 }
 
-/// Returns the properties to send, and prints the warnings about them.
-pub fn prepared(mut properties: Vec<KeyValuePair>) -> Vec<KeyValuePair> {
+/// Converts the values to Milvus' format. An invalid property causes a warning, but is still sent.
+pub fn normalize(mut properties: Vec<KeyValuePair>) -> Vec<KeyValuePair> {
     for pair in &mut properties {
-        match converted(&pair.key, &pair.value) {
+        match convert_value(&pair.key, &pair.value) {
             Ok(value) => pair.value = value,
-            Err(why) => warn(&format!("property {}: {why}", pair.key)),
+            Err(reason) => warn(&format!("property {}: {reason}", pair.key)),
         }
     }
     properties
 }
 
-/// Returns the keys to delete. A key with blanks is sent in both forms, because a client may have stored it with them.
-pub fn deleted(mut keys: Vec<String>) -> Vec<String> {
+/// A key with surrounding spaces is sent both as is and trimmed, because a client may have stored it untrimmed.
+pub fn keys_to_delete(mut keys: Vec<String>) -> Vec<String> {
     let padded = keys.iter().filter(|key| key.trim() != key.as_str());
     let trimmed: Vec<String> = padded.map(|key| key.trim().to_owned()).collect();
     keys.extend(trimmed);
     keys
 }
 
-fn converted(key: &str, value: &str) -> Result<String, String> {
-    let mut known = KNOWN.into_iter().flat_map(|(convert, keys)| keys.iter().map(move |own| (*own, convert)));
-    match known.find(|(own, _)| own.eq_ignore_ascii_case(key)) {
-        Some((own, _)) if own != key => Err(format!("Milvus spells this key {own}")),
+fn convert_value(key: &str, value: &str) -> Result<String, String> {
+    let mut known =
+        KNOWN_PROPERTIES.into_iter().flat_map(|(convert, keys)| keys.iter().map(move |name| (*name, convert)));
+    match known.find(|(name, _)| name.eq_ignore_ascii_case(key)) {
+        Some((name, _)) if name != key => Err(format!("Milvus spells this key {name}")),
         Some((_, convert)) => convert(value),
-        None if PREFIXES.iter().any(|prefix| key.starts_with(prefix)) => Err("Milvus has no such property".to_owned()),
+        None if MILVUS_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) => {
+            Err("Milvus has no such property".to_owned())
+        }
         None => Ok(value.to_owned()),
     }
 }
 
-fn unchanged(text: &str) -> Result<String, String> {
+fn identity(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-fn number(text: &str) -> Result<String, String> {
-    match value::integer(text) {
-        Ok(whole) => Ok(whole.to_string()),
+fn to_number(text: &str) -> Result<String, String> {
+    match value::parse_int(text) {
+        Ok(integer) => Ok(integer.to_string()),
         Err(_) => text.parse::<f64>().map(|_| text.to_owned()).map_err(|_| format!("{text} is not a number")),
     }
 }
 
-fn seconds(text: &str) -> Result<String, String> {
+fn to_seconds(text: &str) -> Result<String, String> {
     if text.parse::<f64>().is_ok() {
-        return number(text);
+        return to_number(text);
     }
-    let whole = value::duration_ms(text).ok().filter(|ms| ms.is_multiple_of(1000)).map(|ms| (ms / 1000).to_string());
-    whole.ok_or_else(|| format!("{text} is not a time in whole seconds, such as 90 or 12h"))
+    let secs =
+        value::parse_duration_ms(text).ok().filter(|ms| ms.is_multiple_of(1000)).map(|ms| (ms / 1000).to_string());
+    secs.ok_or_else(|| format!("{text} is not a time in whole seconds, such as 90 or 12h"))
 }
 
-fn megabytes(text: &str) -> Result<String, String> {
+fn to_megabytes(text: &str) -> Result<String, String> {
     if text.parse::<f64>().is_ok() {
-        return unchanged(text);
+        return identity(text);
     }
-    let bytes = value::bytes(text).map_err(|_| format!("{text} is not a size such as 512 or 2GiB"))?;
+    let bytes = value::parse_bytes(text).map_err(|_| format!("{text} is not a size such as 512 or 2GiB"))?;
     Ok((bytes as f64 / MIB).to_string())
 }
 
-/// Converts a switch such as `yes` to a word that Milvus reads.
-pub fn plain_switch(text: &str) -> Result<String, String> {
-    if roost_core::state::switch(text).is_some() {
-        return unchanged(text);
+/// Converts a boolean such as `yes` to a spelling that Milvus accepts.
+pub fn to_bool(text: &str) -> Result<String, String> {
+    if roost_core::state::parse_bool(text).is_some() {
+        return identity(text);
     }
-    value::switch(text).map(|is_on| is_on.to_string()).map_err(|_| format!("{text} is not true or false"))
+    value::parse_bool(text).map(|is_on| is_on.to_string()).map_err(|_| format!("{text} is not true or false"))
 }
 
-/// Returns the properties by key, as JSON shows them.
-pub fn map(pairs: Vec<KeyValuePair>) -> BTreeMap<String, String> {
+pub fn to_map(pairs: Vec<KeyValuePair>) -> BTreeMap<String, String> {
     pairs.into_iter().map(|pair| (pair.key, pair.value)).collect()
 }
 
-/// Returns the properties as a request has them.
-pub fn pairs(map: BTreeMap<String, String>) -> Vec<KeyValuePair> {
+pub fn to_pairs(map: BTreeMap<String, String>) -> Vec<KeyValuePair> {
     map.into_iter().map(|(key, value)| KeyValuePair { key, value }).collect()
 }
 
 /// Returns `a=1 b=2`, or a dash without properties.
-pub fn line(properties: &BTreeMap<String, String>) -> String {
+pub fn to_line(properties: &BTreeMap<String, String>) -> String {
     if properties.is_empty() {
         return "-".to_owned();
     }
@@ -180,15 +182,15 @@ mod tests {
         for bad in ["", "a", "=v", " =v"] {
             assert!(parse(bad).is_err(), "{bad}");
         }
-        assert_eq!(line(&map(vec![parse("b=2").unwrap(), parse("a=1").unwrap()])), "a=1 b=2");
-        assert_eq!(line(&BTreeMap::new()), "-");
+        assert_eq!(to_line(&to_map(vec![parse("b=2").unwrap(), parse("a=1").unwrap()])), "a=1 b=2");
+        assert_eq!(to_line(&BTreeMap::new()), "-");
     }
 
     #[test]
     fn blanks_are_no_part_of_a_property() {
         assert_eq!(parse("collection.ttl.seconds = 60\r"), parse("collection.ttl.seconds=60"));
         assert_eq!(parse(" a = b c ").unwrap(), KeyValuePair { key: "a".into(), value: "b c".into() });
-        assert_eq!(deleted(vec!["a ".into(), "b".into()]), ["a ", "b", "a"]);
+        assert_eq!(keys_to_delete(vec!["a ".into(), "b".into()]), ["a ", "b", "a"]);
     }
 
     #[test]
@@ -205,22 +207,22 @@ mod tests {
             ("shop.enabled", "yes", "yes"),
         ] {
             let pair = KeyValuePair { key: key.into(), value: given.into() };
-            assert_eq!(prepared(vec![pair])[0].value, sent, "{key}={given}");
+            assert_eq!(normalize(vec![pair])[0].value, sent, "{key}={given}");
         }
     }
 
     #[test]
     fn a_property_without_an_effect_is_named_and_still_sent() {
-        for (key, value, why) in [
+        for (key, value, reason) in [
             ("collection.ttl.second", "60", "no such property"),
             ("database.diskquota.mb", "1", "spells this key database.diskQuota.mb"),
             (TTL_SECONDS, "1500ms", "whole seconds"),
             (MMAP, "maybe", "not true or false"),
             ("database.max.collections", "many", "not a number"),
         ] {
-            assert!(converted(key, value).unwrap_err().contains(why), "{key}={value}");
+            assert!(convert_value(key, value).unwrap_err().contains(reason), "{key}={value}");
             let given = vec![KeyValuePair { key: key.into(), value: value.into() }];
-            assert_eq!(prepared(given.clone()), given);
+            assert_eq!(normalize(given.clone()), given);
         }
     }
 }

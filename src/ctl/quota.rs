@@ -1,15 +1,15 @@
-//! `roostctl quota list|describe`.
+//! `roostctl quota list|describe`: shows quota usage and rate limits.
 
 use clap::Subcommand;
 
 use super::Context;
-use super::exit::{Failure, one_line};
-use super::output::{Report as Shown, facts, or_dash, table};
+use super::exit::{CtlError, one_line};
+use super::output::{Report as Shown, format_pairs, or_dash, table};
 use roost_core::pb::internal::GetQuotaMetricsRequest;
-use roost_core::proxies::ProxyLine;
-use roost_core::proxies::report::{CountLine, DenialLine, FactorLine, RateLine, Report};
-use roost_core::quota::Level;
-use roost_core::quota::load::NodeLine;
+use roost_core::proxies::ProxyStatus;
+use roost_core::proxies::report::{DenialInfo, FactorInfo, ObjectCount, QuotaReport, RateInfo};
+use roost_core::quota::RateScope;
+use roost_core::quota::load::NodeLoadInfo;
 
 const LIST_JSON: &str =
     "JSON: {\"counts\": [{\"what\", \"database\", \"used\", \"limit\"}]}; without a database: for the whole cluster";
@@ -31,46 +31,47 @@ pub enum Command {
     Describe,
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
-    let session = context.dialer.with_leader().await?;
-    let rpc = session.ask(GetQuotaMetricsRequest::default(), async |mut client, it| client.get_quota_metrics(it).await);
-    let answer = rpc.await?.metrics_info;
-    let report: Report = serde_json::from_str(&answer)
-        .map_err(|error| Failure::Failed(format!("{} sent an invalid report: {error}", session.node)))?;
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
+    let session = ctx.dialer.with_leader().await?;
+    let rpc = session
+        .call_rootcoord(GetQuotaMetricsRequest::default(), async |mut client, req| client.get_quota_metrics(req).await);
+    let json = rpc.await?.metrics_info;
+    let report: QuotaReport = serde_json::from_str(&json)
+        .map_err(|error| CtlError::Failed(format!("{} sent an invalid report: {error}", session.node)))?;
     match command {
-        Command::List => context.output.print(&Counts { counts: report.counts }),
-        Command::Describe => context.output.print(&report),
+        Command::List => ctx.output.print(&Counts { counts: report.counts }),
+        Command::Describe => ctx.output.print(&report),
     }
 }
 
 #[derive(Debug, serde::Serialize)]
 struct Counts {
-    counts: Vec<CountLine>,
+    counts: Vec<ObjectCount>,
 }
 
 impl Shown for Counts {
     fn table(&self) -> String {
-        let row = |CountLine { what, database, used, limit }: &CountLine| {
-            let place = if database.is_empty() { "(cluster)" } else { database };
-            vec![what.clone(), place.to_owned(), used.to_string(), limit.to_string()]
+        let row = |ObjectCount { what, database, used, limit }: &ObjectCount| {
+            let scope = if database.is_empty() { "(cluster)" } else { database };
+            vec![what.clone(), scope.to_owned(), used.to_string(), limit.to_string()]
         };
         table(&["WHAT", "DATABASE", "USED", "LIMIT"], self.counts.iter().map(row))
     }
 }
 
-impl Shown for Report {
+impl Shown for QuotaReport {
     fn table(&self) -> String {
-        let head = facts(&[
+        let head = format_pairs(&[
             ("enabled", self.enabled.to_string()),
             ("sent to proxies", format!("every {} ms", self.collect_interval_ms)),
             ("nodes", self.nodes.to_string()),
         ]);
-        let rate = |RateLine { rate_type, level, limit, share }: &RateLine| {
-            vec![rate_type.clone(), each(*level).to_owned(), limit.to_string(), format!("{share:.4}")]
+        let rate = |RateInfo { rate_type, level, limit, share }: &RateInfo| {
+            vec![rate_type.clone(), level_label(*level).to_owned(), limit.to_string(), format!("{share:.4}")]
         };
-        let denial = |line: &DenialLine| {
-            let place = if line.database.is_empty() { "(cluster)" } else { &line.database };
-            vec![line.state.clone(), or_dash(line.rate_type.clone()), place.to_owned(), line.reason.clone()]
+        let denial = |line: &DenialInfo| {
+            let scope = if line.database.is_empty() { "(cluster)" } else { &line.database };
+            vec![line.state.clone(), or_dash(line.rate_type.clone()), scope.to_owned(), line.reason.clone()]
         };
         let mut parts = vec![head];
         if !self.rates.is_empty() {
@@ -79,8 +80,8 @@ impl Shown for Report {
         if !self.denials.is_empty() {
             parts.push(table(&["DENIED", "RATE", "DATABASE", "REASON"], self.denials.iter().map(denial)));
         }
-        let proxy = |line: &ProxyLine| {
-            let ProxyLine { id, address, version, stale, rates_set, error } = line;
+        let proxy = |line: &ProxyStatus| {
+            let ProxyStatus { id, address, version, stale, rates_set, error } = line;
             let error = or_dash(error.as_deref().map(one_line));
             vec![id.to_string(), address.clone(), version.clone(), stale.to_string(), rates_set.to_string(), error]
         };
@@ -88,18 +89,18 @@ impl Shown for Report {
             let header = ["PROXY", "ADDRESS", "VERSION", "STALE", "RATES", "ERROR"];
             parts.push(table(&header, self.proxies.iter().map(proxy)));
         }
-        let node = |line: &NodeLine| {
+        let node = |line: &NodeLoadInfo| {
             let memory = line.memory_ratio.map(|ratio| format!("{:.0} %", ratio * 100.0));
-            let late = line.time_tick_delay_ms.map(|delay| format!("{delay} ms"));
+            let lag = line.time_tick_delay_ms.map(|delay| format!("{delay} ms"));
             let error = or_dash(line.error.as_deref().map(one_line));
             let (id, collections) = (line.id.to_string(), line.collections.to_string());
-            vec![id, line.role.clone(), line.address.clone(), or_dash(memory), or_dash(late), collections, error]
+            vec![id, line.role.clone(), line.address.clone(), or_dash(memory), or_dash(lag), collections, error]
         };
         if !self.loads.is_empty() {
             let header = ["NODE", "ROLE", "ADDRESS", "MEMORY", "BEHIND", "COLLECTIONS", "ERROR"];
             parts.push(table(&header, self.loads.iter().map(node)));
         }
-        let factor = |FactorLine { collection_id, factor, code }: &FactorLine| {
+        let factor = |FactorInfo { collection_id, factor, code }: &FactorInfo| {
             vec![collection_id.to_string(), format!("{factor:.3}"), code.clone()]
         };
         if !self.factors.is_empty() {
@@ -109,12 +110,12 @@ impl Shown for Report {
     }
 }
 
-fn each(level: Level) -> &'static str {
+fn level_label(level: RateScope) -> &'static str {
     match level {
-        Level::Cluster => "the cluster",
-        Level::Database => "each database",
-        Level::Collection => "each collection",
-        Level::Partition => "each partition",
+        RateScope::Cluster => "the cluster",
+        RateScope::Database => "each database",
+        RateScope::Collection => "each collection",
+        RateScope::Partition => "each partition",
     }
 }
 
@@ -124,25 +125,25 @@ mod tests {
 
     #[test]
     fn a_report_for_people_and_for_programs() {
-        let report = Report {
+        let report = QuotaReport {
             enabled: true,
             collect_interval_ms: 3000,
             nodes: 3,
-            denials: vec![DenialLine {
-                level: Level::Database,
+            denials: vec![DenialInfo {
+                level: RateScope::Database,
                 database: "shelf".into(),
                 state: "DenyToDDL".into(),
                 rate_type: None,
                 code: "ForceDeny".into(),
                 reason: "why".into(),
             }],
-            rates: vec![RateLine {
+            rates: vec![RateInfo {
                 rate_type: "DDLFlush".into(),
-                level: Level::Collection,
+                level: RateScope::Collection,
                 limit: 0.1,
                 share: 0.1 / 3.0,
             }],
-            ..Report::default()
+            ..QuotaReport::default()
         };
         let people = "enabled:         true\nsent to proxies: every 3000 ms\nnodes:           3\n\n\
                       RATE      OF               LIMIT/S  ONE NODE/S\nDDLFlush  each collection  0.1      0.0333\n\n\
@@ -151,8 +152,8 @@ mod tests {
         let programs = serde_json::to_string(&report).unwrap();
         assert!(programs.contains(r#""state":"DenyToDDL","rate_type":null"#), "{programs}");
         assert!(programs.contains(r#"{"rate_type":"DDLFlush","level":"collection","limit":0.1,"#), "{programs}");
-        assert_eq!(serde_json::from_str::<Report>(&programs).unwrap(), report);
-        let counts = vec![CountLine { what: "collections".into(), database: "a".into(), used: 2, limit: 9 }];
+        assert_eq!(serde_json::from_str::<QuotaReport>(&programs).unwrap(), report);
+        let counts = vec![ObjectCount { what: "collections".into(), database: "a".into(), used: 2, limit: 9 }];
         let shown = Counts { counts }.table();
         assert_eq!(shown, "WHAT         DATABASE  USED  LIMIT\ncollections  a         2     9");
     }

@@ -1,13 +1,13 @@
-//! `roostctl replica list|set|transfer`.
+//! `roostctl replica list|set|transfer`: manages the replicas of a loaded collection.
 
 use std::collections::BTreeMap;
 
 use clap::{Subcommand, value_parser};
 use serde::Serialize;
 
-use super::exit::{Failure, one_line};
+use super::exit::{CtlError, one_line};
 use super::output::{Report, table};
-use super::query::{CollectionArg, DONE_JSON, coordinator, listed};
+use super::query::{CollectionArg, DONE_JSON, call_querycoord, join_list};
 use super::{Context, option};
 use roost_core::pb::milvus::{GetReplicasRequest, ReplicaInfo};
 use roost_core::pb::query::{TransferReplicaRequest, UpdateLoadConfigRequest};
@@ -23,15 +23,15 @@ pub enum Command {
     #[command(after_help = DONE_JSON)]
     Set {
         #[command(flatten)]
-        of: CollectionArg,
+        target: CollectionArg,
         #[command(flatten)]
-        wanted: ReplicaArgs,
+        desired: ReplicaArgs,
     },
     /// Move replicas to another resource group; searches continue
     #[command(after_help = DONE_JSON)]
     Transfer {
         #[command(flatten)]
-        of: CollectionArg,
+        target: CollectionArg,
         #[command(flatten)]
         transfer: TransferArgs,
     },
@@ -43,13 +43,13 @@ pub struct ReplicaArgs {
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(i32).range(1..))]
     replicas: Option<i32>,
     /// One resource group for all replicas, or one for each
-    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = option::trimmed)]
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = option::trim)]
     group: Vec<String>,
 }
 
 impl ReplicaArgs {
-    /// Returns the number, which is 0 if it is not given, and the groups.
-    pub fn parts(self) -> (i32, Vec<String>) {
+    /// Returns the replica count (0 if unspecified) and the resource groups. Several groups imply one replica each.
+    pub fn into_parts(self) -> (i32, Vec<String>) {
         let implied = i32::try_from(self.group.len()).ok().filter(|count| *count > 1);
         (self.replicas.or(implied).unwrap_or(0), self.group)
     }
@@ -66,34 +66,34 @@ pub struct TransferArgs {
     pub count: i32,
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::List(of) => {
-            let request = GetReplicasRequest { collection_id: of.loaded(context).await?, ..Default::default() };
-            let found = coordinator(context, request, async |api, it| api.get_replicas(it).await).await?;
-            context.output.print(&Replicas { replicas: found.replicas.into_iter().map(Replica::from).collect() })
+        Command::List(target) => {
+            let request = GetReplicasRequest { collection_id: target.loaded_id(ctx).await?, ..Default::default() };
+            let response = call_querycoord(ctx, request, async |api, req| api.get_replicas(req).await).await?;
+            ctx.output.print(&Replicas { replicas: response.replicas.into_iter().map(Replica::from).collect() })
         }
-        Command::Set { of, wanted } => {
-            let (replica_number, resource_groups) = wanted.parts();
+        Command::Set { target, desired } => {
+            let (replica_number, resource_groups) = desired.into_parts();
             if replica_number == 0 && resource_groups.is_empty() {
-                return Err(Failure::Usage("give --replicas or --group".to_owned()));
+                return Err(CtlError::Usage("give --replicas or --group".to_owned()));
             }
-            let collection_i_ds = vec![of.loaded(context).await?];
+            let collection_i_ds = vec![target.loaded_id(ctx).await?];
             let request =
                 UpdateLoadConfigRequest { collection_i_ds, replica_number, resource_groups, ..Default::default() };
-            coordinator(context, request, async |api, it| api.update_load_config(it).await).await?;
-            of.done(context, "changed")
+            call_querycoord(ctx, request, async |api, req| api.update_load_config(req).await).await?;
+            target.print_done(ctx, "changed")
         }
-        Command::Transfer { of, transfer } => {
+        Command::Transfer { target, transfer } => {
             let request = TransferReplicaRequest {
                 base: None,
                 source_resource_group: transfer.from,
                 target_resource_group: transfer.to,
-                collection_id: of.loaded(context).await?,
+                collection_id: target.loaded_id(ctx).await?,
                 num_replica: transfer.count.into(),
             };
-            coordinator(context, request, async |api, it| api.transfer_replica(it).await).await?;
-            of.done(context, "transferred")
+            call_querycoord(ctx, request, async |api, req| api.transfer_replica(req).await).await?;
+            target.print_done(ctx, "transferred")
         }
     }
 }
@@ -121,8 +121,13 @@ impl From<ReplicaInfo> for Replica {
 
 impl Report for Replicas {
     fn table(&self) -> String {
-        let row = |one: &Replica| {
-            vec![one.id.to_string(), one_line(&one.group), listed(&one.nodes), listed(one.delegators.values())]
+        let row = |item: &Replica| {
+            vec![
+                item.id.to_string(),
+                one_line(&item.group),
+                join_list(&item.nodes),
+                join_list(item.delegators.values()),
+            ]
         };
         table(&["ID", "GROUP", "NODES", "DELEGATORS"], self.replicas.iter().map(row))
     }

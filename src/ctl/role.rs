@@ -1,27 +1,27 @@
-//! `roostctl role list|describe|create|drop|grant|revoke`.
+//! `roostctl role list|describe|create|drop|grant|revoke`: manages RBAC roles and their users.
 
 use clap::Subcommand;
 use serde::Serialize;
 
 use super::Context;
 use super::confirm::confirm;
-use super::exit::Failure;
-use super::output::{Done, Report, named};
+use super::exit::CtlError;
+use super::output::{DoneReport, Report, format_entities};
 use roost_core::pb::milvus::{
     CreateRoleRequest, DropRoleRequest, OperateUserRoleRequest, OperateUserRoleType, RoleEntity, RoleResult,
     SelectRoleRequest,
 };
 
-const JSON: &str = "JSON: {\"roles\": [{\"name\", \"users\", \"description\"}]}; grants: roostctl grant list";
+const JSON_HELP: &str = "JSON: {\"roles\": [{\"name\", \"users\", \"description\"}]}; grants: roostctl grant list";
 const DONE_JSON: &str = "JSON: {\"kind\": \"role\", \"name\", \"done\"}";
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// List the roles and their users
-    #[command(after_help = JSON)]
+    #[command(after_help = JSON_HELP)]
     List,
     /// Show one role
-    #[command(after_help = JSON)]
+    #[command(after_help = JSON_HELP)]
     Describe { name: String },
     /// Create a role
     #[command(after_help = DONE_JSON)]
@@ -46,28 +46,28 @@ pub enum Command {
     Revoke { role: String, user: String },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::List => context.output.print(&Roles { roles: roles(context, None).await? }),
+        Command::List => ctx.output.print(&Roles { roles: fetch_roles(ctx, None).await? }),
         Command::Describe { name } => {
-            let roles = roles(context, Some(name.clone())).await?;
+            let roles = fetch_roles(ctx, Some(name.clone())).await?;
             match roles.is_empty() {
-                true => Err(Failure::Failed(format!("there is no role {name}"))),
-                false => context.output.print(&Roles { roles }),
+                true => Err(CtlError::Failed(format!("there is no role {name}"))),
+                false => ctx.output.print(&Roles { roles }),
             }
         }
-        Command::Create { name, description } => create(context, name, description).await,
-        Command::Drop { name, force } => drop(context, name, force).await,
-        Command::Grant { role, user } => bind(context, role, user, OperateUserRoleType::AddUserToRole).await,
-        Command::Revoke { role, user } => bind(context, role, user, OperateUserRoleType::RemoveUserFromRole).await,
+        Command::Create { name, description } => create(ctx, name, description).await,
+        Command::Drop { name, force } => drop(ctx, name, force).await,
+        Command::Grant { role, user } => operate_role(ctx, role, user, OperateUserRoleType::AddUserToRole).await,
+        Command::Revoke { role, user } => operate_role(ctx, role, user, OperateUserRoleType::RemoveUserFromRole).await,
     }
 }
 
-async fn roles(context: &Context, name: Option<String>) -> Result<Vec<Role>, Failure> {
+async fn fetch_roles(ctx: &Context, name: Option<String>) -> Result<Vec<Role>, CtlError> {
     let role = name.map(|name| RoleEntity { name, description: String::new() });
     let request = SelectRoleRequest { role, include_user_info: true, ..SelectRoleRequest::default() };
-    let session = context.dialer.any().await?;
-    let reply = session.ask(request, async |mut client, it| client.select_role(it).await).await?;
+    let session = ctx.dialer.any_node().await?;
+    let reply = session.call_rootcoord(request, async |mut client, req| client.select_role(req).await).await?;
     let role = |result: RoleResult| {
         let RoleEntity { name, description } = result.role.unwrap_or_default();
         Role { name, description, users: result.users.into_iter().map(|user| user.name).collect() }
@@ -75,25 +75,30 @@ async fn roles(context: &Context, name: Option<String>) -> Result<Vec<Role>, Fai
     Ok(reply.results.into_iter().map(role).collect())
 }
 
-async fn create(context: &Context, name: String, description: String) -> Result<(), Failure> {
+async fn create(ctx: &Context, name: String, description: String) -> Result<(), CtlError> {
     let entity = Some(RoleEntity { name: name.clone(), description });
     let request = CreateRoleRequest { entity, ..CreateRoleRequest::default() };
-    let session = context.dialer.with_leader().await?;
-    session.ask(request, async |mut client, it| client.create_role(it).await).await?;
-    context.output.print(&Done { kind: "role", name: &name, done: "created" })
+    let session = ctx.dialer.with_leader().await?;
+    session.call_rootcoord(request, async |mut client, req| client.create_role(req).await).await?;
+    ctx.output.print(&DoneReport { kind: "role", name: &name, done: "created" })
 }
 
-async fn drop(context: &Context, name: String, force: bool) -> Result<(), Failure> {
-    let with = if force { " with its grants" } else { "" };
-    confirm(context.yes, &format!("Drop role {name}{with}?"))?;
+async fn drop(ctx: &Context, name: String, force: bool) -> Result<(), CtlError> {
+    let suffix = if force { " with its grants" } else { "" };
+    confirm(ctx.yes, &format!("Drop role {name}{suffix}?"))?;
     let request = DropRoleRequest { role_name: name.clone(), force_drop: force, ..DropRoleRequest::default() };
-    let session = context.dialer.with_leader().await?;
-    session.ask(request, async |mut client, it| client.drop_role(it).await).await?;
-    context.output.print(&Done { kind: "role", name: &name, done: "dropped" })
+    let session = ctx.dialer.with_leader().await?;
+    session.call_rootcoord(request, async |mut client, req| client.drop_role(req).await).await?;
+    ctx.output.print(&DoneReport { kind: "role", name: &name, done: "dropped" })
 }
 
-async fn bind(context: &Context, role: String, user: String, operation: OperateUserRoleType) -> Result<(), Failure> {
-    let (done, sentence) = match operation {
+async fn operate_role(
+    ctx: &Context,
+    role: String,
+    user: String,
+    operation: OperateUserRoleType,
+) -> Result<(), CtlError> {
+    let (done, message) = match operation {
         OperateUserRoleType::AddUserToRole => ("given", format!("user {user} now has the role {role}")),
         OperateUserRoleType::RemoveUserFromRole => ("taken", format!("user {user} no longer has the role {role}")),
     };
@@ -104,9 +109,9 @@ async fn bind(context: &Context, role: String, user: String, operation: OperateU
         r#type: operation.into(),
         ..OperateUserRoleRequest::default()
     };
-    let session = context.dialer.with_leader().await?;
-    session.ask(request, async |mut client, it| client.operate_user_role(it).await).await?;
-    context.output.print(&Done { kind: "role", name: &name, done }.worded(sentence))
+    let session = ctx.dialer.with_leader().await?;
+    session.call_rootcoord(request, async |mut client, req| client.operate_user_role(req).await).await?;
+    ctx.output.print(&DoneReport { kind: "role", name: &name, done }.with_text(message))
 }
 
 #[derive(Debug, Serialize)]
@@ -124,7 +129,7 @@ struct Role {
 impl Report for Roles {
     fn table(&self) -> String {
         let roles: Vec<_> =
-            self.roles.iter().map(|one| (one.name.as_str(), one.users.as_slice(), one.description.as_str())).collect();
-        named(["ROLE", "USERS", "DESCRIPTION"], &roles)
+            self.roles.iter().map(|r| (r.name.as_str(), r.users.as_slice(), r.description.as_str())).collect();
+        format_entities(["ROLE", "USERS", "DESCRIPTION"], &roles)
     }
 }

@@ -1,11 +1,11 @@
-//! `roostctl segment list|show|explain`.
+//! `roostctl segment list|show|explain`: inspects segments and explains what they are waiting for.
 
 use clap::Subcommand;
 use serde::Serialize;
 
-use super::data::{Causes, Selection, ask, continued, present, set, text_or_dash, time_or_dash};
-use super::exit::Failure;
-use super::output::{Report, facts, or_dash, table};
+use super::data::{ListArgs, WaitCauses, call_data, non_empty, non_zero, text_or_dash, time_or_dash, with_page_hint};
+use super::exit::CtlError;
+use super::output::{Report, format_pairs, or_dash, table};
 use super::{Context, option};
 use roost_core::client::data::{
     DescribeSegmentRequest, DescribeSegmentResponse, ListSegmentsResponse, Segment, SegmentIndex, Task,
@@ -28,13 +28,13 @@ pub enum Command {
     #[command(after_help = LIST_JSON)]
     List {
         #[command(flatten)]
-        selection: Selection,
+        selection: ListArgs,
         /// Only those of this partition of the collection: its name or id
         #[arg(long, requires = "collection")]
         partition: Option<String>,
         /// Only those in this state
         #[arg(long, ignore_case = true)]
-        #[arg(value_parser = option::word(&["growing", "sealed", "flushing", "flushed", "dropped", "importing"]))]
+        #[arg(value_parser = option::one_of(&["growing", "sealed", "flushing", "flushed", "dropped", "importing"]))]
         state: Option<String>,
     },
     /// Show one segment, its indexes, and its tasks on data nodes
@@ -45,39 +45,39 @@ pub enum Command {
     Explain { id: i64 },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
         Command::List { selection, partition, state } => {
-            let asked = selection.filter(partition, state);
-            let rpc = ask(context, asked, async |mut data, it| data.list_segments(it).await);
-            context.output.print(&rpc.await?)
+            let request = selection.into_filter(partition, state);
+            let rpc = call_data(ctx, request, async |mut data, req| data.list_segments(req).await);
+            ctx.output.print(&rpc.await?)
         }
-        Command::Show { id } => context.output.print(&Shown::from(described(context, id).await?)),
-        Command::Explain { id } => context.output.print(&Causes { id, causes: described(context, id).await?.causes }),
+        Command::Show { id } => ctx.output.print(&SegmentDetails::from(describe(ctx, id).await?)),
+        Command::Explain { id } => ctx.output.print(&WaitCauses { id, causes: describe(ctx, id).await?.causes }),
     }
 }
 
-async fn described(context: &Context, id: i64) -> Result<DescribeSegmentResponse, Failure> {
-    let asked = DescribeSegmentRequest { id };
-    ask(context, asked, async |mut data, it| data.describe_segment(it).await).await
+async fn describe(ctx: &Context, id: i64) -> Result<DescribeSegmentResponse, CtlError> {
+    let request = DescribeSegmentRequest { id };
+    call_data(ctx, request, async |mut data, req| data.describe_segment(req).await).await
 }
 
 impl Report for ListSegmentsResponse {
     fn table(&self) -> String {
-        let row = |line: &Segment| {
-            let numbers = [line.id, line.collection_id, line.partition_id].map(|id| id.to_string());
-            let sizes = [line.rows.to_string(), line.disk_bytes.to_string()];
-            let visible = if line.visible { "yes" } else { "no" }.to_owned();
-            let state = [line.state.clone(), line.level.clone(), visible];
+        let row = |segment: &Segment| {
+            let numbers = [segment.id, segment.collection_id, segment.partition_id].map(|id| id.to_string());
+            let sizes = [segment.rows.to_string(), segment.disk_bytes.to_string()];
+            let visible = if segment.visible { "yes" } else { "no" }.to_owned();
+            let state = [segment.state.clone(), segment.level.clone(), visible];
             [&numbers[..], &state, &sizes].concat()
         };
         let header = ["ID", "COLLECTION", "PARTITION", "STATE", "LEVEL", "VISIBLE", "ROWS", "BYTES"];
-        continued(table(&header, self.segments.iter().map(row)), &self.next)
+        with_page_hint(table(&header, self.segments.iter().map(row)), &self.next)
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Shown {
+struct SegmentDetails {
     #[serde(flatten)]
     segment: Segment,
     row_files: u32,
@@ -86,33 +86,33 @@ struct Shown {
     tasks: Vec<Task>,
 }
 
-impl From<DescribeSegmentResponse> for Shown {
-    fn from(found: DescribeSegmentResponse) -> Self {
-        let DescribeSegmentResponse { segment, row_files, delete_files, indexes, tasks, .. } = found;
-        Shown { segment: segment.unwrap_or_default(), row_files, delete_files, indexes, tasks }
+impl From<DescribeSegmentResponse> for SegmentDetails {
+    fn from(response: DescribeSegmentResponse) -> Self {
+        let DescribeSegmentResponse { segment, row_files, delete_files, indexes, tasks, .. } = response;
+        SegmentDetails { segment: segment.unwrap_or_default(), row_files, delete_files, indexes, tasks }
     }
 }
 
-impl Report for Shown {
+impl Report for SegmentDetails {
     fn table(&self) -> String {
-        let line = &self.segment;
-        let from = line.compaction_from.iter().map(i64::to_string).collect::<Vec<_>>().join(" ");
-        let mut text = facts(&[
-            ("id", line.id.to_string()),
-            ("collection", line.collection_id.to_string()),
-            ("partition", line.partition_id.to_string()),
-            ("vchannel", line.vchannel.clone()),
-            ("state", line.state.clone()),
-            ("level", line.level.clone()),
-            ("sorted", if line.sorted { "yes" } else { "no" }.to_owned()),
-            ("visible", if line.visible { "yes" } else { "no" }.to_owned()),
-            ("rows", line.rows.to_string()),
-            ("deleted rows", line.deleted_rows.to_string()),
-            ("bytes on disk", line.disk_bytes.to_string()),
-            ("bytes in memory", line.memory_bytes.to_string()),
+        let segment = &self.segment;
+        let from = segment.compaction_from.iter().map(i64::to_string).collect::<Vec<_>>().join(" ");
+        let mut text = format_pairs(&[
+            ("id", segment.id.to_string()),
+            ("collection", segment.collection_id.to_string()),
+            ("partition", segment.partition_id.to_string()),
+            ("vchannel", segment.vchannel.clone()),
+            ("state", segment.state.clone()),
+            ("level", segment.level.clone()),
+            ("sorted", if segment.sorted { "yes" } else { "no" }.to_owned()),
+            ("visible", if segment.visible { "yes" } else { "no" }.to_owned()),
+            ("rows", segment.rows.to_string()),
+            ("deleted rows", segment.deleted_rows.to_string()),
+            ("bytes on disk", segment.disk_bytes.to_string()),
+            ("bytes in memory", segment.memory_bytes.to_string()),
             ("files", format!("{} with rows, {} with deletes", self.row_files, self.delete_files)),
-            ("made from", or_dash(present(from))),
-            ("dropped", time_or_dash(line.dropped_ms)),
+            ("made from", or_dash(non_empty(from))),
+            ("dropped", time_or_dash(segment.dropped_ms)),
         ]);
         if !self.indexes.is_empty() {
             let row = |index: &SegmentIndex| {
@@ -125,7 +125,7 @@ impl Report for Shown {
         }
         if !self.tasks.is_empty() {
             let row = |task: &Task| {
-                vec![task.id.to_string(), task.kind.clone(), or_dash(set(task.node)), task.attempt.to_string()]
+                vec![task.id.to_string(), task.kind.clone(), or_dash(non_zero(task.node)), task.attempt.to_string()]
             };
             text = format!("{text}\n\n{}", table(&["TASK", "KIND", "NODE", "ATTEMPT"], self.tasks.iter().map(row)));
         }
@@ -156,24 +156,24 @@ mod tests {
     fn one_segment_for_people_and_for_programs() {
         let index =
             SegmentIndex { name: "v".into(), state: "failed".into(), reason: "a\nb".into(), ..Default::default() };
-        let found = DescribeSegmentResponse {
+        let response = DescribeSegmentResponse {
             segment: Some(Segment { dropped_ms: 1, ..segment() }),
             indexes: vec![index],
             tasks: vec![Task { id: 9, kind: "sort".into(), node: 0, attempt: 0 }],
             ..DescribeSegmentResponse::default()
         };
-        let shown = Shown::from(found);
-        let people = shown.table();
+        let details = SegmentDetails::from(response);
+        let people = details.table();
         assert!(people.contains("dropped:         1970-01-01T00:00:00.001"), "{people}");
         assert!(people.contains("failed  0      a b"), "{people}");
         assert!(people.ends_with("TASK  KIND  NODE  ATTEMPT\n9     sort  -     0"), "{people}");
-        let programs = serde_json::to_value(&shown).unwrap();
+        let programs = serde_json::to_value(&details).unwrap();
         assert_eq!((&programs["id"], &programs["tasks"][0]["node"]), (&7.into(), &serde_json::Value::Null));
     }
 
     #[test]
     fn the_json_has_the_released_form() {
-        let found = DescribeSegmentResponse {
+        let response = DescribeSegmentResponse {
             segment: Some(segment()),
             indexes: vec![SegmentIndex::default()],
             tasks: vec![Task::default()],
@@ -186,7 +186,7 @@ mod tests {
             r#""state":"","reason":null,"files":0,"disk_bytes":0}],"tasks":[{"id":0,"kind":"","node":null,"#,
             r#""attempt":0}]}"#,
         );
-        assert_eq!(serde_json::to_string(&Shown::from(found)).unwrap(), expected);
+        assert_eq!(serde_json::to_string(&SegmentDetails::from(response)).unwrap(), expected);
         let expected = r#"{"segments":[],"next":null}"#;
         assert_eq!(serde_json::to_string(&ListSegmentsResponse::default()).unwrap(), expected);
     }

@@ -1,4 +1,4 @@
-//! A connection to a node that answered, with calls that return one answer and calls that return a stream.
+//! A session with one reachable node, for unary and streaming gRPC calls.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
 use tower::util::BoxCloneSyncService;
 
-use super::exit::{self, Failure};
+use super::exit::{self, CtlError};
 use roost_core::limits;
 use roost_core::pb::access::access_client::AccessClient;
 use roost_core::pb::admin::admin_client::AdminClient;
@@ -15,148 +15,161 @@ use roost_core::pb::catalog::catalog_client::CatalogClient;
 use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
 use roost_core::pb::{catalog, common, internal, milvus, query, rootcoord};
 
-/// The way to a node's services, on which calls carry the caller's credentials: a connection, or the node's own
-/// process.
-pub type Secured = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Status>;
+/// A gRPC transport that attaches the caller's credentials: a network connection, or the node's in-process services.
+pub type AuthChannel = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Status>;
 
-/// The admin client on one connection.
-pub type Client = AdminClient<Secured>;
+pub type AdminApi = AdminClient<AuthChannel>;
 
-/// RootCoord's client on the same connection: every node serves RootCoord together with the admin API.
-pub type Coordinator = RootCoordClient<Secured>;
+/// Every node serves RootCoord on the same connection as the admin API.
+pub type RootApi = RootCoordClient<AuthChannel>;
 
-/// The client for grants.
-pub type Grants = AccessClient<Secured>;
+pub type AccessApi = AccessClient<AuthChannel>;
 
-/// The client for the catalogue.
-pub type Catalog = CatalogClient<Secured>;
+pub type CatalogApi = CatalogClient<AuthChannel>;
 
-/// A connection to a node that answered. The deadline applies to all its calls together.
-pub struct Session {
-    pub(super) channel: Secured,
+/// A connection to a node that responded to a probe. All calls in the session share one deadline.
+pub struct CtlSession {
+    pub(super) channel: AuthChannel,
     /// The node's address, for messages.
     pub node: String,
     pub(super) deadline: Instant,
     pub(super) started: Instant,
 }
 
-/// Returns a client for the admin API.
-pub(super) fn admin(channel: Secured) -> Client {
+pub(super) fn admin_client(channel: AuthChannel) -> AdminApi {
     AdminClient::new(channel)
         .max_decoding_message_size(limits::ADMIN_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(limits::ADMIN_MESSAGE_BYTES_MAX)
 }
 
-impl Session {
-    /// Returns the rest of the timeout.
+impl CtlSession {
+    /// Returns the time left until the deadline.
     pub fn remaining(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Makes one call with one answer, within the session's deadline.
-    pub async fn call<Q, A, F>(&self, message: Q, rpc: impl FnOnce(Client, Request<Q>) -> F) -> Result<A, Failure>
+    /// Makes a unary call to the admin API, within the session's deadline.
+    pub async fn call_admin<Q, A, F>(&self, msg: Q, rpc: impl FnOnce(AdminApi, Request<Q>) -> F) -> Result<A, CtlError>
     where
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        self.answered(rpc(admin(self.channel.clone()), self.timed(message))).await
+        self.await_response(rpc(admin_client(self.channel.clone()), self.request(msg))).await
     }
 
-    /// Makes one call to RootCoord. The answer contains a status, which is checked as well.
-    pub async fn ask<Q, A, F>(&self, message: Q, rpc: impl FnOnce(Coordinator, Request<Q>) -> F) -> Result<A, Failure>
+    /// Calls RootCoord, and also checks the Milvus status in the response.
+    pub async fn call_rootcoord<Q, A, F>(
+        &self,
+        msg: Q,
+        rpc: impl FnOnce(RootApi, Request<Q>) -> F,
+    ) -> Result<A, CtlError>
     where
-        A: MilvusAnswer,
+        A: MilvusResponse,
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let client = RootCoordClient::new(self.channel.clone())
             .max_decoding_message_size(limits::REPLY_BYTES_MAX)
             .max_encoding_message_size(limits::MESSAGE_BYTES_MAX);
-        self.checked(self.answered(rpc(client, self.timed(message))).await?)
+        self.check_status(self.await_response(rpc(client, self.request(msg))).await?)
     }
 
-    /// Makes one call to the catalogue's own API.
-    pub async fn catalog<Q, A, F>(&self, message: Q, rpc: impl FnOnce(Catalog, Request<Q>) -> F) -> Result<A, Failure>
+    /// Calls Roost's Catalog service, and also checks the Milvus status in the response.
+    pub async fn call_catalog<Q, A, F>(
+        &self,
+        msg: Q,
+        rpc: impl FnOnce(CatalogApi, Request<Q>) -> F,
+    ) -> Result<A, CtlError>
     where
-        A: MilvusAnswer,
+        A: MilvusResponse,
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let client = CatalogClient::new(self.channel.clone())
             .max_decoding_message_size(limits::REPLY_BYTES_MAX)
             .max_encoding_message_size(limits::MESSAGE_BYTES_MAX);
-        self.checked(self.answered(rpc(client, self.timed(message))).await?)
+        self.check_status(self.await_response(rpc(client, self.request(msg))).await?)
     }
 
-    pub fn checked<A: MilvusAnswer>(&self, answer: A) -> Result<A, Failure> {
-        match answer.status() {
-            Some(status) if status.code != 0 || status.error_code != 0 => Err(Failure::from_milvus(&self.node, status)),
-            _ => Ok(answer),
+    pub fn check_status<A: MilvusResponse>(&self, response: A) -> Result<A, CtlError> {
+        match response.status() {
+            Some(status) if status.code != 0 || status.error_code != 0 => {
+                Err(CtlError::from_milvus(&self.node, status))
+            }
+            _ => Ok(response),
         }
     }
 
-    /// Makes one call to the API for grants.
-    pub async fn grants<Q, A, F>(&self, message: Q, rpc: impl FnOnce(Grants, Request<Q>) -> F) -> Result<A, Failure>
+    pub async fn call_access<Q, A, F>(
+        &self,
+        msg: Q,
+        rpc: impl FnOnce(AccessApi, Request<Q>) -> F,
+    ) -> Result<A, CtlError>
     where
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let client = AccessClient::new(self.channel.clone()).max_decoding_message_size(limits::REPLY_BYTES_MAX);
-        self.answered(rpc(client, self.timed(message))).await
+        self.await_response(rpc(client, self.request(msg))).await
     }
 
-    /// Makes one call to any other service, whose client `rpc` creates.
-    pub async fn of<Q, A, F>(&self, message: Q, rpc: impl FnOnce(Secured, Request<Q>) -> F) -> Result<A, Failure>
+    /// Calls any other service. `rpc` builds the client from the channel.
+    pub async fn call<Q, A, F>(&self, msg: Q, rpc: impl FnOnce(AuthChannel, Request<Q>) -> F) -> Result<A, CtlError>
     where
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        self.answered(rpc(self.channel.clone(), self.timed(message))).await
+        self.await_response(rpc(self.channel.clone(), self.request(msg))).await
     }
 
-    pub fn timed<Q>(&self, message: Q) -> Request<Q> {
-        let mut request = Request::new(message);
+    pub fn request<Q>(&self, msg: Q) -> Request<Q> {
+        let mut request = Request::new(msg);
         request.set_timeout(self.remaining());
         request
     }
 
-    pub async fn answered<A>(&self, rpc: impl Future<Output = Result<Response<A>, Status>>) -> Result<A, Failure> {
+    pub async fn await_response<A>(
+        &self,
+        rpc: impl Future<Output = Result<Response<A>, Status>>,
+    ) -> Result<A, CtlError> {
         match timeout_at(self.deadline, rpc).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) => Err(Failure::from_status(&self.node, &status)),
-            Err(_) => Err(Failure::timed_out(&self.node, self.started.elapsed())),
+            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Err(status)) => Err(CtlError::from_status(&self.node, &status)),
+            Err(_) => Err(CtlError::timed_out(&self.node, self.started.elapsed())),
         }
     }
 
-    /// Makes one call that returns a stream. The deadline applies until the stream opens; then `idle` limits each wait.
-    pub async fn open<Q, A, F>(
+    /// Makes a streaming call. The deadline applies until the stream opens; then `idle_timeout` limits each wait.
+    pub async fn open_stream<Q, A, F>(
         &self,
-        message: Q,
-        idle: Option<Duration>,
-        rpc: impl FnOnce(Client, Request<Q>) -> F,
-    ) -> Result<Feed<A>, Interrupted>
+        msg: Q,
+        idle_timeout: Option<Duration>,
+        rpc: impl FnOnce(AdminApi, Request<Q>) -> F,
+    ) -> Result<ResponseStream<A>, StreamError>
     where
         F: Future<Output = Result<Response<Streaming<A>>, Status>>,
     {
-        match timeout_at(self.deadline, rpc(admin(self.channel.clone()), Request::new(message))).await {
-            Ok(Ok(answer)) => Ok(Feed { stream: answer.into_inner(), node: self.node.clone(), idle }),
-            Ok(Err(status)) => Err(Interrupted::by(&self.node, &status)),
+        match timeout_at(self.deadline, rpc(admin_client(self.channel.clone()), Request::new(msg))).await {
+            Ok(Ok(response)) => {
+                Ok(ResponseStream { stream: response.into_inner(), node: self.node.clone(), idle_timeout })
+            }
+            Ok(Err(status)) => Err(StreamError::from_status(&self.node, &status)),
             Err(_) => {
-                Err(Interrupted { failure: Failure::timed_out(&self.node, self.started.elapsed()), passing: true })
+                Err(StreamError { failure: CtlError::timed_out(&self.node, self.started.elapsed()), retryable: true })
             }
         }
     }
 }
 
-/// An answer of Milvus' API, which may contain a status.
-pub trait MilvusAnswer {
+/// A Milvus API response, which may contain a status.
+pub trait MilvusResponse {
     fn status(&self) -> Option<&common::Status>;
 }
 
-impl MilvusAnswer for common::Status {
+impl MilvusResponse for common::Status {
     fn status(&self) -> Option<&common::Status> {
         Some(self)
     }
 }
 
-macro_rules! milvus_answers {
+macro_rules! impl_milvus_response {
     ($($answer:ty),* $(,)?) => { $(
-        impl MilvusAnswer for $answer {
+        impl MilvusResponse for $answer {
             fn status(&self) -> Option<&common::Status> {
                 self.status.as_ref()
             }
@@ -164,7 +177,7 @@ macro_rules! milvus_answers {
     )* };
 }
 
-milvus_answers!(
+impl_milvus_response!(
     catalog::InspectCollectionResponse,
     internal::GetQuotaMetricsResponse,
     milvus::DescribeAliasResponse,
@@ -182,42 +195,45 @@ milvus_answers!(
 
 /// Why a stream ended early, and whether another attempt may continue it.
 #[derive(Debug)]
-pub struct Interrupted {
-    pub failure: Failure,
-    pub passing: bool,
+pub struct StreamError {
+    pub failure: CtlError,
+    pub retryable: bool,
 }
 
-impl Interrupted {
-    fn by(node: &str, status: &Status) -> Self {
-        Interrupted { failure: Failure::from_status(node, status), passing: exit::is_passing(status) }
+impl StreamError {
+    fn from_status(node: &str, status: &Status) -> Self {
+        StreamError { failure: CtlError::from_status(node, status), retryable: exit::is_transient(status) }
     }
 }
 
-impl From<Interrupted> for Failure {
-    fn from(interrupted: Interrupted) -> Self {
-        interrupted.failure
+impl From<StreamError> for CtlError {
+    fn from(error: StreamError) -> Self {
+        error.failure
     }
 }
 
-/// A stream of answers with a limit on each wait.
-pub struct Feed<A> {
+/// A response stream with an optional idle timeout.
+pub struct ResponseStream<A> {
     stream: Streaming<A>,
     node: String,
-    idle: Option<Duration>,
+    idle_timeout: Option<Duration>,
 }
 
-impl<A> Feed<A> {
-    /// Returns the next answer, or `None` at the regular end of the stream.
-    pub async fn next(&mut self) -> Result<Option<A>, Interrupted> {
-        let message = match self.idle {
+impl<A> ResponseStream<A> {
+    /// Returns the next message, or `None` when the stream ends normally.
+    pub async fn next(&mut self) -> Result<Option<A>, StreamError> {
+        let msg = match self.idle_timeout {
             None => self.stream.message().await,
-            Some(idle) => match tokio::time::timeout(idle, self.stream.message()).await {
-                Ok(message) => message,
+            Some(idle_timeout) => match tokio::time::timeout(idle_timeout, self.stream.message()).await {
+                Ok(msg) => msg,
                 Err(_) => {
-                    return Err(Interrupted { failure: Failure::timed_out(&self.node, idle), passing: true });
+                    return Err(StreamError {
+                        failure: CtlError::timed_out(&self.node, idle_timeout),
+                        retryable: true,
+                    });
                 }
             },
         };
-        message.map_err(|status| Interrupted::by(&self.node, &status))
+        msg.map_err(|status| StreamError::from_status(&self.node, &status))
     }
 }

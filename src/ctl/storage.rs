@@ -1,9 +1,9 @@
-//! `roostctl storage list`.
+//! `roostctl storage list`: shows the object store usage of each collection.
 
 use clap::{Subcommand, value_parser};
 
-use super::data::time;
-use super::exit::{Failure, one_line};
+use super::data::format_time;
+use super::exit::{CtlError, one_line};
 use super::output::{Report, or_dash, table};
 use super::{Context, option};
 use roost_core::pb::inventory::inventory_client::InventoryClient;
@@ -32,7 +32,7 @@ pub enum Command {
         text: Option<String>,
         /// The order; the largest come first
         #[arg(long, default_value = "bytes", ignore_case = true)]
-        #[arg(value_parser = option::word(&["bytes", "name", "rows"]))]
+        #[arg(value_parser = option::one_of(&["bytes", "name", "rows"]))]
         sort: String,
         /// Skip so many rows
         #[arg(long, value_name = "COUNT", default_value_t = 0)]
@@ -43,7 +43,7 @@ pub enum Command {
     },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     let Command::List { db, text, sort, offset, limit } = command;
     let order = match sort.as_str() {
         "name" => Order::Name,
@@ -51,49 +51,51 @@ pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
         _ => Order::Bytes,
     };
     let (db_name, text) = (db.unwrap_or_default(), text.unwrap_or_default());
-    let asked = ListStorageRequest { db_name, text, order: order.into(), offset, limit };
-    let session = context.dialer.with_leader().await?;
-    let rpc = session.of(asked, async |channel, it| InventoryClient::new(channel).list_storage(it).await);
-    context.output.print(&rpc.await?)
+    let request = ListStorageRequest { db_name, text, order: order.into(), offset, limit };
+    let session = ctx.dialer.with_leader().await?;
+    let rpc = session.call(request, async |channel, req| InventoryClient::new(channel).list_storage(req).await);
+    ctx.output.print(&rpc.await?)
 }
 
-pub fn size(bytes: u64) -> String {
+pub fn format_size(bytes: u64) -> String {
     let units = ["KiB", "MiB", "GiB", "TiB", "PiB"].into_iter().zip(1..);
     let scaled = units.map(|(unit, power)| (bytes as f64 / 1024_f64.powi(power), unit));
     let largest = scaled.take_while(|(amount, _)| *amount >= 1.0).last();
     largest.map_or_else(|| format!("{bytes} B"), |(amount, unit)| format!("{amount:.1} {unit}"))
 }
 
-fn row(line: &CollectionStorage) -> Vec<String> {
-    let name = one_line(&line.collection) + if line.dropped { " (dropped)" } else { "" };
-    let waits = line.garbage_waits_for.as_ref().map(|what| format!("waits for {}", one_line(what)));
+fn row(usage: &CollectionStorage) -> Vec<String> {
+    let name = one_line(&usage.collection) + if usage.dropped { " (dropped)" } else { "" };
+    let waits = usage.garbage_waits_for.as_ref().map(|what| format!("waits for {}", one_line(what)));
     vec![
-        one_line(&line.database),
+        one_line(&usage.database),
         name,
-        or_dash(line.load_percent.map(|percent| format!("{percent}%"))),
-        line.rows.to_string(),
-        line.segments.to_string(),
-        size(line.data_bytes),
-        size(line.index_bytes),
-        size(line.snapshot_bytes),
-        size(line.garbage_bytes),
-        or_dash(waits.or(line.garbage_due_ms.map(time))),
+        or_dash(usage.load_percent.map(|percent| format!("{percent}%"))),
+        usage.rows.to_string(),
+        usage.segments.to_string(),
+        format_size(usage.data_bytes),
+        format_size(usage.index_bytes),
+        format_size(usage.snapshot_bytes),
+        format_size(usage.garbage_bytes),
+        or_dash(waits.or(usage.garbage_due_ms.map(format_time))),
     ]
 }
 
 impl Report for ListStorageResponse {
     fn table(&self) -> String {
         let total = self.total.unwrap_or_default();
-        let [data, indexes, garbage] = [total.data_bytes, total.index_bytes, total.garbage_bytes].map(size);
-        let (shown, matched, rows) = (self.collections.len(), self.matched, total.rows);
+        let [data, indexes, garbage] = [total.data_bytes, total.index_bytes, total.garbage_bytes].map(format_size);
+        let (count, matched, rows) = (self.collections.len(), self.matched, total.rows);
         let mut lines = vec![
             table(&HEADER, self.collections.iter().map(row)),
             format!(
-                "{shown} of {matched} shown; in all {rows} rows, {data} data, {indexes} indexes, {garbage} garbage"
+                "{count} of {matched} shown; in all {rows} rows, {data} data, {indexes} indexes, {garbage} garbage"
             ),
         ];
-        let held = (total.snapshot_bytes > 0).then(|| size(total.snapshot_bytes));
-        lines.extend(held.map(|held| format!("{held} stay for snapshots; see `roostctl collection-snapshot list`")));
+        let retained = (total.snapshot_bytes > 0).then(|| format_size(total.snapshot_bytes));
+        lines.extend(
+            retained.map(|retained| format!("{retained} stay for snapshots; see `roostctl collection-snapshot list`")),
+        );
         lines.extend(self.counted_ms.is_none().then(|| "the leader is still counting indexes and garbage".to_owned()));
         lines.join("\n")
     }
@@ -105,6 +107,6 @@ mod tests {
 
     #[test]
     fn a_size_has_its_largest_unit() {
-        assert_eq!([0, 1023, 1536, 5 << 30].map(size), ["0 B", "1023 B", "1.5 KiB", "5.0 GiB"]);
+        assert_eq!([0, 1023, 1536, 5 << 30].map(format_size), ["0 B", "1023 B", "1.5 KiB", "5.0 GiB"]);
     }
 }

@@ -1,4 +1,4 @@
-//! `roostctl task list|cancel`.
+//! `roostctl task list|cancel`: lists and cancels the tasks that run on data nodes.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -6,9 +6,9 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use super::confirm::confirm;
-use super::data::{Selection, ask, client, continued, present, set, time};
-use super::exit::{Failure, one_line};
-use super::output::{Done, Report, or_dash, table};
+use super::data::{ListArgs, call_data, client, format_time, non_empty, non_zero, with_page_hint};
+use super::exit::{CtlError, one_line};
+use super::output::{DoneReport, Report, or_dash, table};
 use super::{Context, option};
 use roost_core::client::data::{CancelTaskRequest, ListedTask, Task};
 
@@ -25,12 +25,12 @@ pub enum Command {
     #[command(after_help = LIST_JSON)]
     List {
         #[command(flatten)]
-        selection: Selection,
+        selection: ListArgs,
         /// Only those of this partition of the collection: its name or id
         #[arg(long, requires = "collection")]
         partition: Option<String>,
         /// Only those in this state
-        #[arg(long, ignore_case = true, value_parser = option::word(&["waiting", "running"]))]
+        #[arg(long, ignore_case = true, value_parser = option::one_of(&["waiting", "running"]))]
         state: Option<String>,
     },
     /// Take a task from its data node; a compaction fails, and any other task begins again
@@ -38,34 +38,34 @@ pub enum Command {
     Cancel { id: i64 },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
         Command::List { selection, partition, state } => {
-            let asked = selection.filter(partition, state);
-            let found = ask(context, asked, async |mut data, it| data.list_tasks(it).await).await?;
-            let tasks = found.tasks.into_iter().map(Line::from).collect();
-            context.output.print(&Lines { tasks, next: present(found.next) })
+            let request = selection.into_filter(partition, state);
+            let response = call_data(ctx, request, async |mut data, req| data.list_tasks(req).await).await?;
+            let tasks = response.tasks.into_iter().map(TaskView::from).collect();
+            ctx.output.print(&TaskList { tasks, next: non_empty(response.next) })
         }
         Command::Cancel { id } => {
-            confirm(context.yes, &format!("Discard what the data node has done for task {id}?"))?;
-            let session = context.dialer.with_leader().await?;
-            let asked = CancelTaskRequest { id };
-            if !session.of(asked, async |channel, it| client(channel).cancel_task(it).await).await?.changed {
-                return Err(Failure::Failed(format!("task {id} was not cancelled, because it is not running")));
+            confirm(ctx.yes, &format!("Discard what the data node has done for task {id}?"))?;
+            let session = ctx.dialer.with_leader().await?;
+            let request = CancelTaskRequest { id };
+            if !session.call(request, async |channel, req| client(channel).cancel_task(req).await).await?.changed {
+                return Err(CtlError::Failed(format!("task {id} was not cancelled, because it is not running")));
             }
-            context.output.print(&Done { kind: "task", name: &id.to_string(), done: "cancelled" })
+            ctx.output.print(&DoneReport { kind: "task", name: &id.to_string(), done: "cancelled" })
         }
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Lines {
-    tasks: Vec<Line>,
+struct TaskList {
+    tasks: Vec<TaskView>,
     next: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
-struct Line {
+struct TaskView {
     id: i64,
     kind: String,
     database: Option<String>,
@@ -81,28 +81,28 @@ struct Line {
     waits_for: String,
 }
 
-impl From<ListedTask> for Line {
-    fn from(listed: ListedTask) -> Self {
-        let Task { id, kind, node, attempt } = listed.task.unwrap_or_default();
-        Line {
+impl From<ListedTask> for TaskView {
+    fn from(info: ListedTask) -> Self {
+        let Task { id, kind, node, attempt } = info.task.unwrap_or_default();
+        TaskView {
             id,
             kind,
-            database: present(listed.database),
-            collection: present(listed.collection),
-            collection_id: listed.collection_id,
-            segments: listed.segments,
-            node: set(node),
+            database: non_empty(info.database),
+            collection: non_empty(info.collection),
+            collection_id: info.collection_id,
+            segments: info.segments,
+            node: non_zero(node),
             attempt,
-            created_ms: set(listed.created_ms),
-            started_ms: set(listed.started_ms),
-            failures: listed.failures,
-            error: present(listed.error),
-            waits_for: listed.waits_for,
+            created_ms: non_zero(info.created_ms),
+            started_ms: non_zero(info.started_ms),
+            failures: info.failures,
+            error: non_empty(info.error),
+            waits_for: info.waits_for,
         }
     }
 }
 
-fn age(since_ms: u64) -> String {
+fn format_age(since_ms: u64) -> String {
     let seconds = (UNIX_EPOCH + Duration::from_millis(since_ms)).elapsed().unwrap_or_default().as_secs();
     match seconds {
         0..120 => format!("{seconds}s"),
@@ -111,7 +111,7 @@ fn age(since_ms: u64) -> String {
     }
 }
 
-impl Line {
+impl TaskView {
     fn row(&self) -> Vec<String> {
         let segments = match self.segments.as_slice() {
             [first, others @ ..] if !others.is_empty() => format!("{first} and {} more", others.len()),
@@ -121,14 +121,14 @@ impl Line {
             (Some(database), Some(name)) => one_line(&format!("{database}.{name}")),
             _ => self.collection_id.to_string(),
         };
-        let (age, started) = (or_dash(self.created_ms.map(age)), or_dash(self.started_ms.map(time)));
-        // The state ends with the last error.
+        let (age, started) = (or_dash(self.created_ms.map(format_age)), or_dash(self.started_ms.map(format_time)));
+        // There is no error column, because `waits_for` already ends with the last error.
         vec![self.id.to_string(), self.kind.clone(), collection, segments, age, started, one_line(&self.waits_for)]
     }
 }
 
-impl Report for Lines {
+impl Report for TaskList {
     fn table(&self) -> String {
-        continued(table(&HEADER, self.tasks.iter().map(Line::row)), self.next.as_deref().unwrap_or_default())
+        with_page_hint(table(&HEADER, self.tasks.iter().map(TaskView::row)), self.next.as_deref().unwrap_or_default())
     }
 }

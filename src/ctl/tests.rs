@@ -103,7 +103,7 @@ fn every_documented_verb_parses() {
         "role give r alice",
         "role take r alice",
         "segment list",
-        // Segments of level 0 have the partition -1.
+        // L0 segments have partition id -1.
         "segment list --after -1.471394010447596686",
         "segment list --collection c --partition p --state flushed --limit 5 --after 6.7 --db d",
         "segment show 7",
@@ -264,7 +264,7 @@ fn options_stand_before_or_after_the_command() {
     for cli in [before, after] {
         let endpoints: Vec<String> = cli.connect.endpoints.iter().map(ToString::to_string).collect();
         assert_eq!(endpoints, ["a:1", "b:2"]);
-        assert_eq!((cli.connect.timeout.as_secs(), cli.format, cli.yes), (3, Format::Json, false));
+        assert_eq!((cli.connect.timeout.as_secs(), cli.format, cli.yes), (3, OutputFormat::Json, false));
     }
 }
 
@@ -287,11 +287,11 @@ fn destructive_commands_without_a_terminal_need_yes() {
         return;
     }
     // No node listens there: a command that prompts after connecting would end with another code.
-    let dialer = Dialer::new(
+    let dialer = CtlDialer::new(
         &parse("--endpoint 127.0.0.1:1 --timeout 50ms cluster status").unwrap().connect,
         &Default::default(),
     );
-    let context = Context { dialer, login: Default::default(), output: Output::capturing().0, yes: false };
+    let ctx = Context { dialer, login: Default::default(), output: Printer::capturing().0, yes: false };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for line in [
         "member remove 3",
@@ -306,14 +306,14 @@ fn destructive_commands_without_a_terminal_need_yes() {
     ] {
         let outcome = runtime.block_on(async {
             match parse(line).unwrap().noun {
-                Noun::Member(command) => member::run(&context, command).await,
-                Noun::Alarm(command) => alarm::run(&context, command).await,
-                Noun::Db(command) => db::run(&context, command).await,
-                Noun::Collection(command) => collection::run(&context, command).await,
-                Noun::Partition(command) => partition::run(&context, command).await,
-                Noun::Alias(command) => alias::run(&context, command).await,
-                Noun::ImportJob(command) => import_job::run(&context, command).await,
-                Noun::Gc(command) => gc::run(&context, command).await,
+                Noun::Member(command) => member::run(&ctx, command).await,
+                Noun::Alarm(command) => alarm::run(&ctx, command).await,
+                Noun::Db(command) => db::run(&ctx, command).await,
+                Noun::Collection(command) => collection::run(&ctx, command).await,
+                Noun::Partition(command) => partition::run(&ctx, command).await,
+                Noun::Alias(command) => alias::run(&ctx, command).await,
+                Noun::ImportJob(command) => import_job::run(&ctx, command).await,
+                Noun::Gc(command) => gc::run(&ctx, command).await,
                 _ => Ok(()),
             }
         });
@@ -322,14 +322,14 @@ fn destructive_commands_without_a_terminal_need_yes() {
 }
 
 /// Runs one line against these endpoints and returns its exit code.
-async fn code(endpoints: &str, line: &str) -> u8 {
+async fn exit_code(endpoints: &str, line: &str) -> u8 {
     let cli = parse(&format!("--endpoint {endpoints} --timeout 1s -o json {line}")).unwrap();
     execute(cli, Arc::new(|_| Ok(()))).await.map_or_else(|failure| failure.exit_code(), |()| 0)
 }
 
 #[tokio::test]
 async fn verbs_reach_a_node_behind_a_dead_endpoint() {
-    let node = testing::MemoryNode::leading();
+    let node = testing::MemoryNode::new_leader();
     let endpoints = format!("127.0.0.1:1,{}", testing::serve(node.clone()).await);
     let address = "--peer h:41 --client h:42 --internal h:43";
     for line in [
@@ -349,33 +349,33 @@ async fn verbs_reach_a_node_behind_a_dead_endpoint() {
         &format!("member replace 3 5 {address} --yes"),
         "leader transfer 2",
     ] {
-        assert_eq!(code(&endpoints, line).await, 0, "{line}");
+        assert_eq!(exit_code(&endpoints, line).await, 0, "{line}");
     }
     // Node 1 is no longer the leader, and its peers do not answer.
-    assert_eq!(code(&endpoints, "cluster health").await, 6);
-    assert_eq!(code(&endpoints, "state hash --all").await, 1);
-    assert_eq!(code(&endpoints, "member promote 77").await, 4);
+    assert_eq!(exit_code(&endpoints, "cluster health").await, 6);
+    assert_eq!(exit_code(&endpoints, "state hash --all").await, 1);
+    assert_eq!(exit_code(&endpoints, "member promote 77").await, 4);
     node.change(|status| status.leader = None);
-    assert_eq!(code(&endpoints, "leader show").await, 4);
-    assert_eq!(code(&endpoints, "leader transfer --timeout 300ms").await, 4);
-    assert_eq!(code("127.0.0.1:1", "leader show").await, 3);
+    assert_eq!(exit_code(&endpoints, "leader show").await, 4);
+    assert_eq!(exit_code(&endpoints, "leader transfer --timeout 300ms").await, 4);
+    assert_eq!(exit_code("127.0.0.1:1", "leader show").await, 3);
 }
 
 #[tokio::test]
 async fn a_snapshot_is_saved_once() {
-    let node = testing::MemoryNode::leading();
+    let node = testing::MemoryNode::new_leader();
     let endpoint = testing::serve(node).await;
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup");
     let line = format!("snapshot save {}", file.display());
-    assert_eq!(code(&endpoint, &line).await, 0);
+    assert_eq!(exit_code(&endpoint, &line).await, 0);
     assert!(std::fs::metadata(&file).unwrap().len() > 2_500_000);
-    assert_eq!(code(&endpoint, &format!("snapshot status {}", file.display())).await, 0);
+    assert_eq!(exit_code(&endpoint, &format!("snapshot status {}", file.display())).await, 0);
     std::fs::write(dir.path().join("other"), "not a snapshot").unwrap();
-    assert_eq!(code(&endpoint, &format!("snapshot status {}/other", dir.path().display())).await, 1);
+    assert_eq!(exit_code(&endpoint, &format!("snapshot status {}/other", dir.path().display())).await, 1);
     std::fs::remove_file(dir.path().join("other")).unwrap();
-    assert_eq!(code(&endpoint, &line).await, 1);
-    assert_eq!(code(&endpoint, &format!("{line} --force")).await, 0);
+    assert_eq!(exit_code(&endpoint, &line).await, 1);
+    assert_eq!(exit_code(&endpoint, &format!("{line} --force")).await, 0);
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 }
 
@@ -394,7 +394,8 @@ fn completion_covers_every_noun() {
 
 #[test]
 fn command_lines_of_the_manual_parse() {
-    let programs = BTreeMap::from([("roostctl", Cli::command()), ("roostd", roost_core::config::Args::command())]);
+    let programs =
+        BTreeMap::from([("roostctl", Cli::command()), ("roostd", roost_core::config::RoostdArgs::command())]);
     let (mut wrong, mut seen) = (Vec::new(), 0);
     for page in pages() {
         for (complete, line) in page.commands() {
@@ -405,13 +406,13 @@ fn command_lines_of_the_manual_parse() {
             }
             seen += 1;
             // In the text, a verb may appear without its arguments.
-            let fine = |kind| match kind {
+            let is_allowed = |kind| match kind {
                 ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => true,
                 ErrorKind::MissingRequiredArgument | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => !complete,
                 _ => false,
             };
             if let Err(error) = program.clone().try_get_matches_from(&words)
-                && !fine(error.kind())
+                && !is_allowed(error.kind())
             {
                 wrong.push(format!("{}: {line}: {error}", page.name()));
             }
@@ -423,13 +424,13 @@ fn command_lines_of_the_manual_parse() {
 
 #[test]
 fn the_help_lists_every_command_in_one_group() {
-    let mut program = help::grouped(Cli::command());
+    let mut program = help::group_commands(Cli::command());
     let help = program.render_help().to_string();
     let lines = help.split("\n\n").filter(|part| part.starts_with("Commands to")).flat_map(|part| part.lines().skip(1));
     let mut shown: Vec<&str> = lines.filter_map(|line| line.split_whitespace().next()).collect();
     assert_eq!(shown, help::GROUPS.map(|(_, names)| names).concat());
     let mut all: Vec<&str> =
-        program.get_subcommands().filter(|one| !one.is_hide_set()).map(Command::get_name).collect();
+        program.get_subcommands().filter(|sub| !sub.is_hide_set()).map(Command::get_name).collect();
     shown.sort_unstable();
     all.sort_unstable();
     assert_eq!(shown, all);
@@ -445,56 +446,60 @@ fn markdown(text: impl ToString) -> String {
 }
 
 /// Returns `--db DATABASE`, `--force` or `NAME...`.
-fn spelled(arg: &Arg) -> String {
+fn format_arg(arg: &Arg) -> String {
     let value = arg.get_value_names().filter(|_| arg.get_action().takes_values()).map(|names| names.join(" "));
     let more = if arg.is_positional() && matches!(arg.get_action(), ArgAction::Append) { "..." } else { "" };
-    let (short, long) = (arg.get_short().map(|it| format!("-{it},")), arg.get_long().map(|it| format!("--{it}")));
+    let (short, long) = (arg.get_short().map(|v| format!("-{v},")), arg.get_long().map(|v| format!("--{v}")));
     [short, long, value].into_iter().flatten().collect::<Vec<_>>().join(" ") + more
 }
 
 /// Returns an item for each option, and for each other argument that has a help text.
-fn arguments(command: &Command, indent: &str) -> String {
+fn format_arguments(command: &Command, indent: &str) -> String {
     let mut text = String::new();
     let has_item = |arg: &&Arg| !arg.is_hide_set() && (!arg.is_positional() || arg.get_help().is_some());
     for arg in command.get_arguments().filter(has_item) {
         let mut notes = Vec::from_iter(arg.get_help().map(markdown));
-        let choices: Vec<String> = arg.get_possible_values().iter().map(|it| it.get_name().to_owned()).collect();
+        let choices: Vec<String> = arg.get_possible_values().iter().map(|v| v.get_name().to_owned()).collect();
         if arg.get_action().takes_values() && !choices.is_empty() {
             notes.push(format!("One of {}", choices.join(", ")));
         }
-        notes.extend(arg.get_default_values().iter().map(|it| format!("Default: `{}`", it.to_string_lossy())));
-        notes.extend(arg.get_env().map(|it| format!("Variable: `{}`", it.to_string_lossy())));
-        text += format!("{indent}- `{}` {}", spelled(arg), notes.join(". ")).trim_end();
+        notes.extend(arg.get_default_values().iter().map(|v| format!("Default: `{}`", v.to_string_lossy())));
+        notes.extend(arg.get_env().map(|v| format!("Variable: `{}`", v.to_string_lossy())));
+        text += format!("{indent}- `{}` {}", format_arg(arg), notes.join(". ")).trim_end();
         text += "\n";
     }
     text
 }
 
 /// Returns an item for each command at or below this one, with its arguments.
-fn verbs(before: &str, command: &Command) -> String {
-    let words = format!("{before}{} ", command.get_name());
+fn format_commands(prefix: &str, command: &Command) -> String {
+    let words = format!("{prefix}{} ", command.get_name());
     if command.has_subcommands() {
-        return command.get_subcommands().filter(|one| !one.is_hide_set()).map(|one| verbs(&words, one)).collect();
+        return command
+            .get_subcommands()
+            .filter(|sub| !sub.is_hide_set())
+            .map(|sub| format_commands(&words, sub))
+            .collect();
     }
     let shown = |arg: &Arg| match arg.is_required_set() {
-        true => Some(spelled(arg)),
-        false => arg.is_positional().then(|| format!("[{}]", spelled(arg))),
+        true => Some(format_arg(arg)),
+        false => arg.is_positional().then(|| format!("[{}]", format_arg(arg))),
     };
     let usage = words + &command.get_arguments().filter_map(shown).collect::<Vec<_>>().join(" ");
     let about = markdown(command.get_about().unwrap());
-    format!("- **`{}`** {about}\n{}", usage.trim_end(), arguments(command, "  "))
+    format!("- **`{}`** {about}\n{}", usage.trim_end(), format_arguments(command, "  "))
 }
 
 #[test]
 fn the_manual_has_every_command() {
-    let (program, server) = (Cli::command(), roost_core::config::Args::command());
-    let mut text = format!("\n## Options of all commands\n\n{}", arguments(&program, ""));
+    let (program, server) = (Cli::command(), roost_core::config::RoostdArgs::command());
+    let mut text = format!("\n## Options of all commands\n\n{}", format_arguments(&program, ""));
     text += &format!("\n## Exit codes\n\n```text\n{}\n```\n", exit::EXIT_CODES);
     for (task, names) in help::GROUPS {
         text += &format!("\n## Commands to {task}\n\n");
-        text.extend(names.iter().map(|name| verbs("", program.find_subcommand(name).unwrap())));
+        text.extend(names.iter().map(|name| format_commands("", program.find_subcommand(name).unwrap())));
     }
-    text += &format!("\n## Options and commands of roostd\n\n{}", arguments(&server, ""));
-    text.extend(server.get_subcommands().filter(|one| !one.is_hide_set()).map(|one| verbs("", one)));
+    text += &format!("\n## Options and commands of roostd\n\n{}", format_arguments(&server, ""));
+    text.extend(server.get_subcommands().filter(|sub| !sub.is_hide_set()).map(|sub| format_commands("", sub)));
     assert_generated("docs/reference/commands.md", |page| with_end(page, &text));
 }

@@ -1,4 +1,4 @@
-//! The options for TLS, and connections that follow them.
+//! The TLS options of `roostctl`, and the code that opens gRPC connections with them.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use roost_core::tls::{Connector, TlsError, open_socket};
 use tonic::transport::Channel;
 
 use crate::connect::Endpoint;
-use crate::exit::{self, Failure};
+use crate::exit::{self, CtlError};
 use crate::limits;
 
 /// TLS to Roost's nodes.
@@ -28,7 +28,7 @@ pub struct TlsArgs {
 }
 
 impl TlsArgs {
-    pub fn connector(&self, endpoints: &[Endpoint]) -> Result<Connector, Failure> {
+    pub fn connector(&self, endpoints: &[Endpoint]) -> Result<Connector, CtlError> {
         connector("--", [&self.cacert, &self.cert, &self.cert_key], self.server_name.as_deref(), endpoints)
     }
 }
@@ -48,39 +48,39 @@ pub struct EtcdTlsArgs {
 }
 
 impl EtcdTlsArgs {
-    pub fn connector(&self, endpoints: &[Endpoint]) -> Result<Connector, Failure> {
+    pub fn connector(&self, endpoints: &[Endpoint]) -> Result<Connector, CtlError> {
         connector("--etcd-", [&self.etcd_cacert, &self.etcd_cert, &self.etcd_key], None, endpoints)
     }
 }
 
-/// Reads the files of the options that begin with `prefix`.
+/// Builds a connector from the PEM files. `prefix` is the prefix of the option names, for error messages.
 fn connector(
     prefix: &str,
-    [authority, certificate, key]: [&Option<PathBuf>; 3],
+    [ca, certificate, key]: [&Option<PathBuf>; 3],
     server_name: Option<&str>,
     endpoints: &[Endpoint],
-) -> Result<Connector, Failure> {
+) -> Result<Connector, CtlError> {
     if certificate.is_some() != key.is_some() {
-        return Err(Failure::Usage(format!("{prefix}cert and {prefix}key need each other")));
+        return Err(CtlError::Usage(format!("{prefix}cert and {prefix}key need each other")));
     }
     let file = |path: &Option<PathBuf>, name| Some(PemFile { path: path.clone()?, setting: format!("{prefix}{name}") });
     let identity = file(certificate, "cert").zip(file(key, "key")).map(<[PemFile; 2]>::from);
-    let needs_authority = |what| Err(Failure::Usage(format!("{what} needs {prefix}cacert")));
-    match file(authority, "cacert") {
-        Some(authority) => Ok(Connector::new(authority, identity, server_name)?),
-        None if endpoints.iter().any(|endpoint| endpoint.needs_tls) => needs_authority("an address with https://"),
-        None if identity.is_some() || server_name.is_some() => needs_authority("TLS"),
+    let missing_ca = |what| Err(CtlError::Usage(format!("{what} needs {prefix}cacert")));
+    match file(ca, "cacert") {
+        Some(ca) => Ok(Connector::new(ca, identity, server_name)?),
+        None if endpoints.iter().any(|endpoint| endpoint.needs_tls) => missing_ca("an address with https://"),
+        None if identity.is_some() || server_name.is_some() => missing_ca("TLS"),
         None => Ok(Connector::default()),
     }
 }
 
-impl From<TlsError> for Failure {
+impl From<TlsError> for CtlError {
     fn from(error: TlsError) -> Self {
-        Failure::Failed(error.to_string())
+        CtlError::Failed(error.to_string())
     }
 }
 
-/// Opens a connection, or returns why there is none.
+/// Opens a connection, or returns the root cause of the failure.
 pub async fn open(connector: &Connector, endpoint: &Endpoint) -> Result<Channel, String> {
     Channel::from_shared(format!("http://{endpoint}"))
         .map_err(|error| error.to_string())?
@@ -88,5 +88,5 @@ pub async fn open(connector: &Connector, endpoint: &Endpoint) -> Result<Channel,
         .keep_alive_timeout(limits::CTL_KEEP_ALIVE_TIMEOUT)
         .connect_with_connector(connector.service(limits::CTL_PROBE_TIMEOUT, open_socket))
         .await
-        .map_err(|error| exit::cause(&error))
+        .map_err(|error| exit::root_cause(&error))
 }

@@ -5,22 +5,22 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use super::Context;
-use super::exit::Failure;
-use super::output::{Report, facts};
+use super::exit::CtlError;
+use super::output::{Report, format_pairs};
 use roost_core::cluster::leader::tso::LOGICAL_BITS;
 use roost_core::pb::admin::TsoNowRequest;
 
-const JSON: &str = "\
+const JSON_HELP: &str = "\
 JSON: {\"timestamp\": n, \"physical_ms\": n, \"logical\": n, \"utc\": \"2026-01-02T03:04:05.678Z\"}
 A timestamp exceeds 2^53: read it with a parser that keeps 64-bit integers.";
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Get one timestamp from the oracle
-    #[command(after_help = JSON)]
+    #[command(after_help = JSON_HELP)]
     Now,
     /// Decode a timestamp; needs no cluster
-    #[command(after_help = JSON)]
+    #[command(after_help = JSON_HELP)]
     Decode {
         /// Decimal, or hexadecimal with 0x
         #[arg(value_name = "TIMESTAMP", value_parser = parse_timestamp)]
@@ -28,14 +28,14 @@ pub enum Command {
     },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     let timestamp = match command {
         Command::Decode { timestamp } => timestamp,
         Command::Now => {
-            context.dialer.on_leader(TsoNowRequest {}, async |mut client, it| client.tso_now(it).await).await?.timestamp
+            ctx.dialer.call_leader(TsoNowRequest {}, async |mut client, req| client.tso_now(req).await).await?.timestamp
         }
     };
-    context.output.print(&Timestamp::from(timestamp))
+    ctx.output.print(&Timestamp::from(timestamp))
 }
 
 fn parse_timestamp(text: &str) -> Result<u64, String> {
@@ -58,13 +58,13 @@ impl From<u64> for Timestamp {
     fn from(timestamp: u64) -> Self {
         let physical_ms = timestamp >> LOGICAL_BITS;
         let logical = timestamp & ((1 << LOGICAL_BITS) - 1);
-        Timestamp { timestamp, physical_ms, logical, utc: given_at(timestamp) }
+        Timestamp { timestamp, physical_ms, logical, utc: format_ts(timestamp) }
     }
 }
 
 impl Report for Timestamp {
     fn table(&self) -> String {
-        facts(&[
+        format_pairs(&[
             ("timestamp", self.timestamp.to_string()),
             ("physical_ms", self.physical_ms.to_string()),
             ("logical", self.logical.to_string()),
@@ -73,15 +73,15 @@ impl Report for Timestamp {
     }
 }
 
-/// Returns the time of a timestamp in ISO 8601.
-pub fn given_at(timestamp: u64) -> String {
-    utc(timestamp >> LOGICAL_BITS)
+/// Formats the physical part of a hybrid timestamp as ISO 8601.
+pub fn format_ts(timestamp: u64) -> String {
+    format_utc(timestamp >> LOGICAL_BITS)
 }
 
 /// Formats milliseconds since 1970 as ISO 8601.
-fn utc(unix_ms: u64) -> String {
+fn format_utc(unix_ms: u64) -> String {
     let (days, ms_of_day) = (unix_ms / 86_400_000, unix_ms % 86_400_000);
-    let (year, month, day) = civil(days);
+    let (year, month, day) = civil_from_days(days);
     let (hour, minute) = (ms_of_day / 3_600_000, ms_of_day / 60_000 % 60);
     let (second, ms) = (ms_of_day / 1000 % 60, ms_of_day % 1000);
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
@@ -90,7 +90,7 @@ fn utc(unix_ms: u64) -> String {
 /// Converts a number of days since 1970-01-01 to year, month and day of the Gregorian calendar.
 ///
 /// Years are counted from March: the leap day is then the last day of a year, and the months have a regular pattern.
-fn civil(days: u64) -> (u64, u64, u64) {
+fn civil_from_days(days: u64) -> (u64, u64, u64) {
     let days = days + 719_468; // 0000-03-01 to 1970-01-01
     let (era, day_of_era) = (days / 146_097, days % 146_097); // an era is 400 years
     let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
@@ -126,11 +126,11 @@ mod tests {
     #[test]
     fn leap_days_and_ends_of_years() {
         let day = 86_400_000;
-        assert_eq!(utc(11_016 * day), "2000-02-29T00:00:00.000Z");
-        assert_eq!(utc(11_017 * day - 1), "2000-02-29T23:59:59.999Z");
-        assert_eq!(utc(19_722 * day), "2023-12-31T00:00:00.000Z");
-        assert_eq!(utc(47_540 * day), "2100-02-28T00:00:00.000Z");
-        assert_eq!(utc(47_541 * day), "2100-03-01T00:00:00.000Z");
+        assert_eq!(format_utc(11_016 * day), "2000-02-29T00:00:00.000Z");
+        assert_eq!(format_utc(11_017 * day - 1), "2000-02-29T23:59:59.999Z");
+        assert_eq!(format_utc(19_722 * day), "2023-12-31T00:00:00.000Z");
+        assert_eq!(format_utc(47_540 * day), "2100-02-28T00:00:00.000Z");
+        assert_eq!(format_utc(47_541 * day), "2100-03-01T00:00:00.000Z");
     }
 
     #[test]

@@ -1,11 +1,11 @@
-//! `roostctl collection dropped|undrop`.
+//! `roostctl collection dropped|undrop`: lists dropped collections that are still recoverable, and restores them.
 
 use serde::Serialize;
 
 use super::Context;
 use super::alias::DatabaseArg;
-use super::data::{ask, client, present, time};
-use super::exit::{Failure, one_line};
+use super::data::{call_data, client, format_time, non_empty};
+use super::exit::{CtlError, one_line};
 use super::output::{Report, table};
 use roost_core::client::data::{DroppedCollection, ListDroppedCollectionsRequest, UndropCollectionRequest};
 
@@ -23,7 +23,7 @@ JSON: {\"name\", \"id\", \"done\": bool, \"not_restored\": [text]}";
 const NOT_RESTORED: [&str; 3] = ["unflushed inserts and deletes", "the load", "grants"];
 
 #[derive(Debug, clap::Args)]
-pub struct Undrop {
+pub struct UndropArgs {
     /// Name of the collection when it was dropped
     #[arg(required_unless_present = "id")]
     name: Option<String>,
@@ -37,43 +37,43 @@ pub struct Undrop {
     #[arg(long)]
     skip_file_check: bool,
     #[command(flatten)]
-    place: DatabaseArg,
+    scope: DatabaseArg,
 }
 
-pub async fn list(context: &Context, db_name: String) -> Result<(), Failure> {
+pub async fn list(ctx: &Context, db_name: String) -> Result<(), CtlError> {
     let (mut collections, mut after) = (Vec::new(), None);
     loop {
         let request = ListDroppedCollectionsRequest { db_name: db_name.clone(), after };
-        let page = ask(context, request, async |mut client, it| client.list_dropped_collections(it).await).await?;
-        collections.extend(page.collections.into_iter().map(Entry::from));
+        let page = call_data(ctx, request, async |mut client, req| client.list_dropped_collections(req).await).await?;
+        collections.extend(page.collections.into_iter().map(DroppedView::from));
         after = page.next;
         if after.is_none() {
-            collections.sort_by_key(|entry: &Entry| entry.dropped_ms);
-            return context.output.print(&Dropped { collections });
+            collections.sort_by_key(|entry: &DroppedView| entry.dropped_ms);
+            return ctx.output.print(&DroppedList { collections });
         }
     }
 }
 
-pub async fn undrop(context: &Context, asked: Undrop) -> Result<(), Failure> {
+pub async fn undrop(ctx: &Context, args: UndropArgs) -> Result<(), CtlError> {
     let request = UndropCollectionRequest {
-        db_name: asked.place.db,
-        name: asked.name.unwrap_or_default(),
-        id: asked.id,
-        new_name: asked.new_name.unwrap_or_default(),
-        skip_file_check: asked.skip_file_check,
+        db_name: args.scope.db,
+        name: args.name.unwrap_or_default(),
+        id: args.id,
+        new_name: args.new_name.unwrap_or_default(),
+        skip_file_check: args.skip_file_check,
     };
-    let session = context.dialer.with_leader().await?;
-    let answer = session.of(request, async |channel, it| client(channel).undrop_collection(it).await).await?;
-    context.output.print(&Undropped { name: answer.name, id: answer.id, done: answer.done, not_restored: NOT_RESTORED })
+    let session = ctx.dialer.with_leader().await?;
+    let resp = session.call(request, async |channel, req| client(channel).undrop_collection(req).await).await?;
+    ctx.output.print(&UndropReport { name: resp.name, id: resp.id, done: resp.done, not_restored: NOT_RESTORED })
 }
 
 #[derive(Debug, Serialize)]
-struct Dropped {
-    collections: Vec<Entry>,
+struct DroppedList {
+    collections: Vec<DroppedView>,
 }
 
 #[derive(Debug, Serialize)]
-struct Entry {
+struct DroppedView {
     name: String,
     id: i64,
     state: &'static str,
@@ -84,23 +84,23 @@ struct Entry {
     failure: Option<String>,
 }
 
-impl From<DroppedCollection> for Entry {
+impl From<DroppedCollection> for DroppedView {
     fn from(row: DroppedCollection) -> Self {
         let DroppedCollection { id, name, returning, dropped_ms, kept_until_ms, segments, rows, failure } = row;
         let state = if returning { "returning" } else { "kept" };
-        Entry { name, id, state, dropped_ms, kept_until_ms, segments, rows, failure: present(failure) }
+        DroppedView { name, id, state, dropped_ms, kept_until_ms, segments, rows, failure: non_empty(failure) }
     }
 }
 
-impl Report for Dropped {
+impl Report for DroppedList {
     fn table(&self) -> String {
-        let row = |entry: &Entry| {
+        let row = |entry: &DroppedView| {
             vec![
                 entry.name.clone(),
                 entry.id.to_string(),
                 entry.state.to_owned(),
-                time(entry.dropped_ms),
-                time(entry.kept_until_ms),
+                format_time(entry.dropped_ms),
+                format_time(entry.kept_until_ms),
                 entry.segments.to_string(),
                 entry.rows.to_string(),
             ]
@@ -108,22 +108,23 @@ impl Report for Dropped {
         let header = ["NAME", "ID", "STATE", "DROPPED", "KEPT UNTIL", "SEGMENTS", "ROWS"];
         let mut lines = vec![table(&header, self.collections.iter().map(row))];
         for entry in &self.collections {
-            let failed = |why: &String| format!("the last undrop of {} failed: {}", entry.id, one_line(why));
-            lines.extend(entry.failure.as_ref().map(failed));
+            let format_failure =
+                |reason: &String| format!("the last undrop of {} failed: {}", entry.id, one_line(reason));
+            lines.extend(entry.failure.as_ref().map(format_failure));
         }
         lines.join("\n")
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Undropped {
+struct UndropReport {
     name: String,
     id: i64,
     done: bool,
     not_restored: [&'static str; 3],
 }
 
-impl Report for Undropped {
+impl Report for UndropReport {
     fn table(&self) -> String {
         let state = if self.done { "is back" } else { "is returning; see `roostctl collection dropped`" };
         format!("collection {} (id {}) {state}\nnot restored: {}", self.name, self.id, self.not_restored.join(", "))

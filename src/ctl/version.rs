@@ -1,38 +1,39 @@
-//! `roostctl version`: its own version, and those of the members.
+//! `roostctl version`: prints the versions of `roostctl` and of each member.
 
 use serde::Serialize;
 
-use super::exit::{Failure, one_line};
+use super::exit::{CtlError, one_line};
 use super::output::{Report, table};
 use super::{BUILD, Context};
 use roost_core::pb::admin::ClusterStatusRequest;
 
-pub const JSON: &str = "\
+pub const JSON_HELP: &str = "\
 If no node answers, the command shows its own version and then fails. --version asks no node.
 JSON: {\"roostctl\", \"nodes\": [{\"id\", \"version\": or null}]}";
 
 #[derive(Debug, Serialize)]
 struct Versions<'a> {
     roostctl: &'static str,
-    nodes: &'a [Node],
+    nodes: &'a [NodeVersion],
 }
 
 #[derive(Debug, Serialize)]
-struct Node {
+struct NodeVersion {
     id: u64,
     version: Option<String>,
 }
 
-pub async fn run(context: &Context) -> Result<(), Failure> {
-    let nodes = nodes(context).await;
-    context.output.print(&Versions { roostctl: BUILD, nodes: nodes.as_deref().unwrap_or_default() })?;
+pub async fn run(ctx: &Context) -> Result<(), CtlError> {
+    let nodes = fetch_versions(ctx).await;
+    ctx.output.print(&Versions { roostctl: BUILD, nodes: nodes.as_deref().unwrap_or_default() })?;
     nodes.map(drop)
 }
 
-async fn nodes(context: &Context) -> Result<Vec<Node>, Failure> {
-    let session = context.dialer.any().await?;
-    let found = session.call(ClusterStatusRequest {}, async |mut api, it| api.cluster_status(it).await).await?;
-    let nodes = found.reports.into_iter().map(|report| Node {
+async fn fetch_versions(ctx: &Context) -> Result<Vec<NodeVersion>, CtlError> {
+    let session = ctx.dialer.any_node().await?;
+    let response =
+        session.call_admin(ClusterStatusRequest {}, async |mut api, req| api.cluster_status(req).await).await?;
+    let nodes = response.reports.into_iter().map(|report| NodeVersion {
         id: report.member.unwrap_or_default().id,
         version: report.status.map(|status| status.version),
     });
@@ -41,9 +42,10 @@ async fn nodes(context: &Context) -> Result<Vec<Node>, Failure> {
 
 impl Report for Versions<'_> {
     fn table(&self) -> String {
-        let own = vec!["roostctl".to_owned(), self.roostctl.to_owned()];
-        let row =
-            |node: &Node| vec![format!("node {}", node.id), one_line(node.version.as_deref().unwrap_or("no answer"))];
-        table(&["PROGRAM", "VERSION"], [own].into_iter().chain(self.nodes.iter().map(row)))
+        let ctl_row = vec!["roostctl".to_owned(), self.roostctl.to_owned()];
+        let row = |node: &NodeVersion| {
+            vec![format!("node {}", node.id), one_line(node.version.as_deref().unwrap_or("no answer"))]
+        };
+        table(&["PROGRAM", "VERSION"], [ctl_row].into_iter().chain(self.nodes.iter().map(row)))
     }
 }

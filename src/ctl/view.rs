@@ -1,5 +1,4 @@
-//! Members and alarms as programs see them in JSON: names instead of numbers, `null` for unknown values,
-//! hashes in hex.
+//! The JSON and table views of members and alarms. Enums appear as names, unknown values as `null`, and hashes in hex.
 
 use std::fmt::Write;
 
@@ -24,7 +23,7 @@ impl From<admin::Member> for MemberView {
     fn from(member: admin::Member) -> Self {
         MemberView {
             id: member.id,
-            role: role(member.role()),
+            role: role_name(member.role()),
             name: Some(member.name).filter(|name| !name.is_empty()),
             address: member.address.unwrap_or_default(),
             incarnation: member.incarnation,
@@ -47,11 +46,11 @@ impl From<admin::Alarm> for AlarmView {
     }
 }
 
-pub fn views<P, V: From<P>>(items: Vec<P>) -> Vec<V> {
+pub fn to_views<P, V: From<P>>(items: Vec<P>) -> Vec<V> {
     items.into_iter().map(V::from).collect()
 }
 
-pub fn role(role: admin::Role) -> &'static str {
+pub fn role_name(role: admin::Role) -> &'static str {
     match role {
         admin::Role::Unspecified => "unknown",
         admin::Role::Voter => "voter",
@@ -59,7 +58,7 @@ pub fn role(role: admin::Role) -> &'static str {
     }
 }
 
-pub fn node_state(state: admin::NodeState) -> &'static str {
+pub fn state_name(state: admin::NodeState) -> &'static str {
     match state {
         admin::NodeState::Unspecified => "unknown",
         admin::NodeState::Uninitialized => "uninitialized",

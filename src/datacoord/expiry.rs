@@ -1,17 +1,17 @@
-//! The lifetime of rows. Planning and requests to data nodes share this rule.
+//! Resolves a collection's row TTL, for both compaction planning and requests to data nodes.
 
 use std::io;
 
-use roost_core::config::Compaction;
+use roost_core::config::CompactionConfig;
 use roost_core::pb::store;
 use roost_core::state::{View, worker};
 
-/// Returns `None` or 0 if rows never expire, or if a field says when.
-pub(crate) fn ttl_ms(view: &View<'_>, row: &store::Collection, settings: &Compaction) -> io::Result<Option<u64>> {
+/// Returns `None` or 0 if rows never expire, or if a TTL field sets the expiry per row.
+pub(crate) fn ttl_ms(view: &View<'_>, row: &store::Collection, settings: &CompactionConfig) -> io::Result<Option<u64>> {
     Ok(match row.ttl_seconds() {
         Some(seconds) => seconds.parse::<u64>().ok().map(|seconds| seconds.saturating_mul(1000)),
         None if row.ttl_field().is_some() => None,
-        None if settings.default_ttl_is_of_2_6 && worker::knows_3(view.as_ref())? => None,
+        None if settings.ttl_from_milvus_2_6 && worker::has_milvus3(view.as_ref())? => None,
         None => Some(settings.default_ttl_ms).filter(|ttl_ms| *ttl_ms > 0),
     })
 }
@@ -25,12 +25,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_yields_to_properties_and_milvus_key_ends_with_3_0() {
+    fn properties_override_the_default_and_the_2_6_default_is_ignored_on_3_0() {
         let tables = MemTables::default();
         let mut txn = Txn::new(&tables);
         let of = |txn: &Txn<'_>, key: &str, value: &str, default_ttl_is_of_2_6| {
             let properties = vec![store::Property { key: key.into(), value: value.into() }];
-            let settings = Compaction { default_ttl_ms: 60_000, default_ttl_is_of_2_6, ..Compaction::default() };
+            let settings = CompactionConfig {
+                default_ttl_ms: 60_000,
+                ttl_from_milvus_2_6: default_ttl_is_of_2_6,
+                ..CompactionConfig::default()
+            };
             ttl_ms(&View::new(txn), &store::Collection { properties, ..Default::default() }, &settings).unwrap()
         };
         assert_eq!(of(&txn, "other", "", true), Some(60_000));

@@ -1,4 +1,4 @@
-//! What the checks of DataCoord find. The text of a finding is its sentence in `roostctl health`.
+//! Findings of DataCoord's health checks. Their `Display` text is what `roostctl health` prints.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use crate::operator::task_name;
 use crate::segments::RejectedSave;
 
 #[derive(Clone, Debug)]
-pub enum Finding {
+pub enum DataCoordFinding {
     StorageV3 {
         segment: i64,
         collection_id: i64,
@@ -21,33 +21,33 @@ pub enum Finding {
     },
     SaveRejected(RejectedSave),
     Store(StoreFault),
-    /// The text says how many, and which.
+    /// Recorded files are missing from the object store. The text says how many, and which.
     FilesMissing(String),
-    /// `objection` says what must change before a release. `is_reviewed`: a dry run has ended since the hold.
-    GarbageHeld {
+    /// GC is on hold. `blocker` must be resolved before a release. `is_reviewed`: a dry run has finished since.
+    GcHeld {
         reason: String,
-        objection: Option<String>,
+        blocker: Option<String>,
         is_reviewed: bool,
     },
-    GarbageRunFailed {
+    GcRunFailed {
         run: i64,
         error: String,
         ended_ms: u64,
     },
-    /// Tasks that are tried again. There is one failure for each of them.
-    TasksFail {
+    /// Tasks that keep being retried, with one failure record each.
+    TasksFailing {
         collection: String,
         failures: Vec<TaskFailure>,
     },
-    /// The oldest work of a collection that has waited or run for too long. `what` names it.
-    WorkLate {
+    /// A collection's oldest work that has been queued or running for too long.
+    WorkOverdue {
         collection_id: i64,
         collection: String,
-        what: String,
+        description: String,
         age_ms: u64,
         cause: String,
     },
-    /// A build that is not tried again.
+    /// An index build that has failed permanently.
     IndexFailed {
         collection_id: i64,
         collection: String,
@@ -55,20 +55,20 @@ pub enum Finding {
         index: String,
         reason: String,
     },
-    ImportFails {
+    ImportFailing {
         job: i64,
         reason: String,
     },
-    /// Imports may read any folder of the leader.
-    OpenImportFolders(String),
-    /// `reason` is that of one of the nodes.
-    FileResourcesFail {
+    /// Imports may list any directory on the leader's host.
+    UnrestrictedImportDirs(String),
+    /// `reason` is the error of one of the failing nodes.
+    ResourceSyncFailing {
         nodes: usize,
         reason: String,
     },
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for DataCoordFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::StorageV3 { segment, collection_id } => write!(
@@ -82,12 +82,12 @@ impl fmt::Display for Finding {
             }
             Self::SaveRejected(save) => save.fmt(f),
             Self::Store(fault) => fault.fmt(f),
-            Self::FilesMissing(which) => write!(f, "the object store lacks recorded files: {which}"),
-            Self::GarbageHeld { reason, objection, is_reviewed } => {
+            Self::FilesMissing(detail) => write!(f, "the object store lacks recorded files: {detail}"),
+            Self::GcHeld { reason, blocker, is_reviewed } => {
                 f.write_str("garbage collection is held back because ")?;
-                match objection {
-                    Some(objection) if objection.starts_with(reason) => f.write_str(objection),
-                    Some(objection) => write!(f, "{reason}: {objection}"),
+                match blocker {
+                    Some(blocker) if blocker.starts_with(reason) => f.write_str(blocker),
+                    Some(blocker) => write!(f, "{reason}: {blocker}"),
                     None if *is_reviewed => write!(f, "{reason}: `roostctl gc release` allows deletions"),
                     None => {
                         write!(
@@ -97,10 +97,10 @@ impl fmt::Display for Finding {
                     }
                 }
             }
-            Self::GarbageRunFailed { run, error, .. } => {
+            Self::GcRunFailed { run, error, .. } => {
                 write!(f, "run {run} of garbage collection has failed: {error} (`roostctl gc run` tries again)")
             }
-            Self::TasksFail { collection, failures } => {
+            Self::TasksFailing { collection, failures } => {
                 write!(f, "collection {collection}: ")?;
                 if failures.len() > 1 {
                     write!(f, "at least {} tasks of segments fail; ", failures.len())?;
@@ -108,15 +108,15 @@ impl fmt::Display for Finding {
                 let Some(worst) = failures.iter().max_by_key(|failure| failure.count) else { return Ok(()) };
                 write!(f, "the {} of segment {} {worst}", task_name(worst), worst.segment_id)
             }
-            Self::WorkLate { collection, what, age_ms, cause, .. } => {
-                write!(f, "collection {collection}: {what} is unfinished after {} s: {cause}", age_ms / 1000)
+            Self::WorkOverdue { collection, description, age_ms, cause, .. } => {
+                write!(f, "collection {collection}: {description} is unfinished after {} s: {cause}", age_ms / 1000)
             }
             Self::IndexFailed { collection, index, reason, .. } => {
                 write!(f, "collection {collection}: index {index} has failed for segment {reason}")
             }
-            Self::ImportFails { job, reason } => write!(f, "import job {job}: {reason}"),
-            Self::OpenImportFolders(sentence) => f.write_str(sentence),
-            Self::FileResourcesFail { nodes, reason } => write!(f, "nodes lack file resources ({nodes}): {reason}"),
+            Self::ImportFailing { job, reason } => write!(f, "import job {job}: {reason}"),
+            Self::UnrestrictedImportDirs(message) => f.write_str(message),
+            Self::ResourceSyncFailing { nodes, reason } => write!(f, "nodes lack file resources ({nodes}): {reason}"),
         }
     }
 }

@@ -1,23 +1,23 @@
-//! DataCoord manages the segments of collections with their files, the checkpoints of vchannels, and indexes.
+//! DataCoord manages segments and their files, vchannel checkpoints, and indexes.
 //!
 //! - `segments`: segments and vchannels;
-//! - `recovery`: which segments and log positions make up a collection;
-//! - `flush`: flushes; `statistics`: numbers of rows, and sizes;
-//! - `index`: the definitions of indexes, and their progress;
-//! - `task`: the tasks of data nodes; `data_nodes`: the nodes that run tasks and imports;
-//! - `compaction`: merges of segments; `import`: bulk imports; `gc`: the deletion of unused files;
-//! - `loops`: the leader's tasks for all of these; `shared`: what they share during a term;
+//! - `recovery`: which segments and WAL positions make up a collection;
+//! - `flush`: flushes; `statistics`: row counts and sizes;
+//! - `index`: index definitions and build progress;
+//! - `task`: data node tasks; `data_nodes`: the nodes that run tasks and imports;
+//! - `compaction`: segment compaction; `import`: bulk imports; `gc`: deletion of unused files;
+//! - `loops`: the leader's background loops for all of these; `context`: the resources they share during a term;
 //! - `file_resources`: the files that analyzers read;
-//! - `restored`: prepares Milvus' logs after a restore;
-//! - `undrop`: dropped collections that can be brought back;
-//! - `collection_snapshot`: snapshots of collections, and their restores;
-//! - `backup`: backups of the whole state, whose files garbage collection keeps;
-//! - `operator`: the operators' API; `finding`: what its checks find; `pages`: Milvus' web pages;
+//! - `restore`: prepares Milvus' WALs after a restore;
+//! - `undrop`: recovery of dropped collections;
+//! - `collection_snapshot`: creating and restoring collection snapshots;
+//! - `operator`: the operator API; `finding`: health check results; `web_ui`: data for Milvus' web UI;
 //! - `usage`: counts for metrics and operators.
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 mod collection_snapshot;
 mod compaction;
+mod context;
 mod data_nodes;
 mod expiry;
 mod file_resources;
@@ -29,91 +29,90 @@ mod index;
 mod limits;
 mod loops;
 mod operator;
-mod pages;
 pub mod recovery;
-mod restored;
+mod restore;
 pub mod segments;
 mod service;
-mod shared;
 pub mod statistics;
 mod task;
 mod undrop;
 pub mod usage;
+mod web_ui;
 
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
-use roost_core::admin::operations::Operations;
+use roost_core::admin::system_info::SystemInfo;
 use roost_core::client::data::collection_snapshots_server::CollectionSnapshotsServer;
 use roost_core::client::data::data_server::DataServer;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::leader::clock::GuardedClock;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::method_table::MethodTable;
-use roost_core::config::{Config, LiveConfig, ObjectStorage};
+use roost_core::config::{Config, LiveConfig, ObjectStoreConfig};
 use roost_core::pb::data::data_coord_server::DataCoordServer;
 use roost_core::process::series::RequestCounts;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::rpc::component::{Component, limited};
-use roost_core::services::Services;
-use roost_streamingcoord::broadcast::LogWriter;
+use roost_core::services::NodeServices;
+use roost_streamingcoord::broadcast::WalWriter;
 use tonic::service::Routes;
 
-pub use finding::Finding;
+pub use finding::DataCoordFinding;
 use gc::StoreProbe;
-pub use gc::{Heartbeat, StoreFault, TwinWatch, is_orphan};
-pub use index::{builds, definition, index_problems};
-use loops::Loops;
+pub use gc::{CloneDetector, MarkerHeartbeat, StoreFault, is_orphan};
+pub use index::{builds, index_problems, to_index_info};
+use loops::LeaderLoops;
 pub use operator::task_name;
 use operator::{OperatorService, SnapshotService};
-use restored::QuarantineTask;
-pub use restored::RestoreFinding;
+use restore::QuarantineTask;
+pub use restore::RestoreFinding;
 pub use segments::RejectedSave;
 
 /// The DataCoord service. Cheap to clone.
 #[derive(Clone)]
 pub struct DataCoord {
     metastore: Metastore,
-    logs: LogWriter,
-    operations: Arc<Operations>,
+    wal: WalWriter,
+    operations: Arc<SystemInfo>,
     config: LiveConfig,
-    /// The object store of Milvus' nodes. Its `gc_*` may change, so they are read from `config`.
-    storage: Arc<ObjectStorage>,
+    /// The object store of Milvus' nodes. The `gc_*` settings can change at runtime, so read them from `config`.
+    storage: Arc<ObjectStoreConfig>,
     probe: Arc<StoreProbe>,
-    imported_files: Arc<gc::ImportedFiles>,
+    imported_files: Arc<gc::MigratedFilesCheck>,
     quarantine: Arc<QuarantineTask>,
     resources: Arc<file_resources::ResourceSync>,
-    tolerated_imports: Arc<import::Tolerated>,
-    loops: Arc<Loops>,
+    tolerated_imports: Arc<import::ToleratedPath>,
+    loops: Arc<LeaderLoops>,
     rejected_saves: segments::RejectedSaves,
     index_requests: RequestCounts,
-    ages: Arc<task::Ages>,
+    task_ages: Arc<task::TaskAges>,
     clock: Arc<GuardedClock>,
 }
 
 impl DataCoord {
-    pub fn new(services: &Services, config: &Config, logs: LogWriter) -> Self {
+    pub fn new(services: &NodeServices, config: &Config, wal: WalWriter) -> Self {
         let storage = Arc::new(config.object_storage.clone());
-        let loops = Loops::new(services.milvus.clone(), services.config.clone());
+        let loops = LeaderLoops::new(services.milvus.clone(), services.config.clone());
         let index_requests = RequestCounts::default();
         services.metrics.register_unprefixed(|registry| {
             index_requests.register(registry, "milvus_datacoord_index_req_count", "Requests to create an index");
         });
         DataCoord {
             metastore: services.metastore.clone(),
-            logs,
-            operations: services.operations.clone(),
+            wal,
+            operations: services.system_info.clone(),
             config: services.config.clone(),
             probe: StoreProbe::new(services.config.clone()),
-            imported_files: gc::ImportedFiles::new(services.config.clone()),
+            imported_files: gc::MigratedFilesCheck::new(services.config.clone()),
             quarantine: QuarantineTask::new(storage.clone()),
             resources: file_resources::ResourceSync::new(services.milvus.clone()),
             storage,
             tolerated_imports: Arc::default(),
             rejected_saves: Default::default(),
             index_requests,
-            ages: Arc::default(),
+            task_ages: Arc::default(),
             clock: services.clock.clone(),
             loops,
         }
@@ -125,7 +124,7 @@ impl Component for DataCoord {
         &[DataCoord::METHODS, OperatorService::METHODS, SnapshotService::METHODS]
     }
 
-    fn add_to(&self, routes: Routes) -> Routes {
+    fn add_routes(&self, routes: Routes) -> Routes {
         routes
             .add_service(limited!(DataCoordServer<_>, self.clone()))
             .add_service(limited!(DataServer<_>, OperatorService(self.clone())))
@@ -133,23 +132,23 @@ impl Component for DataCoord {
     }
 
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
-        let dropped = undrop::DroppedCollections { config: self.config.clone() };
+        let dropped = undrop::DroppedCollectionTask { config: self.config.clone() };
         let mut tasks = self.loops.leader_tasks();
         tasks.push(self.probe.clone());
         tasks.push(self.imported_files.clone());
         tasks.push(self.quarantine.clone());
         tasks.push(self.resources.clone());
-        tasks.push(Arc::new(segments::Sweeper));
+        tasks.push(Arc::new(segments::SegmentSweeper));
         tasks.push(Arc::new(dropped));
         tasks
     }
 
     fn serve(&self, shutdown: Shutdown) -> BoxFuture<'static, ()> {
-        Box::pin(self.ages.clone().follow(self.metastore.replica().clone(), self.clock.clone(), shutdown))
+        Box::pin(self.task_ages.clone().run(self.metastore.raft().clone(), self.clock.clone(), shutdown))
     }
 
-    fn register(&self, registry: &mut Registry) {
-        self.loops.rounds.register(registry);
+    fn register_metrics(&self, registry: &mut Registry) {
+        self.loops.round_metrics.register(registry);
         self.probe.register(registry);
         self.rejected_saves.register(registry);
     }

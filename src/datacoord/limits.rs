@@ -1,13 +1,13 @@
-//! Limits of the work for data nodes, with their reasons.
+//! Timeouts and limits for data node tasks.
 
 use std::time::Duration;
 
-// Those that several crates share.
+// Limits shared by several crates.
 pub use roost_core::limits::*;
 
-/// Pause of the leader after an error of the log or the tables.
-pub const TASKS_RETRY: Duration = Duration::from_millis(500);
-/// Maximum time for a data node to connect and to answer. Milvus allows ten minutes, because it tries only once.
-pub const DATA_NODE_WAIT: Duration = Duration::from_secs(20);
-/// A task that is tried again counts as failing from this many failures on. A node that leaves causes one.
+/// How long the leader waits after a Raft log or storage error.
+pub const TASK_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Timeout for connecting to a data node and getting its response. Milvus allows ten minutes, as it tries only once.
+pub const DATA_NODE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Number of failures at which a retried task is reported as failing. A node that leaves causes a single failure.
 pub(crate) const TASK_FAILURES_MIN: u32 = 3;

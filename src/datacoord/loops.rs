@@ -1,5 +1,5 @@
-//! The leader's loops for data nodes, tasks, compactions, imports, garbage collection and snapshots. Each is a leader
-//! task of its own, so a panic in one does not restart the others.
+//! The leader's background loops for data nodes, tasks, compactions, imports, garbage collection and snapshots. Each is
+//! a separate leader task, so a panic in one does not restart the others.
 
 use std::sync::{Arc, Weak};
 
@@ -8,51 +8,63 @@ use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::config::LiveConfig;
 use roost_core::nodes::milvus_channel::MilvusCluster;
 
+use crate::context::TermContext;
 use crate::data_nodes::DataNodes;
-use crate::shared::Shared;
 use crate::{collection_snapshot, compaction, gc, import, task};
 
 /// The settings and metrics of the loops.
-pub(crate) struct Loops {
+pub(crate) struct LeaderLoops {
     cluster: MilvusCluster,
     config: LiveConfig,
-    pub(crate) rounds: compaction::RoundMetrics,
-    pub(crate) waiting_deletes: Arc<compaction::WaitingDeletes>,
-    /// Weak, so that the connections to data nodes end with the term's last loop.
-    shared: Mutex<Weak<Shared>>,
+    pub(crate) round_metrics: compaction::RoundMetrics,
+    pub(crate) waiting_deletes: Arc<compaction::DeleteBacklog>,
+    /// Weak, so that the data node connections close when the term's last loop exits.
+    context: Mutex<Weak<TermContext>>,
 }
 
-impl Loops {
+impl LeaderLoops {
     pub(crate) fn new(cluster: MilvusCluster, config: LiveConfig) -> Arc<Self> {
-        let rounds = compaction::RoundMetrics::default();
-        Arc::new(Loops { cluster, config, rounds, waiting_deletes: Arc::default(), shared: Mutex::default() })
+        let round_metrics = compaction::RoundMetrics::default();
+        Arc::new(LeaderLoops {
+            cluster,
+            config,
+            round_metrics,
+            waiting_deletes: Arc::default(),
+            context: Mutex::default(),
+        })
     }
 
     pub(crate) fn leader_tasks(self: &Arc<Self>) -> Vec<Arc<dyn LeaderTask>> {
-        let kinds =
-            [Kind::DataNodes, Kind::Tasks, Kind::Compaction, Kind::Import, Kind::GarbageCollection, Kind::Snapshots];
-        kinds.map(|kind| Arc::new(Loop { all: self.clone(), kind }) as Arc<dyn LeaderTask>).to_vec()
+        let kinds = [
+            LoopKind::DataNodes,
+            LoopKind::Tasks,
+            LoopKind::Compaction,
+            LoopKind::Import,
+            LoopKind::GarbageCollection,
+            LoopKind::Snapshots,
+        ];
+        kinds.map(|kind| Arc::new(LeaderLoop { loops: self.clone(), kind }) as Arc<dyn LeaderTask>).to_vec()
     }
 
-    /// Returns the resources of this leader's term. The first loop that asks makes them.
-    fn shared(&self, leader: &Leader) -> Arc<Shared> {
-        let mut known = self.shared.lock();
-        if let Some(shared) = known.upgrade().filter(|shared| shared.leader.term() == leader.term()) {
-            return shared;
+    /// Returns the context of the leader's current term, creating it on first use.
+    fn context(&self, leader: &Leader) -> Arc<TermContext> {
+        let mut cached = self.context.lock();
+        if let Some(context) = cached.upgrade().filter(|context| context.leader.term() == leader.term()) {
+            return context;
         }
-        let shared = Arc::new(Shared {
+        let context = Arc::new(TermContext {
             leader: leader.clone(),
-            nodes: DataNodes::new(leader.replica().clone(), self.cluster.clone()),
+            nodes: DataNodes::new(leader.raft().clone(), self.cluster.clone()),
             cluster: self.cluster.clone(),
             config: self.config.clone(),
         });
-        *known = Arc::downgrade(&shared);
-        shared
+        *cached = Arc::downgrade(&context);
+        context
     }
 }
 
 #[derive(Clone, Copy)]
-enum Kind {
+enum LoopKind {
     DataNodes,
     Tasks,
     Compaction,
@@ -61,52 +73,52 @@ enum Kind {
     Snapshots,
 }
 
-struct Loop {
-    all: Arc<Loops>,
-    kind: Kind,
+struct LeaderLoop {
+    loops: Arc<LeaderLoops>,
+    kind: LoopKind,
 }
 
 #[tonic::async_trait]
-impl LeaderTask for Loop {
+impl LeaderTask for LeaderLoop {
     fn name(&self) -> &'static str {
         match self.kind {
-            Kind::DataNodes => "data nodes",
-            Kind::Tasks => "tasks",
-            Kind::Compaction => "compaction",
-            Kind::Import => "import",
-            Kind::GarbageCollection => "garbage collection",
-            Kind::Snapshots => "collection snapshots",
+            LoopKind::DataNodes => "data nodes",
+            LoopKind::Tasks => "tasks",
+            LoopKind::Compaction => "compaction",
+            LoopKind::Import => "import",
+            LoopKind::GarbageCollection => "garbage collection",
+            LoopKind::Snapshots => "collection snapshots",
         }
     }
 
     async fn run(&self, leader: &Leader) {
-        let shared = self.all.shared(leader);
+        let ctx = self.loops.context(leader);
         match self.kind {
-            Kind::DataNodes => shared.nodes.run().await,
-            Kind::Tasks => task::run(&shared).await,
-            Kind::Compaction => {
-                compaction::run(&shared, self.all.rounds.clone(), self.all.waiting_deletes.clone()).await
+            LoopKind::DataNodes => ctx.nodes.run().await,
+            LoopKind::Tasks => task::run(&ctx).await,
+            LoopKind::Compaction => {
+                compaction::run(&ctx, self.loops.round_metrics.clone(), self.loops.waiting_deletes.clone()).await
             }
-            Kind::Import => import::run(&shared).await,
-            Kind::GarbageCollection => gc::run(&shared).await,
-            Kind::Snapshots => collection_snapshot::run(&shared).await,
+            LoopKind::Import => import::run(&ctx).await,
+            LoopKind::GarbageCollection => gc::run(&ctx).await,
+            LoopKind::Snapshots => collection_snapshot::run(&ctx).await,
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use roost_core::testing::SoloReplica;
+    use roost_core::testing::SoloRaftNode;
 
     use super::*;
 
     #[test]
     fn the_loops_of_one_term_share_their_data_nodes_until_the_last_has_ended() {
-        let replica = SoloReplica::new();
-        let loops = Loops::new("by-dev".into(), LiveConfig::default());
-        let first = loops.shared(&replica.leader(1));
-        assert!(Arc::ptr_eq(&first.nodes, &loops.shared(&replica.leader(1)).nodes));
-        let second = loops.shared(&replica.leader(2));
+        let raft = SoloRaftNode::new();
+        let loops = LeaderLoops::new("by-dev".into(), LiveConfig::default());
+        let first = loops.context(&raft.leader(1));
+        assert!(Arc::ptr_eq(&first.nodes, &loops.context(&raft.leader(1)).nodes));
+        let second = loops.context(&raft.leader(2));
         assert!(!Arc::ptr_eq(&first.nodes, &second.nodes));
         let nodes = Arc::downgrade(&second.nodes);
         drop(second);

@@ -1,80 +1,80 @@
 //! The DataCoord service on the internal listener, for Milvus' own processes.
 
-use roost_core::cluster::method_table::{Api, MethodTable, Row};
+use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_core::pb::{common, data, index, internal, milvus};
-use roost_core::rpc::handler::{handlers, not_served};
+use roost_core::rpc::handler::{handlers, unsupported};
 
 use super::DataCoord;
 
 impl DataCoord {
-    /// Even reads run on the leader, because they use more state than the log holds. The calls of streaming nodes are
-    /// repeatable: these nodes end their process on any answer that is neither a success nor a request to retry.
+    /// Even reads run on the leader, because they use state that is not replicated. The RPCs of streaming nodes are
+    /// safe to retry, because these nodes exit on any response other than a success or a retryable error.
     pub const METHODS: MethodTable = MethodTable {
         service: "milvus.proto.data.DataCoord",
-        api: Api::Internal,
-        rows: &[
-            Row::log("Flush").unaudited().patient(),
-            Row::log("FlushAll").patient(),
-            Row::log("AllocSegment").unaudited().repeatable(),
-            Row::log("AssignSegmentID").unaudited(),
-            Row::log("GetSegmentInfo").unaudited().repeatable(),
-            Row::log("GetSegmentStates").unaudited(),
-            Row::log("GetInsertBinlogPaths").unaudited(),
-            Row::log("GetCollectionStatistics").unaudited(),
-            Row::log("GetPartitionStatistics").unaudited(),
-            Row::log("GetSegmentInfoChannel").unaudited(),
-            Row::log("SaveBinlogPaths").unaudited().repeatable(),
-            Row::log("GetRecoveryInfo").unaudited(),
-            Row::log("GetRecoveryInfoV2").unaudited(),
-            Row::log("GetChannelRecoveryInfo").unaudited().repeatable(),
-            Row::log("GetFlushedSegments").unaudited(),
-            Row::log("GetSegmentsByStates").unaudited(),
-            Row::log("GetFlushAllState").unaudited(),
-            Row::log("ShowConfigurations").unaudited(),
-            Row::log("GetMetrics").unaudited(),
-            Row::log("ManualCompaction"),
-            Row::log("GetCompactionState").unaudited(),
-            Row::log("GetCompactionStateWithPlans").unaudited(),
-            Row::log("WatchChannels").unaudited(),
-            Row::log("GetFlushState").unaudited(),
-            Row::log("DropVirtualChannel").unaudited().repeatable(),
-            Row::log("SetSegmentState"),
-            Row::log("UpdateSegmentStatistics").unaudited(),
-            Row::log("UpdateChannelCheckpoint").unaudited().repeatable(),
-            Row::log("MarkSegmentsDropped"),
-            Row::log("BroadcastAlteredCollection"),
-            Row::log("CheckHealth").unaudited(),
-            Row::log("CreateIndex"),
-            Row::log("AlterIndex"),
-            Row::log("GetIndexState").unaudited(),
-            Row::log("GetSegmentIndexState").unaudited(),
-            Row::log("GetIndexInfos").unaudited(),
-            Row::log("DropIndex"),
-            Row::log("DescribeIndex").unaudited(),
-            Row::log("GetIndexStatistics").unaudited(),
-            Row::log("GetIndexBuildProgress").unaudited(),
-            Row::log("ListIndexes").unaudited(),
-            Row::log("GcConfirm").unaudited(),
-            Row::log("ReportDataNodeTtMsgs").unaudited(),
-            Row::log("GcControl").operator(),
-            Row::log("CreateSnapshot"),
-            Row::log("DropSnapshot"),
-            Row::log("ListSnapshots").unaudited(),
-            Row::log("DescribeSnapshot").unaudited(),
-            Row::log("RestoreSnapshot"),
-            Row::log("GetRestoreSnapshotState").unaudited(),
-            Row::log("ListRestoreSnapshotJobs").unaudited(),
-            Row::log("PinSnapshotData"),
-            Row::log("UnpinSnapshotData"),
-            Row::log("ImportV2"),
-            Row::log("GetImportProgress").unaudited(),
-            Row::log("ListImports").unaudited(),
-            Row::log("CommitImport").patient(),
-            Row::log("AbortImport"),
-            Row::log("HandleCommitVchannel").unaudited().repeatable(),
-            Row::log("AddFileResource"),
-            Row::log("RemoveFileResource"),
-            Row::log("ListFileResources").unaudited(),
+        api: ApiKind::Internal,
+        methods: &[
+            MethodSpec::write("Flush").unaudited().long_timeout(),
+            MethodSpec::write("FlushAll").long_timeout(),
+            MethodSpec::write("AllocSegment").unaudited().idempotent(),
+            MethodSpec::write("AssignSegmentID").unaudited(),
+            MethodSpec::write("GetSegmentInfo").unaudited().idempotent(),
+            MethodSpec::write("GetSegmentStates").unaudited(),
+            MethodSpec::write("GetInsertBinlogPaths").unaudited(),
+            MethodSpec::write("GetCollectionStatistics").unaudited(),
+            MethodSpec::write("GetPartitionStatistics").unaudited(),
+            MethodSpec::write("GetSegmentInfoChannel").unaudited(),
+            MethodSpec::write("SaveBinlogPaths").unaudited().idempotent(),
+            MethodSpec::write("GetRecoveryInfo").unaudited(),
+            MethodSpec::write("GetRecoveryInfoV2").unaudited(),
+            MethodSpec::write("GetChannelRecoveryInfo").unaudited().idempotent(),
+            MethodSpec::write("GetFlushedSegments").unaudited(),
+            MethodSpec::write("GetSegmentsByStates").unaudited(),
+            MethodSpec::write("GetFlushAllState").unaudited(),
+            MethodSpec::write("ShowConfigurations").unaudited(),
+            MethodSpec::write("GetMetrics").unaudited(),
+            MethodSpec::write("ManualCompaction"),
+            MethodSpec::write("GetCompactionState").unaudited(),
+            MethodSpec::write("GetCompactionStateWithPlans").unaudited(),
+            MethodSpec::write("WatchChannels").unaudited(),
+            MethodSpec::write("GetFlushState").unaudited(),
+            MethodSpec::write("DropVirtualChannel").unaudited().idempotent(),
+            MethodSpec::write("SetSegmentState"),
+            MethodSpec::write("UpdateSegmentStatistics").unaudited(),
+            MethodSpec::write("UpdateChannelCheckpoint").unaudited().idempotent(),
+            MethodSpec::write("MarkSegmentsDropped"),
+            MethodSpec::write("BroadcastAlteredCollection"),
+            MethodSpec::write("CheckHealth").unaudited(),
+            MethodSpec::write("CreateIndex"),
+            MethodSpec::write("AlterIndex"),
+            MethodSpec::write("GetIndexState").unaudited(),
+            MethodSpec::write("GetSegmentIndexState").unaudited(),
+            MethodSpec::write("GetIndexInfos").unaudited(),
+            MethodSpec::write("DropIndex"),
+            MethodSpec::write("DescribeIndex").unaudited(),
+            MethodSpec::write("GetIndexStatistics").unaudited(),
+            MethodSpec::write("GetIndexBuildProgress").unaudited(),
+            MethodSpec::write("ListIndexes").unaudited(),
+            MethodSpec::write("GcConfirm").unaudited(),
+            MethodSpec::write("ReportDataNodeTtMsgs").unaudited(),
+            MethodSpec::write("GcControl").operator(),
+            MethodSpec::write("CreateSnapshot"),
+            MethodSpec::write("DropSnapshot"),
+            MethodSpec::write("ListSnapshots").unaudited(),
+            MethodSpec::write("DescribeSnapshot").unaudited(),
+            MethodSpec::write("RestoreSnapshot"),
+            MethodSpec::write("GetRestoreSnapshotState").unaudited(),
+            MethodSpec::write("ListRestoreSnapshotJobs").unaudited(),
+            MethodSpec::write("PinSnapshotData"),
+            MethodSpec::write("UnpinSnapshotData"),
+            MethodSpec::write("ImportV2"),
+            MethodSpec::write("GetImportProgress").unaudited(),
+            MethodSpec::write("ListImports").unaudited(),
+            MethodSpec::write("CommitImport").long_timeout(),
+            MethodSpec::write("AbortImport"),
+            MethodSpec::write("HandleCommitVchannel").unaudited().idempotent(),
+            MethodSpec::write("AddFileResource"),
+            MethodSpec::write("RemoveFileResource"),
+            MethodSpec::write("ListFileResources").unaudited(),
         ],
     };
 }
@@ -82,120 +82,120 @@ impl DataCoord {
 #[tonic::async_trait]
 impl data::data_coord_server::DataCoord for DataCoord {
     handlers! {
-        flush(data::FlushRequest) -> data::FlushResponse = |this, asked| this.flush_collection(asked);
-        flush_all(data::FlushAllRequest) -> data::FlushAllResponse = |this, asked| this.flush_logs(asked);
+        flush(data::FlushRequest) -> data::FlushResponse = |this, request| this.flush_collection(request);
+        flush_all(data::FlushAllRequest) -> data::FlushAllResponse = |this, request| this.flush_all_wals(request);
         alloc_segment(data::AllocSegmentRequest) -> data::AllocSegmentResponse =
-            |this, asked| this.alloc_segment(asked);
+            |this, request| this.alloc_segment(request);
         assign_segment_id(data::AssignSegmentIdRequest) -> data::AssignSegmentIdResponse =
             |this, _| this.assign_segment_id();
         get_segment_info(data::GetSegmentInfoRequest) -> data::GetSegmentInfoResponse =
-            |this, asked| this.get_segment_info(asked);
+            |this, request| this.get_segment_info(request);
         get_segment_states(data::GetSegmentStatesRequest) -> data::GetSegmentStatesResponse =
-            |this, asked| this.get_segment_states(asked);
+            |this, request| this.get_segment_states(request);
         get_insert_binlog_paths(data::GetInsertBinlogPathsRequest) -> data::GetInsertBinlogPathsResponse =
-            |_, _| not_served("GetInsertBinlogPaths");
+            |_, _| unsupported("GetInsertBinlogPaths");
         get_collection_statistics(data::GetCollectionStatisticsRequest) -> data::GetCollectionStatisticsResponse =
-            |this, asked| this.collection_statistics(asked);
+            |this, request| this.collection_statistics(request);
         get_partition_statistics(data::GetPartitionStatisticsRequest) -> data::GetPartitionStatisticsResponse =
-            |this, asked| this.partition_statistics(asked);
+            |this, request| this.partition_statistics(request);
         get_segment_info_channel(data::GetSegmentInfoChannelRequest) -> milvus::StringResponse =
             |this, _| this.operations.segment_info_channel();
-        save_binlog_paths(data::SaveBinlogPathsRequest) -> common::Status = |this, asked| this.save_binlog_paths(asked);
+        save_binlog_paths(data::SaveBinlogPathsRequest) -> common::Status = |this, request| this.save_binlog_paths(request);
         get_recovery_info(data::GetRecoveryInfoRequest) -> data::GetRecoveryInfoResponse =
-            |this, asked| this.get_recovery_info(asked);
+            |this, request| this.get_recovery_info(request);
         get_recovery_info_v2(data::GetRecoveryInfoRequestV2) -> data::GetRecoveryInfoResponseV2 =
-            |this, asked| this.get_recovery_info_v2(asked);
+            |this, request| this.get_recovery_info_v2(request);
         get_channel_recovery_info(data::GetChannelRecoveryInfoRequest) -> data::GetChannelRecoveryInfoResponse =
-            |this, asked| this.get_channel_recovery_info(asked);
+            |this, request| this.get_channel_recovery_info(request);
         get_flushed_segments(data::GetFlushedSegmentsRequest) -> data::GetFlushedSegmentsResponse =
-            |this, asked| this.get_flushed_segments(asked);
+            |this, request| this.get_flushed_segments(request);
         get_segments_by_states(data::GetSegmentsByStatesRequest) -> data::GetSegmentsByStatesResponse =
-            |this, asked| this.get_segments_by_states(asked);
+            |this, request| this.get_segments_by_states(request);
         get_flush_all_state(milvus::GetFlushAllStateRequest) -> milvus::GetFlushAllStateResponse =
-            |this, asked| this.get_flush_all_state(asked);
+            |this, request| this.get_flush_all_state(request);
         show_configurations(internal::ShowConfigurationsRequest) -> internal::ShowConfigurationsResponse =
-            |this, asked| this.operations.configurations(asked);
+            |this, request| this.operations.show_configurations(request);
         get_metrics(milvus::GetMetricsRequest) -> milvus::GetMetricsResponse =
-            |this, asked| this.metrics(asked);
+            |this, request| this.metrics(request);
         manual_compaction(milvus::ManualCompactionRequest) -> milvus::ManualCompactionResponse =
-            |this, asked| this.compact(asked);
+            |this, request| this.compact(request);
         get_compaction_state(milvus::GetCompactionStateRequest) -> milvus::GetCompactionStateResponse =
-            |this, asked| this.compaction_state(asked);
+            |this, request| this.compaction_state(request);
         get_compaction_state_with_plans(milvus::GetCompactionPlansRequest) -> milvus::GetCompactionPlansResponse =
-            |this, asked| this.compaction_plans(asked);
+            |this, request| this.compaction_plans(request);
         watch_channels(data::WatchChannelsRequest) -> data::WatchChannelsResponse =
-            |this, asked| this.watch_channels(asked);
+            |this, request| this.watch_channels(request);
         get_flush_state(data::GetFlushStateRequest) -> milvus::GetFlushStateResponse =
-            |this, asked| this.get_flush_state(asked);
+            |this, request| this.get_flush_state(request);
         drop_virtual_channel(data::DropVirtualChannelRequest) -> data::DropVirtualChannelResponse =
-            |this, asked| this.drop_virtual_channel(asked);
+            |this, request| this.drop_virtual_channel(request);
         set_segment_state(data::SetSegmentStateRequest) -> data::SetSegmentStateResponse =
-            |this, asked| this.set_segment_state(asked);
+            |this, request| this.set_segment_state(request);
         update_segment_statistics(data::UpdateSegmentStatisticsRequest) -> common::Status =
             |_, _| std::future::ready(Ok(()));
         update_channel_checkpoint(data::UpdateChannelCheckpointRequest) -> common::Status =
-            |this, asked| this.update_channel_checkpoint(asked);
+            |this, request| this.update_channel_checkpoint(request);
         mark_segments_dropped(data::MarkSegmentsDroppedRequest) -> common::Status =
-            |this, asked| this.mark_segments_dropped(asked);
+            |this, request| this.mark_segments_dropped(request);
         broadcast_altered_collection(data::AlterCollectionRequest) -> common::Status =
             |_, _| std::future::ready(Ok(()));
         check_health(milvus::CheckHealthRequest) -> milvus::CheckHealthResponse =
-            |this, asked| this.health(asked);
-        create_index(index::CreateIndexRequest) -> common::Status = |this, asked| this.create_index_by_id(asked);
-        alter_index(index::AlterIndexRequest) -> common::Status = |this, asked| this.alter_index_by_id(asked);
+            |this, request| this.health(request);
+        create_index(index::CreateIndexRequest) -> common::Status = |this, request| this.create_index_by_id(request);
+        alter_index(index::AlterIndexRequest) -> common::Status = |this, request| this.alter_index_by_id(request);
         get_index_state(index::GetIndexStateRequest) -> index::GetIndexStateResponse =
-            |this, asked| this.index_state_by_id(asked);
+            |this, request| this.index_state_by_id(request);
         get_segment_index_state(index::GetSegmentIndexStateRequest) -> index::GetSegmentIndexStateResponse =
-            |this, asked| this.segment_index_state(asked);
+            |this, request| this.segment_index_state(request);
         get_index_infos(index::GetIndexInfoRequest) -> index::GetIndexInfoResponse =
-            |this, asked| this.index_infos(asked);
-        drop_index(index::DropIndexRequest) -> common::Status = |this, asked| this.drop_index_by_id(asked);
+            |this, request| this.index_infos(request);
+        drop_index(index::DropIndexRequest) -> common::Status = |this, request| this.drop_index_by_id(request);
         describe_index(index::DescribeIndexRequest) -> index::DescribeIndexResponse =
-            |this, asked| this.describe_index_by_id(asked);
+            |this, request| this.describe_index_by_id(request);
         get_index_statistics(index::GetIndexStatisticsRequest) -> index::GetIndexStatisticsResponse =
-            |this, asked| this.index_statistics_by_id(asked);
+            |this, request| this.index_statistics_by_id(request);
         get_index_build_progress(index::GetIndexBuildProgressRequest) -> index::GetIndexBuildProgressResponse =
-            |this, asked| this.index_progress_by_id(asked);
+            |this, request| this.index_progress_by_id(request);
         list_indexes(index::ListIndexesRequest) -> index::ListIndexesResponse =
-            |this, asked| this.list_indexes(asked);
-        gc_confirm(data::GcConfirmRequest) -> data::GcConfirmResponse = |this, asked| this.gc_confirm(asked);
+            |this, request| this.list_indexes(request);
+        gc_confirm(data::GcConfirmRequest) -> data::GcConfirmResponse = |this, request| this.gc_confirm(request);
         report_data_node_tt_msgs(data::ReportDataNodeTtMsgsRequest) -> common::Status =
             |_, _| std::future::ready(Ok(()));
-        gc_control(data::GcControlRequest) -> common::Status = |this, asked| this.gc_control(asked);
+        gc_control(data::GcControlRequest) -> common::Status = |this, request| this.gc_control(request);
         create_snapshot(data::CreateSnapshotRequest) -> common::Status =
-            |this, asked| this.create_snapshot_by_id(asked);
+            |this, request| this.create_snapshot_by_id(request);
         drop_snapshot(data::DropSnapshotRequest) -> common::Status =
-            |this, asked| this.drop_snapshot_by_id(asked);
+            |this, request| this.drop_snapshot_by_id(request);
         list_snapshots(data::ListSnapshotsRequest) -> data::ListSnapshotsResponse =
-            |this, asked| this.list_snapshots_by_id(asked);
+            |this, request| this.list_snapshots_by_id(request);
         describe_snapshot(data::DescribeSnapshotRequest) -> data::DescribeSnapshotResponse =
-            |this, asked| this.describe_snapshot_by_id(asked);
+            |this, request| this.describe_snapshot_by_id(request);
         restore_snapshot(data::RestoreSnapshotRequest) -> data::RestoreSnapshotResponse =
-            |this, asked| this.restore_snapshot_by_id(asked);
+            |this, request| this.restore_snapshot_by_id(request);
         get_restore_snapshot_state(data::GetRestoreSnapshotStateRequest) -> data::GetRestoreSnapshotStateResponse =
-            |this, asked| this.restore_state_by_id(asked);
+            |this, request| this.restore_state_by_id(request);
         list_restore_snapshot_jobs(data::ListRestoreSnapshotJobsRequest) -> data::ListRestoreSnapshotJobsResponse =
-            |this, asked| this.restore_jobs_by_id(asked);
+            |this, request| this.restore_jobs_by_id(request);
         pin_snapshot_data(data::PinSnapshotDataRequest) -> data::PinSnapshotDataResponse =
-            |this, asked| this.pin_snapshot_by_id(asked);
+            |this, request| this.pin_snapshot_by_id(request);
         unpin_snapshot_data(data::UnpinSnapshotDataRequest) -> common::Status =
-            |this, asked| this.unpin_snapshot_by_id(asked);
+            |this, request| this.unpin_snapshot_by_id(request);
         import_v2(internal::ImportRequestInternal) -> internal::ImportResponse =
-            |this, asked| this.import(asked);
+            |this, request| this.import(request);
         get_import_progress(internal::GetImportProgressRequest) -> internal::GetImportProgressResponse =
-            |this, asked| this.import_progress(asked);
+            |this, request| this.import_progress(request);
         list_imports(internal::ListImportsRequestInternal) -> internal::ListImportsResponse =
-            |this, asked| this.list_imports(asked);
+            |this, request| this.list_imports(request);
         commit_import(data::CommitImportRequest) -> common::Status =
-            |this, asked| this.commit_import(&asked.call, asked.message.job_id);
+            |this, request| this.commit_import(&request.call, request.message.job_id);
         abort_import(data::AbortImportRequest) -> common::Status =
-            |this, asked| this.roll_back_import(&asked.call, asked.message.job_id);
-        handle_commit_vchannel(data::HandleCommitVchannelRequest) -> common::Status = |this, _| this.commit_was_read();
+            |this, request| this.roll_back_import(&request.call, request.message.job_id);
+        handle_commit_vchannel(data::HandleCommitVchannelRequest) -> common::Status = |this, _| this.ack_import_commit();
         add_file_resource(milvus::AddFileResourceRequest) -> common::Status =
-            |_, _| not_served::<()>("AddFileResource");
+            |_, _| unsupported::<()>("AddFileResource");
         remove_file_resource(milvus::RemoveFileResourceRequest) -> common::Status =
-            |_, _| not_served::<()>("RemoveFileResource");
+            |_, _| unsupported::<()>("RemoveFileResource");
         list_file_resources(milvus::ListFileResourcesRequest) -> milvus::ListFileResourcesResponse =
-            |_, _| not_served("ListFileResources");
+            |_, _| unsupported("ListFileResources");
     }
 }

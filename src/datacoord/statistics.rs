@@ -1,4 +1,4 @@
-//! Statistics: numbers of rows for users, sizes for quotas, and the lag of vchannels.
+//! Statistics: row counts for users, sizes for quotas, and vchannel checkpoint lag.
 
 use std::collections::BTreeMap;
 
@@ -14,16 +14,16 @@ use roost_core::state::segment::is_dropped;
 use roost_core::state::{View, physical_ms};
 use serde_json::json;
 
-use super::{DataCoord, Finding};
+use super::{DataCoord, DataCoordFinding};
 
-/// Maximum number of reasons in one answer.
+/// Maximum number of lagging checkpoints that are reported.
 const REASONS_MAX: usize = 16;
 
 fn ok() -> Option<common::Status> {
     Some(common::Status::default())
 }
 
-/// Returns a number of rows in Milvus' format.
+/// Returns a row count in Milvus' statistics format.
 pub fn row_count(rows: i64) -> Vec<KeyValuePair> {
     vec![KeyValuePair { key: "row_count".to_owned(), value: rows.to_string() }]
 }
@@ -32,74 +32,83 @@ impl DataCoord {
     /// Returns 0 rows for an unknown collection.
     pub(super) async fn collection_statistics(
         &self,
-        asked: &CallContext<GetCollectionStatisticsRequest>,
+        request: &CallContext<GetCollectionStatisticsRequest>,
     ) -> Result<GetCollectionStatisticsResponse, CallError> {
-        let view = self.metastore.view(&asked.call).await?;
-        let rows = view.segments().rows(asked.message.collection_id, &[])?;
+        let view = self.metastore.view(&request.call).await?;
+        let rows = view.segments().row_count(request.message.collection_id, &[])?;
         Ok(GetCollectionStatisticsResponse { stats: row_count(rows), status: ok() })
     }
 
     /// Counts the rows of the given partitions, or of all if the list is empty.
     pub(super) async fn partition_statistics(
         &self,
-        asked: &CallContext<GetPartitionStatisticsRequest>,
+        request: &CallContext<GetPartitionStatisticsRequest>,
     ) -> Result<GetPartitionStatisticsResponse, CallError> {
-        let GetPartitionStatisticsRequest { collection_id, partition_i_ds, .. } = &asked.message;
-        let view = self.metastore.view(&asked.call).await?;
-        let rows = view.segments().rows(*collection_id, partition_i_ds)?;
+        let GetPartitionStatisticsRequest { collection_id, partition_i_ds, .. } = &request.message;
+        let view = self.metastore.view(&request.call).await?;
+        let rows = view.segments().row_count(*collection_id, partition_i_ds)?;
         Ok(GetPartitionStatisticsResponse { stats: row_count(rows), status: ok() })
     }
 
     /// Returns the sizes on which disk quotas are based, and the metrics of this node.
-    pub(super) async fn sizes(&self, asked: &CallContext<GetMetricsRequest>) -> Result<GetMetricsResponse, CallError> {
-        let totals = self.metastore.list(&asked.call, |view| Ok(view.segments().all_totals()?)).await?;
-        let (mut all, mut deleted) = (0_i64, BTreeMap::<i64, i64>::new());
+    pub(super) async fn quota_metrics(
+        &self,
+        request: &CallContext<GetMetricsRequest>,
+    ) -> Result<GetMetricsResponse, CallError> {
+        let totals = self.metastore.list(&request.call, |view| Ok(view.segments().all_totals()?)).await?;
+        let (mut total_bytes, mut deleted) = (0_i64, BTreeMap::<i64, i64>::new());
         let (mut collections, mut partitions) = (BTreeMap::<i64, i64>::new(), BTreeMap::<i64, BTreeMap<_, _>>::new());
         for ((collection, partition), totals) in totals {
-            all = all.saturating_add(totals.disk_bytes);
-            let sum = |sums: &mut BTreeMap<i64, i64>, more: i64| {
+            total_bytes = total_bytes.saturating_add(totals.disk_bytes);
+            let sum = |sums: &mut BTreeMap<i64, i64>, amount: i64| {
                 let sum = sums.entry(collection).or_default();
-                *sum = sum.saturating_add(more);
+                *sum = sum.saturating_add(amount);
             };
             sum(&mut collections, totals.disk_bytes);
             sum(&mut deleted, totals.deleted_rows);
             partitions.entry(collection).or_default().insert(partition, totals.disk_bytes);
         }
         let quota = json!({
-            "TotalBinlogSize": all,
+            "TotalBinlogSize": total_bytes,
             "CollectionBinlogSize": collections,
             "PartitionsBinlogSize": partitions,
             "CollectionL0RowCount": deleted,
         });
-        self.operations.data_metrics(asked, &quota)
+        self.operations.data_metrics(request, &quota)
     }
 
-    pub async fn health<T>(&self, asked: &CallContext<T>) -> Result<CheckHealthResponse, CallError> {
-        let (checkpoints, now_ms) = self.metastore.list(&asked.call, checkpoint_times).await?;
-        let found = self.foreign_format()?.into_iter().chain(self.lags(checkpoints.into_iter(), now_ms));
-        let reasons: Vec<String> = found.map(|finding| finding.to_string()).collect();
+    pub async fn health<T>(&self, request: &CallContext<T>) -> Result<CheckHealthResponse, CallError> {
+        let (checkpoints, now_ms) = self.metastore.list(&request.call, checkpoint_times).await?;
+        let findings =
+            self.unsupported_format()?.into_iter().chain(self.checkpoint_lags(checkpoints.into_iter(), now_ms));
+        let reasons: Vec<String> = findings.map(|finding| finding.to_string()).collect();
         let is_healthy = reasons.is_empty();
         Ok(CheckHealthResponse { status: ok(), is_healthy, reasons, ..CheckHealthResponse::default() })
     }
 
-    /// Returns the first of these checkpoints that lag. Each is a time with its vchannel.
-    pub fn lags(&self, checkpoints: impl Iterator<Item = (u64, String)>, now_ms: u64) -> Vec<Finding> {
+    /// Returns findings for the first lagging checkpoints. Each checkpoint is a pair of time (ms) and vchannel.
+    pub fn checkpoint_lags(
+        &self,
+        checkpoints: impl Iterator<Item = (u64, String)>,
+        now_ms: u64,
+    ) -> Vec<DataCoordFinding> {
         let lag_max_ms = self.config.get().compaction.checkpoint_lag_max_ms;
         let lag = |(checkpoint_ms, vchannel)| {
             let lag_ms = now_ms.saturating_sub(checkpoint_ms);
-            (lag_ms > lag_max_ms).then_some(Finding::CheckpointLag { vchannel, checkpoint_ms, lag_ms })
+            (lag_ms > lag_max_ms).then_some(DataCoordFinding::CheckpointLag { vchannel, checkpoint_ms, lag_ms })
         };
         checkpoints.filter_map(lag).take(REASONS_MAX).collect()
     }
 
-    /// Returns a segment in a format that Roost cannot compact.
-    pub fn foreign_format(&self) -> Result<Option<Finding>, CallError> {
-        let segment = self.metastore.local_view()?.segments().of_storage_v3(1)?.pop();
-        Ok(segment.map(|segment| Finding::StorageV3 { segment: segment.id, collection_id: segment.collection_id }))
+    /// Returns a finding if any segment has a storage format that Roost cannot compact.
+    pub fn unsupported_format(&self) -> Result<Option<DataCoordFinding>, CallError> {
+        let segment = self.metastore.local_view()?.segments().v3_segments(1)?.pop();
+        Ok(segment
+            .map(|segment| DataCoordFinding::StorageV3 { segment: segment.id, collection_id: segment.collection_id }))
     }
 }
 
-/// Returns the times of the live vchannels' checkpoints, and that of the replicated clock.
+/// Returns the checkpoint time of each live vchannel, and the current time of the replicated clock.
 fn checkpoint_times(view: &View<'_>) -> Result<(Vec<(u64, String)>, u64), CallError> {
     let all = if view.streaming()?.ever_enabled { view.segments().checkpoints()? } else { Default::default() };
     let live = all.into_iter().filter(|(_, position)| !is_dropped(position));

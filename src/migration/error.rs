@@ -1,24 +1,24 @@
-//! The errors that stop a translation. A key that it can skip is a refusal in its report instead.
+//! Errors that abort an import or export. If the run can continue past a key, it reports a refusal instead.
 
 use std::fmt::Display;
 use std::io;
 
-pub type Result<T> = std::result::Result<T, Error>;
+pub type Result<T> = std::result::Result<T, MigrationError>;
 
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum MigrationError {
     #[error("the key {key} is not as Milvus 2.6 writes it: {problem}")]
     Damaged { key: String, problem: String },
-    /// The keys are not those of a Milvus that Roost can serve.
+    /// The keys were written by an unsupported Milvus version.
     #[error("{0}")]
     Unsupported(String),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-impl Error {
-    /// The problem must not quote the value, which may be a secret.
+impl MigrationError {
+    /// `problem` must not quote the value, which may be a secret.
     pub fn damaged(key: &str, problem: impl Display) -> Self {
-        Error::Damaged { key: key.to_owned(), problem: problem.to_string() }
+        MigrationError::Damaged { key: key.to_owned(), problem: problem.to_string() }
     }
 }

@@ -1,61 +1,61 @@
-//! The kinds of keys that Milvus writes, so that no key and no field is dropped in silence.
+//! Classifies every key that Milvus writes, so that an import never drops a key or a field silently.
 
-use crate::{access, catalogue, cluster, data, milvus3, serving, streaming, unfinished};
+use crate::{access, catalog, cluster, data, milvus3, serving, streaming, unfinished};
 
-/// The keys below one prefix. Of several that match a key, the longest one counts.
+/// How an import handles the keys under one prefix. The longest matching prefix wins.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Kind {
-    /// A path below `<root path>/meta/`. One that does not end in a slash is a single key.
+pub(crate) struct KeyKind {
+    /// Relative to `<root path>/meta/`. Without a trailing slash, it matches only that exact key.
     pub(crate) prefix: &'static str,
-    pub(crate) fate: Fate,
+    pub(crate) action: Action,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Fate {
-    /// Its subject reads it, and reports what becomes of it. The value is the message with this full name.
-    Message(&'static str),
-    /// The same for a value that is no message.
+pub(crate) enum Action {
+    /// The owning module reads the key and reports the outcome. Holds the full name of the value's protobuf type.
+    Decode(&'static str),
+    /// Like `Decode`, but the value is not checked against a protobuf type.
     Read,
-    /// Roost does not need it. The text names the kind and the reason.
-    Left(&'static str),
-    /// Roost cannot serve a cluster that has it. The text names the feature and what to do.
-    Refused(&'static str),
+    /// Roost does not need the key. The text describes the key and gives the reason.
+    Skip(&'static str),
+    /// The key blocks the import. The text names the unsupported feature and says what to do.
+    Refuse(&'static str),
 }
 
-/// The kinds of all subjects, by prefix.
-pub(crate) struct Kinds(Vec<Kind>);
+/// The key kinds of all modules, sorted by prefix.
+pub(crate) struct KeyKinds(Vec<KeyKind>);
 
-impl Kinds {
+impl KeyKinds {
     pub fn all() -> Self {
-        let subjects = [
+        let tables = [
             cluster::KINDS,
             streaming::KINDS,
             unfinished::KINDS,
-            catalogue::KINDS,
+            catalog::KINDS,
             access::KINDS,
             data::KINDS,
             serving::KINDS,
             milvus3::KINDS,
         ];
-        let mut kinds = subjects.concat();
+        let mut kinds = tables.concat();
         kinds.sort_by_key(|kind| kind.prefix);
-        Kinds(kinds)
+        KeyKinds(kinds)
     }
 
-    /// Returns the fate of a path below `<root path>/meta/`, or `None` if it is of no kind.
-    pub fn fate(&self, path: &[u8]) -> Option<Fate> {
-        let not_after = self.0.partition_point(|kind| kind.prefix.as_bytes() <= path);
-        self.0.get(..not_after)?.iter().rfind(|kind| kind.has(path)).map(|kind| kind.fate)
+    /// Returns the action for a path relative to `<root path>/meta/`, or `None` if the key is unknown.
+    pub fn action(&self, path: &[u8]) -> Option<Action> {
+        let end = self.0.partition_point(|kind| kind.prefix.as_bytes() <= path);
+        self.0.get(..end)?.iter().rfind(|kind| kind.matches(path)).map(|kind| kind.action)
     }
 
     #[cfg(test)]
-    pub fn list(&self) -> &[Kind] {
+    pub fn list(&self) -> &[KeyKind] {
         &self.0
     }
 }
 
-impl Kind {
-    fn has(&self, path: &[u8]) -> bool {
+impl KeyKind {
+    fn matches(&self, path: &[u8]) -> bool {
         path.strip_prefix(self.prefix.as_bytes()).is_some_and(|rest| rest.is_empty() || self.prefix.ends_with('/'))
     }
 }

@@ -1,11 +1,11 @@
 //! Translates between the keys that Milvus' coordinators keep in etcd and Roost's state, in both directions.
 //!
-//! [`import`] makes records of the keys, which `roost_core::state::migration` applies. [`export`] makes keys of a
-//! state. Both are pure: the same input gives the same output, so an interrupted command can go on where it stopped.
-//! Each subject has a module with both directions and the list of its keys.
+//! [`import`] converts the keys into records, which `roost_core::state::migration` applies. [`export`] converts the
+//! state into keys. Both are deterministic, so an interrupted command can resume where it stopped. Each kind of
+//! metadata has a module with its import, its export and its key layout.
 
 mod access;
-mod catalogue;
+mod catalog;
 mod cluster;
 mod data;
 mod error;
@@ -27,47 +27,47 @@ use roost_core::pb::migration::record::Subject;
 use roost_core::state::View;
 
 pub use cluster::{prefixes, sessions};
-pub use error::{Error, Result};
-pub use keys::{Keys, Meta, Target};
-pub use report::{Needs, Notes, Report};
+pub use error::{MigrationError, Result};
+pub use keys::{KvSink, KvSource, MetaKv};
+pub use report::{ImportRequirements, MigrationReport, ReportLines};
 
 /// Receives the records of an import, in the order in which they must be applied.
-pub trait Records {
+pub trait RecordSink {
     fn add(&mut self, record: Subject) -> Result<()>;
 }
 
-/// Makes Roost's records of the keys below Milvus' `root_path`. They must not be used if the report has refusals.
-pub fn import(keys: &dyn Keys, root_path: &str, records: &mut dyn Records) -> Result<Report> {
-    let report = &mut Report::default();
-    let found = Meta::new(keys, root_path);
-    cluster::check_version(&found)?;
-    let logs = &cluster::Logs::find(&found)?;
-    survey::run(&found, logs, report)?;
-    let settled = unfinished::settle(&found, report)?;
-    let meta = &Meta::new(&settled.keys, root_path);
-    cluster::import(meta, logs, records, report)?;
+/// Converts the keys under Milvus' `root_path` into import records. They must not be used if the report has refusals.
+pub fn import(keys: &dyn KvSource, root_path: &str, records: &mut dyn RecordSink) -> Result<MigrationReport> {
+    let report = &mut MigrationReport::default();
+    let original = MetaKv::new(keys, root_path);
+    cluster::check_version(&original)?;
+    let wals = &cluster::Wals::detect(&original)?;
+    survey::run(&original, wals, report)?;
+    let replay = unfinished::replay(&original, report)?;
+    let meta = &MetaKv::new(&replay.keys, root_path);
+    cluster::import(meta, wals, records, report)?;
     let pchannels = streaming::import(meta, records, report)?;
     milvus3::import_resources(meta, records, report)?;
-    let catalogue = &catalogue::import(meta, records, report)?;
-    pchannels.check(catalogue, report);
-    milvus3::import(meta, catalogue, logs, records, report)?;
+    let catalog = &catalog::import(meta, records, report)?;
+    pchannels.check(catalog, report);
+    milvus3::import(meta, catalog, wals, records, report)?;
     access::import(meta, records, report)?;
-    data::import(meta, catalogue, records, report)?;
-    serving::import(meta, catalogue, records, report)?;
-    unfinished::import(&settled, records)?;
+    data::import(meta, catalog, records, report)?;
+    serving::import(meta, catalog, records, report)?;
+    unfinished::import(&replay, records)?;
     Ok(std::mem::take(report))
 }
 
-/// Makes Milvus' keys of a state. They must not be used if the report has refusals.
-pub fn export(view: &View<'_>, target: &mut Target<'_>) -> Result<Report> {
-    let report = &mut Report::default();
-    cluster::export(view, target, report)?;
-    streaming::export(view, target, report)?;
-    milvus3::export_resources(view, target, report)?;
-    catalogue::export(view, target, report)?;
-    access::export(view, target, report)?;
-    data::export(view, target, report)?;
-    serving::export(view, target, report)?;
-    unfinished::export(view, target, report)?;
+/// Converts Roost's state into Milvus' keys. They must not be used if the report has refusals.
+pub fn export(view: &View<'_>, sink: &mut KvSink<'_>) -> Result<MigrationReport> {
+    let report = &mut MigrationReport::default();
+    cluster::export(view, sink, report)?;
+    streaming::export(view, sink, report)?;
+    milvus3::export_resources(view, sink, report)?;
+    catalog::export(view, sink, report)?;
+    access::export(view, sink, report)?;
+    data::export(view, sink, report)?;
+    serving::export(view, sink, report)?;
+    unfinished::export(view, sink, report)?;
     Ok(std::mem::take(report))
 }

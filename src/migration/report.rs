@@ -1,63 +1,63 @@
-//! What a translation has found, and what becomes of it.
+//! The report of an import or export: what was migrated, skipped, changed or refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_core::objects::sample::Sample;
+use roost_core::objects::sample::FileSample;
 use serde::Serialize;
 
-/// Lines that a report keeps of one kind. A cluster may have a million keys that Roost does not know.
+/// The maximum number of lines per report section. A cluster may have a million unknown keys.
 const MAX_LINES: usize = 1000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Report {
-    /// How many things of each kind are moved, such as "collections".
+pub struct MigrationReport {
+    /// The number of migrated objects by kind, such as "collections".
     pub moved: BTreeMap<&'static str, u64>,
-    /// How many things are not needed on the other side, by kind and reason.
+    /// The number of objects skipped because the destination does not need them, by kind and reason.
     pub left: BTreeMap<&'static str, u64>,
-    /// The rows that the records of an import promise, by their fate. Deleted ones count.
+    /// The row counts in the imported segment metadata, by outcome. Includes deleted rows.
     pub rows: BTreeMap<&'static str, u64>,
-    /// Work that had begun, and what becomes of it.
-    pub unfinished: Notes,
-    /// What the other side cannot hold, or holds in another way.
-    pub changed: Notes,
+    /// Operations that were in progress, and their outcomes.
+    pub unfinished: ReportLines,
+    /// Metadata that the destination cannot store, or stores differently.
+    pub changed: ReportLines,
     /// Keys that Roost does not know.
-    pub unknown: Notes,
-    /// Why the metadata cannot be moved as it is, and what to do.
-    pub refusals: Notes,
+    pub unknown: ReportLines,
+    /// Problems that block the migration, and how to fix them.
+    pub refusals: ReportLines,
     #[serde(skip)]
-    pub needs: Needs,
+    pub needs: ImportRequirements,
 }
 
 /// What an imported cluster needs outside its metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Needs {
+pub struct ImportRequirements {
     pub pchannels: BTreeSet<String>,
-    /// The kinds of their logs, as `mq.type` names them.
+    /// The WAL types of the pchannels, as values of `mq.type`.
     pub wals: BTreeSet<String>,
-    pub files: Sample,
-    /// Whether its version writes the rows of a local store below the root path twice.
+    pub files: FileSample,
+    /// Whether this Milvus version prepends the root path twice when it writes data to local storage.
     pub doubles_local_root: bool,
 }
 
-impl Report {
+impl MigrationReport {
     pub fn count(&mut self, kind: &'static str) {
         *self.moved.entry(kind).or_default() += 1;
     }
 
-    pub fn leave(&mut self, kind_and_reason: &'static str) {
+    pub fn skip(&mut self, kind_and_reason: &'static str) {
         *self.left.entry(kind_and_reason).or_default() += 1;
     }
 }
 
-/// Sentences for the operator.
+/// One section of the report, as sentences for the operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Notes {
+pub struct ReportLines {
     pub lines: Vec<String>,
-    /// The number of further ones.
+    /// The number of lines dropped because of the line limit.
     pub omitted: u64,
 }
 
-impl Notes {
+impl ReportLines {
     pub fn add(&mut self, line: String) {
         if self.lines.len() < MAX_LINES {
             self.lines.push(line);
@@ -66,8 +66,8 @@ impl Notes {
         }
     }
 
-    /// Adds lines that the limit must not leave out.
-    pub fn add_first(&mut self, lines: impl Iterator<Item = String>) {
+    /// Inserts lines at the front, bypassing the line limit.
+    pub fn prepend(&mut self, lines: impl Iterator<Item = String>) {
         self.lines.splice(..0, lines);
     }
 

@@ -1,4 +1,4 @@
-//! The keys of a real cluster, and both directions of a move within one process.
+//! Test helpers: the etcd keys recorded from a real cluster, and in-process import and export.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use roost_core::pb::migration::record::Subject;
 use roost_core::state::testing::{World, migration};
 use serde::Deserialize;
 
-use crate::{Records, Report, Result, Target};
+use crate::{KvSink, MigrationReport, RecordSink, Result};
 
 pub(crate) type KeyMap = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -23,7 +23,7 @@ struct Line {
     base64: Option<String>,
 }
 
-impl Records for Vec<Subject> {
+impl RecordSink for Vec<Subject> {
     fn add(&mut self, record: Subject) -> Result<()> {
         self.push(record);
         Ok(())
@@ -40,11 +40,11 @@ pub(crate) fn recorded() -> KeyMap {
 }
 
 /// Returns the settings of a property test that tries the same cases in every run.
-pub(crate) fn seeded(cases: u32) -> Config {
+pub(crate) fn seeded_config(cases: u32) -> Config {
     Config { cases, rng_seed: RngSeed::Fixed(2620), failure_persistence: None, ..Config::default() }
 }
 
-/// Returns the key of a path below the folder `meta`.
+/// Returns the full key for a path relative to `meta/`.
 pub(crate) fn key(path: &str) -> Vec<u8> {
     format!("{ROOT}/meta/{path}").into_bytes()
 }
@@ -66,18 +66,18 @@ pub(crate) fn message<M: Message + Default>(keys: &KeyMap, path: &str) -> M {
 
 /// Returns the paths that begin with `prefix`.
 pub(crate) fn paths(keys: &KeyMap, prefix: &str) -> Vec<String> {
-    let folder = key("");
-    let paths = keys.keys().filter_map(|key| key.strip_prefix(folder.as_slice()));
+    let meta_prefix = key("");
+    let paths = keys.keys().filter_map(|key| key.strip_prefix(meta_prefix.as_slice()));
     paths.map(|path| String::from_utf8_lossy(path).into_owned()).filter(|path| path.starts_with(prefix)).collect()
 }
 
 /// Translates the keys without applying the records.
-pub(crate) fn report(keys: &KeyMap) -> Report {
+pub(crate) fn report(keys: &KeyMap) -> MigrationReport {
     crate::import(keys, ROOT, &mut Vec::new()).unwrap()
 }
 
-/// Returns the verified state after an import that nothing has refused.
-pub(crate) fn imported(keys: &KeyMap) -> (World, Report) {
+/// Imports the keys, asserts that there are no refusals, and returns the verified state.
+pub(crate) fn run_import(keys: &KeyMap) -> (World, MigrationReport) {
     let mut records = Vec::new();
     let report = crate::import(keys, ROOT, &mut records).unwrap();
     assert!(report.refusals.is_empty(), "{:#?}", report.refusals);
@@ -86,13 +86,13 @@ pub(crate) fn imported(keys: &KeyMap) -> (World, Report) {
     (world, report)
 }
 
-pub(crate) fn exported(world: &World) -> (KeyMap, Report) {
+pub(crate) fn run_export(world: &World) -> (KeyMap, MigrationReport) {
     let mut keys = KeyMap::new();
     let mut write = |(key, value): (Vec<u8>, Vec<u8>)| {
         assert!(!keys.contains_key(&key), "{} is written twice", key.escape_ascii());
         keys.insert(key, value);
         Ok(())
     };
-    let report = crate::export(&world.view(), &mut Target::new(ROOT, &mut write)).unwrap();
+    let report = crate::export(&world.view(), &mut KvSink::new(ROOT, &mut write)).unwrap();
     (keys, report)
 }

@@ -1,31 +1,31 @@
-//! Both directions as a whole.
+//! End-to-end tests of import and export.
 
 use proptest::prelude::*;
 use roost_core::state::testing::World;
 
-use crate::testing::{KeyMap, ROOT, exported, imported, recorded, report};
+use crate::testing::{KeyMap, ROOT, recorded, report, run_export, run_import};
 
 #[test]
 fn every_key_and_field_of_the_recorded_cluster_is_known() {
-    let (_, report) = imported(&recorded());
+    let (_, report) = run_import(&recorded());
     assert_eq!(report.unknown.lines, [""; 0]);
     assert_eq!(report.moved["collections"], 4);
 }
 
 #[test]
-fn the_way_back_moves_as_many_things() {
-    let (world, moved_in) = imported(&recorded());
-    let (_, moved_out) = exported(&world);
+fn import_and_export_report_the_same_counts() {
+    let (world, moved_in) = run_import(&recorded());
+    let (_, moved_out) = run_export(&world);
     assert_eq!(moved_out.refusals.lines, [""; 0]);
     assert_eq!(moved_out.moved, moved_in.moved);
 }
 
 #[test]
 fn an_export_can_be_imported_again() {
-    let (first, _) = exported(&imported(&recorded()).0);
-    let (world, report) = imported(&first);
+    let (first, _) = run_export(&run_import(&recorded()).0);
+    let (world, report) = run_import(&first);
     assert_eq!(report.unknown.lines, [""; 0]);
-    let (second, _) = exported(&world);
+    let (second, _) = run_export(&world);
     let without_counters = |keys: KeyMap| {
         let is_counter = |key: &[u8]| key.to_ascii_lowercase().ends_with(b"timestamp");
         let pairs = keys.into_iter().filter(|(key, _)| !is_counter(key));
@@ -36,7 +36,7 @@ fn an_export_can_be_imported_again() {
 
 #[test]
 fn an_export_of_an_empty_cluster_has_only_known_keys() {
-    let (keys, _) = exported(&World::default());
+    let (keys, _) = run_export(&World::default());
     assert_eq!(report(&keys).unknown.lines, [""; 0]);
 }
 
@@ -50,7 +50,7 @@ fn the_same_keys_give_the_same_records() {
     assert_eq!(records(), records());
 }
 
-/// What can happen to one key.
+/// A way to corrupt one key.
 #[derive(Clone, Debug)]
 enum Damage {
     Removed,
@@ -80,12 +80,12 @@ fn damaged(key: prop::sample::Index, damage: &Damage) -> KeyMap {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// A dry run must not promise an import that the cluster then rejects.
+    /// If a dry run succeeds, the cluster must not reject the real import.
     #[test]
-    fn damaged_keys_are_refused_or_give_a_sound_state(key in any::<prop::sample::Index>(), damage in damage()) {
+    fn damaged_keys_are_refused_or_give_a_valid_state(key in any::<prop::sample::Index>(), damage in damage()) {
         let keys = damaged(key, &damage);
         if crate::import(&keys, ROOT, &mut Vec::new()).is_ok_and(|report| report.refusals.is_empty()) {
-            exported(&imported(&keys).0);
+            run_export(&run_import(&keys).0);
         }
     }
 }

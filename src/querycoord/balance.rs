@@ -1,159 +1,160 @@
-//! The operators' requests to move segments and vchannels off a query node, within their replica.
+//! Manual balancing: operator requests that move segments and vchannels off a query node, within their replica.
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::replica;
+use roost_core::cluster::raft_node;
 use roost_core::error::Rejection;
 use roost_core::pb::{milvus, query};
 use roost_core::rpc::handler::CallContext;
 
-use super::release::until;
-use super::serving::Transfer;
-use super::{Progress, QueryCoord};
+use super::release::wait_deadline;
+use super::serving::DataTransfer;
+use super::{LoadProgress, QueryCoord};
 
 impl QueryCoord {
     /// Moves segments for a client, which identifies the collection by name.
-    pub async fn load_balance(&self, asked: &CallContext<milvus::LoadBalanceRequest>) -> Result<(), CallError> {
-        let request = &asked.message;
-        let row = self.collection(asked, &request.db_name, &request.collection_name).await?;
+    pub async fn load_balance(&self, request: &CallContext<milvus::LoadBalanceRequest>) -> Result<(), CallError> {
+        let message = &request.message;
+        let row = self.collection(request, &message.db_name, &message.collection_name).await?;
         let by_id = query::LoadBalanceRequest {
-            source_node_i_ds: vec![request.src_node_id],
-            dst_node_i_ds: request.dst_node_i_ds.clone(),
-            sealed_segment_i_ds: request.sealed_segment_i_ds.clone(),
+            source_node_i_ds: vec![message.src_node_id],
+            dst_node_i_ds: message.dst_node_i_ds.clone(),
+            sealed_segment_i_ds: message.sealed_segment_i_ds.clone(),
             collection_id: row.id,
             ..query::LoadBalanceRequest::default()
         };
-        self.load_balance_by_id(&asked.about(by_id)).await
+        self.load_balance_by_id(&request.with_message(by_id)).await
     }
 
     pub(super) async fn load_balance_by_id(
         &self,
-        asked: &CallContext<query::LoadBalanceRequest>,
+        request: &CallContext<query::LoadBalanceRequest>,
     ) -> Result<(), CallError> {
         let query::LoadBalanceRequest { source_node_i_ds, dst_node_i_ds, sealed_segment_i_ds, collection_id, .. } =
-            &asked.message;
+            &request.message;
         let collection = *collection_id;
         let &[source] = source_node_i_ds.as_slice() else {
             let (expected, count) = ("only 1 source node".to_owned(), source_node_i_ds.len());
             let actual = format!("{count} source nodes");
             return Err(Rejection::ParameterUnexpected { expected, actual, detail: String::new() }.into());
         };
-        let progress = Progress::read(&self.metastore.view(&asked.call).await?, collection)?;
-        if progress.is_none_or(|progress| progress.collection() < 100) {
+        let progress = LoadProgress::read(&self.metastore.view(&request.call).await?, collection)?;
+        if progress.is_none_or(|progress| progress.percent() < 100) {
             return Err(Rejection::CollectionNotFullyLoaded { collection }.into());
         }
-        let of_collection = milvus::GetReplicasRequest { collection_id: collection, ..Default::default() };
-        let replicas = self.replicas(&asked.about(of_collection)).await?.replicas;
+        let get_replicas = milvus::GetReplicasRequest { collection_id: collection, ..Default::default() };
+        let replicas = self.replicas(&request.with_message(get_replicas)).await?.replicas;
         let Some(replica) = replicas.into_iter().find(|replica| replica.node_ids.contains(&source)) else {
             let detail = format!("source node not found in any replica of collection {collection}");
-            return Err(Rejection::NodeNotFound { node: source }.within(detail).into());
+            return Err(Rejection::NodeNotFound { node: source }.context(detail).into());
         };
-        if let Some(stranger) = dst_node_i_ds.iter().find(|node| !replica.node_ids.contains(node)) {
+        if let Some(outsider) = dst_node_i_ds.iter().find(|node| !replica.node_ids.contains(node)) {
             let detail = "destination node not found in the same replica";
-            return Err(Rejection::NodeNotFound { node: *stranger }.within(detail).into());
+            return Err(Rejection::NodeNotFound { node: *outsider }.context(detail).into());
         }
-        self.checked_all().await?;
-        let board = &self.serving.board;
-        let present: Vec<i64> = board.of(collection).segments_on(source).collect();
-        if let Some(missing) = sealed_segment_i_ds.iter().find(|id| present.binary_search(id).is_err()) {
+        self.ensure_ready().await?;
+        let cache = &self.serving.cache;
+        let on_source: Vec<i64> = cache.dist(collection).segments_on(source).collect();
+        if let Some(missing) = sealed_segment_i_ds.iter().find(|id| on_source.binary_search(id).is_err()) {
             return Err(not_on_source(*missing));
         }
-        let mut segments = if sealed_segment_i_ds.is_empty() { present } else { sealed_segment_i_ds.clone() };
+        let mut segments = if sealed_segment_i_ds.is_empty() { on_source } else { sealed_segment_i_ds.clone() };
         let (targets, channels) = (dst_node_i_ds.clone(), Vec::new());
-        self.transfer(vec![Transfer { collection, source, targets, segments: segments.clone(), channels }]).await?;
-        let have_left = || {
-            let distribution = board.of(collection);
-            segments.retain(|segment| distribution.find(*segment, source).is_some());
+        self.start_transfers(vec![DataTransfer { collection, source, targets, segments: segments.clone(), channels }])
+            .await?;
+        let all_moved = || {
+            let distribution = cache.dist(collection);
+            segments.retain(|segment| distribution.position(*segment, source).is_some());
             segments.is_empty()
         };
-        if board.wait(until(&asked.call, None), have_left).await {
-            return self.checked_all().await;
+        if cache.wait(wait_deadline(&request.call, None), all_moved).await {
+            return self.ensure_ready().await;
         }
-        let why = board.trouble(collection).unwrap_or_else(|| "the moves continue".to_owned());
-        let detail = format!("{} segments are still on node {source}: {why}", segments.len());
+        let reason = cache.last_error(collection).unwrap_or_else(|| "the moves continue".to_owned());
+        let detail = format!("{} segments are still on node {source}: {reason}", segments.len());
         Err(Rejection::OutcomeUnknown { detail }.into())
     }
 
-    /// Answers TransferSegment, which does not wait for the moves.
+    /// Handles TransferSegment. Does not wait for the moves to finish.
     pub(super) async fn move_segments(
         &self,
-        asked: &CallContext<query::TransferSegmentRequest>,
+        request: &CallContext<query::TransferSegmentRequest>,
     ) -> Result<(), CallError> {
-        let request = &asked.message;
-        let target = (!request.to_all_nodes).then_some(request.target_node_id);
-        let mut all = self.everything(asked, request.source_node_id, target, request.copy_mode).await?;
-        for transfer in &mut all {
+        let message = &request.message;
+        let target = (!message.to_all_nodes).then_some(message.target_node_id);
+        let mut transfers = self.transfers_from(request, message.source_node_id, target, message.copy_mode).await?;
+        for transfer in &mut transfers {
             transfer.channels.clear();
-            transfer.segments.retain(|id| request.transfer_all || *id == request.segment_id);
+            transfer.segments.retain(|id| message.transfer_all || *id == message.segment_id);
         }
-        match self.transfer(all).await? || request.transfer_all {
+        match self.start_transfers(transfers).await? || message.transfer_all {
             true => Ok(()),
-            false => Err(not_on_source(request.segment_id)),
+            false => Err(not_on_source(message.segment_id)),
         }
     }
 
-    /// Answers TransferChannel, which does not wait either.
+    /// Handles TransferChannel. Does not wait for the moves to finish.
     pub(super) async fn move_channels(
         &self,
-        asked: &CallContext<query::TransferChannelRequest>,
+        request: &CallContext<query::TransferChannelRequest>,
     ) -> Result<(), CallError> {
-        let request = &asked.message;
-        let target = (!request.to_all_nodes).then_some(request.target_node_id);
-        let mut all = self.everything(asked, request.source_node_id, target, request.copy_mode).await?;
-        for transfer in &mut all {
+        let message = &request.message;
+        let target = (!message.to_all_nodes).then_some(message.target_node_id);
+        let mut transfers = self.transfers_from(request, message.source_node_id, target, message.copy_mode).await?;
+        for transfer in &mut transfers {
             transfer.segments.clear();
-            transfer.channels.retain(|name| request.transfer_all || *name == request.channel_name);
+            transfer.channels.retain(|name| message.transfer_all || *name == message.channel_name);
         }
-        if self.transfer(all).await? || request.transfer_all {
+        if self.start_transfers(transfers).await? || message.transfer_all {
             return Ok(());
         }
-        let missing = Rejection::ChannelNotFound { channel: request.channel_name.clone() };
-        Err(missing.within("channel not found in source node").into())
+        let missing = Rejection::ChannelNotFound { channel: message.channel_name.clone() };
+        Err(missing.context("channel not found in source node").into())
     }
 
-    /// Returns the transfers of all data of a node.
-    async fn everything<T>(
+    /// Builds one transfer per collection, covering all data on the `source` node.
+    async fn transfers_from<T>(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<T>,
         source: i64,
         target: Option<i64>,
-        copies: bool,
-    ) -> Result<Vec<Transfer>, CallError> {
-        let nodes = self.live_nodes(asked).await?;
+        copy_mode: bool,
+    ) -> Result<Vec<DataTransfer>, CallError> {
+        let nodes = self.live_nodes(request).await?;
         for (node, role) in [(source, "source")].into_iter().chain(target.map(|node| (node, "target"))) {
             if !nodes.iter().any(|worker| worker.id == node && !worker.stopping) {
-                return Err(Rejection::NodeNotAvailable { node }.within(format!("the {role} node is invalid")).into());
+                return Err(Rejection::NodeNotAvailable { node }.context(format!("the {role} node is invalid")).into());
             }
         }
-        if copies {
+        if copy_mode {
             return Err(Rejection::invalid("copy_mode must be false: a replica has one copy of its data").into());
         }
-        self.checked_all().await?;
-        let board = &self.serving.board;
+        self.ensure_ready().await?;
+        let cache = &self.serving.cache;
         let transfer = |collection| {
-            let (distribution, targets) = (board.of(collection), target.into_iter().collect());
+            let (distribution, targets) = (cache.dist(collection), target.into_iter().collect());
             let (segments, channels) =
                 (distribution.segments_on(source).collect(), distribution.channels_on(source).collect());
-            Transfer { collection, source, targets, segments, channels }
+            DataTransfer { collection, source, targets, segments, channels }
         };
-        Ok(board.collections().into_iter().filter(|id| board.target(*id).is_some()).map(transfer).collect())
+        Ok(cache.collections().into_iter().filter(|id| cache.target(*id).is_some()).map(transfer).collect())
     }
 
-    /// Begins the transfers that contain anything. Returns whether there are any.
-    async fn transfer(&self, mut all: Vec<Transfer>) -> Result<bool, CallError> {
-        all.retain(|transfer| !transfer.segments.is_empty() || !transfer.channels.is_empty());
-        let any = !all.is_empty();
-        self.serving.ask(move |state| state.transfer(all)).await?.map(|()| any)
+    /// Starts the non-empty transfers. Returns whether there were any.
+    async fn start_transfers(&self, mut transfers: Vec<DataTransfer>) -> Result<bool, CallError> {
+        transfers.retain(|transfer| !transfer.segments.is_empty() || !transfer.channels.is_empty());
+        let has_work = !transfers.is_empty();
+        self.serving.with_state(move |state| state.transfer(transfers)).await?.map(|()| has_work)
     }
 
-    /// Has the call sent again unless this node leads and knows what the query nodes have.
-    async fn checked_all(&self) -> Result<(), CallError> {
-        match self.serving.ask(|state| state.has_seen_all).await? {
+    /// Fails with the retryable `NotLeader` unless this node is the leader and has finished its first check round.
+    async fn ensure_ready(&self) -> Result<(), CallError> {
+        match self.serving.with_state(|state| state.first_round_done).await? {
             true => Ok(()),
-            false => Err(replica::Error::NotLeader.into()),
+            false => Err(raft_node::RaftNodeError::NotLeader.into()),
         }
     }
 }
 
 fn not_on_source(segment: i64) -> CallError {
-    Rejection::SegmentNotFound { segment }.within("segment not found in source node").into()
+    Rejection::SegmentNotFound { segment }.context("segment not found in source node").into()
 }

@@ -1,5 +1,5 @@
-//! The analyzers that every node of Milvus 2.6 can create: they need no dictionary, service or pattern. This is not the
-//! list of all valid analyzers. It lets Roost create collections while no node runs.
+//! Recognizes analyzers that every Milvus 2.6 node can create because they need no dictionary, service or pattern. They
+//! are only a subset of the valid analyzers, but let Roost create collections while no node is running.
 
 use serde_json::{Map, Value};
 
@@ -27,13 +27,13 @@ const STEMMERS: [&str; 18] = [
     "turkish",
 ];
 
-/// Whether these parameters of an analyzer are certainly valid.
+/// Whether these analyzer parameters are known to be valid without calling a node.
 pub(super) fn is_built_in(params: &str) -> bool {
     let Ok(analyzer) = roost_core::schema::embedded_json::parse::<Map<String, Value>>(params) else {
         return params.is_empty();
     };
     if let Some(template) = analyzer.get("type") {
-        return is_among(template, &TEMPLATES) && analyzer.get("stop_words").is_none_or(is_texts);
+        return is_one_of(template, &TEMPLATES) && analyzer.get("stop_words").is_none_or(is_string_array);
     }
     let is_valid = |(key, value): (&String, &Value)| match key.as_str() {
         "tokenizer" => is_tokenizer(value),
@@ -45,25 +45,25 @@ pub(super) fn is_built_in(params: &str) -> bool {
 
 fn is_tokenizer(tokenizer: &Value) -> bool {
     match tokenizer.as_object() {
-        Some(options) => options.len() == 1 && is_among(&tokenizer["type"], &TOKENIZERS),
-        None => is_among(tokenizer, &TOKENIZERS),
+        Some(options) => options.len() == 1 && is_one_of(&tokenizer["type"], &TOKENIZERS),
+        None => is_one_of(tokenizer, &TOKENIZERS),
     }
 }
 
 fn is_filter(filter: &Value) -> bool {
     match filter["type"].as_str() {
-        Some("length") => filter["max"].as_u64().is_some_and(|most| most < u64::MAX),
-        Some("stop") => is_texts(&filter["stop_words"]),
+        Some("length") => filter["max"].as_u64().is_some_and(|max| max < u64::MAX),
+        Some("stop") => is_string_array(&filter["stop_words"]),
         Some("stemmer") => filter["language"].as_str().is_some_and(|name| STEMMERS.contains(&&*name.to_lowercase())),
-        _ => is_among(filter, &FILTERS),
+        _ => is_one_of(filter, &FILTERS),
     }
 }
 
-fn is_among(name: &Value, names: &[&str]) -> bool {
+fn is_one_of(name: &Value, names: &[&str]) -> bool {
     name.as_str().is_some_and(|name| names.contains(&name))
 }
 
-fn is_texts(list: &Value) -> bool {
+fn is_string_array(list: &Value) -> bool {
     list.as_array().is_some_and(|items| items.iter().all(Value::is_string))
 }
 

@@ -1,5 +1,5 @@
-//! Makes the loaded collections follow the cluster's settings of replicas when these change. The applied settings are
-//! committed, so a new leader does not undo what operators have done with single collections since.
+//! Applies changes of the cluster-level replica settings to loaded collections. The applied settings are committed, so
+//! that a new leader does not reapply them and undo later per-collection changes by operators.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -10,13 +10,13 @@ use roost_core::config::LiveConfig;
 use roost_core::error::Rejection;
 use roost_core::state::{ClusterReplicas, Command, ServingCommand, View};
 
-use super::groups::LOADS_AT_ONCE;
+use super::groups::LOAD_BATCH_SIZE;
 use crate::limits;
 
-/// A new leader may just have applied a change of the settings that is not in force yet.
-const FIRST_WAIT: Duration = Duration::from_secs(1);
-/// Pause after a failure. A missing resource group may be created at any time.
-const RETRY: Duration = Duration::from_secs(5);
+/// Delay before the first check: a new leader may just have applied a settings change that is not in effect yet.
+const INITIAL_DELAY: Duration = Duration::from_secs(1);
+/// Failures are retried, because a missing resource group may be created at any time.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 pub(super) struct ReplicaSettingsTask {
     pub config: LiveConfig,
@@ -29,48 +29,48 @@ impl LeaderTask for ReplicaSettingsTask {
     }
 
     async fn run(&self, leader: &Leader) {
-        let mut changes = self.config.changes();
-        // What an earlier leader has committed must be applied here before it is compared.
-        while leader.replica().read_barrier(Instant::now() + limits::QUERY_NODE_CALL_WAIT).await.is_err() {
+        let mut changes = self.config.subscribe();
+        // Apply everything that earlier leaders committed before comparing the settings.
+        while leader.raft().read_barrier(Instant::now() + limits::QUERY_RPC_TIMEOUT).await.is_err() {
             tokio::time::sleep(limits::SERVING_RETRY_MIN).await;
         }
-        let mut pause = FIRST_WAIT;
+        let mut delay = INITIAL_DELAY;
         loop {
-            let _ = tokio::time::timeout(pause, changes.changed()).await;
-            let wanted = self.config.get().query.cluster_replicas();
-            pause = limits::SERVING_ROUND;
-            if let Err(error) = follow(leader, wanted).await {
+            let _ = tokio::time::timeout(delay, changes.changed()).await;
+            let desired = self.config.get().query.cluster_replicas();
+            delay = limits::FULL_CHECK_INTERVAL;
+            if let Err(error) = reconcile(leader, desired).await {
                 tracing::warn!(%error, "loaded collections do not follow query.replicas yet; retrying");
-                pause = RETRY;
+                delay = RETRY_DELAY;
             }
         }
     }
 }
 
-async fn follow(leader: &Leader, wanted: ClusterReplicas) -> Result<(), CallError> {
-    if ClusterReplicas::applied(leader.view()?.balance()?) == wanted {
+async fn reconcile(leader: &Leader, desired: ClusterReplicas) -> Result<(), CallError> {
+    if ClusterReplicas::from_row(leader.view()?.balance()?) == desired {
         return Ok(());
     }
-    let record = Command::Serving(ServingCommand::SetClusterReplicas(wanted.clone()));
-    // Until then, loads do not record whether their requests have named a number.
+    let record = Command::Serving(ServingCommand::SetClusterReplicas(desired.clone()));
+    // Older apply versions do not record whether a load request specified its replica count.
     if leader.view()?.apply_version()? < record.min_apply_version() {
         return Err(Rejection::NotSupported { detail: "some members are not upgraded yet".to_owned() }.into());
     }
-    if wanted.is_complete() {
-        let forced = wanted.forced;
-        let ids = leader.read(move |view| followers(view, forced)).await?;
-        for some in ids.chunks(LOADS_AT_ONCE) {
-            let settings = Some(wanted.settings.clone());
-            let command = ServingCommand::ConfigureLoads { collections: some.to_vec(), settings };
+    if desired.is_complete() {
+        let forced = desired.forced;
+        let ids = leader.read(move |view| affected_collections(view, forced)).await?;
+        for batch in ids.chunks(LOAD_BATCH_SIZE) {
+            let settings = Some(desired.settings.clone());
+            let command = ServingCommand::ConfigureLoads { collections: batch.to_vec(), settings };
             leader.propose(Command::Serving(command)).await?;
         }
-        tracing::info!(collections = ids.len(), replicas = wanted.settings.replicas, "loads follow query.replicas");
+        tracing::info!(collections = ids.len(), replicas = desired.settings.replicas, "loads follow query.replicas");
     }
     leader.propose(record).await.map(drop)
 }
 
-/// Returns the loaded collections that follow the settings.
-fn followers(view: &View<'_>, forced: bool) -> io::Result<Vec<i64>> {
+/// Returns the loaded collections without an explicit replica count, or all of them if `forced`.
+fn affected_collections(view: &View<'_>, forced: bool) -> io::Result<Vec<i64>> {
     let loads = view.loads(None, usize::MAX)?.into_iter();
     Ok(loads.filter(|load| forced || !load.numbered).map(|load| load.collection_id).collect())
 }

@@ -1,5 +1,5 @@
-//! Tells whether the cluster has reached its settings of replicas and of the streaming nodes' resource group, so that
-//! the nodes that these settings leave out may be removed.
+//! Checks whether the cluster has converged to its replica settings and its primary streaming resource group. Once it
+//! has, operators can safely remove the nodes that these settings exclude.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -11,32 +11,32 @@ use roost_core::pb::streaming::PChannelAccessMode;
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::{ClusterReplicas, DEFAULT_GROUP, View, group_label};
 
-use super::replicas::members;
-use super::serving::{ServingStatus, live};
+use super::replicas::replica_members;
+use super::serving::{ServingCache, live_nodes};
 use super::{QueryCoord, collection_percent};
 
 impl QueryCoord {
     /// Must run on the leader.
-    pub(super) async fn compliance(
+    pub(super) async fn check_compliance(
         &self,
-        asked: &CallContext<CheckReplicasRequest>,
+        request: &CallContext<CheckReplicasRequest>,
     ) -> Result<CheckReplicasResponse, CallError> {
-        self.wait_for_first_round(&asked.call).await?;
+        self.wait_for_first_round(&request.call).await?;
         let config = self.metastore.config();
-        let board = self.serving.board.clone();
+        let cache = self.serving.cache.clone();
         let read = move |view: &View<'_>| {
-            let obstacle = match misplaced_log(view, &config.streaming.primary_resource_group)? {
+            let obstacle = match find_misplaced_wal(view, &config.streaming.primary_resource_group)? {
                 Some(obstacle) => Some(obstacle),
-                None => first_obstacle(view, &board, &config.query.cluster_replicas())?,
+                None => first_violation(view, &cache, &config.query.cluster_replicas())?,
             };
             Ok(CheckReplicasResponse { obstacle: obstacle.unwrap_or_default() })
         };
-        self.metastore.list(&asked.call, read).await
+        self.metastore.list(&request.call, read).await
     }
 }
 
-/// Names a log that is written outside the primary resource group, if there is one.
-fn misplaced_log(view: &View<'_>, primary: &str) -> io::Result<Option<String>> {
+/// Describes the first writable pchannel, if any, that is not assigned to a node in the primary resource group.
+fn find_misplaced_wal(view: &View<'_>, primary: &str) -> io::Result<Option<String>> {
     if primary.is_empty() {
         return Ok(None);
     }
@@ -46,44 +46,44 @@ fn misplaced_log(view: &View<'_>, primary: &str) -> io::Result<Option<String>> {
     let is_placed = |channel: &store::PChannel| {
         let is_read_only = channel.access_mode == i32::from(PChannelAccessMode::PchannelAccessReadonly);
         let owner = channel.node.as_ref().map(|node| node.server_id);
-        let is_open = channel.state() == store::PChannelState::Assigned;
-        is_read_only || is_open && workers.iter().any(|worker| Some(worker.id) == owner)
+        let is_assigned = channel.state() == store::PChannelState::Assigned;
+        is_read_only || is_assigned && workers.iter().any(|worker| Some(worker.id) == owner)
     };
     let misplaced = view.pchannels()?.into_iter().find(|channel| !is_placed(channel));
     Ok(misplaced.map(|channel| format!("WAL placement: pchannel {} is not on rg={primary} yet", channel.name)))
 }
 
-fn first_obstacle(view: &View<'_>, board: &ServingStatus, wanted: &ClusterReplicas) -> io::Result<Option<String>> {
-    let nodes = live(view.workers()?);
+fn first_violation(view: &View<'_>, cache: &ServingCache, desired: &ClusterReplicas) -> io::Result<Option<String>> {
+    let nodes = live_nodes(view.workers()?);
     let groups = view.resource_groups()?;
     for load in view.loads(None, usize::MAX)? {
-        let served = view.serving(load.collection_id)?;
+        let serving = view.serving(load.collection_id)?;
         let percent = collection_percent(view, load.collection_id)?.unwrap_or(0);
-        let obstacle = mismatch(&load, wanted)
+        let violation = find_mismatch(&load, desired)
             .or_else(|| (percent < 100).then(|| format!("loaded to {percent} %")))
-            .or_else(|| unserved(&load, &served))
-            .or_else(|| leaked(board, &load, &served, &groups, &nodes));
-        if let Some(obstacle) = obstacle {
-            return Ok(Some(format!("collection {}: {obstacle}", load.collection_id)));
+            .or_else(|| find_unserved_channel(&load, &serving))
+            .or_else(|| find_leaked_data(cache, &load, &serving, &groups, &nodes));
+        if let Some(violation) = violation {
+            return Ok(Some(format!("collection {}: {violation}", load.collection_id)));
         }
     }
     Ok(None)
 }
 
-/// Compares the replicas with the settings, unless the request of the load has chosen them.
-fn mismatch(load: &store::Load, wanted: &ClusterReplicas) -> Option<String> {
-    if load.numbered && !wanted.forced {
+/// Compares the replicas with the cluster settings. An explicit replica count is exempt unless they are forced.
+fn find_mismatch(load: &store::Load, desired: &ClusterReplicas) -> Option<String> {
+    if load.numbered && !desired.forced {
         return None;
     }
     let actual = load.replicas.len();
-    if let Ok(expected @ 1..) = usize::try_from(wanted.settings.replicas)
+    if let Ok(expected @ 1..) = usize::try_from(desired.settings.replicas)
         && expected != actual
     {
         return Some(format!("replica count mismatch (expected {expected}, actual {actual})"));
     }
-    let mut expected = match wanted.settings.resolve(&load.replicas) {
+    let mut expected = match desired.settings.resolve(&load.replicas) {
         Ok(groups) => groups,
-        Err(unfit) => return Some(unfit.reason()),
+        Err(error) => return Some(error.reason()),
     };
     let mut actual: Vec<&str> = load.replicas.iter().map(|replica| replica.resource_group.as_str()).collect();
     expected.sort();
@@ -91,31 +91,33 @@ fn mismatch(load: &store::Load, wanted: &ClusterReplicas) -> Option<String> {
     (expected != actual).then(|| format!("resource group mismatch (expected {expected:?}, actual {actual:?})"))
 }
 
-fn unserved(load: &store::Load, served: &store::Serving) -> Option<String> {
+fn find_unserved_channel(load: &store::Load, serving: &store::Serving) -> Option<String> {
     load.replicas.iter().find_map(|replica| {
-        let delegators = served.replicas.iter().filter(|one| one.id == replica.id).flat_map(|one| &one.delegators);
-        let answering: BTreeSet<&String> = delegators.filter(|one| one.serviceable).map(|one| &one.channel).collect();
-        let channel = served.channels.iter().find(|channel| !answering.contains(channel))?;
+        let delegators =
+            serving.replicas.iter().filter(|entry| entry.id == replica.id).flat_map(|entry| &entry.delegators);
+        let serviceable: BTreeSet<&String> =
+            delegators.filter(|entry| entry.serviceable).map(|entry| &entry.channel).collect();
+        let channel = serving.channels.iter().find(|channel| !serviceable.contains(channel))?;
         Some(format!("replica {} (rg={}) does not serve channel {channel}", replica.id, replica.resource_group))
     })
 }
 
-/// Counts what nodes outside the collection's replicas still hold of it.
-fn leaked(
-    board: &ServingStatus,
+/// Describes the segments and channels that nodes outside the collection's replicas still hold.
+fn find_leaked_data(
+    cache: &ServingCache,
     load: &store::Load,
-    served: &store::Serving,
+    serving: &store::Serving,
     groups: &BTreeMap<String, store::ResourceGroup>,
     nodes: &BTreeMap<i64, Worker>,
 ) -> Option<String> {
-    let mut inside = BTreeSet::new();
+    let mut member_ids = BTreeSet::new();
     for replica in &load.replicas {
-        let (workers, streamers) = members(load, replica, served, groups, nodes);
-        inside.extend(workers.into_iter().chain(streamers));
+        let (workers, streamers) = replica_members(load, replica, serving, groups, nodes);
+        member_ids.extend(workers.into_iter().chain(streamers));
     }
-    let distribution = board.of(load.collection_id);
-    let segments = distribution.copies.iter().filter(|copy| !inside.contains(&copy.node)).count();
-    let channels = distribution.delegators.iter().filter(|delegator| !inside.contains(&delegator.node)).count();
+    let distribution = cache.dist(load.collection_id);
+    let segments = distribution.copies.iter().filter(|copy| !member_ids.contains(&copy.node)).count();
+    let channels = distribution.delegators.iter().filter(|delegator| !member_ids.contains(&delegator.node)).count();
     (segments + channels > 0)
         .then(|| format!("resources not fully released (leaked segments={segments}, channels={channels})"))
 }
@@ -140,14 +142,14 @@ mod tests {
             (2, &["a"], "resource group mismatch"),
         ] {
             let settings = LoadSettings { replicas, groups: groups.iter().map(|group| (*group).to_owned()).collect() };
-            let mut wanted = ClusterReplicas { settings, forced: false };
-            let found = mismatch(&load(&["a", "b"]), &wanted);
+            let mut desired = ClusterReplicas { settings, forced: false };
+            let found = find_mismatch(&load(&["a", "b"]), &desired);
             assert_eq!(found.is_none(), cause.is_empty(), "{found:?}");
             assert!(found.as_deref().unwrap_or_default().starts_with(cause), "{found:?}");
             let chosen = store::Load { numbered: true, ..load(&["a", "b"]) };
-            assert_eq!(mismatch(&chosen, &wanted), None);
-            wanted.forced = true;
-            assert_eq!(mismatch(&chosen, &wanted), found);
+            assert_eq!(find_mismatch(&chosen, &desired), None);
+            desired.forced = true;
+            assert_eq!(find_mismatch(&chosen, &desired), found);
         }
     }
 
@@ -155,8 +157,11 @@ mod tests {
     fn every_replica_must_serve_every_channel() {
         let delegators = vec![store::Delegator { channel: "c".into(), node: 7, serviceable: true }];
         let replicas = vec![store::ServingReplica { id: 1, delegators, ..Default::default() }];
-        let served = store::Serving { channels: vec!["c".into()], replicas, ..Default::default() };
-        assert_eq!(unserved(&load(&["a"]), &served), None);
-        assert_eq!(unserved(&load(&["a", "b"]), &served).unwrap(), "replica 2 (rg=b) does not serve channel c");
+        let serving = store::Serving { channels: vec!["c".into()], replicas, ..Default::default() };
+        assert_eq!(find_unserved_channel(&load(&["a"]), &serving), None);
+        assert_eq!(
+            find_unserved_channel(&load(&["a", "b"]), &serving).unwrap(),
+            "replica 2 (rg=b) does not serve channel c"
+        );
     }
 }

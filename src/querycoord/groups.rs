@@ -1,8 +1,8 @@
-//! Calls about resource groups: clients use names, Milvus' processes use ids.
+//! Resource group RPCs. Clients identify collections by name, and Milvus components identify them by id.
 
 use std::collections::BTreeMap;
 
-use roost_core::access::names::unless_existing;
+use roost_core::access::names::unless_exists;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::{Metastore, reply};
@@ -20,114 +20,118 @@ use roost_core::state::{
 use super::QueryCoord;
 
 /// Maximum number of loads that one command changes.
-pub(super) const LOADS_AT_ONCE: usize = 128;
+pub(super) const LOAD_BATCH_SIZE: usize = 128;
 
-/// What the labels and transfers of one group may take in memory. Every node decodes all groups for each change.
+/// Memory limit for one group's labels and transfer lists, because every node decodes all groups on each change.
 const CONFIG_BYTES_MAX: usize = 64 << 10;
 
 impl QueryCoord {
-    /// Checks a name as the cluster's proxies do, unless such a group exists.
+    /// Validates a group name as the cluster's proxies do. The name of an existing group is always accepted.
     fn check_group_name(&self, group: &str) -> Result<(), Rejection> {
-        unless_existing(name::resource_group_name(group), &self.metastore, |view| {
-            let has_hyphens = !group.starts_with('-') && name::resource_group_name(&group.replace('-', "_")).is_ok();
+        unless_exists(name::check_resource_group(group), &self.metastore, |view| {
+            let has_hyphens = !group.starts_with('-') && name::check_resource_group(&group.replace('-', "_")).is_ok();
             let is_allowed = has_hyphens && PatchChange::HyphensInResourceGroups.is_in_any_node(view.as_ref())?;
             Ok(is_allowed || view.resource_groups()?.contains_key(group))
         })
     }
 
-    /// Creates a group for a client. A proxy checks the name before it sends this call.
-    pub async fn create_named_group(
+    /// Creates a group for a direct client, after the name validation that a proxy would do.
+    pub async fn create_group_checked(
         &self,
-        asked: &CallContext<milvus::CreateResourceGroupRequest>,
+        request: &CallContext<milvus::CreateResourceGroupRequest>,
     ) -> Result<(), CallError> {
-        self.check_group_name(&asked.message.resource_group)?;
-        self.create_group(asked).await
+        self.check_group_name(&request.message.resource_group)?;
+        self.create_group(request).await
     }
 
     pub(super) async fn create_group(
         &self,
-        asked: &CallContext<milvus::CreateResourceGroupRequest>,
+        request: &CallContext<milvus::CreateResourceGroupRequest>,
     ) -> Result<(), CallError> {
-        let milvus::CreateResourceGroupRequest { resource_group, config, .. } = &asked.message;
-        // The group gets its nodes later.
-        let config = match config.as_ref().map(|config| read(resource_group, config)) {
+        let milvus::CreateResourceGroupRequest { resource_group, config, .. } = &request.message;
+        // Without a config, the group starts empty and gets its nodes later.
+        let config = match config.as_ref().map(|config| parse_config(resource_group, config)) {
             None => GroupConfig::default(),
             Some(Ok(config)) => config,
-            Some(Err(_)) if self.groups(asked).await?.contains_key(resource_group) => {
+            Some(Err(_)) if self.groups(request).await?.contains_key(resource_group) => {
                 return Err(Rejection::ResourceGroupExists { group: resource_group.clone() }.into());
             }
-            Some(Err(incomplete)) => return Err(incomplete.into()),
+            Some(Err(error)) => return Err(error.into()),
         };
-        self.serving_command(asked, ServingCommand::CreateGroup { name: resource_group.clone(), config }).await
+        self.propose_serving(request, ServingCommand::CreateGroup { name: resource_group.clone(), config }).await
     }
 
-    async fn groups<T>(&self, asked: &CallContext<T>) -> Result<BTreeMap<String, store::ResourceGroup>, CallError> {
-        let view = self.metastore.view(&asked.call).await?;
+    async fn groups<T>(&self, request: &CallContext<T>) -> Result<BTreeMap<String, store::ResourceGroup>, CallError> {
+        let view = self.metastore.view(&request.call).await?;
         Ok(view.resource_groups()?)
     }
 
-    /// Changes groups for a client, after the checks of a proxy.
-    pub async fn update_named_groups(
+    /// Updates groups for a direct client, after the name validation that a proxy would do.
+    pub async fn update_groups_checked(
         &self,
-        asked: &CallContext<milvus::UpdateResourceGroupsRequest>,
+        request: &CallContext<milvus::UpdateResourceGroupsRequest>,
     ) -> Result<(), CallError> {
-        asked.message.resource_groups.keys().try_for_each(|name| self.check_group_name(name))?;
-        self.update_groups(asked, &asked.message.resource_groups).await
+        request.message.resource_groups.keys().try_for_each(|name| self.check_group_name(name))?;
+        self.update_groups(request, &request.message.resource_groups).await
     }
 
     pub(super) async fn update_groups<T>(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<T>,
         changes: &BTreeMap<String, ResourceGroupConfig>,
     ) -> Result<(), CallError> {
         if changes.is_empty() {
             return Ok(());
         }
-        let present = self.groups(asked).await?;
+        let existing = self.groups(request).await?;
         let mut groups = Vec::with_capacity(changes.len());
         for (name, config) in changes {
-            if !present.contains_key(name) {
+            if !existing.contains_key(name) {
                 return Err(Rejection::ResourceGroupNotFound { group: name.clone() }.into());
             }
-            groups.push((name.clone(), read(name, config)?));
+            groups.push((name.clone(), parse_config(name, config)?));
         }
-        self.serving_command(asked, ServingCommand::UpdateGroups { groups }).await
+        self.propose_serving(request, ServingCommand::UpdateGroups { groups }).await
     }
 
-    pub async fn drop_group(&self, asked: &CallContext<milvus::DropResourceGroupRequest>) -> Result<(), CallError> {
-        let name = asked.message.resource_group.clone();
-        self.serving_command(asked, ServingCommand::DropGroup { name }).await
+    pub async fn drop_group(&self, request: &CallContext<milvus::DropResourceGroupRequest>) -> Result<(), CallError> {
+        let name = request.message.resource_group.clone();
+        self.propose_serving(request, ServingCommand::DropGroup { name }).await
     }
 
-    /// Moves nodes for a client, after the checks of a proxy.
-    pub async fn transfer_node_named(&self, asked: &CallContext<milvus::TransferNodeRequest>) -> Result<(), CallError> {
-        self.check_group_name(&asked.message.source_resource_group)?;
-        self.check_group_name(&asked.message.target_resource_group)?;
-        self.transfer_node(asked).await
+    /// Transfers nodes for a direct client, after the name validation that a proxy would do.
+    pub async fn transfer_node_checked(
+        &self,
+        request: &CallContext<milvus::TransferNodeRequest>,
+    ) -> Result<(), CallError> {
+        self.check_group_name(&request.message.source_resource_group)?;
+        self.check_group_name(&request.message.target_resource_group)?;
+        self.transfer_node(request).await
     }
 
     pub(super) async fn transfer_node(
         &self,
-        asked: &CallContext<milvus::TransferNodeRequest>,
+        request: &CallContext<milvus::TransferNodeRequest>,
     ) -> Result<(), CallError> {
-        let milvus::TransferNodeRequest { source_resource_group, target_resource_group, num_node, .. } = &asked.message;
+        let milvus::TransferNodeRequest { source_resource_group, target_resource_group, num_node, .. } =
+            &request.message;
         let (source, target) = (source_resource_group.clone(), target_resource_group.clone());
-        self.serving_command(asked, ServingCommand::TransferNodes { source, target, count: *num_node }).await
+        self.propose_serving(request, ServingCommand::TransferNodes { source, target, count: *num_node }).await
     }
 
     /// Returns the names of all groups, the oldest first.
     pub async fn list_groups(
         &self,
-        asked: &CallContext<milvus::ListResourceGroupsRequest>,
+        request: &CallContext<milvus::ListResourceGroupsRequest>,
     ) -> Result<milvus::ListResourceGroupsResponse, CallError> {
-        let mut groups: Vec<_> = self.groups(asked).await?.into_values().collect();
+        let mut groups: Vec<_> = self.groups(request).await?.into_values().collect();
         groups.sort_by_key(|group| group.created);
         let resource_groups = groups.into_iter().map(|group| group.name).collect();
         Ok(milvus::ListResourceGroupsResponse { status: Some(common::Status::default()), resource_groups })
     }
 
     /// Returns a group, and the names of the collections in its description. Must run on the leader.
-    async fn described(
+    async fn read_group_info(
         &self,
         call: &Call,
         name: &str,
@@ -149,17 +153,17 @@ impl QueryCoord {
     /// Describes a group. Collections are identified by id.
     pub(super) async fn describe_group_by_id(
         &self,
-        asked: &CallContext<query::DescribeResourceGroupRequest>,
+        request: &CallContext<query::DescribeResourceGroupRequest>,
     ) -> Result<query::DescribeResourceGroupResponse, CallError> {
-        let (info, _) = self.described(&asked.call, &asked.message.resource_group).await?;
+        let (info, _) = self.read_group_info(&request.call, &request.message.resource_group).await?;
         Ok(query::DescribeResourceGroupResponse { status: Some(common::Status::default()), resource_group: Some(info) })
     }
 
     pub async fn describe_group(
         &self,
-        asked: &CallContext<milvus::DescribeResourceGroupRequest>,
+        request: &CallContext<milvus::DescribeResourceGroupRequest>,
     ) -> Result<milvus::DescribeResourceGroupResponse, CallError> {
-        let (info, names) = self.described(&asked.call, &asked.message.resource_group).await?;
+        let (info, names) = self.read_group_info(&request.call, &request.message.resource_group).await?;
         let by_name = |counts: BTreeMap<i64, i32>| {
             counts.into_iter().filter_map(|(id, count)| Some((names.get(&id)?.clone(), count))).collect()
         };
@@ -180,94 +184,97 @@ impl QueryCoord {
         })
     }
 
-    pub async fn transfer_replica(&self, asked: &CallContext<milvus::TransferReplicaRequest>) -> Result<(), CallError> {
-        let request = &asked.message;
-        self.check_group_name(&request.source_resource_group)?;
-        self.check_group_name(&request.target_resource_group)?;
-        let row = self.collection(asked, &request.db_name, &request.collection_name).await?;
+    pub async fn transfer_replica(
+        &self,
+        request: &CallContext<milvus::TransferReplicaRequest>,
+    ) -> Result<(), CallError> {
+        let message = &request.message;
+        self.check_group_name(&message.source_resource_group)?;
+        self.check_group_name(&message.target_resource_group)?;
+        let row = self.collection(request, &message.db_name, &message.collection_name).await?;
         let by_id = query::TransferReplicaRequest {
-            base: request.base.clone(),
-            source_resource_group: request.source_resource_group.clone(),
-            target_resource_group: request.target_resource_group.clone(),
+            base: message.base.clone(),
+            source_resource_group: message.source_resource_group.clone(),
+            target_resource_group: message.target_resource_group.clone(),
             collection_id: row.id,
-            num_replica: request.num_replica,
+            num_replica: message.num_replica,
         };
-        self.transfer_replica_by_id(&asked.about(by_id)).await
+        self.transfer_replica_by_id(&request.with_message(by_id)).await
     }
 
     /// Moves replicas to another group. Their segments follow automatically, and searches continue.
     pub(super) async fn transfer_replica_by_id(
         &self,
-        asked: &CallContext<query::TransferReplicaRequest>,
+        request: &CallContext<query::TransferReplicaRequest>,
     ) -> Result<(), CallError> {
-        let request = &asked.message;
+        let message = &request.message;
         let transfer = TransferReplicas {
-            collection_id: request.collection_id,
-            source: request.source_resource_group.clone(),
-            target: request.target_resource_group.clone(),
-            count: request.num_replica,
-            ts: self.metastore.timestamp(&asked.call).await?,
+            collection_id: message.collection_id,
+            source: message.source_resource_group.clone(),
+            target: message.target_resource_group.clone(),
+            count: message.num_replica,
+            ts: self.metastore.timestamp(&request.call).await?,
         };
-        let command = self.read_collection_by_id(asked, request.collection_id, |view, row| {
-            let change = transfer.change(&view.resource_groups()?, view.load(row.id)?.as_ref(), &row.name)?;
+        let command = self.read_collection_by_id(request, message.collection_id, |view, row| {
+            let change = transfer.to_change(&view.resource_groups()?, view.load(row.id)?.as_ref(), &row.name)?;
             Ok(if view.apply_version()? >= TransferReplicas::SINCE {
                 ServingCommand::TransferReplicas(transfer.clone())
             } else {
                 ServingCommand::ChangeReplicas(change)
             })
         });
-        self.serving_command(asked, command.await?).await
+        self.propose_serving(request, command.await?).await
     }
 
-    /// Changes the number of replicas or their groups for loaded collections. Omitted settings remain.
+    /// Changes the replica count or resource groups of loaded collections. Omitted settings are left unchanged.
     pub(super) async fn update_load(
         &self,
-        asked: &CallContext<query::UpdateLoadConfigRequest>,
+        request: &CallContext<query::UpdateLoadConfigRequest>,
     ) -> Result<(), CallError> {
-        let query::UpdateLoadConfigRequest { collection_i_ds, replica_number, resource_groups, .. } = &asked.message;
+        let query::UpdateLoadConfigRequest { collection_i_ds, replica_number, resource_groups, .. } = &request.message;
         let settings = LoadSettings { replicas: *replica_number, groups: resource_groups.clone() };
-        configure_loads(&self.metastore, &asked.call, collection_i_ds.clone(), Some(settings)).await
+        configure_loads(&self.metastore, &request.call, collection_i_ds.clone(), Some(settings)).await
     }
 
-    pub(super) async fn serving_command<T>(
+    pub(super) async fn propose_serving<T>(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<T>,
         command: ServingCommand,
     ) -> Result<(), CallError> {
-        let done = reply!(Reply::Serving(ServingReply::Recorded { .. }) => ());
-        self.metastore.propose(&asked.call, Command::Serving(command), done).await
+        let extract = reply!(Reply::Serving(ServingReply::Recorded { .. }) => ());
+        self.metastore.propose(&request.call, Command::Serving(command), extract).await
     }
 }
 
-/// Changes the replicas of those collections that are loaded. Without `settings` each follows its properties.
+/// Reconfigures the replicas of the given collections, if loaded. Without `settings`, each uses its own properties.
 pub async fn configure_loads(
     metastore: &Metastore,
     call: &Call,
     collections: Vec<i64>,
     settings: Option<LoadSettings>,
 ) -> Result<(), CallError> {
-    let wanted = settings.clone().unwrap_or_default();
-    wanted.check_names()?;
+    let desired = settings.clone().unwrap_or_default();
+    desired.check_names()?;
     let loaded = metastore.list(call, move |view| {
         let mut loaded = Vec::new();
         for id in collections {
             let Some(load) = view.load(id)? else { continue };
-            // Checked for all before the first one changes.
-            wanted.resolve(&load.replicas)?;
+            // Validate every collection before changing any.
+            desired.resolve(&load.replicas)?;
             loaded.push(id);
         }
         Ok(loaded)
     });
-    for some in loaded.await?.chunks(LOADS_AT_ONCE) {
-        let command = ServingCommand::ConfigureLoads { collections: some.to_vec(), settings: settings.clone() };
+    for batch in loaded.await?.chunks(LOAD_BATCH_SIZE) {
+        let command = ServingCommand::ConfigureLoads { collections: batch.to_vec(), settings: settings.clone() };
         metastore.propose(call, Command::Serving(command), reply!(Reply::Serving(_) => ())).await?;
     }
     Ok(())
 }
 
 fn describe(view: &View<'_>, name: &str) -> Result<query::ResourceGroupInfo, CallError> {
-    let missing = || Rejection::ResourceGroupNotFound { group: name.to_owned() };
-    let group = view.resource_groups()?.remove(name).ok_or_else(missing)?;
+    let not_found = || Rejection::ResourceGroupNotFound { group: name.to_owned() };
+    let group = view.resource_groups()?.remove(name).ok_or_else(not_found)?;
     let mut nodes = Vec::with_capacity(group.nodes.len());
     for id in &group.nodes {
         if let Some(worker) = view.query_node(*id)? {
@@ -286,21 +293,21 @@ fn describe(view: &View<'_>, name: &str) -> Result<query::ResourceGroupInfo, Cal
     })
 }
 
-fn read(name: &str, config: &ResourceGroupConfig) -> Result<GroupConfig, Rejection> {
-    let known = GroupConfig::from(config);
-    let labels = known.node_labels.iter().flat_map(|(key, value)| [key, value]);
-    let texts = known.transfer_from.iter().chain(&known.transfer_to).chain(labels);
+fn parse_config(name: &str, config: &ResourceGroupConfig) -> Result<GroupConfig, Rejection> {
+    let parsed = GroupConfig::from(config);
+    let labels = parsed.node_labels.iter().flat_map(|(key, value)| [key, value]);
+    let texts = parsed.transfer_from.iter().chain(&parsed.transfer_to).chain(labels);
     let bytes: usize = texts.map(|text| size_of::<String>() + text.len()).sum();
     if bytes > CONFIG_BYTES_MAX {
         let detail = format!("the configuration of a resource group takes {bytes} bytes, at most {CONFIG_BYTES_MAX}");
         return Err(Rejection::ParameterTooLarge { detail });
     }
     if config.requests.is_none() || config.limits.is_none() {
-        let config = known.text(config.requests.is_some(), config.limits.is_some());
+        let config = parsed.to_proto_text(config.requests.is_some(), config.limits.is_some());
         let (group, detail) = (name.to_owned(), "requests or limits is required".to_owned());
         return Err(Rejection::ResourceGroupConfig { group, config, detail });
     }
-    Ok(known)
+    Ok(parsed)
 }
 
 #[cfg(test)]
@@ -317,7 +324,7 @@ mod tests {
             node_filter: Some(ResourceGroupNodeFilter { node_labels: vec![Default::default(); labels] }),
             ..Default::default()
         };
-        assert!(read("g", &with(100)).is_ok());
-        assert!(matches!(read("g", &with(10_000)), Err(Rejection::ParameterTooLarge { .. })));
+        assert!(parse_config("g", &with(100)).is_ok());
+        assert!(matches!(parse_config("g", &with(10_000)), Err(Rejection::ParameterTooLarge { .. })));
     }
 }

@@ -1,21 +1,22 @@
 //! QueryCoord decides which collections are loaded, and makes query nodes serve them.
 //!
-//! - `load`, `release`, `partition`: validate load requests and commit them; `fields`, `room`: their checks;
-//! - `cluster_replicas`: makes loaded collections follow the settings of replicas;
-//! - `progress`, `shown`, `replicas`, `leaders`: read requests about loaded collections;
-//! - `switch`, `released`: wait for the query nodes; `transit`: nodes that still serve a replica of another group;
-//! - `groups`: resource groups; `nodes`: the operators' calls about query nodes;
-//! - `analyzer`: calls that a query node answers; `balance`: requests to move segments and vchannels;
-//! - `operator`: the API for `roostctl`; `pages`: Milvus' web pages;
-//! - `serving`: the leader's task that controls the query nodes;
-//! - `service`: the calls of Milvus' own processes, by id. The clients' calls, by name, use the same functions.
+//! - `load`, `release`, `partition`: validate and commit load requests; `fields`, `capacity`: their validation;
+//! - `cluster_replicas`: applies the cluster-level replica settings to loaded collections;
+//! - `progress`, `show`, `replicas`, `leaders`: read requests about loaded collections;
+//! - `refresh`, `release_wait`: wait for query nodes; `transit`: nodes still serving a replica of another group;
+//! - `groups`: resource groups; `nodes`: operator RPCs about query nodes;
+//! - `analyzer`: RPCs forwarded to a query node; `balance`: requests to move segments and vchannels;
+//! - `operator`: the API for `roostctl`; `web_ui`: data for the Milvus web UI;
+//! - `serving`: the leader task that controls the query nodes;
+//! - `service`: internal RPCs, which use ids. Client RPCs resolve names and then call the same functions.
 //!
-//! A cluster that has never had a streaming node has no data plane. There every load is complete at once.
+//! A cluster that has never had a streaming node has no data plane, so its loads complete immediately.
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 mod analyzer;
 mod balance;
 mod built_in;
+mod capacity;
 mod cluster_replicas;
 mod compliance;
 mod fields;
@@ -25,34 +26,33 @@ mod limits;
 mod load;
 mod nodes;
 mod operator;
-mod pages;
 mod partition;
 mod progress;
+mod refresh;
 mod release;
-mod released;
+mod release_wait;
 mod replicas;
-mod room;
 mod service;
 mod serving;
-mod shown;
-mod switch;
+mod show;
 #[cfg(test)]
 mod tests;
 mod transit;
+mod web_ui;
 
 pub use analyzer::validate_analyzers;
 pub use groups::configure_loads;
-pub use progress::{Progress, collection_percent};
+pub use progress::{LoadProgress, collection_percent};
 pub use serving::{CollectionHealth, ServingCounts, ServingTask};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use prometheus_client::registry::Registry;
-use roost_core::admin::operations::Operations;
+use roost_core::admin::system_info::SystemInfo;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::LeaderTask;
-use roost_core::cluster::lookup::named_collection;
+use roost_core::cluster::lookup::require_collection;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::method_table::MethodTable;
 use roost_core::config::Config;
@@ -61,10 +61,10 @@ use roost_core::pb::query::query_coord_server::QueryCoordServer;
 use roost_core::pb::serving::serving_server::ServingServer;
 use roost_core::pb::store;
 use roost_core::process::series::RequestCounts;
-use roost_core::proxies::ProxyStatuses;
+use roost_core::proxies::ProxyRegistry;
 use roost_core::rpc::component::{Component, limited};
 use roost_core::rpc::handler::CallContext;
-use roost_core::services::Services;
+use roost_core::services::NodeServices;
 use roost_core::state::View;
 use tonic::service::Routes;
 
@@ -73,62 +73,62 @@ use tonic::service::Routes;
 pub struct QueryCoord {
     metastore: Metastore,
     serving: Arc<ServingTask>,
-    operations: Arc<Operations>,
-    proxies: Arc<ProxyStatuses>,
+    operations: Arc<SystemInfo>,
+    proxies: Arc<ProxyRegistry>,
     load_requests: RequestCounts,
 }
 
 impl QueryCoord {
-    pub fn new(services: &Services, config: &Config) -> Self {
+    pub fn new(services: &NodeServices, config: &Config) -> Self {
         let cluster = &services.milvus;
-        let files = config.object_storage.root();
+        let storage_root = config.object_storage.root();
         let live = services.config.clone();
-        let serving = ServingTask::new(services.replica.clone(), &config.etcd.root_path, cluster, files, live);
+        let serving = ServingTask::new(services.raft.clone(), &config.etcd.root_path, cluster, storage_root, live);
         let load_requests = RequestCounts::default();
         services.metrics.register_unprefixed(|registry| {
             load_requests.register(registry, "milvus_querycoord_load_req_count", "Requests to load");
         });
-        let (metastore, operations) = (services.metastore.clone(), services.operations.clone());
+        let (metastore, operations) = (services.metastore.clone(), services.system_info.clone());
         QueryCoord { metastore, serving, operations, proxies: services.proxies.clone(), load_requests }
     }
 
     /// Returns the segments that query nodes have loaded or will load. Their files must not be deleted. Must run on the
     /// leader.
     pub fn loaded_segments(&self) -> BTreeSet<i64> {
-        self.serving.board.segments()
+        self.serving.cache.segments()
     }
 
-    /// Returns the health of loaded collections, and whether all of them were checked yet. Must run on the leader.
-    pub async fn served(&self) -> Result<(BTreeMap<i64, CollectionHealth>, bool), CallError> {
-        self.serving.ask(|state| state.health()).await
+    /// Returns the health of loaded collections, and whether all have been checked. Must run on the leader.
+    pub async fn collection_health(&self) -> Result<(BTreeMap<i64, CollectionHealth>, bool), CallError> {
+        self.serving.with_state(|state| state.health()).await
     }
 
     /// Must run on the leader.
     pub async fn serving_counts(&self) -> Result<ServingCounts, CallError> {
-        self.serving.ask(|state| state.counts()).await
+        self.serving.with_state(|state| state.counts()).await
     }
 
     /// Reads a collection from one view. Fails if it does not exist.
     async fn read_collection<T, R>(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<T>,
         database: &str,
         collection: &str,
         read: impl FnOnce(&View<'_>, store::Collection) -> Result<R, CallError>,
     ) -> Result<R, CallError> {
-        let view = self.metastore.view(&asked.call).await?;
-        let row = named_collection(&view, asked.database(database), collection)?;
+        let view = self.metastore.view(&request.call).await?;
+        let row = require_collection(&view, request.database(database), collection)?;
         read(&view, row)
     }
 
     /// Reads a collection by id from one view. Fails if it does not exist.
     async fn read_collection_by_id<T, R>(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<T>,
         id: i64,
         read: impl FnOnce(&View<'_>, store::Collection) -> Result<R, CallError>,
     ) -> Result<R, CallError> {
-        let view = self.metastore.view(&asked.call).await?;
+        let view = self.metastore.view(&request.call).await?;
         let row = view.collection_by_id(id)?.ok_or(Rejection::CollectionIdNotFound { id })?;
         read(&view, row)
     }
@@ -136,11 +136,11 @@ impl QueryCoord {
     /// Returns the collection, or an error if it does not exist.
     async fn collection<T>(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<T>,
         database: &str,
         collection: &str,
     ) -> Result<store::Collection, CallError> {
-        self.read_collection(asked, database, collection, |_, row| Ok(row)).await
+        self.read_collection(request, database, collection, |_, row| Ok(row)).await
     }
 }
 
@@ -149,7 +149,7 @@ impl Component for QueryCoord {
         &[QueryCoord::METHODS, QueryCoord::OPERATOR_METHODS]
     }
 
-    fn add_to(&self, routes: Routes) -> Routes {
+    fn add_routes(&self, routes: Routes) -> Routes {
         routes
             .add_service(limited!(QueryCoordServer<_>, self.clone()))
             .add_service(limited!(ServingServer<_>, self.clone()))
@@ -162,7 +162,7 @@ impl Component for QueryCoord {
         ]
     }
 
-    fn register(&self, registry: &mut Registry) {
+    fn register_metrics(&self, registry: &mut Registry) {
         self.serving.metrics.register(registry);
     }
 }

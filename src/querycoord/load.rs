@@ -1,5 +1,5 @@
-//! Load requests: the partitions and fields to load, and the resource group of each replica. A call returns when the
-//! request is committed. Callers then poll the progress.
+//! Handles load requests: resolves the partitions and fields to load, and the resource group of each replica. A call
+//! returns once the request is committed, and the caller then polls the progress.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +18,11 @@ use roost_core::state::{
     ClusterReplicas, Command, LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings, Reply, View,
 };
 
-use super::progress::{Progress, partition_ids};
-use super::{QueryCoord, fields, room};
+use super::progress::{LoadProgress, partition_ids};
+use super::{QueryCoord, capacity, fields};
 
-/// The first apply version that records whether a request has named the number of replicas.
-const NUMBERED_SINCE: u32 = 10;
+/// The first apply version that records whether a load request specified its replica count.
+const EXPLICIT_REPLICAS_SINCE: u32 = 10;
 
 /// A validated load request.
 struct LoadSpec {
@@ -31,49 +31,49 @@ struct LoadSpec {
     partitions: Option<Vec<i64>>,
     fields: Vec<i64>,
     replicas: Vec<String>,
-    /// Whether the number of replicas is the caller's own choice.
-    numbered: bool,
-    /// Changes nothing, but waits until new data, for example from an import, is loaded.
+    /// Whether the request specified the replica count explicitly.
+    explicit: bool,
+    /// A refresh leaves the load unchanged and only picks up new data, for example from an import.
     refresh: bool,
 }
 
 impl QueryCoord {
-    /// Loads a collection, or changes the parameters of a loaded one. No change is a success. Must run on the leader.
-    pub async fn load_collection(&self, asked: &CallContext<LoadCollectionRequest>) -> Result<(), CallError> {
-        let LoadCollectionRequest { db_name, collection_name, load_fields, .. } = &asked.message;
-        schema::collection_name(collection_name)?;
-        let found = self.read_collection(asked, db_name, collection_name, |view, row| {
+    /// Loads a collection, or changes the parameters of a loaded one. Idempotent. Must run on the leader.
+    pub async fn load_collection(&self, request: &CallContext<LoadCollectionRequest>) -> Result<(), CallError> {
+        let LoadCollectionRequest { db_name, collection_name, load_fields, .. } = &request.message;
+        schema::check_collection(collection_name)?;
+        let lookup = self.read_collection(request, db_name, collection_name, |view, row| {
             let schema = row.decoded_schema()?;
-            let fields = fields::to_load(&schema, load_fields, asked.message.skip_load_dynamic_field)?;
+            let fields = fields::select_by_name(&schema, load_fields, request.message.skip_load_dynamic_field)?;
             check_indexes(&schema, &fields, &view.indexes(row.id)?, collection_name)?;
             Ok((row.id, fields))
         });
-        let (collection_id, load_fields) = found.await?;
+        let (collection_id, load_fields) = lookup.await?;
         let by_id = query::LoadCollectionRequest {
             collection_id,
             load_fields,
-            replica_number: asked.message.replica_number,
-            resource_groups: asked.message.resource_groups.clone(),
-            refresh: asked.message.refresh,
-            priority: priority(&asked.message.load_params).into(),
+            replica_number: request.message.replica_number,
+            resource_groups: request.message.resource_groups.clone(),
+            refresh: request.message.refresh,
+            priority: parse_priority(&request.message.load_params).into(),
             ..query::LoadCollectionRequest::default()
         };
-        self.load_collection_by_id(&asked.about(by_id)).await.map_err(|failure| match failure {
-            CallError::Rejected(why) => why.within("call query coordinator LoadCollection").into(),
+        self.load_collection_by_id(&request.with_message(by_id)).await.map_err(|failure| match failure {
+            CallError::Rejected(reason) => reason.context("call query coordinator LoadCollection").into(),
             other => other,
         })
     }
 
     /// Loads partitions in addition to those already loaded. Must run on the leader.
-    pub async fn load_partitions(&self, asked: &CallContext<LoadPartitionsRequest>) -> Result<(), CallError> {
-        let LoadPartitionsRequest { db_name, collection_name, load_fields, partition_names, .. } = &asked.message;
-        schema::collection_name(collection_name)?;
-        let found = self.read_collection(asked, db_name, collection_name, |view, row| {
+    pub async fn load_partitions(&self, request: &CallContext<LoadPartitionsRequest>) -> Result<(), CallError> {
+        let LoadPartitionsRequest { db_name, collection_name, load_fields, partition_names, .. } = &request.message;
+        schema::check_collection(collection_name)?;
+        let lookup = self.read_collection(request, db_name, collection_name, |view, row| {
             let schema = row.decoded_schema()?;
             if schema.fields.iter().any(|field| field.is_partition_key) {
                 return Err(Rejection::invalid("disable load partitions if partition key mode is used").into());
             }
-            let fields = fields::to_load(&schema, load_fields, asked.message.skip_load_dynamic_field)?;
+            let fields = fields::select_by_name(&schema, load_fields, request.message.skip_load_dynamic_field)?;
             check_indexes(&schema, &fields, &view.indexes(row.id)?, collection_name)?;
             let config = self.metastore.config();
             let partitions = partition_ids(view, row.id, partition_names, &config.milvus.default_partition_name)?;
@@ -82,79 +82,79 @@ impl QueryCoord {
             }
             Ok((row.id, fields, partitions))
         });
-        let (collection_id, load_fields, partition_i_ds) = found.await?;
+        let (collection_id, load_fields, partition_i_ds) = lookup.await?;
         let by_id = query::LoadPartitionsRequest {
             collection_id,
             partition_i_ds,
             load_fields,
-            replica_number: asked.message.replica_number,
-            resource_groups: asked.message.resource_groups.clone(),
-            refresh: asked.message.refresh,
-            priority: priority(&asked.message.load_params).into(),
+            replica_number: request.message.replica_number,
+            resource_groups: request.message.resource_groups.clone(),
+            refresh: request.message.refresh,
+            priority: parse_priority(&request.message.load_params).into(),
             ..query::LoadPartitionsRequest::default()
         };
-        self.load_partitions_by_id(&asked.about(by_id)).await
+        self.load_partitions_by_id(&request.with_message(by_id)).await
     }
 
-    /// Works like [`QueryCoord::load_collection`], after the checks of a proxy.
+    /// Like [`QueryCoord::load_collection`], for a request that a proxy has already validated.
     pub(super) async fn load_collection_by_id(
         &self,
-        asked: &CallContext<query::LoadCollectionRequest>,
+        request: &CallContext<query::LoadCollectionRequest>,
     ) -> Result<(), CallError> {
-        let request = &asked.message;
+        let message = &request.message;
         let cluster = self.metastore.config().query.cluster_replicas();
-        let load_spec = self.read_collection_by_id(asked, request.collection_id, |view, row| {
-            let fields = fields::by_id(&row.decoded_schema()?, &request.load_fields);
-            let groups = (request.replica_number, request.resource_groups.as_slice());
-            load_spec(view, &cluster, &row, None, fields, groups, request.refresh)
+        let spec = self.read_collection_by_id(request, message.collection_id, |view, row| {
+            let fields = fields::select_by_id(&row.decoded_schema()?, &message.load_fields);
+            let groups = (message.replica_number, message.resource_groups.as_slice());
+            build_spec(view, &cluster, &row, None, fields, groups, message.refresh)
         });
-        self.load(&asked.call, load_spec.await?, request.priority()).await
+        self.load(&request.call, spec.await?, message.priority()).await
     }
 
     pub(super) async fn load_partitions_by_id(
         &self,
-        asked: &CallContext<query::LoadPartitionsRequest>,
+        request: &CallContext<query::LoadPartitionsRequest>,
     ) -> Result<(), CallError> {
-        let request = &asked.message;
+        let message = &request.message;
         let cluster = self.metastore.config().query.cluster_replicas();
-        let load_spec = self.read_collection_by_id(asked, request.collection_id, |view, row| {
-            let fields = fields::by_id(&row.decoded_schema()?, &request.load_fields);
-            let groups = (request.replica_number, request.resource_groups.as_slice());
-            load_spec(view, &cluster, &row, Some(request.partition_i_ds.clone()), fields, groups, request.refresh)
+        let spec = self.read_collection_by_id(request, message.collection_id, |view, row| {
+            let fields = fields::select_by_id(&row.decoded_schema()?, &message.load_fields);
+            let groups = (message.replica_number, message.resource_groups.as_slice());
+            build_spec(view, &cluster, &row, Some(message.partition_i_ds.clone()), fields, groups, message.refresh)
         });
-        self.load(&asked.call, load_spec.await?, request.priority()).await
+        self.load(&request.call, spec.await?, message.priority()).await
     }
 
-    async fn load(&self, call: &Call, load_spec: LoadSpec, priority: LoadPriority) -> Result<(), CallError> {
-        self.load_requests.count(self.begin_load(call, load_spec, priority)).await
+    async fn load(&self, call: &Call, spec: LoadSpec, priority: LoadPriority) -> Result<(), CallError> {
+        self.load_requests.count(self.begin_load(call, spec, priority)).await
     }
 
-    async fn begin_load(&self, call: &Call, load_spec: LoadSpec, priority: LoadPriority) -> Result<(), CallError> {
-        let LoadSpec { collection_id, partitions, fields, replicas, numbered, refresh } = load_spec;
+    async fn begin_load(&self, call: &Call, spec: LoadSpec, priority: LoadPriority) -> Result<(), CallError> {
+        let LoadSpec { collection_id, partitions, fields, replicas, explicit, refresh } = spec;
         if refresh {
             return self.refresh(call, collection_id).await;
         }
-        self.serving.board.set_priority(collection_id, priority);
-        self.serving.board.set_abandoned(collection_id, None);
+        self.serving.cache.set_priority(collection_id, priority);
+        self.serving.cache.set_abort_reason(collection_id, None);
         let ts = self.metastore.timestamp(call).await?;
         let command = match partitions {
             None => {
                 let load = LoadCollection { collection_id, fields, replicas, ts };
-                if numbered { LoadCommand::NumberedCollection(load) } else { LoadCommand::Collection(load) }
+                if explicit { LoadCommand::NumberedCollection(load) } else { LoadCommand::Collection(load) }
             }
             Some(partitions) => {
                 let load = LoadPartitions { collection_id, partitions, fields, replicas, ts };
-                if numbered { LoadCommand::NumberedPartitions(load) } else { LoadCommand::Partitions(load) }
+                if explicit { LoadCommand::NumberedPartitions(load) } else { LoadCommand::Partitions(load) }
             }
         };
-        let done = reply!(Reply::Load(LoadReply::Loaded { .. }) => ());
-        self.metastore.propose(call, Command::Load(command), done).await
+        let extract = reply!(Reply::Load(LoadReply::Loaded { .. }) => ());
+        self.metastore.propose(call, Command::Load(command), extract).await
     }
 }
 
-/// Reads a client's priority as a proxy does: every word but `low` means high.
-fn priority(params: &BTreeMap<String, String>) -> LoadPriority {
-    if params.get("load_priority").is_some_and(|word| word == "low") { LoadPriority::Low } else { LoadPriority::High }
+/// Parses the load priority as a proxy does: any value other than `low` means high.
+fn parse_priority(params: &BTreeMap<String, String>) -> LoadPriority {
+    if params.get("load_priority").is_some_and(|value| value == "low") { LoadPriority::Low } else { LoadPriority::High }
 }
 
 /// Checks that every vector field to load has an index, as proxies do before they send a load request.
@@ -168,34 +168,34 @@ fn check_indexes(
         return Err(Rejection::CollectionWithoutIndex { collection: collection.to_owned() });
     }
     let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
-    let bare = schema.fields.iter().chain(members).filter(|field| {
+    let unindexed = schema.fields.iter().chain(members).filter(|field| {
         let is_indexed = indexes.iter().any(|index| index.field_id == field.field_id);
         fields.contains(&field.field_id) && is_vector_field(field) && !is_indexed
     });
-    let bare: Vec<&str> = bare.map(|field| field.name.as_str()).collect();
-    if bare.is_empty() {
+    let unindexed: Vec<&str> = unindexed.map(|field| field.name.as_str()).collect();
+    if unindexed.is_empty() {
         return Ok(());
     }
-    let detail = format!("there is no vector index on field: [{}], please create index firstly", bare.join(" "));
+    let detail = format!("there is no vector index on field: [{}], please create index firstly", unindexed.join(" "));
     Err(Rejection::invalid(detail))
 }
 
-/// Validates a load request in Milvus' order.
-fn load_spec(
+/// Validates a load request, running the checks in the same order as Milvus.
+fn build_spec(
     view: &View<'_>,
     cluster: &ClusterReplicas,
     row: &store::Collection,
     partitions: Option<Vec<i64>>,
     fields: Vec<i64>,
-    (number, groups): (i32, &[String]),
+    (count, groups): (i32, &[String]),
     refresh: bool,
 ) -> Result<LoadSpec, CallError> {
-    let progress = Progress::read(view, row.id)?;
+    let progress = LoadProgress::read(view, row.id)?;
     if refresh {
-        let detail = match progress.map(|progress| progress.collection()) {
+        let detail = match progress.map(|progress| progress.percent()) {
             Some(100) => {
                 let replicas = Vec::new();
-                return Ok(LoadSpec { collection_id: row.id, partitions, fields, replicas, numbered: false, refresh });
+                return Ok(LoadSpec { collection_id: row.id, partitions, fields, replicas, explicit: false, refresh });
             }
             Some(_) => "collection not fully loaded".to_owned(),
             None => String::new(),
@@ -203,22 +203,22 @@ fn load_spec(
         return Err(Rejection::CollectionNotLoaded { collection: row.id.to_string(), detail }.into());
     }
     let database = view.database_by_id(row.database_id)?.unwrap_or_default();
-    let replicas = replicas(number, groups, row, &database, cluster)?;
-    room::check(view, &replicas, progress.is_none() || partitions.is_some())?;
-    let numbered = number > 0 && !cluster.overrides() && view.apply_version()? >= NUMBERED_SINCE;
-    Ok(LoadSpec { collection_id: row.id, partitions, fields, replicas, numbered, refresh })
+    let replicas = replica_groups(count, groups, row, &database, cluster)?;
+    capacity::check(view, &replicas, progress.is_none() || partitions.is_some())?;
+    let explicit = count > 0 && !cluster.is_forced() && view.apply_version()? >= EXPLICIT_REPLICAS_SINCE;
+    Ok(LoadSpec { collection_id: row.id, partitions, fields, replicas, explicit, refresh })
 }
 
 /// Returns the resource group of each replica.
-pub(super) fn replicas(
-    number: i32,
+pub(super) fn replica_groups(
+    count: i32,
     groups: &[String],
     row: &store::Collection,
     database: &store::Database,
     cluster: &ClusterReplicas,
 ) -> Result<Vec<String>, Rejection> {
-    let given = LoadSettings { replicas: number.max(0), groups: groups.to_vec() };
-    let chosen = cluster.choose(given, row, database);
-    chosen.check_names()?;
-    chosen.resolve(&[])
+    let requested = LoadSettings { replicas: count.max(0), groups: groups.to_vec() };
+    let settings = cluster.effective(requested, row, database);
+    settings.check_names()?;
+    settings.resolve(&[])
 }

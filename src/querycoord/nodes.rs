@@ -1,4 +1,4 @@
-//! The operators' calls about query nodes, and the health of all loaded collections.
+//! Operator RPCs that inspect and suspend query nodes, and the health check of all loaded collections.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -18,28 +18,28 @@ use roost_core::pb::store::Worker;
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::{Command, Reply, WorkerCommand, WorkerReply};
 
-use super::release::until;
-use super::serving::live;
-use super::{Progress, QueryCoord};
+use super::release::wait_deadline;
+use super::serving::live_nodes;
+use super::{LoadProgress, QueryCoord};
 use crate::limits;
 
-/// Maximum number of reasons in one answer.
+/// Maximum number of reasons in a CheckHealth response.
 const REASONS_MAX: usize = 100;
 
 impl QueryCoord {
-    pub(super) async fn live_nodes<T>(&self, asked: &CallContext<T>) -> Result<Vec<Worker>, CallError> {
-        let view = self.metastore.view(&asked.call).await?;
-        Ok(live(view.workers()?).into_values().collect())
+    pub(super) async fn live_nodes<T>(&self, request: &CallContext<T>) -> Result<Vec<Worker>, CallError> {
+        let view = self.metastore.view(&request.call).await?;
+        Ok(live_nodes(view.workers()?).into_values().collect())
     }
 
-    pub(super) async fn live_node<T>(&self, asked: &CallContext<T>, id: i64) -> Result<Worker, CallError> {
-        let found = self.live_nodes(asked).await?.into_iter().find(|worker| worker.id == id);
-        Ok(found.ok_or(Rejection::NodeNotFound { node: id })?)
+    pub(super) async fn live_node<T>(&self, request: &CallContext<T>, id: i64) -> Result<Worker, CallError> {
+        let node = self.live_nodes(request).await?.into_iter().find(|worker| worker.id == id);
+        Ok(node.ok_or(Rejection::NodeNotFound { node: id })?)
     }
 
     pub(super) async fn list_nodes(
         &self,
-        asked: &CallContext<ListQueryNodeRequest>,
+        request: &CallContext<ListQueryNodeRequest>,
     ) -> Result<ListQueryNodeResponse, CallError> {
         let info = |worker: Worker| {
             let state = match (worker.stopping, worker.draining || worker.frozen) {
@@ -49,23 +49,23 @@ impl QueryCoord {
             };
             NodeInfo { id: worker.id, address: worker.address, state: state.to_owned() }
         };
-        let node_infos = self.live_nodes(asked).await?.into_iter().map(info).collect();
+        let node_infos = self.live_nodes(request).await?.into_iter().map(info).collect();
         Ok(ListQueryNodeResponse { status: Some(common::Status::default()), node_infos })
     }
 
-    /// Returns the vchannels and sealed segments that a node reports. It waits for the first report, because scripts
-    /// stop a node that has none.
+    /// Returns the vchannels and sealed segments that a node reports. Waits for the node's first report, because
+    /// operator scripts stop a node that appears empty.
     async fn distribution_of(&self, call: &Call, node: i64) -> Result<(BTreeSet<String>, BTreeSet<i64>), CallError> {
-        let until = until(call, Some(limits::QUERY_NODE_CALL_WAIT));
-        while self.serving.ask(move |state| state.is_unheard(node)).await? {
-            if Instant::now() > until {
+        let deadline = wait_deadline(call, Some(limits::QUERY_RPC_TIMEOUT));
+        while self.serving.with_state(move |state| state.is_unreported(node)).await? {
+            if Instant::now() > deadline {
                 return Err(Rejection::Unavailable { detail: format!("node {node} has not reported its data") }.into());
             }
-            tokio::time::sleep(limits::DISTRIBUTION_INTERVAL_AWAITED).await;
+            tokio::time::sleep(limits::FAST_POLL_INTERVAL).await;
         }
         let (mut channels, mut segments) = (BTreeSet::new(), BTreeSet::new());
-        let board = &self.serving.board;
-        for distribution in board.collections().into_iter().map(|id| board.of(id)) {
+        let cache = &self.serving.cache;
+        for distribution in cache.collections().into_iter().map(|id| cache.dist(id)) {
             channels.extend(distribution.channels_on(node));
             segments.extend(distribution.segments_on(node));
         }
@@ -74,10 +74,10 @@ impl QueryCoord {
 
     pub(super) async fn node_distribution(
         &self,
-        asked: &CallContext<GetQueryNodeDistributionRequest>,
+        request: &CallContext<GetQueryNodeDistributionRequest>,
     ) -> Result<GetQueryNodeDistributionResponse, CallError> {
-        let id = self.live_node(asked, asked.message.node_id).await?.id;
-        let (channels, segments) = self.distribution_of(&asked.call, id).await?;
+        let id = self.live_node(request, request.message.node_id).await?.id;
+        let (channels, segments) = self.distribution_of(&request.call, id).await?;
         Ok(GetQueryNodeDistributionResponse {
             status: Some(common::Status::default()),
             id,
@@ -89,44 +89,46 @@ impl QueryCoord {
     /// Fails unless the target node has all vchannels and segments of the source node.
     pub(super) async fn check_distribution(
         &self,
-        asked: &CallContext<CheckQueryNodeDistributionRequest>,
+        request: &CallContext<CheckQueryNodeDistributionRequest>,
     ) -> Result<(), CallError> {
-        let (source, target) = (asked.message.source_node_id, asked.message.target_node_id);
-        self.live_node(asked, source).await?;
-        self.live_node(asked, target).await?;
-        let (channels, segments) = self.distribution_of(&asked.call, source).await?;
-        let (has_channels, has_segments) = self.distribution_of(&asked.call, target).await?;
-        if let Some(channel) = channels.difference(&has_channels).next() {
+        let (source, target) = (request.message.source_node_id, request.message.target_node_id);
+        self.live_node(request, source).await?;
+        self.live_node(request, target).await?;
+        let (channels, segments) = self.distribution_of(&request.call, source).await?;
+        let (target_channels, target_segments) = self.distribution_of(&request.call, target).await?;
+        if let Some(channel) = channels.difference(&target_channels).next() {
             return Err(Rejection::ChannelLack { channel: channel.clone() }.into());
         }
-        if let Some(segment) = segments.difference(&has_segments).next() {
+        if let Some(segment) = segments.difference(&target_segments).next() {
             return Err(Rejection::SegmentLack { segment: *segment }.into());
         }
         Ok(())
     }
 
-    /// Turns balancing on or off. Missing segments are still loaded, and leaving nodes are still emptied.
-    pub(super) async fn set_balancing<T>(&self, asked: &CallContext<T>, is_on: bool) -> Result<(), CallError> {
-        self.balance(&asked.about(SetBalanceRequest { policy: None, suspended: Some(!is_on) })).await.map(drop)
+    /// Turns balancing on or off. Missing segments are still loaded, and stopping nodes are still drained.
+    pub(super) async fn set_balancing<T>(&self, request: &CallContext<T>, enabled: bool) -> Result<(), CallError> {
+        self.update_balance(&request.with_message(SetBalanceRequest { policy: None, suspended: Some(!enabled) }))
+            .await
+            .map(drop)
     }
 
-    pub(super) async fn is_balancing<T>(
+    pub(super) async fn balance_status<T>(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<T>,
     ) -> Result<CheckBalanceStatusResponse, CallError> {
-        let is_active = !self.balance(&asked.about(SetBalanceRequest::default())).await?.suspended;
+        let is_active = !self.update_balance(&request.with_message(SetBalanceRequest::default())).await?.suspended;
         Ok(CheckBalanceStatusResponse { status: Some(common::Status::default()), is_active })
     }
 
-    /// Suspends or resumes a node. A suspended node gives all segments away and gets no new ones.
-    pub(super) async fn suspend<T>(&self, asked: &CallContext<T>, id: i64, draining: bool) -> Result<(), CallError> {
-        if self.live_node(asked, id).await?.is_embedded() {
+    /// Suspends or resumes a node. A suspended node is drained of its segments and is assigned no new ones.
+    pub(super) async fn suspend<T>(&self, request: &CallContext<T>, id: i64, draining: bool) -> Result<(), CallError> {
+        if self.live_node(request, id).await?.is_embedded() {
             let detail = format!("node {id} is a streaming node, which is in no resource group");
             return Err(Rejection::invalid(detail).into());
         }
-        let done = reply!(Reply::Worker(WorkerReply::Altered { .. }) => ());
+        let extract = reply!(Reply::Worker(WorkerReply::Altered { .. }) => ());
         let command = Command::Worker(WorkerCommand::Drain { id, draining });
-        self.metastore.propose(&asked.call, command, done).await
+        self.metastore.propose(&request.call, command, extract).await
     }
 
     /// Returns an empty list. Roost reacts to changes and has no checkers that could be disabled.
@@ -137,24 +139,24 @@ impl QueryCoord {
     /// Checks that every vchannel of every loaded collection has a serviceable delegator.
     pub(super) async fn check_health(
         &self,
-        asked: &CallContext<CheckHealthRequest>,
+        request: &CallContext<CheckHealthRequest>,
     ) -> Result<CheckHealthResponse, CallError> {
-        let reasons = self.metastore.list(&asked.call, |view| {
+        let reasons = self.metastore.list(&request.call, |view| {
             let (mut after, mut reasons) = (None, Vec::new());
             while reasons.len() < REASONS_MAX {
-                let page = view.loads(after, limits::LIST_PAGE)?;
+                let page = view.loads(after, limits::LIST_PAGE_SIZE)?;
                 let Some(last) = page.last() else { break };
                 after = Some(last.collection_id);
                 for id in page.iter().map(|load| load.collection_id) {
-                    if Progress::read(view, id)?.is_none_or(|progress| progress.collection() < 100) {
+                    if LoadProgress::read(view, id)?.is_none_or(|progress| progress.percent() < 100) {
                         continue;
                     }
-                    let served = view.serving(id)?;
-                    let answers = |channel: &String| {
-                        let mut all = served.replicas.iter().flat_map(|replica| &replica.delegators);
-                        all.any(|delegator| delegator.channel == *channel && delegator.serviceable)
+                    let serving = view.serving(id)?;
+                    let is_served = |channel: &String| {
+                        let mut delegators = serving.replicas.iter().flat_map(|replica| &replica.delegators);
+                        delegators.any(|delegator| delegator.channel == *channel && delegator.serviceable)
                     };
-                    if let Some(channel) = served.channels.iter().find(|channel| !answers(channel)) {
+                    if let Some(channel) = serving.channels.iter().find(|channel| !is_served(channel)) {
                         reasons.push(format!("collection {id}: no delegator serves channel {channel}"));
                     }
                 }

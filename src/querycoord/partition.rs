@@ -1,5 +1,5 @@
-//! Partitions that are created while their collection is loaded. Delegators skip the rows of a partition until they
-//! have switched to a target that names it, so its creation is answered only after that.
+//! Handles partitions created while their collection is loaded. Delegators skip a partition's rows until they have
+//! switched to a target that includes it, so the creation is acknowledged only after that switch.
 
 use std::io;
 use std::time::Instant;
@@ -7,13 +7,13 @@ use std::time::Instant;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::reply;
-use roost_core::cluster::replica;
+use roost_core::cluster::raft_node;
 use roost_core::pb::query::SyncNewCreatedPartitionRequest;
 use roost_core::pb::store::WorkerRole;
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::{Command, LoadCommand, LoadPartitions, LoadReply, Reply, View};
 
-use super::{Progress, QueryCoord};
+use super::{LoadProgress, QueryCoord};
 use crate::limits;
 
 impl QueryCoord {
@@ -21,60 +21,64 @@ impl QueryCoord {
     /// Must run on the leader.
     pub(super) async fn sync_partition(
         &self,
-        asked: &CallContext<SyncNewCreatedPartitionRequest>,
+        request: &CallContext<SyncNewCreatedPartitionRequest>,
     ) -> Result<(), CallError> {
-        let SyncNewCreatedPartitionRequest { collection_id, partition_id, .. } = asked.message;
-        let load = self.metastore.view(&asked.call).await?.load(collection_id)?;
+        let SyncNewCreatedPartitionRequest { collection_id, partition_id, .. } = request.message;
+        let load = self.metastore.view(&request.call).await?.load(collection_id)?;
         // The partition existed and was not loaded, or it was created under an older apply version.
-        if let Some(load) = load.filter(|load| !load.holds(partition_id)) {
+        if let Some(load) = load.filter(|load| !load.includes(partition_id)) {
             let command = LoadPartitions {
                 collection_id,
                 partitions: vec![partition_id],
                 fields: load.fields,
                 replicas: load.replicas.into_iter().map(|replica| replica.resource_group).collect(),
-                ts: self.metastore.timestamp(&asked.call).await?,
+                ts: self.metastore.timestamp(&request.call).await?,
             };
-            let done = reply!(Reply::Load(LoadReply::Loaded { .. }) => ());
-            self.metastore.propose(&asked.call, Command::Load(LoadCommand::Partitions(command)), done).await?;
+            let extract = reply!(Reply::Load(LoadReply::Loaded { .. }) => ());
+            self.metastore.propose(&request.call, Command::Load(LoadCommand::Partitions(command)), extract).await?;
         }
-        self.wait_for_partition(&asked.call, collection_id, partition_id).await
+        self.wait_for_partition(&request.call, collection_id, partition_id).await
     }
 
-    /// Waits until no search is answered without this partition. Returns at once if it is not to be loaded. Must run on
-    /// the leader, after it has applied the creation.
+    /// Waits until every search covers this partition. Returns immediately if the partition is not part of the load.
+    /// Must run on the leader, after the creation has been applied.
     pub async fn wait_for_partition(&self, call: &Call, collection: i64, partition: i64) -> Result<(), CallError> {
-        let is_missed =
-            || -> Result<bool, CallError> { Ok(searches_miss(&self.metastore.local_view()?, collection, partition)?) };
-        let is_over = || !self.serving.leads() || !is_missed().unwrap_or(false);
-        self.serving.board.wait(call.answer_by().min(Instant::now() + limits::SERVING_CHANGE_WAIT), is_over).await;
+        let is_missed = || -> Result<bool, CallError> {
+            Ok(may_miss_partition(&self.metastore.local_view()?, collection, partition)?)
+        };
+        let is_done = || !self.serving.is_leader() || !is_missed().unwrap_or(false);
+        self.serving
+            .cache
+            .wait(call.reply_deadline().min(Instant::now() + limits::SERVING_CHANGE_TIMEOUT), is_done)
+            .await;
         if !is_missed()? {
-            // A proxy may still know a delegator that lacks the partition.
+            // A proxy's cache may still list a delegator that lacks the partition.
             let unconfirmed = |proxy| CallError::unfinished(format!("proxy {proxy} has not confirmed it"), proxy);
-            self.proxies.wait_processed(call.answer_by()).await.map(unconfirmed).map_or(Ok(()), Err)
-        } else if self.serving.leads() {
+            self.proxies.wait_processed(call.reply_deadline()).await.map(unconfirmed).map_or(Ok(()), Err)
+        } else if self.serving.is_leader() {
             let detail = format!("partition {partition} exists, but cannot be searched yet");
             Err(CallError::unfinished(detail, partition))
         } else {
             // Not `NotLeader`, which would tell the caller that nothing was done.
-            Err(CallError::Retry(replica::Error::Unknown("another node leads now".into())))
+            Err(CallError::Retry(raft_node::RaftNodeError::Unknown("another node leads now".into())))
         }
     }
 }
 
-/// Whether a search may be answered without a partition that is to be loaded.
-fn searches_miss(view: &View<'_>, collection_id: i64, partition_id: i64) -> io::Result<bool> {
-    let Some(Progress { load, reached: Some(reached) }) = Progress::read(view, collection_id)? else {
+/// Whether a search could succeed while skipping a partition that should be loaded.
+fn may_miss_partition(view: &View<'_>, collection_id: i64, partition_id: i64) -> io::Result<bool> {
+    let Some(LoadProgress { load, serving: Some(serving) }) = LoadProgress::read(view, collection_id)? else {
         return Ok(false);
     };
     let Some(row) = view.collection_by_id(collection_id)? else { return Ok(false) };
-    let is_covered = match reached.target_version {
-        // A first load answers no search until it has all partitions that it waits for.
-        0 => reached.waiting >= load.held(row.partitions),
-        _ => reached.partitions.binary_search(&partition_id).is_ok(),
+    let is_covered = match serving.target_version {
+        // An initial load serves no searches until all of its pending partitions are loaded.
+        0 => serving.waiting >= load.loaded_count(row.partitions),
+        _ => serving.partitions.binary_search(&partition_id).is_ok(),
     };
-    if is_covered || !load.holds(partition_id) || !view.has_partition(collection_id, partition_id)? {
+    if is_covered || !load.includes(partition_id) || !view.has_partition(collection_id, partition_id)? {
         return Ok(false);
     }
-    // Delegators run on streaming nodes, so without these no search is answered.
+    // Delegators run on streaming nodes, so no search can succeed without one.
     Ok(view.workers()?.iter().any(|worker| worker.role() == WorkerRole::StreamingNode))
 }

@@ -4,7 +4,7 @@
 use std::io;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::named_collection;
+use roost_core::cluster::lookup::require_collection;
 use roost_core::error::Rejection;
 use roost_core::pb::common::{self, LoadState};
 use roost_core::pb::milvus::{
@@ -17,58 +17,58 @@ use roost_core::state::View;
 
 use super::QueryCoord;
 
-const ALL: i64 = 100;
+const COMPLETE: i64 = 100;
 
 /// The progress of a collection that is being loaded.
-pub struct Progress {
+pub struct LoadProgress {
     pub(super) load: store::Load,
-    /// `None` if there are no nodes that could load anything.
-    pub(super) reached: Option<store::Serving>,
+    /// The committed serving state; `None` if there are no nodes that could load anything.
+    pub(super) serving: Option<store::Serving>,
 }
 
-impl Progress {
+impl LoadProgress {
     /// Returns `None` if no part of the collection is to be loaded.
     pub fn read(view: &View<'_>, collection_id: i64) -> io::Result<Option<Self>> {
         let Some(load) = view.load(collection_id)? else { return Ok(None) };
         if !view.streaming()?.ever_enabled {
-            return Ok(Some(Progress { load, reached: None }));
+            return Ok(Some(LoadProgress { load, serving: None }));
         }
-        let reached = view.serving(collection_id)?;
-        // Loads that are older than the query nodes count as complete until the first query node joins.
-        let is_older = reached == store::Serving::default()
+        let serving = view.serving(collection_id)?;
+        // A load made before any query node existed counts as complete until the first query node joins.
+        let predates_nodes = serving == store::Serving::default()
             && !view.workers()?.iter().any(|worker| worker.role() == WorkerRole::QueryNode);
-        Ok(Some(Progress { load, reached: (!is_older).then_some(reached) }))
+        Ok(Some(LoadProgress { load, serving: (!predates_nodes).then_some(serving) }))
     }
 
-    /// Returns the progress of everything that is to be loaded. Further replicas of searched data do not count.
-    pub fn collection(&self) -> i64 {
-        match &self.reached {
-            None => ALL,
-            Some(reached) if reached.target_version == 0 => reached.percent.min(99).into(),
-            Some(reached) if reached.waiting == 0 && !reached.failure.is_empty() => ALL - 1,
-            Some(reached) if reached.waiting == 0 => ALL,
-            Some(reached) => {
-                let (waiting, percent) = (i64::from(reached.waiting), i64::from(reached.percent));
-                let served = i64::try_from(reached.partitions.len()).unwrap_or(i64::MAX / ALL);
-                ((served * ALL + waiting * percent) / (served + waiting)).min(99)
+    /// Returns the progress of the whole load. Replicas added for already searchable data are not counted.
+    pub fn percent(&self) -> i64 {
+        match &self.serving {
+            None => COMPLETE,
+            Some(serving) if serving.target_version == 0 => serving.percent.min(99).into(),
+            Some(serving) if serving.waiting == 0 && !serving.failure.is_empty() => COMPLETE - 1,
+            Some(serving) if serving.waiting == 0 => COMPLETE,
+            Some(serving) => {
+                let (waiting, percent) = (i64::from(serving.waiting), i64::from(serving.percent));
+                let served = i64::try_from(serving.partitions.len()).unwrap_or(i64::MAX / COMPLETE);
+                ((served * COMPLETE + waiting * percent) / (served + waiting)).min(99)
             }
         }
     }
 
-    /// Whether replicas that a load has added do not search yet.
-    pub(super) fn lacks_replicas(&self) -> bool {
-        self.reached.as_ref().is_some_and(|reached| !reached.awaited_replicas.is_empty())
+    /// Whether any replica added by a load request is not serving yet.
+    pub(super) fn has_pending_replicas(&self) -> bool {
+        self.serving.as_ref().is_some_and(|serving| !serving.awaited_replicas.is_empty())
     }
 
     /// Returns `None` if the partition is not to be loaded.
-    pub fn partition(&self, id: i64) -> Option<i64> {
-        if !self.load.holds(id) {
+    pub fn partition_percent(&self, id: i64) -> Option<i64> {
+        if !self.load.includes(id) {
             return None;
         }
-        Some(match &self.reached {
-            Some(reached) if reached.target_version != 0 && reached.partitions.binary_search(&id).is_ok() => ALL,
-            Some(reached) => reached.percent.min(99).into(),
-            None => ALL,
+        Some(match &self.serving {
+            Some(serving) if serving.target_version != 0 && serving.partitions.binary_search(&id).is_ok() => COMPLETE,
+            Some(serving) => serving.percent.min(99).into(),
+            None => COMPLETE,
         })
     }
 
@@ -80,7 +80,7 @@ impl Progress {
 
 /// Returns `None` if the collection is not loaded.
 pub fn collection_percent(view: &View<'_>, collection_id: i64) -> io::Result<Option<i64>> {
-    Ok(Progress::read(view, collection_id)?.map(|progress| progress.collection()))
+    Ok(LoadProgress::read(view, collection_id)?.map(|progress| progress.percent()))
 }
 
 /// Returns the ids of a collection's partitions, each of which must exist. An empty name means the default partition.
@@ -90,12 +90,12 @@ pub(super) fn partition_ids(
     names: &[String],
     default: &str,
 ) -> Result<Vec<i64>, CallError> {
-    schema::not_too_many(names)?;
+    schema::check_name_count(names)?;
     let mut ids = Vec::with_capacity(names.len());
     for name in names {
-        let missing = || Rejection::PartitionNotFound { partition: name.clone() };
-        let wanted = if name.is_empty() { default } else { name };
-        ids.push(view.partition(collection_id, wanted)?.ok_or_else(missing)?.id);
+        let not_found = || Rejection::PartitionNotFound { partition: name.clone() };
+        let resolved = if name.is_empty() { default } else { name };
+        ids.push(view.partition(collection_id, resolved)?.ok_or_else(not_found)?.id);
     }
     Ok(ids)
 }
@@ -104,70 +104,70 @@ impl QueryCoord {
     /// Returns the progress of the whole collection, or of the given partitions together.
     pub async fn loading_progress(
         &self,
-        asked: &CallContext<GetLoadingProgressRequest>,
+        request: &CallContext<GetLoadingProgressRequest>,
     ) -> Result<GetLoadingProgressResponse, CallError> {
-        let GetLoadingProgressRequest { db_name, collection_name, partition_names, .. } = &asked.message;
-        schema::collection_name(collection_name)?;
-        let view = self.metastore.view(&asked.call).await?;
-        let row = named_collection(&view, asked.database(db_name), collection_name)?;
+        let GetLoadingProgressRequest { db_name, collection_name, partition_names, .. } = &request.message;
+        schema::check_collection(collection_name)?;
+        let view = self.metastore.view(&request.call).await?;
+        let row = require_collection(&view, request.database(db_name), collection_name)?;
         let mut progress = self.percent(&view, row.id, partition_names)?;
-        let whole = Progress::read(&view, row.id)?;
-        if let Some(whole) = whole.as_ref().filter(|_| partition_names.is_empty()) {
-            self.check_given_up(whole)?;
-            // The collection stays loaded, and only those who wait for this load wait for its replicas.
-            progress = progress.min(ALL - i64::from(whole.lacks_replicas()));
+        let overall = LoadProgress::read(&view, row.id)?;
+        if let Some(overall) = overall.as_ref().filter(|_| partition_names.is_empty()) {
+            self.check_aborted(overall)?;
+            // Stay below 100 until new replicas serve. Only progress pollers wait; the load state remains `Loaded`.
+            progress = progress.min(COMPLETE - i64::from(overall.has_pending_replicas()));
         }
-        let refresh_progress = whole.map_or(ALL, |whole| self.refresh_percent(&whole));
+        let refresh_progress = overall.map_or(COMPLETE, |overall| self.refresh_percent(&overall));
         Ok(GetLoadingProgressResponse { status: Some(common::Status::default()), progress, refresh_progress })
     }
 
-    /// Fails if partitions or new replicas have made no progress for the time that a load may take.
-    fn check_given_up(&self, whole: &Progress) -> Result<(), Rejection> {
-        let id = whole.load.collection_id;
-        let failure = whole.reached.as_ref().map_or("", |reached| &reached.failure);
-        let detail = match self.serving.board.abandoned(id) {
+    /// Fails if partitions or new replicas have made no progress within the load timeout.
+    fn check_aborted(&self, overall: &LoadProgress) -> Result<(), Rejection> {
+        let id = overall.load.collection_id;
+        let failure = overall.serving.as_ref().map_or("", |serving| &serving.failure);
+        let detail = match self.serving.cache.abort_reason(id) {
             _ if !failure.is_empty() => format!("some partitions were given up, while the others go on: {failure}"),
-            Some(why) if whole.lacks_replicas() => {
-                format!("the new replicas do not search, while the others go on: {why}")
+            Some(reason) if overall.has_pending_replicas() => {
+                format!("the new replicas do not search, while the others go on: {reason}")
             }
             _ => return Ok(()),
         };
         Err(Rejection::CollectionNotLoaded { collection: id.to_string(), detail })
     }
 
-    /// Fails if the collection does not exist. With `reading`, which names the operation, it also fails if the
-    /// collection is not loaded.
-    pub async fn require<T>(
+    /// Fails if the collection does not exist. If `operation`, which is used in the error message, is not empty, also
+    /// fails if the collection is not loaded.
+    pub async fn require_collection<T>(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<T>,
         database: &str,
         collection: &str,
-        reading: &str,
+        operation: &str,
     ) -> Result<(), CallError> {
-        schema::collection_name(collection)?;
-        let loaded = |view: &View<'_>, row: store::Collection| {
-            if reading.is_empty() || collection_percent(view, row.id)?.is_some() {
+        schema::check_collection(collection)?;
+        let check_loaded = |view: &View<'_>, row: store::Collection| {
+            if operation.is_empty() || collection_percent(view, row.id)?.is_some() {
                 return Ok(());
             }
-            let detail = format!("failed to {reading}");
+            let detail = format!("failed to {operation}");
             Err(Rejection::CollectionNotLoaded { collection: row.id.to_string(), detail }.into())
         };
-        self.read_collection(asked, database, collection, loaded).await
+        self.read_collection(request, database, collection, check_loaded).await
     }
 
-    /// Returns the load state; a missing collection has one too.
+    /// Returns the load state. A missing collection is reported as `NotExist`, not as an error.
     pub async fn load_state(
         &self,
-        asked: &CallContext<GetLoadStateRequest>,
+        request: &CallContext<GetLoadStateRequest>,
     ) -> Result<GetLoadStateResponse, CallError> {
-        let GetLoadStateRequest { db_name, collection_name, partition_names, .. } = &asked.message;
-        schema::collection_name(collection_name)?;
-        let view = self.metastore.view(&asked.call).await?;
-        let state = match named_collection(&view, asked.database(db_name), collection_name) {
+        let GetLoadStateRequest { db_name, collection_name, partition_names, .. } = &request.message;
+        schema::check_collection(collection_name)?;
+        let view = self.metastore.view(&request.call).await?;
+        let state = match require_collection(&view, request.database(db_name), collection_name) {
             Err(CallError::Rejected(_)) => LoadState::NotExist,
             Err(failure) => return Err(failure),
             Ok(row) => match self.percent(&view, row.id, partition_names) {
-                Ok(ALL) => LoadState::Loaded,
+                Ok(COMPLETE) => LoadState::Loaded,
                 Ok(_) => LoadState::Loading,
                 Err(CallError::Rejected(
                     Rejection::CollectionNotLoaded { .. } | Rejection::PartitionNotLoaded { .. },
@@ -180,14 +180,14 @@ impl QueryCoord {
 
     /// Returns the progress of the collection, or the average progress of the named partitions.
     fn percent(&self, view: &View<'_>, collection_id: i64, partitions: &[String]) -> Result<i64, CallError> {
-        let progress = Progress::read(view, collection_id)?;
+        let progress = LoadProgress::read(view, collection_id)?;
         if partitions.is_empty() {
-            return Ok(progress.ok_or_else(|| self.not_loaded(collection_id))?.collection());
+            return Ok(progress.ok_or_else(|| self.not_loaded(collection_id))?.percent());
         }
         let config = self.metastore.config();
         let mut sum = 0;
         for id in partition_ids(view, collection_id, partitions, &config.milvus.default_partition_name)? {
-            let percent = progress.as_ref().and_then(|progress| progress.partition(id));
+            let percent = progress.as_ref().and_then(|progress| progress.partition_percent(id));
             sum += percent.ok_or_else(|| self.partition_not_loaded(collection_id, id))?;
         }
         Ok(sum / i64::try_from(partitions.len()).unwrap_or(i64::MAX))

@@ -1,4 +1,4 @@
-//! The replicas of loaded collections with their nodes, and the segments on query nodes.
+//! RPCs that list the replicas of a loaded collection with their nodes, and the segments loaded on query nodes.
 
 use std::collections::BTreeMap;
 
@@ -15,35 +15,36 @@ use roost_core::pb::store::{self, Worker};
 use roost_core::rpc::handler::CallContext;
 
 use super::QueryCoord;
-use super::serving::{live, sources};
+use super::serving::{live_nodes, sources};
 
 impl QueryCoord {
     /// Returns the replicas for a client, which may identify the collection by name.
-    pub async fn replicas_named(
+    pub async fn replicas_by_name(
         &self,
-        asked: &CallContext<GetReplicasRequest>,
+        request: &CallContext<GetReplicasRequest>,
     ) -> Result<GetReplicasResponse, CallError> {
-        let mut request = asked.message.clone();
-        if !request.collection_name.is_empty() {
-            request.collection_id = self.collection(asked, &request.db_name, &request.collection_name).await?.id;
+        let mut message = request.message.clone();
+        if !message.collection_name.is_empty() {
+            message.collection_id = self.collection(request, &message.db_name, &message.collection_name).await?.id;
         }
-        self.replicas(&asked.about(request)).await
+        self.replicas(&request.with_message(message)).await
     }
 
     /// Returns an empty list if the collection is not loaded or does not exist.
     pub(super) async fn replicas(
         &self,
-        asked: &CallContext<GetReplicasRequest>,
+        request: &CallContext<GetReplicasRequest>,
     ) -> Result<GetReplicasResponse, CallError> {
-        let GetReplicasRequest { collection_id, with_shard_nodes, .. } = asked.message;
-        self.wait_for_first_round(&asked.call).await?;
-        let view = self.metastore.view(&asked.call).await?;
-        let mut list = GetReplicasResponse { status: Some(common::Status::default()), replicas: Vec::new() };
-        let Some(load) = view.load(collection_id)? else { return Ok(list) };
-        let (served, nodes, groups) = (view.serving(collection_id)?, live(view.workers()?), view.resource_groups()?);
+        let GetReplicasRequest { collection_id, with_shard_nodes, .. } = request.message;
+        self.wait_for_first_round(&request.call).await?;
+        let view = self.metastore.view(&request.call).await?;
+        let mut response = GetReplicasResponse { status: Some(common::Status::default()), replicas: Vec::new() };
+        let Some(load) = view.load(collection_id)? else { return Ok(response) };
+        let (serving, nodes, groups) =
+            (view.serving(collection_id)?, live_nodes(view.workers()?), view.resource_groups()?);
         for replica in &load.replicas {
-            let (workers, streamers) = members(&load, replica, &served, &groups, &nodes);
-            let delegators = served.replicas.iter().filter(|one| one.id == replica.id).flat_map(|one| &one.delegators);
+            let (workers, streamers) = replica_members(&load, replica, &serving, &groups, &nodes);
+            let delegators = serving.replicas.iter().filter(|r| r.id == replica.id).flat_map(|r| &r.delegators);
             let shard = |delegator: &store::Delegator| {
                 let leader = nodes.get(&delegator.node)?;
                 Some(ShardReplica {
@@ -54,11 +55,11 @@ impl QueryCoord {
                 })
             };
             let mut num_outbound_node = BTreeMap::new();
-            for group in self.outside(collection_id, replica, &groups).into_iter().flatten() {
+            for group in self.outbound_groups(collection_id, replica, &groups).into_iter().flatten() {
                 *num_outbound_node.entry(group).or_default() += 1;
             }
             let only_streamers = streamers.iter().filter(|id| !workers.contains(id));
-            list.replicas.push(ReplicaInfo {
+            response.replicas.push(ReplicaInfo {
                 replica_id: replica.id,
                 collection_id,
                 shard_replicas: delegators.filter_map(shard).collect(),
@@ -68,17 +69,17 @@ impl QueryCoord {
                 ..ReplicaInfo::default()
             });
         }
-        Ok(list)
+        Ok(response)
     }
 
     /// Returns the segments of a collection on query nodes. The collection must exist but may be unloaded.
     pub async fn segments(
         &self,
-        asked: &CallContext<GetQuerySegmentInfoRequest>,
+        request: &CallContext<GetQuerySegmentInfoRequest>,
     ) -> Result<GetQuerySegmentInfoResponse, CallError> {
-        let GetQuerySegmentInfoRequest { db_name, collection_name, .. } = &asked.message;
-        let row = self.collection(asked, db_name, collection_name).await?;
-        let infos = self.segments_in_distribution(asked, row.id, &[]).await?;
+        let GetQuerySegmentInfoRequest { db_name, collection_name, .. } = &request.message;
+        let row = self.collection(request, db_name, collection_name).await?;
+        let infos = self.segments_in_distribution(request, row.id, &[]).await?;
         let infos = infos.into_iter().map(|info| QuerySegmentInfo {
             segment_id: info.segment_id,
             collection_id: info.collection_id,
@@ -97,40 +98,44 @@ impl QueryCoord {
         Ok(GetQuerySegmentInfoResponse { status: Some(common::Status::default()), infos: infos.collect() })
     }
 
-    /// Returns the same by id, with indexes. The given segments must be loaded.
+    /// Like [`QueryCoord::segments`], but by id and with index details. The requested segments must be loaded.
     pub(super) async fn load_segment_info(
         &self,
-        asked: &CallContext<query::GetSegmentInfoRequest>,
+        request: &CallContext<query::GetSegmentInfoRequest>,
     ) -> Result<query::GetSegmentInfoResponse, CallError> {
-        let query::GetSegmentInfoRequest { collection_id, segment_i_ds: named, .. } = &asked.message;
-        let infos = self.segments_in_distribution(asked, *collection_id, named).await?;
+        let query::GetSegmentInfoRequest { collection_id, segment_i_ds: requested, .. } = &request.message;
+        let infos = self.segments_in_distribution(request, *collection_id, requested).await?;
         Ok(query::GetSegmentInfoResponse { status: Some(common::Status::default()), infos })
     }
 
-    /// Returns the segments that query nodes report, and of their indexes those that are loaded. Without names
-    /// these are the searched segments, so that each row is counted once.
+    /// Returns the segments that query nodes report, with their loaded indexes. If `requested` is empty, returns only
+    /// the segments that searches read, so that each row is counted once.
     async fn segments_in_distribution<T>(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<T>,
         collection: i64,
-        named: &[i64],
+        requested: &[i64],
     ) -> Result<Vec<query::SegmentInfo>, CallError> {
-        self.wait_for_first_round(&asked.call).await?;
-        let board = &self.serving.board;
-        let wanted = if named.is_empty() { board.searched(collection) } else { named.iter().copied().collect() };
-        let distribution = board.of(collection);
+        self.wait_for_first_round(&request.call).await?;
+        let cache = &self.serving.cache;
+        let selected = if requested.is_empty() {
+            cache.searched_segments(collection)
+        } else {
+            requested.iter().copied().collect()
+        };
+        let distribution = cache.dist(collection);
         let mut holders = BTreeMap::<i64, Vec<i64>>::new();
-        for copy in distribution.copies.iter().filter(|copy| wanted.contains(&copy.segment)) {
+        for copy in distribution.copies.iter().filter(|copy| selected.contains(&copy.segment)) {
             holders.entry(copy.segment).or_default().push(copy.node);
         }
-        if let Some(missing) = named.iter().find(|id| !holders.contains_key(id)) {
+        if let Some(missing) = requested.iter().find(|id| !holders.contains_key(id)) {
             return Err(Rejection::SegmentNotLoaded { segment: *missing }.into());
         }
         let ids: Vec<i64> = holders.keys().copied().collect();
-        let view = self.metastore.view(&asked.call).await?;
-        let built = sources::built(&view, &ids, "")?;
+        let view = self.metastore.view(&request.call).await?;
+        let built_indexes = sources::built_indexes(&view, &ids, "")?;
         let info = |info: roost_core::pb::data::SegmentInfo| {
-            let indexes = built.get(&info.id).map(Vec::as_slice).unwrap_or_default();
+            let indexes = built_indexes.get(&info.id).map(Vec::as_slice).unwrap_or_default();
             let is_loaded = |index: &&IndexFilePathInfo| {
                 distribution.copies_of(info.id).any(|(_, copy)| copy.parts.has_index(index.index_id))
             };
@@ -157,24 +162,24 @@ impl QueryCoord {
     }
 }
 
-/// Returns a replica's live nodes: those that hold segments, and possible delegators. A single replica has all nodes of
-/// its group, and no recorded ones.
-pub(super) fn members(
+/// Returns a replica's live workers, which hold segments, and streaming nodes, which may run delegators. The nodes of a
+/// collection's only replica are not recorded: it uses its whole resource group.
+pub(super) fn replica_members(
     load: &store::Load,
     replica: &store::Replica,
-    served: &store::Serving,
+    serving: &store::Serving,
     groups: &BTreeMap<String, store::ResourceGroup>,
     nodes: &BTreeMap<i64, Worker>,
 ) -> (Vec<i64>, Vec<i64>) {
-    let (mut workers, mut streamers) = match served.replicas.iter().find(|served| served.id == replica.id) {
+    let (mut workers, mut streamers) = match serving.replicas.iter().find(|serving| serving.id == replica.id) {
         _ if load.replicas.len() == 1 => {
             let group = groups.get(&replica.resource_group).map(|group| group.nodes.clone());
             (group.unwrap_or_default(), nodes.keys().copied().collect())
         }
-        Some(served) => (served.nodes.clone(), served.streaming_nodes.clone()),
+        Some(serving) => (serving.nodes.clone(), serving.streaming_nodes.clone()),
         None => (Vec::new(), Vec::new()),
     };
     workers.retain(|id| nodes.contains_key(id));
-    streamers.retain(|id| nodes.get(id).is_some_and(Worker::is_streamer));
+    streamers.retain(|id| nodes.get(id).is_some_and(Worker::can_be_delegator));
     (workers, streamers)
 }

@@ -1,13 +1,13 @@
-//! Which fields are loaded, and with how many replicas.
+//! Tests of how a load request's fields and replicas are resolved.
 
-use roost_core::cluster::replica::Replica;
-use roost_core::config::Query;
+use roost_core::cluster::raft_node::RaftNode;
+use roost_core::config::QueryConfig;
 use roost_core::error::Rejection;
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, StructArrayFieldSchema};
 use roost_core::pb::store;
 
-use super::fields::to_load;
+use super::fields::select_by_name;
 use super::progress::partition_ids;
 
 fn replicas(
@@ -16,7 +16,7 @@ fn replicas(
     row: &store::Collection,
     database: &store::Database,
 ) -> Result<Vec<String>, Rejection> {
-    super::load::replicas(number, groups, row, database, &Query::default().cluster_replicas())
+    super::load::replica_groups(number, groups, row, database, &QueryConfig::default().cluster_replicas())
 }
 
 fn field(id: i64, name: &str, data_type: DataType) -> FieldSchema {
@@ -38,15 +38,15 @@ fn schema() -> CollectionSchema {
     }
 }
 
-fn named(names: &[&str], skip_dynamic: bool) -> Result<Vec<i64>, String> {
+fn select(names: &[&str], skip_dynamic: bool) -> Result<Vec<i64>, String> {
     let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-    to_load(&schema(), &names, skip_dynamic).map_err(|rejection| rejection.reason())
+    select_by_name(&schema(), &names, skip_dynamic).map_err(|rejection| rejection.reason())
 }
 
 #[test]
 fn the_number_of_partitions_in_a_request_is_limited() {
-    let replica = roost_core::testing::SoloReplica::new();
-    let view = replica.view().unwrap();
+    let raft = roost_core::testing::SoloRaftNode::new();
+    let view = raft.view().unwrap();
     let names = |count| vec!["p".to_owned(); count];
     let refused = |count| partition_ids(&view, 1, &names(count), "_default").unwrap_err().to_string();
     assert!(refused(65_536).starts_with("partition not found[partition=p]"), "{}", refused(65_536));
@@ -55,22 +55,22 @@ fn the_number_of_partitions_in_a_request_is_limited() {
 
 #[test]
 fn all_fields_are_loaded_except_those_that_skip_it() {
-    assert_eq!(named(&[], false).unwrap(), [100, 101, 103, 105, 106]);
-    assert_eq!(named(&[], true).unwrap(), [100, 101, 105, 106]);
+    assert_eq!(select(&[], false).unwrap(), [100, 101, 103, 105, 106]);
+    assert_eq!(select(&[], true).unwrap(), [100, 101, 105, 106]);
 }
 
 #[test]
 fn named_fields_must_hold_the_keys_and_a_vector() {
-    assert_eq!(named(&["id", "vector"], false).unwrap(), [100, 101, 103]);
-    assert_eq!(named(&["id", "clips"], true).unwrap(), [100, 105, 106]);
-    assert_eq!(named(&["id", "cold", "vector"], true).unwrap(), [100, 102, 101]);
+    assert_eq!(select(&["id", "vector"], false).unwrap(), [100, 101, 103]);
+    assert_eq!(select(&["id", "clips"], true).unwrap(), [100, 105, 106]);
+    assert_eq!(select(&["id", "cold", "vector"], true).unwrap(), [100, 102, 101]);
     for (names, text) in [
         (&["vector"][..], "load field list [vector] does not contain primary key field id"),
         (&["id", "cold"][..], "load field list [id cold] does not contain vector field"),
         (&["id", "RowID"][..], "failed to get field schema by name: fieldName(RowID) not found"),
         (&["id", "nowhere"][..], "failed to get field schema by name: fieldName(nowhere) not found"),
     ] {
-        assert_eq!(named(names, true).unwrap_err(), format!("{text}: invalid parameter"));
+        assert_eq!(select(names, true).unwrap_err(), format!("{text}: invalid parameter"));
     }
     for (set, what) in [
         ((|field| field.is_partition_key = true) as fn(&mut FieldSchema), "partition key"),
@@ -78,7 +78,7 @@ fn named_fields_must_hold_the_keys_and_a_vector() {
     ] {
         let mut keyed = schema();
         set(&mut keyed.fields[2]);
-        let text = to_load(&keyed, &["id".into(), "vector".into()], true).unwrap_err().reason();
+        let text = select_by_name(&keyed, &["id".into(), "vector".into()], true).unwrap_err().reason();
         assert_eq!(text, format!("load field list [id vector] does not contain {what} field cold: invalid parameter"));
     }
 }
@@ -131,8 +131,9 @@ fn the_replicas_of_the_cluster_come_last_unless_they_are_forced() {
     let three = store::Collection { properties: vec![property], ..store::Collection::default() };
     let chosen = |number, row: &store::Collection, groups: &[&str], force_replicas| {
         let resource_groups = groups.iter().map(ToString::to_string).collect();
-        let cluster = Query { replicas: 2, resource_groups, force_replicas, ..Query::default() }.cluster_replicas();
-        super::load::replicas(number, &[], row, &store::Database::default(), &cluster).unwrap()
+        let cluster =
+            QueryConfig { replicas: 2, resource_groups, force_replicas, ..QueryConfig::default() }.cluster_replicas();
+        super::load::replica_groups(number, &[], row, &store::Database::default(), &cluster).unwrap()
     };
     assert_eq!(chosen(0, &plain, &["a", "b"], false), ["a", "b"]);
     assert_eq!(chosen(0, &three, &["a"], false), ["a"; 3]);

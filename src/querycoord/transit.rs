@@ -1,5 +1,5 @@
-//! Nodes that still serve a replica although they are not in its resource group. After a transfer of nodes or replicas,
-//! operators wait until there are none.
+//! Finds outbound nodes, which still serve a replica although they are not in its resource group. After transferring
+//! nodes or replicas, operators wait until there are none.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,25 +12,34 @@ use super::QueryCoord;
 type Groups = BTreeMap<String, store::ResourceGroup>;
 
 impl QueryCoord {
-    /// Returns the group of each such node of a replica; `None` for a node that is in no group. Must run on the leader,
-    /// after its first round.
-    pub(super) fn outside(&self, collection: i64, replica: &store::Replica, groups: &Groups) -> Vec<Option<String>> {
-        let workers = self.serving.board.workers(collection, replica.id);
-        let home =
+    /// Returns the resource group of each outbound node of a replica, or `None` for a node without a group. Must run on
+    /// the leader, after its first check round.
+    pub(super) fn outbound_groups(
+        &self,
+        collection: i64,
+        replica: &store::Replica,
+        groups: &Groups,
+    ) -> Vec<Option<String>> {
+        let workers = self.serving.cache.workers(collection, replica.id);
+        let node_group =
             |node: i64| groups.values().find(|group| group.nodes.contains(&node)).map(|group| group.name.clone());
-        workers.into_iter().map(home).filter(|home| home.as_ref() != Some(&replica.resource_group)).collect()
+        workers
+            .into_iter()
+            .map(node_group)
+            .filter(|node_group| node_group.as_ref() != Some(&replica.resource_group))
+            .collect()
     }
 
     /// Counts, by collection, the nodes that have left a group and those that have joined it.
     pub(super) fn count_transit(&self, view: &View<'_>, info: &mut query::ResourceGroupInfo) -> io::Result<()> {
         let groups = view.resource_groups()?;
-        for id in self.serving.board.collections() {
+        for id in self.serving.cache.collections() {
             let Some(load) = view.load(id)? else { continue };
             for replica in &load.replicas {
-                for home in self.outside(id, replica, &groups) {
+                for node_group in self.outbound_groups(id, replica, &groups) {
                     if replica.resource_group == info.name {
                         *info.num_outgoing_node.entry(id).or_default() += 1;
-                    } else if home.as_ref() == Some(&info.name) {
+                    } else if node_group.as_ref() == Some(&info.name) {
                         *info.num_incoming_node.entry(id).or_default() += 1;
                     }
                 }

@@ -6,19 +6,19 @@ use std::process::Command;
 
 fn main() {
     println!("cargo:rerun-if-env-changed=ROOST_COMMIT");
-    let commit = std::env::var("ROOST_COMMIT").ok().or_else(checked_out);
+    let commit = std::env::var("ROOST_COMMIT").ok().or_else(head_commit);
     let commit = commit.as_deref().unwrap_or("unknown");
     println!("cargo:rustc-env=ROOST_BUILD={} (commit {commit})", env!("CARGO_PKG_VERSION"));
 }
 
-fn checked_out() -> Option<String> {
+fn head_commit() -> Option<String> {
     let package = std::env::current_dir().ok()?;
-    let workspace = package.ancestors().find(|folder| folder.join("Cargo.lock").exists())?;
+    let workspace = package.ancestors().find(|dir| dir.join("Cargo.lock").exists())?;
     // An unpacked archive may lie inside another project's repository.
     if !workspace.join(".git").exists() {
         return None;
     }
-    // Git adds a line to the log whenever HEAD moves. Cargo would build again each time for a file that is missing.
+    // Git appends to the reflog whenever HEAD moves. Skip missing files, which would make Cargo rebuild every time.
     for name in ["HEAD", "logs/HEAD"] {
         let file = git(&["rev-parse", "--git-path", name])?;
         if Path::new(&file).exists() {

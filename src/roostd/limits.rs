@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-// Those that several crates share.
+// Limits that several crates share.
 pub use roost_core::limits::*;
 
 /// Maximum size of the headers of one call.
@@ -11,15 +11,15 @@ pub const HEADER_BYTES_MAX: u32 = 16 << 10;
 /// Concurrent health and reflection calls on one node, and the size of each. They are small and answered immediately.
 pub const OTHER_CALLS_IN_FLIGHT_MAX: usize = 1024;
 pub const OTHER_CALL_BYTES_MAX: usize = 64 << 10;
-/// Open streams of the health service. One of reflection counts for several, because its replies are large.
+/// Maximum number of open health watches. A reflection stream counts as several, because its replies are large.
 pub const HEALTH_WATCHES_MAX: usize = 4096;
 pub const WATCHES_PER_REFLECTION: u32 = 64;
-/// Listings of up to [`REPLY_BYTES_MAX`] that are read from the tables at once; further ones wait.
+/// Maximum number of concurrent list calls, each reading up to [`REPLY_BYTES_MAX`]. Further calls wait.
 pub const LISTINGS_IN_PROGRESS_MAX: usize = 4;
 /// Time that a stopping node gives open calls to finish.
-pub const DRAIN_WAIT: Duration = Duration::from_secs(5);
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum size of an encoded request that goes to the log (etcd's `--max-request-bytes`).
+/// Maximum size of an encoded request that is written to the Raft log (etcd's `--max-request-bytes`).
 pub const ETCD_REQUEST_BYTES_MAX: usize = 1536 << 10;
 /// Maximum size of a message: the largest request and the margin that etcd adds to it.
 pub const ETCD_MESSAGE_BYTES_MAX: usize = ETCD_REQUEST_BYTES_MAX + (512 << 10);
@@ -29,7 +29,7 @@ pub const ETCD_REPLY_BYTES_MAX: usize = 256 << 20;
 /// Concurrent unary calls of etcd clients on one node. Lock and Campaign may wait for other clients for any time, so
 /// these calls are limited separately from Milvus' calls.
 pub const ETCD_CALLS_MAX: usize = 16_384;
-/// Watch and keep-alive streams on one node. Several times the number that 10,000 clients with both need.
+/// Maximum number of watch and keep-alive streams per node, ample for 10,000 clients that open one of each.
 pub const ETCD_STREAMS_MAX: usize = 65_536;
 /// Requests that a stream reads before it checks its watchers again.
-pub const WATCH_REQUESTS_PER_TURN: usize = 64;
+pub const WATCH_REQUEST_BATCH: usize = 64;

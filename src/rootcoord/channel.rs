@@ -13,61 +13,61 @@ use roost_core::state::View;
 use super::catalog::Catalog;
 
 impl Catalog {
-    /// Returns all collections with a virtual channel on the physical one. Dropped collections are included until all
-    /// their data is deleted.
+    /// Returns all collections with a vchannel on the pchannel. Dropped collections are included until all their data
+    /// is deleted.
     pub async fn channel_info(
         &self,
-        asked: &CallContext<GetPChannelInfoRequest>,
+        request: &CallContext<GetPChannelInfoRequest>,
     ) -> Result<GetPChannelInfoResponse, CallError> {
-        let pchannel = asked.message.pchannel.clone();
+        let pchannel = request.message.pchannel.clone();
         let read = move |view: &View<'_>| {
             let mut collections = Vec::new();
             for database in all_databases(view)? {
                 let mut after: Option<String> = None;
                 loop {
-                    let page = view.collections(database.id, after.as_deref(), limits::LIST_PAGE)?;
+                    let page = view.collections(database.id, after.as_deref(), limits::LIST_PAGE_SIZE)?;
                     let Some(last) = page.last() else { break };
                     after = Some(last.name.clone());
                     for row in &page {
-                        collections.extend(on_channel(view, row, &pchannel)?);
+                        collections.extend(info_on_pchannel(view, row, &pchannel)?);
                     }
                 }
             }
             let mut after = None;
             loop {
-                let page = view.dropping(after, limits::LIST_PAGE)?;
+                let page = view.dropping(after, limits::LIST_PAGE_SIZE)?;
                 let Some(last) = page.last() else { return Ok(collections) };
                 after = Some(*last);
                 for (_, id) in page {
                     if let Some(row) = view.collection_in_any_state(id)? {
-                        collections.extend(on_channel(view, &row, &pchannel)?);
+                        collections.extend(info_on_pchannel(view, &row, &pchannel)?);
                     }
                 }
             }
         };
-        let collections = self.metastore.list(&asked.call, read).await?;
+        let collections = self.metastore.list(&request.call, read).await?;
         Ok(GetPChannelInfoResponse { status: Some(common::Status::default()), collections })
     }
 }
 
-/// Returns the collection's virtual channel on the physical one. There is at most one.
-fn on_channel(
+/// Describes the collection's vchannel on this pchannel. There is at most one.
+fn info_on_pchannel(
     view: &View<'_>,
     row: &store::Collection,
     pchannel: &str,
 ) -> Result<Option<CollectionInfoOnPChannel>, CallError> {
-    let Some(place) = row.pchannels.iter().position(|own| own == pchannel) else { return Ok(None) };
-    let vchannel = row.vchannels.get(place).cloned().unwrap_or_default();
-    // The log does not contain the creation yet. Rows that arrive before it would precede the beginning of the
-    // collection.
-    let has_begun = row.start_positions.iter().any(|known| known.channel_name == vchannel);
-    if row.state == i32::from(store::CollectionState::Created) && !has_begun && view.streaming()?.ever_enabled {
+    let Some(index) = row.pchannels.iter().position(|name| name == pchannel) else { return Ok(None) };
+    let vchannel = row.vchannels.get(index).cloned().unwrap_or_default();
+    // Omit a collection whose CreateCollection message is not in the WAL yet. Rows written before that message would
+    // precede the collection's start position.
+    let has_start = row.start_positions.iter().any(|position| position.channel_name == vchannel);
+    if row.state == i32::from(store::CollectionState::Created) && !has_start && view.streaming()?.ever_enabled {
         return Ok(None);
     }
     let partitions = view.partitions_of(row)?;
     Ok(Some(CollectionInfoOnPChannel {
         collection_id: row.id,
-        partitions: partitions.into_iter().map(|one| PartitionInfoOnPChannel { partition_id: one.id }).collect(),
+        partitions: partitions.into_iter().map(|p| PartitionInfoOnPChannel { partition_id: p.id }).collect(),
         vchannel,
         state: row.state,
     }))

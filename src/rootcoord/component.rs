@@ -1,4 +1,4 @@
-//! RootCoord's part of a node: its services, its cache, and the leader's task that erases dropped collections.
+//! Wires RootCoord into a node: its gRPC services, its cache, and the leader task that erases dropped collections.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use roost_core::pb::catalog::catalog_server::CatalogServer;
 use roost_core::pb::rootcoord::root_coord_server::RootCoordServer;
 use roost_core::process::series::{Series, on_scrape};
 use roost_core::process::shutdown::Shutdown;
-use roost_core::proxies::QuotaReports;
+use roost_core::proxies::QuotaReporter;
 use roost_core::rpc::Middleware;
 use roost_core::rpc::component::{Component, limited};
-use roost_core::services::Services;
+use roost_core::services::NodeServices;
 use roost_datacoord::DataCoord;
 use roost_querycoord::QueryCoord;
 use tonic::service::Routes;
@@ -24,11 +24,11 @@ use crate::{
 };
 
 impl RootCoordService {
-    pub fn new(services: &Services, config: &Config, datacoord: DataCoord, querycoord: QueryCoord) -> Self {
-        let cache = MetadataCache::new(services.replica.clone(), &config.cache);
-        let quota = QuotaReports::new(
+    pub fn new(services: &NodeServices, config: &Config, datacoord: DataCoord, querycoord: QueryCoord) -> Self {
+        let cache = MetadataCache::new(services.raft.clone(), &config.cache);
+        let quota = QuotaReporter::new(
             services.metastore.clone(),
-            services.replica.clone(),
+            services.raft.clone(),
             services.proxies.clone(),
             services.node_loads.clone(),
         );
@@ -43,7 +43,7 @@ impl RootCoordService {
             oracle: services.oracle.clone(),
             health: services.health.clone(),
             quota,
-            operations: services.operations.clone(),
+            operations: services.system_info.clone(),
             proxies: services.proxies.clone(),
             datacoord,
             querycoord,
@@ -58,9 +58,9 @@ impl Component for RootCoordService {
         &[RootCoordService::METHODS, CatalogService::METHODS]
     }
 
-    fn add_to(&self, routes: Routes) -> Routes {
+    fn add_routes(&self, routes: Routes) -> Routes {
         routes
-            .add_service(ListingLayer(Arc::new(self.clone())).around(limited!(RootCoordServer<_>, self.clone())))
+            .add_service(ListingLayer(Arc::new(self.clone())).wrap(limited!(RootCoordServer<_>, self.clone())))
             .add_service(limited!(CatalogServer<_>, CatalogService { catalog: self.catalog.clone() }))
     }
 
@@ -69,10 +69,10 @@ impl Component for RootCoordService {
     }
 
     fn serve(&self, shutdown: Shutdown) -> BoxFuture<'static, ()> {
-        Box::pin(self.cache.clone().follow(shutdown))
+        Box::pin(self.cache.clone().run(shutdown))
     }
 
-    fn register(&self, registry: &mut Registry) {
+    fn register_metrics(&self, registry: &mut Registry) {
         let cache = self.cache.clone();
         on_scrape(registry, move || cache_series(&cache));
     }

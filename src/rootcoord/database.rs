@@ -1,9 +1,9 @@
-//! The calls for databases, for clients and for Milvus' processes.
+//! Database RPCs, served to both clients and Milvus components.
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::change_barrier::Change;
-use roost_core::cluster::lookup::{all_databases, existing};
+use roost_core::cluster::change_barrier::BarrierScope;
+use roost_core::cluster::lookup::{all_databases, require_database};
 use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
 use roost_core::pb::common::{self, KeyValuePair};
@@ -19,33 +19,33 @@ use super::catalog::Catalog;
 
 impl Catalog {
     /// Must run on the leader. The name must not exist.
-    pub async fn create_database(&self, asked: &CallContext<CreateDatabaseRequest>) -> Result<(), CallError> {
-        let CreateDatabaseRequest { db_name, properties, .. } = &asked.message;
-        schema::database_name(db_name)?;
+    pub async fn create_database(&self, request: &CallContext<CreateDatabaseRequest>) -> Result<(), CallError> {
+        let CreateDatabaseRequest { db_name, properties, .. } = &request.message;
+        schema::check_database(db_name)?;
         self.check_new_name("database", db_name)?;
         let command = CreateDatabase {
             name: db_name.clone(),
             properties: schema::new_database_properties(properties, self.dialect()?)?,
-            ts: self.metastore.timestamp(&asked.call).await?,
-            limits: state::Limits::from(&self.metastore.config().limits),
+            ts: self.metastore.timestamp(&request.call).await?,
+            limits: state::DdlLimits::from(&self.metastore.config().limits),
         };
-        let done = reply!(Reply::DatabaseCreated { .. } => ());
-        self.metastore.propose(&asked.call, Command::CreateDatabase(command), done).await
+        let extract = reply!(Reply::DatabaseCreated { .. } => ());
+        self.metastore.propose(&request.call, Command::CreateDatabase(command), extract).await
     }
 
     /// Must run on the leader. The database must be empty. Dropping a missing database is a success.
-    pub async fn drop_database(&self, asked: &CallContext<DropDatabaseRequest>) -> Result<(), CallError> {
-        let name = &asked.message.db_name;
-        schema::database_name(name)?;
+    pub async fn drop_database(&self, request: &CallContext<DropDatabaseRequest>) -> Result<(), CallError> {
+        let name = &request.message.db_name;
+        schema::check_database(name)?;
         let done = reply!(Reply::DatabaseDropped { .. } => ());
         let command = Command::DropDatabase(DropDatabase { name: name.clone() });
-        match self.metastore.propose(&asked.call, command, done).await {
+        match self.metastore.propose(&request.call, command, done).await {
             Err(CallError::Committed(Rejection::DatabaseNotFound { .. })) => Ok(()),
             done => done,
         }
     }
 
-    /// Must run on the leader. Sets or deletes properties of a database. Loaded collections follow new settings.
+    /// Must run on the leader. Sets or deletes database properties. New load settings also apply to loaded collections.
     pub async fn alter_database(
         &self,
         call: &Call,
@@ -57,40 +57,40 @@ impl Catalog {
             return Err(Rejection::invalid("alter database failed, database name does not exists").into());
         }
         let set = schema::altered_database_properties(set, delete, self.dialect()?)?;
-        let changes_loads = LoadSettings::are_in(&set);
+        let affects_loads = LoadSettings::has_any_key(&set);
         let command = Command::AlterDatabase(AlterDatabase { name: name.to_owned(), set, delete: delete.to_vec() });
-        let altered = self
+        let result = self
             .metastore
             .commit(call, command, reply!(Reply::DatabaseAltered { database_id, .. } => database_id))
             .await;
-        let database_id = altered.map_err(|error| {
-            error.map(|refusal| match refusal {
-                Rejection::DatabaseNotFound { .. } => refusal.within("failed to get database by name"),
+        let database_id = result.map_err(|error| {
+            error.map(|error| match error {
+                Rejection::DatabaseNotFound { .. } => error.context("failed to get database by name"),
                 other => other,
             })
         })?;
-        if changes_loads {
-            self.configure_loads_of(call, database_id).await?;
+        if affects_loads {
+            self.reconfigure_loads(call, database_id).await?;
         }
-        self.metastore.wait_until_usable(call, &Change::Cached).await
+        self.metastore.wait_until_usable(call, &BarrierScope::ProxyCaches).await
     }
 
-    async fn configure_loads_of(&self, call: &Call, database_id: i64) -> Result<(), CallError> {
+    async fn reconfigure_loads(&self, call: &Call, database_id: i64) -> Result<(), CallError> {
         let ids =
             self.metastore.list(call, move |view| Ok(view.collection_ids(database_id, None, usize::MAX)?)).await?;
         match configure_loads(&self.metastore, call, ids, None).await {
             // Until the last member is upgraded, properties apply only to later loads.
             Err(CallError::Rejected(Rejection::NotSupported { .. })) => Ok(()),
-            done => done,
+            result => result,
         }
     }
 
     /// Returns all databases, ordered by name.
     pub async fn list_databases(
         &self,
-        asked: &CallContext<ListDatabasesRequest>,
+        request: &CallContext<ListDatabasesRequest>,
     ) -> Result<ListDatabasesResponse, CallError> {
-        let rows = self.metastore.list(&asked.call, all_databases).await?;
+        let rows = self.metastore.list(&request.call, all_databases).await?;
         let status = Some(common::Status::default());
         let mut list = ListDatabasesResponse { status, ..ListDatabasesResponse::default() };
         for store::Database { id, name, created_ts, .. } in rows {
@@ -101,15 +101,15 @@ impl Catalog {
         Ok(list)
     }
 
-    /// Returns the error that Milvus returns without a plugin for encryption.
-    pub async fn encryption_key(&self, asked: &CallContext<BackupEzkRequest>) -> Result<BackupEzkResponse, CallError> {
-        self.require_database(&asked.call, asked.database(&asked.message.db_name)).await?;
+    /// Always fails, with the error that Milvus returns when no cipher plugin is installed.
+    pub async fn backup_ezk(&self, request: &CallContext<BackupEzkRequest>) -> Result<BackupEzkResponse, CallError> {
+        self.require_database(&request.call, request.database(&request.message.db_name)).await?;
         Err(Rejection::NotSupported { detail: "cipher plugin is missing".to_owned() }.into())
     }
 
     /// Returns a database, which must exist.
     pub async fn describe_database(&self, call: &Call, name: &str) -> Result<store::Database, CallError> {
         let view = self.metastore.view(call).await?;
-        existing(&view, name)
+        require_database(&view, name)
     }
 }

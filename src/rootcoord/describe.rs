@@ -1,4 +1,4 @@
-//! Converts rows of the catalog to replies.
+//! Converts catalog rows to RPC responses.
 
 use std::io;
 
@@ -6,10 +6,10 @@ use roost_core::pb::common::{KeyDataPair, Status};
 use roost_core::pb::milvus::{DescribeCollectionResponse, ShowCollectionsResponse, ShowPartitionsResponse};
 use roost_core::pb::schema::CollectionSchema;
 use roost_core::pb::store;
-use roost_core::state::{View, pairs, physical_ms};
+use roost_core::state::{View, physical_ms, to_pairs};
 
-/// Describes a collection completely. Milvus' processes expect the collection's properties and its database inside the
-/// schema, so they are added to the stored one.
+/// Builds the full description of a collection. Milvus components expect the collection's properties and database name
+/// inside the schema, so both are added to the stored schema.
 pub fn collection(
     view: &View<'_>,
     row: store::Collection,
@@ -21,7 +21,7 @@ pub fn collection(
         Some(KeyDataPair { key: pchannel.clone(), data: start.msg_id.clone() })
     });
     let start_positions = start_positions.collect();
-    let properties = pairs(&row.properties);
+    let properties = to_pairs(&row.properties);
     let schema = CollectionSchema { db_name: database.name.clone(), properties: properties.clone(), ..schema };
     Ok(DescribeCollectionResponse {
         status: Some(Status::default()),
@@ -31,7 +31,7 @@ pub fn collection(
         physical_channel_names: row.pchannels,
         created_timestamp: row.created_ts,
         created_utc_timestamp: physical_ms(row.created_ts),
-        shards_num: shards(row.shards),
+        shards_num: shards_num(row.shards),
         aliases,
         consistency_level: row.consistency,
         collection_name: row.name,
@@ -47,23 +47,23 @@ pub fn collection(
 }
 
 /// Adds a collection to a listing, which consists of parallel lists.
-pub fn list(list: &mut ShowCollectionsResponse, row: store::CollectionLine) {
+pub fn push_collection(list: &mut ShowCollectionsResponse, row: store::CollectionLine) {
     list.collection_names.push(row.name);
     list.collection_ids.push(row.id);
     list.created_timestamps.push(row.created_ts);
     list.created_utc_timestamps.push(physical_ms(row.created_ts));
-    list.shards_num.push(shards(row.shards));
+    list.shards_num.push(shards_num(row.shards));
 }
 
 /// Adds a loaded collection to a listing.
-pub fn list_loaded(listed: &mut ShowCollectionsResponse, row: store::CollectionLine, percent: i64) {
-    list(listed, row);
-    listed.in_memory_percentages.push(percent);
-    listed.query_service_available.push(true);
+pub fn push_loaded(list: &mut ShowCollectionsResponse, row: store::CollectionLine, percent: i64) {
+    push_collection(list, row);
+    list.in_memory_percentages.push(percent);
+    list.query_service_available.push(true);
 }
 
 /// Adds a partition to a listing.
-pub fn list_partition(list: &mut ShowPartitionsResponse, row: store::Partition) {
+pub fn push_partition(list: &mut ShowPartitionsResponse, row: store::Partition) {
     list.partition_names.push(row.name);
     list.partition_i_ds.push(row.id);
     list.created_timestamps.push(row.created_ts);
@@ -71,6 +71,6 @@ pub fn list_partition(list: &mut ShowPartitionsResponse, row: store::Partition) 
 }
 
 /// There are at most a few dozen shards, so the conversion cannot fail.
-fn shards(count: u32) -> i32 {
+fn shards_num(count: u32) -> i32 {
     i32::try_from(count).unwrap_or(i32::MAX)
 }

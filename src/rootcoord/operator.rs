@@ -1,11 +1,10 @@
-//! The operator's calls for the catalogue (`proto/roost/catalog.proto`): conditional changes, and all data of one
-//! collection.
+//! The operator API for the catalog (`proto/roost/catalog.proto`): conditional DDL and collection inspection.
 
 use std::sync::Arc;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::named_collection;
-use roost_core::cluster::method_table::{Api, MethodTable, Row};
+use roost_core::cluster::lookup::require_collection;
+use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_core::error::Rejection;
 use roost_core::pb::catalog::{
     AlterCollectionRequest, CreateCollectionRequest, DropCollectionRequest, InspectCollectionRequest,
@@ -18,7 +17,7 @@ use roost_core::schema;
 use roost_querycoord::collection_percent;
 
 use super::catalog::Catalog;
-use super::{Lookup, describe};
+use super::{LookupScope, describe};
 
 #[derive(Clone)]
 pub struct CatalogService {
@@ -27,57 +26,59 @@ pub struct CatalogService {
 
 impl CatalogService {
     /// Must run on the leader.
-    async fn create(&self, asked: &CallContext<CreateCollectionRequest>) -> Result<(), CallError> {
-        let wanted = asked.message.clone();
-        let request = milvus::CreateCollectionRequest {
-            db_name: wanted.db_name,
-            collection_name: wanted.collection_name,
-            schema: wanted.schema,
-            shards_num: wanted.shards_num,
-            consistency_level: wanted.consistency_level,
-            properties: wanted.properties,
-            num_partitions: wanted.num_partitions,
+    async fn create(&self, request: &CallContext<CreateCollectionRequest>) -> Result<(), CallError> {
+        let args = request.message.clone();
+        let message = milvus::CreateCollectionRequest {
+            db_name: args.db_name,
+            collection_name: args.collection_name,
+            schema: args.schema,
+            shards_num: args.shards_num,
+            consistency_level: args.consistency_level,
+            properties: args.properties,
+            num_partitions: args.num_partitions,
             ..Default::default()
         };
-        self.catalog.create_collection_at(&asked.about(request), wanted.if_revision, schema::Origin::Client).await
+        self.catalog
+            .create_collection_at(&request.with_message(message), args.if_revision, schema::RequestOrigin::Client)
+            .await
     }
 
     /// Must run on the leader.
-    async fn alter(&self, asked: &CallContext<AlterCollectionRequest>) -> Result<(), CallError> {
+    async fn alter(&self, request: &CallContext<AlterCollectionRequest>) -> Result<(), CallError> {
         let AlterCollectionRequest { db_name, collection_name, if_revision, properties, delete_keys } =
-            asked.message.clone();
-        schema::collection_name(&collection_name)?;
-        let request =
+            request.message.clone();
+        schema::check_collection(&collection_name)?;
+        let message =
             milvus::AlterCollectionRequest { db_name, collection_name, properties, delete_keys, ..Default::default() };
-        let asked = asked.about(request);
-        self.catalog.judged(&asked.call, self.catalog.check_alteration(&asked).await).await?;
-        self.catalog.alter_collection_at(&asked, if_revision).await
+        let request = request.with_message(message);
+        self.catalog.unless_committed(&request.call, self.catalog.check_alteration(&request).await).await?;
+        self.catalog.alter_collection_at(&request, if_revision).await
     }
 
     /// Must run on the leader.
-    async fn drop(&self, asked: &CallContext<DropCollectionRequest>) -> Result<(), CallError> {
-        let DropCollectionRequest { db_name, collection_name, if_revision } = asked.message.clone();
-        schema::collection_name(&collection_name)?;
-        let request = milvus::DropCollectionRequest { db_name, collection_name, ..Default::default() };
-        self.catalog.drop_collection_at(&asked.about(request), if_revision).await
+    async fn drop(&self, request: &CallContext<DropCollectionRequest>) -> Result<(), CallError> {
+        let DropCollectionRequest { db_name, collection_name, if_revision } = request.message.clone();
+        schema::check_collection(&collection_name)?;
+        let message = milvus::DropCollectionRequest { db_name, collection_name, ..Default::default() };
+        self.catalog.drop_collection_at(&request.with_message(message), if_revision).await
     }
 
     /// Finds the collection by name, or by id if the name is empty.
     async fn inspect(
         &self,
-        asked: &CallContext<InspectCollectionRequest>,
+        request: &CallContext<InspectCollectionRequest>,
     ) -> Result<InspectCollectionResponse, CallError> {
-        let InspectCollectionRequest { db_name, collection_name, collection_id: id } = &asked.message;
+        let InspectCollectionRequest { db_name, collection_name, collection_id: id } = &request.message;
         let by_id = collection_name.is_empty() && *id != 0;
         if !by_id {
-            schema::collection_name(collection_name)?;
+            schema::check_collection(collection_name)?;
         }
-        let view = self.catalog.metastore.view(&asked.call).await?;
+        let view = self.catalog.metastore.view(&request.call).await?;
         let row = match by_id {
-            true => Lookup::AnyState.by_id(&view, *id)?.ok_or(Rejection::CollectionIdNotFound { id: *id })?,
-            false => named_collection(&view, asked.database(db_name), collection_name)?,
+            true => LookupScope::AnyState.by_id(&view, *id)?.ok_or(Rejection::CollectionIdNotFound { id: *id })?,
+            false => require_collection(&view, request.database(db_name), collection_name)?,
         };
-        // A database can be dropped while data of its last collections is left.
+        // The database may already be dropped while its last collections still await garbage collection.
         let database = view.database_by_id(row.database_id)?.unwrap_or_default();
         let state = match row.state() {
             CollectionState::Created => "CollectionCreated",
@@ -102,12 +103,12 @@ impl CatalogService {
 impl CatalogService {
     pub const METHODS: MethodTable = MethodTable {
         service: "roost.catalog.v1.Catalog",
-        api: Api::Internal,
-        rows: &[
-            Row::log("CreateCollection"),
-            Row::log("AlterCollection"),
-            Row::log("DropCollection"),
-            Row::here("InspectCollection").unaudited().viewer(),
+        api: ApiKind::Internal,
+        methods: &[
+            MethodSpec::write("CreateCollection"),
+            MethodSpec::write("AlterCollection"),
+            MethodSpec::write("DropCollection"),
+            MethodSpec::local("InspectCollection").unaudited().viewer(),
         ],
     };
 }
@@ -115,10 +116,10 @@ impl CatalogService {
 #[tonic::async_trait]
 impl catalog_server::Catalog for CatalogService {
     handlers! {
-        create_collection(CreateCollectionRequest) -> common::Status = |this, asked| this.create(asked);
-        alter_collection(AlterCollectionRequest) -> common::Status = |this, asked| this.alter(asked);
-        drop_collection(DropCollectionRequest) -> common::Status = |this, asked| this.drop(asked);
+        create_collection(CreateCollectionRequest) -> common::Status = |this, request| this.create(request);
+        alter_collection(AlterCollectionRequest) -> common::Status = |this, request| this.alter(request);
+        drop_collection(DropCollectionRequest) -> common::Status = |this, request| this.drop(request);
         inspect_collection(InspectCollectionRequest) -> InspectCollectionResponse =
-            |this, asked| this.inspect(asked);
+            |this, request| this.inspect(request);
     }
 }

@@ -1,9 +1,9 @@
-//! The calls for partitions, for clients and for Milvus' processes. They accept a collection's name or an alias.
+//! Partition RPCs, served to both clients and Milvus components. They accept a collection name or an alias.
 
 use std::collections::BTreeMap;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::named_collection;
+use roost_core::cluster::lookup::require_collection;
 use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
 use roost_core::pb::milvus::{
@@ -15,56 +15,56 @@ use roost_core::rpc::handler::CallContext;
 use roost_core::schema;
 use roost_core::state::{self, Command, CreatePartition, DEFAULT_PARTITION, DropPartition, Reply, View};
 use roost_datacoord::statistics::row_count;
-use roost_querycoord::Progress;
+use roost_querycoord::LoadProgress;
 
-use super::announced::{Reader, hidden_partitions};
 use super::catalog::Catalog;
-use super::{Lookup, describe};
+use super::visibility::{Reader, hidden_partitions};
+use super::{LookupScope, describe};
 
 impl Catalog {
     /// Must run on the leader. Returns the partition's id. Creating an existing partition is a success.
-    pub async fn create_partition(&self, asked: &CallContext<CreatePartitionRequest>) -> Result<i64, CallError> {
-        let CreatePartitionRequest { db_name, collection_name, partition_name, .. } = &asked.message;
-        state::name::padded_partition_name(partition_name)?;
+    pub async fn create_partition(&self, request: &CallContext<CreatePartitionRequest>) -> Result<i64, CallError> {
+        let CreatePartitionRequest { db_name, collection_name, partition_name, .. } = &request.message;
+        state::name::check_padded_partition(partition_name)?;
         self.check_new_name("partition", partition_name.trim())?;
         let command = CreatePartition {
-            database: asked.database(db_name).to_owned(),
+            database: request.database(db_name).to_owned(),
             name: partition_name.clone(),
             collection: collection_name.clone(),
-            ts: self.metastore.timestamp(&asked.call).await?,
-            limits: state::Limits::from(&self.metastore.config().limits),
+            ts: self.metastore.timestamp(&request.call).await?,
+            limits: state::DdlLimits::from(&self.metastore.config().limits),
         };
-        let done = reply!(Reply::PartitionCreated { partition_id, .. } => partition_id);
-        self.metastore.propose(&asked.call, Command::CreatePartition(command), done).await
+        let extract = reply!(Reply::PartitionCreated { partition_id, .. } => partition_id);
+        self.metastore.propose(&request.call, Command::CreatePartition(command), extract).await
     }
 
     /// Must run on the leader. Dropping a missing partition is a success.
-    pub async fn drop_partition(&self, asked: &CallContext<DropPartitionRequest>) -> Result<(), CallError> {
-        let DropPartitionRequest { db_name, collection_name, partition_name, .. } = &asked.message;
-        // Apply knows no settings, and protects only the usual name.
+    pub async fn drop_partition(&self, request: &CallContext<DropPartitionRequest>) -> Result<(), CallError> {
+        let DropPartitionRequest { db_name, collection_name, partition_name, .. } = &request.message;
+        // The state machine cannot see the configuration, so it protects only the built-in default partition name.
         let default = self.metastore.config().milvus.default_partition_name.clone();
         if *partition_name == default && default != DEFAULT_PARTITION {
             return Err(Rejection::invalid("default partition cannot be deleted").into());
         }
         let command = DropPartition {
-            database: asked.database(db_name).to_owned(),
+            database: request.database(db_name).to_owned(),
             name: partition_name.clone(),
             collection: collection_name.clone(),
         };
-        let done = reply!(Reply::PartitionDropped { .. } => ());
-        self.metastore.propose(&asked.call, Command::DropPartition(command), done).await
+        let extract = reply!(Reply::PartitionDropped { .. } => ());
+        self.metastore.propose(&request.call, Command::DropPartition(command), extract).await
     }
 
     /// The collection must exist.
-    pub async fn has_partition(&self, asked: &CallContext<HasPartitionRequest>) -> Result<bool, CallError> {
-        let HasPartitionRequest { db_name, collection_name, partition_name, .. } = &asked.message;
-        let (collection_id, found) = {
-            let view = self.metastore.view(&asked.call).await?;
-            let row = named_collection(&view, asked.database(db_name), collection_name)?;
+    pub async fn has_partition(&self, request: &CallContext<HasPartitionRequest>) -> Result<bool, CallError> {
+        let HasPartitionRequest { db_name, collection_name, partition_name, .. } = &request.message;
+        let (collection_id, partition_id) = {
+            let view = self.metastore.view(&request.call).await?;
+            let row = require_collection(&view, request.database(db_name), collection_name)?;
             (row.id, view.partition(row.id, partition_name)?.map(|partition| partition.id))
         };
-        self.wait_for_partitions(&asked.call, collection_id, found.as_slice()).await?;
-        Ok(found.is_some())
+        self.wait_for_partitions(&request.call, collection_id, partition_id.as_slice()).await?;
+        Ok(partition_id.is_some())
     }
 
     /// Returns all partitions of a collection, ordered by id and therefore by age. The type InMemory requests the
@@ -72,76 +72,76 @@ impl Catalog {
     /// dropped collections are found by id until their data is deleted.
     pub async fn show_partitions(
         &self,
-        asked: &CallContext<ShowPartitionsRequest>,
-        which: Lookup,
+        request: &CallContext<ShowPartitionsRequest>,
+        lookup: LookupScope,
     ) -> Result<ShowPartitionsResponse, CallError> {
-        let (collection_id, list) = self.partitions_with_id(asked, which, Reader::Client).await?;
-        if which == Lookup::Existing {
-            self.wait_for_partitions(&asked.call, collection_id, &list.partition_i_ds).await?;
+        let (collection_id, list) = self.list_partitions(request, lookup, Reader::Client).await?;
+        if lookup == LookupScope::Existing {
+            self.wait_for_partitions(&request.call, collection_id, &list.partition_i_ds).await?;
         }
         Ok(list)
     }
 
-    /// Also returns the id of the collection.
-    pub(super) async fn partitions_with_id(
+    /// Returns the collection id and the partitions visible to `reader`.
+    pub(super) async fn list_partitions(
         &self,
-        asked: &CallContext<ShowPartitionsRequest>,
-        which: Lookup,
+        request: &CallContext<ShowPartitionsRequest>,
+        lookup: LookupScope,
         reader: Reader,
     ) -> Result<(i64, ShowPartitionsResponse), CallError> {
-        let ShowPartitionsRequest { collection_name, collection_id, r#type, partition_names, .. } = &asked.message;
-        schema::not_too_many(partition_names)?;
+        let ShowPartitionsRequest { collection_name, collection_id, r#type, partition_names, .. } = &request.message;
+        schema::check_name_count(partition_names)?;
         let (name, id) = (collection_name.clone(), *collection_id);
         let in_memory = *r#type == i32::from(ShowType::InMemory);
-        let named = partition_names.clone();
-        let database = asked.database(&asked.message.db_name).to_owned();
+        let names = partition_names.clone();
+        let database = request.database(&request.message.db_name).to_owned();
         let read = move |view: &View<'_>| {
-            let row = shown_collection(view, &database, &name, id, which)?;
+            let row = resolve_collection(view, &database, &name, id, lookup)?;
             let status = Some(common::Status::default());
             let mut list = ShowPartitionsResponse { status, ..ShowPartitionsResponse::default() };
             if in_memory {
-                list_loaded(view, &mut list, row.id, &named)?;
+                list_loaded(view, &mut list, row.id, &names)?;
             } else {
                 let hidden = if reader == Reader::Proxy { hidden_partitions(view, row.id)? } else { BTreeMap::new() };
                 view.partitions_of(&row)?
                     .into_iter()
                     .filter(|partition| !hidden.contains_key(&partition.id))
-                    .for_each(|partition| describe::list_partition(&mut list, partition));
+                    .for_each(|partition| describe::push_partition(&mut list, partition));
             }
             Ok((row.id, list))
         };
-        self.metastore.list(&asked.call, read).await
+        self.metastore.list(&request.call, read).await
     }
 
-    /// Returns the number of a partition's rows in files, including deleted ones.
+    /// Returns the number of persisted rows in a partition, including deleted ones.
     pub async fn partition_statistics(
         &self,
-        asked: &CallContext<GetPartitionStatisticsRequest>,
+        request: &CallContext<GetPartitionStatisticsRequest>,
     ) -> Result<GetPartitionStatisticsResponse, CallError> {
-        let GetPartitionStatisticsRequest { db_name, collection_name, partition_name, .. } = &asked.message;
-        let view = self.metastore.view(&asked.call).await?;
-        let row = named_collection(&view, asked.database(db_name), collection_name)?;
+        let GetPartitionStatisticsRequest { db_name, collection_name, partition_name, .. } = &request.message;
+        let view = self.metastore.view(&request.call).await?;
+        let row = require_collection(&view, request.database(db_name), collection_name)?;
         let config = self.metastore.config();
-        let wanted = if partition_name.is_empty() { &config.milvus.default_partition_name } else { partition_name };
-        let missing = || Rejection::PartitionNotFound { partition: partition_name.clone() };
-        let found = view.partition(row.id, wanted)?.ok_or_else(missing)?;
-        let stats = row_count(view.segments().rows(row.id, &[found.id])?);
+        let name = if partition_name.is_empty() { &config.milvus.default_partition_name } else { partition_name };
+        let not_found = || Rejection::PartitionNotFound { partition: partition_name.clone() };
+        let partition = view.partition(row.id, name)?.ok_or_else(not_found)?;
+        let stats = row_count(view.segments().row_count(row.id, &[partition.id])?);
         Ok(GetPartitionStatisticsResponse { status: Some(common::Status::default()), stats })
     }
 }
 
 /// Finds the collection by name, or by id if the name is empty.
-fn shown_collection(
+fn resolve_collection(
     view: &View<'_>,
     database: &str,
     name: &str,
     id: i64,
-    which: Lookup,
+    lookup: LookupScope,
 ) -> Result<store::Collection, CallError> {
     if !name.is_empty() {
-        return named_collection(view, database, name);
+        return require_collection(view, database, name);
     }
-    Ok(which.by_id(view, id)?.ok_or(Rejection::CollectionIdNotFound { id })?)
+    Ok(lookup.by_id(view, id)?.ok_or(Rejection::CollectionIdNotFound { id })?)
 }
 
 /// Lists the loaded partitions: all, or the named ones.
@@ -149,25 +149,25 @@ fn list_loaded(
     view: &View<'_>,
     list: &mut ShowPartitionsResponse,
     collection_id: i64,
-    named: &[String],
+    names: &[String],
 ) -> Result<(), CallError> {
-    let progress = Progress::read(view, collection_id)?;
+    let progress = LoadProgress::read(view, collection_id)?;
     let mut partitions = view.partitions(collection_id)?;
-    if !named.is_empty() {
-        let mut found = Vec::with_capacity(named.len());
-        for name in named {
-            let missing = || Rejection::PartitionNotFound { partition: name.clone() };
-            found.push(view.partition(collection_id, name)?.ok_or_else(missing)?);
+    if !names.is_empty() {
+        let mut selected = Vec::with_capacity(names.len());
+        for name in names {
+            let not_found = || Rejection::PartitionNotFound { partition: name.clone() };
+            selected.push(view.partition(collection_id, name)?.ok_or_else(not_found)?);
         }
-        partitions = found;
+        partitions = selected;
     }
     for partition in partitions {
-        match progress.as_ref().and_then(|progress| progress.partition(partition.id)) {
+        match progress.as_ref().and_then(|progress| progress.partition_percent(partition.id)) {
             Some(percent) => {
-                describe::list_partition(list, partition);
+                describe::push_partition(list, partition);
                 list.in_memory_percentages.push(percent);
             }
-            None if named.is_empty() => {}
+            None if names.is_empty() => {}
             None => {
                 let (partition, detail) = (partition.id.to_string(), String::new());
                 return Err(Rejection::PartitionNotLoaded { partition, detail }.into());

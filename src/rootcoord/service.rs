@@ -1,16 +1,16 @@
-//! RootCoord's API for Milvus' processes, on the internal listener. Schemas are returned as stored. There are no access
-//! rules, but a proxy's user sees only its own part of the catalogue.
+//! RootCoord's gRPC API for Milvus components, on the internal listener. Schemas are returned as stored. No privileges
+//! are enforced, but results are filtered to what the user behind a proxy's call may see.
 
 use std::sync::Arc;
 
 use futures::TryFutureExt;
-use roost_core::access::{Accounts, PolicyCache, Visibility};
-use roost_core::admin::operations::Operations;
-use roost_core::admin::pages::PageRequest;
-use roost_core::admin::readiness::Health;
+use roost_core::access::{PolicyCache, RbacManager, Visibility};
+use roost_core::admin::readiness::NodeHealth;
+use roost_core::admin::system_info::SystemInfo;
+use roost_core::admin::webui::MetricsQuery;
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::tso::Oracle;
-use roost_core::cluster::method_table::{Api, MethodTable, Row};
+use roost_core::cluster::leader::tso::TsoAllocator;
+use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_core::pb::internal::{
     BackupEzkRequest, BackupEzkResponse, ChannelTimeTickMsg, CredentialInfo, GetQuotaMetricsRequest,
     GetQuotaMetricsResponse, GetStatisticsChannelRequest, GetTimeTickChannelRequest, ListPolicyRequest,
@@ -45,27 +45,27 @@ use roost_core::pb::rootcoord::{
     ShowCollectionIDsResponse,
 };
 use roost_core::pb::{common, store};
-use roost_core::proxies::{ProxyStatuses, QuotaReports};
+use roost_core::proxies::{ProxyRegistry, QuotaReporter};
 use roost_core::rpc::handler::{CallContext, handlers};
-use roost_core::schema::Origin;
+use roost_core::schema::RequestOrigin;
 use roost_datacoord::DataCoord;
 use roost_querycoord::QueryCoord;
 use tonic::{Request, Response, Status};
 
-use super::{Catalog, DroppedCollectionGc, Lister, Listing, Lookup, MetadataCache, allocate_after};
-use crate::announced::Reader;
+use super::{Catalog, DroppedCollectionGc, EncodedListing, ListingSource, LookupScope, MetadataCache, allocate_after};
+use crate::visibility::Reader;
 
-/// RootCoord. Cheap to clone.
+/// The RootCoord gRPC service. Cheap to clone.
 #[derive(Clone)]
 pub struct RootCoordService {
     pub catalog: Arc<Catalog>,
-    pub accounts: Arc<Accounts>,
+    pub accounts: Arc<RbacManager>,
     pub policy: Arc<PolicyCache>,
-    pub oracle: Arc<Oracle>,
-    pub health: Arc<Health>,
-    pub quota: Arc<QuotaReports>,
-    pub operations: Arc<Operations>,
-    pub proxies: Arc<ProxyStatuses>,
+    pub oracle: Arc<TsoAllocator>,
+    pub health: Arc<NodeHealth>,
+    pub quota: Arc<QuotaReporter>,
+    pub operations: Arc<SystemInfo>,
+    pub proxies: Arc<ProxyRegistry>,
     pub datacoord: DataCoord,
     pub querycoord: QueryCoord,
     pub(crate) cache: Arc<MetadataCache>,
@@ -78,96 +78,96 @@ async fn no_segments() -> Result<ShowSegmentsResponse, CallError> {
 }
 
 impl RootCoordService {
-    /// Proxies send the requests for all coordinators here.
-    async fn metrics(&self, asked: &CallContext<GetMetricsRequest>) -> Result<GetMetricsResponse, CallError> {
-        match PageRequest::parse(&asked.message.request)?.role.as_str() {
-            "datacoord" => self.datacoord.metrics(asked).await,
-            "querycoord" => self.querycoord.metrics(asked).await,
-            _ => self.operations.coordinator_metrics(asked).await,
+    /// Dispatches by role, because proxies send GetMetrics for every coordinator to RootCoord.
+    async fn metrics(&self, request: &CallContext<GetMetricsRequest>) -> Result<GetMetricsResponse, CallError> {
+        match MetricsQuery::parse(&request.message.request)?.role.as_str() {
+            "datacoord" => self.datacoord.metrics(request).await,
+            "querycoord" => self.querycoord.metrics(request).await,
+            _ => self.operations.coordinator_metrics(request).await,
         }
     }
 
     /// Returns without waiting for the proxies.
-    async fn invalidate(&self, asked: &CallContext<InvalidateCollMetaCacheRequest>) -> Result<(), CallError> {
-        Ok(self.proxies.invalidate(asked.message.clone())?)
+    async fn invalidate(&self, request: &CallContext<InvalidateCollMetaCacheRequest>) -> Result<(), CallError> {
+        Ok(self.proxies.invalidate(request.message.clone())?)
     }
 
     /// As in Milvus, visibility is not checked for requests by id.
-    async fn described(
+    async fn describe(
         &self,
-        asked: &CallContext<DescribeCollectionRequest>,
+        request: &CallContext<DescribeCollectionRequest>,
     ) -> Result<DescribeCollectionResponse, CallError> {
         let read = || async {
-            let described = self.catalog.describe_collection(asked, Lookup::Existing).await?;
-            Ok((described.collection_id, described))
+            let reply = self.catalog.describe_collection(request, LookupScope::Existing).await?;
+            Ok((reply.collection_id, reply))
         };
-        let described = self.catalog.announced(&asked.call, Reader::Proxy, read).await?;
-        if !asked.message.collection_name.is_empty() {
-            self.accounts.sight_of_process(&self.policy, &asked.call)?.check(&described)?;
+        let reply = self.catalog.read_after_wal(&request.call, Reader::Proxy, read).await?;
+        if !request.message.collection_name.is_empty() {
+            self.accounts.internal_visibility(&self.policy, &request.call)?.check_collection(&reply)?;
         }
-        Ok(described)
+        Ok(reply)
     }
 
     async fn collections(
         &self,
-        asked: &CallContext<ShowCollectionsRequest>,
+        request: &CallContext<ShowCollectionsRequest>,
     ) -> Result<ShowCollectionsResponse, CallError> {
         // Proxies request loaded collections from QueryCoord. Milvus' RootCoord lists all collections for any type.
-        let message = ShowCollectionsRequest { r#type: ShowType::All.into(), ..asked.message.clone() };
-        let mut list = self.catalog.show_collections(&asked.about(message)).await?;
-        let sight = self.accounts.sight_of_process(&self.policy, &asked.call)?;
-        sight.filter(asked.database(&asked.message.db_name), &mut list);
+        let message = ShowCollectionsRequest { r#type: ShowType::All.into(), ..request.message.clone() };
+        let mut list = self.catalog.show_collections(&request.with_message(message)).await?;
+        let visibility = self.accounts.internal_visibility(&self.policy, &request.call)?;
+        visibility.filter_collections(request.database(&request.message.db_name), &mut list);
         Ok(list)
     }
 
     /// Lists all partitions for any type, like Milvus' RootCoord.
     async fn partitions(
         &self,
-        asked: &CallContext<ShowPartitionsRequest>,
-        which: Lookup,
+        request: &CallContext<ShowPartitionsRequest>,
+        lookup: LookupScope,
     ) -> Result<ShowPartitionsResponse, CallError> {
-        let message = ShowPartitionsRequest { r#type: ShowType::All.into(), ..asked.message.clone() };
-        let asked = &asked.about(message);
-        if which == Lookup::AnyState {
-            // Streaming nodes ask while they open the logs that a broadcast waits for.
-            return self.catalog.show_partitions(asked, which).await;
+        let message = ShowPartitionsRequest { r#type: ShowType::All.into(), ..request.message.clone() };
+        let request = &request.with_message(message);
+        if lookup == LookupScope::AnyState {
+            // Do not wait for broadcasts: streaming nodes call this while opening the WALs that the broadcasts need.
+            return self.catalog.show_partitions(request, lookup).await;
         }
-        self.catalog.announced_partitions(asked, which).await
+        self.catalog.visible_partitions(request, lookup).await
     }
 
-    async fn databases(&self, asked: &CallContext<ListDatabasesRequest>) -> Result<ListDatabasesResponse, CallError> {
-        let mut list = self.catalog.list_databases(asked).await?;
-        self.accounts.sight_of_process(&self.policy, &asked.call)?.filter_databases(&mut list);
+    async fn databases(&self, request: &CallContext<ListDatabasesRequest>) -> Result<ListDatabasesResponse, CallError> {
+        let mut list = self.catalog.list_databases(request).await?;
+        self.accounts.internal_visibility(&self.policy, &request.call)?.filter_databases(&mut list);
         Ok(list)
     }
 
-    async fn database(&self, asked: &CallContext<DescribeDatabaseRequest>) -> Result<store::Database, CallError> {
-        let row = self.catalog.describe_database(&asked.call, asked.database(&asked.message.db_name)).await?;
-        self.accounts.sight_of_process(&self.policy, &asked.call)?.check_database(&row.name)?;
+    async fn database(&self, request: &CallContext<DescribeDatabaseRequest>) -> Result<store::Database, CallError> {
+        let row = self.catalog.describe_database(&request.call, request.database(&request.message.db_name)).await?;
+        self.accounts.internal_visibility(&self.policy, &request.call)?.check_database(&row.name)?;
         Ok(row)
     }
 
-    async fn timestamps(
+    async fn alloc_timestamps(
         &self,
-        asked: &CallContext<AllocTimestampRequest>,
+        request: &CallContext<AllocTimestampRequest>,
     ) -> Result<AllocTimestampResponse, CallError> {
-        let AllocTimestampRequest { count, block_timestamp, .. } = asked.message;
-        let timestamp = allocate_after(&self.oracle, &asked.call, count, block_timestamp).await?;
+        let AllocTimestampRequest { count, block_timestamp, .. } = request.message;
+        let timestamp = allocate_after(&self.oracle, &request.call, count, block_timestamp).await?;
         Ok(AllocTimestampResponse { status: Some(common::Status::default()), timestamp, count })
     }
 }
 
-fn created_partition(partition_id: i64) -> CreatePartitionResponse {
+fn partition_response(partition_id: i64) -> CreatePartitionResponse {
     CreatePartitionResponse { status: Some(common::Status::default()), partition_id }
 }
 
 #[tonic::async_trait]
-impl Lister for RootCoordService {
+impl ListingSource for RootCoordService {
     /// Returns the encoded reply if the caller may see all collections.
-    async fn listing(&self, asked: &CallContext<ShowCollectionsRequest>) -> Option<Listing> {
-        match self.accounts.sight_of_process(&self.policy, &asked.call) {
-            Ok(Visibility::Everything) => self.catalog.encoded_listing(asked).await,
-            Ok(Visibility::Of(..)) | Err(_) => None,
+    async fn listing(&self, request: &CallContext<ShowCollectionsRequest>) -> Option<EncodedListing> {
+        match self.accounts.internal_visibility(&self.policy, &request.call) {
+            Ok(Visibility::All) => self.catalog.encoded_listing(request).await,
+            Ok(Visibility::User(..)) | Err(_) => None,
         }
     }
 }
@@ -175,81 +175,81 @@ impl Lister for RootCoordService {
 impl RootCoordService {
     pub const METHODS: MethodTable = MethodTable {
         service: "milvus.proto.rootcoord.RootCoord",
-        api: Api::Internal,
-        rows: &[
-            Row::here("GetComponentStates").unaudited(),
-            Row::log("CreateCollection"),
-            Row::log("DropCollection"),
-            Row::here("HasCollection").unaudited(),
-            Row::here("DescribeCollection").unaudited(),
-            Row::here("DescribeCollectionInternal").unaudited(),
-            Row::here("ShowCollections").unaudited().listing().viewer(),
-            Row::here("ShowCollectionIDs").unaudited().listing(),
-            Row::log("AlterCollection"),
-            Row::log("AlterCollectionField"),
-            Row::log("AddCollectionField"),
-            Row::log("AddCollectionStructField"),
-            Row::log("AlterCollectionSchema"),
-            Row::log("AddCollectionFunction"),
-            Row::log("AlterCollectionFunction"),
-            Row::log("DropCollectionFunction"),
-            Row::log("TruncateCollection"),
-            Row::log("RenameCollection"),
-            Row::log("CreatePartition"),
-            Row::log("CreatePartitionV2"),
-            Row::log("DropPartition"),
-            Row::here("HasPartition").unaudited(),
-            // It waits for the logs, and must not hold the turn of a listing meanwhile.
-            Row::here("ShowPartitions").unaudited().viewer(),
-            Row::here("ShowPartitionsInternal").unaudited().listing(),
-            Row::log("AddFileResource"),
-            Row::log("RemoveFileResource"),
-            Row::here("ListFileResources").unaudited(),
-            Row::log("CreateAlias"),
-            Row::log("DropAlias"),
-            Row::log("AlterAlias"),
-            Row::here("DescribeAlias").unaudited().viewer(),
-            Row::here("ListAliases").unaudited().listing().viewer(),
-            Row::log("CreateDatabase"),
-            Row::log("DropDatabase"),
-            Row::here("ListDatabases").unaudited().listing().viewer(),
-            Row::here("DescribeDatabase").unaudited().viewer(),
-            Row::log("AlterDatabase"),
-            Row::leader("AllocTimestamp").unaudited(),
-            Row::log("AllocID").unaudited(),
-            Row::here("CheckHealth").unaudited(),
-            Row::here("ShowConfigurations").unaudited(),
-            Row::here("GetMetrics").unaudited(),
-            Row::here("GetTimeTickChannel").unaudited(),
-            Row::here("GetStatisticsChannel").unaudited(),
-            Row::here("UpdateChannelTimeTick").unaudited(),
+        api: ApiKind::Internal,
+        methods: &[
+            MethodSpec::local("GetComponentStates").unaudited(),
+            MethodSpec::write("CreateCollection"),
+            MethodSpec::write("DropCollection"),
+            MethodSpec::local("HasCollection").unaudited(),
+            MethodSpec::local("DescribeCollection").unaudited(),
+            MethodSpec::local("DescribeCollectionInternal").unaudited(),
+            MethodSpec::local("ShowCollections").unaudited().listing().viewer(),
+            MethodSpec::local("ShowCollectionIDs").unaudited().listing(),
+            MethodSpec::write("AlterCollection"),
+            MethodSpec::write("AlterCollectionField"),
+            MethodSpec::write("AddCollectionField"),
+            MethodSpec::write("AddCollectionStructField"),
+            MethodSpec::write("AlterCollectionSchema"),
+            MethodSpec::write("AddCollectionFunction"),
+            MethodSpec::write("AlterCollectionFunction"),
+            MethodSpec::write("DropCollectionFunction"),
+            MethodSpec::write("TruncateCollection"),
+            MethodSpec::write("RenameCollection"),
+            MethodSpec::write("CreatePartition"),
+            MethodSpec::write("CreatePartitionV2"),
+            MethodSpec::write("DropPartition"),
+            MethodSpec::local("HasPartition").unaudited(),
+            // Not marked as a listing: it waits for the WALs and must not hold a listing permit meanwhile.
+            MethodSpec::local("ShowPartitions").unaudited().viewer(),
+            MethodSpec::local("ShowPartitionsInternal").unaudited().listing(),
+            MethodSpec::write("AddFileResource"),
+            MethodSpec::write("RemoveFileResource"),
+            MethodSpec::local("ListFileResources").unaudited(),
+            MethodSpec::write("CreateAlias"),
+            MethodSpec::write("DropAlias"),
+            MethodSpec::write("AlterAlias"),
+            MethodSpec::local("DescribeAlias").unaudited().viewer(),
+            MethodSpec::local("ListAliases").unaudited().listing().viewer(),
+            MethodSpec::write("CreateDatabase"),
+            MethodSpec::write("DropDatabase"),
+            MethodSpec::local("ListDatabases").unaudited().listing().viewer(),
+            MethodSpec::local("DescribeDatabase").unaudited().viewer(),
+            MethodSpec::write("AlterDatabase"),
+            MethodSpec::leader("AllocTimestamp").unaudited(),
+            MethodSpec::write("AllocID").unaudited(),
+            MethodSpec::local("CheckHealth").unaudited(),
+            MethodSpec::local("ShowConfigurations").unaudited(),
+            MethodSpec::local("GetMetrics").unaudited(),
+            MethodSpec::local("GetTimeTickChannel").unaudited(),
+            MethodSpec::local("GetStatisticsChannel").unaudited(),
+            MethodSpec::local("UpdateChannelTimeTick").unaudited(),
             // Only the leader has the list of proxies.
-            Row::leader("InvalidateCollectionMetaCache").unaudited(),
-            Row::here("GetPChannelInfo").unaudited().listing(),
-            Row::here("ShowSegments").unaudited(),
-            Row::here("BackupEzk"),
-            Row::log("CreateCredential"),
-            Row::log("UpdateCredential"),
-            Row::log("DeleteCredential"),
-            Row::here("ListCredUsers").unaudited().listing(),
+            MethodSpec::leader("InvalidateCollectionMetaCache").unaudited(),
+            MethodSpec::local("GetPChannelInfo").unaudited().listing(),
+            MethodSpec::local("ShowSegments").unaudited(),
+            MethodSpec::local("BackupEzk"),
+            MethodSpec::write("CreateCredential"),
+            MethodSpec::write("UpdateCredential"),
+            MethodSpec::write("DeleteCredential"),
+            MethodSpec::local("ListCredUsers").unaudited().listing(),
             // The reply contains the hash of a password.
-            Row::here("GetCredential"),
-            Row::log("CreateRole"),
-            Row::log("AlterRole"),
-            Row::log("DropRole"),
-            Row::log("OperateUserRole"),
-            Row::here("SelectRole").unaudited().listing().viewer(),
-            Row::here("SelectUser").unaudited().listing().viewer(),
-            Row::log("OperatePrivilege"),
-            Row::here("SelectGrant").unaudited().listing(),
-            Row::here("ListPolicy").unaudited().listing(),
-            Row::here("BackupRBAC").listing(),
-            Row::log("RestoreRBAC"),
-            Row::log("CreatePrivilegeGroup"),
-            Row::log("DropPrivilegeGroup"),
-            Row::here("ListPrivilegeGroups").unaudited(),
-            Row::log("OperatePrivilegeGroup"),
-            Row::leader("GetQuotaMetrics").unaudited().listing().viewer(),
+            MethodSpec::local("GetCredential"),
+            MethodSpec::write("CreateRole"),
+            MethodSpec::write("AlterRole"),
+            MethodSpec::write("DropRole"),
+            MethodSpec::write("OperateUserRole"),
+            MethodSpec::local("SelectRole").unaudited().listing().viewer(),
+            MethodSpec::local("SelectUser").unaudited().listing().viewer(),
+            MethodSpec::write("OperatePrivilege"),
+            MethodSpec::local("SelectGrant").unaudited().listing(),
+            MethodSpec::local("ListPolicy").unaudited().listing(),
+            MethodSpec::local("BackupRBAC").listing(),
+            MethodSpec::write("RestoreRBAC"),
+            MethodSpec::write("CreatePrivilegeGroup"),
+            MethodSpec::write("DropPrivilegeGroup"),
+            MethodSpec::local("ListPrivilegeGroups").unaudited(),
+            MethodSpec::write("OperatePrivilegeGroup"),
+            MethodSpec::leader("GetQuotaMetrics").unaudited().listing().viewer(),
         ],
     };
 }
@@ -272,126 +272,126 @@ impl RootCoord for RootCoordService {
 
     handlers! {
         show_configurations(ShowConfigurationsRequest) -> ShowConfigurationsResponse =
-            |this, asked| this.operations.configurations(asked);
-        get_metrics(GetMetricsRequest) -> GetMetricsResponse = |this, asked| this.metrics(asked);
+            |this, request| this.operations.show_configurations(request);
+        get_metrics(GetMetricsRequest) -> GetMetricsResponse = |this, request| this.metrics(request);
         get_time_tick_channel(GetTimeTickChannelRequest) -> StringResponse =
             |this, _| this.operations.time_tick_channel();
         get_statistics_channel(GetStatisticsChannelRequest) -> StringResponse =
             |this, _| this.operations.statistics_channel();
-        update_channel_time_tick(ChannelTimeTickMsg) -> common::Status = |this, asked| this.operations.time_tick(asked);
+        update_channel_time_tick(ChannelTimeTickMsg) -> common::Status = |this, request| this.operations.time_tick(request);
         invalidate_collection_meta_cache(InvalidateCollMetaCacheRequest) -> common::Status =
-            |this, asked| this.invalidate(asked);
+            |this, request| this.invalidate(request);
         get_p_channel_info(GetPChannelInfoRequest) -> GetPChannelInfoResponse =
-            |this, asked| this.catalog.channel_info(asked);
+            |this, request| this.catalog.channel_info(request);
         show_segments(ShowSegmentsRequest) -> ShowSegmentsResponse = |_, _| no_segments();
-        backup_ezk(BackupEzkRequest) -> BackupEzkResponse = |this, asked| this.catalog.encryption_key(asked);
+        backup_ezk(BackupEzkRequest) -> BackupEzkResponse = |this, request| this.catalog.backup_ezk(request);
 
-        alloc_timestamp(AllocTimestampRequest) -> AllocTimestampResponse = |this, asked| this.timestamps(asked);
-        alloc_id(AllocIdRequest) -> AllocIdResponse = |this, asked| this.catalog.allocate_ids(asked);
+        alloc_timestamp(AllocTimestampRequest) -> AllocTimestampResponse = |this, request| this.alloc_timestamps(request);
+        alloc_id(AllocIdRequest) -> AllocIdResponse = |this, request| this.catalog.allocate_ids(request);
 
-        get_quota_metrics(GetQuotaMetricsRequest) -> GetQuotaMetricsResponse = |this, asked| this.quota.metrics(asked);
+        get_quota_metrics(GetQuotaMetricsRequest) -> GetQuotaMetricsResponse = |this, request| this.quota.metrics(request);
 
         // Collections.
         create_collection(CreateCollectionRequest) -> common::Status =
-            |this, asked| this.catalog.create_collection_at(asked, None, Origin::Proxy);
-        drop_collection(DropCollectionRequest) -> common::Status = |this, asked| this.catalog.drop_collection(asked);
-        has_collection(HasCollectionRequest) -> BoolResponse = |this, asked| this.catalog.has_collection(asked);
+            |this, request| this.catalog.create_collection_at(request, None, RequestOrigin::Proxy);
+        drop_collection(DropCollectionRequest) -> common::Status = |this, request| this.catalog.drop_collection(request);
+        has_collection(HasCollectionRequest) -> BoolResponse = |this, request| this.catalog.has_collection(request);
         describe_collection(DescribeCollectionRequest) -> DescribeCollectionResponse =
-            |this, asked| this.described(asked);
+            |this, request| this.describe(request);
         describe_collection_internal(DescribeCollectionRequest) -> DescribeCollectionResponse =
-            |this, asked| this.catalog.describe_collection(asked, Lookup::AnyState);
+            |this, request| this.catalog.describe_collection(request, LookupScope::AnyState);
         show_collections(ShowCollectionsRequest) -> ShowCollectionsResponse =
-            |this, asked| this.collections(asked);
+            |this, request| this.collections(request);
         show_collection_i_ds(ShowCollectionIDsRequest) -> ShowCollectionIDsResponse =
-            |this, asked| this.catalog.show_collection_ids(asked);
-        alter_collection(AlterCollectionRequest) -> common::Status = |this, asked| this.catalog.alter_collection(asked);
+            |this, request| this.catalog.show_collection_ids(request);
+        alter_collection(AlterCollectionRequest) -> common::Status = |this, request| this.catalog.alter_collection(request);
         alter_collection_field(AlterCollectionFieldRequest) -> common::Status =
-            |this, asked| this.catalog.alter_collection_field(asked);
+            |this, request| this.catalog.alter_collection_field(request);
         add_collection_field(AddCollectionFieldRequest) -> common::Status =
-            |this, asked| this.catalog.add_collection_field(asked);
+            |this, request| this.catalog.add_collection_field(request);
         add_collection_struct_field(AddCollectionStructFieldRequest) -> common::Status =
-            |this, asked| this.catalog.add_collection_struct_field(asked);
+            |this, request| this.catalog.add_collection_struct_field(request);
         alter_collection_schema(AlterCollectionSchemaRequest) -> AlterCollectionSchemaResponse =
-            |this, asked| this.catalog.alter_collection_schema(asked);
+            |this, request| this.catalog.alter_collection_schema(request);
         add_collection_function(AddCollectionFunctionRequest) -> common::Status =
-            |this, asked| this.catalog.add_collection_function(asked, Origin::Proxy);
+            |this, request| this.catalog.add_collection_function(request, RequestOrigin::Proxy);
         alter_collection_function(AlterCollectionFunctionRequest) -> common::Status =
-            |this, asked| this.catalog.alter_collection_function(asked, Origin::Proxy);
+            |this, request| this.catalog.alter_collection_function(request, RequestOrigin::Proxy);
         drop_collection_function(DropCollectionFunctionRequest) -> common::Status =
-            |this, asked| this.catalog.drop_collection_function(asked);
+            |this, request| this.catalog.drop_collection_function(request);
         truncate_collection(TruncateCollectionRequest) -> TruncateCollectionResponse =
-            |this, asked| this.catalog.truncate_collection(asked, &this.querycoord);
+            |this, request| this.catalog.truncate_collection(request, &this.querycoord);
         rename_collection(RenameCollectionRequest) -> common::Status =
-            |this, asked| this.catalog.rename_collection(asked);
+            |this, request| this.catalog.rename_collection(request);
 
         // Partitions.
         create_partition(CreatePartitionRequest) -> common::Status =
-            |this, asked| this.catalog.create_partition(asked).map_ok(drop);
+            |this, request| this.catalog.create_partition(request).map_ok(drop);
         create_partition_v2(CreatePartitionRequest) -> CreatePartitionResponse =
-            |this, asked| this.catalog.create_partition(asked).map_ok(created_partition);
-        drop_partition(DropPartitionRequest) -> common::Status = |this, asked| this.catalog.drop_partition(asked);
-        has_partition(HasPartitionRequest) -> BoolResponse = |this, asked| this.catalog.has_partition(asked);
+            |this, request| this.catalog.create_partition(request).map_ok(partition_response);
+        drop_partition(DropPartitionRequest) -> common::Status = |this, request| this.catalog.drop_partition(request);
+        has_partition(HasPartitionRequest) -> BoolResponse = |this, request| this.catalog.has_partition(request);
         show_partitions(ShowPartitionsRequest) -> ShowPartitionsResponse =
-            |this, asked| this.partitions(asked, Lookup::Existing);
+            |this, request| this.partitions(request, LookupScope::Existing);
         show_partitions_internal(ShowPartitionsRequest) -> ShowPartitionsResponse =
-            |this, asked| this.partitions(asked, Lookup::AnyState);
+            |this, request| this.partitions(request, LookupScope::AnyState);
 
         // Aliases.
-        create_alias(CreateAliasRequest) -> common::Status = |this, asked| this.catalog.create_alias(asked);
-        drop_alias(DropAliasRequest) -> common::Status = |this, asked| this.catalog.drop_alias(asked);
-        alter_alias(AlterAliasRequest) -> common::Status = |this, asked| this.catalog.alter_alias(asked);
+        create_alias(CreateAliasRequest) -> common::Status = |this, request| this.catalog.create_alias(request);
+        drop_alias(DropAliasRequest) -> common::Status = |this, request| this.catalog.drop_alias(request);
+        alter_alias(AlterAliasRequest) -> common::Status = |this, request| this.catalog.alter_alias(request);
         describe_alias(DescribeAliasRequest) -> DescribeAliasResponse =
-            |this, asked| this.catalog.describe_alias(asked);
-        list_aliases(ListAliasesRequest) -> ListAliasesResponse = |this, asked| this.catalog.list_aliases(asked);
+            |this, request| this.catalog.describe_alias(request);
+        list_aliases(ListAliasesRequest) -> ListAliasesResponse = |this, request| this.catalog.list_aliases(request);
 
         // File resources.
         add_file_resource(AddFileResourceRequest) -> common::Status =
-            |this, asked| this.datacoord.add_file_resource(asked);
+            |this, request| this.datacoord.add_file_resource(request);
         remove_file_resource(RemoveFileResourceRequest) -> common::Status =
-            |this, asked| this.datacoord.remove_file_resource(asked);
+            |this, request| this.datacoord.remove_file_resource(request);
         list_file_resources(ListFileResourcesRequest) -> ListFileResourcesResponse =
-            |this, asked| this.datacoord.list_file_resources(&asked.call);
+            |this, request| this.datacoord.list_file_resources(&request.call);
 
         // Databases.
-        create_database(CreateDatabaseRequest) -> common::Status = |this, asked| this.catalog.create_database(asked);
-        drop_database(DropDatabaseRequest) -> common::Status = |this, asked| this.catalog.drop_database(asked);
+        create_database(CreateDatabaseRequest) -> common::Status = |this, request| this.catalog.create_database(request);
+        drop_database(DropDatabaseRequest) -> common::Status = |this, request| this.catalog.drop_database(request);
         list_databases(ListDatabasesRequest) -> ListDatabasesResponse =
-            |this, asked| this.databases(asked);
+            |this, request| this.databases(request);
         describe_database(DescribeDatabaseRequest) -> DescribeDatabaseResponse =
-            |this, asked| this.database(asked);
-        alter_database(AlterDatabaseRequest) -> common::Status = |this, asked| {
-            let AlterDatabaseRequest { db_name, properties, delete_keys, .. } = &asked.message;
-            this.catalog.alter_database(&asked.call, db_name, properties, delete_keys)
+            |this, request| this.database(request);
+        alter_database(AlterDatabaseRequest) -> common::Status = |this, request| {
+            let AlterDatabaseRequest { db_name, properties, delete_keys, .. } = &request.message;
+            this.catalog.alter_database(&request.call, db_name, properties, delete_keys)
         };
 
         // Users, roles and grants.
-        create_credential(CredentialInfo) -> common::Status = |this, asked| this.accounts.create_hashed(asked);
-        update_credential(CredentialInfo) -> common::Status = |this, asked| this.accounts.update_hashed(asked);
+        create_credential(CredentialInfo) -> common::Status = |this, request| this.accounts.create_hashed(request);
+        update_credential(CredentialInfo) -> common::Status = |this, request| this.accounts.update_hashed(request);
         delete_credential(DeleteCredentialRequest) -> common::Status =
-            |this, asked| this.accounts.delete_credential(asked);
-        list_cred_users(ListCredUsersRequest) -> ListCredUsersResponse = |this, asked| this.accounts.list_users(asked);
+            |this, request| this.accounts.delete_credential(request);
+        list_cred_users(ListCredUsersRequest) -> ListCredUsersResponse = |this, request| this.accounts.list_users(request);
         get_credential(GetCredentialRequest) -> GetCredentialResponse =
-            |this, asked| this.accounts.get_credential(asked);
-        create_role(CreateRoleRequest) -> common::Status = |this, asked| this.accounts.create_role(asked);
-        alter_role(AlterRoleRequest) -> common::Status = |this, asked| this.accounts.alter_role(asked);
-        drop_role(DropRoleRequest) -> common::Status = |this, asked| this.accounts.drop_role(asked);
+            |this, request| this.accounts.get_credential(request);
+        create_role(CreateRoleRequest) -> common::Status = |this, request| this.accounts.create_role(request);
+        alter_role(AlterRoleRequest) -> common::Status = |this, request| this.accounts.alter_role(request);
+        drop_role(DropRoleRequest) -> common::Status = |this, request| this.accounts.drop_role(request);
         operate_user_role(OperateUserRoleRequest) -> common::Status =
-            |this, asked| this.accounts.operate_user_role(asked);
-        select_role(SelectRoleRequest) -> SelectRoleResponse = |this, asked| this.accounts.select_role(asked);
-        select_user(SelectUserRequest) -> SelectUserResponse = |this, asked| this.accounts.select_user(asked);
+            |this, request| this.accounts.operate_user_role(request);
+        select_role(SelectRoleRequest) -> SelectRoleResponse = |this, request| this.accounts.select_role(request);
+        select_user(SelectUserRequest) -> SelectUserResponse = |this, request| this.accounts.select_user(request);
         operate_privilege(OperatePrivilegeRequest) -> common::Status =
-            |this, asked| this.accounts.operate_prepared(asked);
-        select_grant(SelectGrantRequest) -> SelectGrantResponse = |this, asked| this.accounts.select_grant(asked);
-        list_policy(ListPolicyRequest) -> ListPolicyResponse = |this, asked| this.accounts.list_policy(asked);
-        backup_rbac(BackupRbacMetaRequest) -> BackupRbacMetaResponse = |this, asked| this.accounts.backup(asked);
-        restore_rbac(RestoreRbacMetaRequest) -> common::Status = |this, asked| this.accounts.restore(asked);
+            |this, request| this.accounts.operate_privilege_from_proxy(request);
+        select_grant(SelectGrantRequest) -> SelectGrantResponse = |this, request| this.accounts.select_grant(request);
+        list_policy(ListPolicyRequest) -> ListPolicyResponse = |this, request| this.accounts.list_policy(request);
+        backup_rbac(BackupRbacMetaRequest) -> BackupRbacMetaResponse = |this, request| this.accounts.backup(request);
+        restore_rbac(RestoreRbacMetaRequest) -> common::Status = |this, request| this.accounts.restore(request);
         create_privilege_group(CreatePrivilegeGroupRequest) -> common::Status =
-            |this, asked| this.accounts.create_privilege_group(asked);
+            |this, request| this.accounts.create_privilege_group(request);
         drop_privilege_group(DropPrivilegeGroupRequest) -> common::Status =
-            |this, asked| this.accounts.drop_privilege_group(asked);
+            |this, request| this.accounts.drop_privilege_group(request);
         list_privilege_groups(ListPrivilegeGroupsRequest) -> ListPrivilegeGroupsResponse =
-            |this, asked| this.accounts.list_privilege_groups(asked);
+            |this, request| this.accounts.list_privilege_groups(request);
         operate_privilege_group(OperatePrivilegeGroupRequest) -> common::Status =
-            |this, asked| this.accounts.operate_privilege_group(asked);
+            |this, request| this.accounts.operate_privilege_group(request);
     }
 }

@@ -1,5 +1,5 @@
-//! Compiles Roost's own protocols into Rust without protoc, and writes the descriptors of all of them for reflection.
-//! The protocols of others are compiled by the crate `proto/`, and peer.proto by the crate `raft/`.
+//! Compiles Roost's own .proto files without protoc, and writes the descriptors of all protocols for reflection. The
+//! `proto/` crate compiles the third-party protocols, and the `raft/` crate compiles peer.proto.
 #[path = "../../proto/generator.rs"]
 mod generator;
 
@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use heck::ToUpperCamelCase;
 use prost_types::FileDescriptorProto;
 
-const PROTOCOLS: &str = "../../proto";
+const PROTO_DIR: &str = "../../proto";
 /// Packages that the crate `proto/` compiles.
-const ELSEWHERE: [(&str, &str); 6] = [
+const EXTERN_PACKAGES: [(&str, &str); 6] = [
     (".milvus", "::roost_proto::milvus"),
     (".authpb", "::roost_proto::authpb"),
     (".etcdserverpb", "::roost_proto::etcdserverpb"),
@@ -21,8 +21,8 @@ const ELSEWHERE: [(&str, &str); 6] = [
     (".v3electionpb", "::roost_proto::v3electionpb"),
     (".v3lockpb", "::roost_proto::v3lockpb"),
 ];
-/// Packages and messages that roostctl prints as they are.
-const PRINTED: [&str; 15] = [
+/// Packages and messages that derive `Serialize`, so that roostctl can print them directly.
+const SERIALIZED_PATHS: [&str; 15] = [
     ".roost.access.v1.CollectionUse",
     ".roost.admin.v1.Address",
     ".roost.admin.v1.LeaderTransferResponse",
@@ -39,8 +39,8 @@ const PRINTED: [&str; 15] = [
     ".roost.session.v1.Resources",
     ".roost.settings.v1",
 ];
-/// Messages of `roost.data.v1` that roostctl prints as they are, and their fields that are null if they are 0 or empty.
-const PRINTED_DATA: [(&str, &[&str]); 24] = [
+/// Messages of `roost.data.v1` that derive `Serialize`, each with the fields that print as null when 0 or empty.
+const SERIALIZED_DATA_MESSAGES: [(&str, &[&str]); 24] = [
     ("Cause", &[]),
     ("CollectionSnapshot", &["protected_until_ms"]),
     ("Compaction", &["kind", "partition_id", "vchannel", "node", "request", "started_ms"]),
@@ -69,11 +69,11 @@ const PRINTED_DATA: [(&str, &[&str]); 24] = [
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=build.rs");
-    println!("cargo:rerun-if-changed={PROTOCOLS}");
-    let mut compiler = protox::Compiler::new([PROTOCOLS])?;
+    println!("cargo:rerun-if-changed={PROTO_DIR}");
+    let mut compiler = protox::Compiler::new([PROTO_DIR])?;
     compiler.include_imports(true).include_source_info(true);
-    for folder in ["milvus", "etcd", "roost"] {
-        for file in proto_files(Path::new(PROTOCOLS).join(folder))? {
+    for dir in ["milvus", "etcd", "roost"] {
+        for file in proto_files(Path::new(PROTO_DIR).join(dir))? {
             compiler.open_file(file)?;
         }
     }
@@ -82,7 +82,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out_dir.join("documented.bin"), compiler.encode_file_descriptor_set())?;
     let mut files = compiler.file_descriptor_set();
     fs::write(out_dir.join("descriptors.bin"), compiler.include_source_info(false).encode_file_descriptor_set())?;
-    fs::write(out_dir.join("replies.rs"), replies(&files.file))?;
+    fs::write(out_dir.join("replies.rs"), generate_reply_impls(&files.file))?;
     for file in files.file.iter_mut().filter(|file| !file.package().starts_with("roost.")) {
         file.service.clear();
     }
@@ -93,30 +93,30 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes([".roost.relay.v1"]) // commands are handed on as they came, without a copy
         .btree_map(["."]) // a message's bytes must depend on its value alone: rows and state hashes are made of them
         .include_file("packages.rs");
-    for path in PRINTED {
+    for path in SERIALIZED_PATHS {
         config.message_attribute(path, "#[derive(serde::Serialize)]");
     }
-    for (message, optional) in PRINTED_DATA {
+    for (message, nullable_fields) in SERIALIZED_DATA_MESSAGES {
         config.message_attribute(format!(".roost.data.v1.{message}"), "#[derive(serde::Serialize)]");
-        for field in optional {
+        for field in nullable_fields {
             let attribute = "#[serde(serialize_with = \"crate::pb::null_if_unset\")]";
             config.field_attribute(format!(".roost.data.v1.{message}.{field}"), attribute);
         }
     }
-    // The manifest of a backup, which other versions read too.
+    // The backup manifest is also read by other Roost versions, so missing fields get their defaults.
     let manifest = "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default)]";
     config.message_attribute(".roost.store.v1.Backup", manifest);
-    for (package, path) in ELSEWHERE {
+    for (package, path) in EXTERN_PACKAGES {
         config.extern_path(package, path);
     }
     config.compile_fds(files)?;
     Ok(())
 }
 
-/// Returns the call of the macro `replies!` with every reply that has a field for Milvus' status.
-fn replies(files: &[FileDescriptorProto]) -> String {
+/// Generates a `replies!` invocation that lists every response type with a Milvus `status` field.
+fn generate_reply_impls(files: &[FileDescriptorProto]) -> String {
     let methods = files.iter().flat_map(|file| &file.service).flat_map(|service| &service.method);
-    let answers: BTreeSet<&str> = methods.map(|method| method.output_type()).collect();
+    let output_types: BTreeSet<&str> = methods.map(|method| method.output_type()).collect();
     let mut types = BTreeSet::new();
     for file in files {
         let module = match file.package().split('.').collect::<Vec<_>>()[..] {
@@ -130,7 +130,7 @@ fn replies(files: &[FileDescriptorProto]) -> String {
                 .field
                 .iter()
                 .any(|field| field.name() == "status" && field.type_name() == ".milvus.proto.common.Status");
-            if has_status && answers.contains(format!(".{}.{}", file.package(), message.name()).as_str()) {
+            if has_status && output_types.contains(format!(".{}.{}", file.package(), message.name()).as_str()) {
                 types.insert(format!("crate::pb::{module}::{}", message.name().to_upper_camel_case()));
             }
         }

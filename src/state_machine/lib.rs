@@ -1,7 +1,7 @@
-//! The replicated state machine. [`state`] has its tables, its commands, and how a command changes the tables.
+//! The replicated state machine. [`state`] defines its tables, its commands, and how commands are applied.
 //!
-//! Every node must get the same result from a command. So this crate depends on no runtime and no source of random
-//! numbers, and takes the time from the log's entry. Modules may use only those above them in this list.
+//! Apply must be deterministic, so this crate depends on no async runtime and no random number generator, and takes the
+//! time from the Raft log entry. Each module may use only the modules declared above it.
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub mod limits;

@@ -1,4 +1,4 @@
-//! The wire, one module for each package of `proto/`.
+//! Generated protobuf and gRPC types, one module for each package in `proto/`.
 //! `common`, `schema`, `milvus`, `internal`, `rootcoord`, `proxy`, `query`, `data`, `streaming`, `messages`, `msg`,
 //! `index`, `feder`, `rg` and `etcd_meta` are Milvus 2.6's contract, `etcd` is etcd v3's, `otlp` is
 //! OpenTelemetry's; all others are Roost's.
@@ -33,7 +33,7 @@ pub use packages::roost::store::v1 as store;
 pub use packages::roost::streaming::v1 as roost_streaming;
 pub use packages::roost::tso::v1 as tso;
 
-/// etcd v3's packages, under the names of what they hold.
+/// The etcd v3 packages, under shorter names.
 pub mod etcd {
     pub use roost_proto::{
         authpb as auth, etcdserverpb as api, mvccpb as kv, v3electionpb as election, v3lockpb as lock,
@@ -42,10 +42,10 @@ pub mod etcd {
 
 /// Every package's descriptors, annotations included.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
-/// The same with comments, for gRPC reflection. Their positions take many megabytes when they are decoded.
+/// The descriptors with comments, for gRPC reflection. Their source locations take many megabytes once decoded.
 pub const DOCUMENTED_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/documented.bin"));
 
-/// Writes 0 and the empty text as null, because a message has no other way to say that a field is not set.
+/// Serializes 0 and the empty string as null, because these messages have no other way to mark a field as unset.
 fn null_if_unset<T, S>(value: &T, serializer: S) -> Result<S::Ok, S::Error>
 where
     T: Default + PartialEq + serde::Serialize,

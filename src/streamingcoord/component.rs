@@ -1,5 +1,4 @@
-//! StreamingCoord's part of a node: its services, the leader's tasks, and the assignments that every node sends to
-//! clients.
+//! Wires StreamingCoord into a node: its gRPC services, its leader tasks, and assignment publishing.
 
 use std::sync::Arc;
 
@@ -9,84 +8,84 @@ use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::leader::clock::SystemClock;
 use roost_core::cluster::method_table::MethodTable;
 use roost_core::config::Config;
-use roost_core::nodes::streaming::Nodes;
+use roost_core::nodes::streaming::StreamingNodeClients;
 use roost_core::pb::roost_streaming::streaming_server::StreamingServer;
 use roost_core::pb::streaming::streaming_coord_broadcast_service_server::StreamingCoordBroadcastServiceServer;
 use roost_core::process::series::on_scrape;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::rpc::component::{Component, limited};
-use roost_core::services::Services;
+use roost_core::services::NodeServices;
 use tonic::service::Routes;
 
 use crate::Extensions;
-use crate::balancer::{Balancer, Parts, channel_series};
+use crate::balancer::{Balancer, BalancerDeps, channel_series};
 use crate::broadcast::{
-    Announcer, BroadcastMetrics, BroadcastProgress, BroadcastService, Broadcaster, CatalogBarrier, LogWriter,
-    OrphanedVChannels, Replication, Sweeper,
+    BroadcastMetrics, BroadcastProgress, BroadcastService, BroadcastSweeper, Broadcaster, CatalogBarrier,
+    CollectionAnnouncer, OrphanVChannelGc, ReplicationApi, WalWriter,
 };
-use crate::discovery::{Assignments, DiscoveryService, Reports, listener_series};
-use crate::service::{PolicyApi, StreamingService};
+use crate::discovery::{AssignmentPublisher, DiscoveryService, ErrorReportQueue, listener_series};
+use crate::service::{BalancePolicyApi, StreamingService};
 
-/// One node's part in streaming and in broadcasts.
+/// The StreamingCoord component of one node.
 pub struct StreamingCoord {
     discovery: DiscoveryService,
-    operators: StreamingService,
-    logs: LogWriter,
+    admin: StreamingService,
+    writer: WalWriter,
     tasks: Vec<Arc<dyn LeaderTask>>,
 }
 
 impl StreamingCoord {
-    /// From now on, the answers to changes of the catalogue wait for their broadcasts.
-    pub fn new(services: &Services, config: &Config, extensions: &Extensions) -> Self {
-        let Services { replica, metastore, .. } = services;
+    /// Also installs the barrier that makes replies to catalog changes wait for their broadcasts.
+    pub fn new(services: &NodeServices, config: &Config, extensions: &Extensions) -> Self {
+        let NodeServices { raft, metastore, .. } = services;
         let cluster = config.names().cluster;
-        let nodes = Arc::new(Nodes::new(services.milvus.clone()));
-        let board = Arc::<BroadcastProgress>::default();
-        metastore.set_barrier(CatalogBarrier::new(replica.clone(), board.clone(), services.proxies.clone()));
-        let assignments = Assignments::new(replica.clone());
-        let balancer = balancer(services, config, extensions, nodes.clone(), assignments.clone());
-        let mut tasks = broadcast_tasks(services, nodes.clone(), board.clone());
+        let nodes = Arc::new(StreamingNodeClients::new(services.milvus.clone()));
+        let progress = Arc::<BroadcastProgress>::default();
+        metastore.set_barrier(CatalogBarrier::new(raft.clone(), progress.clone(), services.proxies.clone()));
+        let assignments = AssignmentPublisher::new(raft.clone());
+        let balancer = build_balancer(services, config, extensions, nodes.clone(), assignments.clone());
+        let mut tasks = broadcast_tasks(services, nodes.clone(), progress.clone());
         tasks.push(balancer.clone());
         let discovery = DiscoveryService {
-            replica: replica.clone(),
+            raft: raft.clone(),
             assignments,
             balancer: balancer.clone(),
-            reports: Reports::new(balancer.clone()),
-            policy: PolicyApi { metastore: metastore.clone() },
-            replication: Replication { metastore: metastore.clone(), cluster: cluster.clone() },
+            reports: ErrorReportQueue::new(balancer.clone()),
+            policy: BalancePolicyApi { metastore: metastore.clone() },
+            replication: ReplicationApi { metastore: metastore.clone(), cluster: cluster.clone() },
         };
-        let operators = StreamingService { metastore: metastore.clone(), balancer, board: board.clone() };
-        let service = BroadcastService { metastore: metastore.clone(), replica: replica.clone(), board, cluster };
-        let logs = LogWriter { service, nodes };
-        StreamingCoord { discovery, operators, logs, tasks }
+        let admin = StreamingService { metastore: metastore.clone(), balancer, progress: progress.clone() };
+        let service = BroadcastService { metastore: metastore.clone(), raft: raft.clone(), progress, cluster };
+        let writer = WalWriter { service, nodes };
+        StreamingCoord { discovery, admin, writer, tasks }
     }
 
-    /// Returns the writer through which other coordinators write to logs.
-    pub fn writer(&self) -> LogWriter {
-        self.logs.clone()
+    /// Returns the WAL writer for the other coordinators.
+    pub fn writer(&self) -> WalWriter {
+        self.writer.clone()
     }
 
-    pub fn replication(&self) -> Replication {
+    pub fn replication(&self) -> ReplicationApi {
         self.discovery.replication.clone()
     }
 }
 
-fn balancer(
-    services: &Services,
+fn build_balancer(
+    services: &NodeServices,
     config: &Config,
     extensions: &Extensions,
-    nodes: Arc<Nodes>,
-    assignments: Arc<Assignments>,
+    nodes: Arc<StreamingNodeClients>,
+    assignments: Arc<AssignmentPublisher>,
 ) -> Arc<Balancer> {
-    let balancer = Balancer::new(Parts {
-        replica: services.replica.clone(),
+    let balancer = Balancer::new(BalancerDeps {
+        raft: services.raft.clone(),
         relay: services.relay.clone(),
         clock: Arc::new(SystemClock::default()),
         nodes,
         loads: services.loads.clone(),
         assignments,
         config: services.config.clone(),
-        channel_prefix: config.names().channels,
+        channel_prefix: config.names().channel_prefix,
         root: config.etcd.root_path.clone(),
         policies: extensions.policies.clone(),
     });
@@ -96,12 +95,16 @@ fn balancer(
     balancer
 }
 
-fn broadcast_tasks(services: &Services, nodes: Arc<Nodes>, board: Arc<BroadcastProgress>) -> Vec<Arc<dyn LeaderTask>> {
+fn broadcast_tasks(
+    services: &NodeServices,
+    nodes: Arc<StreamingNodeClients>,
+    progress: Arc<BroadcastProgress>,
+) -> Vec<Arc<dyn LeaderTask>> {
     let config = services.config.clone();
-    let metrics = BroadcastMetrics::new(&services.metrics, services.replica.clone());
-    let orphans = OrphanedVChannels { nodes: nodes.clone() };
-    let broadcaster = Broadcaster { board, metrics, config: config.clone(), nodes };
-    vec![Arc::new(broadcaster), Arc::new(Sweeper { config }), Arc::new(Announcer), Arc::new(orphans)]
+    let metrics = BroadcastMetrics::new(&services.metrics, services.raft.clone());
+    let orphans = OrphanVChannelGc { nodes: nodes.clone() };
+    let broadcaster = Broadcaster { progress, metrics, config: config.clone(), nodes };
+    vec![Arc::new(broadcaster), Arc::new(BroadcastSweeper { config }), Arc::new(CollectionAnnouncer), Arc::new(orphans)]
 }
 
 impl Component for StreamingCoord {
@@ -109,11 +112,11 @@ impl Component for StreamingCoord {
         &[DiscoveryService::METHODS, StreamingService::METHODS, BroadcastService::METHODS]
     }
 
-    fn add_to(&self, routes: Routes) -> Routes {
+    fn add_routes(&self, routes: Routes) -> Routes {
         routes
             .add_service(self.discovery.clone())
-            .add_service(limited!(StreamingServer<_>, self.operators.clone()))
-            .add_service(limited!(StreamingCoordBroadcastServiceServer<_>, self.logs.service.clone()))
+            .add_service(limited!(StreamingServer<_>, self.admin.clone()))
+            .add_service(limited!(StreamingCoordBroadcastServiceServer<_>, self.writer.service.clone()))
     }
 
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
@@ -127,16 +130,16 @@ impl Component for StreamingCoord {
             tracing::info!("streaming enabled: a node was assigned a channel");
         });
         Box::pin(async move {
-            tokio::join!(assignments.follow(shutdown.clone()), reports.send(shutdown));
+            tokio::join!(assignments.run(shutdown.clone()), reports.run(shutdown));
             balancer.close();
         })
     }
 
-    fn register(&self, registry: &mut Registry) {
-        let DiscoveryService { replica, assignments, balancer, .. } = &self.discovery;
+    fn register_metrics(&self, registry: &mut Registry) {
+        let DiscoveryService { raft, assignments, balancer, .. } = &self.discovery;
         balancer.metrics().register(registry);
-        let (replica, assignments) = (replica.clone(), assignments.clone());
-        on_scrape(registry, move || channel_series(replica.as_ref()));
+        let (raft, assignments) = (raft.clone(), assignments.clone());
+        on_scrape(registry, move || channel_series(raft.as_ref()));
         on_scrape(registry, move || listener_series(&assignments));
     }
 }

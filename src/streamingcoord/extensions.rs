@@ -1,17 +1,17 @@
-//! The policies and interceptors that a program adds to the balancer of channels.
+//! Custom policies and interceptors that a program embedding Roost can add to the channel balancer.
 
 use std::sync::Arc;
 
-use roost_core::config::{Problem, Streaming};
+use roost_core::config::{ConfigProblem, StreamingConfig};
 
 use crate::balancer::Interceptor;
-use crate::policy::{Policy, Registry};
+use crate::policy::{Policy, PolicyRegistry};
 
-/// What a program adds to a node. The default adds nothing. All nodes of a cluster need the same, because the leader
-/// uses its own.
+/// The custom extensions of a node; empty by default. All nodes of a cluster need the same extensions, because
+/// whichever node is the leader uses its own.
 #[derive(Clone, Default)]
 pub struct Extensions {
-    pub(crate) policies: Registry,
+    pub(crate) policies: PolicyRegistry,
     pub(crate) interceptors: Vec<Arc<dyn Interceptor>>,
 }
 
@@ -32,12 +32,12 @@ impl Extensions {
 
     /// Returns a problem if the configured policy is unknown. The configuration cannot check this itself, because
     /// `roostctl` also reads it and has no extensions.
-    pub fn problem(&self, config: &Streaming) -> Option<Problem> {
+    pub fn problem(&self, config: &StreamingConfig) -> Option<ConfigProblem> {
         if self.policies.get(&config.balancer_policy).is_some() {
             return None;
         }
-        let known: Vec<&str> = self.policies.names().collect();
-        let reason = format!("`{}` is not one of {}", config.balancer_policy, known.join(", "));
-        Some(Problem { key: "streaming.balancer_policy".to_owned(), reason })
+        let names: Vec<&str> = self.policies.names().collect();
+        let reason = format!("`{}` is not one of {}", config.balancer_policy, names.join(", "));
+        Some(ConfigProblem { key: "streaming.balancer_policy".to_owned(), reason })
     }
 }

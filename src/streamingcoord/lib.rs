@@ -3,8 +3,8 @@
 //! - `policy`: pure functions that distribute channels over nodes; `balancer`: decides when to plan, and executes
 //!   plans;
 //! - `broadcast`: messages for several channels;
-//! - `discovery`: publishes the assignments to clients; `service`: the operators' API;
-//! - `component`: builds all of it; `extensions`: what a program may add.
+//! - `discovery`: publishes the assignments to clients; `service`: the operator API;
+//! - `component`: wires everything into a node; `extensions`: custom policies and interceptors.
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub mod balancer;

@@ -1,4 +1,4 @@
-//! Backups at `backup.url`: their schedule and retention, their failures, and the restore of all nodes by one command.
+//! Tests of backups to `backup.url`: scheduling, retention, failures, and restoring every node with the same command.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,18 +9,18 @@ use serde_json::Value;
 use crate::disk::SmallDisk;
 use crate::http::get;
 use crate::support::config::Settings;
-use crate::support::{Cluster, Ran, ctl, soon};
+use crate::support::{Cluster, CmdOutput, ctl, soon};
 
-pub fn settings(folder: &Path, keep: u32) -> Settings {
-    vec![("ROOST_BACKUP_URL", format!("file://{}", folder.display())), ("ROOST_BACKUP_KEEP", keep.to_string())]
+pub fn settings(dir: &Path, keep: u32) -> Settings {
+    vec![("ROOST_BACKUP_URL", format!("file://{}", dir.display())), ("ROOST_BACKUP_KEEP", keep.to_string())]
 }
 
-/// Runs a command as on the node's machine, with its file and its variables, and without a cluster.
-pub async fn offline(cluster: &mut Cluster, id: u64, words: &[&str]) -> Ran {
+/// Runs an offline roostctl command with a node's configuration file and environment.
+pub async fn run_offline(cluster: &mut Cluster, id: u64, words: &[&str]) -> CmdOutput {
     let node = cluster.node(id);
     let mut command = ctl::command(&[], &[&["--yes", "-o", "json"], words, &["--config=roost.yaml"]].concat());
     command.current_dir(&node.home).envs(node.settings.clone());
-    Ran::new(tokio::time::timeout(ctl::PATIENCE, command.output()).await.unwrap().unwrap())
+    CmdOutput::new(tokio::time::timeout(ctl::COMMAND_TIMEOUT, command.output()).await.unwrap().unwrap())
 }
 
 async fn back_up(cluster: &Cluster) -> String {
@@ -28,20 +28,20 @@ async fn back_up(cluster: &Cluster) -> String {
     written["name"].as_str().unwrap().to_owned()
 }
 
-fn names(listed: &Ran) -> Vec<String> {
+fn names(listed: &CmdOutput) -> Vec<String> {
     let listed = listed.json();
     listed["backups"].as_array().unwrap().iter().map(|backup| backup["name"].as_str().unwrap().to_owned()).collect()
 }
 
-async fn kept(cluster: &Cluster) -> Vec<String> {
+async fn list_backups(cluster: &Cluster) -> Vec<String> {
     names(&cluster.ctl(&["-o", "json", "--timeout=60s", "backup", "list"]).await)
 }
 
-/// Waits until the folder has files of exactly these backups.
-async fn holds(folder: &Path, expected: &[&String]) {
+/// Waits until the directory holds the files of exactly these backups.
+async fn wait_for_files(dir: &Path, expected: &[&String]) {
     let expected: BTreeSet<String> = expected.iter().copied().cloned().collect();
-    soon(&format!("{} holds only {expected:?}", folder.display()), async || {
-        let files = fs::read_dir(folder).ok()?.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    soon(&format!("{} holds only {expected:?}", dir.display()), async || {
+        let files = fs::read_dir(dir).ok()?.map(|entry| entry.unwrap().file_name().into_string().unwrap());
         let files = files.filter(|file| !file.ends_with(".owner"));
         let found: BTreeSet<String> = files.map(|file| file.split('.').next().unwrap().to_owned()).collect();
         (found == expected).then_some(())
@@ -49,8 +49,8 @@ async fn holds(folder: &Path, expected: &[&String]) {
     .await;
 }
 
-/// Waits until the check of backups has this state and text.
-async fn health_says(cluster: &Cluster, state: &str, text: &str) {
+/// Waits until the backup health check reports this state and text.
+async fn wait_for_health(cluster: &Cluster, state: &str, text: &str) {
     soon(&format!("backups are {state}: {text}"), async || {
         let health: Value = serde_json::from_str(&cluster.ctl(&["-o", "json", "health"]).await.stdout).ok()?;
         let check = health["checks"].as_array()?.iter().find(|check| check["name"] == "backups")?;
@@ -60,14 +60,14 @@ async fn health_says(cluster: &Cluster, state: &str, text: &str) {
 }
 
 async fn metric(cluster: &Cluster, name: &str) -> u64 {
-    let (_, text) = get(&cluster.at(1).http, "/metrics").await;
+    let (_, text) = get(&cluster.addrs(1).http, "/metrics").await;
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).unwrap().parse().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_command_line_restores_every_node_and_other_backups_stay_out() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start_with(3, settings(folder.path(), 2)).await;
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start_with(3, settings(dir.path(), 2)).await;
     let first = back_up(&cluster).await;
     cluster.client(1).create("one").await.unwrap();
     let second = back_up(&cluster).await;
@@ -75,38 +75,38 @@ async fn one_command_line_restores_every_node_and_other_backups_stay_out() {
     let leader = cluster.leader().await;
     cluster.restart(leader);
     let third = back_up(&cluster).await;
-    holds(folder.path(), &[&second, &third]).await;
-    assert_eq!(kept(&cluster).await, [third.as_str(), second.as_str()]);
+    wait_for_files(dir.path(), &[&second, &third]).await;
+    assert_eq!(list_backups(&cluster).await, [third.as_str(), second.as_str()]);
     assert_eq!(cluster.ctl(&["-o", "json", "backup", "verify", &second]).await.json()["collections"], 1);
-    cluster.ctl(&["backup", "verify", &first]).await.refused(1, "there is no backup");
+    cluster.ctl(&["backup", "verify", &first]).await.fails_with(1, "there is no backup");
     cluster.ready().await;
-    offline(&mut cluster, 1, &["backup", "restore"]).await.refused(1, "in use");
+    run_offline(&mut cluster, 1, &["backup", "restore"]).await.fails_with(1, "in use");
     cluster.client(1).create("lost").await.unwrap();
     cluster.kill_all();
 
-    assert_eq!(names(&offline(&mut cluster, 2, &["backup", "list"]).await), [third.as_str(), second.as_str()]);
-    assert_eq!(offline(&mut cluster, 2, &["backup", "verify"]).await.json()["collections"], 2);
-    let odd = offline(&mut cluster, 3, &["backup", "restore", &second]).await.json();
+    assert_eq!(names(&run_offline(&mut cluster, 2, &["backup", "list"]).await), [third.as_str(), second.as_str()]);
+    assert_eq!(run_offline(&mut cluster, 2, &["backup", "verify"]).await.json()["collections"], 2);
+    let odd = run_offline(&mut cluster, 3, &["backup", "restore", &second]).await.json();
     for id in [1, 2] {
-        let restored = offline(&mut cluster, id, &["backup", "restore"]).await.json();
+        let restored = run_offline(&mut cluster, id, &["backup", "restore"]).await.json();
         assert!(restored["name"] == third && restored["node_id"] == id, "{restored}");
         assert_ne!(restored["cluster_id"], odd["cluster_id"]);
     }
     cluster.start_all();
     soon("two nodes serve", async || cluster.client(1).names().await.ok().filter(|names| names.len() == 2)).await;
-    assert_eq!(get(&cluster.at(3).http, "/readyz").await.0, 503, "the node with another backup does not serve");
-    cluster.ctl(&["cluster", "health"]).await.code_is(6);
+    assert_eq!(get(&cluster.addrs(3).http, "/readyz").await.0, 503, "the node with another backup does not serve");
+    cluster.ctl(&["cluster", "health"]).await.assert_code(6);
 
     cluster.node(3).kill();
-    offline(&mut cluster, 3, &["backup", "restore", &third]).await.json();
+    run_offline(&mut cluster, 3, &["backup", "restore", &third]).await.json();
     cluster.node(3).start();
     cluster.ready().await;
     cluster.hash().await;
-    // The old cluster removed the first one after it had written the third.
-    assert_eq!(kept(&cluster).await, [third.as_str(), second.as_str(), first.as_str()]);
+    // The old cluster removed the first backup only after it had written the third.
+    assert_eq!(list_backups(&cluster).await, [third.as_str(), second.as_str(), first.as_str()]);
     soon("only the first backup is missing", async || {
         let listed = cluster.ctl(&["-o", "json", "--timeout=60s", "backup", "list"]).await.json();
-        ([0, 1, 2].map(|place| listed["backups"][place]["missing"] == true) == [false, false, true]).then_some(())
+        ([0, 1, 2].map(|index| listed["backups"][index]["missing"] == true) == [false, false, true]).then_some(())
     })
     .await;
 }
@@ -114,68 +114,68 @@ async fn one_command_line_restores_every_node_and_other_backups_stay_out() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_backup_is_shown_and_costs_no_good_one() {
     let home = tempfile::tempdir().unwrap();
-    let (folder, aside) = (home.path().join("backups"), home.path().join("aside"));
-    let mut cluster = Cluster::start_with(1, settings(&folder, 1)).await;
+    let (dir, aside) = (home.path().join("backups"), home.path().join("aside"));
+    let mut cluster = Cluster::start_with(1, settings(&dir, 1)).await;
     assert_eq!(metric(&cluster, "roost_backup_last_success_timestamp_seconds").await, 0);
     let good = back_up(&cluster).await;
     let success = metric(&cluster, "roost_backup_last_success_timestamp_seconds").await;
     assert!(success > 1_700_000_000);
-    health_says(&cluster, "Healthy", &good).await;
+    wait_for_health(&cluster, "Healthy", &good).await;
 
-    fs::rename(&folder, &aside).unwrap();
-    fs::write(&folder, "not a folder").unwrap();
-    cluster.ctl(&["backup", "now"]).await.refused(1, "Not a directory");
-    health_says(&cluster, "Degraded", "the last backup has failed").await;
-    cluster.shows_problem("backup_failing").await;
+    fs::rename(&dir, &aside).unwrap();
+    fs::write(&dir, "not a folder").unwrap();
+    cluster.ctl(&["backup", "now"]).await.fails_with(1, "Not a directory");
+    wait_for_health(&cluster, "Degraded", "the last backup has failed").await;
+    cluster.wait_for_problem("backup_failing").await;
     assert_eq!(metric(&cluster, "roost_backup_failures_total").await, 1);
     assert_eq!(metric(&cluster, "roost_backup_last_success_timestamp_seconds").await, success);
-    assert_eq!(kept(&cluster).await, [good.as_str()]);
+    assert_eq!(list_backups(&cluster).await, [good.as_str()]);
 
-    // What a killed leader leaves.
+    // Simulate the partial files that a leader leaves when it is killed during a backup.
     cluster.kill_all();
-    fs::remove_file(&folder).unwrap();
-    fs::rename(&aside, &folder).unwrap();
-    fs::write(folder.join(format!("{}.000000.part", good.replace("-000001", "-000002"))), "half").unwrap();
+    fs::remove_file(&dir).unwrap();
+    fs::rename(&aside, &dir).unwrap();
+    fs::write(dir.join(format!("{}.000000.part", good.replace("-000001", "-000002"))), "half").unwrap();
     let scratch = cluster.node(1).data_dir().join("backup.scratch");
     fs::create_dir_all(scratch.join("node")).unwrap();
     cluster.start_all();
-    holds(&folder, &[&good]).await;
+    wait_for_files(&dir, &[&good]).await;
     soon("the scratch folder is gone", async || (!scratch.exists()).then_some(())).await;
 
-    let piece = folder.join(format!("{good}.000000.part"));
+    let piece = dir.join(format!("{good}.000000.part"));
     fs::write(&piece, [fs::read(&piece).unwrap(), vec![0]].concat()).unwrap();
-    cluster.ctl(&["backup", "verify"]).await.refused(1, "damaged");
+    cluster.ctl(&["backup", "verify"]).await.fails_with(1, "damaged");
     let next = back_up(&cluster).await;
-    holds(&folder, &[&next]).await;
-    health_says(&cluster, "Healthy", &next).await;
+    wait_for_files(&dir, &[&next]).await;
+    wait_for_health(&cluster, "Healthy", &next).await;
     cluster.ctl(&["--yes", "backup", "remove", &next]).await.ok();
-    holds(&folder, &[]).await;
+    wait_for_files(&dir, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_clusters_with_one_url_remove_only_their_own_backups() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut quiet = Cluster::start_with(1, settings(folder.path(), 1)).await;
+    let dir = tempfile::tempdir().unwrap();
+    let mut quiet = Cluster::start_with(1, settings(dir.path(), 1)).await;
     let only = back_up(&quiet).await;
-    let scheduled = [settings(folder.path(), 1), vec![("ROOST_BACKUP_SCHEDULE", "1s".to_owned())]].concat();
+    let scheduled = [settings(dir.path(), 1), vec![("ROOST_BACKUP_SCHEDULE", "1s".to_owned())]].concat();
     let busy = Cluster::start_with(1, scheduled).await;
-    let first = soon("the schedule begins", async || kept(&busy).await.pop()).await;
-    let first_file = folder.path().join(format!("{first}.000000.part"));
+    let first = soon("the schedule begins", async || list_backups(&busy).await.pop()).await;
+    let first_file = dir.path().join(format!("{first}.000000.part"));
     soon("the first backup is replaced", async || (!first_file.exists()).then_some(())).await;
     quiet.ctl(&["backup", "verify", &only]).await.ok();
     quiet.kill_all();
     drop(busy);
-    offline(&mut quiet, 1, &["backup", "restore"]).await.refused(1, "different clusters");
-    offline(&mut quiet, 1, &["backup", "restore", &only]).await.json();
+    run_offline(&mut quiet, 1, &["backup", "restore"]).await.fails_with(1, "different clusters");
+    run_offline(&mut quiet, 1, &["backup", "restore", &only]).await.json();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_node_cleans_a_folder_that_only_it_sees() {
     let mut cluster = Cluster::prepare(3, Settings::new());
-    let folders = [1, 2, 3].map(|id| cluster.node(id).home.join("backups"));
-    for (id, folder) in (1..).zip(&folders) {
-        fs::create_dir(folder).unwrap();
-        cluster.node(id).settings = settings(folder, 1);
+    let dirs = [1, 2, 3].map(|id| cluster.node(id).home.join("backups"));
+    for (id, dir) in (1..).zip(&dirs) {
+        fs::create_dir(dir).unwrap();
+        cluster.node(id).settings = settings(dir, 1);
     }
     cluster.start_all();
     cluster.ready().await;
@@ -189,7 +189,7 @@ async fn each_node_cleans_a_folder_that_only_it_sees() {
         (writer(&cluster).await != first).then_some(())
     })
     .await;
-    holds(&folders[first as usize - 1], &[]).await;
+    wait_for_files(&dirs[first as usize - 1], &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -211,11 +211,11 @@ async fn a_snapshot_is_restored_into_an_empty_and_a_used_mount_point() {
     let _mounted = SmallDisk::mount(&volume);
     fs::create_dir(volume.join("lost+found")).unwrap();
     for is_used in [false, true] {
-        let restored = offline(&mut new, 1, &["snapshot", "restore", &file]).await;
+        let restored = run_offline(&mut new, 1, &["snapshot", "restore", &file]).await;
         assert!(restored.stderr.contains("was complete until"), "{restored:?}");
         assert!(restored.stderr.contains("lose their rows"), "also an empty disk gets the warning: {restored:?}");
-        let replaced = restored.json()["replaced"].as_str().map(|folder| Path::new(folder).to_owned());
-        assert_eq!(replaced.is_some_and(|folder| folder.starts_with(&volume) && folder.join("db").exists()), is_used);
+        let replaced = restored.json()["replaced"].as_str().map(|dir| Path::new(dir).to_owned());
+        assert_eq!(replaced.is_some_and(|dir| dir.starts_with(&volume) && dir.join("db").exists()), is_used);
         new.start_all();
         new.ready().await;
         assert_eq!(new.client(1).names().await.unwrap(), ["kept"]);
@@ -227,16 +227,16 @@ async fn a_snapshot_is_restored_into_an_empty_and_a_used_mount_point() {
 
 #[tokio::test]
 async fn the_backup_of_a_rehearsal_is_not_taken_for_the_newest() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::prepare(1, settings(folder.path(), 2));
-    let write = |file: String, content: Value| fs::write(folder.path().join(file), content.to_string()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::prepare(1, settings(dir.path(), 2));
+    let write = |file: String, content: Value| fs::write(dir.path().join(file), content.to_string()).unwrap();
     for (name, begun_ms) in [("20260101T000000Z-0000000a-000001", 1000), ("20260101T010000Z-0000000b-000002", 2000)] {
         let backup = roost::pb::store::Backup { name: name.into(), begun_ms, ..Default::default() };
         write(format!("{name}.json"), serde_json::to_value(backup).unwrap());
     }
-    // These backups have no pieces, so the one that is chosen is damaged.
+    // These backups have no part files, so whichever is selected is reported as damaged.
     for (original_ran_ms, expected) in [(1999, "0000000b-000002 at"), (2001, "different clusters")] {
         write("0000000a.owner".to_owned(), serde_json::json!({ "written_ms": original_ran_ms }));
-        offline(&mut cluster, 1, &["backup", "restore"]).await.refused(1, expected);
+        run_offline(&mut cluster, 1, &["backup", "restore"]).await.fails_with(1, expected);
     }
 }

@@ -1,5 +1,5 @@
-//! Broadcasts from three Roost nodes to simulated streaming nodes. A broadcast reaches every vchannel or fails, and
-//! each resource has one order, even when nodes die in the middle.
+//! Tests broadcasts from three Roost nodes to simulated streaming nodes. A broadcast either reaches every vchannel or
+//! fails, and broadcasts on one resource have the same order in every WAL, even when nodes die midway.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,15 +37,15 @@ fn vchannel(number: usize) -> String {
 }
 
 /// Returns a message to one vchannel of each of these pchannels.
-fn to(numbers: &[usize], collection: &str) -> Message {
+fn message_to(numbers: &[usize], collection: &str) -> Message {
     let header = BroadcastHeader {
         vchannels: numbers.iter().map(|number| vchannel(*number)).collect(),
         resource_keys: vec![ResourceKey { domain: 2, key: format!("default:{collection}"), shared: false }],
         ..BroadcastHeader::default()
     };
-    let own = message::properties(MessageType::CreateCollection, &header);
-    let header = (message::BROADCAST_HEADER.to_owned(), message::encoded(&header));
-    Message { payload: vec![1], properties: own.into_iter().chain([header]).collect() }
+    let properties = message::properties(MessageType::CreateCollection, &header);
+    let header = (message::BROADCAST_HEADER.to_owned(), message::encode_header(&header));
+    Message { payload: vec![1], properties: properties.into_iter().chain([header]).collect() }
 }
 
 /// Sends a broadcast through the node that listens at this internal address.
@@ -57,13 +57,13 @@ async fn broadcast(internal: String, message: Message) -> Result<BroadcastRespon
 }
 
 /// Starts three Roost nodes, and streaming nodes that own all pchannels.
-async fn streaming() -> (Cluster, Sim) {
+async fn start_cluster() -> (Cluster, Sim) {
     let settings = vec![("ROOST_STREAMING_BALANCER_CHECK_INTERVAL_MS", "300".into())];
     let cluster = Cluster::start_with(3, settings).await;
     let mut arguments = vec!["--nodes=3".to_owned(), "--ttl=2".to_owned()];
     arguments.extend(cluster.endpoints().iter().map(|endpoint| format!("--endpoint={endpoint}")));
     let program = &program("roost-sim");
-    let sim = Sim::start(program, cluster.home(), &cluster.at(9).client, &arguments).unwrap();
+    let sim = Sim::start(program, cluster.home(), &cluster.addrs(9).client, &arguments).unwrap();
     soon("every channel is assigned", async || (channels(&sim).await?.len() == PCHANNELS).then_some(())).await;
     (cluster, sim)
 }
@@ -83,8 +83,8 @@ async fn violations(sim: &Sim) -> Vec<String> {
     wals.violations.into_iter().chain(seen).collect()
 }
 
-/// Returns the broadcasts in a vchannel in log order, without repetitions, once all of `expected` are in the log.
-async fn log(sim: &Sim, number: usize, expected: &[u64]) -> Vec<u64> {
+/// Returns a vchannel's broadcasts in WAL order without duplicates, once all of `expected` are in the WAL.
+async fn wal_broadcasts(sim: &Sim, number: usize, expected: &[u64]) -> Vec<u64> {
     let name = pchannel(number);
     soon(&format!("{name} contains the expected broadcasts"), async || {
         let (address, info) = channels(sim).await?.remove(&name)?;
@@ -95,7 +95,7 @@ async fn log(sim: &Sim, number: usize, expected: &[u64]) -> Vec<u64> {
 }
 
 /// Reads a vchannel from its beginning until no message arrives for a while.
-async fn read(address: &str, info: PChannelInfo, vchannel: &str, least: usize) -> Option<Vec<u64>> {
+async fn read(address: &str, info: PChannelInfo, vchannel: &str, min_count: usize) -> Option<Vec<u64>> {
     let consumer = CreateVChannelConsumerRequest {
         vchannel: vchannel.to_owned(),
         deliver_policy: Some(DeliverPolicy { policy: Some(Policy::All(())) }),
@@ -110,15 +110,15 @@ async fn read(address: &str, info: PChannelInfo, vchannel: &str, least: usize) -
     let create = BASE64_STANDARD.encode(CreateConsumerRequest { pchannel: Some(info) }.encode_to_vec());
     request.metadata_mut().insert(CREATE_CONSUMER, create.parse().unwrap());
     let mut client = StreamingNodeHandlerServiceClient::new(channel(address));
-    let mut answers = client.consume(request).await.ok()?.into_inner();
+    let mut responses = client.consume(request).await.ok()?.into_inner();
     let mut found = Vec::new();
     loop {
-        let wait = Duration::from_millis(if found.len() < least { 2000 } else { 100 });
-        let Ok(answer) = tokio::time::timeout(wait, answers.message()).await else { return Some(found) };
-        let Some(Read::Consume(consumed)) = answer.ok()??.response else { continue };
+        let wait = Duration::from_millis(if found.len() < min_count { 2000 } else { 100 });
+        let Ok(response) = tokio::time::timeout(wait, responses.message()).await else { return Some(found) };
+        let Some(Read::Consume(consumed)) = response.ok()??.response else { continue };
         let properties = consumed.message?.properties;
         let Some(header) = properties.get(message::BROADCAST_HEADER) else { continue };
-        let header: BroadcastHeader = message::decoded(header)?;
+        let header: BroadcastHeader = message::decode_header(header)?;
         if !found.contains(&header.broadcast_id) {
             found.push(header.broadcast_id);
         }
@@ -127,32 +127,32 @@ async fn read(address: &str, info: PChannelInfo, vchannel: &str, least: usize) -
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broadcast_reaches_every_log_through_any_node_and_so_does_ddl() {
-    let (cluster, sim) = streaming().await;
+    let (cluster, sim) = start_cluster().await;
     let mut ids = Vec::new();
     for through in cluster.ids() {
-        let answer = broadcast(cluster.at(through).internal, to(&[0, 1, 2], "c")).await.unwrap();
-        assert_eq!(answer.results.len(), 3);
-        ids.push(answer.broadcast_id);
+        let response = broadcast(cluster.addrs(through).internal, message_to(&[0, 1, 2], "c")).await.unwrap();
+        assert_eq!(response.results.len(), 3);
+        ids.push(response.broadcast_id);
     }
     for number in 0..3 {
-        assert_eq!(log(&sim, number, &ids).await, ids, "one order");
+        assert_eq!(wal_broadcasts(&sim, number, &ids).await, ids, "one order");
     }
     cluster.client(1).create("books").await.unwrap();
     cluster.client(2).remove("books").await.unwrap();
-    cluster.broadcasts_finished().await;
+    cluster.wait_for_broadcasts().await;
     let over = cluster.ctl(&["-o", "json", "broadcast", "list", "--finished"]).await.json();
     let rows = over["broadcasts"].as_array().unwrap();
     let kinds: Vec<&str> = rows.iter().map(|row| row["type"].as_str().unwrap()).collect();
     assert_eq!(kinds[3..], ["CreateCollection", "DropCollection"], "{over}");
     let id = over["broadcasts"][3]["id"].to_string();
-    let shown = cluster.ctl(&["-o", "json", "broadcast", "show", &id]).await.json();
-    assert_eq!((&shown["own"], &shown["acked"]), (&true.into(), &shown["channels"]), "{shown}");
+    let details = cluster.ctl(&["-o", "json", "broadcast", "show", &id]).await.json();
+    assert_eq!((&details["own"], &details["acked"]), (&true.into(), &details["channels"]), "{details}");
     assert_eq!(violations(&sim).await, [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ddl_does_not_wait_for_streaming_nodes_and_is_broadcast_when_they_return() {
-    let (cluster, sim) = streaming().await;
+    let (cluster, sim) = start_cluster().await;
     for node in 1..=3 {
         sim.power(node, Power::Crashed).await.unwrap();
     }
@@ -161,7 +161,7 @@ async fn ddl_does_not_wait_for_streaming_nodes_and_is_broadcast_when_they_return
     }
     cluster.client(1).remove("b").await.unwrap();
     // A client's broadcast waits as well, until an operator cancels it.
-    let asked = tokio::spawn(broadcast(cluster.at(2).internal, to(&[3], "d")));
+    let call = tokio::spawn(broadcast(cluster.addrs(2).internal, message_to(&[3], "d")));
     let id = soon("the broadcast is pending", async || {
         let listed = cluster.ctl(&["-o", "json", "broadcast", "list"]).await.json();
         let row = listed["broadcasts"].as_array()?.iter().find(|row| row["own"] == false)?.clone();
@@ -169,13 +169,13 @@ async fn ddl_does_not_wait_for_streaming_nodes_and_is_broadcast_when_they_return
     })
     .await;
     cluster.ctl(&["broadcast", "cancel", &id]).await.ok();
-    let cancelled = asked.await.unwrap().unwrap_err();
+    let cancelled = call.await.unwrap().unwrap_err();
     assert!(cancelled.message().contains("was cancelled: an operator requested it"), "{cancelled:?}");
-    cluster.ctl(&["broadcast", "cancel", &id]).await.refused(1, &format!("broadcast {id} was not cancelled"));
+    cluster.ctl(&["broadcast", "cancel", &id]).await.fails_with(1, &format!("broadcast {id} was not cancelled"));
     for node in 1..=3 {
         sim.power(node, Power::Running).await.unwrap();
     }
-    cluster.broadcasts_finished().await;
+    cluster.wait_for_broadcasts().await;
     let over = cluster.ctl(&["-o", "json", "broadcast", "list", "--finished"]).await.json();
     let rows = over["broadcasts"].as_array().unwrap();
     let count = |kind: &str| rows.iter().filter(|row| row["type"] == kind).count();
@@ -185,20 +185,20 @@ async fn ddl_does_not_wait_for_streaming_nodes_and_is_broadcast_when_they_return
     assert_eq!(violations(&sim).await, [""; 0]);
 }
 
-/// Several clients broadcast one resource to all channels. They retry unanswered requests unchanged.
+/// Several clients broadcast on the same resource to all channels. They retry unanswered requests unchanged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_and_nodes_that_die_mid_broadcast_leave_one_order_in_every_log() {
-    let (mut cluster, sim) = streaming().await;
+    let (mut cluster, sim) = start_cluster().await;
     let numbers = [0, 5, 10, 15];
     let mut acknowledged = Vec::new();
     for round in 0..5_u32 {
         let leader = cluster.leader().await;
-        let through: Vec<u64> = cluster.answering().into_iter().filter(|id| *id != leader).collect();
-        let call = |n: usize| broadcast(cluster.at(through[n % through.len()]).internal, to(&numbers, "c"));
+        let through: Vec<u64> = cluster.live_nodes().into_iter().filter(|id| *id != leader).collect();
+        let call = |n: usize| broadcast(cluster.addrs(through[n % through.len()]).internal, message_to(&numbers, "c"));
         let calls: Vec<_> = (0..8).map(call).collect();
         let calls = futures::future::join_all(calls);
         tokio::pin!(calls);
-        // The fault comes in the middle: the calls were sent, and some are still unanswered.
+        // Inject the fault while some of the calls are still in flight.
         let early = tokio::time::timeout(Duration::from_millis(5), &mut calls).await;
         match round {
             0 => cluster.node(leader).kill(),
@@ -213,13 +213,13 @@ async fn leaders_and_nodes_that_die_mid_broadcast_leave_one_order_in_every_log()
                 cluster.node(leader).kill();
             }
         }
-        let answers = match early {
-            Ok(answers) => answers,
+        let responses = match early {
+            Ok(responses) => responses,
             Err(_) => calls.await,
         };
-        for answer in answers.into_iter().flatten() {
-            assert_eq!(answer.results.len(), numbers.len());
-            acknowledged.push(answer.broadcast_id);
+        for response in responses.into_iter().flatten() {
+            assert_eq!(response.results.len(), numbers.len());
+            acknowledged.push(response.broadcast_id);
         }
         match round {
             0 => cluster.node(leader).start(),
@@ -236,11 +236,11 @@ async fn leaders_and_nodes_that_die_mid_broadcast_leave_one_order_in_every_log()
         }
         cluster.ready().await;
     }
-    cluster.broadcasts_finished().await;
+    cluster.wait_for_broadcasts().await;
     assert!(!acknowledged.is_empty());
-    let first = log(&sim, numbers[0], &acknowledged).await;
+    let first = wal_broadcasts(&sim, numbers[0], &acknowledged).await;
     for number in &numbers[1..] {
-        assert_eq!(log(&sim, *number, &first).await, first, "one order in every log");
+        assert_eq!(wal_broadcasts(&sim, *number, &first).await, first, "one order in every log");
     }
     assert_eq!(violations(&sim).await, [""; 0]);
     // The state is equal on all nodes.

@@ -1,4 +1,4 @@
-//! `roostctl` as scripts use it: JSON alone on stdout, and exit codes that distinguish the outcomes.
+//! Tests `roostctl` as scripts use it: stdout holds only JSON, and exit codes distinguish the outcomes.
 
 use serde_json::Value;
 
@@ -61,10 +61,10 @@ async fn every_command_prints_its_documented_json() {
 
     let list = json(&cluster, &["member", "list"]).await;
     assert_keys(&list, &["term", "leader", "members"]);
-    assert_eq!(list["members"][2]["address"]["peer"], cluster.at(3).peer);
-    let shown = json(&cluster, &["leader", "show"]).await;
-    assert_keys(&shown, &["leader", "term", "address"]);
-    assert_eq!(shown["address"]["internal"], cluster.at(leader).internal);
+    assert_eq!(list["members"][2]["address"]["peer"], cluster.addrs(3).peer);
+    let output = json(&cluster, &["leader", "show"]).await;
+    assert_keys(&output, &["leader", "term", "address"]);
+    assert_eq!(output["address"]["internal"], cluster.addrs(leader).internal);
     let hash = json(&cluster, &["state", "hash", "--all"]).await;
     assert_keys(&hash, &["index", "equal", "nodes"]);
     assert_keys(&hash["nodes"][0], &["node_id", "hash", "error"]);
@@ -110,11 +110,11 @@ async fn exit_codes_distinguish_the_outcomes() {
         &["member", "replace", "3", "4", "--peer", "h:1", "--client", "h:2", "--internal", "h:3"],
         &["alarm", "disarm"],
     ] {
-        cluster.ctl(destructive).await.refused(5, "--yes");
+        cluster.ctl(destructive).await.fails_with(5, "--yes");
     }
-    cluster.ctl(&["member", "remove"]).await.refused(2, "NODE_ID");
-    cluster.ctl(&["no", "such"]).await.refused(2, "no");
-    cluster.ctl(&["--timeout", "never", "leader", "show"]).await.refused(2, "never");
+    cluster.ctl(&["member", "remove"]).await.fails_with(2, "NODE_ID");
+    cluster.ctl(&["no", "such"]).await.fails_with(2, "no");
+    cluster.ctl(&["--timeout", "never", "leader", "show"]).await.fails_with(2, "never");
 
     cluster.node(leader).kill();
     cluster.leader().await;
@@ -124,22 +124,22 @@ async fn exit_codes_distinguish_the_outcomes() {
     assert_keys(&verdict, &["verdict", "reasons", "alarms", "leader", "term", "voters", "voters_reachable"]);
     assert_eq!((&verdict["verdict"], &verdict["voters_reachable"]), (&"degraded".into(), &2.into()), "{verdict}");
     cluster.ctl(&["cluster", "health", "--allow-degraded"]).await.ok();
-    cluster.ctl(&["state", "hash", "--all"]).await.code_is(1);
+    cluster.ctl(&["state", "hash", "--all"]).await.assert_code(1);
 
-    let last = cluster.answering()[0];
-    let other = cluster.answering()[1];
+    let last = cluster.live_nodes()[0];
+    let other = cluster.live_nodes()[1];
     cluster.node(other).kill();
     // One node of three may still answer until its lease expires.
     let alone = soon("one node of three returns no timestamp", async || {
-        let ran = cluster.ctl(&["--timeout", "3s", "tso", "now"]).await;
-        (ran.code != 0).then_some(ran)
+        let output = cluster.ctl(&["--timeout", "3s", "tso", "now"]).await;
+        (output.code != 0).then_some(output)
     })
     .await;
     assert!(matches!(alone.code, 1 | 4) && alone.stdout.is_empty(), "{alone:?}");
     let unhealthy = cluster.ctl(&["cluster", "health", "--allow-degraded"]).await;
     assert_eq!(unhealthy.code, 6, "{unhealthy:?}");
     cluster.node(last).kill();
-    cluster.ctl(&["--timeout", "2s", "cluster", "status"]).await.refused(3, "no node could be reached");
+    cluster.ctl(&["--timeout", "2s", "cluster", "status"]).await.fails_with(3, "no node could be reached");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -157,10 +157,10 @@ async fn names_are_managed_by_their_nouns() {
     let names: Vec<&str> =
         listed["databases"].as_array().unwrap().iter().map(|d| d["name"].as_str().unwrap()).collect();
     assert_eq!(names, ["default", "shelf"]);
-    cluster.ctl(&["db", "create", "shelf"]).await.refused(1, "database already exist: shelf");
-    cluster.ctl(&["db", "drop", "shelf"]).await.refused(5, "--yes");
+    cluster.ctl(&["db", "create", "shelf"]).await.fails_with(1, "database already exist: shelf");
+    cluster.ctl(&["db", "drop", "shelf"]).await.fails_with(5, "--yes");
     assert_eq!(json(&cluster, &["db", "drop", "shelf", "-y"]).await, done("database", "shelf", "dropped"));
-    cluster.ctl(&["db", "describe", "shelf"]).await.refused(1, "database not found[database=shelf]");
+    cluster.ctl(&["db", "describe", "shelf"]).await.fails_with(1, "database not found[database=shelf]");
 
     cluster.client(2).create("books").await.unwrap();
     assert_eq!(json(&cluster, &["alias", "create", "tomes", "--collection", "books"]).await["done"], "created");
@@ -171,7 +171,10 @@ async fn names_are_managed_by_their_nouns() {
         (&"old".into(), 2)
     );
     assert_eq!(json(&cluster, &["partition", "describe", "tomes", "old"]).await, partitions["partitions"][1]);
-    cluster.ctl(&["partition", "describe", "books", "new"]).await.refused(1, "collection books has no partition new");
+    cluster
+        .ctl(&["partition", "describe", "books", "new"])
+        .await
+        .fails_with(1, "collection books has no partition new");
     let alias = json(&cluster, &["alias", "describe", "tomes"]).await;
     let expected = serde_json::json!({ "alias": "tomes", "database": "default", "collection": "books" });
     assert_eq!(alias, expected);
@@ -187,7 +190,10 @@ async fn names_are_managed_by_their_nouns() {
     assert_eq!((&key["type"], &key["attributes"][0]), (&"Int64".into(), &"primary key".into()));
     let text = cluster.ctl(&["collection", "describe", "books"]).await.ok().stdout;
     assert!(text.contains("aliases:           tomes\n"), "{text}");
-    cluster.ctl(&["collection", "drop", "books", "-y"]).await.refused(1, "because it has associated aliases [tomes]");
+    cluster
+        .ctl(&["collection", "drop", "books", "-y"])
+        .await
+        .fails_with(1, "because it has associated aliases [tomes]");
     json(&cluster, &["partition", "drop", "books", "old", "-y"]).await;
     json(&cluster, &["alias", "drop", "tomes", "-y"]).await;
     assert_eq!(json(&cluster, &["alias", "list"]).await, serde_json::json!({ "aliases": [] }));
@@ -215,7 +221,7 @@ async fn two_operators_who_read_the_same_revision_cannot_both_change_it() {
     let file = file.to_str().unwrap();
     let create = ["collection", "create", "books", "--schema", file, "--property", "a=b", "--if-revision", "0"];
     assert_eq!(json(&cluster, &create).await["done"], "created");
-    cluster.ctl(&create).await.refused(1, "collection books is at revision");
+    cluster.ctl(&create).await.fails_with(1, "collection books is at revision");
     let seen = json(&cluster, &["collection", "describe", "books"]).await;
     assert_eq!((&seen["state"], &seen["load_percent"]), (&"CollectionCreated".into(), &Value::Null));
     assert_eq!(seen["fields"][1]["default"], "?");
@@ -234,23 +240,23 @@ async fn two_operators_who_read_the_same_revision_cannot_both_change_it() {
     let drop = ["collection", "drop", "books", "-y", "--if-revision"];
     let leader = cluster.leader().await;
     cluster.node(leader).kill();
-    cluster.ctl(&[&drop[..], &[&revision]].concat()).await.refused(1, "collection books is at revision");
+    cluster.ctl(&[&drop[..], &[&revision]].concat()).await.fails_with(1, "collection books is at revision");
     // The output of `collection describe` is a valid schema file.
-    let shown = home.path().join("shown.json");
-    std::fs::write(&shown, now.to_string()).unwrap();
-    let shown = shown.to_str().unwrap();
-    json(&cluster, &["collection", "create", "tomes", "--schema", shown, "--property", "a=b"]).await;
+    let schema_path = home.path().join("shown.json");
+    std::fs::write(&schema_path, now.to_string()).unwrap();
+    let schema_path = schema_path.to_str().unwrap();
+    json(&cluster, &["collection", "create", "tomes", "--schema", schema_path, "--property", "a=b"]).await;
     let tomes = json(&cluster, &["collection", "describe", "tomes"]).await;
     assert_eq!((&tomes["fields"], &tomes["description"]), (&now["fields"], &now["description"]));
     let last = now["revision"].to_string();
     assert_eq!(json(&cluster, &[&drop[..], &[&last]].concat()).await["done"], "dropped");
 
-    // A request of the REST API also declares indexes. A word without an effect is named on stderr.
+    // A REST API request is accepted too, and also declares indexes. Ignored keys are reported on stderr.
     let request = r#"{"collectionName": "other", "dimension": 8.0, "metricType": "L2", "params": {"shardsNum": 2}}"#;
     std::fs::write(file, request).unwrap();
     let ttl = "collection.ttl.seconds = 1h";
-    let ran = cluster.ctl(&["collection", "create", "sheets", "--schema", file, "--property", ttl]).await;
-    assert!(ran.code == 0 && ran.stderr.contains("collectionName: has no effect"), "{ran:?}");
+    let output = cluster.ctl(&["collection", "create", "sheets", "--schema", file, "--property", ttl]).await;
+    assert!(output.code == 0 && output.stderr.contains("collectionName: has no effect"), "{output:?}");
     let sheets = json(&cluster, &["collection", "describe", "sheets"]).await;
     assert_eq!((&sheets["shards"], &sheets["indexes"][0]), (&2.into(), &"vector".into()));
     assert_eq!(sheets["properties"]["collection.ttl.seconds"], "3600");
@@ -268,7 +274,7 @@ async fn two_operators_who_read_the_same_revision_cannot_both_change_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_is_listed_and_its_files_are_collected_on_request() {
-    // Garbage collection reads the object store, so it gets an empty folder.
+    // Garbage collection scans the object store, so give it an empty directory.
     let files = tempfile::tempdir().unwrap();
     let settings = vec![
         ("ROOST_OBJECT_STORAGE_KIND", "local".to_owned()),
@@ -284,16 +290,16 @@ async fn data_is_listed_and_its_files_are_collected_on_request() {
         let nothing = serde_json::json!({ rows: [], "next": null });
         assert_eq!(json(&cluster, &[noun, "list"]).await, nothing);
         assert_eq!(json(&cluster, &[noun, "list", "--collection", "books", "--limit", "1"]).await, nothing);
-        cluster.ctl(&[noun, "list", "--collection", "films"]).await.refused(1, "films");
-        cluster.ctl(&[noun, "list", "--after", "x"]).await.refused(1, "invalid cursor: x");
+        cluster.ctl(&[noun, "list", "--collection", "films"]).await.fails_with(1, "films");
+        cluster.ctl(&[noun, "list", "--after", "x"]).await.fails_with(1, "invalid cursor: x");
     }
-    cluster.ctl(&["segment", "explain", "7"]).await.refused(1, "segment not found[segment=7]");
-    cluster.ctl(&["index", "explain", "books", "v"]).await.refused(1, "index not found");
-    cluster.ctl(&["compaction", "show", "7"]).await.refused(1, "there is no compaction 7");
+    cluster.ctl(&["segment", "explain", "7"]).await.fails_with(1, "segment not found[segment=7]");
+    cluster.ctl(&["index", "explain", "books", "v"]).await.fails_with(1, "index not found");
+    cluster.ctl(&["compaction", "show", "7"]).await.fails_with(1, "there is no compaction 7");
     let nothing = serde_json::json!({ "id": null, "parts": 0 });
     assert_eq!(json(&cluster, &["compaction", "run", "books"]).await, nothing);
-    cluster.ctl(&["import-job", "abort", "7"]).await.refused(5, "--yes");
-    cluster.ctl(&["import-job", "abort", "7", "-y"]).await.refused(1, "import job does not exist");
+    cluster.ctl(&["import-job", "abort", "7"]).await.fails_with(5, "--yes");
+    cluster.ctl(&["import-job", "abort", "7", "-y"]).await.fails_with(1, "import job does not exist");
 
     let run = json(&cluster, &["--timeout", "60s", "gc", "run", "--dry-run", "--wait"]).await;
     let numbers = ["files", "bytes", "failed_files", "segments", "indexes"];
@@ -313,5 +319,5 @@ async fn data_is_listed_and_its_files_are_collected_on_request() {
     assert!(status["runs"].as_array().unwrap().contains(&run), "{status}");
     json(&cluster, &[&["gc", "resume"][..], &scope].concat()).await;
     assert_eq!(json(&cluster, &["gc", "list"]).await["pauses"], Value::Array(Vec::new()));
-    cluster.ctl(&["gc", "release"]).await.refused(5, "--yes");
+    cluster.ctl(&["gc", "release"]).await.fails_with(5, "--yes");
 }

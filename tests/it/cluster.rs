@@ -1,4 +1,4 @@
-//! Three nodes: acknowledged writes survive and are visible everywhere, whichever node dies, and also when all die.
+//! Tests that acknowledged writes survive and are visible on all three nodes, whether any one node dies or all of them.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -7,15 +7,14 @@ use crate::support::client::new_collection;
 use crate::support::writers::Writers;
 use crate::support::{Cluster, eventually, soon};
 
-/// A fail-over must never take longer, however busy the machine is. The documented limit is 1.5 s on an unloaded
-/// machine.
-const FAIL_OVER_MAX: Duration = Duration::from_secs(10);
+/// The upper bound for a failover even on a busy machine. The documented limit is 1.5 s on an idle machine.
+const FAILOVER_MAX: Duration = Duration::from_secs(10);
 
 #[track_caller]
-fn assert_all_there(acknowledged: &[String], found: &[String], on: u64) {
+fn assert_none_lost(acknowledged: &[String], found: &[String], node: u64) {
     let found: BTreeSet<&String> = found.iter().collect();
     let lost: Vec<&String> = acknowledged.iter().filter(|name| !found.contains(name)).collect();
-    assert!(lost.is_empty(), "node {on} lost {} of {}: {lost:?}", lost.len(), acknowledged.len());
+    assert!(lost.is_empty(), "node {node} lost {} of {}: {lost:?}", lost.len(), acknowledged.len());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -62,7 +61,7 @@ async fn a_killed_leader_loses_no_acknowledged_collection() {
         cluster.node(leader).kill();
         let killed = Instant::now();
         let alive: Vec<u64> = nodes.iter().copied().filter(|id| *id != leader).collect();
-        let first = eventually("a write is acknowledged after the leader died", FAIL_OVER_MAX, async || {
+        let first = eventually("a write is acknowledged after the leader died", FAILOVER_MAX, async || {
             writers.first_after(killed, &alive)
         });
         let took = first.await - killed;
@@ -72,11 +71,11 @@ async fn a_killed_leader_loses_no_acknowledged_collection() {
         soon("the old leader accepts writes again", async || writers.first_after(back, &[leader])).await;
     }
     let leader = cluster.leader().await;
-    let refused = writers.refusals(&nodes);
+    let errors = writers.errors(&nodes);
     let acknowledged = writers.finish().await;
-    println!("{} collections acknowledged, {} calls refused, last leader {leader}", acknowledged.len(), refused.len());
+    println!("{} collections acknowledged, {} calls refused, last leader {leader}", acknowledged.len(), errors.len());
     for id in nodes {
-        assert_all_there(&acknowledged, &cluster.client(id).names().await.unwrap(), id);
+        assert_none_lost(&acknowledged, &cluster.client(id).names().await.unwrap(), id);
     }
     cluster.hash().await;
 }
@@ -93,10 +92,10 @@ async fn callers_of_the_survivors_wait_out_a_dead_leader() {
     for id in &alive {
         soon("both survivors accept writes", async || writers.first_after(killed, &[*id])).await;
     }
-    assert_eq!(writers.refusals(&alive), Vec::<String>::new(), "the servers wait and retry, not the callers");
+    assert_eq!(writers.errors(&alive), Vec::<String>::new(), "the servers wait and retry, not the callers");
     let acknowledged = writers.finish().await;
     for id in alive {
-        assert_all_there(&acknowledged, &cluster.client(id).names().await.unwrap(), id);
+        assert_none_lost(&acknowledged, &cluster.client(id).names().await.unwrap(), id);
     }
 }
 
@@ -116,7 +115,7 @@ async fn all_nodes_killed_at_once_come_back_with_everything() {
         cluster.ready().await;
         println!("round {round}: all killed and ready again after {:?}", killed.elapsed());
         for id in &nodes {
-            assert_all_there(&acknowledged, &cluster.client(*id).names().await.unwrap(), *id);
+            assert_none_lost(&acknowledged, &cluster.client(*id).names().await.unwrap(), *id);
         }
         cluster.hash().await;
     }
@@ -131,14 +130,14 @@ async fn a_restarted_node_catches_up() {
     let away = cluster.followers().await[0];
     cluster.node(away).kill();
     let killed = Instant::now();
-    let alive = cluster.answering();
+    let alive = cluster.live_nodes();
     for number in 0..50 {
         cluster.client(alive[number % 2]).create(&format!("meanwhile_{number}")).await.unwrap();
     }
-    // A leader once reconnected to its dead peer ten thousand times a second, and logged every attempt.
+    // The leader must not reconnect to its dead peer in a tight loop and log every attempt.
     let log_lines = alive.iter().map(|id| cluster.log_of(*id).lines().count()).max().unwrap_or(0);
-    let most = 200.0 + killed.elapsed().as_secs_f64() * 100.0;
-    assert!((log_lines as f64) < most, "{log_lines} log lines");
+    let max_lines = 200.0 + killed.elapsed().as_secs_f64() * 100.0;
+    assert!((log_lines as f64) < max_lines, "{log_lines} log lines");
     cluster.node(away).start();
     cluster.ready().await;
     let names = cluster.client(away).names().await.unwrap();

@@ -1,5 +1,5 @@
-//! Disks that fill up. One node withdraws, and the others continue. Without a majority that has space, the cluster
-//! rejects writes with Milvus' disk code before anything breaks. It recovers by itself when space is free again.
+//! Tests full disks. If one disk fills up, its node withdraws and the others continue. If no majority has space, the
+//! cluster rejects writes with Milvus' disk limit error before anything breaks, and recovers once space is freed.
 
 use std::env;
 use std::fs::{self, File};
@@ -18,8 +18,8 @@ use tokio_stream::StreamExt;
 use tonic::Code;
 
 use crate::http::get;
-use crate::support::client::{accepted, answered, channel, new_index};
-use crate::support::etcd::{EtcdClient, enabled, within};
+use crate::support::client::{channel, check_status, new_index, with_timeout};
+use crate::support::etcd::{EtcdClient, enabled, timed};
 use crate::support::writers::Writers;
 use crate::support::{Cluster, soon};
 
@@ -27,9 +27,9 @@ const MIB: usize = 1 << 20;
 const DISK_MIB: usize = 256;
 /// A node raises the alarm below this much free space. The alarm clears at one and a half times as much.
 const WATERMARK_MIB: usize = 96;
-/// Below the watermark, and so far below it that a node stops appending.
-const SHORT_MIB: usize = WATERMARK_MIB * 7 / 8;
-const LOW_MIB: usize = WATERMARK_MIB / 3;
+/// Two levels of free space: just below the watermark, and so low that a node stops appending to its Raft log.
+const ALARM_MIB: usize = WATERMARK_MIB * 7 / 8;
+const CRITICAL_MIB: usize = WATERMARK_MIB / 3;
 /// Milvus' "disk limit exceeded".
 const DISK_LIMIT: i32 = 7;
 
@@ -82,14 +82,14 @@ impl Drop for SmallDisk {
 }
 
 /// Runs a test of this file once more in a user namespace, in which any user may mount.
-fn pass_in_namespace(test: &str) {
-    const INSIDE: &str = "IS_IN_USER_NAMESPACE";
-    assert!(env::var_os(INSIDE).is_none(), "cannot mount a small disk, not even in a user namespace");
+fn rerun_in_namespace(test: &str) {
+    const NAMESPACE_VAR: &str = "IS_IN_USER_NAMESPACE";
+    assert!(env::var_os(NAMESPACE_VAR).is_none(), "cannot mount a small disk, not even in a user namespace");
     let mut unshare = Command::new("unshare");
     unshare.args(["--map-root-user", "--mount"]).arg(env::current_exe().unwrap());
-    let ran = unshare.args(["--exact", &format!("disk::{test}")]).env(INSIDE, "yes").output().unwrap();
-    let said = String::from_utf8_lossy(&ran.stdout) + String::from_utf8_lossy(&ran.stderr);
-    assert!(said.contains("test result: ok. 1 passed"), "this test needs root or user namespaces:\n{said}");
+    let output = unshare.args(["--exact", &format!("disk::{test}")]).env(NAMESPACE_VAR, "yes").output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(printed.contains("test result: ok. 1 passed"), "this test needs root or user namespaces:\n{printed}");
 }
 
 /// Starts three nodes. Node 2 is on a small disk. Returns `None` if the test has passed in another process.
@@ -98,7 +98,7 @@ async fn start(test: &str) -> Option<(Cluster, SmallDisk)> {
     settings.push(("ROOST_STORAGE_MIN_FREE_BYTES", (WATERMARK_MIB * MIB).to_string()));
     let mut cluster = Cluster::prepare(3, settings);
     let Some(disk) = SmallDisk::mount(&cluster.node(2).data_dir()) else {
-        pass_in_namespace(test);
+        rerun_in_namespace(test);
         return None;
     };
     cluster.start_all();
@@ -108,11 +108,11 @@ async fn start(test: &str) -> Option<(Cluster, SmallDisk)> {
 }
 
 /// Waits until `/readyz` of node 2 has this text.
-async fn reports(cluster: &Cluster, text: &str) {
-    soon(text, async || get(&cluster.at(2).http, "/readyz").await.1.contains(text).then_some(())).await;
+async fn wait_for_readyz(cluster: &Cluster, text: &str) {
+    soon(text, async || get(&cluster.addrs(2).http, "/readyz").await.1.contains(text).then_some(())).await;
 }
 
-async fn alarms_end(cluster: &Cluster) {
+async fn wait_for_no_alarms(cluster: &Cluster) {
     soon("the alarm has cleared", async || {
         let alarms = cluster.ctl(&["-o", "json", "alarm", "list"]).await.json();
         alarms["alarms"].as_array().unwrap().is_empty().then_some(())
@@ -120,13 +120,13 @@ async fn alarms_end(cluster: &Cluster) {
     .await;
 }
 
-async fn progress(writers: &Writers) {
+async fn wait_for_progress(writers: &Writers) {
     let written = writers.count();
     soon("writers make progress", async || (writers.count() > written + 20).then_some(())).await;
 }
 
 async fn last_log_index(cluster: &Cluster, id: u64) -> u64 {
-    let mut admin = AdminClient::new(channel(&cluster.at(id).internal));
+    let mut admin = AdminClient::new(channel(&cluster.addrs(id).internal));
     admin.status(StatusRequest {}).await.unwrap().into_inner().last_log_index
 }
 
@@ -135,29 +135,29 @@ async fn one_full_disk_fails_no_call() {
     let Some((mut cluster, disk)) = start("one_full_disk_fails_no_call").await else { return };
     cluster.transfer_to(2).await;
     let writers = Writers::start(&cluster, &[1, 2, 3], 1);
-    disk.fill_until(SHORT_MIB);
-    reports(&cluster, "node 2 is short of disk space").await;
+    disk.fill_until(ALARM_MIB);
+    wait_for_readyz(&cluster, "node 2 is short of disk space").await;
     soon("another node leads", async || (cluster.leader().await != 2).then_some(())).await;
-    progress(&writers).await;
+    wait_for_progress(&writers).await;
     disk.clear();
-    reports(&cluster, "OK").await;
-    alarms_end(&cluster).await;
-    assert_eq!(writers.refusals(&[1, 2, 3]), [""; 0]);
+    wait_for_readyz(&cluster, "OK").await;
+    wait_for_no_alarms(&cluster).await;
+    assert_eq!(writers.errors(&[1, 2, 3]), [""; 0]);
     let mut acknowledged = writers.finish().await;
 
     // A follower whose disk fills further stops appending, and sends its watchers to other nodes.
     let create = WatchCreateRequest { key: b"key".into(), ..Default::default() };
     let requests = tokio_stream::once(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-    let mut watch = EtcdClient::new(&cluster.at(2).client).watch;
-    let mut events = within(watch.watch(requests.chain(tokio_stream::pending()))).await.unwrap();
+    let mut watch = EtcdClient::new(&cluster.addrs(2).client).watch;
+    let mut events = timed(watch.watch(requests.chain(tokio_stream::pending()))).await.unwrap();
     assert!(events.message().await.unwrap().unwrap().created);
     let writers = Writers::start(&cluster, &[3], 1);
-    disk.fill_until(LOW_MIB);
-    reports(&cluster, "it has stopped following the log").await;
-    let ended = tokio::time::timeout(crate::support::etcd::CALL, events.message()).await.unwrap();
+    disk.fill_until(CRITICAL_MIB);
+    wait_for_readyz(&cluster, "it has stopped following the log").await;
+    let ended = tokio::time::timeout(crate::support::etcd::CALL_TIMEOUT, events.message()).await.unwrap();
     assert_eq!(ended.unwrap_err().code(), Code::Unavailable);
     let paused_at = last_log_index(&cluster, 2).await;
-    progress(&writers).await;
+    wait_for_progress(&writers).await;
     assert_eq!(last_log_index(&cluster, 2).await, paused_at);
     cluster.client(1).create("meanwhile").await.unwrap();
     cluster.client(2).describe("meanwhile").await.expect("the leader answers for the node");
@@ -168,9 +168,9 @@ async fn one_full_disk_fails_no_call() {
     .await;
 
     disk.clear();
-    reports(&cluster, "OK").await;
-    alarms_end(&cluster).await;
-    assert_eq!(writers.refusals(&[3]), [""; 0]);
+    wait_for_readyz(&cluster, "OK").await;
+    wait_for_no_alarms(&cluster).await;
+    assert_eq!(writers.errors(&[3]), [""; 0]);
     acknowledged.extend(writers.finish().await);
     let names = cluster.client(2).names().await.unwrap();
     assert!(acknowledged.iter().all(|name| names.contains(name)));
@@ -185,16 +185,16 @@ async fn a_full_disk_beside_a_dead_node_refuses_writes_and_recovers() {
     };
     cluster.client(1).create("before").await.unwrap();
     let mut milvus = cluster.client(1).milvus.clone();
-    accepted(answered(milvus.create_index(new_index("before"))).await.ok()).unwrap();
+    check_status(with_timeout(milvus.create_index(new_index("before"))).await.ok()).unwrap();
     cluster.ctl(&["load", "start", "before"]).await.ok();
 
-    disk.fill_until(LOW_MIB);
-    reports(&cluster, "it has stopped following the log").await;
+    disk.fill_until(CRITICAL_MIB);
+    wait_for_readyz(&cluster, "it has stopped following the log").await;
     cluster.node(3).kill();
-    reports(&cluster, "OK").await;
+    wait_for_readyz(&cluster, "OK").await;
     soon("writes are refused", async || {
-        let refusal = cluster.client(1).create(&format!("more_{}", rand::random::<u32>())).await.err()?;
-        (refusal.code() == DISK_LIMIT && cluster.leader().await == 1).then_some(())
+        let error = cluster.client(1).create(&format!("more_{}", rand::random::<u32>())).await.err()?;
+        (error.code() == DISK_LIMIT && cluster.leader().await == 1).then_some(())
     })
     .await;
     for id in [1, 2] {
@@ -208,33 +208,33 @@ async fn a_full_disk_beside_a_dead_node_refuses_writes_and_recovers() {
         (health.code == 6 && health.stdout.contains("node 2 raised NOSPACE")).then_some(())
     })
     .await;
-    only_workers_get_keys(&EtcdClient::new(&cluster.at(1).client)).await;
+    assert_only_workers_write(&EtcdClient::new(&cluster.addrs(1).client)).await;
     cluster.ctl(&["gc", "pause", "--minutes", "1"]).await.ok();
     cluster.ctl(&["gc", "resume"]).await.ok();
     cluster.ctl(&["--yes", "load", "release", "before"]).await.ok();
     let index = DropIndexRequest { collection_name: "before".into(), ..Default::default() };
-    accepted(answered(milvus.drop_index(index)).await.ok()).unwrap();
+    check_status(with_timeout(milvus.drop_index(index)).await.ok()).unwrap();
     cluster.client(2).remove("before").await.expect("drops still work");
 
     disk.clear();
     soon("writes recover automatically", async || cluster.client(1).create("after").await.ok()).await;
     assert!(cluster.client(2).describe("after").await.is_ok());
-    alarms_end(&cluster).await;
+    wait_for_no_alarms(&cluster).await;
     cluster.kill_all();
 }
 
 /// Registers as Milvus does: with a server id, a lease and a session key.
-async fn only_workers_get_keys(etcd: &EtcdClient) {
+async fn assert_only_workers_write(etcd: &EtcdClient) {
     assert_eq!(etcd.put("by-dev/other", "1", 0).await.unwrap_err().code(), Code::ResourceExhausted);
     let put = |key: &str, value: &str, lease| {
         let put = PutRequest { key: key.into(), value: value.into(), lease, ..Default::default() };
         let success = vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }];
         let mut kv = etcd.kv.clone();
-        async move { within(kv.txn(TxnRequest { success, ..Default::default() })).await.map_err(|error| error.code()) }
+        async move { timed(kv.txn(TxnRequest { success, ..Default::default() })).await.map_err(|error| error.code()) }
     };
     assert_eq!(put("by-dev/other", "1", 0).await, Err(Code::ResourceExhausted));
     put("by-dev/meta/session/id", "8", 0).await.unwrap();
-    let lease = within(etcd.lease.clone().lease_grant(LeaseGrantRequest { ttl: 60, id: 0 })).await.unwrap().id;
+    let lease = timed(etcd.lease.clone().lease_grant(LeaseGrantRequest { ttl: 60, id: 0 })).await.unwrap().id;
     let session = r#"{"ServerID":7,"ServerName":"datanode","Address":"127.0.0.1:1","Version":"2.6.20"}"#;
     put("by-dev/meta/session/datanode-7", session, lease).await.unwrap();
 }
@@ -244,7 +244,7 @@ async fn a_node_starts_without_a_free_byte_by_giving_up_its_ballast() {
     let mut cluster = Cluster::prepare(1, vec![("ROOST_STORAGE_BALLAST_BYTES", (64 * MIB).to_string())]);
     let data = cluster.node(1).data_dir();
     let Some(disk) = SmallDisk::mount(&data) else {
-        return pass_in_namespace("a_node_starts_without_a_free_byte_by_giving_up_its_ballast");
+        return rerun_in_namespace("a_node_starts_without_a_free_byte_by_giving_up_its_ballast");
     };
     cluster.start_all();
     cluster.ready().await;
@@ -260,10 +260,10 @@ async fn a_node_starts_without_a_free_byte_by_giving_up_its_ballast() {
 async fn a_paused_node_without_its_peers_sends_milvus_away() {
     let Some((mut cluster, disk)) = start("a_paused_node_without_its_peers_sends_milvus_away").await else { return };
     cluster.transfer_to(1).await;
-    disk.fill_until(LOW_MIB);
-    reports(&cluster, "it has stopped following the log").await;
+    disk.fill_until(CRITICAL_MIB);
+    wait_for_readyz(&cluster, "it has stopped following the log").await;
     cluster.node(1).pause();
     cluster.node(3).pause();
-    crate::redirect::sends_milvus_away(&cluster, 2).await;
+    crate::redirect::wait_for_redirect(&cluster, 2).await;
     cluster.kill_all();
 }

@@ -1,5 +1,5 @@
-//! What etcd clients see when the leader is killed with -9. No write fails, is lost or is applied twice. No event is
-//! lost or repeated. No lease ends too early or stays forever.
+//! Tests what etcd clients see when the leader is killed with SIGKILL. No write fails, is lost or is applied twice. No
+//! event is lost or repeated. No lease expires too early or lives forever.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,19 +16,19 @@ use roost::pb::etcd::api::{
 use tokio::task::JoinSet;
 use tonic::Status;
 
-use crate::support::etcd::{EtcdClient, after_prefix, enabled, within};
+use crate::support::etcd::{EtcdClient, enabled, prefix_end, timed};
 use crate::support::{Cluster, eventually, soon};
 
 /// The number of writes that must be acknowledged before the kill, and again after it.
 const WRITES: u64 = 100;
 /// The maximum time that a client may wait during an election.
-const FAILOVER: Duration = Duration::from_secs(10);
+const FAILOVER_MAX: Duration = Duration::from_secs(10);
 
 async fn start() -> (Cluster, Vec<EtcdClient>) {
     let cluster = Cluster::start_with(3, enabled()).await;
-    let clients: Vec<EtcdClient> = (1..=3).map(|id| EtcdClient::new(&cluster.at(id).client)).collect();
+    let clients: Vec<EtcdClient> = (1..=3).map(|id| EtcdClient::new(&cluster.addrs(id).client)).collect();
     for client in &clients {
-        client.serves().await;
+        client.wait_ready().await;
     }
     (cluster, clients)
 }
@@ -47,11 +47,11 @@ async fn increment(client: &EtcdClient, key: &str) -> Result<bool, Status> {
     let put = PutRequest { key: key.into(), value: (count + 1).to_string().into(), ..PutRequest::default() };
     let success = vec![RequestOp { request: Some(Request::RequestPut(put)) }];
     let txn = TxnRequest { compare: vec![compare], success, failure: Vec::new() };
-    Ok(within(client.kv.clone().txn(txn)).await?.succeeded)
+    Ok(timed(client.kv.clone().txn(txn)).await?.succeeded)
 }
 
 #[derive(Default)]
-struct Tally {
+struct WriteStats {
     stop: AtomicBool,
     increments: AtomicU64,
     /// Increments whose outcome the client does not know.
@@ -60,25 +60,25 @@ struct Tally {
 }
 
 /// Increments the counter and puts keys of its own until `stop` is set. Returns the acknowledged puts.
-async fn work(node: u64, client: EtcdClient, may_lose: bool, tally: Arc<Tally>) -> Vec<(String, i64)> {
+async fn run_writer(node: u64, client: EtcdClient, may_lose: bool, stats: Arc<WriteStats>) -> Vec<(String, i64)> {
     let mut acknowledged = Vec::new();
     for number in 0.. {
-        if tally.stop.load(Ordering::Relaxed) {
+        if stats.stop.load(Ordering::Relaxed) {
             break;
         }
         match increment(&client, "counter").await {
-            Ok(true) => _ = tally.increments.fetch_add(1, Ordering::Relaxed),
+            Ok(true) => _ = stats.increments.fetch_add(1, Ordering::Relaxed),
             Ok(false) => {}
             Err(status) => {
                 assert!(may_lose, "through node {node}, which is running: {status}");
-                tally.unknown.fetch_add(1, Ordering::Relaxed);
+                stats.unknown.fetch_add(1, Ordering::Relaxed);
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }
         let key = format!("put/{node}/{number:06}");
         match client.put(&key, "once", 0).await {
             Ok(revision) => {
-                tally.puts.fetch_add(1, Ordering::Relaxed);
+                stats.puts.fetch_add(1, Ordering::Relaxed);
                 acknowledged.push((key, revision));
             }
             Err(status) => assert!(may_lose, "through node {node}, which is running: {status}"),
@@ -88,10 +88,10 @@ async fn work(node: u64, client: EtcdClient, may_lose: bool, tally: Arc<Tally>) 
 }
 
 /// Collects the keys of all events under a prefix. Each event must be newer than the previous one.
-async fn observe(client: EtcdClient, seen: Arc<Seen>) {
+async fn observe(client: EtcdClient, seen: Arc<EventLog>) {
     let create = WatchCreateRequest {
         key: "put/".into(),
-        range_end: after_prefix("put/"),
+        range_end: prefix_end("put/"),
         start_revision: 1,
         ..WatchCreateRequest::default()
     };
@@ -114,7 +114,7 @@ async fn observe(client: EtcdClient, seen: Arc<Seen>) {
 
 /// The events that a watcher has received so far.
 #[derive(Default)]
-struct Seen(Mutex<Vec<(Vec<u8>, i64)>>);
+struct EventLog(Mutex<Vec<(Vec<u8>, i64)>>);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_loses_or_repeats_no_write_and_no_event() {
@@ -122,46 +122,49 @@ async fn a_killed_leader_loses_or_repeats_no_write_and_no_event() {
     clients[0].put("counter", "0", 0).await.unwrap();
     let leader = cluster.leader().await;
     let survivors: Vec<usize> = (1..=3).filter(|id| *id != leader).map(|id| id as usize - 1).collect();
-    let seen: Vec<Arc<Seen>> = survivors.iter().map(|_| Arc::default()).collect();
+    let seen: Vec<Arc<EventLog>> = survivors.iter().map(|_| Arc::default()).collect();
     let mut observers = JoinSet::new();
     for (place, survivor) in survivors.iter().enumerate() {
         observers.spawn(observe(clients[*survivor].clone(), seen[place].clone()));
     }
-    let tally = Arc::new(Tally::default());
+    let stats = Arc::new(WriteStats::default());
     let mut workers = JoinSet::new();
     for node in 1..=3 {
         for _ in 0..2 {
             let number = workers.len() as u64 * 10 + node;
             let client = clients[node as usize - 1].clone();
-            workers.spawn(work(number, client, node == leader, tally.clone()));
+            workers.spawn(run_writer(number, client, node == leader, stats.clone()));
         }
     }
-    let puts = |tally: &Tally| tally.puts.load(Ordering::Relaxed);
-    soon("writes before the kill", async || (puts(&tally) >= WRITES).then_some(())).await;
+    let puts = |stats: &WriteStats| stats.puts.load(Ordering::Relaxed);
+    soon("writes before the kill", async || (puts(&stats) >= WRITES).then_some(())).await;
     cluster.node(leader).kill();
-    let before = puts(&tally);
-    eventually("writes after the kill", FAILOVER, async || (puts(&tally) >= before + WRITES).then_some(())).await;
+    let before = puts(&stats);
+    eventually("writes after the kill", FAILOVER_MAX, async || (puts(&stats) >= before + WRITES).then_some(())).await;
     cluster.node(leader).start();
     cluster.ready().await;
-    tally.stop.store(true, Ordering::Relaxed);
+    stats.stop.store(true, Ordering::Relaxed);
     let mut acknowledged = Vec::new();
     while let Some(keys) = workers.join_next().await {
         acknowledged.extend(keys.unwrap());
     }
 
     for client in &clients {
-        client.serves().await;
+        client.wait_ready().await;
         let rows = client.get_prefix("put/").await.unwrap();
-        let there: BTreeSet<(String, i64)> =
+        let stored: BTreeSet<(String, i64)> =
             rows.iter().map(|row| (String::from_utf8(row.key.clone()).unwrap(), row.mod_revision)).collect();
-        let lost: Vec<_> = acknowledged.iter().filter(|put| !there.contains(*put)).collect();
+        let lost: Vec<_> = acknowledged.iter().filter(|put| !stored.contains(*put)).collect();
         assert!(lost.is_empty(), "acknowledged but missing: {lost:?}");
         let doubled: Vec<_> = rows.iter().filter(|row| row.version != 1).collect();
         assert!(doubled.is_empty(), "put once but applied more often: {doubled:?}");
         let counter = client.get("counter").await.unwrap().unwrap();
         let count: u64 = String::from_utf8(counter.value).unwrap().parse().unwrap();
-        let (least, unknown) = (tally.increments.load(Ordering::Relaxed), tally.unknown.load(Ordering::Relaxed));
-        assert!((least..=least + unknown).contains(&count), "{count} is not {least} and up to {unknown} more");
+        let (confirmed, unknown) = (stats.increments.load(Ordering::Relaxed), stats.unknown.load(Ordering::Relaxed));
+        assert!(
+            (confirmed..=confirmed + unknown).contains(&count),
+            "{count} is not {confirmed} and up to {unknown} more"
+        );
         assert_eq!(counter.version as u64, count + 1, "one version for each increment");
     }
     let mut expected: Vec<(Vec<u8>, i64)> =
@@ -184,13 +187,13 @@ async fn leases_survive_a_killed_leader_and_expire_later() {
     let leader = cluster.leader().await;
     let client = clients[(leader % 3) as usize].clone();
     for (id, key) in [(1, "left"), (2, "kept")] {
-        let granted = within(client.lease.clone().lease_grant(LeaseGrantRequest { id, ttl: TTL_S })).await.unwrap();
+        let granted = timed(client.lease.clone().lease_grant(LeaseGrantRequest { id, ttl: TTL_S })).await.unwrap();
         assert_eq!(granted.ttl, TTL_S);
         client.put(key, "x", id).await.unwrap();
     }
     // The second lease is renewed through a stream that survives the kill.
     let (renewals, receiver) = tokio::sync::mpsc::channel(1);
-    let mut answers = client
+    let mut responses = client
         .lease
         .clone()
         .lease_keep_alive(tokio_stream::wrappers::ReceiverStream::new(receiver))
@@ -200,8 +203,8 @@ async fn leases_survive_a_killed_leader_and_expire_later() {
     let keeper = tokio::spawn(async move {
         loop {
             renewals.send(LeaseKeepAliveRequest { id: 2 }).await.unwrap();
-            let answer = answers.message().await.unwrap().expect("the stream continues");
-            assert_eq!(answer.ttl, TTL_S, "renewed");
+            let response = responses.message().await.unwrap().expect("the stream continues");
+            assert_eq!(response.ttl, TTL_S, "renewed");
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
     });
@@ -209,7 +212,7 @@ async fn leases_survive_a_killed_leader_and_expire_later() {
     let killed = Instant::now();
     let remaining = async || {
         let request = LeaseTimeToLiveRequest { id: 1, keys: true };
-        within(client.lease.clone().lease_time_to_live(request)).await.ok()
+        timed(client.lease.clone().lease_time_to_live(request)).await.ok()
     };
     let left = soon("the new leader returns the remaining time of a lease", remaining).await;
     assert!(

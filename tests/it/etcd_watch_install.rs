@@ -11,44 +11,51 @@ use roost::pb::etcd::api::{CompactionRequest, DeleteRangeRequest, WatchCreateReq
 use roost::pb::etcd::kv::event::EventType;
 use tonic::Streaming;
 
-use crate::support::etcd::{EtcdClient, after_prefix, enabled, within};
+use crate::support::etcd::{EtcdClient, enabled, prefix_end, timed};
 use crate::support::{Cluster, ctl, soon};
 
-/// The smallest allowed value, so that the log is purged after few writes.
+/// The smallest allowed value, so that the Raft log is purged after a few writes.
 const LOG_BYTES: u64 = 64 << 10;
 /// The maximum time between two messages of a watch that still has events to deliver.
-const SILENCE: Duration = Duration::from_secs(60);
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Revision, key, new value (`None` after a deletion) and previous value.
-type Seen = (i64, String, Option<String>, Option<String>);
+type Change = (i64, String, Option<String>, Option<String>);
 
 /// A cluster, one of its followers, and clients of that follower and of the leader.
-struct Bench {
+struct Fixture {
     cluster: Cluster,
     follower: u64,
     leader: u64,
-    theirs: EtcdClient,
-    leaders: EtcdClient,
+    follower_client: EtcdClient,
+    leader_client: EtcdClient,
     /// All writes in order.
-    written: Vec<Seen>,
+    written: Vec<Change>,
     values: BTreeMap<String, String>,
 }
 
-impl Bench {
+impl Fixture {
     async fn start() -> Self {
         let small = |key| (key, LOG_BYTES.to_string());
         let settings = [enabled(), vec![small("ROOST_RAFT_SNAPSHOT_LOG_BYTES"), small("ROOST_RAFT_KEEP_LOG_BYTES")]];
         let mut cluster = Cluster::start_with(3, settings.concat()).await;
         let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
-        let client = |id| EtcdClient::new(&cluster.at(id).client);
-        let (theirs, leaders) = (client(follower), client(leader));
-        theirs.serves().await;
-        let mut bench =
-            Bench { follower, leader, theirs, leaders, cluster, written: Vec::new(), values: Default::default() };
-        bench.write(30, 0).await;
+        let client = |id| EtcdClient::new(&cluster.addrs(id).client);
+        let (follower_client, leader_client) = (client(follower), client(leader));
+        follower_client.wait_ready().await;
+        let mut fixture = Fixture {
+            follower,
+            leader,
+            follower_client,
+            leader_client,
+            cluster,
+            written: Vec::new(),
+            values: Default::default(),
+        };
+        fixture.write(30, 0).await;
         // This read ensures that the follower has applied the writes. A watcher without a revision starts after them.
-        bench.theirs.get("w/a/0").await.unwrap();
-        bench
+        fixture.follower_client.get("w/a/0").await.unwrap();
+        fixture
     }
 
     /// Puts and deletes keys under `w/a/` and `w/b/` through the leader. Each value has at least `bytes` bytes.
@@ -59,23 +66,23 @@ impl Bench {
             let before = self.values.get(&key).cloned();
             if number % 5 == 4 && before.is_some() {
                 let request = DeleteRangeRequest { key: key.clone().into(), ..Default::default() };
-                let deleted = within(self.leaders.kv.clone().delete_range(request)).await.unwrap();
+                let deleted = timed(self.leader_client.kv.clone().delete_range(request)).await.unwrap();
                 let revision = deleted.header.unwrap().revision;
                 self.values.remove(&key);
                 self.written.push((revision, key, None, before));
                 continue;
             }
             let value = format!("{number} {}", "x".repeat(bytes));
-            let revision = self.leaders.put(&key, value.clone(), 0).await.unwrap();
+            let revision = self.leader_client.put(&key, value.clone(), 0).await.unwrap();
             self.values.insert(key.clone(), value.clone());
             self.written.push((revision, key, Some(value), before));
         }
     }
 
-    /// Writes until the leader has purged the log that the follower needs.
-    async fn outrun(&mut self) {
-        let status = async |bench: &Bench| {
-            let endpoint = [bench.cluster.at(bench.leader).internal];
+    /// Writes until the leader has purged the Raft log entries that the follower needs.
+    async fn write_until_purged(&mut self) {
+        let status = async |fixture: &Fixture| {
+            let endpoint = [fixture.cluster.addrs(fixture.leader).internal];
             ctl::run(&endpoint, &["-o", "json", "snapshot", "status"]).await.json()
         };
         let last = status(self).await["last_log_index"].as_u64().unwrap();
@@ -89,180 +96,189 @@ impl Bench {
     }
 
     /// Waits until the follower has caught up with the leader, which must have happened by a snapshot.
-    async fn caught_up(&mut self) {
+    async fn wait_for_catch_up(&mut self) {
         self.cluster.ready().await;
-        let endpoint = [self.cluster.at(self.follower).internal];
+        let endpoint = [self.cluster.addrs(self.follower).internal];
         let status = ctl::run(&endpoint, &["-o", "json", "snapshot", "status"]).await.json();
         let (first, snapshot) = (status["first_log_index"].as_u64(), status["index"].as_u64());
         assert!(first > Some(30), "the follower caught up by its log: {status}");
         println!("first log index {first:?}, snapshot {snapshot:?}, {} writes", self.written.len());
     }
 
-    fn wanted(&self, from: i64, prefix: &str, deletes_only: bool) -> Vec<Seen> {
-        let mine = |seen: &&Seen| seen.0 >= from && seen.1.starts_with(prefix) && !(deletes_only && seen.2.is_some());
-        self.written.iter().filter(mine).cloned().collect()
+    fn expected_changes(&self, from: i64, prefix: &str, deletes_only: bool) -> Vec<Change> {
+        let is_match =
+            |seen: &&Change| seen.0 >= from && seen.1.starts_with(prefix) && !(deletes_only && seen.2.is_some());
+        self.written.iter().filter(is_match).cloned().collect()
     }
 
-    fn last(&self) -> i64 {
+    fn last_revision(&self) -> i64 {
         self.written.last().unwrap().0
     }
 
     async fn watch(&self, creates: Vec<WatchCreateRequest>) -> Streaming<WatchResponse> {
-        within(self.theirs.watch.clone().watch(asking(&creates))).await.unwrap()
+        timed(self.follower_client.watch.clone().watch(request_stream(&creates))).await.unwrap()
     }
 }
 
 /// Returns these requests as a stream that stays open after the last one.
-fn asking(creates: &[WatchCreateRequest]) -> impl Stream<Item = WatchRequest> + Send + use<> {
+fn request_stream(creates: &[WatchCreateRequest]) -> impl Stream<Item = WatchRequest> + Send + use<> {
     let request = |create: &WatchCreateRequest| RequestUnion::CreateRequest(create.clone());
-    let asked: Vec<_> = creates.iter().map(|create| WatchRequest { request_union: Some(request(create)) }).collect();
-    futures::stream::iter(asked).chain(futures::stream::pending())
+    let requests: Vec<_> = creates.iter().map(|create| WatchRequest { request_union: Some(request(create)) }).collect();
+    futures::stream::iter(requests).chain(futures::stream::pending())
 }
 
-fn on(prefix: &str, watch_id: i64, start_revision: i64) -> WatchCreateRequest {
-    let range_end = after_prefix(prefix);
+fn watch_request(prefix: &str, watch_id: i64, start_revision: i64) -> WatchCreateRequest {
+    let range_end = prefix_end(prefix);
     WatchCreateRequest { key: prefix.into(), range_end, watch_id, start_revision, prev_kv: true, ..Default::default() }
 }
 
 async fn next(stream: &mut Streaming<WatchResponse>) -> WatchResponse {
-    tokio::time::timeout(SILENCE, stream.message())
+    tokio::time::timeout(MESSAGE_TIMEOUT, stream.message())
         .await
         .expect("no message in time")
         .unwrap()
         .expect("the stream continues")
 }
 
-fn seen(message: WatchResponse) -> Vec<Seen> {
+fn to_changes(message: WatchResponse) -> Vec<Change> {
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-    let one = |event: roost::pb::etcd::kv::Event| {
+    let to_change = |event: roost::pb::etcd::kv::Event| {
         let (put, row) = (event.r#type() == EventType::Put, event.kv.unwrap());
         let value = put.then(|| text(row.value));
         (row.mod_revision, text(row.key), value, event.prev_kv.map(|prev| text(prev.value)))
     };
-    message.events.into_iter().map(one).collect()
+    message.events.into_iter().map(to_change).collect()
 }
 
 /// Returns the events of each watcher of a stream, up to a revision for each watcher.
-async fn collect(stream: &mut Streaming<WatchResponse>, until: &[(i64, i64)]) -> Vec<Vec<Seen>> {
-    let mut all: Vec<Vec<Seen>> = until.iter().map(|_| Vec::new()).collect();
-    let over = |all: &[Vec<Seen>], place: usize| all[place].last().is_some_and(|last| last.0 >= until[place].1);
-    while (0..until.len()).any(|place| !over(&all, place)) {
+async fn collect(stream: &mut Streaming<WatchResponse>, until: &[(i64, i64)]) -> Vec<Vec<Change>> {
+    let mut all: Vec<Vec<Change>> = until.iter().map(|_| Vec::new()).collect();
+    let is_done = |all: &[Vec<Change>], place: usize| all[place].last().is_some_and(|last| last.0 >= until[place].1);
+    while (0..until.len()).any(|place| !is_done(&all, place)) {
         let message = next(stream).await;
         assert!(!message.canceled, "{message:?}");
         let place = until.iter().position(|(id, _)| *id == message.watch_id).unwrap();
-        all[place].extend(seen(message));
+        all[place].extend(to_changes(message));
     }
     all
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watcher_on_a_paused_node_receives_all_events_of_a_snapshot() {
-    let mut bench = Bench::start().await;
-    let from = bench.last() + 1;
-    let deletes = WatchCreateRequest { filters: vec![FilterType::Noput.into()], ..on("w/", 3, 0) };
-    let mut stream = bench.watch(vec![on("w/", 1, 0), on("w/b/", 2, 0), deletes]).await;
+    let mut fixture = Fixture::start().await;
+    let from = fixture.last_revision() + 1;
+    let deletes = WatchCreateRequest { filters: vec![FilterType::Noput.into()], ..watch_request("w/", 3, 0) };
+    let mut stream = fixture.watch(vec![watch_request("w/", 1, 0), watch_request("w/b/", 2, 0), deletes]).await;
     for id in 1..=3 {
         let created = next(&mut stream).await;
         assert!(created.created && created.watch_id == id, "{created:?}");
     }
-    bench.write(20, 0).await;
-    let place = bench.follower;
-    bench.cluster.node(place).pause();
-    bench.outrun().await;
-    bench.cluster.node(place).resume();
-    bench.write(20, 0).await;
-    bench.caught_up().await;
-    bench.write(20, 0).await;
+    fixture.write(20, 0).await;
+    let place = fixture.follower;
+    fixture.cluster.node(place).pause();
+    fixture.write_until_purged().await;
+    fixture.cluster.node(place).resume();
+    fixture.write(20, 0).await;
+    fixture.wait_for_catch_up().await;
+    fixture.write(20, 0).await;
 
-    let expected = [bench.wanted(from, "w/", false), bench.wanted(from, "w/b/", false), bench.wanted(from, "w/", true)];
+    let expected = [
+        fixture.expected_changes(from, "w/", false),
+        fixture.expected_changes(from, "w/b/", false),
+        fixture.expected_changes(from, "w/", true),
+    ];
     let until: Vec<(i64, i64)> = (1..=3).zip(expected.iter().map(|wanted| wanted.last().unwrap().0)).collect();
     let found = collect(&mut stream, &until).await;
     for (place, (found, expected)) in found.iter().zip(&expected).enumerate() {
         assert_equal(found, expected, &format!("watcher {}", place + 1));
     }
-    bench.cluster.hash().await;
+    fixture.cluster.hash().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watcher_resumes_on_a_killed_node_after_its_restart() {
-    let mut bench = Bench::start().await;
-    let from = bench.last() + 1;
-    let mut stream = bench.watch(vec![on("w/", 1, 0)]).await;
+    let mut fixture = Fixture::start().await;
+    let from = fixture.last_revision() + 1;
+    let mut stream = fixture.watch(vec![watch_request("w/", 1, 0)]).await;
     assert!(next(&mut stream).await.created);
-    bench.write(20, 0).await;
-    let mut all = collect(&mut stream, &[(1, bench.last())]).await.remove(0);
-    let place = bench.follower;
-    bench.cluster.node(place).kill();
+    fixture.write(20, 0).await;
+    let mut all = collect(&mut stream, &[(1, fixture.last_revision())]).await.remove(0);
+    let place = fixture.follower;
+    fixture.cluster.node(place).kill();
     drop(stream);
-    bench.outrun().await;
-    let missed = bench.last();
-    bench.cluster.node(place).start();
+    fixture.write_until_purged().await;
+    let missed = fixture.last_revision();
+    fixture.cluster.node(place).start();
     // The node serves before it has caught up. One watcher resumes, and one starts at a revision that the node has not
     // applied yet.
-    let creates = vec![on("w/", 1, all.last().unwrap().0 + 1), on("w/", 2, missed + 1)];
+    let creates = vec![watch_request("w/", 1, all.last().unwrap().0 + 1), watch_request("w/", 2, missed + 1)];
     let mut stream = soon("the node accepts watches again", async || {
-        let mut stream = bench.theirs.watch.clone().watch(asking(&creates)).await.ok()?.into_inner();
+        let mut stream = fixture.follower_client.watch.clone().watch(request_stream(&creates)).await.ok()?.into_inner();
         stream.message().await.ok()??.created.then_some(stream)
     })
     .await;
-    bench.write(20, 0).await;
-    bench.caught_up().await;
-    bench.write(20, 0).await;
+    fixture.write(20, 0).await;
+    fixture.wait_for_catch_up().await;
+    fixture.write(20, 0).await;
     let created = next(&mut stream).await;
-    let mut rest = if created.created { Vec::new() } else { seen(created) };
-    let found = collect(&mut stream, &[(1, bench.last()), (2, bench.last())]).await;
+    let mut rest = if created.created { Vec::new() } else { to_changes(created) };
+    let found = collect(&mut stream, &[(1, fixture.last_revision()), (2, fixture.last_revision())]).await;
     rest.extend(found[0].iter().cloned());
     all.extend(rest);
-    assert_equal(&all, &bench.wanted(from, "w/", false), "the resumed watcher");
-    assert_equal(&found[1], &bench.wanted(missed + 1, "w/", false), "the watcher with a future revision");
+    assert_equal(&all, &fixture.expected_changes(from, "w/", false), "the resumed watcher");
+    assert_equal(&found[1], &fixture.expected_changes(missed + 1, "w/", false), "the watcher with a future revision");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watcher_whose_events_were_compacted_is_cancelled() {
-    let mut bench = Bench::start().await;
-    let from = bench.last() + 1;
-    let mut stream = bench.watch(vec![on("w/", 1, 0)]).await;
+    let mut fixture = Fixture::start().await;
+    let from = fixture.last_revision() + 1;
+    let mut stream = fixture.watch(vec![watch_request("w/", 1, 0)]).await;
     assert!(next(&mut stream).await.created);
-    bench.write(20, 0).await;
-    let place = bench.follower;
-    bench.cluster.node(place).pause();
-    bench.outrun().await;
-    let begin = bench.last() - 10;
+    fixture.write(20, 0).await;
+    let place = fixture.follower;
+    fixture.cluster.node(place).pause();
+    fixture.write_until_purged().await;
+    let begin = fixture.last_revision() - 10;
     let compact = CompactionRequest { revision: begin, physical: true };
-    within(bench.leaders.kv.clone().compact(compact)).await.unwrap();
-    bench.write(20, 4 << 10).await;
-    // The snapshot must contain the log since the compaction.
-    bench.outrun().await;
-    bench.cluster.node(place).resume();
-    bench.caught_up().await;
-    bench.write(5, 0).await;
+    timed(fixture.leader_client.kv.clone().compact(compact)).await.unwrap();
+    fixture.write(20, 4 << 10).await;
+    // The snapshot must cover the Raft log entries since the compaction.
+    fixture.write_until_purged().await;
+    fixture.cluster.node(place).resume();
+    fixture.wait_for_catch_up().await;
+    fixture.write(5, 0).await;
     let mut found = Vec::new();
     let ended = loop {
         let message = next(&mut stream).await;
         if message.canceled {
             break message;
         }
-        found.extend(seen(message));
+        found.extend(to_changes(message));
     };
     assert_eq!((ended.watch_id, ended.compact_revision), (1, begin), "{ended:?}");
-    let expected = bench.wanted(from, "w/", false);
+    let expected = fixture.expected_changes(from, "w/", false);
     assert!(found.len() >= 20 && found.len() < expected.len(), "{} of {}", found.len(), expected.len());
     assert_equal(&found, &expected[..found.len()], "the events before the end");
 
-    let mut stream = bench.watch(vec![on("w/", 1, begin)]).await;
+    let mut stream = fixture.watch(vec![watch_request("w/", 1, begin)]).await;
     assert!(next(&mut stream).await.created);
-    let found = collect(&mut stream, &[(1, bench.last())]).await.remove(0);
-    let revisions = |seen: &[Seen]| seen.iter().map(|seen| seen.0).collect::<Vec<_>>();
-    assert_eq!(revisions(&found), revisions(&bench.wanted(begin, "w/", false)), "every event since the compaction");
+    let found = collect(&mut stream, &[(1, fixture.last_revision())]).await.remove(0);
+    let revisions = |seen: &[Change]| seen.iter().map(|seen| seen.0).collect::<Vec<_>>();
+    assert_eq!(
+        revisions(&found),
+        revisions(&fixture.expected_changes(begin, "w/", false)),
+        "every event since the compaction"
+    );
 }
 
-/// Does not print pages of values when the events differ.
+/// Like `assert_eq!`, but does not print the large values when the events differ.
 #[track_caller]
-fn assert_equal(found: &[Seen], expected: &[Seen], who: &str) {
-    let differs = found.iter().zip(expected).position(|(one, other)| one != other);
-    let short = |seen: Option<&Seen>| seen.map(|seen| (seen.0, seen.1.clone(), seen.2.is_some(), seen.3.is_some()));
+fn assert_equal(found: &[Change], expected: &[Change], label: &str) {
+    let differs = found.iter().zip(expected).position(|(to_change, other)| to_change != other);
+    let short = |seen: Option<&Change>| seen.map(|seen| (seen.0, seen.1.clone(), seen.2.is_some(), seen.3.is_some()));
     if let Some(place) = differs {
-        panic!("{who}, event {place}: {:?} instead of {:?}", short(found.get(place)), short(expected.get(place)));
+        panic!("{label}, event {place}: {:?} instead of {:?}", short(found.get(place)), short(expected.get(place)));
     }
-    assert_eq!(found.len(), expected.len(), "{who}");
+    assert_eq!(found.len(), expected.len(), "{label}");
 }

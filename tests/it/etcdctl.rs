@@ -1,4 +1,4 @@
-//! Debian's etcdctl 3.4 against three Roost nodes.
+//! Runs Debian's etcdctl 3.4 against three Roost nodes.
 
 use crate::support::config::{Settings, slow_elections};
 use crate::support::etcd::{EtcdClient, enabled};
@@ -7,9 +7,9 @@ use crate::support::{Cluster, Etcdctl, ctl, soon};
 /// Starts a cluster. Returns an etcdctl for all its nodes, and one for each node.
 async fn start() -> (Cluster, Etcdctl, Vec<Etcdctl>) {
     let cluster = Cluster::start_with(3, [enabled(), slow_elections()].concat()).await;
-    let endpoints: Vec<String> = (1..=3).map(|id| cluster.at(id).client).collect();
+    let endpoints: Vec<String> = (1..=3).map(|id| cluster.addrs(id).client).collect();
     for endpoint in &endpoints {
-        EtcdClient::new(endpoint).serves().await;
+        EtcdClient::new(endpoint).wait_ready().await;
     }
     let each = endpoints.iter().map(|endpoint| Etcdctl { endpoints: vec![endpoint.clone()] }).collect();
     (cluster, Etcdctl { endpoints }, each)
@@ -37,13 +37,13 @@ async fn keys_transactions_and_watches() {
     // The interactive input consists of the compares, the requests on success, and the requests on failure, separated
     // by empty lines.
     let input = "value(\"a\") = \"2\"\nversion(\"none\") = \"0\"\n\nput a 4\nget ab\n\nput a 5\n\n";
-    let ran = each[1].run_with(&["txn", "--interactive"], input).await.ok();
-    let tail: Vec<&str> = ran.stdout.lines().rev().take(5).collect();
-    assert_eq!(tail, ["3", "ab", "", "OK", ""], "{ran:?}");
-    assert!(ran.stdout.contains("SUCCESS"), "{ran:?}");
+    let output = each[1].run_with(&["txn", "--interactive"], input).await.ok();
+    let tail: Vec<&str> = output.stdout.lines().rev().take(5).collect();
+    assert_eq!(tail, ["3", "ab", "", "OK", ""], "{output:?}");
+    assert!(output.stdout.contains("SUCCESS"), "{output:?}");
     let input = "mod(\"a\") < \"1\"\n\nput a 6\n\nget a\n\n";
-    let ran = each[2].run_with(&["txn"], input).await.ok();
-    assert_eq!(ran.stdout.lines().collect::<Vec<_>>(), ["FAILURE", "", "a", "4"]);
+    let output = each[2].run_with(&["txn"], input).await.ok();
+    assert_eq!(output.stdout.lines().collect::<Vec<_>>(), ["FAILURE", "", "a", "4"]);
 
     // A watch on another node than the writer returns past events, and then new ones.
     let mut watch = each[2].follow(&["watch", "a", "--prefix", "--rev", &first.to_string(), "--prev-kv"]);
@@ -57,7 +57,7 @@ async fn keys_transactions_and_watches() {
     for expected in ["DELETE", "a", "4", "a", "", "DELETE", "ab", "3", "ab", ""] {
         assert_eq!(watch.line().await, expected);
     }
-    watch.interrupt().await;
+    watch.terminate().await;
 
     let revision = all.json(&["get", "a"]).await["header"]["revision"].as_i64().unwrap();
     let compacted = each[1].lines(&["compaction", &revision.to_string(), "--physical"]).await;
@@ -79,8 +79,8 @@ async fn leases_locks_and_elections() {
         assert!(left[0].starts_with(&format!("lease {id} granted with TTL(300s), remaining(")), "{left:?}");
         assert!(left[0].ends_with("attached keys([leased])"), "{left:?}");
         assert_eq!(node.lines(&["lease", "list"]).await, ["found 1 leases".to_owned(), id.clone()]);
-        let kept = node.lines(&["lease", "keep-alive", &id, "--once"]).await;
-        assert_eq!(kept, [format!("lease {id} keepalived with TTL(300)")]);
+        let renewal = node.lines(&["lease", "keep-alive", &id, "--once"]).await;
+        assert_eq!(renewal, [format!("lease {id} keepalived with TTL(300)")]);
     }
     assert_eq!(each[2].lines(&["lease", "revoke", &id]).await, [format!("lease {id} revoked")]);
     assert!(each[0].lines(&["get", "leased"]).await.is_empty());
@@ -96,7 +96,7 @@ async fn leases_locks_and_elections() {
         (queue.iter().filter(|line| !line.is_empty()).count() == 2).then_some(())
     })
     .await;
-    holder.interrupt().await;
+    holder.terminate().await;
     assert_eq!(waiting.line().await, "inside");
 
     let mut elected = each[0].follow(&["elect", "chair", "one"]);
@@ -106,7 +106,7 @@ async fn leases_locks_and_elections() {
     assert!(observer.line().await.starts_with("chair/"));
     assert_eq!(observer.line().await, "one");
     let mut next = each[1].follow(&["elect", "chair", "two"]);
-    elected.interrupt().await;
+    elected.terminate().await;
     assert!(next.line().await.starts_with("chair/"));
     assert_eq!(next.line().await, "two");
     assert!(observer.line().await.starts_with("chair/"));
@@ -120,8 +120,8 @@ async fn members_maintenance_and_restoring_a_snapshot() {
         each[number % 3].lines(&["put", &format!("kept/{number:02}"), "value"]).await;
     }
     let healthy = all.run(&["endpoint", "health"]).await.ok();
-    let said = healthy.stdout + &healthy.stderr;
-    assert_eq!(said.matches("is healthy").count(), 3, "{said}");
+    let printed = healthy.stdout + &healthy.stderr;
+    assert_eq!(printed.matches("is healthy").count(), 3, "{printed}");
     let leader = cluster.leader().await;
     let status = all.json(&["endpoint", "status"]).await;
     let list = each[1].json(&["member", "list"]).await;
@@ -133,19 +133,22 @@ async fn members_maintenance_and_restoring_a_snapshot() {
     }
     for member in list["members"].as_array().unwrap() {
         let id = member["ID"].as_u64().unwrap();
-        assert!(member["clientURLs"][0].as_str().unwrap().ends_with(&cluster.at(id).client), "{list}");
+        assert!(member["clientURLs"][0].as_str().unwrap().ends_with(&cluster.addrs(id).client), "{list}");
     }
     let hashes = all.json(&["endpoint", "hashkv"]).await;
-    let of = |node: usize| (&hashes[node]["HashKV"]["hash"], &hashes[node]["HashKV"]["compact_revision"]);
-    assert!(of(0) == of(1) && of(1) == of(2), "{hashes}");
+    let hash_of = |node: usize| (&hashes[node]["HashKV"]["hash"], &hashes[node]["HashKV"]["compact_revision"]);
+    assert!(hash_of(0) == hash_of(1) && hash_of(1) == hash_of(2), "{hashes}");
     assert!(all.lines(&["alarm", "list"]).await.is_empty());
     let defragmented = all.run(&["defrag"]).await.ok();
-    let said = defragmented.stdout + &defragmented.stderr;
-    assert_eq!(said.matches("Finished defragmenting").count(), 3, "{said}");
+    let printed = defragmented.stdout + &defragmented.stderr;
+    assert_eq!(printed.matches("Finished defragmenting").count(), 3, "{printed}");
     assert_eq!(all.lines(&["user", "list"]).await, ["root"]);
     for refused in [&["user", "add", "eve:secret"][..], &["role", "add", "reader"], &["auth", "enable"]] {
-        let ran = all.run(refused).await;
-        assert!(ran.code != 0 && ran.stderr.contains("Roost keeps no users and roles"), "{refused:?}: {ran:?}");
+        let output = all.run(refused).await;
+        assert!(
+            output.code != 0 && output.stderr.contains("Roost keeps no users and roles"),
+            "{refused:?}: {output:?}"
+        );
     }
 
     let next = (1..=3).find(|id| *id != leader).unwrap();
@@ -163,8 +166,8 @@ async fn members_maintenance_and_restoring_a_snapshot() {
     restore(&mut restored, file).await;
     restored.start_all();
     restored.ready().await;
-    let single = Etcdctl { endpoints: vec![restored.at(1).client] };
-    EtcdClient::new(&restored.at(1).client).serves().await;
+    let single = Etcdctl { endpoints: vec![restored.addrs(1).client] };
+    EtcdClient::new(&restored.addrs(1).client).wait_ready().await;
     let keys = single.lines(&["get", "", "--prefix", "--print-value-only"]).await;
     assert_eq!(keys, vec!["value"; 20]);
     let old = all.json(&["get", "later"]).await["header"]["revision"].as_i64().unwrap();
@@ -174,7 +177,7 @@ async fn members_maintenance_and_restoring_a_snapshot() {
 }
 
 async fn restore(cluster: &mut Cluster, file: &str) {
-    let at = cluster.at(1);
+    let at = cluster.addrs(1);
     let member = format!("id=1,peer={},client={},internal={}", at.peer, at.client, at.internal);
     let dir = cluster.node(1).data_dir();
     let words =
@@ -187,21 +190,21 @@ async fn restore(cluster: &mut Cluster, file: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_datascale_passes() {
     let (_cluster, all, each) = start().await;
-    let ran = all.run(&["check", "datascale", "--load=s"]).await.ok();
-    assert!(ran.stdout.contains("PASS: Approximate system memory used"), "{ran:?}");
-    println!("{}", ran.stdout);
+    let output = all.run(&["check", "datascale", "--load=s"]).await.ok();
+    assert!(output.stdout.contains("PASS: Approximate system memory used"), "{output:?}");
+    println!("{}", output.stdout);
     assert!(each[2].lines(&["get", "", "--prefix", "--limit=1"]).await.is_empty(), "the check removes its keys");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_etcd_api_is_disabled_by_default() {
     let cluster = Cluster::start_with(1, Settings::new()).await;
-    let etcdctl = Etcdctl { endpoints: vec![cluster.at(1).client] };
-    let ran = etcdctl.run(&["get", "a"]).await;
-    assert!(ran.code != 0 && ran.stdout.is_empty(), "{ran:?}");
+    let etcdctl = Etcdctl { endpoints: vec![cluster.addrs(1).client] };
+    let output = etcdctl.run(&["get", "a"]).await;
+    assert!(output.code != 0 && output.stdout.is_empty(), "{output:?}");
 }
 
-/// etcdctl 3.4 sends a member's URL as the name of the server, which is not a valid one.
+/// etcdctl 3.4 sends a member's whole URL as the server name, which is not a valid host name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_named_by_their_urls() {
     let (mut cluster, all, _) = start().await;
@@ -209,10 +212,10 @@ async fn members_are_named_by_their_urls() {
     let one = Etcdctl { endpoints: urls.endpoints[..1].to_vec() };
     for (asked, more) in [(&urls, &[][..]), (&one, &["--cluster"])] {
         for command in [&["endpoint", "status"][..], &["endpoint", "hashkv"], &["endpoint", "health"], &["defrag"]] {
-            let ran = asked.run(&[command, more].concat()).await.ok();
-            let said = ran.stdout + &ran.stderr;
+            let output = asked.run(&[command, more].concat()).await.ok();
+            let printed = output.stdout + &output.stderr;
             for endpoint in &urls.endpoints {
-                assert!(said.contains(endpoint), "{command:?} {more:?}: {said}");
+                assert!(printed.contains(endpoint), "{command:?} {more:?}: {printed}");
             }
         }
     }

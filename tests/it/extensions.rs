@@ -24,8 +24,8 @@ fn settings() -> Settings {
 fn start_streaming_nodes(cluster: &Cluster) -> Sim {
     let mut arguments = vec!["--nodes=2".to_owned(), "--ttl=60".into(), "--register=session".into()];
     arguments.extend(cluster.endpoints().iter().map(|endpoint| format!("--endpoint={endpoint}")));
-    arguments.extend(cluster.ids().iter().map(|id| format!("--etcd-endpoint={}", cluster.at(*id).client)));
-    Sim::start(&program("roost-sim"), cluster.home(), &cluster.at(9).client, &arguments).unwrap()
+    arguments.extend(cluster.ids().iter().map(|id| format!("--etcd-endpoint={}", cluster.addrs(*id).client)));
+    Sim::start(&program("roost-sim"), cluster.home(), &cluster.addrs(9).client, &arguments).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -39,7 +39,7 @@ async fn an_own_policy_places_the_channels_once_an_own_interceptor_allows_it() {
     node.start();
     cluster.ready().await;
     let _sim = start_streaming_nodes(&cluster);
-    let internal = cluster.at(1).internal;
+    let internal = cluster.addrs(1).internal;
 
     let plan = soon("both nodes and all channels are in the plan", async || {
         let plan = StreamingClient::new(channel(&internal)).plan(PlanRequest::default()).await.ok()?.into_inner();
@@ -49,17 +49,17 @@ async fn an_own_policy_places_the_channels_once_an_own_interceptor_allows_it() {
     let oldest = plan.nodes.iter().map(|node| node.server_id).min().unwrap();
     let veto = format!("hold: {} exists", hold.display());
     assert_eq!(plan.policy, "oldestNode");
-    assert!(plan.moves.iter().all(|one| one.from == 0 && one.to == oldest && one.veto == veto), "{plan:?}");
+    assert!(plan.moves.iter().all(|step| step.from == 0 && step.to == oldest && step.veto == veto), "{plan:?}");
     soon("the balancer has been held back", async || cluster.log_of(1).contains(&veto).then_some(())).await;
     assert!(!cluster.log_of(1).contains("assigning channels"));
 
     fs::remove_file(&hold).unwrap();
     let owners = soon("all channels are assigned", async || {
-        let owners = Discovery::once(&internal).await.ok()?.owners;
+        let owners = Discovery::fetch(&internal).await.ok()?.owners;
         (owners.len() == usize::from(PCHANNELS)).then_some(owners)
     })
     .await;
-    // The built-in policies would give each node a half.
+    // The built-in policies would give each node half of the channels.
     assert!(owners.values().all(|owner| owner.server_id == oldest), "{owners:?}");
     soon("the interceptor has seen each assignment end", async || {
         let log = cluster.log_of(1);
@@ -73,7 +73,7 @@ fn a_program_does_not_start_with_a_policy_that_it_lacks() {
     let mut cluster = Cluster::prepare(1, settings());
     let node = cluster.node(1);
     node.start();
-    assert_eq!(node.ended(Duration::from_secs(60)).code(), Some(2));
+    assert_eq!(node.wait_exit(Duration::from_secs(60)).code(), Some(2));
     let reason = "streaming.balancer_policy: `oldestNode` is not one of pchannelCountFair, vchannelFair";
     assert!(node.log().contains(reason), "{}", node.log());
 }

@@ -1,4 +1,4 @@
-//! The HTTP listener: health probes and metrics in the format of Prometheus.
+//! Tests of the HTTP listener: health probes and Prometheus metrics.
 
 use std::collections::BTreeSet;
 
@@ -26,11 +26,11 @@ pub async fn post(address: &str, path: &str, body: &str) -> (u16, String) {
 /// Returns code 0 if no server answers.
 async fn send(address: &str, request: &str) -> (u16, String) {
     let Ok(mut stream) = TcpStream::connect(address).await else { return (0, String::new()) };
-    let mut answer = String::new();
-    if stream.write_all(request.as_bytes()).await.is_err() || stream.read_to_string(&mut answer).await.is_err() {
+    let mut response = String::new();
+    if stream.write_all(request.as_bytes()).await.is_err() || stream.read_to_string(&mut response).await.is_err() {
         return (0, String::new());
     }
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
     (head.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or_default(), body.to_owned())
 }
 
@@ -38,17 +38,18 @@ async fn send(address: &str, request: &str) -> (u16, String) {
 async fn probes_follow_the_leader() {
     let mut cluster = Cluster::start(3).await;
     for id in cluster.ids() {
-        soon("the node is ready", async || (get(&cluster.at(id).http, "/readyz").await.0 == 200).then_some(())).await;
+        soon("the node is ready", async || (get(&cluster.addrs(id).http, "/readyz").await.0 == 200).then_some(()))
+            .await;
         for path in ["/livez", "/readyz", "/healthz"] {
-            assert_eq!(get(&cluster.at(id).http, path).await, (200, "OK".to_owned()), "node {id} {path}");
+            assert_eq!(get(&cluster.addrs(id).http, path).await, (200, "OK".to_owned()), "node {id} {path}");
         }
-        assert_eq!(get(&cluster.at(id).http, "/nothing").await.0, 404);
+        assert_eq!(get(&cluster.addrs(id).http, "/nothing").await.0, 404);
     }
     let followers = cluster.followers().await;
     let leader = cluster.leader().await;
     cluster.node(followers[0]).kill();
     cluster.node(leader).kill();
-    let alone = cluster.at(followers[1]).http;
+    let alone = cluster.addrs(followers[1]).http;
     soon("a node without a leader is not ready", async || (get(&alone, "/readyz").await.0 == 503).then_some(())).await;
     let (code, reasons) = get(&alone, "/healthz").await;
     assert_eq!((code, reasons.contains("leader")), (503, true), "{reasons}");
@@ -58,7 +59,7 @@ async fn probes_follow_the_leader() {
 }
 
 /// Returns the names of the metrics in a text. Panics where Prometheus would reject the text.
-fn names(text: &str) -> BTreeSet<String> {
+fn metric_names(text: &str) -> BTreeSet<String> {
     assert!(text.ends_with("# EOF\n"), "OpenMetrics ends with an EOF line");
     let samples = text.lines().filter(|line| !line.starts_with('#'));
     let parsed = samples.map(|line| {
@@ -80,9 +81,9 @@ async fn metrics_cover_raft_timestamps_and_calls() {
     cluster.client(2).timestamp().await.unwrap();
     let leader = cluster.leader().await;
     for id in cluster.ids() {
-        let (code, text) = get(&cluster.at(id).http, "/metrics").await;
+        let (code, text) = get(&cluster.addrs(id).http, "/metrics").await;
         assert_eq!(code, 200);
-        let names = names(&text);
+        let names = metric_names(&text);
         for expected in ["roost_calls_total", "roost_call_seconds_bucket", "roost_forwarded_total"] {
             assert!(names.contains(expected), "node {id} lacks {expected}:\n{text}");
         }
@@ -102,7 +103,7 @@ async fn ready_nodes_know_the_user_root() {
     let mut cluster = Cluster::prepare(3, vec![("ROOST_SECURITY_AUTHORIZATION_ENABLED", "true".to_owned())]);
     cluster.start_all();
     let logged_in = (1..=3).map(async |id| {
-        let at = cluster.at(id);
+        let at = cluster.addrs(id);
         soon("it is ready", async || (get(&at.http, "/readyz").await.0 == 200).then_some(())).await;
         let mut request = Request::new(ListDatabasesRequest::default());
         let credential = BASE64_STANDARD.encode("root:Milvus").parse().unwrap();

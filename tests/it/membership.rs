@@ -17,7 +17,7 @@ use crate::support::{Cluster, ctl, soon};
 
 /// Returns the arguments for the listeners of a node.
 fn address(cluster: &Cluster, id: u64) -> Vec<String> {
-    let at = cluster.at(id);
+    let at = cluster.addrs(id);
     [("--peer", at.peer), ("--client", at.client), ("--internal", at.internal)]
         .into_iter()
         .flat_map(|(flag, address)| [flag.to_owned(), address])
@@ -41,9 +41,9 @@ async fn members(cluster: &Cluster) -> Vec<String> {
 async fn promote(cluster: &Cluster, id: u64) {
     let id = id.to_string();
     soon("the learner catches up and becomes a voter", async || {
-        let ran = cluster.ctl(&["-o", "json", "member", "promote", &id]).await;
-        assert!(ran.code == 0 || ran.code == 1, "{ran:?}");
-        (ran.code == 0).then_some(())
+        let output = cluster.ctl(&["-o", "json", "member", "promote", &id]).await;
+        assert!(output.code == 0 || output.code == 1, "{output:?}");
+        (output.code == 0).then_some(())
     })
     .await;
 }
@@ -54,7 +54,7 @@ async fn a_fourth_node_is_added_promoted_and_removed() {
     for number in 0..20 {
         cluster.client(1).create(&format!("before_{number}")).await.unwrap();
     }
-    cluster.start_stranger(4);
+    cluster.start_unlisted(4);
     let to = address(&cluster, 4);
     let added = cluster.ctl(&with_address(&["-o", "json", "member", "add", "4"], &to)).await.json();
     assert_eq!(roles(&added), ["1 voter", "2 voter", "3 voter", "4 learner"]);
@@ -67,12 +67,12 @@ async fn a_fourth_node_is_added_promoted_and_removed() {
     assert_eq!(cluster.client(4).names().await.unwrap().len(), 21);
     cluster.hash().await;
 
-    cluster.ctl(&["member", "remove", "4"]).await.refused(5, "--yes");
+    cluster.ctl(&["member", "remove", "4"]).await.fails_with(5, "--yes");
     let removed = cluster.ctl(&["-o", "json", "--yes", "member", "remove", "4"]).await.json();
     assert_eq!(roles(&removed), ["1 voter", "2 voter", "3 voter"]);
     soon("the removed node does not list itself as a member", async || {
-        let ran = ctl::run(&[cluster.at(4).internal], &["member", "list"]).await;
-        (ran.code == 1 && ran.stderr.contains("was removed from this cluster")).then_some(())
+        let output = ctl::run(&[cluster.addrs(4).internal], &["member", "list"]).await;
+        (output.code == 1 && output.stderr.contains("was removed from this cluster")).then_some(())
     })
     .await;
     cluster.node(4).kill();
@@ -92,11 +92,11 @@ async fn a_leader_can_be_removed_and_unknown_members_cannot() {
     cluster.node(leader).kill();
     assert!(!members(&cluster).await.iter().any(|member| member.starts_with(&id)));
     cluster.ready().await;
-    let alive = cluster.answering();
+    let alive = cluster.live_nodes();
     cluster.client(alive[0]).create("with_two").await.unwrap();
-    cluster.ctl(&["--yes", "member", "remove", "9"]).await.refused(1, "9");
-    cluster.ctl(&["member", "promote", "9"]).await.refused(1, "9");
-    cluster.ctl(&["leader", "transfer", "9"]).await.refused(1, "9");
+    cluster.ctl(&["--yes", "member", "remove", "9"]).await.fails_with(1, "9");
+    cluster.ctl(&["member", "promote", "9"]).await.fails_with(1, "9");
+    cluster.ctl(&["leader", "transfer", "9"]).await.fails_with(1, "9");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -105,10 +105,10 @@ async fn no_command_removes_the_majority_that_is_left() {
     let (leader, followers) = (cluster.leader().await, cluster.followers().await);
     cluster.node(followers[0]).kill();
     let healthy = followers[1];
-    cluster.ctl(&["--yes", "member", "remove", &healthy.to_string()]).await.refused(1, "without a majority");
-    let mut etcd = ClusterClient::new(channel(&cluster.at(leader).client));
-    let refused = etcd.member_remove(MemberRemoveRequest { id: healthy }).await.unwrap_err();
-    assert_eq!((refused.code(), refused.message()), (Code::Unavailable, "etcdserver: unhealthy cluster"));
+    cluster.ctl(&["--yes", "member", "remove", &healthy.to_string()]).await.fails_with(1, "without a majority");
+    let mut etcd = ClusterClient::new(channel(&cluster.addrs(leader).client));
+    let error = etcd.member_remove(MemberRemoveRequest { id: healthy }).await.unwrap_err();
+    assert_eq!((error.code(), error.message()), (Code::Unavailable, "etcdserver: unhealthy cluster"));
     cluster.client(leader).create("still_written").await.unwrap();
 }
 
@@ -126,8 +126,8 @@ async fn a_lost_member_is_replaced_while_clients_write() {
     let words = with_address(&["--yes", "-o", "json", "member", "replace", &old, "4"], &to);
     let mut first =
         ctl::command(&cluster.endpoints(), &words).stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-    let mut said = BufReader::new(first.stderr.take().unwrap()).lines();
-    while let Some(line) = said.next_line().await.unwrap() {
+    let mut stderr = BufReader::new(first.stderr.take().unwrap()).lines();
+    while let Some(line) = stderr.next_line().await.unwrap() {
         if line.contains("waiting for node 4") {
             break;
         }
@@ -135,10 +135,10 @@ async fn a_lost_member_is_replaced_while_clients_write() {
     first.kill().await.unwrap();
     let learner = "4 learner".to_owned();
     soon("node 4 is a learner", async || members(&cluster).await.contains(&learner).then_some(())).await;
-    // A node that has never answered has not caught up, however short the log is.
-    cluster.ctl(&["member", "promote", "4"]).await.refused(1, "has not answered");
+    // A node that has never responded does not count as caught up, however short the Raft log is.
+    cluster.ctl(&["member", "promote", "4"]).await.fails_with(1, "has not answered");
 
-    cluster.start_stranger(4);
+    cluster.start_unlisted(4);
     let done = cluster.ctl(&words).await.json();
     let mut expected: Vec<String> = nodes.iter().map(|id| format!("{id} voter")).collect();
     expected.push("4 voter".to_owned());
@@ -146,7 +146,7 @@ async fn a_lost_member_is_replaced_while_clients_write() {
     let again = cluster.ctl(&words).await.json();
     assert_eq!(roles(&again), expected, "repeating a finished replacement changes nothing");
     cluster.ready().await;
-    assert_eq!(writers.refusals(&nodes), Vec::<String>::new());
+    assert_eq!(writers.errors(&nodes), Vec::<String>::new());
     let acknowledged = writers.finish().await;
     let names = cluster.client(4).names().await.unwrap();
     assert!(acknowledged.iter().all(|name| names.contains(name)));
@@ -164,7 +164,7 @@ async fn a_removed_node_that_returns_does_not_disturb_the_cluster() {
     let gone = cluster.followers().await[0];
     cluster.node(gone).kill();
     cluster.ctl(&["--yes", "member", "remove", &gone.to_string()]).await.ok();
-    let alive = cluster.answering();
+    let alive = cluster.live_nodes();
     let writers = Writers::start(&cluster, &alive, 1);
     soon("writers make progress", async || (writers.count() > 10).then_some(())).await;
     let before = cluster.leader_of(alive[0]).await.unwrap();
@@ -175,7 +175,7 @@ async fn a_removed_node_that_returns_does_not_disturb_the_cluster() {
     soon("time passes", async || (Instant::now() > until).then_some(())).await;
     assert_eq!(cluster.leader_of(alive[0]).await, Some(before), "neither term nor leader changed");
     assert!(writers.count() > written + 10);
-    assert_eq!(writers.refusals(&alive), Vec::<String>::new());
+    assert_eq!(writers.errors(&alive), Vec::<String>::new());
     writers.finish().await;
     let log = cluster.node(gone).log();
     assert!(
@@ -186,7 +186,7 @@ async fn a_removed_node_that_returns_does_not_disturb_the_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_node_catches_up_by_a_snapshot() {
-    // The smallest allowed values. The log is purged in steps of a megabyte.
+    // The smallest allowed values. The Raft log is purged in steps of a megabyte.
     let small = |key| (key, (64 << 10).to_string());
     let mut settings = enabled();
     settings.extend([small("ROOST_RAFT_SNAPSHOT_LOG_BYTES"), small("ROOST_RAFT_KEEP_LOG_BYTES")]);
@@ -195,21 +195,21 @@ async fn an_empty_node_catches_up_by_a_snapshot() {
         cluster.client(1).create(&format!("old_{number}")).await.unwrap();
     }
     let leader = cluster.leader().await;
-    let client = EtcdClient::new(&cluster.at(leader).client);
+    let client = EtcdClient::new(&cluster.addrs(leader).client);
     soon("the leader has purged the beginning of its log", async || {
         // The write is rejected while the leader is busy.
         let _ = client.put("large", vec![b'x'; 256 << 10], 0).await;
-        let endpoint = [cluster.at(leader).internal];
+        let endpoint = [cluster.addrs(leader).internal];
         let status = ctl::run(&endpoint, &["-o", "json", "snapshot", "status"]).await.json();
         (status["first_log_index"].as_u64().unwrap() > 1).then_some(())
     })
     .await;
-    cluster.start_stranger(4);
+    cluster.start_unlisted(4);
     let to = address(&cluster, 4);
     cluster.ctl(&with_address(&["member", "add", "4"], &to)).await.ok();
     promote(&cluster, 4).await;
     cluster.ready().await;
-    let endpoint = [cluster.at(4).internal];
+    let endpoint = [cluster.addrs(4).internal];
     let status = ctl::run(&endpoint, &["-o", "json", "snapshot", "status"]).await.json();
     assert!(status["first_log_index"].as_u64().unwrap() > 1, "the node never had the beginning of the log: {status}");
     assert_eq!(cluster.client(4).names().await.unwrap().len(), 20);
@@ -238,7 +238,7 @@ async fn leadership_moves_on_request() {
     let from = cluster.leader().await;
     let moved = cluster.ctl(&["-o", "json", "leader", "transfer"]).await.json();
     assert_ne!(moved["to"].as_u64(), Some(from), "the leader chooses another");
-    assert_eq!(writers.refusals(&nodes), Vec::<String>::new());
+    assert_eq!(writers.errors(&nodes), Vec::<String>::new());
     writers.finish().await;
 }
 
@@ -250,12 +250,12 @@ async fn clients_do_not_notice_a_leader_that_stops_gracefully() {
         let others = cluster.followers().await;
         let writers = Writers::start(&cluster, &others, 2);
         soon("writers make progress", async || (writers.count() > 10).then_some(())).await;
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         cluster.stop(leader).await;
-        println!("node {leader} stopped after {:?}", asked.elapsed());
+        println!("node {leader} stopped after {:?}", requested_at.elapsed());
         let stopped = Instant::now();
         soon("the other nodes accept writes", async || writers.first_after(stopped, &others)).await;
-        assert_eq!(writers.refusals(&others), Vec::<String>::new());
+        assert_eq!(writers.errors(&others), Vec::<String>::new());
         writers.finish().await;
         cluster.node(leader).start();
         cluster.ready().await;
@@ -263,7 +263,7 @@ async fn clients_do_not_notice_a_leader_that_stops_gracefully() {
     cluster.hash().await;
 }
 
-/// The released programs computed the state of the old disks, and today's computes that of the new node.
+/// The old nodes' state was computed by a released build, and the new node's state is computed by the current build.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_node_replays_a_released_log_to_the_same_state() {
     for released in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../released")).unwrap() {
@@ -276,7 +276,7 @@ async fn an_empty_node_replays_a_released_log_to_the_same_state() {
         }
         cluster.start_all();
         cluster.ready().await;
-        cluster.start_stranger(4);
+        cluster.start_unlisted(4);
         let to = address(&cluster, 4);
         // The members are still moving to this test's addresses.
         soon("the node is added", async || {
@@ -285,7 +285,7 @@ async fn an_empty_node_replays_a_released_log_to_the_same_state() {
         .await;
         promote(&cluster, 4).await;
         cluster.ready().await;
-        let status = ctl::run(&[cluster.at(4).internal], &["-o", "json", "snapshot", "status"]).await.json();
+        let status = ctl::run(&[cluster.addrs(4).internal], &["-o", "json", "snapshot", "status"]).await.json();
         assert!(status["first_log_index"].as_u64().unwrap() <= 1, "{archive:?} was not replayed: {status}");
         soon("all members have moved", async || {
             (cluster.ctl(&["state", "hash", "--all"]).await.code == 0).then_some(())

@@ -1,4 +1,4 @@
-//! Members whose addresses change in the configuration, and members that run on after their removal.
+//! Tests members whose configured addresses change, and members that keep running after their removal.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,11 +9,12 @@ use crate::http::get;
 use crate::support::ports::Addresses;
 use crate::support::{Cluster, ctl, soon};
 
-/// Puts other addresses into a node's configuration: those of other ids.
+/// Rewrites a node's configuration. For each `(id, to)` in `moved`, the addresses of `id` become those of `to`.
 fn readdress(cluster: &mut Cluster, node: u64, moved: &[(u64, u64)]) {
     let file = cluster.node(node).home.join("roost.yaml");
-    let pairs =
-        moved.iter().flat_map(|(id, to)| listeners(&cluster.at(*id)).into_iter().zip(listeners(&cluster.at(*to))));
+    let pairs = moved
+        .iter()
+        .flat_map(|(id, to)| listeners(&cluster.addrs(*id)).into_iter().zip(listeners(&cluster.addrs(*to))));
     let new: BTreeMap<String, String> = pairs.collect();
     let text = fs::read_to_string(&file).unwrap();
     let parts: Vec<&str> = text.split('"').map(|part| new.get(part).map_or(part, String::as_str)).collect();
@@ -25,9 +26,9 @@ fn listeners(at: &Addresses) -> [String; 4] {
 }
 
 /// The client addresses of all members, as the node at this internal address knows them.
-async fn clients(internal: &str) -> Vec<String> {
-    let ran = ctl::run(&[internal.to_owned()], &["-o", "json", "--timeout", "2s", "member", "list"]).await;
-    let list: Value = serde_json::from_str(&ran.stdout).unwrap_or_default();
+async fn client_addresses(internal: &str) -> Vec<String> {
+    let output = ctl::run(&[internal.to_owned()], &["-o", "json", "--timeout", "2s", "member", "list"]).await;
+    let list: Value = serde_json::from_str(&output.stdout).unwrap_or_default();
     let members = list["members"].as_array().cloned().unwrap_or_default();
     members.iter().map(|member| member["address"]["client"].as_str().unwrap().to_owned()).collect()
 }
@@ -39,12 +40,12 @@ async fn a_member_that_moved_is_known_at_its_new_addresses() {
     cluster.stop(follower).await;
     readdress(&mut cluster, follower, &[(follower, 7)]);
     cluster.node(follower).start();
-    let expected: Vec<String> = (1..=3).map(|id| cluster.at(if id == follower { 7 } else { id }).client).collect();
+    let expected: Vec<String> = (1..=3).map(|id| cluster.addrs(if id == follower { 7 } else { id }).client).collect();
     for id in (1..=3).filter(|id| *id != follower).chain([7]) {
-        let at = cluster.at(id).internal;
-        soon("every node knows it", async || (clients(&at).await == expected).then_some(())).await;
+        let at = cluster.addrs(id).internal;
+        soon("every node knows it", async || (client_addresses(&at).await == expected).then_some(())).await;
     }
-    soon("it serves", async || (get(&cluster.at(7).http, "/readyz").await.0 == 200).then_some(())).await;
+    soon("it serves", async || (get(&cluster.addrs(7).http, "/readyz").await.0 == 200).then_some(())).await;
     assert!(cluster.log_of(follower).contains("this node has moved"), "it says so");
     // Its vote counts at the new address.
     let other = (1..=3).find(|id| *id != follower).unwrap();
@@ -64,15 +65,15 @@ async fn a_cluster_whose_members_all_moved_finds_itself() {
     }
     cluster.node(1).start();
     cluster.node(2).start();
-    let expected: Vec<String> = (4..=6).map(|unused| cluster.at(unused).client).collect();
-    // The leader no longer looks for the last node, which knows only the old addresses of the others.
-    let first = cluster.at(4).internal;
-    soon("two have moved", async || clients(&first).await.starts_with(&expected[..2]).then_some(())).await;
+    let expected: Vec<String> = (4..=6).map(|unused| cluster.addrs(unused).client).collect();
+    // The leader no longer tries to reach the last node, which knows only the old addresses of the others.
+    let first = cluster.addrs(4).internal;
+    soon("two have moved", async || client_addresses(&first).await.starts_with(&expected[..2]).then_some(())).await;
     cluster.node(3).start();
     for (_, unused) in moved {
-        let at = cluster.at(unused);
+        let at = cluster.addrs(unused);
         soon("it is ready", async || (get(&at.http, "/readyz").await.0 == 200).then_some(())).await;
-        soon("it knows all", async || (clients(&at.internal).await == expected).then_some(())).await;
+        soon("it knows all", async || (client_addresses(&at.internal).await == expected).then_some(())).await;
         assert_eq!(cluster.client(unused).names().await.unwrap(), ["kept"]);
     }
 }
@@ -98,9 +99,10 @@ async fn members_may_take_each_others_addresses() {
         readdress(&mut cluster, id, &moved);
     }
     cluster.start_all();
-    let expected = moved.map(|(_, to)| cluster.at(to).client);
+    let expected = moved.map(|(_, to)| cluster.addrs(to).client);
     for (_, to) in moved {
-        soon("it knows all", async || (clients(&cluster.at(to).internal).await == expected).then_some(())).await;
+        soon("it knows all", async || (client_addresses(&cluster.addrs(to).internal).await == expected).then_some(()))
+            .await;
         soon("it serves", async || cluster.client(to).create(&format!("at_{to}")).await.ok()).await;
     }
 }
@@ -111,15 +113,15 @@ async fn an_address_at_which_another_node_answers_is_not_taken() {
     let followers = cluster.followers().await;
     let (moving, other) = (followers[0], followers[1]);
     cluster.stop(moving).await;
-    // As a typing error does: where others reach it stands the address of another member.
-    let variable = ("ROOST_ADVERTISE_INTERNAL", cluster.at(other).internal);
+    // Simulate a typo that makes the node advertise another member's address.
+    let variable = ("ROOST_ADVERTISE_INTERNAL", cluster.addrs(other).internal);
     cluster.node(moving).settings.push(variable);
     cluster.node(moving).start();
-    let refusal = format!("node {other} answers there");
-    soon("it says why", async || cluster.log_of(moving).contains(&refusal).then_some(())).await;
-    let expected: Vec<String> = (1..=3).map(|id| cluster.at(id).client).collect();
-    assert_eq!(clients(&cluster.at(other).internal).await, expected);
-    assert_eq!(cluster.log_of(moving).matches(&refusal).count(), 1, "once");
+    let error = format!("node {other} answers there");
+    soon("it says why", async || cluster.log_of(moving).contains(&error).then_some(())).await;
+    let expected: Vec<String> = (1..=3).map(|id| cluster.addrs(id).client).collect();
+    assert_eq!(client_addresses(&cluster.addrs(other).internal).await, expected);
+    assert_eq!(cluster.log_of(moving).matches(&error).count(), 1, "once");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -129,27 +131,27 @@ async fn a_removed_member_says_so_and_is_not_ready() {
     cluster.stop(removed).await;
     cluster.ctl(&["--yes", "member", "remove", &removed.to_string()]).await.ok();
     cluster.node(removed).start();
-    let at = cluster.at(removed);
-    let why = format!("node {removed} was removed from this cluster at 20");
+    let at = cluster.addrs(removed);
+    let reason = format!("node {removed} was removed from this cluster at 20");
     soon("it is not ready", async || {
         let (code, reasons) = get(&at.http, "/readyz").await;
-        (code == 503 && reasons.contains(&why)).then_some(())
+        (code == 503 && reasons.contains(&reason)).then_some(())
     })
     .await;
-    let ask = async |words: &[&str]| ctl::run(std::slice::from_ref(&at.internal), words).await;
-    let status = ask(&["cluster", "status"]).await.ok().stdout;
-    assert!(status.contains(&why) && status.contains("member add"), "{status}");
-    let health = ask(&["cluster", "health"]).await.code_is(6).stdout;
-    assert!(health.contains(&why) && health.contains("2 of 2 reachable"), "{health}");
-    // It campaigns no more, so it does not warn of every rejected vote.
+    let run_ctl = async |words: &[&str]| ctl::run(std::slice::from_ref(&at.internal), words).await;
+    let status = run_ctl(&["cluster", "status"]).await.ok().stdout;
+    assert!(status.contains(&reason) && status.contains("member add"), "{status}");
+    let health = run_ctl(&["cluster", "health"]).await.assert_code(6).stdout;
+    assert!(health.contains(&reason) && health.contains("2 of 2 reachable"), "{health}");
+    // The removed member stops campaigning, so it does not log a warning for every rejected vote.
     soon("it runs for some seconds", async || {
-        let status = ask(&["-o", "json", "cluster", "status"]).await.json();
-        let own = status["nodes"].as_array()?.iter().find(|node| node["member"]["id"] == removed)?.clone();
-        assert_eq!(own["status"]["state"], "removed", "{status}");
-        (own["status"]["uptime_ms"].as_u64()? > 5000).then_some(())
+        let status = run_ctl(&["-o", "json", "cluster", "status"]).await.json();
+        let entry = status["nodes"].as_array()?.iter().find(|node| node["member"]["id"] == removed)?.clone();
+        assert_eq!(entry["status"]["state"], "removed", "{status}");
+        (entry["status"]["uptime_ms"].as_u64()? > 5000).then_some(())
     })
     .await;
     let log = cluster.log_of(removed);
-    assert_eq!(log.matches(&why).count(), 1, "{log}");
+    assert_eq!(log.matches(&reason).count(), 1, "{log}");
     assert!(log.matches("requesting pre-vote").count() < 12, "{log}");
 }

@@ -1,4 +1,4 @@
-//! Processes of Milvus whose names differ from Roost's.
+//! Tests that Roost reports Milvus nodes whose configured names, such as the bucket, differ from its own.
 
 use prost::Message;
 use roost::pb::common::{MessageId, WalName};
@@ -12,20 +12,21 @@ use crate::support::sim::Sim;
 use crate::support::{Cluster, ctl, program, soon};
 
 async fn mismatches(cluster: &Cluster, id: u64) -> Vec<String> {
-    let shown = ctl::run(&[cluster.at(id).internal], &["-o", "json", "problems"]).await.stdout;
-    let report: serde_json::Value = serde_json::from_str(&shown).unwrap_or_default();
-    let found = report["problems"].as_array().into_iter().flatten().filter(|one| one["kind"] == "name_mismatch");
-    found.map(|one| one["cause"].as_str().unwrap().to_owned()).collect()
+    let stdout = ctl::run(&[cluster.addrs(id).internal], &["-o", "json", "problems"]).await.stdout;
+    let report: serde_json::Value = serde_json::from_str(&stdout).unwrap_or_default();
+    let found =
+        report["problems"].as_array().into_iter().flatten().filter(|problem| problem["kind"] == "name_mismatch");
+    found.map(|problem| problem["cause"].as_str().unwrap().to_owned()).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_differing_name_of_a_registered_node_is_a_problem() {
     let cluster = Cluster::start_with(1, [enabled(), vec![("ROOST_STREAMING_WAL", "pulsar".into())]].concat()).await;
-    let at = cluster.at(1);
+    let at = cluster.addrs(1);
     let start = |(place, flags): (u64, &str)| {
         let line = format!("--register=etcd --endpoint={} --etcd-endpoint={} {flags}", at.internal, at.client);
         let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        Sim::start(&program("roost-sim"), cluster.home(), &cluster.at(place).client, &arguments).unwrap()
+        Sim::start(&program("roost-sim"), cluster.home(), &cluster.addrs(place).client, &arguments).unwrap()
     };
     let _nodes = [
         (5, "--nodes=1 --store-root=files --cluster-name=by-dev"),
@@ -51,18 +52,18 @@ async fn each_differing_name_of_a_registered_node_is_a_problem() {
         assert!(found.concat().contains(cause), "{cause}: {found:?}");
     }
 
-    // Another bucket hides no other fault of its node.
+    // A bucket mismatch must not mask other problems of the same node.
     let cause = found.iter().find(|cause| cause.contains("milvus-bucket")).unwrap();
     let id = cause.split(' ').find(|word| word.parse::<i64>().is_ok()).unwrap();
     cluster.ctl(&["node", "freeze", id]).await.ok();
-    cluster.shows_problem("worker_withdrawn").await;
+    cluster.wait_for_problem("worker_withdrawn").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_cannot_find_its_coordinator_is_a_problem_also_at_a_follower() {
     let mut cluster = Cluster::start_with(3, enabled()).await;
     let follower = cluster.followers().await[0];
-    let at = cluster.at(follower);
+    let at = cluster.addrs(follower);
     let etcd = EtcdClient::new(&at.client);
     let found = soon("two problems", async || {
         etcd.get_prefix("mine/meta/session/mixcoord").await.ok()?;

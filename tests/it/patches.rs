@@ -1,4 +1,4 @@
-//! Nodes of a patch release of Milvus that is newer than the tested ones.
+//! Tests nodes that run a newer Milvus patch release than Roost was tested with.
 
 use roost::pb::milvus::milvus_service_client::MilvusServiceClient;
 use roost::pb::milvus::{CreateResourceGroupRequest, GetVersionRequest};
@@ -11,7 +11,7 @@ use crate::support::{Cluster, program, soon};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newer_patch_is_named_and_brings_its_rules() {
     let cluster = Cluster::start_with(1, enabled()).await;
-    let at = cluster.at(1);
+    let at = cluster.addrs(1);
     let mut client = MilvusServiceClient::new(channel(&at.client));
     let group = CreateResourceGroupRequest { resource_group: "eu-west".into(), ..Default::default() };
     soon("a leader", async || (cluster.ctl(&["collection", "list"]).await.code == 0).then_some(())).await;
@@ -20,9 +20,9 @@ async fn a_newer_patch_is_named_and_brings_its_rules() {
     let flags = "--nodes=1 --query-nodes=1 --store-root=files --milvus-version=3.0.8";
     let line = format!("--register=etcd --endpoint={} --etcd-endpoint={} {flags}", at.internal, at.client);
     let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
-    let _nodes = Sim::start(&program("roost-sim"), cluster.home(), &cluster.at(5).client, &arguments).unwrap();
-    let named = "2 of 2 nodes are healthy; version 3.0.8 is newer than 3.0.0";
-    soon(named, async || cluster.ctl(&["health"]).await.stdout.contains(named).then_some(())).await;
+    let _nodes = Sim::start(&program("roost-sim"), cluster.home(), &cluster.addrs(5).client, &arguments).unwrap();
+    let expected = "2 of 2 nodes are healthy; version 3.0.8 is newer than 3.0.0";
+    soon(expected, async || cluster.ctl(&["health"]).await.stdout.contains(expected).then_some(())).await;
 
     assert_eq!(client.get_version(GetVersionRequest {}).await.unwrap().into_inner().version, "3.0.8");
     assert_eq!(client.create_resource_group(group).await.unwrap().into_inner().code, 0);
@@ -33,9 +33,9 @@ async fn a_newer_patch_is_named_and_brings_its_rules() {
         std::fs::write(&file, schema.to_string()).unwrap();
         cluster.ctl(&["collection", "create", "books", "--schema", file.to_str().unwrap()]).await
     };
-    create("Like").await.refused(1, "Like is keyword");
+    create("Like").await.fails_with(1, "Like is keyword");
     cluster.ctl(&["config", "set", "proxy.mustUsePartitionKey=true"]).await.ok();
-    create("id").await.refused(1, "partition key must be set");
+    create("id").await.fails_with(1, "partition key must be set");
     cluster.ctl(&["config", "unset", "proxy.mustUsePartitionKey"]).await.ok();
     create("id").await.ok();
     // The WAL has its message by now.

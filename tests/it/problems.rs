@@ -1,4 +1,4 @@
-//! Each kind of problem is caused for real by some test, and each alert has a kind.
+//! Checks that some test triggers each kind of problem, and that each alert maps to a problem kind.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use roost::pb::migration::BeginImportRequest;
 use roost::pb::migration::migration_client::MigrationClient;
 use roost_core::state::tables::REPLICATION;
-use roost_raft::apply::Position;
+use roost_raft::apply::AppliedPosition;
 use roost_raft::kv::{Batch, Space};
 use roost_raft::storage::engine::Engine;
 use roost_raft::storage::rocks::{RocksBudget, RocksEngine};
@@ -18,7 +18,7 @@ use crate::support::cluster::Cluster;
 use crate::support::ctl;
 use crate::support::wait::{eventually, soon};
 
-/// The kind that names the cause of each alert. A trend or a rate has none, because a node keeps no history.
+/// The problem kind behind each alert. Alerts on a trend or a rate have none, because a node keeps no history.
 const ALERTS: &[(&str, Option<&str>)] = &[
     ("RoostUnavailable", Some("no_quorum")),
     ("RoostOneLossFromOutage", Some("member_down")),
@@ -45,48 +45,48 @@ const ALERTS: &[(&str, Option<&str>)] = &[
     ("RoostNodesDiffer", Some("settings_differ")),
 ];
 
-fn checkout() -> PathBuf {
+fn repo_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
 fn kinds() -> BTreeSet<String> {
-    let source = fs::read_to_string(checkout().join("src/roostd/monitor/problems/kinds.rs")).unwrap();
+    let source = fs::read_to_string(repo_root().join("src/roostd/monitor/problems/kinds.rs")).unwrap();
     let declared = source.lines().skip_while(|line| *line != "kinds! {").take_while(|line| *line != "}");
     declared.filter_map(|line| Some(line.split('"').nth(1)?.to_owned())).collect()
 }
 
-fn text_below(path: &Path) -> String {
+fn read_recursively(path: &Path) -> String {
     match fs::read_dir(path) {
-        Ok(entries) => entries.map(|entry| text_below(&entry.unwrap().path())).collect(),
+        Ok(entries) => entries.map(|entry| read_recursively(&entry.unwrap().path())).collect(),
         Err(_) => fs::read_to_string(path).unwrap_or_default(),
     }
 }
 
 #[test]
 fn some_test_waits_for_each_kind() {
-    let places = ["tests/it", "tests/chaos/src", "tests/monitoring/expected_problems.py", "src/roostd/server/tests"];
-    let tests: String = places.iter().map(|place| text_below(&checkout().join(place))).collect();
+    let paths = ["tests/it", "tests/chaos/src", "tests/monitoring/expected_problems.py", "src/roostd/server/tests"];
+    let tests: String = paths.iter().map(|path| read_recursively(&repo_root().join(path))).collect();
     let waits = |line: &&str| ["_problem", "kind ==", "[\"kind\"] =="].iter().any(|call| line.contains(call));
     let waiting: String = tests.lines().filter(waits).collect();
-    let python = text_below(&checkout().join(places[2]));
+    let python = read_recursively(&repo_root().join(paths[2]));
     let is_caused = |kind: &String| [&waiting, &python].iter().any(|text| text.contains(&format!("\"{kind}\"")));
-    let left: Vec<String> = kinds().into_iter().filter(|kind| !is_caused(kind)).collect();
-    assert_eq!(left, [""; 0]);
+    let untested: Vec<String> = kinds().into_iter().filter(|kind| !is_caused(kind)).collect();
+    assert_eq!(untested, [""; 0]);
 }
 
 #[test]
 fn each_alert_has_a_kind() {
-    let rules = fs::read_to_string(checkout().join("scripts/deploy/monitoring/alerts.yaml")).unwrap();
+    let rules = fs::read_to_string(repo_root().join("scripts/deploy/monitoring/alerts.yaml")).unwrap();
     let mut alerts: Vec<&str> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
-    // That one fires for the kinds without an alert of their own.
+    // RoostProblem is the catch-all alert for kinds that have no alert of their own.
     alerts.retain(|alert| *alert != "RoostProblem");
     assert_eq!(alerts, Vec::from_iter(ALERTS.iter().map(|(alert, _)| *alert)));
     assert!(ALERTS.iter().filter_map(|(_, kind)| *kind).all(|kind| kinds().contains(kind)));
 }
 
 async fn shows_problem_at(cluster: &Cluster, id: u64, kind: &str) {
-    let shown = async || ctl::run(&[cluster.at(id).internal], &["problems"]).await.stdout;
-    soon(kind, async || shown().await.contains(&format!("[{kind}]")).then_some(())).await;
+    let stdout = async || ctl::run(&[cluster.addrs(id).internal], &["problems"]).await.stdout;
+    soon(kind, async || stdout().await.contains(&format!("[{kind}]")).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -95,19 +95,19 @@ async fn the_troubles_of_members_are_problems() {
     for id in [1, 2, 3, 1, 2, 3, 1] {
         cluster.transfer_to(id).await;
     }
-    cluster.shows_problem("frequent_elections").await;
+    cluster.wait_for_problem("frequent_elections").await;
 
     cluster.node(2).settings.push(("ROOST_OBJECT_STORAGE_SECRET_ACCESS_KEY", "half a rotation".to_owned()));
     cluster.restart(2);
-    cluster.shows_problem("settings_differ").await;
-    let shown = cluster.ctl(&["config", "diff"]).await.ok().stdout;
-    assert!(shown.contains("object_storage.secret_access_key") && !shown.contains("rotation"), "{shown}");
+    cluster.wait_for_problem("settings_differ").await;
+    let stdout = cluster.ctl(&["config", "diff"]).await.ok().stdout;
+    assert!(stdout.contains("object_storage.secret_access_key") && !stdout.contains("rotation"), "{stdout}");
 
     soon("the removal", async || (cluster.ctl(&["--yes", "member", "remove", "3"]).await.code == 0).then_some(()))
         .await;
     shows_problem_at(&cluster, 3, "member_removed").await;
 
-    cluster.start_stranger(4);
+    cluster.start_unlisted(4);
     shows_problem_at(&cluster, 4, "uninitialized").await;
 }
 
@@ -115,12 +115,12 @@ async fn the_troubles_of_members_are_problems() {
 async fn the_report_shows_what_has_happened_before_the_call() {
     let mut cluster = Cluster::start(3).await;
     let followers = cluster.followers().await;
-    let asked = [cluster.at(followers[0]).internal];
+    let endpoints = [cluster.addrs(followers[0]).internal];
     let report = async || {
-        let shown = ctl::run(&asked, &["-o", "json", "problems"]).await.stdout;
-        serde_json::from_str::<serde_json::Value>(&shown).unwrap()
+        let stdout = ctl::run(&endpoints, &["-o", "json", "problems"]).await.stdout;
+        serde_json::from_str::<serde_json::Value>(&stdout).unwrap()
     };
-    // A starved node may answer with older checks, but must then say so.
+    // An overloaded node may return stale check results, but must then mark them as stale.
     let is_new = |found: &serde_json::Value| found["age_ms"] == 0 && found["complete"] == true;
     let has = |found: &serde_json::Value, kind: &str| found["problems"].to_string().contains(kind);
     let first = soon("new checks", async || Some(report().await).filter(is_new)).await;
@@ -134,8 +134,8 @@ async fn the_report_shows_what_has_happened_before_the_call() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_that_ends_and_an_open_import_are_problems() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = |name: &str| folder.path().join(name).display().to_string();
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
     ctl::run(&[], &["cert", "create", "--dir", &path(""), "--days", "3", "node"]).await.ok();
     let settings = vec![
         ("ROOST_TLS_MODE", "allow".to_owned()),
@@ -144,13 +144,13 @@ async fn a_certificate_that_ends_and_an_open_import_are_problems() {
         ("ROOST_TLS_AUTHORITY", path("node/ca.crt")),
     ];
     let cluster = Cluster::start_with(1, settings).await;
-    cluster.shows_problem("certificate_ends").await;
+    cluster.wait_for_problem("certificate_ends").await;
 
     let begin =
         BeginImportRequest { digest: vec![1; 32], batches: 1, root_path: "by-dev".into(), ..Default::default() };
-    let mut migration = MigrationClient::new(channel(&cluster.at(1).internal));
+    let mut migration = MigrationClient::new(channel(&cluster.addrs(1).internal));
     soon("the import begins", async || migration.begin_import(begin.clone()).await.ok()).await;
-    cluster.shows_problem("migration_open").await;
+    cluster.wait_for_problem("migration_open").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -169,17 +169,18 @@ async fn an_election_that_has_not_begun_is_a_problem() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_without_backups_is_told_until_its_operator_declines() {
     let cluster = Cluster::start(1).await;
-    cluster.shows_problem("no_backups").await;
+    cluster.wait_for_problem("no_backups").await;
     assert!(!cluster.ctl(&["health"]).await.stdout.contains("backup"));
     cluster.ctl(&["config", "set", "backup.external=true"]).await.ok();
     soon("silence", async || (!cluster.ctl(&["problems"]).await.stdout.contains("no_backups")).then_some(())).await;
 }
 
-/// Gives a node a row that cannot be decoded, with a hash that fits it, as after a wrong execution.
-async fn execute_wrongly(cluster: &mut Cluster, id: u64) {
+/// Writes an undecodable row and a matching state hash on one node, as if it had applied an entry incorrectly.
+async fn corrupt_row(cluster: &mut Cluster, id: u64) {
     cluster.stop(id).await;
     let engine = RocksEngine::open(&cluster.node(id).data_dir().join("db"), RocksBudget::default()).unwrap();
-    let (key, mut position, mut batch) = (REPLICATION.key(&()), Position::read(&engine).unwrap(), Batch::default());
+    let (key, mut position, mut batch) =
+        (REPLICATION.key(&()), AppliedPosition::read(&engine).unwrap(), Batch::default());
     position.hash.add(Space::STATE, &key, b"\xff");
     batch.put(Space::STATE, key, *b"\xff");
     position.put(&mut batch).unwrap();
@@ -192,8 +193,8 @@ async fn execute_wrongly(cluster: &mut Cluster, id: u64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_row_that_a_check_cannot_read_is_a_problem() {
     let mut cluster = Cluster::start(1).await;
-    execute_wrongly(&mut cluster, 1).await;
-    cluster.shows_problem("check_failed").await;
+    corrupt_row(&mut cluster, 1).await;
+    cluster.wait_for_problem("check_failed").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -201,26 +202,26 @@ async fn a_row_that_a_check_cannot_read_is_a_problem() {
 async fn slowly_a_node_with_another_state_is_a_problem() {
     let mut cluster = Cluster::start(3).await;
     let odd = cluster.followers().await[0];
-    execute_wrongly(&mut cluster, odd).await;
-    eventually("the node stops", Duration::from_secs(180), async || cluster.node(odd).has_ended().then_some(())).await;
-    cluster.shows_problem("corrupt_state").await;
+    corrupt_row(&mut cluster, odd).await;
+    eventually("the node stops", Duration::from_secs(180), async || cluster.node(odd).has_exited().then_some(())).await;
+    cluster.wait_for_problem("corrupt_state").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_gets_no_entries_is_a_problem() {
     let mut cluster = Cluster::start(3).await;
     let (leader, deaf) = (cluster.leader().await, cluster.followers().await[0]);
-    let elsewhere = cluster.at(9).peer;
+    let elsewhere = cluster.addrs(9).peer;
     cluster.node(deaf).settings.push(("ROOST_LISTEN_PEER", elsewhere));
     cluster.restart(deaf);
-    // The check of a rolling restart must not pass in the first seconds either.
+    // The check that gates a rolling restart must fail even in the first seconds.
     soon("the node answers", async || {
-        (ctl::run(&[cluster.at(deaf).internal], &["cluster", "status"]).await.code == 0).then_some(())
+        (ctl::run(&[cluster.addrs(deaf).internal], &["cluster", "status"]).await.code == 0).then_some(())
     })
     .await;
     assert_ne!(cluster.ctl(&["cluster", "health"]).await.code, 0);
     shows_problem_at(&cluster, leader, "member_behind").await;
-    assert_eq!(crate::http::get(&cluster.at(deaf).http, "/readyz").await.0, 503);
+    assert_eq!(crate::http::get(&cluster.addrs(deaf).http, "/readyz").await.0, 503);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -229,8 +230,8 @@ async fn roostctl_waits_for_a_slow_node_as_long_as_it_is_told() {
     cluster.node(1).pause();
     let endpoints = cluster.endpoints();
     let waiting = tokio::spawn(async move { ctl::run(&endpoints, &["status", "--timeout", "60"]).await });
-    // This one begins later, and takes longer than roostctl waits before it tries another endpoint.
-    cluster.ctl(&["status", "--timeout", "3"]).await.refused(3, "no answer in time");
+    // This second command starts later, and lasts longer than roostctl waits before it tries another endpoint.
+    cluster.ctl(&["status", "--timeout", "3"]).await.fails_with(3, "no answer in time");
     cluster.node(1).resume();
     waiting.await.unwrap().ok();
 }
@@ -241,7 +242,7 @@ async fn a_description_does_not_steer_the_terminal() {
     let create = ["role", "create", "reader", "--description", "a\x1b[31mb\nFORGED"];
     soon("the role", async || (cluster.ctl(&create).await.code == 0).then_some(())).await;
     for command in [&["role", "list"][..], &["role", "describe", "reader"]] {
-        let shown = cluster.ctl(command).await.ok().stdout;
-        assert!(shown.contains(r"a\u001b[31mb\nFORGED"), "{shown}");
+        let stdout = cluster.ctl(command).await.ok().stdout;
+        assert!(stdout.contains(r"a\u001b[31mb\nFORGED"), "{stdout}");
     }
 }

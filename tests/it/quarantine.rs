@@ -1,4 +1,5 @@
-//! No channel is assigned before the old streaming nodes have ended, and Woodpecker's keys agree with its files.
+//! Tests the quarantine after a restore: no channel is assigned until the old streaming nodes have exited and
+//! Woodpecker's metadata matches its files.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +14,7 @@ use crate::support::sim::Sim;
 use crate::support::{Cluster, ctl, program, soon};
 
 const TTL_S: u64 = 2;
-/// Of a Woodpecker with another prefix.
+/// The log id counter of a Woodpecker with a different key prefix.
 const LOG_IDS: &str = "by-dev/wal/logidgen";
 const SEGMENTS: &str = "woodpecker/logs/a/segments/";
 const KEYS: [&str; 3] = [
@@ -29,26 +30,26 @@ async fn terms(sim: &Sim) -> Vec<i64> {
 }
 
 async fn start_streaming_nodes(cluster: &Cluster, ttl_s: u64) -> Sim {
-    let at = cluster.at(1);
+    let at = cluster.addrs(1);
     let endpoints = [format!("--endpoint={}", at.internal), format!("--etcd-endpoint={}", at.client)];
-    // Nodes of 2.6 get no channel once Woodpecker has keys below the root path.
+    // Milvus 2.6 nodes get no channel once Woodpecker has keys under the root path.
     let flags = ["--register=etcd".into(), format!("--ttl={ttl_s}"), "--milvus-version=3.0.0".into()];
     let arguments = [&flags[..], &endpoints].concat();
-    let sim = Sim::start(&program("roost-sim"), cluster.home(), &cluster.at(9).client, &arguments).unwrap();
+    let sim = Sim::start(&program("roost-sim"), cluster.home(), &cluster.addrs(9).client, &arguments).unwrap();
     soon("all channels are open", async || (terms(&sim).await.len() == 16).then_some(())).await;
     sim
 }
 
-/// Starts a node with a local store, in which Woodpecker has written the first segment of one log.
+/// Starts a node with a local store, in which Woodpecker has written the first segment of one WAL.
 async fn start_with_local_wal(store: &Path) -> (Cluster, EtcdClient) {
     let mut settings = enabled();
     settings.push(("ROOST_OBJECT_STORAGE_KIND", "local".to_owned()));
     settings.push(("ROOST_OBJECT_STORAGE_ROOT_PATH", store.display().to_string()));
     settings.push(("ROOST_OBJECT_STORAGE_GC_HEARTBEAT_MS", "100".to_owned()));
     let cluster = Cluster::start_with(1, settings).await;
-    let etcd = EtcdClient::new(&cluster.at(1).client);
-    etcd.serves().await;
-    // The log has the id 1, and its segment 0 is active.
+    let etcd = EtcdClient::new(&cluster.addrs(1).client);
+    etcd.wait_ready().await;
+    // The WAL has id 1, and its segment 0 is active.
     etcd.put("woodpecker/logs/a", [8, 1], 0).await.unwrap();
     etcd.put(&format!("{SEGMENTS}0"), "", 0).await.unwrap();
     write_segment(store, 0);
@@ -56,9 +57,9 @@ async fn start_with_local_wal(store: &Path) -> (Cluster, EtcdClient) {
 }
 
 fn write_segment(store: &Path, number: u32) {
-    let folder = store.join(format!("wp/files/wp/1/{number}"));
-    fs::create_dir_all(&folder).unwrap();
-    fs::write(folder.join("data.log"), "rows").unwrap();
+    let dir = store.join(format!("wp/files/wp/1/{number}"));
+    fs::create_dir_all(&dir).unwrap();
+    fs::write(dir.join("data.log"), "rows").unwrap();
 }
 
 async fn segments(etcd: &EtcdClient) -> Option<Vec<u32>> {
@@ -72,17 +73,17 @@ async fn is_assigned_after_restore(sim: &Sim) -> bool {
 
 async fn restore_in_place(cluster: &mut Cluster, file: &str) {
     cluster.kill_all();
-    let at = cluster.at(1);
+    let at = cluster.addrs(1);
     let member = format!("--member=id=1,peer={},client={},internal={}", at.peer, at.client, at.internal);
     let data_dir = format!("--data-dir={}", cluster.node(1).data_dir().display());
     ctl::run(&[], &["--yes", "snapshot", "restore", file, "--node-id=1", &member, &data_dir]).await.ok();
 }
 
 /// Returns a restored cluster that has not started yet, and the streaming nodes of the old one.
-async fn restored_beside_old_nodes(ttl_s: u64) -> (Cluster, Sim) {
+async fn restore_with_old_nodes(ttl_s: u64) -> (Cluster, Sim) {
     let mut cluster = Cluster::start_with(1, enabled()).await;
     let sim = start_streaming_nodes(&cluster, ttl_s).await;
-    let etcd = EtcdClient::new(&cluster.at(1).client);
+    let etcd = EtcdClient::new(&cluster.addrs(1).client);
     for key in KEYS {
         etcd.put(key, "of the backup", 0).await.unwrap();
     }
@@ -96,15 +97,15 @@ async fn restored_beside_old_nodes(ttl_s: u64) -> (Cluster, Sim) {
 /// The sessions outlast the test, so that a slow machine cannot miss the quarantine.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_quarantine_is_a_problem() {
-    let (mut cluster, _sim) = restored_beside_old_nodes(60).await;
+    let (mut cluster, _sim) = restore_with_old_nodes(60).await;
     cluster.start_all();
-    cluster.shows_problem("restore_unfinished").await;
+    cluster.wait_for_problem("restore_unfinished").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_streaming_nodes_have_ended_before_their_keys_change_or_a_channel_is_assigned() {
-    let (mut cluster, sim) = restored_beside_old_nodes(TTL_S).await;
-    let etcd = EtcdClient::new(&cluster.at(1).client);
+    let (mut cluster, sim) = restore_with_old_nodes(TTL_S).await;
+    let etcd = EtcdClient::new(&cluster.addrs(1).client);
     let started = Instant::now();
     let may_have_ended = || started.elapsed().as_secs() >= 2 * TTL_S;
     cluster.start_all();
@@ -145,7 +146,7 @@ async fn restore_with_local_wal(has_files: bool) {
     if !has_files {
         let is_told = async || cluster.ctl(&["problems"]).await.stdout.contains("backup skip-wal").then_some(());
         soon("the loss is named", is_told).await;
-        cluster.ctl(&["backup", "skip-wal"]).await.refused(5, "no file of Woodpecker");
+        cluster.ctl(&["backup", "skip-wal"]).await.fails_with(5, "no file of Woodpecker");
         assert!(!is_assigned_after_restore(&sim).await);
         assert_eq!(segments(&etcd).await, Some(vec![0]));
         cluster.ctl(&["--yes", "backup", "skip-wal"]).await.ok();
@@ -156,7 +157,7 @@ async fn restore_with_local_wal(has_files: bool) {
         true => assert_eq!(found, [0, 1, 2]),
         false => assert!(matches!(found[..], [0, skipped] if skipped >= 4096), "{found:?}"),
     }
-    cluster.ctl(&["--yes", "backup", "skip-wal"]).await.refused(1, "no part of the WAL");
+    cluster.ctl(&["--yes", "backup", "skip-wal"]).await.fails_with(1, "no part of the WAL");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -172,8 +173,8 @@ async fn an_undone_export_finds_the_segments_that_milvus_has_written() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn woodpecker_numbers_the_logs_of_a_new_cluster_behind_those_of_an_earlier_one() {
     let cluster = Cluster::start_with(1, enabled()).await;
-    let mut etcd = EtcdClient::new(&cluster.at(1).client);
-    etcd.serves().await;
+    let mut etcd = EtcdClient::new(&cluster.addrs(1).client);
+    etcd.wait_ready().await;
     let put = |name| {
         let put = PutRequest { key: format!("by-dev/wal/{name}").into(), value: b"0".into(), ..Default::default() };
         RequestOp { request: Some(Request::RequestPut(put)) }

@@ -1,20 +1,20 @@
-//! A cluster that has lost two of its three disks continues from the third.
+//! Tests that a cluster that has lost two of its three disks can be recovered from the third.
 
 use std::fs;
 
 use crate::disk::SmallDisk;
 use crate::support::config::Settings;
 use crate::support::writers::Writers;
-use crate::support::{Cluster, Ran, ctl, soon};
+use crate::support::{Cluster, CmdOutput, ctl, soon};
 
-async fn recover(arguments: &[&str]) -> Ran {
+async fn recover(arguments: &[&str]) -> CmdOutput {
     // The command works offline, so it needs no endpoint.
     ctl::run(&[], &[&["-o", "json", "cluster", "recover"], arguments].concat()).await
 }
 
 async fn add_voter(cluster: &mut Cluster, id: u64, through: u64) {
-    cluster.start_stranger(id);
-    let (at, id, endpoints) = (cluster.at(id), id.to_string(), [cluster.at(through).internal]);
+    cluster.start_unlisted(id);
+    let (at, id, endpoints) = (cluster.addrs(id), id.to_string(), [cluster.addrs(through).internal]);
     let addresses = ["--peer", &at.peer, "--client", &at.client, "--internal", &at.internal];
     ctl::run(&endpoints, &[&["--yes", "member", "add", &id], &addresses[..]].concat()).await.ok();
     let promote = ["--yes", "member", "promote", &id];
@@ -29,9 +29,9 @@ async fn a_survivor_keeps_its_whole_log_and_grows_to_three_again() {
     cluster.ready().await;
     let (dir, config) = (cluster.node(1).data_dir(), cluster.node(1).home.join("roost.yaml"));
     let (dir, config) = (dir.to_str().unwrap(), config.to_str().unwrap());
-    recover(&["--yes", "--data-dir", dir]).await.refused(1, "in use by a running node");
+    recover(&["--yes", "--data-dir", dir]).await.fails_with(1, "in use by a running node");
 
-    // With node 3 gone, every acknowledged write is in the log of node 1.
+    // With node 3 gone, every acknowledged write is in the Raft log of node 1.
     cluster.node(3).kill();
     cluster.ready().await;
     let writers = Writers::start(&cluster, &[1, 2], 2);
@@ -75,7 +75,7 @@ async fn a_directory_without_a_node_is_left_alone() {
     let home = tempfile::tempdir().unwrap();
     let missing = home.path().join("missing");
     for dir in [home.path(), &missing] {
-        recover(&["--yes", "--data-dir", dir.to_str().unwrap()]).await.refused(1, "contains no data of a node");
+        recover(&["--yes", "--data-dir", dir.to_str().unwrap()]).await.fails_with(1, "contains no data of a node");
     }
     assert_eq!(fs::read_dir(home.path()).unwrap().count(), 0);
 }

@@ -14,14 +14,14 @@ use crate::support::config::SECRET;
 use crate::support::{Cluster, hostile, soon};
 
 const SECRET_KEY: &str = "roost-secret";
-/// Starting and detecting the error takes less time, even on a busy machine.
-const ENDS: Duration = Duration::from_secs(30);
+/// Long enough for a node to start, detect the error and exit, even on a busy machine.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Asserts that the node exits by itself with an error, and logs `expected`.
 #[track_caller]
 fn assert_stops(cluster: &mut Cluster, id: u64, code: i32, expected: &str) {
     let node = cluster.node(id);
-    let status = node.ended(ENDS);
+    let status = node.wait_exit(EXIT_TIMEOUT);
     assert_eq!(status.code(), Some(code), "{status}");
     let log = node.log();
     assert!(log.contains(expected), "expected `{expected}` in:\n{log}");
@@ -30,10 +30,10 @@ fn assert_stops(cluster: &mut Cluster, id: u64, code: i32, expected: &str) {
 
 async fn assert_healthy(cluster: &mut Cluster) {
     cluster.ready().await;
-    let id = cluster.answering()[0];
+    let id = cluster.live_nodes()[0];
     let name = format!("still_{}", rand::random::<u32>());
     cluster.client(id).create(&name).await.unwrap();
-    for id in cluster.answering() {
+    for id in cluster.live_nodes() {
         assert!(cluster.client(id).describe(&name).await.is_ok());
     }
     assert!(!cluster.ids().iter().any(|id| cluster.log_of(*id).contains("panicked")));
@@ -84,20 +84,20 @@ async fn a_wiped_disk_under_a_known_id_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_another_secret_gets_no_vote_and_no_data() {
     let mut cluster = Cluster::start(3).await;
-    let stranger = cluster.followers().await[0];
-    cluster.node(stranger).kill();
-    cluster.node(stranger).settings = vec![("ROOST_CLUSTER_SECRET", "not the one of the others".to_owned())];
-    cluster.node(stranger).start();
+    let outsider = cluster.followers().await[0];
+    cluster.node(outsider).kill();
+    cluster.node(outsider).settings = vec![("ROOST_CLUSTER_SECRET", "not the one of the others".to_owned())];
+    cluster.node(outsider).start();
     let expected = "secret";
     soon("the log reports the wrong secret", async || {
-        cluster.log_of(stranger).to_lowercase().contains(expected).then_some(())
+        cluster.log_of(outsider).to_lowercase().contains(expected).then_some(())
     })
     .await;
-    assert!(cluster.client(stranger).names().await.is_err(), "the node must not serve");
-    cluster.node(stranger).kill();
+    assert!(cluster.client(outsider).names().await.is_err(), "the node must not serve");
+    cluster.node(outsider).kill();
     assert_healthy(&mut cluster).await;
-    cluster.node(stranger).settings.clear();
-    cluster.node(stranger).start();
+    cluster.node(outsider).settings.clear();
+    cluster.node(outsider).start();
     assert_healthy(&mut cluster).await;
     cluster.hash().await;
 }
@@ -121,7 +121,7 @@ async fn a_bad_configuration_is_refused_by_name() {
         let node = cluster.node(1);
         fs::write(node.home.join("log"), "").unwrap();
         node.start();
-        let status = node.ended(ENDS);
+        let status = node.wait_exit(EXIT_TIMEOUT);
         assert_eq!(status.code(), Some(2), "{text}");
         assert!(node.log().contains(expected), "expected `{expected}`: {}", node.log());
         assert!(!node.data_dir().exists(), "the configuration is checked before any file is created");
@@ -129,7 +129,7 @@ async fn a_bad_configuration_is_refused_by_name() {
     fs::write(&file, &good).unwrap();
     cluster.node(1).settings = vec![("ROOST_RAFT_HEARTBEAT", "100".to_owned())];
     cluster.node(1).start();
-    assert_eq!(cluster.node(1).ended(ENDS).code(), Some(2));
+    assert_eq!(cluster.node(1).wait_exit(EXIT_TIMEOUT).code(), Some(2));
     assert!(cluster.log_of(1).contains("ROOST_RAFT_HEARTBEAT"));
 }
 
@@ -138,7 +138,7 @@ async fn invalid_bytes_do_no_harm() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     for id in cluster.ids() {
-        let at = cluster.at(id);
+        let at = cluster.addrs(id);
         for address in [at.client, at.internal, at.peer, at.http] {
             hostile::attack(&address).await;
         }
@@ -154,7 +154,7 @@ async fn a_message_of_100_mib_is_refused_clearly() {
     let mut cluster = Cluster::start(3).await;
     let proof = secret_proof(SECRET);
     for id in cluster.ids() {
-        let at = cluster.at(id);
+        let at = cluster.addrs(id);
         for (address, what) in [(at.client, "client"), (at.peer, "peer")] {
             let mut client = MilvusServiceClient::new(channel(&address));
             let message = CreateCollectionRequest { schema: vec![7; 100 << 20], ..new_collection("big").into_inner() };
@@ -174,14 +174,14 @@ async fn a_message_of_100_mib_is_refused_clearly() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_peer_listener_rejects_unauthenticated_calls() {
     let mut cluster = Cluster::start(3).await;
-    for shown in [None, Some("wrong".to_owned()), Some(secret_proof("another secret of 16 bytes"))] {
-        let mut client = MilvusServiceClient::new(channel(&cluster.at(1).peer));
+    for credential in [None, Some("wrong".to_owned()), Some(secret_proof("another secret of 16 bytes"))] {
+        let mut client = MilvusServiceClient::new(channel(&cluster.addrs(1).peer));
         let mut request = new_collection("smuggled");
-        if let Some(shown) = &shown {
-            request.metadata_mut().insert(SECRET_KEY, shown.parse().unwrap());
+        if let Some(credential) = &credential {
+            request.metadata_mut().insert(SECRET_KEY, credential.parse().unwrap());
         }
         let status = client.create_collection(request).await.unwrap_err();
-        assert_eq!(status.code(), Code::Unauthenticated, "{shown:?}: {status:?}");
+        assert_eq!(status.code(), Code::Unauthenticated, "{credential:?}: {status:?}");
     }
     assert!(cluster.client(2).describe("smuggled").await.is_err());
     assert_healthy(&mut cluster).await;

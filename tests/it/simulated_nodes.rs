@@ -9,7 +9,7 @@ use roost::pb::sim::{Knobs, Metrics, Node, Power};
 use serde_json::Value;
 
 use crate::support::client::channel;
-use crate::support::etcd::{enabled, within};
+use crate::support::etcd::{enabled, timed};
 use crate::support::sim::Sim;
 use crate::support::{Cluster, program, soon};
 
@@ -28,9 +28,9 @@ async fn start(ttl_s: u32) -> (Cluster, Sim) {
         ["--nodes=1", "--query-nodes=2", "--data-nodes=2", "--register=both"].map(Into::into).into();
     arguments.push(format!("--ttl={ttl_s}"));
     arguments.extend(cluster.endpoints().iter().map(|endpoint| format!("--endpoint={endpoint}")));
-    arguments.extend(cluster.ids().iter().map(|id| format!("--etcd-endpoint={}", cluster.at(*id).client)));
+    arguments.extend(cluster.ids().iter().map(|id| format!("--etcd-endpoint={}", cluster.addrs(*id).client)));
     let program = &program("roost-sim");
-    let sim = Sim::start(program, cluster.home(), &cluster.at(9).client, &arguments).unwrap();
+    let sim = Sim::start(program, cluster.home(), &cluster.addrs(9).client, &arguments).unwrap();
     (cluster, sim)
 }
 
@@ -43,17 +43,17 @@ fn row(list: &Value, id: i64) -> Option<&Value> {
     list.as_array()?.iter().find(|row| row["id"] == id)
 }
 
-async fn listed(cluster: &Cluster) -> Option<Value> {
-    let ran = cluster.ctl(&["-o", "json", "node", "list"]).await;
-    Some(serde_json::from_str::<Value>(&ran.stdout).ok()?["nodes"].clone())
+async fn list_nodes(cluster: &Cluster) -> Option<Value> {
+    let output = cluster.ctl(&["-o", "json", "node", "list"]).await;
+    Some(serde_json::from_str::<Value>(&output.stdout).ok()?["nodes"].clone())
 }
 
 /// Waits until the cluster lists all nodes with their roles. Returns their server ids by number.
-async fn registered(cluster: &Cluster, sim: &Sim) -> Vec<i64> {
+async fn wait_registered(cluster: &Cluster, sim: &Sim) -> Vec<i64> {
     soon("all nodes are registered", async || {
-        let (known, nodes) = (listed(cluster).await?, sim.nodes().await.ok()?);
+        let (listing, nodes) = (list_nodes(cluster).await?, sim.nodes().await.ok()?);
         let same = |node: &Node| {
-            row(&known, node.server_id)
+            row(&listing, node.server_id)
                 .is_some_and(|row| row["role"] == node.role.as_str() && row["address"] == node.address.as_str())
         };
         (nodes.len() == 5 && nodes.iter().all(same)).then(|| nodes.iter().map(|node| node.server_id).collect())
@@ -65,7 +65,7 @@ async fn quotas(cluster: &Cluster) -> Option<Value> {
     serde_json::from_str(&cluster.ctl(&["-o", "json", "quota", "describe"]).await.stdout).ok()
 }
 
-/// Returns the fraction of a collection's rate that the quotas leave.
+/// Returns the factor by which the quotas scale a collection's rate limit.
 async fn factor(cluster: &Cluster, collection_id: i64) -> Option<f64> {
     let described = quotas(cluster).await?;
     let line = described["factors"].as_array()?.iter().find(|line| line["collection_id"] == collection_id);
@@ -75,46 +75,48 @@ async fn factor(cluster: &Cluster, collection_id: i64) -> Option<f64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_every_role_report_their_state_and_affect_the_quotas() {
     let (cluster, sim) = start(20).await;
-    let ids = registered(&cluster, &sim).await;
+    let ids = wait_registered(&cluster, &sim).await;
     for (number, id) in (1..).zip(&ids) {
         let Node { address, role, .. } = node(&sim, number).await;
         let request = GetComponentStatesRequest {};
         let states = if DATA.contains(&number) {
-            within(DataNodeClient::new(channel(&address)).get_component_states(request)).await
+            timed(DataNodeClient::new(channel(&address)).get_component_states(request)).await
         } else {
-            within(QueryNodeClient::new(channel(&address)).get_component_states(request)).await
+            timed(QueryNodeClient::new(channel(&address)).get_component_states(request)).await
         };
         let state = states.unwrap().state.unwrap();
         assert_eq!((state.node_id, state.role.as_str(), state.state_code()), (*id, role.as_str(), StateCode::Healthy));
     }
     // The load is part of Roost's own keep-alives. Milvus' registration has no field for it.
-    sim.turn(QUERY[1], Knobs { load_percent: 40, ..Knobs::default() }).await.unwrap();
-    let of = |number: u32| ids[number as usize - 1];
-    soon("the load is listed", async || (row(&listed(&cluster).await?, of(QUERY[1]))?["load"] == 0.4).then_some(()))
-        .await;
+    sim.set_knobs(QUERY[1], Knobs { load_percent: 40, ..Knobs::default() }).await.unwrap();
+    let server_id = |number: u32| ids[number as usize - 1];
+    soon("the load is listed", async || {
+        (row(&list_nodes(&cluster).await?, server_id(QUERY[1]))?["load"] == 0.4).then_some(())
+    })
+    .await;
 
     cluster.client(1).create("full").await.unwrap();
     let id = cluster.client(1).describe("full").await.unwrap().collection_id;
     let uses = |memory_percent| Metrics { memory_percent, collections: vec![id], ..Metrics::default() };
     for number in [STREAMING, QUERY[0], DATA[1]] {
-        sim.report(number, uses(90)).await.unwrap();
+        sim.set_metrics(number, uses(90)).await.unwrap();
         let half = |left: f64| (left - 0.5).abs() < 0.01;
         soon("half of the rate is left", async || factor(&cluster, id).await.filter(|left| half(*left))).await;
-        sim.report(number, uses(99)).await.unwrap();
+        sim.set_metrics(number, uses(99)).await.unwrap();
         soon("no rate is left", async || factor(&cluster, id).await.filter(|left| *left == 0.0)).await;
         let described = quotas(&cluster).await.unwrap();
-        let ratio = row(&described["loads"], of(number)).unwrap()["memory_ratio"].as_f64().unwrap();
+        let ratio = row(&described["loads"], server_id(number)).unwrap()["memory_ratio"].as_f64().unwrap();
         assert!((ratio - 0.99).abs() < 1e-6, "{described}");
-        sim.report(number, Metrics::default()).await.unwrap();
+        sim.set_metrics(number, Metrics::default()).await.unwrap();
         soon("the full rate is left", async || factor(&cluster, id).await.filter(|left| *left == 1.0)).await;
     }
     // The last report of a node stays valid for a while.
-    sim.report(DATA[0], uses(99)).await.unwrap();
+    sim.set_metrics(DATA[0], uses(99)).await.unwrap();
     soon("no rate is left", async || factor(&cluster, id).await.filter(|left| *left == 0.0)).await;
-    sim.report(DATA[0], Metrics { error: "out of order".into(), ..uses(99) }).await.unwrap();
+    sim.set_metrics(DATA[0], Metrics { error: "out of order".into(), ..uses(99) }).await.unwrap();
     soon("the error is shown", async || {
         let described = quotas(&cluster).await?;
-        row(&described["loads"], of(DATA[0]))?["error"].as_str()?.contains("out of order").then_some(())
+        row(&described["loads"], server_id(DATA[0]))?["error"].as_str()?.contains("out of order").then_some(())
     })
     .await;
     soon("the node limits no collection", async || factor(&cluster, id).await.filter(|left| *left == 1.0)).await;
@@ -123,10 +125,13 @@ async fn nodes_of_every_role_report_their_state_and_affect_the_quotas() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_every_role_leave_crash_and_return_with_new_ids() {
     let (cluster, sim) = start(2).await;
-    let ids = registered(&cluster, &sim).await;
-    let of = |number: u32| ids[number as usize - 1];
+    let ids = wait_registered(&cluster, &sim).await;
+    let server_id = |number: u32| ids[number as usize - 1];
     let gone = async |number: u32| {
-        soon("the node is removed", async || row(&listed(&cluster).await?, of(number)).is_none().then_some(())).await;
+        soon("the node is removed", async || {
+            row(&list_nodes(&cluster).await?, server_id(number)).is_none().then_some(())
+        })
+        .await;
     };
     // No other node can take over the channels, so the node stays visible while it drains.
     let channels = async || (node(&sim, STREAMING).await.channels.len() == 16).then_some(());
@@ -134,7 +139,7 @@ async fn nodes_of_every_role_leave_crash_and_return_with_new_ids() {
     let (left, ()) = tokio::join!(
         sim.power(STREAMING, Power::Stopped),
         soon("the node is draining", async || {
-            (row(&listed(&cluster).await?, of(STREAMING))?["draining"] == true).then_some(())
+            (row(&list_nodes(&cluster).await?, server_id(STREAMING))?["draining"] == true).then_some(())
         })
     );
     left.unwrap();
@@ -147,7 +152,10 @@ async fn nodes_of_every_role_leave_crash_and_return_with_new_ids() {
     }
     for number in [DATA[1], QUERY[0], QUERY[1]] {
         gone(number).await;
-        assert!(number == DATA[1] || node(&sim, number).await.server_id == of(number), "a paused node keeps its id");
+        assert!(
+            number == DATA[1] || node(&sim, number).await.server_id == server_id(number),
+            "a paused node keeps its id"
+        );
     }
     for number in 1..=5 {
         sim.power(number, Power::Running).await.unwrap();
@@ -158,28 +166,28 @@ async fn nodes_of_every_role_leave_crash_and_return_with_new_ids() {
         nodes.iter().all(|node| node.server_id > *newest).then_some(())
     })
     .await;
-    registered(&cluster, &sim).await;
-    assert_eq!(sim.early_deaths().await.unwrap(), [""; 0]);
+    wait_registered(&cluster, &sim).await;
+    assert_eq!(sim.violations().await.unwrap(), [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_of_an_unsupported_version_is_named_and_gets_no_channel() {
     let cluster = Cluster::start_with(1, enabled()).await;
-    let run = |place: u64, version: &str| {
+    let run = |index: u64, version: &str| {
         let arguments = [
             "--nodes=1".to_owned(),
             format!("--milvus-version={version}"),
             format!("--endpoint={}", cluster.endpoints()[0]),
         ];
-        Sim::start(&program("roost-sim"), cluster.home(), &cluster.at(place).client, &arguments).unwrap()
+        Sim::start(&program("roost-sim"), cluster.home(), &cluster.addrs(index).client, &arguments).unwrap()
     };
     let newer = run(8, "3.1.0");
     soon("the log names the node", async || cluster.log_of(1).contains("unsupported version 3.1.0").then_some(()))
         .await;
     assert!(cluster.ctl(&["node", "list"]).await.ok().stdout.contains("unsupported version"));
-    let health = cluster.ctl(&["health"]).await.code_is(6).stdout;
+    let health = cluster.ctl(&["health"]).await.assert_code(6).stdout;
     assert!(health.contains("unsupported version 3.1.0, Roost serves 2.6.14 to 3.0.x; it gets no work"), "{health}");
-    cluster.shows_problem("worker_version").await;
+    cluster.wait_for_problem("worker_version").await;
     assert_eq!(node(&newer, 1).await.channels, []);
 
     let oldest = run(9, "2.6.14");

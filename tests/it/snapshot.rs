@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::support::client::channel;
 use crate::support::config::Settings;
-use crate::support::{Cluster, Ran, ctl, soon};
+use crate::support::{Cluster, CmdOutput, ctl, soon};
 
 /// Saves the state of the cluster to a file in its directory.
 async fn save(cluster: &Cluster) -> (PathBuf, Value) {
@@ -29,10 +29,10 @@ async fn is_up_to_date(cluster: &Cluster) -> Option<()> {
 }
 
 /// Restores the data directory of node `id` of `cluster`, whose voters are nodes 1 to 3.
-async fn restore(cluster: &mut Cluster, id: u64, file: &Path) -> Ran {
+async fn restore(cluster: &mut Cluster, id: u64, file: &Path) -> CmdOutput {
     let members: Vec<String> = (1..=3)
         .map(|id| {
-            let at = cluster.at(id);
+            let at = cluster.addrs(id);
             format!("id={id},peer={},client={},internal={}", at.peer, at.client, at.internal)
         })
         .collect();
@@ -56,7 +56,7 @@ async fn a_backup_becomes_a_new_cluster() {
     let checked = ctl::run(&[], &["-o", "json", "snapshot", "status", file.to_str().unwrap()]).await.json();
     assert_eq!((&checked["index"], &checked["state_hash"]), (&saved["index"], &saved["state_hash"]));
     old.client(1).create("after_the_backup").await.unwrap();
-    let kept = old.client(1).describe("kept_7").await.unwrap();
+    let original = old.client(1).describe("kept_7").await.unwrap();
     let last_id = old.client(2).ids(1000).await.unwrap() + 999;
     let last_timestamp = old.client(3).timestamp().await.unwrap();
     old.kill_all();
@@ -69,7 +69,7 @@ async fn a_backup_becomes_a_new_cluster() {
     }
     new.start_all();
     new.ready().await;
-    // Ids begin at the time from this version on. The backup may be from the moment before it.
+    // Ids start from the current time only as of this apply version, and the backup may slightly predate it.
     soon("the newest apply version is in force", async || is_up_to_date(&new).await).await;
     new.hash().await;
     for id in 1..=3 {
@@ -77,7 +77,7 @@ async fn a_backup_becomes_a_new_cluster() {
         let found = new.client(id).describe("kept_7").await.unwrap();
         assert_eq!(
             (found.collection_id, &found.virtual_channel_names),
-            (kept.collection_id, &kept.virtual_channel_names)
+            (original.collection_id, &original.virtual_channel_names)
         );
         assert!(new.client(id).timestamp().await.unwrap() > last_timestamp);
         assert!(new.client(id).ids(1).await.unwrap() > last_id, "no id of the old cluster is reused");
@@ -91,10 +91,10 @@ async fn a_backup_becomes_a_new_cluster() {
     new.hash().await;
 }
 
-/// Saves a node that has just missed some writes. Returns the index of its backup, and that of those writes.
-async fn save_behind(cluster: &mut Cluster, behind: u64, round: usize) -> (u64, u64) {
+/// Backs up a node that has just missed some writes. Returns the Raft log indexes of the backup and of those writes.
+async fn save_lagging(cluster: &mut Cluster, behind: u64, round: usize) -> (u64, u64) {
     let other = behind % 3 + 1;
-    let [mut admin, mut ahead] = [behind, other].map(|id| AdminClient::new(channel(&cluster.at(id).internal)));
+    let [mut admin, mut ahead] = [behind, other].map(|id| AdminClient::new(channel(&cluster.addrs(id).internal)));
     admin.status(StatusRequest {}).await.unwrap();
     cluster.node(behind).pause();
     for number in 0..30 {
@@ -116,7 +116,7 @@ async fn a_follower_catches_up_before_a_backup_unless_it_is_alone() {
     // On an overloaded machine the follower may run out of time, which it must log. That round is repeated.
     let mut late = 0;
     let (index, applied) = loop {
-        let indexes = save_behind(&mut cluster, follower, late).await;
+        let indexes = save_lagging(&mut cluster, follower, late).await;
         if warnings(&mut cluster) == late {
             break indexes;
         }
@@ -198,8 +198,8 @@ async fn a_damaged_backup_is_refused_and_changes_nothing() {
             "{what}: {status:?}"
         );
         for id in [1, 2] {
-            let refused = restore(&mut new, id, &bad).await;
-            assert!(refused.code == 1 && refused.stderr.contains("bad.roost"), "{what}: {refused:?}");
+            let output = restore(&mut new, id, &bad).await;
+            assert!(output.code == 1 && output.stderr.contains("bad.roost"), "{what}: {output:?}");
         }
         assert!(!new.node(1).data_dir().exists(), "{what}");
         assert_eq!(fs::read_to_string(occupied.join("keep")).unwrap(), "me", "{what}");
@@ -214,9 +214,9 @@ async fn files_and_directories_in_use_are_not_overwritten() {
     cluster.client(1).create("one").await.unwrap();
     let (file, _) = save(&cluster).await;
     let before = fs::read(&file).unwrap();
-    cluster.ctl(&["snapshot", "save", file.to_str().unwrap()]).await.refused(1, "exists");
+    cluster.ctl(&["snapshot", "save", file.to_str().unwrap()]).await.fails_with(1, "exists");
     assert_eq!(fs::read(&file).unwrap(), before);
     cluster.ctl(&["snapshot", "save", "--force", file.to_str().unwrap()]).await.ok();
-    restore(&mut cluster, 1, &file).await.refused(1, "in use");
+    restore(&mut cluster, 1, &file).await.fails_with(1, "in use");
     assert_eq!(cluster.client(1).names().await.unwrap(), ["one"]);
 }

@@ -13,12 +13,13 @@ const TARGET: &str = "x86_64-unknown-linux-gnu";
 #[test]
 fn the_scripts_set_the_definitions_of_the_crate() {
     let (script, features) = build_script();
-    let of_crate = definitions(&script, &features);
-    assert!(of_crate.contains("OS_LINUX"), "the build script was not understood: {of_crate:?}");
+    let crate_defines = definitions(&script, &features);
+    assert!(crate_defines.contains("OS_LINUX"), "the build script was not understood: {crate_defines:?}");
     let list = "source scripts/lib/rocksdb.sh && ROOST_PROFILE=release rocksdb_flags crate lz4";
     let flags = output(Command::new("bash").args(["-c", list]));
-    let of_scripts: BTreeSet<_> = flags.lines().filter_map(|flag| flag.strip_prefix("-D")).map(str::to_owned).collect();
-    assert_eq!(of_scripts, of_crate, "scripts/lib/rocksdb.sh (left) must follow the crate (right)");
+    let script_defines: BTreeSet<_> =
+        flags.lines().filter_map(|flag| flag.strip_prefix("-D")).map(str::to_owned).collect();
+    assert_eq!(script_defines, crate_defines, "scripts/lib/rocksdb.sh (left) must follow the crate (right)");
 }
 
 /// Runs a program in the checkout.
@@ -61,14 +62,14 @@ fn definitions(script: &str, features: &[Value]) -> BTreeSet<String> {
     found
 }
 
-/// Evaluates the head of a block. The branches of an `else if` are taken to exclude each other.
+/// Evaluates the condition of a block. The branches of an `else if` are assumed to be mutually exclusive.
 fn is_entered(head: &str, features: &[Value]) -> bool {
     let head = head.replace("#[cfg(", "if cfg!(").replace(")] if ", ") && ");
     let condition = head.trim_start_matches("else ").trim_start_matches("if ");
-    condition.split(" && ").all(|term| holds(term, features))
+    condition.split(" && ").all(|term| eval_term(term, features))
 }
 
-fn holds(term: &str, features: &[Value]) -> bool {
+fn eval_term(term: &str, features: &[Value]) -> bool {
     match term.split('"').collect::<Vec<_>>()[..] {
         ["cfg!(feature = ", name, ")"] => features.contains(&Value::from(name)),
         ["target.contains(", part, ")"] => TARGET.contains(part),

@@ -9,7 +9,7 @@ use roost::state::PCHANNELS;
 use roost_sim::invariant;
 
 use crate::support::sim::Sim;
-use crate::support::streaming::{Assignment, Discovery, NotAppended, Owner, Producer};
+use crate::support::streaming::{AppendError, Assignment, Discovery, Owner, Producer};
 use crate::support::{Cluster, program, soon};
 
 /// The balancer runs at short intervals, so that no test waits for minutes.
@@ -31,15 +31,15 @@ async fn start_with_sessions(count: u32, register: &str, ttl_s: u32) -> (Cluster
     let cluster = Cluster::start_with(3, settings()).await;
     let mut arguments = vec![format!("--nodes={count}"), format!("--ttl={ttl_s}"), format!("--register={register}")];
     arguments.extend(cluster.endpoints().iter().map(|endpoint| format!("--endpoint={endpoint}")));
-    arguments.extend(cluster.ids().iter().map(|id| format!("--etcd-endpoint={}", cluster.at(*id).client)));
+    arguments.extend(cluster.ids().iter().map(|id| format!("--etcd-endpoint={}", cluster.addrs(*id).client)));
     let program = &program("roost-sim");
-    let sim = Sim::start(program, cluster.home(), &cluster.at(9).client, &arguments).unwrap();
+    let sim = Sim::start(program, cluster.home(), &cluster.addrs(9).client, &arguments).unwrap();
     (cluster, sim)
 }
 
 /// Returns the owners of the channels, as reported by the running nodes. Returns `None` while two nodes have the same
 /// channel, because one of them has not noticed yet that it was declared dead.
-fn held(nodes: &[Node]) -> Option<BTreeMap<String, Owner>> {
+fn reported_owners(nodes: &[Node]) -> Option<BTreeMap<String, Owner>> {
     let mut held = BTreeMap::new();
     for node in nodes.iter().filter(|node| node.power() == Power::Running) {
         for info in &node.channels {
@@ -54,27 +54,27 @@ fn held(nodes: &[Node]) -> Option<BTreeMap<String, Owner>> {
 
 /// Waits until all Roost nodes return the same assignment, and it matches the channels of the running nodes. The
 /// channels must be evenly distributed.
-async fn settled(cluster: &mut Cluster, sim: &Sim) -> Assignment {
-    settled_where(cluster, sim, |_| true).await
+async fn wait_settled(cluster: &mut Cluster, sim: &Sim) -> Assignment {
+    wait_settled_where(cluster, sim, |_| true).await
 }
 
-/// Like [`settled`], and the assignment must also satisfy `suits`.
-async fn settled_where(cluster: &mut Cluster, sim: &Sim, suits: impl Fn(&Assignment) -> bool) -> Assignment {
-    let ids = cluster.answering();
+/// Like [`wait_settled`], and the assignment must also satisfy `predicate`.
+async fn wait_settled_where(cluster: &mut Cluster, sim: &Sim, predicate: impl Fn(&Assignment) -> bool) -> Assignment {
+    let ids = cluster.live_nodes();
     soon("the assignments match the nodes' channels", async || {
         let mut seen = Vec::new();
         for id in &ids {
-            seen.push(Discovery::once(&cluster.at(*id).internal).await.ok()?);
+            seen.push(Discovery::fetch(&cluster.addrs(*id).internal).await.ok()?);
         }
         let nodes = sim.nodes().await.ok()?;
         let running: Vec<&Node> = nodes.iter().filter(|node| node.power() == Power::Running).collect();
         let counts: Vec<usize> = running.iter().map(|node| node.channels.len()).collect();
-        let (least, most) = (counts.iter().min()?, counts.iter().max()?);
+        let (min, max) = (counts.iter().min()?, counts.iter().max()?);
         let first = seen.first()?.clone();
         let agree = seen.iter().all(|other| *other == first);
         let all = first.owners.len() == usize::from(PCHANNELS);
-        let even = most - least <= 1 && held(&nodes).as_ref() == Some(&first.owners);
-        (agree && all && even && suits(&first)).then_some(first)
+        let even = max - min <= 1 && reported_owners(&nodes).as_ref() == Some(&first.owners);
+        (agree && all && even && predicate(&first)).then_some(first)
     })
     .await
 }
@@ -88,7 +88,7 @@ async fn append_everywhere(assignment: &Assignment) {
 }
 
 /// Asserts that each channel has the same owner as before, or a new owner with a greater term.
-fn assert_grew(before: &Assignment, after: &Assignment) {
+fn assert_terms_advanced(before: &Assignment, after: &Assignment) {
     for (name, owner) in &after.owners {
         let old = &before.owners[name];
         assert!(owner.term > old.term || owner == old, "{name}: {owner:?} after {old:?}");
@@ -104,17 +104,17 @@ async fn assert_invariants(sim: &Sim) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_channels_of_a_crashed_node_move_and_return() {
     let (mut cluster, sim) = start(3, "session").await;
-    let before = settled(&mut cluster, &sim).await;
+    let before = wait_settled(&mut cluster, &sim).await;
     append_everywhere(&before).await;
     let crashed = sim.nodes().await.unwrap()[0].server_id;
     sim.power(1, Power::Crashed).await.unwrap();
-    let without = settled(&mut cluster, &sim).await;
+    let without = wait_settled(&mut cluster, &sim).await;
     assert!(without.version > before.version, "{:?} after {:?}", without.version, before.version);
     assert!(without.owners.values().all(|owner| owner.server_id != crashed));
-    assert_grew(&before, &without);
+    assert_terms_advanced(&before, &without);
     append_everywhere(&without).await;
     sim.power(1, Power::Running).await.unwrap();
-    let again = settled(&mut cluster, &sim).await;
+    let again = wait_settled(&mut cluster, &sim).await;
     append_everywhere(&again).await;
     let back = sim.nodes().await.unwrap()[0].clone();
     assert!(back.server_id > crashed && !back.channels.is_empty(), "the node has a new id: {back:?}");
@@ -124,10 +124,10 @@ async fn the_channels_of_a_crashed_node_move_and_return() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_register_through_etcd_get_channels_and_may_leave() {
     let (mut cluster, sim) = start(2, "etcd").await;
-    let before = settled(&mut cluster, &sim).await;
+    let before = wait_settled(&mut cluster, &sim).await;
     append_everywhere(&before).await;
     sim.power(2, Power::Stopped).await.unwrap();
-    let after = settled(&mut cluster, &sim).await;
+    let after = wait_settled(&mut cluster, &sim).await;
     append_everywhere(&after).await;
     assert_eq!(after.owners.len(), before.owners.len());
     assert_invariants(&sim).await;
@@ -136,20 +136,20 @@ async fn nodes_that_register_through_etcd_get_channels_and_may_leave() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_owner_appends_nothing_when_it_resumes() {
     let (mut cluster, sim) = start(2, "session").await;
-    let before = settled(&mut cluster, &sim).await;
+    let before = wait_settled(&mut cluster, &sim).await;
     let paused = sim.nodes().await.unwrap()[0].clone();
     let name = &paused.channels[0].name;
     let mut late = Producer::open(name, &before.owners[name]).await.unwrap();
     late.append(b"in time").await.unwrap();
     sim.power(1, Power::Paused).await.unwrap();
-    let without = settled(&mut cluster, &sim).await;
+    let without = wait_settled(&mut cluster, &sim).await;
     append_everywhere(&without).await;
     let lost = late.append(b"late").await.unwrap_err();
-    assert!(matches!(lost, NotAppended::Lost(_)), "the paused node does not answer: {lost:?}");
+    assert!(matches!(lost, AppendError::Lost(_)), "the paused node does not answer: {lost:?}");
     sim.power(1, Power::Running).await.unwrap();
-    let refused = late.append(b"later").await.unwrap_err();
-    assert!(matches!(refused, NotAppended::Refused(StreamingCode::ChannelFenced)), "{refused:?}");
-    let again = settled(&mut cluster, &sim).await;
+    let error = late.append(b"later").await.unwrap_err();
+    assert!(matches!(error, AppendError::Refused(StreamingCode::ChannelFenced)), "{error:?}");
+    let again = wait_settled(&mut cluster, &sim).await;
     append_everywhere(&again).await;
     let back = sim.nodes().await.unwrap()[0].server_id;
     assert!(back > paused.server_id, "the node registered again after it was declared dead: {back}");
@@ -159,11 +159,11 @@ async fn a_paused_owner_appends_nothing_when_it_resumes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failures_of_a_leader_and_several_nodes_leave_no_channel_unserved() {
     let (mut cluster, sim) = start(4, "session").await;
-    settled(&mut cluster, &sim).await;
+    wait_settled(&mut cluster, &sim).await;
     for round in 0..2 {
         // One node rejects channels, one is cut off from the coordinator, one crashes, and the leader is killed.
-        sim.turn(2, Knobs { reject: StreamingCode::Inner.into(), ..Knobs::default() }).await.unwrap();
-        sim.turn(3, Knobs { isolated: true, ..Knobs::default() }).await.unwrap();
+        sim.set_knobs(2, Knobs { reject: StreamingCode::Inner.into(), ..Knobs::default() }).await.unwrap();
+        sim.set_knobs(3, Knobs { isolated: true, ..Knobs::default() }).await.unwrap();
         sim.power(1, Power::Crashed).await.unwrap();
         let leader = cluster.leader().await;
         cluster.node(leader).kill();
@@ -182,10 +182,10 @@ async fn failures_of_a_leader_and_several_nodes_leave_no_channel_unserved() {
         .await;
         cluster.node(leader).start();
         cluster.ready().await;
-        sim.turn(2, Knobs::default()).await.unwrap();
-        sim.turn(3, Knobs::default()).await.unwrap();
+        sim.set_knobs(2, Knobs::default()).await.unwrap();
+        sim.set_knobs(3, Knobs::default()).await.unwrap();
         sim.power(1, Power::Running).await.unwrap();
-        let healed = settled(&mut cluster, &sim).await;
+        let healed = wait_settled(&mut cluster, &sim).await;
         append_everywhere(&healed).await;
         assert_invariants(&sim).await;
         println!("round {round}: {} channels moved, version {:?}", lost.len(), healed.version);
@@ -197,9 +197,9 @@ async fn failures_of_a_leader_and_several_nodes_leave_no_channel_unserved() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_discovery_stream_survives_the_death_of_nodes_and_leaders() {
     let (mut cluster, sim) = start(3, "session").await;
-    let first = settled(&mut cluster, &sim).await;
+    let first = wait_settled(&mut cluster, &sim).await;
     let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
-    let mut discovery = Discovery::open(&cluster.at(follower).internal).await.unwrap();
+    let mut discovery = Discovery::open(&cluster.addrs(follower).internal).await.unwrap();
     let mut last = (0, 0);
     let mut receives = async |wanted: &Assignment| {
         loop {
@@ -214,14 +214,14 @@ async fn a_discovery_stream_survives_the_death_of_nodes_and_leaders() {
     receives(&first).await;
     cluster.node(leader).kill();
     sim.power(1, Power::Crashed).await.unwrap();
-    let second = settled(&mut cluster, &sim).await;
-    assert_grew(&first, &second);
+    let second = wait_settled(&mut cluster, &sim).await;
+    assert_terms_advanced(&first, &second);
     receives(&second).await;
     sim.power(1, Power::Running).await.unwrap();
     cluster.node(leader).start();
     cluster.ready().await;
-    let third = settled(&mut cluster, &sim).await;
-    assert_grew(&second, &third);
+    let third = wait_settled(&mut cluster, &sim).await;
+    assert_terms_advanced(&second, &third);
     receives(&third).await;
     assert_invariants(&sim).await;
 }
@@ -229,39 +229,39 @@ async fn a_discovery_stream_survives_the_death_of_nodes_and_leaders() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_moves_a_channel_and_its_history_records_the_move() {
     let (mut cluster, sim) = start(3, "session").await;
-    let before = settled(&mut cluster, &sim).await;
+    let before = wait_settled(&mut cluster, &sim).await;
     let (name, owner) = before.owners.iter().next().map(|(name, owner)| (name.clone(), owner.clone())).unwrap();
     let target = before.owners.values().map(|other| other.server_id).find(|other| *other != owner.server_id).unwrap();
     let node = target.to_string();
     cluster.ctl(&["--timeout", "60s", "channel", "move", &name, "--node", &node]).await.ok();
-    let moved = settled_where(&mut cluster, &sim, |seen| seen.owners[&name].server_id == target).await;
-    assert_grew(&before, &moved);
+    let moved = wait_settled_where(&mut cluster, &sim, |seen| seen.owners[&name].server_id == target).await;
+    assert_terms_advanced(&before, &moved);
     let history = cluster.ctl(&["-o", "json", "channel", "history", &name]).await.json();
     let last = history["terms"].as_array().unwrap().last().unwrap().clone();
     assert_eq!((last["node"].as_i64(), last["term"].as_i64()), (Some(target), Some(moved.owners[&name].term)));
     let plan = cluster.ctl(&["-o", "json", "channel", "plan", "--explain"]).await.json();
     assert_eq!((plan["policy"].as_str(), plan["nodes"].as_array().unwrap().len()), (Some("vchannelFair"), 3));
     assert!(cluster.ctl(&["channel", "describe", &name]).await.ok().stdout.contains(&node));
-    cluster.ctl(&["channel", "describe", "nonsense"]).await.refused(1, "there is no pchannel nonsense");
+    cluster.ctl(&["channel", "describe", "nonsense"]).await.fails_with(1, "there is no pchannel nonsense");
     assert!(cluster.ctl(&["channel", "balance", "--no-wait"]).await.ok().stdout.contains("looks at all"));
     assert_invariants(&sim).await;
 }
 
 /// The isolated owner still serves its clients, but receives nothing from the coordinator. After a timeout it loses its
-/// session, another node gets the channel, and the log rejects appends by the old owner.
+/// session, another node gets the channel, and the WAL rejects appends by the old owner.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_owner_that_does_not_release_its_channel_is_fenced() {
     let (mut cluster, sim) = start_with_sessions(2, "session", 30).await;
-    let before = settled(&mut cluster, &sim).await;
+    let before = wait_settled(&mut cluster, &sim).await;
     let isolated = sim.nodes().await.unwrap()[0].clone();
     let name = &isolated.channels[0].name;
     let mut late = Producer::open(name, &before.owners[name]).await.unwrap();
     late.append(b"in time").await.unwrap();
-    sim.turn(1, Knobs { isolated: true, ..Knobs::default() }).await.unwrap();
+    sim.set_knobs(1, Knobs { isolated: true, ..Knobs::default() }).await.unwrap();
     let other = before.owners.values().find(|owner| owner.server_id != isolated.server_id).unwrap();
     cluster.ctl(&["channel", "move", name, "--node", &other.server_id.to_string(), "--no-wait"]).await.ok();
     let taken = soon("the other node has the channel", async || {
-        let seen = Discovery::once(&cluster.at(cluster.ids()[0]).internal).await.ok()?;
+        let seen = Discovery::fetch(&cluster.addrs(cluster.ids()[0]).internal).await.ok()?;
         seen.owners.get(name).filter(|owner| owner.server_id == other.server_id).cloned()
     })
     .await;
@@ -272,10 +272,10 @@ async fn an_owner_that_does_not_release_its_channel_is_fenced() {
     let registered = cluster.ctl(&["-o", "json", "node", "list"]).await.json();
     assert_eq!(registered["nodes"].as_array().unwrap().len(), 1, "{registered}");
     Producer::open(name, &taken).await.unwrap().append(b"new").await.unwrap();
-    let refused = late.append(b"late").await.unwrap_err();
-    assert!(matches!(refused, NotAppended::Refused(StreamingCode::ChannelFenced)), "{refused:?}");
-    sim.turn(1, Knobs::default()).await.unwrap();
-    let healed = settled(&mut cluster, &sim).await;
+    let error = late.append(b"late").await.unwrap_err();
+    assert!(matches!(error, AppendError::Refused(StreamingCode::ChannelFenced)), "{error:?}");
+    sim.set_knobs(1, Knobs::default()).await.unwrap();
+    let healed = wait_settled(&mut cluster, &sim).await;
     append_everywhere(&healed).await;
     assert_invariants(&sim).await;
 }

@@ -1,4 +1,4 @@
-//! The control flow of `scripts/test`, with stand-ins for its parts.
+//! Tests the control flow of `scripts/test`, with stubs in place of its parts.
 
 use std::fs;
 use std::process::Command;
@@ -17,16 +17,16 @@ struct ScriptRun {
 }
 
 impl ScriptRun {
-    /// Starts the script as a background job of a shell. Each part succeeds, unless `functions` defines it anew.
-    fn with(functions: &str, arguments: &[&str]) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        std::os::unix::fs::symlink(root().join("scripts/lib"), folder.path().join("lib")).unwrap();
+    /// Starts the script as a background job of a shell. Each part succeeds unless `functions` redefines it.
+    fn start(functions: &str, arguments: &[&str]) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink(root().join("scripts/lib"), dir.path().join("lib")).unwrap();
         let names = [FIRST_TIER, SECOND_TIER, "setup_tools setup_rocksdb"].into_iter().flat_map(str::split_whitespace);
-        let stand_ins: String = names.map(|name| format!("\n{name}() {{ echo ran {name}; }}")).collect();
+        let stubs: String = names.map(|name| format!("\n{name}() {{ echo ran {name}; }}")).collect();
         let text = fs::read_to_string(root().join("scripts/test")).unwrap();
         let (before, after) = text.split_once(AFTER_FUNCTIONS).unwrap();
-        let script = folder.path().join("test");
-        fs::write(&script, format!("{before}{stand_ins}\n{functions}\n{after}")).unwrap();
+        let script = dir.path().join("test");
+        fs::write(&script, format!("{before}{stubs}\n{functions}\n{after}")).unwrap();
         let mut shell = Command::new("bash");
         shell.args(["-c", r#"bash "$@" 2>&1 & wait "$!""#, "shell"]).arg(script).args(arguments);
         let output = shell.env_remove("BUILD_AS_TESTED").output().unwrap();
@@ -45,7 +45,7 @@ impl ScriptRun {
 
 #[test]
 fn a_background_job_passes_and_its_parts_can_be_interrupted() {
-    let run = ScriptRun::with("rust() { if sh -c 'kill -INT $$'; then false; fi; } 2>/dev/null", &[]);
+    let run = ScriptRun::start("rust() { if sh -c 'kill -INT $$'; then false; fi; } 2>/dev/null", &[]);
     assert_eq!(run.code, Some(0), "{}", run.printed);
     assert_eq!(run.parts("passed").join(" "), FIRST_TIER, "{}", run.printed);
 }
@@ -55,7 +55,7 @@ fn a_part_ends_at_its_first_failure_and_all_others_run() {
     for (parts, arguments) in [(FIRST_TIER, &[][..]), (SECOND_TIER, &["--system"])] {
         for failing in parts.split(' ') {
             let run =
-                ScriptRun::with(&format!("{failing}() {{ echo ran {failing}; false; echo went on; }}"), arguments);
+                ScriptRun::start(&format!("{failing}() {{ echo ran {failing}; false; echo went on; }}"), arguments);
             assert_eq!(run.code, Some(1), "{}", run.printed);
             assert_eq!(run.parts("FAILED"), [failing]);
             assert!(parts.split(' ').all(|part| run.printed.contains(&format!("ran {part}\n"))), "{}", run.printed);
@@ -66,7 +66,7 @@ fn a_part_ends_at_its_first_failure_and_all_others_run() {
 
 #[test]
 fn named_parts_run_after_a_failure_too() {
-    let run = ScriptRun::with("lint() { die no; }", &["lint", "clients"]);
+    let run = ScriptRun::start("lint() { die no; }", &["lint", "clients"]);
     assert_eq!(run.code, Some(1), "{}", run.printed);
     assert_eq!(run.parts("FAILED"), ["lint"]);
     assert_eq!(run.parts("passed"), ["clients", "documentation", "released_clusters", "system_clients"]);
@@ -74,7 +74,7 @@ fn named_parts_run_after_a_failure_too() {
 
 #[test]
 fn an_interrupt_starts_no_further_part() {
-    let run = ScriptRun::with("lint() { kill -INT $$; false; }", &["lint", "chaos"]);
+    let run = ScriptRun::start("lint() { kill -INT $$; false; }", &["lint", "chaos"]);
     assert_eq!(run.code, Some(130), "{}", run.printed);
     assert_eq!(run.parts("DID NOT END"), ["lint"]);
     assert!(!run.printed.contains("ran chaos"), "{}", run.printed);

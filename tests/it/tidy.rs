@@ -1,5 +1,5 @@
-//! Source rules that the compiler does not check. Each rule fails with the places and the reason. A wrong rule is
-//! changed here, together with its reason, instead of being worked around.
+//! Source rules that the compiler does not check. A failing rule prints the offending locations and its reason. If a
+//! rule is wrong, change it and its reason here instead of working around it.
 
 mod layers;
 
@@ -11,8 +11,8 @@ const LINE_WIDTH_MAX: usize = 120;
 const FILE_LINES_MAX: usize = 400;
 /// The library crates in `src/`, in the order of their layers.
 const CRATES: [&str; 6] = ["state_machine", "core", "streamingcoord", "datacoord", "querycoord", "rootcoord"];
-/// Split in two, because this file would otherwise break its own rule.
-const UNFINISHED: [&str; 5] = [
+/// Each marker is split in two, because this file would otherwise break its own rule.
+const UNFINISHED_MARKERS: [&str; 5] = [
     concat!("TO", "DO"),
     concat!("FIX", "ME"),
     concat!("XX", "X"),
@@ -41,15 +41,15 @@ impl Source {
         self.lines().take_while(move |(number, _)| *number < end)
     }
 
-    /// Returns the names in the code before the unit tests.
+    /// Returns the identifiers in the code before the unit tests.
     fn names(&self) -> BTreeSet<String> {
         self.lines_before_tests().flat_map(|(_, line)| names(line)).collect()
     }
 
     /// Returns the crate of a file below `src/`.
-    fn owner(&self) -> Option<&'static str> {
-        let folder = self.path.strip_prefix("src/")?.split('/').next()?;
-        Some(CRATES.into_iter().chain(["ctl"]).find(|name| *name == folder).unwrap_or("roostd"))
+    fn crate_name(&self) -> Option<&'static str> {
+        let dir = self.path.strip_prefix("src/")?.split('/').next()?;
+        Some(CRATES.into_iter().chain(["ctl"]).find(|name| *name == dir).unwrap_or("roostd"))
     }
 
     fn is_test(&self) -> bool {
@@ -65,13 +65,13 @@ impl Source {
     }
 }
 
-fn checkout() -> PathBuf {
+fn repo_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
 }
 
 /// Returns all Rust files of the repository. Generated code is in OUT_DIR and is not included.
 fn sources() -> Vec<Source> {
-    let root = &checkout();
+    let root = &repo_root();
     let mut files = Vec::new();
     for start in ["src", "raft", "tests"] {
         collect(&root.join(start), &mut files);
@@ -98,23 +98,23 @@ fn collect(path: &Path, files: &mut Vec<PathBuf>) {
 
 /// Returns a line without comments and the contents of string literals. Raw and multi-line strings are not supported.
 fn code(line: &str) -> String {
-    let mut kept = String::new();
+    let mut stripped = String::new();
     let mut rest = line.chars().peekable();
     let mut in_string = false;
     while let Some(c) = rest.next() {
         match c {
             '\\' if in_string => _ = rest.next(),
             // The quote in a character literal does not open a string.
-            '"' if in_string || !kept.ends_with('\'') => in_string = !in_string,
+            '"' if in_string || !stripped.ends_with('\'') => in_string = !in_string,
             '/' if !in_string && rest.peek() == Some(&'/') => break,
-            _ if !in_string => kept.push(c),
+            _ if !in_string => stripped.push(c),
             _ => {}
         }
     }
-    kept
+    stripped
 }
 
-/// Returns the names in the code of a line.
+/// Returns the identifiers in a line of code.
 fn names(line: &str) -> Vec<String> {
     let code = code(line);
     let parts = code.split(|c: char| !c.is_alphanumeric() && c != '_');
@@ -126,16 +126,16 @@ fn assert_none(found: Vec<String>, reason: &str) {
     assert!(found.is_empty(), "{reason}:\n  {}", found.join("\n  "));
 }
 
-/// Returns every place in the given lines for which `wrong` returns a problem.
+/// Returns the location of every line for which `check` reports a problem.
 fn search<'a>(
     sources: &'a [Source],
     of: impl Fn(&Source) -> bool,
-    wrong: impl Fn(&'a Source, usize, &'a str) -> Option<String>,
+    check: impl Fn(&'a Source, usize, &'a str) -> Option<String>,
 ) -> Vec<String> {
     let mut found = Vec::new();
     for source in sources.iter().filter(|source| of(source)) {
         for (number, line) in source.lines_before_tests() {
-            if let Some(what) = wrong(source, number, line) {
+            if let Some(what) = check(source, number, line) {
                 found.push(format!("{}:{number}: {what}", source.path));
             }
         }
@@ -184,9 +184,10 @@ fn clippy_limits_the_length_of_functions_in_every_crate() {
 #[test]
 fn files_begin_with_their_purpose() {
     let sources = sources();
-    let silent = sources.iter().filter(|source| !source.path.starts_with("tests/") && !source.text.starts_with("//!"));
+    let headerless =
+        sources.iter().filter(|source| !source.path.starts_with("tests/") && !source.text.starts_with("//!"));
     assert_none(
-        silent.map(|source| source.path.clone()).collect(),
+        headerless.map(|source| source.path.clone()).collect(),
         "a file begins with 2-6 lines of `//!` about its purpose",
     );
 }
@@ -196,7 +197,7 @@ fn nothing_is_unfinished() {
     let mut found = Vec::new();
     for source in sources() {
         for (number, line) in source.lines() {
-            if let Some(mark) = UNFINISHED.iter().find(|mark| line.contains(**mark)) {
+            if let Some(mark) = UNFINISHED_MARKERS.iter().find(|mark| line.contains(**mark)) {
                 found.push(format!("{}:{number}: {mark}", source.path));
             }
         }
@@ -224,8 +225,8 @@ fn only_one_crate_uses_openraft_and_rocksdb() {
     let sources = sources();
     let outside = |source: &Source| !source.path.starts_with("raft/") && source.path != "tests/it/tidy.rs";
     let found = search(&sources, outside, |_, _, line| {
-        let named = ["openraft", "rocksdb"].into_iter().find(|name| code(line).contains(name))?;
-        Some(named.to_owned())
+        let dependency = ["openraft", "rocksdb"].into_iter().find(|name| code(line).contains(name))?;
+        Some(dependency.to_owned())
     });
     assert_none(found, "only raft/ may use openraft and rocksdb; other code uses its host and its key-value trait");
 }
@@ -246,7 +247,7 @@ fn every_file_is_compiled() {
         ["src/roostd/build.rs", "src/state_machine/build.rs", "raft/build.rs", "tests/fake_milvus/build.rs"];
     let mut reached = BTreeSet::from(build_scripts.map(str::to_owned));
     let is_root = |path: &str| {
-        path.strip_suffix("lib.rs").is_some_and(|folder| checkout().join(folder).join("Cargo.toml").exists())
+        path.strip_suffix("lib.rs").is_some_and(|dir| repo_root().join(dir).join("Cargo.toml").exists())
             || matches!(path, "src/roostd/lib.rs" | "src/ctl/main.rs" | "raft/src/lib.rs" | "tests/it/main.rs")
             || path.starts_with("src/roostd/examples/")
             || path.starts_with("src/roostd/bin/")
@@ -268,14 +269,15 @@ fn every_file_is_compiled() {
 /// Returns the possible paths of the modules declared in a file.
 fn children(source: &Source, is_root: bool) -> Vec<String> {
     let (dir, file) = source.path.rsplit_once('/').unwrap_or(("", &source.path));
-    let own = if is_root || file == "mod.rs" { dir.to_owned() } else { source.path.trim_end_matches(".rs").to_owned() };
+    let module_dir =
+        if is_root || file == "mod.rs" { dir.to_owned() } else { source.path.trim_end_matches(".rs").to_owned() };
     let mut paths = Vec::new();
     let mut explicit = None;
     for (_, line) in source.lines() {
         if let Some(path) = line.trim().strip_prefix("#[path = \"").and_then(|rest| rest.strip_suffix("\"]")) {
             explicit = Some(format!("{dir}/{path}"));
         } else if let Some(name) = declared_module(line).filter(|_| line.trim_end().ends_with(';')) {
-            let usual = [format!("{own}/{name}.rs"), format!("{own}/{name}/mod.rs")];
+            let usual = [format!("{module_dir}/{name}.rs"), format!("{module_dir}/{name}/mod.rs")];
             paths.extend(explicit.take().map_or(usual.to_vec(), |path| vec![path]));
         }
     }

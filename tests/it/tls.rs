@@ -1,4 +1,4 @@
-//! TLS with real processes, and with the TLS of other programs: Go's in etcdctl, and OpenSSL in curl.
+//! Tests TLS between real processes, and against other implementations: Go's in etcdctl, and OpenSSL in curl.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -10,9 +10,9 @@ use crate::http::get;
 use crate::support::config::Settings;
 use crate::support::sim::Sim;
 use crate::support::writers::Writers;
-use crate::support::{Cluster, Etcdctl, Ran, ctl, etcd, program, soon};
+use crate::support::{Cluster, CmdOutput, Etcdctl, ctl, etcd, program, soon};
 
-/// The folder of `roostctl cert create`, with one certificate for all nodes, and one for the client `app`.
+/// The output directory of `roostctl cert create`, with one certificate for all nodes and one for the client `app`.
 pub struct Certificates(TempDir);
 
 impl Certificates {
@@ -22,7 +22,7 @@ impl Certificates {
         certificates
     }
 
-    async fn issue(&self, arguments: &[&str]) -> Ran {
+    async fn issue(&self, arguments: &[&str]) -> CmdOutput {
         ctl::run(&[], &[&["cert", "create", "--dir", &self.path("")], arguments].concat()).await
     }
 
@@ -45,17 +45,17 @@ impl Certificates {
     }
 }
 
-async fn curl(arguments: &[&str]) -> Ran {
+async fn curl(arguments: &[&str]) -> CmdOutput {
     let common = ["--silent", "--show-error", "--noproxy", "*", "--max-time", "30"];
-    Ran::new(Command::new("curl").args(common).args(arguments).output().await.unwrap())
+    CmdOutput::new(Command::new("curl").args(common).args(arguments).output().await.unwrap())
 }
 
-async fn reloaded(cluster: &Cluster, times: usize) {
+async fn wait_for_reloads(cluster: &Cluster, times: usize) {
     let has_reloaded = |id| cluster.log_of(id).matches(" reloaded file=").count() == times;
     soon("all nodes take the file", async || cluster.ids().into_iter().all(has_reloaded).then_some(())).await;
 }
 
-/// Restarts a node while clients write through the next one, which must refuse nothing.
+/// Restarts a node while clients write through the next node. No write may fail.
 async fn restart_under_load(cluster: &mut Cluster, id: u64, settings: Settings) {
     let through = [id % 3 + 1];
     let writers = Writers::start(cluster, &through, 1);
@@ -65,7 +65,7 @@ async fn restart_under_load(cluster: &mut Cluster, id: u64, settings: Settings) 
     cluster.ready().await;
     let before = writers.count();
     soon("writes go on", async || (writers.count() > before).then_some(())).await;
-    assert_eq!(writers.refusals(&through), [""; 0]);
+    assert_eq!(writers.errors(&through), [""; 0]);
     writers.finish().await;
 }
 
@@ -82,21 +82,21 @@ async fn a_running_cluster_moves_to_tls_and_to_another_authority() {
     }
     let held = cluster.client(1);
     held.names().await.unwrap();
-    let metrics = get(&cluster.at(1).http, "/metrics").await.1;
+    let metrics = get(&cluster.addrs(1).http, "/metrics").await.1;
     let has_none = |listener| metrics.contains(&format!("roost_tls_plain_connections{{listener=\"{listener}\"}} 0"));
     assert!(has_none("peer") && !has_none("client"), "{metrics}");
 
     fs::write(new.path("both.crt"), old.text("ca.crt") + &new.text("ca.crt")).unwrap();
     let install = |name, target| fs::rename(new.path(name), old.path(target)).unwrap();
     install("both.crt", "node/ca.crt");
-    reloaded(&cluster, 1).await;
+    wait_for_reloads(&cluster, 1).await;
     install("node/node.key", "node/node.key");
     install("node/node.crt", "node/node.crt");
-    reloaded(&cluster, 2).await;
+    wait_for_reloads(&cluster, 2).await;
     install("node/ca.crt", "node/ca.crt");
-    reloaded(&cluster, 3).await;
+    wait_for_reloads(&cluster, 3).await;
     restart_under_load(&mut cluster, 1, required).await;
-    cluster.ctl(&["--cacert", &old.path("ca.crt"), "cluster", "status"]).await.refused(3, "not signed by");
+    cluster.ctl(&["--cacert", &old.path("ca.crt"), "cluster", "status"]).await.fails_with(3, "not signed by");
     let health = ["--cacert", &new.path("ca.crt"), "-o", "json", "cluster", "health"];
     // An idle node keeps reporting one slow sync on the tests' shared disk.
     let is_slowness = |reason: &str| reason.contains("syncs its log in") || reason.contains("waits for a processor");
@@ -113,25 +113,24 @@ async fn every_listener_can_require_tls() {
     let verifying = vec![("ROOST_TLS_INTERNAL_VERIFY_CLIENTS", "true".to_owned())];
     let mut cluster = Cluster::prepare(1, [certificates.settings("require"), etcd::enabled(), verifying].concat());
     cluster.start_all();
-    let at = cluster.at(1);
-    let [authority, certificate, key] =
-        ["ca.crt", "app/client.crt", "app/client.key"].map(|name| certificates.path(name));
-    let ready = ["--cacert", &authority, &format!("https://{}/readyz", at.http)];
+    let at = cluster.addrs(1);
+    let [ca, certificate, key] = ["ca.crt", "app/client.crt", "app/client.key"].map(|name| certificates.path(name));
+    let ready = ["--cacert", &ca, &format!("https://{}/readyz", at.http)];
     soon("the node is ready", async || (curl(&ready).await.stdout == "OK").then_some(())).await;
     for address in [&at.client, &at.internal, &at.peer, &at.http] {
         assert_eq!(get(address, "/livez").await, (400, "This port requires TLS.\n".to_owned()));
     }
 
-    let status = ["cluster", "status", "--cacert", &authority, "--cert", &certificate, "--key", &key];
+    let status = ["cluster", "status", "--cacert", &ca, "--cert", &certificate, "--key", &key];
     let url = [format!("https://{}", at.internal)];
     ctl::run(&url, &status).await.ok();
-    ctl::run(&url, &status[..2]).await.refused(2, "https:// needs --cacert");
-    cluster.ctl(&status[..2]).await.refused(3, "needs --cacert");
-    cluster.ctl(&status[..4]).await.refused(3, "needs --cert and --key");
+    ctl::run(&url, &status[..2]).await.fails_with(2, "https:// needs --cacert");
+    cluster.ctl(&status[..2]).await.fails_with(3, "needs --cacert");
+    cluster.ctl(&status[..4]).await.fails_with(3, "needs --cert and --key");
 
     let etcdctl = Etcdctl { endpoints: vec![format!("https://{}", at.client)] };
-    assert_eq!(etcdctl.lines(&["--cacert", &authority, "put", "a", "b"]).await, ["OK"]);
-    let members = etcdctl.json(&["--cacert", &authority, "member", "list"]).await;
+    assert_eq!(etcdctl.lines(&["--cacert", &ca, "put", "a", "b"]).await, ["OK"]);
+    let members = etcdctl.json(&["--cacert", &ca, "member", "list"]).await;
     assert_eq!(members["members"][0]["clientURLs"][0], etcdctl.endpoints[0]);
 }
 
@@ -139,22 +138,22 @@ async fn every_listener_can_require_tls() {
 async fn rest_reaches_a_proxy_with_tls_by_both_versions_of_http() {
     let certificates = Certificates::create().await;
     let mut cluster = Cluster::prepare(1, [certificates.settings("prefer"), etcd::enabled()].concat());
-    let (at, of_sim) = (cluster.at(1), cluster.at(9));
-    cluster.node(1).settings.push(("ROOST_MILVUS_PROXY_ADDRESSES", of_sim.internal.clone()));
+    let (at, sim_addrs) = (cluster.addrs(1), cluster.addrs(9));
+    cluster.node(1).settings.push(("ROOST_MILVUS_PROXY_ADDRESSES", sim_addrs.internal.clone()));
     cluster.start_all();
     let flags = [
         "--nodes=0".to_owned(),
         "--proxies=1".to_owned(),
-        format!("--proxy-port={}", of_sim.internal.rsplit(':').next().unwrap()),
+        format!("--proxy-port={}", sim_addrs.internal.rsplit(':').next().unwrap()),
         format!("--endpoint={}", at.internal),
         format!("--etcd-endpoint={}", at.client),
         format!("--tls={}", certificates.path("milvus")),
     ];
-    let _sim = Sim::start(&program("roost-sim"), cluster.home(), &of_sim.client, &flags).unwrap();
-    let (authority, url) = (certificates.path("ca.crt"), format!("https://{}/v2/vectordb/entities/get", at.client));
+    let _sim = Sim::start(&program("roost-sim"), cluster.home(), &sim_addrs.client, &flags).unwrap();
+    let (ca, url) = (certificates.path("ca.crt"), format!("https://{}/v2/vectordb/entities/get", at.client));
     for version in ["--http1.1", "--http2"] {
-        let ask = async || curl(&["--cacert", &authority, version, "--data", "{}", &url]).await.stdout;
-        soon("the proxy answers", async || ask().await.contains("simulated proxy").then_some(())).await;
+        let fetch = async || curl(&["--cacert", &ca, version, "--data", "{}", &url]).await.stdout;
+        soon("the proxy answers", async || fetch().await.contains("simulated proxy").then_some(())).await;
     }
 }
 
@@ -170,13 +169,13 @@ async fn certificates_are_renewed_by_their_own_authority_only() {
     let renewed = files();
     assert!(renewed[..2] == before[..2] && renewed[2] != before[2]);
 
-    ours.issue(&["../node"]).await.refused(2, "not a host name");
-    ours.issue(&["node:23125"]).await.refused(2, "without a port");
-    ours.issue(&["node,a", "node,b"]).await.refused(2, "two certificates");
+    ours.issue(&["../node"]).await.fails_with(2, "not a host name");
+    ours.issue(&["node:23125"]).await.fails_with(2, "without a port");
+    ours.issue(&["node,a", "node,b"]).await.fails_with(2, "two certificates");
     fs::copy(other.path("ca.key"), ours.path("ca.key")).unwrap();
-    ours.issue(&["node"]).await.refused(1, "no valid authority");
+    ours.issue(&["node"]).await.fails_with(1, "no valid authority");
     assert_eq!(files(), renewed);
 
-    let made = other.issue(&["-o", "json", "--milvus", "node"]).await.json();
-    assert_eq!([0, 1].map(|at| &made["certificates"][at]["names"][0]), ["node", "milvus"]);
+    let issued = other.issue(&["-o", "json", "--milvus", "node"]).await.json();
+    assert_eq!([0, 1].map(|at| &issued["certificates"][at]["names"][0]), ["node", "milvus"]);
 }

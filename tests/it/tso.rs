@@ -1,5 +1,5 @@
-//! Timestamps and ids while the leader is killed, paused for longer than its lease, and moved. Both must always be
-//! unique, and timestamps must be in the order of real time, whichever node and call allocates them.
+//! Tests timestamps and ids while the leader is killed, paused beyond its lease, or transferred. Both must always be
+//! unique, and timestamps must follow real-time order, whichever node and call allocates them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,17 +13,17 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::support::client::channel;
-use crate::support::intervals::{Given, History};
+use crate::support::intervals::{Allocation, AllocationHistory};
 use crate::support::{Client, Cluster, soon};
 
-const PAUSE: Duration = Duration::from_millis(10);
+const DELAY: Duration = Duration::from_millis(10);
 /// A stream is reopened if its node does not answer within this time.
-const STREAM_ANSWER: Duration = Duration::from_secs(2);
+const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Clients of every kind, through every node.
 struct Clients {
-    timestamps: History,
-    ids: History,
+    timestamps: AllocationHistory,
+    ids: AllocationHistory,
     stop: Arc<AtomicBool>,
     tasks: JoinSet<()>,
 }
@@ -31,15 +31,15 @@ struct Clients {
 impl Clients {
     fn start(cluster: &Cluster) -> Self {
         let mut clients = Clients {
-            timestamps: History::default(),
-            ids: History::default(),
+            timestamps: AllocationHistory::default(),
+            ids: AllocationHistory::default(),
             stop: Arc::default(),
             tasks: JoinSet::new(),
         };
         let shared = Timestamps::new(cluster.endpoints(), None);
         for number in 0..2 {
             let shared = shared.clone();
-            clients.ask(&clients.timestamps.clone(), format!("shared {number}"), 7, move |count| {
+            clients.spawn(&clients.timestamps.clone(), format!("shared {number}"), 7, move |count| {
                 let shared = shared.clone();
                 async move { shared.allocate(count, Duration::from_secs(15)).await.ok() }
             });
@@ -47,21 +47,21 @@ impl Clients {
         for node in cluster.ids() {
             let client = cluster.client(node);
             let through = client.clone();
-            clients.ask(&clients.timestamps.clone(), format!("{node} milvus"), 1, move |_| {
+            clients.spawn(&clients.timestamps.clone(), format!("{node} milvus"), 1, move |_| {
                 let client = through.clone();
                 async move { client.timestamp().await.ok() }
             });
             let through = client.clone();
-            clients.ask(&clients.timestamps.clone(), format!("{node} rootcoord"), 1000, move |count| {
+            clients.spawn(&clients.timestamps.clone(), format!("{node} rootcoord"), 1000, move |count| {
                 let client = through.clone();
                 async move { client.timestamps(count).await.ok() }
             });
-            clients.ask(&clients.ids.clone(), format!("{node} ids"), 50, move |count| {
+            clients.spawn(&clients.ids.clone(), format!("{node} ids"), 50, move |count| {
                 let client = client.clone();
                 async move { client.ids(count).await.ok().map(i64::cast_unsigned) }
             });
             let streaming = stream(
-                cluster.at(node).internal,
+                cluster.addrs(node).internal,
                 format!("{node} stream"),
                 clients.timestamps.clone(),
                 clients.stop.clone(),
@@ -71,34 +71,45 @@ impl Clients {
         clients
     }
 
-    /// Repeats `call` with a count from 1 to `most`, and records the allocated numbers.
-    fn ask<F>(&mut self, history: &History, by: String, most: u32, call: impl Fn(u32) -> F + Send + Sync + 'static)
-    where
+    /// Repeats `call` with a count from 1 to `max_count`, and records the allocated numbers.
+    fn spawn<F>(
+        &mut self,
+        history: &AllocationHistory,
+        label: String,
+        max_count: u32,
+        call: impl Fn(u32) -> F + Send + Sync + 'static,
+    ) where
         F: Future<Output = Option<u64>> + Send,
     {
         let (history, stop) = (history.clone(), self.stop.clone());
         self.tasks.spawn(async move {
             while !stop.load(Ordering::Relaxed) {
-                let (asked, count) = (Instant::now(), rand::random_range(1..=most));
+                let (sent_at, count) = (Instant::now(), rand::random_range(1..=max_count));
                 match call(count).await {
-                    Some(first) => history.add(Given { asked, came: Instant::now(), first, count, by: by.clone() }),
-                    None => tokio::time::sleep(PAUSE).await,
+                    Some(first) => history.add(Allocation {
+                        sent_at,
+                        received_at: Instant::now(),
+                        first,
+                        count,
+                        caller: label.clone(),
+                    }),
+                    None => tokio::time::sleep(DELAY).await,
                 }
             }
         });
     }
 
     /// Waits until every kind of client has received answers to new requests through each of these nodes.
-    async fn all_served(&self, nodes: &[u64]) {
+    async fn wait_all_served(&self, nodes: &[u64]) {
         let since = Instant::now();
         for node in nodes {
             for kind in ["milvus", "rootcoord", "stream"] {
-                let by = format!("{node} {kind}");
-                let served = async || (self.timestamps.since(since, &by) >= 20).then_some(());
-                soon(&format!("{by} is served"), served).await;
+                let label = format!("{node} {kind}");
+                let served = async || (self.timestamps.since(since, &label) >= 20).then_some(());
+                soon(&format!("{label} is served"), served).await;
             }
-            let by = format!("{node} ids");
-            soon("ids are served", async || (self.ids.since(since, &by) >= 5).then_some(())).await;
+            let label = format!("{node} ids");
+            soon("ids are served", async || (self.ids.since(since, &label) >= 5).then_some(())).await;
         }
         soon("the shared stream is served", async || (self.timestamps.since(since, "shared") >= 20).then_some(()))
             .await;
@@ -110,7 +121,7 @@ impl Clients {
         while let Some(done) = self.tasks.join_next().await {
             done.unwrap();
         }
-        println!("{} timestamp calls and {} id calls answered", self.timestamps.answered(), self.ids.answered());
+        println!("{} timestamp calls and {} id calls answered", self.timestamps.count(), self.ids.count());
         self.timestamps.assert_unique();
         self.timestamps.assert_ordered();
         self.ids.assert_unique();
@@ -118,28 +129,34 @@ impl Clients {
 }
 
 /// Keeps a stream open through one node, with one request at a time.
-async fn stream(internal: String, by: String, history: History, stop: Arc<AtomicBool>) {
+async fn stream(internal: String, label: String, history: AllocationHistory, stop: Arc<AtomicBool>) {
     while !stop.load(Ordering::Relaxed) {
         let (requests, sent) = mpsc::channel(1);
         let mut client = TimestampClient::new(channel(&internal));
-        let opening = tokio::time::timeout(STREAM_ANSWER, client.allocate(ReceiverStream::new(sent)));
+        let opening = tokio::time::timeout(STREAM_TIMEOUT, client.allocate(ReceiverStream::new(sent)));
         if let Ok(Ok(opened)) = opening.await {
-            let mut answers = opened.into_inner();
+            let mut responses = opened.into_inner();
             for id in 1.. {
-                let (asked, count) = (Instant::now(), rand::random_range(1..=100));
+                let (sent_at, count) = (Instant::now(), rand::random_range(1..=100));
                 if stop.load(Ordering::Relaxed) || requests.send(AllocateRequest { id, count }).await.is_err() {
                     break;
                 }
-                let answer = tokio::time::timeout(STREAM_ANSWER, answers.message()).await;
-                let Ok(Ok(Some(answer))) = answer else { break };
-                assert_eq!(answer.id, id);
-                if answer.error.is_empty() {
-                    assert_eq!(answer.count, count);
-                    history.add(Given { asked, came: Instant::now(), first: answer.first, count, by: by.clone() });
+                let response = tokio::time::timeout(STREAM_TIMEOUT, responses.message()).await;
+                let Ok(Ok(Some(response))) = response else { break };
+                assert_eq!(response.id, id);
+                if response.error.is_empty() {
+                    assert_eq!(response.count, count);
+                    history.add(Allocation {
+                        sent_at,
+                        received_at: Instant::now(),
+                        first: response.first,
+                        count,
+                        caller: label.clone(),
+                    });
                 }
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(DELAY).await;
     }
 }
 
@@ -148,14 +165,14 @@ async fn order_and_uniqueness_across_killed_leaders() {
     let mut cluster = Cluster::start(3).await;
     let nodes = cluster.ids();
     let clients = Clients::start(&cluster);
-    clients.all_served(&nodes).await;
+    clients.wait_all_served(&nodes).await;
     for _ in 0..2 {
         let leader = cluster.leader().await;
         cluster.node(leader).kill();
-        let alive = cluster.answering();
-        clients.all_served(&alive).await;
+        let alive = cluster.live_nodes();
+        clients.wait_all_served(&alive).await;
         cluster.node(leader).start();
-        clients.all_served(&nodes).await;
+        clients.wait_all_served(&nodes).await;
     }
     clients.check().await;
 }
@@ -166,18 +183,18 @@ async fn order_and_uniqueness_across_a_leader_paused_beyond_its_lease() {
     let nodes = cluster.ids();
     let clients = Clients::start(&cluster);
     for _ in 0..2 {
-        clients.all_served(&nodes).await;
+        clients.wait_all_served(&nodes).await;
         let leader = cluster.leader().await;
         cluster.node(leader).pause();
-        // The other nodes have elected a new leader, so the lease has expired. The old leader resumes with the state of
-        // a leader.
+        // The other nodes have elected a new leader, so the lease has expired. The old leader resumes still believing
+        // that it leads.
         let next = cluster.leader().await;
         assert_ne!(next, leader);
-        let alive = cluster.answering();
-        clients.all_served(&alive).await;
+        let alive = cluster.live_nodes();
+        clients.wait_all_served(&alive).await;
         cluster.node(leader).resume();
     }
-    clients.all_served(&nodes).await;
+    clients.wait_all_served(&nodes).await;
     clients.check().await;
 }
 
@@ -186,12 +203,12 @@ async fn order_and_uniqueness_across_leader_transfers() {
     let mut cluster = Cluster::start(3).await;
     let nodes = cluster.ids();
     let clients = Clients::start(&cluster);
-    clients.all_served(&nodes).await;
+    clients.wait_all_served(&nodes).await;
     for _ in 0..4 {
         let to = cluster.followers().await[0];
         let moved = cluster.ctl(&["-o", "json", "leader", "transfer", &to.to_string()]).await.json();
         assert_eq!(moved["to"], to);
-        clients.all_served(&nodes).await;
+        clients.wait_all_served(&nodes).await;
     }
     clients.check().await;
 }

@@ -18,26 +18,26 @@ use tonic::{Request, Response, Status};
 use super::ports::Addresses;
 
 /// Longer than the timeouts of the servers, so every call that can succeed has returned by then.
-const CALL: Duration = Duration::from_secs(15);
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The reason why a call failed: an error of gRPC, or a status of Milvus.
+/// A gRPC error or a Milvus error status.
 #[derive(Clone, Debug)]
-pub enum Refusal {
+pub enum ClientError {
     #[allow(dead_code, reason = "only printed")]
     Grpc(Status),
     Milvus(common::Status),
 }
 
-impl Refusal {
-    /// Whether a collection is missing. A description reports this with the old code alone.
+impl ClientError {
+    /// Whether the collection does not exist. DescribeCollection reports this only in the legacy `error_code`.
     pub fn is_missing_collection(&self) -> bool {
-        matches!(self, Refusal::Milvus(status) if status.error_code() == common::ErrorCode::CollectionNotExists)
+        matches!(self, ClientError::Milvus(status) if status.error_code() == common::ErrorCode::CollectionNotExists)
     }
 
     pub fn code(&self) -> i32 {
         match self {
-            Refusal::Grpc(_) => -1,
-            Refusal::Milvus(status) => status.code,
+            ClientError::Grpc(_) => -1,
+            ClientError::Milvus(status) => status.code,
         }
     }
 }
@@ -55,75 +55,75 @@ pub fn channel(address: &str) -> Channel {
 }
 
 impl Client {
-    pub fn new(at: &Addresses) -> Self {
+    pub fn new(addrs: &Addresses) -> Self {
         Client {
-            milvus: MilvusServiceClient::new(channel(&at.client)),
-            rootcoord: RootCoordClient::new(channel(&at.internal)),
+            milvus: MilvusServiceClient::new(channel(&addrs.client)),
+            rootcoord: RootCoordClient::new(channel(&addrs.internal)),
         }
     }
 
-    pub async fn create(&self, name: &str) -> Result<(), Refusal> {
+    pub async fn create(&self, name: &str) -> Result<(), ClientError> {
         let mut client = self.milvus.clone();
-        let status = answered(client.create_collection(new_collection(name))).await?;
-        accepted(Some(status))
+        let status = with_timeout(client.create_collection(new_collection(name))).await?;
+        check_status(Some(status))
     }
 
-    pub async fn remove(&self, name: &str) -> Result<(), Refusal> {
+    pub async fn remove(&self, name: &str) -> Result<(), ClientError> {
         let request = DropCollectionRequest { collection_name: name.into(), ..Default::default() };
-        accepted(Some(answered(self.milvus.clone().drop_collection(request)).await?))
+        check_status(Some(with_timeout(self.milvus.clone().drop_collection(request)).await?))
     }
 
-    pub async fn describe(&self, name: &str) -> Result<DescribeCollectionResponse, Refusal> {
+    pub async fn describe(&self, name: &str) -> Result<DescribeCollectionResponse, ClientError> {
         let request = DescribeCollectionRequest { collection_name: name.into(), ..Default::default() };
-        let mut reply = answered(self.milvus.clone().describe_collection(request)).await?;
-        accepted(reply.status.take())?;
+        let mut reply = with_timeout(self.milvus.clone().describe_collection(request)).await?;
+        check_status(reply.status.take())?;
         Ok(reply)
     }
 
     /// Returns the names of all collections, sorted.
-    pub async fn names(&self) -> Result<Vec<String>, Refusal> {
-        let mut reply = answered(self.milvus.clone().show_collections(ShowCollectionsRequest::default())).await?;
-        accepted(reply.status.take())?;
+    pub async fn names(&self) -> Result<Vec<String>, ClientError> {
+        let mut reply = with_timeout(self.milvus.clone().show_collections(ShowCollectionsRequest::default())).await?;
+        check_status(reply.status.take())?;
         reply.collection_names.sort_unstable();
         Ok(reply.collection_names)
     }
 
-    pub async fn timestamp(&self) -> Result<u64, Refusal> {
-        let reply = answered(self.milvus.clone().alloc_timestamp(AllocTimestampRequest::default())).await?;
-        accepted(reply.status)?;
+    pub async fn timestamp(&self) -> Result<u64, ClientError> {
+        let reply = with_timeout(self.milvus.clone().alloc_timestamp(AllocTimestampRequest::default())).await?;
+        check_status(reply.status)?;
         Ok(reply.timestamp)
     }
 
     /// Returns the first of `count` consecutive timestamps.
-    pub async fn timestamps(&self, count: u32) -> Result<u64, Refusal> {
+    pub async fn timestamps(&self, count: u32) -> Result<u64, ClientError> {
         let request = CountedRequest { count, ..Default::default() };
-        let reply = answered(self.rootcoord.clone().alloc_timestamp(request)).await?;
-        accepted(reply.status)?;
+        let reply = with_timeout(self.rootcoord.clone().alloc_timestamp(request)).await?;
+        check_status(reply.status)?;
         assert_eq!(reply.count, count);
         Ok(reply.timestamp)
     }
 
     /// Returns the first of `count` consecutive ids.
-    pub async fn ids(&self, count: u32) -> Result<i64, Refusal> {
+    pub async fn ids(&self, count: u32) -> Result<i64, ClientError> {
         let request = AllocIdRequest { count, ..Default::default() };
-        let reply = answered(self.rootcoord.clone().alloc_id(request)).await?;
-        accepted(reply.status)?;
+        let reply = with_timeout(self.rootcoord.clone().alloc_id(request)).await?;
+        check_status(reply.status)?;
         assert_eq!(reply.count, count);
         Ok(reply.id)
     }
 }
 
-pub async fn answered<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Refusal> {
-    match tokio::time::timeout(CALL, call).await {
+pub async fn with_timeout<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, ClientError> {
+    match tokio::time::timeout(CALL_TIMEOUT, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(Refusal::Grpc(status)),
-        Err(_) => Err(Refusal::Grpc(Status::deadline_exceeded("the test's time limit expired"))),
+        Ok(Err(status)) => Err(ClientError::Grpc(status)),
+        Err(_) => Err(ClientError::Grpc(Status::deadline_exceeded("the test's time limit expired"))),
     }
 }
 
-pub fn accepted(status: Option<common::Status>) -> Result<(), Refusal> {
+pub fn check_status(status: Option<common::Status>) -> Result<(), ClientError> {
     let status = status.expect("every reply has a status");
-    if status.code == 0 && status.error_code == 0 { Ok(()) } else { Err(Refusal::Milvus(status)) }
+    if status.code == 0 && status.error_code == 0 { Ok(()) } else { Err(ClientError::Milvus(status)) }
 }
 
 /// Returns a request for a collection with an int64 key and a small vector.
@@ -149,7 +149,7 @@ pub fn new_collection(name: &str) -> Request<CreateCollectionRequest> {
     })
 }
 
-/// Returns a request for an index on the vector of such a collection.
+/// Returns a request for an index on the vector field of a [`new_collection`].
 pub fn new_index(collection: &str) -> CreateIndexRequest {
     let params = [("index_type", "IVF_FLAT"), ("metric_type", "L2"), ("nlist", "8")];
     let extra_params = params.map(|(key, value)| KeyValuePair { key: key.into(), value: value.into() }).into();

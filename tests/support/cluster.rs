@@ -11,13 +11,13 @@ use tempfile::TempDir;
 
 use super::client::{Client, channel};
 use super::config::{self, Settings};
-use super::ctl::{self, Ran};
+use super::ctl::{self, CmdOutput};
 use super::node::Node;
 use super::ports::{Addresses, Ports};
 use super::wait::soon;
 
 /// The maximum time for a graceful stop.
-const STOP: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Cluster {
     // Declared before the directory, so that the processes have ended when the directory is removed.
@@ -44,31 +44,31 @@ impl Cluster {
     pub fn prepare(size: u64, settings: Settings) -> Self {
         let home = tempfile::Builder::new().prefix("roost-it-").tempdir().unwrap();
         let mut cluster = Cluster { nodes: BTreeMap::new(), ports: Ports::claim(), settings, home };
-        let members: Vec<(u64, Addresses)> = (1..=size).map(|id| (id, cluster.ports.of(id))).collect();
+        let members: Vec<(u64, Addresses)> = (1..=size).map(|id| (id, cluster.ports.addrs(id))).collect();
         for (id, _) in &members {
-            cluster.make(*id, &members);
+            cluster.create_node(*id, &members);
         }
         cluster
     }
 
-    fn make(&mut self, id: u64, members: &[(u64, Addresses)]) {
-        let (home, at) = (self.home.path().join(format!("node{id}")), self.ports.of(id));
-        let yaml = config::yaml(id, &home.join("data"), &at, members);
+    fn create_node(&mut self, id: u64, members: &[(u64, Addresses)]) {
+        let (home, addrs) = (self.home.path().join(format!("node{id}")), self.ports.addrs(id));
+        let yaml = config::yaml(id, &home.join("data"), &addrs, members);
         let mut node = Node::new(id, home, &yaml);
         node.settings = self.settings.clone();
         self.nodes.insert(id, node);
     }
 
     /// Starts a node with an empty disk that no configuration lists. The node waits until it is added.
-    pub fn start_stranger(&mut self, id: u64) {
-        self.make(id, &[]);
+    pub fn start_unlisted(&mut self, id: u64) {
+        self.create_node(id, &[]);
         self.node(id).start();
     }
 
-    /// Gives a node a name and `cluster.join` with the `listed` nodes. `id` is then only its number in this test.
-    pub fn configure_join(&mut self, id: u64, listed: &[u64]) {
-        self.make(id, &[]);
-        let list: Vec<String> = listed.iter().map(|id| self.at(*id).peer).collect();
+    /// Configures a node with a name and with `seeds` as `cluster.join`. `id` is then only its number in this test.
+    pub fn configure_join(&mut self, id: u64, seeds: &[u64]) {
+        self.create_node(id, &[]);
+        let list: Vec<String> = seeds.iter().map(|id| self.addrs(*id).peer).collect();
         self.node(id).settings.extend([
             ("ROOST_NODE_ID", "auto".to_owned()),
             ("ROOST_NODE_NAME", format!("roost-{id}")),
@@ -90,12 +90,12 @@ impl Cluster {
     }
 
     /// Returns the running nodes that are not paused.
-    pub fn answering(&mut self) -> Vec<u64> {
-        self.nodes.values_mut().filter_map(|node| node.answers().then_some(node.id)).collect()
+    pub fn live_nodes(&mut self) -> Vec<u64> {
+        self.nodes.values_mut().filter_map(|node| node.is_live().then_some(node.id)).collect()
     }
 
-    pub fn at(&self, id: u64) -> Addresses {
-        self.ports.of(id)
+    pub fn addrs(&self, id: u64) -> Addresses {
+        self.ports.addrs(id)
     }
 
     pub fn home(&self) -> &Path {
@@ -123,18 +123,18 @@ impl Cluster {
     pub async fn stop(&mut self, id: u64) {
         let node = self.node(id);
         node.terminate();
-        soon("the stopped node exits", async || (!node.runs()).then_some(())).await;
-        assert!(node.ended(STOP).success(), "node {id} exits with code 0");
+        soon("the stopped node exits", async || (!node.is_running()).then_some(())).await;
+        assert!(node.wait_exit(STOP_TIMEOUT).success(), "node {id} exits with code 0");
     }
 
     pub fn client(&self, id: u64) -> Client {
-        Client::new(&self.at(id))
+        Client::new(&self.addrs(id))
     }
 
     /// Waits until every running node follows the same leader and serves a linearizable read.
     pub async fn ready(&mut self) {
         self.leader().await;
-        for id in self.answering() {
+        for id in self.live_nodes() {
             let client = self.client(id);
             soon(&format!("node {id} serves"), async || client.names().await.ok()).await;
         }
@@ -144,26 +144,26 @@ impl Cluster {
     pub async fn leader(&mut self) -> u64 {
         let mut dead = None;
         let leader = soon("the nodes agree on a leader", async || {
-            let answering = self.answering();
+            let live_nodes = self.live_nodes();
             if let Some(node) =
-                self.nodes.values_mut().find_map(|node| (!node.paused && node.has_ended()).then_some(node.id))
+                self.nodes.values_mut().find_map(|node| (!node.paused && node.has_exited()).then_some(node.id))
             {
                 dead = Some(node);
                 return Some(0);
             }
             let mut reported = Vec::new();
-            for id in &answering {
+            for id in &live_nodes {
                 reported.push(self.leader_of(*id).await?);
             }
             let (first, others) = reported.split_first()?;
-            (answering.contains(&first.1) && others.iter().all(|other| other == first)).then_some(first.1)
+            (live_nodes.contains(&first.1) && others.iter().all(|other| other == first)).then_some(first.1)
         })
         .await;
         assert!(dead.is_none(), "node {dead:?} exited unexpectedly");
         leader
     }
 
-    /// Transfers the leadership to node `id`. A transfer may fail on a busy machine, and is then repeated.
+    /// Transfers the leadership to node `id`. Retries, because a transfer may fail on a busy machine.
     pub async fn transfer_to(&mut self, id: u64) {
         soon(&format!("the leadership is transferred to node {id}"), async || {
             let is_done = self.ctl(&["--yes", "leader", "transfer", &id.to_string()]).await.code == 0;
@@ -174,38 +174,38 @@ impl Cluster {
 
     /// Returns term and leader, as a node reports them.
     pub async fn leader_of(&self, id: u64) -> Option<(u64, u64)> {
-        let mut client = AdminClient::new(channel(&self.at(id).internal));
-        let asked = tokio::time::timeout(Duration::from_secs(1), client.leader_show(LeaderShowRequest {}));
-        let answer = asked.await.ok()?.ok()?.into_inner();
-        Some((answer.term, answer.leader?))
+        let mut client = AdminClient::new(channel(&self.addrs(id).internal));
+        let call = tokio::time::timeout(Duration::from_secs(1), client.leader_show(LeaderShowRequest {}));
+        let response = call.await.ok()?.ok()?.into_inner();
+        Some((response.term, response.leader?))
     }
 
     /// Returns the running nodes that do not lead.
     pub async fn followers(&mut self) -> Vec<u64> {
         let leader = self.leader().await;
-        self.answering().into_iter().filter(|id| *id != leader).collect()
+        self.live_nodes().into_iter().filter(|id| *id != leader).collect()
     }
 
-    /// Returns the internal addresses of all nodes, also of dead ones. roostctl finds one that answers.
+    /// Returns the internal addresses of all nodes, including dead ones. roostctl finds one that responds.
     pub fn endpoints(&self) -> Vec<String> {
-        self.nodes.keys().map(|id| self.at(*id).internal).collect()
+        self.nodes.keys().map(|id| self.addrs(*id).internal).collect()
     }
 
-    pub async fn ctl(&self, args: &[&str]) -> Ran {
+    pub async fn ctl(&self, args: &[&str]) -> CmdOutput {
         ctl::run(&self.endpoints(), args).await
     }
 
-    /// Waits until `roostctl problems` has one of this kind.
-    pub async fn shows_problem(&self, kind: &str) {
-        let shown = async || self.ctl(&["--secret", config::SECRET, "problems"]).await.stdout;
-        soon(kind, async || shown().await.contains(&format!("[{kind}]")).then_some(())).await;
+    /// Waits until `roostctl problems` lists a problem of this kind.
+    pub async fn wait_for_problem(&self, kind: &str) {
+        let problems = async || self.ctl(&["--secret", config::SECRET, "problems"]).await.stdout;
+        soon(kind, async || problems().await.contains(&format!("[{kind}]")).then_some(())).await;
     }
 
     /// Waits until no broadcast is in flight.
-    pub async fn broadcasts_finished(&self) {
+    pub async fn wait_for_broadcasts(&self) {
         soon("every broadcast has finished", async || {
-            let listed = self.ctl(&["-o", "json", "broadcast", "list"]).await.json();
-            (listed["pending"] == 0).then_some(())
+            let list = self.ctl(&["-o", "json", "broadcast", "list"]).await.json();
+            (list["pending"] == 0).then_some(())
         })
         .await;
     }

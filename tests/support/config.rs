@@ -10,7 +10,7 @@ pub const SECRET: &str = "integration tests only";
 /// Additional settings as environment variables. Every key of the file has a variable.
 pub type Settings = Vec<(&'static str, String)>;
 
-/// With the defaults, an overloaded machine does nothing but elect leaders.
+/// Longer election timeouts. With the defaults, a cluster on an overloaded machine keeps electing leaders.
 pub fn slow_elections() -> Settings {
     vec![
         ("ROOST_RAFT_HEARTBEAT_MS", "250".to_owned()),

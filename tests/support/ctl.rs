@@ -1,4 +1,4 @@
-//! `roostctl` as a process.
+//! Runs `roostctl` as a child process and checks its output.
 
 use std::process::{Output, Stdio};
 use std::time::Duration;
@@ -9,19 +9,19 @@ use tokio::process::Command;
 use super::program::program;
 
 /// No command in these tests takes longer, however busy the machine is.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The output of a finished command.
 #[derive(Debug)]
-pub struct Ran {
+pub struct CmdOutput {
     pub code: i32,
     pub stdout: String,
     pub stderr: String,
 }
 
-impl Ran {
+impl CmdOutput {
     pub fn new(output: Output) -> Self {
-        Ran {
+        CmdOutput {
             code: output.status.code().unwrap_or(-1),
             stdout: String::from_utf8(output.stdout).unwrap(),
             stderr: String::from_utf8(output.stderr).unwrap(),
@@ -42,14 +42,14 @@ impl Ran {
     }
 
     #[track_caller]
-    pub fn code_is(self, code: i32) -> Self {
+    pub fn assert_code(self, code: i32) -> Self {
         assert_eq!(self.code, code, "{self:?}");
         self
     }
 
     /// Asserts that the command failed with this code and printed this text, and only to stderr.
     #[track_caller]
-    pub fn refused(self, code: i32, expected: &str) -> Self {
+    pub fn fails_with(self, code: i32, expected: &str) -> Self {
         assert_eq!(self.code, code, "{self:?}");
         assert!(self.stderr.contains(expected), "expected `{expected}`: {self:?}");
         assert_eq!(self.stdout, "", "stdout contains only data");
@@ -68,8 +68,8 @@ pub fn command(endpoints: &[String], args: &[&str]) -> Command {
     command
 }
 
-pub async fn run(endpoints: &[String], args: &[&str]) -> Ran {
+pub async fn run(endpoints: &[String], args: &[&str]) -> CmdOutput {
     let running = command(endpoints, args).output();
-    let output = tokio::time::timeout(PATIENCE, running).await.expect("roostctl exits").unwrap();
-    Ran::new(output)
+    let output = tokio::time::timeout(COMMAND_TIMEOUT, running).await.expect("roostctl exits").unwrap();
+    CmdOutput::new(output)
 }

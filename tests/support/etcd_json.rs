@@ -1,5 +1,5 @@
-//! A transport that sends the calls of gRPC clients through etcd's JSON gateway. Both directions are converted here, so
-//! a comparison of two servers over it covers their conversions.
+//! A transport that sends the calls of gRPC clients through etcd's JSON gateway. It converts both requests and
+//! responses, so comparing two servers through it also tests their JSON conversions.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -18,7 +18,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::Service;
 
-/// The paths of the calls that are compared.
+/// The gateway path of each RPC that the tests compare.
 const PATHS: [(&str, &str); 10] = [
     ("Range", "kv/range"),
     ("Put", "kv/put"),
@@ -50,17 +50,17 @@ impl JsonTransport {
         let (service, name) = request.uri().path().trim_start_matches('/').split_once('/').unwrap();
         let method = self.pool.get_service_by_name(service).unwrap().methods().find(|method| method.name() == name);
         let method = method.unwrap();
-        let path = PATHS.iter().find(|(known, _)| *known == name).unwrap_or_else(|| panic!("{name} has no path")).1;
+        let path = PATHS.iter().find(|(rpc, _)| *rpc == name).unwrap_or_else(|| panic!("{name} has no path")).1;
         let mut messages = request.into_body().collect().await?.to_bytes();
         let mut text = String::new();
-        while let Some(message) = take(&mut messages) {
+        while let Some(message) = read_frame(&mut messages) {
             text += &to_json(&method, message);
         }
         let post = Request::post(format!("http://{}/v3/{path}", self.address)).body(Full::from(text)).unwrap();
         let unreachable = |error: &dyn std::error::Error| Status::unavailable(error.to_string());
-        let answer = self.client.request(post).await.map_err(|error| unreachable(&error))?;
-        let status = answer.status();
-        let text = answer.into_body().collect().await.map_err(|error| unreachable(&error))?.to_bytes();
+        let response = self.client.request(post).await.map_err(|error| unreachable(&error))?;
+        let status = response.status();
+        let text = response.into_body().collect().await.map_err(|error| unreachable(&error))?.to_bytes();
         let values = serde_json::Deserializer::from_slice(&text).into_iter::<Value>();
         let mut replies = BytesMut::new();
         for value in values.map(|value| value.unwrap_or_else(|error| panic!("{path}: {error}: {status} {text:?}"))) {
@@ -73,7 +73,7 @@ impl JsonTransport {
             }
             let options = DeserializeOptions::new().deny_unknown_fields(true);
             let reply = DynamicMessage::deserialize_with_options(method.output(), result, &options);
-            put(&reply.unwrap_or_else(|error| panic!("{path}: {error}: {value}")), &mut replies);
+            write_frame(&reply.unwrap_or_else(|error| panic!("{path}: {error}: {value}")), &mut replies);
         }
         let trailers = HeaderMap::from_iter([(header::HeaderName::from_static("grpc-status"), HeaderValue::from(0))]);
         let body = Full::new(replies.freeze()).with_trailers(std::future::ready(Some(Ok(trailers))));
@@ -83,13 +83,13 @@ impl JsonTransport {
     }
 }
 
-fn take(messages: &mut Bytes) -> Option<Bytes> {
+fn read_frame(messages: &mut Bytes) -> Option<Bytes> {
     let length = messages.get(1..5)?.try_into().map(u32::from_be_bytes).unwrap();
     messages.advance(5);
     Some(messages.split_to(length as usize))
 }
 
-fn put(message: &DynamicMessage, frames: &mut BytesMut) {
+fn write_frame(message: &DynamicMessage, frames: &mut BytesMut) {
     frames.put_u8(0);
     frames.put_u32(message.encoded_len().try_into().unwrap());
     message.encode(frames).unwrap();

@@ -1,4 +1,4 @@
-//! Debian's `etcdctl` as a process.
+//! Runs Debian's `etcdctl` as a child process.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -7,9 +7,9 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-use super::Ran;
-use super::ctl::PATIENCE;
-use super::etcd::INSTALL;
+use super::CmdOutput;
+use super::ctl::COMMAND_TIMEOUT;
+use super::etcd::INSTALL_HINT;
 
 /// `check datascale` writes 10 MB, which takes minutes on a busy machine. Each single request has its own limit.
 const RUN_TIME_MAX: Duration = Duration::from_secs(300);
@@ -29,23 +29,25 @@ impl Etcdctl {
     }
 
     fn spawn(&self, args: &[&str]) -> Child {
-        self.command(args).spawn().unwrap_or_else(|error| panic!("`etcdctl` cannot be started ({error}): {INSTALL}"))
+        self.command(args)
+            .spawn()
+            .unwrap_or_else(|error| panic!("`etcdctl` cannot be started ({error}): {INSTALL_HINT}"))
     }
 
     /// Runs etcdctl until it exits.
-    pub async fn run(&self, args: &[&str]) -> Ran {
+    pub async fn run(&self, args: &[&str]) -> CmdOutput {
         self.run_with(args, "").await
     }
 
     /// Runs etcdctl with this input on stdin.
-    pub async fn run_with(&self, args: &[&str], input: &str) -> Ran {
+    pub async fn run_with(&self, args: &[&str], input: &str) -> CmdOutput {
         let mut child = self.spawn(args);
         let mut stdin = child.stdin.take().unwrap();
         stdin.write_all(input.as_bytes()).await.unwrap();
         drop(stdin);
         let output =
             tokio::time::timeout(RUN_TIME_MAX, child.wait_with_output()).await.expect("etcdctl exits").unwrap();
-        Ran::new(output)
+        CmdOutput::new(output)
     }
 
     /// Returns the output lines of a command that must succeed.
@@ -53,9 +55,9 @@ impl Etcdctl {
     pub fn lines(&self, args: &[&str]) -> impl Future<Output = Vec<String>> {
         let caller = std::panic::Location::caller();
         async move {
-            let ran = self.run(args).await;
-            assert_eq!(ran.code, 0, "{caller}: etcdctl {args:?}: {ran:?}");
-            ran.stdout.lines().map(str::to_owned).collect()
+            let output = self.run(args).await;
+            assert_eq!(output.code, 0, "{caller}: etcdctl {args:?}: {output:?}");
+            output.stdout.lines().map(str::to_owned).collect()
         }
     }
 
@@ -65,28 +67,28 @@ impl Etcdctl {
     }
 
     /// Starts etcdctl and reads its output. The process is killed when the value is dropped.
-    pub fn follow(&self, args: &[&str]) -> Following {
+    pub fn follow(&self, args: &[&str]) -> RunningEtcdctl {
         let mut child = self.spawn(args);
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        Following { child, lines }
+        RunningEtcdctl { child, lines }
     }
 }
 
-pub struct Following {
+pub struct RunningEtcdctl {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl Following {
+impl RunningEtcdctl {
     pub async fn line(&mut self) -> String {
-        let line = tokio::time::timeout(PATIENCE, self.lines.next_line()).await.expect("etcdctl prints a line");
+        let line = tokio::time::timeout(COMMAND_TIMEOUT, self.lines.next_line()).await.expect("etcdctl prints a line");
         line.unwrap().expect("etcdctl is still running")
     }
 
-    /// Asks etcdctl to end. Not by SIGINT: a test that runs as a background job ignores it, and so would etcdctl.
-    pub async fn interrupt(mut self) {
+    /// Sends SIGTERM. SIGINT would not work: a test run as a background job ignores it, and etcdctl inherits that.
+    pub async fn terminate(mut self) {
         let pid = self.child.id().expect("etcdctl is running").to_string();
         assert!(Command::new("kill").args(["-TERM", &pid]).status().await.unwrap().success());
-        tokio::time::timeout(PATIENCE, self.child.wait()).await.expect("etcdctl exits").unwrap();
+        tokio::time::timeout(COMMAND_TIMEOUT, self.child.wait()).await.expect("etcdctl exits").unwrap();
     }
 }

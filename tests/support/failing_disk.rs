@@ -7,7 +7,7 @@ use std::process::Command;
 use super::node::Node;
 
 const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../chaos/shim.c");
-/// The offsets in its `struct control`.
+/// Field offsets in the shim's `struct control`.
 const DISK_HANGS: u64 = 64;
 const DISK_IS_UNREADABLE: u64 = 72;
 
@@ -16,8 +16,8 @@ pub struct FailingDisk {
 }
 
 impl FailingDisk {
-    /// Takes effect at the node's next start. The disk is sound at first.
-    pub fn of(node: &mut Node) -> Self {
+    /// Takes effect at the node's next start. The disk is initially healthy.
+    pub fn attach(node: &mut Node) -> Self {
         let [library, control] = ["shim.so", "control"].map(|name| node.home.join(name));
         let compiled = Command::new("cc").args(["-shared", "-fPIC", SOURCE, "-ldl", "-o"]).arg(&library).status();
         assert!(compiled.unwrap().success(), "cc compiles {SOURCE}");

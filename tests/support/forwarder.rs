@@ -1,4 +1,4 @@
-//! A TCP forwarder on this machine that can die and return, like a sidecar in front of a node.
+//! A local TCP forwarder that can be killed and restarted, like a sidecar in front of a node.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -14,17 +14,17 @@ pub struct Forwarder {
     /// Keeps the port while nothing listens on it.
     _reserved: TcpSocket,
     /// Holds the connections that arrive before the target is known.
-    waiting: Option<TcpListener>,
-    serving: JoinSet<()>,
+    listener: Option<TcpListener>,
+    tasks: JoinSet<()>,
 }
 
 impl Forwarder {
     /// Listens on a free port. Connections wait for [`Self::forward`].
     pub fn listen() -> io::Result<Self> {
-        let reserved = bound((Ipv4Addr::LOCALHOST, 0).into())?;
+        let reserved = bind_reusable((Ipv4Addr::LOCALHOST, 0).into())?;
         let address = reserved.local_addr()?;
-        let waiting = Some(bound(address)?.listen(BACKLOG)?);
-        Ok(Forwarder { address, _reserved: reserved, waiting, serving: JoinSet::new() })
+        let listener = Some(bind_reusable(address)?.listen(BACKLOG)?);
+        Ok(Forwarder { address, _reserved: reserved, listener, tasks: JoinSet::new() })
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -33,21 +33,21 @@ impl Forwarder {
 
     /// Forwards connections to `target`, unless it does so already.
     pub fn forward(&mut self, target: &str) -> io::Result<()> {
-        if self.serving.is_empty() {
-            let listener = self.waiting.take().map_or_else(|| bound(self.address)?.listen(BACKLOG), Ok)?;
-            self.serving.spawn(serve(listener, target.to_owned()));
+        if self.tasks.is_empty() {
+            let listener = self.listener.take().map_or_else(|| bind_reusable(self.address)?.listen(BACKLOG), Ok)?;
+            self.tasks.spawn(serve(listener, target.to_owned()));
         }
         Ok(())
     }
 
     /// Closes all connections, and refuses new ones.
     pub async fn kill(&mut self) {
-        self.waiting = None;
-        self.serving.shutdown().await;
+        self.listener = None;
+        self.tasks.shutdown().await;
     }
 }
 
-fn bound(address: SocketAddr) -> io::Result<TcpSocket> {
+fn bind_reusable(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseport(true)?;
     socket.bind(address)?;
@@ -57,16 +57,16 @@ fn bound(address: SocketAddr) -> io::Result<TcpSocket> {
 async fn serve(listener: TcpListener, target: String) {
     let mut connections = JoinSet::new();
     loop {
-        if let Ok((caller, _)) = listener.accept().await {
-            connections.spawn(relay(caller, target.clone()));
+        if let Ok((client, _)) = listener.accept().await {
+            connections.spawn(relay(client, target.clone()));
         }
         while connections.try_join_next().is_some() {}
     }
 }
 
-async fn relay(mut caller: TcpStream, target: String) -> io::Result<()> {
-    let mut called = TcpStream::connect(target).await?;
-    caller.set_nodelay(true)?;
-    called.set_nodelay(true)?;
-    copy_bidirectional(&mut caller, &mut called).await.map(drop)
+async fn relay(mut client: TcpStream, target: String) -> io::Result<()> {
+    let mut upstream = TcpStream::connect(target).await?;
+    client.set_nodelay(true)?;
+    upstream.set_nodelay(true)?;
+    copy_bidirectional(&mut client, &mut upstream).await.map(drop)
 }

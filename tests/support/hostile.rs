@@ -10,10 +10,10 @@ use tokio::net::TcpStream;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// An empty SETTINGS frame, the first frame of every HTTP/2 connection.
 const SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
-/// The length of a frame between peers.
-const FRAME: &[u8] = &[0, 0, 1, 0];
+/// A length prefix of the peer protocol.
+const FRAME_LENGTH: &[u8] = &[0, 0, 1, 0];
 /// The server may answer, close the connection, or wait for the rest. All of these happen quickly.
-const ANSWER: Duration = Duration::from_millis(20);
+const READ_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// Sends each kind of input over its own connection. The caller only has to check that the server survives.
 pub async fn attack(address: &str) {
@@ -26,9 +26,9 @@ pub async fn attack(address: &str) {
         attacks.push(noise.clone());
         attacks.push([PREFACE, &noise].concat());
         attacks.push([PREFACE, SETTINGS, &noise].concat());
-        attacks.push([FRAME, &noise].concat());
+        attacks.push([FRAME_LENGTH, &noise].concat());
     }
-    attacks.push(FRAME.to_vec());
+    attacks.push(FRAME_LENGTH.to_vec());
     attacks.push(PREFACE[..10].to_vec());
     attacks.push(PREFACE.repeat(3));
     // A frame of 16 MiB, DATA on stream 0, HEADERS without an end, a WINDOW_UPDATE of 0, and a PRIORITY that depends on
@@ -52,6 +52,6 @@ async fn send(address: &str, bytes: &[u8]) {
     let mut stream = TcpStream::connect(address).await.expect("the server listens");
     // The server may close the connection before it has read everything.
     let _ = stream.write_all(bytes).await;
-    let mut answer = [0; 4096];
-    while let Ok(Ok(1..)) = tokio::time::timeout(ANSWER, stream.read(&mut answer)).await {}
+    let mut buffer = [0; 4096];
+    while let Ok(Ok(1..)) = tokio::time::timeout(READ_TIMEOUT, stream.read(&mut buffer)).await {}
 }

@@ -1,4 +1,4 @@
-//! The basis of the cluster tests: processes, their ports and configuration, clients, and waiting with a deadline.
+//! Support code for the cluster tests: processes, their ports and configuration, clients, and waiting with a deadline.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test fails by a panic")]
 
 pub mod client;
@@ -22,7 +22,7 @@ pub mod writers;
 
 pub use client::Client;
 pub use cluster::Cluster;
-pub use ctl::Ran;
+pub use ctl::CmdOutput;
 pub use etcdctl::Etcdctl;
 pub use program::program;
 pub use wait::{eventually, soon};

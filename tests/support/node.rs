@@ -41,7 +41,7 @@ impl Node {
     }
 
     pub fn start(&mut self) {
-        assert!(!self.runs(), "node {} is already running", self.id);
+        assert!(!self.is_running(), "node {} is already running", self.id);
         let log: File = OpenOptions::new().create(true).append(true).open(self.home.join("log")).unwrap();
         let mut command = Command::new(&self.program);
         for (name, _) in std::env::vars_os() {
@@ -56,19 +56,19 @@ impl Node {
         self.paused = false;
     }
 
-    /// Returns whether the process exists. A paused process does.
-    pub fn runs(&mut self) -> bool {
+    /// Returns whether the process exists, even if it is paused.
+    pub fn is_running(&mut self) -> bool {
         self.child.as_mut().is_some_and(|child| child.try_wait().unwrap().is_none())
     }
 
     /// Returns whether the process was started and then exited by itself.
-    pub fn has_ended(&mut self) -> bool {
-        self.child.is_some() && !self.runs()
+    pub fn has_exited(&mut self) -> bool {
+        self.child.is_some() && !self.is_running()
     }
 
     /// Returns whether the process is running and not paused.
-    pub fn answers(&mut self) -> bool {
-        self.runs() && !self.paused
+    pub fn is_live(&mut self) -> bool {
+        self.is_running() && !self.paused
     }
 
     /// Sends SIGKILL, like `kill -9`.
@@ -99,7 +99,7 @@ impl Node {
         self.signal("HUP");
     }
 
-    /// Returns the most resident memory that the process has had. Only Linux tells it.
+    /// Returns the peak resident memory of the process. Linux only.
     pub fn peak_memory_bytes(&self) -> usize {
         let pid = self.child.as_ref().expect("the node is running").id();
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
@@ -109,20 +109,20 @@ impl Node {
 
     fn signal(&self, name: &str) {
         let pid = self.child.as_ref().expect("the node is running").id().to_string();
-        let done = Command::new("kill").args([&format!("-{name}"), &pid]).status().unwrap();
-        assert!(done.success(), "kill -{name} {pid}");
+        let status = Command::new("kill").args([&format!("-{name}"), &pid]).status().unwrap();
+        assert!(status.success(), "kill -{name} {pid}");
     }
 
     /// Waits until the process exits by itself.
-    pub fn ended(&mut self, within: Duration) -> ExitStatus {
-        let deadline = Instant::now() + within;
+    pub fn wait_exit(&mut self, timeout: Duration) -> ExitStatus {
+        let deadline = Instant::now() + timeout;
         let child = self.child.as_mut().expect("the node was started");
         loop {
             if let Some(status) = child.try_wait().unwrap() {
                 self.child = None;
                 return status;
             }
-            assert!(Instant::now() < deadline, "node {} did not exit within {within:?}", self.id);
+            assert!(Instant::now() < deadline, "node {} did not exit within {timeout:?}", self.id);
             std::thread::sleep(Duration::from_millis(10));
         }
     }

@@ -1,39 +1,39 @@
-//! The programs under test.
+//! Builds and locates the programs under test.
 
 use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-/// Cargo sets these for a test. Some build scripts would run again if a nested cargo had them.
-const OF_THE_TEST: [&str; 3] = ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"];
+/// Cargo sets these variables for a test. If a nested cargo inherited them, some build scripts would run again.
+const TEST_ENV_PREFIXES: [&str; 3] = ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"];
 
-/// Returns the path of a program of this workspace, as its sources are now.
+/// Returns the path of a workspace binary, built from the current sources.
 pub fn program(name: &str) -> PathBuf {
-    static FOLDER: LazyLock<PathBuf> = LazyLock::new(|| {
-        let tests = env::current_exe().unwrap();
-        let folder = tests.parent().and_then(Path::parent).unwrap();
-        // scripts/test has built them, and other tests run them at this moment.
+    static BIN_DIR: LazyLock<PathBuf> = LazyLock::new(|| {
+        let test_exe = env::current_exe().unwrap();
+        let dir = test_exe.parent().and_then(Path::parent).unwrap();
+        // Skip the build under scripts/test: it has built the binaries, and other tests may be running them.
         if env::var_os("BUILD_AS_TESTED").is_none() {
-            build(folder);
+            build(dir);
         }
-        folder.to_owned()
+        dir.to_owned()
     });
-    let program = FOLDER.join(name);
+    let program = BIN_DIR.join(name);
     assert!(program.exists(), "{} is not built", program.display());
     program
 }
 
 /// Cargo builds only the programs of a test's own package. With all targets, the features are those of `cargo test`.
-fn build(folder: &Path) {
-    let profile = folder.file_name().filter(|name| *name != "debug").unwrap_or("dev".as_ref());
+fn build(dir: &Path) {
+    let profile = dir.file_name().filter(|name| *name != "debug").unwrap_or("dev".as_ref());
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["build", "--all-targets", "--profile"]).arg(profile).arg("--target-dir").arg(folder.parent().unwrap());
+    cargo.args(["build", "--all-targets", "--profile"]).arg(profile).arg("--target-dir").arg(dir.parent().unwrap());
     for (name, _) in env::vars_os() {
-        if OF_THE_TEST.iter().any(|start| name.to_string_lossy().starts_with(start)) {
+        if TEST_ENV_PREFIXES.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
             cargo.env_remove(name);
         }
     }
-    let built = cargo.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")).output().unwrap();
-    assert!(built.status.success(), "cannot build the programs:\n{}", String::from_utf8_lossy(&built.stderr));
+    let output = cargo.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")).output().unwrap();
+    assert!(output.status.success(), "cannot build the programs:\n{}", String::from_utf8_lossy(&output.stderr));
 }

@@ -1,4 +1,4 @@
-//! `roost-sim` as a process: simulated nodes, and the calls that control them.
+//! Runs `roost-sim`, the simulated Milvus nodes, as a child process, and wraps its control API.
 
 use std::fs::File;
 use std::io;
@@ -17,9 +17,9 @@ use tonic::transport::Channel;
 use super::client::channel;
 
 /// The simulation answers immediately unless it has exited.
-const CALL: Duration = Duration::from_secs(10);
-/// Calls on behalf of a proxy's users have to wait for nodes.
-const USER: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// For calls that wait for nodes, such as writes and flushes.
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of log lines that a failed test prints.
 const TAIL_LINES: usize = 40;
 
@@ -49,48 +49,48 @@ impl Sim {
 
     /// Returns all nodes by number, and none while the process is starting.
     pub async fn nodes(&self) -> Result<Vec<Node>, Status> {
-        Ok(self.known().await?.nodes)
+        Ok(self.list_nodes().await?.nodes)
     }
 
-    /// Returns the nodes that were declared dead too early.
-    pub async fn early_deaths(&self) -> Result<Vec<String>, Status> {
-        Ok(self.known().await?.violations)
+    /// Returns the violations that the nodes recorded, such as sessions that expired early.
+    pub async fn violations(&self) -> Result<Vec<String>, Status> {
+        Ok(self.list_nodes().await?.violations)
     }
 
-    async fn known(&self) -> Result<NodesResponse, Status> {
+    async fn list_nodes(&self) -> Result<NodesResponse, Status> {
         let mut control = self.control();
-        let answer = tokio::time::timeout(CALL, control.nodes(NodesRequest {})).await;
-        Ok(answer.map_err(|_| Status::deadline_exceeded("roost-sim"))??.into_inner())
+        let reply = tokio::time::timeout(CALL_TIMEOUT, control.nodes(NodesRequest {})).await;
+        Ok(reply.map_err(|_| Status::deadline_exceeded("roost-sim"))??.into_inner())
     }
 
     pub async fn power(&self, number: u32, power: Power) -> Result<(), Status> {
         self.switch(SwitchRequest { number, power: power.into(), ..SwitchRequest::default() }).await
     }
 
-    /// Stops a node in good order, and starts it with another version of Milvus.
-    pub async fn replace(&self, number: u32, version: &str) -> Result<(), Status> {
+    /// Stops a node gracefully, and restarts it with another Milvus version.
+    pub async fn set_version(&self, number: u32, version: &str) -> Result<(), Status> {
         let mut control = self.control();
         let request = SwitchRequest { number, milvus_version: version.to_owned(), ..SwitchRequest::default() };
-        let answer = tokio::time::timeout(USER, control.switch(request)).await;
-        answer.map_err(|_| Status::deadline_exceeded("roost-sim"))?.map(drop)
+        let reply = tokio::time::timeout(LONG_TIMEOUT, control.switch(request)).await;
+        reply.map_err(|_| Status::deadline_exceeded("roost-sim"))?.map(drop)
     }
 
-    pub async fn turn(&self, number: u32, knobs: Knobs) -> Result<(), Status> {
+    pub async fn set_knobs(&self, number: u32, knobs: Knobs) -> Result<(), Status> {
         self.switch(SwitchRequest { number, knobs: Some(knobs), ..SwitchRequest::default() }).await
     }
 
-    /// Sets the answer of a node to GetMetrics.
-    pub async fn report(&self, number: u32, metrics: Metrics) -> Result<(), Status> {
+    /// Sets the values that a node reports in GetMetrics.
+    pub async fn set_metrics(&self, number: u32, metrics: Metrics) -> Result<(), Status> {
         self.switch(SwitchRequest { number, metrics: Some(metrics), ..SwitchRequest::default() }).await
     }
 
     async fn switch(&self, request: SwitchRequest) -> Result<(), Status> {
         let mut control = self.control();
-        let answer = tokio::time::timeout(CALL, control.switch(request)).await;
-        answer.map_err(|_| Status::deadline_exceeded("roost-sim"))?.map(drop)
+        let reply = tokio::time::timeout(CALL_TIMEOUT, control.switch(request)).await;
+        reply.map_err(|_| Status::deadline_exceeded("roost-sim"))?.map(drop)
     }
 
-    /// Returns the records of the logs.
+    /// Returns the append history of each WAL.
     pub async fn wals(&self) -> Result<WalsResponse, Status> {
         self.wals_after(0).await
     }
@@ -99,37 +99,37 @@ impl Sim {
     pub async fn wals_after(&self, after_broadcast: u64) -> Result<WalsResponse, Status> {
         let mut control = self.control();
         let request = WalsRequest { after_broadcast, ..WalsRequest::default() };
-        let answer = tokio::time::timeout(CALL, control.wals(request)).await;
-        Ok(answer.map_err(|_| Status::deadline_exceeded("roost-sim"))??.into_inner())
+        let reply = tokio::time::timeout(CALL_TIMEOUT, control.wals(request)).await;
+        Ok(reply.map_err(|_| Status::deadline_exceeded("roost-sim"))??.into_inner())
     }
 
     /// Writes rows and deletes. A rejected write was not applied, but a broken connection leaves the outcome unknown.
     pub async fn write(&self, request: WriteRequest) -> Result<(), Status> {
         let mut control = self.control();
-        let answer = tokio::time::timeout(USER, control.write(request)).await;
-        answer.map_err(|_| Status::deadline_exceeded("write"))?.map(drop)
+        let reply = tokio::time::timeout(LONG_TIMEOUT, control.write(request)).await;
+        reply.map_err(|_| Status::deadline_exceeded("write"))?.map(drop)
     }
 
     /// Appends the latest broadcast of each of the collection's vchannels once more.
-    pub async fn repeat(&self, collection_id: i64) -> Result<(), Status> {
+    pub async fn repeat_broadcast(&self, collection_id: i64) -> Result<(), Status> {
         let mut control = self.control();
-        let answer = tokio::time::timeout(USER, control.repeat(RepeatRequest { collection_id })).await;
-        answer.map_err(|_| Status::deadline_exceeded("repeat"))?.map(drop)
+        let reply = tokio::time::timeout(LONG_TIMEOUT, control.repeat(RepeatRequest { collection_id })).await;
+        reply.map_err(|_| Status::deadline_exceeded("repeat"))?.map(drop)
     }
 
     /// Waits until all written rows are in files. Returns the segments that were sealed.
     pub async fn flush(&self, collection_id: i64) -> Result<Vec<i64>, Status> {
         let mut control = self.control();
-        let answer = tokio::time::timeout(USER, control.flush(FlushRequest { collection_id })).await;
-        Ok(answer.map_err(|_| Status::deadline_exceeded("flush"))??.into_inner().segment_ids)
+        let reply = tokio::time::timeout(LONG_TIMEOUT, control.flush(FlushRequest { collection_id })).await;
+        Ok(reply.map_err(|_| Status::deadline_exceeded("flush"))??.into_inner().segment_ids)
     }
 
     /// Returns the keys that a strongly consistent search finds, in ascending order. A key that is found twice is
     /// listed twice.
     pub async fn keys(&self, collection_id: i64) -> Result<Vec<i64>, Status> {
         let mut control = self.control();
-        let answer = tokio::time::timeout(CALL, control.rows(RowsRequest { collection_id })).await;
-        Ok(answer.map_err(|_| Status::deadline_exceeded("rows"))??.into_inner().keys)
+        let reply = tokio::time::timeout(CALL_TIMEOUT, control.rows(RowsRequest { collection_id })).await;
+        Ok(reply.map_err(|_| Status::deadline_exceeded("rows"))??.into_inner().keys)
     }
 }
 

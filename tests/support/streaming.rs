@@ -1,5 +1,5 @@
-//! The streaming client of Milvus: it follows the assignments at a Roost node, and appends to a pchannel at the
-//! streaming node that owns the pchannel.
+//! A minimal Milvus streaming client. It watches the pchannel assignments on a Roost node, and appends to a pchannel on
+//! the streaming node that owns it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use roost_core::pb::streaming::{
     AssignmentDiscoverRequest, AssignmentDiscoverResponse, PChannelInfo, ProduceMessageRequest, ProduceRequest,
     ProduceResponse, StreamingCode, produce_request,
 };
-use roost_sim::{CREATE_PRODUCER, producer_of};
+use roost_sim::{CREATE_PRODUCER, producer_metadata};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::AsciiMetadataValue;
@@ -23,8 +23,8 @@ use tonic::{Request, Status, Streaming};
 
 use super::client::channel;
 
-/// No answer takes longer unless something is broken.
-const ANSWER: Duration = Duration::from_secs(5);
+/// No response takes longer unless something is broken.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The owner of a pchannel.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub struct Assignment {
 
 /// A stream of assignments.
 pub struct Discovery {
-    answers: Streaming<AssignmentDiscoverResponse>,
+    responses: Streaming<AssignmentDiscoverResponse>,
     /// Dropping the sender would end the stream.
     _requests: mpsc::Sender<AssignmentDiscoverRequest>,
 }
@@ -51,21 +51,21 @@ pub struct Discovery {
 impl Discovery {
     /// Opens a stream at the internal listener of a node.
     pub async fn open(internal: &str) -> Result<Self, Status> {
-        Self::over(channel(internal)).await
+        Self::with_channel(channel(internal)).await
     }
 
     /// Opens a stream over a connection that may be shared.
-    pub async fn over(channel: Channel) -> Result<Self, Status> {
-        let (requests, sent) = mpsc::channel(8);
+    pub async fn with_channel(channel: Channel) -> Result<Self, Status> {
+        let (requests, rx) = mpsc::channel(8);
         let mut client = StreamingCoordAssignmentServiceClient::new(channel);
-        let answers = within(client.assignment_discover(ReceiverStream::new(sent))).await?.into_inner();
-        Ok(Discovery { answers, _requests: requests })
+        let responses = timed(client.assignment_discover(ReceiverStream::new(rx))).await?.into_inner();
+        Ok(Discovery { responses, _requests: requests })
     }
 
     /// Waits for the next assignment without a time limit.
     pub async fn next(&mut self) -> Result<Assignment, Status> {
-        let answer = self.answers.message().await?.ok_or_else(|| Status::unavailable("the stream ended"))?;
-        let Some(Told::FullAssignment(full)) = answer.response else {
+        let reply = self.responses.message().await?.ok_or_else(|| Status::unavailable("the stream ended"))?;
+        let Some(Told::FullAssignment(full)) = reply.response else {
             return Err(Status::internal("not an assignment"));
         };
         let version = full.version_by_revision.map_or((0, 0), |version| (version.global, version.local));
@@ -80,25 +80,25 @@ impl Discovery {
     }
 
     /// Returns the current assignment of a node.
-    pub async fn once(internal: &str) -> Result<Assignment, Status> {
+    pub async fn fetch(internal: &str) -> Result<Assignment, Status> {
         let mut discovery = Self::open(internal).await?;
-        within(discovery.next()).await
+        timed(discovery.next()).await
     }
 }
 
-async fn within<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    tokio::time::timeout(ANSWER, call).await.map_err(|_| Status::deadline_exceeded("no answer"))?
+async fn timed<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(|_| Status::deadline_exceeded("no answer"))?
 }
 
 /// A stream that appends messages to one pchannel.
 pub struct Producer {
     requests: mpsc::Sender<ProduceRequest>,
-    answers: Streaming<ProduceResponse>,
+    responses: Streaming<ProduceResponse>,
 }
 
 /// The reason why an append failed. After `Lost`, the message may have been appended.
 #[derive(Debug)]
-pub enum NotAppended {
+pub enum AppendError {
     Refused(StreamingCode),
     #[allow(dead_code, reason = "only printed")]
     Lost(Status),
@@ -106,42 +106,42 @@ pub enum NotAppended {
 
 impl Producer {
     pub async fn open(pchannel: &str, owner: &Owner) -> Result<Self, Status> {
-        let (requests, sent) = mpsc::channel(8);
+        let (requests, rx) = mpsc::channel(8);
         let info = PChannelInfo { name: pchannel.to_owned(), term: owner.term, access_mode: 0 };
-        let create: AsciiMetadataValue = producer_of(info).parse().map_err(|_| Status::internal("base64"))?;
-        let mut request = Request::new(ReceiverStream::new(sent));
+        let create: AsciiMetadataValue = producer_metadata(info).parse().map_err(|_| Status::internal("base64"))?;
+        let mut request = Request::new(ReceiverStream::new(rx));
         request.metadata_mut().insert(CREATE_PRODUCER, create);
         request.metadata_mut().insert("serverid", owner.server_id.into());
         let mut client = StreamingNodeHandlerServiceClient::new(channel(&owner.address));
-        let mut answers = within(client.produce(request)).await?.into_inner();
-        match within(answers.message()).await?.and_then(|answer| answer.response) {
-            Some(Produced::Create(_)) => Ok(Producer { requests, answers }),
+        let mut responses = timed(client.produce(request)).await?.into_inner();
+        match timed(responses.message()).await?.and_then(|reply| reply.response) {
+            Some(Produced::Create(_)) => Ok(Producer { requests, responses }),
             other => Err(Status::internal(format!("not created: {other:?}"))),
         }
     }
 
     /// Appends a message and returns its offset.
-    pub async fn append(&mut self, payload: &[u8]) -> Result<u64, NotAppended> {
+    pub async fn append(&mut self, payload: &[u8]) -> Result<u64, AppendError> {
         let message = Some(Message { payload: payload.to_vec(), ..Message::default() });
         let produce = ProduceMessageRequest { request_id: 1, message };
         let request = ProduceRequest { request: Some(produce_request::Request::Produce(produce)) };
         // If the stream has ended, the next read returns the reason.
         let _ = self.requests.send(request).await;
-        let lost = |what: &str| NotAppended::Lost(Status::unavailable(what.to_owned()));
-        let answer = match within(self.answers.message()).await {
-            Ok(answer) => answer.and_then(|answer| answer.response).ok_or_else(|| lost("the stream ended"))?,
+        let lost = |reason: &str| AppendError::Lost(Status::unavailable(reason.to_owned()));
+        let reply = match timed(self.responses.message()).await {
+            Ok(reply) => reply.and_then(|reply| reply.response).ok_or_else(|| lost("the stream ended"))?,
             Err(status) => {
                 let code = roost_core::nodes::streaming_error::streaming_code(&status);
-                return Err(code.map_or(NotAppended::Lost(status), NotAppended::Refused));
+                return Err(code.map_or(AppendError::Lost(status), AppendError::Refused));
             }
         };
-        match answer {
-            Produced::Produce(answer) => match answer.response {
+        match reply {
+            Produced::Produce(reply) => match reply.response {
                 Some(Appended::Result(result)) => {
                     let offset = result.id.as_ref().and_then(roost_sim::message_offset);
                     offset.ok_or_else(|| lost("an invalid message id"))
                 }
-                Some(Appended::Error(error)) => Err(NotAppended::Refused(error.code())),
+                Some(Appended::Error(error)) => Err(AppendError::Refused(error.code())),
                 None => Err(lost("an empty answer")),
             },
             other => Err(lost(&format!("{other:?}"))),

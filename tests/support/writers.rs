@@ -6,78 +6,79 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use super::client::{Client, Refusal};
+use super::client::{Client, ClientError};
 use super::cluster::Cluster;
 
-/// A pause after a rejected call, so that the writer does not flood a node that is down.
-const PAUSE: Duration = Duration::from_millis(10);
+/// The delay after a failed call, so that the writer does not flood a node that is down.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 #[derive(Default)]
-struct Book {
+struct WriteHistory {
     /// Name, node, and the times of request and acknowledgement.
     acknowledged: Vec<(String, u64, Instant, Instant)>,
-    refused: Vec<(u64, Refusal)>,
+    failed: Vec<(u64, ClientError)>,
 }
 
 pub struct Writers {
-    book: Arc<Mutex<Book>>,
+    history: Arc<Mutex<WriteHistory>>,
     stop: Arc<AtomicBool>,
     tasks: JoinSet<()>,
 }
 
 impl Writers {
-    /// Starts `each` writers for each of the nodes.
-    pub fn start(cluster: &Cluster, nodes: &[u64], each: usize) -> Self {
-        let mut writers = Writers { book: Arc::default(), stop: Arc::default(), tasks: JoinSet::new() };
+    /// Starts `per_node` writers for each of the nodes.
+    pub fn start(cluster: &Cluster, nodes: &[u64], per_node: usize) -> Self {
+        let mut writers = Writers { history: Arc::default(), stop: Arc::default(), tasks: JoinSet::new() };
         for node in nodes {
-            for writer in 0..each {
+            for writer in 0..per_node {
                 let (client, name) = (cluster.client(*node), format!("w{node}_{writer}"));
-                writers.tasks.spawn(write(client, *node, name, writers.book.clone(), writers.stop.clone()));
+                writers.tasks.spawn(write(client, *node, name, writers.history.clone(), writers.stop.clone()));
             }
         }
         writers
     }
 
     pub fn count(&self) -> usize {
-        self.book.lock().unwrap().acknowledged.len()
+        self.history.lock().unwrap().acknowledged.len()
     }
 
     /// Returns when a write through one of `nodes`, sent after `since`, was first acknowledged.
     pub fn first_after(&self, since: Instant, nodes: &[u64]) -> Option<Instant> {
-        let book = self.book.lock().unwrap();
-        let after = book.acknowledged.iter().filter(|(_, node, asked, _)| nodes.contains(node) && *asked > since);
-        after.map(|(_, _, _, came)| *came).min()
+        let history = self.history.lock().unwrap();
+        let after =
+            history.acknowledged.iter().filter(|(_, node, sent_at, _)| nodes.contains(node) && *sent_at > since);
+        after.map(|(_, _, _, acked_at)| *acked_at).min()
     }
 
     /// Returns the errors of calls through one of `nodes`.
-    pub fn refusals(&self, nodes: &[u64]) -> Vec<String> {
-        let book = self.book.lock().unwrap();
-        let of = book.refused.iter().filter(|(node, _)| nodes.contains(node));
-        of.map(|(node, refusal)| format!("node {node}: {refusal:?}")).collect()
+    pub fn errors(&self, nodes: &[u64]) -> Vec<String> {
+        let history = self.history.lock().unwrap();
+        let failures = history.failed.iter().filter(|(node, _)| nodes.contains(node));
+        failures.map(|(node, error)| format!("node {node}: {error:?}")).collect()
     }
 
     /// Waits for the calls in flight. Returns every acknowledged name.
     pub async fn finish(mut self) -> Vec<String> {
         self.stop.store(true, Ordering::Relaxed);
-        while let Some(done) = self.tasks.join_next().await {
-            done.unwrap();
+        while let Some(result) = self.tasks.join_next().await {
+            result.unwrap();
         }
-        let book = self.book.lock().unwrap();
-        book.acknowledged.iter().map(|(name, ..)| name.clone()).collect()
+        let history = self.history.lock().unwrap();
+        history.acknowledged.iter().map(|(name, ..)| name.clone()).collect()
     }
 }
 
-async fn write(client: Client, node: u64, prefix: String, book: Arc<Mutex<Book>>, stop: Arc<AtomicBool>) {
+async fn write(client: Client, node: u64, prefix: String, history: Arc<Mutex<WriteHistory>>, stop: Arc<AtomicBool>) {
     for number in 0.. {
         if stop.load(Ordering::Relaxed) {
             return;
         }
-        let (name, asked) = (format!("{prefix}_{number}"), Instant::now());
+        let (name, sent_at) = (format!("{prefix}_{number}"), Instant::now());
         match client.create(&name).await {
-            Ok(()) => book.lock().unwrap().acknowledged.push((name, node, asked, Instant::now())),
-            Err(refusal) => {
-                book.lock().unwrap().refused.push((node, refusal));
-                tokio::time::sleep(PAUSE).await;
+            Ok(()) => history.lock().unwrap().acknowledged.push((name, node, sent_at, Instant::now())),
+            Err(error) => {
+                history.lock().unwrap().failed.push((node, error));
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }

@@ -1,25 +1,25 @@
-//! The rows that apply has recently read or written. It reads most of them again: the state hash needs the old value of
-//! every changed row, and later commands use the same clock, counters and records. Each hit saves microseconds on the
-//! thread that everything waits for.
+//! A cache of the rows that apply has recently read or written. Most are read again: the state hash needs the old value
+//! of every changed row, and later commands use the same clock, counters and records. Each hit saves microseconds on
+//! the apply thread, which is the bottleneck.
 
 use std::collections::HashMap;
 use std::io;
 
 use parking_lot::Mutex;
 
-use crate::kv::{KeyRange, Read, Space, Visit};
+use crate::kv::{KeyRange, Read, Space, Visitor};
 
 /// Larger rows are not cached: copying one costs more than looking it up.
 const ROW_BYTES_MAX: usize = 64 << 10;
 /// The size of each of the two generations. Dropping a larger one would delay apply for milliseconds.
 const GENERATION_BYTES_MAX: usize = 1 << 20;
-/// Memory that an entry takes in addition to its bytes.
-const ENTRY_BYTES: usize = 64;
+/// The memory that an entry uses on top of its key and value, in bytes.
+const ENTRY_OVERHEAD: usize = 64;
 
 /// A row, or `None` if it does not exist.
 type Row = Option<Vec<u8>>;
 
-/// Caches rows of the hashed spaces. It agrees with the engine as long as [`RowCache::replace`] gets all their changes.
+/// Caches rows of the hashed spaces. Every change to them must go through [`RowCache::replace`] to keep it coherent.
 #[derive(Debug, Default)]
 pub(super) struct RowCache(Mutex<Generations>);
 
@@ -38,27 +38,27 @@ struct Generation {
 
 impl RowCache {
     /// Returns a reader of `engine` that uses and fills the cache.
-    pub fn over<'a>(&'a self, engine: &'a dyn Read) -> Cached<'a> {
-        Cached { cache: self, engine }
+    pub fn reader<'a>(&'a self, engine: &'a dyn Read) -> CachedReader<'a> {
+        CachedReader { cache: self, engine }
     }
 
-    /// Records the new value of a row that is about to be written, and returns its present one.
+    /// Records the new value of a row that is about to be written, and returns its current value.
     pub fn replace(&self, engine: &dyn Read, space: Space, key: &[u8], new: Option<&[u8]>) -> io::Result<Row> {
         let mut cache = self.0.lock();
         let (key, old) = match cache.young.take(space, key).or_else(|| cache.old.take(space, key)) {
-            Some(known) => known,
+            Some(entry) => entry,
             None => (key.to_vec(), engine.get(space, key)?),
         };
-        // Clients write many keys, and rarely the same one again soon.
-        if space != Space::KEYS && fits(&key, new) {
-            cache.keep(space, key, new.map(<[u8]>::to_vec));
+        // Skip the client key space: clients write many keys, but rarely rewrite one soon.
+        if space != Space::KEYS && is_cacheable(&key, new) {
+            cache.insert(space, key, new.map(<[u8]>::to_vec));
         }
         Ok(old)
     }
 }
 
 impl Generations {
-    fn keep(&mut self, space: Space, key: Vec<u8>, row: Row) {
+    fn insert(&mut self, space: Space, key: Vec<u8>, row: Row) {
         let bytes = size(&key, &row);
         if self.young.bytes + bytes > GENERATION_BYTES_MAX {
             std::mem::swap(&mut self.young, &mut self.old);
@@ -78,23 +78,23 @@ impl Generation {
     }
 }
 
-fn fits(key: &[u8], row: Option<&[u8]>) -> bool {
+fn is_cacheable(key: &[u8], row: Option<&[u8]>) -> bool {
     key.len() + row.map_or(0, <[u8]>::len) <= ROW_BYTES_MAX
 }
 
 fn size(key: &[u8], row: &Row) -> usize {
-    ENTRY_BYTES + key.len() + row.as_ref().map_or(0, Vec::len)
+    ENTRY_OVERHEAD + key.len() + row.as_ref().map_or(0, Vec::len)
 }
 
 /// A reader that looks up rows in the cache first.
-pub(super) struct Cached<'a> {
+pub(super) struct CachedReader<'a> {
     cache: &'a RowCache,
     engine: &'a dyn Read,
 }
 
-impl Read for Cached<'_> {
+impl Read for CachedReader<'_> {
     fn get(&self, space: Space, key: &[u8]) -> io::Result<Row> {
-        if !space.hashed() {
+        if !space.is_hashed() {
             return self.engine.get(space, key);
         }
         let mut cache = self.cache.0.lock();
@@ -102,16 +102,16 @@ impl Read for Cached<'_> {
             return Ok(row.clone());
         }
         let (key, row) = match cache.old.take(space, key) {
-            Some(known) => known,
+            Some(entry) => entry,
             None => (key.to_vec(), self.engine.get(space, key)?),
         };
-        if fits(&key, row.as_deref()) {
-            cache.keep(space, key, row.clone());
+        if is_cacheable(&key, row.as_deref()) {
+            cache.insert(space, key, row.clone());
         }
         Ok(row)
     }
 
-    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
+    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()> {
         self.engine.scan(space, range, reverse, visit)
     }
 }
@@ -129,7 +129,7 @@ mod tests {
         cache.replace(&empty, Space::STATE, b"clock", Some(b"7")).unwrap();
         cache.replace(&empty, Space::STATE, b"unused", Some(b"8")).unwrap();
         // The engine is empty, so only the cache can return a row.
-        let get = |key: &[u8]| cache.over(&empty).get(Space::STATE, key).unwrap();
+        let get = |key: &[u8]| cache.reader(&empty).get(Space::STATE, key).unwrap();
         for number in 0..1000_u32 {
             cache.replace(&empty, Space::STATE, &number.to_be_bytes(), Some(&[0; ROW_BYTES_MAX / 8])).unwrap();
             assert_eq!(get(b"clock").as_deref(), Some(&b"7"[..]));
@@ -137,7 +137,7 @@ mod tests {
         assert_eq!(get(b"unused"), None);
     }
 
-    /// Lengths of rows: small ones, those that fill a generation soon, and one above the limit.
+    /// Row lengths: small, large enough to fill a generation quickly, or above the limit.
     fn length() -> impl Strategy<Value = Option<usize>> {
         proptest::option::weighted(
             0.9,
@@ -156,7 +156,7 @@ mod tests {
                 let (space, key) = ([Space::SYSTEM, Space::STATE, Space::KEYS][space], vec![key]);
                 let present = engine.get(space, &key).unwrap();
                 let Some(length) = write else {
-                    prop_assert!(cache.over(&engine).get(space, &key).unwrap() == present);
+                    prop_assert!(cache.reader(&engine).get(space, &key).unwrap() == present);
                     continue;
                 };
                 let row = length.map(|length| vec![number as u8; length]);

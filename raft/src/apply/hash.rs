@@ -7,33 +7,33 @@ use serde::{Deserialize, Serialize};
 
 use crate::kv::Space;
 
-/// The sum of the rows' BLAKE3 digests, lane by lane, modulo 2^64.
+/// The sum of the rows' BLAKE3 digests, as four 64-bit words that each wrap around.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateHash([u64; 4]);
 
 impl StateHash {
     /// Adds a row, if the hash covers its space.
     pub fn add(&mut self, space: Space, key: &[u8], value: &[u8]) {
-        if !space.hashed() {
+        if !space.is_hashed() {
             return;
         }
         let row = digest(space, key, value);
-        self.0.iter_mut().zip(row).for_each(|(lane, part)| *lane = lane.wrapping_add(part));
+        self.0.iter_mut().zip(row).for_each(|(word, part)| *word = word.wrapping_add(part));
     }
 
     /// Removes a row that was added before, if the hash covers its space.
     pub fn remove(&mut self, space: Space, key: &[u8], value: &[u8]) {
-        if !space.hashed() {
+        if !space.is_hashed() {
             return;
         }
         let row = digest(space, key, value);
-        self.0.iter_mut().zip(row).for_each(|(lane, part)| *lane = lane.wrapping_sub(part));
+        self.0.iter_mut().zip(row).for_each(|(word, part)| *word = word.wrapping_sub(part));
     }
 }
 
 impl fmt::Display for StateHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|lane| write!(f, "{lane:016x}"))
+        self.0.iter().try_for_each(|word| write!(f, "{word:016x}"))
     }
 }
 
@@ -44,11 +44,11 @@ fn digest(space: Space, key: &[u8], value: &[u8]) -> [u64; 4] {
     hasher.update(&(key.len() as u64).to_le_bytes());
     hasher.update(key);
     hasher.update(value);
-    let mut lanes = [0; 4];
-    for (lane, bytes) in lanes.iter_mut().zip(hasher.finalize().as_bytes().chunks_exact(8)) {
-        *lane = bytes.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+    let mut words = [0; 4];
+    for (word, bytes) in words.iter_mut().zip(hasher.finalize().as_bytes().chunks_exact(8)) {
+        *word = bytes.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
     }
-    lanes
+    words
 }
 
 #[cfg(test)]

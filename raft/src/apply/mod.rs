@@ -1,4 +1,4 @@
-//! Executes committed entries. Several entries form one batch, written together with the new position of the state.
+//! Applies committed entries. Entries are grouped into batches, and each batch is written with its applied position.
 
 mod cache;
 mod hash;
@@ -7,7 +7,7 @@ mod shared;
 mod store;
 
 pub use hash::StateHash;
-pub use position::Position;
-pub(crate) use shared::StateShared;
+pub use position::AppliedPosition;
+pub(crate) use shared::SharedState;
 pub use shared::{AppliedEvents, StateView};
 pub use store::StateStore;

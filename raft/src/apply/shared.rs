@@ -1,4 +1,4 @@
-//! State that apply shares with the host's readers: consistent views, decoded system facts, events, recent hashes.
+//! State that apply shares with the host's readers: consistent views, decoded system rows, events and recent hashes.
 
 use std::collections::VecDeque;
 use std::io;
@@ -11,23 +11,24 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::{broadcast, watch};
 
 use super::hash::StateHash;
-use super::position::Position;
+use super::position::AppliedPosition;
 use crate::failpoint;
-use crate::kv::{Batch, KeyRange, Read, Space, Visit};
+use crate::kv::{Batch, KeyRange, Read, Space, Visitor};
 use crate::machine::Machine;
 use crate::mutation;
 use crate::snapshot::{SnapshotData, SnapshotHeader};
 use crate::storage::engine::Engine;
-use crate::storage::wal::Wal;
+use crate::storage::wal::WalSyncer;
 use crate::system::{self, Alarm};
 use crate::types::{LogId, TypeConfig};
 
-/// Event batches that a slow subscriber may lag behind before it must resynchronise.
+/// How many event batches a slow subscriber may fall behind before it must resynchronize.
 const EVENTS_MAX: usize = 4096;
-/// Positions whose hash is kept, so that nodes can be compared at a common index while they apply.
-const RECENT_HASHES: usize = 1024;
-/// Positions before system entries whose hash is kept. There is one a minute, and a few at each change of the cluster.
-const BOUNDARIES: usize = 64;
+/// How many recent hashes are kept, so that nodes can be compared at a common index while they keep applying.
+const RECENT_HASHES_MAX: usize = 1024;
+/// How many hash checkpoints are kept. A checkpoint is the index just before a system entry, where every node ends a
+/// batch. There is one per minute, plus a few for each cluster change.
+const CHECKPOINTS_MAX: usize = 64;
 
 /// The events of one applied entry; `index` is their revision. An empty list means that a snapshot of that index
 /// replaced the state.
@@ -39,43 +40,42 @@ pub struct AppliedEvents<E> {
 
 pub(super) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotData>;
 
-/// The state that apply shares with the host's readers.
-pub(crate) struct StateShared<M: Machine> {
+pub(crate) struct SharedState<M: Machine> {
     pub engine: Arc<dyn Engine>,
     pub machine: M,
     pub applied: watch::Sender<Option<LogId>>,
-    /// Receives entries with at least one event that is not common (see [`Machine::is_common`]).
+    /// Receives the entries that have at least one non-routine event (see [`Machine::is_routine`]).
     pub events: broadcast::Sender<Arc<AppliedEvents<M::Event>>>,
     pub all_events: broadcast::Sender<Arc<AppliedEvents<M::Event>>>,
-    /// See [`StateShared::shown`].
-    shown: AtomicU64,
-    wal: Wal,
+    /// See [`SharedState::visible_index`].
+    visible_index: AtomicU64,
+    wal: WalSyncer,
     pub(super) snapshot_dir: PathBuf,
     /// The previous rows while a snapshot replaces them. Readers neither see a half-installed state nor wait for it.
-    replaced: RwLock<Option<Arc<dyn Read>>>,
-    /// The number of snapshots that have replaced the rows. It changes only under the lock of `replaced`.
-    installs: AtomicU64,
-    pub(super) newest: Mutex<Option<Snapshot>>,
+    old_rows: RwLock<Option<Arc<dyn Read>>>,
+    /// The number of snapshots installed so far. It changes only while `old_rows` is locked.
+    generation: AtomicU64,
+    pub(super) last_snapshot: Mutex<Option<Snapshot>>,
     /// Decoded system rows. They are replaced before the index that changed them is published.
-    pub(super) system: RwLock<Arc<SystemFacts>>,
-    recent: Mutex<VecDeque<(u64, StateHash)>>,
-    boundaries: Mutex<VecDeque<(u64, StateHash)>>,
-    differs: Mutex<Option<u64>>,
-    is_doubted: AtomicBool,
+    pub(super) system: RwLock<Arc<SystemState>>,
+    recent_hashes: Mutex<VecDeque<(u64, StateHash)>>,
+    checkpoints: Mutex<VecDeque<(u64, StateHash)>>,
+    mismatch_index: Mutex<Option<u64>>,
+    is_suspect: AtomicBool,
     /// The time for executing and writing each batch of entries.
     pub apply_seconds: Histogram,
 }
 
-/// The host's own replicated facts that every proposal checks.
+/// The host's own replicated state, which every proposal is checked against.
 #[derive(Debug)]
-pub(crate) struct SystemFacts {
+pub(crate) struct SystemState {
     pub apply_version: u32,
     pub alarms: Vec<Alarm>,
 }
 
-impl SystemFacts {
+impl SystemState {
     pub(super) fn read(rows: &dyn Read) -> io::Result<Arc<Self>> {
-        Ok(Arc::new(SystemFacts { apply_version: system::apply_version(rows)?, alarms: system::alarms(rows)? }))
+        Ok(Arc::new(SystemState { apply_version: system::apply_version(rows)?, alarms: system::alarms(rows)? }))
     }
 }
 
@@ -86,8 +86,8 @@ pub struct StateView {
 
 impl StateView {
     /// Reads the log position of this view. Most readers do not need it.
-    pub fn position(&self) -> io::Result<Position> {
-        Position::read(self)
+    pub fn position(&self) -> io::Result<AppliedPosition> {
+        AppliedPosition::read(self)
     }
 
     pub fn into_rows(self) -> Arc<dyn Read> {
@@ -104,96 +104,96 @@ impl Read for StateView {
         self.rows.get(space, key)
     }
 
-    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
+    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()> {
         self.rows.scan(space, range, reverse, visit)
     }
 
-    fn scan_uncached(&self, space: Space, range: KeyRange<'_>, visit: &mut Visit<'_>) -> io::Result<()> {
+    fn scan_uncached(&self, space: Space, range: KeyRange<'_>, visit: &mut Visitor<'_>) -> io::Result<()> {
         self.rows.scan_uncached(space, range, visit)
     }
 }
 
-impl<M: Machine> StateShared<M> {
+impl<M: Machine> SharedState<M> {
     pub(super) fn new(
         engine: Arc<dyn Engine>,
-        wal: Wal,
+        wal: WalSyncer,
         snapshot_dir: PathBuf,
         machine: M,
-        position: &Position,
+        position: &AppliedPosition,
     ) -> io::Result<Self> {
-        let system = SystemFacts::read(engine.as_ref())?;
-        let shared = StateShared {
+        let system = SystemState::read(engine.as_ref())?;
+        let shared = SharedState {
             engine,
             machine,
             applied: watch::Sender::new(position.applied),
             events: broadcast::Sender::new(EVENTS_MAX),
             all_events: broadcast::Sender::new(EVENTS_MAX),
-            shown: AtomicU64::new(position.index()),
+            visible_index: AtomicU64::new(position.index()),
             wal,
             snapshot_dir,
-            replaced: RwLock::new(None),
-            installs: AtomicU64::new(0),
-            newest: Mutex::new(None),
+            old_rows: RwLock::new(None),
+            generation: AtomicU64::new(0),
+            last_snapshot: Mutex::new(None),
             system: RwLock::new(system),
-            recent: Mutex::new(VecDeque::with_capacity(RECENT_HASHES)),
-            boundaries: Mutex::new(VecDeque::with_capacity(BOUNDARIES)),
-            differs: Mutex::new(None),
-            is_doubted: AtomicBool::new(false),
+            recent_hashes: Mutex::new(VecDeque::with_capacity(RECENT_HASHES_MAX)),
+            checkpoints: Mutex::new(VecDeque::with_capacity(CHECKPOINTS_MAX)),
+            mismatch_index: Mutex::new(None),
+            is_suspect: AtomicBool::new(false),
             apply_seconds: Histogram::new(exponential_buckets(125e-7, 2.0, 20)),
         };
-        shared.remember(position);
+        shared.record_hash(position);
         Ok(shared)
     }
 
     /// Returns a consistent view of everything applied so far. During a snapshot installation it is the previous state.
     pub fn view(&self) -> StateView {
         // The lock is held during the pin, so that no installation begins between the check and the pin.
-        let replaced = self.replaced.read();
-        StateView { rows: replaced.clone().unwrap_or_else(|| self.engine.pin()) }
+        let old_rows = self.old_rows.read();
+        StateView { rows: old_rows.clone().unwrap_or_else(|| self.engine.pin()) }
     }
 
-    /// Keeps the current rows visible while a snapshot replaces them, until [`Self::show_replaced`] is called.
-    pub(super) fn keep_showing(&self) {
-        *self.replaced.write() = Some(self.engine.pin());
+    /// Keeps the current rows visible while a snapshot replaces them, until [`Self::finish_install`] is called.
+    pub(super) fn begin_install(&self) {
+        *self.old_rows.write() = Some(self.engine.pin());
     }
 
-    pub(super) fn show_replaced(&self) {
-        let mut replaced = self.replaced.write();
-        self.installs.fetch_add(1, Ordering::SeqCst);
-        *replaced = None;
+    pub(super) fn finish_install(&self) {
+        let mut old_rows = self.old_rows.write();
+        self.generation.fetch_add(1, Ordering::SeqCst);
+        *old_rows = None;
     }
 
-    /// Returns the number of snapshots that have replaced the rows.
-    pub fn installs(&self) -> u64 {
-        self.installs.load(Ordering::SeqCst)
+    /// Returns the number of snapshots installed so far.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::SeqCst)
     }
 
-    /// Writes a sweeper's deletions. Returns `false` instead if the rows are no longer those after `installs`
-    /// snapshots: among the rows of another node, the same deletions could uncover a dead one.
-    pub fn delete_dead(&self, batch: Batch, installs: u64) -> io::Result<bool> {
-        let is_sweepable = |space: &Space| Space::REPLICATED.contains(space) && !space.hashed();
-        let is_allowed = batch.cleared.iter().all(|(space, ..)| is_sweepable(space))
+    /// Writes a sweeper's deletions. Returns `false` instead if a snapshot install has begun since `generation`:
+    /// applied to another node's rows, the same deletions could expose a dead row.
+    pub fn delete_dead_rows(&self, batch: Batch, generation: u64) -> io::Result<bool> {
+        let is_sweepable = |space: &Space| Space::REPLICATED.contains(space) && !space.is_hashed();
+        let is_allowed = batch.range_deletes.iter().all(|(space, ..)| is_sweepable(space))
             && batch.ops.iter().all(|(space, _, row)| is_sweepable(space) && row.is_none());
         if !is_allowed {
             return Err(io::Error::other("a sweeper may only delete replicated rows outside the state hash"));
         }
         // The lock is held during the write, so that no installation begins after the check.
-        let replaced = self.replaced.read();
-        if replaced.is_some() || self.installs() != installs {
+        let old_rows = self.old_rows.read();
+        if old_rows.is_some() || self.generation() != generation {
             return Ok(false);
         }
         self.engine.write(batch)?;
         Ok(true)
     }
 
-    /// Returns the last index whose rows a view may show. An index counts as applied only after its rows were written.
-    pub fn shown(&self) -> u64 {
-        self.shown.load(Ordering::SeqCst)
+    /// Returns the highest index that a view may reflect. It advances before a write, and the applied index after it.
+    pub fn visible_index(&self) -> u64 {
+        self.visible_index.load(Ordering::SeqCst)
     }
 
-    /// Must be called before rows are written that bring the state to this position.
-    pub(super) fn will_show(&self, applied: Option<LogId>) {
-        self.shown.fetch_max(applied.map_or(0, |id| id.index()), Ordering::SeqCst);
+    /// Must be called before writing the rows that advance the state to `applied`.
+    pub(super) fn advance_visible_index(&self, applied: Option<LogId>) {
+        self.visible_index.fetch_max(applied.map_or(0, |id| id.index()), Ordering::SeqCst);
     }
 
     /// Returns a snapshot of the current state. Entries applied between the sync and the pin are committed, so they are
@@ -201,7 +201,7 @@ impl<M: Machine> StateShared<M> {
     pub async fn snapshot(&self) -> io::Result<Snapshot> {
         self.wal.barrier().await?;
         let view = self.view();
-        let mut header = SnapshotHeader::of(&view)?;
+        let mut header = SnapshotHeader::from_view(&view)?;
         if mutation::active("snapshot-late-metadata") {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
             header.last_log_id = self.view().position()?.applied;
@@ -211,68 +211,68 @@ impl<M: Machine> StateShared<M> {
         Ok(Snapshot { meta, snapshot: SnapshotData::Pinned { rows: view.rows(), header: Arc::new(header) } })
     }
 
-    /// Returns the apply version and alarms in force.
-    pub fn system(&self) -> Arc<SystemFacts> {
+    /// Returns the current apply version and the active alarms.
+    pub fn system(&self) -> Arc<SystemState> {
         self.system.read().clone()
     }
 
     /// Returns the hashes after recent batches, newest first.
     pub fn recent_hashes(&self) -> Vec<(u64, StateHash)> {
-        self.recent.lock().iter().rev().copied().collect()
+        self.recent_hashes.lock().iter().rev().copied().collect()
     }
 
     /// Returns the last index at which this node's state differed from the leader's. One of the two is wrong.
-    pub fn differs_at(&self) -> Option<u64> {
-        *self.differs.lock()
+    pub fn mismatch_index(&self) -> Option<u64> {
+        *self.mismatch_index.lock()
     }
 
-    /// Clears the difference: the other node was wrong, or this node no longer has a hash at that index.
-    pub fn no_longer_differs(&self) {
-        *self.differs.lock() = None;
+    /// Clears the mismatch: either the other node was wrong, or this node no longer has a hash at that index.
+    pub fn clear_mismatch(&self) {
+        *self.mismatch_index.lock() = None;
     }
 
-    /// Records that a command has found rows that contradict each other.
-    pub(super) fn doubt(&self) {
-        self.is_doubted.store(true, Ordering::Relaxed);
+    /// Records that a command has found inconsistent rows.
+    pub(super) fn mark_suspect(&self) {
+        self.is_suspect.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether that has happened since the last call.
-    pub fn take_doubt(&self) -> bool {
-        self.is_doubted.swap(false, Ordering::Relaxed)
+    /// Returns whether a command has found inconsistent rows since the last call.
+    pub fn take_suspect(&self) -> bool {
+        self.is_suspect.swap(false, Ordering::Relaxed)
     }
 
-    /// Records a difference in memory only: replicated rows must not depend on the hashes that this node still has.
+    /// Records a mismatch in memory only, because replicated rows must not depend on which hashes this node still has.
     pub(super) fn compare_hash(&self, at: u64, theirs: StateHash) {
-        if let Some(ours) = self.boundary(at)
+        if let Some(ours) = self.checkpoint_hash(at)
             && ours != theirs
         {
             tracing::warn!(at, %ours, %theirs, "state differs from the leader's; comparing with all voters");
-            // Keep the newest such index: voters that restarted since an older one have lost their hash there.
-            *self.differs.lock() = Some(at);
+            // Keep the latest mismatch, because voters that have restarted no longer have their older hashes.
+            *self.mismatch_index.lock() = Some(at);
         }
     }
 
-    /// Returns the hash at this index, if every node ended a batch there recently.
-    pub fn boundary(&self, at: u64) -> Option<StateHash> {
-        self.boundaries.lock().iter().find(|(index, _)| *index == at).map(|(_, hash)| *hash)
+    /// Returns the hash at this index, if the index is a recent checkpoint.
+    pub fn checkpoint_hash(&self, at: u64) -> Option<StateHash> {
+        self.checkpoints.lock().iter().find(|(index, _)| *index == at).map(|(_, hash)| *hash)
     }
 
-    /// Returns the newest index at which every node ended a batch, with its hash.
-    pub fn newest_boundary(&self) -> Option<(u64, StateHash)> {
-        self.boundaries.lock().back().copied()
+    /// Returns the index and hash of the latest checkpoint.
+    pub fn last_checkpoint(&self) -> Option<(u64, StateHash)> {
+        self.checkpoints.lock().back().copied()
     }
 
-    pub(super) fn mark_boundary(&self, index: u64, hash: StateHash) {
-        let mut boundaries = self.boundaries.lock();
-        if boundaries.len() == BOUNDARIES {
-            boundaries.pop_front();
+    pub(super) fn add_checkpoint(&self, index: u64, hash: StateHash) {
+        let mut checkpoints = self.checkpoints.lock();
+        if checkpoints.len() == CHECKPOINTS_MAX {
+            checkpoints.pop_front();
         }
-        boundaries.push_back((index, hash));
+        checkpoints.push_back((index, hash));
     }
 
-    pub(super) fn remember(&self, position: &Position) {
-        let mut recent = self.recent.lock();
-        if recent.len() == RECENT_HASHES {
+    pub(super) fn record_hash(&self, position: &AppliedPosition) {
+        let mut recent = self.recent_hashes.lock();
+        if recent.len() == RECENT_HASHES_MAX {
             recent.pop_front();
         }
         recent.push_back((position.index(), position.hash));
@@ -280,11 +280,11 @@ impl<M: Machine> StateShared<M> {
 
     pub(super) fn publish(&self, applied: Option<LogId>, events: Vec<AppliedEvents<M::Event>>) {
         for batch in events {
-            let common = !batch.events.is_empty() && batch.events.iter().all(M::is_common);
+            let is_routine = !batch.events.is_empty() && batch.events.iter().all(M::is_routine);
             let batch = Arc::new(batch);
             // Sending fails without subscribers, which is fine.
             let _ = self.all_events.send(batch.clone());
-            if !common {
+            if !is_routine {
                 let _ = self.events.send(batch);
             }
         }

@@ -1,9 +1,9 @@
 //! Implements `RaftStateMachine`: applies batches, publishes events after the write, then replies to the proposers.
 //! Also builds and installs snapshots.
 //!
-//! Apply does not sync. The quorum's log holds every applied entry durably, and the position is in the same batch as
-//! the rows. A purge comes later in the same write-ahead log. After a crash, some entries are only applied again, with
-//! exactly the same result.
+//! Apply does not sync. Every applied entry is durable in a quorum's logs, and the position is in the same batch as the
+//! rows. A log purge always comes later in the same write-ahead log. So a crash merely causes some entries to be
+//! applied again, with exactly the same result.
 
 use std::io;
 use std::path::PathBuf;
@@ -15,8 +15,8 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{OptionalSend, entry::RaftEntry};
 
 use super::cache::RowCache;
-use super::position::Position;
-use super::shared::{AppliedEvents, Snapshot, StateShared, SystemFacts};
+use super::position::AppliedPosition;
+use super::shared::{AppliedEvents, SharedState, Snapshot, SystemState};
 use crate::apply_version;
 use crate::codec::{self, corrupt};
 use crate::failpoint;
@@ -25,9 +25,9 @@ use crate::machine::{ApplyContext, Machine};
 use crate::offload::run_blocking;
 use crate::snapshot::{self, SnapshotData};
 use crate::storage::engine::Engine;
-use crate::storage::wal::Wal;
+use crate::storage::wal::WalSyncer;
 use crate::system::{self, SystemCommand};
-use crate::types::{CommandKind, Entry, LogId, Outcome, Payload, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::types::{CommandKind, EntryOutcome, LogEntry, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
 
 /// Maximum number of entries in a batch. It bounds memory and the delay of the first reply.
 const BATCH_ENTRIES_MAX: usize = 1024;
@@ -35,55 +35,55 @@ const BATCH_ENTRIES_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// A write is closed once its rows and replies take this much memory, because a short command may write a lot.
 const WRITE_BYTES_MAX: usize = 32 << 20;
-/// Once the commands of an entry have written and replied this many bytes, its remaining commands are not executed. The
-/// result of an entry must not depend on the binary. Changing this constant, or how [`Txn::bytes`] counts, needs a new
-/// apply version.
-const BATCHED_WRITE_BYTES_MAX: usize = 16 << 20;
-/// Larger batches would block Raft's core, which runs on the same worker.
-const LONG_BATCH_COMMANDS: usize = 256;
-const LONG_BATCH_BYTES: usize = 256 << 10;
+/// Once an entry's commands have produced this many bytes of writes and replies, its remaining commands are skipped.
+/// The result of an entry must not depend on the binary, so changing this constant, or how [`Txn::bytes`] counts, needs
+/// a new apply version.
+const ENTRY_WRITE_BYTES_MAX: usize = 16 << 20;
+/// Larger batches are applied as blocking work, or they would stall the Raft core on the same worker thread.
+const INLINE_COMMANDS_MAX: usize = 256;
+const INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// The state machine as openraft drives it.
 pub struct StateStore<M: Machine> {
-    shared: Arc<StateShared<M>>,
-    position: Position,
+    shared: Arc<SharedState<M>>,
+    position: AppliedPosition,
     cache: RowCache,
 }
 
 impl<M: Machine> StateStore<M> {
     /// Opens the state, and finishes an installation that a crash interrupted.
-    pub fn open(engine: Arc<dyn Engine>, wal: Wal, snapshot_dir: PathBuf, machine: M) -> io::Result<Self> {
+    pub fn open(engine: Arc<dyn Engine>, wal: WalSyncer, snapshot_dir: PathBuf, machine: M) -> io::Result<Self> {
         snapshot::resume_install(engine.as_ref(), &snapshot_dir)?;
         check_apply_version::<M>(engine.as_ref())?;
-        let position = Position::read(engine.as_ref())?;
-        machine.restored(engine.as_ref())?;
-        let shared = StateShared::new(engine, wal, snapshot_dir, machine, &position)?;
+        let position = AppliedPosition::read(engine.as_ref())?;
+        machine.on_restore(engine.as_ref())?;
+        let shared = SharedState::new(engine, wal, snapshot_dir, machine, &position)?;
         Ok(StateStore { shared: Arc::new(shared), position, cache: RowCache::default() })
     }
 
-    pub(crate) fn shared(&self) -> Arc<StateShared<M>> {
+    pub(crate) fn shared(&self) -> Arc<SharedState<M>> {
         self.shared.clone()
     }
 
     /// Applies consecutive entries and replies to their proposers.
     fn apply_batch(&mut self, entries: Vec<EntryResponder<TypeConfig>>, bytes: usize) -> io::Result<()> {
         let mut commands = 0;
-        let long = bytes > LONG_BATCH_BYTES
+        let is_slow = bytes > INLINE_BYTES_MAX
             || entries.iter().any(|(entry, _)| {
-                let (more, long) = weigh(&self.shared.machine, entry);
-                commands += more;
-                long || commands > LONG_BATCH_COMMANDS
+                let (count, is_slow) = estimate_cost(&self.shared.machine, entry);
+                commands += count;
+                is_slow || commands > INLINE_COMMANDS_MAX
             });
-        if long { run_blocking(|| self.apply_entries(entries)) } else { self.apply_entries(entries) }
+        if is_slow { run_blocking(|| self.apply_entries(entries)) } else { self.apply_entries(entries) }
     }
 
-    /// Applies the entries in as few writes as their memory allows.
+    /// Applies the entries in as few writes as the memory limit allows.
     fn apply_entries(&mut self, entries: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         let mut entries = entries.into_iter().peekable();
         while entries.peek().is_some() {
-            let began = Instant::now();
-            self.apply_some(&mut entries)?;
-            self.shared.apply_seconds.observe(began.elapsed().as_secs_f64());
+            let started = Instant::now();
+            self.apply_chunk(&mut entries)?;
+            self.shared.apply_seconds.observe(started.elapsed().as_secs_f64());
         }
         Ok(())
     }
@@ -95,29 +95,29 @@ impl<M: Machine> StateStore<M> {
         if file.header.last_log_id != meta.last_log_id {
             return Err(corrupt("the snapshot file does not match its announced position"));
         }
-        shared.keep_showing();
+        shared.begin_install();
         self.cache = RowCache::default();
         snapshot::install(shared.engine.as_ref(), &file)?;
         check_apply_version::<M>(shared.engine.as_ref())?;
-        self.position = Position::read(shared.engine.as_ref())?;
-        shared.machine.restored(shared.engine.as_ref())?;
-        *shared.system.write() = SystemFacts::read(shared.engine.as_ref())?;
-        shared.remember(&self.position);
-        *shared.newest.lock() = None;
-        shared.will_show(meta.last_log_id);
-        shared.show_replaced();
+        self.position = AppliedPosition::read(shared.engine.as_ref())?;
+        shared.machine.on_restore(shared.engine.as_ref())?;
+        *shared.system.write() = SystemState::read(shared.engine.as_ref())?;
+        shared.record_hash(&self.position);
+        *shared.last_snapshot.lock() = None;
+        shared.advance_visible_index(meta.last_log_id);
+        shared.finish_install();
         Ok(())
     }
 
     /// Applies entries until their rows and replies fill one write.
-    fn apply_some(&mut self, entries: &mut impl Iterator<Item = EntryResponder<TypeConfig>>) -> io::Result<()> {
+    fn apply_chunk(&mut self, entries: &mut impl Iterator<Item = EntryResponder<TypeConfig>>) -> io::Result<()> {
         let shared = self.shared.clone();
         // After an error the cache is dropped, because it may be ahead of the engine.
         let cache = std::mem::take(&mut self.cache);
-        let rows = cache.over(shared.engine.as_ref());
+        let rows = cache.reader(shared.engine.as_ref());
         let mut txn = Txn::new(&rows);
         let mut next = self.position.clone();
-        let mut published = Vec::new();
+        let mut entry_events = Vec::new();
         let mut replies = Vec::new();
         let mut reply_bytes = 0;
         for (entry, responder) in entries {
@@ -127,7 +127,7 @@ impl<M: Machine> StateStore<M> {
             txn.check_storage()?;
             let outcome = outcome?;
             if !events.is_empty() {
-                published.push(AppliedEvents { index: entry.index(), events });
+                entry_events.push(AppliedEvents { index: entry.index(), events });
             }
             if let Some(responder) = responder {
                 reply_bytes += outcome.bytes();
@@ -137,31 +137,31 @@ impl<M: Machine> StateStore<M> {
                 break;
             }
         }
-        if txn.is_doubted() {
-            shared.doubt();
+        if txn.is_suspect() {
+            shared.mark_suspect();
         }
-        let batch = self.changes(txn, &cache, &mut next)?;
+        let batch = self.build_batch(txn, &cache, &mut next)?;
         let system_changed = batch.ops.iter().any(|(space, _, _)| *space == Space::SYSTEM);
         failpoint::point("apply.before_write");
-        shared.will_show(next.applied);
+        shared.advance_visible_index(next.applied);
         shared.engine.write(batch)?;
         self.cache = cache;
         failpoint::point("apply.after_write");
         if system_changed {
-            *shared.system.write() = SystemFacts::read(shared.engine.as_ref())?;
+            *shared.system.write() = SystemState::read(shared.engine.as_ref())?;
         }
         self.position = next;
-        shared.remember(&self.position);
-        shared.publish(self.position.applied, published);
+        shared.record_hash(&self.position);
+        shared.publish(self.position.applied, entry_events);
         replies.into_iter().for_each(|(responder, outcome)| responder.send(outcome));
         Ok(())
     }
 
     /// Returns the changed rows with the resulting hash and position, and records them in the cache.
-    fn changes(&self, txn: Txn<'_>, cache: &RowCache, next: &mut Position) -> io::Result<Batch> {
+    fn build_batch(&self, txn: Txn<'_>, cache: &RowCache, next: &mut AppliedPosition) -> io::Result<Batch> {
         let mut batch = Batch::default();
         for (space, key, value) in txn.into_rows().into_ops() {
-            if !space.hashed() {
+            if !space.is_hashed() {
                 batch.ops.push((space, key, value));
                 continue;
             }
@@ -177,54 +177,56 @@ impl<M: Machine> StateStore<M> {
             }
             batch.ops.push((space, key, value));
         }
-        next.put_after(&self.position, &mut batch)?;
+        next.put_changes(&self.position, &mut batch)?;
         Ok(batch)
     }
 }
 
-fn size(entry: &Entry) -> usize {
+fn payload_size(entry: &LogEntry) -> usize {
     match &entry.payload {
         Payload::Normal(command) => command.data.len(),
         Payload::Blank | Payload::Membership(_) => 0,
     }
 }
 
-/// Fails if this binary is too old for the cluster's apply version: it would execute entries with another meaning.
+/// Fails if this binary is too old for the cluster's apply version, because it would apply entries differently.
 fn check_apply_version<M: Machine>(rows: &dyn Read) -> io::Result<()> {
     let version = system::apply_version(rows)?;
-    let ours = apply_version::supported::<M>();
-    if version <= ours {
+    let supported = apply_version::supported::<M>();
+    if version <= supported {
         return Ok(());
     }
-    Err(corrupt(format!("the cluster runs apply version {version}, this binary supports {ours}: upgrade this node")))
+    Err(corrupt(format!(
+        "the cluster runs apply version {version}, this binary supports {supported}: upgrade this node"
+    )))
 }
 
-/// Returns the number of commands in the entry, and whether one of them may take long.
-fn weigh<M: Machine>(machine: &M, entry: &Entry) -> (usize, bool) {
+/// Returns the number of commands in the entry, and whether any of them may be slow.
+fn estimate_cost<M: Machine>(machine: &M, entry: &LogEntry) -> (usize, bool) {
     let Payload::Normal(command) = &entry.payload else { return (1, false) };
     match command.kind {
         CommandKind::System => (1, false),
-        CommandKind::App => (1, machine.is_long(&command.data)),
+        CommandKind::App => (1, machine.is_slow(&command.data)),
         CommandKind::AppBatch => match codec::decode_batch(command.data.clone()) {
-            Ok(batch) => (batch.len(), batch.iter().any(|one| machine.is_long(one))),
+            Ok(batch) => (batch.len(), batch.iter().any(|data| machine.is_slow(data))),
             Err(_) => (1, false),
         },
     }
 }
 
-fn is_system(entry: &Entry) -> bool {
+fn is_system(entry: &LogEntry) -> bool {
     matches!(&entry.payload, Payload::Normal(command) if command.kind == CommandKind::System)
 }
 
 fn execute<M: Machine>(
-    shared: &StateShared<M>,
-    entry: &Entry,
+    shared: &SharedState<M>,
+    entry: &LogEntry,
     txn: &mut Txn<'_>,
-    position: &mut Position,
+    position: &mut AppliedPosition,
     events: &mut Vec<M::Event>,
-) -> io::Result<Outcome> {
+) -> io::Result<EntryOutcome> {
     let command = match &entry.payload {
-        Payload::Blank => return Ok(Outcome::Empty),
+        Payload::Blank => return Ok(EntryOutcome::Empty),
         Payload::Membership(membership) => {
             if membership.get_joint_config().len() > 1 {
                 failpoint::point("joint-membership");
@@ -234,14 +236,14 @@ fn execute<M: Machine>(
                 system::apply(&SystemCommand::Retire { node }, txn)?;
             }
             position.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
-            return Ok(Outcome::Empty);
+            return Ok(EntryOutcome::Empty);
         }
         Payload::Normal(command) => command,
     };
     let term = **entry.log_id.committed_leader_id();
     if command.term != term {
-        // openraft's batch API has no fence, so each entry carries its own.
-        return Ok(Outcome::Fenced);
+        // openraft's batch API cannot fence by term, so each entry carries the term in which it was proposed.
+        return Ok(EntryOutcome::Fenced);
     }
     match command.kind {
         CommandKind::System => {
@@ -251,7 +253,7 @@ fn execute<M: Machine>(
             }
             let reply = system::apply(&command, txn)?;
             check_apply_version::<M>(txn)?;
-            Ok(Outcome::Reply(codec::encode(&reply)?))
+            Ok(EntryOutcome::Reply(codec::encode(&reply)?))
         }
         CommandKind::App | CommandKind::AppBatch => {
             let context = ApplyContext {
@@ -260,26 +262,26 @@ fn execute<M: Machine>(
                 leader: command.proposer,
                 apply_version: system::apply_version(txn)?,
             };
-            let unreadable =
+            let decode_error =
                 |error| corrupt(format!("log entry {} cannot be executed by this binary: {error}", entry.log_id));
             if command.kind == CommandKind::App {
                 let reply = shared.machine.apply(&context, &command.data, txn, events);
-                return reply.map(Outcome::Reply).map_err(unreadable);
+                return reply.map(EntryOutcome::Reply).map_err(decode_error);
             }
-            let before = txn.bytes();
+            let start_bytes = txn.bytes();
             let mut replies = Vec::new();
             let mut reply_bytes = 0;
             for command in codec::decode_batch(command.data.clone())? {
                 // This limit has the same effect on every node. The proposer resends the remaining commands.
-                if txn.bytes() - before + reply_bytes > BATCHED_WRITE_BYTES_MAX {
+                if txn.bytes() - start_bytes + reply_bytes > ENTRY_WRITE_BYTES_MAX {
                     break;
                 }
-                let reply = shared.machine.apply(&context, &command, txn, events).map_err(unreadable)?;
+                let reply = shared.machine.apply(&context, &command, txn, events).map_err(decode_error)?;
                 txn.release_savepoints();
                 reply_bytes += shared.machine.counted_bytes(context.apply_version, &reply);
                 replies.push(reply);
             }
-            Ok(Outcome::Replies(replies))
+            Ok(EntryOutcome::Replies(replies))
         }
     }
 }
@@ -309,16 +311,16 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateStore<M> {
                 continue;
             };
             let Some(entry) = next.transpose()? else { break };
-            let system = is_system(&entry.0);
-            if system || batch.len() >= BATCH_ENTRIES_MAX || bytes >= BATCH_BYTES_MAX {
+            let is_checkpoint = is_system(&entry.0);
+            if is_checkpoint || batch.len() >= BATCH_ENTRIES_MAX || bytes >= BATCH_BYTES_MAX {
                 self.apply_batch(std::mem::take(&mut batch), bytes)?;
                 bytes = 0;
             }
-            if system {
+            if is_checkpoint {
                 // Every node ends a batch here, so that the hashes can be compared.
-                self.shared.mark_boundary(entry.0.index().saturating_sub(1), self.position.hash);
+                self.shared.add_checkpoint(entry.0.index().saturating_sub(1), self.position.hash);
             }
-            bytes += size(&entry.0);
+            bytes += payload_size(&entry.0);
             batch.push(entry);
         }
         self.apply_batch(batch, bytes)
@@ -333,19 +335,19 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateStore<M> {
         let shared = self.shared.clone();
         let index = self.position.index();
         shared.publish(self.position.applied, vec![AppliedEvents { index, events: Vec::new() }]);
-        let newest = shared.snapshot().await?;
-        *shared.newest.lock() = Some(newest);
+        let latest = shared.snapshot().await?;
+        *shared.last_snapshot.lock() = Some(latest);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        Ok(self.shared.newest.lock().clone())
+        Ok(self.shared.last_snapshot.lock().clone())
     }
 }
 
 /// Pins the current state. Rows are copied only when the snapshot is streamed.
 pub struct SnapshotBuilder<M: Machine> {
-    shared: Arc<StateShared<M>>,
+    shared: Arc<SharedState<M>>,
 }
 
 impl<M: Machine> RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder<M> {
@@ -353,10 +355,10 @@ impl<M: Machine> RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder<M> {
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let snapshot = self.shared.snapshot().await?;
-        let mut newest = self.shared.newest.lock();
+        let mut latest = self.shared.last_snapshot.lock();
         // A newer snapshot may have been installed in the meantime.
-        if newest.as_ref().is_none_or(|newest| newest.meta.last_log_id <= snapshot.meta.last_log_id) {
-            *newest = Some(snapshot.clone());
+        if latest.as_ref().is_none_or(|latest| latest.meta.last_log_id <= snapshot.meta.last_log_id) {
+            *latest = Some(snapshot.clone());
         }
         Ok(snapshot)
     }

@@ -1,4 +1,5 @@
-//! A member's answers to empty nodes. The leader gives one an id and makes it a learner; `succession` does the rest.
+//! Handles join requests from empty nodes. The leader assigns an id and adds a learner, which `promotion` then
+//! promotes.
 
 use std::io;
 use std::sync::Arc;
@@ -7,16 +8,16 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::start::{Host, HostCore};
-use crate::join::admission::{NO_QUORUM, Roster};
-use crate::join::calls::Party;
-use crate::join::{Applicant, Founders, JoinService, Seat, Standing, disk};
+use crate::join::admission::{MemberRegistry, NO_QUORUM};
+use crate::join::rpc::JoinHandler;
+use crate::join::{Applicant, Founders, JoinService, JoinState, MemberIdentity, disk};
 use crate::machine::Machine;
 use crate::network::proto::join_server::JoinServer;
 use crate::system::{self, ENROLMENT_SINCE, SystemCommand, SystemReply};
 use crate::types::{Member, NodeId};
 
-/// How long a node waits for its leader to be confirmed.
-pub(super) const QUORUM_WAIT: Duration = Duration::from_secs(2);
+/// How long a node waits for a quorum to confirm the leader.
+pub(super) const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<M: Machine> Host<M> {
     /// Returns the service that empty nodes call, for the peer listener.
@@ -26,86 +27,94 @@ impl<M: Machine> Host<M> {
 
     /// Admits the empty node at this peer address, even if it was removed before.
     pub async fn invite(&self, peer: &str) -> Result<(), String> {
-        match self.joins.describe(peer).await? {
-            Standing::Empty(applicant) => self.core().admit_to_the_end(applicant, true).await.map(drop),
-            Standing::Member { seat, .. }
-                if Some(seat.cluster) == self.cluster_id() && self.member(seat.node).is_some() =>
+        match self.join_client.describe(peer).await? {
+            JoinState::Empty(applicant) => self.core().admit_detached(applicant, true).await.map(drop),
+            JoinState::Member { identity, .. }
+                if Some(identity.cluster) == self.cluster_id() && self.member(identity.node).is_some() =>
             {
                 Ok(())
             }
-            Standing::Member { .. } => Err("its data directory is not empty".to_owned()),
+            JoinState::Member { .. } => Err("its data directory is not empty".to_owned()),
         }
     }
 }
 
 #[tonic::async_trait]
-impl<M: Machine> Party for HostCore<M> {
-    fn standing(&self) -> Result<Standing, String> {
+impl<M: Machine> JoinHandler for HostCore<M> {
+    fn join_state(&self) -> Result<JoinState, String> {
         let cluster = self.cluster_id().ok_or("it has a node.id, and waits to be added to a cluster")?;
         let founders = disk::founders(self.shared.engine.as_ref()).map_err(|error| error.to_string())?;
         let leader = self.leadership.borrow().leader;
         let leader = leader.and_then(|leader| self.member(leader)).map(|member| member.peer);
-        let can_serve = self.has_ticket().is_ok_and(|has_ticket| !has_ticket);
-        Ok(Standing::Member { seat: Seat { cluster, node: self.node_id(), founders }, leader, can_serve })
+        let can_serve = self.has_join_ticket().is_ok_and(|has_ticket| !has_ticket);
+        Ok(JoinState::Member {
+            identity: MemberIdentity { cluster, node: self.node_id(), founders },
+            leader,
+            can_serve,
+        })
     }
 
     fn promise(&self, _: &Founders) -> Result<(), String> {
         Err("it is not empty".to_owned())
     }
 
-    async fn admit(self: Arc<Self>, applicant: Applicant) -> Result<Seat, String> {
-        self.admit_to_the_end(applicant, false).await
+    async fn admit(self: Arc<Self>, applicant: Applicant) -> Result<MemberIdentity, String> {
+        self.admit_detached(applicant, false).await
     }
 }
 
 impl<M: Machine> HostCore<M> {
-    /// The work goes on if the caller hangs up, so that the next admission sees all entries of this one.
-    async fn admit_to_the_end(self: Arc<Self>, applicant: Applicant, is_invited: bool) -> Result<Seat, String> {
-        let admitting = tokio::spawn(async move { self.take_in(&applicant, is_invited).await });
-        admitting.await.map_err(|error| error.to_string())?
+    /// Keeps running if the caller disconnects, so that the next admission sees all entries that this one writes.
+    async fn admit_detached(self: Arc<Self>, applicant: Applicant, is_invited: bool) -> Result<MemberIdentity, String> {
+        let task = tokio::spawn(async move { self.admit_as_learner(&applicant, is_invited).await });
+        task.await.map_err(|error| error.to_string())?
     }
 
-    async fn take_in(&self, applicant: &Applicant, is_invited: bool) -> Result<Seat, String> {
-        let _one = tokio::time::timeout(QUORUM_WAIT * 2, self.admitting.lock()).await.map_err(|_| NO_QUORUM)?;
-        let roster = self.confirmed_roster().await?;
-        let node = roster.id_for(applicant.disk).ok_or("the highest node id is taken")?;
-        let seat = Seat { cluster: self.cluster_id().ok_or(NO_QUORUM)?, node, founders: Founders::default() };
+    async fn admit_as_learner(&self, applicant: &Applicant, is_invited: bool) -> Result<MemberIdentity, String> {
+        let _guard =
+            tokio::time::timeout(QUORUM_TIMEOUT * 2, self.admission_lock.lock()).await.map_err(|_| NO_QUORUM)?;
+        let registry = self.committed_registry().await?;
+        let node = registry.id_for(applicant.disk).ok_or("the highest node id is taken")?;
+        let identity =
+            MemberIdentity { cluster: self.cluster_id().ok_or(NO_QUORUM)?, node, founders: Founders::default() };
         let member = &applicant.profile.member;
-        if roster.members.contains_key(&node) {
-            return self.readmit(&roster, node, member).await.map(|()| seat);
+        if registry.members.contains_key(&node) {
+            return self.readmit(&registry, node, member).await.map(|()| identity);
         }
         self.check_applicant(applicant).await?;
-        let enrolment = roster.enrolment(&applicant.profile, is_invited)?;
-        for former in &enrolment.replaces {
-            self.check_silent(*former).await?;
+        let enrolment = registry.plan_enrolment(&applicant.profile, is_invited)?;
+        for old_id in &enrolment.replaces {
+            self.check_replaceable(*old_id).await?;
         }
-        self.record(&announcement(node, applicant)).await?;
-        self.record(&SystemCommand::Enrol { node, enrolment: enrolment.clone() }).await?;
+        self.commit_system(&announce_command(node, applicant)).await?;
+        self.commit_system(&SystemCommand::Enrol { node, enrolment: enrolment.clone() }).await?;
         self.add_learner(node, member.clone()).await.map_err(|error| error.to_string())?;
         tracing::info!(node, name = enrolment.name, replaces = ?enrolment.replaces, "admitted a node as a learner");
-        Ok(seat)
+        Ok(identity)
     }
 
-    /// A node asks again if it has missed the answer, or if no entries reach it, as after a change of its address.
-    async fn readmit(&self, roster: &Roster, node: NodeId, member: &Member) -> Result<(), String> {
-        let runs = self.ask_can_serve(node, member).await.is_some();
-        // An early copy of a voter's disk lacks its votes.
-        if !runs && roster.voters.contains(&node) {
+    /// Handles a repeated request: the node missed the response, or receives no entries, e.g. after an address change.
+    async fn readmit(&self, registry: &MemberRegistry, node: NodeId, member: &Member) -> Result<(), String> {
+        let is_running = self.query_can_serve(node, member).await.is_some();
+        // A stale copy of a voter's disk would lack the votes that it has cast.
+        if !is_running && registry.voters.contains(&node) {
             return Err(format!(
                 "this disk is that of the voter {node}, which does not answer at {member}; correct the address, or \
                  empty node.data_dir"
             ));
         }
-        if runs && roster.members.get(&node) != Some(member) {
-            self.move_member(node, member.clone()).await.map_err(|error| error.to_string())?;
+        if is_running && registry.members.get(&node) != Some(member) {
+            self.update_member(node, member.clone()).await.map_err(|error| error.to_string())?;
         }
         Ok(())
     }
 
-    /// Returns `None` unless this node of this cluster answers at that address.
-    pub(super) async fn ask_can_serve(&self, node: NodeId, at: &Member) -> Option<bool> {
-        let Ok(Standing::Member { seat, can_serve, .. }) = self.joins.describe(&at.peer).await else { return None };
-        (seat.node == node && Some(seat.cluster) == self.cluster_id()).then_some(can_serve)
+    /// Returns whether `node` is ready to serve, or `None` if that member does not respond at the given address.
+    pub(super) async fn query_can_serve(&self, node: NodeId, member: &Member) -> Option<bool> {
+        let Ok(JoinState::Member { identity, can_serve, .. }) = self.join_client.describe(&member.peer).await else {
+            return None;
+        };
+        (identity.node == node && Some(identity.cluster) == self.cluster_id()).then_some(can_serve)
     }
 
     async fn check_applicant(&self, applicant: &Applicant) -> Result<(), String> {
@@ -120,45 +129,45 @@ impl<M: Machine> HostCore<M> {
             return Err(format!("the cluster runs apply version {version}: upgrade this node"));
         }
         let peer = &applicant.profile.member.peer;
-        let why = match self.joins.describe(peer).await {
-            Ok(Standing::Empty(found)) if found.disk == applicant.disk => return Ok(()),
-            Ok(Standing::Member { seat, .. }) if self.member(seat.node).is_none() => {
-                return Err(format!("node {} at {peer} is no longer a member; empty its node.data_dir", seat.node));
+        let reason = match self.join_client.describe(peer).await {
+            Ok(JoinState::Empty(remote)) if remote.disk == applicant.disk => return Ok(()),
+            Ok(JoinState::Member { identity, .. }) if self.member(identity.node).is_none() => {
+                return Err(format!("node {} at {peer} is no longer a member; empty its node.data_dir", identity.node));
             }
             Ok(_) => "another node answers there".to_owned(),
-            Err(why) => why,
+            Err(reason) => reason,
         };
-        Err(format!("the leader does not reach this node at its advertised address {peer}: {why}"))
+        Err(format!("the leader does not reach this node at its advertised address {peer}: {reason}"))
     }
 
-    /// Returns the roster with all committed changes, if this node leads.
-    pub(super) async fn confirmed_roster(&self) -> Result<Roster, String> {
-        self.read_barrier(Instant::now() + QUORUM_WAIT).await.map_err(|_| NO_QUORUM)?;
+    /// Returns the member registry including all committed changes. Fails unless this node is the leader.
+    pub(super) async fn committed_registry(&self) -> Result<MemberRegistry, String> {
+        self.read_barrier(Instant::now() + QUORUM_TIMEOUT).await.map_err(|_| NO_QUORUM)?;
         if !self.leadership.borrow().is_self {
             return Err(NO_QUORUM.to_owned());
         }
-        self.roster().map_err(|error| error.to_string())
+        self.registry().map_err(|error| error.to_string())
     }
 
-    pub(super) fn roster(&self) -> io::Result<Roster> {
+    pub(super) fn registry(&self) -> io::Result<MemberRegistry> {
         let view = self.view()?;
-        Ok(Roster {
+        Ok(MemberRegistry {
             members: self.members().into_iter().collect(),
             voters: self.voters(),
-            facts: system::all_node_facts(&view)?,
+            records: system::member_records(&view)?,
             enrolments: system::enrolments(&view)?,
         })
     }
 
-    pub(super) async fn record(&self, command: &SystemCommand) -> Result<(), String> {
+    pub(super) async fn commit_system(&self, command: &SystemCommand) -> Result<(), String> {
         match self.propose_system(command).await.map_err(|error| error.to_string())? {
             SystemReply::Done => Ok(()),
-            SystemReply::Refused(why) => Err(why),
+            SystemReply::Refused(reason) => Err(reason),
         }
     }
 }
 
 /// Returns the command that binds an id to a disk.
-pub(super) fn announcement(node: NodeId, applicant: &Applicant) -> SystemCommand {
+pub(super) fn announce_command(node: NodeId, applicant: &Applicant) -> SystemCommand {
     SystemCommand::Announce { node, incarnation: applicant.disk, apply_version: applicant.apply_version }
 }

@@ -1,5 +1,5 @@
-//! The leader raises the apply version once every member runs a binary that has the new one. It asks them, because a
-//! member may have gone back to an older binary since its announcement.
+//! The leader raises the apply version once every member runs a binary that supports it. The leader queries the members
+//! first, because one may have been rolled back to an older binary since it announced its version.
 
 use std::io;
 use std::time::Duration;
@@ -11,18 +11,18 @@ use crate::machine::Machine;
 use crate::system::{self, FIRST_APPLY_VERSION, SystemCommand};
 use crate::types::NodeId;
 
-/// The last apply version of the binaries that do not say which one they offer.
-const LAST_UNTOLD_VERSION: u32 = 10;
-/// How long the leader of a new cluster waits for a first member that has never been seen.
-const FOUNDER_WAIT: Duration = Duration::from_secs(5);
-/// For this long after a node's start, the first apply version means that the cluster is being founded.
-const FOUNDING_TIME: Duration = Duration::from_secs(20);
+/// The highest apply version of old binaries that do not report their version.
+const LEGACY_VERSION: u32 = 10;
+/// How long a new cluster's leader waits for a founding member that has never announced itself.
+const FOUNDER_TIMEOUT: Duration = Duration::from_secs(5);
+/// For this long after startup, a cluster that is still at the first apply version is assumed to be bootstrapping.
+const BOOTSTRAP_WINDOW: Duration = Duration::from_secs(20);
 
 impl<M: Machine> HostCore<M> {
-    /// `waits_since` is when this leader first missed the announcement of a new cluster's member.
-    pub(super) async fn raise_apply_version(&self, waits_since: &mut Option<Instant>) -> io::Result<()> {
+    /// `wait_start` is when this leader began waiting for a founding member's announcement.
+    pub(super) async fn raise_apply_version(&self, wait_start: &mut Option<Instant>) -> io::Result<()> {
         if !self.leadership.borrow().is_self {
-            *waits_since = None;
+            *wait_start = None;
             return Ok(());
         }
         let current = self.shared.system().apply_version;
@@ -30,15 +30,15 @@ impl<M: Machine> HostCore<M> {
         let mut lowest = self.config.offered_version::<M>();
         let members: Vec<NodeId> = self.members().into_iter().map(|(node, _)| node).collect();
         for node in &members {
-            match system::node_facts(self.shared.engine.as_ref(), *node)? {
-                Some(facts) => lowest = lowest.min(facts.apply_version),
-                None if is_new && waits_since.get_or_insert_with(Instant::now).elapsed() >= FOUNDER_WAIT => {}
+            match system::member_record(self.shared.engine.as_ref(), *node)? {
+                Some(record) => lowest = lowest.min(record.apply_version),
+                None if is_new && wait_start.get_or_insert_with(Instant::now).elapsed() >= FOUNDER_TIMEOUT => {}
                 None => return Ok(()),
             }
         }
         if lowest > current {
-            // A new cluster must not depend on a founder that is lost: it could not even replace it.
-            let version = lowest.min(self.lowest_offer(&members, is_new).await);
+            // A new cluster ignores unreachable founders: at the first apply version it could not even replace them.
+            let version = lowest.min(self.min_offered_version(&members, is_new).await);
             if version > current {
                 self.try_submit(&SystemCommand::RaiseApplyVersion { version }).await;
             }
@@ -46,24 +46,24 @@ impl<M: Machine> HostCore<M> {
         Ok(())
     }
 
-    /// Waits while the leader of a new cluster has not raised its version yet. A refusal would be final for the caller.
-    pub(super) async fn until_founded(&self) {
-        let may_rise = || self.config.offered_version::<M>() > FIRST_APPLY_VERSION && self.leadership.borrow().is_self;
+    /// Waits for a new cluster's leader to raise the apply version, because callers do not retry `Unsupported`.
+    pub(super) async fn wait_for_bootstrap(&self) {
+        let can_raise = || self.config.offered_version::<M>() > FIRST_APPLY_VERSION && self.leadership.borrow().is_self;
         let is_new = || self.shared.system().apply_version == FIRST_APPLY_VERSION;
-        while is_new() && may_rise() && self.started.elapsed() < FOUNDING_TIME {
-            tokio::time::sleep(self.retry_pause).await;
+        while is_new() && can_raise() && self.started.elapsed() < BOOTSTRAP_WINDOW {
+            tokio::time::sleep(self.retry_delay).await;
         }
     }
 
     /// Returns the highest version that all other members offer now.
-    async fn lowest_offer(&self, members: &[NodeId], ignores_silence: bool) -> u32 {
-        let replies = self.ask_members(members.iter().copied()).await;
-        let offer = |node: &NodeId| match replies.get(node).filter(|reply| reply.node_id == *node) {
-            Some(reply) if reply.apply_version == 0 => LAST_UNTOLD_VERSION,
+    async fn min_offered_version(&self, members: &[NodeId], skip_unreachable: bool) -> u32 {
+        let replies = self.query_members(members.iter().copied()).await;
+        let version_of = |node: &NodeId| match replies.get(node).filter(|reply| reply.node_id == *node) {
+            Some(reply) if reply.apply_version == 0 => LEGACY_VERSION,
             Some(reply) => reply.apply_version,
-            None if ignores_silence || *node == self.node_id() => u32::MAX,
+            None if skip_unreachable || *node == self.node_id() => u32::MAX,
             None => 0,
         };
-        members.iter().map(offer).min().unwrap_or(0)
+        members.iter().map(version_of).min().unwrap_or(0)
     }
 }

@@ -1,9 +1,9 @@
 //! Confirms leadership once for all waiting callers: calls that arrive during a confirmation share the next one.
 //!
-//! The leader trusts its lease for a read or a timestamp only within 3/4 of the time that followers granted. It never
-//! trusts the lease across a suspension of the machine, and then confirms with a quorum. openraft's linearizer also
-//! refuses during a leadership transfer. Time since the last acknowledgement does not show a transfer, so
-//! [`LeaderChecks::holds_lease`] ignores the lease once one began.
+//! For reads and timestamps, the leader trusts only the first 3/4 of the lease that its followers granted. After the
+//! machine was suspended it confirms with a quorum instead. openraft's linearizer also refuses during a leadership
+//! transfer. The time since the last acknowledgement does not reveal a transfer, so [`LeaderChecks::holds_lease`]
+//! ignores the lease once a transfer has started.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -28,75 +28,74 @@ type Raft<M> = openraft::Raft<TypeConfig, StateStore<M>>;
 
 /// Proof that this node was the leader at some moment after the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Confirmed {
+pub struct ReadIndex {
     pub term: u64,
     /// Everything acknowledged before that moment is at or below this index.
     pub index: u64,
 }
 
-type Answer = Result<Confirmed, ReadError>;
+type CheckResult = Result<ReadIndex, ReadError>;
 
 type Metrics = WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>;
 
 /// Collects callers and confirms leadership for all of them at once.
 pub struct LeaderChecks {
-    waiting: Arc<Waiting>,
+    waiters: Arc<Waiters>,
     metrics: Metrics,
     lease: Duration,
-    suspensions: Arc<SuspendDetector>,
-    transfers: Arc<Transfers>,
+    detector: Arc<SuspendDetector>,
+    transfers: Arc<TransferTracker>,
 }
 
 #[derive(Default)]
-struct Transfers {
-    /// Transfers that Raft may not have begun yet.
-    beginning: AtomicUsize,
-    /// The last term in which this node began a transfer. Its lease is no longer valid.
-    last_begun: AtomicU64,
+struct TransferTracker {
+    /// The number of requested transfers that Raft may not have started yet.
+    pending: AtomicUsize,
+    /// The last term in which this node started a transfer. That term's lease is no longer valid.
+    last_term: AtomicU64,
 }
 
-impl Transfers {
-    fn about_to_begin(self: &Arc<Self>) -> Transfer {
-        self.beginning.fetch_add(1, Ordering::SeqCst);
-        Transfer(self.clone())
+impl TransferTracker {
+    fn prepare(self: &Arc<Self>) -> PendingTransfer {
+        self.pending.fetch_add(1, Ordering::SeqCst);
+        PendingTransfer(self.clone())
     }
 
-    /// Returns whether the lease of a term may be used.
-    fn allow_lease_of(&self, term: u64) -> bool {
-        self.beginning.load(Ordering::SeqCst) == 0 && self.last_begun.load(Ordering::SeqCst) < term
+    fn is_lease_usable(&self, term: u64) -> bool {
+        self.pending.load(Ordering::SeqCst) == 0 && self.last_term.load(Ordering::SeqCst) < term
     }
 }
 
-/// A leadership transfer that is about to begin. Until it has begun, no lease is used.
+/// A leadership transfer that Raft has not started yet. No lease is used while it is pending.
 #[must_use]
-pub struct Transfer(Arc<Transfers>);
+pub struct PendingTransfer(Arc<TransferTracker>);
 
-impl Transfer {
-    /// Runs `begin`, which has Raft begin the transfer and returns its term or a later one. `begin` runs to its end
-    /// even if the caller stops waiting: a transfer that never counts as begun would disable the lease for good.
-    /// Returns `None` if the runtime stops.
+impl PendingTransfer {
+    /// Runs `begin`, which starts the transfer in Raft and returns its term or a later one. `begin` completes even if
+    /// the caller is cancelled, because a transfer left pending would disable the lease permanently. Returns `None` if
+    /// the runtime shuts down.
     pub async fn begin<E: Send + 'static>(
         self,
         begin: impl Future<Output = Result<u64, E>> + Send + 'static,
     ) -> Option<Result<(), E>> {
-        let Transfer(transfers) = self;
-        let beginning = tokio::spawn(async move {
-            transfers.last_begun.fetch_max(begin.await?, Ordering::SeqCst);
-            transfers.beginning.fetch_sub(1, Ordering::SeqCst);
+        let PendingTransfer(transfers) = self;
+        let task = tokio::spawn(async move {
+            transfers.last_term.fetch_max(begin.await?, Ordering::SeqCst);
+            transfers.pending.fetch_sub(1, Ordering::SeqCst);
             Ok(())
         });
-        beginning.await.ok()
+        task.await.ok()
     }
 }
 
-struct Waiting {
+struct Waiters {
     /// `None` once the confirming task has ended.
-    queue: Mutex<Option<Vec<oneshot::Sender<Answer>>>>,
-    arrived: Notify,
+    queue: Mutex<Option<Vec<oneshot::Sender<CheckResult>>>>,
+    notify: Notify,
 }
 
 /// Fails all waiting callers when the confirming task ends, for whatever reason.
-struct CloseOnDrop(Arc<Waiting>);
+struct CloseOnDrop(Arc<Waiters>);
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
@@ -106,115 +105,115 @@ impl Drop for CloseOnDrop {
 
 impl LeaderChecks {
     /// Starts the confirming task on the current runtime.
-    pub fn start<M: Machine>(raft: Raft<M>, lease: Duration, suspensions: SuspendDetector) -> Self {
-        let waiting = Arc::new(Waiting { queue: Mutex::new(Some(Vec::new())), arrived: Notify::new() });
-        let (metrics, suspensions) = (raft.metrics(), Arc::new(suspensions));
-        tokio::spawn(run(raft, lease, waiting.clone(), suspensions.clone()));
-        LeaderChecks { waiting, metrics, lease, suspensions, transfers: Arc::default() }
+    pub fn start<M: Machine>(raft: Raft<M>, lease: Duration, detector: SuspendDetector) -> Self {
+        let waiters = Arc::new(Waiters { queue: Mutex::new(Some(Vec::new())), notify: Notify::new() });
+        let (metrics, detector) = (raft.metrics(), Arc::new(detector));
+        tokio::spawn(run(raft, lease, waiters.clone(), detector.clone()));
+        LeaderChecks { waiters, metrics, lease, detector, transfers: Arc::default() }
     }
 
-    /// Disables the lease for good: see [`SuspendDetector::distrust`].
-    pub fn distrust_clocks(&self) {
-        self.suspensions.distrust();
+    /// Disables the lease permanently: see [`SuspendDetector::disable_lease`].
+    pub fn disable_lease(&self) {
+        self.detector.disable_lease();
     }
 
-    /// Must be called before Raft is waiting to transfer the leadership.
-    pub fn transfer(&self) -> Transfer {
-        self.transfers.about_to_begin()
+    /// Must be called before asking Raft to transfer the leadership.
+    pub fn prepare_transfer(&self) -> PendingTransfer {
+        self.transfers.prepare()
     }
 
-    /// Returns whether a quorum promised this node, as the leader of `term`, not to elect another leader until some
-    /// moment during this call. The linearizer checks the same, but needs a round trip to Raft's task.
+    /// Returns whether this node held the leader lease of `term` at some moment during this call. The linearizer makes
+    /// the same check, but needs a round trip to the Raft task.
     pub fn holds_lease(&self, term: u64) -> bool {
         // Must be checked first: a transfer that begins after this check revokes the lease only later.
-        if !self.transfers.allow_lease_of(term) {
+        if !self.transfers.is_lease_usable(term) {
             return false;
         }
-        let promised = {
+        let is_valid = {
             let metrics = self.metrics.borrow_watched();
-            let leads = metrics.state.is_leader() && metrics.current_term == term;
+            let is_leader = metrics.state.is_leader() && metrics.current_term == term;
             // The metrics lag behind Raft, which makes this check stricter.
-            let acked = metrics.last_quorum_acked.filter(|_| leads);
+            let acked = metrics.last_quorum_acked.filter(|_| is_leader);
             acked.is_some_and(|acked| acked.into_inner().elapsed() < self.lease * 3 / 4)
         };
         // Must be checked last: a suspension before this point may have stopped the lease's clock.
-        promised && !self.suspensions.distrusts()
+        is_valid && !self.detector.is_lease_unsafe()
     }
 
-    /// Whether this node leads, and a quorum has answered it within the lease. No read may rely on this.
+    /// Whether this node is the leader and a quorum has acknowledged it within the lease. Reads must not rely on this.
     pub fn has_quorum(&self) -> bool {
         let metrics = self.metrics.borrow_watched();
-        let is_answered = metrics.last_quorum_acked.is_some_and(|acked| acked.into_inner().elapsed() < self.lease);
-        metrics.state.is_leader() && (is_answered || metrics.membership_config.voter_ids().eq([metrics.id]))
+        let is_acked = metrics.last_quorum_acked.is_some_and(|acked| acked.into_inner().elapsed() < self.lease);
+        metrics.state.is_leader() && (is_acked || metrics.membership_config.voter_ids().eq([metrics.id]))
     }
 
-    /// Waits until a quorum has answered this node as the leader, for one lease at most. Raft rejects proposals before
-    /// that. The wait normally takes milliseconds, and rejected callers would come back later.
-    pub async fn until_answered(&self) {
+    /// Waits up to one lease for a quorum to acknowledge this node as leader, because Raft rejects proposals until
+    /// then. The wait normally takes milliseconds, which is less than a rejected caller would back off.
+    pub async fn wait_for_quorum_ack(&self) {
         let mut metrics = self.metrics.clone();
-        let unanswered = |now: &RaftMetrics<TypeConfig>| {
-            let alone = || now.membership_config.voter_ids().eq([now.id]);
-            now.last_quorum_acked.is_none() && now.state.is_leader() && !alone()
+        let is_unacked = |current: &RaftMetrics<TypeConfig>| {
+            let is_sole_voter = || current.membership_config.voter_ids().eq([current.id]);
+            current.last_quorum_acked.is_none() && current.state.is_leader() && !is_sole_voter()
         };
-        let waiting = async { while unanswered(&metrics.borrow_watched()) && metrics.changed().await.is_ok() {} };
+        let wait = async { while is_unacked(&metrics.borrow_watched()) && metrics.changed().await.is_ok() {} };
         // After a timeout, Raft rejects the proposal.
-        let _ = tokio::time::timeout(self.lease, waiting).await;
+        let _ = tokio::time::timeout(self.lease, wait).await;
     }
 
     /// Confirms that this node was the leader at some moment after this call began.
-    pub async fn confirm(&self) -> Answer {
-        let (sender, answer) = oneshot::channel();
-        match self.waiting.queue.lock().as_mut() {
+    pub async fn confirm(&self) -> CheckResult {
+        let (sender, receiver) = oneshot::channel();
+        match self.waiters.queue.lock().as_mut() {
             Some(queue) => queue.push(sender),
             None => return Err(ReadError::Stopped),
         }
-        self.waiting.arrived.notify_one();
-        answer.await.unwrap_or(Err(ReadError::Stopped))
+        self.waiters.notify.notify_one();
+        receiver.await.unwrap_or(Err(ReadError::Stopped))
     }
 }
 
-async fn run<M: Machine>(raft: Raft<M>, lease: Duration, waiting: Arc<Waiting>, suspensions: Arc<SuspendDetector>) {
-    let _closing = CloseOnDrop(waiting.clone());
+async fn run<M: Machine>(raft: Raft<M>, lease: Duration, waiters: Arc<Waiters>, detector: Arc<SuspendDetector>) {
+    let _guard = CloseOnDrop(waiters.clone());
     loop {
-        waiting.arrived.notified().await;
-        let batch = waiting.queue.lock().as_mut().map(std::mem::take).unwrap_or_default();
+        waiters.notify.notified().await;
+        let batch = waiters.queue.lock().as_mut().map(std::mem::take).unwrap_or_default();
         if batch.is_empty() {
             continue;
         }
-        let answer = confirm(&raft, lease, &suspensions).await;
+        let result = confirm(&raft, lease, &detector).await;
         for waiter in batch {
-            // A waiter that timed out does not need the answer.
-            let _ = waiter.send(answer.clone());
+            // Sending fails if the waiter has timed out, which is fine.
+            let _ = waiter.send(result.clone());
         }
-        if answer == Err(ReadError::Stopped) {
+        if result == Err(ReadError::Stopped) {
             return;
         }
     }
 }
 
-async fn confirm<M: Machine>(raft: &Raft<M>, lease: Duration, suspensions: &SuspendDetector) -> Answer {
-    let by_quorum = suspensions.distrusts();
+async fn confirm<M: Machine>(raft: &Raft<M>, lease: Duration, detector: &SuspendDetector) -> CheckResult {
+    let by_quorum = detector.is_lease_unsafe();
     let option = if by_quorum {
         LinearizerOption::from(ReadPolicy::ReadIndex)
     } else {
         LinearizerOption::new(Some(lease * 3 / 4), true)
     };
-    let answer = match raft.get_read_linearizer(option.with_wait_timeout(lease)).await {
+    let result = match raft.get_read_linearizer(option.with_wait_timeout(lease)).await {
         Ok(linearizer) => {
             let read = linearizer.read_log_id();
-            Ok(Confirmed { term: **read.committed_leader_id(), index: read.index() })
+            Ok(ReadIndex { term: **read.committed_leader_id(), index: read.index() })
         }
         Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => Err(ReadError::NotLeader),
         Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(ReadError::NoQuorum),
         Err(RaftError::Fatal(_)) => Err(ReadError::Stopped),
     };
-    answer.and_then(|confirmed| if by_quorum { Ok(confirmed) } else { undisturbed(confirmed, suspensions) })
+    result.and_then(|read_index| if by_quorum { Ok(read_index) } else { unless_suspended(read_index, detector) })
 }
 
-/// Fails if a suspension may have interrupted an answer by the lease: the answer is then older than it looks. An answer
-/// by a quorum does not depend on a clock.
-fn undisturbed(confirmed: Confirmed, suspensions: &SuspendDetector) -> Answer {
-    if suspensions.distrusts() { Err(ReadError::NoQuorum) } else { Ok(confirmed) }
+/// Rejects a lease-based result if the machine may have been suspended, which makes the result older than it looks. A
+/// quorum-based result does not depend on a clock.
+fn unless_suspended(read_index: ReadIndex, detector: &SuspendDetector) -> CheckResult {
+    if detector.is_lease_unsafe() { Err(ReadError::NoQuorum) } else { Ok(read_index) }
 }
 
 #[cfg(test)]
@@ -222,42 +221,42 @@ mod tests {
     use std::sync::atomic::AtomicI64;
 
     use super::*;
-    use crate::host::clock::Gaps;
+    use crate::host::clock::ClockOffsets;
 
     static GAP_NS: AtomicI64 = AtomicI64::new(0);
 
-    fn gaps() -> Gaps {
+    fn offsets() -> ClockOffsets {
         [i128::from(GAP_NS.load(Ordering::SeqCst)); 2]
     }
 
     /// Regression: an abandoned transfer never counted as begun, which disabled the lease in all later terms.
     #[tokio::test]
     async fn an_abandoned_transfer_revokes_only_the_lease_of_its_own_term() {
-        let transfers = Arc::new(Transfers::default());
-        assert!(transfers.allow_lease_of(1));
+        let transfers = Arc::new(TransferTracker::default());
+        assert!(transfers.is_lease_usable(1));
         let (taken, trigger) = oneshot::channel();
-        let transfer = transfers.about_to_begin();
-        let mut waiting = Box::pin(transfer.begin(async { trigger.await.map_err(|_| ()) }));
-        assert!(futures::poll!(&mut waiting).is_pending());
-        drop(waiting);
-        assert!(!transfers.allow_lease_of(9), "Raft may begin it at any moment");
+        let prepare_transfer = transfers.prepare();
+        let mut waiters = Box::pin(prepare_transfer.begin(async { trigger.await.map_err(|_| ()) }));
+        assert!(futures::poll!(&mut waiters).is_pending());
+        drop(waiters);
+        assert!(!transfers.is_lease_usable(9), "Raft may begin it at any moment");
         taken.send(7_u64).unwrap();
         let begun = async {
-            while transfers.beginning.load(Ordering::SeqCst) > 0 {
+            while transfers.pending.load(Ordering::SeqCst) > 0 {
                 tokio::task::yield_now().await;
             }
         };
         tokio::time::timeout(Duration::from_secs(20), begun).await.unwrap();
-        assert!(!transfers.allow_lease_of(7) && transfers.allow_lease_of(8));
+        assert!(!transfers.is_lease_usable(7) && transfers.is_lease_usable(8));
     }
 
     #[test]
     fn a_suspension_that_another_caller_noticed_counts() {
-        let suspensions = SuspendDetector::new(Duration::from_secs(3600), Some(gaps));
-        let confirmed = Confirmed { term: 1, index: 7 };
-        assert_eq!(undisturbed(confirmed, &suspensions), Ok(confirmed));
+        let detector = SuspendDetector::new(Duration::from_secs(3600), Some(offsets));
+        let read_index = ReadIndex { term: 1, index: 7 };
+        assert_eq!(unless_suspended(read_index, &detector), Ok(read_index));
         GAP_NS.store(10_000_000_000, Ordering::SeqCst);
-        assert!(suspensions.distrusts(), "another caller checks first");
-        assert_eq!(undisturbed(confirmed, &suspensions), Err(ReadError::NoQuorum));
+        assert!(detector.is_lease_unsafe(), "another caller checks first");
+        assert_eq!(unless_suspended(read_index, &detector), Err(ReadError::NoQuorum));
     }
 }

@@ -1,6 +1,6 @@
-//! Groups many proposals into few entries. While [`FLIGHTS_MAX`] entries are in flight, further proposals wait and
-//! share the next one. A lone proposal is not delayed, and concurrent ones share an entry, its replication and its
-//! bookkeeping. [`BatchEstimator`] decides how long an entry waits for more of them.
+//! Groups many proposals into few log entries. While [`IN_FLIGHT_MAX`] entries are in flight, new proposals queue up
+//! for the next entry. A single proposal is not delayed, and concurrent proposals share the replication and bookkeeping
+//! cost of one entry. [`BatchEstimator`] decides how long an entry waits for more proposals.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,17 +12,17 @@ use prometheus_client::registry::Registry;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::batch_estimator::{BatchEstimator, Gathered};
-use super::propose::{Applied, Written};
+use super::batch_estimator::{BatchEstimator, WaitOutcome};
+use super::propose::{AppliedCommand, AppliedEntry};
 use super::start::HostCore;
 use crate::codec;
 use crate::error::ProposeError;
 use crate::machine::Machine;
-use crate::types::{CommandKind, Outcome};
+use crate::types::{CommandKind, EntryOutcome};
 
-/// Entries of proposals in flight at once. With two, each carries half as many commands. The cost of an entry dominates
-/// on a busy node: 64 clients got 9 % less throughput.
-const FLIGHTS_MAX: usize = 1;
+/// Maximum number of proposal entries in flight. With two, each carries half as many commands, and the per-entry cost
+/// dominates on a busy node: 64 clients got 9 % less throughput.
+const IN_FLIGHT_MAX: usize = 1;
 /// Bytes after which an entry is closed, because replication and apply handle it as a whole.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 
@@ -31,7 +31,7 @@ const BATCH_BYTES_MAX: usize = 256 << 10;
 pub struct BatchLimits {
     /// Maximum number of commands in one entry.
     pub commands_max: usize,
-    /// The longest that an entry waits for concurrent callers to return. Zero: it is sent at once.
+    /// How long an entry may wait for more proposals. With zero, it is sent immediately.
     pub wait_max: Duration,
 }
 
@@ -41,105 +41,103 @@ impl Default for BatchLimits {
     }
 }
 
-/// A proposal that waits for the next entry.
-struct Waiting {
+struct QueuedProposal {
     command: Bytes,
     term: Option<u64>,
-    _room: OwnedSemaphorePermit,
-    answer: oneshot::Sender<Result<Applied, ProposeError>>,
+    _permit: OwnedSemaphorePermit,
+    tx: oneshot::Sender<Result<AppliedCommand, ProposeError>>,
 }
 
-/// The queue of proposals for the next entries. The room that each proposal holds bounds its length.
-pub struct Batches {
+/// Queues proposals for the next entries. Each proposal holds a permit for its bytes, which bounds the queue.
+pub struct ProposalBatcher {
     limits: BatchLimits,
-    flights: Arc<Semaphore>,
+    slots: Arc<Semaphore>,
     estimator: Arc<BatchEstimator>,
-    queue: mpsc::UnboundedSender<Waiting>,
-    waiting: Mutex<Option<mpsc::UnboundedReceiver<Waiting>>>,
+    queue: mpsc::UnboundedSender<QueuedProposal>,
+    receiver: Mutex<Option<mpsc::UnboundedReceiver<QueuedProposal>>>,
 }
 
-/// Permission to have one entry in flight. It is dropped when the entry was answered.
-pub(super) struct InFlight {
+/// A permit for one in-flight entry. It is dropped when the entry completes.
+pub(super) struct EntryPermit {
     estimator: Arc<BatchEstimator>,
-    since: Instant,
+    sent_at: Instant,
     commands: usize,
-    gathered: Gathered,
+    wait: WaitOutcome,
     // Must be dropped last: the estimate must be up to date when the next entry starts.
     _permit: OwnedSemaphorePermit,
 }
 
-impl Drop for InFlight {
+impl Drop for EntryPermit {
     fn drop(&mut self) {
-        self.estimator.answered(self.gathered, self.commands, self.since.elapsed());
+        self.estimator.record_entry(self.wait, self.commands, self.sent_at.elapsed());
     }
 }
 
-impl Batches {
+impl ProposalBatcher {
     pub(super) fn new(limits: BatchLimits) -> Self {
-        let (queue, waiting) = mpsc::unbounded_channel();
-        let (flights, estimator) = (Arc::new(Semaphore::new(FLIGHTS_MAX)), Arc::default());
-        Batches { limits, flights, estimator, queue, waiting: Mutex::new(Some(waiting)) }
+        let (queue, receiver) = mpsc::unbounded_channel();
+        let (slots, estimator) = (Arc::new(Semaphore::new(IN_FLIGHT_MAX)), Arc::default());
+        ProposalBatcher { limits, slots, estimator, queue, receiver: Mutex::new(Some(receiver)) }
     }
 
     pub(super) fn register_metrics(&self, registry: &mut Registry) {
         self.estimator.register_metrics(registry);
     }
 
-    /// Returns permission to write an entry of one command now. Returns `None` while others wait or are about to
-    /// return.
-    pub(super) fn flight(&self) -> Option<InFlight> {
+    /// Returns a permit to write a single-command entry now, or `None` if other proposals are pending or expected.
+    pub(super) fn try_acquire_slot(&self) -> Option<EntryPermit> {
         // If the batching task waits for a permit, the semaphore serves it first.
-        let alone = self.estimator.callers.load(Ordering::Relaxed) <= 1;
-        alone
-            .then(|| self.flights.clone().try_acquire_owned().ok())
+        let is_alone = self.estimator.callers.load(Ordering::Relaxed) <= 1;
+        is_alone
+            .then(|| self.slots.clone().try_acquire_owned().ok())
             .flatten()
-            .map(|permit| self.leave(permit, 1, Gathered::AtOnce))
+            .map(|permit| self.start_entry(permit, 1, WaitOutcome::Skipped))
     }
 
-    /// Waits until the entries in flight are answered, then holds back further ones while the permit is held.
-    pub(super) async fn hold(&self) -> Option<OwnedSemaphorePermit> {
-        self.flights.clone().acquire_many_owned(FLIGHTS_MAX as u32).await.ok()
+    /// Waits for the in-flight entries to complete, then blocks new entries while the returned permit is held.
+    pub(super) async fn pause(&self) -> Option<OwnedSemaphorePermit> {
+        self.slots.clone().acquire_many_owned(IN_FLIGHT_MAX as u32).await.ok()
     }
 
-    fn leave(&self, permit: OwnedSemaphorePermit, commands: usize, gathered: Gathered) -> InFlight {
-        InFlight { estimator: self.estimator.clone(), since: Instant::now(), commands, gathered, _permit: permit }
+    fn start_entry(&self, permit: OwnedSemaphorePermit, commands: usize, wait: WaitOutcome) -> EntryPermit {
+        EntryPermit { estimator: self.estimator.clone(), sent_at: Instant::now(), commands, wait, _permit: permit }
     }
 
     /// Adds the command to the next entry and waits for its reply.
-    pub(super) async fn join(
+    pub(super) async fn propose(
         &self,
         command: Bytes,
         term: Option<u64>,
-        room: OwnedSemaphorePermit,
-    ) -> Result<Applied, ProposeError> {
-        let (answer, answered) = oneshot::channel();
-        self.put(Waiting { command, term, _room: room, answer });
+        permit: OwnedSemaphorePermit,
+    ) -> Result<AppliedCommand, ProposeError> {
+        let (tx, rx) = oneshot::channel();
+        self.enqueue(QueuedProposal { command, term, _permit: permit, tx });
         // The batching task ended, and the command may be in flight.
-        answered.await.unwrap_or(Err(ProposeError::Unknown))
+        rx.await.unwrap_or(Err(ProposeError::Unknown))
     }
 
-    /// Returns the commands of the next entry, how they were gathered, and the command that did not fit. Waits while
-    /// concurrent callers are returning.
-    async fn gather(
+    /// Returns the commands of the next entry, the outcome of the wait, and the command that did not fit. Waits briefly
+    /// if more proposals are expected.
+    async fn collect_batch(
         &self,
-        first: Waiting,
-        waiting: &mut mpsc::UnboundedReceiver<Waiting>,
-    ) -> (Vec<Waiting>, Gathered, Option<Waiting>) {
+        first: QueuedProposal,
+        receiver: &mut mpsc::UnboundedReceiver<QueuedProposal>,
+    ) -> (Vec<QueuedProposal>, WaitOutcome, Option<QueuedProposal>) {
         let BatchLimits { commands_max, wait_max } = self.limits;
-        let (expected, patience) = self.estimator.expected();
-        let until = Instant::now() + patience.min(wait_max);
+        let (expected, max_wait) = self.estimator.next_target();
+        let deadline = Instant::now() + max_wait.min(wait_max);
         let mut bytes = first.command.len();
-        let (mut batch, mut gathered, mut left) = (vec![first], Gathered::AtOnce, None);
+        let (mut batch, mut wait, mut overflow) = (vec![first], WaitOutcome::Skipped, None);
         while batch.len() < commands_max {
-            let next = match waiting.try_recv() {
+            let next = match receiver.try_recv() {
                 Ok(next) => next,
-                Err(_) if batch.len() < expected => match tokio::time::timeout_at(until, waiting.recv()).await {
+                Err(_) if batch.len() < expected => match tokio::time::timeout_at(deadline, receiver.recv()).await {
                     Ok(Some(next)) => {
-                        gathered = Gathered::Awaited;
+                        wait = WaitOutcome::Filled;
                         next
                     }
                     Ok(None) | Err(_) => {
-                        gathered = Gathered::InVain;
+                        wait = WaitOutcome::TimedOut;
                         break;
                     }
                 },
@@ -147,207 +145,207 @@ impl Batches {
             };
             bytes += next.command.len();
             if bytes > BATCH_BYTES_MAX {
-                left = Some(next);
+                overflow = Some(next);
                 break;
             }
             batch.push(next);
         }
         self.estimator.queued.fetch_sub(batch.len(), Ordering::Relaxed);
-        (batch, gathered, left)
+        (batch, wait, overflow)
     }
 
     /// If the batching task has ended, the dropped sender notifies the caller.
-    fn put(&self, waiting: Waiting) {
+    fn enqueue(&self, proposal: QueuedProposal) {
         self.estimator.queued.fetch_add(1, Ordering::Relaxed);
-        let _ = self.queue.send(waiting);
+        let _ = self.queue.send(proposal);
     }
 }
 
 /// Assembles and sends entries for as long as the node runs.
 pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
-    let Some(mut waiting) = core.batches.waiting.lock().take() else { return };
-    let mut left = None;
+    let Some(mut receiver) = core.batcher.receiver.lock().take() else { return };
+    let mut overflow = None;
     loop {
-        let first = match left.take() {
+        let first = match overflow.take() {
             Some(first) => first,
-            None => match waiting.recv().await {
+            None => match receiver.recv().await {
                 Some(first) => first,
                 None => return,
             },
         };
         // The semaphore is never closed.
-        let Ok(permit) = core.batches.flights.clone().acquire_owned().await else { return };
+        let Ok(permit) = core.batcher.slots.clone().acquire_owned().await else { return };
         // Commands that arrive during this wait join the entry.
-        core.leader_checks.until_answered().await;
-        let batches = &core.batches;
-        let (batch, gathered, rest) = batches.gather(first, &mut waiting).await;
-        left = rest;
-        let flight = batches.leave(permit, batch.len(), gathered);
-        send(&core, batch, flight).await;
+        core.leader_checks.wait_for_quorum_ack().await;
+        let batches = &core.batcher;
+        let (batch, wait, rest) = batches.collect_batch(first, &mut receiver).await;
+        overflow = rest;
+        let slot = batches.start_entry(permit, batch.len(), wait);
+        send(&core, batch, slot).await;
     }
 }
 
-async fn send<M: Machine>(core: &Arc<HostCore<M>>, mut batch: Vec<Waiting>, flight: InFlight) {
+async fn send<M: Machine>(core: &Arc<HostCore<M>>, mut batch: Vec<QueuedProposal>, slot: EntryPermit) {
     // Do not execute commands whose callers have stopped waiting.
-    batch.retain(|waiting| !waiting.answer.is_closed());
+    batch.retain(|proposal| !proposal.tx.is_closed());
     let leadership = *core.leadership.borrow();
     // Reject commands that were proposed for another term.
-    for fenced in batch.extract_if(.., |waiting| waiting.term.is_some_and(|term| term != leadership.term)) {
-        let _ = fenced.answer.send(Err(ProposeError::NotLeader { leader: leadership.leader }));
+    for fenced in batch.extract_if(.., |proposal| proposal.term.is_some_and(|term| term != leadership.term)) {
+        let _ = fenced.tx.send(Err(ProposeError::NotLeader { leader: leadership.leader }));
     }
     let (kind, data) = match batch.as_slice() {
         [] => return,
-        [alone] => (CommandKind::App, Ok(alone.command.clone())),
-        several => (CommandKind::AppBatch, codec::encode_batch(several.iter().map(|waiting| &waiting.command))),
+        [single] => (CommandKind::App, Ok(single.command.clone())),
+        proposals => (CommandKind::AppBatch, codec::encode_batch(proposals.iter().map(|proposal| &proposal.command))),
     };
-    let writing = match data {
+    let pending = match data {
         Ok(data) => core.start_write(kind, data, Some(leadership.term)).await,
         Err(_) => Err(ProposeError::TooLarge { bytes: usize::MAX, limit: BATCH_BYTES_MAX }),
     };
-    match writing {
-        Ok(writing) => {
+    match pending {
+        Ok(pending) => {
             let core = core.clone();
             tokio::spawn(async move {
-                let written = writing.outcome().await;
-                if written.is_err() {
-                    core.batches.estimator.failed();
+                let result = pending.outcome().await;
+                if result.is_err() {
+                    core.batcher.estimator.record_failure();
                 }
-                drop(flight);
-                answer(&core, batch, written);
+                drop(slot);
+                respond(&core, batch, result);
             });
         }
-        Err(error) => refuse(batch, &error),
+        Err(error) => fail_all(batch, &error),
     }
 }
 
-fn answer<M: Machine>(core: &HostCore<M>, batch: Vec<Waiting>, written: Result<Written, ProposeError>) {
-    let (index, term, replies) = match written {
-        Ok(Written { index, term, outcome: Outcome::Reply(reply) }) => (index, term, vec![reply]),
-        Ok(Written { index, term, outcome: Outcome::Replies(replies) }) => (index, term, replies),
-        Ok(Written { outcome: Outcome::Fenced | Outcome::Empty, .. }) => {
-            return refuse(batch, &ProposeError::NotLeader { leader: None });
+fn respond<M: Machine>(core: &HostCore<M>, batch: Vec<QueuedProposal>, result: Result<AppliedEntry, ProposeError>) {
+    let (index, term, replies) = match result {
+        Ok(AppliedEntry { index, term, outcome: EntryOutcome::Reply(reply) }) => (index, term, vec![reply]),
+        Ok(AppliedEntry { index, term, outcome: EntryOutcome::Replies(replies) }) => (index, term, replies),
+        Ok(AppliedEntry { outcome: EntryOutcome::Fenced | EntryOutcome::Empty, .. }) => {
+            return fail_all(batch, &ProposeError::NotLeader { leader: None });
         }
-        Err(error) => return refuse(batch, &error),
+        Err(error) => return fail_all(batch, &error),
     };
     let mut replies = replies.into_iter();
-    for waiting in batch {
+    for proposal in batch {
         match replies.next() {
-            // A caller that no longer waits needs no answer.
-            Some(reply) => drop(waiting.answer.send(Ok(Applied { index, term, reply }))),
-            // The commands before it reached the write limit of one entry.
-            None => core.batches.put(waiting),
+            // Sending fails if the caller has stopped waiting, which is fine.
+            Some(reply) => drop(proposal.tx.send(Ok(AppliedCommand { index, term, reply }))),
+            // Earlier commands used up the entry's write limit, so requeue this one.
+            None => core.batcher.enqueue(proposal),
         }
     }
 }
 
-fn refuse(batch: Vec<Waiting>, error: &ProposeError) {
-    for waiting in batch {
-        let _ = waiting.answer.send(Err(error.clone()));
+fn fail_all(batch: Vec<QueuedProposal>, error: &ProposeError) {
+    for proposal in batch {
+        let _ = proposal.tx.send(Err(error.clone()));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::batch_estimator::{PATIENCE_FLIGHTS, UNWAITED_MAX};
+    use super::super::batch_estimator::{BACKOFF_MAX, WAIT_FACTOR};
     use super::*;
 
-    type Queue = mpsc::UnboundedReceiver<Waiting>;
-    const FLIGHT: Duration = Duration::from_millis(4);
+    type Queue = mpsc::UnboundedReceiver<QueuedProposal>;
+    const LATENCY: Duration = Duration::from_millis(4);
 
-    fn batches(limits: BatchLimits) -> (Arc<Batches>, Queue) {
-        let batches = Batches::new(limits);
-        let waiting = batches.waiting.lock().take().unwrap();
-        (Arc::new(batches), waiting)
+    fn batches(limits: BatchLimits) -> (Arc<ProposalBatcher>, Queue) {
+        let batches = ProposalBatcher::new(limits);
+        let proposal = batches.receiver.lock().take().unwrap();
+        (Arc::new(batches), proposal)
     }
 
-    fn put(batches: &Batches, bytes: usize) {
-        let room = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+    fn enqueue(batches: &ProposalBatcher, bytes: usize) {
+        let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
         let (answer, _) = oneshot::channel();
-        batches.put(Waiting { command: vec![0; bytes].into(), term: None, _room: room, answer });
+        batches.enqueue(QueuedProposal { command: vec![0; bytes].into(), term: None, _permit: permit, tx: answer });
     }
 
-    /// Sends an entry of `commands` commands that takes [`FLIGHT`], while no other command waits.
-    async fn fly(batches: &Batches, commands: usize) {
-        let permit = batches.flights.clone().acquire_owned().await.unwrap();
-        let flight = batches.leave(permit, commands, Gathered::AtOnce);
-        tokio::time::advance(FLIGHT).await;
-        drop(flight);
+    /// Sends an entry of `commands` commands that takes [`LATENCY`], while no other command is queued.
+    async fn send_entry(batches: &ProposalBatcher, commands: usize) {
+        let permit = batches.slots.clone().acquire_owned().await.unwrap();
+        let slot = batches.start_entry(permit, commands, WaitOutcome::Skipped);
+        tokio::time::advance(LATENCY).await;
+        drop(slot);
     }
 
     /// Returns how many commands were sent together, and after what time.
-    async fn gathered(batches: &Batches, waiting: &mut Queue) -> (usize, Duration) {
-        let first = waiting.recv().await.unwrap();
-        let since = Instant::now();
-        let (batch, _, left) = batches.gather(first, waiting).await;
-        assert!(left.is_none());
-        (batch.len(), since.elapsed())
+    async fn next_batch(batches: &ProposalBatcher, receiver: &mut Queue) -> (usize, Duration) {
+        let first = receiver.recv().await.unwrap();
+        let sent_at = Instant::now();
+        let (batch, _, overflow) = batches.collect_batch(first, receiver).await;
+        assert!(overflow.is_none());
+        (batch.len(), sent_at.elapsed())
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_lone_command_is_sent_at_once_unless_others_wait() {
-        let (batches, mut waiting) = batches(BatchLimits::default());
-        fly(&batches, 1).await;
-        let flight = batches.flight().expect("there is no other caller");
-        assert!(batches.flight().is_none(), "an entry is in flight");
-        put(&batches, 1);
-        drop(flight);
-        assert!(batches.flight().is_none(), "another command waits");
-        assert_eq!(gathered(&batches, &mut waiting).await, (1, Duration::ZERO));
-        fly(&batches, 1).await;
-        assert!(batches.flight().is_some());
+        let (batches, mut proposal) = batches(BatchLimits::default());
+        send_entry(&batches, 1).await;
+        let slot = batches.try_acquire_slot().expect("there is no other caller");
+        assert!(batches.try_acquire_slot().is_none(), "an entry is in flight");
+        enqueue(&batches, 1);
+        drop(slot);
+        assert!(batches.try_acquire_slot().is_none(), "another command waits");
+        assert_eq!(next_batch(&batches, &mut proposal).await, (1, Duration::ZERO));
+        send_entry(&batches, 1).await;
+        assert!(batches.try_acquire_slot().is_some());
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_entry_is_sent_as_soon_as_nearly_all_callers_are_back() {
-        let (batches, mut waiting) = batches(BatchLimits::default());
-        fly(&batches, 20).await;
-        assert!(batches.flight().is_none(), "the first command of a returning group is not sent alone");
+        let (batches, mut proposal) = batches(BatchLimits::default());
+        send_entry(&batches, 20).await;
+        assert!(batches.try_acquire_slot().is_none(), "the first command of a returning group is not sent alone");
         let coming = batches.clone();
         tokio::spawn(async move {
             for _ in 0..4 {
-                (0..5).for_each(|_| put(&coming, 1));
+                (0..5).for_each(|_| enqueue(&coming, 1));
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         });
-        let (left, after) = gathered(&batches, &mut waiting).await;
-        assert_eq!(left, 20, "18 commands are enough, and all that wait are sent");
-        assert!(after < FLIGHT, "{after:?}");
+        let (overflow, after) = next_batch(&batches, &mut proposal).await;
+        assert_eq!(overflow, 20, "18 commands are enough, and all that wait are sent");
+        assert!(after < LATENCY, "{after:?}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn callers_that_do_not_return_are_not_waited_for_twice() {
-        let (batches, mut waiting) = batches(BatchLimits::default());
-        fly(&batches, 20).await;
-        put(&batches, 1);
-        let (left, after) = gathered(&batches, &mut waiting).await;
-        assert_eq!(left, 1);
-        assert!(after >= FLIGHT && after <= FLIGHT * (PATIENCE_FLIGHTS + 1), "{after:?}");
-        fly(&batches, left).await;
-        assert!(batches.flight().is_some(), "callers that are gone delay nothing");
+        let (batches, mut proposal) = batches(BatchLimits::default());
+        send_entry(&batches, 20).await;
+        enqueue(&batches, 1);
+        let (overflow, after) = next_batch(&batches, &mut proposal).await;
+        assert_eq!(overflow, 1);
+        assert!(after >= LATENCY && after <= LATENCY * (WAIT_FACTOR + 1), "{after:?}");
+        send_entry(&batches, overflow).await;
+        assert!(batches.try_acquire_slot().is_some(), "callers that are gone delay nothing");
     }
 
-    /// Proposes `per_flight` commands in each [`FLIGHT`], evenly, until `entries` entries are sent. Returns how many
-    /// entries waited, and their average wait.
-    async fn paced(entries: usize, per_flight: u32) -> (usize, Duration) {
-        let (batches, mut waiting) = batches(BatchLimits::default());
-        let (pace, proposing) = (FLIGHT / per_flight, batches.clone());
+    /// Proposes `per_round_trip` commands per [`LATENCY`], evenly spaced, until `entries` entries are sent. Returns how
+    /// many entries waited, and their average wait.
+    async fn run_open_loop(entries: usize, per_round_trip: u32) -> (usize, Duration) {
+        let (batches, mut proposal) = batches(BatchLimits::default());
+        let (pace, proposing) = (LATENCY / per_round_trip, batches.clone());
         let proposing = tokio::spawn(async move {
             loop {
-                put(&proposing, 1);
+                enqueue(&proposing, 1);
                 tokio::time::sleep(pace).await;
             }
         });
         let (mut waits, mut waited) = (0, Duration::ZERO);
         for _ in 0..entries {
-            let first = waiting.recv().await.unwrap();
-            let permit = batches.flights.clone().acquire_owned().await.unwrap();
-            let since = Instant::now();
-            let (batch, gathered, _) = batches.gather(first, &mut waiting).await;
-            waits += usize::from(gathered != Gathered::AtOnce);
-            waited += since.elapsed();
-            let flight = batches.leave(permit, batch.len(), gathered);
-            tokio::time::sleep(FLIGHT).await;
-            drop(flight);
+            let first = proposal.recv().await.unwrap();
+            let permit = batches.slots.clone().acquire_owned().await.unwrap();
+            let sent_at = Instant::now();
+            let (batch, wait, _) = batches.collect_batch(first, &mut proposal).await;
+            waits += usize::from(wait != WaitOutcome::Skipped);
+            waited += sent_at.elapsed();
+            let slot = batches.start_entry(permit, batch.len(), wait);
+            tokio::time::sleep(LATENCY).await;
+            drop(slot);
         }
         proposing.abort();
         (waits, waited / u32::try_from(entries).unwrap())
@@ -355,41 +353,41 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn callers_with_their_own_pace_are_soon_not_waited_for() {
-        let (waits, waited) = paced(500, 4).await;
+        let (waits, waited) = run_open_loop(500, 4).await;
         assert!(waits <= 500 / 32, "{waits}");
-        assert!(waited <= FLIGHT / 8, "{waited:?}");
+        assert!(waited <= LATENCY / 8, "{waited:?}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn returning_callers_are_waited_for_again_after_others_did_not_return() {
-        let (batches, mut waiting) = batches(BatchLimits::default());
-        // No caller returns, until the number of entries without a wait reaches its maximum.
+        let (batches, mut proposal) = batches(BatchLimits::default());
+        // No caller proposes again, until the backoff reaches its maximum.
         for _ in 0..500 {
-            fly(&batches, 20).await;
-            put(&batches, 1);
-            let first = waiting.recv().await.unwrap();
-            let (batch, gathered, _) = batches.gather(first, &mut waiting).await;
-            let permit = batches.flights.clone().acquire_owned().await.unwrap();
-            drop(batches.leave(permit, batch.len(), gathered));
+            send_entry(&batches, 20).await;
+            enqueue(&batches, 1);
+            let first = proposal.recv().await.unwrap();
+            let (batch, wait, _) = batches.collect_batch(first, &mut proposal).await;
+            let permit = batches.slots.clone().acquire_owned().await.unwrap();
+            drop(batches.start_entry(permit, batch.len(), wait));
         }
-        assert_eq!(batches.estimator.unwaited.load(Ordering::Relaxed), UNWAITED_MAX);
-        // From now on all twenty return, some time after their answer.
+        assert_eq!(batches.estimator.backoff.load(Ordering::Relaxed), BACKOFF_MAX);
+        // From now on all twenty callers propose again shortly after their reply.
         let mut sizes = Vec::new();
-        for _ in 0..2 * UNWAITED_MAX {
-            fly(&batches, 20).await;
-            put(&batches, 1);
+        for _ in 0..2 * BACKOFF_MAX {
+            send_entry(&batches, 20).await;
+            enqueue(&batches, 1);
             let coming = batches.clone();
             let rest = tokio::spawn(async move {
-                tokio::time::sleep(FLIGHT / 4).await;
-                (0..19).for_each(|_| put(&coming, 1));
+                tokio::time::sleep(LATENCY / 4).await;
+                (0..19).for_each(|_| enqueue(&coming, 1));
             });
-            let first = waiting.recv().await.unwrap();
-            let (batch, gathered, _) = batches.gather(first, &mut waiting).await;
+            let first = proposal.recv().await.unwrap();
+            let (batch, wait, _) = batches.collect_batch(first, &mut proposal).await;
             sizes.push(batch.len());
-            let permit = batches.flights.clone().acquire_owned().await.unwrap();
-            drop(batches.leave(permit, batch.len(), gathered));
+            let permit = batches.slots.clone().acquire_owned().await.unwrap();
+            drop(batches.start_entry(permit, batch.len(), wait));
             rest.await.unwrap();
-            while waiting.try_recv().is_ok() {
+            while proposal.try_recv().is_ok() {
                 batches.estimator.queued.fetch_sub(1, Ordering::Relaxed);
             }
         }
@@ -399,23 +397,23 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn settings_bound_the_wait_and_the_size() {
         let limits = BatchLimits { commands_max: 5, wait_max: Duration::ZERO };
-        let (batches, mut waiting) = batches(limits);
-        fly(&batches, 20).await;
-        (0..7).for_each(|_| put(&batches, 1));
-        assert_eq!(gathered(&batches, &mut waiting).await.0, 5);
-        let (left, after) = gathered(&batches, &mut waiting).await;
-        assert_eq!(left, 2);
+        let (batches, mut proposal) = batches(limits);
+        send_entry(&batches, 20).await;
+        (0..7).for_each(|_| enqueue(&batches, 1));
+        assert_eq!(next_batch(&batches, &mut proposal).await.0, 5);
+        let (overflow, after) = next_batch(&batches, &mut proposal).await;
+        assert_eq!(overflow, 2);
         // The timer's own granularity.
         assert!(after <= Duration::from_millis(1), "{after:?}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_command_that_does_not_fit_begins_the_next_entry() {
-        let (batches, mut waiting) = batches(BatchLimits::default());
-        (0..3).for_each(|_| put(&batches, BATCH_BYTES_MAX / 2));
-        let first = waiting.recv().await.unwrap();
-        let (batch, _, left) = batches.gather(first, &mut waiting).await;
-        assert_eq!((batch.len(), left.is_some()), (2, true));
+        let (batches, mut proposal) = batches(BatchLimits::default());
+        (0..3).for_each(|_| enqueue(&batches, BATCH_BYTES_MAX / 2));
+        let first = proposal.recv().await.unwrap();
+        let (batch, _, overflow) = batches.collect_batch(first, &mut proposal).await;
+        assert_eq!((batch.len(), overflow.is_some()), (2, true));
         assert_eq!(batches.estimator.queued.load(Ordering::Relaxed), 1);
     }
 }

@@ -11,17 +11,17 @@ use crate::codec;
 use crate::error::ProposeError;
 use crate::machine::Machine;
 use crate::network::proto::{HelloRequest, Record};
-use crate::system::{self, NodeFacts, SystemCommand, SystemReply};
+use crate::system::{self, MemberRecord, SystemCommand, SystemReply};
 
-const ANNOUNCE_PAUSE: Duration = Duration::from_millis(300);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Initializes the node if it is one of a new cluster's first members, then announces its disk and binary.
+/// Initializes the node if it is an initial member of a new cluster, then announces its disk and apply version.
 pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
     if core.config.initial_members.contains_key(&core.identity.node_id) && core.log.is_pristine() {
-        if let Some(why) = core.known_on_another_disk().await {
-            return core.refuse_disk(DiskFault::Misplaced, &why);
+        if let Some(reason) = core.detect_wiped_disk().await {
+            return core.fail_disk(DiskFault::Foreign, &reason);
         }
-        // Every first member writes the same first entry, so it does not matter which of them initialize the cluster.
+        // Every initial member writes the same first entry, so it does not matter which ones initialize the cluster.
         match core.raft.initialize(core.config.initial_members.clone()).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
             Err(error) => return core.fail(&format!("cannot initialize: {error}")),
@@ -31,20 +31,20 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
 }
 
 impl<M: Machine> HostCore<M> {
-    /// Returns an error text if another first member has this node id on record with another disk: this disk was wiped.
-    async fn known_on_another_disk(&self) -> Option<String> {
-        let own = format!("{:016x}", self.identity.incarnation);
+    /// Returns an error message if another initial member has recorded a different disk for this node id.
+    async fn detect_wiped_disk(&self) -> Option<String> {
+        let local = format!("{:016x}", self.identity.incarnation);
         for (id, member) in &self.config.initial_members {
             if *id == self.identity.node_id {
                 continue;
             }
             let client = self.transport.client(*id, member);
             let Ok(mut rpc) = client.rpc() else { continue };
-            let Ok(reply) = rpc.hello(client.sign_bounded(HelloRequest::default())).await else { continue };
-            let known = reply.into_inner().your_incarnation;
-            if !known.is_empty() && known != own {
+            let Ok(reply) = rpc.hello(client.sign_with_timeout(HelloRequest::default())).await else { continue };
+            let stored = reply.into_inner().your_incarnation;
+            if !stored.is_empty() && stored != local {
                 return Some(format!(
-                    "node {} is already a member, with disk {known}, but this disk is new ({own}): its data directory \
+                    "node {} is already a member, with disk {stored}, but this disk is new ({local}): its data directory \
                      was wiped or swapped. Start a node under a new id and run `roostctl member replace`",
                     self.identity.node_id
                 ));
@@ -53,7 +53,7 @@ impl<M: Machine> HostCore<M> {
         None
     }
 
-    /// Announces this node's disk and binary until the cluster has them on record.
+    /// Announces this node's disk and apply version until the cluster has recorded them.
     async fn announce(&self) {
         let apply_version = self.config.offered_version::<M>();
         let inforce = self.shared.system().apply_version;
@@ -64,28 +64,28 @@ impl<M: Machine> HostCore<M> {
                 "the cluster's apply version is already above raft.apply_version_max and cannot be lowered"
             );
         }
-        let facts = NodeFacts { incarnation: self.identity.incarnation, apply_version, retired: false };
+        let record = MemberRecord { incarnation: self.identity.incarnation, apply_version, retired: false };
         let node = self.identity.node_id;
         let mut is_accepted = false;
         loop {
-            let known = system::node_facts(self.shared.engine.as_ref(), node).ok().flatten();
-            if known == Some(facts) {
+            let stored = system::member_record(self.shared.engine.as_ref(), node).ok().flatten();
+            if stored == Some(record) {
                 return;
             }
             let command =
-                SystemCommand::Announce { node, incarnation: facts.incarnation, apply_version: facts.apply_version };
-            // A paused node does not see its own entry.
+                SystemCommand::Announce { node, incarnation: record.incarnation, apply_version: record.apply_version };
+            // A node that is paused for lack of disk space never applies its own entry, so do not keep resending it.
             if !(is_accepted && self.is_paused()) {
                 match self.submit_system(&command).await {
-                    Ok(SystemReply::Refused(why)) => return self.refuse_disk(DiskFault::Misplaced, &why),
-                    answer => is_accepted = answer.is_ok(),
+                    Ok(SystemReply::Refused(reason)) => return self.fail_disk(DiskFault::Foreign, &reason),
+                    result => is_accepted = result.is_ok(),
                 }
             }
-            tokio::time::sleep(ANNOUNCE_PAUSE).await;
+            tokio::time::sleep(ANNOUNCE_INTERVAL).await;
         }
     }
 
-    /// Proposes a command of the host through the current leader.
+    /// Proposes a system command through the current leader.
     pub(crate) async fn submit_system(&self, command: &SystemCommand) -> Result<SystemReply, ProposeError> {
         let leadership = *self.leadership.borrow();
         let no_leader = ProposeError::NotLeader { leader: leadership.leader };
@@ -97,7 +97,7 @@ impl<M: Machine> HostCore<M> {
         let client = self.transport.client(leader, &member);
         let mut rpc = client.rpc().map_err(|_| no_leader.clone())?;
         let record = codec::encode(command).map_err(|_| ProposeError::Stopped)?.into();
-        let reply = rpc.propose_system(client.sign_bounded(Record { record })).await.map_err(|_| no_leader)?;
+        let reply = rpc.propose_system(client.sign_with_timeout(Record { record })).await.map_err(|_| no_leader)?;
         codec::decode(&reply.into_inner().record).map_err(|_| ProposeError::Unknown)
     }
 }

@@ -10,40 +10,38 @@ use tokio::time::Instant;
 /// The largest difference between the progress of two clocks that counts as scheduling noise.
 const TOLERANCE_MAX: Duration = Duration::from_millis(50);
 
-/// How far the clocks that continue during a suspension are ahead of the monotonic one, in nanoseconds. CLOCK_BOOTTIME
-/// shows a suspended machine, CLOCK_REALTIME a paused one. A step of the wall clock counts too, which costs one quorum
-/// round.
-pub type Gaps = [i128; 2];
+/// How far CLOCK_BOOTTIME and CLOCK_REALTIME are ahead of the monotonic clock, in nanoseconds. The first reveals a
+/// system suspend, the second a paused VM. A wall-clock step also counts as a jump, which costs one quorum round.
+pub type ClockOffsets = [i128; 2];
 
 /// The clock source that KVM stops together with the machine, including the wall clock. No clock jumps then, and old
 /// acknowledgements look fresh.
-const HIDES_PAUSES: &str = "kvm-clock";
+const KVM_CLOCK: &str = "kvm-clock";
 
 #[cfg(target_os = "linux")]
-const SINCE_BOOT: ClockId = ClockId::Boottime;
+const BOOT_CLOCK: ClockId = ClockId::Boottime;
 #[cfg(not(target_os = "linux"))]
-const SINCE_BOOT: ClockId = ClockId::Monotonic;
+const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 
-/// Returns whether this machine's clocks show that a hypervisor paused it. Only those of Linux can.
-pub fn shows_pauses() -> bool {
+/// Returns whether this machine's clocks reveal a pause by the hypervisor. That is only possible on Linux.
+pub fn can_detect_pauses() -> bool {
     let source = std::fs::read_to_string("/sys/devices/system/clocksource/clocksource0/current_clocksource");
-    cfg!(target_os = "linux") && source.map_or(true, |source| source.trim() != HIDES_PAUSES)
+    cfg!(target_os = "linux") && source.map_or(true, |source| source.trim() != KVM_CLOCK)
 }
 
-fn read(clock: ClockId) -> i128 {
+fn now_ns(clock: ClockId) -> i128 {
     let time = clock_gettime(clock);
     i128::from(time.tv_sec) * 1_000_000_000 + i128::from(time.tv_nsec)
 }
 
-/// Returns the gaps between this machine's clocks.
-pub fn gaps() -> Gaps {
-    let monotonic = read(ClockId::Monotonic);
-    [read(SINCE_BOOT) - monotonic, read(ClockId::Realtime) - monotonic]
+pub fn offsets() -> ClockOffsets {
+    let monotonic = now_ns(ClockId::Monotonic);
+    [now_ns(BOOT_CLOCK) - monotonic, now_ns(ClockId::Realtime) - monotonic]
 }
 
 struct State {
-    /// As of the last jump, not of the last check: many small jumps add up.
-    gaps: Gaps,
+    /// The offsets at the last jump rather than at the last check, so that many small jumps add up.
+    offsets: ClockOffsets,
     distrust_until: Option<Instant>,
 }
 
@@ -51,40 +49,48 @@ struct State {
 pub struct SuspendDetector {
     lease: Duration,
     tolerance_ns: u128,
-    gaps: Option<fn() -> Gaps>,
-    /// Set once the clocks no longer show suspensions.
-    blind: AtomicBool,
+    read_offsets: Option<fn() -> ClockOffsets>,
+    /// Set once the clocks can no longer reveal a suspension.
+    is_disabled: AtomicBool,
     state: Mutex<State>,
 }
 
 impl SuspendDetector {
-    /// After a jump, acknowledgements from before it look fresh for one `lease` of monotonic time. A leader trusts its
-    /// lease for 3/4 of that time, so an undetected jump must be shorter than the rest. If `gaps` is `None`, no lease
-    /// is ever trusted.
-    pub fn new(lease: Duration, gaps: Option<fn() -> Gaps>) -> Self {
+    /// After a jump, older acknowledgements look fresh for one `lease` of monotonic time. A leader trusts only 3/4 of
+    /// its lease, so an undetected jump must be shorter than the remaining quarter. If `offsets` is `None`, no lease is
+    /// ever trusted.
+    pub fn new(lease: Duration, offsets: Option<fn() -> ClockOffsets>) -> Self {
         let tolerance_ns = TOLERANCE_MAX.min(lease / 5).as_nanos();
-        let state = State { gaps: gaps.map(|gaps| gaps()).unwrap_or_default(), distrust_until: None };
-        SuspendDetector { lease, tolerance_ns, gaps, blind: AtomicBool::new(false), state: Mutex::new(state) }
+        let state = State { offsets: offsets.map(|offsets| offsets()).unwrap_or_default(), distrust_until: None };
+        SuspendDetector {
+            lease,
+            tolerance_ns,
+            read_offsets: offsets,
+            is_disabled: AtomicBool::new(false),
+            state: Mutex::new(state),
+        }
     }
 
-    /// Disables all leases for good: the machine's clocks would no longer show a suspension.
-    pub fn distrust(&self) {
-        self.blind.store(true, Ordering::Relaxed);
+    /// Disables all leases permanently, because the machine's clocks would no longer reveal a suspension.
+    pub fn disable_lease(&self) {
+        self.is_disabled.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether a lease may rest on acknowledgements from before a suspension. Only a quorum round is safe then.
-    pub fn distrusts(&self) -> bool {
-        let Some(gaps) = self.gaps.filter(|_| !self.blind.load(Ordering::Relaxed)) else { return true };
-        self.jumped_to(gaps());
+    /// Returns whether the lease may be based on acknowledgements from before a suspension, so a quorum must confirm.
+    pub fn is_lease_unsafe(&self) -> bool {
+        let Some(offsets) = self.read_offsets.filter(|_| !self.is_disabled.load(Ordering::Relaxed)) else {
+            return true;
+        };
+        self.detect_jump(offsets());
         self.state.lock().distrust_until.is_some_and(|until| Instant::now() < until)
     }
 
     /// Returns whether the machine was suspended since the last detected jump.
-    fn jumped_to(&self, gaps: Gaps) -> bool {
+    fn detect_jump(&self, offsets: ClockOffsets) -> bool {
         let mut state = self.state.lock();
-        let jumped = gaps.iter().zip(state.gaps).any(|(now, then)| now.abs_diff(then) > self.tolerance_ns);
+        let jumped = offsets.iter().zip(state.offsets).any(|(now, last)| now.abs_diff(last) > self.tolerance_ns);
         if jumped {
-            state.gaps = gaps;
+            state.offsets = offsets;
             state.distrust_until = Some(Instant::now() + self.lease);
         }
         jumped
@@ -99,36 +105,36 @@ mod tests {
 
     #[test]
     fn a_jump_is_distrusted_for_a_whole_lease_however_often_it_is_checked() {
-        let detector = SuspendDetector::new(Duration::from_secs(3600), Some(gaps));
-        assert!(!detector.distrusts());
-        let [boot, real] = gaps();
-        assert!(detector.jumped_to([boot + 3000 * MS, real]));
-        assert!(!detector.jumped_to([boot + 3000 * MS, real]));
-        assert!(detector.distrusts());
-        assert!(detector.distrusts());
+        let detector = SuspendDetector::new(Duration::from_secs(3600), Some(offsets));
+        assert!(!detector.is_lease_unsafe());
+        let [boot, real] = offsets();
+        assert!(detector.detect_jump([boot + 3000 * MS, real]));
+        assert!(!detector.detect_jump([boot + 3000 * MS, real]));
+        assert!(detector.is_lease_unsafe());
+        assert!(detector.is_lease_unsafe());
     }
 
     #[test]
     fn without_a_clock_that_would_jump_no_lease_is_trusted() {
-        assert!(SuspendDetector::new(Duration::from_millis(500), None).distrusts());
+        assert!(SuspendDetector::new(Duration::from_millis(500), None).is_lease_unsafe());
         let detector = SuspendDetector::new(Duration::from_millis(500), Some(|| [0, 0]));
-        assert!(!detector.distrusts());
-        detector.distrust();
-        assert!(detector.distrusts());
+        assert!(!detector.is_lease_unsafe());
+        detector.disable_lease();
+        assert!(detector.is_lease_unsafe());
     }
 
     #[test]
     fn small_jumps_add_up_and_the_wall_clock_counts() {
         let detector = SuspendDetector::new(Duration::from_millis(500), Some(|| [0, 0]));
-        assert!(!detector.jumped_to([30 * MS, 0]));
-        assert!(detector.jumped_to([60 * MS, 0]));
-        assert!(detector.jumped_to([60 * MS, -100 * MS]));
+        assert!(!detector.detect_jump([30 * MS, 0]));
+        assert!(detector.detect_jump([60 * MS, 0]));
+        assert!(detector.detect_jump([60 * MS, -100 * MS]));
     }
 
     #[test]
     fn undetected_jumps_are_shorter_than_the_margin_of_a_lease() {
         let detector = SuspendDetector::new(Duration::from_millis(100), Some(|| [0, 0]));
-        assert!(!detector.jumped_to([19 * MS, 0]));
-        assert!(detector.jumped_to([24 * MS, 0]), "a lease of 100 ms is trusted for 75");
+        assert!(!detector.detect_jump([19 * MS, 0]));
+        assert!(detector.detect_jump([24 * MS, 0]), "a lease of 100 ms is trusted for 75");
     }
 }

@@ -9,10 +9,10 @@ use openraft::{Config, SnapshotPolicy};
 
 use super::batch::BatchLimits;
 use crate::apply_version;
-use crate::error::StartError;
-use crate::join::Profile;
+use crate::error::HostStartError;
+use crate::join::NodeProfile;
 use crate::machine::Machine;
-use crate::network::Secret;
+use crate::network::SharedSecret;
 use crate::storage::marker::ClusterId;
 use crate::storage::rocks::RocksBudget;
 use crate::types::{Member, NodeId};
@@ -29,33 +29,33 @@ pub struct HostConfig {
     pub initial_members: BTreeMap<NodeId, Member>,
     /// The cluster's shared secret, as configured at the start. The id of a new cluster depends on it.
     pub secret: String,
-    /// What calls between members carry. Its other holders may replace it while the node runs.
-    pub shared_secret: Secret,
+    /// The secret that authenticates calls between members. It can be rotated through a clone while the node runs.
+    pub shared_secret: SharedSecret,
     pub heartbeat_ms: u64,
     pub election_min_ms: u64,
     pub election_max_ms: u64,
     pub quorum_loss_probe_ms: u64,
     /// A snapshot is taken when the log has grown this much since the last.
     pub snapshot_log_bytes: u64,
-    /// Log that stays after a snapshot, so that a restarted follower need not receive one.
+    /// How much log is retained after a snapshot, so that a restarted follower can catch up without one.
     pub keep_log_bytes: u64,
     pub max_proposal_bytes_in_flight: usize,
-    /// How proposals share entries.
+    /// Limits for batching proposals into entries.
     pub batches: BatchLimits,
-    /// Whether the clocks show that the machine was paused. `None`: depends on the clock source.
+    /// Whether the clocks can be trusted to reveal a VM pause. With `None`, the clock source decides.
     pub trust_clock: Option<bool>,
     /// The highest apply version that this node lets its cluster use. `None`: the highest that the binary supports.
     pub apply_version_max: Option<u32>,
     /// How often the nodes' states are compared.
-    pub compare_every: Duration,
+    pub compare_interval: Duration,
     pub min_free_bytes: u64,
     pub ballast_bytes: u64,
     pub budget: RocksBudget,
-    /// `None` for a node without a name.
-    pub profile: Option<Profile>,
-    /// The peer address at which this node is now, if it is known.
+    /// The settings for joining by address, or `None` for a node without a name.
+    pub profile: Option<NodeProfile>,
+    /// This node's current peer address, if known.
     pub address: Option<String>,
-    /// How long a member must be silent before this node, as the leader, lets an empty one replace it.
+    /// How long a member must be unresponsive before this node, as the leader, lets an empty node replace it.
     pub replace_after: Duration,
 }
 
@@ -67,7 +67,7 @@ impl HostConfig {
             data_dir,
             initial_members,
             secret: secret.to_string(),
-            shared_secret: Secret::derive(secret),
+            shared_secret: SharedSecret::derive(secret),
             heartbeat_ms: 100,
             election_min_ms: 300,
             election_max_ms: 500,
@@ -78,7 +78,7 @@ impl HostConfig {
             batches: BatchLimits::default(),
             trust_clock: None,
             apply_version_max: None,
-            compare_every: Duration::from_secs(60),
+            compare_interval: Duration::from_secs(60),
             min_free_bytes: 512 << 20,
             ballast_bytes: 64 << 20,
             budget: RocksBudget::default(),
@@ -90,8 +90,8 @@ impl HostConfig {
 
     /// Returns the highest apply version that this node lets its cluster use.
     pub fn offered_version<M: Machine>(&self) -> u32 {
-        let ours = apply_version::supported::<M>();
-        self.apply_version_max.map_or(ours, |max| ours.min(max))
+        let supported = apply_version::supported::<M>();
+        self.apply_version_max.map_or(supported, |max| supported.min(max))
     }
 
     pub(super) fn snapshot_dir(&self) -> PathBuf {
@@ -103,8 +103,7 @@ impl HostConfig {
         Duration::from_millis(self.election_max_ms)
     }
 
-    /// Returns the id of a new cluster. It is equal on every node that has the same first members and secret
-    /// configured.
+    /// Derives a new cluster's id, which is equal on all nodes with the same initial members and secret.
     pub(super) fn cluster_id(&self) -> Option<ClusterId> {
         if !self.initial_members.contains_key(&self.node_id) {
             return None;
@@ -122,7 +121,7 @@ impl HostConfig {
 
     /// Returns openraft's configuration. `may_elect` is false on a restarted node, which may campaign only after the
     /// lease that it may have granted has expired.
-    pub(super) fn openraft(&self, may_elect: bool) -> Result<Config, StartError> {
+    pub(super) fn to_openraft(&self, may_elect: bool) -> Result<Config, HostStartError> {
         let config = Config {
             cluster_name: "roost".into(),
             heartbeat_interval: self.heartbeat_ms,
@@ -133,7 +132,7 @@ impl HostConfig {
             enable_pre_vote: Some(true),
             // Unsound with unsynced apply: a restarted leader must learn the commit index from an election.
             enable_leader_restore: Some(false),
-            // Our own transfer drains a removed leader: it waits for a successor that has the whole log.
+            // The host transfers leadership itself, so that it can wait for a successor that has the whole log.
             removed_leader_step_down: StepDownPolicy::Never,
             // The housekeeping task triggers snapshots and purges, based on bytes.
             snapshot_policy: SnapshotPolicy::Never,
@@ -143,6 +142,6 @@ impl HostConfig {
             broadcast_submitted_on_append: Some(true),
             ..Config::default()
         };
-        config.validate().map_err(|error| StartError::Config(error.to_string()))
+        config.validate().map_err(|error| HostStartError::Config(error.to_string()))
     }
 }

@@ -1,8 +1,8 @@
-//! Notices members whose logs contradict entries that this node has executed.
+//! Detects members whose logs conflict with entries that this node has applied.
 //!
-//! Raft rules that out while all disks keep what they have acknowledged. It happens when a voter returns from an
-//! earlier copy of its disk, and elects a leader with one that was behind. It has also forgotten its vote, so one term
-//! may then have two leaders, and only the contents of their entries differ.
+//! Raft rules this out as long as disks keep what they have acknowledged. It can happen when a voter restarts from a
+//! stale copy of its disk and elects a leader together with a lagging voter. The stale voter has also lost its vote, so
+//! one term may have two leaders, whose entries differ only in content.
 
 use std::io;
 
@@ -11,16 +11,16 @@ use crate::machine::Machine;
 use crate::network::proto::HelloReply;
 use crate::types::{LogId, Vote};
 
-/// Whether two entries cannot be in one log, in which terms only grow with the index.
-fn contradict(one: LogId, other: LogId) -> bool {
+/// Whether two entries cannot belong to the same log, given that terms never decrease as the index grows.
+fn are_conflicting(left: LogId, right: LogId) -> bool {
     let term = |id: LogId| **id.committed_leader_id();
-    (one.index() <= other.index() && term(one) > term(other))
-        || (one.index() >= other.index() && term(one) < term(other))
+    (left.index() <= right.index() && term(left) > term(right))
+        || (left.index() >= right.index() && term(left) < term(right))
 }
 
-fn are_rival_leaders(one: &Vote, other: &Vote) -> bool {
-    let [one_id, other_id] = [&one.leader_id, &other.leader_id];
-    one.committed && other.committed && one_id.term == other_id.term && one_id.voted_for != other_id.voted_for
+fn are_rival_leaders(left: &Vote, right: &Vote) -> bool {
+    let [left_id, right_id] = [&left.leader_id, &right.leader_id];
+    left.committed && right.committed && left_id.term == right_id.term && left_id.voted_for != right_id.voted_for
 }
 
 impl<M: Machine> HostCore<M> {
@@ -39,30 +39,30 @@ impl<M: Machine> HostCore<M> {
         Ok(Some(hasher.finalize()))
     }
 
-    /// Whether the member has executed another entry than this node at their common index.
-    pub(super) fn is_contradicted_by(&self, reply: &HelloReply) -> io::Result<bool> {
-        let own = if reply.common_digest.is_empty() { None } else { self.entry_digest(reply.common_index)? };
-        Ok(own.is_some_and(|own| own.as_bytes()[..] != reply.common_digest[..]))
+    /// Whether the member and this node have applied different entries at their common index.
+    pub(super) fn conflicts_with(&self, reply: &HelloReply) -> io::Result<bool> {
+        let local = if reply.common_digest.is_empty() { None } else { self.entry_digest(reply.common_index)? };
+        Ok(local.is_some_and(|local| local.as_bytes()[..] != reply.common_digest[..]))
     }
 
-    /// Fails, and fences this node, if the leader of `vote` has one of these entries against an executed one.
+    /// Fails, and fences this node, if any of the leader's `entries` conflicts with an applied entry.
     pub(crate) fn check_history(&self, vote: &Vote, mut entries: impl Iterator<Item = LogId>) -> Result<(), String> {
-        // Either of them may be the one that has returned, so the roll call decides who stops.
-        if self.stored_vote().is_some_and(|own| are_rival_leaders(&own, vote)) {
+        // Either leader may be the one with the stale disk, so `peer_check` decides which node stops.
+        if self.stored_vote().is_some_and(|local| are_rival_leaders(&local, vote)) {
             return Err(format!("this node follows another leader of term {}", vote.leader_id.term));
         }
         let Some(applied) = *self.shared.applied.borrow() else { return Ok(()) };
-        let Some(theirs) = entries.find(|theirs| contradict(*theirs, applied)) else { return Ok(()) };
+        let Some(remote) = entries.find(|remote| are_conflicting(*remote, applied)) else { return Ok(()) };
         // A deposed leader may have any entries, and Raft rejects it.
         if vote.leader_id.term < self.log.term().max(**applied.committed_leader_id()) {
             return Ok(());
         }
-        let why = format!(
-            "the leader has the entry {theirs}, which contradicts the executed entry {applied}. Another node has \
+        let reason = format!(
+            "the leader has the entry {remote}, which contradicts the executed entry {applied}. Another node has \
              returned from an earlier copy of its disk, and only this one may have some acknowledged writes"
         );
-        self.fence(&why);
-        Err(why)
+        self.fence(&reason);
+        Err(reason)
     }
 }
 
@@ -75,10 +75,10 @@ mod tests {
     fn entries_contradict_if_a_term_would_have_to_fall() {
         let id = |term, index| LogId::new(CommittedLeaderId::new(term), index);
         for (term, index) in [(2, 9), (3, 9), (3, 10), (3, 11), (4, 11)] {
-            assert!(!contradict(id(term, index), id(3, 10)), "{term} {index}");
+            assert!(!are_conflicting(id(term, index), id(3, 10)), "{term} {index}");
         }
         for (term, index) in [(4, 9), (4, 10), (2, 10), (2, 11)] {
-            assert!(contradict(id(term, index), id(3, 10)), "{term} {index}");
+            assert!(are_conflicting(id(term, index), id(3, 10)), "{term} {index}");
         }
     }
 }

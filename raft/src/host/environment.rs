@@ -1,36 +1,35 @@
-//! The machine as a host uses it. A simulation can provide another one.
+//! The disk, network and clocks that a host runs on. A simulation substitutes its own.
 
 use std::sync::Arc;
 
-use super::clock::{self, Gaps};
+use super::clock::{self, ClockOffsets};
 use super::config::HostConfig;
-use crate::network::Dial;
+use crate::network::Dialer;
 use crate::storage::engine::Engine;
 use crate::storage::rocks::RocksEngine;
-use crate::storage::wal::Syncing;
+use crate::storage::wal::SyncMode;
 
 /// Disk, network and clocks of one node. Tokio provides the time; files outside the engine are in the configured
 /// directory.
 #[derive(Clone)]
-pub struct Environment {
+pub struct HostEnvironment {
     pub engine: Arc<dyn Engine>,
-    pub syncing: Syncing,
+    pub sync_mode: SyncMode,
     /// Connects to peers.
-    pub dial: Dial,
-    /// How far clocks that continue during a suspension are ahead of the monotonic one: see [`Gaps`]. `None`: such a
-    /// clock may be missing, so no lease is trusted.
-    pub gaps: Option<fn() -> Gaps>,
+    pub dial: Dialer,
+    /// Reads the [`ClockOffsets`]. `None` means that the clocks may hide a suspension, so no lease is trusted.
+    pub offsets: Option<fn() -> ClockOffsets>,
 }
 
-impl Environment {
+impl HostEnvironment {
     /// Returns the environment of this machine: RocksDB in the configured directory and the kernel's clocks.
-    pub(super) fn of_machine(config: &HostConfig, dial: Dial) -> std::io::Result<Self> {
+    pub(super) fn system(config: &HostConfig, dial: Dialer) -> std::io::Result<Self> {
         let engine = Arc::new(RocksEngine::open(&config.data_dir.join("db"), config.budget)?);
-        let trusted = config.trust_clock.unwrap_or_else(clock::shows_pauses);
+        let trusted = config.trust_clock.unwrap_or_else(clock::can_detect_pauses);
         if !trusted {
             tracing::info!("clocks may hide pauses of this machine; the leader confirms reads with a quorum");
         }
-        let gaps = trusted.then_some(clock::gaps as fn() -> Gaps);
-        Ok(Environment { engine, syncing: Syncing::Thread, dial, gaps })
+        let offsets = trusted.then_some(clock::offsets as fn() -> ClockOffsets);
+        Ok(HostEnvironment { engine, sync_mode: SyncMode::Thread, dial, offsets })
     }
 }

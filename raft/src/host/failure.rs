@@ -1,4 +1,4 @@
-//! The end of a node that cannot continue.
+//! Fatal failures: stops the node, and records whether its disk is the cause.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,66 +9,66 @@ use tokio::sync::watch;
 use super::start::HostCore;
 use crate::machine::Machine;
 use crate::storage::fence;
-use crate::storage::marker::{self, Refused};
+use crate::storage::marker::{self, DiskError};
 
 /// Why a node cannot run on its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskFault {
-    /// It has lost or changed data. While a majority runs, the node may give it up.
+    /// The disk has lost or corrupted data. The node may discard it as long as a majority is running.
     Damaged,
-    /// It is that of another node, cluster, history or version. An operator must look at it.
-    Misplaced,
+    /// The disk belongs to another node, cluster, history or version. An operator must investigate.
+    Foreign,
 }
 
 impl<M: Machine> HostCore<M> {
     /// Marks this node as failed. The process should exit with this message.
-    pub(crate) fn fail(&self, why: &str) {
+    pub(crate) fn fail(&self, reason: &str) {
         self.failure.send_if_modified(|failure| {
-            let first = failure.is_none();
-            if first {
-                tracing::error!(why, "this node failed");
-                *failure = Some(why.to_string());
+            let is_first = failure.is_none();
+            if is_first {
+                tracing::error!(reason, "this node failed");
+                *failure = Some(reason.to_string());
             }
-            first
+            is_first
         });
     }
 
-    /// Contains the reason once this node must stop.
+    /// Returns a watch that holds the reason once this node has failed.
     pub fn failure(&self) -> watch::Receiver<Option<String>> {
         self.failure.subscribe()
     }
 
-    /// Fails for a reason that each further start on this disk would meet too.
-    pub(crate) fn refuse_disk(&self, fault: DiskFault, why: &str) {
+    /// Fails this node with a disk fault that a restart would not fix.
+    pub(crate) fn fail_disk(&self, fault: DiskFault, reason: &str) {
         self.disk_fault.get_or_init(|| fault);
-        self.fail(why);
+        self.fail(reason);
     }
 
     /// Stops this node and marks its disk as unusable, or it would serve the wrong state after a restart.
-    pub(super) fn condemn(&self, found: &str) {
-        if let Err(error) = marker::condemn(self.shared.engine.as_ref(), found) {
+    pub(super) fn mark_disk_unusable(&self, reason: &str) {
+        if let Err(error) = marker::mark_unusable(self.shared.engine.as_ref(), reason) {
             tracing::error!(%error, "could not mark the disk as unusable");
         }
-        self.refuse_disk(DiskFault::Damaged, &Refused::Condemned(found.to_owned()).to_string());
+        self.fail_disk(DiskFault::Damaged, &DiskError::Unusable(reason.to_owned()).to_string());
     }
 
-    /// Stops this node until an operator has decided between its history and another one.
-    pub(super) fn fence(&self, why: &str) {
-        if let Err(error) = fence::raise(&self.config.data_dir, why) {
+    /// Stops this node, and blocks restarts until an operator has chosen between its history and the conflicting one.
+    pub(super) fn fence(&self, reason: &str) {
+        if let Err(error) = fence::create(&self.config.data_dir, reason) {
             tracing::error!(%error, "could not fence the disk");
         }
-        self.refuse_disk(DiskFault::Misplaced, &Refused::Fenced(why.to_owned()).to_string());
+        self.fail_disk(DiskFault::Foreign, &DiskError::Fenced(reason.to_owned()).to_string());
     }
 
-    /// Stops this node if a read has met damage. The disk is not marked: it may hold the only copy, and the next read
-    /// there detects the damage again.
+    /// Stops this node if a read has hit corrupt data. The disk is not marked as unusable: it may hold the only copy,
+    /// and the next read of that data detects the corruption again.
     pub(super) fn check_damage(&self) {
         if let Some(damage) = self.shared.engine.damage() {
-            let why = format!(
+            let reason = format!(
                 "the disk does not return the data that was written ({damage}). Start a node on an empty directory \
                  under a new node id and run `roostctl member replace`"
             );
-            self.refuse_disk(DiskFault::Damaged, &why);
+            self.fail_disk(DiskFault::Damaged, &reason);
         }
     }
 

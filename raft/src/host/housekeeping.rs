@@ -9,15 +9,15 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 
 use super::clock;
-use super::compare::HashComparison;
 use super::config::KEEP_LOG_ENTRIES;
+use super::hash_check::HashComparison;
 use super::start::HostCore;
-use super::warnings::Warnings;
+use super::warnings::WarningLimiter;
 use crate::machine::Machine;
 use crate::offload::blocking;
 use crate::system::SystemCommand;
 
-const PERIOD: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The log is purged in steps of at least this many entries or bytes, because an entry holds one command or many.
 const PURGE_STEP: u64 = 1_000;
 const PURGE_STEP_BYTES: u64 = 1 << 20;
@@ -26,58 +26,58 @@ const SUBMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
     let mut failure = core.failure();
-    let mut comparing = HashComparison::new();
-    let (mut members, mut warnings) = (BTreeSet::new(), Warnings::default());
+    let mut comparison = HashComparison::new();
+    let (mut members, mut warnings) = (BTreeSet::new(), WarningLimiter::default());
     let mut alarm_raised_at = None;
-    let mut founder_missed_at = None;
+    let mut founder_wait_start = None;
     while failure.borrow().is_none() {
-        // Must come before anything that reads.
+        // Check for corruption first, because the other checks read from the disk.
         core.check_damage();
-        core.check_rest(&mut warnings);
+        core.check_environment(&mut warnings);
         core.update_space_alarm(&mut alarm_raised_at).await;
         // A failing check must not prevent the others.
-        for checked in [
+        for result in [
             core.check_ballast(),
-            core.resign_if_short().await,
-            core.check_log().await,
+            core.resign_if_low_on_disk().await,
+            core.compact_log().await,
             core.check_removals(&mut members),
-            core.raise_apply_version(&mut founder_missed_at).await,
+            core.raise_apply_version(&mut founder_wait_start).await,
             core.record_lineage().await,
         ] {
-            if let Err(error) = checked
-                && let Some(times) = warnings.due("housekeeping")
+            if let Err(error) = result
+                && let Some(times) = warnings.record("housekeeping")
             {
                 tracing::warn!(%error, times, "housekeeping");
             }
         }
-        core.compare_states(&mut comparing).await;
-        let _ = tokio::time::timeout(PERIOD, failure.changed()).await;
+        core.compare_states(&mut comparison).await;
+        let _ = tokio::time::timeout(CHECK_INTERVAL, failure.changed()).await;
     }
 }
 
 impl<M: Machine> HostCore<M> {
-    fn check_rest(&self, warnings: &mut Warnings) {
-        if self.config.trust_clock.is_none() && !clock::shows_pauses() {
+    fn check_environment(&self, warnings: &mut WarningLimiter) {
+        if self.config.trust_clock.is_none() && !clock::can_detect_pauses() {
             // The kernel may change the clock source at run time.
-            self.leader_checks.distrust_clocks();
+            self.leader_checks.disable_lease();
         }
-        self.transport.follow(&self.members());
+        self.transport.update_members(&self.members());
         let p99 = self.wal.sync_p99();
         if p99 > Duration::from_millis(self.config.election_min_ms) / 10
-            && let Some(times) = warnings.due("slow syncs")
+            && let Some(times) = warnings.record("slow syncs")
         {
             tracing::warn!(?p99, times, "syncing the write-ahead log takes more than a tenth of the election timeout");
         }
-        if self.shared.engine.stalled()
-            && let Some(times) = warnings.due("stalled writes")
+        if self.shared.engine.is_stalled()
+            && let Some(times) = warnings.record("stalled writes")
         {
             tracing::warn!(times, "RocksDB delays writes: compaction is behind");
         }
     }
 
     fn check_ballast(&self) -> std::io::Result<()> {
-        let is_needed = self.disk.state()?.free < self.config.min_free_bytes / 4;
-        if is_needed { self.disk.drop_ballast() } else { self.disk.keep_ballast() }
+        let needs_space = self.disk.state()?.free < self.config.min_free_bytes / 4;
+        if needs_space { self.disk.drop_ballast() } else { self.disk.ensure_ballast() }
     }
 
     /// Submits a command, and returns whether it was accepted in time. If not, a later round submits it again.
@@ -85,7 +85,7 @@ impl<M: Machine> HostCore<M> {
         matches!(tokio::time::timeout(SUBMIT_TIMEOUT, self.submit_system(command)).await, Ok(Ok(_)))
     }
 
-    async fn check_log(&self) -> std::io::Result<()> {
+    async fn compact_log(&self) -> std::io::Result<()> {
         let (snapshot, purged) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();

@@ -8,7 +8,7 @@ use openraft::entry::RaftEntry;
 use super::start::HostCore;
 use crate::apply::StateHash;
 use crate::codec;
-use crate::error::ChangeError;
+use crate::error::MembershipError;
 use crate::kv::Space;
 use crate::machine::Machine;
 use crate::snapshot::{SnapshotData, SnapshotHeader};
@@ -50,13 +50,13 @@ impl<M: Machine> HostCore<M> {
     }
 
     /// Builds a snapshot, so that the log may be purged up to it. Returns its last index.
-    pub async fn build_snapshot(&self) -> Result<u64, ChangeError> {
-        let wanted = self.shared.applied.borrow().map_or(0, |id| id.index());
-        self.raft.trigger().snapshot().await.map_err(|_| ChangeError::Stopped)?;
+    pub async fn build_snapshot(&self) -> Result<u64, MembershipError> {
+        let target = self.shared.applied.borrow().map_or(0, |id| id.index());
+        self.raft.trigger().snapshot().await.map_err(|_| MembershipError::Stopped)?;
         let wait = self.raft.wait(Some(BUILD_TIMEOUT));
-        let built = wait.metrics(|metrics| metrics.snapshot.is_some_and(|id| id.index() >= wanted), "snapshot").await;
-        let built = built.map_err(|error| ChangeError::TimedOut(error.to_string()))?;
-        Ok(built.snapshot.map_or(0, |id| id.index()))
+        let result = wait.metrics(|metrics| metrics.snapshot.is_some_and(|id| id.index() >= target), "snapshot").await;
+        let result = result.map_err(|error| MembershipError::TimedOut(error.to_string()))?;
+        Ok(result.snapshot.map_or(0, |id| id.index()))
     }
 
     /// Returns at most `limit` committed entries, starting at index `from`. Returns fewer if they are large.
@@ -64,7 +64,7 @@ impl<M: Machine> HostCore<M> {
         let committed = self.raft.metrics().borrow_watched().local_committed.map_or(0, |id| id.index());
         let end = from.saturating_add(limit as u64).min(committed.saturating_add(1));
         let entries = self.log.entries(from, end)?;
-        let line = |entry: crate::types::Entry| {
+        let to_line = |entry: crate::types::LogEntry| {
             let (kind, text) = match &entry.payload {
                 Payload::Blank => ("blank", "a leader's first entry".to_string()),
                 Payload::Membership(membership) => ("membership", membership.to_string()),
@@ -72,15 +72,17 @@ impl<M: Machine> HostCore<M> {
                     let decoded = codec::decode::<SystemCommand>(&command.data);
                     ("system", decoded.map_or_else(|error| error.to_string(), |command| command.to_string()))
                 }
-                Payload::Normal(command) if command.kind == CommandKind::AppBatch => ("batch", self.describe(command)),
+                Payload::Normal(command) if command.kind == CommandKind::AppBatch => {
+                    ("batch", self.describe_batch(command))
+                }
                 Payload::Normal(command) => ("command", self.shared.machine.describe(&command.data)),
             };
             LogLine { index: entry.index(), term: **entry.log_id.committed_leader_id(), kind, text }
         };
-        Ok(entries.into_iter().map(line).collect())
+        Ok(entries.into_iter().map(to_line).collect())
     }
 
-    fn describe(&self, batch: &crate::types::Command) -> String {
+    fn describe_batch(&self, batch: &crate::types::LogCommand) -> String {
         match codec::decode_batch(batch.data.clone()) {
             Ok(commands) => {
                 let lines: Vec<_> = commands.iter().map(|command| self.shared.machine.describe(command)).collect();

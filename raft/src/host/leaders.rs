@@ -1,4 +1,4 @@
-//! Follows who leads, and how often that changes.
+//! Tracks the current leader and counts leader changes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use crate::apply::StateStore;
 use crate::machine::Machine;
 use crate::types::{Leadership, TypeConfig};
 
-const RECENT: Duration = Duration::from_secs(15 * 60);
+const RECENT_WINDOW: Duration = Duration::from_secs(15 * 60);
 
-/// Counts the leaders after the first. Clones share the counts.
+/// Counts leader changes, excluding the first election. Clones share the counts.
 #[derive(Clone, Default)]
 pub(super) struct LeaderChanges {
     pub total: Counter,
@@ -27,12 +27,12 @@ impl LeaderChanges {
     fn inc(&self) {
         self.total.inc();
         let mut times = self.times.lock();
-        times.retain(|at| at.elapsed() < RECENT);
+        times.retain(|at| at.elapsed() < RECENT_WINDOW);
         times.push_back(Instant::now());
     }
 
     pub fn recent(&self) -> usize {
-        self.times.lock().iter().filter(|at| at.elapsed() < RECENT).count()
+        self.times.lock().iter().filter(|at| at.elapsed() < RECENT_WINDOW).count()
     }
 }
 
@@ -43,20 +43,22 @@ pub(super) fn publish_leadership<M: Machine>(
     let mut metrics = raft.metrics();
     let (sender, receiver) = watch::channel(Leadership::default());
     let changes = LeaderChanges::default();
-    let (counted, mut led_term) = (changes.clone(), None);
+    let (counter, mut leader_term) = (changes.clone(), None);
     tokio::spawn(async move {
         loop {
-            let now = {
+            let current = {
                 let metrics = metrics.borrow_watched();
                 let is_self = metrics.state.is_leader() && metrics.current_leader == Some(metrics.id);
                 Leadership { term: metrics.current_term, leader: metrics.current_leader, is_self }
             };
-            if now.leader.is_some() && led_term.replace(now.term).is_some_and(|before| before != now.term) {
-                counted.inc();
+            if current.leader.is_some()
+                && leader_term.replace(current.term).is_some_and(|previous| previous != current.term)
+            {
+                counter.inc();
             }
             sender.send_if_modified(|last| {
-                let changed = *last != now;
-                *last = now;
+                let changed = *last != current;
+                *last = current;
                 changed
             });
             if metrics.changed().await.is_err() {

@@ -1,4 +1,4 @@
-//! Prometheus metrics of a node's Raft. Most are read on request; only those about entries are updated continuously.
+//! Prometheus metrics for Raft. Most are read at scrape time; only the per-entry metrics are updated continuously.
 
 use std::sync::Arc;
 
@@ -13,11 +13,11 @@ use super::start::{Host, HostCore};
 use crate::machine::Machine;
 
 impl<M: Machine> Host<M> {
-    /// Adds this node's metrics to a registry. Raft remembers its last leader for ever, so `has_quorum` must say
-    /// whether reads are still confirmed.
+    /// Adds this node's metrics to a registry. Raft keeps reporting its last leader after the quorum is lost, so
+    /// `has_quorum` must say whether reads are still being confirmed.
     pub fn register_metrics(&self, registry: &mut Registry, has_quorum: impl Fn() -> bool + Send + Sync + 'static) {
         let core = self.core();
-        core.batches.register_metrics(registry);
+        core.batcher.register_metrics(registry);
         let help = "Elections that this node has seen won since its first leader";
         registry.register("raft_leader_changes", help, core.leader_changes.total.clone());
         let help = "Time of a sync of the write-ahead log";
@@ -71,12 +71,12 @@ impl<M: Machine> RaftCollector<M> {
         let snapshot = index(metrics.snapshot);
         let last = metrics.last_log_index.unwrap_or(0);
         let has_leader = metrics.current_leader.is_some() && (self.has_quorum)();
-        let leads = has_leader && metrics.state.is_leader();
+        let is_leader = has_leader && metrics.state.is_leader();
         let voters = metrics.membership_config.voter_ids().count();
         let slowest = metrics.replication.iter().flatten().map(|(_, matched)| index(*matched)).min();
         let gauges = [
             ("raft_term", "Current term", metrics.current_term),
-            ("raft_is_leader", "1 on the leader while it has a quorum", u64::from(leads)),
+            ("raft_is_leader", "1 on the leader while it has a quorum", u64::from(is_leader)),
             ("raft_has_leader", "1 while a leader with a quorum confirms this node's reads", u64::from(has_leader)),
             ("raft_voters", "Members that vote", voters as u64),
             ("raft_last_log_index", "Last log index held", last),
@@ -93,14 +93,14 @@ impl<M: Machine> RaftCollector<M> {
             (
                 "raft_diverged",
                 "1 once this node's state was found to differ from the leader's",
-                u64::from(core.shared.differs_at().is_some()),
+                u64::from(core.shared.mismatch_index().is_some()),
             ),
-            ("storage_stalled", "1 while RocksDB delays writes", u64::from(core.shared.engine.stalled())),
+            ("storage_stalled", "1 while RocksDB delays writes", u64::from(core.shared.engine.is_stalled())),
         ];
         for (name, help, value) in gauges {
             gauge(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }
-        let peers = metrics.replication.iter().flatten().filter(|(id, _)| leads && **id != metrics.id);
+        let peers = metrics.replication.iter().flatten().filter(|(id, _)| is_leader && **id != metrics.id);
         let lags = peers.map(|(id, matched)| ([("peer", *id)], last.saturating_sub(index(*matched))));
         encode_family(encoder, "raft_peer_lag_entries", "Entries that a member lacks; leader only", lags)
     }

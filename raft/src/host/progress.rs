@@ -1,4 +1,4 @@
-//! What a watchdog on another thread needs to tell whether the disk and the state machine advance.
+//! Lets a watchdog on another thread check that the disk and the state machine are making progress.
 
 use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
@@ -10,7 +10,7 @@ use crate::machine::Machine;
 use crate::storage::wal::SyncStart;
 use crate::types::TypeConfig;
 
-/// It keeps neither the host nor its database open, and none of its methods waits for the disk.
+/// A progress probe. It keeps neither the host nor its database open, and never blocks on the disk.
 pub struct HostProgress {
     sync_start: SyncStart,
     metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
@@ -22,8 +22,8 @@ impl HostProgress {
         *self.sync_start.lock()
     }
 
-    /// Returns the applied index, if this node leads and has committed entries that it has not applied.
-    pub fn leader_applying(&self) -> Option<u64> {
+    /// Returns the applied index, if this node is the leader and has committed entries left to apply.
+    pub fn applied_index_if_behind(&self) -> Option<u64> {
         let metrics = self.metrics.borrow_watched();
         let applied = metrics.last_applied?.index();
         (metrics.state.is_leader() && applied < metrics.local_committed?.index()).then_some(applied)

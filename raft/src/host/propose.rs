@@ -10,11 +10,11 @@ use crate::codec;
 use crate::error::ProposeError;
 use crate::machine::Machine;
 use crate::system::{SystemCommand, SystemReply};
-use crate::types::{Command, CommandKind, CommittedLeaderId, Outcome, TypeConfig};
+use crate::types::{CommandKind, CommittedLeaderId, EntryOutcome, LogCommand, TypeConfig};
 
 /// The largest proposal, in bytes. It is smaller than a peer message and large enough for any schema.
 pub const PROPOSAL_BYTES_MAX: usize = 16 << 20;
-/// Every proposal counts as at least this many bytes towards the limit in flight.
+/// Every proposal counts as at least this many bytes toward the in-flight limit.
 const PROPOSAL_BYTES_MIN: usize = 1024;
 
 /// One command to be written to the log.
@@ -32,7 +32,7 @@ pub struct Proposal {
 
 /// The result of an executed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedCommand {
     pub index: u64,
     pub term: u64,
     pub reply: Vec<u8>,
@@ -40,42 +40,42 @@ pub struct Applied {
 
 impl<M: Machine> HostCore<M> {
     /// Proposes a command of the application and waits until this node has executed it.
-    pub async fn propose(&self, proposal: Proposal) -> Result<Applied, ProposeError> {
-        match self.check(&proposal) {
+    pub async fn propose(&self, proposal: Proposal) -> Result<AppliedCommand, ProposeError> {
+        match self.check_proposal(&proposal) {
             Err(ProposeError::Unsupported { .. }) => {
-                self.until_founded().await;
-                self.check(&proposal)?;
+                self.wait_for_bootstrap().await;
+                self.check_proposal(&proposal)?;
             }
-            checked => checked?,
+            result => result?,
         }
         let cost = u32::try_from(proposal.command.len().max(PROPOSAL_BYTES_MIN)).unwrap_or(u32::MAX);
-        let room = self.in_flight.clone().try_acquire_many_owned(cost).map_err(|_| ProposeError::Busy)?;
+        let permit = self.in_flight.clone().try_acquire_many_owned(cost).map_err(|_| ProposeError::Busy)?;
         if self.shared.system().apply_version < M::BATCHES_SINCE {
-            return self.write(CommandKind::App, proposal.command, proposal.term, room).await;
+            return self.write(CommandKind::App, proposal.command, proposal.term, permit).await;
         }
-        match self.batches.flight() {
-            Some(flight) => self.write(CommandKind::App, proposal.command, proposal.term, (room, flight)).await,
-            None => self.batches.join(proposal.command, proposal.term, room).await,
+        match self.batcher.try_acquire_slot() {
+            Some(slot) => self.write(CommandKind::App, proposal.command, proposal.term, (permit, slot)).await,
+            None => self.batcher.propose(proposal.command, proposal.term, permit).await,
         }
     }
 
-    /// Proposes a command and waits until a majority has it. A later leader executes it before anything else. The call
-    /// does not wait for commands being executed, nor for other proposals. Reads may not show the command yet, and its
-    /// reply is lost. Use it only for few and small commands.
+    /// Proposes a command and waits only until it is committed; any later leader applies it before anything else. The
+    /// call waits neither for apply nor for other proposals. Reads may not see the command yet, and its reply is
+    /// discarded. Use this only for rare, small commands.
     pub async fn commit(&self, proposal: Proposal) -> Result<(), ProposeError> {
-        self.check(&proposal)?;
+        self.check_proposal(&proposal)?;
         let (responder, committed, response) = ProgressResponder::new();
         let term = self.submit(CommandKind::App, proposal.command, proposal.term, responder).await?;
-        let done = tokio::spawn(PendingWrite { term, response }.outcome());
+        let task = tokio::spawn(PendingWrite { term, response }.outcome());
         match committed.await {
             Ok(_) => Ok(()),
             // The entry was not committed: the outcome contains the reason.
-            Err(_) => done.await.map_err(|_| ProposeError::Unknown)?.map(drop),
+            Err(_) => task.await.map_err(|_| ProposeError::Unknown)?.map(drop),
         }
     }
 
     /// Returns an error if the proposal cannot be made now.
-    fn check(&self, proposal: &Proposal) -> Result<(), ProposeError> {
+    fn check_proposal(&self, proposal: &Proposal) -> Result<(), ProposeError> {
         let bytes = proposal.command.len();
         if bytes > PROPOSAL_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes, limit: PROPOSAL_BYTES_MAX });
@@ -91,29 +91,30 @@ impl<M: Machine> HostCore<M> {
         Ok(())
     }
 
-    /// Proposes a command of the host itself.
     pub(crate) async fn propose_system(&self, command: &SystemCommand) -> Result<SystemReply, ProposeError> {
         let data = codec::encode(command).map_err(|_| ProposeError::Stopped)?;
         let applied = self.write(CommandKind::System, data.into(), None, ()).await?;
         codec::decode(&applied.reply).map_err(|_| ProposeError::Stopped)
     }
 
-    /// Writes one entry of one command. The entry holds its room until it is done, even if the caller stops waiting.
+    /// Writes a single-command entry. `permit` is held until the entry completes, even if the caller is cancelled.
     async fn write(
         &self,
         kind: CommandKind,
         data: Bytes,
         term: Option<u64>,
-        room: impl Send + 'static,
-    ) -> Result<Applied, ProposeError> {
-        self.leader_checks.until_answered().await;
+        permit: impl Send + 'static,
+    ) -> Result<AppliedCommand, ProposeError> {
+        self.leader_checks.wait_for_quorum_ack().await;
         let entry = self.start_write(kind, data, term).await?;
-        let done = tokio::spawn(async move {
-            let _room = room;
+        let task = tokio::spawn(async move {
+            let _permit = permit;
             entry.outcome().await
         });
-        match done.await.map_err(|_| ProposeError::Unknown)?? {
-            Written { index, term, outcome: Outcome::Reply(reply) } => Ok(Applied { index, term, reply }),
+        match task.await.map_err(|_| ProposeError::Unknown)?? {
+            AppliedEntry { index, term, outcome: EntryOutcome::Reply(reply) } => {
+                Ok(AppliedCommand { index, term, reply })
+            }
             _ => Err(ProposeError::NotLeader { leader: self.leadership.borrow().leader }),
         }
     }
@@ -130,7 +131,7 @@ impl<M: Machine> HostCore<M> {
         Ok(PendingWrite { term, response })
     }
 
-    /// Does the same with a responder of the caller. Returns the term in which the entry is valid.
+    /// Like [`Self::start_write`], but with the caller's responder. Returns the term in which the entry is valid.
     async fn submit(
         &self,
         kind: CommandKind,
@@ -143,19 +144,19 @@ impl<M: Machine> HostCore<M> {
             return Err(ProposeError::NotLeader { leader: leadership.leader });
         }
         let term = leadership.term;
-        let command = Command { kind, term, proposer: self.identity.node_id, data };
+        let command = LogCommand { kind, term, proposer: self.identity.node_id, data };
         let write = self.raft.write(command).with_leader(CommittedLeaderId::new(term)).responder(responder);
         write.await.map_err(|_| ProposeError::Stopped)?;
         Ok(term)
     }
 }
 
-/// An entry that was executed, or that its fence kept from being executed.
+/// An entry that was executed, or skipped because it was fenced by term.
 #[derive(Clone, Debug)]
-pub(super) struct Written {
+pub(super) struct AppliedEntry {
     pub index: u64,
     pub term: u64,
-    pub outcome: Outcome,
+    pub outcome: EntryOutcome,
 }
 
 type Response = openraft::type_config::alias::OneshotReceiverOf<TypeConfig, ClientWriteResult<TypeConfig>>;
@@ -167,10 +168,12 @@ pub(super) struct PendingWrite {
 }
 
 impl PendingWrite {
-    pub async fn outcome(self) -> Result<Written, ProposeError> {
+    pub async fn outcome(self) -> Result<AppliedEntry, ProposeError> {
         // A dropped responder means that the core stopped while the entry was in flight.
         match self.response.await.map_err(|_| ProposeError::Unknown)? {
-            Ok(response) => Ok(Written { index: response.log_id.index(), term: self.term, outcome: response.data }),
+            Ok(response) => {
+                Ok(AppliedEntry { index: response.log_id.index(), term: self.term, outcome: response.data })
+            }
             Err(ClientWriteError::ForwardToLeader(forward)) => {
                 Err(ProposeError::NotLeader { leader: forward.leader_id })
             }

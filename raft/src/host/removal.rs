@@ -1,5 +1,5 @@
-//! Notifies a removed node of its removal. The log has no time, so each member records the time on its own disk. It
-//! sends the time when it rejects a vote of the removed node, which then stops campaigning.
+//! Notifies a removed node of its removal. Raft log entries carry no timestamp, so each member records the time on its
+//! own disk. It includes that time when rejecting the removed node's vote request, and the node stops campaigning.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,8 +16,8 @@ use crate::types::NodeId;
 
 /// The cluster has removed this node permanently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Removal {
-    /// The time that a member noted, if any did.
+pub struct NodeRemoval {
+    /// The removal time, if any member has recorded it.
     pub at: Option<SystemTime>,
 }
 
@@ -25,8 +25,8 @@ fn key(node: NodeId) -> Vec<u8> {
     [&b"removed/"[..], &node.to_be_bytes()].concat()
 }
 
-/// Notes the current time as that of a member's removal, unless there is a note.
-fn note(engine: &dyn Engine, node: NodeId) -> io::Result<()> {
+/// Records the current time as a member's removal time, unless one is already recorded.
+fn record_time(engine: &dyn Engine, node: NodeId) -> io::Result<()> {
     if removed_ms(engine, node)?.is_some() {
         return Ok(());
     }
@@ -36,39 +36,39 @@ fn note(engine: &dyn Engine, node: NodeId) -> io::Result<()> {
     engine.write(batch)
 }
 
-/// Returns when a member was removed, in milliseconds since the epoch, if this node has noted it.
+/// Returns when a member was removed, in milliseconds since the epoch, if this node has recorded it.
 pub(crate) fn removed_ms(read: &dyn Read, node: NodeId) -> io::Result<Option<u64>> {
     read.get(Space::META, &key(node))?.map(|bytes| codec::decode(&bytes)).transpose()
 }
 
 impl<M: Machine> HostCore<M> {
-    /// Contains the removal of this node once a member has reported it.
-    pub fn removal(&self) -> watch::Receiver<Option<Removal>> {
+    /// Returns a watch that is set once a member has reported this node's removal.
+    pub fn removal(&self) -> watch::Receiver<Option<NodeRemoval>> {
         self.transport.removal().subscribe()
     }
 
-    pub(super) fn note_removal(&self, node: NodeId) -> io::Result<()> {
-        note(self.shared.engine.as_ref(), node)
+    pub(super) fn record_removal(&self, node: NodeId) -> io::Result<()> {
+        record_time(self.shared.engine.as_ref(), node)
     }
 
-    /// Notes the removal of each node that has left `members`.
+    /// Records the removal of each node in `members` that has since left, and updates `members`.
     pub(super) fn check_removals(&self, members: &mut BTreeSet<NodeId>) -> io::Result<()> {
-        let now: BTreeSet<NodeId> = self.members().into_iter().map(|(id, _)| id).collect();
-        members.difference(&now).try_for_each(|gone| self.note_removal(*gone))?;
-        *members = now;
+        let current: BTreeSet<NodeId> = self.members().into_iter().map(|(id, _)| id).collect();
+        members.difference(&current).try_for_each(|id| self.record_removal(*id))?;
+        *members = current;
         Ok(())
     }
 }
 
-/// Records what a peer reported with a rejection.
-pub(crate) fn learn(known: &watch::Sender<Option<Removal>>, removed_ms: Option<u64>) {
+/// Records this node's removal, which a peer reported when it rejected a call.
+pub(crate) fn on_rejection(removal: &watch::Sender<Option<NodeRemoval>>, removed_ms: Option<u64>) {
     let at = removed_ms.map(|ms| SystemTime::UNIX_EPOCH + Duration::from_millis(ms));
-    known.send_if_modified(|known| {
-        let news = known.is_none_or(|known| known.at.is_none() && at.is_some());
-        if news {
-            *known = Some(Removal { at });
+    removal.send_if_modified(|removal| {
+        let is_new = removal.is_none_or(|removal| removal.at.is_none() && at.is_some());
+        if is_new {
+            *removal = Some(NodeRemoval { at });
         }
-        news
+        is_new
     });
 }
 
@@ -78,20 +78,23 @@ mod tests {
     use crate::storage::mem::MemEngine;
 
     #[test]
-    fn the_first_note_and_the_first_time_count() {
+    fn the_first_recorded_removal_time_is_kept() {
         let engine = MemEngine::default();
         assert_eq!(removed_ms(&engine, 3).unwrap(), None);
-        note(&engine, 3).unwrap();
+        record_time(&engine, 3).unwrap();
         let first = removed_ms(&engine, 3).unwrap().unwrap();
         std::thread::sleep(Duration::from_millis(2));
-        note(&engine, 3).unwrap();
+        record_time(&engine, 3).unwrap();
         assert_eq!((removed_ms(&engine, 3).unwrap(), removed_ms(&engine, 4).unwrap()), (Some(first), None));
 
-        let known = watch::Sender::new(None);
-        learn(&known, None);
-        assert_eq!(*known.borrow(), Some(Removal { at: None }));
-        learn(&known, Some(5));
-        learn(&known, Some(6));
-        assert_eq!(*known.borrow(), Some(Removal { at: Some(SystemTime::UNIX_EPOCH + Duration::from_millis(5)) }));
+        let removal = watch::Sender::new(None);
+        on_rejection(&removal, None);
+        assert_eq!(*removal.borrow(), Some(NodeRemoval { at: None }));
+        on_rejection(&removal, Some(5));
+        on_rejection(&removal, Some(6));
+        assert_eq!(
+            *removal.borrow(),
+            Some(NodeRemoval { at: Some(SystemTime::UNIX_EPOCH + Duration::from_millis(5)) })
+        );
     }
 }

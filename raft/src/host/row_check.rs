@@ -1,7 +1,7 @@
-//! Reads all rows of the disk, at the start and then again and again.
+//! Scrubs the disk: reads all rows at startup and then periodically.
 //!
-//! The state hash is a running sum, so it stays right when the disk loses rows. This check computes it anew. The rows
-//! outside the hash, and the log, are only read, which makes the engine compare its checksums.
+//! The state hash is a running sum, so it does not change when the disk loses rows. This check recomputes it. Unhashed
+//! rows and the Raft log are merely read, which makes the engine verify their checksums.
 
 use std::io;
 use std::ops::{Bound, ControlFlow};
@@ -19,26 +19,25 @@ use crate::log::LogStore;
 use crate::machine::Machine;
 use crate::offload::blocking;
 
-/// The part of the check that delays the start. It is enough for a small state.
-const HEAD_START: Duration = Duration::from_millis(50);
-/// The check rests this many times as long as it works, so it takes at most 2 % of a core.
-const REST_FACTOR: u32 = 49;
-const ROUND_PAUSE: Duration = Duration::from_secs(600);
-/// Garbage collection waits for the first complete check.
-const RETRY_PAUSE: Duration = Duration::from_secs(10);
-/// A step ends after this many bytes. A row counts as some more, for the work of finding it.
+/// How long the check may delay startup. A small state is verified completely within this time.
+const STARTUP_BUDGET: Duration = Duration::from_millis(50);
+/// The check sleeps this many times as long as it works, so it uses at most 2 % of a core.
+const SLEEP_FACTOR: u32 = 49;
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
+/// A failed check is retried soon, because garbage collection waits for the first complete check.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// A step ends after this many bytes. Each row adds `ROW_OVERHEAD` for the cost of finding it.
 const STEP_BYTES: usize = 1 << 20;
-const ROW_BYTES: usize = 256;
+const ROW_OVERHEAD: usize = 256;
 
-/// The spaces of the hash come first.
+/// The hashed spaces come first.
 const SPACES: [Space; 6] = [Space::SYSTEM, Space::STATE, Space::KEYS, Space::REVISIONS, Space::VERSIONS, Space::LOG];
 
-/// How far a check has come.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum RowVerdict {
-    Open,
-    /// The rows have the state's hash. Other spaces are left to read.
-    Sound,
+pub(super) enum CheckStatus {
+    Running,
+    /// The rows match the state hash. The unhashed spaces remain to be read.
+    HashVerified,
     Finished,
     Damaged(String),
 }
@@ -46,58 +45,65 @@ pub(super) enum RowVerdict {
 /// One pass through one view.
 pub(super) struct RowCheck {
     view: StateView,
-    /// The place of the current space in [`SPACES`], and the last key that was read there.
-    place: usize,
-    after: Option<Vec<u8>>,
+    /// The index of the current space in [`SPACES`], and the last key that was read in it.
+    space_index: usize,
+    last_key: Option<Vec<u8>>,
     /// The last purged entry. The rows up to it are not used.
     purged: Option<u64>,
     hash: StateHash,
-    verdict: RowVerdict,
+    status: CheckStatus,
 }
 
 impl RowCheck {
     pub fn new(view: StateView, log: &LogStore) -> Self {
         let purged = log.purged().map(|id| id.index());
-        RowCheck { view, place: 0, after: None, purged, hash: StateHash::default(), verdict: RowVerdict::Open }
+        RowCheck {
+            view,
+            space_index: 0,
+            last_key: None,
+            purged,
+            hash: StateHash::default(),
+            status: CheckStatus::Running,
+        }
     }
 
-    /// Does the part of the check that the start waits for.
-    pub fn head_start(&mut self) -> io::Result<&RowVerdict> {
-        let began = Instant::now();
-        while self.verdict == RowVerdict::Open && began.elapsed() < HEAD_START {
+    /// Runs the part of the check that blocks startup.
+    pub fn run_at_startup(&mut self) -> io::Result<&CheckStatus> {
+        let started = Instant::now();
+        while self.status == CheckStatus::Running && started.elapsed() < STARTUP_BUDGET {
             self.step()?;
         }
-        Ok(&self.verdict)
+        Ok(&self.status)
     }
 
-    fn is_over(&self) -> bool {
-        matches!(self.verdict, RowVerdict::Finished | RowVerdict::Damaged(_))
+    fn is_done(&self) -> bool {
+        matches!(self.status, CheckStatus::Finished | CheckStatus::Damaged(_))
     }
 
     fn step(&mut self) -> io::Result<()> {
-        let Some(space) = SPACES.get(self.place).copied() else { return Ok(()) };
-        self.after = self.read_some(space)?;
-        if self.after.is_some() {
+        let Some(space) = SPACES.get(self.space_index).copied() else { return Ok(()) };
+        self.last_key = self.read_chunk(space)?;
+        if self.last_key.is_some() {
             return Ok(());
         }
-        self.place += 1;
-        match SPACES.get(self.place) {
-            None => self.verdict = RowVerdict::Finished,
-            Some(next) if space.hashed() && !next.hashed() => self.verdict = self.compare()?,
-            Some(&Space::LOG) => self.after = self.purged.map(|index| log_key(index).to_vec()),
+        self.space_index += 1;
+        match SPACES.get(self.space_index) {
+            None => self.status = CheckStatus::Finished,
+            Some(next) if space.is_hashed() && !next.is_hashed() => self.status = self.verify_hash()?,
+            Some(&Space::LOG) => self.last_key = self.purged.map(|index| log_key(index).to_vec()),
             Some(_) => {}
         }
         Ok(())
     }
 
-    /// Returns the last key, unless the space has ended.
-    fn read_some(&mut self, space: Space) -> io::Result<Option<Vec<u8>>> {
-        let from = self.after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+    /// Returns the last key that was read, or `None` at the end of the space.
+    fn read_chunk(&mut self, space: Space) -> io::Result<Option<Vec<u8>>> {
+        let from = self.last_key.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut bytes = 0;
         let mut last = None;
         self.view.scan_uncached(space, KeyRange { from, to: Bound::Unbounded }, &mut |key, value| {
             self.hash.add(space, key, value);
-            bytes += ROW_BYTES + key.len() + value.len();
+            bytes += ROW_OVERHEAD + key.len() + value.len();
             if bytes < STEP_BYTES {
                 return Ok(ControlFlow::Continue(()));
             }
@@ -107,12 +113,12 @@ impl RowCheck {
         Ok(last)
     }
 
-    fn compare(&self) -> io::Result<RowVerdict> {
+    fn verify_hash(&self) -> io::Result<CheckStatus> {
         let position = self.view.position()?;
         if position.hash == self.hash {
-            return Ok(RowVerdict::Sound);
+            return Ok(CheckStatus::HashVerified);
         }
-        Ok(RowVerdict::Damaged(format!("its rows are not those that it had at index {}", position.index())))
+        Ok(CheckStatus::Damaged(format!("its rows are not those that it had at index {}", position.index())))
     }
 }
 
@@ -120,42 +126,42 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>, first: RowCheck) {
     let mut first = Some(first);
     while core.failure().borrow().is_none() {
         let check = first.take().unwrap_or_else(|| RowCheck::new(core.shared.view(), &core.log));
-        // Housekeeping stops the node if the error is one of damage.
-        let checked = core.finish(check, REST_FACTOR).await;
-        if let Err(error) = &checked {
+        // If the error means corruption, housekeeping stops the node.
+        let result = core.run_row_check(check, SLEEP_FACTOR).await;
+        if let Err(error) = &result {
             tracing::warn!(%error, "could not check the rows of the disk");
         }
-        tokio::time::sleep(if checked.is_ok() { ROUND_PAUSE } else { RETRY_PAUSE }).await;
+        tokio::time::sleep(if result.is_ok() { CHECK_INTERVAL } else { RETRY_DELAY }).await;
     }
 }
 
 impl<M: Machine> HostCore<M> {
-    /// Whether the rows have had their hash since the start. Until then, a missing row proves nothing.
+    /// Whether the rows have been verified against the state hash since startup. Until then, a missing row may be lost.
     pub fn has_checked_rows(&self) -> bool {
         self.rows_checked.load(Ordering::Acquire) && self.failure.borrow().is_none()
     }
 
-    /// Checks all rows now, without rests. Returns the damage, for which the node also stops.
+    /// Checks all rows now, without throttling. If they are damaged, stops the node and returns the reason.
     pub async fn check_rows(&self) -> io::Result<Option<String>> {
-        self.finish(RowCheck::new(self.shared.view(), &self.log), 0).await
+        self.run_row_check(RowCheck::new(self.shared.view(), &self.log), 0).await
     }
 
-    async fn finish(&self, mut check: RowCheck, rest_factor: u32) -> io::Result<Option<String>> {
+    async fn run_row_check(&self, mut check: RowCheck, sleep_factor: u32) -> io::Result<Option<String>> {
         loop {
-            match &check.verdict {
-                RowVerdict::Open => {}
-                RowVerdict::Sound | RowVerdict::Finished => self.rows_checked.store(true, Ordering::Release),
-                RowVerdict::Damaged(found) => {
-                    self.condemn(found);
-                    return Ok(Some(found.clone()));
+            match &check.status {
+                CheckStatus::Running => {}
+                CheckStatus::HashVerified | CheckStatus::Finished => self.rows_checked.store(true, Ordering::Release),
+                CheckStatus::Damaged(reason) => {
+                    self.mark_disk_unusable(reason);
+                    return Ok(Some(reason.clone()));
                 }
             }
-            if check.is_over() {
+            if check.is_done() {
                 return Ok(None);
             }
-            let began = Instant::now();
+            let started = Instant::now();
             check = blocking(move || check.step().map(|()| check)).await?;
-            tokio::time::sleep(began.elapsed() * rest_factor).await;
+            tokio::time::sleep(started.elapsed() * sleep_factor).await;
         }
     }
 }

@@ -23,11 +23,11 @@ pub enum NodeState {
     Candidate,
     Leader,
     Stopped,
-    /// The cluster has removed it.
+    /// The node has been removed from the cluster.
     Removed,
 }
 
-/// A member, and its progress, which only the leader has.
+/// A member and its replication progress, which only the leader knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
     pub id: NodeId,
@@ -51,7 +51,7 @@ pub struct HostStatus {
     pub leader: Option<NodeId>,
     pub last_log_index: u64,
     pub committed_index: u64,
-    /// `applied_index` and `state_hash` belong together.
+    /// The index at which `state_hash` was taken.
     pub applied_index: u64,
     pub state_hash: StateHash,
     pub snapshot_index: u64,
@@ -70,8 +70,8 @@ pub struct HostStatus {
 
 impl<M: Machine> HostCore<M> {
     /// Whether this node is receiving or installing a snapshot.
-    pub fn receives_snapshot(&self) -> bool {
-        self.receiving.available_permits() == 0
+    pub fn is_receiving_snapshot(&self) -> bool {
+        self.snapshot_slot.available_permits() == 0
     }
 
     /// Returns the status of this node. Errors are storage errors.
@@ -96,7 +96,7 @@ impl<M: Machine> HostCore<M> {
                 name: enrolments.get(id).map(|enrolment| enrolment.name.clone()),
                 voter: voters.contains(id),
                 member: member.clone(),
-                incarnation: system::node_facts(&view, *id)?.map(|facts| facts.incarnation),
+                incarnation: system::member_record(&view, *id)?.map(|record| record.incarnation),
                 matched_index: matched,
                 lag_entries: matched.map(|matched| last_log_index.saturating_sub(matched)),
             })

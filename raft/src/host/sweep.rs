@@ -1,7 +1,7 @@
-//! Runs the machine's [`Sweeper`] beside apply.
+//! Runs the state machine's [`RowSweeper`], which deletes dead rows concurrently with apply.
 //!
-//! Its deletions are ordinary writes. A view that was pinned earlier keeps the rows. And they follow the entries that
-//! made the rows dead in the write-ahead log, so they survive a crash only together with these.
+//! The deletions are ordinary writes, so a view that was pinned earlier keeps the rows. In the write-ahead log they
+//! follow the entries that made the rows dead, so they survive a crash only if those entries do.
 
 use std::io;
 use std::sync::Arc;
@@ -11,33 +11,33 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::start::HostCore;
-use crate::apply::StateShared;
+use crate::apply::SharedState;
 use crate::kv::{Batch, Space};
-use crate::machine::{Machine, Sweeper};
+use crate::machine::{Machine, RowSweeper};
 use crate::offload::blocking;
 use crate::system;
 
-/// The pause of a sweeper that has found nothing, and of one that has failed.
-const IDLE_PAUSE: Duration = Duration::from_secs(1);
-const FAILURE_PAUSE: Duration = Duration::from_secs(60);
-/// Steps on one view. All are read before the first is written, because RocksDB sorts its deleted ranges anew for the
-/// first read after each change of them.
-const TURN_STEPS: usize = 8;
+/// The delays after a sweep that found nothing and after a failed sweep.
+const IDLE_DELAY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+/// The number of steps per view. All steps read before any is written, because RocksDB re-sorts its range tombstones on
+/// the first read after each change to them.
+const STEPS_PER_ROUND: usize = 8;
 
-/// What the sweeping task shares with those who wait for it.
+/// State shared between the sweep task and its waiters.
 #[derive(Default)]
-pub(super) struct Sweeps {
-    wanted: Notify,
-    /// No row is left that the entries up to this index have made dead.
-    swept: watch::Sender<u64>,
+pub(super) struct SweepProgress {
+    wakeup: Notify,
+    /// All rows that became dead up to this index have been deleted.
+    swept_index: watch::Sender<u64>,
 }
 
 impl<M: Machine> HostCore<M> {
     /// Waits until this node has deleted the rows that the entries up to `index` have made dead.
-    pub async fn swept(&self, index: u64) {
-        self.sweeps.wanted.notify_one();
-        // The sender is part of `self`.
-        let _ = self.sweeps.swept.subscribe().wait_for(|swept| *swept >= index).await;
+    pub async fn wait_for_sweep(&self, index: u64) {
+        self.sweeps.wakeup.notify_one();
+        // This cannot fail, because `self` owns the sender.
+        let _ = self.sweeps.swept_index.subscribe().wait_for(|swept| *swept >= index).await;
     }
 }
 
@@ -45,78 +45,78 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
     while let Some(sweeper) = core.shared.machine.sweeper() {
         if let Err(error) = sweep(&core, sweeper).await {
             tracing::warn!(%error, "could not delete dead rows");
-            tokio::time::sleep(FAILURE_PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
-    core.sweeps.swept.send_replace(u64::MAX);
+    core.sweeps.swept_index.send_replace(u64::MAX);
 }
 
-/// Sweeps until a snapshot has replaced the rows. It may have dead rows that this sweeper has passed.
-async fn sweep<M: Machine>(core: &HostCore<M>, sweeper: Box<dyn Sweeper>) -> io::Result<()> {
-    let mut sweep = Sweep { sweeper, installs: core.shared.installs(), cleared: Vec::new() };
+/// Sweeps until a snapshot is installed, which may contain dead rows in ranges that this sweeper has already passed.
+async fn sweep<M: Machine>(core: &HostCore<M>, sweeper: Box<dyn RowSweeper>) -> io::Result<()> {
+    let mut sweep = Sweep { sweeper, generation: core.shared.generation(), unflushed: Vec::new() };
     loop {
-        let (shared, began) = (core.shared.clone(), Instant::now());
+        let (shared, started) = (core.shared.clone(), Instant::now());
         let applied = shared.applied.borrow().map_or(0, |id| id.index());
-        let work = move || sweep.turn(&shared).map(|end| (sweep, end));
-        let (same, end) = blocking(work).await?;
-        sweep = same;
-        match end {
-            // Takes at most half a core.
-            TurnEnd::More => tokio::time::sleep(began.elapsed()).await,
-            TurnEnd::Clean => {
-                core.sweeps.swept.send_replace(applied);
-                let _ = tokio::time::timeout(IDLE_PAUSE, core.sweeps.wanted.notified()).await;
+        let work = move || sweep.run_round(&shared).map(|outcome| (sweep, outcome));
+        let (returned, outcome) = blocking(work).await?;
+        sweep = returned;
+        match outcome {
+            // Sleep as long as the round took, to use at most half a core.
+            RoundOutcome::More => tokio::time::sleep(started.elapsed()).await,
+            RoundOutcome::Done => {
+                core.sweeps.swept_index.send_replace(applied);
+                let _ = tokio::time::timeout(IDLE_DELAY, core.sweeps.wakeup.notified()).await;
             }
-            TurnEnd::Replaced => {
-                tokio::time::sleep(IDLE_PAUSE).await;
+            RoundOutcome::SnapshotInstalled => {
+                tokio::time::sleep(IDLE_DELAY).await;
                 return Ok(());
             }
         }
     }
 }
 
-enum TurnEnd {
+enum RoundOutcome {
     More,
-    Clean,
-    Replaced,
+    Done,
+    SnapshotInstalled,
 }
 
-/// A sweeper's work on the rows after a number of snapshots.
+/// A sweeper and its progress, valid until the next snapshot install.
 struct Sweep {
-    sweeper: Box<dyn Sweeper>,
-    installs: u64,
-    /// The spaces with deleted ranges that may be only in a write buffer.
-    cleared: Vec<Space>,
+    sweeper: Box<dyn RowSweeper>,
+    generation: u64,
+    /// The spaces whose range tombstones may still be only in a memtable.
+    unflushed: Vec<Space>,
 }
 
 impl Sweep {
-    fn turn<M: Machine>(&mut self, shared: &StateShared<M>) -> io::Result<TurnEnd> {
+    fn run_round<M: Machine>(&mut self, shared: &SharedState<M>) -> io::Result<RoundOutcome> {
         let view = shared.view();
-        if shared.installs() != self.installs {
-            return Ok(TurnEnd::Replaced);
+        if shared.generation() != self.generation {
+            return Ok(RoundOutcome::SnapshotInstalled);
         }
         let apply_version = system::apply_version(&view)?;
         let steps = std::iter::from_fn(|| self.sweeper.step(&view, apply_version).transpose());
-        let batches = steps.take(TURN_STEPS).collect::<io::Result<Vec<_>>>()?;
-        let has_more = batches.len() == TURN_STEPS;
+        let batches = steps.take(STEPS_PER_ROUND).collect::<io::Result<Vec<_>>>()?;
+        let has_more = batches.len() == STEPS_PER_ROUND;
         for batch in batches.into_iter().filter(|batch| !batch.is_empty()) {
-            self.note_ranges(&batch);
-            if !shared.delete_dead(batch, self.installs)? {
-                return Ok(TurnEnd::Replaced);
+            self.track_range_deletes(&batch);
+            if !shared.delete_dead_rows(batch, self.generation)? {
+                return Ok(RoundOutcome::SnapshotInstalled);
             }
         }
         if has_more {
-            return Ok(TurnEnd::More);
+            return Ok(RoundOutcome::More);
         }
-        // A few ranges never fill a buffer, so an idle or full node would keep the rows below them.
-        self.cleared.drain(..).try_for_each(|space| shared.engine.flush(space))?;
-        Ok(TurnEnd::Clean)
+        // A few range tombstones never fill a memtable, so without a flush an idle or full node would free no space.
+        self.unflushed.drain(..).try_for_each(|space| shared.engine.flush(space))?;
+        Ok(RoundOutcome::Done)
     }
 
-    fn note_ranges(&mut self, batch: &Batch) {
-        for (space, ..) in &batch.cleared {
-            if !self.cleared.contains(space) {
-                self.cleared.push(*space);
+    fn track_range_deletes(&mut self, batch: &Batch) {
+        for (space, ..) in &batch.range_deletes {
+            if !self.unflushed.contains(space) {
+                self.unflushed.push(*space);
             }
         }
     }

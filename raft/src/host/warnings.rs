@@ -1,5 +1,5 @@
-//! Limits the warnings about lasting conditions. Housekeeping checks every second, but logs a condition only once, and
-//! then rarely.
+//! Rate-limits warnings about persistent conditions. Housekeeping checks every second, but logs a condition when it
+//! first occurs and only rarely after that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,33 +7,33 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The time between two reports of the same condition.
-const REMINDER: Duration = Duration::from_secs(600);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
-pub(super) struct Warnings {
-    reported: BTreeMap<&'static str, Reported>,
+pub(super) struct WarningLimiter {
+    by_condition: BTreeMap<&'static str, LastWarning>,
 }
 
 #[derive(Debug)]
-struct Reported {
-    last: Instant,
-    since: u64,
+struct LastWarning {
+    logged_at: Instant,
+    count: u64,
 }
 
-impl Warnings {
-    /// Counts a condition. If it is to be logged now, returns how often it was found since the last time.
-    pub(super) fn due(&mut self, condition: &'static str) -> Option<u64> {
+impl WarningLimiter {
+    /// Counts an occurrence. If a warning is due, returns the number of occurrences since the last warning.
+    pub(super) fn record(&mut self, condition: &'static str) -> Option<u64> {
         let now = Instant::now();
-        let Some(reported) = self.reported.get_mut(condition) else {
-            self.reported.insert(condition, Reported { last: now, since: 0 });
+        let Some(warning) = self.by_condition.get_mut(condition) else {
+            self.by_condition.insert(condition, LastWarning { logged_at: now, count: 0 });
             return Some(1);
         };
-        reported.since += 1;
-        if now.duration_since(reported.last) < REMINDER {
+        warning.count += 1;
+        if now.duration_since(warning.logged_at) < REPEAT_INTERVAL {
             return None;
         }
-        reported.last = now;
-        Some(std::mem::take(&mut reported.since))
+        warning.logged_at = now;
+        Some(std::mem::take(&mut warning.count))
     }
 }
 
@@ -43,17 +43,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_lasting_condition_is_reported_once_and_then_rarely_with_a_count() {
-        let mut warnings = Warnings::default();
-        assert_eq!(warnings.due("slow"), Some(1));
-        assert_eq!(warnings.due("full"), Some(1), "another condition");
+        let mut warnings = WarningLimiter::default();
+        assert_eq!(warnings.record("slow"), Some(1));
+        assert_eq!(warnings.record("full"), Some(1), "another condition");
         let mut reports = Vec::new();
         for _ in 0..1500 {
             tokio::time::advance(Duration::from_secs(1)).await;
-            reports.extend(warnings.due("slow"));
+            reports.extend(warnings.record("slow"));
         }
         assert_eq!(reports, [600, 600]);
-        // It ended, and comes back later.
+        // The condition clears, and recurs later.
         tokio::time::advance(Duration::from_secs(86_400)).await;
-        assert_eq!(warnings.due("slow"), Some(301));
+        assert_eq!(warnings.record("slow"), Some(301));
     }
 }

@@ -1,40 +1,40 @@
-//! What a node stores about its joining. It is in the database, so that it cannot outlive the log and the votes.
+//! A node's persistent join state. It is kept in the database, so that it cannot outlive the Raft log and the vote.
 
 use std::io;
 use std::path::Path;
 
-use super::{Founders, Seat};
+use super::{Founders, MemberIdentity};
 use crate::codec;
-use crate::error::StartError;
+use crate::error::HostStartError;
 use crate::kv::{Batch, Read, Space};
 use crate::random;
 use crate::storage::engine::Engine;
-use crate::storage::marker::{ClusterId, FORMAT, Marker, Refused};
+use crate::storage::marker::{ClusterId, DiskError, DiskMarker, FORMAT};
 use crate::storage::rocks::{RocksBudget, RocksEngine};
 use crate::types::NodeId;
 
-/// The incarnation and the promise. The row exists until the node can serve for the first time.
-const TICKET: &[u8] = b"join/ticket";
-const FOUNDERS: &[u8] = b"join/founders";
+/// The join ticket holds the disk's incarnation and the promised cluster. It exists until the node is first ready.
+const TICKET_KEY: &[u8] = b"join/ticket";
+const FOUNDERS_KEY: &[u8] = b"join/founders";
 
-type Ticket = (u64, Option<ClusterId>);
+type JoinTicket = (u64, Option<ClusterId>);
 
 /// The disk of a node whose host has not started.
-pub struct Disk {
+pub struct JoinDisk {
     engine: RocksEngine,
     node: Option<NodeId>,
 }
 
-impl Disk {
+impl JoinDisk {
     /// Blocks while the database is opened.
-    pub fn open(data_dir: &Path, budget: RocksBudget) -> Result<Disk, StartError> {
+    pub fn open(data_dir: &Path, budget: RocksBudget) -> Result<JoinDisk, HostStartError> {
         let engine = RocksEngine::open(&data_dir.join("db"), budget)?;
-        let marker = Marker::read(&engine)?;
+        let marker = DiskMarker::read(&engine)?;
         if marker.is_none() && data_dir.join("synced.mark").exists() {
-            return Err(Refused::Condemned("its database is gone, but synced.mark is left".to_owned()).into());
+            return Err(DiskError::Unusable("its database is gone, but synced.mark is left".to_owned()).into());
         }
         let node = marker.filter(|marker| marker.cluster_id.is_some()).map(|marker| marker.node_id);
-        Ok(Disk { engine, node })
+        Ok(JoinDisk { engine, node })
     }
 
     /// Returns the id under which this disk belongs to a cluster.
@@ -42,22 +42,23 @@ impl Disk {
         self.node
     }
 
-    /// Draws the incarnation at the first call.
-    pub(super) fn ticket(&self) -> io::Result<Ticket> {
-        if let Some(bytes) = self.engine.get(Space::META, TICKET)? {
+    /// Returns the join ticket. The first call creates it with a random incarnation.
+    pub(super) fn ticket(&self) -> io::Result<JoinTicket> {
+        if let Some(bytes) = self.engine.get(Space::META, TICKET_KEY)? {
             return codec::decode(&bytes);
         }
-        let ticket = (random::number(), None);
+        let ticket = (random::next_u64(), None);
         self.store_ticket(ticket).map(|()| ticket)
     }
 
-    pub(super) fn store_ticket(&self, ticket: Ticket) -> io::Result<()> {
-        self.store(TICKET, codec::encode(&ticket)?)
+    pub(super) fn store_ticket(&self, ticket: JoinTicket) -> io::Result<()> {
+        self.store(TICKET_KEY, codec::encode(&ticket)?)
     }
 
-    pub(super) fn store_seat(&self, seat: &Seat, incarnation: u64) -> io::Result<()> {
-        self.store(FOUNDERS, codec::encode(&seat.founders)?)?;
-        Marker { format: FORMAT, node_id: seat.node, incarnation, cluster_id: Some(seat.cluster) }.store(&self.engine)
+    pub(super) fn store_identity(&self, identity: &MemberIdentity, incarnation: u64) -> io::Result<()> {
+        self.store(FOUNDERS_KEY, codec::encode(&identity.founders)?)?;
+        DiskMarker { format: FORMAT, node_id: identity.node, incarnation, cluster_id: Some(identity.cluster) }
+            .store(&self.engine)
     }
 
     fn store(&self, key: &[u8], value: Vec<u8>) -> io::Result<()> {
@@ -68,18 +69,18 @@ impl Disk {
     }
 }
 
-/// Returns no founders unless this node is one.
+/// Returns the cluster's founders, or an empty list if this node is not one of them.
 pub(crate) fn founders(read: &dyn Read) -> io::Result<Founders> {
-    read.get(Space::META, FOUNDERS)?.map_or_else(|| Ok(Founders::default()), |bytes| codec::decode(&bytes))
+    read.get(Space::META, FOUNDERS_KEY)?.map_or_else(|| Ok(Founders::default()), |bytes| codec::decode(&bytes))
 }
 
 pub(crate) fn has_ticket(read: &dyn Read) -> io::Result<bool> {
-    Ok(read.get(Space::META, TICKET)?.is_some())
+    Ok(read.get(Space::META, TICKET_KEY)?.is_some())
 }
 
 pub(crate) fn delete_ticket(engine: &dyn Engine) -> io::Result<()> {
     let mut batch = Batch::default();
-    batch.delete(Space::META, TICKET);
+    batch.delete(Space::META, TICKET_KEY);
     engine.write(batch)?;
     engine.sync()
 }

@@ -1,13 +1,13 @@
-//! Finds out whether a cluster runs without this node, so that the node may give up its disk.
+//! Checks whether the cluster has a quorum without this node, so that the node may discard its disk.
 
 use futures::future::join_all;
 
-use super::calls::Caller;
-use crate::network::{Dial, Secret};
+use super::rpc::JoinRpcClient;
+use crate::network::{Dialer, SharedSecret};
 
-/// Returns whether a node at one of these peer addresses leads, and has just been confirmed by a majority. Such a
-/// leader has all acknowledged writes. The caller's own host must have stopped.
-pub async fn majority_runs(list: &[String], dial: Dial, secret: Secret) -> bool {
-    let caller = Caller { dial, secret };
-    join_all(list.iter().map(|address| caller.has_quorum(address))).await.contains(&true)
+/// Returns whether a node at one of these peer addresses is a leader that a majority has just confirmed. That leader
+/// has all acknowledged writes. The caller's own host must be stopped.
+pub async fn has_live_quorum(addresses: &[String], dial: Dialer, secret: SharedSecret) -> bool {
+    let client = JoinRpcClient { dial, secret };
+    join_all(addresses.iter().map(|address| client.has_quorum(address))).await.contains(&true)
 }

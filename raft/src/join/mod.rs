@@ -1,14 +1,14 @@
-//! Membership by address: an empty node gets its id from the nodes of a list.
+//! Joining by address: an empty node gets its id from the nodes in its join list.
 //!
-//! An id is given to one disk and never to another, so no node can forget a vote. `founding` has the rules by which
-//! empty nodes become a cluster, and `admission` those by which a leader takes one in.
+//! An id is bound to one disk permanently, so no node can forget a vote. `founding` defines how empty nodes form a new
+//! cluster, and `admission` how a leader admits a node to an existing one.
 
 pub(crate) mod admission;
-pub(crate) mod calls;
 pub(crate) mod disk;
 mod founding;
+mod joiner;
 mod majority;
-mod newcomer;
+pub(crate) mod rpc;
 #[cfg(test)]
 mod tests;
 
@@ -17,53 +17,53 @@ use serde::{Deserialize, Serialize};
 use crate::storage::marker::ClusterId;
 use crate::types::{Member, NodeId};
 
-pub use calls::JoinService;
-pub use disk::Disk;
-pub use majority::majority_runs;
-pub use newcomer::Newcomer;
+pub use disk::JoinDisk;
+pub use joiner::ClusterJoiner;
+pub use majority::has_live_quorum;
+pub use rpc::JoinService;
 
-/// What the configuration says about a node that has a name.
+/// The configured name and addresses of a node that joins by address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Profile {
+pub struct NodeProfile {
     pub name: String,
     pub member: Member,
-    /// The peer addresses at which it looks for its cluster, sorted.
+    /// The join list (`cluster.join`): the sorted peer addresses at which the node looks for its cluster.
     pub list: Vec<String>,
 }
 
-/// A node with an empty disk.
+/// A node with an empty disk that wants to form or join a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Applicant {
-    pub profile: Profile,
+    pub profile: NodeProfile,
     /// The incarnation of its disk.
     pub disk: u64,
     pub apply_version: u32,
-    /// The only cluster of which it may become a founder.
+    /// The cluster that the node has promised to form. It may not be a founder of any other.
     pub promised: Option<ClusterId>,
 }
 
-/// The first voters of a cluster. Their ids count from 1.
+/// The initial voters of a cluster. Their ids start at 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Founders(pub Vec<Applicant>);
 
-/// A node's place in a cluster.
+/// The cluster and node id that a member was assigned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Seat {
+pub(crate) struct MemberIdentity {
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// Empty unless the node is one of them.
+    /// Empty unless the node is a founder.
     pub founders: Founders,
 }
 
-/// What a node says about itself.
+/// A node's reply to `Describe`: it is either empty or already a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Standing {
+pub(crate) enum JoinState {
     Empty(Applicant),
-    /// `leader` is a peer address.
+    /// `seat` is the member's identity, and `leader` is the leader's peer address.
     Member {
-        seat: Seat,
+        identity: MemberIdentity,
         leader: Option<String>,
-        /// It has the state, and has found its configuration usable with it.
+        /// The node has caught up, and has validated its configuration against the state.
         can_serve: bool,
     },
 }

@@ -4,25 +4,24 @@ use std::collections::BTreeMap;
 
 use super::{KeyRange, Space};
 
-/// The location of a row.
-pub type Slot = (Space, Vec<u8>);
+pub type RowKey = (Space, Vec<u8>);
 /// A row, or `None` for its deletion.
 type Row = Option<Vec<u8>>;
 
 /// Rows and deletions. Each space has its own map, so that a lookup neither copies its key nor compares spaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rows([BTreeMap<Vec<u8>, Row>; Space::ALL.len()]);
+pub struct RowMap([BTreeMap<Vec<u8>, Row>; Space::ALL.len()]);
 
-impl Rows {
+impl RowMap {
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(BTreeMap::is_empty)
     }
 
     /// Returns the rows and deletions in their order.
     pub fn into_ops(self) -> impl Iterator<Item = (Space, Vec<u8>, Row)> {
-        let of_space =
+        let space_ops =
             |(space, rows): (Space, BTreeMap<_, _>)| rows.into_iter().map(move |(key, row)| (space, key, row));
-        Space::ALL.into_iter().zip(self.0).flat_map(of_space)
+        Space::ALL.into_iter().zip(self.0).flat_map(space_ops)
     }
 
     pub(super) fn get(&self, space: Space, key: &[u8]) -> Option<&Row> {
@@ -48,9 +47,9 @@ impl Rows {
     }
 }
 
-impl FromIterator<(Slot, Row)> for Rows {
-    fn from_iter<I: IntoIterator<Item = (Slot, Row)>>(entries: I) -> Self {
-        let mut rows = Rows::default();
+impl FromIterator<(RowKey, Row)> for RowMap {
+    fn from_iter<I: IntoIterator<Item = (RowKey, Row)>>(entries: I) -> Self {
+        let mut rows = RowMap::default();
         for ((space, key), row) in entries {
             rows.insert(space, key, row);
         }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::types::Entry;
+use crate::types::LogEntry;
 
 /// Maximum encoded size of the cached entries.
 const BYTES_MAX: usize = 16 << 20;
@@ -12,15 +12,15 @@ const ENTRIES_MAX: usize = 4096;
 /// A contiguous tail of the log.
 #[derive(Default)]
 pub struct LogCache {
-    entries: VecDeque<(Entry, usize)>,
+    entries: VecDeque<(LogEntry, usize)>,
     bytes: usize,
 }
 
 impl LogCache {
     /// Appends `entry` with `size` encoded bytes. If it does not follow the newest entry, the cache is cleared first.
-    pub fn push(&mut self, entry: Entry, size: usize) {
-        let follows = self.entries.back().is_none_or(|(last, _)| last.log_id.index() + 1 == entry.log_id.index());
-        if !follows {
+    pub fn push(&mut self, entry: LogEntry, size: usize) {
+        let is_contiguous = self.entries.back().is_none_or(|(last, _)| last.log_id.index() + 1 == entry.log_id.index());
+        if !is_contiguous {
             self.clear();
         }
         self.bytes += size;
@@ -32,7 +32,7 @@ impl LogCache {
 
     /// Returns the entries of `start..end`, at least one and up to `bytes_max`. Returns `None` if `start` is not
     /// cached.
-    pub fn range(&self, start: u64, end: u64, bytes_max: usize) -> Option<Vec<Entry>> {
+    pub fn range(&self, start: u64, end: u64, bytes_max: usize) -> Option<Vec<LogEntry>> {
         let first = self.entries.front()?.0.log_id.index();
         let last = self.entries.back()?.0.log_id.index();
         if start < first || start > last {
@@ -40,13 +40,13 @@ impl LogCache {
         }
         let mut bytes = 0;
         let skip = usize::try_from(start - first).ok()?;
-        let wanted = self.entries.iter().skip(skip).take_while(|(entry, _)| entry.log_id.index() < end);
-        let within = wanted.take_while(|(_, size)| {
+        let in_range = self.entries.iter().skip(skip).take_while(|(entry, _)| entry.log_id.index() < end);
+        let limited = in_range.take_while(|(_, size)| {
             let fits = bytes == 0 || bytes + size <= bytes_max;
             bytes += size;
             fits
         });
-        Some(within.map(|(entry, _)| entry.clone()).collect())
+        Some(limited.map(|(entry, _)| entry.clone()).collect())
     }
 
     /// Removes the entries after `index`.
@@ -82,23 +82,23 @@ mod tests {
     use super::*;
     use crate::types::{CommittedLeaderId, LogId, Payload};
 
-    fn entry(index: u64) -> Entry {
-        Entry { log_id: LogId::new(CommittedLeaderId::new(1), index), payload: Payload::Blank }
+    fn entry(index: u64) -> LogEntry {
+        LogEntry { log_id: LogId::new(CommittedLeaderId::new(1), index), payload: Payload::Blank }
     }
 
-    fn filled(indexes: std::ops::RangeInclusive<u64>) -> LogCache {
+    fn cache_with(indexes: std::ops::RangeInclusive<u64>) -> LogCache {
         let mut cache = LogCache::default();
         indexes.for_each(|index| cache.push(entry(index), 10));
         cache
     }
 
-    fn indexes(entries: Option<Vec<Entry>>) -> Option<Vec<u64>> {
+    fn indexes(entries: Option<Vec<LogEntry>>) -> Option<Vec<u64>> {
         entries.map(|entries| entries.iter().map(|entry| entry.log_id.index()).collect())
     }
 
     #[test]
     fn a_range_is_bounded_in_bytes_but_never_empty() {
-        let cache = filled(5..=9);
+        let cache = cache_with(5..=9);
         assert_eq!(indexes(cache.range(6, 9, 1000)), Some(vec![6, 7, 8]));
         assert_eq!(indexes(cache.range(6, 9, 20)), Some(vec![6, 7]));
         assert_eq!(indexes(cache.range(6, 9, 1)), Some(vec![6]));
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn truncation_purge_and_gaps() {
-        let mut cache = filled(5..=9);
+        let mut cache = cache_with(5..=9);
         cache.truncate_after(7);
         cache.purge(5);
         assert_eq!(indexes(cache.range(6, 100, 1000)), Some(vec![6, 7]));

@@ -1,9 +1,9 @@
-//! Tracks how many bytes of log follow each index, so that purges and snapshots can depend on bytes.
+//! Tracks how many log bytes follow each index, so that purges and snapshots can be triggered by size.
 
 use std::collections::VecDeque;
 
 /// A sample is taken each time this many bytes were appended.
-const STEP: u64 = 1 << 20;
+const SAMPLE_BYTES: u64 = 1 << 20;
 
 /// Cumulative log size at sampled indexes.
 #[derive(Debug, Default)]
@@ -13,14 +13,14 @@ pub struct LogGrowth {
 }
 
 impl LogGrowth {
-    /// Returns the growth of a log that already has `bytes` up to `last_index` when it is opened.
-    pub fn opened(last_index: u64, bytes: u64) -> Self {
+    /// Starts tracking a log that already holds `bytes` up to `last_index`.
+    pub fn new(last_index: u64, bytes: u64) -> Self {
         LogGrowth { samples: VecDeque::from([(last_index, bytes)]), total: bytes }
     }
 
-    pub fn appended(&mut self, index: u64, bytes: u64) {
+    pub fn record_append(&mut self, index: u64, bytes: u64) {
         self.total += bytes;
-        if self.samples.back().is_none_or(|(_, at)| self.total - at >= STEP) {
+        if self.samples.back().is_none_or(|(_, at)| self.total - at >= SAMPLE_BYTES) {
             self.samples.push_back((index, self.total));
         }
     }
@@ -36,7 +36,7 @@ impl LogGrowth {
         self.samples.iter().rev().find(|(_, bytes)| self.total - bytes >= keep_bytes).map(|(index, _)| *index)
     }
 
-    pub fn purged(&mut self, index: u64) {
+    pub fn record_purge(&mut self, index: u64) {
         // Keep the last sample at or below the purge point: the differences are calculated from it.
         while self.samples.get(1).is_some_and(|(at, _)| *at <= index) {
             self.samples.pop_front();
@@ -50,12 +50,12 @@ mod tests {
 
     #[test]
     fn the_purge_point_leaves_the_requested_bytes() {
-        let mut growth = LogGrowth::opened(0, 0);
-        (1..=10).for_each(|index| growth.appended(index, STEP));
-        assert_eq!(growth.purge_point(3 * STEP), Some(7));
-        assert_eq!(growth.bytes_after(7), 3 * STEP);
-        assert_eq!(growth.purge_point(11 * STEP), None);
-        growth.purged(7);
-        assert_eq!(growth.bytes_after(7), 3 * STEP);
+        let mut growth = LogGrowth::new(0, 0);
+        (1..=10).for_each(|index| growth.record_append(index, SAMPLE_BYTES));
+        assert_eq!(growth.purge_point(3 * SAMPLE_BYTES), Some(7));
+        assert_eq!(growth.bytes_after(7), 3 * SAMPLE_BYTES);
+        assert_eq!(growth.purge_point(11 * SAMPLE_BYTES), None);
+        growth.record_purge(7);
+        assert_eq!(growth.bytes_after(7), 3 * SAMPLE_BYTES);
     }
 }

@@ -5,4 +5,4 @@ mod growth;
 mod store;
 
 pub(crate) use store::mark_purged;
-pub use store::{LogReader, LogStore, OpenError};
+pub use store::{LogOpenError, LogReader, LogStore};

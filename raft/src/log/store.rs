@@ -1,5 +1,5 @@
 //! Implements `RaftLogStorage`. Appends are written unsynced and complete with the WAL's group commit. All other writes
-//! rely on the order of that one log. Only a vote waits for its sync, because it must be durable before it is sent.
+//! rely on the WAL's ordering. Only a vote waits for its sync, because it must be durable before it is sent.
 
 use std::fmt::Debug;
 use std::io;
@@ -19,14 +19,14 @@ use super::growth::LogGrowth;
 use crate::codec::{self, corrupt, log_key};
 use crate::failpoint;
 use crate::kv::{Batch, KeyRange, Read, Space};
-use crate::record::{self, Recorded};
+use crate::record::{self, StableFormat};
 use crate::storage::engine::Engine;
-use crate::storage::wal::{Synced, Wal};
-use crate::types::{Entry, LogId, TypeConfig, Vote};
+use crate::storage::wal::{SyncedPosition, WalSyncer};
+use crate::types::{LogEntry, LogId, TypeConfig, Vote};
 
-const VOTE: &[u8] = b"vote";
-const LEASE: &[u8] = b"lease-ms";
-const PURGED: &[u8] = b"purged";
+const VOTE_KEY: &[u8] = b"vote";
+const LEASE_KEY: &[u8] = b"lease-ms";
+const PURGED_KEY: &[u8] = b"purged";
 /// Encoded bytes that one read returns for replication or apply. Far below the peers' message limit.
 const READ_BYTES_MAX: usize = 2 << 20;
 /// Up to this many entries are truncated one by one, because a range tombstone would slow every later scan of the tail.
@@ -34,13 +34,13 @@ const POINT_DELETES_MAX: u64 = 4096;
 
 /// Why a log cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum OpenError {
+pub enum LogOpenError {
     #[error(
         "this disk has lost acknowledged data: its log ends at index {found_index} (vote of term {found_term}), but \
          index {} (vote of term {}) was durable before. Keep the directory for diagnosis; start this node on an empty \
          directory under a new node id and run `roostctl member replace`", synced.index, synced.vote_term
     )]
-    Lost { found_index: u64, found_term: u64, synced: Synced },
+    Lost { found_index: u64, found_term: u64, synced: SyncedPosition },
     #[error(
         "synced.mark is missing or damaged, so Roost cannot check whether this disk still holds everything that it \
          acknowledged. Restore the file, or start this node on an empty directory under a new node id and \
@@ -63,28 +63,28 @@ struct State {
 #[derive(Clone)]
 pub struct LogStore {
     engine: Arc<dyn Engine>,
-    wal: Wal,
+    wal: WalSyncer,
     state: Arc<Mutex<State>>,
 }
 
 /// A reader of the log for apply and replication tasks.
 pub type LogReader = LogStore;
 
-fn read_fact<T: Recorded>(engine: &dyn Read, key: &[u8]) -> io::Result<Option<T>> {
+fn read_meta<T: StableFormat>(engine: &dyn Read, key: &[u8]) -> io::Result<Option<T>> {
     engine.get(Space::META, key)?.map(|bytes| record::decode(&bytes)).transpose()
 }
 
 /// Records in `batch` that the log begins after `log_id`.
 pub(crate) fn mark_purged(batch: &mut Batch, log_id: LogId) -> io::Result<()> {
-    batch.put(Space::META, PURGED, record::encode(&log_id)?);
+    batch.put(Space::META, PURGED_KEY, record::encode(&log_id)?);
     Ok(())
 }
 
 impl LogStore {
     /// Opens the log. Fails if the log is shorter than what was durable before.
-    pub fn open(engine: Arc<dyn Engine>, wal: Wal) -> Result<Self, OpenError> {
-        let vote: Option<Vote> = read_fact(engine.as_ref(), VOTE)?;
-        let purged: Option<LogId> = read_fact(engine.as_ref(), PURGED)?;
+    pub fn open(engine: Arc<dyn Engine>, wal: WalSyncer) -> Result<Self, LogOpenError> {
+        let vote: Option<Vote> = read_meta(engine.as_ref(), VOTE_KEY)?;
+        let purged: Option<LogId> = read_meta(engine.as_ref(), PURGED_KEY)?;
         let mut newest = None;
         engine.scan(Space::LOG, KeyRange::ALL, true, &mut |_, value| {
             newest = Some(codec::decode_entry(Bytes::copy_from_slice(value))?.log_id);
@@ -95,12 +95,12 @@ impl LogStore {
         let found_term = vote.map_or(0, |vote| vote.leader_id().term);
         let synced = wal.synced();
         if wal.mark_was_missing() && (vote.is_some() || last.is_some()) {
-            return Err(OpenError::NoMark);
+            return Err(LogOpenError::NoMark);
         }
         if found_index < synced.index || found_term < synced.vote_term {
-            return Err(OpenError::Lost { found_index, found_term, synced });
+            return Err(LogOpenError::Lost { found_index, found_term, synced });
         }
-        let growth = LogGrowth::opened(found_index, engine.size(Space::LOG));
+        let growth = LogGrowth::new(found_index, engine.size(Space::LOG));
         let state = State { vote, last, purged, cache: LogCache::default(), growth };
         Ok(LogStore { engine, wal, state: Arc::new(Mutex::new(state)) })
     }
@@ -128,17 +128,17 @@ impl LogStore {
         self.state.lock().purged
     }
 
-    /// Stores the lease that this run grants. Returns that of the previous run, on which a leader may still rely.
-    pub fn exchange_lease(&self, lease: Duration) -> io::Result<Duration> {
-        let before: Option<u64> = read_fact(self.engine.as_ref(), LEASE)?;
+    /// Stores this run's lease duration. Returns the previous run's, which a leader may still rely on.
+    pub fn swap_lease(&self, lease: Duration) -> io::Result<Duration> {
+        let previous: Option<u64> = read_meta(self.engine.as_ref(), LEASE_KEY)?;
         let lease_ms = u64::try_from(lease.as_millis()).unwrap_or(u64::MAX);
-        if before != Some(lease_ms) {
+        if previous != Some(lease_ms) {
             let mut batch = Batch::default();
-            batch.put(Space::META, LEASE, record::encode(&lease_ms)?);
+            batch.put(Space::META, LEASE_KEY, record::encode(&lease_ms)?);
             self.engine.write(batch)?;
             self.engine.sync()?;
         }
-        Ok(Duration::from_millis(before.unwrap_or(0)))
+        Ok(Duration::from_millis(previous.unwrap_or(0)))
     }
 
     /// Returns the bytes of log after `index`.
@@ -165,12 +165,12 @@ impl LogStore {
     }
 
     /// Returns the entries of `start..end` that the log still has, but fewer if they are large.
-    pub fn entries(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+    pub fn entries(&self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
         self.read(start, end, READ_BYTES_MAX)
     }
 
     /// Returns the entries of `start..end` in order, up to `bytes_max` bytes but at least one if there is one.
-    fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<LogEntry>> {
         let start = {
             let state = self.state.lock();
             // Rows of purged entries may still exist.
@@ -183,7 +183,7 @@ impl LogStore {
             }
             start
         };
-        let mut entries: Vec<Entry> = Vec::new();
+        let mut entries: Vec<LogEntry> = Vec::new();
         let mut bytes = 0;
         self.engine.scan(Space::LOG, KeyRange::new(&log_key(start), &log_key(end)), false, &mut |_, value| {
             if bytes > 0 && bytes + value.len() > bytes_max {
@@ -205,20 +205,20 @@ impl LogStore {
 
 fn half_open(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
-        Bound::Included(at) => *at,
-        Bound::Excluded(at) => at.saturating_add(1),
+        Bound::Included(index) => *index,
+        Bound::Excluded(index) => index.saturating_add(1),
         Bound::Unbounded => 0,
     };
     let end = match range.end_bound() {
-        Bound::Included(at) => at.saturating_add(1),
-        Bound::Excluded(at) => *at,
+        Bound::Included(index) => index.saturating_add(1),
+        Bound::Excluded(index) => *index,
         Bound::Unbounded => u64::MAX,
     };
     (start, end)
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
-    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
+    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<LogEntry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
@@ -249,7 +249,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> io::Result<Vec<Entry>> {
+    ) -> io::Result<Vec<LogEntry>> {
         let (start, end) = half_open(&range);
         self.read(start, end, usize::MAX)
     }
@@ -258,7 +258,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(self.state.lock().vote)
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
         let entries = self.read(start, end, READ_BYTES_MAX)?;
         // openraft purges without waiting for the replication tasks that it has closed. An error would stop the node.
         if self.state.lock().purged.is_some_and(|purged| start <= purged.index()) {
@@ -285,27 +285,27 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let mut batch = Batch::default();
-        batch.put(Space::META, VOTE, record::encode(vote)?);
+        batch.put(Space::META, VOTE_KEY, record::encode(vote)?);
         self.engine.write(batch)?;
         failpoint::point("log.vote_written");
-        self.wal.vote(vote.leader_id().term).await?;
+        self.wal.sync_vote(vote.leader_id().term).await?;
         self.state.lock().vote = Some(*vote);
         Ok(())
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut batch = Batch::default();
-        let mut kept = Vec::new();
+        let mut appended = Vec::new();
         for entry in entries {
             let bytes = codec::encode_entry(&entry)?;
-            kept.push((entry, bytes.len()));
-            batch.ops.push((Space::LOG, log_key(kept.last().map_or(0, |(e, _)| e.index())).to_vec(), Some(bytes)));
+            appended.push((entry, bytes.len()));
+            batch.ops.push((Space::LOG, log_key(appended.last().map_or(0, |(e, _)| e.index())).to_vec(), Some(bytes)));
         }
-        let Some(last) = kept.last().map(|(entry, _)| entry.log_id) else {
+        let Some(last) = appended.last().map(|(entry, _)| entry.log_id) else {
             callback.io_completed(Ok(()));
             return Ok(());
         };
@@ -315,18 +315,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         {
             let mut state = self.state.lock();
             state.last = Some(last);
-            for (entry, size) in kept {
-                state.growth.appended(entry.index(), size as u64);
+            for (entry, size) in appended {
+                state.growth.record_append(entry.index(), size as u64);
                 state.cache.push(entry, size);
             }
         }
-        self.wal.append(last.index(), callback)
+        self.wal.sync_append(last.index(), callback)
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         let keep = last_log_id.map(|id| id.index());
         let first = keep.map_or(0, |index| index + 1);
-        // No append is in flight here, so the mark can be lowered. It must be lowered before the entries are deleted.
+        // Lower `synced.mark` before deleting the entries. That is safe here, because no append is in flight.
         self.wal.barrier().await?;
         self.wal.lower_mark(keep.unwrap_or(0))?;
         failpoint::point("log.mark_lowered");
@@ -349,8 +349,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// Keeps the rows until whole files of them can be removed. RocksDB would merge their deletions with all rows that
-    /// stay.
+    /// Leaves the rows in place until whole SST files can be dropped. Tombstones would make compaction rewrite all
+    /// retained entries.
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         let mut batch = Batch::default();
         if self.state.lock().last.is_none_or(|last| last.index() <= log_id.index()) {
@@ -362,7 +362,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         failpoint::point("log.purged");
         let mut state = self.state.lock();
         state.cache.purge(log_id.index());
-        state.growth.purged(log_id.index());
+        state.growth.record_purge(log_id.index());
         state.purged = Some(log_id);
         state.last = state.last.max(Some(log_id));
         Ok(())

@@ -15,15 +15,15 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::resolver::SYSTEM_RESOLVER;
 
-/// The purpose of a channel. Snapshots have their own, because they must not delay a vote.
+/// What a channel is used for. Snapshots have their own channel, because they must not delay a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Purpose {
+pub enum ChannelKind {
     Calls,
     Snapshots,
 }
 
-/// A later answer serves the next attempt.
-const FIRST_LOOK_UP_WAIT: Duration = Duration::from_secs(1);
+/// A DNS result that arrives later is cached for the next attempt.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const KEEP_ALIVE: Duration = Duration::from_millis(1000);
 /// Unacknowledged bytes older than this break the connection.
@@ -38,36 +38,35 @@ pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<C: AsyncRead + AsyncWrite + Send + Unpin> Duplex for C {}
 
-pub type Wire = Box<dyn Duplex>;
+pub type BoxedIo = Box<dyn Duplex>;
 
 /// Connects to an address (`host:port`).
-pub type Dial = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<Wire>> + Send + Sync>;
+pub type Dialer = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<BoxedIo>> + Send + Sync>;
 
-/// Returns a `Dial` that connects over TCP.
-pub fn dial_tcp() -> Dial {
-    Arc::new(|address| Box::pin(async move { Ok(Box::new(connect_tcp(address).await?) as Wire) }))
+pub fn dial_tcp() -> Dialer {
+    Arc::new(|address| Box::pin(async move { Ok(Box::new(connect_tcp(address).await?) as BoxedIo) }))
 }
 
 /// One channel per peer address and purpose, created on first use and then kept.
-pub struct Channels {
-    dial: Dial,
-    open: Mutex<BTreeMap<(String, Purpose), Channel>>,
+pub struct ChannelPool {
+    dial: Dialer,
+    open: Mutex<BTreeMap<(String, ChannelKind), Channel>>,
 }
 
-impl Channels {
-    pub fn new(dial: Dial) -> Self {
-        Channels { dial, open: Mutex::default() }
+impl ChannelPool {
+    pub fn new(dial: Dialer) -> Self {
+        ChannelPool { dial, open: Mutex::default() }
     }
 
     /// Opens a separate connection to `address` (`host:port`).
-    pub fn dial(&self, address: String) -> BoxFuture<'static, io::Result<Wire>> {
+    pub fn dial(&self, address: String) -> BoxFuture<'static, io::Result<BoxedIo>> {
         (self.dial)(address)
     }
 
     /// Returns the channel to `address` (`host:port`). It connects on first use, and again after a failure.
-    pub fn get(&self, address: &str, purpose: Purpose) -> Result<Channel, tonic::transport::Error> {
+    pub fn get(&self, address: &str, kind: ChannelKind) -> Result<Channel, tonic::transport::Error> {
         let mut channels = self.open.lock();
-        if let Some(channel) = channels.get(&(address.to_string(), purpose)) {
+        if let Some(channel) = channels.get(&(address.to_string(), kind)) {
             return Ok(channel.clone());
         }
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
@@ -83,13 +82,13 @@ impl Channels {
             async move { dialing.await.map(TokioIo::new) }
         };
         let channel = endpoint.connect_with_connector_lazy(tower::service_fn(connect));
-        channels.insert((address.to_string(), purpose), channel.clone());
+        channels.insert((address.to_string(), kind), channel.clone());
         Ok(channel)
     }
 
-    /// Makes the next call open a new connection. Calls in progress go on.
-    pub fn forget(&self, address: &str, purpose: Purpose) {
-        self.open.lock().remove(&(address.to_owned(), purpose));
+    /// Makes the next call open a new connection. Calls in progress are not affected.
+    pub fn evict(&self, address: &str, kind: ChannelKind) {
+        self.open.lock().remove(&(address.to_owned(), kind));
     }
 
     /// Drops the connections to addresses that no longer belong to a member.
@@ -104,16 +103,16 @@ fn authority(uri: &Uri) -> String {
 
 /// Connects to `address` (`host:port`), with timeouts that detect a dead peer.
 pub async fn connect_tcp(address: String) -> io::Result<TcpStream> {
-    let addresses = tokio::time::timeout(FIRST_LOOK_UP_WAIT, SYSTEM_RESOLVER.resolve(&address)).await??;
+    let addresses = tokio::time::timeout(RESOLVE_TIMEOUT, SYSTEM_RESOLVER.resolve(&address)).await??;
     let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(addresses.as_slice())).await??;
-    SYSTEM_RESOLVER.supervise(&address, &stream)?;
+    SYSTEM_RESOLVER.track_connection(&address, &stream)?;
     stream.set_nodelay(true)?;
-    break_when_dead(&stream)?;
+    enable_keepalive(&stream)?;
     Ok(stream)
 }
 
 /// Lets the kernel close a connection whose other end acknowledges neither data nor the probes of an idle connection.
-pub fn break_when_dead(stream: &TcpStream) -> io::Result<()> {
+pub fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     sockopt::set_tcp_user_timeout(stream, USER_TIMEOUT_MS)?;
     sockopt::set_tcp_keepidle(stream, PROBE_INTERVAL)?;

@@ -19,18 +19,18 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::MESSAGE_BYTES_MAX;
-use super::acknowledged::Acknowledgements;
+use super::acks::AckTracker;
 use super::addresses::AddressBook;
-use super::append::{AppendStream, Line, Opening};
-use super::channel::{Channels, Dial, Purpose};
+use super::append::{AppendConnection, AppendStream, ConnectFuture};
+use super::channel::{ChannelKind, ChannelPool, Dialer};
 use super::commit_coalescer::CommitCoalescer;
-use super::frames::Frames;
-use super::handshake::{GREETING_BYTES_MAX, greet};
-use super::identity::{Identity, removed};
+use super::frames::FramedIo;
+use super::handshake::{HANDSHAKE_BYTES_MAX, send_handshake};
+use super::identity::{NodeIdentity, parse_removal};
 use super::proto::peer_client::PeerClient as Rpc;
 use super::proto::{Record, StateHashRequest, VoteRequest as VoteMessage};
-use crate::host::removal::{self, Removal};
-use crate::record::{self, Recorded};
+use crate::host::removal::{self, NodeRemoval};
+use crate::record::{self, StableFormat};
 use crate::snapshot::SnapshotData;
 use crate::types::{Member, NodeId, TypeConfig, Vote};
 
@@ -38,64 +38,63 @@ type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotDat
 
 /// Creates clients, for openraft and for the host's own calls.
 #[derive(Clone)]
-pub struct Transport {
-    pub(super) identity: Arc<Identity>,
-    pub(super) channels: Arc<Channels>,
-    /// A connection with unanswered appends is closed if no answer arrives for this long.
-    pub(super) no_progress: Duration,
+pub struct PeerTransport {
+    pub(super) identity: Arc<NodeIdentity>,
+    pub(super) channels: Arc<ChannelPool>,
+    /// A connection with appends in flight is closed if no reply arrives for this long.
+    pub(super) stall_timeout: Duration,
     /// Deadline of a vote or transfer call.
     pub(super) call_timeout: Duration,
     commits: Arc<CommitCoalescer>,
-    pub(crate) acknowledgements: Acknowledgements,
+    pub(crate) acks: AckTracker,
     pub(crate) addresses: Arc<AddressBook>,
-    /// Set once a peer has refused this node for that.
-    removal: watch::Sender<Option<Removal>>,
+    removal: watch::Sender<Option<NodeRemoval>>,
 }
 
-impl Transport {
-    pub fn new(identity: Arc<Identity>, dial: Dial, no_progress: Duration, call_timeout: Duration) -> Self {
-        let (channels, commits, addresses) = (Arc::new(Channels::new(dial)), Arc::default(), Arc::default());
-        Transport {
+impl PeerTransport {
+    pub fn new(identity: Arc<NodeIdentity>, dial: Dialer, stall_timeout: Duration, call_timeout: Duration) -> Self {
+        let (channels, commits, addresses) = (Arc::new(ChannelPool::new(dial)), Arc::default(), Arc::default());
+        PeerTransport {
             identity,
             channels,
-            no_progress,
+            stall_timeout,
             call_timeout,
             commits,
-            acknowledgements: Acknowledgements::default(),
+            acks: AckTracker::default(),
             addresses,
             removal: watch::Sender::new(None),
         }
     }
 
-    /// Returns the commits that this node, as a leader, has announced to its peers. No peer shows anything above them.
+    /// Returns the tracker of the commit index that this leader has announced. No peer has applied beyond that index.
     pub fn commits(&self) -> &CommitCoalescer {
         &self.commits
     }
 
     /// Set once a peer has rejected this node because it was removed.
-    pub fn removal(&self) -> &watch::Sender<Option<Removal>> {
+    pub fn removal(&self) -> &watch::Sender<Option<NodeRemoval>> {
         &self.removal
     }
 
     /// Returns a client of `target`. Nothing is sent yet.
     pub fn client(&self, target: NodeId, member: &Member) -> PeerClient {
-        self.purposed(target, member, Purpose::Calls)
+        self.build_client(target, member, ChannelKind::Calls)
     }
 
-    /// Follows the membership, and drops the connections to nodes that are no longer members.
-    pub fn follow(&self, members: &[(NodeId, Member)]) {
-        members.iter().for_each(|(id, member)| self.addresses.learn(*id, &member.peer));
+    /// Records the members' addresses, and drops the connections to nodes that are no longer members.
+    pub fn update_members(&self, members: &[(NodeId, Member)]) {
+        members.iter().for_each(|(id, member)| self.addresses.record(*id, &member.peer));
         self.channels.retain(&self.addresses.retain(|node| members.iter().any(|(id, _)| *id == node)));
     }
 
-    fn purposed(&self, target: NodeId, member: &Member, purpose: Purpose) -> PeerClient {
-        self.addresses.learn(target, &member.peer);
-        let (transport, first_address) = (self.clone(), member.peer.clone());
-        PeerClient { transport, target, first_address, purpose, line: Mutex::default(), failed_openings: 0 }
+    fn build_client(&self, target: NodeId, member: &Member, kind: ChannelKind) -> PeerClient {
+        self.addresses.record(target, &member.peer);
+        let (transport, initial_address) = (self.clone(), member.peer.clone());
+        PeerClient { transport, target, initial_address, kind, conn: Mutex::default(), connect_failures: 0 }
     }
 }
 
-impl RaftNetworkFactory<TypeConfig> for Transport {
+impl RaftNetworkFactory<TypeConfig> for PeerTransport {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: NodeId, member: &Member) -> PeerClient {
@@ -108,31 +107,30 @@ impl RaftNetworkFactory<TypeConfig> for Transport {
     }
 
     async fn new_snapshot_client(&mut self, target: NodeId, member: &Member) -> PeerClient {
-        self.purposed(target, member, Purpose::Snapshots)
+        self.build_client(target, member, ChannelKind::Snapshots)
     }
 }
 
 /// A client of one peer.
 pub struct PeerClient {
-    pub(super) transport: Transport,
+    pub(super) transport: PeerTransport,
     pub(super) target: NodeId,
-    /// Counts while the target is no member.
-    first_address: String,
-    purpose: Purpose,
-    /// The connection for appends. It is never locked: openraft requires clients to be `Sync`, which a connection is
-    /// not.
-    line: Mutex<Line>,
+    /// The fallback address while the target is not a member.
+    initial_address: String,
+    kind: ChannelKind,
+    /// The connection for appends. The mutex is never locked; it only makes the client `Sync`, as openraft requires.
+    conn: Mutex<AppendConnection>,
     /// Consecutive append streams that could not be opened.
-    failed_openings: usize,
+    connect_failures: usize,
 }
 
-/// Waits between attempts to reach a peer. They are short, because traffic must resume within milliseconds after a
-/// network recovers, and a refused connection costs little.
+/// The delays between attempts to reach a peer. They are short, because traffic must resume within milliseconds after
+/// the network recovers, and a refused connection costs little.
 const BACKOFF_MS: [u64; 4] = [20, 40, 80, 160];
-/// The wait after these steps.
+/// The delay once `BACKOFF_MS` is exhausted.
 const BACKOFF_MS_MAX: u64 = 200;
 /// The wait before a snapshot is offered again to a peer that failed to receive it: its disk may be full.
-const REFUSED_SNAPSHOT_PAUSE: Duration = Duration::from_secs(5);
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 fn backoff_steps() -> impl Iterator<Item = Duration> {
     BACKOFF_MS.into_iter().chain(std::iter::repeat(BACKOFF_MS_MAX)).map(Duration::from_millis)
@@ -140,38 +138,37 @@ fn backoff_steps() -> impl Iterator<Item = Duration> {
 
 impl PeerClient {
     fn address(&self) -> String {
-        self.transport.addresses.current(self.target).unwrap_or_else(|| self.first_address.clone())
+        self.transport.addresses.current(self.target).unwrap_or_else(|| self.initial_address.clone())
     }
 
     pub(crate) fn rpc(&self) -> Result<Rpc<Channel>, Status> {
         let address = self.address();
-        let channel = self.transport.channels.get(&address, self.purpose);
+        let channel = self.transport.channels.get(&address, self.kind);
         let channel = channel.map_err(|error| Status::unavailable(format!("invalid address {address}: {error}")))?;
         Ok(Rpc::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    /// Gives up the connection for calls. After a partition, TCP may wait for seconds before it sends on it again.
+    /// Drops the gRPC connection, because after a partition TCP may wait for seconds before it retransmits.
     pub(crate) fn reconnect(&self) {
-        self.transport.channels.forget(&self.address(), self.purpose);
+        self.transport.channels.evict(&self.address(), self.kind);
     }
 
     pub(crate) fn sign<T>(&self, message: T) -> tonic::Request<T> {
         self.transport.identity.sign(self.target, message)
     }
 
-    /// Signs a call that must be answered within the transport's deadline.
-    pub(crate) fn sign_bounded<T>(&self, message: T) -> tonic::Request<T> {
+    pub(crate) fn sign_with_timeout<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = self.sign(message);
         request.set_timeout(self.transport.call_timeout);
         request
     }
 
-    /// Returns why the peer does not answer or refuses this node. The call is one that changes nothing, and for which
-    /// all claims are checked. Version 0.1.0 lacks it.
+    /// Fails if the peer is unreachable or rejects this node. Uses `StateHash`, which is read-only and verifies all
+    /// identity claims. Version 0.1.0 lacks that RPC, so `Unimplemented` counts as success.
     pub(crate) async fn probe(&self) -> Result<(), Status> {
         let mut rpc = self.rpc()?;
-        let asked = rpc.state_hash(self.sign(StateHashRequest { at: 0 }));
-        match tokio::time::timeout(self.transport.no_progress, asked).await {
+        let call = rpc.state_hash(self.sign(StateHashRequest { at: 0 }));
+        match tokio::time::timeout(self.transport.stall_timeout, call).await {
             Ok(Err(status)) if !matches!(status.code(), Code::NotFound | Code::Unimplemented) => Err(status),
             Ok(_) => Ok(()),
             Err(_) => Err(Status::unavailable("no answer in time")),
@@ -184,38 +181,38 @@ impl PeerClient {
         pre_vote: bool,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let record = encode(vote)?;
-        let request = self.sign_bounded(VoteMessage { record, pre_vote });
+        let request = self.sign_with_timeout(VoteMessage { record, pre_vote });
         let mut rpc = self.rpc().map_err(rpc_error)?;
-        let refused = |refusal: Status| {
-            if let Some(when) = removed(&refusal) {
-                removal::learn(&self.transport.removal, when);
+        let on_error = |status: Status| {
+            if let Some(removed_ms) = parse_removal(&status) {
+                removal::on_rejection(&self.transport.removal, removed_ms);
             }
-            rpc_error(refusal)
+            rpc_error(status)
         };
-        decode(rpc.vote(request).await.map_err(refused)?.into_inner())
+        decode(rpc.vote(request).await.map_err(on_error)?.into_inner())
     }
 }
 
 /// Opens a connection for appends to `target` at `address`.
-fn opening(transport: &Transport, target: NodeId, address: &str) -> Opening {
+fn connect(transport: &PeerTransport, target: NodeId, address: &str) -> ConnectFuture {
     let (dialing, identity) = (transport.channels.dial(address.to_owned()), transport.identity.clone());
-    let connected = tokio::time::timeout(transport.no_progress, async move {
-        let wire = dialing.await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let mut frames = Frames::new(wire, BytesMut::new(), GREETING_BYTES_MAX);
-        greet(&mut frames, &identity.claims(target)).await?;
+    let attempt = tokio::time::timeout(transport.stall_timeout, async move {
+        let socket = dialing.await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let mut frames = FramedIo::new(socket, BytesMut::new(), HANDSHAKE_BYTES_MAX);
+        send_handshake(&mut frames, &identity.claims(target)).await?;
         Ok(frames)
     });
     Box::pin(async move {
-        let late = |_| NetworkError::from_string("the peer did not accept a connection for appends in time");
-        connected.await.map_err(late)?.map_err(rpc_error)
+        let timed_out = |_| NetworkError::from_string("the peer did not accept a connection for appends in time");
+        attempt.await.map_err(timed_out)?.map_err(rpc_error)
     })
 }
 
-pub(super) fn encode<T: Recorded>(value: &T) -> Result<Bytes, RPCError<TypeConfig>> {
+pub(super) fn encode<T: StableFormat>(value: &T) -> Result<Bytes, RPCError<TypeConfig>> {
     record::encode(value).map(Bytes::from).map_err(|error| NetworkError::new(&error).into())
 }
 
-pub(super) fn decode<T: Recorded>(reply: Record) -> Result<T, RPCError<TypeConfig>> {
+pub(super) fn decode<T: StableFormat>(reply: Record) -> Result<T, RPCError<TypeConfig>> {
     record::decode(&reply.record).map_err(|error| NetworkError::new(&error).into())
 }
 
@@ -249,25 +246,24 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
     {
         Box::pin(async move {
             let address = self.address();
-            let (transport, line) = (&self.transport, self.line.get_mut());
-            let (disk, no_progress) = (transport.identity.disk_of(self.target), transport.no_progress);
-            match line.open(disk, no_progress, || opening(transport, self.target, &address)).await {
+            let (transport, conn) = (&self.transport, self.conn.get_mut());
+            let (disk, stall_timeout) = (transport.identity.recorded_disk(self.target), transport.stall_timeout);
+            match conn.open(disk, stall_timeout, || connect(transport, self.target, &address)).await {
                 Ok(()) => {
-                    self.failed_openings = 0;
-                    let (requests, filter) =
-                        transport.acknowledgements.follow(self.target, transport.commits.merge(input));
-                    let answers = AppendStream::new(line, Box::pin(requests), no_progress);
-                    let answers: BoxStream<'s, _> =
-                        Box::pin(answers.map(filter).map_ok(|result| result.map_err(Into::into)));
-                    Ok(answers)
+                    self.connect_failures = 0;
+                    let (requests, filter) = transport.acks.track(self.target, transport.commits.coalesce(input));
+                    let replies = AppendStream::new(conn, Box::pin(requests), stall_timeout);
+                    let replies: BoxStream<'s, _> =
+                        Box::pin(replies.map(filter).map_ok(|result| result.map_err(Into::into)));
+                    Ok(replies)
                 }
                 Err(error) => {
-                    // openraft only waits where it creates requests, and a stream that cannot be opened requests none.
-                    // Without this wait, a dead peer would be tried thousands of times a second.
-                    if let Some(pause) = backoff_steps().nth(self.failed_openings) {
-                        tokio::time::sleep(pause).await;
+                    // openraft backs off only when it creates a request, and a stream that fails to open never pulls
+                    // one. Without this delay, a dead peer would be retried thousands of times a second.
+                    if let Some(delay) = backoff_steps().nth(self.connect_failures) {
+                        tokio::time::sleep(delay).await;
                     }
-                    self.failed_openings = (self.failed_openings + 1).min(BACKOFF_MS.len());
+                    self.connect_failures = (self.connect_failures + 1).min(BACKOFF_MS.len());
                     Err(error)
                 }
             }
@@ -299,7 +295,7 @@ impl NetTransferLeader<TypeConfig> for PeerClient {
         request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let request = self.sign_bounded(Record { record: encode(&request)? });
+        let request = self.sign_with_timeout(Record { record: encode(&request)? });
         let mut rpc = self.rpc().map_err(rpc_error)?;
         decode(rpc.transfer_leader(request).await.map_err(rpc_error)?.into_inner())
     }
@@ -318,10 +314,10 @@ impl NetSnapshot<TypeConfig> for PeerClient {
         let sent = async {
             let sent = self.send_snapshot(vote, snapshot.snapshot).await;
             match (&sent, snapshot.meta.last_log_id) {
-                (Ok(answer), Some(last)) if answer.vote == vote => {
-                    self.transport.acknowledgements.record(self.target, vote.leader_id.term, last.index());
+                (Ok(reply), Some(last)) if reply.vote == vote => {
+                    self.transport.acks.record(self.target, vote.leader_id.term, last.index());
                 }
-                (Err(RPCError::Network(_)), _) => tokio::time::sleep(REFUSED_SNAPSHOT_PAUSE).await,
+                (Err(RPCError::Network(_)), _) => tokio::time::sleep(SNAPSHOT_RETRY_DELAY).await,
                 _ => {}
             }
             sent

@@ -1,9 +1,9 @@
-//! Reduces the messages by which a leader announces commits to its peers. openraft sends a separate message as soon as
-//! an entry is committed. The append of the next entry also contains the commit. While entries follow one another, each
-//! separate message costs every node about as much as an entry. It is therefore held back briefly, and the next append
-//! replaces it. openraft does not count answers: an answer acknowledges everything up to its log id.
+//! Coalesces the commit notifications that a leader sends to its peers. openraft sends an empty append as soon as an
+//! entry is committed, although the next entry's append also carries the commit index. Under steady load each empty
+//! append costs every node about as much as an entry, so it is delayed briefly and replaced by the next append. That is
+//! safe because openraft does not count replies: a reply acknowledges everything up to its log id.
 //!
-//! A commit is not held back if a reader on a peer waits for it, or if it follows a lone entry.
+//! A notification is not delayed if a reader on a peer is waiting for it, or if it follows an isolated entry.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::types::TypeConfig;
 
-/// The longest time that a commit is held back. It appears on followers with this delay.
-const HOLD_MAX: Duration = Duration::from_millis(2);
-/// Entries of one stream with a gap of at most this length follow one another, and another one is likely to follow.
-const FLOW_GAP_MAX: Duration = Duration::from_millis(4);
+/// The longest that a commit notification is delayed. Followers see the commit that much later.
+const DELAY_MAX: Duration = Duration::from_millis(2);
+/// A stream counts as busy while its entries are at most this far apart.
+const BUSY_GAP_MAX: Duration = Duration::from_millis(4);
 
 type Append = AppendEntriesRequest<TypeConfig>;
 
@@ -31,8 +31,8 @@ pub struct CommitCoalescer {
     /// The last commit index that was announced to any peer.
     announced: AtomicU64,
     /// The last index that a peer must reach before it can serve a read.
-    awaited: AtomicU64,
-    raised: Notify,
+    read_index: AtomicU64,
+    wakeup: Notify,
 }
 
 impl CommitCoalescer {
@@ -41,16 +41,15 @@ impl CommitCoalescer {
         self.announced.load(Ordering::SeqCst)
     }
 
-    /// Must be called when a peer waits until it has applied this committed index. The commit is then announced at
-    /// once.
-    pub fn wait_for(&self, index: u64) {
-        if self.awaited.fetch_max(index, Ordering::SeqCst) < index {
-            self.raised.notify_waiters();
+    /// Makes the streams announce this committed index immediately. Must be called when a peer waits to apply it.
+    pub fn expedite(&self, index: u64) {
+        if self.read_index.fetch_max(index, Ordering::SeqCst) < index {
+            self.wakeup.notify_waiters();
         }
     }
 
     /// Returns the appends to one peer, without the messages that the next append makes superfluous.
-    pub fn merge<S>(self: &Arc<Self>, appends: S) -> impl Stream<Item = Append> + use<S>
+    pub fn coalesce<S>(self: &Arc<Self>, appends: S) -> impl Stream<Item = Append> + use<S>
     where
         S: Stream<Item = Append> + Unpin,
     {
@@ -79,8 +78,8 @@ struct Outbound<S> {
 impl<S: Stream<Item = Append> + Unpin> Outbound<S> {
     async fn next(&mut self) -> Option<Append> {
         let mut append = self.appends.next().await?;
-        if append.entries.is_empty() && self.flows() {
-            append = self.hold(append).await;
+        if append.entries.is_empty() && self.is_busy() {
+            append = self.delay(append).await;
         }
         if !append.entries.is_empty() {
             let now = Instant::now();
@@ -88,26 +87,26 @@ impl<S: Stream<Item = Append> + Unpin> Outbound<S> {
             self.last_entry = Some(now);
         }
         self.announced = self.announced.max(append.leader_commit.map_or(0, |id| id.index()));
-        // Must be stored before the append is sent: no peer may show anything above it.
+        // Store the index before sending the append, so that no peer can apply beyond the stored value.
         self.commits.announced.fetch_max(self.announced, Ordering::SeqCst);
         Some(append)
     }
 
     /// Returns whether the next entry is likely to follow at once.
-    fn flows(&self) -> bool {
-        self.gap <= FLOW_GAP_MAX && self.last_entry.is_some_and(|last| last.elapsed() <= FLOW_GAP_MAX)
+    fn is_busy(&self) -> bool {
+        self.gap <= BUSY_GAP_MAX && self.last_entry.is_some_and(|last| last.elapsed() <= BUSY_GAP_MAX)
     }
 
-    /// Returns the append to send in place of one without entries: itself, or a later one that contains the same
-    /// information. This is safe because one stream has one leader, whose log and commit index never decrease.
-    async fn hold(&mut self, mut append: Append) -> Append {
+    /// Delays an empty append, and returns either it or a later append that supersedes it. This is safe because a
+    /// stream has a single leader, whose log and commit index never decrease.
+    async fn delay(&mut self, mut append: Append) -> Append {
         let commits = self.commits.clone();
-        let mut until = pin!(sleep_until(Instant::now() + HOLD_MAX));
+        let mut timer = pin!(sleep_until(Instant::now() + DELAY_MAX));
         loop {
-            let mut raised = pin!(commits.raised.notified());
+            let mut wakeup = pin!(commits.wakeup.notified());
             // From here on a notification is not lost, even if it arrives between the check and the wait.
-            raised.as_mut().enable();
-            if commits.awaited.load(Ordering::SeqCst) > self.announced {
+            wakeup.as_mut().enable();
+            if commits.read_index.load(Ordering::SeqCst) > self.announced {
                 return append;
             }
             tokio::select! {
@@ -121,8 +120,8 @@ impl<S: Stream<Item = Append> + Unpin> Outbound<S> {
                     }
                     None => return append,
                 },
-                () = raised => {}
-                () = &mut until => return append,
+                () = wakeup => {}
+                () = &mut timer => return append,
             }
         }
     }
@@ -138,7 +137,7 @@ mod tests {
     use tokio_stream::wrappers::UnboundedReceiverStream;
 
     use super::*;
-    use crate::types::{CommittedLeaderId, Entry, LogId, Payload, Vote};
+    use crate::types::{CommittedLeaderId, LogEntry, LogId, Payload, Vote};
 
     fn log_id(index: u64) -> Option<LogId> {
         (index > 0).then(|| LogId::new(CommittedLeaderId::new(1), index))
@@ -146,7 +145,7 @@ mod tests {
 
     /// Returns an append after `prev` with `entries` entries and the commit index of that moment.
     fn append(prev: u64, entries: u64, commit: u64) -> Append {
-        let entry = |index| Entry { log_id: LogId::new(CommittedLeaderId::new(1), index), payload: Payload::Blank };
+        let entry = |index| LogEntry { log_id: LogId::new(CommittedLeaderId::new(1), index), payload: Payload::Blank };
         Append {
             vote: Vote::new_committed(1, 1),
             prev_log_id: log_id(prev),
@@ -161,18 +160,18 @@ mod tests {
         (index(append.prev_log_id), append.entries.len() as u64, index(append.leader_commit))
     }
 
-    struct Line {
+    struct Fixture {
         commits: Arc<CommitCoalescer>,
         appends: mpsc::UnboundedSender<Append>,
         sent: BoxStream<'static, Append>,
     }
 
-    impl Line {
+    impl Fixture {
         fn new() -> Self {
             let commits = Arc::<CommitCoalescer>::default();
             let (appends, queue) = mpsc::unbounded_channel();
-            let sent = commits.merge(UnboundedReceiverStream::new(queue)).boxed();
-            Line { commits, appends, sent }
+            let sent = commits.coalesce(UnboundedReceiverStream::new(queue)).boxed();
+            Fixture { commits, appends, sent }
         }
 
         fn put(&self, prev: u64, entries: u64, commit: u64) {
@@ -185,8 +184,8 @@ mod tests {
         }
 
         /// Sends two entries in quick succession. The first one is committed.
-        async fn flowing() -> Self {
-            let mut line = Line::new();
+        async fn busy() -> Self {
+            let mut line = Fixture::new();
             line.put(0, 1, 0);
             assert_eq!(line.now(), Some((0, 1, 0)));
             sleep(Duration::from_millis(1)).await;
@@ -198,12 +197,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_commit_of_a_lone_entry_is_announced_at_once() {
-        let mut line = Line::new();
+        let mut line = Fixture::new();
         line.put(0, 1, 0);
         assert_eq!(line.now(), Some((0, 1, 0)));
         line.put(1, 0, 1);
         assert_eq!(line.now(), Some((1, 0, 1)));
-        sleep(FLOW_GAP_MAX * 2).await;
+        sleep(BUSY_GAP_MAX * 2).await;
         line.put(1, 1, 1);
         assert_eq!(line.now(), Some((1, 1, 1)));
         line.put(2, 0, 2);
@@ -212,7 +211,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_next_entry_replaces_the_message_for_a_commit() {
-        let mut line = Line::flowing().await;
+        let mut line = Fixture::busy().await;
         line.put(2, 0, 2);
         assert_eq!(line.now(), None);
         assert_eq!(line.commits.announced(), 1, "a commit that is held back is not announced");
@@ -224,32 +223,32 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_commit_is_held_back_briefly_and_the_latest_is_announced() {
-        let mut line = Line::flowing().await;
+        let mut line = Fixture::busy().await;
         line.put(2, 0, 1);
         assert_eq!(line.now(), None);
         let since = Instant::now();
-        sleep(HOLD_MAX / 2).await;
+        sleep(DELAY_MAX / 2).await;
         line.put(2, 0, 2);
         assert_eq!(line.now(), None);
         assert_eq!(line.sent.next().await.map(|append| summary(&append)), Some((2, 0, 2)));
-        assert!(since.elapsed() <= HOLD_MAX + Duration::from_millis(1), "{:?}", since.elapsed());
-        sleep(FLOW_GAP_MAX).await;
+        assert!(since.elapsed() <= DELAY_MAX + Duration::from_millis(1), "{:?}", since.elapsed());
+        sleep(BUSY_GAP_MAX).await;
         line.put(2, 0, 2);
         assert_eq!(line.now(), Some((2, 0, 2)), "no entries follow one another any more");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_commit_that_a_reader_waits_for_is_announced_at_once() {
-        let mut line = Line::flowing().await;
+        let mut line = Fixture::busy().await;
         line.put(2, 0, 2);
         assert_eq!(line.now(), None);
-        line.commits.wait_for(1);
+        line.commits.expedite(1);
         assert_eq!(line.now(), None, "that index was announced before");
-        line.commits.wait_for(2);
+        line.commits.expedite(2);
         assert_eq!(line.now(), Some((2, 0, 2)));
         line.put(2, 1, 2);
         assert_eq!(line.now(), Some((2, 1, 2)));
-        line.commits.wait_for(3);
+        line.commits.expedite(3);
         line.put(3, 0, 3);
         assert_eq!(line.now(), Some((3, 0, 3)), "a reader was already waiting for it");
         line.put(3, 0, 3);
@@ -258,7 +257,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_commit_that_is_held_back_is_sent_when_the_stream_ends() {
-        let Line { appends, mut sent, .. } = Line::flowing().await;
+        let Fixture { appends, mut sent, .. } = Fixture::busy().await;
         appends.send(append(2, 0, 2)).unwrap();
         assert!(sent.next().now_or_never().is_none());
         drop(appends);
@@ -289,7 +288,7 @@ mod tests {
         ) {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
             runtime.unwrap().block_on(async {
-                let mut line = Line::new();
+                let mut line = Fixture::new();
                 let (mut last, mut commit) = (0, 0);
                 let (mut received, mut announced) = (0, 0);
                 let mut pending_since = None;
@@ -300,7 +299,7 @@ mod tests {
                             line.put(last, entries, commit);
                             last += entries;
                         }
-                        Step::WaitFor(index) => line.commits.wait_for(index.min(commit)),
+                        Step::WaitFor(index) => line.commits.expedite(index.min(commit)),
                         Step::Sleep(micros) => sleep(Duration::from_micros(micros)).await,
                     }
                     while let Some((prev, entries, now)) = line.now() {
@@ -310,11 +309,11 @@ mod tests {
                     }
                     prop_assert_eq!(received, last, "an entry is late");
                     prop_assert_eq!(announced, line.commits.announced());
-                    let awaited = line.commits.awaited.load(Ordering::SeqCst);
-                    prop_assert!(announced >= awaited, "{} is waited for", awaited);
+                    let read_index = line.commits.read_index.load(Ordering::SeqCst);
+                    prop_assert!(announced >= read_index, "{} is waited for", read_index);
                     pending_since = (announced < commit).then(|| pending_since.unwrap_or_else(Instant::now));
                     // The timer counts whole milliseconds.
-                    let late = pending_since.is_some_and(|since| since.elapsed() > HOLD_MAX + Duration::from_millis(2));
+                    let late = pending_since.is_some_and(|since| since.elapsed() > DELAY_MAX + Duration::from_millis(2));
                     prop_assert!(!late, "commit {} is not announced", commit);
                 }
                 Ok::<(), TestCaseError>(())

@@ -14,26 +14,26 @@ use tokio::task::JoinSet;
 use tonic::transport::server::Connected;
 
 use super::append::AppendService;
-use super::channel::{Duplex, Wire};
-use super::frames::Frames;
+use super::channel::{BoxedIo, Duplex};
+use super::frames::FramedIo;
 use super::handshake::FIRST_BYTE;
 
-/// Buffer size for the first bytes. A handshake fits, and silent strangers use little memory.
+/// Buffer size for the first bytes. It fits a handshake, yet keeps idle unauthenticated connections cheap.
 const HEAD_BYTES: usize = 512;
 
 /// An accepted connection with its first bytes.
-pub struct Accepted {
+pub struct PeerConnection {
     head: BytesMut,
-    wire: Wire,
-    pub(super) on_admission: Option<Box<dyn FnOnce() + Send>>,
+    socket: BoxedIo,
+    pub(super) on_authenticated: Option<Box<dyn FnOnce() + Send>>,
 }
 
-impl Accepted {
+impl PeerConnection {
     /// Waits for the first bytes. There are none if the connection ends at once.
-    pub async fn receive(mut wire: Wire) -> io::Result<Self> {
+    pub async fn receive(mut socket: BoxedIo) -> io::Result<Self> {
         let mut head = BytesMut::with_capacity(HEAD_BYTES);
-        wire.read_buf(&mut head).await?;
-        Ok(Accepted { head, wire, on_admission: None })
+        socket.read_buf(&mut head).await?;
+        Ok(PeerConnection { head, socket, on_authenticated: None })
     }
 
     /// Whether the connection is for an [`AppendService`].
@@ -41,77 +41,77 @@ impl Accepted {
         self.head.first() == Some(&FIRST_BYTE)
     }
 
-    /// Has the [`AppendService`] call `notify` once the caller has proved that it is a peer.
-    pub fn on_admission(self, notify: impl FnOnce() + Send + 'static) -> Self {
-        Accepted { on_admission: Some(Box::new(notify)), ..self }
+    /// Makes the [`AppendService`] call `notify` once the caller has authenticated as a peer.
+    pub fn on_authenticated(self, notify: impl FnOnce() + Send + 'static) -> Self {
+        PeerConnection { on_authenticated: Some(Box::new(notify)), ..self }
     }
 
-    pub(super) fn frames(self, bytes_max: usize) -> Frames {
-        Frames::new(self.wire, self.head, bytes_max)
+    pub(super) fn into_frames(self, bytes_max: usize) -> FramedIo {
+        FramedIo::new(self.socket, self.head, bytes_max)
     }
 }
 
-/// Serves the append connections among the `accepted` ones, in tasks of the current runtime that end with the stream.
-/// The stream yields the other connections in the order of their first bytes, so none waits for another.
-pub fn demux<A, W>(accepted: A, appends: AppendService) -> impl Stream<Item = io::Result<Accepted>>
+/// Serves the append connections in `accepted` on tasks that end when the returned stream is dropped. The stream yields
+/// all other connections as soon as their first bytes arrive, so that none blocks another.
+pub fn demux<A, W>(accepted: A, appends: AppendService) -> impl Stream<Item = io::Result<PeerConnection>>
 where
     A: Stream<Item = io::Result<W>>,
     W: Duplex + 'static,
 {
-    let listening =
-        Listening { accepted: Box::pin(accepted), silent: FuturesUnordered::new(), appending: JoinSet::new(), appends };
-    stream::unfold(listening, |mut listening| async move { Some((listening.next().await?, listening)) })
+    let state =
+        Demux { accepted: Box::pin(accepted), pending: FuturesUnordered::new(), tasks: JoinSet::new(), appends };
+    stream::unfold(state, |mut state| async move { Some((state.next().await?, state)) })
 }
 
-struct Listening<A> {
+struct Demux<A> {
     accepted: Pin<Box<A>>,
     /// Connections without any data yet. The caller that accepts them bounds their number and duration.
-    silent: FuturesUnordered<BoxFuture<'static, io::Result<Accepted>>>,
-    appending: JoinSet<()>,
+    pending: FuturesUnordered<BoxFuture<'static, io::Result<PeerConnection>>>,
+    tasks: JoinSet<()>,
     appends: AppendService,
 }
 
-impl<A, W> Listening<A>
+impl<A, W> Demux<A>
 where
     A: Stream<Item = io::Result<W>>,
     W: Duplex + 'static,
 {
     /// Returns the next connection for gRPC.
-    async fn next(&mut self) -> Option<io::Result<Accepted>> {
+    async fn next(&mut self) -> Option<io::Result<PeerConnection>> {
         loop {
             tokio::select! {
                 accepted = self.accepted.next() => match accepted? {
-                    Ok(wire) => self.silent.push(Accepted::receive(Box::new(wire)).boxed()),
+                    Ok(socket) => self.pending.push(PeerConnection::receive(Box::new(socket)).boxed()),
                     Err(error) => return Some(Err(error)),
                 },
-                Some(arrival) = self.silent.next() => match arrival {
-                    Ok(arrival) if arrival.is_for_appends() => {
-                        self.appending.spawn((self.appends)(arrival));
+                Some(conn) = self.pending.next() => match conn {
+                    Ok(conn) if conn.is_for_appends() => {
+                        self.tasks.spawn((self.appends)(conn));
                     }
-                    Ok(arrival) if !arrival.head.is_empty() => return Some(Ok(arrival)),
+                    Ok(conn) if !conn.head.is_empty() => return Some(Ok(conn)),
                     // The connection was closed, or no data arrived in time.
                     Ok(_) | Err(_) => {}
                 },
-                Some(_) = self.appending.join_next() => {}
+                Some(_) = self.tasks.join_next() => {}
             }
         }
     }
 }
 
-impl Connected for Accepted {
+impl Connected for PeerConnection {
     type ConnectInfo = ();
 
     fn connect_info(&self) {}
 }
 
-impl AsyncRead for Accepted {
+impl AsyncRead for PeerConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.head.is_empty() {
-            return Pin::new(&mut self.wire).poll_read(context, buffer);
+            return Pin::new(&mut self.socket).poll_read(context, buffer);
         }
         let count = self.head.len().min(buffer.remaining());
         buffer.put_slice(&self.head[..count]);
@@ -123,17 +123,17 @@ impl AsyncRead for Accepted {
     }
 }
 
-impl AsyncWrite for Accepted {
+impl AsyncWrite for PeerConnection {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.wire).poll_write(context, bytes)
+        Pin::new(&mut self.socket).poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.wire).poll_flush(context)
+        Pin::new(&mut self.socket).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.wire).poll_shutdown(context)
+        Pin::new(&mut self.socket).poll_shutdown(context)
     }
 
     fn poll_write_vectored(
@@ -141,11 +141,11 @@ impl AsyncWrite for Accepted {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.wire).poll_write_vectored(context, slices)
+        Pin::new(&mut self.socket).poll_write_vectored(context, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.wire.is_write_vectored()
+        self.socket.is_write_vectored()
     }
 }
 
@@ -162,11 +162,11 @@ mod tests {
 
     /// Echoes the first bytes, then holds the connection.
     fn echo() -> AppendService {
-        Arc::new(|mut arrival: Accepted| {
+        Arc::new(|mut conn: PeerConnection| {
             Box::pin(async move {
                 let mut bytes = [0; 100];
-                let count = arrival.read(&mut bytes).await.unwrap();
-                arrival.write_all(&bytes[..count]).await.unwrap();
+                let count = conn.read(&mut bytes).await.unwrap();
+                conn.write_all(&bytes[..count]).await.unwrap();
                 std::future::pending().await
             })
         })
@@ -182,18 +182,18 @@ mod tests {
         }
     }
 
-    fn listening() -> (Listener, impl Stream<Item = io::Result<Accepted>>) {
+    fn listen() -> (Listener, impl Stream<Item = io::Result<PeerConnection>>) {
         let (sender, accepted) = mpsc::unbounded_channel();
         (Listener(sender), demux(UnboundedReceiverStream::new(accepted), echo()))
     }
 
     #[tokio::test]
     async fn the_first_byte_separates_frames_from_everything_else() {
-        let (listener, calls) = listening();
+        let (listener, calls) = listen();
         let mut calls = Box::pin(calls);
         let _silent = listener.connect();
-        let mut frames = listener.connect();
-        frames.write_all(b"\0\0\0\x01").await.unwrap();
+        let mut into_frames = listener.connect();
+        into_frames.write_all(b"\0\0\0\x01").await.unwrap();
         let mut http = listener.connect();
         http.write_all(b"PRI * HT").await.unwrap();
         let mut call = calls.next().await.unwrap().unwrap();
@@ -204,7 +204,7 @@ mod tests {
         call.write_all(b"answer").await.unwrap();
         http.read_exact(&mut received[..6]).await.unwrap();
         assert_eq!(&received[..6], b"answer");
-        frames.read_exact(&mut received[..4]).await.unwrap();
+        into_frames.read_exact(&mut received[..4]).await.unwrap();
         assert_eq!(&received[..4], b"\0\0\0\x01");
         // A connection that ends without data is not a call.
         drop(listener.connect());
@@ -213,15 +213,15 @@ mod tests {
 
     #[tokio::test]
     async fn dropping_the_stream_ends_the_append_connections() {
-        let (listener, calls) = listening();
+        let (listener, calls) = listen();
         let mut calls = Box::pin(calls);
-        let mut frames = listener.connect();
-        frames.write_all(b"\0").await.unwrap();
+        let mut into_frames = listener.connect();
+        into_frames.write_all(b"\0").await.unwrap();
         let mut http = listener.connect();
         http.write_all(b"P").await.unwrap();
         let _call = calls.next().await.unwrap().unwrap();
-        assert_eq!(frames.read_u8().await.unwrap(), 0);
+        assert_eq!(into_frames.read_u8().await.unwrap(), 0);
         drop(calls);
-        assert_eq!(frames.read(&mut [0]).await.unwrap(), 0, "it has ended");
+        assert_eq!(into_frames.read(&mut [0]).await.unwrap(), 0, "it has ended");
     }
 }

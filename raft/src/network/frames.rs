@@ -8,22 +8,21 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 
-use super::channel::Wire;
+use super::channel::BoxedIo;
 use crate::codec::{self, corrupt};
 
-/// Size of the length field.
-const LENGTH: usize = 4;
+const LENGTH_BYTES: usize = 4;
 /// Size of a read buffer. Data decoded from a frame keeps its whole buffer alive, so the buffer must not be much
 /// larger.
 const READ_BYTES: usize = 16 << 10;
 /// A new buffer is allocated if less room than this is left.
 const READ_BYTES_MIN: usize = 2 << 10;
 /// Larger buffers are freed once they are empty.
-const KEPT_BYTES: usize = 256 << 10;
+const RETAINED_BYTES_MAX: usize = 256 << 10;
 
-/// One connection. Every method may be cancelled at any time and called again.
-pub struct Frames {
-    wire: Wire,
+/// A connection that carries frames. All methods are cancel-safe.
+pub struct FramedIo {
+    socket: BoxedIo,
     input: BytesMut,
     output: Vec<u8>,
     /// The number of bytes of `output` that were sent.
@@ -32,31 +31,30 @@ pub struct Frames {
     bytes_max: usize,
 }
 
-impl Frames {
+impl FramedIo {
     /// `input` contains the bytes that were already read from the connection. Frames have up to `bytes_max` bytes.
-    pub fn new(wire: Wire, input: BytesMut, bytes_max: usize) -> Self {
-        Frames { wire, input, output: Vec::new(), sent: 0, bytes_max }
+    pub fn new(socket: BoxedIo, input: BytesMut, bytes_max: usize) -> Self {
+        FramedIo { socket, input, output: Vec::new(), sent: 0, bytes_max }
     }
 
     /// Changes the maximum size of a frame.
-    pub fn allow(&mut self, bytes_max: usize) {
+    pub fn set_bytes_max(&mut self, bytes_max: usize) {
         self.bytes_max = bytes_max;
     }
 
-    /// Returns the number of bytes that wait to be sent.
-    pub fn unsent(&self) -> usize {
+    pub fn unsent_bytes(&self) -> usize {
         self.output.len() - self.sent
     }
 
-    /// Returns whether all frames have reached the socket. TLS keeps sent bytes for which the socket had no room.
+    /// Returns whether all frames have reached the socket. TLS buffers written bytes while the socket is full.
     pub fn is_flushed(&self) -> bool {
         self.output.is_empty()
     }
 
-    /// Queues a frame with the output of `fill`, to be sent by [`Frames::poll_send`]. An error queues nothing.
+    /// Queues a frame with the output of `fill`, to be sent by [`FramedIo::poll_send`]. An error queues nothing.
     pub fn put(&mut self, fill: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> io::Result<()> {
         let bytes_max = self.bytes_max;
-        codec::sized(&mut self.output, |out| {
+        codec::length_prefixed(&mut self.output, |out| {
             let start = out.len();
             fill(out)?;
             match out.len() - start {
@@ -69,12 +67,12 @@ impl Frames {
     /// Sends the queued frames, if any.
     pub fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while let Some(rest @ [_, ..]) = self.output.get(self.sent..) {
-            match Pin::new(&mut self.wire).poll_write(context, rest)? {
+            match Pin::new(&mut self.socket).poll_write(context, rest)? {
                 Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 Poll::Ready(count) => self.sent += count,
                 Poll::Pending => {
-                    // Further frames may be queued while a slow reader never reads the last one completely.
-                    if self.sent > KEPT_BYTES {
+                    // Discard the sent bytes now, because with a slow reader the buffer may never drain completely.
+                    if self.sent > RETAINED_BYTES_MAX {
                         self.output.drain(..self.sent);
                         self.sent = 0;
                     }
@@ -82,10 +80,10 @@ impl Frames {
                 }
             }
         }
-        ready!(Pin::new(&mut self.wire).poll_flush(context))?;
+        ready!(Pin::new(&mut self.socket).poll_flush(context))?;
         self.sent = 0;
         self.output.clear();
-        if self.output.capacity() > KEPT_BYTES {
+        if self.output.capacity() > RETAINED_BYTES_MAX {
             self.output = Vec::new();
         }
         Poll::Ready(Ok(()))
@@ -94,14 +92,14 @@ impl Frames {
     /// Returns the next frame, or `None` if the other side closed the connection between two frames.
     pub fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Option<Bytes>>> {
         loop {
-            let missing = match self.input.first_chunk::<LENGTH>() {
-                None => LENGTH - self.input.len(),
+            let missing = match self.input.first_chunk::<LENGTH_BYTES>() {
+                None => LENGTH_BYTES - self.input.len(),
                 Some(length) => {
                     let length = u32::from_be_bytes(*length) as usize;
                     if length > self.bytes_max {
                         return Poll::Ready(Err(too_long(length)));
                     }
-                    if let Some(missing @ 1..) = (LENGTH + length).checked_sub(self.input.len()) {
+                    if let Some(missing @ 1..) = (LENGTH_BYTES + length).checked_sub(self.input.len()) {
                         missing
                     } else {
                         return Poll::Ready(Ok(Some(self.take(length))));
@@ -111,35 +109,35 @@ impl Frames {
             if self.input.capacity() - self.input.len() < missing.max(READ_BYTES_MIN) {
                 self.input.reserve(missing.max(READ_BYTES));
             }
-            let reading = pin!(self.wire.read_buf(&mut self.input));
-            if ready!(reading.poll(context))? == 0 {
-                let ended = match self.input.is_empty() {
+            let read = pin!(self.socket.read_buf(&mut self.input));
+            if ready!(read.poll(context))? == 0 {
+                let result = match self.input.is_empty() {
                     true => Ok(None),
                     false => Err(io::ErrorKind::UnexpectedEof.into()),
                 };
-                return Poll::Ready(ended);
+                return Poll::Ready(result);
             }
         }
     }
 
     /// Takes a complete frame out of the buffer.
     fn take(&mut self, length: usize) -> Bytes {
-        self.input.advance(LENGTH);
+        self.input.advance(LENGTH_BYTES);
         let frame = self.input.split_to(length).freeze();
-        if length > KEPT_BYTES {
-            // The buffer was allocated for this frame.
+        if length > RETAINED_BYTES_MAX {
+            // The buffer was grown for this frame, so move the remaining bytes to a small one.
             self.input = BytesMut::from(&self.input[..]);
         }
         frame
     }
 
-    /// Waits for [`Frames::poll_send`].
+    /// Waits for [`FramedIo::poll_send`].
     pub async fn send(&mut self) -> io::Result<()> {
         std::future::poll_fn(|context| self.poll_send(context)).await
     }
 
-    /// Waits for [`Frames::poll_frame`].
-    pub async fn frame(&mut self) -> io::Result<Option<Bytes>> {
+    /// Waits for [`FramedIo::poll_frame`].
+    pub async fn next_frame(&mut self) -> io::Result<Option<Bytes>> {
         std::future::poll_fn(|context| self.poll_frame(context)).await
     }
 }
@@ -156,11 +154,11 @@ mod tests {
 
     use super::*;
 
-    fn frames(wire: DuplexStream, bytes_max: usize) -> Frames {
-        Frames::new(Box::new(wire), BytesMut::new(), bytes_max)
+    fn frames(socket: DuplexStream, bytes_max: usize) -> FramedIo {
+        FramedIo::new(Box::new(socket), BytesMut::new(), bytes_max)
     }
 
-    fn put(frames: &mut Frames, bytes: &[u8]) -> io::Result<()> {
+    fn put(frames: &mut FramedIo, bytes: &[u8]) -> io::Result<()> {
         frames.put(|out| {
             out.extend_from_slice(bytes);
             Ok(())
@@ -169,8 +167,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_frame_has_the_length_that_it_begins_with() {
-        let (mut other, wire) = duplex(100);
-        let mut ours = frames(wire, 5);
+        let (mut other, socket) = duplex(100);
+        let mut ours = frames(socket, 5);
         put(&mut ours, b"abc").unwrap();
         put(&mut ours, b"").unwrap();
         assert!(put(&mut ours, b"abcdef").is_err(), "longer than the limit");
@@ -179,7 +177,7 @@ mod tests {
         let mut sent = [0; 11];
         other.read_exact(&mut sent).await.unwrap();
         assert_eq!(&sent, b"\0\0\0\x03abc\0\0\0\0");
-        assert_eq!(ours.unsent(), 0, "nothing of the rejected frame remains");
+        assert_eq!(ours.unsent_bytes(), 0, "nothing of the rejected frame remains");
     }
 
     #[tokio::test]
@@ -190,22 +188,22 @@ mod tests {
             (b"\0\0\0\x05abcd", io::ErrorKind::UnexpectedEof),
             (b"\0\0\0", io::ErrorKind::UnexpectedEof),
         ] {
-            let (mut other, wire) = duplex(100);
+            let (mut other, socket) = duplex(100);
             other.write_all(bytes).await.unwrap();
             drop(other);
-            assert_eq!(frames(wire, 5).frame().await.unwrap_err().kind(), kind, "{bytes:?}");
+            assert_eq!(frames(socket, 5).next_frame().await.unwrap_err().kind(), kind, "{bytes:?}");
         }
     }
 
     #[tokio::test]
     async fn bytes_read_earlier_come_first_and_an_end_between_frames_is_not_an_error() {
-        let (mut other, wire) = duplex(100);
+        let (mut other, socket) = duplex(100);
         other.write_all(b"\x02ab\0\0\0\x01c").await.unwrap();
         drop(other);
-        let mut ours = Frames::new(Box::new(wire), BytesMut::from(&b"\0\0\0"[..]), 5);
-        assert_eq!(ours.frame().await.unwrap().as_deref(), Some(&b"ab"[..]));
-        assert_eq!(ours.frame().await.unwrap().as_deref(), Some(&b"c"[..]));
-        assert_eq!(ours.frame().await.unwrap(), None);
+        let mut ours = FramedIo::new(Box::new(socket), BytesMut::from(&b"\0\0\0"[..]), 5);
+        assert_eq!(ours.next_frame().await.unwrap().as_deref(), Some(&b"ab"[..]));
+        assert_eq!(ours.next_frame().await.unwrap().as_deref(), Some(&b"c"[..]));
+        assert_eq!(ours.next_frame().await.unwrap(), None);
     }
 
     #[tokio::test]
@@ -215,10 +213,10 @@ mod tests {
         put(&mut one, &vec![7; 3 << 20]).unwrap();
         put(&mut one, b"more").unwrap();
         one.send().await.unwrap();
-        assert_eq!(other.frame().await.unwrap().map(|frame| frame.len()), Some(3 << 20));
-        assert_eq!(other.frame().await.unwrap().as_deref(), Some(&b"more"[..]));
-        assert!(other.input.capacity() <= KEPT_BYTES, "{}", other.input.capacity());
-        assert!(one.output.capacity() <= KEPT_BYTES, "{}", one.output.capacity());
+        assert_eq!(other.next_frame().await.unwrap().map(|frame| frame.len()), Some(3 << 20));
+        assert_eq!(other.next_frame().await.unwrap().as_deref(), Some(&b"more"[..]));
+        assert!(other.input.capacity() <= RETAINED_BYTES_MAX, "{}", other.input.capacity());
+        assert!(one.output.capacity() <= RETAINED_BYTES_MAX, "{}", one.output.capacity());
     }
 
     proptest! {
@@ -236,7 +234,7 @@ mod tests {
                     put(&mut one, bytes).unwrap();
                 }
                 let _ = one.send().now_or_never();
-                while let Some(frame) = other.frame().now_or_never() {
+                while let Some(frame) = other.next_frame().now_or_never() {
                     got.push(frame.unwrap().unwrap());
                     let _ = one.send().now_or_never();
                 }
@@ -246,11 +244,11 @@ mod tests {
 
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let (mut other, wire) = duplex(200);
+            let (mut other, socket) = duplex(200);
             other.write_all(&bytes).now_or_never().unwrap().unwrap();
             drop(other);
-            let mut ours = frames(wire, 100);
-            while let Some(Ok(Some(frame))) = ours.frame().now_or_never() {
+            let mut ours = frames(socket, 100);
+            while let Some(Ok(Some(frame))) = ours.next_frame().now_or_never() {
                 prop_assert!(frame.len() <= 100);
             }
         }

@@ -1,67 +1,69 @@
-//! The handshake on an append connection. The first frame contains the purpose of the connection and the caller's
-//! identity, like the metadata of a gRPC call. The second one, in the other direction, accepts or rejects the caller.
+//! The handshake on an append connection. The first frame carries the protocol name and the caller's identity, like the
+//! metadata of a gRPC call. The reply frame accepts or rejects the caller.
 
 use std::io;
 
 use tonic::{Code, Status};
 
 use super::MESSAGE_BYTES_MAX;
-use super::frames::Frames;
-use super::identity::Claims;
+use super::frames::FramedIo;
+use super::identity::PeerClaims;
 use crate::codec;
 
 /// Maximum size of a frame before the caller is identified.
-pub const GREETING_BYTES_MAX: usize = 4 << 10;
-/// The purpose of the connection. A build with another protocol uses another name.
-pub const APPENDS: &str = "roost.append.1";
+pub const HANDSHAKE_BYTES_MAX: usize = 4 << 10;
+/// The protocol name. A build with an incompatible protocol uses a different name.
+pub const APPEND_PROTOCOL: &str = "roost.append.1";
 /// The first byte of a handshake, because its length is less than 2^24. No other protocol begins with it: the first
 /// byte of HTTP/2 is `P`.
 pub const FIRST_BYTE: u8 = 0;
 
 /// Acceptance, or the code and message of a gRPC status.
-type Answer = Result<(), (i32, String)>;
+type HandshakeReply = Result<(), (i32, String)>;
 
-/// A cluster has an epoch only once all its members can read one.
-fn encode(claims: &Claims, out: &mut Vec<u8>) -> io::Result<()> {
+/// Appending the epoch is backward compatible, because a cluster gets one only once all members can decode it.
+fn encode(claims: &PeerClaims, out: &mut Vec<u8>) -> io::Result<()> {
     match claims.epoch {
-        Some(epoch) => codec::encode_into(&(APPENDS, claims, epoch), out),
-        None => codec::encode_into(&(APPENDS, claims), out),
+        Some(epoch) => codec::encode_into(&(APPEND_PROTOCOL, claims, epoch), out),
+        None => codec::encode_into(&(APPEND_PROTOCOL, claims), out),
     }
 }
 
-fn decode(handshake: &[u8]) -> io::Result<(String, Claims)> {
+fn decode(handshake: &[u8]) -> io::Result<(String, PeerClaims)> {
     match codec::decode(handshake) {
-        Ok((purpose, claims, epoch)) => Ok((purpose, Claims { epoch: Some(epoch), ..claims })),
+        Ok((protocol, claims, epoch)) => Ok((protocol, PeerClaims { epoch: Some(epoch), ..claims })),
         Err(_) => codec::decode(handshake),
     }
 }
 
-/// Performs the calling side of the handshake. Returns once the peer has accepted the caller.
-pub async fn greet(frames: &mut Frames, claims: &Claims) -> Result<(), Status> {
-    let broken = |error: io::Error| Status::unavailable(error.to_string());
-    frames.put(|out| encode(claims, out)).map_err(broken)?;
-    frames.send().await.map_err(broken)?;
-    let answer = frames.frame().await.map_err(broken)?;
-    let answer = answer.ok_or_else(|| Status::unavailable("the peer closed the connection during the handshake"))?;
-    let answer: Answer = codec::decode(&answer).map_err(broken)?;
-    answer.map_err(|(code, why)| Status::new(Code::from_i32(code), why))?;
-    frames.allow(MESSAGE_BYTES_MAX);
+/// Performs the client side of the handshake. Returns once the peer has accepted the caller.
+pub async fn send_handshake(frames: &mut FramedIo, claims: &PeerClaims) -> Result<(), Status> {
+    let to_status = |error: io::Error| Status::unavailable(error.to_string());
+    frames.put(|out| encode(claims, out)).map_err(to_status)?;
+    frames.send().await.map_err(to_status)?;
+    let reply = frames.next_frame().await.map_err(to_status)?;
+    let reply = reply.ok_or_else(|| Status::unavailable("the peer closed the connection during the handshake"))?;
+    let reply: HandshakeReply = codec::decode(&reply).map_err(to_status)?;
+    reply.map_err(|(code, reason)| Status::new(Code::from_i32(code), reason))?;
+    frames.set_bytes_max(MESSAGE_BYTES_MAX);
     Ok(())
 }
 
-/// Performs the called side of the handshake. Returns whether the caller was accepted. An invalid handshake is an
-/// error.
-pub async fn be_greeted(frames: &mut Frames, check: impl FnOnce(&Claims) -> Result<(), Status>) -> io::Result<bool> {
-    let Some(handshake) = frames.frame().await? else { return Ok(false) };
-    let (purpose, claims) = decode(&handshake)?;
-    if purpose != APPENDS {
-        return Err(codec::corrupt(format!("unsupported connection purpose {purpose:?}")));
+/// Performs the server side of the handshake. Returns whether the caller was accepted, or an error if it is malformed.
+pub async fn accept_handshake(
+    frames: &mut FramedIo,
+    check: impl FnOnce(&PeerClaims) -> Result<(), Status>,
+) -> io::Result<bool> {
+    let Some(handshake) = frames.next_frame().await? else { return Ok(false) };
+    let (protocol, claims) = decode(&handshake)?;
+    if protocol != APPEND_PROTOCOL {
+        return Err(codec::corrupt(format!("unsupported connection purpose {protocol:?}")));
     }
-    let answer: Answer = check(&claims).map_err(|status| (status.code().into(), status.message().to_owned()));
-    frames.put(|out| codec::encode_into(&answer, out))?;
+    let reply: HandshakeReply = check(&claims).map_err(|status| (status.code().into(), status.message().to_owned()));
+    frames.put(|out| codec::encode_into(&reply, out))?;
     frames.send().await?;
-    frames.allow(MESSAGE_BYTES_MAX);
-    Ok(answer.is_ok())
+    frames.set_bytes_max(MESSAGE_BYTES_MAX);
+    Ok(reply.is_ok())
 }
 
 #[cfg(test)]
@@ -71,14 +73,23 @@ mod tests {
 
     use super::*;
 
-    fn frames(wire: DuplexStream) -> Frames {
-        Frames::new(Box::new(wire), BytesMut::new(), GREETING_BYTES_MAX)
+    fn frames(socket: DuplexStream) -> FramedIo {
+        FramedIo::new(Box::new(socket), BytesMut::new(), HANDSHAKE_BYTES_MAX)
     }
 
-    fn claims() -> Claims {
+    fn claims() -> PeerClaims {
         let (from, to, disk) = (Some(1), Some(2), Some(u64::MAX));
         let secret = "s".repeat(64);
-        Claims { secret, cluster: None, lease_ms: Some(500), from, to, from_disk: disk, to_disk: disk, epoch: Some(3) }
+        PeerClaims {
+            secret,
+            cluster: None,
+            lease_ms: Some(500),
+            from,
+            to,
+            from_disk: disk,
+            to_disk: disk,
+            epoch: Some(3),
+        }
     }
 
     #[tokio::test]
@@ -86,20 +97,20 @@ mod tests {
         let (one, two) = duplex(1 << 20);
         let (mut one, mut two) = (frames(one), frames(two));
         let expected = claims();
-        let called = be_greeted(&mut two, |shown| {
+        let called = accept_handshake(&mut two, |shown| {
             assert!(*shown == expected);
             Ok(())
         });
         let shown = claims();
-        let (accepted, heard) = tokio::join!(greet(&mut one, &shown), called);
+        let (accepted, heard) = tokio::join!(send_handshake(&mut one, &shown), called);
         assert!(accepted.is_ok() && heard.unwrap());
         one.put(|out| {
-            out.extend_from_slice(&[0; GREETING_BYTES_MAX * 2]);
+            out.extend_from_slice(&[0; HANDSHAKE_BYTES_MAX * 2]);
             Ok(())
         })
         .unwrap();
         one.send().await.unwrap();
-        assert_eq!(two.frame().await.unwrap().map(|frame| frame.len()), Some(GREETING_BYTES_MAX * 2));
+        assert_eq!(two.next_frame().await.unwrap().map(|frame| frame.len()), Some(HANDSHAKE_BYTES_MAX * 2));
     }
 
     #[tokio::test]
@@ -107,8 +118,8 @@ mod tests {
         let (one, two) = duplex(1 << 16);
         let (mut one, mut two) = (frames(one), frames(two));
         let claims = claims();
-        let called = be_greeted(&mut two, |_| Err(Status::permission_denied("not you")));
-        let (refused, heard) = tokio::join!(greet(&mut one, &claims), called);
+        let called = accept_handshake(&mut two, |_| Err(Status::permission_denied("not you")));
+        let (refused, heard) = tokio::join!(send_handshake(&mut one, &claims), called);
         let refused = refused.unwrap_err();
         assert_eq!((refused.code(), refused.message()), (Code::PermissionDenied, "not you"));
         assert!(!heard.unwrap());
@@ -119,11 +130,11 @@ mod tests {
         let of_another_build = codec::encode(&("roost.append.0", claims())).unwrap();
         let length = u32::try_from(of_another_build.len()).unwrap().to_be_bytes();
         for bytes in [&[&length[..], &of_another_build].concat()[..], b"\0\0\0\x03abc", b"\0\xff\0\0", b"\0\0\0\0"] {
-            let (mut other, wire) = duplex(1 << 16);
+            let (mut other, socket) = duplex(1 << 16);
             other.write_all(bytes).await.unwrap();
-            let mut called = frames(wire);
-            assert!(be_greeted(&mut called, |_| panic!("it was read")).await.is_err(), "{bytes:?}");
-            assert_eq!(called.unsent(), 0);
+            let mut called = frames(socket);
+            assert!(accept_handshake(&mut called, |_| panic!("it was read")).await.is_err(), "{bytes:?}");
+            assert_eq!(called.unsent_bytes(), 0);
         }
     }
 
@@ -133,7 +144,7 @@ mod tests {
             let (one, mut other) = duplex(1 << 16);
             other.write_all(bytes).await.unwrap();
             other.shutdown().await.unwrap();
-            let refused = greet(&mut frames(one), &claims()).await.unwrap_err();
+            let refused = send_handshake(&mut frames(one), &claims()).await.unwrap_err();
             assert_eq!(refused.code(), Code::Unavailable, "{bytes:?}");
         }
     }

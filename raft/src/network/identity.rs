@@ -1,4 +1,4 @@
-//! The identity of caller and peer in every call between nodes: creates this metadata and checks it.
+//! Creates and verifies the identity metadata that every call between nodes carries.
 
 use std::io;
 use std::sync::Arc;
@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Status};
 
-use super::secret::{SECRET_KEY, Secret};
+use super::secret::{SECRET_KEY, SharedSecret};
 use crate::host::removal::removed_ms;
 use crate::kv::Read;
 use crate::lineage::{self, Lineage};
 use crate::storage::engine::Engine;
-use crate::storage::marker::{ClusterId, Marker, Refused};
+use crate::storage::marker::{ClusterId, DiskError, DiskMarker};
 use crate::system;
 use crate::types::NodeId;
 
@@ -25,34 +25,33 @@ const TO_KEY: &str = "roost-to";
 const FROM_DISK_KEY: &str = "roost-from-disk";
 const TO_DISK_KEY: &str = "roost-to-disk";
 const LEASE_KEY: &str = "roost-lease-ms";
-/// Metadata of a refusal: the caller was removed, at this time (milliseconds since the epoch, 0 if that is not known).
+/// Set on a rejection if the caller was removed: the removal time in milliseconds since the epoch, or 0 if unknown.
 const REMOVED_KEY: &str = "roost-removed-ms";
 
 /// A caller's claims about itself and about the node that it calls. Missing values are empty or `None`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claims {
-    /// The value of [`Secret::token`].
+pub struct PeerClaims {
+    /// The value of [`SharedSecret::token`].
     pub secret: String,
     pub cluster: Option<ClusterId>,
     pub lease_ms: Option<u64>,
     pub from: Option<NodeId>,
     pub to: Option<NodeId>,
-    /// The caller's own disk.
+    /// The incarnation of the caller's disk.
     pub from_disk: Option<u64>,
     /// The disk that the caller's cluster has on record for the called node.
     pub to_disk: Option<u64>,
-    /// The epoch of the caller's cluster. A handshake has it behind the other claims, and only if there is one.
+    /// The epoch of the caller's cluster. A handshake encodes it after the other claims, and only if it is set.
     #[serde(skip)]
     pub epoch: Option<u64>,
 }
 
-impl Claims {
-    /// Reads the claims from the metadata of a call.
-    pub fn of(metadata: &MetadataMap) -> Self {
+impl PeerClaims {
+    pub fn from_metadata(metadata: &MetadataMap) -> Self {
         let text = |key: &str| metadata.get(key)?.to_str().ok();
         let number = |key: &str| text(key)?.parse().ok();
         let disk = |key: &str| u64::from_str_radix(text(key)?, 16).ok();
-        Claims {
+        PeerClaims {
             secret: text(SECRET_KEY).unwrap_or_default().to_owned(),
             cluster: text(CLUSTER_KEY).and_then(|id| id.parse().ok()),
             lease_ms: number(LEASE_KEY),
@@ -64,7 +63,7 @@ impl Claims {
         }
     }
 
-    fn put_into(self, metadata: &mut MetadataMap) {
+    fn write_to(self, metadata: &mut MetadataMap) {
         let number = |number: Option<u64>| number.map(|number| number.to_string());
         let disk = |disk: Option<u64>| disk.map(|disk| format!("{disk:016x}"));
         let fields = [
@@ -85,65 +84,64 @@ impl Claims {
     }
 }
 
-/// Returns when the caller was removed, if a peer rejected the call for that.
-pub(super) fn removed(rejection: &Status) -> Option<Option<u64>> {
+/// Returns `Some` if a peer rejected the call because this node was removed, with the removal time if it is known.
+pub(super) fn parse_removal(rejection: &Status) -> Option<Option<u64>> {
     let ms: u64 = rejection.metadata().get(REMOVED_KEY)?.to_str().ok()?.parse().ok()?;
     Some(Some(ms).filter(|ms| *ms > 0))
 }
 
 /// This node's identity towards its peers.
-pub struct Identity {
+pub struct NodeIdentity {
     pub node_id: NodeId,
     pub incarnation: u64,
     lease_ms: u64,
-    secret: Secret,
+    secret: SharedSecret,
     engine: Arc<dyn Engine>,
-    marker: RwLock<Marker>,
+    marker: RwLock<DiskMarker>,
 }
 
 /// A caller whose claims were verified.
 #[derive(Clone, Copy, Debug)]
-pub struct Caller {
+pub struct VerifiedPeer {
     pub node_id: NodeId,
 }
 
 /// Why a call is rejected.
-pub enum Denied {
-    /// The call is rejected.
-    Call(Status),
-    /// The call is rejected: the caller has another disk on record for this node.
-    Replaced(String),
+pub enum IdentityError {
+    Rejected(Status),
+    /// The caller has recorded a different disk for this node.
+    DiskMismatch(String),
 }
 
-impl From<io::Error> for Denied {
+impl From<io::Error> for IdentityError {
     fn from(error: io::Error) -> Self {
-        Denied::Call(Status::internal(error.to_string()))
+        IdentityError::Rejected(Status::internal(error.to_string()))
     }
 }
 
-impl Identity {
-    pub fn new(marker: Marker, secret: Secret, lease: Duration, engine: Arc<dyn Engine>) -> Self {
+impl NodeIdentity {
+    pub fn new(marker: DiskMarker, secret: SharedSecret, lease: Duration, engine: Arc<dyn Engine>) -> Self {
         let (node_id, incarnation) = (marker.node_id, marker.incarnation);
         let lease_ms = u64::try_from(lease.as_millis()).unwrap_or(u64::MAX);
-        Identity { node_id, incarnation, lease_ms, secret, engine, marker: RwLock::new(marker) }
+        NodeIdentity { node_id, incarnation, lease_ms, secret, engine, marker: RwLock::new(marker) }
     }
 
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.marker.read().cluster_id
     }
 
-    pub fn secret(&self) -> &Secret {
+    pub fn secret(&self) -> &SharedSecret {
         &self.secret
     }
 
     /// Binds this disk to a cluster, durably.
-    pub fn join(&self, cluster_id: ClusterId) -> Result<(), Refused> {
+    pub fn join(&self, cluster_id: ClusterId) -> Result<(), DiskError> {
         self.marker.write().join(self.engine.as_ref(), cluster_id)
     }
 
     /// Returns the disk that the cluster has on record for a node.
-    pub fn disk_of(&self, node: NodeId) -> Option<u64> {
-        system::node_facts(self.engine.as_ref(), node).ok().flatten().map(|facts| facts.incarnation)
+    pub fn recorded_disk(&self, node: NodeId) -> Option<u64> {
+        system::member_record(self.engine.as_ref(), node).ok().flatten().map(|record| record.incarnation)
     }
 
     fn epoch(&self) -> Option<u64> {
@@ -151,15 +149,15 @@ impl Identity {
     }
 
     /// Returns this node's claims in a call to `target`.
-    pub fn claims(&self, target: NodeId) -> Claims {
-        Claims {
+    pub fn claims(&self, target: NodeId) -> PeerClaims {
+        PeerClaims {
             secret: self.secret.token(),
             cluster: self.cluster_id(),
             lease_ms: Some(self.lease_ms),
             from: Some(self.node_id),
             to: Some(target),
             from_disk: Some(self.incarnation),
-            to_disk: self.disk_of(target),
+            to_disk: self.recorded_disk(target),
             epoch: self.epoch(),
         }
     }
@@ -167,22 +165,24 @@ impl Identity {
     /// Signs a call to `target`.
     pub fn sign<T>(&self, target: NodeId, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        self.claims(target).put_into(request.metadata_mut());
+        self.claims(target).write_to(request.metadata_mut());
         request
     }
 
-    /// Checks a caller. With `joins`, the call may bind a disk that does not belong to a cluster yet.
-    pub fn check(&self, claims: &Claims, joins: bool) -> Result<Caller, Denied> {
+    /// Verifies a caller's claims. With `may_join`, a disk that has no cluster yet is bound to the caller's cluster.
+    pub fn check(&self, claims: &PeerClaims, may_join: bool) -> Result<VerifiedPeer, IdentityError> {
         if !self.secret.accepts(claims.secret.as_bytes()) {
-            return Err(Denied::Call(Status::unauthenticated("the cluster's shared secret is missing or wrong")));
+            return Err(IdentityError::Rejected(Status::unauthenticated(
+                "the cluster's shared secret is missing or wrong",
+            )));
         }
-        let refuse = |why: String| Err(Denied::Call(Status::failed_precondition(why)));
+        let refuse = |reason: String| Err(IdentityError::Rejected(Status::failed_precondition(reason)));
         let Some(from) = claims.from else {
             return refuse("the call does not name its caller".into());
         };
         if claims.to != Some(self.node_id) {
-            let meant = claims.to.map_or("(none)".into(), |id| id.to_string());
-            return refuse(format!("the call is meant for node {meant}; this is node {}", self.node_id));
+            let target = claims.to.map_or("(none)".into(), |id| id.to_string());
+            return refuse(format!("the call is meant for node {target}; this is node {}", self.node_id));
         }
         if claims.lease_ms != Some(self.lease_ms) {
             // A leader relies on the lease that it expects its followers to grant.
@@ -196,43 +196,43 @@ impl Identity {
             (Some(theirs), Some(ours)) if theirs != ours => {
                 return refuse(format!("node {from} belongs to cluster {theirs}, this node to {ours}"));
             }
-            (Some(theirs), None) if joins => {
-                self.join(theirs).map_err(|e| Denied::Call(Status::internal(e.to_string())))?
+            (Some(theirs), None) if may_join => {
+                self.join(theirs).map_err(|e| IdentityError::Rejected(Status::internal(e.to_string())))?
             }
             _ => {}
         }
-        if lineage::are_distinct(claims.epoch, self.epoch()) {
+        if lineage::epochs_differ(claims.epoch, self.epoch()) {
             return refuse(format!("node {from} belongs to another restore of the backup from which this node is"));
         }
         self.check_caller(from, claims.from_disk)?;
         if let Some(expected) = claims.to_disk
             && expected != self.incarnation
         {
-            return Err(Denied::Replaced(format!(
+            return Err(IdentityError::DiskMismatch(format!(
                 "the cluster has node {} on record with disk {expected:016x}, but this disk is {:016x}: its data \
                  directory was wiped or swapped. Start a node under a new id and run `roostctl member replace`",
                 self.node_id, self.incarnation
             )));
         }
-        Ok(Caller { node_id: from })
+        Ok(VerifiedPeer { node_id: from })
     }
 
-    fn check_caller(&self, from: NodeId, disk: Option<u64>) -> Result<(), Denied> {
-        let Some(known) = system::node_facts(self.engine.as_ref() as &dyn Read, from)? else {
+    fn check_caller(&self, from: NodeId, disk: Option<u64>) -> Result<(), IdentityError> {
+        let Some(record) = system::member_record(self.engine.as_ref() as &dyn Read, from)? else {
             return Ok(());
         };
-        if known.retired {
-            let mut refusal = Status::permission_denied(format!("node {from} was removed from this cluster"));
-            let when = removed_ms(self.engine.as_ref() as &dyn Read, from)?.unwrap_or_default();
-            refusal.metadata_mut().insert(REMOVED_KEY, MetadataValue::from(when));
-            return Err(Denied::Call(refusal));
+        if record.retired {
+            let mut status = Status::permission_denied(format!("node {from} was removed from this cluster"));
+            let time_ms = removed_ms(self.engine.as_ref() as &dyn Read, from)?.unwrap_or_default();
+            status.metadata_mut().insert(REMOVED_KEY, MetadataValue::from(time_ms));
+            return Err(IdentityError::Rejected(status));
         }
-        if disk != Some(known.incarnation) {
-            let why = format!(
+        if disk != Some(record.incarnation) {
+            let reason = format!(
                 "node {from} is on record with disk {:016x}; calls from another disk are rejected",
-                known.incarnation
+                record.incarnation
             );
-            return Err(Denied::Call(Status::permission_denied(why)));
+            return Err(IdentityError::Rejected(Status::permission_denied(reason)));
         }
         Ok(())
     }
@@ -245,13 +245,21 @@ mod tests {
     use crate::storage::mem::MemEngine;
     use crate::system::{SystemCommand, apply};
 
-    fn identity(node_id: NodeId, cluster: Option<u128>, secret: &str) -> (Identity, MemEngine) {
+    fn identity(node_id: NodeId, cluster: Option<u128>, secret: &str) -> (NodeIdentity, MemEngine) {
         let engine = MemEngine::default();
-        let mut marker = Marker::open(&engine, node_id).unwrap();
+        let mut marker = DiskMarker::open(&engine, node_id).unwrap();
         if let Some(id) = cluster {
             marker.join(&engine, ClusterId(id)).unwrap();
         }
-        (Identity::new(marker, Secret::derive(secret), Duration::from_millis(500), Arc::new(engine.clone())), engine)
+        (
+            NodeIdentity::new(
+                marker,
+                SharedSecret::derive(secret),
+                Duration::from_millis(500),
+                Arc::new(engine.clone()),
+            ),
+            engine,
+        )
     }
 
     fn record(engine: &MemEngine, node: NodeId, incarnation: u64) {
@@ -259,14 +267,14 @@ mod tests {
         let mut txn = crate::kv::Txn::new(view.as_ref());
         apply(&SystemCommand::Announce { node, incarnation, apply_version: 1 }, &mut txn).unwrap();
         let ops = txn.into_rows().into_ops().collect();
-        engine.write(Batch { ops, cleared: Vec::new() }).unwrap();
+        engine.write(Batch { ops, range_deletes: Vec::new() }).unwrap();
     }
 
-    fn refusal(result: Result<Caller, Denied>) -> String {
+    fn error_message(result: Result<VerifiedPeer, IdentityError>) -> String {
         match result {
             Ok(_) => "accepted".into(),
-            Err(Denied::Call(status)) => status.message().to_string(),
-            Err(Denied::Replaced(why)) => why,
+            Err(IdentityError::Rejected(status)) => status.message().to_string(),
+            Err(IdentityError::DiskMismatch(reason)) => reason,
         }
     }
 
@@ -277,10 +285,10 @@ mod tests {
         let (stranger, _) = identity(3, Some(8), "secret");
         let (spy, _) = identity(3, Some(7), "guess");
         assert_eq!(two.check(&one.claims(2), false).ok().map(|caller| caller.node_id), Some(1));
-        assert!(refusal(two.check(&one.claims(3), false)).contains("meant for node 3"));
-        assert!(refusal(two.check(&stranger.claims(2), false)).contains("belongs to cluster"));
-        assert!(refusal(two.check(&spy.claims(2), false)).contains("secret"));
-        assert!(refusal(two.check(&Claims::of(&MetadataMap::new()), false)).contains("secret"));
+        assert!(error_message(two.check(&one.claims(3), false)).contains("meant for node 3"));
+        assert!(error_message(two.check(&stranger.claims(2), false)).contains("belongs to cluster"));
+        assert!(error_message(two.check(&spy.claims(2), false)).contains("secret"));
+        assert!(error_message(two.check(&PeerClaims::from_metadata(&MetadataMap::new()), false)).contains("secret"));
     }
 
     #[test]
@@ -289,9 +297,9 @@ mod tests {
         record(&engine, 2, 0x2b);
         let claims = one.claims(2);
         assert_eq!(claims.to_disk, Some(0x2b));
-        assert!(Claims::of(one.sign(2, ()).metadata()) == claims);
+        assert!(PeerClaims::from_metadata(one.sign(2, ()).metadata()) == claims);
         let (fresh, _) = identity(4, None, "secret");
-        assert!(Claims::of(fresh.sign(2, ()).metadata()) == fresh.claims(2));
+        assert!(PeerClaims::from_metadata(fresh.sign(2, ()).metadata()) == fresh.claims(2));
     }
 
     #[test]
@@ -309,7 +317,7 @@ mod tests {
         let (one, engine) = identity(1, Some(7), "secret");
         let (wiped, _) = identity(2, Some(7), "secret");
         record(&engine, 2, wiped.incarnation.wrapping_add(1));
-        assert!(matches!(wiped.check(&one.claims(2), false), Err(Denied::Replaced(_))));
-        assert!(refusal(one.check(&wiped.claims(1), false)).contains("another disk"));
+        assert!(matches!(wiped.check(&one.claims(2), false), Err(IdentityError::DiskMismatch(_))));
+        assert!(error_message(one.check(&wiped.claims(1), false)).contains("another disk"));
     }
 }

@@ -1,7 +1,7 @@
 //! The transport between peers. One port serves appends as frames and everything else by gRPC. Replication, heartbeats
 //! and snapshots have separate connections.
 
-mod acknowledged;
+mod acks;
 mod addresses;
 mod append;
 mod channel;
@@ -23,15 +23,15 @@ pub mod proto {
 }
 
 pub(crate) use append::append_service;
-pub use append::{AppendService, put_request as put_append, request as decode_append};
-pub(crate) use channel::{Channels, Purpose};
-pub use channel::{Dial, Duplex, Wire, break_when_dead, connect_tcp, dial_tcp};
-pub use client::{PeerClient, Transport};
-pub use demux::{Accepted, demux};
-pub use frames::Frames;
-pub use handshake::APPENDS;
-pub use identity::{Claims, Identity};
-pub use secret::{SECRET_KEY, Secret};
+pub use append::{AppendService, decode_request as decode_append, put_request as put_append};
+pub use channel::{BoxedIo, Dialer, Duplex, connect_tcp, dial_tcp, enable_keepalive};
+pub(crate) use channel::{ChannelKind, ChannelPool};
+pub use client::{PeerClient, PeerTransport};
+pub use demux::{PeerConnection, demux};
+pub use frames::FramedIo;
+pub use handshake::APPEND_PROTOCOL;
+pub use identity::{NodeIdentity, PeerClaims};
+pub use secret::{SECRET_KEY, SharedSecret};
 pub use service::PeerService;
 pub(crate) use snapshot::remove_partial_snapshots;
 

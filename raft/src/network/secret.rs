@@ -1,4 +1,4 @@
-//! A shared secret that can be replaced while it is in use.
+//! A shared secret that can be rotated while it is in use.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,31 +14,31 @@ const CLUSTER_CONTEXT: &str = "roost 2026 shared secret v1";
 /// The tokens of a secret's current values. The first is sent, and all are accepted. They are derived, so that the
 /// configured text itself is never sent. Clones share the tokens, and read them without a lock.
 #[derive(Clone)]
-pub struct Secret {
+pub struct SharedSecret {
     context: &'static str,
     tokens: Arc<ArcSwap<Vec<String>>>,
 }
 
-impl Secret {
+impl SharedSecret {
     /// Returns a cluster's secret with one value.
     pub fn derive(text: &str) -> Self {
-        let secret = Secret::empty(CLUSTER_CONTEXT);
+        let secret = SharedSecret::empty(CLUSTER_CONTEXT);
         secret.replace(&[text]);
         secret
     }
 
     /// Returns a secret that accepts nothing yet. Its tokens are useless in any other `context`.
     pub fn empty(context: &'static str) -> Self {
-        Secret { context, tokens: Arc::default() }
+        SharedSecret { context, tokens: Arc::default() }
     }
 
     /// Replaces the values, for all clones.
     pub fn replace(&self, texts: &[&str]) {
-        self.tokens.store(Arc::new(texts.iter().map(|text| self.token_of(text)).collect()));
+        self.tokens.store(Arc::new(texts.iter().map(|text| self.derive_token(text)).collect()));
     }
 
     /// Returns the token of any text: 64 hexadecimal digits.
-    pub fn token_of(&self, text: &str) -> String {
+    pub fn derive_token(&self, text: &str) -> String {
         let key = blake3::derive_key(self.context, text.as_bytes());
         blake3::Hash::from_bytes(key).to_hex().to_string()
     }
@@ -48,18 +48,18 @@ impl Secret {
         self.tokens.load().first().cloned().unwrap_or_default()
     }
 
-    /// Takes the same time for every wrong token.
+    /// Returns whether the token is valid. The comparison runs in constant time.
     pub fn accepts(&self, token: &[u8]) -> bool {
-        self.tokens.load().iter().any(|known| token.ct_eq(known.as_bytes()).into())
+        self.tokens.load().iter().any(|valid| token.ct_eq(valid.as_bytes()).into())
     }
 
     /// Returns whether `metadata` contains this secret.
     pub fn is_in(&self, metadata: &MetadataMap) -> bool {
-        metadata.get(SECRET_KEY).is_some_and(|given| self.accepts(given.as_bytes()))
+        metadata.get(SECRET_KEY).is_some_and(|token| self.accepts(token.as_bytes()))
     }
 }
 
-impl fmt::Debug for Secret {
+impl fmt::Debug for SharedSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("(secret)")
     }
@@ -71,14 +71,14 @@ mod tests {
 
     #[test]
     fn clones_send_the_first_value_and_accept_all() {
-        let secret = Secret::derive("old");
+        let secret = SharedSecret::derive("old");
         let clone = secret.clone();
-        let [old, new] = ["old", "new"].map(|text| Secret::derive(text).token());
+        let [old, new] = ["old", "new"].map(|text| SharedSecret::derive(text).token());
         secret.replace(&["new", "old"]);
         assert_eq!(clone.token(), new);
         assert!(clone.accepts(old.as_bytes()) && clone.accepts(new.as_bytes()));
         secret.replace(&["new"]);
         assert!(!clone.accepts(old.as_bytes()));
-        assert!(!Secret::empty("other").accepts(b""));
+        assert!(!SharedSecret::empty("other").accepts(b""));
     }
 }

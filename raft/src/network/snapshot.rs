@@ -26,13 +26,13 @@ use crate::types::{TypeConfig, Vote};
 const CHUNK_BYTES: usize = 512 << 10;
 /// Chunks that may wait for the network.
 const CHUNKS_QUEUED: usize = 4;
-/// The transfer is abandoned if the sender is silent for this long.
+/// The transfer is aborted if the sender sends nothing for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Verifying and installing take time in proportion to the state. Nothing else waits for the reply.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Prefix of the names of files that are being received.
-const RECEIVING: &str = "receiving-";
+const PARTIAL_PREFIX: &str = "receiving-";
 
 /// Removes the files of interrupted transfers. Must be called before anything is received.
 pub fn remove_partial_snapshots(dir: &Path) -> io::Result<()> {
@@ -42,7 +42,7 @@ pub fn remove_partial_snapshots(dir: &Path) -> io::Result<()> {
     };
     for entry in entries {
         let entry = entry?;
-        if entry.file_name().to_string_lossy().starts_with(RECEIVING) {
+        if entry.file_name().to_string_lossy().starts_with(PARTIAL_PREFIX) {
             std::fs::remove_file(entry.path())?;
         }
     }
@@ -52,8 +52,8 @@ pub fn remove_partial_snapshots(dir: &Path) -> io::Result<()> {
 /// Streams a snapshot file's bytes. Encoding runs on a blocking thread and waits for the receiver.
 pub fn stream_snapshot(data: SnapshotData) -> mpsc::Receiver<io::Result<Bytes>> {
     let (sender, receiver) = mpsc::channel(CHUNKS_QUEUED);
-    if !offload::has_threads() {
-        tokio::spawn(send_in_place(data, sender));
+    if !offload::is_multi_threaded() {
+        tokio::spawn(send_inline(data, sender));
         return receiver;
     }
     tokio::task::spawn_blocking(move || {
@@ -66,8 +66,8 @@ pub fn stream_snapshot(data: SnapshotData) -> mpsc::Receiver<io::Result<Bytes>> 
     receiver
 }
 
-/// Encodes everything first, because no thread could wait for the receiver.
-async fn send_in_place(data: SnapshotData, sender: mpsc::Sender<io::Result<Bytes>>) {
+/// Encodes the whole snapshot up front, because a single-threaded runtime cannot block on the receiver.
+async fn send_inline(data: SnapshotData, sender: mpsc::Sender<io::Result<Bytes>>) {
     let mut file = Vec::new();
     let chunks = match data.write_to(&mut file) {
         Ok(_) => file.chunks(CHUNK_BYTES).map(|chunk| Ok(Bytes::copy_from_slice(chunk))).collect(),
@@ -99,8 +99,8 @@ impl Write for ChunkWriter {
             return Ok(());
         }
         let chunk = std::mem::replace(&mut self.chunk, Vec::with_capacity(CHUNK_BYTES));
-        let gone = |_| io::Error::new(io::ErrorKind::BrokenPipe, "the receiver of the snapshot is gone");
-        self.sender.blocking_send(Ok(chunk.into())).map_err(gone)
+        let closed = |_| io::Error::new(io::ErrorKind::BrokenPipe, "the receiver of the snapshot is gone");
+        self.sender.blocking_send(Ok(chunk.into())).map_err(closed)
     }
 }
 
@@ -125,35 +125,35 @@ impl PeerClient {
 
 /// Receives a snapshot into `dir`. An incomplete or damaged one is removed.
 pub async fn receive_snapshot(mut input: Streaming<SnapshotChunk>, dir: &Path) -> Result<(Vote, SnapshotFile), Status> {
-    static RECEIVED: AtomicU64 = AtomicU64::new(0);
-    let number = RECEIVED.fetch_add(1, Ordering::Relaxed);
-    let partial = TemporaryFile(dir.join(format!("{RECEIVING}{number}.snapshot")));
-    let head = next(&mut input).await?.ok_or_else(|| Status::invalid_argument("an empty snapshot stream"))?;
+    static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+    let number = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+    let partial = TemporaryFile(dir.join(format!("{PARTIAL_PREFIX}{number}.snapshot")));
+    let head = next_chunk(&mut input).await?.ok_or_else(|| Status::invalid_argument("an empty snapshot stream"))?;
     let vote: Vote = record::decode(&head.record).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let written = write(&mut input, &partial.0).await;
-    written?;
+    let result = write_file(&mut input, &partial.0).await;
+    result?;
     let path = partial.0.clone();
     let file = blocking(move || SnapshotFile::verify(&path)).await;
     let file = file.map_err(|error| Status::data_loss(format!("the received snapshot is invalid: {error}")))?;
     Ok((vote, SnapshotFile { temporary: Some(Arc::new(partial)), ..file }))
 }
 
-async fn next(input: &mut Streaming<SnapshotChunk>) -> Result<Option<SnapshotChunk>, Status> {
+async fn next_chunk(input: &mut Streaming<SnapshotChunk>) -> Result<Option<SnapshotChunk>, Status> {
     let message = tokio::time::timeout(IDLE_TIMEOUT, input.message()).await;
     message.map_err(|_| Status::deadline_exceeded("the sender of the snapshot timed out"))?
 }
 
-async fn write(input: &mut Streaming<SnapshotChunk>, path: &Path) -> Result<(), Status> {
-    let failed = |error: io::Error| Status::internal(format!("cannot store the snapshot: {error}"));
+async fn write_file(input: &mut Streaming<SnapshotChunk>, path: &Path) -> Result<(), Status> {
+    let to_status = |error: io::Error| Status::internal(format!("cannot store the snapshot: {error}"));
     let path = path.to_path_buf();
     let create = move || {
         path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
         std::fs::File::create(path)
     };
-    let mut file = blocking(create).await.map_err(failed)?;
-    while let Some(chunk) = next(input).await? {
+    let mut file = blocking(create).await.map_err(to_status)?;
+    while let Some(chunk) = next_chunk(input).await? {
         let write = move || file.write_all(&chunk.data).map(|()| file);
-        file = blocking(write).await.map_err(failed)?;
+        file = blocking(write).await.map_err(to_status)?;
     }
     Ok(())
 }

@@ -20,34 +20,34 @@ use crate::failpoint;
 use crate::kv::{KeyRange, Read, Space};
 
 const MAGIC: &[u8; 8] = b"ROOSTSN1";
-const CHUNK: u8 = 1;
-const TRAILER: u8 = 2;
+const CHUNK_TAG: u8 = 1;
+const TRAILER_TAG: u8 = 2;
 /// A chunk is closed once it has this size.
 const CHUNK_BYTES: usize = 256 << 10;
 /// A longer chunk or header is corrupt, because the largest proposal bounds the size of a row.
 const CHUNK_BYTES_MAX: u32 = 64 << 20;
 
-/// One row of a snapshot.
-pub type Row = (Space, Vec<u8>, Vec<u8>);
+/// A row's space, key and value.
+pub type SnapshotRow = (Space, Vec<u8>, Vec<u8>);
 
 /// Writes to `out` and hashes all written bytes.
-struct Hashing<'a> {
+struct HashingWriter<'a> {
     out: &'a mut dyn Write,
     hasher: blake3::Hasher,
 }
 
-impl Hashing<'_> {
+impl HashingWriter<'_> {
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.hasher.update(bytes);
         self.out.write_all(bytes)
     }
 
-    fn chunk(&mut self, rows: &mut Vec<u8>) -> io::Result<()> {
+    fn write_chunk(&mut self, rows: &mut Vec<u8>) -> io::Result<()> {
         if rows.is_empty() {
             return Ok(());
         }
-        self.put(&[CHUNK])?;
-        self.put(&length(rows.len())?)?;
+        self.put(&[CHUNK_TAG])?;
+        self.put(&encode_length(rows.len())?)?;
         self.put(&crc32fast::hash(rows).to_be_bytes())?;
         self.put(rows)?;
         rows.clear();
@@ -56,7 +56,7 @@ impl Hashing<'_> {
     }
 }
 
-fn length(len: usize) -> io::Result<[u8; 4]> {
+fn encode_length(len: usize) -> io::Result<[u8; 4]> {
     match u32::try_from(len) {
         Ok(len) if len <= CHUNK_BYTES_MAX => Ok(len.to_be_bytes()),
         _ => Err(corrupt(format!("a snapshot record of {len} bytes exceeds the limit of {CHUNK_BYTES_MAX}"))),
@@ -65,10 +65,10 @@ fn length(len: usize) -> io::Result<[u8; 4]> {
 
 /// Streams the replicated rows of `view`. Returns their number.
 pub fn write_snapshot(view: &dyn Read, header: &SnapshotHeader, out: &mut dyn Write) -> io::Result<u64> {
-    let mut out = Hashing { out, hasher: blake3::Hasher::new() };
+    let mut out = HashingWriter { out, hasher: blake3::Hasher::new() };
     let head = codec::encode(header)?;
     out.put(MAGIC)?;
-    out.put(&length(head.len())?)?;
+    out.put(&encode_length(head.len())?)?;
     out.put(&head)?;
     out.put(&crc32fast::hash(&head).to_be_bytes())?;
     let mut rows = 0u64;
@@ -76,20 +76,20 @@ pub fn write_snapshot(view: &dyn Read, header: &SnapshotHeader, out: &mut dyn Wr
     for space in SPACES {
         view.scan(space, KeyRange::ALL, false, &mut |key, value| {
             chunk.push(space.0);
-            chunk.extend_from_slice(&length(key.len())?);
-            chunk.extend_from_slice(&length(value.len())?);
+            chunk.extend_from_slice(&encode_length(key.len())?);
+            chunk.extend_from_slice(&encode_length(value.len())?);
             chunk.extend_from_slice(key);
             chunk.extend_from_slice(value);
             rows += 1;
             if chunk.len() >= CHUNK_BYTES {
-                out.chunk(&mut chunk)?;
+                out.write_chunk(&mut chunk)?;
             }
             Ok(ControlFlow::Continue(()))
         })?;
     }
-    out.chunk(&mut chunk)?;
+    out.write_chunk(&mut chunk)?;
     let digest = *out.hasher.finalize().as_bytes();
-    out.out.write_all(&[TRAILER])?;
+    out.out.write_all(&[TRAILER_TAG])?;
     out.out.write_all(&rows.to_be_bytes())?;
     out.out.write_all(&digest)?;
     out.out.flush()?;
@@ -111,19 +111,19 @@ impl<R: io::Read> SnapshotReader<R> {
     /// Reads the header.
     pub fn open(mut input: R) -> io::Result<Self> {
         let mut magic = [0; MAGIC.len()];
-        fill(&mut input, &mut magic)?;
+        read_exact(&mut input, &mut magic)?;
         if magic != *MAGIC {
             return Err(corrupt("not a Roost snapshot, or one of another format"));
         }
         let mut hasher = blake3::Hasher::new();
         hasher.update(&magic);
         let mut len = [0; 4];
-        fill(&mut input, &mut len)?;
+        read_exact(&mut input, &mut len)?;
         hasher.update(&len);
-        let head = body(&mut input, u32::from_be_bytes(len))?;
+        let head = read_body(&mut input, u32::from_be_bytes(len))?;
         hasher.update(&head);
         let mut crc = [0; 4];
-        fill(&mut input, &mut crc)?;
+        read_exact(&mut input, &mut crc)?;
         hasher.update(&crc);
         if crc32fast::hash(&head).to_be_bytes() != crc {
             return Err(corrupt("the snapshot's header is damaged (checksum)"));
@@ -146,28 +146,28 @@ impl<R: io::Read> SnapshotReader<R> {
     }
 
     /// Returns the next rows, or `None` at the end, after the trailer has proved that the file is complete.
-    pub fn next_chunk(&mut self) -> io::Result<Option<Vec<Row>>> {
+    pub fn next_chunk(&mut self) -> io::Result<Option<Vec<SnapshotRow>>> {
         if self.done {
             return Ok(None);
         }
         let mut tag = [0; 1];
-        fill(&mut self.input, &mut tag)?;
+        read_exact(&mut self.input, &mut tag)?;
         match tag[0] {
-            CHUNK => self.chunk().map(Some),
-            TRAILER => self.trailer().map(|()| None),
+            CHUNK_TAG => self.read_chunk().map(Some),
+            TRAILER_TAG => self.read_trailer().map(|()| None),
             other => Err(corrupt(format!("the snapshot contains an unknown record type {other}"))),
         }
     }
 
-    fn chunk(&mut self) -> io::Result<Vec<Row>> {
+    fn read_chunk(&mut self) -> io::Result<Vec<SnapshotRow>> {
         let mut head = [0; 8];
-        fill(&mut self.input, &mut head)?;
+        read_exact(&mut self.input, &mut head)?;
         let [a, b, c, d, crc @ ..] = head;
-        let data = body(&mut self.input, u32::from_be_bytes([a, b, c, d]))?;
+        let data = read_body(&mut self.input, u32::from_be_bytes([a, b, c, d]))?;
         if crc32fast::hash(&data).to_be_bytes() != crc {
             return Err(corrupt("the snapshot is damaged (chunk checksum)"));
         }
-        self.hasher.update(&[CHUNK]);
+        self.hasher.update(&[CHUNK_TAG]);
         self.hasher.update(&head);
         self.hasher.update(&data);
         let mut rest = data.as_slice();
@@ -181,9 +181,9 @@ impl<R: io::Read> SnapshotReader<R> {
         Ok(rows)
     }
 
-    fn trailer(&mut self) -> io::Result<()> {
+    fn read_trailer(&mut self) -> io::Result<()> {
         let mut trailer = [0; 40];
-        fill(&mut self.input, &mut trailer)?;
+        read_exact(&mut self.input, &mut trailer)?;
         let (rows, digest) = trailer.split_at(8);
         if self.rows.to_be_bytes() != rows || self.hasher.finalize().as_bytes() != digest {
             return Err(corrupt("the snapshot is damaged (trailer)"));
@@ -201,14 +201,14 @@ impl<R: io::Read> SnapshotReader<R> {
     }
 }
 
-fn fill(input: &mut impl io::Read, bytes: &mut [u8]) -> io::Result<()> {
+fn read_exact(input: &mut impl io::Read, bytes: &mut [u8]) -> io::Result<()> {
     input.read_exact(bytes).map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => corrupt("the snapshot is truncated"),
         _ => error,
     })
 }
 
-fn body(input: &mut impl io::Read, len: u32) -> io::Result<Vec<u8>> {
+fn read_body(input: &mut impl io::Read, len: u32) -> io::Result<Vec<u8>> {
     if len > CHUNK_BYTES_MAX {
         return Err(corrupt(format!("the snapshot announces a record of {len} bytes; the limit is {CHUNK_BYTES_MAX}")));
     }
@@ -221,13 +221,13 @@ fn body(input: &mut impl io::Read, len: u32) -> io::Result<Vec<u8>> {
     Ok(data)
 }
 
-fn parse_row(rest: &mut &[u8]) -> Option<Row> {
-    let (space, after) = rest.split_first()?;
-    let (key_len, after) = after.split_first_chunk()?;
-    let (value_len, after) = after.split_first_chunk()?;
-    let (key, after) = after.split_at_checked(u32::from_be_bytes(*key_len) as usize)?;
-    let (value, after) = after.split_at_checked(u32::from_be_bytes(*value_len) as usize)?;
-    let space = SPACES.into_iter().find(|known| known.0 == *space)?;
-    *rest = after;
+fn parse_row(rest: &mut &[u8]) -> Option<SnapshotRow> {
+    let (space, tail) = rest.split_first()?;
+    let (key_len, tail) = tail.split_first_chunk()?;
+    let (value_len, tail) = tail.split_first_chunk()?;
+    let (key, tail) = tail.split_at_checked(u32::from_be_bytes(*key_len) as usize)?;
+    let (value, tail) = tail.split_at_checked(u32::from_be_bytes(*value_len) as usize)?;
+    let space = SPACES.into_iter().find(|candidate| candidate.0 == *space)?;
+    *rest = tail;
     Some((space, key.to_vec(), value.to_vec()))
 }

@@ -9,13 +9,13 @@ use std::io::{self, BufReader, BufWriter, Write};
 use std::path::Path;
 
 use super::{SPACES, SnapshotData, SnapshotFile, SnapshotReader};
-use crate::apply::Position;
+use crate::apply::AppliedPosition;
 use crate::failpoint;
 use crate::kv::{Batch, Space};
 use crate::record;
 use crate::storage::engine::Engine;
 
-const INSTALLING: &[u8] = b"installing";
+const INSTALLING_KEY: &[u8] = b"installing";
 const INSTALL_FILE: &str = "installing.snapshot";
 
 /// Moves `data` to `dir` as a verified, durable file for [`install`].
@@ -37,7 +37,7 @@ pub fn stage(data: SnapshotData, dir: &Path) -> io::Result<SnapshotFile> {
 /// Replaces all replicated rows with those of `file`, then removes the file.
 pub fn install(engine: &dyn Engine, file: &SnapshotFile) -> io::Result<()> {
     let mut batch = Batch::default();
-    batch.put(Space::META, INSTALLING, record::encode(&file.header.last_log_id)?);
+    batch.put(Space::META, INSTALLING_KEY, record::encode(&file.header.last_log_id)?);
     engine.write(batch)?;
     engine.sync()?;
     failpoint::point("install.marked");
@@ -46,15 +46,15 @@ pub fn install(engine: &dyn Engine, file: &SnapshotFile) -> io::Result<()> {
 
 /// Finishes an installation that a crash interrupted.
 pub fn resume_install(engine: &dyn Engine, dir: &Path) -> io::Result<()> {
-    if engine.get(Space::META, INSTALLING)?.is_none() {
+    if engine.get(Space::META, INSTALLING_KEY)?.is_none() {
         return Ok(());
     }
     let file = SnapshotFile::verify(&dir.join(INSTALL_FILE)).map_err(|error| {
-        let why = format!(
+        let reason = format!(
             "a snapshot was being installed when this node died, and its file cannot be used ({error}). Start this \
              node on an empty directory under a new node id and run `roostctl member replace`"
         );
-        io::Error::new(error.kind(), why)
+        io::Error::new(error.kind(), reason)
     })?;
     tracing::info!(last_log_id = ?file.header.last_log_id, "resuming the installation of a snapshot");
     replace_rows(engine, &file)
@@ -65,24 +65,25 @@ fn replace_rows(engine: &dyn Engine, file: &SnapshotFile) -> io::Result<()> {
     SPACES.iter().filter(|space| **space != Space::SYSTEM).for_each(|space| batch.clear_all(*space));
     engine.write(batch)?;
     failpoint::point("install.cleared");
-    // The few system rows identify the members and are read all the time. They change at once, in the last batch.
-    let mut last = Batch::default();
-    last.clear_all(Space::SYSTEM);
+    // The few system rows identify the members and are read constantly, so the last batch replaces them atomically.
+    let mut last_batch = Batch::default();
+    last_batch.clear_all(Space::SYSTEM);
     let mut reader = SnapshotReader::open(BufReader::new(File::open(&file.path)?))?;
     while let Some(rows) = reader.next_chunk()? {
         let mut batch = Batch::default();
         for (space, key, value) in rows {
-            let batch = if space == Space::SYSTEM { &mut last } else { &mut batch };
+            let batch = if space == Space::SYSTEM { &mut last_batch } else { &mut batch };
             batch.put(space, key, value);
         }
         engine.write(batch)?;
         failpoint::point("install.chunk");
     }
     let header = &file.header;
-    let position = Position { applied: header.last_log_id, membership: header.membership.clone(), hash: header.hash };
-    position.put(&mut last)?;
-    last.delete(Space::META, INSTALLING);
-    engine.write(last)?;
+    let position =
+        AppliedPosition { applied: header.last_log_id, membership: header.membership.clone(), hash: header.hash };
+    position.put(&mut last_batch)?;
+    last_batch.delete(Space::META, INSTALLING_KEY);
+    engine.write(last_batch)?;
     failpoint::point("install.written");
     // The file is the only copy until the rows are durable.
     engine.sync()?;

@@ -13,13 +13,13 @@ use serde::{Deserialize, Serialize};
 
 pub use format::{SnapshotReader, write_snapshot};
 pub use install::{install, resume_install, stage};
-pub use sealed::Sealing;
-pub(crate) use sealed::content;
+pub use sealed::SealWriter;
+pub(crate) use sealed::open_content;
 
 use crate::apply::{StateHash, StateView};
 use crate::kv::{Read, Space};
 use crate::record;
-use crate::storage::marker::{ClusterId, Marker};
+use crate::storage::marker::{ClusterId, DiskMarker};
 use crate::types::{LogId, NodeId, SnapshotMeta, StoredMembership};
 
 /// The first record of a snapshot, which identifies it.
@@ -37,9 +37,8 @@ pub struct SnapshotHeader {
 }
 
 impl SnapshotHeader {
-    /// Returns the header for a view.
-    pub fn of(view: &StateView) -> io::Result<Self> {
-        let marker = Marker::read(view)?;
+    pub fn from_view(view: &StateView) -> io::Result<Self> {
+        let marker = DiskMarker::read(view)?;
         let position = view.position()?;
         Ok(SnapshotHeader {
             cluster_id: marker.as_ref().and_then(|marker| marker.cluster_id),
@@ -81,7 +80,7 @@ impl Drop for TemporaryFile {
 impl SnapshotFile {
     /// Reads the whole file and checks every checksum, the row count and the state hash. The file may be sealed.
     pub fn verify(path: &Path) -> io::Result<Self> {
-        let mut reader = SnapshotReader::open(content(path)?)?;
+        let mut reader = SnapshotReader::open(open_content(path)?)?;
         while reader.next_chunk()?.is_some() {}
         Ok(SnapshotFile {
             path: path.to_path_buf(),

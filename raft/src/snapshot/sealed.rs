@@ -1,6 +1,6 @@
-//! The seal that etcd's tools expect after a snapshot: zeros up to a multiple of 512 bytes, then the SHA-256 of
-//! everything before. `etcdctl snapshot save` rejects a stream of any other length. Sealed files are read like any
-//! others.
+//! The trailer ("seal") that etcd's tools expect after a snapshot: zero padding to a multiple of 512 bytes, then the
+//! SHA-256 of everything before it. `etcdctl snapshot save` rejects a stream of any other length. Readers accept both
+//! sealed and unsealed files.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
@@ -13,15 +13,15 @@ pub(super) const BLOCK_BYTES: usize = 512;
 const DIGEST_BYTES: usize = 32;
 
 /// Writes a snapshot, followed by its seal.
-pub struct Sealing<'a> {
+pub struct SealWriter<'a> {
     out: &'a mut dyn Write,
     hasher: Sha256,
     bytes: usize,
 }
 
-impl<'a> Sealing<'a> {
+impl<'a> SealWriter<'a> {
     pub fn new(out: &'a mut dyn Write) -> Self {
-        Sealing { out, hasher: Sha256::new(), bytes: 0 }
+        SealWriter { out, hasher: Sha256::new(), bytes: 0 }
     }
 
     pub fn finish(mut self) -> io::Result<()> {
@@ -32,12 +32,12 @@ impl<'a> Sealing<'a> {
     }
 }
 
-impl Write for Sealing<'_> {
+impl Write for SealWriter<'_> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let written = self.out.write(data)?;
-        let (taken, _) = data.split_at_checked(written).unwrap_or((data, &[]));
-        self.hasher.update(taken);
-        self.bytes += taken.len();
+        let (chunk, _) = data.split_at_checked(written).unwrap_or((data, &[]));
+        self.hasher.update(chunk);
+        self.bytes += chunk.len();
         Ok(written)
     }
 
@@ -47,20 +47,20 @@ impl Write for Sealing<'_> {
 }
 
 /// Returns the snapshot in a file: the whole file, or the part before a valid seal.
-pub(crate) fn content(path: &Path) -> io::Result<io::Take<BufReader<File>>> {
+pub(crate) fn open_content(path: &Path) -> io::Result<io::Take<BufReader<File>>> {
     let mut file = BufReader::with_capacity(256 << 10, File::open(path)?);
     let bytes = file.get_ref().metadata()?.len();
-    let before = bytes.saturating_sub(DIGEST_BYTES as u64);
-    // Only a file of such a length can be sealed, and is read twice.
-    if before > 0 && before.is_multiple_of(BLOCK_BYTES as u64) {
-        let mut nowhere = io::sink();
-        let mut sealing = Sealing::new(&mut nowhere);
-        io::copy(&mut file.by_ref().take(before), &mut sealing)?;
+    let body_len = bytes.saturating_sub(DIGEST_BYTES as u64);
+    // Only a file of this length can be sealed. It is read twice: first here, to verify the digest.
+    if body_len > 0 && body_len.is_multiple_of(BLOCK_BYTES as u64) {
+        let mut sink = io::sink();
+        let mut writer = SealWriter::new(&mut sink);
+        io::copy(&mut file.by_ref().take(body_len), &mut writer)?;
         let mut digest = [0; DIGEST_BYTES];
         file.read_exact(&mut digest)?;
         file.seek(SeekFrom::Start(0))?;
-        if *sealing.hasher.finalize() == digest {
-            return Ok(file.take(before));
+        if *writer.hasher.finalize() == digest {
+            return Ok(file.take(body_len));
         }
     }
     Ok(file.take(bytes))
@@ -96,23 +96,23 @@ mod tests {
             let mut plain = Vec::new();
             write(rows, &mut plain);
             let mut file = Vec::new();
-            let mut sealing = Sealing::new(&mut file);
-            write(rows, &mut sealing);
-            sealing.finish().unwrap();
+            let mut writer = SealWriter::new(&mut file);
+            write(rows, &mut writer);
+            writer.finish().unwrap();
             assert_eq!(file.len() % BLOCK_BYTES, DIGEST_BYTES, "the length that etcdctl expects");
             assert!(file.starts_with(&plain));
             std::fs::write(&path, &file).unwrap();
             assert_eq!(SnapshotFile::verify(&path).unwrap().rows, u64::from(rows));
             let mut read = Vec::new();
-            content(&path).unwrap().read_to_end(&mut read).unwrap();
+            open_content(&path).unwrap().read_to_end(&mut read).unwrap();
             assert!(read.starts_with(&plain) && read.len() == file.len() - DIGEST_BYTES);
 
-            // A byte of the padding, of the digest, and one too few or too many.
-            for place in [plain.len(), file.len() - DIGEST_BYTES, file.len() - 1] {
+            // Corrupt a byte of the padding or the digest, then make the file one byte too short or too long.
+            for offset in [plain.len(), file.len() - DIGEST_BYTES, file.len() - 1] {
                 let mut damaged = file.clone();
-                damaged[place] ^= 1;
+                damaged[offset] ^= 1;
                 std::fs::write(&path, &damaged).unwrap();
-                assert!(SnapshotFile::verify(&path).is_err(), "{rows} rows, byte {place}");
+                assert!(SnapshotFile::verify(&path).is_err(), "{rows} rows, byte {offset}");
             }
             std::fs::write(&path, &file[..file.len() - 1]).unwrap();
             assert!(SnapshotFile::verify(&path).is_err());

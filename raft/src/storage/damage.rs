@@ -1,5 +1,5 @@
-//! Tells damage from other errors of a disk. Damaged data is gone, and the node may replace itself. After any other
-//! error, such as a lack of descriptors or space, the data is unknown for now.
+//! Distinguishes data corruption from other disk errors. Damaged data is lost, so the node may replace itself. After
+//! any other error, such as running out of file descriptors or space, the data may still be intact.
 
 use std::fs::File;
 use std::io;
@@ -11,14 +11,14 @@ use rustix::io::Errno;
 
 use crate::mutation;
 
-/// The errors with which Linux reports an unreadable sector or a wrong checksum of the file system. The last two are
-/// EFSBADCRC and EFSCORRUPTED of ext4 and XFS.
+/// The errors with which Linux reports an unreadable sector or a file system checksum mismatch. The last two are
+/// EFSBADCRC and EFSCORRUPTED in ext4 and XFS.
 #[cfg(target_os = "linux")]
 const UNREADABLE: &[Errno] = &[Errno::IO, Errno::NODATA, Errno::ILSEQ, Errno::BADMSG, Errno::UCLEAN];
 #[cfg(not(target_os = "linux"))]
 const UNREADABLE: &[Errno] = &[Errno::IO];
 
-/// How RocksDB names its reads in an error. The same code from a write says nothing about the stored data.
+/// The phrases that mark a RocksDB error as a failed read. The same errno from a write says nothing about stored data.
 const ROCKSDB_READS: [&str; 2] = ["While pread", "While reading file"];
 
 /// The cause of an I/O error that means damaged or lost data.
@@ -26,8 +26,8 @@ const ROCKSDB_READS: [&str; 2] = ["While pread", "While reading file"];
 #[error("{0}")]
 struct DamagedData(String);
 
-pub(crate) fn damaged(what: String) -> io::Error {
-    io::Error::other(DamagedData(what))
+pub(crate) fn damage_error(message: String) -> io::Error {
+    io::Error::other(DamagedData(message))
 }
 
 pub(crate) fn is_damage(error: &io::Error) -> bool {
@@ -39,16 +39,20 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
     Errno::from_io_error(error).is_some_and(|errno| UNREADABLE.contains(&errno))
 }
 
-/// Converts an error of RocksDB, whose C API has only texts.
-pub(super) fn of_rocksdb(text: &str) -> io::Error {
+/// Classifies a RocksDB error by its message, because the C API provides no error codes.
+pub(super) fn from_rocksdb(text: &str) -> io::Error {
     let is_lost = text.starts_with("IO error: No such file or directory");
     let is_read = ROCKSDB_READS.iter().any(|read| text.contains(read)) && !mutation::active("ignore-bad-sector");
-    let is_unreadable = is_read && UNREADABLE.iter().any(|errno| text.contains(&description(*errno)));
-    let shown = format!("RocksDB: {text}");
-    if text.starts_with("Corruption") || is_lost || is_unreadable { damaged(shown) } else { io::Error::other(shown) }
+    let is_unreadable = is_read && UNREADABLE.iter().any(|errno| text.contains(&strerror(*errno)));
+    let message = format!("RocksDB: {text}");
+    if text.starts_with("Corruption") || is_lost || is_unreadable {
+        damage_error(message)
+    } else {
+        io::Error::other(message)
+    }
 }
 
-/// Returns the file of the database that could not be read, if that is the damage which `text` describes.
+/// Returns the unreadable database file, if the error message `text` describes a failed read.
 pub fn unreadable_file(text: &str, data_dir: &Path) -> Option<PathBuf> {
     let (_, rest) = ROCKSDB_READS.iter().find_map(|read| text.split_once(read))?;
     let database = data_dir.join("db");
@@ -56,11 +60,11 @@ pub fn unreadable_file(text: &str, data_dir: &Path) -> Option<PathBuf> {
     Some(database.join(name.split_once(": ")?.0))
 }
 
-/// A file that is gone counts as read: RocksDB deletes one after a compaction has copied it.
-pub fn read_whole(path: &Path) -> io::Result<()> {
+/// Reads the whole file. A missing file is not an error, because RocksDB deletes files after compacting them.
+pub fn verify_readable(path: &Path) -> io::Result<()> {
     let file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        opened => opened?,
+        result => result?,
     };
     let mut buffer = vec![0; 1 << 20];
     let mut offset = 0;
@@ -70,20 +74,19 @@ pub fn read_whole(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the text of `strerror`.
-fn description(errno: Errno) -> String {
+fn strerror(errno: Errno) -> String {
     let text = io::Error::from(errno).to_string();
     text.split(" (os error").next().unwrap_or_default().to_owned()
 }
 
-/// The first damage that an open database has met. Clones share it.
+/// The first corruption error that an open database has hit. Clones share it.
 #[derive(Clone, Default)]
 pub(super) struct FirstDamage(Arc<OnceLock<String>>);
 
 impl FirstDamage {
-    /// Converts an error of RocksDB, and keeps it if it is the first damage.
+    /// Converts a RocksDB error, and remembers it if it is the first corruption error.
     pub fn record(&self, error: &rocksdb::Error) -> io::Error {
-        let error = of_rocksdb(error.as_ref());
+        let error = from_rocksdb(error.as_ref());
         if is_damage(&error) {
             self.0.get_or_init(|| error.to_string());
         }
@@ -105,7 +108,7 @@ mod tests {
         let table = data.path().join("db/000012.sst");
         let text = format!("IO error: While pread offset 0 len 9: {}: Input/output error", table.display());
         assert_eq!(unreadable_file(&text, data.path()).as_ref(), Some(&table));
-        assert!(read_whole(&table).is_ok());
+        assert!(verify_readable(&table).is_ok());
     }
 
     #[test]
@@ -120,7 +123,7 @@ mod tests {
             ("IO error: While open a file for random read: db/000009.sst: Too many open files", false),
             ("IO error: No space left on device: While appending to file: db/000004.log", false),
         ] {
-            assert_eq!(is_damage(&of_rocksdb(text)), expected, "{text}");
+            assert_eq!(is_damage(&from_rocksdb(text)), expected, "{text}");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Free disk space. Below a watermark, a node withdraws before the disk is really full. A ballast file gives an
-//! operator room to recover.
+//! Monitors free disk space. Below a watermark, a node restricts itself before the disk is really full. A ballast file
+//! reserves space for recovery.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -19,16 +19,16 @@ pub struct DiskState {
     pub free: u64,
 }
 
-/// How much of the watermark is still free.
+/// The free space relative to the watermark, `min_free`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DiskLevel {
     #[default]
-    Ample,
+    Normal,
     /// Less than the watermark.
-    Short,
-    /// Less than half of it.
     Low,
-    /// Less than a sixteenth of it.
+    /// Less than half of the watermark.
+    Critical,
+    /// Less than a sixteenth of the watermark.
     Exhausted,
 }
 
@@ -44,20 +44,20 @@ impl DiskGuard {
         Ok(DiskState { free })
     }
 
-    /// Returns the level of a disk with `free` bytes. A shortage lasts until there is one and a half times the
-    /// watermark, so that the alarm does not come and go.
-    pub fn level(&self, free: u64, before: DiskLevel) -> DiskLevel {
-        let enough = if before == DiskLevel::Ample { self.min_free } else { self.ample() };
+    /// Returns the level of a disk with `free` bytes. The level returns to normal only at 1.5 times the watermark, so
+    /// that the alarm does not flap.
+    pub fn level(&self, free: u64, previous: DiskLevel) -> DiskLevel {
+        let threshold = if previous == DiskLevel::Normal { self.min_free } else { self.recovery_threshold() };
         match free {
             _ if free < self.min_free / 16 => DiskLevel::Exhausted,
-            _ if free < self.min_free / 2 => DiskLevel::Low,
-            _ if free < enough => DiskLevel::Short,
-            _ => DiskLevel::Ample,
+            _ if free < self.min_free / 2 => DiskLevel::Critical,
+            _ if free < threshold => DiskLevel::Low,
+            _ => DiskLevel::Normal,
         }
     }
 
-    /// Returns the free space at which a shortage ends.
-    pub fn ample(&self) -> u64 {
+    /// Returns the free space at which the level returns to normal.
+    pub fn recovery_threshold(&self) -> u64 {
         self.min_free.saturating_add(self.min_free / 2)
     }
 
@@ -69,40 +69,42 @@ impl DiskGuard {
         &self.dir
     }
 
-    /// Returns whether `bytes` may be written without falling below the watermark. If the cluster needs this node, only
-    /// the last sixteenth must stay free.
-    pub fn takes(&self, bytes: u64, is_needed: bool) -> io::Result<bool> {
+    /// Returns whether `bytes` can be written without falling below the watermark. If the quorum needs this node, only
+    /// a sixteenth of the watermark must stay free.
+    pub fn can_write(&self, bytes: u64, is_needed: bool) -> io::Result<bool> {
         let reserve = if is_needed { self.min_free / 16 } else { self.min_free };
         Ok(self.state()?.free >= reserve.saturating_add(bytes))
     }
 
     /// Creates the ballast file if there is ample space for it.
-    pub fn keep_ballast(&self) -> io::Result<()> {
-        if self.ballast == 0 || self.path().exists() || self.state()?.free < self.min_free.saturating_add(self.ballast)
+    pub fn ensure_ballast(&self) -> io::Result<()> {
+        if self.ballast == 0
+            || self.ballast_path().exists()
+            || self.state()?.free < self.min_free.saturating_add(self.ballast)
         {
             return Ok(());
         }
-        let unfinished = self.dir.join("ballast.new");
-        let file: File = OpenOptions::new().write(true).create(true).truncate(true).open(&unfinished)?;
+        let temp_path = self.dir.join("ballast.new");
+        let file: File = OpenOptions::new().write(true).create(true).truncate(true).open(&temp_path)?;
         rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, self.ballast)?;
         file.sync_all()?;
-        std::fs::rename(unfinished, self.path())
+        std::fs::rename(temp_path, self.ballast_path())
     }
 
-    /// Gives up the ballast if the disk has less room than that. Opening the database writes files.
-    pub fn make_room_for_start(&self) -> io::Result<()> {
+    /// Removes the ballast if less than its size is free, because opening the database writes files.
+    pub fn free_space_for_startup(&self) -> io::Result<()> {
         if self.state()?.free < self.ballast { self.drop_ballast() } else { Ok(()) }
     }
 
     /// Removes the ballast file, because compaction needs room to free more space.
     pub fn drop_ballast(&self) -> io::Result<()> {
-        match std::fs::remove_file(self.path()) {
+        match std::fs::remove_file(self.ballast_path()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
     }
 
-    fn path(&self) -> PathBuf {
+    fn ballast_path(&self) -> PathBuf {
         self.dir.join("ballast")
     }
 }
@@ -115,11 +117,11 @@ mod tests {
     fn ballast_is_kept_and_dropped() {
         let dir = tempfile::tempdir().unwrap();
         let guard = DiskGuard::new(dir.path(), 0, 4096);
-        guard.keep_ballast().unwrap();
-        assert_eq!(std::fs::metadata(guard.path()).unwrap().len(), 4096);
+        guard.ensure_ballast().unwrap();
+        assert_eq!(std::fs::metadata(guard.ballast_path()).unwrap().len(), 4096);
         guard.drop_ballast().unwrap();
         guard.drop_ballast().unwrap();
-        assert!(!guard.path().exists());
+        assert!(!guard.ballast_path().exists());
     }
 
     #[test]
@@ -127,15 +129,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let free = DiskGuard::new(dir.path(), 0, 0).state().unwrap().free;
         let guard = DiskGuard::new(dir.path(), 4 * free, 0);
-        assert!(!guard.takes(0, false).unwrap() && guard.takes(0, true).unwrap());
+        assert!(!guard.can_write(0, false).unwrap() && guard.can_write(0, true).unwrap());
     }
 
     #[test]
     fn a_shortage_ends_only_well_above_the_watermark() {
-        use DiskLevel::{Ample, Exhausted, Low, Short};
+        use DiskLevel::{Critical, Exhausted, Low, Normal};
         let guard = DiskGuard::new(Path::new("."), 160, 0);
-        let mut level = Ample;
-        for (free, expected) in [(160, Ample), (159, Short), (79, Low), (9, Exhausted), (239, Short), (240, Ample)] {
+        let mut level = Normal;
+        for (free, expected) in [(160, Normal), (159, Low), (79, Critical), (9, Exhausted), (239, Low), (240, Normal)] {
             level = guard.level(free, level);
             assert_eq!(level, expected, "{free}");
         }

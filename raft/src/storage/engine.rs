@@ -1,5 +1,5 @@
-//! The storage engine that the host needs. One log orders all writes: if a write survives a crash, so do all earlier
-//! ones. Only [`Engine::sync`] makes writes durable.
+//! The storage engine interface. A single write-ahead log orders all writes: if a write survives a crash, so do all
+//! earlier ones. Only [`Engine::sync`] makes writes durable.
 
 use std::io;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ pub trait Engine: Read + 'static {
     /// Returns a consistent view of this moment, which later writes do not change. Holding it delays compaction.
     fn pin(&self) -> Arc<dyn Read>;
 
-    /// Frees the space of rows up to and including `to` that are no longer read. Rows that would cost more than next to
-    /// nothing to delete stay until a later call. The deletion is not written to the log. The writes that make the rows
-    /// obsolete are therefore synced first.
+    /// Frees the disk space of obsolete rows up to and including `to`. Rows that cannot be dropped cheaply stay until a
+    /// later call. The deletion bypasses the write-ahead log, so the writes that made the rows obsolete are synced
+    /// first.
     fn reclaim(&self, space: Space, from: &[u8], to: &[u8]) -> io::Result<()>;
 
-    /// Begins to write the space's buffer to a file. Deleted ranges free no room while they are only in the buffer.
+    /// Starts flushing the space's memtable. Range deletions free no disk space until they are flushed.
     fn flush(&self, _space: Space) -> io::Result<()> {
         Ok(())
     }
@@ -36,5 +36,5 @@ pub trait Engine: Read + 'static {
     }
 
     /// Returns whether writes are being delayed because compaction is behind.
-    fn stalled(&self) -> bool;
+    fn is_stalled(&self) -> bool;
 }

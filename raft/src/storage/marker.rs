@@ -15,17 +15,16 @@ use crate::types::NodeId;
 /// The on-disk format that this binary reads and writes.
 pub const FORMAT: u32 = 1;
 const KEY: &[u8] = b"marker";
-/// The reason why this disk must not be used any more.
-const CONDEMNED: &[u8] = b"condemned";
+/// Holds the reason why this disk must no longer be used.
+const UNUSABLE_KEY: &[u8] = b"condemned";
 
 /// Identifies a cluster for its whole life. A restored backup is a new cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub u128);
 
 impl ClusterId {
-    /// Returns a new random id.
-    pub fn draw() -> Self {
-        ClusterId(u128::from(random::number()) << 64 | u128::from(random::number()))
+    pub fn random() -> Self {
+        ClusterId(u128::from(random::next_u64()) << 64 | u128::from(random::next_u64()))
     }
 }
 
@@ -51,19 +50,19 @@ impl std::str::FromStr for ClusterId {
 
 /// The identity of one disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Marker {
+pub struct DiskMarker {
     pub format: u32,
     pub node_id: NodeId,
-    /// Drawn at random when the disk was first used. A wiped disk gets another one, and peers reject it under the old
-    /// node id.
+    /// A random id, generated when the disk is first used. A wiped disk gets a new one, so peers reject it under the
+    /// old node id.
     pub incarnation: u64,
     /// `None` until the node belongs to a cluster.
     pub cluster_id: Option<ClusterId>,
 }
 
-/// Why a disk is refused.
+/// Why a node refuses to run on a disk.
 #[derive(Debug, thiserror::Error)]
-pub enum Refused {
+pub enum DiskError {
     #[error(
         "this disk has format {found}, but this binary reads format {FORMAT}. Run the version of Roost that wrote it"
     )]
@@ -81,7 +80,7 @@ pub enum Refused {
         "this disk must not be used: {0}. Keep the directory for diagnosis; start a node on an empty directory under \
          a new node id and run `roostctl member replace`"
     )]
-    Condemned(String),
+    Unusable(String),
     #[error(
         "this disk is fenced: {0}. To go on with this disk, stop the other cluster for good, and delete the file \
          `fenced` or run `roostctl cluster recover`. To give it up and join that cluster, start on an empty directory"
@@ -92,43 +91,42 @@ pub enum Refused {
 }
 
 /// Marks a disk, durably, as unusable for every node.
-pub fn condemn(engine: &dyn Engine, why: &str) -> io::Result<()> {
+pub fn mark_unusable(engine: &dyn Engine, reason: &str) -> io::Result<()> {
     let mut batch = Batch::default();
-    batch.put(Space::META, CONDEMNED, why);
+    batch.put(Space::META, UNUSABLE_KEY, reason);
     engine.write(batch)?;
     engine.sync()
 }
 
-impl Marker {
+impl DiskMarker {
     /// Reads the marker that belongs to a view, if the disk has one.
     pub fn read(view: &dyn Read) -> io::Result<Option<Self>> {
         view.get(Space::META, KEY)?.map(|bytes| codec::decode(&bytes)).transpose()
     }
 
-    /// Reads the disk's marker, or creates one on an empty disk. Fails if the disk belongs to another node than
-    /// `node_id`.
-    pub fn open(engine: &dyn Engine, node_id: NodeId) -> Result<Self, Refused> {
-        let Some(marker) = Marker::read(engine)? else {
-            let marker = Marker { format: FORMAT, node_id, incarnation: random::number(), cluster_id: None };
+    /// Reads the disk's marker, or creates one on an empty disk. Fails if the disk belongs to a different node.
+    pub fn open(engine: &dyn Engine, node_id: NodeId) -> Result<Self, DiskError> {
+        let Some(marker) = DiskMarker::read(engine)? else {
+            let marker = DiskMarker { format: FORMAT, node_id, incarnation: random::next_u64(), cluster_id: None };
             marker.store(engine)?;
             return Ok(marker);
         };
         if marker.format != FORMAT {
-            return Err(Refused::Format { found: marker.format });
+            return Err(DiskError::Format { found: marker.format });
         }
         if marker.node_id != node_id {
-            return Err(Refused::Node { found: marker.node_id, expected: node_id });
+            return Err(DiskError::Node { found: marker.node_id, expected: node_id });
         }
-        if let Some(why) = engine.get(Space::META, CONDEMNED)? {
-            return Err(Refused::Condemned(String::from_utf8_lossy(&why).into_owned()));
+        if let Some(reason) = engine.get(Space::META, UNUSABLE_KEY)? {
+            return Err(DiskError::Unusable(String::from_utf8_lossy(&reason).into_owned()));
         }
         Ok(marker)
     }
 
     /// Records durably that this disk belongs to `cluster_id` from now on.
-    pub fn join(&mut self, engine: &dyn Engine, cluster_id: ClusterId) -> Result<(), Refused> {
+    pub fn join(&mut self, engine: &dyn Engine, cluster_id: ClusterId) -> Result<(), DiskError> {
         match self.cluster_id {
-            Some(found) if found != cluster_id => Err(Refused::Cluster { found, expected: cluster_id }),
+            Some(found) if found != cluster_id => Err(DiskError::Cluster { found, expected: cluster_id }),
             Some(_) => Ok(()),
             None => {
                 self.cluster_id = Some(cluster_id);
@@ -153,28 +151,28 @@ mod tests {
     #[test]
     fn another_nodes_or_clusters_disk_is_refused() {
         let engine = MemEngine::default();
-        let mut marker = Marker::open(&engine, 1).unwrap();
+        let mut marker = DiskMarker::open(&engine, 1).unwrap();
         marker.join(&engine, ClusterId(7)).unwrap();
         engine.lose_unsynced();
-        assert_eq!(Marker::open(&engine, 1).unwrap(), marker);
-        assert!(matches!(Marker::open(&engine, 2), Err(Refused::Node { found: 1, expected: 2 })));
-        assert!(matches!(marker.join(&engine, ClusterId(8)), Err(Refused::Cluster { .. })));
+        assert_eq!(DiskMarker::open(&engine, 1).unwrap(), marker);
+        assert!(matches!(DiskMarker::open(&engine, 2), Err(DiskError::Node { found: 1, expected: 2 })));
+        assert!(matches!(marker.join(&engine, ClusterId(8)), Err(DiskError::Cluster { .. })));
     }
 
     #[test]
-    fn a_disk_marked_as_unusable_is_refused_for_good() {
+    fn a_disk_marked_as_unusable_is_refused_permanently() {
         let engine = MemEngine::default();
-        Marker::open(&engine, 1).unwrap();
-        condemn(&engine, "a bit flipped").unwrap();
+        DiskMarker::open(&engine, 1).unwrap();
+        mark_unusable(&engine, "a bit flipped").unwrap();
         engine.lose_unsynced();
-        let refused = Marker::open(&engine, 1).unwrap_err();
+        let refused = DiskMarker::open(&engine, 1).unwrap_err();
         assert!(refused.to_string().contains("a bit flipped"), "{refused}");
     }
 
     #[test]
     fn another_format_is_refused() {
         let engine = MemEngine::default();
-        Marker { format: FORMAT + 1, node_id: 1, incarnation: 0, cluster_id: None }.store(&engine).unwrap();
-        assert!(matches!(Marker::open(&engine, 1), Err(Refused::Format { .. })));
+        DiskMarker { format: FORMAT + 1, node_id: 1, incarnation: 0, cluster_id: None }.store(&engine).unwrap();
+        assert!(matches!(DiskMarker::open(&engine, 1), Err(DiskError::Format { .. })));
     }
 }

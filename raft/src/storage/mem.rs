@@ -1,5 +1,4 @@
-//! An in-memory engine that can lose unsynced writes, from any batch on. Models, simulations and the storage suite use
-//! it.
+//! An in-memory engine that can lose any suffix of its unsynced writes. Models, simulations and storage tests use it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -9,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::engine::Engine;
-use crate::kv::{Batch, KeyRange, Read, Space, Visit};
+use crate::kv::{Batch, KeyRange, Read, Space, Visitor};
 
 type Rows = BTreeMap<Vec<u8>, Bytes>;
 
@@ -18,29 +17,29 @@ type Rows = BTreeMap<Vec<u8>, Bytes>;
 struct Tables([Arc<Rows>; Space::ALL.len()]);
 
 impl Tables {
-    fn of(&self, space: Space) -> io::Result<&Arc<Rows>> {
+    fn space(&self, space: Space) -> io::Result<&Arc<Rows>> {
         self.0.get(usize::from(space.0)).ok_or_else(|| io::Error::other(format!("no such space: {space:?}")))
     }
 
-    fn of_mut(&mut self, space: Space) -> io::Result<&mut Rows> {
+    fn space_mut(&mut self, space: Space) -> io::Result<&mut Rows> {
         let rows = self.0.get_mut(usize::from(space.0));
         rows.map(Arc::make_mut).ok_or_else(|| io::Error::other(format!("no such space: {space:?}")))
     }
 
-    fn write(&mut self, batch: &Change) -> io::Result<()> {
-        for (space, from, to) in &batch.cleared {
-            let rows = self.of_mut(*space)?;
+    fn write(&mut self, batch: &SharedBatch) -> io::Result<()> {
+        for (space, from, to) in &batch.range_deletes {
+            let rows = self.space_mut(*space)?;
             match to {
                 Some(to) if from >= to => {}
                 Some(to) => {
-                    let doomed: Vec<_> = rows.range(from.clone()..to.clone()).map(|(key, _)| key.clone()).collect();
-                    doomed.iter().for_each(|key| _ = rows.remove(key));
+                    let keys: Vec<_> = rows.range(from.clone()..to.clone()).map(|(key, _)| key.clone()).collect();
+                    keys.iter().for_each(|key| _ = rows.remove(key));
                 }
                 None => _ = rows.split_off(from),
             }
         }
         for (space, key, value) in &batch.ops {
-            let rows = self.of_mut(*space)?;
+            let rows = self.space_mut(*space)?;
             match value {
                 Some(value) => rows.insert(key.clone(), value.clone()),
                 None => rows.remove(key),
@@ -51,15 +50,15 @@ impl Tables {
 }
 
 /// A [`Batch`] whose values are shared by the tables that hold them.
-struct Change {
+struct SharedBatch {
     ops: Vec<(Space, Vec<u8>, Option<Bytes>)>,
-    cleared: Vec<(Space, Vec<u8>, Option<Vec<u8>>)>,
+    range_deletes: Vec<(Space, Vec<u8>, Option<Vec<u8>>)>,
 }
 
-impl From<Batch> for Change {
+impl From<Batch> for SharedBatch {
     fn from(batch: Batch) -> Self {
         let ops = batch.ops.into_iter().map(|(space, key, value)| (space, key, value.map(Bytes::from)));
-        Change { ops: ops.collect(), cleared: batch.cleared }
+        SharedBatch { ops: ops.collect(), range_deletes: batch.range_deletes }
     }
 }
 
@@ -67,8 +66,8 @@ impl From<Batch> for Change {
 struct Inner {
     durable: Tables,
     current: Tables,
-    /// In the order of writing.
-    unsynced: VecDeque<Change>,
+    /// The unsynced batches, oldest first.
+    unsynced: VecDeque<SharedBatch>,
 }
 
 impl Inner {
@@ -96,13 +95,13 @@ impl MemEngine {
         self.0.lock().unsynced.len()
     }
 
-    /// Simulates a power loss that the oldest `kept` unsynced batches survive. A disk may write early, but never out of
-    /// order.
-    pub fn lose_after(&self, kept: usize) {
+    /// Simulates a power loss that only the oldest `count` unsynced batches survive. A disk may persist writes early,
+    /// but never out of order.
+    pub fn lose_after(&self, count: usize) {
         let mut inner = self.0.lock();
-        let kept = kept.min(inner.unsynced.len());
+        let count = count.min(inner.unsynced.len());
         // These batches were written to `current` before, so they are valid.
-        let _ = inner.make_durable(kept);
+        let _ = inner.make_durable(count);
         inner.unsynced.clear();
         inner.current = inner.durable.clone();
     }
@@ -110,14 +109,14 @@ impl MemEngine {
 
 impl Read for Tables {
     fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        Ok(self.of(space)?.get(key).map(|value| value.to_vec()))
+        Ok(self.space(space)?.get(key).map(|value| value.to_vec()))
     }
 
-    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
+    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()> {
         if range.is_inverted() {
             return Ok(());
         }
-        let rows = self.of(space)?.range::<[u8], _>((range.from, range.to));
+        let rows = self.space(space)?.range::<[u8], _>((range.from, range.to));
         let rows: Box<dyn Iterator<Item = _>> = if reverse { Box::new(rows.rev()) } else { Box::new(rows) };
         for (key, value) in rows {
             if visit(key, value)?.is_break() {
@@ -133,7 +132,7 @@ impl Read for MemEngine {
         self.0.lock().current.get(space, key)
     }
 
-    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
+    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()> {
         // A copy, so that `visit` may call back into the engine.
         let tables = self.0.lock().current.clone();
         tables.scan(space, range, reverse, visit)
@@ -142,7 +141,7 @@ impl Read for MemEngine {
 
 impl Engine for MemEngine {
     fn write(&self, batch: Batch) -> io::Result<()> {
-        let change = Change::from(batch);
+        let change = SharedBatch::from(batch);
         let mut inner = self.0.lock();
         inner.current.write(&change)?;
         inner.unsynced.push_back(change);
@@ -151,8 +150,8 @@ impl Engine for MemEngine {
 
     fn sync(&self) -> io::Result<()> {
         let mut inner = self.0.lock();
-        let all = inner.unsynced.len();
-        inner.make_durable(all)
+        let count = inner.unsynced.len();
+        inner.make_durable(count)
     }
 
     fn pin(&self) -> Arc<dyn Read> {
@@ -169,11 +168,11 @@ impl Engine for MemEngine {
 
     fn size(&self, space: Space) -> u64 {
         let tables = self.0.lock().current.clone();
-        let rows = tables.of(space).map(|rows| rows.iter().map(|(key, value)| key.len() + value.len()).sum());
+        let rows = tables.space(space).map(|rows| rows.iter().map(|(key, value)| key.len() + value.len()).sum());
         rows.map_or(0, |bytes: usize| bytes as u64)
     }
 
-    fn stalled(&self) -> bool {
+    fn is_stalled(&self) -> bool {
         false
     }
 }

@@ -1,9 +1,9 @@
 //! The engine on RocksDB: one column family for each space, and one write-ahead log.
 //!
-//! Recovery is point-in-time: a torn tail of the log is cut, and everything before it is kept. `wal.rs` refuses a disk
-//! on which this cut removed acknowledged data. Writes are never reordered, because every durability argument of this
-//! crate rests on the order of that one log. Writes reach the log's file when it is synced, or when there are many of
-//! them. Unsynced writes may therefore be lost with the process, not only with the machine.
+//! Recovery is point-in-time: a torn WAL tail is truncated, and everything before it is kept. `wal.rs` refuses a disk
+//! on which this removed acknowledged data. Writes are never reordered, because all durability guarantees of this crate
+//! depend on the WAL's order. Writes are buffered in memory until the next sync or until the buffer fills, so a process
+//! crash can lose unsynced writes just as a power loss can.
 
 mod spaces;
 
@@ -22,18 +22,18 @@ use rocksdb::{
 
 use super::damage::{self, FirstDamage};
 use super::engine::Engine;
-use crate::kv::{Batch, KeyRange, Read, Space, Visit};
+use crate::kv::{Batch, KeyRange, Read, Space, Visitor};
 
 type Db = DBWithThreadMode<MultiThreaded>;
 
-/// A quarter of these jobs flush, the others merge.
+/// A quarter of these jobs run flushes, and the rest run compactions.
 const BACKGROUND_JOBS_MIN: usize = 4;
-/// The index or filter of one table can take megabytes, which would fill one of RocksDB's usual 64 shards.
+/// Few cache shards, because one SST's index or filter can take megabytes and would fill one of the default 64.
 const CACHE_SHARD_BITS: i32 = 3;
-/// Enough for the header of a write batch, and for that of each of its rows.
+/// An upper bound for the header of a write batch, and for the overhead of each of its rows.
 const OP_BYTES: usize = 12;
-/// The log consists of several files. Without these options, recovery goes on behind one that is lost or cut.
-const TRACK_LOGS: &str = "track_and_verify_wals=true;track_and_verify_wals_in_manifest=true";
+/// The WAL consists of several files. Without these options, recovery continues past a missing or truncated file.
+const TRACK_WALS: &str = "track_and_verify_wals=true;track_and_verify_wals_in_manifest=true";
 
 /// Memory that the whole process gives to RocksDB, in bytes. Indexes and filters of open tables may exceed it.
 #[derive(Clone, Copy, Debug)]
@@ -53,16 +53,15 @@ impl Default for RocksBudget {
 pub struct RocksEngine {
     db: Arc<Db>,
     /// Created once, because creating them costs as much as finding a row in memory.
-    reading: Arc<ReadOptions>,
-    /// Readers share it until the next write. A new one takes RocksDB's central lock, and so does its release.
+    read_options: Arc<ReadOptions>,
+    /// Readers share this view until the next write, because creating or releasing a snapshot takes the DB mutex.
     last_view: Arc<Mutex<Option<Arc<PinnedView>>>>,
     damage: FirstDamage,
 }
 
-/// RocksDB is built for these instructions (`.cargo/config.toml`). Without them, the process would crash at the first
-/// one.
+/// RocksDB is compiled to use SSE 4.2 and PCLMUL (`.cargo/config.toml`), and would crash on a CPU without them.
 #[cfg(target_arch = "x86_64")]
-fn check_processor() -> io::Result<()> {
+fn check_cpu() -> io::Result<()> {
     if std::is_x86_feature_detected!("sse4.2") && std::is_x86_feature_detected!("pclmulqdq") {
         return Ok(());
     }
@@ -70,62 +69,62 @@ fn check_processor() -> io::Result<()> {
 }
 
 #[cfg(not(target_arch = "x86_64"))]
-fn check_processor() -> io::Result<()> {
+fn check_cpu() -> io::Result<()> {
     Ok(())
 }
 
-fn storage(error: rocksdb::Error) -> io::Error {
-    damage::of_rocksdb(error.as_ref())
+fn to_io_error(error: rocksdb::Error) -> io::Error {
+    damage::from_rocksdb(error.as_ref())
 }
 
 /// Without the file `CURRENT`, RocksDB would begin a new database, and delete the tables of the old one.
-fn check_current(dir: &Path) -> io::Result<()> {
+fn check_current_file(dir: &Path) -> io::Result<()> {
     if dir.try_exists()? && !dir.join("CURRENT").try_exists()? && has_file(dir, &["sst", "log"])? {
-        return Err(damage::damaged("RocksDB: Corruption: the file CURRENT is missing".to_owned()));
+        return Err(damage::damage_error("RocksDB: Corruption: the file CURRENT is missing".to_owned()));
     }
     Ok(())
 }
 
 fn has_file(dir: &Path, extensions: &[&str]) -> io::Result<bool> {
     let paths = std::fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    Ok(paths.iter().filter_map(|path| path.extension()?.to_str()).any(|found| extensions.contains(&found)))
+    Ok(paths.iter().filter_map(|path| path.extension()?.to_str()).any(|ext| extensions.contains(&ext)))
 }
 
 impl RocksEngine {
     /// Opens or creates the database in `dir`. Fails if RocksDB detects corruption.
     pub fn open(dir: &Path, budget: RocksBudget) -> io::Result<Self> {
-        check_processor()?;
-        let mut caching = LruCacheOptions::default();
-        caching.set_capacity(budget.block_cache_bytes);
-        caching.set_num_shard_bits(CACHE_SHARD_BITS);
-        let cache = Cache::new_lru_cache_opts(&caching);
+        check_cpu()?;
+        let mut cache_options = LruCacheOptions::default();
+        cache_options.set_capacity(budget.block_cache_bytes);
+        cache_options.set_num_shard_bits(CACHE_SHARD_BITS);
+        let cache = Cache::new_lru_cache_opts(&cache_options);
         let buffers = WriteBufferManager::new_write_buffer_manager(budget.write_buffer_bytes, false);
-        check_current(dir)?;
-        // RocksDB would refuse a database whose creation a crash has interrupted. `synced.mark` shows any real loss.
+        check_current_file(dir)?;
+        // With WAL tracking, RocksDB refuses a database that crashed during creation. `synced.mark` detects real loss.
         let is_unfinished = dir.join("CURRENT").try_exists()? && !has_file(dir, &["log"])?;
-        let tracking = if is_unfinished { "" } else { TRACK_LOGS };
-        let mut options = Options::default().get_options_from_string(tracking).map_err(storage)?;
+        let tracking = if is_unfinished { "" } else { TRACK_WALS };
+        let mut options = Options::default().get_options_from_string(tracking).map_err(to_io_error)?;
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         options.set_write_buffer_manager(&buffers);
-        // The sync writes the log. Rows are not durable before it anyway, and Raft's thread makes no system call.
+        // Write the WAL only on sync. Rows are not durable earlier anyway, and the Raft thread saves a system call.
         options.set_manual_wal_flush(true);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         options.set_max_background_jobs(i32::try_from(cores.max(BACKGROUND_JOBS_MIN)).unwrap_or(i32::MAX));
         options.set_max_open_files(512);
-        // Otherwise a rarely written space would keep every log since its last flush. Beyond this size it is flushed.
+        // Force a flush beyond this size, or a rarely written space would retain every WAL file since its last flush.
         options.set_max_total_wal_size(2 * budget.write_buffer_bytes as u64);
         options.set_keep_log_file_num(4);
         options.set_stats_dump_period_sec(0);
         // Smooths write-back, so that one sync does not wait for megabytes of table files.
         options.set_bytes_per_sync(1 << 20);
-        let spaces = Space::ALL.into_iter().map(|space| spaces::describe(space, &cache, budget));
-        let spaces = spaces.collect::<Result<Vec<_>, _>>().map_err(storage)?;
-        let db = Db::open_cf_descriptors(&options, dir, spaces).map_err(storage)?;
+        let spaces = Space::ALL.into_iter().map(|space| spaces::descriptor(space, &cache, budget));
+        let spaces = spaces.collect::<Result<Vec<_>, _>>().map_err(to_io_error)?;
+        let db = Db::open_cf_descriptors(&options, dir, spaces).map_err(to_io_error)?;
         Ok(RocksEngine {
             db: Arc::new(db),
-            reading: Arc::default(),
+            read_options: Arc::default(),
             last_view: Arc::default(),
             damage: FirstDamage::default(),
         })
@@ -148,30 +147,30 @@ fn family(db: &Db, space: Space) -> io::Result<Arc<BoundColumnFamily<'_>>> {
 }
 
 /// Returns the first key after this one.
-fn after(key: &[u8]) -> Vec<u8> {
+fn next_key(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
 /// Returns read options that are bounded to `range`, so that an iterator never reads tombstones beyond it.
-fn bounded(range: KeyRange<'_>) -> ReadOptions {
+fn scan_options(range: KeyRange<'_>) -> ReadOptions {
     let mut options = ReadOptions::default();
     match range.from {
         Bound::Included(key) => options.set_iterate_lower_bound(key),
-        Bound::Excluded(key) => options.set_iterate_lower_bound(after(key)),
+        Bound::Excluded(key) => options.set_iterate_lower_bound(next_key(key)),
         Bound::Unbounded => {}
     }
     match range.to {
-        Bound::Included(key) => options.set_iterate_upper_bound(after(key)),
+        Bound::Included(key) => options.set_iterate_upper_bound(next_key(key)),
         Bound::Excluded(key) => options.set_iterate_upper_bound(key),
         Bound::Unbounded => {}
     }
     options
 }
 
-fn walk(
+fn scan_iter(
     mut rows: DBRawIteratorWithThreadMode<'_, Db>,
     reverse: bool,
-    visit: &mut Visit<'_>,
+    visit: &mut Visitor<'_>,
     damage: &FirstDamage,
 ) -> io::Result<()> {
     if reverse {
@@ -190,13 +189,13 @@ fn walk(
 
 impl Read for RocksEngine {
     fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let row = self.db.get_pinned_cf_opt(&self.family(space)?, key, &self.reading);
+        let row = self.db.get_pinned_cf_opt(&self.family(space)?, key, &self.read_options);
         let row = row.map_err(|error| self.damage.record(&error))?;
         Ok(row.map(|row| row.to_vec()))
     }
 
-    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
-        walk(self.db.raw_iterator_cf_opt(&self.family(space)?, bounded(range)), reverse, visit, &self.damage)
+    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()> {
+        scan_iter(self.db.raw_iterator_cf_opt(&self.family(space)?, scan_options(range)), reverse, visit, &self.damage)
     }
 }
 
@@ -204,18 +203,18 @@ impl Engine for RocksEngine {
     fn write(&self, batch: Batch) -> io::Result<()> {
         let bytes = batch.ops.iter().map(|(_, key, value)| OP_BYTES + key.len() + value.as_ref().map_or(0, Vec::len));
         let mut rows = WriteBatch::with_capacity_bytes(OP_BYTES + bytes.sum::<usize>());
-        for (space, from, to) in &batch.cleared {
+        for (space, from, to) in &batch.range_deletes {
             let family = self.family(*space)?;
             match to {
                 Some(to) => rows.delete_range_cf(&family, from, to),
-                // RocksDB needs an end for the deletion, and no key is above all others.
+                // A range deletion needs an end key, and there is no maximum key, so end after the last stored one.
                 None => match self.last_key(*space)? {
-                    Some(last) if last >= *from => rows.delete_range_cf(&family, from, &after(&last)),
+                    Some(last) if last >= *from => rows.delete_range_cf(&family, from, &next_key(&last)),
                     _ => {}
                 },
             }
         }
-        for ops in batch.ops.chunk_by(|(one, ..), (next, ..)| one == next) {
+        for ops in batch.ops.chunk_by(|(prev, ..), (next, ..)| prev == next) {
             let [(space, ..), ..] = ops else { continue };
             let family = self.family(*space)?;
             for (_, key, value) in ops {
@@ -227,12 +226,12 @@ impl Engine for RocksEngine {
         }
         let mut options = WriteOptions::default();
         options.set_sync(false);
-        // Damage that a compaction has met fails all later writes.
+        // Once a compaction has hit corruption, all later writes fail with that error.
         self.db.write_opt(rows, &options).map_err(|error| self.damage.record(&error))
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.db.flush_wal(true).map_err(storage)
+        self.db.flush_wal(true).map_err(to_io_error)
     }
 
     fn pin(&self) -> Arc<dyn Read> {
@@ -241,7 +240,7 @@ impl Engine for RocksEngine {
             return view.clone();
         }
         let view = Arc::new(PinnedView::new(self.db.clone(), self.damage.clone()));
-        // It is released after the lock.
+        // Keep the old view in a variable, so that it is dropped after the lock is released.
         let _outdated = self.last_view.lock().replace(view.clone());
         view
     }
@@ -249,13 +248,13 @@ impl Engine for RocksEngine {
     fn reclaim(&self, space: Space, from: &[u8], to: &[u8]) -> io::Result<()> {
         self.sync()?;
         // Only deletes whole files, including a file whose last key is `to`.
-        self.db.delete_file_in_range_cf(&self.family(space)?, from, to).map_err(storage)
+        self.db.delete_file_in_range_cf(&self.family(space)?, from, to).map_err(to_io_error)
     }
 
     fn flush(&self, space: Space) -> io::Result<()> {
         let mut options = FlushOptions::default();
         options.set_wait(false);
-        self.db.flush_cf_opt(&self.family(space)?, &options).map_err(storage)
+        self.db.flush_cf_opt(&self.family(space)?, &options).map_err(to_io_error)
     }
 
     fn size(&self, space: Space) -> u64 {
@@ -268,7 +267,7 @@ impl Engine for RocksEngine {
         self.damage.get()
     }
 
-    fn stalled(&self) -> bool {
+    fn is_stalled(&self) -> bool {
         let value = |name: &str| self.db.property_int_value(name).ok().flatten().unwrap_or(0);
         value("rocksdb.is-write-stopped") > 0 || value("rocksdb.actual-delayed-write-rate") > 0
     }
@@ -282,7 +281,7 @@ struct PinnedView {
     /// The snapshot has at least the writes up to this number.
     sequence: u64,
     /// Refers to the snapshot.
-    reading: ReadOptions,
+    read_options: ReadOptions,
     damage: FirstDamage,
 }
 
@@ -296,9 +295,9 @@ impl PinnedView {
         let snapshot = unsafe {
             std::mem::transmute::<SnapshotWithThreadMode<'_, Db>, SnapshotWithThreadMode<'static, Db>>(snapshot)
         };
-        let mut reading = ReadOptions::default();
-        reading.set_snapshot(&snapshot);
-        PinnedView { snapshot: ManuallyDrop::new(snapshot), db, sequence, reading, damage }
+        let mut read_options = ReadOptions::default();
+        read_options.set_snapshot(&snapshot);
+        PinnedView { snapshot: ManuallyDrop::new(snapshot), db, sequence, read_options, damage }
     }
 }
 
@@ -312,16 +311,23 @@ impl Drop for PinnedView {
 
 impl Read for PinnedView {
     fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.db.get_cf_opt(&family(&self.db, space)?, key, &self.reading).map_err(|error| self.damage.record(&error))
+        self.db
+            .get_cf_opt(&family(&self.db, space)?, key, &self.read_options)
+            .map_err(|error| self.damage.record(&error))
     }
 
-    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
-        walk(self.snapshot.raw_iterator_cf_opt(&family(&self.db, space)?, bounded(range)), reverse, visit, &self.damage)
+    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()> {
+        scan_iter(
+            self.snapshot.raw_iterator_cf_opt(&family(&self.db, space)?, scan_options(range)),
+            reverse,
+            visit,
+            &self.damage,
+        )
     }
 
-    fn scan_uncached(&self, space: Space, range: KeyRange<'_>, visit: &mut Visit<'_>) -> io::Result<()> {
-        let mut options = bounded(range);
+    fn scan_uncached(&self, space: Space, range: KeyRange<'_>, visit: &mut Visitor<'_>) -> io::Result<()> {
+        let mut options = scan_options(range);
         options.fill_cache(false);
-        walk(self.snapshot.raw_iterator_cf_opt(&family(&self.db, space)?, options), false, visit, &self.damage)
+        scan_iter(self.snapshot.raw_iterator_cf_opt(&family(&self.db, space)?, options), false, visit, &self.damage)
     }
 }

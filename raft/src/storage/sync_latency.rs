@@ -1,4 +1,4 @@
-//! The durations of the latest syncs, by which a disk counts as slow.
+//! Tracks recent sync latencies, to detect a slow disk.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,32 +7,32 @@ use tokio::time::Instant;
 
 /// The number of syncs that the p99 covers.
 const WINDOW: usize = 1024;
-/// A quiet node needs hours to fill the window. So a disk counts as well again after this long without a slow sync.
+/// An idle node needs hours to fill the window, so a disk counts as healthy again after this long without a slow sync.
 const RECOVERY_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy)]
-struct FinishedSync {
-    ended: Instant,
-    took: Duration,
+struct Sample {
+    ended_at: Instant,
+    elapsed: Duration,
 }
 
 #[derive(Clone, Default)]
-pub(super) struct SyncLatency(VecDeque<FinishedSync>);
+pub(super) struct SyncLatency(VecDeque<Sample>);
 
 impl SyncLatency {
-    pub fn record(&mut self, began: Instant, took: Duration) {
+    pub fn record(&mut self, started: Instant, elapsed: Duration) {
         if self.0.len() == WINDOW {
             self.0.pop_front();
         }
-        self.0.push_back(FinishedSync { ended: began + took, took });
+        self.0.push_back(Sample { ended_at: started + elapsed, elapsed });
     }
 
-    /// Returns the 99th percentile, but no more than the slowest recent sync. The last sync is always recent.
+    /// Returns the 99th percentile, capped at the slowest recent sync. The last sync always counts as recent.
     pub fn p99(&self, now: Instant) -> Duration {
         let Some(last) = self.0.back() else { return Duration::ZERO };
-        let recent = self.0.iter().filter(|sync| now.duration_since(sync.ended) < RECOVERY_TIME);
-        let slowest_recent = recent.map(|sync| sync.took).fold(last.took, Duration::max);
-        let mut durations: Vec<Duration> = self.0.iter().map(|sync| sync.took).collect();
+        let recent = self.0.iter().filter(|sync| now.duration_since(sync.ended_at) < RECOVERY_TIME);
+        let slowest_recent = recent.map(|sync| sync.elapsed).fold(last.elapsed, Duration::max);
+        let mut durations: Vec<Duration> = self.0.iter().map(|sync| sync.elapsed).collect();
         let (_, p99, _) = durations.select_nth_unstable(self.0.len() * 99 / 100);
         slowest_recent.min(*p99)
     }

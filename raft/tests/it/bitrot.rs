@@ -1,5 +1,4 @@
-//! Disks that change bytes by themselves. Such a disk must be refused or be as good as new, but never be silently
-//! shorter.
+//! Tests bit rot. A corrupted disk must either be refused or read back intact, but never lose data silently.
 
 use std::fs;
 use std::ops::ControlFlow;
@@ -7,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 use roost_raft::kv::{KeyRange, Space};
-use roost_raft::types::{Entry, Vote};
+use roost_raft::types::{LogEntry, Vote};
 use tempfile::TempDir;
 
 use crate::support::{Op, Stores, block_on, copy_dir, entry, rocks};
@@ -15,15 +14,15 @@ use crate::support::{Op, Stores, block_on, copy_dir, entry, rocks};
 const ENTRIES: u64 = 60;
 const TERM: u64 = 3;
 
-fn scripted() -> Vec<Entry> {
+fn test_entries() -> Vec<LogEntry> {
     (1..=ENTRIES).map(|index| entry(TERM, index, &Op::put(format!("key{index}"), vec![index as u8; 300]))).collect()
 }
 
 /// Returns a disk with a vote, a fully acknowledged log, and most of that log applied.
-fn used_disk(in_tables: bool) -> TempDir {
+fn populated_disk(in_tables: bool) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let mut stores = Stores::rocks(dir.path()).unwrap();
-    let entries = scripted();
+    let entries = test_entries();
     block_on(async {
         stores.log.save_vote(&Vote::new(TERM, 1)).await.unwrap();
         for batch in entries.chunks(4) {
@@ -45,7 +44,7 @@ fn open_and_read(dir: &Path) -> Result<(), String> {
     let vote = block_on(stores.log.read_vote()).map_err(|e| e.to_string())?;
     let entries = block_on(stores.log.try_get_log_entries(0..ENTRIES + 1)).map_err(|e| e.to_string())?;
     assert_eq!(vote, Some(Vote::new(TERM, 1)), "the vote was lost silently");
-    assert_eq!(entries, scripted(), "the log was changed silently");
+    assert_eq!(entries, test_entries(), "the log was changed silently");
     Ok(())
 }
 
@@ -76,24 +75,24 @@ fn flip_everywhere(disk: &Path, extension: &str, steps: u64) -> (u64, Vec<String
 
 #[test]
 fn a_flipped_bit_in_the_log_file_is_refused() {
-    let disk = used_disk(false);
+    let disk = populated_disk(false);
     let (places, refusals) = flip_everywhere(disk.path(), "log", 60);
     assert!(places >= 60);
-    let lost = refusals.iter().filter(|why| why.contains("has lost acknowledged data")).count();
+    let lost = refusals.iter().filter(|reason| reason.contains("has lost acknowledged data")).count();
     assert!(lost > 30, "of {places} flipped bits {lost} were recognised as a loss: {refusals:?}");
-    assert!(refusals.iter().any(|why| why.contains("roostctl member replace")), "a refusal contains the remedy");
+    assert!(refusals.iter().any(|reason| reason.contains("roostctl member replace")), "a refusal contains the remedy");
 }
 
 #[test]
 fn a_flipped_bit_in_a_table_file_is_an_error_or_harmless() {
-    let disk = used_disk(true);
+    let disk = populated_disk(true);
     let (places, refusals) = flip_everywhere(disk.path(), "sst", 40);
     assert!(places >= 40 && !refusals.is_empty(), "{places} places, {} refusals", refusals.len());
 }
 
 #[test]
 fn a_read_of_damaged_rows_is_recorded() {
-    let disk = used_disk(true);
+    let disk = populated_disk(true);
     let (mut failed, mut remembered) = (0, 0);
     for table in files(disk.path(), "sst") {
         let sound = fs::read(&table).unwrap();
@@ -118,7 +117,7 @@ fn a_read_of_damaged_rows_is_recorded() {
 
 #[test]
 fn a_removed_log_file_or_database_is_refused() {
-    let disk = used_disk(false);
+    let disk = populated_disk(false);
     let without_log = tempfile::tempdir().unwrap();
     copy_dir(disk.path(), without_log.path());
     for log in files(without_log.path(), "log") {
@@ -127,13 +126,13 @@ fn a_removed_log_file_or_database_is_refused() {
     assert!(open_and_read(without_log.path()).unwrap_err().contains("has lost acknowledged data"));
     let without_database = tempfile::tempdir().unwrap();
     fs::copy(disk.path().join("synced.mark"), without_database.path().join("synced.mark")).unwrap();
-    let why = open_and_read(without_database.path()).unwrap_err();
-    assert!(why.contains("vote of term 0") && why.contains("vote of term 3"), "{why}");
+    let reason = open_and_read(without_database.path()).unwrap_err();
+    assert!(reason.contains("vote of term 0") && reason.contains("vote of term 3"), "{reason}");
 }
 
 #[test]
 fn a_disk_without_its_mark_is_refused() {
-    let disk = used_disk(false);
+    let disk = populated_disk(false);
     fs::write(disk.path().join("synced.mark"), [7; 56]).unwrap();
     assert!(open_and_read(disk.path()).unwrap_err().contains("synced.mark is missing or damaged"));
 }
@@ -150,13 +149,13 @@ fn a_lost_vote_alone_is_refused() {
     for wal in files(scratch.path(), "log") {
         fs::OpenOptions::new().write(true).open(wal).unwrap().set_len(0).unwrap();
     }
-    let why = Stores::rocks(scratch.path()).err().unwrap();
-    assert!(why.contains("has lost acknowledged data"), "{why}");
+    let reason = Stores::rocks(scratch.path()).err().unwrap();
+    assert!(reason.contains("has lost acknowledged data"), "{reason}");
 }
 
 #[test]
 fn an_untouched_disk_opens() {
     for in_tables in [false, true] {
-        open_and_read(used_disk(in_tables).path()).unwrap();
+        open_and_read(populated_disk(in_tables).path()).unwrap();
     }
 }

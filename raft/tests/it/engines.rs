@@ -9,7 +9,7 @@ use roost_raft::storage::engine::Engine;
 use roost_raft::storage::mem::MemEngine;
 use roost_raft::storage::rocks::RocksBudget;
 
-use crate::support::{rocks, rocks_within, rows, scanned, small_budget};
+use crate::support::{rocks, rocks_with_budget, rows, scan_rows, small_budget};
 use crate::txn::{bound, key, range, space};
 
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ struct Change {
 
 impl From<Change> for Batch {
     fn from(change: Change) -> Self {
-        Batch { ops: change.ops, cleared: change.cleared }
+        Batch { ops: change.ops, range_deletes: change.cleared }
     }
 }
 
@@ -35,7 +35,7 @@ fn change() -> impl Strategy<Value = Change> {
     })
 }
 
-fn everything(view: &dyn Read) -> Vec<Vec<(Vec<u8>, Vec<u8>)>> {
+fn all_rows(view: &dyn Read) -> Vec<Vec<(Vec<u8>, Vec<u8>)>> {
     Space::ALL.iter().map(|space| rows(view, *space)).collect()
 }
 
@@ -59,13 +59,13 @@ fn both_engines_return_the_same() {
             pinned.push((real.pin(), model.pin()));
         }
         for (real, model) in &pinned {
-            prop_assert_eq!(everything(real.as_ref()), everything(model.as_ref()));
+            prop_assert_eq!(all_rows(real.as_ref()), all_rows(model.as_ref()));
         }
         for (space, key, from, to, reverse, limit) in looks {
             prop_assert_eq!(real.get(space, &key).unwrap(), model.get(space, &key).unwrap());
             let range = range(&from, &to);
-            let found = scanned(real.as_ref(), space, range, reverse, limit);
-            prop_assert_eq!(found, scanned(&model, space, range, reverse, limit));
+            let found = scan_rows(real.as_ref(), space, range, reverse, limit);
+            prop_assert_eq!(found, scan_rows(&model, space, range, reverse, limit));
         }
     });
 }
@@ -102,7 +102,7 @@ fn a_pinned_view_outlives_its_engine_handle_and_later_writes() {
     engine.write(batch).unwrap();
     drop(engine);
     assert_eq!(view.get(Space::STATE, b"k").unwrap().as_deref(), Some(&b"old"[..]));
-    assert_eq!(scanned(view.as_ref(), Space::STATE, KeyRange::ALL, true, 9), [(b"k".to_vec(), b"old".to_vec())]);
+    assert_eq!(scan_rows(view.as_ref(), Space::STATE, KeyRange::ALL, true, 9), [(b"k".to_vec(), b"old".to_vec())]);
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn files_are_deleted_only_after_earlier_writes_are_durable() {
 fn a_rarely_written_space_does_not_keep_the_write_ahead_log() {
     let dir = tempfile::tempdir().unwrap();
     let budget = small_budget();
-    let engine = rocks_within(dir.path(), budget).unwrap();
+    let engine = rocks_with_budget(dir.path(), budget).unwrap();
     // Like apply: much data for one space, and a few bytes, the position, for another.
     let rounds = 8 * budget.write_buffer_bytes / (16 << 10);
     for round in 0..rounds {
@@ -161,10 +161,10 @@ fn a_rarely_written_space_does_not_keep_the_write_ahead_log() {
         logs.filter_map(|file| file.metadata().ok()).map(|metadata| metadata.len()).sum()
     };
     // The limit, plus the log that was being written when the limit was reached. Flushes run in the background.
-    let most = 3 * budget.write_buffer_bytes as u64;
+    let limit = 3 * budget.write_buffer_bytes as u64;
     let give_up = Instant::now() + Duration::from_secs(60);
-    while logs() > most {
-        assert!(Instant::now() < give_up, "{} bytes of write-ahead log, {most} are enough", logs());
+    while logs() > limit {
+        assert!(Instant::now() < give_up, "{} bytes of write-ahead log, {limit} are enough", logs());
         std::thread::sleep(Duration::from_millis(20));
     }
     assert_eq!(engine.get(Space::META, b"position").unwrap(), Some((rounds - 1).to_be_bytes().to_vec()));
@@ -173,7 +173,7 @@ fn a_rarely_written_space_does_not_keep_the_write_ahead_log() {
 #[test]
 fn a_bulk_load_does_not_delay_the_log() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = rocks_within(dir.path(), RocksBudget { write_buffer_bytes: 2 << 20, ..small_budget() }).unwrap();
+    let engine = rocks_with_budget(dir.path(), RocksBudget { write_buffer_bytes: 2 << 20, ..small_budget() }).unwrap();
     let (mut delayed, mut longest) = (0, Duration::ZERO);
     for round in 0..1500u64 {
         let mut batch = Batch::default();
@@ -183,17 +183,17 @@ fn a_bulk_load_does_not_delay_the_log() {
             batch.put(Space::STATE, key.to_vec(), key.repeat(125));
         }
         engine.write(batch).unwrap();
-        delayed += u32::from(engine.stalled());
-        let began = Instant::now();
+        delayed += u32::from(engine.is_stalled());
+        let started = Instant::now();
         let mut append = Batch::default();
         append.put(Space::LOG, round.to_be_bytes().to_vec(), vec![1; 100]);
         engine.write(append).unwrap();
         engine.sync().unwrap();
-        longest = longest.max(began.elapsed());
+        longest = longest.max(started.elapsed());
     }
     drop(engine);
     let log = std::fs::read_to_string(dir.path().join("db/LOG")).unwrap();
-    let why: Vec<&str> = log.lines().filter(|line| line.contains("ing writes because")).take(3).collect();
-    // With RocksDB's default limits there are about a hundred. Here there should be none, unless the disk hangs.
-    assert!(delayed <= 20, "{delayed} of 1500 appends; the longest took {longest:?}: {why:#?}");
+    let reason: Vec<&str> = log.lines().filter(|line| line.contains("ing writes because")).take(3).collect();
+    // RocksDB's default limits delay about a hundred appends. Ours should delay none, unless the disk hangs.
+    assert!(delayed <= 20, "{delayed} of 1500 appends; the longest took {longest:?}: {reason:#?}");
 }

@@ -13,10 +13,10 @@ use roost_raft::log::LogStore;
 use roost_raft::storage::engine::Engine;
 use roost_raft::storage::mem::MemEngine;
 use roost_raft::storage::rocks::RocksBudget;
-use roost_raft::storage::wal::{Wal, create_mark};
-use roost_raft::types::{Entry, LogId};
+use roost_raft::storage::wal::{WalSyncer, create_mark};
+use roost_raft::types::{LogEntry, LogId};
 
-use crate::support::{Op, Stores, block_on, entry, log_id, rocks_within, small_budget};
+use crate::support::{Op, Stores, block_on, entry, log_id, rocks_with_budget, small_budget};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -39,7 +39,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn scripted(id: LogId) -> Entry {
+fn test_entry(id: LogId) -> LogEntry {
     entry(*id.leader_id, id.index, &Op::put(format!("{}", id.index), vec![*id.leader_id as u8; 40]))
 }
 
@@ -64,7 +64,7 @@ fn compare(log: &mut LogStore, model: &Model) -> Result<(), TestCaseError> {
     let state = block_on(log.get_log_state()).unwrap();
     prop_assert_eq!(state.last_log_id, model.last());
     prop_assert_eq!(state.last_purged_log_id, model.purged);
-    let expected: Vec<Entry> = model.entries.values().map(|id| scripted(*id)).collect();
+    let expected: Vec<LogEntry> = model.entries.values().map(|id| test_entry(*id)).collect();
     prop_assert_eq!(block_on(log.try_get_log_entries(..)).unwrap(), expected.clone());
     let Some(first) = model.entries.keys().next() else { return Ok(()) };
     if let Some(purged) = model.purged {
@@ -87,7 +87,7 @@ proptest! {
         let dir = tempfile::tempdir().unwrap();
         let engine = MemEngine::default();
         let open = || {
-            let wal = Wal::start(Arc::new(engine.clone()), &dir.path().join("synced.mark")).unwrap();
+            let wal = WalSyncer::start(Arc::new(engine.clone()), &dir.path().join("synced.mark")).unwrap();
             LogStore::open(Arc::new(engine.clone()), wal).unwrap()
         };
         let mut log = open();
@@ -99,7 +99,7 @@ proptest! {
                     let next = model.last().map_or(0, |id| id.index + 1);
                     let ids: Vec<LogId> = (next..next + u64::from(count)).map(|index| log_id(term, index)).collect();
                     model.entries.extend(ids.iter().map(|id| (id.index, *id)));
-                    block_on(log.blocking_append(ids.into_iter().map(scripted))).unwrap();
+                    block_on(log.blocking_append(ids.into_iter().map(test_entry))).unwrap();
                 }
                 Step::Truncate(share) => {
                     let Some(keep) = model.pick(share) else { continue };
@@ -118,7 +118,7 @@ proptest! {
                     // Unsynced data may be lost. The next acknowledgement makes everything before it durable.
                     let id = log_id(term, model.last().map_or(0, |id| id.index + 1));
                     model.entries.insert(id.index, id);
-                    block_on(log.blocking_append([scripted(id)])).unwrap();
+                    block_on(log.blocking_append([test_entry(id)])).unwrap();
                     engine.lose_unsynced();
                     log = open();
                 }
@@ -150,11 +150,11 @@ fn a_gap_in_the_log_is_corruption() {
     let engine = MemEngine::default();
     let mut batch = Batch::default();
     for index in [1u64, 2, 4] {
-        batch.put(Space::LOG, codec::log_key(index), codec::encode_entry(&scripted(log_id(1, index))).unwrap());
+        batch.put(Space::LOG, codec::log_key(index), codec::encode_entry(&test_entry(log_id(1, index))).unwrap());
     }
     engine.write(batch).unwrap();
     create_mark(&dir.path().join("synced.mark")).unwrap();
-    let mut stores = Stores::on(Arc::new(engine), dir.path()).unwrap();
+    let mut stores = Stores::open(Arc::new(engine), dir.path()).unwrap();
     let error = block_on(stores.log.try_get_log_entries(1..5)).unwrap_err();
     assert!(error.to_string().contains("are missing"), "{error}");
     // Apply gets the entries from the first one on, or an error. This also holds at the boundary between two reads.
@@ -171,11 +171,11 @@ fn apply_gets_an_error_if_the_last_entry_is_missing() {
     let engine = MemEngine::default();
     let mut batch = Batch::default();
     for index in [1u64, 2, 3] {
-        batch.put(Space::LOG, codec::log_key(index), codec::encode_entry(&scripted(log_id(1, index))).unwrap());
+        batch.put(Space::LOG, codec::log_key(index), codec::encode_entry(&test_entry(log_id(1, index))).unwrap());
     }
     engine.write(batch).unwrap();
     create_mark(&dir.path().join("synced.mark")).unwrap();
-    let mut stores = Stores::on(Arc::new(engine.clone()), dir.path()).unwrap();
+    let mut stores = Stores::open(Arc::new(engine.clone()), dir.path()).unwrap();
     let mut lost = Batch::default();
     lost.delete(Space::LOG, codec::log_key(3));
     engine.write(lost).unwrap();
@@ -183,8 +183,8 @@ fn apply_gets_an_error_if_the_last_entry_is_missing() {
     assert!(matches!(read.as_slice(), [Ok(_), Ok(_), Err(_)]), "{read:?}");
 }
 
-/// Returns the bytes that RocksDB wrote by merging tables, according to its own log in `dir`.
-fn merged_bytes(dir: &Path) -> u64 {
+/// Returns the bytes that RocksDB's compactions wrote, according to its info log in `dir`.
+fn compacted_bytes(dir: &Path) -> u64 {
     let log = std::fs::read_to_string(dir.join("db/LOG")).unwrap();
     let size = |event: &str| -> Option<u64> {
         let (_, size) = event.split_once("\"total_output_size\": ")?;
@@ -197,24 +197,24 @@ fn merged_bytes(dir: &Path) -> u64 {
 
 #[test]
 fn purging_rewrites_nothing_of_what_is_kept() {
-    const KEPT: u64 = 2_000;
+    const RETAINED: u64 = 2_000;
     let dir = tempfile::tempdir().unwrap();
     let budget = RocksBudget { write_buffer_bytes: 1 << 20, ..small_budget() };
-    let mut stores = Stores::on(rocks_within(dir.path(), budget).unwrap(), dir.path()).unwrap();
+    let mut stores = Stores::open(rocks_with_budget(dir.path(), budget).unwrap(), dir.path()).unwrap();
     let noise = |index: u64| (0..4_000u64).map(|at| (index * 31 + at * at * 7 + (at >> 3)) as u8).collect::<Vec<u8>>();
     for first in (1..=10_000u64).step_by(100) {
         let entries = (first..first + 100).map(|index| entry(1, index, &Op::put("key", noise(index))));
         block_on(stores.log.blocking_append(entries)).unwrap();
-        if let Some(upto) = first.checked_sub(KEPT) {
+        if let Some(upto) = first.checked_sub(RETAINED) {
             block_on(stores.log.purge(log_id(1, upto))).unwrap();
             stores.log.reclaim().unwrap();
         }
     }
     let held = stores.log.entries(0, u64::MAX).unwrap();
-    assert_eq!(held.first().unwrap().log_id.index, 10_000 - 100 + 1 - KEPT + 1, "purged entries are not there");
+    assert_eq!(held.first().unwrap().log_id.index, 10_000 - 100 + 1 - RETAINED + 1, "purged entries are not there");
     let size = stores.engine.size(Space::LOG);
-    assert!(size < 2 * KEPT * 4_000, "{size} bytes are held");
+    assert!(size < 2 * RETAINED * 4_000, "{size} bytes are held");
     drop(stores);
-    let merged = merged_bytes(dir.path());
+    let merged = compacted_bytes(dir.path());
     assert!(merged < 4_000_000, "{merged} bytes were merged for 40 MB of log");
 }

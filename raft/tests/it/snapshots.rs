@@ -1,4 +1,4 @@
-//! Snapshots are complete or refused, never partial. The state hash connects them to the log.
+//! Tests that a snapshot is either installed completely or refused, and yields the same state hash as the log.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,29 +11,29 @@ use roost_raft::apply::StateHash;
 use roost_raft::codec;
 use roost_raft::kv::{Batch, KeyRange, Read, Space};
 use roost_raft::snapshot::{SnapshotData, SnapshotFile, SnapshotHeader, SnapshotReader, install, stage};
-use roost_raft::storage::marker::{ClusterId, Marker};
+use roost_raft::storage::marker::{ClusterId, DiskMarker};
 use roost_raft::storage::mem::MemEngine;
 use roost_raft::system::SystemCommand;
-use roost_raft::types::{Command, CommandKind, Entry, Member, Payload, StoredMembership};
+use roost_raft::types::{CommandKind, LogCommand, LogEntry, Member, Payload, StoredMembership};
 
-use crate::support::{Op, Stores, block_on, entry, full_hash, log_id, position, rows, scanned};
+use crate::support::{Op, Stores, block_on, entry, full_hash, log_id, position, rows, scan_rows};
 
-fn mem(dir: &Path) -> Stores {
-    Stores::on(Arc::new(MemEngine::default()), dir).unwrap()
+fn mem_stores(dir: &Path) -> Stores {
+    Stores::open(Arc::new(MemEngine::default()), dir).unwrap()
 }
 
-fn system(term: u64, index: u64, command: &SystemCommand) -> Entry {
+fn system_entry(term: u64, index: u64, command: &SystemCommand) -> LogEntry {
     let data = codec::encode(command).unwrap().into();
-    let command = Command { kind: CommandKind::System, term, proposer: 1, data };
-    Entry { log_id: log_id(term, index), payload: Payload::Normal(command) }
+    let command = LogCommand { kind: CommandKind::System, term, proposer: 1, data };
+    LogEntry { log_id: log_id(term, index), payload: Payload::Normal(command) }
 }
 
 /// Returns `count` entries: puts, a deletion and a system row.
-fn some_entries(count: u64) -> Vec<Entry> {
+fn some_entries(count: u64) -> Vec<LogEntry> {
     let announce = SystemCommand::Announce { node: 1, incarnation: 77, apply_version: 1 };
     (1..=count)
         .map(|index| match index % 7 {
-            3 => system(2, index, &announce),
+            3 => system_entry(2, index, &announce),
             5 => entry(2, index, &Op::Delete(format!("key{}", index - 1).into_bytes())),
             _ => entry(2, index, &Op::put(format!("key{index}"), vec![index as u8; 20])),
         })
@@ -48,7 +48,7 @@ fn save(stores: &mut Stores, dir: &Path) -> PathBuf {
     path
 }
 
-fn replicated(view: &dyn Read) -> Vec<Vec<(Vec<u8>, Vec<u8>)>> {
+fn replicated_rows(view: &dyn Read) -> Vec<Vec<(Vec<u8>, Vec<u8>)>> {
     Space::REPLICATED.iter().map(|space| rows(view, *space)).collect()
 }
 
@@ -61,26 +61,26 @@ fn install_file(target: &mut Stores, path: &Path) -> std::io::Result<()> {
 fn a_snapshot_replaces_everything_on_both_engines() {
     for real in [false, true] {
         let dir = tempfile::tempdir().unwrap();
-        let mut source = mem(dir.path());
+        let mut source = mem_stores(dir.path());
         // More than one chunk of rows.
         let big = (21..60).map(|index| entry(2, index, &Op::put(format!("big{index}"), vec![index as u8; 20_000])));
         block_on(source.apply(some_entries(20).into_iter().chain(big).collect())).unwrap();
         let path = save(&mut source, dir.path());
 
         let there = tempfile::tempdir().unwrap();
-        let mut target = if real { Stores::rocks(there.path()).unwrap() } else { mem(there.path()) };
+        let mut target = if real { Stores::rocks(there.path()).unwrap() } else { mem_stores(there.path()) };
         block_on(target.apply(vec![entry(1, 1, &Op::put("stale", "1")), entry(1, 2, &Op::put("key1", "stale"))]))
             .unwrap();
         // A key above every ordinary one, and a local row that must be kept.
         block_on(target.apply(vec![entry(1, 3, &Op::put([0xff; 9], "high"))])).unwrap();
-        let mut marker = Marker::open(target.engine.as_ref(), 2).unwrap();
+        let mut marker = DiskMarker::open(target.engine.as_ref(), 2).unwrap();
         marker.join(target.engine.as_ref(), ClusterId(5)).unwrap();
 
         install_file(&mut target, &path).unwrap();
-        assert_eq!(replicated(target.engine.as_ref()), replicated(source.engine.as_ref()));
+        assert_eq!(replicated_rows(target.engine.as_ref()), replicated_rows(source.engine.as_ref()));
         assert_eq!(position(target.engine.as_ref()), position(source.engine.as_ref()));
         assert_eq!(full_hash(target.engine.as_ref()), position(source.engine.as_ref()).hash);
-        assert_eq!(Marker::read(target.engine.as_ref()).unwrap(), Some(marker));
+        assert_eq!(DiskMarker::read(target.engine.as_ref()).unwrap(), Some(marker));
         let (applied, _) = block_on(target.state.applied_state()).unwrap();
         assert_eq!(applied, Some(log_id(2, 59)));
         assert!(fs::read_dir(there.path().join("snapshots")).unwrap().next().is_none(), "no file is left");
@@ -96,31 +96,31 @@ fn a_snapshot_does_not_show_later_writes_and_its_metadata_is_its_own() {
     let dir = tempfile::tempdir().unwrap();
     let mut source = Stores::rocks(dir.path()).unwrap();
     block_on(source.apply(some_entries(10))).unwrap();
-    let before = replicated(source.engine.as_ref());
+    let before = replicated_rows(source.engine.as_ref());
     let snapshot = block_on(async { source.state.get_snapshot_builder().await.build_snapshot().await }).unwrap();
     block_on(source.apply(vec![entry(2, 11, &Op::put("key1", "later"))])).unwrap();
     let path = dir.path().join("saved.snapshot");
     snapshot.snapshot.write_to(&mut fs::File::create(&path).unwrap()).unwrap();
     assert_eq!(snapshot.meta.last_log_id, Some(log_id(2, 10)));
     let there = tempfile::tempdir().unwrap();
-    let mut target = mem(there.path());
+    let mut target = mem_stores(there.path());
     install_file(&mut target, &path).unwrap();
-    assert_eq!(replicated(target.engine.as_ref()), before);
+    assert_eq!(replicated_rows(target.engine.as_ref()), before);
 }
 
 #[test]
 fn a_truncated_or_damaged_file_is_refused_at_every_byte_and_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let mut source = mem(dir.path());
+    let mut source = mem_stores(dir.path());
     block_on(source.apply(some_entries(12))).unwrap();
     let path = save(&mut source, dir.path());
     let whole = fs::read(&path).unwrap();
     SnapshotFile::verify(&path).unwrap();
 
     let there = tempfile::tempdir().unwrap();
-    let mut target = mem(there.path());
+    let mut target = mem_stores(there.path());
     block_on(target.apply(vec![entry(1, 1, &Op::put("mine", "1"))])).unwrap();
-    let before = (replicated(target.engine.as_ref()), position(target.engine.as_ref()));
+    let before = (replicated_rows(target.engine.as_ref()), position(target.engine.as_ref()));
     let meta = SnapshotFile::verify(&path).unwrap().header.meta();
     let mut refuse = |bytes: &[u8], what: String| {
         let bad = there.path().join("bad.snapshot");
@@ -133,7 +133,7 @@ fn a_truncated_or_damaged_file_is_refused_at_every_byte_and_changes_nothing() {
             block_on(target.state.install_snapshot(&meta, SnapshotData::File(file))).is_err(),
             "{what} was installed"
         );
-        assert_eq!((replicated(target.engine.as_ref()), position(target.engine.as_ref())), before, "{what}");
+        assert_eq!((replicated_rows(target.engine.as_ref()), position(target.engine.as_ref())), before, "{what}");
     };
     for end in 0..whole.len() {
         refuse(&whole[..end], format!("a file cut at {end}"));
@@ -151,14 +151,14 @@ fn a_truncated_or_damaged_file_is_refused_at_every_byte_and_changes_nothing() {
 #[test]
 fn a_snapshot_of_another_position_than_announced_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let mut source = mem(dir.path());
+    let mut source = mem_stores(dir.path());
     block_on(source.apply(some_entries(12))).unwrap();
     let path = save(&mut source, dir.path());
     let file = SnapshotFile::verify(&path).unwrap();
     let mut meta = file.header.meta();
     meta.last_log_id = Some(log_id(2, 99));
     let there = tempfile::tempdir().unwrap();
-    let mut target = mem(there.path());
+    let mut target = mem_stores(there.path());
     assert!(block_on(target.state.install_snapshot(&meta, SnapshotData::File(file))).is_err());
     assert_eq!(position(target.engine.as_ref()).applied, None);
 }
@@ -166,7 +166,7 @@ fn a_snapshot_of_another_position_than_announced_is_refused() {
 #[test]
 fn rows_that_do_not_match_the_hash_in_the_header_are_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let mut source = mem(dir.path());
+    let mut source = mem_stores(dir.path());
     block_on(source.apply(some_entries(12))).unwrap();
     // A row that apply never wrote, caused by memory corruption or a bug.
     let mut batch = Batch::default();
@@ -203,14 +203,14 @@ const GOLDEN_HEADER: &str = "010107010103fb2c01010101010101010103613a3103623a320
 #[test]
 fn a_snapshot_can_be_staged_and_installed_without_raft() {
     let dir = tempfile::tempdir().unwrap();
-    let mut source = mem(dir.path());
+    let mut source = mem_stores(dir.path());
     block_on(source.apply(some_entries(30))).unwrap();
     let path = save(&mut source, dir.path());
     let engine = MemEngine::default();
     let staged = stage(SnapshotData::File(SnapshotFile::verify(&path).unwrap()), &dir.path().join("s")).unwrap();
     install(&engine, &staged).unwrap();
     engine.lose_unsynced();
-    assert_eq!(replicated(&engine), replicated(source.engine.as_ref()));
+    assert_eq!(replicated_rows(&engine), replicated_rows(source.engine.as_ref()));
     assert!(!staged.path.exists());
 }
 
@@ -224,7 +224,7 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 /// Splits `entries` into batches of the given sizes, which are repeated as necessary.
-fn split(entries: &[Entry], sizes: &[usize]) -> Vec<Vec<Entry>> {
+fn split(entries: &[LogEntry], sizes: &[usize]) -> Vec<Vec<LogEntry>> {
     let mut rest = entries;
     let mut batches = Vec::new();
     for size in sizes.iter().cycle() {
@@ -247,11 +247,11 @@ proptest! {
         one in proptest::collection::vec(1usize..9, 1..5),
         two in proptest::collection::vec(1usize..9, 1..5),
     ) {
-        let entries: Vec<Entry> = (1u64..).zip(&ops).map(|(index, op)| entry(1, index, op)).collect();
+        let entries: Vec<LogEntry> = (1u64..).zip(&ops).map(|(index, op)| entry(1, index, op)).collect();
         let dir = tempfile::tempdir().unwrap();
         let mut hashes = Vec::new();
         for sizes in [&one, &two] {
-            let mut stores = mem(dir.path());
+            let mut stores = mem_stores(dir.path());
             for batch in split(&entries, sizes) {
                 block_on(stores.apply(batch)).unwrap();
                 prop_assert_eq!(full_hash(stores.engine.as_ref()), position(stores.engine.as_ref()).hash);
@@ -262,11 +262,11 @@ proptest! {
 
         // Half of the entries by snapshot and half by log must result in the same state.
         let half = entries.len() / 2;
-        let mut first = mem(dir.path());
+        let mut first = mem_stores(dir.path());
         block_on(first.apply(entries[..half].to_vec())).unwrap();
         let path = save(&mut first, dir.path());
         let there = tempfile::tempdir().unwrap();
-        let mut second = mem(there.path());
+        let mut second = mem_stores(there.path());
         install_file(&mut second, &path).unwrap();
         block_on(second.apply(entries[half..].to_vec())).unwrap();
         prop_assert_eq!(position(second.engine.as_ref()).hash, hashes[0]);
@@ -290,10 +290,10 @@ proptest! {
 #[test]
 fn a_fenced_entry_changes_nothing_but_the_position() {
     let dir = tempfile::tempdir().unwrap();
-    let mut stores = mem(dir.path());
+    let mut stores = mem_stores(dir.path());
     let mut fenced = entry(1, 1, &Op::put("k", "v"));
     fenced.log_id = log_id(2, 1);
     block_on(stores.apply(vec![fenced])).unwrap();
-    assert_eq!(scanned(stores.engine.as_ref(), Space::STATE, KeyRange::ALL, false, 9), []);
+    assert_eq!(scan_rows(stores.engine.as_ref(), Space::STATE, KeyRange::ALL, false, 9), []);
     assert_eq!(position(stores.engine.as_ref()).applied, Some(log_id(2, 1)));
 }

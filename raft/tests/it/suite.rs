@@ -12,13 +12,13 @@ use tempfile::TempDir;
 use crate::support::{Stores, TestMachine, block_on};
 
 type StorageError = openraft::StorageError<TypeConfig>;
-type Built = Result<(TempDir, LogStore, StateStore<TestMachine>), StorageError>;
+type BuildResult = Result<(TempDir, LogStore, StateStore<TestMachine>), StorageError>;
 
 struct OnRocks;
 struct InMemory;
 
 impl StoreBuilder<TypeConfig, LogStore, StateStore<TestMachine>, TempDir> for OnRocks {
-    async fn build(&self) -> Built {
+    async fn build(&self) -> BuildResult {
         let dir = tempfile::tempdir().unwrap();
         let stores = Stores::rocks(dir.path()).unwrap();
         Ok((dir, stores.log, stores.state))
@@ -26,9 +26,9 @@ impl StoreBuilder<TypeConfig, LogStore, StateStore<TestMachine>, TempDir> for On
 }
 
 impl StoreBuilder<TypeConfig, LogStore, StateStore<TestMachine>, TempDir> for InMemory {
-    async fn build(&self) -> Built {
+    async fn build(&self) -> BuildResult {
         let dir = tempfile::tempdir().unwrap();
-        let stores = Stores::on(Arc::new(MemEngine::default()), dir.path()).unwrap();
+        let stores = Stores::open(Arc::new(MemEngine::default()), dir.path()).unwrap();
         Ok((dir, stores.log, stores.state))
     }
 }

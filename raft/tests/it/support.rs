@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::stream;
 use openraft::storage::{EntryResponder, RaftStateMachine};
-use roost_raft::apply::{Position, StateHash, StateStore};
+use roost_raft::apply::{AppliedPosition, StateHash, StateStore};
 use roost_raft::kv::{KeyRange, Read, Space, Txn};
 use roost_raft::log::LogStore;
 use roost_raft::machine::{ApplyContext, Machine};
 use roost_raft::storage::engine::Engine;
 use roost_raft::storage::rocks::{RocksBudget, RocksEngine};
-use roost_raft::storage::wal::Wal;
-use roost_raft::types::{Command, CommandKind, CommittedLeaderId, Entry, LogId, Payload, TypeConfig};
+use roost_raft::storage::wal::WalSyncer;
+use roost_raft::types::{CommandKind, CommittedLeaderId, LogCommand, LogEntry, LogId, Payload, TypeConfig};
 
 /// Stores keys with values. As in the real machine, a rejected command writes first and is then rolled back.
 #[derive(Clone, Copy, Debug, Default)]
@@ -99,7 +99,7 @@ impl Machine for TestMachine {
             }
             Op::Wait => {}
             Op::Reject(key) => {
-                let mark = txn.mark();
+                let mark = txn.savepoint();
                 txn.put(Space::STATE, key, *b"never seen");
                 txn.rollback(mark);
                 return Ok(old);
@@ -109,7 +109,7 @@ impl Machine for TestMachine {
         Ok(old)
     }
 
-    fn is_long(&self, command: &[u8]) -> bool {
+    fn is_slow(&self, command: &[u8]) -> bool {
         Op::decode(command) == Some(Op::Wait)
     }
 
@@ -117,15 +117,15 @@ impl Machine for TestMachine {
         format!("{:?}", Op::decode(command))
     }
 
-    fn restored(&self, _view: &dyn Read) -> io::Result<()> {
+    fn on_restore(&self, _view: &dyn Read) -> io::Result<()> {
         Ok(())
     }
 }
 
 /// Returns a log entry of `term` with `op`.
-pub fn entry(term: u64, index: u64, op: &Op) -> Entry {
-    let command = Command { kind: CommandKind::App, term, proposer: 1, data: op.encode() };
-    Entry { log_id: log_id(term, index), payload: Payload::Normal(command) }
+pub fn entry(term: u64, index: u64, op: &Op) -> LogEntry {
+    let command = LogCommand { kind: CommandKind::App, term, proposer: 1, data: op.encode() };
+    LogEntry { log_id: log_id(term, index), payload: Payload::Normal(command) }
 }
 
 pub fn log_id(term: u64, index: u64) -> LogId {
@@ -141,8 +141,8 @@ pub struct Stores {
 
 impl Stores {
     /// Opens log and state on `engine`, with the other files in `dir`.
-    pub fn on(engine: Arc<dyn Engine>, dir: &Path) -> Result<Self, String> {
-        let wal = Wal::start(engine.clone(), &dir.join("synced.mark")).map_err(|e| e.to_string())?;
+    pub fn open(engine: Arc<dyn Engine>, dir: &Path) -> Result<Self, String> {
+        let wal = WalSyncer::start(engine.clone(), &dir.join("synced.mark")).map_err(|e| e.to_string())?;
         let log = LogStore::open(engine.clone(), wal.clone()).map_err(|e| e.to_string())?;
         let state = StateStore::open(engine.clone(), wal.clone(), dir.join("snapshots"), TestMachine);
         Ok(Stores { engine, log, state: state.map_err(|e| e.to_string())? })
@@ -150,20 +150,20 @@ impl Stores {
 
     /// Opens real RocksDB in `dir`.
     pub fn rocks(dir: &Path) -> Result<Self, String> {
-        Self::on(rocks(dir)?, dir)
+        Self::open(rocks(dir)?, dir)
     }
 
-    pub async fn apply(&mut self, entries: Vec<Entry>) -> io::Result<()> {
+    pub async fn apply(&mut self, entries: Vec<LogEntry>) -> io::Result<()> {
         apply(&mut self.state, entries).await
     }
 }
 
 /// Opens RocksDB in `dir`. An earlier owner in this process may not have released it yet.
 pub fn rocks(dir: &Path) -> Result<Arc<dyn Engine>, String> {
-    rocks_within(dir, small_budget())
+    rocks_with_budget(dir, small_budget())
 }
 
-pub fn rocks_within(dir: &Path, budget: RocksBudget) -> Result<Arc<dyn Engine>, String> {
+pub fn rocks_with_budget(dir: &Path, budget: RocksBudget) -> Result<Arc<dyn Engine>, String> {
     std::fs::create_dir_all(dir).unwrap();
     let give_up = Instant::now() + Duration::from_secs(20);
     loop {
@@ -182,21 +182,21 @@ pub fn small_budget() -> RocksBudget {
 }
 
 /// Applies `entries` like a single call of openraft.
-pub async fn apply(state: &mut StateStore<TestMachine>, entries: Vec<Entry>) -> io::Result<()> {
+pub async fn apply(state: &mut StateStore<TestMachine>, entries: Vec<LogEntry>) -> io::Result<()> {
     let items = entries.into_iter().map(|entry| -> io::Result<EntryResponder<TypeConfig>> { Ok((entry, None)) });
     RaftStateMachine::apply(state, stream::iter(items)).await
 }
 
 /// Returns every row of `space`.
 pub fn rows(view: &dyn Read, space: Space) -> Vec<Pair> {
-    scanned(view, space, KeyRange::ALL, false, usize::MAX)
+    scan_rows(view, space, KeyRange::ALL, false, usize::MAX)
 }
 
 /// A row: key and value.
 pub type Pair = (Vec<u8>, Vec<u8>);
 
 /// Collects at most `limit` rows of a scan.
-pub fn scanned(read: &dyn Read, space: Space, range: KeyRange<'_>, reverse: bool, limit: usize) -> Vec<Pair> {
+pub fn scan_rows(read: &dyn Read, space: Space, range: KeyRange<'_>, reverse: bool, limit: usize) -> Vec<Pair> {
     let mut found = Vec::new();
     if limit == 0 {
         return found;
@@ -219,8 +219,8 @@ pub fn full_hash(view: &dyn Read) -> StateHash {
 }
 
 /// Returns the position of the state on `view`.
-pub fn position(view: &dyn Read) -> Position {
-    Position::read(view).unwrap()
+pub fn position(view: &dyn Read) -> AppliedPosition {
+    AppliedPosition::read(view).unwrap()
 }
 
 pub fn block_on<T>(task: impl Future<Output = T>) -> T {

@@ -6,7 +6,7 @@ use std::ops::{Bound, ControlFlow};
 use proptest::prelude::*;
 use roost_raft::kv::{KeyRange, MemTables, Read, Space, Txn, prefix_end};
 
-use crate::support::{Pair, scanned};
+use crate::support::{Pair, scan_rows};
 
 type Model = BTreeMap<(Space, Vec<u8>), Vec<u8>>;
 
@@ -41,7 +41,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-pub fn within(key: &[u8], from: &Bound<Vec<u8>>, to: &Bound<Vec<u8>>) -> bool {
+pub fn is_in_range(key: &[u8], from: &Bound<Vec<u8>>, to: &Bound<Vec<u8>>) -> bool {
     let after = match from {
         Bound::Included(from) => key >= from.as_slice(),
         Bound::Excluded(from) => key > from.as_slice(),
@@ -59,8 +59,8 @@ pub fn range<'a>(from: &'a Bound<Vec<u8>>, to: &'a Bound<Vec<u8>>) -> KeyRange<'
     KeyRange { from: from.as_ref().map(Vec::as_slice), to: to.as_ref().map(Vec::as_slice) }
 }
 
-fn of(model: &Model, space: Space, wanted: impl Fn(&[u8]) -> bool) -> Vec<Pair> {
-    let rows = model.iter().filter(|((at, key), _)| *at == space && wanted(key));
+fn model_rows(model: &Model, space: Space, filter: impl Fn(&[u8]) -> bool) -> Vec<Pair> {
+    let rows = model.iter().filter(|((at, key), _)| *at == space && filter(key));
     rows.map(|((_, key), value)| (key.clone(), value.clone())).collect()
 }
 
@@ -86,7 +86,7 @@ proptest! {
                     txn.delete(space, key.clone());
                     model.remove(&(space, key));
                 }
-                Step::Savepoint => marks.push((txn.mark(), model.clone())),
+                Step::Savepoint => marks.push((txn.savepoint(), model.clone())),
                 Step::Rollback => {
                     if let Some((mark, then)) = marks.pop() {
                         txn.rollback(mark);
@@ -97,24 +97,24 @@ proptest! {
         }
         for (space, key, from, to, reverse, limit) in looks {
             prop_assert_eq!(txn.get(space, &key).unwrap(), model.get(&(space, key.clone())).cloned());
-            let mut expected = of(&model, space, |key| within(key, &from, &to));
+            let mut expected = model_rows(&model, space, |key| is_in_range(key, &from, &to));
             if reverse {
                 expected.reverse();
             }
-            prop_assert_eq!(scanned(&txn, space, range(&from, &to), reverse, usize::MAX), expected.clone());
+            prop_assert_eq!(scan_rows(&txn, space, range(&from, &to), reverse, usize::MAX), expected.clone());
             expected.truncate(limit);
-            prop_assert_eq!(scanned(&txn, space, range(&from, &to), reverse, limit), expected);
+            prop_assert_eq!(scan_rows(&txn, space, range(&from, &to), reverse, limit), expected);
             let mut prefixed = Vec::new();
             txn.scan_prefix(space, &key, &mut |key, value| {
                 prefixed.push((key.to_vec(), value.to_vec()));
                 Ok(ControlFlow::Continue(()))
             }).unwrap();
-            prop_assert_eq!(prefixed, of(&model, space, |other| other.starts_with(&key)));
+            prop_assert_eq!(prefixed, model_rows(&model, space, |other| other.starts_with(&key)));
         }
         let rows = txn.into_rows();
         tables.commit(rows);
         for space in Space::ALL {
-            prop_assert_eq!(scanned(&tables, space, KeyRange::ALL, false, usize::MAX), of(&model, space, |_| true));
+            prop_assert_eq!(scan_rows(&tables, space, KeyRange::ALL, false, usize::MAX), model_rows(&model, space, |_| true));
         }
     }
 

@@ -1,4 +1,4 @@
-//! Aliases of collections, cached in memory. Grants name collections, but calls may name aliases.
+//! An in-memory cache of collection aliases. Grants refer to collection names, but a request may use an alias.
 
 use std::collections::HashMap;
 use std::io;
@@ -6,31 +6,30 @@ use std::io;
 use crate::limits;
 use crate::state::{Event, View};
 
-/// The name of the collection for each database and alias.
+/// Maps each database and alias to the collection name.
 #[derive(Debug, Default)]
-pub struct Aliases {
+pub struct AliasCache {
     by_database: HashMap<Box<str>, HashMap<Box<str>, Box<str>>>,
 }
 
-impl Aliases {
-    /// Reads all aliases from the tables.
-    pub fn read(view: &View<'_>) -> io::Result<Self> {
-        let mut all = Aliases::default();
-        let mut databases: Option<String> = None;
+impl AliasCache {
+    pub fn load(view: &View<'_>) -> io::Result<Self> {
+        let mut cache = AliasCache::default();
+        let mut after: Option<String> = None;
         loop {
-            let page = view.databases(databases.as_deref(), limits::LIST_PAGE)?;
-            let Some(last) = page.last() else { return Ok(all) };
-            databases = Some(last.name.clone());
+            let page = view.databases(after.as_deref(), limits::LIST_PAGE_SIZE)?;
+            let Some(last) = page.last() else { return Ok(cache) };
+            after = Some(last.name.clone());
             for database in page {
-                all.read_database(view, database.id, &database.name)?;
+                cache.load_database(view, database.id, &database.name)?;
             }
         }
     }
 
-    fn read_database(&mut self, view: &View<'_>, id: i64, name: &str) -> io::Result<()> {
+    fn load_database(&mut self, view: &View<'_>, id: i64, name: &str) -> io::Result<()> {
         let mut after: Option<String> = None;
         loop {
-            let page = view.aliases(id, after.as_deref(), limits::LIST_PAGE)?;
+            let page = view.aliases(id, after.as_deref(), limits::LIST_PAGE_SIZE)?;
             let Some((last, _)) = page.last() else { return Ok(()) };
             after = Some(last.clone());
             for (alias, collection) in page {
@@ -41,8 +40,8 @@ impl Aliases {
         }
     }
 
-    /// Applies an event. The objects that it names may already be deleted; a later event then removes the alias.
-    pub fn record(&mut self, view: &View<'_>, event: &Event) -> io::Result<()> {
+    /// Applies an event. Its database or collection may already be deleted; a later event then removes the alias.
+    pub fn apply(&mut self, view: &View<'_>, event: &Event) -> io::Result<()> {
         match event {
             Event::AliasSet { database_id, collection_id, name } => {
                 let target = view.collection_by_id(*collection_id)?;
@@ -71,8 +70,7 @@ impl Aliases {
         Ok(())
     }
 
-    /// Whether an event changes aliases.
-    pub fn concerns(event: &Event) -> bool {
+    pub fn is_affected_by(event: &Event) -> bool {
         matches!(
             event,
             Event::AliasSet { .. }

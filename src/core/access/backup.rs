@@ -1,11 +1,11 @@
-//! BackupRBAC and RestoreRBAC: everything but root and the built-in roles.
+//! BackupRBAC and RestoreRBAC. A backup holds all RBAC metadata except the root user and the built-in roles.
 
 use std::collections::BTreeSet;
 
-use super::groups::{self, custom_groups, member};
+use super::groups::{self, custom_groups, to_member};
 use super::roles::all_roles;
-use super::users::{all_users, bcrypt_hash};
-use super::{Accounts, OfferedPrivileges, grants, names};
+use super::users::{all_users, validate_bcrypt_hash};
+use super::{RbacManager, SupportedPrivileges, grants, names};
 use crate::cluster::call_error::CallError;
 use crate::error::Rejection;
 use crate::pb::common;
@@ -13,26 +13,26 @@ use crate::pb::milvus::{
     BackupRbacMetaRequest, BackupRbacMetaResponse, RbacMeta, RestoreRbacMetaRequest, RoleEntity, UserInfo,
 };
 use crate::rpc::handler::CallContext;
-use crate::state::access::{AccessCommand, AccessView, ROOT, Restore, RestoredUser, is_built_in};
+use crate::state::access::{AccessCommand, AccessView, ROOT, RestoreRbac, RestoredUser, is_built_in};
 
-impl Accounts {
+impl RbacManager {
     /// Returns passwords as hashes. Grants with a condition are left out: the backup format cannot hold conditions, and
     /// without its condition a restored grant would allow more than before.
     pub async fn backup(
         &self,
-        asked: &CallContext<BackupRbacMetaRequest>,
+        request: &CallContext<BackupRbacMetaRequest>,
     ) -> Result<BackupRbacMetaResponse, CallError> {
-        let meta = self.read(&asked.call, backed_up).await?;
+        let meta = self.read(&request.call, build_backup).await?;
         Ok(BackupRbacMetaResponse { status: Some(common::Status::default()), rbac_meta: Some(meta) })
     }
 
     /// Must run on the leader. Restores everything or nothing; an empty backup is a success.
-    pub async fn restore(&self, asked: &CallContext<RestoreRbacMetaRequest>) -> Result<(), CallError> {
-        let Some(meta) = &asked.message.rbac_meta else { return Ok(()) };
+    pub async fn restore(&self, request: &CallContext<RestoreRbacMetaRequest>) -> Result<(), CallError> {
+        let Some(meta) = &request.message.rbac_meta else { return Ok(()) };
         if *meta == RbacMeta::default() {
             return Ok(());
         }
-        let mut restore = Restore {
+        let mut restore = RestoreRbac {
             max_users: self.metastore.config().limits.max_users,
             max_roles: self.metastore.config().limits.max_roles,
             users: Vec::new(),
@@ -41,27 +41,27 @@ impl Accounts {
             groups: Vec::new(),
         };
         for RoleEntity { name, description } in &meta.roles {
-            names::role(name, &self.metastore.config().limits)?;
+            names::validate_role(name, &self.metastore.config().limits)?;
             restore.roles.push((name.clone(), description.clone()));
         }
         for group in &meta.privilege_groups {
             let name = group.group_name.trim();
-            names::group(name)?;
-            if groups::is_reserved(name, OfferedPrivileges::default()) {
+            names::validate_group(name)?;
+            if groups::is_reserved(name, SupportedPrivileges::default()) {
                 let detail = format!("privilege group [{name}] already exists");
                 return Err(Rejection::invalid(detail).into());
             }
-            let members = group.privileges.iter().cloned().map(member).collect();
+            let members = group.privileges.iter().cloned().map(to_member).collect();
             restore.groups.push((name.to_owned(), members));
         }
         let group_names: BTreeSet<&String> = restore.groups.iter().map(|(name, _)| name).collect();
         for entity in &meta.grants {
-            let is_group = group_names.contains(&grants::privilege_of(entity));
-            restore.grants.push(grants::restored(self.known_names(), entity, is_group)?);
+            let is_group = group_names.contains(&grants::privilege_name(entity));
+            restore.grants.push(grants::from_backup(self.name_validator(), entity, is_group)?);
         }
         for UserInfo { user, password, roles } in &meta.users {
-            names::user(user, &self.metastore.config().limits)?;
-            // Other calls trim the name, so none could remove such a user.
+            names::validate_user(user, &self.metastore.config().limits)?;
+            // Other RPCs trim the user name, so they could never delete this user.
             if user.trim() != user {
                 return Err(
                     Rejection::invalid(format!("the name of the user {} has blanks around it", user.trim())).into()
@@ -69,25 +69,25 @@ impl Accounts {
             }
             restore.users.push(RestoredUser {
                 name: user.clone(),
-                password_hash: bcrypt_hash(password)?.to_owned(),
+                password_hash: validate_bcrypt_hash(password)?.to_owned(),
                 roles: roles.iter().map(|role| role.name.clone()).collect(),
             });
         }
-        self.propose(&asked.call, AccessCommand::Restore(restore)).await
+        self.propose(&request.call, AccessCommand::Restore(restore)).await
     }
 }
 
-fn backed_up(view: AccessView<'_>) -> Result<RbacMeta, CallError> {
+fn build_backup(view: AccessView<'_>) -> Result<RbacMeta, CallError> {
     let mut meta = RbacMeta { privilege_groups: custom_groups(view)?, ..RbacMeta::default() };
     for (name, row) in all_roles(view)? {
-        meta.grants.extend(grants::without_condition(view, &name)?.map(|(key, row)| grants::entity_of(key, row)));
+        meta.grants.extend(grants::unconditional_grants(view, &name)?.map(|(key, row)| grants::to_entity(key, row)));
         if !is_built_in(&name) {
             meta.roles.push(RoleEntity { name, description: row.description });
         }
     }
     for (user, row) in all_users(view)?.into_iter().filter(|(name, _)| name != ROOT) {
         let role = |name| RoleEntity { name, description: String::new() };
-        let roles = view.roles_of(&user)?.into_iter().map(role).collect();
+        let roles = view.user_roles(&user)?.into_iter().map(role).collect();
         meta.users.push(UserInfo { user, password: row.password_hash, roles });
     }
     Ok(meta)

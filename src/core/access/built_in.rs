@@ -1,15 +1,15 @@
-//! The built-in groups of privileges, by the API's names, as in Milvus 2.6.
+//! The built-in privilege groups and their members, as Milvus 2.6 defines them.
 
 use super::privilege::PrivilegeSet;
 use crate::state::access::PrivilegeLevel;
 
-/// A group that every kind of grant may name.
+/// A built-in privilege group, such as `CollectionReadOnly`.
 #[derive(Clone, Copy, Debug)]
 pub struct BuiltInGroup {
     pub name: &'static str,
     pub level: PrivilegeLevel,
     /// The privileges that this group adds to the previous group of its level.
-    pub(super) own: &'static [&'static str],
+    pub(super) added: &'static [&'static str],
 }
 
 /// Built-in groups by name and level. Each group includes the earlier groups of its level.
@@ -25,31 +25,30 @@ pub const BUILT_IN_GROUPS: [BuiltInGroup; 9] = [
     group("CollectionAdmin", PrivilegeLevel::Collection, &["CreateAlias", "DropAlias"]),
 ];
 
-const fn group(name: &'static str, level: PrivilegeLevel, own: &'static [&'static str]) -> BuiltInGroup {
-    BuiltInGroup { name, level, own }
+const fn group(name: &'static str, level: PrivilegeLevel, added: &'static [&'static str]) -> BuiltInGroup {
+    BuiltInGroup { name, level, added }
 }
 
 impl BuiltInGroup {
-    /// Finds a group by the API's name.
-    pub fn named(name: &str) -> Option<&'static BuiltInGroup> {
+    pub fn from_name(name: &str) -> Option<&'static BuiltInGroup> {
         BUILT_IN_GROUPS.iter().find(|group| group.name == name)
     }
 
-    /// Finds a group by its stored name, `PrivilegeGroup` and the API's name.
-    pub fn stored(name: &str) -> Option<&'static BuiltInGroup> {
-        Self::named(name.strip_prefix("PrivilegeGroup")?)
+    /// Finds a group by its stored name: `PrivilegeGroup` followed by the API name.
+    pub fn from_stored_name(name: &str) -> Option<&'static BuiltInGroup> {
+        Self::from_name(name.strip_prefix("PrivilegeGroup")?)
     }
 
-    /// The name that grants store.
+    /// The name under which grants store this group.
     pub fn stored_name(&self) -> String {
         format!("PrivilegeGroup{}", self.name)
     }
 
-    /// The group's privileges in the catalogue's order.
+    /// The group's privileges, including inherited ones, in definition order.
     pub fn privileges(&self) -> Vec<&'static str> {
         let mut all = Vec::new();
         for group in BUILT_IN_GROUPS.iter().filter(|group| group.level == self.level) {
-            all.extend(group.own);
+            all.extend(group.added);
             if group.name == self.name {
                 break;
             }
@@ -57,19 +56,19 @@ impl BuiltInGroup {
         all
     }
 
-    pub fn set(&self) -> PrivilegeSet {
-        PrivilegeSet::of(&self.privileges())
+    pub fn privilege_set(&self) -> PrivilegeSet {
+        PrivilegeSet::from_names(&self.privileges())
     }
 }
 
-/// The privileges of a group of grants by object type; `None` for any other name.
+/// Returns the privileges of a v1 group (ReadOnly, ReadWrite or Admin), or `None` for any other name.
 pub fn legacy_group(stored_name: &str) -> Option<PrivilegeSet> {
-    let read_only = PrivilegeSet::of(READ_ONLY);
-    let read_write = read_only.union(PrivilegeSet::of(READ_WRITE));
+    let read_only = PrivilegeSet::from_names(READ_ONLY);
+    let read_write = read_only.union(PrivilegeSet::from_names(READ_WRITE));
     match stored_name {
         "PrivilegeGroupReadOnly" => Some(read_only),
         "PrivilegeGroupReadWrite" => Some(read_write),
-        "PrivilegeGroupAdmin" => Some(read_write.union(PrivilegeSet::of(ADMIN))),
+        "PrivilegeGroupAdmin" => Some(read_write.union(PrivilegeSet::from_names(ADMIN))),
         _ => None,
     }
 }
@@ -203,24 +202,26 @@ mod tests {
 
     #[test]
     fn every_name_of_a_group_is_a_privilege_of_milvus() {
-        let groups = BUILT_IN_GROUPS.iter().map(|group| group.own);
+        let groups = BUILT_IN_GROUPS.iter().map(|group| group.added);
         for name in groups.chain([READ_ONLY, READ_WRITE, ADMIN]).flatten() {
-            assert_eq!(Privilege::named(name).map(Privilege::name), Some(*name));
+            assert_eq!(Privilege::from_name(name).map(Privilege::name), Some(*name));
         }
         for group in BUILT_IN_GROUPS {
-            assert!(Privilege::stored(&group.stored_name()).is_some(), "{}", group.name);
-            assert_eq!(BuiltInGroup::stored(&group.stored_name()).map(|found| found.name), Some(group.name));
+            assert!(Privilege::from_stored_name(&group.stored_name()).is_some(), "{}", group.name);
+            assert_eq!(BuiltInGroup::from_stored_name(&group.stored_name()).map(|found| found.name), Some(group.name));
         }
     }
 
     #[test]
     fn built_in_groups_grow_within_their_level() {
-        let group = |name| BuiltInGroup::named(name).unwrap();
+        let group = |name| BuiltInGroup::from_name(name).unwrap();
         assert_eq!(group("DatabaseReadWrite").privileges(), ["ShowCollections", "DescribeDatabase", "AlterDatabase"]);
         let sizes: Vec<_> = BUILT_IN_GROUPS.iter().map(|group| group.privileges().len()).collect();
         assert_eq!(sizes, [7, 11, 26, 2, 3, 5, 14, 28, 30]);
-        assert!(legacy_group("PrivilegeGroupAdmin").unwrap().contains(Privilege::named("DropDatabase").unwrap()));
-        assert!(!legacy_group("PrivilegeGroupReadWrite").unwrap().contains(Privilege::named("DropDatabase").unwrap()));
+        assert!(legacy_group("PrivilegeGroupAdmin").unwrap().contains(Privilege::from_name("DropDatabase").unwrap()));
+        assert!(
+            !legacy_group("PrivilegeGroupReadWrite").unwrap().contains(Privilege::from_name("DropDatabase").unwrap())
+        );
         assert!(legacy_group("PrivilegeLoad").is_none());
     }
 }

@@ -1,4 +1,4 @@
-//! Conditions of grants: CEL expressions over the user, the object, the client's address and the time.
+//! Grant conditions: CEL expressions over the user, the object, the client address and the time.
 //!
 //! | variable     | is                                                             |
 //! |--------------|----------------------------------------------------------------|
@@ -12,7 +12,7 @@
 //! An expression has no loops, so its length bounds its cost. An expression that does not evaluate to true or false
 //! counts as false.
 
-mod parts;
+mod type_check;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -27,23 +27,24 @@ use crate::state::limits::MAX_CONDITION_BYTES;
 const VARIABLES: [&str; 6] = ["user", "database", "collection", "address", "time", "weekday"];
 /// Maximum nesting of an expression. The parser and the evaluation recurse to the same depth.
 const DEPTH_MAX: usize = 32;
-/// The parser's own limit must let every chain of operators pass that `check` accepts, because grants store them.
+/// The parser's recursion limit. It must admit every operator chain that `validate_ast` accepts, as stored grants may
+/// contain them.
 const PARSER_DEPTH_MAX: u16 = 130;
-const DAY_S: u64 = 86_400;
-const EXAMPLE: ConditionContext<'static> =
+const SECONDS_PER_DAY: u64 = 86_400;
+const SAMPLE_CONTEXT: ConditionContext<'static> =
     ConditionContext { user: "a", database: "b", collection: "c", address: "::1", at: UNIX_EPOCH };
 
 /// The reason why an expression is not a valid condition.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
+pub enum ConditionError {
     #[error("a condition has at most {MAX_CONDITION_BYTES} bytes")]
-    Long,
+    TooLong,
     #[error("nested deeper than {DEPTH_MAX}")]
-    Deep,
+    TooDeep,
     #[error("{0}")]
     Syntax(String),
     #[error("unknown variable {0}; use user, database, collection, address, time or weekday")]
-    Variable(String),
+    UnknownVariable(String),
     #[error("loops (all, exists, map, filter) are not allowed in conditions")]
     Loop,
     #[error("{0}")]
@@ -64,7 +65,7 @@ impl std::fmt::Debug for Condition {
     }
 }
 
-/// The values of the variables.
+/// The variable values with which a condition is evaluated.
 #[derive(Clone, Debug)]
 pub struct ConditionContext<'a> {
     pub user: &'a str,
@@ -75,20 +76,20 @@ pub struct ConditionContext<'a> {
 }
 
 impl Condition {
-    /// Compiles a condition that is about to be set, and rejects one with a part that can never work.
-    pub fn compile_new(source: &str) -> Result<Condition, Error> {
+    /// Compiles a new condition. Unlike `compile`, this also type-checks every subexpression.
+    pub fn compile_strict(source: &str) -> Result<Condition, ConditionError> {
         let condition = Condition::compile(source)?;
-        parts::check(&condition.program, &context(&EXAMPLE))?;
+        type_check::check(&condition.program, &cel_context(&SAMPLE_CONTEXT))?;
         Ok(condition)
     }
 
-    /// Compiles an expression and evaluates it once with example values. Stored conditions must go on passing.
-    pub fn compile(source: &str) -> Result<Condition, Error> {
+    /// Compiles an expression and evaluates it once with sample values. It must keep accepting all stored conditions.
+    pub fn compile(source: &str) -> Result<Condition, ConditionError> {
         if source.len() > MAX_CONDITION_BYTES {
-            return Err(Error::Long);
+            return Err(ConditionError::TooLong);
         }
-        if nesting(source) > DEPTH_MAX {
-            return Err(Error::Deep);
+        if nesting_depth(source) > DEPTH_MAX {
+            return Err(ConditionError::TooDeep);
         }
         // The input is untrusted, and the third-party parser may panic.
         let parsed =
@@ -96,21 +97,21 @@ impl Condition {
         let program = match parsed {
             Ok(Ok(program)) => program,
             Ok(Err(error)) if error.errors.iter().any(|error| error.msg.starts_with("Recursion limit")) => {
-                return Err(Error::Deep);
+                return Err(ConditionError::TooDeep);
             }
-            Ok(Err(error)) => return Err(Error::Syntax(error.to_string())),
-            Err(_) => return Err(Error::Syntax("cannot be parsed".into())),
+            Ok(Err(error)) => return Err(ConditionError::Syntax(error.to_string())),
+            Err(_) => return Err(ConditionError::Syntax("cannot be parsed".into())),
         };
-        check(&program, 0)?;
+        validate_ast(&program, 0)?;
         let variables: Vec<String> = program.references().variables().into_iter().map(str::to_owned).collect();
         if let Some(name) = variables.into_iter().find(|name| !VARIABLES.contains(&name.as_str())) {
-            return Err(Error::Variable(name));
+            return Err(ConditionError::UnknownVariable(name));
         }
         let condition = Condition { source: source.into(), program };
-        match condition.evaluate(&EXAMPLE) {
+        match condition.evaluate(&SAMPLE_CONTEXT) {
             Ok(Value::Bool(_)) => Ok(condition),
-            Ok(other) => Err(Error::NotBool(format!("{other:?}"))),
-            Err(why) => Err(Error::NotBool(why)),
+            Ok(other) => Err(ConditionError::NotBool(format!("{other:?}"))),
+            Err(reason) => Err(ConditionError::NotBool(reason)),
         }
     }
 
@@ -118,8 +119,8 @@ impl Condition {
         &self.source
     }
 
-    pub fn holds(&self, circumstances: &ConditionContext<'_>) -> bool {
-        match self.evaluate(circumstances) {
+    pub fn holds(&self, ctx: &ConditionContext<'_>) -> bool {
+        match self.evaluate(ctx) {
             Ok(Value::Bool(holds)) => holds,
             Ok(_) => false,
             Err(why) => {
@@ -129,9 +130,9 @@ impl Condition {
         }
     }
 
-    fn evaluate(&self, circumstances: &ConditionContext<'_>) -> Result<Value, String> {
-        let evaluated = catch_unwind(AssertUnwindSafe(|| Value::resolve(&self.program, &context(circumstances))));
-        match evaluated {
+    fn evaluate(&self, ctx: &ConditionContext<'_>) -> Result<Value, String> {
+        let result = catch_unwind(AssertUnwindSafe(|| Value::resolve(&self.program, &cel_context(ctx))));
+        match result {
             Ok(Ok(value)) => Ok(value),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err("the evaluation failed".into()),
@@ -139,25 +140,25 @@ impl Condition {
     }
 }
 
-fn context<'a>(circumstances: &ConditionContext<'_>) -> Context<'a, 'a> {
+fn cel_context<'a>(ctx: &ConditionContext<'_>) -> Context<'a, 'a> {
     static ENVIRONMENT: std::sync::LazyLock<Arc<Env>> = std::sync::LazyLock::new(|| Arc::new(Env::stdlib()));
     let mut context = Context::with_env(ENVIRONMENT.clone());
-    let ConditionContext { user, database, collection, address, at } = circumstances;
+    let ConditionContext { user, database, collection, address, at } = ctx;
     for (name, text) in [("user", user), ("database", database), ("collection", collection), ("address", address)] {
         context.add_variable_from_value(name, Value::from((*text).to_owned()));
     }
     let seconds = at.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs();
-    let minute = seconds % DAY_S / 60;
+    let minute = seconds % SECONDS_PER_DAY / 60;
     context.add_variable_from_value("time", Value::from(format!("{:02}:{:02}", minute / 60, minute % 60)));
     // 1 January 1970 was a Thursday.
-    let weekday = (seconds / DAY_S + 3) % 7 + 1;
+    let weekday = (seconds / SECONDS_PER_DAY + 3) % 7 + 1;
     context.add_variable_from_value("weekday", Value::Int(weekday.cast_signed()));
     context
 }
 
 /// Estimates the nesting of an expression from its brackets and prefix operators. The check precedes parsing, because
 /// the parser recurses to the same depth.
-fn nesting(source: &str) -> usize {
+fn nesting_depth(source: &str) -> usize {
     let (mut outer, mut depth, mut deepest) = (Vec::new(), 0_usize, 0);
     for c in source.chars() {
         match c {
@@ -165,7 +166,7 @@ fn nesting(source: &str) -> usize {
                 outer.push(depth);
                 depth += 1;
             }
-            // What is nested in brackets ends with them.
+            // A closing bracket also ends the prefix operators inside it.
             ')' | ']' | '}' => depth = outer.pop().unwrap_or(depth),
             '!' | '-' | '?' => depth += 1,
             _ => {}
@@ -175,23 +176,25 @@ fn nesting(source: &str) -> usize {
     deepest
 }
 
-fn check(expression: &IdedExpr, depth: usize) -> Result<(), Error> {
+fn validate_ast(expression: &IdedExpr, depth: usize) -> Result<(), ConditionError> {
     if depth > DEPTH_MAX * 4 {
-        return Err(Error::Deep);
+        return Err(ConditionError::TooDeep);
     }
     match &expression.expr {
-        Expr::Comprehension(_) => Err(Error::Loop),
+        Expr::Comprehension(_) => Err(ConditionError::Loop),
         Expr::Call(call) => {
-            let mut parts = call.target.iter().map(AsRef::as_ref).chain(&call.args);
-            parts.try_for_each(|part| check(part, depth + 1))
+            let mut operands = call.target.iter().map(AsRef::as_ref).chain(&call.args);
+            operands.try_for_each(|operand| validate_ast(operand, depth + 1))
         }
-        Expr::Select(select) => check(&select.operand, depth + 1),
-        Expr::List(list) => list.elements.iter().try_for_each(|part| check(part, depth + 1)),
+        Expr::Select(select) => validate_ast(&select.operand, depth + 1),
+        Expr::List(list) => list.elements.iter().try_for_each(|operand| validate_ast(operand, depth + 1)),
         Expr::Map(map) => map.entries.iter().try_for_each(|entry| match &entry.expr {
-            EntryExpr::MapEntry(entry) => check(&entry.key, depth + 1).and_then(|()| check(&entry.value, depth + 1)),
-            EntryExpr::StructField(field) => check(&field.value, depth + 1),
+            EntryExpr::MapEntry(entry) => {
+                validate_ast(&entry.key, depth + 1).and_then(|()| validate_ast(&entry.value, depth + 1))
+            }
+            EntryExpr::StructField(field) => validate_ast(&field.value, depth + 1),
         }),
-        Expr::Struct(_) => Err(Error::Syntax("structs are not supported".into())),
+        Expr::Struct(_) => Err(ConditionError::Syntax("structs are not supported".into())),
         Expr::Ident(_) | Expr::Literal(_) | Expr::Unspecified => Ok(()),
     }
 }
@@ -206,7 +209,7 @@ mod tests {
     const AT_S: u64 = 1_700_000_000;
 
     fn holds(source: &str) -> bool {
-        let condition = Condition::compile_new(source).unwrap_or_else(|error| panic!("{source}: {error}"));
+        let condition = Condition::compile_strict(source).unwrap_or_else(|error| panic!("{source}: {error}"));
         assert_eq!(condition.source(), source);
         condition.holds(&ConditionContext {
             user: "alice",
@@ -240,19 +243,19 @@ mod tests {
     fn invalid_conditions_are_rejected() {
         let refused = |source: &str| Condition::compile(source).map(|_| ()).unwrap_err();
         for source in ["", "user ==", "user = 'a'", "((", "'a", "@"] {
-            assert!(matches!(refused(source), Error::Syntax(_)), "{source}: {:?}", refused(source));
+            assert!(matches!(refused(source), ConditionError::Syntax(_)), "{source}: {:?}", refused(source));
         }
-        assert_eq!(refused("usr == 'a'"), Error::Variable("usr".into()));
+        assert_eq!(refused("usr == 'a'"), ConditionError::UnknownVariable("usr".into()));
         for source in ["user", "1 + 1", "user + 1 == 2", "nonsense(user)", "user.nonsense()"] {
-            assert!(matches!(refused(source), Error::NotBool(_)), "{source}: {:?}", refused(source));
+            assert!(matches!(refused(source), ConditionError::NotBool(_)), "{source}: {:?}", refused(source));
         }
-        assert_eq!(refused("[1, 2].all(x, x > 0)"), Error::Loop);
-        assert_eq!(refused(&format!("user == '{}'", "x".repeat(1024))), Error::Long);
-        assert_eq!(refused(&format!("{}true{}", "(".repeat(100), ")".repeat(100))), Error::Deep);
-        assert_eq!(refused(&format!("{}true", "!".repeat(100))), Error::Deep);
+        assert_eq!(refused("[1, 2].all(x, x > 0)"), ConditionError::Loop);
+        assert_eq!(refused(&format!("user == '{}'", "x".repeat(1024))), ConditionError::TooLong);
+        assert_eq!(refused(&format!("{}true{}", "(".repeat(100), ")".repeat(100))), ConditionError::TooDeep);
+        assert_eq!(refused(&format!("{}true", "!".repeat(100))), ConditionError::TooDeep);
         // Brackets and prefix operators add up.
         let alternating = |times: usize| format!("{}true{}", "!(".repeat(times), ")".repeat(times));
-        assert_eq!(refused(&alternating(DEPTH_MAX / 2 + 1)), Error::Deep);
+        assert_eq!(refused(&alternating(DEPTH_MAX / 2 + 1)), ConditionError::TooDeep);
         assert!(Condition::compile(&alternating(DEPTH_MAX / 2)).is_ok());
         assert!(Condition::compile(&vec!["!(user == 'a')"; DEPTH_MAX - 1].join("||")).is_ok());
     }
@@ -272,8 +275,8 @@ mod tests {
             ("user == 7", "user is a text"),
         ] {
             assert!(Condition::compile(source).is_ok(), "{source}");
-            let refusal = Condition::compile_new(source).unwrap_err().to_string();
-            assert!(refusal.contains(cause), "{source}: {refusal}");
+            let error = Condition::compile_strict(source).unwrap_err().to_string();
+            assert!(error.contains(cause), "{source}: {error}");
         }
         assert!(holds("user in {'alice': 1} && {'alice': 1}[user] == 1"), "only some values fail");
         assert!(holds("weekday > 0 && time < '24:00' && time >= '08' && address == '10.1.2.3'"));
@@ -293,9 +296,9 @@ mod tests {
             ] {
                 let times = (MAX_CONDITION_BYTES - first.len() - last.len()) / repeated.len();
                 let refused = Condition::compile(&format!("{first}{}{last}", repeated.repeat(times))).unwrap_err();
-                assert_eq!(refused, Error::Deep, "{repeated}");
+                assert_eq!(refused, ConditionError::TooDeep, "{repeated}");
             }
-            assert!(Condition::compile_new(&format!("1{} == 121", "+1".repeat(120))).is_ok());
+            assert!(Condition::compile_strict(&format!("1{} == 121", "+1".repeat(120))).is_ok());
             assert!(holds(&format!("true{}", "&&true".repeat(150))));
         });
         assert!(compiled.is_ok());
@@ -304,7 +307,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_text_is_a_condition_or_refused(source in "[a-z0-9'\"()\\[\\]{}!&|=<>+.?: -]{0,80}") {
-            let _ = Condition::compile_new(&source);
+            let _ = Condition::compile_strict(&source);
         }
     }
 }

@@ -1,18 +1,19 @@
-//! Grants, in both forms: by object type and object (v1), and by a privilege's name and level (v2).
+//! The RPCs that grant, revoke and list privileges. A v1 grant specifies an object type and an object; a v2 grant
+//! specifies a database and a collection, and the privilege determines its level.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::built_in::{BuiltInGroup, legacy_group};
-use super::groups::{every_group, is_defined_in, members_by_group};
-use super::judge::{Operation, require_role};
-use super::known_names::KnownNames;
-use super::policy::{Entry, Groups, entries};
+use super::grant_operation::{GrantOperation, require_role};
+use super::groups::{all_groups, is_defined_in, members_by_group};
+use super::name_validator::NameValidator;
+use super::policy::{GroupMembers, PolicyEntry, compile_grant};
 use super::privilege::Privilege;
 use super::users::all_users;
-use super::{Accounts, OfferedPrivileges, of_coordinator};
+use super::{RbacManager, SupportedPrivileges, with_legacy_code};
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
-use crate::cluster::lookup::existing;
+use crate::cluster::lookup::require_database;
 use crate::error::Rejection;
 use crate::pb::common::ErrorCode;
 use crate::pb::internal::{ListPolicyRequest, ListPolicyResponse};
@@ -25,70 +26,87 @@ use crate::rpc::handler::CallContext;
 use crate::state::access::{ANY, AccessView, Grant, GrantKey, ObjectType, PrivilegeLevel};
 use crate::state::{DEFAULT_DATABASE, migration};
 
-/// The version that marks grants by name and level.
+/// The value of the request's `version` field for v2 grants.
 const V2: &str = "v2";
 
-impl Accounts {
+impl RbacManager {
     /// Must run on the leader. Handles a client's call: the caller is the grantor.
-    pub async fn operate_privilege(&self, asked: &CallContext<OperatePrivilegeRequest>) -> Result<(), CallError> {
-        let entity = checked_entity(self.known_names(), asked.message.entity.as_ref())?;
+    pub async fn operate_privilege(&self, request: &CallContext<OperatePrivilegeRequest>) -> Result<(), CallError> {
+        let entity = validate_entity(self.name_validator(), request.message.entity.as_ref())?;
         let object = entity.object.as_ref().map(|object| object.name.as_str()).unwrap_or_default();
-        let database = asked.database(&entity.db_name);
-        let is_named = object == ObjectType::Collection.name();
-        let named_object = &entity.object_name;
+        let database = request.database(&entity.db_name);
+        let is_collection = object == ObjectType::Collection.name();
+        let requested_object = &entity.object_name;
         let mut entity = GrantEntity { db_name: database.to_owned(), ..entity.clone() };
-        entity.object_name = self.object_of(&asked.call, &entity, asked.message.r#type, is_named).await?;
-        let grantor = self.grantor(&asked.call).to_owned();
-        let operation =
-            Operation { entity: &entity, named_object, operation: asked.message.r#type, grantor, is_v2: false };
-        self.coordinate(&asked.call, operation).await
+        entity.object_name = self.resolve_object(&request.call, &entity, request.message.r#type, is_collection).await?;
+        let grantor = self.grantor(&request.call).to_owned();
+        let operation = GrantOperation {
+            entity: &entity,
+            requested_object,
+            operation: request.message.r#type,
+            grantor,
+            is_v2: false,
+        };
+        self.execute_operation(&request.call, operation).await
     }
 
-    /// Must run on the leader. Handles a proxy's call, which names the grantor and contains v2 grants in this form.
-    pub async fn operate_prepared(&self, asked: &CallContext<OperatePrivilegeRequest>) -> Result<(), CallError> {
-        let entity = checked_entity(self.known_names(), asked.message.entity.as_ref())?;
+    /// Must run on the leader. A proxy supplies the grantor, and also sends v2 grants through this RPC.
+    pub async fn operate_privilege_from_proxy(
+        &self,
+        request: &CallContext<OperatePrivilegeRequest>,
+    ) -> Result<(), CallError> {
+        let entity = validate_entity(self.name_validator(), request.message.entity.as_ref())?;
         let user = entity.grantor.as_ref().and_then(|grantor| grantor.user.as_ref());
         let grantor = user.map(|user| user.name.clone()).unwrap_or_default();
-        let entity = GrantEntity { db_name: asked.database(&entity.db_name).to_owned(), ..entity.clone() };
-        let is_v2 = asked.message.version == V2;
-        let named_object = &entity.object_name;
-        let operation = Operation { entity: &entity, named_object, operation: asked.message.r#type, grantor, is_v2 };
-        self.coordinate(&asked.call, operation).await
+        let entity = GrantEntity { db_name: request.database(&entity.db_name).to_owned(), ..entity.clone() };
+        let is_v2 = request.message.version == V2;
+        let requested_object = &entity.object_name;
+        let operation =
+            GrantOperation { entity: &entity, requested_object, operation: request.message.r#type, grantor, is_v2 };
+        self.execute_operation(&request.call, operation).await
     }
 
     /// Must run on the leader. Grants or revokes a privilege or a group by its name.
-    pub async fn operate_privilege_v2(&self, asked: &CallContext<OperatePrivilegeV2Request>) -> Result<(), CallError> {
-        let OperatePrivilegeV2Request { role, grantor, r#type, db_name, collection_name, .. } = &asked.message;
+    pub async fn operate_privilege_v2(
+        &self,
+        request: &CallContext<OperatePrivilegeV2Request>,
+    ) -> Result<(), CallError> {
+        let OperatePrivilegeV2Request { role, grantor, r#type, db_name, collection_name, .. } = &request.message;
         let role = role.as_ref().ok_or_else(|| Rejection::invalid("the role in the request is nil"))?;
-        let names = self.known_names();
-        names.role(&role.name)?;
+        let names = self.name_validator();
+        names.check_role(&role.name)?;
         let missing = || Rejection::invalid("the grantor entity in the grant entity is nil");
-        let by = grantor.as_ref().ok_or_else(missing)?;
+        let grantor_entity = grantor.as_ref().ok_or_else(missing)?;
         let missing = || Rejection::invalid("the privilege entity in the grantor entity is nil");
-        names.privilege(&by.privilege.as_ref().ok_or_else(missing)?.name)?;
+        names.check_privilege(&grantor_entity.privilege.as_ref().ok_or_else(missing)?.name)?;
         if OperatePrivilegeType::try_from(*r#type).is_err() {
             return Err(Rejection::invalid("the type in the request not grant or revoke").into());
         }
-        let database = asked.database(db_name);
-        names.database(&role.name, database)?;
-        names.collection(&role.name, collection_name)?;
+        let database = request.database(db_name);
+        names.check_database(&role.name, database)?;
+        names.check_collection(&role.name, collection_name)?;
         let mut entity = GrantEntity {
             role: Some(role.clone()),
             object: Some(ObjectEntity { name: ObjectType::Global.name().to_owned() }),
             object_name: collection_name.clone(),
             db_name: database.to_owned(),
-            grantor: Some(by.clone()),
+            grantor: Some(grantor_entity.clone()),
         };
-        entity.object_name = self.object_of(&asked.call, &entity, *r#type, true).await?;
-        let grantor = self.grantor(&asked.call).to_owned();
-        let operation =
-            Operation { entity: &entity, named_object: collection_name, operation: *r#type, grantor, is_v2: true };
-        self.coordinate(&asked.call, operation).await
+        entity.object_name = self.resolve_object(&request.call, &entity, *r#type, true).await?;
+        let grantor = self.grantor(&request.call).to_owned();
+        let operation = GrantOperation {
+            entity: &entity,
+            requested_object: collection_name,
+            operation: *r#type,
+            grantor,
+            is_v2: true,
+        };
+        self.execute_operation(&request.call, operation).await
     }
 
-    /// Replaces an alias by the collection's own name, under which grants are stored. Other names stay as they are, but
-    /// the database must exist.
-    async fn own_name(
+    /// Resolves an alias to the collection name, under which grants are stored. Any other collection name is returned
+    /// unchanged, but its database must exist.
+    async fn resolve_alias(
         &self,
         call: &Call,
         database: &str,
@@ -99,16 +117,16 @@ impl Accounts {
             return Ok(name.to_owned());
         }
         let view = self.metastore.view(call).await?;
-        let own = match view.alias(existing(&view, database)?.id, name)? {
+        let collection = match view.alias(require_database(&view, database)?.id, name)? {
             Some(id) => view.collection_by_id(id)?.map(|row| row.name),
             None => None,
         };
-        Ok(own.unwrap_or_else(|| name.to_owned()))
+        Ok(collection.unwrap_or_else(|| name.to_owned()))
     }
 
-    /// Returns the object of a grant or revocation. Milvus has stored grants on a collection of any database, and has
-    /// kept those of dropped ones, so the revocation of such a grant needs no database.
-    async fn object_of(
+    /// Resolves the object of a grant or revocation. Grants imported from Milvus may refer to a collection in database
+    /// `*` or in a dropped database, so revoking them does not require the database to exist.
+    async fn resolve_object(
         &self,
         call: &Call,
         entity: &GrantEntity,
@@ -116,94 +134,99 @@ impl Accounts {
         is_collection: bool,
     ) -> Result<String, CallError> {
         let GrantEntity { role, db_name, object_name, .. } = entity;
-        let own_name = self.own_name(call, db_name, object_name, is_collection).await;
-        let lacks_database = matches!(own_name, Err(CallError::Rejected(Rejection::DatabaseNotFound { .. })));
-        if lacks_database && operation == i32::from(OperatePrivilegeType::Revoke) {
+        let resolved = self.resolve_alias(call, db_name, object_name, is_collection).await;
+        let is_db_missing = matches!(resolved, Err(CallError::Rejected(Rejection::DatabaseNotFound { .. })));
+        if is_db_missing && operation == i32::from(OperatePrivilegeType::Revoke) {
             let view = self.metastore.local_view()?;
-            let grants = view.access().grants_of(&named(role.as_ref()))?;
+            let grants = view.access().role_grants(&role_name(role.as_ref()))?;
             if migration::is_imported(view.as_ref())? && grants.iter().any(|(key, _)| key.database == *db_name) {
                 return Ok(object_name.clone());
             }
         }
-        own_name
+        resolved
     }
 
-    /// Grants or revokes a privilege like Milvus' RootCoord, with its errors.
-    async fn coordinate(&self, call: &Call, operation: Operation<'_>) -> Result<(), CallError> {
+    /// Validates and proposes a grant or revocation. The errors match those of Milvus' RootCoord.
+    async fn execute_operation(&self, call: &Call, operation: GrantOperation<'_>) -> Result<(), CallError> {
         let code = ErrorCode::OperatePrivilegeFailure;
-        let judged = self.metastore.view(call).await.and_then(|view| operation.judge(&view));
-        match judged {
-            Err(CallError::Rejected(why)) => self.refuse(call, why).await.map_err(|error| of_coordinator(error, code)),
-            Err(other) => Err(of_coordinator(other, code)),
-            Ok(command) => self.propose(call, command).await.map_err(|error| of_coordinator(error, code)),
+        let command = self.metastore.view(call).await.and_then(|view| operation.into_command(&view));
+        match command {
+            Err(CallError::Rejected(reason)) => {
+                self.reject(call, reason).await.map_err(|error| with_legacy_code(error, code))
+            }
+            Err(other) => Err(with_legacy_code(other, code)),
+            Ok(command) => self.propose(call, command).await.map_err(|error| with_legacy_code(error, code)),
         }
     }
 
     /// Returns the grants of a role, optionally only those on one object.
     pub async fn select_grant(
         &self,
-        asked: &CallContext<SelectGrantRequest>,
+        request: &CallContext<SelectGrantRequest>,
     ) -> Result<SelectGrantResponse, CallError> {
         let missing = || Rejection::invalid("the grant entity in the request is nil");
-        let entity = asked.message.entity.as_ref().ok_or_else(missing)?;
-        let names = self.known_names();
+        let entity = request.message.entity.as_ref().ok_or_else(missing)?;
+        let names = self.name_validator();
         if let Some(object) = &entity.object {
-            names.object_type(&object.name)?;
-            names.object(&named(entity.role.as_ref()), &entity.object_name)?;
+            names.check_object_type(&object.name)?;
+            names.check_object(&role_name(entity.role.as_ref()), &entity.object_name)?;
         }
         let missing = || Rejection::invalid("the role entity in the grant entity is nil");
         let role = entity.role.as_ref().ok_or_else(missing)?.name.clone();
-        names.role(&role)?;
-        let database = asked.database(&entity.db_name).to_owned();
+        names.check_role(&role)?;
+        let database = request.database(&entity.db_name).to_owned();
         let kind = entity.object.as_ref().map(|object| object.name.clone());
-        let is_named = kind.as_deref() == Some(ObjectType::Collection.name());
-        let object = self.own_name(&asked.call, &database, &entity.object_name, is_named).await?;
+        let is_collection = kind.as_deref() == Some(ObjectType::Collection.name());
+        let object = self.resolve_alias(&request.call, &database, &entity.object_name, is_collection).await?;
         let read = move |view: AccessView<'_>| {
             require_role(view, &role)?;
-            let of_object = kind.map(|kind| object_type(&kind)).transpose()?;
-            let of_object = of_object.map(|object_type| (object_type, object));
-            let mut grants = view.grants_of(&role)?;
-            // Grants on any database are listed for every database.
+            let object_filter = kind.map(|kind| parse_object_type(&kind)).transpose()?;
+            let object_filter = object_filter.map(|object_type| (object_type, object));
+            let mut grants = view.role_grants(&role)?;
+            // Grants on database `*` are listed for every database.
             grants.retain(|(key, _)| database == ANY || key.database == ANY || key.database == database);
-            if let Some((object_type, object)) = of_object {
-                let asked = store::GrantOrigin { object_type: object_type as i32, object };
-                grants.retain(|(key, row)| key.origin() == asked || row.origins.contains(&asked));
+            if let Some((object_type, object)) = object_filter {
+                let request = store::GrantOrigin { object_type: object_type as i32, object };
+                grants.retain(|(key, row)| key.origin() == request || row.origins.contains(&request));
             }
-            Ok(with_implied(grants).into_iter().map(|(key, row)| entity_of(key, row)).collect())
+            Ok(with_implied(grants).into_iter().map(|(key, row)| to_entity(key, row)).collect())
         };
-        let entities = self.read(&asked.call, read).await;
-        let entities = entities.map_err(|error| of_coordinator(error, ErrorCode::SelectGrantFailure))?;
+        let entities = self.read(&request.call, read).await;
+        let entities = entities.map_err(|error| with_legacy_code(error, ErrorCode::SelectGrantFailure))?;
         Ok(SelectGrantResponse { status: Some(common::Status::default()), entities })
     }
 
-    /// Returns every user's roles and every grant to proxies, as lines of their policy engine. The engine does not
-    /// support conditions, so grants with a condition are left out and proxies deny them.
-    pub async fn list_policy(&self, asked: &CallContext<ListPolicyRequest>) -> Result<ListPolicyResponse, CallError> {
+    /// Returns all user roles and grants to a proxy, as Casbin policy lines. Proxies do not support conditions, so
+    /// conditional grants are omitted and allow nothing there.
+    pub async fn list_policy(&self, request: &CallContext<ListPolicyRequest>) -> Result<ListPolicyResponse, CallError> {
         let security = self.security.clone();
         let read = move |view: AccessView<'_>| {
             let status = Some(common::Status::default());
-            let privilege_groups = every_group(view, &security.privilege_groups)?;
+            let privilege_groups = all_groups(view, &security.privilege_groups)?;
             let mut reply = ListPolicyResponse { status, privilege_groups, ..ListPolicyResponse::default() };
-            let groups = members_by_group(view, &security.privilege_groups, OfferedPrivileges::of(view)?)?;
+            let groups = members_by_group(view, &security.privilege_groups, SupportedPrivileges::read(view)?)?;
             for (role, _) in super::roles::all_roles(view)? {
                 let mut lines = BTreeSet::new();
-                without_condition(view, &role)?.for_each(|(key, _)| lines.extend(policy_infos(&key, &groups)));
+                unconditional_grants(view, &role)?.for_each(|(key, _)| lines.extend(policy_infos(&key, &groups)));
                 reply.policy_infos.extend(lines);
             }
             for (user, _) in all_users(view)? {
-                reply.user_roles.extend(view.roles_of(&user)?.into_iter().map(|role| format!("{user}/{role}")));
+                reply.user_roles.extend(view.user_roles(&user)?.into_iter().map(|role| format!("{user}/{role}")));
             }
             Ok(reply)
         };
-        self.read(&asked.call, read).await
+        self.read(&request.call, read).await
     }
 }
 
-/// Adds the privileges that come with the granted ones. Milvus lists them as grants of their own.
+/// Adds the implied privileges, which Milvus lists as separate grants.
 fn with_implied(grants: Vec<(GrantKey, store::Grant)>) -> BTreeMap<GrantKey, store::Grant> {
     let mut all = BTreeMap::new();
     for (key, row) in grants {
-        for implied in Privilege::stored(&key.privilege).into_iter().flat_map(|one| one.with_implied().iter()) {
+        for implied in Privilege::from_stored_name(&key.privilege)
+            .into_iter()
+            .flat_map(|privilege| privilege.with_implied().iter())
+        {
             let privilege = implied.stored_name().to_owned();
             all.entry(GrantKey { privilege, ..key.clone() }).or_insert_with(|| row.clone());
         }
@@ -212,61 +235,64 @@ fn with_implied(grants: Vec<(GrantKey, store::Grant)>) -> BTreeMap<GrantKey, sto
     all
 }
 
-pub(super) fn named(role: Option<&RoleEntity>) -> String {
+pub(super) fn role_name(role: Option<&RoleEntity>) -> String {
     role.map(|role| role.name.clone()).unwrap_or_default()
 }
 
-pub(super) fn privilege_of(entity: &GrantEntity) -> String {
+pub(super) fn privilege_name(entity: &GrantEntity) -> String {
     let privilege = entity.grantor.as_ref().and_then(|grantor| grantor.privilege.as_ref());
     privilege.map(|privilege| privilege.name.clone()).unwrap_or_default()
 }
 
-/// Checks that a v1 grant has all its parts.
-fn checked_entity<'e>(names: KnownNames<'_>, entity: Option<&'e GrantEntity>) -> Result<&'e GrantEntity, Rejection> {
+/// Checks that a v1 grant has all required fields and valid names.
+fn validate_entity<'e>(
+    names: NameValidator<'_>,
+    entity: Option<&'e GrantEntity>,
+) -> Result<&'e GrantEntity, Rejection> {
     let nil = |what: &str| Rejection::invalid(format!("the {what} is nil"));
     let entity = entity.ok_or_else(|| nil("entity in the request"))?;
     let grantor = entity.grantor.as_ref().ok_or_else(|| nil("grantor entity in the grant entity"))?;
     let privilege = grantor.privilege.as_ref().ok_or_else(|| nil("privilege entity in the grantor entity"))?;
-    names.privilege(&privilege.name)?;
+    names.check_privilege(&privilege.name)?;
     let object = entity.object.as_ref().ok_or_else(|| nil("resource entity in the grant entity"))?;
-    names.object_type(&object.name)?;
-    names.object(&named(entity.role.as_ref()), &entity.object_name)?;
+    names.check_object_type(&object.name)?;
+    names.check_object(&role_name(entity.role.as_ref()), &entity.object_name)?;
     let role = entity.role.as_ref().ok_or_else(|| nil("object entity in the grant entity"))?;
-    names.role(&role.name)?;
+    names.check_role(&role.name)?;
     Ok(entity)
 }
 
-fn object_type(name: &str) -> Result<ObjectType, Rejection> {
-    ObjectType::named(name).ok_or_else(|| {
+fn parse_object_type(name: &str) -> Result<ObjectType, Rejection> {
+    ObjectType::from_name(name).ok_or_else(|| {
         let all = ObjectType::ALL.map(ObjectType::name).join(" ");
         Rejection::invalid(format!("not found the object type[name: {name}], supported the object types: [{all}]"))
     })
 }
 
-/// Whether the privilege applies to databases or the cluster. Its grants have no object and are stored with `*`.
-pub(super) fn is_wide(privilege: Option<Privilege>) -> bool {
+/// Whether the privilege is database- or cluster-level. Its grants have no object and are stored with `*`.
+pub(super) fn is_above_collection(privilege: Option<Privilege>) -> bool {
     let level = privilege.and_then(Privilege::level);
     level.is_some_and(|level| level != PrivilegeLevel::Collection)
 }
 
-/// Converts the API's name to the name that grants store.
+/// Converts an API name to the name stored in grants.
 pub(super) fn stored_name(name: &str) -> String {
-    if let Some(group) = BuiltInGroup::named(name) {
+    if let Some(group) = BuiltInGroup::from_name(name) {
         return group.stored_name();
     }
-    Privilege::named(name).map_or_else(|| name.to_owned(), |privilege| privilege.stored_name().to_owned())
+    Privilege::from_name(name).map_or_else(|| name.to_owned(), |privilege| privilege.stored_name().to_owned())
 }
 
-/// Converts the name that grants store to the API's name.
-pub fn shown_name(stored: &str) -> &str {
-    if let Some(group) = BuiltInGroup::stored(stored) {
+/// Converts a name stored in grants to the API name.
+pub fn api_name(stored: &str) -> &str {
+    if let Some(group) = BuiltInGroup::from_stored_name(stored) {
         return group.name;
     }
-    Privilege::stored(stored).map_or(stored, |privilege| privilege.name())
+    Privilege::from_stored_name(stored).map_or(stored, |privilege| privilege.name())
 }
 
-pub(super) fn entity_of(key: GrantKey, row: store::Grant) -> GrantEntity {
-    let privilege = PrivilegeEntity { name: shown_name(&key.privilege).to_owned() };
+pub(super) fn to_entity(key: GrantKey, row: store::Grant) -> GrantEntity {
+    let privilege = PrivilegeEntity { name: api_name(&key.privilege).to_owned() };
     GrantEntity {
         role: Some(RoleEntity { name: key.role, description: String::new() }),
         object: Some(ObjectEntity { name: key.object_type.name().to_owned() }),
@@ -276,39 +302,39 @@ pub(super) fn entity_of(key: GrantKey, row: store::Grant) -> GrantEntity {
     }
 }
 
-/// The grants of a role that have no condition.
-pub(super) fn without_condition(
+pub(super) fn unconditional_grants(
     view: AccessView<'_>,
     role: &str,
 ) -> std::io::Result<impl Iterator<Item = (GrantKey, store::Grant)>> {
-    Ok(view.grants_of(role)?.into_iter().filter(|(_, row)| row.condition.is_empty()))
+    Ok(view.role_grants(role)?.into_iter().filter(|(_, row)| row.condition.is_empty()))
 }
 
-/// Converts a grant from a backup. `is_group`: the backup has a custom group with the name of the privilege.
-pub(super) fn restored(names: KnownNames<'_>, entity: &GrantEntity, is_group: bool) -> Result<Grant, Rejection> {
-    let entity = checked_entity(names, Some(entity))?;
-    let name = privilege_of(entity);
+/// Converts a backed-up grant. `is_group` is set if its privilege name is a custom group in the backup.
+pub(super) fn from_backup(names: NameValidator<'_>, entity: &GrantEntity, is_group: bool) -> Result<Grant, Rejection> {
+    let entity = validate_entity(names, Some(entity))?;
+    let name = privilege_name(entity);
     let object = entity.object.as_ref().map(|object| object.name.as_str()).unwrap_or_default();
     let user = entity.grantor.as_ref().and_then(|grantor| grantor.user.as_ref());
     let database = if entity.db_name.is_empty() { DEFAULT_DATABASE } else { &entity.db_name };
-    let of_group = name != ANY && (is_group || !is_defined_in(&name, OfferedPrivileges::ALL));
-    let object_type = object_type(object)?;
-    let is_wide = !of_group && object_type != ObjectType::User && is_wide(Privilege::named(&name));
+    let is_custom = name != ANY && (is_group || !is_defined_in(&name, SupportedPrivileges::ALL));
+    let object_type = parse_object_type(object)?;
+    let is_above_collection =
+        !is_custom && object_type != ObjectType::User && is_above_collection(Privilege::from_name(&name));
     Ok(Grant {
         grantor: user.map(|user| user.name.clone()).unwrap_or_default(),
-        of_group,
+        of_group: is_custom,
         key: GrantKey {
-            role: named(entity.role.as_ref()),
+            role: role_name(entity.role.as_ref()),
             object_type,
             database: database.to_owned(),
-            object: if is_wide { ANY.to_owned() } else { entity.object_name.clone() },
-            privilege: if of_group { name } else { stored_name(&name) },
+            object: if is_above_collection { ANY.to_owned() } else { entity.object_name.clone() },
+            privilege: if is_custom { name } else { stored_name(&name) },
         },
     })
 }
 
-/// Converts a grant to lines of Milvus' policy engine, which has only v1 groups and no objects of global privileges.
-fn policy_infos(key: &GrantKey, groups: &Groups) -> Vec<String> {
+/// Converts a grant to Casbin policy lines. Proxies know only v1 groups, and global privileges take no object there.
+fn policy_infos(key: &GrantKey, groups: &GroupMembers) -> Vec<String> {
     let line = |object_type: ObjectType, object: &str, privilege: &str| {
         let resource = format!("{}-{}.{object}", object_type.name(), key.database);
         serde_json::json!({ "PType": "p", "V0": key.role, "V1": resource, "V2": privilege }).to_string()
@@ -318,9 +344,9 @@ fn policy_infos(key: &GrantKey, groups: &Groups) -> Vec<String> {
         let object = if is_all { ANY } else { &key.object };
         return vec![line(key.object_type, object, &key.privilege)];
     }
-    let of_entry = |entry: &Entry<'_>| {
+    let entry_lines = |entry: &PolicyEntry<'_>| {
         let object = if entry.object_type == ObjectType::Global { ANY } else { &key.object };
-        entry.privileges.iter().map(|one| line(entry.object_type, object, one.stored_name())).collect()
+        entry.privileges.iter().map(|member| line(entry.object_type, object, member.stored_name())).collect()
     };
-    entries(key, groups).iter().flat_map(|entry| -> Vec<String> { of_entry(entry) }).collect()
+    compile_grant(key, groups).iter().flat_map(|entry| -> Vec<String> { entry_lines(entry) }).collect()
 }

@@ -1,15 +1,15 @@
-//! Users, roles, grants and privilege groups: the calls that manage them, and the check of all other calls.
+//! Access control: the RPCs that manage users, roles, grants and privilege groups, and the authorization of all RPCs.
 //!
-//! - `privilege`, `built_in`, `milvus_3`, `offered`: the catalogue of privileges and built-in groups
-//! - `names`, `known_names`, `password`: validation of names, and hashing of passwords
-//! - `users`, `roles`, `grants`, `groups`, `backup`: the calls, as parts of [`Accounts`]; `judge`: the checks of grants
-//! - `rules`, `credential`: the privileges that each call needs, and the caller's credential
+//! - `privilege`, `built_in`, `milvus_3`, `supported`: the definitions of privileges and built-in groups
+//! - `names`, `name_validator`, `password`: name validation and password hashing
+//! - `users`, `roles`, `grants`, `groups`, `backup`: the RPCs of [`RbacManager`]; `grant_operation`: grant validation
+//! - `rules`, `credential`: the privilege that each RPC requires, and the caller's credential
 //! - `policy`, `condition`: grants, compiled for fast checks
-//! - `policy_cache`, `aliases`: the policy, kept up to date with the log
-//! - `guard`, `turns`, `visibility`: the check of calls, the queues of passwords, and the filter for listings
-//! - `strictness`: whether an upgraded cluster still lets in callers without the secret
-//! - `explain`, `service`: the operator's calls
-//! - `operator_guard`: the logins of the admin API
+//! - `policy_cache`, `aliases`: caches that follow the state machine
+//! - `guard`, `login_queue`, `visibility`: request authorization, queuing of password checks, and list filtering
+//! - `strict_mode`: whether an upgraded cluster still admits callers without the cluster secret
+//! - `explain`, `service`: the admin API for grants
+//! - `operator_guard`: authentication for the admin API
 //! - `root`, `sweep`: leader tasks that create the user `root` and clean up grants after large drops
 //!
 //! The tables and their rules are in `src/state_machine/state/access`.
@@ -20,14 +20,14 @@ pub mod built_in;
 pub mod condition;
 mod credential;
 pub mod explain;
+mod grant_operation;
 mod grants;
 mod groups;
 pub mod guard;
-mod judge;
-mod known_names;
+mod login_queue;
 mod milvus_3;
+mod name_validator;
 pub mod names;
-mod offered;
 mod operator_guard;
 pub mod password;
 pub mod policy;
@@ -37,11 +37,11 @@ mod roles;
 mod root;
 mod rules;
 mod service;
-mod strictness;
+mod strict_mode;
+mod supported;
 mod sweep;
 #[cfg(test)]
 mod tests;
-mod turns;
 mod users;
 mod visibility;
 
@@ -50,63 +50,63 @@ use std::sync::Arc;
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
 use crate::cluster::metastore::{Metastore, reply};
-use crate::config::Security;
+use crate::config::SecurityConfig;
 use crate::error::Rejection;
 use crate::pb::common::ErrorCode;
 use crate::state::access::{AccessCommand, AccessView, ROOT};
 use crate::state::{Command, Reply};
 
 pub use credential::Credential;
-pub use guard::{AccessRequest, Guard};
-pub use judge::Operation as GrantOperation;
-pub use offered::OfferedPrivileges;
-pub use operator_guard::{Operator, OperatorGuard};
-pub use password::Hasher;
+pub use grant_operation::GrantOperation;
+pub use guard::{AccessGuard, AccessRequest};
+pub use operator_guard::{AuthenticatedOperator, OperatorGuard};
+pub use password::PasswordHasher;
 pub use policy_cache::PolicyCache;
-pub use root::{RootTask, public_grants};
-pub use rules::{ObjectField, Rule, Rules};
+pub use root::{RootUserTask, public_grants};
+pub use rules::{AccessRule, AccessRules, ObjectField};
 pub use service::GrantService;
-pub use strictness::Strictness;
+pub use strict_mode::StrictMode;
+pub use supported::SupportedPrivileges;
 pub use sweep::GrantSweeper;
-pub use users::bcrypt_hash;
-pub use visibility::{Visibility, keep_lines};
+pub use users::validate_bcrypt_hash;
+pub use visibility::{Visibility, retain_collections};
 
-/// The calls that manage users, roles, grants and groups, for clients and for proxies.
-pub struct Accounts {
+/// Handles the RPCs from clients and proxies that manage users, roles, grants and privilege groups.
+pub struct RbacManager {
     metastore: Metastore,
-    hasher: Hasher,
-    security: Arc<Security>,
+    hasher: PasswordHasher,
+    security: Arc<SecurityConfig>,
 }
 
-impl Accounts {
-    pub fn new(metastore: Metastore, hasher: Hasher, security: Arc<Security>) -> Arc<Self> {
-        Arc::new(Accounts { metastore, hasher, security })
+impl RbacManager {
+    pub fn new(metastore: Metastore, hasher: PasswordHasher, security: Arc<SecurityConfig>) -> Arc<Self> {
+        Arc::new(RbacManager { metastore, hasher, security })
     }
 
     async fn propose(&self, call: &Call, command: AccessCommand) -> Result<(), CallError> {
-        let done = reply!(Reply::AccessChanged => ());
-        self.metastore.propose(call, Command::Access(command), done).await
+        let extract = reply!(Reply::AccessChanged => ());
+        self.metastore.propose(call, Command::Access(command), extract).await
     }
 
-    /// Like [`Accounts::propose`], with the error as Milvus' RootCoord reports it: with its own code for old clients,
-    /// and with a context unless `is_plain`.
-    async fn propose_in(
+    /// Like [`RbacManager::propose`], but reports errors as Milvus' RootCoord does: with a legacy error code, and
+    /// prefixed with `context` unless `omit_context` returns true.
+    async fn propose_with_context(
         &self,
         call: &Call,
         command: AccessCommand,
         (code, context): (ErrorCode, &str),
-        is_plain: impl Fn(&Rejection) -> bool,
+        omit_context: impl Fn(&Rejection) -> bool,
     ) -> Result<(), CallError> {
-        let in_context = |refusal: Rejection| if is_plain(&refusal) { refusal } else { refusal.within(context) };
-        self.propose(call, command).await.map_err(|error| of_coordinator(error.map(in_context), code))
+        let add_context = |error: Rejection| if omit_context(&error) { error } else { error.context(context) };
+        self.propose(call, command).await.map_err(|error| with_legacy_code(error.map(add_context), code))
     }
 
-    /// See [`Metastore::refuse`].
-    async fn refuse(&self, call: &Call, why: Rejection) -> Result<(), CallError> {
-        self.metastore.refuse(call, why, reply!(Reply::AccessChanged => ())).await
+    /// See [`Metastore::reject`].
+    async fn reject(&self, call: &Call, reason: Rejection) -> Result<(), CallError> {
+        self.metastore.reject(call, reason, reply!(Reply::AccessChanged => ())).await
     }
 
-    /// Reads many rows behind a read barrier, on a thread that may block.
+    /// Waits for a read barrier, then runs a large read on a blocking thread.
     async fn read<T: Send + 'static>(
         &self,
         call: &Call,
@@ -122,7 +122,7 @@ impl Accounts {
     }
 }
 
-/// Gives an error the code with which Milvus' RootCoord reports it to old clients. Temporary errors keep theirs.
-fn of_coordinator(error: CallError, code: ErrorCode) -> CallError {
-    error.map(|refusal| if refusal.retriable() { refusal } else { refusal.with_old_code(code) })
+/// Attaches the legacy error code that Milvus' RootCoord reports to old clients. Retriable errors keep their code.
+fn with_legacy_code(error: CallError, code: ErrorCode) -> CallError {
+    error.map(|error| if error.retriable() { error } else { error.with_legacy_code(code) })
 }

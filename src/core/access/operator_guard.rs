@@ -1,7 +1,7 @@
-//! Checks the passwords of operators, on the node that receives the call.
+//! Authenticates operators (the admin API's accounts) on the node that receives the call.
 //!
-//! A login first waits for a read barrier, so every acknowledged change of the account applies to it. Operators are
-//! needed most when there is no quorum, so the wait is short, and then this node's own tables decide.
+//! A login first waits for a read barrier, so it sees every acknowledged change to the account. Operators need access
+//! most when quorum is lost, so the wait is short, and the login then falls back to this node's local state.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,99 +9,108 @@ use std::time::{Duration, Instant};
 
 use tonic::Status;
 
-use super::Hasher;
-use super::credential::{Credential, Verified};
-use super::turns::Turns;
+use super::PasswordHasher;
+use super::credential::{Credential, TokenCache};
+use super::login_queue::LoginQueues;
 use crate::cluster::call::OPERATOR_PREFIX;
-use crate::cluster::call_error::{CallError, grpc};
-use crate::cluster::replica::Replica;
+use crate::cluster::call_error::{CallError, to_grpc};
+use crate::cluster::raft_node::RaftNode;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::operator::Role;
 use crate::state::tables::OPERATORS;
 
-/// A small part of the time that `roostctl` gives a node for its first answer.
-const BARRIER_WAIT: Duration = Duration::from_millis(300);
-/// How often the account behind an open stream is read again.
+/// A small fraction of the time that `roostctl` waits for a node's first response.
+const BARRIER_TIMEOUT: Duration = Duration::from_millis(300);
+/// How often the account of an open stream is rechecked.
 const STREAM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// That of `roostctl`'s hashes, so that a wrong name takes as long as a wrong password.
+/// Matches the cost that `roostctl` hashes with, so an unknown name takes as long to reject as a wrong password.
 const BCRYPT_COST: u32 = 10;
 
-/// A caller who has shown an operator's password. It is an extension of the request.
+/// An operator who has logged in. Stored in the request's extensions.
 #[derive(Clone)]
-pub struct Operator {
+pub struct AuthenticatedOperator {
     name: String,
     account: store::Operator,
-    /// Whether the account was read behind a barrier.
+    /// Whether the account was read after a successful read barrier.
     is_current: bool,
-    replica: Arc<dyn Replica>,
+    raft: Arc<dyn RaftNode>,
 }
 
 pub struct OperatorGuard {
-    replica: Arc<dyn Replica>,
-    /// Its own, so that wrong passwords at the client listener do not keep operators out.
-    hasher: Hasher,
-    verified: Verified,
-    turns: Turns,
+    raft: Arc<dyn RaftNode>,
+    /// A dedicated hasher, so that failed logins on the client listener cannot lock operators out.
+    hasher: PasswordHasher,
+    token_cache: TokenCache,
+    queues: LoginQueues,
 }
 
 impl OperatorGuard {
-    pub fn new(replica: Arc<dyn Replica>) -> Self {
+    pub fn new(raft: Arc<dyn RaftNode>) -> Self {
         OperatorGuard {
-            replica,
-            hasher: Hasher::new(BCRYPT_COST),
-            verified: Verified::default(),
-            turns: Turns::default(),
+            raft,
+            hasher: PasswordHasher::new(BCRYPT_COST),
+            token_cache: TokenCache::default(),
+            queues: LoginQueues::default(),
         }
     }
 
-    pub async fn log_in(&self, credential: &Credential, source: Option<SocketAddr>) -> Result<Operator, Status> {
+    pub async fn log_in(
+        &self,
+        credential: &Credential,
+        source: Option<SocketAddr>,
+    ) -> Result<AuthenticatedOperator, Status> {
         let operator = self.find(&credential.user).await?;
-        let hash = operator.as_ref().map(Operator::password_hash);
-        let matches = grpc(self.verify(credential, hash, source).await)?.into_inner();
+        let hash = operator.as_ref().map(AuthenticatedOperator::password_hash);
+        let matches = to_grpc(self.verify(credential, hash, source).await)?.into_inner();
         operator.filter(|_| matches).ok_or_else(|| Status::unauthenticated("the operator's name or password is wrong"))
     }
 
-    /// Returns an operator without any check. The caller must have another proof than the password.
-    pub async fn find(&self, name: &String) -> Result<Option<Operator>, Status> {
-        let is_current = self.replica.read_barrier(Instant::now() + BARRIER_WAIT).await.is_ok();
-        let found = account(self.replica.as_ref(), name)?;
-        Ok(found.map(|account| Operator { name: name.clone(), account, is_current, replica: self.replica.clone() }))
+    /// Looks up an operator without checking a password. The caller must authenticate the operator by other means.
+    pub async fn find(&self, name: &String) -> Result<Option<AuthenticatedOperator>, Status> {
+        let is_current = self.raft.read_barrier(Instant::now() + BARRIER_TIMEOUT).await.is_ok();
+        let row = read_account(self.raft.as_ref(), name)?;
+        Ok(row.map(|account| AuthenticatedOperator {
+            name: name.clone(),
+            account,
+            is_current,
+            raft: self.raft.clone(),
+        }))
     }
 
     async fn verify(
         &self,
-        shown: &Credential,
+        credential: &Credential,
         hash: Option<&str>,
         source: Option<SocketAddr>,
     ) -> Result<bool, CallError> {
         // Each hash has its own salt, so it serves as the generation of its password.
         let generation = hash.and_then(|hash| blake3::hash(hash.as_bytes()).as_bytes().first_chunk().copied());
         let generation = generation.map(u64::from_be_bytes);
-        let is_remembered = || generation.is_some() && self.verified.generation(&shown.token) == generation;
-        if is_remembered() {
+        let is_cached = || generation.is_some() && self.token_cache.generation(&credential.token) == generation;
+        if is_cached() {
             return Ok(true);
         }
         let check = async {
             // An earlier call in the queue may have had the same password.
-            let matches = is_remembered() || self.hasher.verify(shown.password.clone(), hash.map(Arc::from)).await?;
+            let matches = is_cached() || self.hasher.verify(credential.password.clone(), hash.map(Arc::from)).await?;
             if let Some(generation) = generation.filter(|_| matches) {
-                self.verified.remember(&shown.token, generation);
+                self.token_cache.insert(&credential.token, generation);
             }
             Ok(matches)
         };
         let address = source.map(|source| source.ip().to_canonical().to_string()).unwrap_or_default();
-        let crowded = || Rejection::TooManyRequests { detail: "too many password checks at once".into() };
-        self.turns.run(&address, check).await.ok_or_else(crowded)?
+        let overloaded = || Rejection::TooManyRequests { detail: "too many password checks at once".into() };
+        self.queues.run(&address, check).await.ok_or_else(overloaded)?
     }
 }
 
-fn account(replica: &dyn Replica, name: &String) -> Result<Option<store::Operator>, Status> {
-    let found = replica.view().and_then(|view| OPERATORS.get(view.as_ref(), name));
-    found.map_err(|error| Status::internal(format!("cannot read the operators: {error}")))
+fn read_account(raft: &dyn RaftNode, name: &String) -> Result<Option<store::Operator>, Status> {
+    let row = raft.view().and_then(|view| OPERATORS.get(view.as_ref(), name));
+    row.map_err(|error| Status::internal(format!("cannot read the operators: {error}")))
 }
 
-impl Operator {
+impl AuthenticatedOperator {
     pub fn role(&self) -> Role {
         self.account.role()
     }
@@ -110,38 +119,38 @@ impl Operator {
         &self.account.password_hash
     }
 
-    /// Returns the name for stamps, events and the audit log.
+    /// Returns the name that is recorded in Raft entries, events and the audit log.
     pub fn principal(&self) -> String {
         format!("{OPERATOR_PREFIX}{}", self.name)
     }
 
-    pub fn require(&self, needed: Role, method: &str) -> Result<(), Status> {
+    pub fn require_role(&self, required: Role, method: &str) -> Result<(), Status> {
         let role = self.role();
-        if role >= needed {
+        if role >= required {
             return Ok(());
         }
         let reason =
-            format!("{method} needs the role {}, but {} has the role {}", needed.name(), self.name, role.name());
+            format!("{method} needs the role {}, but {} has the role {}", required.name(), self.name, role.name());
         Err(Status::permission_denied(reason))
     }
 
-    /// Makes up for a barrier that the login went without. A node that lags must not lead a removed operator to the
-    /// leader.
-    pub async fn confirm(&self, deadline: Instant) -> Result<(), Status> {
+    /// Revalidates the account if the login's read barrier failed. A lagging node must not forward a removed operator's
+    /// request to the leader.
+    pub async fn ensure_current(&self, deadline: Instant) -> Result<(), Status> {
         if self.is_current {
             return Ok(());
         }
-        self.confirm_again(deadline).await
+        self.revalidate(deadline).await
     }
 
-    /// Fails if the account has changed before this call.
-    pub async fn confirm_again(&self, deadline: Instant) -> Result<(), Status> {
+    /// Waits for a read barrier, then fails if the account has changed since the login.
+    pub async fn revalidate(&self, deadline: Instant) -> Result<(), Status> {
         let unavailable = |detail: String| Rejection::Unavailable { detail }.to_tonic();
-        self.replica.read_barrier(deadline).await.map_err(|error| unavailable(error.to_string()))?;
-        if self.has_changed() { Err(Operator::changed_error()) } else { Ok(()) }
+        self.raft.read_barrier(deadline).await.map_err(|error| unavailable(error.to_string()))?;
+        if self.has_changed() { Err(AuthenticatedOperator::changed_error()) } else { Ok(()) }
     }
 
-    /// Returns when the account is removed, or has another role or password.
+    /// Resolves when the account is removed, or its role or password changes.
     pub async fn changed(self) {
         while !self.has_changed() {
             tokio::time::sleep(STREAM_CHECK_INTERVAL).await;
@@ -152,8 +161,8 @@ impl Operator {
         Status::unauthenticated("the operator was changed or removed during the call")
     }
 
-    /// Whether this node's tables show that.
+    /// Whether the account has changed or been removed, according to this node's local state.
     pub fn has_changed(&self) -> bool {
-        account(self.replica.as_ref(), &self.name).ok().flatten().as_ref() != Some(&self.account)
+        read_account(self.raft.as_ref(), &self.name).ok().flatten().as_ref() != Some(&self.account)
     }
 }

@@ -12,11 +12,10 @@ use crate::cluster::call_error::CallError;
 use crate::error::Rejection;
 use crate::limits;
 
-/// Passwords that are hashed or compared at the same time. Each occupies a core for tens of milliseconds, and other
-/// calls need the cores too.
-const PASSWORD_HASHES_AT_ONCE: usize = 2;
+/// Each hash occupies a core for tens of milliseconds, and other calls need the cores too.
+const CONCURRENT_HASHES_MAX: usize = 2;
 /// Calls that may wait for hashing; further calls are rejected.
-const PASSWORD_HASHES_WAITING_MAX: usize = 256;
+const QUEUED_HASHES_MAX: usize = 256;
 
 /// Clients of Milvus send passwords and tokens with or without padding.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -24,7 +23,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// The rules of Go's decoder.
+/// Matches the behavior of Go's decoder.
 const PADDED_BASE64: GeneralPurpose =
     GeneralPurpose::new(&alphabet::STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
@@ -33,15 +32,15 @@ pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
     BASE64.decode(text.trim()).ok()
 }
 
-/// Decodes a password, which must have its padding. The error has the text of Go's decoder.
+/// Decodes a password from padded base64. The error message matches that of Go's decoder.
 pub fn decode_password(text: &str) -> Result<Vec<u8>, String> {
     let text: Vec<u8> = text.bytes().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect();
     PADDED_BASE64.decode(&text).map_err(|_| {
         let is_digit = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
         let digits = text.iter().take_while(|byte| is_digit(byte)).count();
-        let at = match (text.get(digits), digits % 4) {
+        let offset = match (text.get(digits), digits % 4) {
             // The text ends within a group of four digits.
-            (None, within) => digits - within,
+            (None, remainder) => digits - remainder,
             (Some(b'='), 2) => match text.get(digits + 1) {
                 Some(b'=') => digits + 2,
                 Some(_) => digits,
@@ -50,33 +49,33 @@ pub fn decode_password(text: &str) -> Result<Vec<u8>, String> {
             (Some(b'='), 3) => digits + 1,
             (Some(_), _) => digits,
         };
-        format!("illegal base64 data at input byte {at}")
+        format!("illegal base64 data at input byte {offset}")
     })
 }
 
 /// Hashes passwords and compares them. Cheap to clone.
 #[derive(Clone)]
-pub struct Hasher {
+pub struct PasswordHasher {
     cost: u32,
     running: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
 }
 
-impl Hasher {
+impl PasswordHasher {
     /// `cost` is the base-2 logarithm of bcrypt's rounds.
     pub fn new(cost: u32) -> Self {
-        Hasher {
+        PasswordHasher {
             cost,
-            running: Arc::new(Semaphore::new(PASSWORD_HASHES_AT_ONCE)),
-            waiting: Arc::new(Semaphore::new(PASSWORD_HASHES_WAITING_MAX)),
+            running: Arc::new(Semaphore::new(CONCURRENT_HASHES_MAX)),
+            waiting: Arc::new(Semaphore::new(QUEUED_HASHES_MAX)),
         }
     }
 
     /// Returns bcrypt's text form, which includes the salt.
     pub async fn hash(&self, password: Vec<u8>) -> Result<String, CallError> {
         let cost = self.cost;
-        let hashed = self.apart(move || bcrypt::hash(password, cost)).await?;
-        hashed.map_err(|error| {
+        let result = self.run_blocking(move || bcrypt::hash(password, cost)).await?;
+        result.map_err(|error| {
             tracing::error!(%error, "cannot hash password");
             Rejection::Internal { detail: "encrypt password failed".into() }.into()
         })
@@ -89,7 +88,7 @@ impl Hasher {
             return Ok(false);
         }
         let cost = self.cost;
-        self.apart(move || match hash {
+        self.run_blocking(move || match hash {
             Some(hash) => bcrypt::verify(password, &hash).unwrap_or_else(|error| {
                 tracing::error!(%error, "invalid password hash in the tables");
                 false
@@ -103,17 +102,17 @@ impl Hasher {
         .await
     }
 
-    async fn apart<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, CallError> {
+    async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, CallError> {
         let busy = || CallError::from(Rejection::TooManyRequests { detail: "too many password checks at once".into() });
         let _waiting = self.waiting.clone().try_acquire_owned().map_err(|_| busy())?;
         // Hashing cannot be interrupted, so the thread keeps its permit even if the caller is gone.
         let running = self.running.clone().acquire_owned().await.map_err(|_| busy())?;
-        let done = tokio::task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
             let result = work();
             drop(running);
             result
         });
-        done.await.map_err(|error| Rejection::Internal { detail: format!("hashing was cut off: {error}") }.into())
+        task.await.map_err(|error| Rejection::Internal { detail: format!("hashing was cut off: {error}") }.into())
     }
 }
 
@@ -123,7 +122,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_hash_matches_only_its_password() {
-        let hasher = Hasher::new(4);
+        let hasher = PasswordHasher::new(4);
         let hash: Arc<str> = hasher.hash(b"p@ss word".to_vec()).await.unwrap().into();
         assert!(hash.starts_with("$2b$04$") && !hash.contains("word"));
         assert!(hasher.verify(b"p@ss word".to_vec(), Some(hash.clone())).await.unwrap());
@@ -139,8 +138,8 @@ mod tests {
 
     #[tokio::test]
     async fn calls_are_rejected_when_too_many_wait() {
-        let hasher = Hasher::new(4);
-        let all = hasher.waiting.clone().acquire_many_owned(PASSWORD_HASHES_WAITING_MAX as u32).await.unwrap();
+        let hasher = PasswordHasher::new(4);
+        let all = hasher.waiting.clone().acquire_many_owned(QUEUED_HASHES_MAX as u32).await.unwrap();
         let refused = hasher.hash(b"password".to_vec()).await.unwrap_err();
         assert!(matches!(refused, CallError::Rejected(Rejection::TooManyRequests { .. })));
         drop(all);
@@ -160,7 +159,7 @@ mod tests {
     #[test]
     fn passwords_are_rejected_with_the_position_that_go_reports() {
         assert_eq!(decode_password("c2VjcmV0MQ==\n").unwrap(), b"secret1");
-        for (text, at) in [
+        for (text, offset) in [
             ("not base64!", 3),
             ("c2VjcmV0MQ", 8),
             ("c2VjcmV0MQ=", 11),
@@ -170,7 +169,7 @@ mod tests {
             ("=", 0),
             ("a=", 1),
         ] {
-            assert_eq!(decode_password(text), Err(format!("illegal base64 data at input byte {at}")), "{text}");
+            assert_eq!(decode_password(text), Err(format!("illegal base64 data at input byte {offset}")), "{text}");
         }
     }
 }

@@ -1,16 +1,16 @@
-//! The catalogue of privileges, with their object types, levels and implied privileges. As in Milvus 2.6, the API's
-//! names have no prefix, and stored names have the prefix `Privilege`.
+//! Milvus' privileges, with their object types, levels and implied privileges. As in Milvus 2.6, API names have no
+//! prefix (`Load`), and stored names have the prefix `Privilege` (`PrivilegeLoad`).
 
 use super::built_in::BUILT_IN_GROUPS;
 use super::milvus_3;
-use super::offered::IMPORT_BINLOG;
+use super::supported::IMPORT_BINLOG;
 use crate::pb::common::ObjectPrivilege;
 use crate::state::access::{ObjectType, PrivilegeLevel};
 
 /// The prefix of stored names.
 const PREFIX: &str = "Privilege";
 
-/// A built-in privilege, by Milvus' number.
+/// A built-in privilege, identified by its `ObjectPrivilege` number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Privilege(u8);
 
@@ -19,19 +19,18 @@ pub struct PrivilegeSet(u128);
 
 impl Privilege {
     /// Returns `None` for numbers that Milvus does not define.
-    pub fn numbered(number: i32) -> Option<Self> {
+    pub fn from_number(number: i32) -> Option<Self> {
         ObjectPrivilege::try_from(number).ok()?;
         u8::try_from(number).ok().filter(|number| u32::from(*number) < u128::BITS).map(Privilege)
     }
 
-    /// Finds a privilege by the API's name.
-    pub fn named(name: &str) -> Option<Self> {
-        Self::stored(&format!("{PREFIX}{name}"))
+    /// Finds a privilege by its API name.
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::from_stored_name(&format!("{PREFIX}{name}"))
     }
 
-    /// Finds a privilege by its stored name.
-    pub fn stored(name: &str) -> Option<Self> {
-        ObjectPrivilege::from_str_name(name).and_then(|privilege| Self::numbered(privilege as i32))
+    pub fn from_stored_name(name: &str) -> Option<Self> {
+        ObjectPrivilege::from_str_name(name).and_then(|privilege| Self::from_number(privilege as i32))
     }
 
     /// The name with the prefix.
@@ -56,7 +55,7 @@ impl Privilege {
         }
     }
 
-    /// Whether grants by object type may combine the privilege with this type.
+    /// Whether a v1 grant may combine this privilege with the object type.
     pub fn belongs_to(self, object_type: ObjectType) -> bool {
         let name = self.name();
         match object_type {
@@ -71,27 +70,27 @@ impl Privilege {
         self.name().starts_with("Group") || self.name() == "All"
     }
 
-    /// Whether the tested patches of Milvus 2.6 do not know it.
-    pub fn is_of_3(self) -> bool {
+    /// Whether the privilege is unknown to the tested Milvus 2.6 releases.
+    pub fn is_new_in_3(self) -> bool {
         let number = i32::from(self.0);
         number >= ObjectPrivilege::PrivilegeCreateSnapshot as i32
             && number != ObjectPrivilege::PrivilegeGetReplicateConfiguration as i32
     }
 
-    /// The level on which it can be granted; `None` for privileges that exist only in grants by object type.
+    /// The level at which the privilege is granted, or `None` if it exists only in v1 grants.
     pub fn level(self) -> Option<PrivilegeLevel> {
         let name = self.name();
-        let group = BUILT_IN_GROUPS.iter().find(|group| group.name == name || group.own.contains(&name));
-        let of_patch = || (name == IMPORT_BINLOG).then_some(PrivilegeLevel::Cluster);
-        group.map(|group| group.level).or_else(|| milvus_3::level(name)).or_else(of_patch)
+        let group = BUILT_IN_GROUPS.iter().find(|group| group.name == name || group.added.contains(&name));
+        let patch_level = || (name == IMPORT_BINLOG).then_some(PrivilegeLevel::Cluster);
+        group.map(|group| group.level).or_else(|| milvus_3::level(name)).or_else(patch_level)
     }
 
     /// This privilege and those that it implies.
     pub fn with_implied(self) -> PrivilegeSet {
         match self.name() {
-            "Load" => PrivilegeSet::of(&["Load", "GetLoadState", "GetLoadingProgress"]),
-            "Flush" => PrivilegeSet::of(&["Flush", "GetFlushState"]),
-            _ => PrivilegeSet::only(self),
+            "Load" => PrivilegeSet::from_names(&["Load", "GetLoadState", "GetLoadingProgress"]),
+            "Flush" => PrivilegeSet::from_names(&["Flush", "GetFlushState"]),
+            _ => PrivilegeSet::single(self),
         }
     }
 }
@@ -100,15 +99,18 @@ impl PrivilegeSet {
     pub const NONE: Self = PrivilegeSet(0);
     pub const ALL: Self = PrivilegeSet(u128::MAX);
     /// Marks that a custom group was granted, which is enough to list a collection. This is not a privilege.
-    pub const SIGHT: Self = PrivilegeSet(1 << 127);
+    pub const VISIBILITY: Self = PrivilegeSet(1 << 127);
 
-    pub fn only(privilege: Privilege) -> Self {
+    pub fn single(privilege: Privilege) -> Self {
         PrivilegeSet(1 << privilege.0)
     }
 
     /// The privileges with these API names; unknown names are ignored.
-    pub fn of(names: &[&str]) -> Self {
-        names.iter().filter_map(|name| Privilege::named(name)).fold(Self::NONE, |set, one| set.union(Self::only(one)))
+    pub fn from_names(names: &[&str]) -> Self {
+        names
+            .iter()
+            .filter_map(|name| Privilege::from_name(name))
+            .fold(Self::NONE, |set, item| set.union(Self::single(item)))
     }
 
     pub fn contains(self, privilege: Privilege) -> bool {
@@ -123,23 +125,22 @@ impl PrivilegeSet {
         PrivilegeSet(self.0 & other.0)
     }
 
-    /// The privileges of this level.
-    pub fn of_level(level: PrivilegeLevel) -> Self {
-        let members = Self::ALL.iter().filter(|one| !one.is_group() && one.level() == Some(level));
-        members.fold(Self::NONE, |all, one| all.union(Self::only(one)))
+    pub fn from_level(level: PrivilegeLevel) -> Self {
+        let members = Self::ALL.iter().filter(|item| !item.is_group() && item.level() == Some(level));
+        members.fold(Self::NONE, |all, item| all.union(Self::single(item)))
     }
 
     pub fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// The privileges that have a name.
+    /// Iterates over the privileges, skipping bits that Milvus does not define.
     pub fn iter(self) -> impl Iterator<Item = Privilege> {
-        (0..u128::BITS as i32).filter_map(Privilege::numbered).filter(move |privilege| self.contains(*privilege))
+        (0..u128::BITS as i32).filter_map(Privilege::from_number).filter(move |privilege| self.contains(*privilege))
     }
 }
 
-/// The privileges that grants by object type accept, for each type.
+/// This list and the next two hold the privileges that v1 grants accept for each object type.
 const COLLECTION_PRIVILEGES: &[&str] = &[
     "Load",
     "Release",
@@ -235,26 +236,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_of_the_catalogue_is_a_privilege_of_milvus() {
+    fn every_listed_name_is_a_milvus_privilege() {
         for name in [COLLECTION_PRIVILEGES, USER_PRIVILEGES, GLOBAL_PRIVILEGES].into_iter().flatten() {
-            assert_eq!(Privilege::named(name).map(Privilege::name), Some(*name));
+            assert_eq!(Privilege::from_name(name).map(Privilege::name), Some(*name));
         }
     }
 
     #[test]
     fn levels_types_and_implied_privileges() {
-        let level = |name: &str| Privilege::named(name).unwrap().level();
+        let level = |name: &str| Privilege::from_name(name).unwrap().level();
         assert_eq!(level("CreateDatabase"), Some(PrivilegeLevel::Cluster));
         assert_eq!(level("CreateCollection"), Some(PrivilegeLevel::Database));
         assert_eq!(level("DescribeCollection"), Some(PrivilegeLevel::Collection));
         assert_eq!(level("All"), None);
-        let object_type = |name: &str| Privilege::named(name).unwrap().object_type();
+        let object_type = |name: &str| Privilege::from_name(name).unwrap().object_type();
         assert_eq!(object_type("Load"), ObjectType::Collection);
         assert_eq!(object_type("CreateAlias"), ObjectType::Global);
         assert_eq!(object_type("SelectUser"), ObjectType::User);
-        assert!(!Privilege::named("Load").unwrap().belongs_to(ObjectType::Global));
-        let load = Privilege::named("Load").unwrap().with_implied();
-        assert_eq!(load, PrivilegeSet::of(&["Load", "GetLoadingProgress", "GetLoadState"]));
-        assert_eq!(Privilege::named("Flush").unwrap().with_implied(), PrivilegeSet::of(&["Flush", "GetFlushState"]));
+        assert!(!Privilege::from_name("Load").unwrap().belongs_to(ObjectType::Global));
+        let load = Privilege::from_name("Load").unwrap().with_implied();
+        assert_eq!(load, PrivilegeSet::from_names(&["Load", "GetLoadingProgress", "GetLoadState"]));
+        assert_eq!(
+            Privilege::from_name("Flush").unwrap().with_implied(),
+            PrivilegeSet::from_names(&["Flush", "GetFlushState"])
+        );
     }
 }

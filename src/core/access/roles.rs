@@ -1,6 +1,6 @@
-//! Roles and their users.
+//! The RPCs that manage roles and assign them to users.
 
-use super::{Accounts, names};
+use super::{RbacManager, names};
 use crate::cluster::call_error::CallError;
 use crate::error::Rejection;
 use crate::limits;
@@ -12,67 +12,67 @@ use crate::pb::milvus::{
 use crate::pb::{common, store};
 use crate::rpc::handler::CallContext;
 use crate::state::access::{
-    AccessCommand, AccessView, AlterRole, BindRole, CreateRole, DropRole, is_built_in, missing_role,
+    AccessCommand, AccessView, AlterRole, BindRole, CreateRole, DropRole, is_built_in, role_not_found,
 };
 
-impl Accounts {
+impl RbacManager {
     /// Must run on the leader.
-    pub async fn create_role(&self, asked: &CallContext<CreateRoleRequest>) -> Result<(), CallError> {
-        let RoleEntity { name, description } = asked.message.entity.clone().unwrap_or_default();
+    pub async fn create_role(&self, request: &CallContext<CreateRoleRequest>) -> Result<(), CallError> {
+        let RoleEntity { name, description } = request.message.entity.clone().unwrap_or_default();
         let config = self.metastore.config();
-        names::role(&name, &config.limits)?;
-        crate::schema::new_name("role", &name, &config.limits)?;
-        names::role_description(&description)?;
+        names::validate_role(&name, &config.limits)?;
+        crate::schema::check_name_len("role", &name, &config.limits)?;
+        names::validate_role_description(&description)?;
         let max_roles = config.limits.max_roles;
         let command = AccessCommand::CreateRole(CreateRole { name, description, max_roles });
         let context = (ErrorCode::CreateRoleFailure, "failed to check if create role");
-        // Only the limit has the context; the other errors are about an existing role.
-        let is_plain = |refusal: &Rejection| !matches!(refusal, Rejection::QuotaExceeded { .. });
-        self.propose_in(&asked.call, command, context, is_plain).await
+        // Only the role limit error gets the context; the other errors report an existing role.
+        let omit_context = |error: &Rejection| !matches!(error, Rejection::QuotaExceeded { .. });
+        self.propose_with_context(&request.call, command, context, omit_context).await
     }
 
     /// Must run on the leader. Changes the description.
-    pub async fn alter_role(&self, asked: &CallContext<AlterRoleRequest>) -> Result<(), CallError> {
-        let AlterRoleRequest { role_name, description, .. } = asked.message.clone();
-        self.known_names().role(&role_name)?;
-        names::role_description(&description)?;
-        refuse_built_in(&role_name, "altered")?;
+    pub async fn alter_role(&self, request: &CallContext<AlterRoleRequest>) -> Result<(), CallError> {
+        let AlterRoleRequest { role_name, description, .. } = request.message.clone();
+        self.name_validator().check_role(&role_name)?;
+        names::validate_role_description(&description)?;
+        reject_built_in(&role_name, "altered")?;
         let command = AccessCommand::AlterRole(AlterRole { name: role_name, description });
-        let in_context = |refusal: Rejection| refusal.within("failed to check if alter role");
-        self.propose(&asked.call, command).await.map_err(|error| error.map(in_context))
+        let add_context = |error: Rejection| error.context("failed to check if alter role");
+        self.propose(&request.call, command).await.map_err(|error| error.map(add_context))
     }
 
     /// Must run on the leader.
-    pub async fn drop_role(&self, asked: &CallContext<DropRoleRequest>) -> Result<(), CallError> {
-        let DropRoleRequest { role_name, force_drop, .. } = asked.message.clone();
-        self.known_names().role(&role_name)?;
-        refuse_built_in(&role_name, "dropped")?;
+    pub async fn drop_role(&self, request: &CallContext<DropRoleRequest>) -> Result<(), CallError> {
+        let DropRoleRequest { role_name, force_drop, .. } = request.message.clone();
+        self.name_validator().check_role(&role_name)?;
+        reject_built_in(&role_name, "dropped")?;
         let command = AccessCommand::DropRole(DropRole { name: role_name, force: force_drop });
         let context = (ErrorCode::DropRoleFailure, "failed to check if drop role");
-        self.propose_in(&asked.call, command, context, |refusal| *refusal == missing_role()).await
+        self.propose_with_context(&request.call, command, context, |error| *error == role_not_found()).await
     }
 
     /// Must run on the leader. Grants a role to a user or revokes it.
-    pub async fn operate_user_role(&self, asked: &CallContext<OperateUserRoleRequest>) -> Result<(), CallError> {
-        let OperateUserRoleRequest { username, role_name, r#type, .. } = asked.message.clone();
-        self.known_names().user(&username)?;
-        self.known_names().role(&role_name)?;
+    pub async fn operate_user_role(&self, request: &CallContext<OperateUserRoleRequest>) -> Result<(), CallError> {
+        let OperateUserRoleRequest { username, role_name, r#type, .. } = request.message.clone();
+        self.name_validator().check_user(&username)?;
+        self.name_validator().check_role(&role_name)?;
         let code = ErrorCode::OperateUserRoleFailure;
         let bind = match OperateUserRoleType::try_from(r#type) {
             Ok(OperateUserRoleType::AddUserToRole) => true,
             Ok(OperateUserRoleType::RemoveUserFromRole) => false,
-            Err(_) => return Err(Rejection::invalid("invalid operate user role type").with_old_code(code).into()),
+            Err(_) => return Err(Rejection::invalid("invalid operate user role type").with_legacy_code(code).into()),
         };
         let command = AccessCommand::BindRole(BindRole { user: username, role: role_name, bind });
         let context = (code, "failed to check if operate user role");
-        self.propose_in(&asked.call, command, context, |refusal| *refusal == missing_role()).await
+        self.propose_with_context(&request.call, command, context, |error| *error == role_not_found()).await
     }
 
     /// Returns one role or all. As in Milvus, a missing role gives an empty result.
-    pub async fn select_role(&self, asked: &CallContext<SelectRoleRequest>) -> Result<SelectRoleResponse, CallError> {
-        let SelectRoleRequest { role, include_user_info, .. } = &asked.message;
+    pub async fn select_role(&self, request: &CallContext<SelectRoleRequest>) -> Result<SelectRoleResponse, CallError> {
+        let SelectRoleRequest { role, include_user_info, .. } = &request.message;
         if let Some(RoleEntity { name, .. }) = role {
-            self.known_names().role(name)?;
+            self.name_validator().check_role(name)?;
         }
         let (name, with_users) = (role.as_ref().map(|role| role.name.clone()), *include_user_info);
         let read = move |view: AccessView<'_>| {
@@ -80,14 +80,14 @@ impl Accounts {
                 Some(name) => view.role(&name)?.into_iter().map(|row| (name.clone(), row)).collect(),
                 None => all_roles(view)?,
             };
-            let result = |(name, row): (String, store::Role)| {
-                let users = if with_users { view.users_of(&name)? } else { Vec::new() };
+            let to_result = |(name, row): (String, store::Role)| {
+                let users = if with_users { view.role_users(&name)? } else { Vec::new() };
                 let users = users.into_iter().map(|name| UserEntity { name }).collect();
                 Ok(RoleResult { role: Some(RoleEntity { name, description: row.description }), users })
             };
-            rows.into_iter().map(result).collect()
+            rows.into_iter().map(to_result).collect()
         };
-        let results = self.read(&asked.call, read).await?;
+        let results = self.read(&request.call, read).await?;
         Ok(SelectRoleResponse { status: Some(common::Status::default()), results })
     }
 }
@@ -96,7 +96,7 @@ impl Accounts {
 pub(super) fn all_roles(view: AccessView<'_>) -> Result<Vec<(String, store::Role)>, CallError> {
     let mut all: Vec<(String, store::Role)> = Vec::new();
     loop {
-        let page = view.roles(all.last().map(|(name, _)| name), limits::LIST_PAGE)?;
+        let page = view.roles(all.last().map(|(name, _)| name), limits::LIST_PAGE_SIZE)?;
         if page.is_empty() {
             return Ok(all);
         }
@@ -104,11 +104,11 @@ pub(super) fn all_roles(view: AccessView<'_>) -> Result<Vec<(String, store::Role
     }
 }
 
-fn refuse_built_in(role: &str, done: &str) -> Result<(), Rejection> {
+fn reject_built_in(role: &str, action: &str) -> Result<(), Rejection> {
     match is_built_in(role) {
         false => Ok(()),
         true => Err(Rejection::NotPermitted {
-            detail: format!("the role[{role}] is a default role, which can't be {done}"),
+            detail: format!("the role[{role}] is a default role, which can't be {action}"),
         }),
     }
 }

@@ -5,30 +5,30 @@ use std::time::Duration;
 
 use tokio::sync::OnceCell;
 
-use super::Hasher;
+use super::PasswordHasher;
 use crate::cluster::call_error::CallError;
 use crate::cluster::leader::{Leader, LeaderTask};
-use crate::config::Security;
+use crate::config::SecurityConfig;
 use crate::state::Command;
 use crate::state::access::{ANY, AccessCommand, CreateRoot, Grant, GrantKey, ObjectType, PUBLIC, ROOT};
 
-/// Pause after a failed attempt. During a rolling upgrade, attempts fail until the last member is upgraded.
+/// During a rolling upgrade, attempts fail until the last member is upgraded.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Creates the user `root` if it does not exist.
-pub struct RootTask {
-    hasher: Hasher,
+pub struct RootUserTask {
+    hasher: PasswordHasher,
     /// Computed once, because attempts may fail for minutes during an upgrade.
     password_hash: OnceCell<String>,
-    security: Arc<Security>,
+    security: Arc<SecurityConfig>,
 }
 
-impl RootTask {
-    pub fn new(hasher: Hasher, security: Arc<Security>) -> Arc<Self> {
-        Arc::new(RootTask { hasher, password_hash: OnceCell::new(), security })
+impl RootUserTask {
+    pub fn new(hasher: PasswordHasher, security: Arc<SecurityConfig>) -> Arc<Self> {
+        Arc::new(RootUserTask { hasher, password_hash: OnceCell::new(), security })
     }
 
-    pub(super) async fn make(&self, leader: &Leader) -> Result<(), CallError> {
+    pub(super) async fn ensure_root(&self, leader: &Leader) -> Result<(), CallError> {
         if leader.view()?.access().user(ROOT)?.is_some() {
             return Ok(());
         }
@@ -42,13 +42,13 @@ impl RootTask {
 }
 
 #[tonic::async_trait]
-impl LeaderTask for RootTask {
+impl LeaderTask for RootUserTask {
     fn name(&self) -> &'static str {
         "root user"
     }
 
     async fn run(&self, leader: &Leader) {
-        while let Err(error) = self.make(leader).await {
+        while let Err(error) = self.ensure_root(leader).await {
             tracing::debug!(term = leader.term(), %error, "cannot create the user root yet; retrying");
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -57,7 +57,7 @@ impl LeaderTask for RootTask {
     }
 }
 
-/// Grants for every user on every object, as in Milvus.
+/// The default grants of the role `public`, as in Milvus.
 pub fn public_grants() -> Vec<Grant> {
     let grant = |(object_type, privilege): (ObjectType, &str)| Grant {
         key: GrantKey {
@@ -70,10 +70,10 @@ pub fn public_grants() -> Vec<Grant> {
         grantor: ROOT.to_owned(),
         of_group: false,
     };
-    let of_all = [
+    let defaults = [
         (ObjectType::Global, "PrivilegeDescribeCollection"),
         (ObjectType::Global, "PrivilegeListAliases"),
         (ObjectType::Collection, "PrivilegeIndexDetail"),
     ];
-    of_all.into_iter().map(grant).collect()
+    defaults.into_iter().map(grant).collect()
 }

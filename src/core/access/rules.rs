@@ -1,5 +1,5 @@
-//! The privilege that each call needs, from the privilege annotations in the compiled descriptors: the privilege, the
-//! object type, and the request's fields that name the object and its database.
+//! Derives the access rule of each RPC from the privilege annotations in the protobuf descriptors: the privilege, the
+//! object type, and the request fields that hold the object and database names.
 
 use std::collections::HashMap;
 
@@ -12,56 +12,56 @@ use crate::pb::milvus::AlterCollectionSchemaRequest;
 use crate::pb::milvus::alter_collection_schema_request::action::Op;
 use crate::state::access::{ObjectType, PrivilegeLevel};
 
-/// The annotations of this package's requests apply to clients' calls.
-const MILVUS: &str = "milvus.proto.milvus";
-const SERVICE: &str = "MilvusService";
-/// Calls of these services need no privilege; the audit log reads the names of their objects.
-const INTERNAL: [[&str; 2]; 2] = [["milvus.proto.rootcoord", "RootCoord"], ["roost.catalog.v1", "Catalog"]];
+/// The package whose request annotations apply to client calls.
+const MILVUS_PACKAGE: &str = "milvus.proto.milvus";
+const MILVUS_SERVICE: &str = "MilvusService";
+/// These services require no privilege. They have rules so that the audit log can read their object names.
+const INTERNAL_SERVICES: [[&str; 2]; 2] = [["milvus.proto.rootcoord", "RootCoord"], ["roost.catalog.v1", "Catalog"]];
 /// The message type of fields that name a user.
 const USER_ENTITY: &str = ".milvus.proto.milvus.UserEntity";
-/// Calls whose answer depends only on this node and the time. They are allowed without a quorum.
-const WITHOUT_STATE: [&str; 5] = ["Connect", "GetVersion", "CheckHealth", "GetComponentStates", "AllocTimestamp"];
+/// Methods whose response depends only on this node and the clock. They are allowed without a quorum.
+const STATELESS_METHODS: [&str; 5] = ["Connect", "GetVersion", "CheckHealth", "GetComponentStates", "AllocTimestamp"];
 /// Cluster-level calls whose request names the database that they create, drop or grant on. Their privilege is checked
 /// in the connection's database, as for every call of that level.
-const ABOUT_A_DATABASE: [&str; 3] = ["CreateDatabase", "DropDatabase", "OperatePrivilegeV2"];
-/// Of those calls, the one that destroys data. Its privilege is checked in the named database, unless the connection
-/// uses the default one: the right to drop one database must not extend to others.
-const ENDS_A_DATABASE: &str = "DropDatabase";
+const CONNECTION_DB_METHODS: [&str; 3] = ["CreateDatabase", "DropDatabase", "OperatePrivilegeV2"];
+/// This method destroys data, so its privilege is checked in the database to be dropped, unless the connection uses the
+/// default database. The right to drop one database must not extend to others.
+const DROP_DATABASE: &str = "DropDatabase";
 /// Fields that name the object of a call in the audit log; the first one that a request has is used.
-const SUBJECTS: [&str; 7] = ["alias", "collection_name", "username", "role_name", "group_name", "db_name", "oldName"];
+const SUBJECT_FIELDS: [&str; 7] =
+    ["alias", "collection_name", "username", "role_name", "group_name", "db_name", "oldName"];
 
-/// The requirements of one method.
+/// The access requirements of one method. Request fields are identified by their protobuf numbers.
 #[derive(Clone, Debug)]
-pub struct Rule {
+pub struct AccessRule {
     /// `None` if every user may call it.
-    pub need: Option<Need>,
-    /// The number of the field with the name of the database.
-    pub database: Option<u32>,
+    pub requirement: Option<PrivilegeRequirement>,
+    pub database_field: Option<u32>,
     /// Whether the privilege is checked in the connection's database instead of the named one.
-    pub in_connection: bool,
-    /// Restricts `in_connection` to connections that use the default database.
-    pub in_default_only: bool,
-    /// The field with the id of the collection, for requests that name none.
-    pub collection_id: Option<u32>,
-    /// The fields that name a collection which the call changes, beside the object of its privilege.
-    pub collections: Vec<u32>,
-    /// Whether the answer depends on the replicated state. Calls that do not read it work without a quorum.
+    pub use_connection_db: bool,
+    /// Restricts `use_connection_db` to connections that use the default database.
+    pub default_db_only: bool,
+    /// Used when the request has no collection name.
+    pub collection_id_field: Option<u32>,
+    /// The fields that name other collections affected by the call, besides the privilege's object.
+    pub collection_fields: Vec<u32>,
+    /// Whether the response depends on the replicated state. Calls that do not read it work without a quorum.
     pub reads_state: bool,
-    /// The field that describes the object of the call best.
-    pub subject: Option<u32>,
+    /// The field that identifies the call's object in the audit log.
+    pub subject_field: Option<u32>,
 }
 
 /// A privilege, and the field that names its object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Need {
+pub struct PrivilegeRequirement {
     pub object_type: ObjectType,
     pub privilege: Privilege,
     pub object: ObjectField,
-    /// The field with the grant, for SelectGrant only: callers may list the grants of their own roles.
-    pub own_roles: Option<u32>,
+    /// Set only for SelectGrant, because callers may list the grants of their own roles.
+    pub grant_field: Option<u32>,
 }
 
-/// The place of the object's name in a request.
+/// The location of the object name in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObjectField {
     /// The request names no object.
@@ -72,134 +72,144 @@ pub enum ObjectField {
     User(u32),
 }
 
-/// The rules of every method of MilvusService, RootCoord and the operator's catalogue, by path.
+/// The rules of all methods of the MilvusService, RootCoord and Catalog services, by gRPC path.
 #[derive(Debug)]
-pub struct Rules {
-    by_path: HashMap<String, Rule>,
+pub struct AccessRules {
+    by_path: HashMap<String, AccessRule>,
 }
 
-impl Rules {
+impl AccessRules {
     /// Reads the compiled descriptors.
-    pub fn known() -> Result<Self, prost::DecodeError> {
-        let set = Files::decode(pb::FILE_DESCRIPTOR_SET)?;
+    pub fn load() -> Result<Self, prost::DecodeError> {
+        let set = FileDescriptorSet::decode(pb::FILE_DESCRIPTOR_SET)?;
         let mut messages = HashMap::new();
-        for File { package, messages: own, .. } in &set.files {
-            messages.extend(own.iter().map(|message| (format!(".{package}.{}", message.name), message)));
+        for FileDescriptor { package, messages: types, .. } in &set.files {
+            messages.extend(types.iter().map(|message| (format!(".{package}.{}", message.name), message)));
         }
         let mut by_path = HashMap::new();
-        for (package, service) in set.files.iter().flat_map(|file| file.services.iter().map(|one| (&file.package, one)))
+        for (package, service) in set.files.iter().flat_map(|file| file.services.iter().map(|svc| (&file.package, svc)))
         {
-            let named = [package.as_str(), &service.name];
-            let internal = INTERNAL.contains(&named);
-            if !internal && named != [MILVUS, SERVICE] {
+            let full_name = [package.as_str(), &service.name];
+            let internal = INTERNAL_SERVICES.contains(&full_name);
+            if !internal && full_name != [MILVUS_PACKAGE, MILVUS_SERVICE] {
                 continue;
             }
             for method in &service.methods {
                 let request = messages.get(&method.input).copied();
-                let mut rule = Rule::of(request, &method.name);
+                let mut rule = AccessRule::new(request, &method.name);
                 if internal {
-                    rule.need = None;
+                    rule.requirement = None;
                 }
                 by_path.insert(format!("/{package}.{}/{}", service.name, method.name), rule);
             }
         }
-        Ok(Rules { by_path })
+        Ok(AccessRules { by_path })
     }
 
-    pub fn get(&self, path: &str) -> Option<&Rule> {
+    pub fn get(&self, path: &str) -> Option<&AccessRule> {
         self.by_path.get(path)
     }
 
     #[cfg(test)]
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &Rule)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &AccessRule)> {
         self.by_path.iter().map(|(path, rule)| (path.as_str(), rule))
     }
 }
 
-impl Rule {
+impl AccessRule {
     /// `request` is `None` for requests of other packages, which have no annotations.
-    fn of(request: Option<&MessageType>, method: &str) -> Rule {
-        let reads_state = !WITHOUT_STATE.contains(&method);
+    fn new(request: Option<&MessageDescriptor>, method: &str) -> AccessRule {
+        let reads_state = !STATELESS_METHODS.contains(&method);
         let Some(request) = request else {
-            let (need, database, collection_id, subject) = (None, None, None, None);
-            let (in_connection, in_default_only, collections) = (false, false, Vec::new());
-            return Rule {
-                need,
-                database,
-                in_connection,
-                in_default_only,
-                collection_id,
-                collections,
+            let (requirement, database_field, collection_id_field, subject_field) = (None, None, None, None);
+            let (use_connection_db, default_db_only, collection_fields) = (false, false, Vec::new());
+            return AccessRule {
+                requirement,
+                database_field,
+                use_connection_db,
+                default_db_only,
+                collection_id_field,
+                collection_fields,
                 reads_state,
-                subject,
+                subject_field,
             };
         };
         let field = |name: &str, kind: i32| {
             let field = request.fields.iter().find(|field| field.name == name && field.kind == kind)?;
             u32::try_from(field.number).ok()
         };
-        let text = |name: &str| field(name, Field::TEXT);
+        let text = |name: &str| field(name, FieldDescriptor::STRING);
         let annotation = request.options.as_ref().and_then(|options| options.privilege);
-        let need = annotation.and_then(|annotation| Need::of(&annotation, request, method));
-        let collections: &[&str] = match need {
-            Some(Need { object: ObjectField::Any, .. }) => &["collection_name", "oldName", "newName"],
+        let requirement =
+            annotation.and_then(|annotation| PrivilegeRequirement::from_annotation(&annotation, request, method));
+        let collection_fields: &[&str] = match requirement {
+            Some(PrivilegeRequirement { object: ObjectField::Any, .. }) => &["collection_name", "oldName", "newName"],
             _ if method == "AlterAlias" => &["alias"],
             _ => &[],
         };
-        Rule {
-            need,
-            collections: collections.iter().filter_map(|name| text(name)).collect(),
-            database: text("db_name"),
-            in_connection: ABOUT_A_DATABASE.contains(&method),
-            in_default_only: method == ENDS_A_DATABASE,
-            collection_id: field("collectionID", Field::INTEGER),
+        AccessRule {
+            requirement,
+            collection_fields: collection_fields.iter().filter_map(|name| text(name)).collect(),
+            database_field: text("db_name"),
+            use_connection_db: CONNECTION_DB_METHODS.contains(&method),
+            default_db_only: method == DROP_DATABASE,
+            collection_id_field: field("collectionID", FieldDescriptor::INT64),
             reads_state,
-            subject: SUBJECTS.iter().find_map(|name| text(name)),
+            subject_field: SUBJECT_FIELDS.iter().find_map(|name| text(name)),
         }
     }
 }
 
-impl Need {
-    /// Returns another privilege that allows this request. Newer clients add a field with AlterCollectionSchema, and
-    /// must not lose what AddCollectionField has allowed them.
-    pub(super) fn alternative(self, message: &[u8]) -> Option<Need> {
+impl PrivilegeRequirement {
+    /// Returns another privilege that also allows this request. Newer clients add a field with AlterCollectionSchema,
+    /// which must keep working for users who were granted only AddCollectionField.
+    pub(super) fn alternative(self, message: &[u8]) -> Option<PrivilegeRequirement> {
         if self.privilege.name() != "AlterCollectionSchema" {
             return None;
         }
         let action = AlterCollectionSchemaRequest::decode(message).ok()?.action?;
         let adds_field = matches!(action.op?, Op::AddRequest(add) if add.func_schema.is_empty());
-        Some(Need { privilege: Privilege::named("AddCollectionField").filter(|_| adds_field)?, ..self })
+        Some(PrivilegeRequirement {
+            privilege: Privilege::from_name("AddCollectionField").filter(|_| adds_field)?,
+            ..self
+        })
     }
 
-    fn of(annotation: &PrivilegeExt, request: &MessageType, method: &str) -> Option<Need> {
-        let privilege = Privilege::numbered(annotation.object_privilege)?;
+    fn from_annotation(
+        annotation: &PrivilegeExt,
+        request: &MessageDescriptor,
+        method: &str,
+    ) -> Option<PrivilegeRequirement> {
+        let privilege = Privilege::from_number(annotation.object_privilege)?;
         let numbers = [annotation.object_name_index, annotation.object_name_indexs];
         let number = numbers.into_iter().find(|number| *number > 0);
         let object = match number.and_then(|number| request.fields.iter().find(|field| field.number == number)) {
-            Some(field) => ObjectField::of(field),
-            // Milvus checks for any object here, although these privileges are granted on single collections. The check
-            // uses the collection that the request names, directly or by an alias.
+            Some(field) => ObjectField::from_descriptor(field),
+            // Milvus checks against `*` here, although these privileges are granted on single collections. Roost checks
+            // the collection that the request names, directly or by an alias.
             None if privilege.level() == Some(PrivilegeLevel::Collection) => {
-                let named = |name| request.fields.iter().find(|field| field.name == name);
-                named("collection_name").or_else(|| named("alias")).map_or(ObjectField::Any, ObjectField::of)
+                let find_field = |name| request.fields.iter().find(|field| field.name == name);
+                find_field("collection_name")
+                    .or_else(|| find_field("alias"))
+                    .map_or(ObjectField::Any, ObjectField::from_descriptor)
             }
             None => ObjectField::Any,
         };
-        let own_roles = (method == "SelectGrant").then(|| request.fields.iter().find(|field| field.name == "entity"));
-        Some(Need {
-            object_type: ObjectType::numbered(annotation.object_type)?,
+        let grant_field = (method == "SelectGrant").then(|| request.fields.iter().find(|field| field.name == "entity"));
+        Some(PrivilegeRequirement {
+            object_type: ObjectType::from_number(annotation.object_type)?,
             privilege,
             object,
-            own_roles: own_roles.flatten().and_then(|field| u32::try_from(field.number).ok()),
+            grant_field: grant_field.flatten().and_then(|field| u32::try_from(field.number).ok()),
         })
     }
 }
 
 impl ObjectField {
-    fn of(field: &Field) -> Self {
+    fn from_descriptor(field: &FieldDescriptor) -> Self {
         let Ok(number) = u32::try_from(field.number) else { return ObjectField::Any };
         match field.kind {
-            Field::TEXT => ObjectField::Text { number, repeated: field.label == Field::REPEATED },
+            FieldDescriptor::STRING => ObjectField::Text { number, repeated: field.label == FieldDescriptor::REPEATED },
             _ if field.type_name == USER_ENTITY => ObjectField::User(number),
             _ => ObjectField::Any,
         }
@@ -208,33 +218,33 @@ impl ObjectField {
 
 /// The parts of descriptor.proto that are needed here, with Milvus' extension, which prost's own types drop.
 #[derive(Clone, PartialEq, Message)]
-struct Files {
+struct FileDescriptorSet {
     #[prost(message, repeated, tag = "1")]
-    files: Vec<File>,
+    files: Vec<FileDescriptor>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct File {
+struct FileDescriptor {
     #[prost(string, tag = "2")]
     package: String,
     #[prost(message, repeated, tag = "4")]
-    messages: Vec<MessageType>,
+    messages: Vec<MessageDescriptor>,
     #[prost(message, repeated, tag = "6")]
-    services: Vec<Service>,
+    services: Vec<ServiceDescriptor>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct MessageType {
+struct MessageDescriptor {
     #[prost(string, tag = "1")]
     name: String,
     #[prost(message, repeated, tag = "2")]
-    fields: Vec<Field>,
+    fields: Vec<FieldDescriptor>,
     #[prost(message, optional, tag = "7")]
-    options: Option<Options>,
+    options: Option<MessageOptions>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Field {
+struct FieldDescriptor {
     #[prost(string, tag = "1")]
     name: String,
     #[prost(int32, tag = "3")]
@@ -247,28 +257,28 @@ struct Field {
     type_name: String,
 }
 
-impl Field {
-    const TEXT: i32 = prost_types::field_descriptor_proto::Type::String as i32;
-    const INTEGER: i32 = prost_types::field_descriptor_proto::Type::Int64 as i32;
+impl FieldDescriptor {
+    const STRING: i32 = prost_types::field_descriptor_proto::Type::String as i32;
+    const INT64: i32 = prost_types::field_descriptor_proto::Type::Int64 as i32;
     const REPEATED: i32 = prost_types::field_descriptor_proto::Label::Repeated as i32;
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Options {
+struct MessageOptions {
     #[prost(message, optional, tag = "1001")]
     privilege: Option<PrivilegeExt>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Service {
+struct ServiceDescriptor {
     #[prost(string, tag = "1")]
     name: String,
     #[prost(message, repeated, tag = "2")]
-    methods: Vec<MethodType>,
+    methods: Vec<MethodDescriptor>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct MethodType {
+struct MethodDescriptor {
     #[prost(string, tag = "1")]
     name: String,
     #[prost(string, tag = "2")]
@@ -280,68 +290,82 @@ mod tests {
     use super::*;
 
     #[test]
-    fn needs_are_those_of_the_annotations() {
-        let rules = Rules::known().unwrap();
-        let rule = |method: &str| rules.get(&format!("/{MILVUS}.{SERVICE}/{method}")).unwrap();
-        let need = |method: &str| rule(method).need.unwrap();
+    fn requirements_match_the_annotations() {
+        let rules = AccessRules::load().unwrap();
+        let rule = |method: &str| rules.get(&format!("/{MILVUS_PACKAGE}.{MILVUS_SERVICE}/{method}")).unwrap();
+        let requirement = |method: &str| rule(method).requirement.unwrap();
         let text = |number| ObjectField::Text { number, repeated: false };
-        let create = need("CreateCollection");
+        let create = requirement("CreateCollection");
         assert_eq!((create.object_type, create.privilege.name()), (ObjectType::Global, "CreateCollection"));
         assert_eq!(create.object, ObjectField::Any);
-        assert_eq!(rule("CreateCollection").database, Some(2));
-        let insert = need("Insert");
+        assert_eq!(rule("CreateCollection").database_field, Some(2));
+        let insert = requirement("Insert");
         assert_eq!((insert.object_type, insert.privilege.name()), (ObjectType::Collection, "Insert"));
         assert_eq!(insert.object, text(3));
         // A collection-level privilege applies to the named collection, or to that of the named alias.
-        assert_eq!(need("DescribeCollection").object, text(3));
+        assert_eq!(requirement("DescribeCollection").object, text(3));
         assert_eq!(
-            (need("DescribeAlias").object, need("DropAlias").object, need("AlterAlias").object),
+            (requirement("DescribeAlias").object, requirement("DropAlias").object, requirement("AlterAlias").object),
             (text(3), text(3), text(3))
         );
-        for (method, in_connection) in
+        for (method, use_connection_db) in
             [("CreateDatabase", true), ("OperatePrivilegeV2", true), ("AlterDatabase", false), ("Insert", false)]
         {
             assert_eq!(
-                (rule(method).in_connection, rule(method).database.is_some()),
-                (in_connection, true),
+                (rule(method).use_connection_db, rule(method).database_field.is_some()),
+                (use_connection_db, true),
                 "{method}"
             );
         }
         assert_eq!(
-            (need("UpdateCredential").object_type, need("UpdateCredential").object),
+            (requirement("UpdateCredential").object_type, requirement("UpdateCredential").object),
             (ObjectType::User, text(2))
         );
-        assert_eq!(need("SelectUser").object, ObjectField::User(2));
-        assert_eq!(need("SelectGrant").own_roles, Some(2));
+        assert_eq!(requirement("SelectUser").object, ObjectField::User(2));
+        assert_eq!(requirement("SelectGrant").grant_field, Some(2));
         for free in ["Connect", "GetVersion", "CheckHealth", "AllocTimestamp", "HasCollection", "ShowCollections"] {
-            assert_eq!(rule(free).need, None, "{free}");
+            assert_eq!(rule(free).requirement, None, "{free}");
         }
-        for method in WITHOUT_STATE {
+        for method in STATELESS_METHODS {
             assert!(!rule(method).reads_state, "{method}");
         }
         for method in ["ListDatabases", "ShowCollections", "CreateCollection", "CalcDistance"] {
             assert!(rule(method).reads_state, "{method}");
         }
-        assert_eq!((rule("ShowPartitions").collection_id, rule("Insert").collection_id), (Some(4), None));
+        assert_eq!((rule("ShowPartitions").collection_id_field, rule("Insert").collection_id_field), (Some(4), None));
         let internal = |method: &str| rules.get(&format!("/milvus.proto.rootcoord.RootCoord/{method}")).unwrap();
-        assert_eq!((internal("AllocID").subject, internal("AllocID").database), (None, None));
-        assert_eq!((internal("CreateCollection").need, internal("CreateCollection").subject), (None, Some(3)));
-        assert_eq!((internal("CreateCredential").need, internal("CreateCredential").subject), (None, Some(1)));
+        assert_eq!((internal("AllocID").subject_field, internal("AllocID").database_field), (None, None));
+        assert_eq!(
+            (internal("CreateCollection").requirement, internal("CreateCollection").subject_field),
+            (None, Some(3))
+        );
+        assert_eq!(
+            (internal("CreateCredential").requirement, internal("CreateCredential").subject_field),
+            (None, Some(1))
+        );
         for method in ["CreateCollection", "AlterCollection", "DropCollection"] {
             let rule = rules.get(&format!("/roost.catalog.v1.Catalog/{method}")).unwrap();
-            assert_eq!((rule.need, rule.database, rule.subject), (None, Some(1), Some(2)), "{method}");
+            assert_eq!(
+                (rule.requirement, rule.database_field, rule.subject_field),
+                (None, Some(1), Some(2)),
+                "{method}"
+            );
         }
-        assert!(rules.iter().filter(|(_, rule)| rule.need.is_some()).count() > 20);
+        assert!(rules.iter().filter(|(_, rule)| rule.requirement.is_some()).count() > 20);
     }
 
     #[test]
     fn every_annotation_is_understood() {
-        let set = Files::decode(pb::FILE_DESCRIPTOR_SET).unwrap();
-        let requests = set.files.iter().filter(|file| file.package == MILVUS).flat_map(|file| &file.messages);
+        let set = FileDescriptorSet::decode(pb::FILE_DESCRIPTOR_SET).unwrap();
+        let requests = set.files.iter().filter(|file| file.package == MILVUS_PACKAGE).flat_map(|file| &file.messages);
         let annotated = requests.filter_map(|request| Some((request, request.options.as_ref()?.privilege?)));
         let mut count = 0;
         for (request, annotation) in annotated {
-            assert!(Need::of(&annotation, request, "").is_some(), "{} would be free for all", request.name);
+            assert!(
+                PrivilegeRequirement::from_annotation(&annotation, request, "").is_some(),
+                "{} would be free for all",
+                request.name
+            );
             count += 1;
         }
         assert!(count > 20);

@@ -1,4 +1,4 @@
-//! The operator's calls for grants (`proto/roost/access.proto`).
+//! The admin API for grants, their conditions and per-user collection limits (`proto/roost/access.proto`).
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -6,17 +6,17 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tonic::{Request, Response, Status};
 
 use super::condition::{Condition, ConditionContext};
-use super::explain::{Relevant, explain};
-use super::grants::{shown_name, stored_name};
-use super::policy::Wanted;
+use super::explain::{MatchingGrant, explain};
+use super::grants::{api_name, stored_name};
+use super::policy::Permission;
 use super::privilege::Privilege;
 use super::roles::all_roles;
-use super::{Accounts, PolicyCache};
+use super::{PolicyCache, RbacManager};
 use crate::cluster::call::Call;
 use crate::cluster::call_error::{self, CallError};
-use crate::cluster::method_table::{Api, MethodTable, Row};
-use crate::cluster::replica::Replica;
-use crate::config::Security;
+use crate::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use crate::cluster::raft_node::RaftNode;
+use crate::config::SecurityConfig;
 use crate::error::Rejection;
 use crate::pb::access::access_server::Access;
 use crate::pb::access::{
@@ -28,25 +28,29 @@ use crate::state::access::{ANY, AccessCommand, AccessView, GrantKey, ObjectType,
 
 #[derive(Clone)]
 pub struct GrantService {
-    pub accounts: Arc<Accounts>,
+    pub accounts: Arc<RbacManager>,
     pub policy: Arc<PolicyCache>,
-    pub replica: Arc<dyn Replica>,
-    pub security: Arc<Security>,
+    pub raft: Arc<dyn RaftNode>,
+    pub security: Arc<SecurityConfig>,
 }
 
 impl GrantService {
-    async fn collection_use(&self, call: &Call, user: String) -> Result<CollectionUse, CallError> {
+    async fn collection_usage(&self, call: &Call, user: String) -> Result<CollectionUse, CallError> {
         let read = move |view: AccessView<'_>| {
             let limit = view.user(&user)?.ok_or_else(|| Rejection::invalid("user not found"))?.max_collections;
-            Ok(CollectionUse { collections: view.collections_of(&user)?, user, limit })
+            Ok(CollectionUse { collections: view.user_collection_count(&user)?, user, limit })
         };
         self.accounts.read(call, read).await
     }
 
-    async fn limit(&self, call: &Call, request: LimitCollectionsRequest) -> Result<CollectionUse, CallError> {
+    async fn set_collection_limit(
+        &self,
+        call: &Call,
+        request: LimitCollectionsRequest,
+    ) -> Result<CollectionUse, CallError> {
         let LimitCollectionsRequest { user, limit } = request;
         self.accounts.propose(call, AccessCommand::LimitCollections { user: user.clone(), limit }).await?;
-        self.collection_use(call, user).await
+        self.collection_usage(call, user).await
     }
 
     async fn list(&self, call: &Call, role: String) -> Result<ListGrantsResponse, CallError> {
@@ -57,8 +61,8 @@ impl GrantService {
             };
             let mut grants = Vec::new();
             for role in roles {
-                let rows = view.grants_of(&role)?.into_iter();
-                grants.extend(rows.map(|(key, row)| shown(key, row.grantor, row.condition)));
+                let rows = view.role_grants(&role)?.into_iter();
+                grants.extend(rows.map(|(key, row)| to_proto(key, row.grantor, row.condition)));
             }
             Ok(ListGrantsResponse { grants })
         };
@@ -73,10 +77,10 @@ impl GrantService {
     ) -> Result<SetConditionResponse, CallError> {
         let grant = request.grant.unwrap_or_default();
         let condition = grant.condition.clone();
-        let key = key_of(grant)?;
+        let key = to_grant_key(grant)?;
         if !condition.is_empty() {
-            let refused = |error| Rejection::invalid(format!("the condition is refused: {error}"));
-            Condition::compile_new(&condition).map_err(refused)?;
+            let invalid = |error| Rejection::invalid(format!("the condition is refused: {error}"));
+            Condition::compile_strict(&condition).map_err(invalid)?;
         }
         self.accounts.propose(call, AccessCommand::SetCondition(SetCondition { key, condition })).await?;
         Ok(SetConditionResponse {})
@@ -86,39 +90,39 @@ impl GrantService {
         let ExplainRequest { user, privilege: name, database, object, address, at_ms } = request;
         let unknown =
             || Rejection::invalid(format!("there is no privilege {name} (privilege groups are not accepted here)"));
-        let privilege = Privilege::named(&name).filter(|one| !one.is_group()).ok_or_else(unknown)?;
+        let privilege = Privilege::from_name(&name).filter(|privilege| !privilege.is_group()).ok_or_else(unknown)?;
         let database = if database.is_empty() { DEFAULT_DATABASE } else { &database };
         let object = if object.is_empty() { ANY } else { &object };
-        self.replica.read_barrier(call.deadline).await?;
+        self.raft.read_barrier(call.deadline).await?;
         let policy = self.policy.current()?;
-        let own = match privilege.object_type() {
+        let collection = match privilege.object_type() {
             ObjectType::User => None,
-            ObjectType::Collection | ObjectType::Global => self.policy.collection_of(database, object),
+            ObjectType::Collection | ObjectType::Global => self.policy.resolve_alias(database, object),
         };
-        let object = own.as_deref().unwrap_or(object);
-        let wanted = Wanted { object_type: privilege.object_type(), privilege, database, object };
+        let object = collection.as_deref().unwrap_or(object);
+        let required = Permission { object_type: privilege.object_type(), privilege, database, object };
         let at = if at_ms == 0 { SystemTime::now() } else { UNIX_EPOCH + Duration::from_millis(at_ms) };
-        let circumstances = ConditionContext { user: &user, database, collection: object, address: &address, at };
-        let found = explain(&policy, &user, &wanted, &circumstances, self.security.root_should_bind_role);
-        let relevant = |relevant: Relevant| RelevantGrant {
-            grant: Some(shown(relevant.key, String::new(), relevant.condition)),
+        let ctx = ConditionContext { user: &user, database, collection: object, address: &address, at };
+        let explanation = explain(&policy, &user, &required, &ctx, self.security.root_should_bind_role);
+        let relevant = |relevant: MatchingGrant| RelevantGrant {
+            grant: Some(to_proto(relevant.key, String::new(), relevant.condition)),
             holds: relevant.holds,
         };
-        let grants = found.grants.into_iter().map(relevant).collect();
-        Ok(ExplainResponse { allowed: found.allowed, reason: found.reason, grants })
+        let grants = explanation.grants.into_iter().map(relevant).collect();
+        Ok(ExplainResponse { allowed: explanation.allowed, reason: explanation.reason, grants })
     }
 }
 
 impl GrantService {
     pub const METHODS: MethodTable = MethodTable {
         service: "roost.access.v1.Access",
-        api: Api::Internal,
-        rows: &[
-            Row::here("ListGrants").unaudited().viewer(),
-            Row::log("SetCondition"),
-            Row::here("Explain").unaudited().viewer(),
-            Row::here("GetCollectionUse").unaudited().viewer(),
-            Row::log("LimitCollections"),
+        api: ApiKind::Internal,
+        methods: &[
+            MethodSpec::local("ListGrants").unaudited().viewer(),
+            MethodSpec::write("SetCondition"),
+            MethodSpec::local("Explain").unaudited().viewer(),
+            MethodSpec::local("GetCollectionUse").unaudited().viewer(),
+            MethodSpec::write("LimitCollections"),
         ],
     };
 }
@@ -129,35 +133,35 @@ impl Access for GrantService {
         &self,
         request: Request<GetCollectionUseRequest>,
     ) -> Result<Response<CollectionUse>, Status> {
-        call_error::grpc(self.collection_use(&Call::of(&request)?, request.into_inner().user).await)
+        call_error::to_grpc(self.collection_usage(&Call::from_request(&request)?, request.into_inner().user).await)
     }
 
     async fn limit_collections(
         &self,
         request: Request<LimitCollectionsRequest>,
     ) -> Result<Response<CollectionUse>, Status> {
-        call_error::grpc(self.limit(&Call::of(&request)?, request.into_inner()).await)
+        call_error::to_grpc(self.set_collection_limit(&Call::from_request(&request)?, request.into_inner()).await)
     }
 
     async fn list_grants(&self, request: Request<ListGrantsRequest>) -> Result<Response<ListGrantsResponse>, Status> {
-        call_error::grpc(self.list(&Call::of(&request)?, request.into_inner().role).await)
+        call_error::to_grpc(self.list(&Call::from_request(&request)?, request.into_inner().role).await)
     }
 
     async fn set_condition(
         &self,
         request: Request<SetConditionRequest>,
     ) -> Result<Response<SetConditionResponse>, Status> {
-        call_error::grpc(self.set_condition(&Call::of(&request)?, request.into_inner()).await)
+        call_error::to_grpc(self.set_condition(&Call::from_request(&request)?, request.into_inner()).await)
     }
 
     async fn explain(&self, request: Request<ExplainRequest>) -> Result<Response<ExplainResponse>, Status> {
-        call_error::grpc(self.explain(&Call::of(&request)?, request.into_inner()).await)
+        call_error::to_grpc(self.explain(&Call::from_request(&request)?, request.into_inner()).await)
     }
 }
 
-fn shown(key: GrantKey, grantor: String, condition: String) -> Grant {
+fn to_proto(key: GrantKey, grantor: String, condition: String) -> Grant {
     Grant {
-        privilege: shown_name(&key.privilege).to_owned(),
+        privilege: api_name(&key.privilege).to_owned(),
         role: key.role,
         object_type: key.object_type.name().to_owned(),
         database: key.database,
@@ -167,10 +171,14 @@ fn shown(key: GrantKey, grantor: String, condition: String) -> Grant {
     }
 }
 
-fn key_of(grant: Grant) -> Result<GrantKey, Rejection> {
+fn to_grant_key(grant: Grant) -> Result<GrantKey, Rejection> {
     let Grant { role, object_type, database, object, privilege, .. } = grant;
-    let own = || Privilege::named(&privilege).map_or(ObjectType::Global, Privilege::object_type);
+    let default_type = || Privilege::from_name(&privilege).map_or(ObjectType::Global, Privilege::object_type);
     let unknown = || Rejection::invalid(format!("there is no object type {object_type}"));
-    let named = if object_type.is_empty() { own() } else { ObjectType::named(&object_type).ok_or_else(unknown)? };
-    Ok(GrantKey { role, object_type: named, database, object, privilege: stored_name(&privilege) })
+    let kind = if object_type.is_empty() {
+        default_type()
+    } else {
+        ObjectType::from_name(&object_type).ok_or_else(unknown)?
+    };
+    Ok(GrantKey { role, object_type: kind, database, object, privilege: stored_name(&privilege) })
 }

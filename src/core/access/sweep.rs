@@ -1,9 +1,9 @@
-//! The leader task that cleans up grants after large drops and renames, a few grants per entry. The tables hold the
-//! remaining work, so a new leader continues where the previous one stopped.
+//! The leader task that cleans up grants after large drops and renames, a few grants per Raft entry. The remaining work
+//! is replicated state, so a new leader continues where the previous one stopped.
 
 use crate::cluster::call_error::CallError;
 use crate::cluster::leader::Leader;
-use crate::cluster::leader::cleanup::Cleanup;
+use crate::cluster::leader::cleanup::CleanupTask;
 use crate::state::Command;
 use crate::state::access::AccessCommand;
 
@@ -11,7 +11,7 @@ use crate::state::access::AccessCommand;
 pub struct GrantSweeper;
 
 #[tonic::async_trait]
-impl Cleanup for GrantSweeper {
+impl CleanupTask for GrantSweeper {
     fn name(&self) -> &'static str {
         "grant sweeper"
     }
@@ -31,11 +31,11 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::access::tests::{fixture, secured};
+    use crate::access::tests::{auth_enabled, fixture};
     use crate::cluster::proposer::Proposer;
-    use crate::cluster::replica::Replica;
+    use crate::cluster::raft_node::RaftNode;
     use crate::state::access::{CreateRole, DropRole, Grant, GrantKey, ObjectType, ROOT};
-    use crate::state::limits::GRANTS_AT_ONCE;
+    use crate::state::limits::GRANT_BATCH;
 
     async fn access(proposer: &Proposer, command: AccessCommand) {
         proposer.propose_internal(1, Command::Access(command)).await.unwrap();
@@ -43,12 +43,12 @@ mod tests {
 
     #[tokio::test]
     async fn grants_of_a_dropped_role_are_invisible_and_then_deleted() {
-        let fixture = fixture(secured()).await;
+        let fixture = fixture(auth_enabled()).await;
         let proposer = fixture.proposer.clone();
         let role = || CreateRole { name: "r".into(), description: String::new(), max_roles: 10 };
         access(&proposer, AccessCommand::CreateRole(role())).await;
-        let before = fixture.replica.view().unwrap().access().totals().unwrap().grants;
-        for number in 0..3 * GRANTS_AT_ONCE {
+        let before = fixture.raft.view().unwrap().access().totals().unwrap().grants;
+        for number in 0..3 * GRANT_BATCH {
             let key = GrantKey {
                 role: "r".into(),
                 object_type: ObjectType::Collection,
@@ -60,15 +60,15 @@ mod tests {
         }
         access(&proposer, AccessCommand::DropRole(DropRole { name: "r".into(), force: true })).await;
         access(&proposer, AccessCommand::CreateRole(role())).await;
-        let grants = |replica: &dyn Replica| {
-            let view = replica.view().unwrap();
+        let grants = |raft: &dyn RaftNode| {
+            let view = raft.view().unwrap();
             let view = view.access();
-            (view.grants_of("r").unwrap().len(), view.totals().unwrap().grants - before)
+            (view.role_grants("r").unwrap().len(), view.totals().unwrap().grants - before)
         };
-        assert_eq!(grants(fixture.replica.as_ref()), (0, 3 * GRANTS_AT_ONCE as u64));
+        assert_eq!(grants(fixture.raft.as_ref()), (0, 3 * GRANT_BATCH as u64));
         let tasks = tokio::spawn(crate::cluster::leader::run(proposer, vec![Arc::new(GrantSweeper)]));
         let swept = async {
-            while grants(fixture.replica.as_ref()) != (0, 0) {
+            while grants(fixture.raft.as_ref()) != (0, 0) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };

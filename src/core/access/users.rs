@@ -1,9 +1,9 @@
-//! Users and their passwords.
+//! The RPCs that manage users and their passwords.
 
-use super::{Accounts, names, of_coordinator, password};
+use super::{RbacManager, names, password, with_legacy_code};
 use crate::cluster::call_error::CallError;
 use crate::error::Rejection;
-use crate::limits::{self, BCRYPT_COST};
+use crate::limits::{self, BCRYPT_COST_RANGE};
 use crate::pb::common::ErrorCode;
 use crate::pb::internal::CredentialInfo;
 use crate::pb::milvus::{
@@ -15,33 +15,33 @@ use crate::pb::{common, store};
 use crate::rpc::handler::CallContext;
 use crate::state::access::{AccessCommand, AccessView, CreateUser, DropUser, ROOT, UpdateUser};
 
-impl Accounts {
+impl RbacManager {
     /// Must run on the leader. The password arrives as base64; only its bcrypt hash is stored.
-    pub async fn create_credential(&self, asked: &CallContext<CreateCredentialRequest>) -> Result<(), CallError> {
-        let CreateCredentialRequest { username, password, description, .. } = &asked.message;
+    pub async fn create_credential(&self, request: &CallContext<CreateCredentialRequest>) -> Result<(), CallError> {
+        let CreateCredentialRequest { username, password, description, .. } = &request.message;
         let username = username.trim();
-        names::user(username, &self.metastore.config().limits)?;
+        names::validate_user(username, &self.metastore.config().limits)?;
         let description = description.clone().unwrap_or_default();
-        names::user_description(&description)?;
-        let plain = decoded(password, "decode password fail")?;
-        names::password(&plain, &self.metastore.config().limits)?;
-        let password_hash = self.hasher.hash(plain).await?;
-        self.create_user(asked, username, password_hash, description).await
+        names::validate_user_description(&description)?;
+        let plaintext = decode_password(password, "decode password fail")?;
+        names::validate_password(&plaintext, &self.metastore.config().limits)?;
+        let password_hash = self.hasher.hash(plaintext).await?;
+        self.create_user(request, username, password_hash, description).await
     }
 
-    /// Must run on the leader. Creates a user with a hash that a proxy made.
-    pub async fn create_hashed(&self, asked: &CallContext<CredentialInfo>) -> Result<(), CallError> {
-        let CredentialInfo { username, encrypted_password, description, .. } = &asked.message;
+    /// Must run on the leader. Creates a user whose password a proxy has already hashed.
+    pub async fn create_hashed(&self, request: &CallContext<CredentialInfo>) -> Result<(), CallError> {
+        let CredentialInfo { username, encrypted_password, description, .. } = &request.message;
         let username = username.trim();
-        names::user(username, &self.metastore.config().limits)?;
-        bcrypt_hash(encrypted_password)?;
+        names::validate_user(username, &self.metastore.config().limits)?;
+        validate_bcrypt_hash(encrypted_password)?;
         let description = description.clone().unwrap_or_default();
-        self.create_user(asked, username, encrypted_password.clone(), description).await
+        self.create_user(request, username, encrypted_password.clone(), description).await
     }
 
     async fn create_user<T>(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<T>,
         name: &str,
         password_hash: String,
         description: String,
@@ -49,66 +49,66 @@ impl Accounts {
         let max_users = self.metastore.config().limits.max_users;
         let command = CreateUser { name: name.to_owned(), password_hash, description, max_users };
         let context = (ErrorCode::CreateCredentialFailure, "failed to check if add credential");
-        // Only the limit has the context; the other errors are about an existing user.
-        let is_plain = |refusal: &Rejection| !matches!(refusal, Rejection::QuotaExceeded { .. });
-        self.propose_in(&asked.call, AccessCommand::CreateUser(command), context, is_plain).await
+        // Only the user limit error gets the context; the other errors report an existing user.
+        let omit_context = |error: &Rejection| !matches!(error, Rejection::QuotaExceeded { .. });
+        self.propose_with_context(&request.call, AccessCommand::CreateUser(command), context, omit_context).await
     }
 
     /// Must run on the leader. Callers must send the old password unless they are super users.
-    pub async fn update_credential(&self, asked: &CallContext<UpdateCredentialRequest>) -> Result<(), CallError> {
-        let UpdateCredentialRequest { username, old_password, new_password, description, .. } = &asked.message;
-        names::user_description(description.as_deref().unwrap_or_default())?;
+    pub async fn update_credential(&self, request: &CallContext<UpdateCredentialRequest>) -> Result<(), CallError> {
+        let UpdateCredentialRequest { username, old_password, new_password, description, .. } = &request.message;
+        names::validate_user_description(description.as_deref().unwrap_or_default())?;
         if new_password.is_empty() {
             if description.is_none() {
                 return Err(Rejection::invalid("must update either password or description").into());
             }
-            return self.update_user(asked, username, None, description.clone(), None).await;
+            return self.update_user(request, username, None, description.clone(), None).await;
         }
-        let old = decoded(old_password, "decode old password failed")?;
-        let new = decoded(new_password, "decode password failed")?;
-        names::password(&new, &self.metastore.config().limits)?;
-        let known = match self.is_super_user(&asked.call.principal) {
+        let old = decode_password(old_password, "decode old password failed")?;
+        let new = decode_password(new_password, "decode password failed")?;
+        names::validate_password(&new, &self.metastore.config().limits)?;
+        let generation = match self.is_super_user(&request.call.principal) {
             true => None,
-            false => match self.known_password(asked, username, old).await? {
+            false => match self.verify_old_password(request, username, old).await? {
                 None => {
                     let detail = format!("old password not correct for {username}");
-                    return self.refuse(&asked.call, Rejection::NotAuthenticated { detail }).await;
+                    return self.reject(&request.call, Rejection::NotAuthenticated { detail }).await;
                 }
-                known => known,
+                generation => generation,
             },
         };
         let password_hash = self.hasher.hash(new).await?;
-        self.update_user(asked, username, Some(password_hash), description.clone(), known).await
+        self.update_user(request, username, Some(password_hash), description.clone(), generation).await
     }
 
     /// Must run on the leader. Stores a hash from a proxy, which has already verified the old password.
-    pub async fn update_hashed(&self, asked: &CallContext<CredentialInfo>) -> Result<(), CallError> {
-        let CredentialInfo { username, encrypted_password, description, .. } = &asked.message;
+    pub async fn update_hashed(&self, request: &CallContext<CredentialInfo>) -> Result<(), CallError> {
+        let CredentialInfo { username, encrypted_password, description, .. } = &request.message;
         if encrypted_password.is_empty() && description.is_none() {
-            let refusal = Rejection::invalid("credential update must change password or description");
-            return Err(not_updated(refusal.into()));
+            let error = Rejection::invalid("credential update must change password or description");
+            return Err(update_error(error.into()));
         }
         let hash = match encrypted_password.is_empty() {
             true => None,
-            false => Some(bcrypt_hash(encrypted_password)?.to_owned()),
+            false => Some(validate_bcrypt_hash(encrypted_password)?.to_owned()),
         };
-        self.update_user(asked, username, hash, description.clone(), None).await
+        self.update_user(request, username, hash, description.clone(), None).await
     }
 
     async fn update_user<T>(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<T>,
         name: &str,
         password_hash: Option<String>,
         description: Option<String>,
-        known: Option<u64>,
+        generation: Option<u64>,
     ) -> Result<(), CallError> {
         let name = name.trim();
         if name.is_empty() {
-            return Err(not_updated(Rejection::invalid("username is empty").into()));
+            return Err(update_error(Rejection::invalid("username is empty").into()));
         }
-        let command = UpdateUser { name: name.to_owned(), password_hash, description, known };
-        self.propose(&asked.call, AccessCommand::UpdateUser(command)).await.map_err(not_updated)
+        let command = UpdateUser { name: name.to_owned(), password_hash, description, verified_generation: generation };
+        self.propose(&request.call, AccessCommand::UpdateUser(command)).await.map_err(update_error)
     }
 
     /// Without authorization, names are not verified and there are no super users.
@@ -117,32 +117,32 @@ impl Accounts {
     }
 
     /// Returns the generation of the user's password if `old` matches it.
-    async fn known_password<T>(
+    async fn verify_old_password<T>(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<T>,
         user: &str,
         old: Vec<u8>,
     ) -> Result<Option<u64>, CallError> {
-        let found = {
-            let view = self.metastore.view(&asked.call).await?;
+        let user_row = {
+            let view = self.metastore.view(&request.call).await?;
             view.access().user(user)?
         };
-        let hash = found.as_ref().map(|row| row.password_hash.as_str().into());
-        let knows = self.hasher.verify(old, hash).await?;
-        Ok(found.filter(|_| knows).map(|row| row.generation))
+        let hash = user_row.as_ref().map(|row| row.password_hash.as_str().into());
+        let matches = self.hasher.verify(old, hash).await?;
+        Ok(user_row.filter(|_| matches).map(|row| row.generation))
     }
 
     /// Must run on the leader. Deleting a missing user is a success, even if the name is invalid.
-    pub async fn delete_credential(&self, asked: &CallContext<DeleteCredentialRequest>) -> Result<(), CallError> {
-        let name = asked.message.username.trim();
+    pub async fn delete_credential(&self, request: &CallContext<DeleteCredentialRequest>) -> Result<(), CallError> {
+        let name = request.message.username.trim();
         match name.len() {
             _ if name == ROOT => Err(Rejection::NotPermitted { detail: "root user cannot be deleted".into() }.into()),
             0 => {
-                let refusal = Rejection::invalid("username is empty").within("failed to check if delete credential");
-                Err(refusal.with_old_code(ErrorCode::DeleteCredentialFailure).into())
+                let error = Rejection::invalid("username is empty").context("failed to check if delete credential");
+                Err(error.with_legacy_code(ErrorCode::DeleteCredentialFailure).into())
             }
             1..=limits::MAX_NAME_BYTES => {
-                self.propose(&asked.call, AccessCommand::DropUser(DropUser { name: name.to_owned() })).await
+                self.propose(&request.call, AccessCommand::DropUser(DropUser { name: name.to_owned() })).await
             }
             _ => Ok(()),
         }
@@ -150,30 +150,30 @@ impl Accounts {
 
     pub async fn list_users(
         &self,
-        asked: &CallContext<ListCredUsersRequest>,
+        request: &CallContext<ListCredUsersRequest>,
     ) -> Result<ListCredUsersResponse, CallError> {
         let read = |view: AccessView<'_>| Ok(all_users(view)?.into_iter().map(|(name, _)| name).collect());
-        let usernames = self.read(&asked.call, read).await?;
+        let usernames = self.read(&request.call, read).await?;
         Ok(ListCredUsersResponse { status: Some(common::Status::default()), usernames })
     }
 
     /// Returns the password's hash to a proxy, which verifies passwords itself.
     pub async fn get_credential(
         &self,
-        asked: &CallContext<GetCredentialRequest>,
+        request: &CallContext<GetCredentialRequest>,
     ) -> Result<GetCredentialResponse, CallError> {
-        let username = asked.message.username.clone();
-        let view = self.metastore.view(&asked.call).await?;
+        let username = request.message.username.clone();
+        let view = self.metastore.view(&request.call).await?;
         let missing = || Rejection::invalid("user not found");
         let password = view.access().user(&username)?.ok_or_else(missing)?.password_hash;
         Ok(GetCredentialResponse { status: Some(common::Status::default()), username, password })
     }
 
     /// Returns one user or all. As in Milvus, a missing user gives an empty result.
-    pub async fn select_user(&self, asked: &CallContext<SelectUserRequest>) -> Result<SelectUserResponse, CallError> {
-        let SelectUserRequest { user, include_role_info, .. } = &asked.message;
+    pub async fn select_user(&self, request: &CallContext<SelectUserRequest>) -> Result<SelectUserResponse, CallError> {
+        let SelectUserRequest { user, include_role_info, .. } = &request.message;
         if let Some(UserEntity { name }) = user {
-            self.known_names().user(name)?;
+            self.name_validator().check_user(name)?;
         }
         let (name, with_roles) = (user.as_ref().map(|user| user.name.clone()), *include_role_info);
         let read = move |view: AccessView<'_>| {
@@ -183,23 +183,22 @@ impl Accounts {
             };
             rows.into_iter().map(|(name, row)| user_result(view, name, row, with_roles)).collect()
         };
-        let results = self.read(&asked.call, read).await?;
+        let results = self.read(&request.call, read).await?;
         Ok(SelectUserResponse { status: Some(common::Status::default()), results })
     }
 }
 
-/// Decodes a password of a request.
-fn decoded(password: &str, context: &str) -> Result<Vec<u8>, Rejection> {
-    password::decode_password(password).map_err(|detail| Rejection::Undecodable { detail }.within(context))
+fn decode_password(password: &str, context: &str) -> Result<Vec<u8>, Rejection> {
+    password::decode_password(password).map_err(|detail| Rejection::Undecodable { detail }.context(context))
 }
 
-/// An error of RootCoord's part of an update. A changed password since the check is the client's error.
-fn not_updated(error: CallError) -> CallError {
+/// Wraps an update error as RootCoord does. The authentication error after a concurrent password change is not wrapped.
+fn update_error(error: CallError) -> CallError {
     match error {
         CallError::Committed(Rejection::NotAuthenticated { .. }) => error,
         error => {
-            let in_context = |refusal: Rejection| refusal.within("failed to check if update credential");
-            of_coordinator(error.map(in_context), ErrorCode::UpdateCredentialFailure)
+            let add_context = |error: Rejection| error.context("failed to check if update credential");
+            with_legacy_code(error.map(add_context), ErrorCode::UpdateCredentialFailure)
         }
     }
 }
@@ -212,7 +211,7 @@ fn user_result(
 ) -> Result<UserResult, CallError> {
     let mut roles = Vec::new();
     if with_roles {
-        for name in view.roles_of(&name)? {
+        for name in view.user_roles(&name)? {
             let description = view.role(&name)?.unwrap_or_default().description;
             roles.push(RoleEntity { name, description });
         }
@@ -224,7 +223,7 @@ fn user_result(
 pub(super) fn all_users(view: AccessView<'_>) -> Result<Vec<(String, store::User)>, CallError> {
     let mut all: Vec<(String, store::User)> = Vec::new();
     loop {
-        let page = view.users(all.last().map(|(name, _)| name), limits::LIST_PAGE)?;
+        let page = view.users(all.last().map(|(name, _)| name), limits::LIST_PAGE_SIZE)?;
         if page.is_empty() {
             return Ok(all);
         }
@@ -234,12 +233,12 @@ pub(super) fn all_users(view: AccessView<'_>) -> Result<Vec<(String, store::User
 
 /// Rejects anything but a bcrypt hash of an allowed cost. An invalid hash would lock the user out, and a hash of
 /// excessive cost would block everyone's logins.
-pub fn bcrypt_hash(hash: &str) -> Result<&str, Rejection> {
+pub fn validate_bcrypt_hash(hash: &str) -> Result<&str, Rejection> {
     match hash.parse::<bcrypt::HashParts>() {
-        Ok(parts) if BCRYPT_COST.contains(&parts.get_cost()) => Ok(hash),
+        Ok(parts) if BCRYPT_COST_RANGE.contains(&parts.get_cost()) => Ok(hash),
         Ok(parts) => {
-            let (least, most) = BCRYPT_COST.into_inner();
-            let detail = format!("a bcrypt hash of cost {}: it must be from {least} to {most}", parts.get_cost());
+            let (min, max) = BCRYPT_COST_RANGE.into_inner();
+            let detail = format!("a bcrypt hash of cost {}: it must be from {min} to {max}", parts.get_cost());
             Err(Rejection::invalid(detail))
         }
         Err(_) => Err(Rejection::invalid("the encrypted password is not a bcrypt hash")),

@@ -1,74 +1,74 @@
-//! The errors of administrative calls, and their form on the wire. Each has a gRPC code, and the metadata key
-//! `roost-reason` if a program may want to distinguish the cause.
+//! The errors of the admin API and their gRPC encoding. Each error has a status code. Errors that a client may need to
+//! distinguish also carry the metadata key `roost-reason`.
 
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-/// Metadata key of the reason.
+/// The metadata key that carries the machine-readable reason of an error.
 pub const REASON_KEY: &str = "roost-reason";
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
-    /// Not done: another node leads, or is about to.
+pub enum AdminError {
+    /// Rejected: another node is the leader, or is about to be.
     #[error("{0}")]
     NotLeader(String),
-    /// Not done: no node leads.
     #[error("the cluster has no leader at the moment")]
     NoLeader,
     #[error("this node belongs to no cluster yet; initialize it or add it to one")]
     Uninitialized,
     #[error("this node already belongs to cluster {0}")]
     Initialized(String),
-    /// Not done: the member has not caught up.
+    /// Rejected: the member has not caught up.
     #[error("{0}")]
     Lagging(String),
-    /// Not done: afterwards the cluster would accept no writes.
+    /// Rejected: the change would leave the cluster unable to accept writes.
     #[error("{0}")]
     NoQuorum(String),
-    /// Not done: a similar operation is in progress.
+    /// Rejected: a similar operation is in progress.
     #[error("{0}")]
     Busy(String),
     #[error("{0}")]
     Invalid(String),
     #[error("{0}")]
     NotFound(String),
-    /// Possibly done, now or later.
+    /// The operation may have taken effect, or may still do so.
     #[error("the outcome is unknown: {0}")]
     Unknown(String),
     #[error("{0}")]
     Failed(String),
 }
 
-impl Error {
+impl AdminError {
     fn code(&self) -> Code {
         match self {
-            Error::NotLeader(_) | Error::NoLeader | Error::Unknown(_) => Code::Unavailable,
-            Error::Uninitialized | Error::Initialized(_) | Error::Lagging(_) | Error::NoQuorum(_) => {
-                Code::FailedPrecondition
-            }
-            Error::Busy(_) => Code::ResourceExhausted,
-            Error::Invalid(_) => Code::InvalidArgument,
-            Error::NotFound(_) => Code::NotFound,
-            Error::Failed(_) => Code::Internal,
+            AdminError::NotLeader(_) | AdminError::NoLeader | AdminError::Unknown(_) => Code::Unavailable,
+            AdminError::Uninitialized
+            | AdminError::Initialized(_)
+            | AdminError::Lagging(_)
+            | AdminError::NoQuorum(_) => Code::FailedPrecondition,
+            AdminError::Busy(_) => Code::ResourceExhausted,
+            AdminError::Invalid(_) => Code::InvalidArgument,
+            AdminError::NotFound(_) => Code::NotFound,
+            AdminError::Failed(_) => Code::Internal,
         }
     }
 
     fn reason(&self) -> Option<&'static str> {
         match self {
-            Error::NotLeader(_) => Some("not-leader"),
-            Error::NoLeader => Some("no-leader"),
-            Error::Uninitialized => Some("uninitialized"),
-            Error::Initialized(_) => Some("initialized"),
-            Error::Lagging(_) => Some("lagging"),
-            Error::NoQuorum(_) => Some("no-quorum"),
-            Error::Busy(_) => Some("busy"),
-            Error::Invalid(_) | Error::NotFound(_) | Error::Unknown(_) | Error::Failed(_) => None,
+            AdminError::NotLeader(_) => Some("not-leader"),
+            AdminError::NoLeader => Some("no-leader"),
+            AdminError::Uninitialized => Some("uninitialized"),
+            AdminError::Initialized(_) => Some("initialized"),
+            AdminError::Lagging(_) => Some("lagging"),
+            AdminError::NoQuorum(_) => Some("no-quorum"),
+            AdminError::Busy(_) => Some("busy"),
+            AdminError::Invalid(_) | AdminError::NotFound(_) | AdminError::Unknown(_) | AdminError::Failed(_) => None,
         }
     }
 }
 
-impl From<Error> for Status {
-    fn from(error: Error) -> Self {
+impl From<AdminError> for Status {
+    fn from(error: AdminError) -> Self {
         let mut status = Status::new(error.code(), error.to_string());
         if let Some(reason) = error.reason() {
             status.metadata_mut().insert(REASON_KEY, MetadataValue::from_static(reason));

@@ -1,4 +1,4 @@
-//! Implements `Node` for the real host, and converts the host's types to those of the wire.
+//! Implements `AdminNode` on top of the Raft host, and converts the host's types to protobuf messages.
 
 use std::io;
 use std::sync::Arc;
@@ -6,29 +6,29 @@ use std::time::Instant;
 
 use roost_raft::Host;
 use roost_raft::apply::StateHash;
-use roost_raft::error::ChangeError;
+use roost_raft::error::MembershipError;
 use roost_raft::host::{HostStatus, LogLine, MemberStatus, NodeState};
 use roost_raft::machine::Machine;
 use roost_raft::system::{self, AlarmKind};
 use roost_raft::types::Member;
 
-use super::node::{Node, SnapshotSource};
+use super::node::{AdminNode, SnapshotSource};
 use super::vitals::VitalsSource;
-use super::{Error, invariant};
-use crate::cluster::leader::tso::{self, Oracle};
+use super::{AdminError, invariant};
+use crate::cluster::leader::tso::{self, TsoAllocator};
 use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::removal_text;
+use crate::cluster::raft_node::removal_message;
 use crate::limits;
 use crate::pb::admin;
 use crate::state::Command;
-use crate::state::invariant::{ALARM, Disarm};
+use crate::state::invariant::{ALARM, DisarmAlarm};
 
-/// This process's node.
+/// The local node, backed by the Raft host.
 pub struct HostNode<M: Machine> {
     host: Arc<Host<M>>,
-    oracle: Arc<Oracle>,
+    oracle: Arc<TsoAllocator>,
     proposer: Arc<Proposer>,
-    /// The configured addresses of this node. Those in the membership replace them once there is one.
+    /// This node's configured addresses, which are reported until the node appears in the membership.
     advertised: Member,
     vitals: VitalsSource,
 }
@@ -36,7 +36,7 @@ pub struct HostNode<M: Machine> {
 impl<M: Machine> HostNode<M> {
     pub fn new(
         host: Arc<Host<M>>,
-        oracle: Arc<Oracle>,
+        oracle: Arc<TsoAllocator>,
         proposer: Arc<Proposer>,
         advertised: Member,
         vitals: VitalsSource,
@@ -44,33 +44,34 @@ impl<M: Machine> HostNode<M> {
         HostNode { host, oracle, proposer, advertised, vitals }
     }
 
-    async fn disarm_invariant(&self, command: String) -> Result<(), Error> {
+    async fn disarm_invariant(&self, command: String) -> Result<(), AdminError> {
         let term = self.host.leadership().borrow().term;
-        let settled = tokio::time::timeout(limits::CLOCK_SETTLE_WAIT, self.proposer.clock_settled(term)).await;
-        settled.map_err(|_| Error::NotLeader("this node has only just begun to lead".into()))?;
-        let disarmed = self.proposer.propose_internal(term, Command::Disarm(Disarm { command })).await;
-        disarmed.map(drop).map_err(|error| Error::Failed(error.to_string()))
+        let verified =
+            tokio::time::timeout(limits::CLOCK_SETTLE_TIMEOUT, self.proposer.wait_clock_verified(term)).await;
+        verified.map_err(|_| AdminError::NotLeader("this node has only just begun to lead".into()))?;
+        let result = self.proposer.propose_internal(term, Command::Disarm(DisarmAlarm { command })).await;
+        result.map(drop).map_err(|error| AdminError::Failed(error.to_string()))
     }
 }
 
 #[tonic::async_trait]
-impl<M: Machine> Node for HostNode<M> {
-    fn status(&self) -> Result<admin::NodeStatus, Error> {
-        let status = self.host.status().map_err(unreadable)?;
-        let own = status.members.iter().find(|member| member.id == status.node_id);
-        let address = own.map_or(&self.advertised, |own| &own.member).clone();
-        let removed = removal_text(&self.host).unwrap_or_default();
-        let mut status = admin::NodeStatus { removed, ..node_status(status, address) };
+impl<M: Machine> AdminNode for HostNode<M> {
+    fn status(&self) -> Result<admin::NodeStatus, AdminError> {
+        let status = self.host.status().map_err(storage_error)?;
+        let local = status.members.iter().find(|member| member.id == status.node_id);
+        let address = local.map_or(&self.advertised, |local| &local.member).clone();
+        let removed = removal_message(&self.host).unwrap_or_default();
+        let mut status = admin::NodeStatus { removed, ..status_to_proto(status, address) };
         let guard = self.host.disk();
         status.disk = guard.state().ok().map(|state| admin::Disk {
             directory: guard.dir().display().to_string(),
             free_bytes: state.free,
             min_free_bytes: guard.min_free(),
-            ample_bytes: guard.ample(),
+            ample_bytes: guard.recovery_threshold(),
         });
-        status.vitals = Some(self.vitals.read(self.host.recent_elections(), self.host.unreached()));
-        status.receives_snapshot = self.host.receives_snapshot();
-        status.alarms.extend(self.host.view().and_then(|view| invariant::alarms(&view)).map_err(unreadable)?);
+        status.vitals = Some(self.vitals.read(self.host.recent_elections(), self.host.unreachable_peers()));
+        status.receives_snapshot = self.host.is_receiving_snapshot();
+        status.alarms.extend(self.host.view().and_then(|view| invariant::alarms(&view)).map_err(storage_error)?);
         Ok(status)
     }
 
@@ -83,46 +84,49 @@ impl<M: Machine> Node for HostNode<M> {
         points.map(|(index, hash)| admin::HashPoint { index, hash: hash_bytes(&hash) }).collect()
     }
 
-    async fn initialize(&self, voters: Vec<(u64, admin::Address)>) -> Result<String, Error> {
-        let members = voters.into_iter().map(|(id, address)| (id, member(address))).collect();
+    async fn initialize(&self, voters: Vec<(u64, admin::Address)>) -> Result<String, AdminError> {
+        let members = voters.into_iter().map(|(id, address)| (id, member_from_proto(address))).collect();
         Ok(self.host.initialize(members).await?.to_string())
     }
 
-    async fn add_learner(&self, id: u64, address: admin::Address) -> Result<u64, Error> {
-        Ok(self.host.add_learner(id, member(address)).await?)
+    async fn add_learner(&self, id: u64, address: admin::Address) -> Result<u64, AdminError> {
+        Ok(self.host.add_learner(id, member_from_proto(address)).await?)
     }
 
-    async fn invite(&self, peer: &str) -> Result<(), Error> {
-        self.host.invite(peer).await.map_err(|why| Error::Invalid(format!("cannot add the node at {peer}: {why}")))
+    async fn invite(&self, peer: &str) -> Result<(), AdminError> {
+        self.host
+            .invite(peer)
+            .await
+            .map_err(|reason| AdminError::Invalid(format!("cannot add the node at {peer}: {reason}")))
     }
 
-    async fn move_member(&self, id: u64, address: admin::Address) -> Result<u64, Error> {
-        Ok(self.host.move_member(id, member(address)).await?)
+    async fn move_member(&self, id: u64, address: admin::Address) -> Result<u64, AdminError> {
+        Ok(self.host.update_member(id, member_from_proto(address)).await?)
     }
 
-    async fn promote(&self, id: u64, force: bool) -> Result<u64, Error> {
+    async fn promote(&self, id: u64, force: bool) -> Result<u64, AdminError> {
         Ok(self.host.promote(id, force).await?)
     }
 
-    async fn swap(&self, old: u64, new: u64, force: bool) -> Result<u64, Error> {
+    async fn swap(&self, old: u64, new: u64, force: bool) -> Result<u64, AdminError> {
         Ok(self.host.swap(old, new, force).await?)
     }
 
-    async fn remove(&self, id: u64, force: bool) -> Result<u64, Error> {
+    async fn remove(&self, id: u64, force: bool) -> Result<u64, AdminError> {
         Ok(self.host.remove(id, force).await?)
     }
 
-    async fn start_transfer(&self, to: Option<u64>) -> Result<(), Error> {
+    async fn start_transfer(&self, to: Option<u64>) -> Result<(), AdminError> {
         Ok(self.host.start_transfer(to).await.map(drop)?)
     }
 
-    async fn pin_snapshot(&self) -> Result<SnapshotSource, Error> {
-        // A node without a quorum may hold the last copy of the state, so it is saved in any case.
-        let barrier = self.host.read_barrier((Instant::now() + limits::SNAPSHOT_BARRIER_WAIT).into()).await;
+    async fn pin_snapshot(&self) -> Result<SnapshotSource, AdminError> {
+        // A node without a quorum may hold the last copy of the state, so save the snapshot even if the barrier fails.
+        let barrier = self.host.read_barrier((Instant::now() + limits::SNAPSHOT_BARRIER_TIMEOUT).into()).await;
         if let Err(error) = &barrier {
             tracing::warn!(%error, "saving a snapshot that may lack the latest writes");
         }
-        let (header, data) = self.host.pin_snapshot().await.map_err(unreadable)?;
+        let (header, data) = self.host.pin_snapshot().await.map_err(storage_error)?;
         let begin = admin::SnapshotBegin {
             node_id: header.node_id,
             cluster_id: header.cluster_id.map(|id| id.to_string()).unwrap_or_default(),
@@ -134,25 +138,25 @@ impl<M: Machine> Node for HostNode<M> {
         Ok(SnapshotSource { begin, write: Box::new(move |out: &mut dyn io::Write| data.write_to(out).map(drop)) })
     }
 
-    async fn build_snapshot(&self) -> Result<u64, Error> {
+    async fn build_snapshot(&self) -> Result<u64, AdminError> {
         Ok(self.host.build_snapshot().await?)
     }
 
-    async fn timestamp(&self, deadline: Instant) -> Result<u64, Error> {
+    async fn timestamp(&self, deadline: Instant) -> Result<u64, AdminError> {
         self.oracle.allocate(1, deadline).await.map_err(|error| match error {
-            tso::Error::NotLeader => Error::NotLeader(error.to_string()),
-            _ => Error::Failed(error.to_string()),
+            tso::TsoError::NotLeader => AdminError::NotLeader(error.to_string()),
+            _ => AdminError::Failed(error.to_string()),
         })
     }
 
-    async fn entries(&self, from: u64, limit: usize) -> Result<Vec<admin::LogEntry>, Error> {
+    async fn entries(&self, from: u64, limit: usize) -> Result<Vec<admin::LogEntry>, AdminError> {
         let host = self.host.clone();
-        let reading = tokio::task::spawn_blocking(move || host.log_lines(from, limit));
-        let lines = reading.await.map_err(|error| Error::Failed(error.to_string()))?.map_err(unreadable)?;
-        Ok(lines.into_iter().map(log_entry).collect())
+        let task = tokio::task::spawn_blocking(move || host.log_lines(from, limit));
+        let lines = task.await.map_err(|error| AdminError::Failed(error.to_string()))?.map_err(storage_error)?;
+        Ok(lines.into_iter().map(entry_to_proto).collect())
     }
 
-    async fn disarm(&self, alarms: &[admin::Alarm]) -> Result<(), Error> {
+    async fn disarm(&self, alarms: &[admin::Alarm]) -> Result<(), AdminError> {
         for alarm in alarms {
             if alarm.kind == ALARM {
                 self.disarm_invariant(alarm.command.clone()).await?;
@@ -167,41 +171,43 @@ impl<M: Machine> Node for HostNode<M> {
     }
 }
 
-impl From<ChangeError> for Error {
-    fn from(error: ChangeError) -> Self {
+impl From<MembershipError> for AdminError {
+    fn from(error: MembershipError) -> Self {
         let text = error.to_string();
         match error {
-            ChangeError::NotLeader { leader: Some(leader) } => Error::NotLeader(format!("node {leader} leads")),
-            ChangeError::NotLeader { leader: None } => Error::NoLeader,
-            ChangeError::Invalid(_) => Error::Invalid(text),
-            ChangeError::InProgress => Error::Busy(text),
-            ChangeError::Lagging(_) => Error::Lagging(text),
-            ChangeError::NoQuorum { .. } => Error::NoQuorum(format!(
+            MembershipError::NotLeader { leader: Some(leader) } => {
+                AdminError::NotLeader(format!("node {leader} leads"))
+            }
+            MembershipError::NotLeader { leader: None } => AdminError::NoLeader,
+            MembershipError::Invalid(_) => AdminError::Invalid(text),
+            MembershipError::InProgress => AdminError::Busy(text),
+            MembershipError::Lagging(_) => AdminError::Lagging(text),
+            MembershipError::NoQuorum { .. } => AdminError::NoQuorum(format!(
                 "not done: {text}, so no write would be accepted any more; bring them back first, or use --force"
             )),
-            ChangeError::TimedOut(_) => Error::Unknown(text),
-            ChangeError::Stopped => Error::Failed(text),
+            MembershipError::TimedOut(_) => AdminError::Unknown(text),
+            MembershipError::Stopped => AdminError::Failed(text),
         }
     }
 }
 
-fn unreadable(error: io::Error) -> Error {
-    Error::Failed(format!("storage: {error}"))
+fn storage_error(error: io::Error) -> AdminError {
+    AdminError::Failed(format!("storage: {error}"))
 }
 
-fn member(address: admin::Address) -> Member {
+fn member_from_proto(address: admin::Address) -> Member {
     Member { peer: address.peer, client: address.client, internal: address.internal }
 }
 
-fn address(member: Member) -> admin::Address {
+fn address_to_proto(member: Member) -> admin::Address {
     admin::Address { peer: member.peer, client: member.client, internal: member.internal }
 }
 
-fn node_status(status: HostStatus, own: Member) -> admin::NodeStatus {
+fn status_to_proto(status: HostStatus, local: Member) -> admin::NodeStatus {
     admin::NodeStatus {
         node_id: status.node_id,
         cluster_id: status.cluster_id.map(|id| id.to_string()).unwrap_or_default(),
-        state: node_state(status.state).into(),
+        state: state_to_proto(status.state).into(),
         term: status.term,
         leader: status.leader,
         last_log_index: status.last_log_index,
@@ -214,13 +220,13 @@ fn node_status(status: HostStatus, own: Member) -> admin::NodeStatus {
         state_hash: hash_bytes(&status.state_hash),
         apply_version: status.apply_version,
         apply_version_supported: status.apply_version_supported,
-        members: status.members.into_iter().map(member_status).collect(),
-        alarms: status.alarms.into_iter().map(alarm).collect(),
+        members: status.members.into_iter().map(member_to_proto).collect(),
+        alarms: status.alarms.into_iter().map(alarm_to_proto).collect(),
         wal_sync_p99_us: u64::try_from(status.wal_sync_p99.as_micros()).unwrap_or(u64::MAX),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         uptime_ms: u64::try_from(status.uptime.as_millis()).unwrap_or(u64::MAX),
-        address: Some(address(own)),
-        incarnation: disk(status.incarnation),
+        address: Some(address_to_proto(local)),
+        incarnation: format_incarnation(status.incarnation),
         removed: String::new(),
         receives_snapshot: false,
         disk: None,
@@ -228,7 +234,7 @@ fn node_status(status: HostStatus, own: Member) -> admin::NodeStatus {
     }
 }
 
-fn node_state(state: NodeState) -> admin::NodeState {
+fn state_to_proto(state: NodeState) -> admin::NodeState {
     match state {
         NodeState::Uninitialized => admin::NodeState::Uninitialized,
         NodeState::Learner => admin::NodeState::Learner,
@@ -240,24 +246,24 @@ fn node_state(state: NodeState) -> admin::NodeState {
     }
 }
 
-fn member_status(status: MemberStatus) -> admin::Member {
+fn member_to_proto(status: MemberStatus) -> admin::Member {
     let role = if status.voter { admin::Role::Voter } else { admin::Role::Learner };
     admin::Member {
         id: status.id,
         name: status.name.unwrap_or_default(),
         role: role.into(),
-        address: Some(address(status.member)),
-        incarnation: status.incarnation.map(disk).unwrap_or_default(),
+        address: Some(address_to_proto(status.member)),
+        incarnation: status.incarnation.map(format_incarnation).unwrap_or_default(),
         matched_index: status.matched_index,
         lag_entries: status.lag_entries,
     }
 }
 
-fn disk(incarnation: u64) -> String {
+fn format_incarnation(incarnation: u64) -> String {
     format!("{incarnation:016x}")
 }
 
-fn alarm(alarm: system::Alarm) -> admin::Alarm {
+fn alarm_to_proto(alarm: system::Alarm) -> admin::Alarm {
     let message = match alarm.kind {
         AlarmKind::NoSpace => "its disk is nearly full",
         AlarmKind::Corrupt if alarm.node == 0 => "the members' states differ, and no majority agrees on one",
@@ -271,11 +277,11 @@ fn alarm(alarm: system::Alarm) -> admin::Alarm {
     }
 }
 
-fn log_entry(line: LogLine) -> admin::LogEntry {
+fn entry_to_proto(line: LogLine) -> admin::LogEntry {
     admin::LogEntry { index: line.index, term: line.term, kind: line.kind.to_owned(), text: line.text }
 }
 
-/// Returns the displayed hexadecimal digits of the hash as bytes.
+/// Converts the hash to bytes, in the order of its hexadecimal display form.
 fn hash_bytes(hash: &StateHash) -> Vec<u8> {
     let digits = hash.to_string();
     let pairs = digits.as_bytes().chunks_exact(2).filter_map(|pair| std::str::from_utf8(pair).ok());
@@ -299,7 +305,7 @@ mod tests {
 
     #[test]
     fn a_host_without_a_leader_says_so() {
-        assert_eq!(Error::from(ChangeError::NotLeader { leader: None }), Error::NoLeader);
-        assert!(matches!(Error::from(ChangeError::NotLeader { leader: Some(2) }), Error::NotLeader(_)));
+        assert_eq!(AdminError::from(MembershipError::NotLeader { leader: None }), AdminError::NoLeader);
+        assert!(matches!(AdminError::from(MembershipError::NotLeader { leader: Some(2) }), AdminError::NotLeader(_)));
     }
 }

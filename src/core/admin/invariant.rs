@@ -1,21 +1,20 @@
-//! The alarms about broken invariants, as operators see them.
+//! Exposes broken-invariant alarms to operators, through the admin API and as a metric.
 
 use std::io;
 
 use roost_raft::kv::Read;
 
-use crate::cluster::replica::Replica;
+use crate::cluster::raft_node::RaftNode;
 use crate::pb::admin::Alarm;
 use crate::pb::store::BrokenInvariant;
 use crate::process::series::Series;
 use crate::state::invariant;
 
-/// Returns the raised alarms.
 pub(super) fn alarms(read: &dyn Read) -> io::Result<Vec<Alarm>> {
-    Ok(invariant::alarms(read)?.into_iter().map(alarm).collect())
+    Ok(invariant::alarms(read)?.into_iter().map(to_proto).collect())
 }
 
-fn alarm((command, row): (String, BrokenInvariant)) -> Alarm {
+fn to_proto((command, row): (String, BrokenInvariant)) -> Alarm {
     let mut message = format!("{command} in log entry {} was rolled back: {}", row.first_index, row.invariant);
     if row.count > 1 {
         message.push_str(&format!(" ({} times, last in entry {})", row.count, row.last_index));
@@ -23,9 +22,8 @@ fn alarm((command, row): (String, BrokenInvariant)) -> Alarm {
     Alarm { kind: invariant::ALARM.to_owned(), node_id: 0, message, command }
 }
 
-/// Returns the metric of these alarms.
-pub fn invariant_series(replica: &dyn Replica) -> Vec<Series> {
-    let Ok(raised) = replica.view().and_then(|view| invariant::alarms(view.as_ref())) else { return Vec::new() };
+pub fn invariant_series(raft: &dyn RaftNode) -> Vec<Series> {
+    let Ok(alarms) = raft.view().and_then(|view| invariant::alarms(view.as_ref())) else { return Vec::new() };
     let help = "Commands that were rolled back because of a broken invariant, until their alarm is disarmed";
-    vec![Series::gauge("broken_invariants", help, raised.iter().fold(0.0, |sum, (_, row)| sum + row.count as f64))]
+    vec![Series::gauge("broken_invariants", help, alarms.iter().fold(0.0, |sum, (_, row)| sum + row.count as f64))]
 }

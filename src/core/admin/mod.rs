@@ -1,10 +1,10 @@
-//! The operator's API (`proto/roost/admin.proto`), served on the internal listener for `roostctl`.
+//! The admin API (`proto/roost/admin.proto`), served on the internal listener for `roostctl`.
 //!
-//! `service` has one line per call, and the work is in the module of its noun. All modules use the replicated host
-//! through the trait `Node`, so that the API can be tested without disks and sockets. `host` is the server's
-//! implementation.
+//! `service` dispatches each RPC to the module for its subject, such as `member` or `snapshot`. These modules access
+//! the Raft host through the `AdminNode` trait, so that the API can be tested without disks or sockets. `host` holds
+//! the production implementation.
 
-mod ask;
+pub mod address_change;
 mod chunks;
 mod error;
 pub mod gc_ticket;
@@ -12,18 +12,18 @@ mod health;
 mod host;
 mod invariant;
 mod leader;
-mod log;
 mod member;
-pub mod moved;
+mod member_client;
 mod node;
-pub mod operations;
 mod other_members;
-pub mod pages;
+mod raft_log;
 pub mod readiness;
 mod replace;
 mod service;
 mod snapshot;
 mod status;
+pub mod system_info;
+pub mod webui;
 
 #[cfg(any(test, feature = "testing"))]
 #[allow(clippy::unwrap_used, clippy::panic, reason = "only tests use it")]
@@ -32,12 +32,12 @@ pub mod testing;
 mod tests;
 mod vitals;
 
-pub use ask::AskMember;
-pub use chunks::{Chunks, stream};
-pub use error::{Error, REASON_KEY};
-pub use health::{MemberFinding, findings as member_findings};
+pub use chunks::{ChunkWriter, stream};
+pub use error::{AdminError, REASON_KEY};
+pub use health::{MemberFinding, member_findings};
 pub use host::HostNode;
 pub use invariant::invariant_series;
-pub use node::{Node, SnapshotSource};
+pub use member_client::MemberClient;
+pub use node::{AdminNode, SnapshotSource};
 pub use service::AdminService;
 pub use vitals::VitalsSource;

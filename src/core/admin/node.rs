@@ -1,9 +1,9 @@
-//! The interface of a node that the admin API uses.
+//! The trait through which the admin API inspects and controls a node.
 
 use std::io;
 use std::time::Instant;
 
-use super::Error;
+use super::AdminError;
 use crate::pb::admin::{Address, Alarm, HashPoint, LogEntry, NodeStatus, SnapshotBegin};
 
 /// Writes a whole snapshot in the file format. The call blocks.
@@ -15,11 +15,11 @@ pub struct SnapshotSource {
     pub write: WriteSnapshot,
 }
 
-/// One node of the cluster as its operator sees it. Changes return the log index of their entry.
+/// The administrative operations of one node. Membership changes return the Raft log index of their entry.
 #[tonic::async_trait]
-pub trait Node: Send + Sync + 'static {
-    /// Returns the status of this node and of the membership. The lags of members are known only while this node leads.
-    fn status(&self) -> Result<NodeStatus, Error>;
+pub trait AdminNode: Send + Sync + 'static {
+    /// Returns the status of this node and of the membership. Replication lag is known only on the leader.
+    fn status(&self) -> Result<NodeStatus, AdminError>;
 
     /// Returns the approximate size of the replicated tables on this node, in bytes.
     fn stored_bytes(&self) -> u64;
@@ -28,42 +28,41 @@ pub trait Node: Send + Sync + 'static {
     fn recent_hashes(&self) -> Vec<HashPoint>;
 
     /// Gives an empty node its first membership and returns the cluster's id.
-    async fn initialize(&self, voters: Vec<(u64, Address)>) -> Result<String, Error>;
+    async fn initialize(&self, voters: Vec<(u64, Address)>) -> Result<String, AdminError>;
 
-    async fn add_learner(&self, id: u64, address: Address) -> Result<u64, Error>;
+    async fn add_learner(&self, id: u64, address: Address) -> Result<u64, AdminError>;
 
-    /// Admits the node with `cluster.join` that waits at this peer address. It becomes a voter by itself.
-    async fn invite(&self, peer: &str) -> Result<(), Error>;
+    /// Admits a node that was started with `cluster.join` and waits at this peer address. It is promoted automatically.
+    async fn invite(&self, peer: &str) -> Result<(), AdminError>;
 
     /// Records the new addresses of a member.
-    async fn move_member(&self, id: u64, address: Address) -> Result<u64, Error>;
+    async fn move_member(&self, id: u64, address: Address) -> Result<u64, AdminError>;
 
-    /// Makes a learner a voter. With `force`, this change and those below happen even if most of the voters would then
-    /// not answer.
-    async fn promote(&self, id: u64, force: bool) -> Result<u64, Error>;
+    /// Promotes a learner to a voter. Here and in `swap` and `remove`, `force` applies the change even if the reachable
+    /// voters would no longer form a quorum.
+    async fn promote(&self, id: u64, force: bool) -> Result<u64, AdminError>;
 
     /// Makes the learner `new` a voter and the voter `old` a learner, in one membership change.
-    async fn swap(&self, old: u64, new: u64, force: bool) -> Result<u64, Error>;
+    async fn swap(&self, old: u64, new: u64, force: bool) -> Result<u64, AdminError>;
 
     /// Removes a voter or learner from the membership and retires its id.
-    async fn remove(&self, id: u64, force: bool) -> Result<u64, Error>;
+    async fn remove(&self, id: u64, force: bool) -> Result<u64, AdminError>;
 
-    /// Requests that a voter take over, the best one if none is named. Only `status` shows whether it succeeded.
-    async fn start_transfer(&self, to: Option<u64>) -> Result<(), Error>;
+    /// Starts a leader transfer to `to`, or else to the best candidate. Poll `status` to learn whether it succeeded.
+    async fn start_transfer(&self, to: Option<u64>) -> Result<(), AdminError>;
 
-    /// Pins the current state. With a quorum, it has every write that was acknowledged before the call.
-    async fn pin_snapshot(&self) -> Result<SnapshotSource, Error>;
+    /// Pins the current state. If there is a quorum, the state includes every write acknowledged before the call.
+    async fn pin_snapshot(&self) -> Result<SnapshotSource, AdminError>;
 
-    /// Builds a snapshot, which allows the log to be truncated, and returns the last index in it.
-    async fn build_snapshot(&self) -> Result<u64, Error>;
+    /// Builds a snapshot, which allows the Raft log to be truncated, and returns the snapshot's last index.
+    async fn build_snapshot(&self) -> Result<u64, AdminError>;
 
-    /// Returns one timestamp of the oracle.
-    async fn timestamp(&self, deadline: Instant) -> Result<u64, Error>;
+    /// Allocates one timestamp from the TSO.
+    async fn timestamp(&self, deadline: Instant) -> Result<u64, AdminError>;
 
     /// Returns at most `limit` committed entries, starting at `from`, and fewer if they are large. The list is empty if
     /// there are none yet.
-    async fn entries(&self, from: u64, limit: usize) -> Result<Vec<LogEntry>, Error>;
+    async fn entries(&self, from: u64, limit: usize) -> Result<Vec<LogEntry>, AdminError>;
 
-    /// Clears these alarms.
-    async fn disarm(&self, alarms: &[Alarm]) -> Result<(), Error>;
+    async fn disarm(&self, alarms: &[Alarm]) -> Result<(), AdminError>;
 }

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use roost_raft::host::Withdrawal;
+use roost_raft::host::LowDiskMode;
 use tokio::sync::watch;
 use tonic::Request;
 
 use crate::cluster::peers::{MemberAddress, Peers};
-use crate::cluster::replica::Replica;
-use crate::config::{LiveConfig, Security};
+use crate::cluster::raft_node::RaftNode;
+use crate::config::{LiveConfig, SecurityConfig};
 use crate::pb::common::{self, StateCode};
 use crate::pb::milvus::{CheckHealthRequest, CheckHealthResponse, ComponentInfo, ComponentStates};
 use crate::pb::rootcoord::root_coord_client::RootCoordClient;
@@ -22,234 +22,234 @@ use crate::state::migration;
 use std::time::Duration;
 
 /// A node that cannot confirm a read for this long is not ready. An election with default settings takes less.
-const HEALTH_CONFIRM_WAIT: Duration = Duration::from_secs(2);
-/// A node counts as cut off only after this many election timeouts: the lease, and a vote that may be split.
-const CUT_OFF_ELECTIONS: u32 = 3;
-/// After a failed read, a leader has this long to show that only this node is behind.
-const LEADER_WAIT: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node counts as isolated after this many election timeouts, which covers the leader lease and a split vote.
+const ISOLATION_ELECTION_TIMEOUTS: u32 = 3;
+/// Timeout for contacting the leader after a failed read, to learn whether this node is merely lagging.
+const LEADER_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Metadata key of a health check from another node. The leader must not pass such a check on.
-const OWN_ONLY: &str = "roost-own-health";
+/// Metadata key that marks a health check from another node. The receiver must not forward the check.
+const LOCAL_ONLY_KEY: &str = "roost-own-health";
 
-/// This node's verdict on itself.
-pub struct Health {
-    replica: Arc<dyn Replica>,
+/// Tracks the health and readiness of this node.
+pub struct NodeHealth {
+    raft: Arc<dyn RaftNode>,
     peers: Arc<Peers>,
     config: LiveConfig,
-    /// The loads that nodes reported. Only the leader has them.
+    /// The load reports of worker nodes. Only the leader has them.
     loads: Arc<NodeLoads>,
     stopping: AtomicBool,
     /// Whether the last probe found no leader that confirms reads.
-    unconfirmed: watch::Sender<bool>,
-    /// When the first probe began of those that have failed in a row.
+    probe_failed: watch::Sender<bool>,
+    /// The start time of the first probe in the current run of failures.
     failing_since: Mutex<Option<Instant>>,
-    cut_off: watch::Sender<bool>,
-    /// Cut off, and not just behind the leader.
+    isolated: watch::Sender<bool>,
+    /// Whether this node is isolated and cannot reach a leader either, as opposed to merely lagging.
     leaderless: watch::Sender<bool>,
-    /// No probe has ended yet, so the leader may be only the one that the disk remembers.
-    awaits_probe: AtomicBool,
-    /// What [`Health::is_detached`] said at the last probe.
+    /// Set until the first probe finishes. Until then, the known leader may be a stale value read from disk.
+    first_probe_pending: AtomicBool,
+    /// The result of [`NodeHealth::is_detached`] at the last probe.
     detached: watch::Sender<bool>,
-    /// Clients must log in, and the user `root` was not yet seen in this node's tables.
+    /// Set while authorization is enabled and the user `root` has not yet appeared in this node's tables.
     lacks_root: AtomicBool,
 }
 
-/// Wakes the receivers only for a change.
+/// Sets the flag, and wakes the receivers only if the value changed.
 fn publish(flag: &watch::Sender<bool>, value: bool) {
     flag.send_if_modified(|old| std::mem::replace(old, value) != value);
 }
 
-impl Health {
+impl NodeHealth {
     pub fn new(
-        replica: Arc<dyn Replica>,
+        raft: Arc<dyn RaftNode>,
         peers: Arc<Peers>,
         config: LiveConfig,
         loads: Arc<NodeLoads>,
-        security: &Security,
+        security: &SecurityConfig,
     ) -> Arc<Self> {
-        Arc::new(Health {
-            replica,
+        Arc::new(NodeHealth {
+            raft,
             peers,
             config,
             loads,
             stopping: AtomicBool::new(false),
-            unconfirmed: watch::Sender::new(false),
+            probe_failed: watch::Sender::new(false),
             failing_since: Mutex::default(),
-            cut_off: watch::Sender::new(false),
+            isolated: watch::Sender::new(false),
             leaderless: watch::Sender::new(false),
-            awaits_probe: AtomicBool::new(false),
+            first_probe_pending: AtomicBool::new(false),
             detached: watch::Sender::new(false),
             lacks_root: AtomicBool::new(security.authorization_enabled),
         })
     }
 
-    /// Makes this node not ready until [`Health::probe`] has ended once.
-    pub fn await_probe(&self) {
-        self.awaits_probe.store(true, Ordering::Release);
+    /// Marks this node as not ready until the first [`NodeHealth::probe`] finishes.
+    pub fn require_probe(&self) {
+        self.first_probe_pending.store(true, Ordering::Release);
     }
 
-    /// Returns whether clients must log in and have no user to do so. The leader creates `root` in a new cluster.
+    /// Returns whether authorization is enabled but `root` does not exist yet. The leader of a new cluster creates it.
     fn lacks_root(&self) -> bool {
         if !self.lacks_root.load(Ordering::Relaxed) {
             return false;
         }
-        let known = self.replica.view().map(|view| matches!(view.access().user(ROOT), Ok(Some(_))));
-        let lacks = !known.unwrap_or(false);
-        // `root` cannot be dropped.
-        self.lacks_root.store(lacks, Ordering::Relaxed);
-        lacks
+        let has_root = self.raft.view().map(|view| matches!(view.access().user(ROOT), Ok(Some(_))));
+        let missing = !has_root.unwrap_or(false);
+        // `root` cannot be dropped, so its existence can be cached.
+        self.lacks_root.store(missing, Ordering::Relaxed);
+        missing
     }
 
     /// Reports this node as stopping from now on, so that load balancers stop sending before it stops listening.
-    pub fn stopping(&self) {
+    pub fn set_stopping(&self) {
         self.stopping.store(true, Ordering::Release);
     }
 
-    /// Tries a linearizable read. The last leader stays known forever. So only this read reveals that no node leads any
-    /// more, or that this node is isolated.
+    /// Attempts a linearizable read. A node remembers its last leader indefinitely, so only such a read reveals that
+    /// the cluster has lost its leader or that this node is isolated.
     pub async fn probe(&self) {
         publish(&self.detached, self.is_detached());
-        let began = Instant::now();
-        let deadline = began + HEALTH_CONFIRM_WAIT;
-        let confirmed = self.replica.read_barrier(deadline).await.is_ok();
-        publish(&self.unconfirmed, !confirmed);
-        self.awaits_probe.store(false, Ordering::Release);
-        // A node that is short of disk space confirms no read, but it serves by forwarding calls to the leader.
-        let serves = confirmed || (self.replica.is_paused() && self.replica.reaches_leader(deadline).await);
-        self.update_cut_off((!serves).then_some(began));
-        let is_leaderless = self.is_cut_off() && !self.replica.reaches_leader(Instant::now() + LEADER_WAIT).await;
+        let started = Instant::now();
+        let deadline = started + PROBE_TIMEOUT;
+        let confirmed = self.raft.read_barrier(deadline).await.is_ok();
+        publish(&self.probe_failed, !confirmed);
+        self.first_probe_pending.store(false, Ordering::Release);
+        // A node that is low on disk space cannot confirm reads, but still serves by forwarding calls to the leader.
+        let can_serve = confirmed || (self.raft.is_paused() && self.raft.can_reach_leader(deadline).await);
+        self.update_isolated((!can_serve).then_some(started));
+        let is_leaderless =
+            self.is_isolated() && !self.raft.can_reach_leader(Instant::now() + LEADER_PROBE_TIMEOUT).await;
         publish(&self.leaderless, is_leaderless);
     }
 
-    fn update_cut_off(&self, failed_probe: Option<Instant>) {
+    fn update_isolated(&self, failed_probe: Option<Instant>) {
         let mut since = self.failing_since.lock();
-        *since = failed_probe.map(|began| since.unwrap_or(began));
-        let grace = Duration::from_millis(self.config.get().raft.election_max_ms) * CUT_OFF_ELECTIONS;
-        publish(&self.cut_off, since.is_some_and(|since| since.elapsed() >= grace));
+        *since = failed_probe.map(|started| since.unwrap_or(started));
+        let grace = Duration::from_millis(self.config.get().raft.election_max_ms) * ISOLATION_ELECTION_TIMEOUTS;
+        publish(&self.isolated, since.is_some_and(|since| since.elapsed() >= grace));
     }
 
-    /// Whether callers should try another node, because this one has reached no quorum for longer than any election.
-    pub fn is_cut_off(&self) -> bool {
-        *self.cut_off.borrow()
+    /// Returns whether this node has lacked a quorum for longer than any election, so callers should try another node.
+    pub fn is_isolated(&self) -> bool {
+        *self.isolated.borrow()
     }
 
-    pub fn until_cut_off(&self) -> impl Future<Output = ()> + Send + 'static {
-        until_set(self.cut_off.subscribe())
+    pub fn until_isolated(&self) -> impl Future<Output = ()> + Send + 'static {
+        until_set(self.isolated.subscribe())
     }
 
-    /// Returns once this node is cut off, and no leader answers it either.
+    /// Waits until this node is isolated and cannot reach a leader either.
     pub async fn until_leaderless(&self) {
         until_set(self.leaderless.subscribe()).await;
     }
 
-    /// Whether there was no quorum for longer than an election takes.
-    pub fn without_quorum(&self) -> bool {
-        *self.unconfirmed.borrow()
+    /// Returns whether the last probe found no quorum for longer than a normal election takes.
+    pub fn is_quorum_lost(&self) -> bool {
+        *self.probe_failed.borrow()
     }
 
-    /// Whether a probe has ended, and the last one has succeeded.
+    /// Returns whether at least one probe has finished, and the latest one succeeded.
     pub fn has_confirmed_read(&self) -> bool {
-        !self.awaits_probe.load(Ordering::Acquire) && !self.without_quorum()
+        !self.first_probe_pending.load(Ordering::Acquire) && !self.is_quorum_lost()
     }
 
     /// Returns once the quorum has been lost for longer than an election takes.
-    pub fn quorum_lost(&self) -> impl Future<Output = ()> + Send + 'static {
-        until_set(self.unconfirmed.subscribe())
+    pub fn until_quorum_lost(&self) -> impl Future<Output = ()> + Send + 'static {
+        until_set(self.probe_failed.subscribe())
     }
 
-    /// Whether this node does not follow the log although the others may go on: it is short of space, or removed.
+    /// Returns whether this node has stopped following the Raft log, because it is low on disk space or was removed.
     pub fn is_detached(&self) -> bool {
-        self.replica.is_paused() || self.replica.removed().is_some()
+        self.raft.is_paused() || self.raft.removal_message().is_some()
     }
 
-    /// Waits until this node is detached.
-    pub fn detaching(&self) -> impl Future<Output = ()> + Send + 'static {
+    pub fn until_detached(&self) -> impl Future<Output = ()> + Send + 'static {
         until_set(self.detached.subscribe())
     }
 
     /// Returns why this node should receive no calls, or an empty list if it should.
-    pub fn not_ready(&self) -> Vec<String> {
+    pub fn not_ready_reasons(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         if self.stopping.load(Ordering::Acquire) {
             reasons.push("this node is stopping".to_owned());
         }
-        if let Some(removed) = self.replica.removed() {
+        if let Some(removed) = self.raft.removal_message() {
             reasons.push(removed);
-        } else if let Some(withdrawal) = self.replica.withdrawal() {
+        } else if let Some(withdrawal) = self.raft.low_space_state() {
             let effect = match withdrawal {
-                Withdrawal::Following => "it does not lead, and will soon stop following the log",
-                Withdrawal::Paused => "it has stopped following the log",
+                LowDiskMode::FollowerOnly => "it does not lead, and will soon stop following the log",
+                LowDiskMode::Paused => "it has stopped following the log",
             };
-            reasons.push(format!("node {} is short of disk space: {effect}", self.replica.node_id()));
-        } else if self.replica.leadership().borrow().leader.is_none() {
+            reasons.push(format!("node {} is short of disk space: {effect}", self.raft.node_id()));
+        } else if self.raft.leadership().borrow().leader.is_none() {
             reasons.push("no leader is known".to_owned());
-        } else if self.without_quorum() {
+        } else if self.is_quorum_lost() {
             reasons.push("no leader confirms reads: there is no quorum, or this node is cut off".to_owned());
-        } else if self.awaits_probe.load(Ordering::Acquire) {
+        } else if self.first_probe_pending.load(Ordering::Acquire) {
             reasons.push("no leader has confirmed a read since the start".to_owned());
-        } else if self.lacks_root() && self.open_import().is_none() {
+        } else if self.lacks_root() && self.import_progress().is_none() {
             reasons.push("the user root is being created, so no client can log in yet".to_owned());
         }
         reasons
     }
 
-    /// Describes the import from Milvus while it is open. The node counts as ready, so that `roostctl` still reaches it
-    /// through a load balancer.
-    fn open_import(&self) -> Option<String> {
-        // A node that cannot read its tables stops.
-        migration::import(self.replica.view().ok()?.as_ref()).ok()?.progress()
+    /// Describes the migration from Milvus while it is in progress. The node counts as ready meanwhile, so that
+    /// `roostctl` can still reach it through a load balancer.
+    fn import_progress(&self) -> Option<String> {
+        // Read errors can be ignored here, because a node that cannot read its tables shuts down.
+        migration::current(self.raft.view().ok()?.as_ref()).ok()?.status_message()
     }
 
     /// Returns everything that needs attention, including the cluster's alarms.
-    pub fn reasons(&self) -> Vec<String> {
-        let mut reasons = self.not_ready();
-        reasons.extend(self.open_import());
-        reasons
-            .extend(self.replica.alarms().iter().map(|alarm| format!("{} raised by node {}", alarm.kind, alarm.node)));
+    pub fn unhealthy_reasons(&self) -> Vec<String> {
+        let mut reasons = self.not_ready_reasons();
+        reasons.extend(self.import_progress());
+        reasons.extend(self.raft.alarms().iter().map(|alarm| format!("{} raised by node {}", alarm.kind, alarm.node)));
         reasons
     }
 
-    /// Returns the alarms that clients of etcd see.
+    /// Returns the alarms that the etcd API exposes.
     pub fn etcd_alarms(&self) -> Vec<roost_raft::system::Alarm> {
-        self.replica.etcd_alarms()
+        self.raft.etcd_alarms()
     }
 
-    /// Answers CheckHealth with this node's verdict, and with what the leader denies because of the reports of Milvus'
-    /// nodes.
+    /// Handles CheckHealth: returns this node's health, plus the quota denials that the leader derives from the load
+    /// reports of Milvus' nodes.
     pub async fn check(&self, request: &Request<CheckHealthRequest>) -> CheckHealthResponse {
-        let mut reply = self.check_reply();
-        if self.config.get().quota.lowers_rates()
-            && !request.metadata().contains_key(OWN_ONLY)
-            && let Some(leaders) = self.leaders_reply().await
+        let mut reply = self.local_reply();
+        if self.config.get().quota.can_throttle()
+            && !request.metadata().contains_key(LOCAL_ONLY_KEY)
+            && let Some(leader_reply) = self.fetch_leader_reply().await
         {
-            add_denials(&mut reply, leaders);
+            add_denials(&mut reply, leader_reply);
         }
         reply
     }
 
-    /// Returns `None` if this node leads or if the leader does not answer. Other reasons reveal the latter.
-    async fn leaders_reply(&self) -> Option<CheckHealthResponse> {
-        let leader = self.replica.leadership().borrow().leader?;
-        let known = self.replica.members().into_iter().find(|member| member.id == leader);
-        let address = known.filter(|_| leader != self.replica.node_id())?.peer;
+    /// Returns `None` if this node is the leader, or if the leader does not respond, which other checks already report.
+    async fn fetch_leader_reply(&self) -> Option<CheckHealthResponse> {
+        let leader = self.raft.leadership().borrow().leader?;
+        let member = self.raft.members().into_iter().find(|member| member.id == leader);
+        let address = member.filter(|_| leader != self.raft.node_id())?.peer;
         let mut request = Request::new(CheckHealthRequest {});
-        request.metadata_mut().insert(OWN_ONLY, tonic::metadata::AsciiMetadataValue::from_static("1"));
+        request.metadata_mut().insert(LOCAL_ONLY_KEY, tonic::metadata::AsciiMetadataValue::from_static("1"));
         let call = |channel| async move { RootCoordClient::new(channel).check_health(request).await };
-        self.peers.ask(MemberAddress::Peer(&address), HEALTH_CONFIRM_WAIT, call).await.ok()
+        self.peers.call(MemberAddress::Peer(&address), PROBE_TIMEOUT, call).await.ok()
     }
 
     /// Returns the kinds of requests that are denied in the whole cluster. Only the leader knows all of them.
     pub fn denials(&self) -> Vec<quota::Denial> {
         let config = self.config.get();
-        // A node that cannot read its tables stops.
-        let in_force = self.replica.view().and_then(|view| config.quota.in_force(&view));
-        let mut denials = quota::in_cluster(in_force.as_deref().unwrap_or(&config.quota), self.replica.disk_full());
+        // Read errors can be ignored here, because a node that cannot read its tables shuts down.
+        let effective = self.raft.view().and_then(|view| config.quota.effective(&view));
+        let mut denials =
+            quota::cluster_denials(effective.as_deref().unwrap_or(&config.quota), self.raft.is_disk_full());
         denials.extend(self.loads.denials());
         denials
     }
 
-    fn check_reply(&self) -> CheckHealthResponse {
-        let mut reasons = self.reasons();
+    fn local_reply(&self) -> CheckHealthResponse {
+        let mut reasons = self.unhealthy_reasons();
         // As in Milvus, a cluster that denies some requests on purpose is healthy.
         let is_healthy = reasons.is_empty();
         let denials = self.denials();
@@ -258,20 +258,20 @@ impl Health {
             status: Some(common::Status::default()),
             is_healthy,
             reasons,
-            quota_states: denials.iter().map(|denial| denial.what.state().into()).collect(),
+            quota_states: denials.iter().map(|denial| denial.ops.state().into()).collect(),
         }
     }
 
     pub fn component_states(&self, role: &str) -> ComponentStates {
         let state_code = if self.stopping.load(Ordering::Acquire) {
             StateCode::Stopping
-        } else if self.not_ready().is_empty() {
+        } else if self.not_ready_reasons().is_empty() {
             StateCode::Healthy
         } else {
             StateCode::Abnormal
         };
         let state = ComponentInfo {
-            node_id: i64::try_from(self.replica.node_id()).unwrap_or(i64::MAX),
+            node_id: i64::try_from(self.raft.node_id()).unwrap_or(i64::MAX),
             role: role.to_owned(),
             state_code: state_code.into(),
             extra_info: Vec::new(),
@@ -290,10 +290,10 @@ async fn until_set(mut flag: watch::Receiver<bool>) {
     }
 }
 
-/// Adds the denials of another node that this node does not have. Their reasons come last in its reply.
-fn add_denials(reply: &mut CheckHealthResponse, theirs: CheckHealthResponse) {
-    let first = theirs.reasons.len().saturating_sub(theirs.quota_states.len());
-    let denials = theirs.quota_states.into_iter().zip(theirs.reasons.into_iter().skip(first));
+/// Merges another node's quota denials into `reply`, skipping duplicates. Denial reasons are listed last in `remote`.
+fn add_denials(reply: &mut CheckHealthResponse, remote: CheckHealthResponse) {
+    let first = remote.reasons.len().saturating_sub(remote.quota_states.len());
+    let denials = remote.quota_states.into_iter().zip(remote.reasons.into_iter().skip(first));
     for (state, reason) in denials {
         if !(reply.quota_states.contains(&state) && reply.reasons.contains(&reason)) {
             reply.quota_states.push(state);

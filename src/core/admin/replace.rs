@@ -1,14 +1,14 @@
-//! `MemberReplace`: one operation in four steps, each derived from the current membership. It keeps no state of its
-//! own. So a repeated call continues after any interruption, on any later leader.
+//! Handler for the `MemberReplace` admin RPC: add a learner, wait for it, swap it in, remove the old member. Each step
+//! is derived from the current membership, so a repeated call resumes after any interruption, even on a new leader.
 
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use super::leader::{require, step_aside};
-use super::member::{caught_up, checked, free};
-use super::status::{is_voter, member};
-use super::{AskMember, Error, Node};
+use super::leader::{ensure_leader, step_down};
+use super::member::{ensure_address_unused, ensure_caught_up, validate_address};
+use super::status::{find_member, is_voter};
+use super::{AdminError, AdminNode, MemberClient};
 use crate::cluster::peers::MemberAddress;
 use crate::limits;
 use crate::pb::admin::{Address, Member, MemberReplaceProgress, MemberReplaceRequest, NodeStatus, ReplacePhase};
@@ -24,44 +24,44 @@ enum Step {
     Done,
 }
 
-/// The channel for progress reports. If the caller has hung up, the operation ends at its next report.
-type Reports = mpsc::Sender<Result<MemberReplaceProgress, Status>>;
+/// The channel for progress reports. If the caller has disconnected, the operation ends at its next report.
+type ProgressSender = mpsc::Sender<Result<MemberReplaceProgress, Status>>;
 
 /// Runs until the replacement is complete or cannot continue.
 pub async fn run(
-    node: &dyn Node,
-    others: &dyn AskMember,
+    node: &dyn AdminNode,
+    client: &dyn MemberClient,
     request: MemberReplaceRequest,
-    reports: &Reports,
-) -> Result<(), Error> {
+    tx: &ProgressSender,
+) -> Result<(), AdminError> {
     let (old, new, force) = (request.old_id, request.new_id, request.force);
-    let address = checked(new, request.new_address)?;
+    let address = validate_address(new, request.new_address)?;
     if old == new {
-        return Err(Error::Invalid("the new member needs an id of its own".to_owned()));
+        return Err(AdminError::Invalid("the new member needs an id of its own".to_owned()));
     }
     let mut reported_at = None;
     loop {
         let status = node.status()?;
-        require(&status)?;
-        let step = next(&status, old, new, &address)?;
+        ensure_leader(&status)?;
+        let step = next_step(&status, old, new, &address)?;
         if old == status.node_id && step != Step::Done {
-            return Err(step_aside(node).await);
+            return Err(step_down(node).await);
         }
-        let due = reported_at.is_none_or(|at: Instant| at.elapsed() >= limits::REPLACE_REPORT);
+        let due = reported_at.is_none_or(|at: Instant| at.elapsed() >= limits::REPLACE_REPORT_INTERVAL);
         if step != Step::Wait || due {
-            let mut progress = progress(&step, &status, old, new);
+            let mut progress = build_progress(&step, &status, old, new);
             if step == Step::Wait {
-                explain(&mut progress, others, &address, new, &status.cluster_id).await;
+                explain_wait(&mut progress, client, &address, new, &status.cluster_id).await;
             }
-            report(reports, progress).await?;
+            report(tx, progress).await?;
             reported_at = Some(Instant::now());
         }
         match step {
             Step::Add => node.add_learner(new, address.clone()).await.map(drop)?,
-            // An interrupted caller who repeats the call must not find this operation still busy.
+            // Stop as soon as the caller disconnects, so that its retry is not rejected as busy.
             Step::Wait => tokio::select! {
-                () = sleep(limits::REPLACE_POLL) => {}
-                () = reports.closed() => return Err(hung_up()),
+                () = sleep(limits::REPLACE_POLL_INTERVAL) => {}
+                () = tx.closed() => return Err(disconnected_error()),
             },
             Step::Swap => node.swap(old, new, force).await.map(drop)?,
             Step::Promote => node.promote(new, force).await.map(drop)?,
@@ -71,40 +71,40 @@ pub async fn run(
     }
 }
 
-fn next(status: &NodeStatus, old: u64, new: u64, address: &Address) -> Result<Step, Error> {
-    let leaving = member(status, old);
-    let Some(coming) = member(status, new) else {
+fn next_step(status: &NodeStatus, old: u64, new: u64, address: &Address) -> Result<Step, AdminError> {
+    let old_member = find_member(status, old);
+    let Some(new_member) = find_member(status, new) else {
         // Without the old member, a finished replacement cannot be distinguished from a mistyped id.
-        let Some(leaving) = leaving else {
-            return Err(Error::NotFound(format!("neither {old} nor {new} is a member")));
+        let Some(old_member) = old_member else {
+            return Err(AdminError::NotFound(format!("neither {old} nor {new} is a member")));
         };
-        votes(leaving)?;
+        ensure_voter(old_member)?;
         // The new node may use the address of the old one. Calls name their target, so neither receives calls for the
         // other.
-        return free(status, address, Some(old)).map(|()| Step::Add);
+        return ensure_address_unused(status, address, Some(old)).map(|()| Step::Add);
     };
-    if coming.address.as_ref() != Some(address) {
-        return Err(Error::Invalid(format!("node {new} is a member at another address")));
+    if new_member.address.as_ref() != Some(address) {
+        return Err(AdminError::Invalid(format!("node {new} is a member at another address")));
     }
-    Ok(match (is_voter(coming), leaving) {
+    Ok(match (is_voter(new_member), old_member) {
         (true, Some(_)) => Step::Remove,
         (true, None) => Step::Done,
-        (false, _) if caught_up(coming).is_err() => Step::Wait,
-        (false, Some(leaving)) => votes(leaving).map(|()| Step::Swap)?,
+        (false, _) if ensure_caught_up(new_member).is_err() => Step::Wait,
+        (false, Some(old_member)) => ensure_voter(old_member).map(|()| Step::Swap)?,
         (false, None) => Step::Promote,
     })
 }
 
-fn votes(leaving: &Member) -> Result<(), Error> {
-    match is_voter(leaving) {
+fn ensure_voter(old_member: &Member) -> Result<(), AdminError> {
+    match is_voter(old_member) {
         true => Ok(()),
-        false => Err(Error::Invalid(format!("node {} is a learner; remove it and add another", leaving.id))),
+        false => Err(AdminError::Invalid(format!("node {} is a learner; remove it and add another", old_member.id))),
     }
 }
 
-fn progress(step: &Step, status: &NodeStatus, old: u64, new: u64) -> MemberReplaceProgress {
+fn build_progress(step: &Step, status: &NodeStatus, old: u64, new: u64) -> MemberReplaceProgress {
     let target_index = status.last_log_index;
-    let matched = member(status, new).and_then(|member| member.matched_index);
+    let matched = find_member(status, new).and_then(|member| member.matched_index);
     let (phase, text) = match step {
         Step::Add => (ReplacePhase::Add, format!("adding node {new} as a learner")),
         Step::Wait => (
@@ -130,28 +130,34 @@ fn progress(step: &Step, status: &NodeStatus, old: u64, new: u64) -> MemberRepla
     }
 }
 
-/// Asks the new node why it is not there yet.
-async fn explain(progress: &mut MemberReplaceProgress, others: &dyn AskMember, at: &Address, new: u64, cluster: &str) {
+/// Queries the new node, and adds the reason why it has not caught up to `progress`.
+async fn explain_wait(
+    progress: &mut MemberReplaceProgress,
+    client: &dyn MemberClient,
+    at: &Address,
+    new: u64,
+    cluster: &str,
+) {
     let peer = &at.peer;
-    let why = match others.status(MemberAddress::Peer(peer)).await {
-        Ok(there) if there.node_id != new => format!("{peer}: node {} answers there", there.node_id),
-        Ok(there) if !["", cluster].contains(&there.cluster_id.as_str()) => "it belongs to another cluster".into(),
-        Ok(there) if there.receives_snapshot => {
+    let reason = match client.status(MemberAddress::Peer(peer)).await {
+        Ok(remote) if remote.node_id != new => format!("{peer}: node {} answers there", remote.node_id),
+        Ok(remote) if !["", cluster].contains(&remote.cluster_id.as_str()) => "it belongs to another cluster".into(),
+        Ok(remote) if remote.receives_snapshot => {
             progress.receives_snapshot = true;
             "it receives a snapshot".to_owned()
         }
         Ok(_) => return,
-        Err(why) => format!("{peer}: {why}"),
+        Err(reason) => format!("{peer}: {reason}"),
     };
-    progress.text = format!("waiting for node {new}: {why}");
+    progress.text = format!("waiting for node {new}: {reason}");
 }
 
-async fn report(reports: &Reports, progress: MemberReplaceProgress) -> Result<(), Error> {
-    reports.send(Ok(progress)).await.map_err(|_| hung_up())
+async fn report(tx: &ProgressSender, progress: MemberReplaceProgress) -> Result<(), AdminError> {
+    tx.send(Ok(progress)).await.map_err(|_| disconnected_error())
 }
 
-fn hung_up() -> Error {
-    Error::Failed("the caller hung up; repeat the call to continue".to_owned())
+fn disconnected_error() -> AdminError {
+    AdminError::Failed("the caller hung up; repeat the call to continue".to_owned())
 }
 
 #[cfg(test)]
@@ -174,8 +180,8 @@ mod tests {
         NodeStatus { node_id: 1, leader: Some(1), members: members.collect(), ..Default::default() }
     }
 
-    fn step(members: &[(u64, Role, Option<u64>)]) -> Result<Step, Error> {
-        next(&status(members), 3, 4, &address(4))
+    fn step(members: &[(u64, Role, Option<u64>)]) -> Result<Step, AdminError> {
+        next_step(&status(members), 3, 4, &address(4))
     }
 
     #[test]
@@ -189,17 +195,17 @@ mod tests {
         assert_eq!(step(&[one, (3, Learner, None), (4, Voter, Some(3))]), Ok(Step::Remove));
         assert_eq!(step(&[one, (4, Voter, Some(3))]), Ok(Step::Done));
         assert_eq!(step(&[one, (4, Learner, Some(3))]), Ok(Step::Promote));
-        assert!(matches!(step(&[one]), Err(Error::NotFound(_))));
-        assert!(matches!(step(&[one, (3, Learner, None)]), Err(Error::Invalid(_))));
+        assert!(matches!(step(&[one]), Err(AdminError::NotFound(_))));
+        assert!(matches!(step(&[one, (3, Learner, None)]), Err(AdminError::Invalid(_))));
     }
 
     #[test]
     fn an_address_that_serves_another_member_is_refused() {
         let members = status(&[(1, Role::Voter, None), (3, Role::Voter, None)]);
-        assert!(matches!(next(&members, 3, 4, &address(1)), Err(Error::Invalid(_))));
-        // A new disk in the old place has the old address.
-        assert_eq!(next(&members, 3, 4, &address(3)), Ok(Step::Add));
+        assert!(matches!(next_step(&members, 3, 4, &address(1)), Err(AdminError::Invalid(_))));
+        // A node with a replaced disk keeps the old address.
+        assert_eq!(next_step(&members, 3, 4, &address(3)), Ok(Step::Add));
         let members = status(&[(3, Role::Voter, None), (4, Role::Learner, None)]);
-        assert!(matches!(next(&members, 3, 4, &address(5)), Err(Error::Invalid(_))));
+        assert!(matches!(next_step(&members, 3, 4, &address(5)), Err(AdminError::Invalid(_))));
     }
 }

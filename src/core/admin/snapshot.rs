@@ -1,4 +1,4 @@
-//! `SnapshotSave`, `SnapshotStatus` and `SnapshotTrigger`.
+//! Handlers for the `SnapshotSave`, `SnapshotStatus` and `SnapshotTrigger` admin RPCs.
 
 use std::io::{self, Write};
 
@@ -6,7 +6,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 
 use super::node::SnapshotSource;
-use super::{Error, Node, chunks};
+use super::{AdminError, AdminNode, chunks};
 use crate::pb::admin::snapshot_save_chunk::Part;
 use crate::pb::admin::{NodeStatus, SnapshotEnd, SnapshotSaveChunk, SnapshotStatusResponse, SnapshotTriggerResponse};
 
@@ -18,9 +18,9 @@ pub fn save(source: SnapshotSource, permit: OwnedSemaphorePermit) -> mpsc::Recei
         move |data| part(Part::Data(data)),
         move |chunks| {
             chunks.send(part(Part::Begin(source.begin)))?;
-            let mut out = Hashing { out: chunks, hasher: blake3::Hasher::new(), bytes: 0 };
+            let mut out = HashingWriter { out: chunks, hasher: blake3::Hasher::new(), bytes: 0 };
             (source.write)(&mut out)?;
-            let Hashing { out: chunks, hasher, bytes } = out;
+            let HashingWriter { out: chunks, hasher, bytes } = out;
             chunks.flush()?;
             chunks.send(part(Part::End(SnapshotEnd { bytes, blake3: hasher.finalize().as_bytes().to_vec() })))
         },
@@ -28,18 +28,18 @@ pub fn save(source: SnapshotSource, permit: OwnedSemaphorePermit) -> mpsc::Recei
 }
 
 /// Hashes and counts the bytes that are written.
-struct Hashing<'a, W> {
+struct HashingWriter<'a, W> {
     out: &'a mut W,
     hasher: blake3::Hasher,
     bytes: u64,
 }
 
-impl<W: Write> Write for Hashing<'_, W> {
+impl<W: Write> Write for HashingWriter<'_, W> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let written = self.out.write(data)?;
-        let (taken, _) = data.split_at_checked(written).unwrap_or((data, &[]));
-        self.hasher.update(taken);
-        self.bytes += taken.len() as u64;
+        let (accepted, _) = data.split_at_checked(written).unwrap_or((data, &[]));
+        self.hasher.update(accepted);
+        self.bytes += accepted.len() as u64;
         Ok(written)
     }
 
@@ -59,7 +59,7 @@ pub fn status(status: &NodeStatus) -> SnapshotStatusResponse {
     }
 }
 
-pub async fn trigger(node: &dyn Node) -> Result<SnapshotTriggerResponse, Error> {
+pub async fn trigger(node: &dyn AdminNode) -> Result<SnapshotTriggerResponse, AdminError> {
     let index = node.build_snapshot().await?;
     Ok(SnapshotTriggerResponse { node_id: node.status()?.node_id, index })
 }

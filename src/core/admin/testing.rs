@@ -1,4 +1,4 @@
-//! An in-memory node behind the real API. The tests of `roostctl` use it too.
+//! An in-memory node for testing the real admin service. The tests of `roostctl` use it too.
 
 use std::io;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use roost_raft::kv::{MemTables, Space, Txn};
 use roost_raft::snapshot::{SnapshotHeader, write_snapshot};
 use tonic::transport::Server;
 
-use crate::admin::{AdminService, AskMember, Error, Node, SnapshotSource};
+use crate::admin::{AdminError, AdminNode, AdminService, MemberClient, SnapshotSource};
 use crate::cluster::peers::MemberAddress;
 use crate::pb::admin::*;
 
@@ -26,7 +26,7 @@ pub fn address(id: u64) -> Address {
 
 impl MemoryNode {
     /// Node 1 leads the voters 1, 2 and 3 in term 5, with 30 entries, of which the first 10 were truncated.
-    pub fn leading() -> Arc<Self> {
+    pub fn new_leader() -> Arc<Self> {
         let members = (1..=3).map(|id| member(id, Role::Voter)).collect();
         let alarm = Alarm { kind: "NOSPACE".into(), node_id: 2, ..Default::default() };
         let status = NodeStatus {
@@ -53,7 +53,7 @@ impl MemoryNode {
         change(&mut self.status.lock())
     }
 
-    fn reconfigure(&self, change: impl FnOnce(&mut Vec<Member>)) -> Result<u64, Error> {
+    fn reconfigure(&self, change: impl FnOnce(&mut Vec<Member>)) -> Result<u64, AdminError> {
         self.change(|status| {
             change(&mut status.members);
             status.last_log_index += 1;
@@ -89,8 +89,8 @@ fn set_role(members: &mut [Member], id: u64, role: Role) {
 }
 
 #[tonic::async_trait]
-impl Node for MemoryNode {
-    fn status(&self) -> Result<NodeStatus, Error> {
+impl AdminNode for MemoryNode {
+    fn status(&self) -> Result<NodeStatus, AdminError> {
         Ok(self.status.lock().clone())
     }
 
@@ -102,22 +102,22 @@ impl Node for MemoryNode {
         Vec::new()
     }
 
-    async fn initialize(&self, voters: Vec<(u64, Address)>) -> Result<String, Error> {
+    async fn initialize(&self, voters: Vec<(u64, Address)>) -> Result<String, AdminError> {
         let members = voters.into_iter().map(|(id, _)| member(id, Role::Voter)).collect();
         self.change(|status| status.members = members);
         Ok("c".into())
     }
 
-    async fn add_learner(&self, id: u64, address: Address) -> Result<u64, Error> {
+    async fn add_learner(&self, id: u64, address: Address) -> Result<u64, AdminError> {
         let learner = Member { address: Some(address), ..member(id, Role::Learner) };
         self.reconfigure(|members| members.push(learner))
     }
 
-    async fn invite(&self, peer: &str) -> Result<(), Error> {
-        Err(Error::Invalid(format!("no node waits at {peer}")))
+    async fn invite(&self, peer: &str) -> Result<(), AdminError> {
+        Err(AdminError::Invalid(format!("no node waits at {peer}")))
     }
 
-    async fn move_member(&self, id: u64, address: Address) -> Result<u64, Error> {
+    async fn move_member(&self, id: u64, address: Address) -> Result<u64, AdminError> {
         self.reconfigure(|members| {
             members
                 .iter_mut()
@@ -126,22 +126,22 @@ impl Node for MemoryNode {
         })
     }
 
-    async fn promote(&self, id: u64, _: bool) -> Result<u64, Error> {
+    async fn promote(&self, id: u64, _: bool) -> Result<u64, AdminError> {
         self.reconfigure(|members| set_role(members, id, Role::Voter))
     }
 
-    async fn swap(&self, old: u64, new: u64, _: bool) -> Result<u64, Error> {
+    async fn swap(&self, old: u64, new: u64, _: bool) -> Result<u64, AdminError> {
         self.reconfigure(|members| {
             set_role(members, old, Role::Learner);
             set_role(members, new, Role::Voter);
         })
     }
 
-    async fn remove(&self, id: u64, _: bool) -> Result<u64, Error> {
+    async fn remove(&self, id: u64, _: bool) -> Result<u64, AdminError> {
         self.reconfigure(|members| members.retain(|member| member.id != id))
     }
 
-    async fn start_transfer(&self, to: Option<u64>) -> Result<(), Error> {
+    async fn start_transfer(&self, to: Option<u64>) -> Result<(), AdminError> {
         self.change(|status| {
             status.leader = Some(to.unwrap_or(2));
             status.term += 1;
@@ -149,47 +149,47 @@ impl Node for MemoryNode {
         })
     }
 
-    async fn pin_snapshot(&self) -> Result<SnapshotSource, Error> {
+    async fn pin_snapshot(&self) -> Result<SnapshotSource, AdminError> {
         let data = self.snapshot.clone();
         let begin = SnapshotBegin { node_id: 1, index: 30, ..Default::default() };
         Ok(SnapshotSource { begin, write: Box::new(move |out: &mut dyn io::Write| out.write_all(&data)) })
     }
 
-    async fn build_snapshot(&self) -> Result<u64, Error> {
+    async fn build_snapshot(&self) -> Result<u64, AdminError> {
         Ok(self.change(|status| status.applied_index))
     }
 
-    async fn timestamp(&self, _: Instant) -> Result<u64, Error> {
+    async fn timestamp(&self, _: Instant) -> Result<u64, AdminError> {
         Ok(42 << 18)
     }
 
-    async fn entries(&self, from: u64, limit: usize) -> Result<Vec<LogEntry>, Error> {
+    async fn entries(&self, from: u64, limit: usize) -> Result<Vec<LogEntry>, AdminError> {
         let committed = self.status()?.committed_index;
         let entry = |index| LogEntry { index, term: 5, kind: "command".into(), text: format!("entry {index}") };
         Ok((from..=committed).take(limit.min(7)).map(entry).collect())
     }
 
-    async fn disarm(&self, alarms: &[Alarm]) -> Result<(), Error> {
+    async fn disarm(&self, alarms: &[Alarm]) -> Result<(), AdminError> {
         self.change(|status| status.alarms.retain(|alarm| !alarms.contains(alarm)));
         Ok(())
     }
 }
 
-/// No other node answers.
-struct Alone;
+/// A client for which every other member is unreachable.
+struct UnreachableMembers;
 
 #[tonic::async_trait]
-impl AskMember for Alone {
+impl MemberClient for UnreachableMembers {
     async fn status(&self, _: MemberAddress<'_>) -> Result<NodeStatus, String> {
         Err("refused".into())
     }
 }
 
 /// Serves `node` on loopback and returns its address.
-pub async fn serve(node: Arc<dyn Node>) -> String {
+pub async fn serve(node: Arc<dyn AdminNode>) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let service = AdminService::new(node, Arc::new(Alone)).into_server();
+    let service = AdminService::new(node, Arc::new(UnreachableMembers)).into_server();
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
     tokio::spawn(Server::builder().add_service(service).serve_with_incoming(incoming));
     address

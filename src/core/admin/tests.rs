@@ -1,4 +1,4 @@
-//! The API over a real connection to an in-memory node.
+//! Tests the admin API over a real connection to an in-memory node.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ fn reason(status: &Status) -> Option<&str> {
 
 #[tokio::test]
 async fn a_replacement_passes_its_steps_and_a_repeated_one_is_done() {
-    let node = MemoryNode::leading();
+    let node = MemoryNode::new_leader();
     let mut client = client(node.clone()).await;
     let request = MemberReplaceRequest { old_id: 3, new_id: 4, new_address: Some(address(4)), force: false };
     for expected in [&["Add", "Swap", "Remove", "Done"][..], &["Done"]] {
@@ -38,20 +38,20 @@ async fn a_replacement_passes_its_steps_and_a_repeated_one_is_done() {
 
 #[tokio::test]
 async fn a_leader_that_is_to_leave_hands_over_first() {
-    let node = MemoryNode::leading();
+    let node = MemoryNode::new_leader();
     let mut client = client(node.clone()).await;
-    let refusal = client.member_remove(MemberRemoveRequest { id: 1, force: false }).await.unwrap_err();
-    assert_eq!((refusal.code(), reason(&refusal)), (Code::Unavailable, Some("not-leader")));
+    let error = client.member_remove(MemberRemoveRequest { id: 1, force: false }).await.unwrap_err();
+    assert_eq!((error.code(), reason(&error)), (Code::Unavailable, Some("not-leader")));
     assert_eq!(node.status().unwrap().leader, Some(2));
     assert_eq!(node.status().unwrap().members.len(), 3);
     // Node 1 no longer leads, and names the new leader.
-    let refusal = client.member_remove(MemberRemoveRequest { id: 3, force: false }).await.unwrap_err();
-    assert!(refusal.message().contains("node 2 leads"), "{refusal}");
+    let error = client.member_remove(MemberRemoveRequest { id: 3, force: false }).await.unwrap_err();
+    assert!(error.message().contains("node 2 leads"), "{error}");
 }
 
 #[tokio::test]
 async fn membership_changes_are_checked_and_repeatable() {
-    let node = MemoryNode::leading();
+    let node = MemoryNode::new_leader();
     let mut client = client(node.clone()).await;
     let mut add = async |id, at: Option<Address>| client.member_add(MemberAddRequest { id, address: at }).await;
     assert_eq!(add(4, None).await.unwrap_err().code(), Code::InvalidArgument);
@@ -63,8 +63,8 @@ async fn membership_changes_are_checked_and_repeatable() {
     assert_eq!((first.members.len(), first), (4, again));
 
     node.change(|status| status.members[3].lag_entries = Some(1_000_000));
-    let refusal = client.member_promote(MemberPromoteRequest { id: 4, force: false }).await.unwrap_err();
-    assert_eq!(reason(&refusal), Some("lagging"));
+    let error = client.member_promote(MemberPromoteRequest { id: 4, force: false }).await.unwrap_err();
+    assert_eq!(reason(&error), Some("lagging"));
     node.change(|status| status.members[3].lag_entries = Some(3));
     client.member_promote(MemberPromoteRequest { id: 4, force: false }).await.unwrap();
     assert_eq!(node.status().unwrap().members[3].role(), Role::Voter);
@@ -76,20 +76,20 @@ async fn membership_changes_are_checked_and_repeatable() {
 
 #[tokio::test]
 async fn the_last_voter_stays() {
-    let node = MemoryNode::leading();
+    let node = MemoryNode::new_leader();
     node.change(|status| status.members.truncate(1));
     let mut client = client(node).await;
-    let refusal = client.member_remove(MemberRemoveRequest { id: 1, force: false }).await.unwrap_err();
-    assert!(refusal.message().contains("last voter"), "{refusal}");
+    let error = client.member_remove(MemberRemoveRequest { id: 1, force: false }).await.unwrap_err();
+    assert!(error.message().contains("last voter"), "{error}");
 }
 
 #[tokio::test]
 async fn only_an_empty_node_is_initialized() {
-    let node = MemoryNode::leading();
+    let node = MemoryNode::new_leader();
     let mut client = client(node.clone()).await;
     let members = vec![member(1, Role::Voter), member(2, Role::Voter)];
-    let refusal = client.init(InitRequest { members: members.clone() }).await.unwrap_err();
-    assert_eq!(reason(&refusal), Some("initialized"));
+    let error = client.init(InitRequest { members: members.clone() }).await.unwrap_err();
+    assert_eq!(reason(&error), Some("initialized"));
     node.change(|status| status.members.clear());
     assert!(client.init(InitRequest { members: members[1..].to_vec() }).await.is_err());
     assert!(client.init(InitRequest { members: vec![members[0].clone(), members[0].clone()] }).await.is_err());
@@ -98,7 +98,7 @@ async fn only_an_empty_node_is_initialized() {
 
 #[tokio::test]
 async fn leadership_moves_and_the_outcome_is_reported() {
-    let node = MemoryNode::leading();
+    let node = MemoryNode::new_leader();
     let mut client = client(node.clone()).await;
     let unknown = LeaderTransferRequest { to: Some(9), timeout_ms: 0 };
     assert_eq!(client.leader_transfer(unknown).await.unwrap_err().code(), Code::NotFound);
@@ -113,7 +113,7 @@ async fn leadership_moves_and_the_outcome_is_reported() {
 
 #[tokio::test]
 async fn a_snapshot_arrives_whole_in_bounded_chunks() {
-    let node = MemoryNode::leading();
+    let node = MemoryNode::new_leader();
     let expected = node.snapshot.clone();
     let mut client = client(node).await;
     let mut stream = client.snapshot_save(SnapshotSaveRequest {}).await.unwrap().into_inner();
@@ -136,7 +136,7 @@ async fn a_snapshot_arrives_whole_in_bounded_chunks() {
 
 #[tokio::test]
 async fn a_log_tail_ends_where_the_log_ended_or_follows_it() {
-    let node = MemoryNode::leading();
+    let node = MemoryNode::new_leader();
     let mut client = client(node.clone()).await;
     let request = LogTailRequest { from_index: Some(0), ..Default::default() };
     let stream = client.log_tail(request).await.unwrap().into_inner();
@@ -151,7 +151,7 @@ async fn a_log_tail_ends_where_the_log_ended_or_follows_it() {
 
 #[tokio::test]
 async fn alarms_are_withdrawn_by_kind_and_node() {
-    let mut client = client(MemoryNode::leading()).await;
+    let mut client = client(MemoryNode::new_leader()).await;
     let mut disarm = async |kind: &str, node_id| {
         let request = AlarmDisarmRequest { kind: kind.into(), node_id };
         client.alarm_disarm(request).await.unwrap().into_inner().alarms.len()
@@ -163,8 +163,8 @@ async fn alarms_are_withdrawn_by_kind_and_node() {
 }
 
 #[tokio::test]
-async fn unreachable_members_are_marked_and_judged() {
-    let mut client = client(MemoryNode::leading()).await;
+async fn unreachable_members_are_marked_and_affect_health() {
+    let mut client = client(MemoryNode::new_leader()).await;
     let cluster = client.cluster_status(ClusterStatusRequest {}).await.unwrap().into_inner();
     let reachable: Vec<bool> = cluster.reports.iter().map(|report| report.status.is_some()).collect();
     assert_eq!((cluster.asked_node, reachable), (1, vec![true, false, false]));
@@ -176,11 +176,11 @@ async fn unreachable_members_are_marked_and_judged() {
 
 #[tokio::test]
 async fn a_hash_is_given_at_or_after_the_wanted_index() {
-    let mut client = client(MemoryNode::leading()).await;
+    let mut client = client(MemoryNode::new_leader()).await;
     let answer = client.state_hash(StateHashRequest { min_index: 30 }).await.unwrap().into_inner();
     assert_eq!(answer.now.unwrap().index, 30);
     let mut request = tonic::Request::new(StateHashRequest { min_index: 31 });
     request.set_timeout(std::time::Duration::from_millis(100));
-    let refusal = client.state_hash(request).await.unwrap_err();
-    assert!(matches!(refusal.code(), Code::FailedPrecondition | Code::Cancelled | Code::DeadlineExceeded), "{refusal}");
+    let error = client.state_hash(request).await.unwrap_err();
+    assert!(matches!(error.code(), Code::FailedPrecondition | Code::Cancelled | Code::DeadlineExceeded), "{error}");
 }

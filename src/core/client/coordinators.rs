@@ -1,4 +1,4 @@
-//! Chooses the node that a worker calls: the last known leader, or else one Roost node after another.
+//! Selects the Roost node that a worker calls: the last known leader, or else each endpoint in round-robin order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,12 +7,12 @@ use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
-use crate::cluster::peers::{Authenticate, Peers};
+use crate::cluster::peers::{AuthInterceptor, Peers};
 use crate::pb::session::session_client::SessionClient;
 use crate::tls::Connector;
 
 /// How long one node may take to answer a call before the next node is tried.
-pub(super) const ANSWER_WAIT: Duration = Duration::from_secs(4);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The Roost nodes that a program may call. Cheap to clone; clones share their connections.
 #[derive(Clone)]
@@ -21,7 +21,7 @@ pub struct Coordinators {
     peers: Arc<Peers>,
 }
 
-pub(super) type Client = SessionClient<InterceptedService<Channel, Authenticate>>;
+pub(super) type Client = SessionClient<InterceptedService<Channel, AuthInterceptor>>;
 
 impl Coordinators {
     /// `endpoints` are the internal listeners (`host:port`) of some nodes, ideally of all.
@@ -29,38 +29,38 @@ impl Coordinators {
         Self::with_tls(endpoints, secret, Connector::default())
     }
 
-    /// Works as [`Coordinators::new`], and connects with `tls`.
+    /// Like [`Coordinators::new`], but connects with `tls`.
     pub fn with_tls(endpoints: Vec<String>, secret: Option<&str>, tls: Connector) -> Self {
-        Coordinators { endpoints: endpoints.into(), peers: Arc::new(Peers::new(secret).secured(tls.clone(), tls)) }
+        Coordinators { endpoints: endpoints.into(), peers: Arc::new(Peers::new(secret).with_tls(tls.clone(), tls)) }
     }
 
-    pub(super) fn finder(&self) -> Finder {
-        Finder { coordinators: self.clone(), next: 0, leader: None }
+    pub(super) fn picker(&self) -> EndpointPicker {
+        EndpointPicker { coordinators: self.clone(), next: 0, leader: None }
     }
 }
 
 /// Returns whether a retry, on this node or another, would have the same result.
-pub(super) fn is_final(status: &Status) -> bool {
+pub(super) fn is_permanent(status: &Status) -> bool {
     use tonic::Code::{FailedPrecondition, InvalidArgument, PermissionDenied, Unauthenticated};
     matches!(status.code(), FailedPrecondition | InvalidArgument | PermissionDenied | Unauthenticated)
 }
 
-/// Chooses the node to call: the last known leader, or else one node after another.
-pub(super) struct Finder {
+/// Picks the last known leader, or else each endpoint in round-robin order.
+pub(super) struct EndpointPicker {
     coordinators: Coordinators,
     next: usize,
     leader: Option<String>,
 }
 
-impl Finder {
-    /// Returns the node to try now. The next call returns another node, unless [`Finder::answered`] confirms this one.
-    pub(super) fn endpoint(&mut self) -> Result<String, Status> {
+impl EndpointPicker {
+    /// Returns the node to try now. The next call returns another node, unless [`EndpointPicker::prefer`] confirms this one.
+    pub(super) fn next_endpoint(&mut self) -> Result<String, Status> {
         if let Some(leader) = self.leader.take() {
             return Ok(leader);
         }
         let endpoints = &self.coordinators.endpoints;
-        let none = || Status::invalid_argument("no endpoints");
-        let endpoint = endpoints.get(self.next % endpoints.len().max(1)).ok_or_else(none)?;
+        let no_endpoints = || Status::invalid_argument("no endpoints");
+        let endpoint = endpoints.get(self.next % endpoints.len().max(1)).ok_or_else(no_endpoints)?;
         self.next = self.next.wrapping_add(1);
         Ok(endpoint.clone())
     }
@@ -71,21 +71,21 @@ impl Finder {
         Ok(SessionClient::new(peers.authenticated(channel)))
     }
 
-    pub(super) fn answered(&mut self, by: &str) {
-        self.leader = Some(by.to_owned());
+    pub(super) fn prefer(&mut self, endpoint: &str) {
+        self.leader = Some(endpoint.to_owned());
     }
 
-    pub(super) async fn ask<T, F>(&mut self, call: impl FnOnce(Client) -> F) -> Result<T, Status>
+    pub(super) async fn call<T, F>(&mut self, call: impl FnOnce(Client) -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let endpoint = self.endpoint()?;
+        let endpoint = self.next_endpoint()?;
         let client = self.client(&endpoint)?;
-        let late = |_| Status::deadline_exceeded(format!("no answer from {endpoint} in time"));
-        let answer = tokio::time::timeout(ANSWER_WAIT, call(client)).await.map_err(late)?;
-        if answer.is_ok() {
-            self.answered(&endpoint);
+        let timed_out = |_| Status::deadline_exceeded(format!("no answer from {endpoint} in time"));
+        let result = tokio::time::timeout(CALL_TIMEOUT, call(client)).await.map_err(timed_out)?;
+        if result.is_ok() {
+            self.prefer(&endpoint);
         }
-        answer
+        result
     }
 }

@@ -1,3 +1,3 @@
-//! The messages and the client of the operators' API for data (`proto/roost/data.proto`).
+//! The messages and gRPC client of the admin API for segments and tasks (`proto/roost/data.proto`).
 
 pub use crate::pb::roost_data::*;

@@ -1,9 +1,8 @@
-//! The client for Rust programs: [`Timestamps`], a worker node's [`WorkerSession`], and the operators' API for
-//! [`data`].
+//! The Rust client: [`Timestamps`], a worker node's [`WorkerSession`], and the admin API for [`data`].
 //!
-//! All callers share one stream of timestamps. Requests are merged while earlier ones are in flight. The client retries
-//! through the loss of a node and through a change of leader. Once the first node has named the leader, the stream goes
-//! directly to the leader.
+//! All callers share one timestamp stream. Requests are batched while earlier ones are in flight. The client retries
+//! across node failures and leader changes. Once a node has identified the leader, the client connects to the leader
+//! directly.
 //!
 //! # Example
 //!
@@ -34,16 +33,15 @@ use crate::tls;
 pub use coordinators::Coordinators;
 pub use worker::{Death, Membership, Registration, Standing, WorkerSession};
 
-/// Capacity of the queue. Further callers wait until there is room.
-const QUEUE: usize = 4096;
-/// Maximum number of requests in flight. It is low, so that callers are merged, but above 1, so that the connection is
-/// not idle.
-const PIPELINE: usize = 2;
+/// Maximum number of queued requests. Further callers wait.
+const QUEUE_CAPACITY: usize = 4096;
+/// Maximum number of requests in flight. It is low to encourage batching, but above 1 to keep the connection busy.
+const IN_FLIGHT_MAX: usize = 2;
 /// A stream that does not answer for this long is abandoned.
-const STALL: Duration = Duration::from_secs(2);
-/// Pause after no node could be used. It doubles up to the maximum.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The initial delay before reconnecting. It doubles up to the maximum.
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// Why no timestamp was returned.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -57,7 +55,7 @@ pub enum Error {
     Ended,
 }
 
-/// A handle that many tasks share. The stream ends when the last clone is dropped.
+/// A timestamp client that many tasks can share. Its stream ends when the last clone is dropped.
 #[derive(Clone)]
 pub struct Timestamps {
     queue: mpsc::Sender<Waiter>,
@@ -75,73 +73,73 @@ impl Timestamps {
         Self::with_tls(endpoints, secret, tls::Connector::default())
     }
 
-    /// Works as [`Timestamps::new`], and connects with `tls`.
+    /// Like [`Timestamps::new`], but connects with `tls`.
     pub fn with_tls(endpoints: Vec<String>, secret: Option<&str>, tls: tls::Connector) -> Self {
-        let (queue, asks) = mpsc::channel(QUEUE);
-        let link = Connector { endpoints, next: 0, peers: Arc::new(Peers::new(secret).secured(tls.clone(), tls)) };
-        tokio::spawn(run(link, asks));
+        let (queue, rx) = mpsc::channel(QUEUE_CAPACITY);
+        let dialer = Dialer { endpoints, next: 0, peers: Arc::new(Peers::new(secret).with_tls(tls.clone(), tls)) };
+        tokio::spawn(run(dialer, rx));
         Timestamps { queue }
     }
 
     /// Allocates `count` consecutive timestamps, 1 to 262,144, and returns the first.
-    pub async fn allocate(&self, count: u32, within: Duration) -> Result<u64, Error> {
-        // A bad count must be rejected here, because it would spoil the request that it is merged into.
+    pub async fn allocate(&self, count: u32, timeout: Duration) -> Result<u64, Error> {
+        // Reject an invalid count here, because it would fail the whole batch that it is merged into.
         if count == 0 || count > limits::TIMESTAMPS_PER_REQUEST_MAX {
             return Err(Error::Refused(format!("cannot allocate {count} timestamps")));
         }
-        let (reply, answer) = oneshot::channel();
-        let asked = async {
+        let (reply, response) = oneshot::channel();
+        let allocation = async {
             self.queue.send(Waiter { count, reply }).await.map_err(|_| Error::Ended)?;
-            answer.await.map_err(|_| Error::Ended)?
+            response.await.map_err(|_| Error::Ended)?
         };
-        tokio::time::timeout(within, asked).await.map_err(|_| Error::TimedOut)?
+        tokio::time::timeout(timeout, allocation).await.map_err(|_| Error::TimedOut)?
     }
 }
 
 /// Serves the queue until its last handle is dropped.
-async fn run(mut link: Connector, mut asks: mpsc::Receiver<Waiter>) {
-    let (mut waiting, mut backoff) = (Vec::new(), Backoff::new(PAUSE_MIN, PAUSE_MAX));
+async fn run(mut dialer: Dialer, mut rx: mpsc::Receiver<Waiter>) {
+    let (mut waiters, mut backoff) = (Vec::new(), Backoff::new(BACKOFF_MIN, BACKOFF_MAX));
     loop {
-        waiting.retain(|ask: &Waiter| !ask.reply.is_closed());
-        if waiting.is_empty() && asks.recv_many(&mut waiting, QUEUE).await == 0 {
+        waiters.retain(|waiter: &Waiter| !waiter.reply.is_closed());
+        if waiters.is_empty() && rx.recv_many(&mut waiters, QUEUE_CAPACITY).await == 0 {
             return;
         }
-        match link.open().await {
-            Ok((requests, answers)) => {
-                let mut session = Session { requests, answers, last_id: 0, sent: HashMap::new() };
-                if session.serve(&mut asks, &mut waiting).await {
+        match dialer.open().await {
+            Ok((requests, responses)) => {
+                let mut session = Session { requests, responses, last_id: 0, in_flight: HashMap::new() };
+                if session.serve(&mut rx, &mut waiters).await {
                     backoff.reset();
                 }
-                // Unanswered requests are sent again. A range that was never answered is only a gap.
-                waiting.extend(session.sent.into_values().flatten());
+                // Resend unanswered requests. A lost response only leaves a gap in the timestamps.
+                waiters.extend(session.in_flight.into_values().flatten());
             }
             Err(error) => tracing::debug!(%error, "cannot open a stream of timestamps"),
         }
-        tokio::time::sleep(backoff.pause()).await;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 
 type Stream = (mpsc::Sender<AllocateRequest>, Streaming<AllocateResponse>);
 
-struct Connector {
+struct Dialer {
     endpoints: Vec<String>,
     next: usize,
     peers: Arc<Peers>,
 }
 
-impl Connector {
-    /// Opens a stream to the leader, or through the first node if the leader cannot be reached directly.
+impl Dialer {
+    /// Opens a stream to the leader, or through the next endpoint if the leader cannot be reached directly.
     async fn open(&mut self) -> Result<Stream, tonic::Status> {
-        let none = || tonic::Status::invalid_argument("no endpoints");
-        let asked = self.endpoints.get(self.next % self.endpoints.len().max(1)).ok_or_else(none)?.clone();
+        let no_endpoints = || tonic::Status::invalid_argument("no endpoints");
+        let endpoint = self.endpoints.get(self.next % self.endpoints.len().max(1)).ok_or_else(no_endpoints)?.clone();
         self.next = self.next.wrapping_add(1);
-        let (through, leader) = self.open_to(&asked).await?;
-        match leader.filter(|leader| *leader != asked) {
-            None => Ok(through),
+        let (proxied, leader) = self.open_to(&endpoint).await?;
+        match leader.filter(|leader| *leader != endpoint) {
+            None => Ok(proxied),
             Some(leader) => match self.open_to(&leader).await {
                 Ok((direct, _)) => Ok(direct),
                 // That node can reach the leader, but this client cannot.
-                Err(_) => Ok(through),
+                Err(_) => Ok(proxied),
             },
         }
     }
@@ -150,10 +148,10 @@ impl Connector {
         let invalid = |error: tonic::transport::Error| tonic::Status::invalid_argument(error.to_string());
         let channel = self.peers.internal_channel(endpoint).map_err(invalid)?;
         let mut client = TimestampClient::new(self.peers.authenticated(channel));
-        let (requests, sent) = mpsc::channel(PIPELINE);
-        let opening = client.allocate(ReceiverStream::new(sent));
-        let late = |_| tonic::Status::deadline_exceeded("no answer in time");
-        let response = tokio::time::timeout(STALL, opening).await.map_err(late)??;
+        let (requests, rx) = mpsc::channel(IN_FLIGHT_MAX);
+        let call = client.allocate(ReceiverStream::new(rx));
+        let timed_out = |_| tonic::Status::deadline_exceeded("no answer in time");
+        let response = tokio::time::timeout(STALL_TIMEOUT, call).await.map_err(timed_out)??;
         let leader = response.metadata().get(LEADER_KEY).and_then(|value| value.to_str().ok()).map(str::to_owned);
         Ok(((requests, response.into_inner()), leader))
     }
@@ -161,64 +159,65 @@ impl Connector {
 
 struct Session {
     requests: mpsc::Sender<AllocateRequest>,
-    answers: Streaming<AllocateResponse>,
+    responses: Streaming<AllocateResponse>,
     last_id: u64,
     /// The callers that share the range of each request in flight.
-    sent: HashMap<u64, Vec<Waiter>>,
+    in_flight: HashMap<u64, Vec<Waiter>>,
 }
 
 impl Session {
-    /// Serves the stream until it fails. Returns whether it answered at least once.
-    async fn serve(&mut self, asks: &mut mpsc::Receiver<Waiter>, waiting: &mut Vec<Waiter>) -> bool {
-        let mut useful = false;
+    /// Drives the stream until it fails. Returns whether at least one response arrived.
+    async fn serve(&mut self, rx: &mut mpsc::Receiver<Waiter>, waiters: &mut Vec<Waiter>) -> bool {
+        let mut responded = false;
         loop {
-            while !waiting.is_empty() && self.sent.len() < PIPELINE {
-                if !self.send(waiting).await {
-                    return useful;
+            while !waiters.is_empty() && self.in_flight.len() < IN_FLIGHT_MAX {
+                if !self.send(waiters).await {
+                    return responded;
                 }
             }
-            let idle = self.sent.is_empty();
+            let idle = self.in_flight.is_empty();
             tokio::select! {
-                received = asks.recv_many(waiting, QUEUE), if waiting.is_empty() => {
-                    // Requests in flight are not awaited: each caller holds its own handle.
+                received = rx.recv_many(waiters, QUEUE_CAPACITY), if waiters.is_empty() => {
+                    // All handles were dropped, so no caller is waiting for the requests in flight.
                     if received == 0 {
-                        return useful;
+                        return responded;
                     }
                 }
-                answer = tokio::time::timeout(STALL, self.answers.message()), if !idle => match answer {
-                    Ok(Ok(Some(answer))) => {
-                        useful = true;
-                        self.hand_out(answer);
+                response = tokio::time::timeout(STALL_TIMEOUT, self.responses.message()), if !idle => match response {
+                    Ok(Ok(Some(response))) => {
+                        responded = true;
+                        self.distribute(response);
                     }
-                    Ok(Ok(None) | Err(_)) | Err(_) => return useful,
+                    Ok(Ok(None) | Err(_)) | Err(_) => return responded,
                 },
             }
         }
     }
 
-    /// Merges as many callers into one request as it may serve.
-    async fn send(&mut self, waiting: &mut Vec<Waiter>) -> bool {
-        let (mut total, mut served) = (0u32, 0);
-        for ask in waiting.iter() {
-            let sum = total.saturating_add(ask.count);
+    /// Batches as many waiters as fit into one request, and sends it. Returns false if the stream is closed.
+    async fn send(&mut self, waiters: &mut Vec<Waiter>) -> bool {
+        let (mut total, mut batch_len) = (0u32, 0);
+        for waiter in waiters.iter() {
+            let sum = total.saturating_add(waiter.count);
             if sum > limits::TIMESTAMPS_PER_REQUEST_MAX {
                 break;
             }
-            (total, served) = (sum, served + 1);
+            (total, batch_len) = (sum, batch_len + 1);
         }
         self.last_id += 1;
         let id = self.last_id;
-        self.sent.insert(id, waiting.drain(..served).collect());
+        self.in_flight.insert(id, waiters.drain(..batch_len).collect());
         self.requests.send(AllocateRequest { id, count: total }).await.is_ok()
     }
 
-    fn hand_out(&mut self, answer: AllocateResponse) {
-        let mut first = answer.first;
-        for ask in self.sent.remove(&answer.id).unwrap_or_default() {
-            let given = if answer.error.is_empty() { Ok(first) } else { Err(Error::Refused(answer.error.clone())) };
-            first += u64::from(ask.count);
-            // A caller that has left leaves a gap.
-            let _ = ask.reply.send(given);
+    fn distribute(&mut self, response: AllocateResponse) {
+        let mut first = response.first;
+        for waiter in self.in_flight.remove(&response.id).unwrap_or_default() {
+            let result =
+                if response.error.is_empty() { Ok(first) } else { Err(Error::Refused(response.error.clone())) };
+            first += u64::from(waiter.count);
+            // If the caller has stopped waiting, its timestamps are simply skipped.
+            let _ = waiter.reply.send(result);
         }
     }
 }

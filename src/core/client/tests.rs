@@ -1,4 +1,4 @@
-//! Clients against misbehaving nodes: stubs that open streams and never answer, or answer too late.
+//! Tests the clients against misbehaving nodes: stubs that open streams but respond late or never.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,31 +19,31 @@ use crate::pb::session::*;
 use crate::pb::tso::timestamp_server::{Timestamp, TimestampServer};
 use crate::pb::tso::{ClockRequest, ClockResponse};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A Roost node as a worker sees it.
 #[derive(Default)]
 struct Stub {
-    /// The leader that this node names.
+    /// The leader address that this node reports.
     leader: Mutex<Option<String>>,
     /// The number of registrations that are ignored before one is answered.
     ignored: usize,
     refuses: bool,
     /// Whether keep-alives are answered.
-    answers: bool,
+    responsive: bool,
     ttl_s: u32,
     /// The request ids of registrations, in order of arrival.
     registrations: Mutex<Vec<Vec<u8>>>,
     renewals: AtomicU64,
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
-fn unused<T>() -> Answer<T> {
+fn unimplemented_rpc<T>() -> RpcResult<T> {
     Err(Status::unimplemented("nobody asks that here"))
 }
 
-/// A stub that its streams can keep.
+/// A shared handle, so that response streams can hold on to the stub.
 #[derive(Clone)]
 struct SharedStub(Arc<Stub>);
 
@@ -57,7 +57,7 @@ impl std::ops::Deref for SharedStub {
 
 #[tonic::async_trait]
 impl SessionApi for SharedStub {
-    async fn register(&self, request: Request<RegisterRequest>) -> Answer<RegisterResponse> {
+    async fn register(&self, request: Request<RegisterRequest>) -> RpcResult<RegisterResponse> {
         if self.refuses {
             return Err(Status::unavailable("this node has no leader"));
         }
@@ -79,13 +79,16 @@ impl SessionApi for SharedStub {
 
     type KeepAliveStream = BoxStream<'static, Result<KeepAliveResponse, Status>>;
 
-    async fn keep_alive(&self, request: Request<tonic::Streaming<KeepAliveRequest>>) -> Answer<Self::KeepAliveStream> {
+    async fn keep_alive(
+        &self,
+        request: Request<tonic::Streaming<KeepAliveRequest>>,
+    ) -> RpcResult<Self::KeepAliveStream> {
         let stub = self.clone();
-        let answers = request.into_inner().then(move |asked| {
+        let answers = request.into_inner().then(move |request| {
             let stub = stub.clone();
             async move {
-                let KeepAliveRequest { server_id, lease_id, .. } = asked?;
-                if !stub.answers {
+                let KeepAliveRequest { server_id, lease_id, .. } = request?;
+                if !stub.responsive {
                     std::future::pending::<()>().await;
                 }
                 stub.renewals.fetch_add(1, Ordering::SeqCst);
@@ -95,34 +98,34 @@ impl SessionApi for SharedStub {
         Ok(Response::new(answers.boxed()))
     }
 
-    async fn leave(&self, _: Request<LeaveRequest>) -> Answer<LeaveResponse> {
-        unused()
+    async fn leave(&self, _: Request<LeaveRequest>) -> RpcResult<LeaveResponse> {
+        unimplemented_rpc()
     }
 
-    async fn drain(&self, _: Request<DrainRequest>) -> Answer<DrainResponse> {
-        unused()
+    async fn drain(&self, _: Request<DrainRequest>) -> RpcResult<DrainResponse> {
+        unimplemented_rpc()
     }
 
-    async fn freeze(&self, _: Request<FreezeRequest>) -> Answer<FreezeResponse> {
-        unused()
+    async fn freeze(&self, _: Request<FreezeRequest>) -> RpcResult<FreezeResponse> {
+        unimplemented_rpc()
     }
 
-    async fn list(&self, _: Request<ListRequest>) -> Answer<ListResponse> {
-        unused()
+    async fn list(&self, _: Request<ListRequest>) -> RpcResult<ListResponse> {
+        unimplemented_rpc()
     }
 
-    async fn list_stale(&self, _: Request<ListRequest>) -> Answer<ListResponse> {
-        unused()
+    async fn list_stale(&self, _: Request<ListRequest>) -> RpcResult<ListResponse> {
+        unimplemented_rpc()
     }
 
-    async fn list_features(&self, _: Request<ListFeaturesRequest>) -> Answer<ListFeaturesResponse> {
-        unused()
+    async fn list_features(&self, _: Request<ListFeaturesRequest>) -> RpcResult<ListFeaturesResponse> {
+        unimplemented_rpc()
     }
 
     type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
 
-    async fn watch(&self, _: Request<WatchRequest>) -> Answer<Self::WatchStream> {
-        unused()
+    async fn watch(&self, _: Request<WatchRequest>) -> RpcResult<Self::WatchStream> {
+        unimplemented_rpc()
     }
 }
 
@@ -147,10 +150,10 @@ fn session(endpoints: &[&String], ttl_s: u32) -> WorkerSession {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_opens_streams_and_is_silent_does_not_cost_the_session() {
     let (_, silent) = node(Stub { refuses: true, ttl_s: 2, ..Stub::default() }).await;
-    let (good, address) = node(Stub { answers: true, ttl_s: 2, ..Stub::default() }).await;
+    let (good, address) = node(Stub { responsive: true, ttl_s: 2, ..Stub::default() }).await;
     *good.leader.lock() = Some(silent.clone());
     let session = session(&[&silent, &address], 2);
-    let live = session.live(PATIENCE).await.unwrap();
+    let live = session.live(TIMEOUT).await.unwrap();
     let mut standing = session.watch();
     let lost = standing.wait_for(|now| *now != Standing::Live(live));
     let renewed = async {
@@ -161,19 +164,19 @@ async fn a_node_that_opens_streams_and_is_silent_does_not_cost_the_session() {
     };
     tokio::select! {
         lost = lost => panic!("it is lost though a node answers: {:?}", *lost.unwrap()),
-        renewed = tokio::time::timeout(PATIENCE, renewed) => renewed.expect("the other node is asked"),
+        renewed = tokio::time::timeout(TIMEOUT, renewed) => renewed.expect("the other node is asked"),
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_is_lost_when_the_first_attempt_that_may_have_begun_it_is_so_old() {
+async fn the_session_ttl_counts_from_the_first_registration_attempt() {
     let began = Instant::now();
     let (stub, address) = node(Stub { ignored: 1, ttl_s: 5, ..Stub::default() }).await;
     let session = session(&[&address], 5);
-    let live = session.live(PATIENCE).await.unwrap();
+    let live = session.live(TIMEOUT).await.unwrap();
     let mut standing = session.watch();
     let lost = standing.wait_for(|now| *now == Standing::Lost(live));
-    tokio::time::timeout(PATIENCE, lost).await.expect("nobody answers").unwrap();
+    tokio::time::timeout(TIMEOUT, lost).await.expect("nobody answers").unwrap();
     let after = began.elapsed();
     assert!(after >= live.ttl, "{after:?}");
     // Four of the five seconds had passed when the second attempt was answered.
@@ -184,23 +187,23 @@ async fn a_session_is_lost_when_the_first_attempt_that_may_have_begun_it_is_so_o
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watchers_of_a_session_see_that_its_handle_was_dropped() {
-    let (_stub, address) = node(Stub { answers: true, ttl_s: 60, ..Stub::default() }).await;
+    let (_stub, address) = node(Stub { responsive: true, ttl_s: 60, ..Stub::default() }).await;
     let session = session(&[&address], 60);
-    session.live(PATIENCE).await.unwrap();
+    session.live(TIMEOUT).await.unwrap();
     let mut standing = session.watch();
     drop(session);
     let left = standing.wait_for(|now| *now == Standing::Left);
-    tokio::time::timeout(PATIENCE, left).await.expect("it is told").unwrap();
+    tokio::time::timeout(TIMEOUT, left).await.expect("it is told").unwrap();
 }
 
 /// Reads requests without answering, and notifies the test when the stream has ended.
-struct Deaf(Arc<tokio::sync::Notify>);
+struct UnresponsiveTso(Arc<tokio::sync::Notify>);
 
 #[tonic::async_trait]
-impl Timestamp for Deaf {
+impl Timestamp for UnresponsiveTso {
     type AllocateStream = BoxStream<'static, Result<AllocateResponse, Status>>;
 
-    async fn allocate(&self, request: Request<tonic::Streaming<AllocateRequest>>) -> Answer<Self::AllocateStream> {
+    async fn allocate(&self, request: Request<tonic::Streaming<AllocateRequest>>) -> RpcResult<Self::AllocateStream> {
         let (mut requests, over) = (request.into_inner(), self.0.clone());
         tokio::spawn(async move {
             while let Ok(Some(_)) = requests.message().await {}
@@ -209,17 +212,17 @@ impl Timestamp for Deaf {
         Ok(Response::new(futures::stream::pending().boxed()))
     }
 
-    async fn clock(&self, _: Request<ClockRequest>) -> Answer<ClockResponse> {
-        unused()
+    async fn clock(&self, _: Request<ClockRequest>) -> RpcResult<ClockResponse> {
+        unimplemented_rpc()
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dropped_client_stops_even_if_its_node_never_answers() {
     let over = Arc::new(tokio::sync::Notify::new());
-    let address = serve(Server::builder().add_service(TimestampServer::new(Deaf(over.clone())))).await;
+    let address = serve(Server::builder().add_service(TimestampServer::new(UnresponsiveTso(over.clone())))).await;
     let timestamps = Timestamps::new(vec![address], None);
     assert_eq!(timestamps.allocate(1, Duration::from_millis(300)).await, Err(Error::TimedOut));
     drop(timestamps);
-    tokio::time::timeout(STALL * 5, over.notified()).await.expect("its stream is closed");
+    tokio::time::timeout(STALL_TIMEOUT * 5, over.notified()).await.expect("its stream is closed");
 }

@@ -1,5 +1,5 @@
-//! Stamps each call with its caller, request id and deadline, once, where the call enters the cluster. The stamp
-//! travels with a forwarded call as metadata that only peers may send, and ends up in the log entry.
+//! Stamps each call with its caller, request id and deadline at the node where it enters the cluster. A forwarded call
+//! carries this stamp as metadata that only peers may send, and the stamp ends up in the Raft log entry.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,24 +17,24 @@ use crate::state::limits::REQUEST_WINDOW;
 /// Maximum length of a principal in bytes. A longer user name is read as empty.
 const PRINCIPAL_BYTES_MAX: usize = 256;
 
-/// Begins the principal of an operator. No client can claim it, because a user's name ends at the first colon.
+/// Prefix of an operator's principal. No client can forge it, because a user name ends at the first colon.
 pub const OPERATOR_PREFIX: &str = "operator:";
 
 /// Prefix of every metadata key that only peers may send.
-pub const RESERVED: &str = "roost-";
-/// `node.boot.sequence.acked_below`, hexadecimal.
-const REQUEST: HeaderName = HeaderName::from_static("roost-request");
+pub const RESERVED_PREFIX: &str = "roost-";
+/// The request id, as `node.boot.sequence.acked_below` in hexadecimal.
+const REQUEST_HEADER: HeaderName = HeaderName::from_static("roost-request");
 /// Base64 of the principal, because a user name may hold any text.
-const PRINCIPAL: HeaderName = HeaderName::from_static("roost-principal");
+const PRINCIPAL_HEADER: HeaderName = HeaderName::from_static("roost-principal");
 /// The address that the call came from.
-const SOURCE: HeaderName = HeaderName::from_static("roost-source");
+const SOURCE_HEADER: HeaderName = HeaderName::from_static("roost-source");
 /// gRPC's own deadline header.
-const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+const TIMEOUT_HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
 
-/// The stamp of one call.
+/// The request id, caller and deadline that the ingress stamps on a call.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// `None` unless the method is routed to the log. Such a call cannot propose a command that needs an id.
+    /// Set only for methods that write to the Raft log. Other calls cannot propose a command that needs a request id.
     pub request: Option<RequestId>,
     /// The user name that the client sent, or empty if it sent none. It is verified if authorization is on.
     pub principal: String,
@@ -45,75 +45,75 @@ pub struct Call {
 
 impl Call {
     /// Writes the stamp and the remaining time into `headers`, replacing existing values.
-    pub fn write(&self, headers: &mut HeaderMap) {
+    pub fn write_headers(&self, headers: &mut HeaderMap) {
         let RequestId { node, boot, sequence, acked_below } = self.request.unwrap_or_default();
-        put(headers, REQUEST, &format!("{node:x}.{boot:x}.{sequence:x}.{acked_below:x}"));
-        put(headers, PRINCIPAL, &BASE64_STANDARD.encode(&self.principal));
-        put(headers, SOURCE, &self.source);
-        let left = self.deadline.saturating_duration_since(Instant::now());
-        put(headers, TIMEOUT, &format!("{}m", left.as_millis().clamp(1, 99_999_999)));
+        set_header(headers, REQUEST_HEADER, &format!("{node:x}.{boot:x}.{sequence:x}.{acked_below:x}"));
+        set_header(headers, PRINCIPAL_HEADER, &BASE64_STANDARD.encode(&self.principal));
+        set_header(headers, SOURCE_HEADER, &self.source);
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        set_header(headers, TIMEOUT_HEADER, &format!("{}m", remaining.as_millis().clamp(1, 99_999_999)));
     }
 
-    /// Reads the stamp that [`Call::write`] wrote. Returns `None` if it is missing or malformed.
-    pub fn read(headers: &HeaderMap) -> Option<Call> {
+    /// Reads the stamp that [`Call::write_headers`] wrote. Returns `None` if it is missing or malformed.
+    pub fn from_headers(headers: &HeaderMap) -> Option<Call> {
         let text = |name: &HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-        let mut numbers = text(&REQUEST)?.split('.').map(|part| u64::from_str_radix(part, 16).ok());
+        let mut numbers = text(&REQUEST_HEADER)?.split('.').map(|part| u64::from_str_radix(part, 16).ok());
         let mut next = || numbers.next().flatten();
-        let request = RequestId { node: next()?, boot: next()?, sequence: next()?, acked_below: next()? }.given();
-        let principal = String::from_utf8(BASE64_STANDARD.decode(text(&PRINCIPAL)?).ok()?).ok()?;
-        let source = text(&SOURCE)?.to_owned();
-        Some(Call { request, principal, source, deadline: Instant::now() + time_allowed(headers) })
+        let request = RequestId { node: next()?, boot: next()?, sequence: next()?, acked_below: next()? }.non_zero();
+        let principal = String::from_utf8(BASE64_STANDARD.decode(text(&PRINCIPAL_HEADER)?).ok()?).ok()?;
+        let source = text(&SOURCE_HEADER)?.to_owned();
+        Some(Call { request, principal, source, deadline: Instant::now() + effective_timeout(headers) })
     }
 }
 
 impl Call {
-    /// Returns the verified name of the operator who calls, if one does.
+    /// Returns the operator's verified name, if the caller is an operator.
     pub fn operator(&self) -> Option<&str> {
         self.principal.strip_prefix(OPERATOR_PREFIX)
     }
 
-    /// Returns the user of Milvus who calls, if one does.
+    /// Returns the user name, if the caller is a Milvus user.
     pub fn user(&self) -> Option<&str> {
         Some(self.principal.as_str()).filter(|name| !name.is_empty() && self.operator().is_none())
     }
 
-    /// Returns until when a handler may wait, so that its answer still arrives in time.
-    pub fn answer_by(&self) -> Instant {
+    /// Returns the time by which a handler must stop waiting, so that its reply arrives before the deadline.
+    pub fn reply_deadline(&self) -> Instant {
         self.deadline.checked_sub(limits::CHANGE_BARRIER_MARGIN).unwrap_or(self.deadline)
     }
 
     /// Returns the stamp that the ingress attached. A call without one has bypassed every ingress.
-    pub fn of<T>(request: &tonic::Request<T>) -> Result<Call, tonic::Status> {
-        let unstamped = || tonic::Status::failed_precondition("this call did not enter through an ingress");
-        request.extensions().get::<Call>().cloned().ok_or_else(unstamped)
+    pub fn from_request<T>(request: &tonic::Request<T>) -> Result<Call, tonic::Status> {
+        let missing = || tonic::Status::failed_precondition("this call did not enter through an ingress");
+        request.extensions().get::<Call>().cloned().ok_or_else(missing)
     }
 }
 
-fn put(headers: &mut HeaderMap, name: HeaderName, value: &str) {
+fn set_header(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     if let Ok(value) = HeaderValue::from_str(value) {
         headers.insert(name, value);
     }
 }
 
 /// Removes every `roost-*` key, so that outside callers can neither forge a stamp nor pass as a peer.
-pub fn strip(headers: &mut HeaderMap) {
-    let reserved: Vec<HeaderName> = headers.keys().filter(|key| key.as_str().starts_with(RESERVED)).cloned().collect();
+pub fn strip_reserved(headers: &mut HeaderMap) {
+    let reserved: Vec<HeaderName> =
+        headers.keys().filter(|key| key.as_str().starts_with(RESERVED_PREFIX)).cloned().collect();
     for key in reserved {
         headers.remove(key);
     }
 }
 
-/// Returns how long the call may take: the caller's gRPC deadline up to our maximum, or our default.
-pub fn time_allowed(headers: &HeaderMap) -> Duration {
-    time_asked(headers).unwrap_or(limits::CALL_TIME_DEFAULT).min(limits::CALL_TIME_MAX)
+/// Returns the caller's gRPC timeout, or else the default, capped at the server's maximum.
+pub fn effective_timeout(headers: &HeaderMap) -> Duration {
+    requested_timeout(headers).unwrap_or(limits::CALL_TIMEOUT_DEFAULT).min(limits::CALL_TIMEOUT_MAX)
 }
 
-/// Returns the caller's gRPC deadline, if it has one.
-pub fn time_asked(headers: &HeaderMap) -> Option<Duration> {
-    headers.get(&TIMEOUT).and_then(|value| value.to_str().ok()).and_then(parse_timeout)
+pub fn requested_timeout(headers: &HeaderMap) -> Option<Duration> {
+    headers.get(&TIMEOUT_HEADER).and_then(|value| value.to_str().ok()).and_then(parse_timeout)
 }
 
-/// Parses gRPC's format: at most eight digits and a unit.
+/// Parses a `grpc-timeout` value: at most eight digits and a unit.
 fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -138,22 +138,22 @@ pub fn principal(headers: &HeaderMap) -> String {
         let text = text.trim().trim_end_matches('=');
         let text = String::from_utf8(BASE64_STANDARD_NO_PAD.decode(text).ok()?).ok()?;
         let (user, _) = text.split_once(':')?;
-        let sane = user.len() <= PRINCIPAL_BYTES_MAX && !user.chars().any(char::is_control);
-        sane.then(|| user.to_owned())
+        let is_valid = user.len() <= PRINCIPAL_BYTES_MAX && !user.chars().any(char::is_control);
+        is_valid.then(|| user.to_owned())
     };
     headers.get("authorization").and_then(|value| value.to_str().ok()).and_then(decode).unwrap_or_default()
 }
 
-/// The request ids that this node has assigned since it started, and those that are still open.
+/// Assigns this node's request ids, and tracks which requests are still open.
 #[derive(Debug)]
-pub struct Requests {
+pub struct RequestTracker {
     node: u64,
     boot: u64,
-    open: Mutex<Open>,
+    open: Mutex<OpenSequences>,
 }
 
 #[derive(Debug, Default)]
-struct Open {
+struct OpenSequences {
     last: u64,
     sequences: BTreeSet<u64>,
 }
@@ -161,14 +161,14 @@ struct Open {
 /// Keeps a request id open. Dropping it promises that the call will not be sent again.
 #[derive(Debug)]
 pub struct OpenRequest {
-    requests: Arc<Requests>,
+    tracker: Arc<RequestTracker>,
     pub id: RequestId,
 }
 
-impl Requests {
+impl RequestTracker {
     /// `boot` must differ from that of every earlier start of this node.
     pub fn new(node: u64, boot: u64) -> Arc<Self> {
-        Arc::new(Requests { node, boot, open: Mutex::default() })
+        Arc::new(RequestTracker { node, boot, open: Mutex::default() })
     }
 
     pub fn begin(self: &Arc<Self>) -> OpenRequest {
@@ -178,20 +178,20 @@ impl Requests {
         open.sequences.insert(sequence);
         let acked_below = open.sequences.first().copied().unwrap_or(sequence);
         let id = RequestId { node: self.node, boot: self.boot, sequence, acked_below };
-        OpenRequest { requests: self.clone(), id }
+        OpenRequest { tracker: self.clone(), id }
     }
 }
 
 impl OpenRequest {
-    /// Whether so many calls have followed this one that it must end, or the log would refuse further ones.
-    pub fn holds_back_others(&self) -> bool {
-        self.requests.open.lock().last.saturating_sub(self.id.sequence) > REQUEST_WINDOW / 4
+    /// Returns whether this request is so old that it must end, or newer requests would overflow the request window.
+    pub fn is_blocking_window(&self) -> bool {
+        self.tracker.open.lock().last.saturating_sub(self.id.sequence) > REQUEST_WINDOW / 4
     }
 }
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
-        self.requests.open.lock().sequences.remove(&self.id.sequence);
+        self.tracker.open.lock().sequences.remove(&self.id.sequence);
     }
 }
 
@@ -208,14 +208,14 @@ mod tests {
             deadline: Instant::now() + Duration::from_secs(5),
         };
         let mut headers = HeaderMap::new();
-        call.write(&mut headers);
-        let back = Call::read(&headers).unwrap();
+        call.write_headers(&mut headers);
+        let back = Call::from_headers(&headers).unwrap();
         assert_eq!((back.request, &back.principal, &back.source), (call.request, &call.principal, &call.source));
         let drift = back.deadline.max(call.deadline) - back.deadline.min(call.deadline);
         assert!(drift < Duration::from_millis(100));
         headers.insert("dbname", HeaderValue::from_static("kept"));
-        strip(&mut headers);
-        assert!(Call::read(&headers).is_none());
+        strip_reserved(&mut headers);
+        assert!(Call::from_headers(&headers).is_none());
         assert!(headers.contains_key("dbname"));
     }
 
@@ -224,9 +224,9 @@ mod tests {
         for text in ["", "1", "1.2.3", "x.1.2.3", "1.2.3.fffffffffffffffff"] {
             let mut headers = HeaderMap::new();
             Call { request: None, principal: String::new(), source: String::new(), deadline: Instant::now() }
-                .write(&mut headers);
-            headers.insert(REQUEST, HeaderValue::from_str(text).unwrap());
-            assert!(Call::read(&headers).is_none(), "{text}");
+                .write_headers(&mut headers);
+            headers.insert(REQUEST_HEADER, HeaderValue::from_str(text).unwrap());
+            assert!(Call::from_headers(&headers).is_none(), "{text}");
         }
         assert_eq!(parse_timeout("100m"), Some(Duration::from_millis(100)));
         assert_eq!(parse_timeout("2S"), Some(Duration::from_secs(2)));
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn acked_never_passes_an_open_request() {
-        let requests = Requests::new(1, 9);
+        let requests = RequestTracker::new(1, 9);
         let (a, b) = (requests.begin(), requests.begin());
         assert_eq!((a.id.sequence, b.id.sequence, b.id.acked_below), (1, 2, 1));
         drop(b);

@@ -1,62 +1,62 @@
-//! The errors of a service: a final answer for the caller, or a request to send the call again. Every handler ends in
-//! [`answer`] or [`grpc`], which keep the two apart.
+//! The error type of RPC handlers. An error is either final and goes to the caller, or tells the ingress to retry the
+//! call. Every handler converts its result with [`to_response`] or [`to_grpc`], which preserve this distinction.
 
 use tonic::{Response, Status};
 
 use crate::cluster::leader::tso;
-use crate::cluster::{replica, retry};
+use crate::cluster::{raft_node, retry};
 use crate::error::Rejection;
 use crate::pb::common;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// A business error found before the log; the caller receives it as a reply.
+    /// A business error detected before anything was proposed. The caller receives it as a reply.
     #[error(transparent)]
     Rejected(#[from] Rejection),
-    /// A business error that the log decided, once for all copies of the request; the caller receives it as a reply.
+    /// A business error decided through the Raft log, and thus the same for all retries. It is also sent as a reply.
     #[error(transparent)]
     Committed(Rejection),
     /// The ingress may send the call again, to this node or to another one.
     #[error(transparent)]
-    Retry(replica::Error),
+    Retry(raft_node::RaftNodeError),
 }
 
 impl CallError {
-    /// The change is committed, but cannot be used yet. `step` must change whenever its work advances.
+    /// Reports a change that is committed but not yet usable. `step` must change whenever the remaining work advances.
     pub fn unfinished(detail: impl Into<String>, step: i64) -> Self {
         CallError::Committed(Rejection::Unfinished { detail: detail.into(), step })
     }
 
-    /// Changes a business error. Requests to send the call again stay as they are.
+    /// Applies `f` to a business error, and leaves `Retry` unchanged.
     #[must_use]
-    pub fn map(self, change: impl FnOnce(Rejection) -> Rejection) -> Self {
+    pub fn map(self, f: impl FnOnce(Rejection) -> Rejection) -> Self {
         match self {
-            CallError::Rejected(rejection) => CallError::Rejected(change(rejection)),
-            CallError::Committed(rejection) => CallError::Committed(change(rejection)),
+            CallError::Rejected(rejection) => CallError::Rejected(f(rejection)),
+            CallError::Committed(rejection) => CallError::Committed(f(rejection)),
             CallError::Retry(error) => CallError::Retry(error),
         }
     }
 }
 
-impl From<replica::Error> for CallError {
-    fn from(error: replica::Error) -> Self {
-        use replica::Error as Cause;
+impl From<raft_node::RaftNodeError> for CallError {
+    fn from(error: raft_node::RaftNodeError) -> Self {
+        use raft_node::RaftNodeError as Cause;
         match error {
             Cause::Busy => CallError::Rejected(Rejection::RateLimited { detail: error.to_string() }),
             Cause::TooLarge(detail) => CallError::Rejected(Rejection::ParameterTooLarge { detail }),
             Cause::DiskFull(detail) => CallError::Rejected(Rejection::DiskFull { detail }),
-            Cause::Refused(detail) => CallError::Rejected(Rejection::NotSupported { detail }),
+            Cause::Unsupported(detail) => CallError::Rejected(Rejection::NotSupported { detail }),
             Cause::NotLeader | Cause::Unknown(_) | Cause::NoQuorum(_) | Cause::Stopped(_) => CallError::Retry(error),
         }
     }
 }
 
-impl From<tso::Error> for CallError {
-    fn from(error: tso::Error) -> Self {
+impl From<tso::TsoError> for CallError {
+    fn from(error: tso::TsoError) -> Self {
         match error {
-            tso::Error::ZeroCount | tso::Error::CountTooLarge(_) => Rejection::invalid(error.to_string()).into(),
-            tso::Error::NotLeader => CallError::Retry(replica::Error::NotLeader),
-            tso::Error::Stalled => Rejection::TimestampRefused { detail: error.to_string() }.into(),
+            tso::TsoError::ZeroCount | tso::TsoError::CountTooLarge(_) => Rejection::invalid(error.to_string()).into(),
+            tso::TsoError::NotLeader => CallError::Retry(raft_node::RaftNodeError::NotLeader),
+            tso::TsoError::Stalled => Rejection::TimestampRefused { detail: error.to_string() }.into(),
         }
     }
 }
@@ -69,32 +69,32 @@ impl From<std::io::Error> for CallError {
     }
 }
 
-/// Builds a handler's reply. `refuse` builds the reply that carries the status of a rejection.
-pub fn answer<T>(
+/// Converts a handler's result to a Milvus response. `error_reply` builds the reply that carries a rejection's status.
+pub fn to_response<T>(
     result: Result<T, CallError>,
-    refuse: impl FnOnce(common::Status) -> T,
+    error_reply: impl FnOnce(common::Status) -> T,
 ) -> Result<Response<T>, Status> {
     match result {
         Ok(reply) => Ok(Response::new(reply)),
-        Err(CallError::Rejected(rejection)) => Ok(retry::refused_before_log(refuse(rejection.to_status()))),
+        Err(CallError::Rejected(rejection)) => Ok(retry::mark_rejected(error_reply(rejection.to_status()))),
         Err(CallError::Committed(rejection)) => {
-            let mut response = Response::new(refuse(rejection.to_status()));
+            let mut response = Response::new(error_reply(rejection.to_status()));
             retry::mark_unfinished(response.metadata_mut(), &rejection);
             Ok(response)
         }
-        Err(CallError::Retry(error)) => Err(retry::status(&error)),
+        Err(CallError::Retry(error)) => Err(retry::to_status(&error)),
     }
 }
 
-/// Builds the reply of a handler of Roost's own services. Their replies have no Milvus status, so a rejection becomes a
+/// Converts a handler's result for Roost's own services. Their replies have no Milvus status, so a rejection becomes a
 /// gRPC error.
-pub fn grpc<T>(result: Result<T, CallError>) -> Result<Response<T>, Status> {
-    result.map(Response::new).map_err(|failure| match failure {
+pub fn to_grpc<T>(result: Result<T, CallError>) -> Result<Response<T>, Status> {
+    result.map(Response::new).map_err(|error| match error {
         CallError::Rejected(rejection) | CallError::Committed(rejection) => {
             let mut status = rejection.to_tonic();
             retry::mark_unfinished(status.metadata_mut(), &rejection);
             status
         }
-        CallError::Retry(error) => retry::status(&error),
+        CallError::Retry(error) => retry::to_status(&error),
     })
 }

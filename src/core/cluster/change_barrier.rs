@@ -1,64 +1,67 @@
-//! Changes of the catalogue that other parts must receive before the caller gets its answer.
+//! Delays the response to a catalog change until the change has reached the WAL and the proxies that depend on it.
 
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
 use crate::state::{Command, CreatePartition, DropPartition, Reply};
 
-/// Delays the answer to a change of the catalogue.
 #[tonic::async_trait]
 pub trait ChangeBarrier: Send + Sync {
-    /// Waits until an applied change can be used. Fails if that is not so when the call's time ends.
-    async fn wait(&self, call: &Call, change: &Change) -> Result<(), CallError>;
+    /// Waits until an applied change has propagated. Fails if the call's deadline expires first.
+    async fn wait(&self, call: &Call, scope: &BarrierScope) -> Result<(), CallError>;
 }
 
-/// What must receive a change.
+/// The components that a catalog change must reach before the caller gets a response.
 #[derive(Clone, Debug)]
-pub enum Change {
-    /// The logs of this collection, and the proxies.
+pub enum BarrierScope {
+    /// The WALs of this collection, and the proxies.
     Collection(i64),
-    /// The same, for the collection of a partition. The name may denote another collection by now.
-    Partition { database: String, collection: String, id: Option<i64> },
-    /// The proxies.
-    Cached,
-    /// Only the control channel. Calls about indexes and loads wait for nodes in their own way.
-    Noticed,
+    /// The WALs of a partition's collection, and the proxies. The name may refer to another collection by now.
+    Partition {
+        database: String,
+        collection: String,
+        id: Option<i64>,
+    },
+    ProxyCaches,
+    /// Only the control channel. Index and load requests have their own ways of waiting for nodes.
+    ControlChannel,
 }
 
-impl Change {
-    /// Returns the change of a command whose reply does not tell it.
-    pub fn by(command: &Command) -> Option<Change> {
+impl BarrierScope {
+    /// Returns the scope for commands whose reply alone does not determine it.
+    pub fn from_command(command: &Command) -> Option<BarrierScope> {
         match command {
-            Command::Index(_) | Command::Load(_) => Some(Change::Noticed),
+            Command::Index(_) | Command::Load(_) => Some(BarrierScope::ControlChannel),
             Command::CreatePartition(CreatePartition { database, collection, .. })
             | Command::DropPartition(DropPartition { database, collection, .. }) => {
-                Some(Change::Partition { database: database.clone(), collection: collection.clone(), id: None })
+                Some(BarrierScope::Partition { database: database.clone(), collection: collection.clone(), id: None })
             }
-            other => other.is_sent_to_secondaries().then_some(Change::Cached),
+            other => other.is_sent_to_secondaries().then_some(BarrierScope::ProxyCaches),
         }
     }
 
-    /// Adds what the command's reply tells.
-    pub fn with_reply(self, reply: &Reply) -> Change {
+    /// Refines the scope with the ids in the command's reply.
+    pub fn with_reply(self, reply: &Reply) -> BarrierScope {
         let id = match *reply {
             Reply::PartitionCreated { partition_id, .. } => Some(partition_id),
             Reply::PartitionDropped { partition_id } => partition_id,
             _ => None,
         };
         match self {
-            Change::Partition { database, collection, .. } => Change::Partition { database, collection, id },
-            other => Change::answered_by(reply).unwrap_or(other),
+            BarrierScope::Partition { database, collection, .. } => {
+                BarrierScope::Partition { database, collection, id }
+            }
+            other => BarrierScope::from_reply(reply).unwrap_or(other),
         }
     }
 
-    /// Returns the change that a reply tells of.
-    pub fn answered_by(reply: &Reply) -> Option<Change> {
+    pub fn from_reply(reply: &Reply) -> Option<BarrierScope> {
         match *reply {
             Reply::CollectionCreated { collection_id, .. }
             | Reply::CollectionAltered { collection_id, .. }
             | Reply::CollectionDropped { collection_id: Some(collection_id) } => {
-                Some(Change::Collection(collection_id))
+                Some(BarrierScope::Collection(collection_id))
             }
-            Reply::AccessChanged => Some(Change::Cached),
+            Reply::AccessChanged => Some(BarrierScope::ProxyCaches),
             _ => None,
         }
     }

@@ -1,7 +1,7 @@
 //! Replaces the data of a stopped node inside its directory, which may be a mount point.
 //!
-//! The name of the folder with the new data says how far the replacement has come. A crash while the folder is being
-//! written changes nothing. After a later crash, the next restore or the node's start completes the replacement.
+//! The name of the staging subdirectory records the progress of the replacement. A crash while it is being written
+//! changes nothing. After any later crash, the next restore or node startup finishes the replacement.
 
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
@@ -10,98 +10,98 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use roost_raft::restore::in_use;
-use roost_raft::storage::fence::FENCE;
+use roost_raft::restore::is_in_use;
+use roost_raft::storage::fence::FENCE_FILE;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 /// The new data is being written.
-const WRITING: &str = "restore.writing";
-/// The new data is complete, and the old data is being moved to [`OLD`].
-const COMPLETE: &str = "restore.complete";
-/// The old data is out of the way, and the new data is being moved to its place.
-const MOVING: &str = "restore.moving";
-const OLD: &str = "restore.old";
-/// What belongs to one disk of one cluster. Everything else stays, such as `lost+found` and the operator's files.
-const DATA: [&str; 4] = ["db", "snapshots", "synced.mark", FENCE];
+const WRITING_DIR: &str = "restore.writing";
+/// The new data is complete, and the old data is being moved to [`OLD_DIR`].
+const COMPLETE_DIR: &str = "restore.complete";
+/// The old data has been moved aside, and the new data is being moved into place.
+const MOVING_DIR: &str = "restore.moving";
+const OLD_DIR: &str = "restore.old";
+/// The entries that make up a node's data. All others, such as `lost+found` and the operator's files, are left alone.
+const DATA_ENTRIES: [&str; 4] = ["db", "snapshots", "synced.mark", FENCE_FILE];
 
 /// The result of [`replace`].
 #[derive(Debug)]
-pub struct Replaced<T> {
-    pub made: T,
-    /// The folder with the old data, if there was any.
-    pub old: Option<PathBuf>,
+pub struct ReplaceOutcome<T> {
+    pub output: T,
+    /// The directory that now holds the old data, if there was any.
+    pub old_dir: Option<PathBuf>,
 }
 
-/// Returns whether the directory has the data of a node.
 pub fn has_data(dir: &Path) -> bool {
-    DATA.iter().chain(&[COMPLETE, MOVING]).any(|name| dir.join(name).exists())
+    DATA_ENTRIES.iter().chain(&[COMPLETE_DIR, MOVING_DIR]).any(|name| dir.join(name).exists())
 }
 
 /// Fails if a node runs on the directory, or if its data is being replaced.
 pub fn check_unused(dir: &Path) -> io::Result<()> {
-    if dir.exists() { exclusive(dir).map(drop) } else { Ok(()) }
+    if dir.exists() { lock_exclusive(dir).map(drop) } else { Ok(()) }
 }
 
 /// Prepares the directory for a node. No restore can begin while the returned file is open.
 pub fn claim(dir: &Path) -> io::Result<File> {
     fs::create_dir_all(dir)?;
-    let held = lock(dir, FlockOperation::NonBlockingLockShared, "is being restored; start the node afterwards")?;
-    complete(dir)?;
-    remove(&dir.join(WRITING))?;
+    let file = lock(dir, FlockOperation::NonBlockingLockShared, "is being restored; start the node afterwards")?;
+    finish_replace(dir)?;
+    remove(&dir.join(WRITING_DIR))?;
     make_private(dir)?;
-    Ok(held)
+    Ok(file)
 }
 
-/// The data has hashes of passwords. In a directory of another owner, such as a pod's volume, its folders are closed.
+/// Hides the data, which includes password hashes, from other users. If `dir` has another owner, as a pod's volume
+/// does, its subdirectories are restricted instead.
 fn make_private(dir: &Path) -> io::Result<()> {
-    if !close_to_others(dir) {
-        for folder in ["db", "snapshots"].map(|name| dir.join(name)) {
-            fs::create_dir_all(&folder)?;
-            close_to_others(&folder);
+    if !restrict_to_owner(dir) {
+        for path in ["db", "snapshots"].map(|name| dir.join(name)) {
+            fs::create_dir_all(&path)?;
+            restrict_to_owner(&path);
         }
     }
     Ok(())
 }
 
-/// Returns whether it could. A folder with the sticky bit, such as /tmp, is meant to be shared.
-fn close_to_others(folder: &Path) -> bool {
-    let is_own = |found: fs::Metadata| found.uid() == rustix::process::geteuid().as_raw() && found.mode() & 0o1000 == 0;
-    folder.metadata().is_ok_and(is_own) && fs::set_permissions(folder, Permissions::from_mode(0o700)).is_ok()
+/// Sets mode 0700, and returns whether that succeeded. Skips sticky directories such as /tmp, which are shared.
+fn restrict_to_owner(path: &Path) -> bool {
+    let is_owned = |meta: fs::Metadata| meta.uid() == rustix::process::geteuid().as_raw() && meta.mode() & 0o1000 == 0;
+    path.metadata().is_ok_and(is_owned) && fs::set_permissions(path, Permissions::from_mode(0o700)).is_ok()
 }
 
-/// Lets `make` write a node's data into a new folder, and then puts that data in the place of the old one. The old data
-/// is still in `dir` while `make` runs. If `make` fails, nothing is changed.
-pub fn replace<T>(dir: &Path, make: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<Replaced<T>> {
+/// Calls `populate` to write a node's data into a staging directory, and then swaps it in. The old data is still in
+/// `dir` while `populate` runs. If `populate` fails, nothing is changed.
+pub fn replace<T>(dir: &Path, populate: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<ReplaceOutcome<T>> {
     let is_new = !dir.exists();
     fs::create_dir_all(dir)?;
-    let _held = exclusive(dir)?;
-    close_to_others(dir);
-    complete(dir)?;
-    let writing = dir.join(WRITING);
+    let _lock = lock_exclusive(dir)?;
+    restrict_to_owner(dir);
+    finish_replace(dir)?;
+    let writing = dir.join(WRITING_DIR);
     remove(&writing)?;
-    let made = make(&writing).inspect_err(|_| {
+    let output = populate(&writing).inspect_err(|_| {
         // If this fails too, the next attempt removes the rest.
         let _ = remove(&writing).and_then(|()| if is_new { fs::remove_dir(dir) } else { Ok(()) });
     })?;
-    // The node must be able to use what root has restored for it.
+    // After a restore by root, hand the files to the directory's owner, so that the node can open them.
     let owner = dir.metadata()?;
     if rustix::process::geteuid().is_root() && owner.uid() != 0 {
-        give_away(&writing, &owner)?;
+        chown_recursive(&writing, &owner)?;
     }
-    sync(&writing)?;
-    rename(&writing, &dir.join(COMPLETE))?;
-    let old = complete(dir)?;
+    sync_dir(&writing)?;
+    rename_durably(&writing, &dir.join(COMPLETE_DIR))?;
+    let old_dir = finish_replace(dir)?;
     make_private(dir)?;
     if is_new {
-        sync(&dir.join(".."))?;
+        sync_dir(&dir.join(".."))?;
     }
-    Ok(Replaced { made, old })
+    Ok(ReplaceOutcome { output, old_dir })
 }
 
-fn give_away(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
+fn chown_recursive(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
     if path.symlink_metadata()?.is_dir() {
-        names_in(path)?.iter().try_for_each(|name| give_away(&path.join(name), owner))?;
+        list_dir(path)?.iter().try_for_each(|name| chown_recursive(&path.join(name), owner))?;
     }
     std::os::unix::fs::lchown(path, Some(owner.uid()), Some(owner.gid()))
 }
@@ -112,83 +112,83 @@ pub fn free_bytes(dir: &Path) -> io::Result<u64> {
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
-/// Removes a folder with its content, if it exists.
-pub fn remove(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
+/// Removes a directory recursively, if it exists.
+pub fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
+        result => result,
     }
 }
 
-fn exclusive(dir: &Path) -> io::Result<File> {
+fn lock_exclusive(dir: &Path) -> io::Result<File> {
     const BUSY: &str = "is in use by a running node or by another restore; stop it first";
-    let held = lock(dir, FlockOperation::NonBlockingLockExclusive, BUSY)?;
-    // Nodes of released versions lock only their database.
-    if in_use(dir)? { Err(busy(dir, BUSY)) } else { Ok(held) }
+    let file = lock(dir, FlockOperation::NonBlockingLockExclusive, BUSY)?;
+    // Older versions do not lock the directory, so check the database's lock too.
+    if is_in_use(dir)? { Err(busy_error(dir, BUSY)) } else { Ok(file) }
 }
 
-fn lock(dir: &Path, operation: FlockOperation, why: &str) -> io::Result<File> {
-    let held = File::open(dir)?;
-    match flock(&held, operation) {
-        Err(Errno::WOULDBLOCK) => Err(busy(dir, why)),
+fn lock(dir: &Path, operation: FlockOperation, reason: &str) -> io::Result<File> {
+    let file = File::open(dir)?;
+    match flock(&file, operation) {
+        Err(Errno::WOULDBLOCK) => Err(busy_error(dir, reason)),
         // Some file systems cannot lock a directory. The database's own lock remains.
-        _ => Ok(held),
+        _ => Ok(file),
     }
 }
 
-fn busy(dir: &Path, why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::ResourceBusy, format!("{} {why}", dir.display()))
+fn busy_error(dir: &Path, reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::ResourceBusy, format!("{} {reason}", dir.display()))
 }
 
-/// Does what is left of a replacement whose new data is complete. Returns the folder with the old data.
-fn complete(dir: &Path) -> io::Result<Option<PathBuf>> {
-    let mut kept = None;
-    while step(dir, &mut kept)? {}
-    Ok(kept)
+/// Finishes a replacement whose new data is fully written. Returns the directory that holds the old data.
+fn finish_replace(dir: &Path) -> io::Result<Option<PathBuf>> {
+    let mut old_data = None;
+    while replace_step(dir, &mut old_data)? {}
+    Ok(old_data)
 }
 
-/// Makes the next durable change, which depends only on what is in the directory. Returns whether there was one.
-fn step(dir: &Path, kept: &mut Option<PathBuf>) -> io::Result<bool> {
-    let [whole, moving, old] = [COMPLETE, MOVING, OLD].map(|name| dir.join(name));
-    if whole.exists() {
-        let mut taken = names_in(&whole)?.into_iter().chain(DATA.map(OsString::from));
-        match taken.find(|name| dir.join(name).symlink_metadata().is_ok()) {
-            Some(name) => fs::create_dir_all(&old).and_then(|()| rename(&dir.join(&name), &old.join(&name)))?,
-            None => rename(&whole, &moving)?,
+/// Performs the next durable step, which depends only on the directory's contents. Returns false if none is left.
+fn replace_step(dir: &Path, old_data: &mut Option<PathBuf>) -> io::Result<bool> {
+    let [complete, moving, old] = [COMPLETE_DIR, MOVING_DIR, OLD_DIR].map(|name| dir.join(name));
+    if complete.exists() {
+        let mut names = list_dir(&complete)?.into_iter().chain(DATA_ENTRIES.map(OsString::from));
+        match names.find(|name| dir.join(name).symlink_metadata().is_ok()) {
+            Some(name) => fs::create_dir_all(&old).and_then(|()| rename_durably(&dir.join(&name), &old.join(&name)))?,
+            None => rename_durably(&complete, &moving)?,
         }
     } else if moving.exists() {
-        match names_in(&moving)?.first() {
-            Some(name) => rename(&moving.join(name), &dir.join(name))?,
-            None => fs::remove_dir(&moving).and_then(|()| sync(dir))?,
+        match list_dir(&moving)?.first() {
+            Some(name) => rename_durably(&moving.join(name), &dir.join(name))?,
+            None => fs::remove_dir(&moving).and_then(|()| sync_dir(dir))?,
         }
     } else if old.exists() {
-        rename(&old, kept.insert(name_for_old_data(dir)))?;
+        rename_durably(&old, old_data.insert(old_data_path(dir)))?;
     } else {
         return Ok(false);
     }
     Ok(true)
 }
 
-fn name_for_old_data(dir: &Path) -> PathBuf {
+fn old_data_path(dir: &Path) -> PathBuf {
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
     let mut names = (now_s..).map(|seconds| dir.join(format!("replaced-{seconds}")));
     names.find(|name| !name.exists()).unwrap_or_default()
 }
 
-fn names_in(folder: &Path) -> io::Result<Vec<OsString>> {
-    fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name())).collect()
+fn list_dir(path: &Path) -> io::Result<Vec<OsString>> {
+    fs::read_dir(path)?.map(|entry| Ok(entry?.file_name())).collect()
 }
 
-fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    let named = |error: io::Error| {
+fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
+    let add_context = |error: io::Error| {
         io::Error::new(error.kind(), format!("cannot move {} to {}: {error}", from.display(), to.display()))
     };
-    fs::rename(from, to).map_err(named)?;
-    [to, from].into_iter().filter_map(Path::parent).try_for_each(sync)
+    fs::rename(from, to).map_err(add_context)?;
+    [to, from].into_iter().filter_map(Path::parent).try_for_each(sync_dir)
 }
 
-fn sync(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+fn sync_dir(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
 }
 
 #[cfg(test)]
@@ -206,7 +206,7 @@ mod tests {
     }
 
     fn sorted_names(dir: &Path) -> Vec<String> {
-        let mut names: Vec<String> = names_in(dir).unwrap().into_iter().map(|n| n.into_string().unwrap()).collect();
+        let mut names: Vec<String> = list_dir(dir).unwrap().into_iter().map(|n| n.into_string().unwrap()).collect();
         names.sort();
         names
     }
@@ -217,10 +217,10 @@ mod tests {
         let dir = home.path();
         fs::create_dir(dir.join("lost+found")).unwrap();
         assert!(!has_data(dir));
-        assert_eq!(replace(dir, |new| write(new, "first")).unwrap().old, None);
+        assert_eq!(replace(dir, |new| write(new, "first")).unwrap().old_dir, None);
         assert_eq!(sorted_names(dir), ["db", "lost+found", "synced.mark"]);
-        let first = replace(dir, |new| write(new, "second")).unwrap().old.unwrap();
-        let second = replace(dir, |new| write(new, "third")).unwrap().old.unwrap();
+        let first = replace(dir, |new| write(new, "second")).unwrap().old_dir.unwrap();
+        let second = replace(dir, |new| write(new, "third")).unwrap().old_dir.unwrap();
         assert_eq!([read(&first), read(&second), read(dir)], [["first"; 2], ["second"; 2], ["third"; 2]]);
         assert!(first.parent() == Some(dir) && dir.join("lost+found").exists());
     }
@@ -249,8 +249,8 @@ mod tests {
         write(&dir, "old").unwrap();
         assert!(replace(&dir, failing).is_err());
         assert_eq!(sorted_names(&dir), ["db", "synced.mark"]);
-        // What a killed attempt leaves.
-        write(&dir.join(WRITING), "half").unwrap();
+        // Simulate the leftovers of a killed attempt.
+        write(&dir.join(WRITING_DIR), "half").unwrap();
         replace(&dir, |new| fs::create_dir(new).and_then(|()| write(new, "new"))).unwrap();
         assert_eq!(read(&dir), ["new"; 2]);
     }
@@ -261,8 +261,8 @@ mod tests {
             let home = tempfile::tempdir().unwrap();
             let dir = home.path();
             write(dir, "old").unwrap();
-            write(&dir.join(COMPLETE), "new").unwrap();
-            let is_cut_off = (0..steps).all(|_| step(dir, &mut None).unwrap());
+            write(&dir.join(COMPLETE_DIR), "new").unwrap();
+            let is_cut_off = (0..steps).all(|_| replace_step(dir, &mut None).unwrap());
             assert!(has_data(dir));
             drop(claim(dir).unwrap());
             let names = sorted_names(dir);
@@ -282,7 +282,7 @@ mod tests {
         let node = claim(dir).unwrap();
         assert!(replace(dir, |new| write(new, "new")).unwrap_err().to_string().contains("in use"));
         drop(node);
-        let refused = replace(dir, |new| write(new, "new").map(|()| claim(dir).unwrap_err())).unwrap().made;
+        let refused = replace(dir, |new| write(new, "new").map(|()| claim(dir).unwrap_err())).unwrap().output;
         assert!(refused.to_string().contains("is being restored"), "{refused}");
     }
 }

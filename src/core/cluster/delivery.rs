@@ -1,66 +1,65 @@
-//! Waits until broadcasts are in Milvus' logs. It follows the replicated state, so it works on any node.
+//! Waits until broadcasts have been appended to the WAL. It watches the replicated state, so it works on any node.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::time::Instant;
 
-use crate::cluster::replica::Replica;
+use crate::cluster::raft_node::RaftNode;
 use crate::pb::store::{BroadcastTask, WorkerRole};
 use crate::state::{Event, View};
-use crate::trace::{self, Phase};
+use crate::trace::{self, CallPhase};
 
-/// How a wait for the logs has ended.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Delivery {
+pub enum DeliveryOutcome {
     NothingPending,
     Complete,
-    /// The time is up. This broadcast is the one that holds up the others.
-    HeldUp(BroadcastTask),
+    /// The deadline expired. Holds the broadcast that blocks the others.
+    Blocked(BroadcastTask),
 }
 
-/// Without a streaming node, the logs are neither written nor read.
+/// Returns whether a streaming node is registered. Without one, the WAL is neither written nor read.
 pub fn has_streaming_node(view: &View<'_>) -> io::Result<bool> {
     Ok(view.workers()?.iter().any(|worker| worker.role() == WorkerRole::StreamingNode))
 }
 
-/// Waits for the broadcasts that `select` returns now, and for those that replace them. It does not wait for other
-/// later ones, nor for those that `select` leaves out after workers have changed.
-pub async fn wait_for_logs(
-    replica: &dyn Replica,
-    until: Instant,
+/// Waits for the broadcasts that `select` currently returns, and for any that supersede them. Ignores other later
+/// broadcasts, and those that `select` stops returning after the workers have changed.
+pub async fn wait_for_wal(
+    raft: &dyn RaftNode,
+    deadline: Instant,
     select: impl Fn(&View<'_>) -> io::Result<Vec<BroadcastTask>>,
-) -> io::Result<Delivery> {
-    let selected =
+) -> io::Result<DeliveryOutcome> {
+    let select_ids =
         |view: &View<'_>| select(view).map(|tasks| tasks.iter().map(|task| task.id).collect::<BTreeSet<_>>());
-    let mut awaited = selected(&replica.view()?)?;
+    let mut awaited = select_ids(&raft.view()?)?;
     if awaited.is_empty() {
-        return Ok(Delivery::NothingPending);
+        return Ok(DeliveryOutcome::NothingPending);
     }
-    let _phase = trace::enter(Phase::Wal);
-    let mut changes = replica.changes();
+    let _phase = trace::enter(CallPhase::Wal);
+    let mut changes = raft.changes();
     loop {
         {
-            let view = replica.view()?;
-            awaited = remaining(&view, &awaited, selected(&view)?)?;
-            let Some(first) = awaited.first() else { return Ok(Delivery::Complete) };
-            if Instant::now() >= until {
-                return head_of_queue(&view, *first).map(Delivery::HeldUp);
+            let view = raft.view()?;
+            awaited = remaining(&view, &awaited, select_ids(&view)?)?;
+            let Some(first) = awaited.first() else { return Ok(DeliveryOutcome::Complete) };
+            if Instant::now() >= deadline {
+                return find_blocker(&view, *first).map(DeliveryOutcome::Blocked);
             }
         }
-        // The broadcasts of a collection end in order.
+        // A collection's broadcasts complete in order, so it is enough to watch the last one.
         let last = awaited.last().copied();
-        let concerns = |event: &Event| match event {
+        let is_relevant = |event: &Event| match event {
             Event::BroadcastChanged { id } => Some(*id) == last,
             Event::WorkerChanged { .. } => true,
             _ => false,
         };
-        let changed = async { while !changes.next().await.may_include(concerns) {} };
+        let changed = async { while !changes.next().await.may_include(is_relevant) {} };
         // After a timeout the state is read once more.
-        let _ = tokio::time::timeout_at(until.into(), changed).await;
+        let _ = tokio::time::timeout_at(deadline.into(), changed).await;
     }
 }
 
-/// Returns what is still awaited. A broadcast without a row was cancelled, and a later one may carry its change.
+/// Returns the ids still to wait for. A broadcast without a row was cancelled, and a later one may carry its change.
 fn remaining(view: &View<'_>, awaited: &BTreeSet<i64>, pending: BTreeSet<i64>) -> io::Result<BTreeSet<i64>> {
     for id in awaited.difference(&pending) {
         if view.broadcasts().task(*id)?.is_none() {
@@ -70,10 +69,10 @@ fn remaining(view: &View<'_>, awaited: &BTreeSet<i64>, pending: BTreeSet<i64>) -
     Ok(awaited & &pending)
 }
 
-fn head_of_queue(view: &View<'_>, mut id: i64) -> io::Result<BroadcastTask> {
+fn find_blocker(view: &View<'_>, mut id: i64) -> io::Result<BroadcastTask> {
     loop {
         let task = view.broadcasts().task(id)?.unwrap_or_default();
-        match view.broadcasts().waits_for(&task)? {
+        match view.broadcasts().blocked_by(&task)? {
             Some(earlier) => id = earlier,
             None => return Ok(task),
         }

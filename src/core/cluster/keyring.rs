@@ -1,123 +1,127 @@
-//! The secrets that a node sends and accepts. They follow their files, so that a cluster changes them while it runs.
+//! The secrets that a node sends and accepts. They are reloaded from their files, so they can be rotated at runtime.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use roost_raft::network::Secret;
+use roost_raft::network::SharedSecret;
 
-use crate::config::{self, Config, SECRET_FILES_INTERVAL, Settling, read_secrets};
+use crate::config::{self, Config, Debouncer, SECRET_POLL_INTERVAL, read_secrets};
 
-/// Both passwords of the etcd API share it, so a token stays valid when a former secret becomes Milvus' password.
+/// Key derivation context of both etcd passwords, so a token stays valid if a former secret becomes Milvus' password.
 const ETCD_CONTEXT: &str = "roost 2026 etcd token v1";
 const FINGERPRINT_CONTEXT: &str = "roost 2026 secret fingerprint v1";
 
-type Reading = Result<Vec<config::Secret>, String>;
+type ReadResult = Result<Vec<config::Secret>, String>;
 
 /// The secrets of one node.
 pub struct Keyring {
     /// The cluster's secret on the peer and internal listeners.
-    pub cluster: Secret,
-    /// The cluster's secret as a password of the etcd API.
-    pub etcd_root: Secret,
-    /// Milvus' password of the etcd API.
-    pub etcd_milvus: Secret,
-    settings: Mutex<[Setting; 2]>,
+    pub cluster: SharedSecret,
+    /// The cluster's secret, used as a password for the etcd API.
+    pub etcd_root: SharedSecret,
+    /// The password that Milvus uses for the etcd API.
+    pub etcd_milvus: SharedSecret,
+    sources: Mutex<[SecretSource; 2]>,
 }
 
-/// One setting with its values.
+/// One secret setting, and the in-memory secrets that it updates.
 #[derive(Default)]
-struct Setting {
+struct SecretSource {
     key: &'static str,
-    holders: Vec<Secret>,
+    targets: Vec<SharedSecret>,
     file: Option<PathBuf>,
-    readings: Settling<Reading>,
-    /// The last reading that was put in force or reported.
-    taken: Option<Reading>,
+    debouncer: Debouncer<ReadResult>,
+    /// The last result that was installed, or logged as an error.
+    last_result: Option<ReadResult>,
 }
 
 impl Keyring {
-    /// Reads the files that `config` names.
-    pub fn of(config: &Config) -> Arc<Self> {
-        let cluster = Secret::derive(config.cluster_secret());
-        let etcd_root = Secret::empty(ETCD_CONTEXT);
-        let etcd_milvus = Secret::empty(ETCD_CONTEXT);
-        let settings = Mutex::new([
-            Setting { key: "cluster.secret", holders: vec![cluster.clone(), etcd_root.clone()], ..Setting::default() },
-            Setting { key: "milvus.password", holders: vec![etcd_milvus.clone()], ..Setting::default() },
+    /// Creates the keyring, reading any secret files that `config` specifies.
+    pub fn from_config(config: &Config) -> Arc<Self> {
+        let cluster = SharedSecret::derive(config.cluster_secret());
+        let etcd_root = SharedSecret::empty(ETCD_CONTEXT);
+        let etcd_milvus = SharedSecret::empty(ETCD_CONTEXT);
+        let sources = Mutex::new([
+            SecretSource {
+                key: "cluster.secret",
+                targets: vec![cluster.clone(), etcd_root.clone()],
+                ..SecretSource::default()
+            },
+            SecretSource { key: "milvus.password", targets: vec![etcd_milvus.clone()], ..SecretSource::default() },
         ]);
-        let keyring = Keyring { cluster, etcd_root, etcd_milvus, settings };
+        let keyring = Keyring { cluster, etcd_root, etcd_milvus, sources };
         keyring.configure(config);
         Arc::new(keyring)
     }
 
-    /// Puts the values or files of `config` in force. Blocks.
+    /// Applies the secrets or secret files in `config`. Blocks on file I/O.
     pub fn configure(&self, config: &Config) {
-        let [cluster, milvus] = &mut *self.settings.lock();
+        let [cluster, milvus] = &mut *self.sources.lock();
         cluster.configure(config.cluster.secret.clone(), config.cluster.secret_file.clone());
         milvus.configure(config.milvus.password.clone(), config.milvus.password_file.clone());
     }
 
-    /// Follows the files. Never returns.
-    pub async fn follow(self: Arc<Self>) {
+    /// Polls the secret files for changes. Never returns.
+    pub async fn watch_files(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(SECRET_FILES_INTERVAL).await;
+            tokio::time::sleep(SECRET_POLL_INTERVAL).await;
             if !self.may_have_files() {
                 continue;
             }
             let keyring = self.clone();
-            // A panic has been printed, and the next round tries again.
+            // A panic has already been logged, and the next iteration retries.
             let _ = tokio::task::spawn_blocking(move || keyring.poll()).await;
         }
     }
 
-    /// Does not wait for the lock, whose holder may be reading a file.
+    /// Returns true if the lock is busy instead of waiting, because its holder may be reading a file.
     fn may_have_files(&self) -> bool {
-        self.settings.try_lock().is_none_or(|settings| settings.iter().any(|setting| setting.file.is_some()))
+        self.sources.try_lock().is_none_or(|sources| sources.iter().any(|source| source.file.is_some()))
     }
 
     fn poll(&self) {
-        self.settings.lock().iter_mut().for_each(Setting::poll);
+        self.sources.lock().iter_mut().for_each(SecretSource::poll);
     }
 }
 
-impl Setting {
+impl SecretSource {
     fn configure(&mut self, value: Option<config::Secret>, file: Option<PathBuf>) {
         self.file = file;
         match self.file.as_deref().map(read_secrets) {
-            Some(reading) => self.take(reading),
-            None if value.is_none() && self.taken.is_none() => {}
-            None => self.take(Ok(Vec::from_iter(value))),
+            Some(result) => self.update(result),
+            None if value.is_none() && self.last_result.is_none() => {}
+            None => self.update(Ok(Vec::from_iter(value))),
         }
     }
 
     fn poll(&mut self) {
-        let Some(reading) = self.file.as_deref().map(read_secrets) else { return };
-        if let Some(reading) = self.readings.settled(reading) {
-            self.take(reading);
+        let Some(result) = self.file.as_deref().map(read_secrets) else { return };
+        if let Some(result) = self.debouncer.observe(result) {
+            self.update(result);
         }
     }
 
-    fn take(&mut self, reading: Reading) {
-        if self.taken.as_ref() == Some(&reading) {
+    fn update(&mut self, result: ReadResult) {
+        if self.last_result.as_ref() == Some(&result) {
             return;
         }
-        match &reading {
-            Ok(secrets) => self.put_in_force(secrets),
+        match &result {
+            Ok(secrets) => self.install(secrets),
             Err(error) => tracing::warn!(key = %self.key, %error, "the secrets stay as they are"),
         }
-        self.taken = Some(reading);
+        self.last_result = Some(result);
     }
 
-    fn put_in_force(&self, secrets: &[config::Secret]) {
+    fn install(&self, secrets: &[config::Secret]) {
         let texts: Vec<&str> = secrets.iter().map(config::Secret::expose).collect();
-        self.holders.iter().for_each(|holder| holder.replace(&texts));
+        self.targets.iter().for_each(|holder| holder.replace(&texts));
         let fingerprints: Vec<String> = texts.into_iter().map(fingerprint).collect();
         tracing::info!(key = %self.key, fingerprints = %fingerprints.join(","), "secrets are in force");
     }
 }
 
-/// Returns four digits that tell secrets apart. They are too few to confirm a guess.
+/// Returns four hex digits that identify a secret in logs. They are too few to confirm a guessed secret.
 pub fn fingerprint(secret: &str) -> String {
     let [first, second, ..] = blake3::derive_key(FINGERPRINT_CONTEXT, secret.as_bytes());
     format!("{first:02x}{second:02x}")
@@ -138,8 +142,8 @@ mod tests {
         std::fs::write(&path, OLD).unwrap();
         let mut config = Config::default();
         config.cluster.secret_file = Some(path.clone());
-        let keyring = Keyring::of(&config);
-        assert!(keyring.may_have_files() && !Keyring::of(&Config::default()).may_have_files());
+        let keyring = Keyring::from_config(&config);
+        assert!(keyring.may_have_files() && !Keyring::from_config(&Config::default()).may_have_files());
         for (content, sent) in [("", OLD), ("", OLD), (&NEW[..20], OLD), (NEW, OLD), (NEW, NEW)] {
             std::fs::write(&path, content).unwrap();
             keyring.poll();
@@ -151,8 +155,8 @@ mod tests {
     fn a_removed_password_is_no_longer_accepted() {
         let mut config = Config::default();
         config.milvus.password = Some(config::Secret::new(OLD));
-        let keyring = Keyring::of(&config);
-        let token = keyring.etcd_milvus.token_of(OLD);
+        let keyring = Keyring::from_config(&config);
+        let token = keyring.etcd_milvus.derive_token(OLD);
         assert!(keyring.etcd_milvus.accepts(token.as_bytes()));
         keyring.configure(&Config::default());
         assert!(!keyring.etcd_milvus.accepts(token.as_bytes()));

@@ -1,5 +1,5 @@
-//! The load that workers report. It informs decisions but is not a replicated fact, so it lives in the leader's memory
-//! and starts empty with each leader.
+//! The load reports of worker nodes. They guide scheduling but are not replicated, so they live in the leader's memory,
+//! and each new leader starts without any.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use crate::state::limits::MAX_WORKERS;
 
 /// The latest reports by server id. Empty on a node that does not lead.
 #[derive(Debug, Default)]
-pub struct Loads {
+pub struct WorkerLoads {
     reports: Mutex<HashMap<i64, (LoadReport, Instant)>>,
     /// Measured capacities of workers that sent none when they registered, such as Milvus' own nodes.
     capacities: Mutex<HashMap<i64, store::WorkerCapacity>>,
@@ -20,25 +20,25 @@ pub struct Loads {
 
 /// A worker's report and its age.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Reported {
+pub struct ReportedLoad {
     pub load: LoadReport,
     pub age: Duration,
 }
 
-impl Loads {
+impl WorkerLoads {
     /// Records the report of a live worker.
     pub fn record(&self, server_id: i64, load: LoadReport) {
-        let load = LoadReport { load: load.load.filter(|whole| whole.is_finite()).map(within_one), ..load };
+        let load = LoadReport { load: load.load.filter(|value| value.is_finite()).map(clamp_fraction), ..load };
         let mut reports = self.reports.lock();
         if reports.len() < MAX_WORKERS || reports.contains_key(&server_id) {
             reports.insert(server_id, (load, Instant::now()));
         }
     }
 
-    /// Records the measured use and capacity of a worker that was queried.
-    pub fn measured(&self, server_id: i64, capacity: store::WorkerCapacity, used: Resources) {
+    /// Records the resource usage and capacity obtained by polling a worker.
+    pub fn record_measured(&self, server_id: i64, capacity: store::WorkerCapacity, used: Resources) {
         self.record(server_id, LoadReport { used: Some(used), load: None });
-        if self.reported(server_id).is_some() {
+        if self.last_report(server_id).is_some() {
             self.capacities.lock().insert(server_id, capacity);
         }
     }
@@ -48,24 +48,23 @@ impl Loads {
         worker.capacity.or_else(|| self.capacities.lock().get(&worker.id).copied())
     }
 
-    pub fn reported(&self, server_id: i64) -> Option<Reported> {
-        self.reports.lock().get(&server_id).map(|(load, at)| Reported { load: *load, age: at.elapsed() })
+    pub fn last_report(&self, server_id: i64) -> Option<ReportedLoad> {
+        self.reports.lock().get(&server_id).map(|(load, at)| ReportedLoad { load: *load, age: at.elapsed() })
     }
 
     /// Returns a worker's load as a fraction from 0 to 1, or `None` if it is unknown.
     pub fn load(&self, worker: &store::Worker) -> Option<f64> {
-        fraction(&self.reported(worker.id)?.load, self.capacity(worker).as_ref())
+        load_fraction(&self.last_report(worker.id)?.load, self.capacity(worker).as_ref())
     }
 
-    pub(crate) fn forget(&self, server_id: i64) {
+    pub(crate) fn remove(&self, server_id: i64) {
         self.reports.lock().remove(&server_id);
         self.capacities.lock().remove(&server_id);
     }
 
-    /// Removes every worker that `lives` rejects.
-    pub(crate) fn retain(&self, lives: impl Fn(i64) -> bool) {
-        self.reports.lock().retain(|server_id, _| lives(*server_id));
-        self.capacities.lock().retain(|server_id, _| lives(*server_id));
+    pub(crate) fn retain(&self, is_alive: impl Fn(i64) -> bool) {
+        self.reports.lock().retain(|server_id, _| is_alive(*server_id));
+        self.capacities.lock().retain(|server_id, _| is_alive(*server_id));
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -78,24 +77,24 @@ impl Loads {
     }
 }
 
-/// Returns the reported load, or else the greatest share of any one resource in use.
-fn fraction(load: &LoadReport, capacity: Option<&store::WorkerCapacity>) -> Option<f64> {
+/// Returns the reported load, or else the utilization of the most heavily used resource.
+fn load_fraction(load: &LoadReport, capacity: Option<&store::WorkerCapacity>) -> Option<f64> {
     if load.load.is_some() {
         return load.load;
     }
-    let (used, has) = (load.used.as_ref()?, capacity?);
+    let (used, total) = (load.used.as_ref()?, capacity?);
     let Resources { cpu_millis, memory_bytes, disk_bytes, network_bytes_per_s } = *used;
     let shares = [
-        (cpu_millis, has.cpu_millis),
-        (memory_bytes, has.memory_bytes),
-        (disk_bytes, has.disk_bytes),
-        (network_bytes_per_s, has.network_bytes_per_s),
+        (cpu_millis, total.cpu_millis),
+        (memory_bytes, total.memory_bytes),
+        (disk_bytes, total.disk_bytes),
+        (network_bytes_per_s, total.network_bytes_per_s),
     ];
-    let known = shares.into_iter().filter(|(_, has)| *has > 0).map(|(used, has)| used as f64 / has as f64);
-    known.reduce(f64::max).map(within_one)
+    let fractions = shares.into_iter().filter(|(_, total)| *total > 0).map(|(used, total)| used as f64 / total as f64);
+    fractions.reduce(f64::max).map(clamp_fraction)
 }
 
-fn within_one(share: f64) -> f64 {
+fn clamp_fraction(share: f64) -> f64 {
     share.clamp(0.0, 1.0)
 }
 
@@ -109,11 +108,11 @@ mod tests {
     }
 
     #[test]
-    fn a_load_is_what_was_said_or_the_scarcest_resource() {
-        let loads = Loads::default();
+    fn a_load_is_the_reported_value_or_the_most_used_resource() {
+        let loads = WorkerLoads::default();
         let used =
             |cpu_millis, memory_bytes| Resources { cpu_millis, memory_bytes, disk_bytes: 9, ..Default::default() };
-        let said = |loads: &Loads, report| {
+        let said = |loads: &WorkerLoads, report| {
             loads.record(1, report);
             loads.load(&worker(1))
         };
@@ -126,27 +125,27 @@ mod tests {
         }
         loads.record(1, LoadReport { used: Some(used(1, 1)), load: None });
         assert_eq!(loads.load(&store::Worker { id: 1, ..Default::default() }), None, "of nobody knows how much");
-        loads.forget(1);
-        assert_eq!(loads.reported(1), None);
+        loads.remove(1);
+        assert_eq!(loads.last_report(1), None);
         let silent = store::Worker { id: 1, ..Default::default() };
         let capacity = store::WorkerCapacity { cpu_millis: 2000, memory_bytes: 1000, ..Default::default() };
-        loads.measured(1, capacity, used(500, 750));
+        loads.record_measured(1, capacity, used(500, 750));
         assert_eq!(loads.load(&silent), Some(0.75), "it did not say what it has, but was asked");
-        loads.forget(1);
+        loads.remove(1);
         assert_eq!((loads.load(&silent), loads.capacity(&silent)), (None, None));
     }
 
     #[test]
     fn there_are_no_more_reports_than_workers() {
-        let loads = Loads::default();
+        let loads = WorkerLoads::default();
         for id in 0..=MAX_WORKERS as i64 {
             loads.record(id, LoadReport::default());
         }
-        assert_eq!((loads.reported(MAX_WORKERS as i64), loads.reports.lock().len()), (None, MAX_WORKERS));
+        assert_eq!((loads.last_report(MAX_WORKERS as i64), loads.reports.lock().len()), (None, MAX_WORKERS));
         loads.record(0, LoadReport { used: None, load: Some(1.0) });
         assert_eq!(loads.load(&worker(0)), Some(1.0));
         loads.retain(|id| id == 0);
-        assert_eq!((loads.reported(1), loads.load(&worker(0))), (None, Some(1.0)));
+        assert_eq!((loads.last_report(1), loads.load(&worker(0))), (None, Some(1.0)));
         loads.clear();
         assert!(loads.is_empty());
     }

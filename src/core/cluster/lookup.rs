@@ -1,19 +1,19 @@
-//! Looks up databases and collections that must exist.
+//! Lookups of databases and collections that return Milvus' not-found errors for missing ones.
 
 use crate::cluster::call_error::CallError;
-use crate::cluster::replica;
+use crate::cluster::raft_node;
 use crate::error::Rejection;
 use crate::limits;
 use crate::pb::store;
 use crate::state::{DEFAULT_DATABASE, View};
 
 /// Returns the database, or an error if it does not exist.
-pub fn existing(view: &View<'_>, database: &str) -> Result<store::Database, CallError> {
+pub fn require_database(view: &View<'_>, database: &str) -> Result<store::Database, CallError> {
     match view.database(database)? {
-        Some(found) => Ok(found),
-        // The first log entry creates the default database, and the first leader is about to propose that entry.
+        Some(db) => Ok(db),
+        // The first Raft log entry creates the default database, and the first leader is about to propose it.
         None if database == DEFAULT_DATABASE => {
-            Err(CallError::Retry(replica::Error::NoQuorum("the cluster is being initialized".into())))
+            Err(CallError::Retry(raft_node::RaftNodeError::NoQuorum("the cluster is being initialized".into())))
         }
         None => Err(Rejection::DatabaseNotFound { database: database.to_owned(), detail: String::new() }.into()),
     }
@@ -24,7 +24,7 @@ pub fn all_databases(view: &View<'_>) -> Result<Vec<store::Database>, CallError>
     let mut all: Vec<store::Database> = Vec::new();
     loop {
         let after = all.last().map(|database| database.name.clone());
-        let page = view.databases(after.as_deref(), limits::LIST_PAGE)?;
+        let page = view.databases(after.as_deref(), limits::LIST_PAGE_SIZE)?;
         if page.is_empty() {
             return Ok(all);
         }
@@ -32,13 +32,13 @@ pub fn all_databases(view: &View<'_>) -> Result<Vec<store::Database>, CallError>
     }
 }
 
-/// Returns the collection with this name or alias, or an error if it does not exist. Like Milvus, searches for the id 0
-/// if the name is empty.
-pub fn named_collection(view: &View<'_>, database: &str, collection: &str) -> Result<store::Collection, CallError> {
+/// Returns the collection with this name or alias, or an error if it does not exist. As in Milvus, an empty name is
+/// reported as a missing collection with id 0.
+pub fn require_collection(view: &View<'_>, database: &str, collection: &str) -> Result<store::Collection, CallError> {
     if collection.is_empty() {
         return Err(Rejection::CollectionIdNotFound { id: 0 }.into());
     }
-    let named = existing(view, database)?;
-    let missing = || Rejection::CollectionNotFound { database: named.name.clone(), collection: collection.to_owned() };
-    Ok(view.collection(named.id, collection)?.ok_or_else(missing)?)
+    let db = require_database(view, database)?;
+    let missing = || Rejection::CollectionNotFound { database: db.name.clone(), collection: collection.to_owned() };
+    Ok(view.collection(db.id, collection)?.ok_or_else(missing)?)
 }

@@ -1,4 +1,4 @@
-//! Gives a coordinator's handlers access to the replicated state: they propose commands and read behind a barrier.
+//! Gives a coordinator's handlers access to the replicated state, through proposals and linearizable reads.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -8,10 +8,10 @@ use tokio::sync::Semaphore;
 
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
-use crate::cluster::change_barrier::{Change, ChangeBarrier};
-use crate::cluster::leader::tso::{self, Oracle};
-use crate::cluster::proposer::{Proposer, read_reply};
-use crate::cluster::replica::Replica;
+use crate::cluster::change_barrier::{BarrierScope, ChangeBarrier};
+use crate::cluster::leader::tso::{self, TsoAllocator};
+use crate::cluster::proposer::{Proposer, decode_reply};
+use crate::cluster::raft_node::RaftNode;
 use crate::config::{Config, LiveConfig};
 use crate::error::Rejection;
 use crate::limits;
@@ -19,128 +19,124 @@ use crate::process::backoff::Backoff;
 use crate::state::{Command, Reply, View};
 use std::time::Duration;
 
-/// How long a command waits for members that do not support it yet. A new cluster needs a second to query its members.
-/// An operator who upgrades a cluster should not wait for the usual end of a call.
-const UPGRADE_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Reads of many rows that may run at once. Each holds what it has decoded.
+/// How long a command is retried while some members do not support it. A new cluster needs a second to query its
+/// members' versions, but during an upgrade the operator should not have to wait for the full call deadline.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of concurrent large reads. Each one keeps its decoded rows in memory.
 const LONG_READS_MAX: usize = 32;
 
 tokio::task_local! {
-    /// Whether the call has come through the client listener. Its long reads then delay none of Milvus' processes.
+    /// Set for calls from the client listener. Their long reads queue separately, so they never delay Milvus' nodes.
     pub static IS_CLIENT: bool;
 }
 
 /// Proposes commands and reads the replicated state; cheap to clone.
 #[derive(Clone)]
 pub struct Metastore {
-    replica: Arc<dyn Replica>,
+    raft: Arc<dyn RaftNode>,
     proposer: Arc<Proposer>,
-    oracle: Arc<Oracle>,
+    oracle: Arc<TsoAllocator>,
     change_barrier: Arc<OnceLock<Arc<dyn ChangeBarrier>>>,
     config: LiveConfig,
     long_reads: Arc<Semaphore>,
-    long_reads_of_clients: Arc<Semaphore>,
+    client_long_reads: Arc<Semaphore>,
 }
 
 impl Metastore {
-    pub fn new(replica: Arc<dyn Replica>, proposer: Arc<Proposer>, oracle: Arc<Oracle>, config: LiveConfig) -> Self {
-        let [long_reads, long_reads_of_clients] = [(); 2].map(|()| Arc::new(Semaphore::new(LONG_READS_MAX)));
-        Metastore {
-            replica,
-            proposer,
-            oracle,
-            change_barrier: Arc::default(),
-            config,
-            long_reads,
-            long_reads_of_clients,
-        }
+    pub fn new(
+        raft: Arc<dyn RaftNode>,
+        proposer: Arc<Proposer>,
+        oracle: Arc<TsoAllocator>,
+        config: LiveConfig,
+    ) -> Self {
+        let [long_reads, client_long_reads] = [(); 2].map(|()| Arc::new(Semaphore::new(LONG_READS_MAX)));
+        Metastore { raft, proposer, oracle, change_barrier: Arc::default(), config, long_reads, client_long_reads }
     }
 
-    /// Returns the settings in force. Read them once for each call.
+    /// Returns the current configuration. Read it once per call.
     pub fn config(&self) -> Arc<Config> {
         self.config.get()
     }
 
-    /// Delays the answers to changes of the catalogue until the barrier lets them pass. This holds for all clones, and
-    /// later calls have no effect.
+    /// Installs the barrier that delays responses to catalog changes, for all clones. Later calls have no effect.
     pub fn set_barrier(&self, change_barrier: Arc<dyn ChangeBarrier>) {
         self.change_barrier.get_or_init(|| change_barrier);
     }
 
-    pub fn replica(&self) -> &Arc<dyn Replica> {
-        &self.replica
+    pub fn raft(&self) -> &Arc<dyn RaftNode> {
+        &self.raft
     }
 
     pub fn proposer(&self) -> &Arc<Proposer> {
         &self.proposer
     }
 
-    /// Proposes a command. Must run on the leader. `expected` picks the command's own reply; any other reply is an
-    /// internal error.
+    /// Proposes a command, and waits until the change is usable. Must run on the leader. `extract` matches the expected
+    /// reply variant; any other reply is an internal error.
     pub async fn propose<T>(
         &self,
         call: &Call,
         command: Command,
-        expected: impl FnOnce(Reply) -> Result<T, Reply>,
+        extract: impl FnOnce(Reply) -> Result<T, Reply>,
     ) -> Result<T, CallError> {
-        let change = Change::by(&command);
+        let scope = BarrierScope::from_command(&command);
         let reply = self.execute(call, command).await?;
-        if let Some(change) = change {
-            self.wait_until_usable(call, &change.with_reply(&reply)).await?;
+        if let Some(scope) = scope {
+            self.wait_until_usable(call, &scope.with_reply(&reply)).await?;
         }
-        picked(reply, expected)
+        extract_reply(reply, extract)
     }
 
-    /// Like [`Metastore::propose`], for a change with further steps. [`Metastore::wait_until_usable`] must follow them.
+    /// Like [`Metastore::propose`], for a multi-step change. Call [`Metastore::wait_until_usable`] after the last step.
     pub async fn commit<T>(
         &self,
         call: &Call,
         command: Command,
-        expected: impl FnOnce(Reply) -> Result<T, Reply>,
+        extract: impl FnOnce(Reply) -> Result<T, Reply>,
     ) -> Result<T, CallError> {
-        picked(self.execute(call, command).await?, expected)
+        extract_reply(self.execute(call, command).await?, extract)
     }
 
-    /// Waits until logs and proxies have an applied change. Must run on the leader.
-    pub async fn wait_until_usable(&self, call: &Call, change: &Change) -> Result<(), CallError> {
+    /// Waits until an applied change has reached the WAL and the proxies. Must run on the leader.
+    pub async fn wait_until_usable(&self, call: &Call, scope: &BarrierScope) -> Result<(), CallError> {
         match self.change_barrier.get() {
-            Some(barrier) => barrier.wait(call, change).await,
+            Some(barrier) => barrier.wait(call, scope).await,
             None => Ok(()),
         }
     }
 
-    /// Rejects a call before it reaches the log, because of the current state. Must run on the leader. If an earlier
-    /// copy of the same call has a reply in the log, that reply counts instead.
-    pub async fn refuse<T>(
+    /// Rejects a call based on the current state, without proposing. Must run on the leader. If an earlier attempt of
+    /// the same call was already applied, returns its stored reply instead.
+    pub async fn reject<T>(
         &self,
         call: &Call,
-        why: Rejection,
-        expected: impl FnOnce(Reply) -> Result<T, Reply>,
+        rejection: Rejection,
+        extract: impl FnOnce(Reply) -> Result<T, Reply>,
     ) -> Result<T, CallError> {
-        let answered = self.view(call).await?.answered(call.request)?;
-        let reply = read_reply(&answered.ok_or(why)?)?;
-        if let Some(change) = Change::answered_by(&reply) {
-            self.wait_until_usable(call, &change).await?;
+        let stored = self.view(call).await?.stored_reply(call.request)?;
+        let reply = decode_reply(&stored.ok_or(rejection)?)?;
+        if let Some(scope) = BarrierScope::from_reply(&reply) {
+            self.wait_until_usable(call, &scope).await?;
         }
-        picked(reply, expected)
+        extract_reply(reply, extract)
     }
 
     /// Executes a command, and retries for a while if some members do not support it yet. That is the case shortly
     /// after a cluster is created, and while it is upgraded.
     async fn execute(&self, call: &Call, command: Command) -> Result<Reply, CallError> {
-        const ALWAYS_KNOWN: u32 = 1;
-        if command.min_apply_version() == ALWAYS_KNOWN {
+        const BASE_APPLY_VERSION: u32 = 1;
+        if command.min_apply_version() == BASE_APPLY_VERSION {
             return self.proposer.propose(call, command).await;
         }
-        let retry_until = call.deadline.min(Instant::now() + UPGRADE_WAIT_MAX);
-        let mut backoff = Backoff::new(limits::LEADER_RETRY_MIN, limits::LEADER_RETRY_MAX);
+        let retry_until = call.deadline.min(Instant::now() + UPGRADE_TIMEOUT);
+        let mut backoff = Backoff::new(limits::LEADER_BACKOFF_MIN, limits::LEADER_BACKOFF_MAX);
         loop {
             match self.proposer.propose(call, command.clone()).await {
                 Err(CallError::Rejected(Rejection::NotSupported { .. }))
                     if Instant::now() + backoff.peek() < retry_until => {}
-                answered => return answered,
+                result => return result,
             }
-            tokio::time::sleep(backoff.pause()).await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
@@ -149,65 +145,66 @@ impl Metastore {
         Ok(self.oracle.allocate(1, call.deadline).await?)
     }
 
-    /// Returns a timestamp that is not above any timestamp served from now on. Works on any node.
+    /// Returns a lower bound for all timestamps served from now on. Works on any node.
     pub fn timestamp_floor(&self) -> io::Result<u64> {
-        if let Some(moment) = self.oracle.moment() {
-            return Ok(moment);
+        if let Some(bound) = self.oracle.lower_bound() {
+            return Ok(bound);
         }
-        let view = self.replica.view()?;
+        let view = self.raft.view()?;
         Ok(tso::compose(view.clock_ms()?.min(view.tso_bound_ms()?)))
     }
 
     /// Returns a consistent view of everything that was acknowledged before the call. Use it for a few rows only.
     pub async fn view(&self, call: &Call) -> Result<View<'_>, CallError> {
-        self.barrier(call).await?;
+        self.read_barrier(call).await?;
         self.local_view()
     }
 
-    /// Waits until this node shows everything that was acknowledged before the call.
-    pub async fn barrier(&self, call: &Call) -> Result<(), CallError> {
-        self.replica.read_barrier(call.deadline).await?;
+    /// Waits until this node has applied every write that was acknowledged before the call.
+    pub async fn read_barrier(&self, call: &Call) -> Result<(), CallError> {
+        self.raft.read_barrier(call.deadline).await?;
         Ok(())
     }
 
     /// Returns this node's current view, without a read barrier.
     pub fn local_view(&self) -> Result<View<'_>, CallError> {
-        Ok(self.replica.view()?)
+        Ok(self.raft.view()?)
     }
 
-    /// Reads many rows behind a barrier, on a thread that may block. A long listing must not delay other calls.
+    /// Runs a large linearizable read on a blocking thread, so that a long listing does not delay other calls.
     pub async fn list<T: Send + 'static>(
         &self,
         call: &Call,
         read: impl FnOnce(&View<'_>) -> Result<T, CallError> + Send + 'static,
     ) -> Result<T, CallError> {
-        self.replica.read_barrier(call.deadline).await?;
-        let replica = self.replica.clone();
+        self.raft.read_barrier(call.deadline).await?;
+        let raft = self.raft.clone();
         let is_client = IS_CLIENT.try_with(|is_client| *is_client).unwrap_or(false);
-        let queue = if is_client { &self.long_reads_of_clients } else { &self.long_reads };
-        let turn = tokio::time::timeout_at(call.deadline.into(), queue.clone().acquire_owned()).await;
-        let turn = turn.map_err(|_| Rejection::RateLimited { detail: "too many long reads on this node".into() })?;
-        let reading = tokio::task::spawn_blocking(move || {
-            // The read may outlast its caller.
-            let _turn = turn;
-            let view = replica.view()?;
+        let permits = if is_client { &self.client_long_reads } else { &self.long_reads };
+        let permit = tokio::time::timeout_at(call.deadline.into(), permits.clone().acquire_owned()).await;
+        let permit =
+            permit.map_err(|_| Rejection::RateLimited { detail: "too many long reads on this node".into() })?;
+        let task = tokio::task::spawn_blocking(move || {
+            // The task owns the permit, because the read may outlive a cancelled caller.
+            let _permit = permit;
+            let view = raft.view()?;
             read(&view)
         });
-        match reading.await {
+        match task.await {
             Ok(result) => result,
             Err(error) => Err(Rejection::Internal { detail: format!("a listing was cut off: {error}") }.into()),
         }
     }
 }
 
-fn picked<T>(reply: Reply, expected: impl FnOnce(Reply) -> Result<T, Reply>) -> Result<T, CallError> {
-    expected(reply).map_err(|reply| {
+fn extract_reply<T>(reply: Reply, extract: impl FnOnce(Reply) -> Result<T, Reply>) -> Result<T, CallError> {
+    extract(reply).map_err(|reply| {
         tracing::error!(?reply, "unexpected reply type for a command");
         Rejection::Internal { detail: "unexpected reply of the state machine".into() }.into()
     })
 }
 
-/// Picks one kind of reply for [`Metastore::propose`]: `reply!(Reply::IdsAllocated { first, .. } => first)`.
+/// Extracts one reply variant for [`Metastore::propose`]: `reply!(Reply::IdsAllocated { first, .. } => first)`.
 #[macro_export]
 macro_rules! reply {
     ($pattern:pat => $value:expr) => {

@@ -1,5 +1,5 @@
-//! The facts about each gRPC method: which node executes it, and how the ingress treats its calls. Every service
-//! declares them beside its handlers, one row for each method. A node does not start if rows and methods differ.
+//! Describes each gRPC method: which node executes it, and how the ingress treats its calls. Every service declares one
+//! spec per method next to its handlers. A node refuses to start if the specs do not match the service's methods.
 
 use crate::pb::internal::RateType;
 use crate::state::operator::Role;
@@ -9,160 +9,159 @@ use crate::state::operator::Role;
 pub struct MethodTable {
     /// The full name, such as `roost.data.v1.Data`.
     pub service: &'static str,
-    pub api: Api,
-    pub rows: &'static [Row],
+    pub api: ApiKind,
+    pub methods: &'static [MethodSpec],
 }
 
-/// Who calls a service.
+/// The audience of a service, which determines its listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Api {
+pub enum ApiKind {
     /// Milvus' clients, on the client listener.
     Milvus,
-    /// etcd's clients, on the client listener. These services send the leader's work to the leader themselves.
+    /// etcd's clients, on the client listener. These services relay leader-only work themselves.
     Etcd,
     /// Milvus' processes and operators, on the internal listener.
     Internal,
-    /// The other nodes. Reflection and gRPC health do not name these services.
+    /// Other Roost nodes. These services are hidden from reflection and gRPC health.
     Peers,
 }
 
 /// Which node executes a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Route {
+pub enum MethodRoute {
     /// The node that was called.
-    Here,
-    /// The leader.
+    Local,
     Leader,
-    /// The leader, which writes to the log under the call's request id.
-    Log,
-    /// The leader. The call is never repeated once it may have arrived, because two leader transfers do not have the
-    /// effect of one.
+    /// The leader, which writes to the Raft log under the call's request id.
+    Write,
+    /// The leader, at most once. The call is not retried if it may have arrived, because operations such as a leader
+    /// transfer are not idempotent.
     Once,
 }
 
-/// One method. Its constructor names the route.
+/// The route and options of one method. Each option is documented on the builder method that sets it.
 #[derive(Clone, Copy, Debug)]
-pub struct Row {
-    /// The name in the protocol file.
+pub struct MethodSpec {
+    /// The method name in the .proto file.
     pub name: &'static str,
-    pub route: Route,
+    pub route: MethodRoute,
     pub audited: bool,
     pub listing: bool,
-    pub patient: bool,
+    pub long_timeout: bool,
     pub proxied: bool,
-    pub repeatable: bool,
-    pub waits: bool,
-    pub transfer: bool,
-    pub detachable: bool,
+    pub idempotent: bool,
+    pub blocking: bool,
+    pub finite_stream: bool,
+    pub allow_detached: bool,
     pub for_milvus: bool,
-    /// The least role that an operator needs. Without a mark it is the highest, so no method is open by mistake.
+    /// The minimum operator role. It defaults to the highest, so that no method is exposed by mistake.
     pub role: Role,
     pub rate: Option<RateType>,
 }
 
-impl Row {
-    /// A method with [`Route::Here`].
-    pub const fn here(name: &'static str) -> Row {
-        Row::new(name, Route::Here)
+impl MethodSpec {
+    /// A method with [`MethodRoute::Local`].
+    pub const fn local(name: &'static str) -> MethodSpec {
+        MethodSpec::new(name, MethodRoute::Local)
     }
 
-    /// A method with [`Route::Leader`]. It has no request id, and so cannot propose for its caller.
-    pub const fn leader(name: &'static str) -> Row {
-        Row::new(name, Route::Leader)
+    /// A method with [`MethodRoute::Leader`]. It has no request id, and so cannot propose for its caller.
+    pub const fn leader(name: &'static str) -> MethodSpec {
+        MethodSpec::new(name, MethodRoute::Leader)
     }
 
-    /// A method with [`Route::Log`].
-    pub const fn log(name: &'static str) -> Row {
-        Row::new(name, Route::Log)
+    /// A method with [`MethodRoute::Write`].
+    pub const fn write(name: &'static str) -> MethodSpec {
+        MethodSpec::new(name, MethodRoute::Write)
     }
 
-    /// A method with [`Route::Once`].
-    pub const fn once(name: &'static str) -> Row {
-        Row::new(name, Route::Once)
+    /// A method with [`MethodRoute::Once`].
+    pub const fn once(name: &'static str) -> MethodSpec {
+        MethodSpec::new(name, MethodRoute::Once)
     }
 
-    const fn new(name: &'static str, route: Route) -> Row {
-        Row {
+    const fn new(name: &'static str, route: MethodRoute) -> MethodSpec {
+        MethodSpec {
             name,
             route,
             audited: true,
             listing: false,
-            patient: false,
+            long_timeout: false,
             proxied: false,
-            repeatable: false,
-            waits: false,
-            transfer: false,
-            detachable: false,
+            idempotent: false,
+            blocking: false,
+            finite_stream: false,
+            allow_detached: false,
             for_milvus: false,
             role: Role::Admin,
             rate: None,
         }
     }
 
-    /// Calls leave no line in the audit log. This is for reads without secrets, and for the steady traffic of programs.
-    pub const fn unaudited(self) -> Row {
-        Row { audited: false, ..self }
+    /// Omits calls from the audit log. Use it for reads that expose no secrets, and for routine machine traffic.
+    pub const fn unaudited(self) -> MethodSpec {
+        MethodSpec { audited: false, ..self }
     }
 
-    /// The reply grows with the contents of the cluster. Few such calls run at once.
-    pub const fn listing(self) -> Row {
-        Row { listing: true, ..self }
+    /// Marks a method whose reply grows with the cluster's contents. Only a few such calls run concurrently.
+    pub const fn listing(self) -> MethodSpec {
+        MethodSpec { listing: true, ..self }
     }
 
-    /// The method waits while a channel changes its node. Without a deadline it gets the longest time.
-    pub const fn patient(self) -> Row {
-        Row { patient: true, ..self }
+    /// Gives calls without a deadline the maximum timeout, because they wait while a channel moves to another node.
+    pub const fn long_timeout(self) -> MethodSpec {
+        MethodSpec { long_timeout: true, ..self }
     }
 
-    /// One of Milvus' proxies answers, if there is one.
-    pub const fn proxied(self) -> Row {
-        Row { proxied: true, ..self }
+    /// Forwards calls to a Milvus proxy, if one is registered.
+    pub const fn proxied(self) -> MethodSpec {
+        MethodSpec { proxied: true, ..self }
     }
 
-    /// A call may be repeated, whatever the outcome of the first attempt.
-    pub const fn repeatable(self) -> Row {
-        Row { repeatable: true, ..self }
+    /// Allows a call to be retried regardless of the outcome of the first attempt.
+    pub const fn idempotent(self) -> MethodSpec {
+        MethodSpec { idempotent: true, ..self }
     }
 
-    /// A method of the etcd API that waits for other clients. Only the caller's own deadline limits its time.
-    pub const fn waits(self) -> Row {
-        Row { waits: true, ..self }
+    /// Marks an etcd method that waits for other clients. Only the caller's own deadline limits its duration.
+    pub const fn blocking(self) -> MethodSpec {
+        MethodSpec { blocking: true, ..self }
     }
 
-    /// A stream of the etcd API that has an end of its own. A stopping node waits for it.
-    pub const fn transfer(self) -> Row {
-        Row { transfer: true, detachable: true, ..self }
+    /// Marks an etcd stream that ends by itself. A stopping node waits for it to finish.
+    pub const fn finite_stream(self) -> MethodSpec {
+        MethodSpec { finite_stream: true, allow_detached: true, ..self }
     }
 
-    /// A stream that goes on at a node which does not follow the log, because it shows no state as current.
-    pub const fn detachable(self) -> Row {
-        Row { detachable: true, ..self }
+    /// Keeps a stream open on a node that has stopped following the Raft log, as it never presents state as current.
+    pub const fn allow_detached(self) -> MethodSpec {
+        MethodSpec { allow_detached: true, ..self }
     }
 
-    /// A method of the etcd API that `milvus.password` opens. All others need the cluster's secret.
-    pub const fn for_milvus(self) -> Row {
-        Row { for_milvus: true, ..self }
+    /// Lets callers with `milvus.password` use this etcd method. All other methods need the cluster's secret.
+    pub const fn for_milvus(self) -> MethodSpec {
+        MethodSpec { for_milvus: true, ..self }
     }
 
-    /// Every operator may call the method. It must not return hashes or secrets.
-    pub const fn viewer(self) -> Row {
-        Row { role: Role::Viewer, ..self }
+    /// Allows the viewer role, and thus every operator. The method must not return hashes or secrets.
+    pub const fn viewer(self) -> MethodSpec {
+        MethodSpec { role: Role::Viewer, ..self }
     }
 
-    /// The role operator suffices. The method must not destroy data, or change who may do what.
-    pub const fn operator(self) -> Row {
-        Row { role: Role::Operator, ..self }
+    /// Allows the operator role. The method must not destroy data or change permissions.
+    pub const fn operator(self) -> MethodSpec {
+        MethodSpec { role: Role::Operator, ..self }
     }
 
-    /// Clients' calls count against the quota of this kind.
-    pub const fn rate(self, kind: RateType) -> Row {
-        Row { rate: Some(kind), ..self }
+    /// Counts client calls against the rate limit of this kind.
+    pub const fn rate(self, kind: RateType) -> MethodSpec {
+        MethodSpec { rate: Some(kind), ..self }
     }
 }
 
 impl MethodTable {
-    /// Returns the path of a method's calls.
-    pub fn path(&self, row: &Row) -> String {
-        format!("/{}/{}", self.service, row.name)
+    /// Returns the gRPC request path of a method.
+    pub fn path(&self, method: &MethodSpec) -> String {
+        format!("/{}/{}", self.service, method.name)
     }
 }

@@ -1,9 +1,9 @@
-//! The path to the replicated log and to the leader.
+//! Connects services to the Raft cluster: proposals, linearizable reads, leader tasks, and calls between nodes.
 
 pub mod call;
 pub mod call_error;
 pub mod change_barrier;
-mod channels;
+mod channel_pool;
 pub mod data_dir;
 pub mod delivery;
 pub mod keyring;
@@ -15,8 +15,8 @@ pub mod metastore;
 pub mod method_table;
 pub mod peers;
 pub mod proposer;
+pub mod raft_node;
 pub mod recover;
 pub mod relay;
-pub mod replica;
 pub mod restore;
 pub mod retry;

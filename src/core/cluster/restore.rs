@@ -1,20 +1,20 @@
 //! Creates a new cluster from a backup. This module changes the state machine's rows; `roost_raft::restore` does the
 //! rest.
 //!
-//! - Timestamps need no change: an oracle starts at the clock or at the stored bound, whichever is later.
-//! - Ids are skipped, so that none is assigned twice. They go on from the time, in case the backup is restored again.
-//! - Request sessions are deleted. A restored node takes a new boot number from its own clock. If that clock is behind
-//!   the old node's, a kept session would reject all its requests as too old. No late copy of an old request can
-//!   arrive, because forwarded calls name their cluster.
-//! - The etcd key space continues at a revision that the old cluster never reached, and its history is compacted. So an
-//!   old watcher receives an error and reads again, instead of missing changes.
-//! - Worker nodes are treated alike, and their server ids are skipped too. Their sessions end. Otherwise a node of the
-//!   old cluster, which may still run, would be assigned channels and would fence out its own coordinator. Other leases
-//!   stay.
-//! - Events are deleted and their ids skipped, so that subscribers learn that they missed some.
-//! - Physical channels have no owner. They get one after a quarantine, which outlasts the old streaming nodes. Their
-//!   terms are skipped and go on from the time, beyond any that the old cluster or an earlier restore assigned.
-//! - No files are deleted until an operator releases garbage collection, because the object store may have files that
+//! - Timestamps need no change: the TSO starts at the clock or at the stored bound, whichever is later.
+//! - Ids skip ahead, so that none is reused. They resume from a time-based value, in case the backup is restored again.
+//! - Request sessions are deleted. A restored node derives its boot number from its clock. If that clock is behind the
+//!   old node's, an old session would reject all its requests as stale. No delayed retry of an old request can arrive,
+//!   because forwarded calls carry their cluster id.
+//! - The etcd key space resumes at a revision that the old cluster never reached, and its history is compacted. An old
+//!   watcher therefore receives an error and rereads, instead of missing changes.
+//! - Worker revisions and server ids skip ahead too, and worker sessions end. Otherwise a node of the old cluster,
+//!   which may still be running, would be assigned channels and would fence out its own coordinator. Other leases are
+//!   kept.
+//! - Events are deleted and their ids skip ahead, so that subscribers detect the gap.
+//! - Pchannels are unassigned until the end of a quarantine, which outlasts the old streaming nodes. Their terms resume
+//!   from a time-based value, beyond any that the old cluster or an earlier restore assigned.
+//! - No files are deleted until an operator resumes garbage collection, because the object store may have files that
 //!   are newer than the backup.
 
 use std::collections::BTreeMap;
@@ -22,48 +22,48 @@ use std::io;
 use std::path::PathBuf;
 
 use roost_raft::kv::Txn;
-pub use roost_raft::restore::{Restored, in_use};
+pub use roost_raft::restore::{RestoredCluster, is_in_use};
 use roost_raft::types::{Member, NodeId};
 
 use crate::pb::store::{Clock, IdCounter};
 use crate::state::id::{BACKUP_TIME_SINCE, RESTORE_MARGIN};
-use crate::state::tables::{CLOCK, ID_COUNTER, RETIRED, SESSIONS};
+use crate::state::tables::{CLOCK, ID_COUNTER, RETIRED_REPLIES, SESSIONS};
 use crate::state::{View, backup, clear_replies, garbage, journal, keyspace, pchannel, quarantine, worker};
 
-/// Number of revisions of the key space to skip, for the same reason.
+/// Number of revisions to skip, to get past any that the old cluster used after the backup.
 const REVISION_MARGIN: i64 = 1_000_000_000;
 
-/// Number of pchannel terms to skip, and of revisions of their owners, for the same reason.
+/// Number of pchannel terms and assignment revisions to skip, for the same reason.
 const TERM_MARGIN: u32 = 1 << 20;
 
-/// One disk of the new cluster.
+/// The parameters for restoring one node of the new cluster.
 #[derive(Clone, Debug)]
-pub struct Restore {
+pub struct RestoreOptions {
     pub file: PathBuf,
     /// Must not exist or be empty. Its contents are unusable until [`restore`] has returned.
     pub data_dir: PathBuf,
-    /// The node that the disk belongs to, which is one of the members.
+    /// The id of the restored node, which must be in `members`.
     pub node_id: NodeId,
-    /// The first voters, identical for every disk.
+    /// The initial voters, which must be identical for every restored node.
     pub members: BTreeMap<NodeId, Member>,
 }
 
-/// Writes one disk of the new cluster.
-pub fn restore(request: &Restore) -> io::Result<Restored> {
-    let Restore { file, data_dir, node_id, members } = request;
-    roost_raft::restore::restore(file, data_dir, *node_id, members, rewrite)
+/// Writes the data directory of one node of the new cluster.
+pub fn restore(options: &RestoreOptions) -> io::Result<RestoredCluster> {
+    let RestoreOptions { file, data_dir, node_id, members } = options;
+    roost_raft::restore::restore(file, data_dir, *node_id, members, rewrite_state)
 }
 
-pub(super) fn rewrite(txn: &mut Txn<'_>) -> io::Result<()> {
+pub(super) fn rewrite_state(txn: &mut Txn<'_>) -> io::Result<()> {
     backup::inherit(txn)?;
     skip_ids(txn)?;
     quarantine::begin(txn)?;
-    worker::forget_all(txn)?;
+    worker::revoke_all(txn)?;
     worker::skip_revisions(txn, REVISION_MARGIN.unsigned_abs())?;
     keyspace::skip_revisions(txn, REVISION_MARGIN)?;
     journal::skip_ids(txn, REVISION_MARGIN.unsigned_abs())?;
     pchannel::skip_terms(txn, TERM_MARGIN)?;
-    garbage::hold_back(txn, garbage::RESTORED)?;
+    garbage::hold_after_restore(txn, garbage::HOLD_RESTORED)?;
     end_sessions(txn)
 }
 
@@ -71,18 +71,18 @@ pub(super) fn rewrite(txn: &mut Txn<'_>) -> io::Result<()> {
 fn skip_ids(txn: &mut Txn<'_>) -> io::Result<()> {
     let next = View::new(txn).next_id()?.checked_add(RESTORE_MARGIN);
     let next = next.ok_or_else(|| io::Error::other("the id space is used up"))?;
-    // All versions of a restore must make the same state of an older backup.
+    // Older backups get no time, because every Roost version must restore them to exactly the same state.
     let backup_ms =
         if roost_raft::system::apply_version(txn)? >= BACKUP_TIME_SINCE { View::new(txn).clock_ms()? } else { 0 };
     ID_COUNTER.put(txn, &(), &IdCounter { next, backup_ms });
     Ok(())
 }
 
-/// Deletes the sessions and their replies, and resets the clock's record of their clean-up.
+/// Deletes the request sessions and their stored replies, and resets the session sweep state in the clock row.
 fn end_sessions(txn: &mut Txn<'_>) -> io::Result<()> {
     SESSIONS.clear(txn)?;
     clear_replies(txn)?;
-    RETIRED.clear(txn)?;
+    RETIRED_REPLIES.clear(txn)?;
     // Without this row, no entry was ever applied, and the first entry has yet to initialize the cluster.
     if let Some(clock) = CLOCK.get(txn, &())? {
         CLOCK.put(txn, &(), &Clock { next_sweep_ms: 0, sweep_cursor: 0, retired: 0, ..clock });
@@ -102,12 +102,12 @@ mod tests {
     use roost_raft::host::HostConfig;
     use roost_raft::kv::{KeyRange, MemTables, Read, Space};
     use roost_raft::machine::{ApplyContext, Machine};
-    use roost_raft::snapshot::{Sealing, SnapshotHeader, write_snapshot};
+    use roost_raft::snapshot::{SealWriter, SnapshotHeader, write_snapshot};
     use roost_raft::types::{CommittedLeaderId, LogId};
 
     use crate::pb::etcd::api::{PutRequest, RangeRequest};
     use crate::pb::store::WorkerRole;
-    use crate::state::keyspace::{KeyspaceCommand, KeyspaceError, QueryError};
+    use crate::state::keyspace::{KeyspaceCommand, KeyspaceError, MvccError};
     use crate::state::testing::{World, create_database};
     use crate::state::worker::RegisterWorker;
     use crate::state::{AllocId, Command, Entry, Reply, RequestId, Roost, WorkerCommand, WorkerReply};
@@ -126,7 +126,7 @@ mod tests {
         let last_log_id = Some(LogId::new(CommittedLeaderId::new(7), 100));
         let header = SnapshotHeader { cluster_id: None, node_id: 4, last_log_id, membership: Default::default(), hash };
         let mut file = std::fs::File::create(file).unwrap();
-        let mut sealing = Sealing::new(&mut file);
+        let mut sealing = SealWriter::new(&mut file);
         write_snapshot(&txn, &header, &mut sealing).unwrap();
         sealing.finish().unwrap();
     }
@@ -138,14 +138,14 @@ mod tests {
             apply(&mut tables, 1 + index as u64, boot, sequence);
         }
         let mut world = World { tables, ..World::default() };
-        let request = RequestId { node: 2, ..RequestId::default() };
-        world.run_at(5000, Some(request), create_database("rejected!"));
+        let options = RequestId { node: 2, ..RequestId::default() };
+        world.run_at(5000, Some(options), create_database("rejected!"));
         world.tables
     }
 
     fn apply(tables: &mut MemTables, index: u64, boot: u64, sequence: u64) -> Reply {
-        let request = Some(RequestId { node: 1, boot, sequence, acked_below: sequence });
-        run(tables, index, request, Command::AllocId(AllocId { count: 1 }))
+        let options = Some(RequestId { node: 1, boot, sequence, acked_below: sequence });
+        run(tables, index, options, Command::AllocId(AllocId { count: 1 }))
     }
 
     fn execute(tables: &mut MemTables, index: u64, command: Command) -> Reply {
@@ -166,7 +166,7 @@ mod tests {
     fn a_restored_node_whose_clock_is_behind_may_write() {
         let rewritten = |mut tables: MemTables| {
             let mut txn = Txn::new(&tables);
-            rewrite(&mut txn).unwrap();
+            rewrite_state(&mut txn).unwrap();
             let rows = txn.into_rows();
             tables.commit(rows);
             tables
@@ -176,7 +176,7 @@ mod tests {
         assert!(REPLIES.page(&tables, &(), None, 9).unwrap().is_empty());
         assert!(REPLY_PAGES.page(&tables, &(), None, 9).unwrap().is_empty());
         assert_eq!(tables.len(Space::VERSIONS), 0, "no wording is left");
-        assert!(RETIRED.page(&tables, &(), None, 9).unwrap().is_empty());
+        assert!(RETIRED_REPLIES.page(&tables, &(), None, 9).unwrap().is_empty());
         assert_eq!(CLOCK.get(&tables, &()).unwrap(), Some(Clock { now_ms: 5000, ..Clock::default() }));
         let reply = apply(&mut tables, 100, 8000, 0);
         assert!(matches!(reply, Reply::IdsAllocated { first, .. } if first > RESTORE_MARGIN), "{reply:?}");
@@ -199,10 +199,10 @@ mod tests {
             let mut txn = Txn::new(&tables);
             let raise = roost_raft::system::SystemCommand::RaiseApplyVersion { version: Roost::APPLY_VERSION };
             roost_raft::system::apply(&raise, &mut txn).unwrap();
-            // The backup is one of a cluster that has just been restored itself.
+            // The backup is taken from a cluster that has itself just been restored.
             for _ in 0..2 {
                 allocate(&mut txn, CREATED_MS);
-                rewrite(&mut txn).unwrap();
+                rewrite_state(&mut txn).unwrap();
             }
             let first = allocate(&mut txn, at_ms);
             assert_eq!(allocate(&mut txn, at_ms + 1000).start, first.end);
@@ -221,7 +221,7 @@ mod tests {
         execute(&mut tables, 1, Command::Keyspace(KeyspaceCommand::GrantLease { id: 7, ttl_s: 60 }));
         put(2, &mut tables);
         let mut txn = Txn::new(&tables);
-        rewrite(&mut txn).unwrap();
+        rewrite_state(&mut txn).unwrap();
         let rows = txn.into_rows();
         tables.commit(rows);
         let moved = 2 + REVISION_MARGIN;
@@ -229,7 +229,7 @@ mod tests {
         assert_eq!((now.current, now.compacted), (moved, moved));
         // The old cluster may have continued for a while after the backup.
         let seen = keyspace::changes(&tables, b"k", b"", 1000, false, 1 << 20, &mut |_, _| panic!("a change"));
-        assert!(matches!(seen, Err(QueryError::Refused(KeyspaceError::Compacted))), "{seen:?}");
+        assert!(matches!(seen, Err(MvccError::Rejected(KeyspaceError::Compacted))), "{seen:?}");
         assert_eq!(keyspace::lease_keys(&tables, 7, None, 9).unwrap(), [b"k"]);
         let read = keyspace::range(&tables, &RangeRequest { key: b"k".to_vec(), ..Default::default() }).unwrap();
         assert_eq!((read.kvs[0].mod_revision, read.header.unwrap().revision), (2, moved));
@@ -265,7 +265,7 @@ mod tests {
         let workers = worker::all(&tables).unwrap();
         assert!(workers.len() == 2 && workers.iter().all(|worker| worker.lease != 0));
         let mut txn = Txn::new(&tables);
-        rewrite(&mut txn).unwrap();
+        rewrite_state(&mut txn).unwrap();
         let rows = txn.into_rows();
         tables.commit(rows);
         assert!(worker::all(&tables).unwrap().is_empty());
@@ -283,9 +283,9 @@ mod tests {
         let (file, data_dir) = (home.path().join("backup"), home.path().join("node"));
         backup(&file);
         let members = BTreeMap::from([(1, Member { peer: "127.0.0.1:1".into(), ..Member::default() })]);
-        let request = Restore { file, data_dir: data_dir.clone(), node_id: 1, members: members.clone() };
-        let restored = restore(&request).unwrap();
-        assert!(restored.index > 100 && !in_use(&data_dir).unwrap());
+        let options = RestoreOptions { file, data_dir: data_dir.clone(), node_id: 1, members: members.clone() };
+        let restored = restore(&options).unwrap();
+        assert!(restored.index > 100 && !is_in_use(&data_dir).unwrap());
         // The node starts twice, because the first start must leave a usable disk too.
         for start in 1..=2 {
             let config = HostConfig::new(1, data_dir.clone(), members.clone(), "secret");

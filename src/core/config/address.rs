@@ -21,49 +21,48 @@ impl HostPort {
     }
 
     /// Creates an address from a valid host name.
-    pub(super) fn named(host: &'static str, port: u16) -> Self {
+    pub(super) fn from_static(host: &'static str, port: u16) -> Self {
         Self(format!("{host}:{port}"))
     }
 
-    /// The text, as configured.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
     /// The port, or 0 if there is none, which cannot happen for parsed values.
     pub fn port(&self) -> u16 {
-        split(&self.0).map_or(0, |(_, port)| port)
+        split_host_port(&self.0).map_or(0, |(_, port)| port)
     }
 
-    /// Reads the address of a peer listener, whose port may be left out.
-    pub fn of_peer(text: &str) -> Result<Self, String> {
-        let text = bare(text)?.to_ascii_lowercase();
-        let usual = super::Listen::default().peer.port();
-        text.parse::<Host>().map(|host| host.with_port(usual)).or_else(|_| text.parse())
+    /// Parses a peer address. The port is optional and defaults to the standard peer port.
+    pub fn parse_peer(text: &str) -> Result<Self, String> {
+        let text = strip_url(text)?.to_ascii_lowercase();
+        let default_port = super::ListenConfig::default().peer.port();
+        text.parse::<HostAddr>().map(|host| host.with_port(default_port)).or_else(|_| text.parse())
     }
 
     /// The host, without brackets.
     pub fn host(&self) -> &str {
-        split(&self.0).map_or("", |(host, _)| host)
+        split_host_port(&self.0).map_or("", |(host, _)| host)
     }
 
-    pub(super) fn is_numeric(&self) -> bool {
+    pub(super) fn is_ip(&self) -> bool {
         self.host().parse::<IpAddr>().is_ok()
     }
 
     pub(super) fn with_port(&self, port: u16) -> Self {
-        Host(self.host().to_owned()).with_port(port)
+        HostAddr(self.host().to_owned()).with_port(port)
     }
 
     /// Whether another process could connect to the address. False for wildcard addresses and port 0.
-    pub fn dialable(&self) -> bool {
-        let Some((host, port)) = split(&self.0) else { return false };
+    pub fn is_dialable(&self) -> bool {
+        let Some((host, port)) = split_host_port(&self.0) else { return false };
         port != 0 && !host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
     }
 
-    /// Where to listen in order to be reached at this address: on loopback if it is there, else on all interfaces.
-    pub(super) fn listener(&self) -> SocketAddr {
-        let (host, port) = split(&self.0).unwrap_or_default();
+    /// Returns the address to bind in order to be reachable here: loopback for a loopback host, else all interfaces.
+    pub(super) fn listen_addr(&self) -> SocketAddr {
+        let (host, port) = split_host_port(&self.0).unwrap_or_default();
         let ip = match host.parse::<IpAddr>() {
             Ok(ip) if ip.is_loopback() => ip,
             Ok(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
@@ -76,60 +75,60 @@ impl HostPort {
 
 /// A name or an IP address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Host(String);
+pub struct HostAddr(String);
 
-impl Host {
+impl HostAddr {
     pub(super) fn with_port(&self, port: u16) -> HostPort {
         HostPort(if self.0.contains(':') { format!("[{self}]:{port}") } else { format!("{self}:{port}") })
     }
 }
 
-impl FromStr for Host {
+impl FromStr for HostAddr {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let inner = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-        let host = Host(inner.unwrap_or(text).to_ascii_lowercase());
-        let is_valid = split(host.with_port(1).as_str()).is_some();
+        let host = HostAddr(inner.unwrap_or(text).to_ascii_lowercase());
+        let is_valid = split_host_port(host.with_port(1).as_str()).is_some();
         is_valid.then_some(host).ok_or_else(|| format!("`{text}` is not a host name or an IP address without a port"))
     }
 }
 
-impl fmt::Display for Host {
+impl fmt::Display for HostAddr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl<'de> Deserialize<'de> for Host {
+impl<'de> Deserialize<'de> for HostAddr {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        bare(&String::deserialize(deserializer)?).and_then(Host::from_str).map_err(de::Error::custom)
+        strip_url(&String::deserialize(deserializer)?).and_then(HostAddr::from_str).map_err(de::Error::custom)
     }
 }
 
-/// Parses a list with [`HostPort::of_peer`].
+/// Deserializes a list of peer addresses with [`HostPort::parse_peer`].
 pub(super) fn peers<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<HostPort>, D::Error> {
     let texts = Vec::<String>::deserialize(deserializer)?;
-    texts.iter().map(|text| HostPort::of_peer(text).map_err(de::Error::custom)).collect()
+    texts.iter().map(|text| HostPort::parse_peer(text).map_err(de::Error::custom)).collect()
 }
 
 /// Splits `host:port` and removes brackets. Returns `None` for any other form.
-fn split(text: &str) -> Option<(&str, u16)> {
+fn split_host_port(text: &str) -> Option<(&str, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     let port = port.parse().ok()?;
     if let Some(inner) = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         return inner.parse::<Ipv6Addr>().is_ok().then_some((inner, port));
     }
-    let valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-    let named = !host.is_empty() && host.len() <= HOST_LENGTH_MAX && host.chars().all(valid);
-    named.then_some((host, port))
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    let is_name = !host.is_empty() && host.len() <= HOST_LENGTH_MAX && host.chars().all(is_allowed);
+    is_name.then_some((host, port))
 }
 
 impl FromStr for HostPort {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match split(text) {
+        match split_host_port(text) {
             Some(_) => Ok(Self(text.to_owned())),
             None => Err(format!("`{text}` is not host:port (such as 10.0.0.7:23125, node-1:23125 or [::1]:23125)")),
         }
@@ -156,28 +155,28 @@ impl fmt::Display for HostPort {
 
 impl<'de> Deserialize<'de> for HostPort {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        bare(&String::deserialize(deserializer)?).and_then(HostPort::from_str).map_err(de::Error::custom)
+        strip_url(&String::deserialize(deserializer)?).and_then(HostPort::from_str).map_err(de::Error::custom)
     }
 }
 
-/// Parses an address to listen on. It must be an IP, because a name may resolve to an unexpected interface.
+/// Deserializes a listen address. It must be an IP, because a name may resolve to an unexpected interface.
 pub(super) fn listen<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketAddr, D::Error> {
     let parse = |text: &str| match text.parse::<SocketAddr>() {
         Ok(address) => Ok(address),
         Err(_) => Err(format!("`{text}` is not IP:port (such as 127.0.0.1:19530, 0.0.0.0:19530 or [::]:19530)")),
     };
-    bare(&String::deserialize(deserializer)?).and_then(parse).map_err(de::Error::custom)
+    strip_url(&String::deserialize(deserializer)?).and_then(parse).map_err(de::Error::custom)
 }
 
-/// Removes what a URL has around its address.
-fn bare(text: &str) -> Result<&str, String> {
+/// Strips the scheme and the surrounding slashes from an address that was written as a URL.
+fn strip_url(text: &str) -> Result<&str, String> {
     if text.contains(['@', '?']) {
-        // Either may go with a password, so the text is not quoted.
+        // User info or a query string may contain a password, so the error does not quote the input.
         return Err("an address has no user, password or query".to_owned());
     }
     let text = text.trim();
     let address = match text.split_once("://") {
-        Some((scheme, rest)) if SCHEMES.iter().any(|known| known.eq_ignore_ascii_case(scheme)) => rest,
+        Some((scheme, rest)) if SCHEMES.iter().any(|name| name.eq_ignore_ascii_case(scheme)) => rest,
         _ => text,
     };
     Ok(address.trim_matches('/'))

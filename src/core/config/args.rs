@@ -11,7 +11,7 @@ use clap::{Parser, Subcommand};
 #[derive(Clone, Debug, Default, Parser)]
 #[command(name = "roostd", version)]
 #[allow(rustdoc::invalid_html_tags, reason = "the comment is the text of --help")]
-pub struct Args {
+pub struct RoostdArgs {
     /// Configuration file (YAML).
     #[arg(long, global = true, value_name = "FILE")]
     pub config: Option<PathBuf>,
@@ -58,12 +58,12 @@ pub struct Args {
     pub write_manuals: Option<PathBuf>,
 
     #[command(subcommand)]
-    pub command: Option<Command>,
+    pub command: Option<RoostdCommand>,
 }
 
 /// What to do instead of running a node.
 #[derive(Clone, Copy, Debug, Subcommand)]
-pub enum Command {
+pub enum RoostdCommand {
     /// Check or print the configuration, without starting a node.
     #[command(subcommand)]
     Config(ConfigCommand),

@@ -1,4 +1,4 @@
-//! Backups that the leader writes: where to, when, and how many are kept.
+//! The `backup` section: where and when the leader writes backups, and how many it retains.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,49 +7,49 @@ use chrono::DateTime;
 use croner::Cron;
 use serde::{Deserialize, Serialize};
 
-use super::{CloudProvider, ObjectStorage, StorageKind};
+use super::{CloudProvider, ObjectStoreConfig, StorageKind};
 use crate::state::backup::MAX_BACKUPS;
 
-/// The URL that stands for [`OWN_FOLDER`].
-const OWN_STORE: &str = "store";
-/// Below the root path, which no other cluster has. Roost, Milvus and Woodpecker collect garbage only in other folders.
-const OWN_FOLDER: &str = "roost_backups";
+/// The special `backup.url` value that selects [`BACKUP_PREFIX`] in the cluster's own object store.
+const STORE_URL: &str = "store";
+/// Relative to the root path, which is unique to the cluster. No GC (Roost, Milvus, Woodpecker) touches this prefix.
+const BACKUP_PREFIX: &str = "roost_backups";
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// The other half of the rows is for the backups that a restored cluster inherits.
+/// The other half of the backup records is reserved for the backups that a restored cluster inherits.
 const KEEP_MAX: u32 = MAX_BACKUPS / 2;
 const URL_BYTES_MAX: usize = 1024;
-/// A time from which a cron expression must find its next one.
-const SOME_TIME_MS: u64 = 1_700_000_000_000;
+/// An arbitrary start time, used to check that a cron expression fires at all.
+const CRON_PROBE_MS: u64 = 1_700_000_000_000;
 
-/// Settings of backups. They must be the same on all nodes, because the leader uses its own.
+/// Backup settings. They must match on all nodes, because whichever node leads uses its local values.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Backup {
-    /// `store` for the cluster's own store, a folder, or a bucket with a prefix. Without it there are no backups.
+pub struct BackupConfig {
+    /// A directory, a bucket URL with a prefix, or `store` for the cluster's object store. Unset disables backups.
     pub url: Option<String>,
     /// An interval such as `6h`, or a cron expression in UTC. Without it, backups are made only on request.
     pub schedule: Option<String>,
     /// Number of backups that are kept.
     pub keep: u32,
-    /// Whether the operator saves the state in another way, so that a cluster without backups is no problem.
+    /// Whether the operator backs up the state by other means, so missing backups are not reported as a problem.
     pub external: bool,
 }
 
-impl Default for Backup {
+impl Default for BackupConfig {
     fn default() -> Self {
-        Backup { url: None, schedule: None, keep: 7, external: false }
+        BackupConfig { url: None, schedule: None, keep: 7, external: false }
     }
 }
 
-/// What `backup.url` names.
+/// The parsed `backup.url`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackupLocation {
-    Folder(PathBuf),
+    Dir(PathBuf),
     /// The configured object store, with the bucket and the prefix of the URL.
-    Bucket(Box<ObjectStorage>),
+    Bucket(Box<ObjectStoreConfig>),
 }
 
-/// What `backup.schedule` says.
+/// The parsed `backup.schedule`.
 #[derive(Clone, Debug)]
 pub enum BackupSchedule {
     Every(Duration),
@@ -62,17 +62,17 @@ impl BackupSchedule {
             let too_short = || format!("{text:?} is less than {INTERVAL_MIN:?}");
             return (interval >= INTERVAL_MIN).then_some(BackupSchedule::Every(interval)).ok_or_else(too_short);
         }
-        let neither = |error| {
+        let invalid = |error| {
             format!("{text:?} is neither an interval such as 6h nor a cron expression such as \"0 3 * * *\" ({error})")
         };
-        let schedule = BackupSchedule::Cron(Box::new(text.parse::<Cron>().map_err(neither)?));
-        match schedule.next_ms(SOME_TIME_MS) {
+        let schedule = BackupSchedule::Cron(Box::new(text.parse::<Cron>().map_err(invalid)?));
+        match schedule.next_ms(CRON_PROBE_MS) {
             u64::MAX => Err(format!("{text:?} matches no day")),
             _ => Ok(schedule),
         }
     }
 
-    /// Returns when the backup after one at `last_ms` is due, or `u64::MAX` if it never is.
+    /// Returns when the next backup is due if the last one was at `last_ms`, or `u64::MAX` for never.
     pub fn next_ms(&self, last_ms: u64) -> u64 {
         let next = match self {
             BackupSchedule::Every(interval) => {
@@ -88,26 +88,26 @@ impl BackupSchedule {
     }
 }
 
-impl Backup {
-    /// Returns the URL. An empty one, as a variable without a value gives it, counts as missing.
+impl BackupConfig {
+    /// Returns the URL. An empty string, such as from an empty environment variable, counts as unset.
     pub fn url(&self) -> Option<&str> {
         self.url.as_deref().filter(|url| !url.is_empty())
     }
 
-    /// Returns the URL for messages and records, with `store` spelled out.
-    pub fn full_url(&self, storage: &ObjectStorage) -> Option<String> {
+    /// Returns the URL for messages and records, with `store` expanded to the actual location.
+    pub fn full_url(&self, storage: &ObjectStoreConfig) -> Option<String> {
         let url = self.url()?;
-        if url != OWN_STORE {
+        if url != STORE_URL {
             return Some(url.to_owned());
         }
-        Some(match own_store(storage) {
-            BackupLocation::Folder(folder) => folder.display().to_string(),
-            BackupLocation::Bucket(own) => format!("{}://{}/{}", scheme_of(&own), own.bucket, own.root_path),
+        Some(match store_location(storage) {
+            BackupLocation::Dir(dir) => dir.display().to_string(),
+            BackupLocation::Bucket(store) => format!("{}://{}/{}", url_scheme(&store), store.bucket, store.root_path),
         })
     }
 
-    pub fn location(&self, storage: &ObjectStorage) -> Result<Option<BackupLocation>, String> {
-        self.url().map(|url| location(url, storage)).transpose()
+    pub fn location(&self, storage: &ObjectStoreConfig) -> Result<Option<BackupLocation>, String> {
+        self.url().map(|url| parse_location(url, storage)).transpose()
     }
 
     pub fn parsed_schedule(&self) -> Result<Option<BackupSchedule>, String> {
@@ -115,52 +115,52 @@ impl Backup {
         text.map(BackupSchedule::parse).transpose()
     }
 
-    /// Returns the invalid keys with the reasons.
-    pub(super) fn faults(&self, storage: &ObjectStorage, data_dir: &Path) -> Vec<(&'static str, String)> {
-        let mut faults = Vec::new();
+    /// Returns a `(key, reason)` pair for each invalid setting.
+    pub(super) fn validate(&self, storage: &ObjectStoreConfig, data_dir: &Path) -> Vec<(&'static str, String)> {
+        let mut errors = Vec::new();
         match self.location(storage) {
-            Err(reason) => faults.push(("backup.url", reason)),
-            Ok(Some(BackupLocation::Folder(folder))) if data_dir.is_absolute() && folder.starts_with(data_dir) => {
-                faults.push(("backup.url", "is inside node.data_dir, and would be lost with it".to_owned()));
+            Err(reason) => errors.push(("backup.url", reason)),
+            Ok(Some(BackupLocation::Dir(dir))) if data_dir.is_absolute() && dir.starts_with(data_dir) => {
+                errors.push(("backup.url", "is inside node.data_dir, and would be lost with it".to_owned()));
             }
             Ok(_) => {}
         }
         match self.parsed_schedule() {
-            Err(reason) => faults.push(("backup.schedule", reason)),
-            Ok(Some(_)) if self.url().is_none() => faults.push(("backup.schedule", "needs backup.url".to_owned())),
+            Err(reason) => errors.push(("backup.schedule", reason)),
+            Ok(Some(_)) if self.url().is_none() => errors.push(("backup.schedule", "needs backup.url".to_owned())),
             Ok(_) => {}
         }
         if !(1..=KEEP_MAX).contains(&self.keep) {
-            faults.push(("backup.keep", format!("is {}, expected 1 to {KEEP_MAX}", self.keep)));
+            errors.push(("backup.keep", format!("is {}, expected 1 to {KEEP_MAX}", self.keep)));
         }
-        faults
+        errors
     }
 }
 
 /// Errors do not quote the URL, because a wrong one may contain a password.
-fn location(url: &str, storage: &ObjectStorage) -> Result<BackupLocation, String> {
+fn parse_location(url: &str, storage: &ObjectStoreConfig) -> Result<BackupLocation, String> {
     if url.len() > URL_BYTES_MAX {
         return Err(format!("has {} bytes, expected at most {URL_BYTES_MAX}", url.len()));
     }
-    if url == OWN_STORE {
-        return Ok(own_store(storage));
+    if url == STORE_URL {
+        return Ok(store_location(storage));
     }
     match url.split_once("://").unwrap_or(("file", url)) {
-        ("file", path) if path.starts_with('/') => Ok(BackupLocation::Folder(path.into())),
+        ("file", path) if path.starts_with('/') => Ok(BackupLocation::Dir(path.into())),
         ("file", _) => Err("must begin with /, file:///, s3://, gs:// or az://, or be the word store".into()),
-        (scheme, rest) => bucket(scheme, rest, storage).map(|storage| BackupLocation::Bucket(Box::new(storage))),
+        (scheme, rest) => parse_bucket(scheme, rest, storage).map(|storage| BackupLocation::Bucket(Box::new(storage))),
     }
 }
 
-fn own_store(storage: &ObjectStorage) -> BackupLocation {
+fn store_location(storage: &ObjectStoreConfig) -> BackupLocation {
     if storage.kind == StorageKind::Local {
-        return BackupLocation::Folder(Path::new(&storage.root_path).join(OWN_FOLDER));
+        return BackupLocation::Dir(Path::new(&storage.root_path).join(BACKUP_PREFIX));
     }
-    let root_path = PathBuf::from(storage.root().trim_end_matches('/')).join(OWN_FOLDER).display().to_string();
-    BackupLocation::Bucket(Box::new(ObjectStorage { root_path, ..storage.clone() }))
+    let root_path = PathBuf::from(storage.root().trim_end_matches('/')).join(BACKUP_PREFIX).display().to_string();
+    BackupLocation::Bucket(Box::new(ObjectStoreConfig { root_path, ..storage.clone() }))
 }
 
-fn scheme_of(storage: &ObjectStorage) -> &'static str {
+fn url_scheme(storage: &ObjectStoreConfig) -> &'static str {
     match storage.provider() {
         Some(CloudProvider::Azure) => "az",
         Some(CloudProvider::Gcp | CloudProvider::GcpNative) => "gs",
@@ -168,39 +168,41 @@ fn scheme_of(storage: &ObjectStorage) -> &'static str {
     }
 }
 
-fn bucket(scheme: &str, rest: &str, storage: &ObjectStorage) -> Result<ObjectStorage, String> {
-    let own = scheme_of(storage);
-    if scheme != own {
-        return Err(format!("must be a folder, or begin with {own}:// to match object_storage.cloud_provider"));
+fn parse_bucket(scheme: &str, rest: &str, storage: &ObjectStoreConfig) -> Result<ObjectStoreConfig, String> {
+    let expected = url_scheme(storage);
+    if scheme != expected {
+        return Err(format!("must be a folder, or begin with {expected}:// to match object_storage.cloud_provider"));
     }
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-    if bucket.is_empty() || !bucket.chars().all(|letter| letter.is_ascii_alphanumeric() || "-._".contains(letter)) {
-        return Err(format!("must be {own}://BUCKET/PREFIX; the address and the keys are those of object_storage"));
+    if bucket.is_empty() || !bucket.chars().all(|ch| ch.is_ascii_alphanumeric() || "-._".contains(ch)) {
+        return Err(format!(
+            "must be {expected}://BUCKET/PREFIX; the address and the keys are those of object_storage"
+        ));
     }
     let prefix = prefix.trim_end_matches('/');
-    let is_odd = |part: &str| matches!(part, "" | "." | "..") || part.contains(['?', '#']);
-    if !prefix.is_empty() && prefix.split('/').any(is_odd) || prefix.contains(char::is_control) {
+    let is_invalid = |part: &str| matches!(part, "" | "." | "..") || part.contains(['?', '#']);
+    if !prefix.is_empty() && prefix.split('/').any(is_invalid) || prefix.contains(char::is_control) {
         return Err("its prefix must be a plain path, without ?, #, .. or //".to_owned());
     }
     let (bucket, root_path) = (bucket.to_owned(), prefix.to_owned());
-    Ok(ObjectStorage { kind: StorageKind::Remote, bucket, root_path, ..storage.clone() })
+    Ok(ObjectStoreConfig { kind: StorageKind::Remote, bucket, root_path, ..storage.clone() })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn settings(url: &str, schedule: &str, keep: u32) -> Backup {
-        Backup { url: Some(url.into()), schedule: Some(schedule.into()), keep, external: false }
+    fn settings(url: &str, schedule: &str, keep: u32) -> BackupConfig {
+        BackupConfig { url: Some(url.into()), schedule: Some(schedule.into()), keep, external: false }
     }
 
     #[test]
     fn a_url_names_a_folder_or_a_bucket_of_the_configured_store() {
-        let storage = ObjectStorage { region: "here".into(), ..ObjectStorage::default() };
+        let storage = ObjectStoreConfig { region: "here".into(), ..ObjectStoreConfig::default() };
         let of = |url| settings(url, "", 1).location(&storage).unwrap();
         assert_eq!(of(""), None);
-        assert_eq!([of("/b"), of("file:///b")], [0, 1].map(|_| Some(BackupLocation::Folder("/b".into()))));
-        let expected = ObjectStorage { bucket: "safe".into(), root_path: "a/b".into(), ..storage.clone() };
+        assert_eq!([of("/b"), of("file:///b")], [0, 1].map(|_| Some(BackupLocation::Dir("/b".into()))));
+        let expected = ObjectStoreConfig { bucket: "safe".into(), root_path: "a/b".into(), ..storage.clone() };
         assert_eq!(of("s3://safe/a/b/"), Some(BackupLocation::Bucket(Box::new(expected))));
     }
 
@@ -212,8 +214,12 @@ mod tests {
             (StorageKind::Remote, "gcpnative", "files", "gs://a-bucket/files/roost_backups"),
             (StorageKind::Local, "aws", "/data/", "/data/roost_backups"),
         ] {
-            let storage =
-                ObjectStorage { kind, cloud_provider: provider.into(), root_path: root.into(), ..Default::default() };
+            let storage = ObjectStoreConfig {
+                kind,
+                cloud_provider: provider.into(),
+                root_path: root.into(),
+                ..Default::default()
+            };
             let own = settings("store", "", 1);
             assert_eq!(own.full_url(&storage).unwrap(), url);
             assert_eq!(own.location(&storage), settings(url, "", 1).location(&storage));
@@ -247,9 +253,9 @@ mod tests {
             (settings("", "6h", 1), "backup.schedule", "needs backup.url"),
             (settings("/b", "6h", 0), "backup.keep", "expected 1 to"),
         ] {
-            let faults = backup.faults(&ObjectStorage::default(), Path::new("/data"));
-            assert!(faults.len() == 1 && faults[0].0 == key && faults[0].1.contains(reason), "{backup:?}: {faults:?}");
-            assert!(!faults[0].1.contains("hidden"));
+            let errors = backup.validate(&ObjectStoreConfig::default(), Path::new("/data"));
+            assert!(errors.len() == 1 && errors[0].0 == key && errors[0].1.contains(reason), "{backup:?}: {errors:?}");
+            assert!(!errors[0].1.contains("hidden"));
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// The settings of a policy.
+/// Tuning parameters of a pchannel balance policy.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
     /// Assigned channels are moved only if this lowers the cost by more than the tolerance.
@@ -14,7 +14,7 @@ pub struct Settings {
     pub max_step: usize,
     /// If false, assigned channels move only when their node drains or an operator moves them.
     pub allow_rebalance: bool,
-    /// Labels, with their values, that nodes with channels should have.
+    /// The balancer prefers nodes that have these labels and values.
     pub preferred_labels: BTreeMap<String, String>,
     pub weights: Weights,
 }
@@ -27,11 +27,11 @@ impl Default for Settings {
     }
 }
 
-/// Weights of the parts of a layout's cost, see `streamingcoord::policy`. A weight of 0.0 disables its part.
+/// Weights of the terms in the balancer's cost function, see `streamingcoord::policy`. 0.0 disables a term.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Weights {
-    /// Weight of the squared relative deviation of a node's number of pchannels from its share.
+    /// Weight of the squared relative deviation of a node's pchannel count from its fair share.
     pub pchannels: f64,
     /// Weight of the same deviation for vchannels.
     pub vchannels: f64,

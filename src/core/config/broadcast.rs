@@ -1,23 +1,23 @@
-//! Retries of broadcasts, and how long finished ones are kept. Milvus' settings `streaming.walBroadcaster.*`.
+//! The `broadcast` section: retries of WAL broadcasts and tombstone retention (`streaming.walBroadcaster.*` in Milvus).
 
 use serde::{Deserialize, Serialize};
 
-use super::validate::Problems;
+use super::validate::ErrorList;
 use crate::state::limits::MAX_TOMBSTONES;
 
-/// Checking more often finds nothing new, and checking less often lets finished broadcasts accumulate.
+/// Allowed (min, max). More frequent sweeps find nothing new; rarer ones let finished broadcasts accumulate.
 const SWEEP_INTERVAL_MS: (u64, u64) = (100, 3_600_000);
 
-/// Settings of broadcasts. They must be the same on all nodes, because the leader uses its own.
+/// Broadcast settings. They must match on all nodes, because whichever node leads uses its local values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Broadcast {
-    /// Attempts to reach the nodes of a caller's broadcast before it is abandoned; 0 for no limit. Broadcasts that have
-    /// begun and those of the catalogue are never abandoned.
+pub struct BroadcastConfig {
+    /// Delivery attempts before a caller-submitted broadcast is abandoned; 0 for no limit. Catalog broadcasts and
+    /// broadcasts that have already begun are never abandoned.
     pub max_retries: u32,
-    /// Time until such a broadcast is abandoned; 0 for no limit.
+    /// Time until a caller-submitted broadcast is abandoned; 0 for no limit.
     pub timeout_ms: u64,
-    /// Number of finished broadcasts that are kept to recognise late copies.
+    /// Number of finished broadcasts that are kept to detect late duplicates.
     pub tombstone_max_count: u64,
     /// How long finished broadcasts are kept.
     pub tombstone_lifetime_ms: u64,
@@ -25,7 +25,7 @@ pub struct Broadcast {
     pub sweep_interval_ms: u64,
 }
 
-impl Default for Broadcast {
+impl Default for BroadcastConfig {
     fn default() -> Self {
         Self {
             max_retries: 0,
@@ -37,16 +37,16 @@ impl Default for Broadcast {
     }
 }
 
-impl Broadcast {
-    pub(super) fn check(&self, found: &mut Problems) {
+impl BroadcastConfig {
+    pub(super) fn check(&self, errors: &mut ErrorList) {
         let (min, max) = SWEEP_INTERVAL_MS;
         let interval = self.sweep_interval_ms;
-        found.check((min..=max).contains(&interval), "broadcast.sweep_interval_ms", || {
+        errors.check((min..=max).contains(&interval), "broadcast.sweep_interval_ms", || {
             format!("{interval} must be from {min} to {max}")
         });
-        let kept = self.tombstone_max_count;
-        found.check(kept <= MAX_TOMBSTONES, "broadcast.tombstone_max_count", || {
-            format!("{kept} must be at most {MAX_TOMBSTONES}")
+        let count = self.tombstone_max_count;
+        errors.check(count <= MAX_TOMBSTONES, "broadcast.tombstone_max_count", || {
+            format!("{count} must be at most {MAX_TOMBSTONES}")
         });
     }
 }

@@ -1,13 +1,13 @@
-//! The providers of object stores, and the root path in a bucket.
+//! Object store providers, and normalization of the root path within a bucket.
 
 /// Milvus' `minio.cloudProvider`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloudProvider {
-    /// Amazon, and every other server of its protocol.
+    /// Amazon S3, or any S3-compatible server.
     Aws,
-    /// Google, with Amazon's protocol.
+    /// Google Cloud Storage through its S3-compatible API.
     Gcp,
-    /// Google, with its own protocol.
+    /// Google Cloud Storage through its native API.
     GcpNative,
     Azure,
     Aliyun,
@@ -15,12 +15,12 @@ pub enum CloudProvider {
     Huawei,
 }
 
-/// The names that an error offers.
-pub(super) const NAMES: &str = "aws, gcp, gcpnative, azure, aliyun, tencent or huawei";
+/// The valid provider names, as listed in error messages.
+pub(super) const PROVIDER_NAMES: &str = "aws, gcp, gcpnative, azure, aliyun, tencent or huawei";
 
 impl CloudProvider {
-    /// Returns the provider with this name. As in Milvus, the address decides if the name is the default one.
-    pub(super) fn of(name: &str, address: &str) -> Option<Self> {
+    /// Parses a provider name. As in Milvus, the provider is inferred from the address if the name is the default.
+    pub(super) fn from_name(name: &str, address: &str) -> Option<Self> {
         Some(match name {
             "aws" | "minio" | "" if address.contains("storage.googleapis.com") => Self::Gcp,
             "aws" | "minio" | "" if address.contains("aliyuncs.com") => Self::Aliyun,
@@ -35,15 +35,15 @@ impl CloudProvider {
         })
     }
 
-    /// Whether Roost can use the identity of its machine or pod.
-    pub(super) fn has_identity(self) -> bool {
+    /// Whether Roost can authenticate with the IAM identity of its machine or pod.
+    pub(super) fn supports_iam(self) -> bool {
         !matches!(self, Self::Aliyun | Self::Tencent | Self::Huawei)
     }
 }
 
-/// Cleans a root path like Milvus: it has no empty parts and no dots, and is empty for the top of the bucket. A path
-/// that leaves the bucket still begins with `..`.
-pub(super) fn cleaned(root_path: &str) -> String {
+/// Normalizes a root path as Milvus does: removes empty components and resolves `.` and `..`. The bucket root becomes
+/// the empty string. A path that escapes the bucket keeps its leading `..`.
+pub(super) fn clean_path(root_path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in root_path.split('/') {
         match part {
@@ -60,12 +60,12 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::config::{Args, Config, ObjectStorage};
+    use crate::config::{Config, ObjectStoreConfig, RoostdArgs};
 
-    fn storage(settings: &[(&str, &str)]) -> Result<ObjectStorage, String> {
+    fn storage(settings: &[(&str, &str)]) -> Result<ObjectStoreConfig, String> {
         let variable = |(key, value): &(&str, &str)| (format!("ROOST_OBJECT_STORAGE_{key}"), (*value).to_owned());
         let environment: BTreeMap<String, String> = settings.iter().map(variable).collect();
-        let config = Config::resolve(&Args { dev: true, ..Args::default() }, &environment);
+        let config = Config::resolve(&RoostdArgs { dev: true, ..RoostdArgs::default() }, &environment);
         config.map(|config| config.object_storage).map_err(|error| error.to_string())
     }
 
@@ -81,7 +81,7 @@ mod tests {
         ] {
             let storage = storage(&[("ROOT_PATH", given)]).unwrap();
             assert_eq!(storage.root(), clean, "{given}");
-            assert_eq!(storage.to_wire().root_path, clean, "{given}");
+            assert_eq!(storage.to_proto().root_path, clean, "{given}");
         }
         assert!(storage(&[("ROOT_PATH", "a/../../b")]).unwrap_err().contains("object_storage.root_path"));
         assert_eq!(storage(&[("KIND", "local"), ("ROOT_PATH", "/data/")]).unwrap().root(), "/data");
@@ -91,7 +91,7 @@ mod tests {
     fn the_provider_has_any_case_or_follows_from_the_address() {
         let azure = storage(&[("CLOUD_PROVIDER", "Azure")]).unwrap();
         assert_eq!(azure.provider(), Some(CloudProvider::Azure));
-        assert_eq!(azure.to_wire().cloud_provider, "azure");
+        assert_eq!(azure.to_proto().cloud_provider, "azure");
         for (address, provider) in [
             ("storage.googleapis.com:443", CloudProvider::Gcp),
             ("oss-cn-hangzhou.aliyuncs.com:443", CloudProvider::Aliyun),
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_place_or_credentials_name_a_store() {
+    fn store_counts_as_configured_only_with_location_or_credentials() {
         assert!(!storage(&[("GC_INTERVAL_MS", "1000"), ("GC_ENABLED", "false")]).unwrap().is_configured());
         for setting in [("SSL", "true"), ("KIND", "minio"), ("REGION", "r"), ("REQUEST_TIMEOUT_MS", "500")] {
             assert!(!storage(&[setting]).unwrap().is_configured(), "{setting:?}");

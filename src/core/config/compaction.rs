@@ -1,93 +1,93 @@
-//! Which compactions the leader plans, and how large their segments are. Milvus' settings `dataCoord.compaction.*` and
-//! `dataCoord.segment.*`.
+//! The `compaction` section: when the leader triggers compactions, and the target segment sizes. It corresponds to
+//! `dataCoord.compaction.*` and `dataCoord.segment.*` in Milvus.
 
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-/// The leader checks once a second whether a round is due.
-const INTERVALS_MS: RangeInclusive<u64> = 1000..=24 * 60 * 60 * 1000;
-/// Milvus' settings are in MiB, so a smaller number was copied from there.
-const SEGMENT_BYTES: RangeInclusive<u64> = 1 << 20..=1 << 40;
+/// The minimum is one second, because that is how often the leader checks whether a trigger is due.
+const INTERVAL_RANGE_MS: RangeInclusive<u64> = 1000..=24 * 60 * 60 * 1000;
+/// Milvus configures these sizes in MiB, so a value below the minimum was probably copied without conversion.
+const SEGMENT_BYTES_RANGE: RangeInclusive<u64> = 1 << 20..=1 << 40;
 
-/// Settings of compactions. They must be the same on all nodes, because the leader uses its own.
+/// Compaction settings. They must match on all nodes, because whichever node leads uses its local values.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Compaction {
-    /// Without it, nothing is compacted, not even on request. Segments are still sorted.
+pub struct CompactionConfig {
+    /// If false, nothing is compacted, not even manually. Segments are still sorted.
     pub enabled: bool,
-    /// Compacts without a request. A collection's property overrides this for merges.
+    /// Enables automatic compaction. A collection property overrides this for merges.
     pub automatic: bool,
     /// Merges only segments whose indexes are built.
     pub only_indexed: bool,
-    /// Interval between rounds over all collections.
+    /// Interval between scans of all collections for compaction candidates.
     pub interval_ms: u64,
     /// The size of a full segment.
     pub segment_bytes: u64,
-    /// The same if all vectors have an index on disk.
+    /// The size of a full segment if all vector fields have a disk-based index.
     pub disk_segment_bytes: u64,
-    /// A segment below this part of a full one is merged with others.
+    /// A segment smaller than this fraction of the full size is merged with others.
     pub small_ratio: f64,
-    /// A result of this part of a full segment is worth a merge.
+    /// A merge is worthwhile if its output reaches this fraction of the full size.
     pub full_ratio: f64,
-    /// A result that takes leftovers may have this multiple of a full segment.
+    /// To absorb leftover segments, a merge output may grow to this multiple of the full size.
     pub expansion_ratio: f64,
-    /// This many small segments are merged even if the result is small again.
+    /// Number of small segments that triggers a merge even if the output is still small.
     pub min_segments: usize,
-    /// A segment is rewritten if this part of its rows is deleted or expired.
+    /// A segment is rewritten if this fraction of its rows is deleted or expired.
     pub rewrite_ratio: f64,
-    /// Or if it has more logs with deletes.
+    /// A segment is rewritten if it has more deltalogs than this.
     pub rewrite_delete_logs: u32,
-    /// Or if these logs are larger.
+    /// A segment is rewritten if its deltalogs exceed this size.
     pub rewrite_delete_bytes: u64,
-    /// Or if its expired rows are larger.
+    /// A segment is rewritten if its expired rows exceed this size.
     pub rewrite_expired_bytes: u64,
-    /// Or if any row has been expired for this time.
+    /// A segment is rewritten if any of its rows has been expired for this long.
     pub rewrite_expired_after_ms: Option<u64>,
-    /// The lifetime of rows in collections without the property for it; 0: unlimited.
+    /// Row TTL for collections without a TTL property; 0 for no expiry.
     pub default_ttl_ms: u64,
-    /// The default is that of `common.entityExpiration`, which Milvus 3.0 ignores.
+    /// Whether `default_ttl_ms` came from Milvus 2.6's `common.entityExpiration`, which Milvus 3.0 ignores.
     #[serde(skip)]
-    pub default_ttl_is_of_2_6: bool,
-    /// Interval between rounds over the collections with level 0 segments.
+    pub ttl_from_milvus_2_6: bool,
+    /// Interval between scans of the collections that have L0 segments.
     pub level0_interval_ms: u64,
-    /// While deletes arrive, a compaction of level 0 waits for this many logs or bytes.
+    /// While deletes keep arriving, an L0 compaction waits for this many deltalogs or bytes.
     pub level0_min_logs: u64,
     pub level0_min_bytes: u64,
-    /// The most that one compaction of level 0 takes.
+    /// Maximum input of one L0 compaction, in deltalogs and bytes.
     pub level0_max_logs: u64,
     pub level0_max_bytes: u64,
-    /// Distributes rows by the clustering key without a request.
+    /// Enables automatic clustering compaction, which redistributes rows by the clustering key.
     pub clustering: bool,
-    /// Minimum time between two such clusterings of a partition.
+    /// Minimum time between two automatic clustering compactions of a partition.
     pub clustering_min_interval_ms: u64,
-    /// After this time, any new rows are reason enough.
+    /// After this time, any amount of new data triggers a clustering compaction.
     pub clustering_max_interval_ms: u64,
-    /// The size of new segments that is reason enough.
+    /// The total size of new segments that triggers a clustering compaction.
     pub clustering_new_bytes: u64,
-    /// The usual and the largest size of clustered segments, as parts of a full one.
+    /// The preferred and the maximum size of clustered segments, as fractions of the full size.
     pub clustering_preferred_ratio: f64,
     pub clustering_max_ratio: f64,
-    /// A merge with a target size makes no segment above a node's memory divided by its factor.
+    /// A force merge (a merge with a target size) caps its segments at a node's memory divided by this factor.
     pub data_node_memory_factor: f64,
     pub query_node_memory_factor: f64,
-    /// Rewrites files of older formats.
+    /// Rewrites segments that use an older storage format.
     pub storage_upgrade: bool,
-    /// So many segments are rewritten for their format in each interval.
+    /// Number of segments that are upgraded per `storage_upgrade_interval_ms`.
     pub storage_upgrade_segments: usize,
     pub storage_upgrade_interval_ms: u64,
     /// Builds statistics of JSON fields, which make filters on them faster.
     pub json_shredding: bool,
     /// How long the first attempt of any task may run on a data node; 0: no limit. Later attempts get more time.
     pub task_timeout_ms: u64,
-    /// Tasks, and deletes that are due for a compaction, are a problem after this time.
+    /// Tasks and compactable deletes that are pending for longer than this are reported as a problem.
     pub task_wait_max_ms: u64,
-    /// A vchannel is unhealthy if its checkpoint is older.
+    /// A vchannel is unhealthy if its checkpoint lags by more than this.
     pub checkpoint_lag_max_ms: u64,
 }
 
-impl Default for Compaction {
-    /// Milvus' defaults. It has no time limit for tasks.
+impl Default for CompactionConfig {
+    /// Milvus' defaults, except for the task timeout, which Milvus does not have.
     fn default() -> Self {
         Self {
             enabled: true,
@@ -106,7 +106,7 @@ impl Default for Compaction {
             rewrite_expired_bytes: 10 << 20,
             rewrite_expired_after_ms: None,
             default_ttl_ms: 0,
-            default_ttl_is_of_2_6: false,
+            ttl_from_milvus_2_6: false,
             level0_interval_ms: 10_000,
             level0_min_logs: 10,
             level0_min_bytes: 8 << 20,
@@ -131,15 +131,15 @@ impl Default for Compaction {
     }
 }
 
-impl Compaction {
-    /// Returns the invalid keys with the reasons.
-    pub(super) fn faults(&self) -> Vec<(&'static str, String)> {
+impl CompactionConfig {
+    /// Returns a `(key, reason)` pair for each invalid setting.
+    pub(super) fn validate(&self) -> Vec<(&'static str, String)> {
         let bounded = [
-            ("compaction.interval_ms", self.interval_ms, INTERVALS_MS),
-            ("compaction.level0_interval_ms", self.level0_interval_ms, INTERVALS_MS),
-            ("compaction.storage_upgrade_interval_ms", self.storage_upgrade_interval_ms, INTERVALS_MS),
-            ("compaction.segment_bytes", self.segment_bytes, SEGMENT_BYTES),
-            ("compaction.disk_segment_bytes", self.disk_segment_bytes, SEGMENT_BYTES),
+            ("compaction.interval_ms", self.interval_ms, INTERVAL_RANGE_MS),
+            ("compaction.level0_interval_ms", self.level0_interval_ms, INTERVAL_RANGE_MS),
+            ("compaction.storage_upgrade_interval_ms", self.storage_upgrade_interval_ms, INTERVAL_RANGE_MS),
+            ("compaction.segment_bytes", self.segment_bytes, SEGMENT_BYTES_RANGE),
+            ("compaction.disk_segment_bytes", self.disk_segment_bytes, SEGMENT_BYTES_RANGE),
         ];
         let ratios = [
             ("compaction.small_ratio", self.small_ratio),
@@ -153,25 +153,27 @@ impl Compaction {
             ("compaction.clustering_preferred_ratio", self.clustering_preferred_ratio),
             ("compaction.clustering_max_ratio", self.clustering_max_ratio),
         ];
-        let faults = bounded.into_iter().filter_map(outside).chain(ratios.into_iter().filter_map(no_ratio));
-        faults.chain(clustering.into_iter().filter_map(shreds)).collect()
+        let errors = bounded.into_iter().filter_map(check_range).chain(ratios.into_iter().filter_map(check_ratio));
+        errors.chain(clustering.into_iter().filter_map(check_clustering_ratio)).collect()
     }
 }
 
-/// Returns the fault of a number that is not in its range.
-pub(super) fn outside((key, value, range): (&'static str, u64, RangeInclusive<u64>)) -> Option<(&'static str, String)> {
+/// Returns `(key, reason)` if the value is out of range.
+pub(super) fn check_range(
+    (key, value, range): (&'static str, u64, RangeInclusive<u64>),
+) -> Option<(&'static str, String)> {
     (!range.contains(&value)).then(|| (key, format!("{value} must be from {} to {}", range.start(), range.end())))
 }
 
-/// Returns the fault of a ratio that is negative or not finite.
-pub(super) fn no_ratio((key, value): (&'static str, f64)) -> Option<(&'static str, String)> {
+/// Returns `(key, reason)` if the ratio is negative or not finite.
+pub(super) fn check_ratio((key, value): (&'static str, f64)) -> Option<(&'static str, String)> {
     (!(0.0..=f64::MAX).contains(&value)).then(|| (key, format!("{value} must be a number from 0 on")))
 }
 
-/// With a smaller part of a full segment, a clustering would make a segment for nearly every key.
-fn shreds((key, value): (&'static str, f64)) -> Option<(&'static str, String)> {
-    const LEAST: f64 = 0.01;
-    (!(LEAST..=f64::MAX).contains(&value)).then(|| (key, format!("{value} must be a number from {LEAST} on")))
+/// Rejects a tiny ratio, with which clustering would create a segment for nearly every key.
+fn check_clustering_ratio((key, value): (&'static str, f64)) -> Option<(&'static str, String)> {
+    const MIN: f64 = 0.01;
+    (!(MIN..=f64::MAX).contains(&value)).then(|| (key, format!("{value} must be a number from {MIN} on")))
 }
 
 #[cfg(test)]
@@ -180,9 +182,9 @@ mod tests {
 
     #[test]
     fn faults_name_their_keys() {
-        assert_eq!(Compaction::default().faults(), []);
-        let wrong = Compaction { level0_interval_ms: 0, rewrite_ratio: f64::NAN, ..Compaction::default() };
-        let keys: Vec<&str> = wrong.faults().into_iter().map(|(key, _)| key).collect();
+        assert_eq!(CompactionConfig::default().validate(), []);
+        let wrong = CompactionConfig { level0_interval_ms: 0, rewrite_ratio: f64::NAN, ..CompactionConfig::default() };
+        let keys: Vec<&str> = wrong.validate().into_iter().map(|(key, _)| key).collect();
         assert_eq!(keys, ["compaction.level0_interval_ms", "compaction.rewrite_ratio"]);
     }
 }

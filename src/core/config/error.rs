@@ -1,4 +1,4 @@
-//! Errors of invalid configurations. Every message names the key and the source of its value.
+//! Configuration errors. Every message names the key and the source of its value.
 
 use std::fmt;
 use std::io;
@@ -18,25 +18,25 @@ pub enum ConfigError {
     File { path: PathBuf, reason: String },
 
     /// Keys are unknown, or values cannot be read, are out of range or contradict each other.
-    #[error("invalid configuration:{}", list(problems))]
-    Invalid { problems: Vec<Problem> },
+    #[error("invalid configuration:{}", format_list(problems))]
+    Invalid { problems: Vec<ConfigProblem> },
 }
 
-/// A problem with one key.
+/// An error or a warning about one configuration key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
+pub struct ConfigProblem {
     /// Path of the key, such as `raft.election_min_ms`.
     pub key: String,
     /// The cause, and where the value comes from.
     pub reason: String,
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for ConfigProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.key, self.reason)
     }
 }
 
-fn list(problems: &[Problem]) -> String {
+fn format_list(problems: &[ConfigProblem]) -> String {
     problems.iter().map(|problem| format!("\n  {problem}")).collect()
 }

@@ -1,14 +1,14 @@
-//! Lets nodes compare their settings without showing a secret.
+//! Hashes that let nodes detect configuration drift between them without revealing secrets.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use super::{Config, Scope};
+use super::{Config, SettingScope};
 
-const CONTEXT: &str = "roost 2026 fingerprint of a store's key v1";
+const KDF_CONTEXT: &str = "roost 2026 fingerprint of a store's key v1";
 
-/// The settings that only a node's own files set, and that must still be equal on all nodes.
-const SHARED: [&str; 6] = [
+/// Node-local settings that must nevertheless be equal on all nodes.
+const MUST_MATCH_KEYS: [&str; 6] = [
     "etcd.root_path",
     "object_storage.bucket",
     "object_storage.root_path",
@@ -18,8 +18,8 @@ const SHARED: [&str; 6] = [
 ];
 
 impl Config {
-    /// Returns four digits for each key of the object store that is set. They are too few to confirm a guess. Only the
-    /// leader visits the store, so a wrong key on a follower would show at the next election.
+    /// Returns four hex digits per configured object store credential, too few to confirm a guessed secret. Only the
+    /// leader accesses the store, so a follower's wrong credential would otherwise go unnoticed until it is elected.
     pub fn store_fingerprints(&self) -> BTreeMap<&'static str, String> {
         let storage = &self.object_storage;
         let keys = [
@@ -27,20 +27,20 @@ impl Config {
             ("object_storage.secret_access_key", &storage.secret_access_key),
             ("object_storage.gcp_credential", &storage.gcp_credential),
         ];
-        let digits = |secret: &str| {
-            let [first, second, ..] = blake3::derive_key(CONTEXT, secret.as_bytes());
+        let fingerprint = |secret: &str| {
+            let [first, second, ..] = blake3::derive_key(KDF_CONTEXT, secret.as_bytes());
             format!("{first:02x}{second:02x}")
         };
-        let set = keys.into_iter().filter(|(_, secret)| !secret.expose().is_empty());
-        set.map(|(key, secret)| (key, digits(secret.expose()))).collect()
+        let configured = keys.into_iter().filter(|(_, secret)| !secret.expose().is_empty());
+        configured.map(|(key, secret)| (key, fingerprint(secret.expose()))).collect()
     }
 
-    /// Returns a hash of all that should be equal on all nodes. Only hashes of one version can be compared.
+    /// Hashes all settings that should be equal on all nodes. Hashes are comparable only within one Roost version.
     pub fn shared_hash(&self) -> String {
         let mut settings = self.settings();
         settings.retain(|key, _| {
-            let is_of_cluster = Scope::of(key) != Some(Scope::Node) && !key.starts_with("log.");
-            is_of_cluster || SHARED.contains(&key.as_str())
+            let is_cluster_wide = SettingScope::for_key(key) != Some(SettingScope::Node) && !key.starts_with("log.");
+            is_cluster_wide || MUST_MATCH_KEYS.contains(&key.as_str())
         });
         let mut hasher = DefaultHasher::new();
         (settings, self.store_fingerprints()).hash(&mut hasher);
@@ -54,12 +54,12 @@ mod tests {
 
     #[test]
     fn the_hash_ignores_what_is_a_nodes_own() {
-        let usual = Config::default();
-        assert_eq!(SHARED.map(|key| usual.settings().contains_key(key)), [true; SHARED.len()]);
+        let default = Config::default();
+        assert_eq!(MUST_MATCH_KEYS.map(|key| default.settings().contains_key(key)), [true; MUST_MATCH_KEYS.len()]);
         let differs = |change: fn(&mut Config)| {
             let mut config = Config::default();
             change(&mut config);
-            Config::shared_hash(&config) != Config::shared_hash(&usual)
+            Config::shared_hash(&config) != Config::shared_hash(&default)
         };
         assert!(!differs(|config| config.node.data_dir = "/other".into()));
         assert!(!differs(|config| config.log.level = "trace".into()));

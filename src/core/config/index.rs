@@ -1,5 +1,5 @@
-//! Indexes: those that the server chooses for clients of Roost's port, and how data nodes build them. A proxy of Milvus
-//! chooses by its own settings `autoIndex.params.*` and `scalarAutoIndex.params.*`, which should be the same.
+//! The `index` section: AUTOINDEX choices for clients that connect to Roost directly, and index build parameters.
+//! Milvus proxies use their own `autoIndex.params.*` and `scalarAutoIndex.params.*`, which should match.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
-use super::compaction::no_ratio;
+use super::compaction::check_ratio;
 
 /// The keys below `knowhere` in the shipped milvus.yaml.
 const ENGINE_PARAMS: [(&str, &str); 9] = [
@@ -22,10 +22,10 @@ const ENGINE_PARAMS: [(&str, &str); 9] = [
     ("DISKANN.search.beam_width_ratio", "4"),
 ];
 
-/// Settings of indexes. DataCoord validates them, because it has the rules of the index types.
+/// Index settings. DataCoord validates them, because it knows the rules of each index type.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Index {
+pub struct IndexConfig {
     /// autoIndex.params.build.
     pub auto_float: BuildParams,
     /// autoIndex.params.int8.build.
@@ -37,56 +37,56 @@ pub struct Index {
     /// autoIndex.params.deduplicate.build.
     pub auto_deduplicate: BuildParams,
     /// scalarAutoIndex.params.build.
-    pub auto_scalar: ScalarIndexes,
+    pub auto_scalar: ScalarIndexTypes,
     /// scalarAutoIndex.params.bitmapCardinalityLimit.
     pub bitmap_cardinality_limit: u32,
     /// Whether the nodes run Milvus' GPU build. They do not report it.
     pub gpu: bool,
-    /// The same for a build of Milvus 3.0 with Intel's Scalable Vector Search.
+    /// Whether the nodes run a Milvus 3.0 build with Intel's Scalable Vector Search. They do not report it either.
     pub svs: bool,
-    /// Chooses the index of vectors also if the user names a type.
+    /// Applies AUTOINDEX to vector fields even if the user specifies an index type.
     pub auto_always: bool,
-    /// The same for scalar fields.
+    /// Like `auto_always`, for scalar fields.
     pub auto_scalar_always: bool,
-    /// The types that a HYBRID index has up to the limit of distinct values, and above it.
+    /// The index types that a HYBRID index uses up to the cardinality limit (low) and above it (high).
     pub hybrid_low_type: String,
     pub hybrid_high_type: String,
-    /// A segment with fewer values gets no index.
+    /// A segment with fewer values than this is not indexed.
     pub min_segment_rows: u32,
-    /// Gives the partition key to graphs of vectors.
+    /// Passes the partition key to builds of graph-based vector indexes.
     pub materialized_view: bool,
     /// Rewrites segments whose indexes have an older version than the query nodes.
     pub auto_upgrade: bool,
-    /// The least version of new vector indexes; negative: that of the query nodes.
+    /// Minimum engine version of new vector indexes. If negative, the query nodes' version is used.
     pub vector_version: i32,
-    /// Builds exactly that version, and rewrites segments with another one.
+    /// Builds exactly `vector_version`, and rewrites segments whose indexes have another version.
     pub rebuild_vectors: bool,
-    /// The same for scalar indexes.
+    /// Like `vector_version` and `rebuild_vectors`, for scalar indexes.
     pub scalar_version: i32,
     pub rebuild_scalars: bool,
-    /// Whether indexes get the parameters of [`Index::engine_defaults`].
+    /// Whether indexes get the parameters of [`IndexConfig::engine_defaults`].
     pub use_engine_params: bool,
-    /// Values by `<index type>.build.<parameter>`. Only nodes use those of other stages.
+    /// Knowhere parameters, keyed by `<index type>.<stage>.<parameter>`. Roost uses only the `build` stage.
     pub engine_params: BTreeMap<String, String>,
-    pub diskann: DiskAnn,
+    pub diskann: DiskAnnConfig,
 }
 
-/// The parameters of a new DISKANN index, unless the user names them.
+/// Default parameters of a new DISKANN index.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct DiskAnn {
+pub struct DiskAnnConfig {
     pub max_degree: u32,
     pub search_list_size: u32,
     pub pq_code_ratio: f64,
     pub build_threads_ratio: f64,
-    /// Every build gets this one, whatever the index says.
+    /// Applies to every build, overriding the index's own parameters.
     pub search_cache_ratio: f64,
 }
 
-/// The index type for each kind of scalar field. Arrays get that of their elements.
+/// The AUTOINDEX type for each scalar field type. An array field uses the entry of its element type.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct ScalarIndexes {
+pub struct ScalarIndexTypes {
     pub int: String,
     pub float: String,
     pub varchar: String,
@@ -96,22 +96,22 @@ pub struct ScalarIndexes {
     pub timestamptz: String,
 }
 
-/// The parameters of an index. They are written as a mapping, or as a text with a JSON object like in milvus.yaml.
+/// Index build parameters, written as a YAML mapping or, as in milvus.yaml, as a JSON string.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BuildParams(pub BTreeMap<String, String>);
 
-impl Default for Index {
+impl Default for IndexConfig {
     /// Milvus' defaults.
     fn default() -> Self {
         let graph = [("M", "18"), ("efConstruction", "240")];
         let quantized = [("sq_type", "SQ4U"), ("refine", "true"), ("refine_type", "FP16")];
         Self {
-            auto_float: BuildParams::of("HNSW_SQ", "COSINE", &[graph.as_slice(), &quantized].concat()),
-            auto_int8: BuildParams::of("HNSW", "COSINE", &graph),
-            auto_binary: BuildParams::of("BIN_IVF_FLAT", "HAMMING", &[("nlist", "1024")]),
-            auto_sparse: BuildParams::of("SPARSE_INVERTED_INDEX", "IP", &[]),
-            auto_deduplicate: BuildParams::of("MINHASH_LSH", "MHJACCARD", &[]),
-            auto_scalar: ScalarIndexes::default(),
+            auto_float: BuildParams::new("HNSW_SQ", "COSINE", &[graph.as_slice(), &quantized].concat()),
+            auto_int8: BuildParams::new("HNSW", "COSINE", &graph),
+            auto_binary: BuildParams::new("BIN_IVF_FLAT", "HAMMING", &[("nlist", "1024")]),
+            auto_sparse: BuildParams::new("SPARSE_INVERTED_INDEX", "IP", &[]),
+            auto_deduplicate: BuildParams::new("MINHASH_LSH", "MHJACCARD", &[]),
+            auto_scalar: ScalarIndexTypes::default(),
             bitmap_cardinality_limit: 100,
             gpu: false,
             svs: false,
@@ -128,31 +128,31 @@ impl Default for Index {
             rebuild_scalars: false,
             use_engine_params: true,
             engine_params: ENGINE_PARAMS.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
-            diskann: DiskAnn::default(),
+            diskann: DiskAnnConfig::default(),
         }
     }
 }
 
-impl Index {
-    /// Returns the parameters that an index of this type gets unless it has them.
+impl IndexConfig {
+    /// Returns the default Knowhere build parameters for an index type.
     pub fn engine_defaults(&self, index_type: &str) -> BTreeMap<&str, &str> {
         let prefix = format!("{index_type}.build.");
-        let used = self.engine_params.iter().filter(|_| self.use_engine_params);
-        used.filter_map(|(key, value)| Some((key.strip_prefix(&prefix)?, value.as_str()))).collect()
+        let params = self.engine_params.iter().filter(|_| self.use_engine_params);
+        params.filter_map(|(key, value)| Some((key.strip_prefix(&prefix)?, value.as_str()))).collect()
     }
 
-    /// Returns the invalid keys with the reasons, as far as they need no rules of index types.
-    pub(super) fn faults(&self) -> Vec<(&'static str, String)> {
+    /// Returns a `(key, reason)` pair for each invalid setting. Rules of specific index types are not checked here.
+    pub(super) fn validate(&self) -> Vec<(&'static str, String)> {
         let ratios = [
             ("index.diskann.pq_code_ratio", self.diskann.pq_code_ratio),
             ("index.diskann.build_threads_ratio", self.diskann.build_threads_ratio),
             ("index.diskann.search_cache_ratio", self.diskann.search_cache_ratio),
         ];
-        ratios.into_iter().filter_map(no_ratio).collect()
+        ratios.into_iter().filter_map(check_ratio).collect()
     }
 }
 
-impl Default for DiskAnn {
+impl Default for DiskAnnConfig {
     /// Milvus' defaults.
     fn default() -> Self {
         Self {
@@ -165,7 +165,7 @@ impl Default for DiskAnn {
     }
 }
 
-impl Default for ScalarIndexes {
+impl Default for ScalarIndexTypes {
     /// Milvus' defaults.
     fn default() -> Self {
         Self {
@@ -181,9 +181,9 @@ impl Default for ScalarIndexes {
 }
 
 impl BuildParams {
-    fn of(index_type: &str, metric_type: &str, more: &[(&str, &str)]) -> Self {
-        let named = [("index_type", index_type), ("metric_type", metric_type)];
-        BuildParams(named.iter().chain(more).map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect())
+    fn new(index_type: &str, metric_type: &str, extra: &[(&str, &str)]) -> Self {
+        let base = [("index_type", index_type), ("metric_type", metric_type)];
+        BuildParams(base.iter().chain(extra).map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect())
     }
 }
 
@@ -195,15 +195,15 @@ impl Serialize for BuildParams {
 
 impl<'de> Deserialize<'de> for BuildParams {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let given = match Value::deserialize(deserializer)? {
+        let json = match Value::deserialize(deserializer)? {
             Value::String(text) => serde_json::from_str(&text).map_err(D::Error::custom)?,
             other => other,
         };
-        let Value::Object(given) = given else {
+        let Value::Object(json) = json else {
             return Err(D::Error::custom("expected parameters such as {index_type: HNSW, M: 16}"));
         };
         let mut params = BTreeMap::new();
-        for (key, value) in given {
+        for (key, value) in json {
             let text = match value {
                 Value::String(text) => text,
                 Value::Number(_) | Value::Bool(_) => value.to_string(),
@@ -221,8 +221,8 @@ mod tests {
 
     #[test]
     fn parameters_are_a_mapping_or_milvus_text() {
-        let read = |yaml: &str| serde_yaml_ng::from_str::<Index>(yaml).map(|index| index.auto_float);
-        let wanted = BuildParams::of("HNSW", "L2", &[("M", "8")]);
+        let read = |yaml: &str| serde_yaml_ng::from_str::<IndexConfig>(yaml).map(|index| index.auto_float);
+        let wanted = BuildParams::new("HNSW", "L2", &[("M", "8")]);
         assert_eq!(read("auto_float: {index_type: HNSW, metric_type: L2, M: 8}").unwrap(), wanted);
         assert_eq!(read(r#"auto_float: '{"index_type": "HNSW", "metric_type": "L2", "M": 8}'"#).unwrap(), wanted);
         for wrong in ["auto_float: HNSW", "auto_float: [1]", "auto_float: {M: [1]}"] {

@@ -1,18 +1,18 @@
-//! The settings of a node that finds its cluster by `cluster.join`: its name, its own entry, and their checks.
+//! Support for `cluster.join`: determines the node's name, finds its own entry in the list, and validates the settings.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 
 use super::layers::Layers;
-use super::validate::Problems;
-use super::{Config, HostPort, Listen, Member};
+use super::validate::ErrorList;
+use super::{Config, HostPort, ListenConfig, MemberConfig};
 
-/// As long as a host name may be.
+/// The maximum length of a host name.
 const NAME_BYTES_MAX: usize = 253;
 
-/// Why a node does not know the addresses at which others reach it.
+/// The node cannot determine its advertised addresses.
 #[derive(Debug, thiserror::Error)]
-pub enum Unlocated {
+pub enum LocateError {
     #[error("cannot tell whether {0} of cluster.join is this node ({1}); advertise.host would say it")]
     Unresolved(HostPort, io::Error),
     #[error("advertise.host: must be set, because {0} entries of cluster.join lead to listen.peer on this machine")]
@@ -20,15 +20,15 @@ pub enum Unlocated {
 }
 
 impl Config {
-    /// Whether the node gets its id from the cluster.
-    pub fn joins(&self) -> bool {
+    /// Whether `cluster.join` is set, in which case the cluster assigns the node's id.
+    pub fn uses_join(&self) -> bool {
         !self.cluster.join.is_empty()
     }
 
     /// Returns `node.name`. For a node that joins, the default is the host name.
     pub fn node_name(&self) -> Option<String> {
         let host_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
-        self.node.name.clone().or_else(|| self.joins().then(host_name))
+        self.node.name.clone().or_else(|| self.uses_join().then(host_name))
     }
 
     /// Returns `cluster.join` in an order that is the same on all nodes.
@@ -38,69 +38,71 @@ impl Config {
         list
     }
 
-    /// Returns the nodes of `cluster.join` as the voters of a restored cluster. The result must be the same on all of
-    /// them, so it follows from the list alone. A node with other addresses reports them when it starts.
-    pub fn listed_members(&self) -> Vec<Member> {
-        let usual = Listen::default();
+    /// Returns the nodes of `cluster.join` as the voters of a restored cluster. Every node must get the same result, so
+    /// it is derived from the list alone. A node whose real addresses differ reports them at startup.
+    pub fn join_members(&self) -> Vec<MemberConfig> {
+        let default = ListenConfig::default();
         let member = |(id, peer): (u64, HostPort)| {
-            let is_usual = peer.port() == usual.peer.port();
-            let beside = |listen: SocketAddr| if is_usual { peer.with_port(listen.port()) } else { peer.clone() };
-            Member { id, client: beside(usual.client), internal: beside(usual.internal), peer }
+            let is_default = peer.port() == default.peer.port();
+            let address = |listen: SocketAddr| if is_default { peer.with_port(listen.port()) } else { peer.clone() };
+            MemberConfig { id, client: address(default.client), internal: address(default.internal), peer }
         };
         (1..).zip(self.join_list()).map(member).collect()
     }
 
-    /// Works as [`Config::this_member`], but resolves the names in `cluster.join` if it must. Blocks.
-    pub fn locate(&self) -> Result<Member, Unlocated> {
+    /// Like [`Config::this_member`], but resolves the host names in `cluster.join` if necessary. Blocks on DNS.
+    pub fn locate_self(&self) -> Result<MemberConfig, LocateError> {
         let configured = self.this_member();
-        if !self.joins() || self.advertise.host.is_some() || self.advertise.peer.is_some() {
+        if !self.uses_join() || self.advertise.host.is_some() || self.advertise.peer.is_some() {
             return Ok(configured);
         }
-        match self.own_entry() {
+        match self.local_join_entry() {
             Ok(entry) => Ok(self.member_at(Some(&entry))),
-            Err(Unlocated::Unlisted(_)) if configured.peer.dialable() => Ok(self.member_at(Some(&configured.peer))),
+            Err(LocateError::Unlisted(_)) if configured.peer.is_dialable() => {
+                Ok(self.member_at(Some(&configured.peer)))
+            }
             Err(error) => Err(error),
         }
     }
 
-    /// Returns the entry of `cluster.join` that has this node's name, or else leads to its peer listener. Blocks.
-    pub fn own_entry(&self) -> Result<HostPort, Unlocated> {
-        if let Some(entry) = self.named_entry() {
+    /// Returns the `cluster.join` entry that has this node's name, or else resolves to its peer listener. Blocks.
+    pub fn local_join_entry(&self) -> Result<HostPort, LocateError> {
+        if let Some(entry) = self.entry_by_name() {
             return Ok(entry.clone());
         }
         let listen = self.listen.peer;
-        // Only an address of this machine can be bound.
-        let is_own = |at: SocketAddr| {
-            at.ip() == listen.ip() || (listen.ip().is_unspecified() && UdpSocket::bind((at.ip(), 0)).is_ok())
+        // Binding succeeds only for a local IP address.
+        let is_local = |addr: SocketAddr| {
+            addr.ip() == listen.ip() || (listen.ip().is_unspecified() && UdpSocket::bind((addr.ip(), 0)).is_ok())
         };
-        let (mut own, mut unresolved) = (Vec::new(), None);
+        let (mut local, mut unresolved) = (Vec::new(), None);
         for entry in self.cluster.join.iter().filter(|entry| entry.port() == listen.port()) {
             match entry.as_str().to_socket_addrs() {
-                Ok(mut addresses) => own.extend(addresses.any(is_own).then_some(entry)),
-                Err(error) => unresolved = Some(Unlocated::Unresolved(entry.clone(), error)),
+                Ok(mut addresses) => local.extend(addresses.any(is_local).then_some(entry)),
+                Err(error) => unresolved = Some(LocateError::Unresolved(entry.clone(), error)),
             }
         }
-        match (own.as_slice(), unresolved) {
+        match (local.as_slice(), unresolved) {
             ([entry], _) => Ok((*entry).clone()),
             ([], Some(unresolved)) => Err(unresolved),
-            _ => Err(Unlocated::Unlisted(own.len())),
+            _ => Err(LocateError::Unlisted(local.len())),
         }
     }
 
     /// Returns the only entry whose host is the advertised one or the node's name, with or without a domain.
-    pub(super) fn named_entry(&self) -> Option<&HostPort> {
+    pub(super) fn entry_by_name(&self) -> Option<&HostPort> {
         let name = self.advertise.host.as_ref().map(ToString::to_string).or_else(|| self.node_name())?.to_lowercase();
-        let is_named = |entry: &&HostPort| {
-            entry.host() == name || (!entry.is_numeric() && entry.host().starts_with(&format!("{name}.")))
+        let has_name = |entry: &&HostPort| {
+            entry.host() == name || (!entry.is_ip() && entry.host().starts_with(&format!("{name}.")))
         };
-        let mut named = self.cluster.join.iter().filter(is_named);
-        named.next().filter(|_| named.next().is_none())
+        let mut matches = self.cluster.join.iter().filter(has_name);
+        matches.next().filter(|_| matches.next().is_none())
     }
 
-    /// Opens the listeners that no layer has set to the nodes of the list.
-    pub(super) fn listen_for_join(&mut self, layers: &Layers) {
-        let Some(entry) = self.named_entry().or(self.cluster.join.first()) else { return };
-        let listener = entry.listener();
+    /// Defaults the unset listen addresses so that the other nodes in `cluster.join` can reach this node.
+    pub(super) fn apply_join_listeners(&mut self, layers: &Layers) {
+        let Some(entry) = self.entry_by_name().or(self.cluster.join.first()) else { return };
+        let listener = entry.listen_addr();
         if !layers.is_set("listen.peer") {
             self.listen.peer = listener;
         }
@@ -113,44 +115,44 @@ impl Config {
         }
     }
 
-    pub(super) fn check_join(&self, found: &mut Problems) {
+    pub(super) fn check_join(&self, errors: &mut ErrorList) {
         if let Some(name) = &self.node.name {
-            let is_word = name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_'));
-            found.check(is_word && (1..=NAME_BYTES_MAX).contains(&name.len()), "node.name", || {
+            let is_valid = name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_'));
+            errors.check(is_valid && (1..=NAME_BYTES_MAX).contains(&name.len()), "node.name", || {
                 format!("must be 1 to {NAME_BYTES_MAX} letters, digits, dots, hyphens or underscores")
             });
         }
-        if !self.joins() {
+        if !self.uses_join() {
             return;
         }
-        let fixed =
+        let conflicting =
             [("node.id", self.node.id != 0), ("cluster.initial_members", !self.cluster.initial_members.is_empty())];
-        for (key, is_set) in fixed {
-            found.check(!is_set, key, || {
+        for (key, is_set) in conflicting {
+            errors.check(!is_set, key, || {
                 "must be left out with cluster.join; a disk keeps the id that it has".to_owned()
             });
         }
         for (position, entry) in self.cluster.join.iter().enumerate() {
             let is_repeated = self.cluster.join[..position].contains(entry);
-            found.check(entry.dialable(), "cluster.join", || format!("{entry} cannot be connected to"));
-            found.check(!is_repeated, "cluster.join", || format!("{entry} is listed twice"));
+            errors.check(entry.is_dialable(), "cluster.join", || format!("{entry} cannot be connected to"));
+            errors.check(!is_repeated, "cluster.join", || format!("{entry} is listed twice"));
         }
-        let (wait, lease) = (self.cluster.replace_after_ms, self.raft.election_max_ms);
-        found.check(wait >= lease.saturating_mul(2), "cluster.replace_after_ms", || {
-            format!("{wait} must be at least twice raft.election_max_ms ({lease})")
+        let (delay, lease) = (self.cluster.replace_after_ms, self.raft.election_max_ms);
+        errors.check(delay >= lease.saturating_mul(2), "cluster.replace_after_ms", || {
+            format!("{delay} must be at least twice raft.election_max_ms ({lease})")
         });
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::Args;
+    use super::super::RoostdArgs;
     use super::*;
 
     fn load(variables: &str) -> Result<Config, String> {
         let pairs = variables.split(' ').chain(["CLUSTER_SECRET=0123456789abcdef"]).filter_map(|it| it.split_once('='));
         let environment = pairs.map(|(key, value)| (format!("ROOST_{key}"), value.to_owned())).collect();
-        Config::resolve(&Args::default(), &environment).map_err(|error| error.to_string())
+        Config::resolve(&RoostdArgs::default(), &environment).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -163,11 +165,11 @@ mod tests {
             ("CLUSTER_JOIN=192.0.2.1,127.0.0.1 NODE_NAME=192", "127.0.0.1:23125", "127.0.0.1:19530"),
             ("NODE_ID=4 ADVERTISE_HOST=d", "d:23125", "d:19530"),
         ] {
-            let own = load(variables).unwrap().locate().unwrap();
-            assert_eq!((own.peer.as_str(), own.client.as_str()), (peer, client), "{variables}");
+            let local = load(variables).unwrap().locate_self().unwrap();
+            assert_eq!((local.peer.as_str(), local.client.as_str()), (peer, client), "{variables}");
         }
         let unlisted = load("CLUSTER_JOIN=192.0.2.1").unwrap();
-        assert!(matches!(unlisted.locate(), Err(Unlocated::Unlisted(0))));
+        assert!(matches!(unlisted.locate_self(), Err(LocateError::Unlisted(0))));
         assert_eq!(unlisted.listen.internal.to_string(), "0.0.0.0:22125");
     }
 

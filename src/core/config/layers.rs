@@ -1,20 +1,20 @@
-//! The values that files, variables and flags give, by key. Each value is checked when it is added, and a later one
-//! replaces an earlier one. Problems are collected, each with its key, its cause and its place.
+//! Merges the values from files, environment variables and flags by key; later layers override earlier ones. Each value
+//! is checked when it is added. Problems are collected with their key, cause and source location.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::Path;
 
-use super::milvus_keys::Translated;
-use super::reader::{self, Kind};
+use super::milvus_keys::TranslatedSettings;
+use super::reader::{self, KeyKind};
 use super::schema::{self, SECRETS};
-use super::text::{hidden_cause, read_text};
-use super::tree::{Field, Node, joined};
-use super::{Args, Config, ConfigError, Given, Origin, Problem, as_typed, hints};
+use super::text::{find_paste_error, read_text};
+use super::tree::{Field, Yaml, join_key};
+use super::{Config, ConfigError, ConfigProblem, RawSetting, RoostdArgs, ValueOrigin, hints, lint};
 
-/// For these keys an empty text is not the default. It is either a value, or refused because a variable that was
-/// forgotten must not choose another place or a well-known password.
-const EMPTY_IS_A_VALUE: [&str; 11] = [
+/// Keys for which an empty string does not mean "use the default". It is either a real value or an error, because a
+/// forgotten variable must not select another data location or a well-known password.
+const EMPTY_IS_EXPLICIT: [&str; 11] = [
     "node.data_dir",
     "cluster.secret",
     "etcd.root_path",
@@ -31,66 +31,71 @@ const EMPTY_IS_A_VALUE: [&str; 11] = [
 #[derive(Clone, Debug, Default)]
 pub(super) struct Layers {
     pub(super) entries: BTreeMap<String, Entry>,
-    pub(super) problems: Vec<Problem>,
-    pub(super) warnings: Vec<Problem>,
+    pub(super) problems: Vec<ConfigProblem>,
+    pub(super) warnings: Vec<ConfigProblem>,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     /// Null stands for the default.
-    pub(super) node: Node,
-    pub(super) place: Place,
+    pub(super) node: Yaml,
+    pub(super) location: Location,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Place {
-    pub(super) origin: Origin,
+pub(super) struct Location {
+    pub(super) origin: ValueOrigin,
     line: Option<usize>,
 }
 
-impl Place {
-    fn problem(&self, key: &str, reason: &str) -> Problem {
-        Problem { key: key.to_owned(), reason: format!("{reason} ({self})") }
+impl Location {
+    fn problem(&self, key: &str, reason: &str) -> ConfigProblem {
+        ConfigProblem { key: key.to_owned(), reason: format!("{reason} ({self})") }
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.origin, self.line) {
-            (Origin::File(_), Some(line)) => write!(f, "{}, line {line}", self.origin),
+            (ValueOrigin::File(_), Some(line)) => write!(f, "{}, line {line}", self.origin),
             (origin, _) => write!(f, "{origin}"),
         }
     }
 }
 
 impl Layers {
-    pub(super) fn of_milvus(translated: Translated) -> Layers {
+    pub(super) fn from_milvus(translated: TranslatedSettings) -> Layers {
         let mut layers = Layers { problems: translated.errors, warnings: translated.warnings, ..Layers::default() };
-        for given in translated.given {
-            layers.add(given);
+        for raw in translated.values {
+            layers.add(raw);
         }
         layers
     }
 
     pub(super) fn add_file(&mut self, path: &Path) -> Result<(), ConfigError> {
         let text = read_text(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        let refused =
-            |reason| ConfigError::File { path: path.to_owned(), reason: hidden_cause(&text).unwrap_or(reason) };
-        let tree = Node::parse(&text).map_err(refused)?;
-        if !matches!(tree, Node::Null | Node::Map(_)) {
-            return Err(refused("expected sections such as `node:` and `listen:`".to_owned()));
+        let file_error =
+            |reason| ConfigError::File { path: path.to_owned(), reason: find_paste_error(&text).unwrap_or(reason) };
+        let tree = Yaml::parse(&text).map_err(file_error)?;
+        if !matches!(tree, Yaml::Null | Yaml::Map(_)) {
+            return Err(file_error("expected sections such as `node:` and `listen:`".to_owned()));
         }
-        let before = self.problems.len();
-        self.add_node("", &tree, Place { origin: Origin::File(path.to_owned()), line: None }, &mut BTreeSet::new());
-        if self.problems.len() > before
-            && let Some(reason) = hidden_cause(&text)
+        let old_len = self.problems.len();
+        self.add_node(
+            "",
+            &tree,
+            Location { origin: ValueOrigin::File(path.to_owned()), line: None },
+            &mut BTreeSet::new(),
+        );
+        if self.problems.len() > old_len
+            && let Some(reason) = find_paste_error(&text)
         {
-            self.problems.insert(before, Problem { key: path.display().to_string(), reason });
+            self.problems.insert(old_len, ConfigProblem { key: path.display().to_string(), reason });
         }
         Ok(())
     }
 
-    pub(super) fn add_flags(&mut self, args: &Args) {
+    pub(super) fn add_flags(&mut self, args: &RoostdArgs) {
         let text = |path: &Path| path.to_string_lossy().into_owned();
         let flags = [
             ("--node-id", "node.id", args.node_id.map(|id| id.to_string())),
@@ -104,154 +109,156 @@ impl Layers {
         ];
         for (flag, key, text) in flags {
             if let Some(text) = text {
-                self.add(Given { key: key.to_owned(), text, origin: Origin::Flag(flag) });
+                self.add(RawSetting { key: key.to_owned(), text, origin: ValueOrigin::Flag(flag) });
             }
         }
     }
 
-    /// Adds a value that is a text. One for a whole section replaces that section of the file.
-    pub(super) fn add(&mut self, Given { key, text, origin }: Given) {
-        if let Some(Kind::Section(_)) = schema::kind(&key) {
-            let below = format!("{key}.");
-            self.entries
-                .retain(|key, entry| !(key.starts_with(&below) && matches!(entry.place.origin, Origin::File(_))));
+    /// Adds an unparsed value. A value for a whole section replaces everything that the file set in that section.
+    pub(super) fn add(&mut self, RawSetting { key, text, origin }: RawSetting) {
+        if let Some(KeyKind::Section(_)) = schema::kind(&key) {
+            let prefix = format!("{key}.");
+            self.entries.retain(|key, entry| {
+                !(key.starts_with(&prefix) && matches!(entry.location.origin, ValueOrigin::File(_)))
+            });
         }
-        self.add_node(&key, &node_of(&key, text), Place { origin, line: None }, &mut BTreeSet::new());
+        self.add_node(&key, &parse_value(&key, text), Location { origin, line: None }, &mut BTreeSet::new());
     }
 
-    pub(super) fn overlay(&mut self, stronger: Layers) {
-        self.entries.extend(stronger.entries);
-        self.problems.extend(stronger.problems);
-        self.warnings.extend(stronger.warnings);
+    pub(super) fn overlay(&mut self, upper: Layers) {
+        self.entries.extend(upper.entries);
+        self.problems.extend(upper.problems);
+        self.warnings.extend(upper.warnings);
     }
 
     pub(super) fn is_set(&self, key: &str) -> bool {
-        self.entries.get(key).is_some_and(|entry| entry.node != Node::Null)
+        self.entries.get(key).is_some_and(|entry| entry.node != Yaml::Null)
     }
 
-    /// Returns the values in force that are probably not meant as they are written.
-    pub(super) fn doubts(&self) -> impl Iterator<Item = Problem> {
+    /// Returns warnings for effective values that look like mistakes.
+    pub(super) fn lint(&self) -> impl Iterator<Item = ConfigProblem> {
         self.entries.iter().filter_map(|(key, entry)| {
-            Some(Problem { key: key.clone(), reason: as_typed::doubt(key, &entry.node)?.to_owned() })
+            Some(ConfigProblem { key: key.clone(), reason: lint::lint_value(key, &entry.node)?.to_owned() })
         })
     }
 
-    /// Returns `base` with the values that could be read.
+    /// Returns `base` with all successfully parsed values applied.
     pub(super) fn apply(&self, base: &Config) -> Result<Config, ConfigError> {
-        let mut tree = Node::Null;
+        let mut tree = Yaml::Null;
         for (key, default) in base.values() {
-            let given = self.entries.get(key).map(|entry| entry.node.clone());
-            tree.insert(key, given.filter(|node| *node != Node::Null).unwrap_or(default));
+            let raw = self.entries.get(key).map(|entry| entry.node.clone());
+            tree.insert(key, raw.filter(|node| *node != Yaml::Null).unwrap_or(default));
         }
-        let config = reader::read(&tree).map_err(|fault| {
-            let problem = Problem { key: fault.key, reason: fault.reason };
+        let config = reader::read(&tree).map_err(|err| {
+            let problem = ConfigProblem { key: err.key, reason: err.reason };
             ConfigError::Invalid { problems: [self.problems.clone(), vec![problem]].concat() }
         })?;
         Ok(Config { dev: base.dev, ephemeral: base.ephemeral, random_secret: base.random_secret, ..config })
     }
 
-    /// Adds what later checks have found, with the places of the values.
-    pub(super) fn report(&mut self, mut problems: Vec<Problem>, warnings: Vec<Problem>) {
-        // The default that stands in for a value that could not be read is not what the operator wrote.
-        problems.retain(|problem| !self.problems.iter().any(|known| known.key == problem.key));
-        let placed = |problem: Problem| {
+    /// Records the findings of later validation, adding the source location of each value.
+    pub(super) fn report(&mut self, mut problems: Vec<ConfigProblem>, warnings: Vec<ConfigProblem>) {
+        // An unparsable value was replaced by its default. Errors about that default would mislead the operator.
+        problems.retain(|problem| !self.problems.iter().any(|existing| existing.key == problem.key));
+        let with_location = |problem: ConfigProblem| {
             let setting = problem.key.split('[').next().unwrap_or_default();
             match self.entries.get(setting) {
-                Some(entry) => entry.place.problem(&problem.key, &problem.reason),
+                Some(entry) => entry.location.problem(&problem.key, &problem.reason),
                 None => problem,
             }
         };
-        self.problems.extend(problems.into_iter().map(placed));
-        self.warnings.extend(warnings.into_iter().map(placed));
+        self.problems.extend(problems.into_iter().map(with_location));
+        self.warnings.extend(warnings.into_iter().map(with_location));
     }
 
-    /// `seen` has the keys that the same text has given before.
-    fn add_node(&mut self, key: &str, node: &Node, place: Place, seen: &mut BTreeSet<String>) {
+    /// `seen` holds the keys that the same source has already set, to detect duplicates.
+    fn add_node(&mut self, key: &str, node: &Yaml, location: Location, seen: &mut BTreeSet<String>) {
         let Some(kind) = schema::kind(key) else {
-            self.problems.push(place.problem(hints::name_in(key), &hints::unknown_key(key, node)));
+            self.problems.push(location.problem(hints::printable_name(key), &hints::unknown_key(key, node)));
             return;
         };
         if !seen.insert(key.to_owned()) {
-            self.problems.push(place.problem(key, "is given twice"));
+            self.problems.push(location.problem(key, "is given twice"));
         }
         match (kind, node) {
-            (_, Node::Null) if EMPTY_IS_A_VALUE.contains(&key) => {
+            (_, Yaml::Null) if EMPTY_IS_EXPLICIT.contains(&key) => {
                 let reason = "has no value and is not used; a value that begins with # or & needs quotes";
-                self.warnings.push(place.problem(key, reason));
+                self.warnings.push(location.problem(key, reason));
             }
-            (_, Node::Null) => {}
-            (Kind::Section(_), Node::Map(fields)) => self.add_fields(key, fields, &place, seen),
-            (Kind::Section(_), Node::Scalar(text)) if text.is_empty() => {}
-            (Kind::Section(names), _) => {
+            (_, Yaml::Null) => {}
+            (KeyKind::Section(_), Yaml::Map(fields)) => self.add_fields(key, fields, &location, seen),
+            (KeyKind::Section(_), Yaml::Scalar(text)) if text.is_empty() => {}
+            (KeyKind::Section(names), _) => {
                 let example = names.first().copied().unwrap_or_default();
                 let reason = format!("expected keys below it, such as `{example}: ...` with a space after the colon");
-                self.problems.push(place.problem(key, &reason));
+                self.problems.push(location.problem(key, &reason));
             }
-            (_, Node::Scalar(text)) if text.is_empty() && !EMPTY_IS_A_VALUE.contains(&key) => {
-                self.entries.insert(key.to_owned(), Entry { node: Node::Null, place });
+            (_, Yaml::Scalar(text)) if text.is_empty() && !EMPTY_IS_EXPLICIT.contains(&key) => {
+                self.entries.insert(key.to_owned(), Entry { node: Yaml::Null, location });
             }
-            _ => self.add_value(key, node, place),
+            _ => self.add_value(key, node, location),
         }
     }
 
-    fn add_fields(&mut self, section: &str, fields: &[Field], place: &Place, seen: &mut BTreeSet<String>) {
-        let has_secret = SECRETS.iter().any(|(key, _)| key.rsplit_once('.').is_some_and(|(own, _)| own == section));
+    fn add_fields(&mut self, section: &str, fields: &[Field], location: &Location, seen: &mut BTreeSet<String>) {
+        let has_secret =
+            SECRETS.iter().any(|(key, _)| key.rsplit_once('.').is_some_and(|(parent, _)| parent == section));
         for Field { name, line, node } in fields {
-            let key = joined(section, name);
-            let place = Place { origin: place.origin.clone(), line: *line };
-            // Between braces, a comma in a secret or a missing space makes a key of it.
-            if has_secret && *node == Node::Null && schema::kind(&key).is_none() {
+            let key = join_key(section, name);
+            let location = Location { origin: location.origin.clone(), line: *line };
+            // In `{...}`, a comma in a secret or a missing space turns the secret into a key, so do not print the key.
+            if has_secret && *node == Yaml::Null && schema::kind(&key).is_none() {
                 let reason =
                     "unknown key without a value; a colon needs a space, and a value with a comma needs quotes";
-                self.problems.push(place.problem(section, reason));
+                self.problems.push(location.problem(section, reason));
             } else {
-                self.add_node(&key, node, place, seen);
+                self.add_node(&key, node, location, seen);
             }
         }
     }
 
-    fn add_value(&mut self, key: &str, node: &Node, place: Place) {
-        let faults = faults(key, node);
-        if faults.is_empty() {
-            self.entries.insert(key.to_owned(), Entry { node: node.clone(), place });
+    fn add_value(&mut self, key: &str, node: &Yaml, location: Location) {
+        let errors = validate_value(key, node);
+        if errors.is_empty() {
+            self.entries.insert(key.to_owned(), Entry { node: node.clone(), location });
             return;
         }
-        let doubt = as_typed::doubt(key, node).map(|doubt| format!("; it {doubt}")).unwrap_or_default();
-        for Problem { key, reason } in faults {
-            let reason = reason + &doubt;
-            let hidden = "runs into the key of a secret; check the quotes, the commas and the indentation";
-            self.problems.push(place.problem(&key, if quotes_a_secret(&reason) { hidden } else { &reason }));
+        let hint = lint::lint_value(key, node).map(|hint| format!("; it {hint}")).unwrap_or_default();
+        for ConfigProblem { key, reason } in errors {
+            let reason = reason + &hint;
+            let redacted = "runs into the key of a secret; check the quotes, the commas and the indentation";
+            self.problems.push(location.problem(&key, if may_leak_secret(&reason) { redacted } else { &reason }));
         }
     }
 }
 
-/// A text is taken as it is if its key holds a text, and else as YAML.
-fn node_of(key: &str, text: String) -> Node {
-    let is_text = schema::kind(key) == Some(Kind::Text);
-    if is_text && reader::check(key, Node::Scalar(text.clone())).is_ok() {
-        return Node::Scalar(text);
+/// Keeps the input verbatim if the setting is a string, and parses it as YAML otherwise.
+fn parse_value(key: &str, text: String) -> Yaml {
+    let is_text = schema::kind(key) == Some(KeyKind::Text);
+    if is_text && reader::check(key, Yaml::Scalar(text.clone())).is_ok() {
+        return Yaml::Scalar(text);
     }
-    match Node::parse(&text) {
-        Ok(Node::Null) if !is_text => Node::Scalar(String::new()),
-        Ok(node) if !is_text || matches!(node, Node::Scalar(_)) => node,
-        _ => Node::Scalar(text),
+    match Yaml::parse(&text) {
+        Ok(Yaml::Null) if !is_text => Yaml::Scalar(String::new()),
+        Ok(node) if !is_text || matches!(node, Yaml::Scalar(_)) => node,
+        _ => Yaml::Scalar(text),
     }
 }
 
-/// Returns why a key cannot hold a value. Each wrong item of a list counts.
-fn faults(key: &str, node: &Node) -> Vec<Problem> {
+/// Returns the errors in a value. Each invalid list item is reported separately.
+fn validate_value(key: &str, node: &Yaml) -> Vec<ConfigProblem> {
     let Err(first) = reader::check(key, node.clone()) else { return Vec::new() };
     let items = match node {
-        Node::List(items) if first.key != key => items,
-        _ => return vec![Problem { key: first.key, reason: first.reason }],
+        Yaml::List(items) if first.key != key => items,
+        _ => return vec![ConfigProblem { key: first.key, reason: first.reason }],
     };
-    let fault = |(position, item): (usize, &Node)| {
-        let fault = reader::check(key, Node::List(vec![item.clone()])).err()?;
-        Some(Problem { key: fault.key.replacen("[0]", &format!("[{position}]"), 1), reason: fault.reason })
+    let err = |(position, item): (usize, &Yaml)| {
+        let err = reader::check(key, Yaml::List(vec![item.clone()])).err()?;
+        Some(ConfigProblem { key: err.key.replacen("[0]", &format!("[{position}]"), 1), reason: err.reason })
     };
-    items.iter().enumerate().filter_map(fault).collect()
+    items.iter().enumerate().filter_map(err).collect()
 }
 
-fn quotes_a_secret(reason: &str) -> bool {
+fn may_leak_secret(reason: &str) -> bool {
     SECRETS.iter().filter_map(|(key, _)| key.rsplit('.').next()).any(|name| reason.contains(&format!("{name}:")))
 }

@@ -1,4 +1,4 @@
-//! The configuration in force on a running node.
+//! The current configuration of a running node, which can be replaced atomically.
 
 use std::sync::{Arc, Weak};
 
@@ -8,14 +8,14 @@ use tokio::sync::watch;
 
 use super::Config;
 
-/// A handle to the configuration in force. Cheap to clone and to read. Keep the handle, never a copy of a setting that
-/// may change: read it once for each call or round, so that one decision sees one configuration.
+/// A shared handle to the current configuration; cheap to clone and to read. Store the handle, not a copy of a setting
+/// that may change. Read it once per request or loop iteration, so that each decision sees one configuration.
 #[derive(Clone, Debug)]
 pub struct LiveConfig {
     current: Arc<ArcSwap<Config>>,
     changed: watch::Sender<()>,
     /// The configuration that was hashed last, and its hash.
-    hashed: Arc<Mutex<(Weak<Config>, String)>>,
+    hash_cache: Arc<Mutex<(Weak<Config>, String)>>,
 }
 
 impl LiveConfig {
@@ -23,7 +23,7 @@ impl LiveConfig {
         LiveConfig {
             current: Arc::new(ArcSwap::from_pointee(config)),
             changed: watch::Sender::new(()),
-            hashed: Arc::default(),
+            hash_cache: Arc::default(),
         }
     }
 
@@ -35,21 +35,21 @@ impl LiveConfig {
     pub fn shared_hash(&self) -> String {
         let config = self.get();
         let current = Arc::downgrade(&config);
-        let mut hashed = self.hashed.lock();
-        if !hashed.0.ptr_eq(&current) {
-            *hashed = (current, config.shared_hash());
+        let mut hash_cache = self.hash_cache.lock();
+        if !hash_cache.0.ptr_eq(&current) {
+            *hash_cache = (current, config.shared_hash());
         }
-        hashed.1.clone()
+        hash_cache.1.clone()
     }
 
-    /// Wakes a task that sleeps for a configured time. Subscribe before the first read.
-    pub fn changes(&self) -> watch::Receiver<()> {
+    /// Notifies of changes, e.g. to wake a task that sleeps for a configured interval. Subscribe before the first read.
+    pub fn subscribe(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 
-    /// Puts a valid configuration in force.
+    /// Installs an already validated configuration and notifies subscribers.
     pub fn replace(&self, mut config: Config) {
-        config.object_storage.succeed(&self.get().object_storage);
+        config.object_storage.rotate_from(&self.get().object_storage);
         self.current.store(Arc::new(config));
         self.changed.send_replace(());
     }

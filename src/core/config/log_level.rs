@@ -1,34 +1,35 @@
-//! `log.level`: tracing directives, with Milvus' words for levels. For tracing, any other word is the name of a module,
-//! and a list without a level logs only its modules. So a misspelt level would silence the log.
+//! Normalizes `log.level` to `tracing` directives, accepting Milvus' level names. `tracing` treats any unknown word as
+//! a module name, and without a default level logs only the listed modules, so a typo would silence all logging.
 
 use tracing::level_filters::LevelFilter;
 
-use super::{Log, Problem};
+use super::{ConfigProblem, LogConfig};
 
-/// Turns the text into tracing directives, and returns a warning for each word that is no level.
-pub(super) fn clean(text: &mut String) -> Vec<Problem> {
+/// Rewrites `text` as tracing directives, and returns a warning for each word that is not a level.
+pub(super) fn normalize(text: &mut String) -> Vec<ConfigProblem> {
     let mut directives = Vec::new();
     let mut warnings = Vec::new();
     let mut has_level = false;
     for directive in text.split(',').map(str::trim).filter(|directive| !directive.is_empty()) {
-        if let Some(level) = level(directive) {
+        if let Some(level) = parse_level(directive) {
             has_level = true;
             directives.push(level);
         } else if let Some((target, word)) = directive.rsplit_once('=') {
-            directives.push(level(word).map_or_else(|| directive.to_owned(), |level| format!("{target}={level}")));
+            directives
+                .push(parse_level(word).map_or_else(|| directive.to_owned(), |level| format!("{target}={level}")));
         } else {
-            warnings.extend(unknown(directive));
+            warnings.extend(warn_unknown_level(directive));
             directives.push(directive.to_owned());
         }
     }
     if directives.is_empty() || !has_level && !warnings.is_empty() {
-        directives.insert(0, Log::default().level);
+        directives.insert(0, LogConfig::default().level);
     }
     *text = directives.join(",");
     warnings
 }
 
-fn level(word: &str) -> Option<String> {
+fn parse_level(word: &str) -> Option<String> {
     let word = word.trim().to_ascii_lowercase();
     match word.as_str() {
         "" => None,
@@ -38,8 +39,8 @@ fn level(word: &str) -> Option<String> {
     }
 }
 
-fn unknown(word: &str) -> Option<Problem> {
+fn warn_unknown_level(word: &str) -> Option<ConfigProblem> {
     let is_target = word.starts_with("roost") || word.contains("::") || word.contains('[');
     let reason = format!("`{word}` is not a level (error, warn, info, debug, trace), so it counts as a module's name");
-    (!is_target).then(|| Problem { key: "log.level".to_owned(), reason })
+    (!is_target).then(|| ConfigProblem { key: "log.level".to_owned(), reason })
 }

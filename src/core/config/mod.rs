@@ -1,21 +1,23 @@
-//! The configuration of a node. [`Sources`] reads its files, variables and flags, and merges them. The result is
-//! validated as a whole before anything is opened. Unknown keys are errors, so that a misspelt setting is found at the
-//! start and not in an outage.
+//! Node configuration. [`ConfigSources`] reads and merges files, environment variables and flags. The result is validated as
+//! a whole before anything is opened. Unknown keys are errors, so that a misspelt setting is caught at startup rather
+//! than during an outage.
 
 mod address;
 mod args;
-mod as_typed;
 mod backup;
 mod balance;
 mod broadcast;
 mod cloud;
 mod compaction;
+mod debounce;
 mod error;
 mod fingerprints;
 mod hints;
 mod index;
 mod join;
 mod layers;
+mod lint;
+mod listing;
 mod live;
 mod log_level;
 mod milvus;
@@ -27,13 +29,11 @@ mod privilege_groups;
 mod query;
 mod quota;
 mod reader;
+pub mod redact;
 mod schema;
 mod scope;
-pub mod secrecy;
 mod secrets;
 mod sections;
-mod settling;
-mod shown;
 mod sources;
 mod store_keys;
 mod streaming;
@@ -51,40 +51,41 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-pub use address::{Host, HostPort};
-pub use args::{Args, Command, ConfigCommand};
-pub use as_typed::doubt_about_secret;
-pub use backup::{Backup, BackupLocation, BackupSchedule};
+pub use address::{HostAddr, HostPort};
+pub use args::{ConfigCommand, RoostdArgs, RoostdCommand};
+pub use backup::{BackupConfig, BackupLocation, BackupSchedule};
 pub use balance::{Settings, Weights};
-pub use broadcast::Broadcast;
+pub use broadcast::BroadcastConfig;
 pub use cloud::CloudProvider;
-pub use compaction::Compaction;
-pub use error::{ConfigError, Problem};
-pub use index::{BuildParams, DiskAnn, Index, ScalarIndexes};
-pub use join::Unlocated;
+pub use compaction::CompactionConfig;
+pub use debounce::{Debouncer, SECRET_POLL_INTERVAL};
+pub use error::{ConfigError, ConfigProblem};
+pub use index::{BuildParams, DiskAnnConfig, IndexConfig, ScalarIndexTypes};
+pub use join::LocateError;
+pub use lint::lint_secret;
 pub use live::LiveConfig;
 pub(crate) use milvus::WRITE_BEFORE_KEY;
-pub use milvus::{Milvus, Names};
-pub use network::Network;
-pub use object_storage::{ObjectStorage, StorageKind};
-pub use origin::{Given, Origin};
+pub use milvus::{ClusterNames, MilvusSettings};
+pub use network::IpNetwork;
+pub use object_storage::{ObjectStoreConfig, StorageKind};
+pub use origin::{RawSetting, ValueOrigin};
 pub use privilege_groups::PrivilegeGroups;
-pub use query::{Query, SegmentPolicy};
-pub use quota::{BufferProtection, CallRates, DataRates, Protections, Quota, Rate};
+pub use query::{QueryConfig, SegmentPolicy};
+pub use quota::{BufferProtection, CallRates, DataRates, QuotaConfig, QuotaRate, WriteProtections};
 pub use schema::is_secret;
-pub use scope::{Scope, is_within};
+pub use scope::{SettingScope, is_within};
 pub use secrets::{read_password, read_secrets};
 pub use sections::{
-    Advertise, Cache, Cluster, Etcd, Listen, Log, LogFormat, Member, Node, Raft, Secret, Security, Storage, Tso,
+    AdvertiseConfig, CacheConfig, ClusterConfig, EtcdConfig, ListenConfig, LogConfig, LogFormat, MemberConfig,
+    NodeConfig, NodeStorageConfig, RaftConfig, Secret, SecurityConfig, TsoConfig,
 };
-pub use settling::{SECRET_FILES_INTERVAL, Settling};
-pub use sources::{Overrides, Resolved, Sources};
-pub use store_keys::{KeyRotation, StoreKeys};
-pub use streaming::Streaming;
-pub use tasks::Tasks;
-pub use text::{read_text, unquoted};
-pub use tls::{LinkKind, LinkSettings, MILVUS_SERVER_NAME, PemFile, Tls, TlsMode};
-pub use trace::{Trace, TraceProtocol};
+pub use sources::{ConfigOverrides, ConfigSources, ResolvedConfig};
+pub use store_keys::{KeyRotation, StoreCredentials};
+pub use streaming::StreamingConfig;
+pub use tasks::TasksConfig;
+pub use text::{read_text, unquote};
+pub use tls::{LinkKind, LinkSettings, MILVUS_SERVER_NAME, PemFile, TlsConfig, TlsMode};
+pub use trace::{TraceConfig, TraceProtocol};
 
 use crate::limits::Limits;
 
@@ -93,54 +94,52 @@ use crate::limits::Limits;
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     /// This node's id and data directory.
-    pub node: Node,
+    pub node: NodeConfig,
     /// Settings that all nodes of a cluster share.
-    pub cluster: Cluster,
+    pub cluster: ClusterConfig,
     /// Addresses that this node listens on.
-    pub listen: Listen,
+    pub listen: ListenConfig,
     /// Addresses at which others reach this node; see [`Config::this_member`].
-    pub advertise: Advertise,
-    /// Consensus: timers and sizes of the log.
-    pub raft: Raft,
+    pub advertise: AdvertiseConfig,
+    /// Raft timers and Raft log sizes.
+    pub raft: RaftConfig,
     /// Disk and memory.
-    pub storage: Storage,
+    pub storage: NodeStorageConfig,
     /// The timestamp oracle.
-    pub tso: Tso,
+    pub tso: TsoConfig,
     /// The cache of collection descriptions.
-    pub cache: Cache,
+    pub cache: CacheConfig,
     /// The etcd v3 API.
-    pub etcd: Etcd,
+    pub etcd: EtcdConfig,
     /// Settings shared with Milvus' processes.
-    pub milvus: Milvus,
+    pub milvus: MilvusSettings,
     /// Limits on what users may create, with Milvus' defaults.
     pub limits: Limits,
     /// Rate limits of clients.
-    pub quota: Quota,
+    pub quota: QuotaConfig,
     /// Streaming nodes and their channels.
-    pub streaming: Streaming,
-    /// Messages for several virtual channels.
-    pub broadcast: Broadcast,
-    /// The storage for the files of Milvus' nodes.
-    pub object_storage: ObjectStorage,
+    pub streaming: StreamingConfig,
+    /// WAL broadcasts to multiple vchannels.
+    pub broadcast: BroadcastConfig,
+    /// The object store that Milvus nodes use.
+    pub object_storage: ObjectStoreConfig,
     /// Backups that the leader writes.
-    pub backup: Backup,
-    /// The indexes that the server chooses.
-    pub index: Index,
-    /// Merges of segments.
-    pub compaction: Compaction,
-    /// The tasks of data nodes.
-    pub tasks: Tasks,
-    /// The balance of query nodes.
-    pub query: Query,
+    pub backup: BackupConfig,
+    /// AUTOINDEX choices and index build parameters.
+    pub index: IndexConfig,
+    pub compaction: CompactionConfig,
+    /// Data node tasks.
+    pub tasks: TasksConfig,
+    /// Collection loading and query node balancing.
+    pub query: QueryConfig,
     /// Users, roles and grants.
-    pub security: Security,
-    /// TLS of listeners and calls.
-    pub tls: Tls,
-    /// Logging.
-    pub log: Log,
-    /// The export of traces.
-    pub trace: Trace,
-    /// Set by `--dev`: one node without a file.
+    pub security: SecurityConfig,
+    /// TLS for listeners and outgoing connections.
+    pub tls: TlsConfig,
+    pub log: LogConfig,
+    /// OpenTelemetry trace export.
+    pub trace: TraceConfig,
+    /// Set by `--dev`: a single node without a configuration file.
     #[serde(skip)]
     pub dev: bool,
     /// The data directory was created for this run of `--dev` and may be deleted afterwards.
@@ -153,45 +152,45 @@ pub struct Config {
 
 impl Config {
     /// Loads the configuration from the flags, the process' environment and the file that the flags name.
-    pub fn load(args: &Args) -> Result<Self, ConfigError> {
-        Ok(Sources::of_process(args)?.resolve(&Overrides::default())?.config)
+    pub fn load(args: &RoostdArgs) -> Result<Self, ConfigError> {
+        Ok(ConfigSources::from_process(args)?.resolve(&ConfigOverrides::default())?.config)
     }
 
     /// Creates the configuration of one node on loopback with the default ports. Without `data_dir` it uses a new
     /// temporary directory.
     pub fn dev(data_dir: Option<PathBuf>) -> Result<Self, ConfigError> {
-        Self::resolve(&Args { dev: true, data_dir, ..Args::default() }, &BTreeMap::new())
+        Self::resolve(&RoostdArgs { dev: true, data_dir, ..RoostdArgs::default() }, &BTreeMap::new())
     }
 
-    /// Like [`Config::load`], but takes the environment as an argument, so that tests do not change their own.
-    pub fn resolve(args: &Args, environment: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
-        Ok(Sources::read(args, environment)?.resolve(&Overrides::default())?.config)
+    /// Like [`Config::load`], but takes the environment as an argument, so that tests need not modify the real one.
+    pub fn resolve(args: &RoostdArgs, environment: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
+        Ok(ConfigSources::read(args, environment)?.resolve(&ConfigOverrides::default())?.config)
     }
 
-    /// The addresses at which others reach this node: `advertise`, or else its entry in `cluster.initial_members` or
-    /// `cluster.join`, or else the listen addresses. [`Config::locate`] also finds an entry without the node's name.
-    pub fn this_member(&self) -> Member {
-        self.member_at(self.advertise.peer.as_ref().or(self.named_entry()).filter(|_| self.joins()))
+    /// Returns this node's advertised addresses: from `advertise`, else its entry in `cluster.initial_members` or
+    /// `cluster.join`, else the listen addresses. Unlike [`Config::locate_self`], this matches join entries by name only.
+    pub fn this_member(&self) -> MemberConfig {
+        self.member_at(self.advertise.peer.as_ref().or(self.entry_by_name()).filter(|_| self.uses_join()))
     }
 
-    /// `entry` gives the host unless `advertise` does.
-    fn member_at(&self, entry: Option<&HostPort>) -> Member {
-        let listed = self.cluster.initial_members.iter().find(|member| member.id == self.node.id);
-        let pick = |advertised: &Option<HostPort>, listed: Option<&HostPort>, listen: std::net::SocketAddr| {
-            let at_host = self.advertise.host.as_ref().map(|host| host.with_port(listen.port()));
-            let at_entry = entry.map(|entry| entry.with_port(listen.port()));
-            advertised.clone().or(at_host).or(listed.cloned()).or(at_entry).unwrap_or_else(|| listen.into())
+    /// Builds this node's addresses. The join `entry` supplies the host unless `advertise` does.
+    fn member_at(&self, entry: Option<&HostPort>) -> MemberConfig {
+        let initial = self.cluster.initial_members.iter().find(|member| member.id == self.node.id);
+        let pick = |advertised: &Option<HostPort>, initial: Option<&HostPort>, listen: std::net::SocketAddr| {
+            let from_host = self.advertise.host.as_ref().map(|host| host.with_port(listen.port()));
+            let from_entry = entry.map(|entry| entry.with_port(listen.port()));
+            advertised.clone().or(from_host).or(initial.cloned()).or(from_entry).unwrap_or_else(|| listen.into())
         };
-        Member {
+        MemberConfig {
             id: self.node.id,
-            peer: pick(&self.advertise.peer, listed.map(|m| &m.peer), self.listen.peer),
-            client: pick(&self.advertise.client, listed.map(|m| &m.client), self.listen.client),
-            internal: pick(&self.advertise.internal, listed.map(|m| &m.internal), self.listen.internal),
+            peer: pick(&self.advertise.peer, initial.map(|m| &m.peer), self.listen.peer),
+            client: pick(&self.advertise.client, initial.map(|m| &m.client), self.listen.client),
+            internal: pick(&self.advertise.internal, initial.map(|m| &m.internal), self.listen.internal),
         }
     }
 
-    /// The cluster's first secret when the files were read; the keyring has the current ones. Without one (on loopback
-    /// only), peers still send the proof of an empty one, so that other protocols' calls are rejected.
+    /// Returns the primary cluster secret as of load time; the keyring holds the current secrets. Without a secret
+    /// (loopback only), peers still authenticate with the empty string, so that calls of other protocols are rejected.
     pub fn cluster_secret(&self) -> &str {
         self.cluster.secret.as_ref().map_or("", Secret::expose)
     }
@@ -202,13 +201,13 @@ impl Config {
         !self.listen.internal.ip().is_loopback() || self.needs_secret_on_loopback()
     }
 
-    /// Whether callers of the etcd API must send the secret, for the same reason.
+    /// Whether callers of the etcd API must send the secret, as that API has no other authentication.
     pub fn etcd_needs_secret(&self) -> bool {
         self.etcd.enabled && (!self.listen.client.ip().is_loopback() || self.needs_secret_on_loopback())
     }
 
-    /// Whether loopback is no exception. Behind a sidecar every caller comes from there, and could bypass the users'
-    /// passwords.
+    /// Whether loopback callers need the secret too. Behind a sidecar proxy every caller appears to be on loopback, and
+    /// could otherwise bypass user authentication.
     pub fn needs_secret_on_loopback(&self) -> bool {
         self.security.authorization_enabled && self.cluster.secret.is_some() && !self.random_secret
     }

@@ -1,5 +1,5 @@
-//! The storage for the files of Milvus' nodes: their settings `minio.*`, `localStorage.path` and `common.storageType`.
-//! Every task of a data node contains them. They must match the nodes' own settings, or results are written elsewhere.
+//! The `object_storage` section (`minio.*`, `localStorage.path` and `common.storageType` in Milvus). These settings are
+//! sent with every data node task. They must match the nodes' own settings, or task output lands in the wrong place.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,19 +7,19 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::cloud::{self, CloudProvider};
-use super::{HostPort, KeyRotation, Problem, Secret, read_text};
+use super::{ConfigProblem, HostPort, KeyRotation, Secret, read_text};
 use crate::pb::index::StorageConfig;
 
 /// Running more often finds nothing new.
 const GC_INTERVAL_MS_MIN: u64 = 100;
 
 /// The placeholder for minio.ssl.tlsCACert in the shipped milvus.yaml.
-pub(super) const NO_CERTIFICATE: &str = "/path/to/public.crt";
+pub(super) const CA_PLACEHOLDER: &str = "/path/to/public.crt";
 
-/// The location and the credentials of the storage.
+/// Location, credentials and GC settings of the object store. Field comments name the equivalent Milvus keys.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct ObjectStorage {
+pub struct ObjectStoreConfig {
     /// common.storageType.
     pub kind: StorageKind,
     /// minio.address and minio.port.
@@ -28,7 +28,7 @@ pub struct ObjectStorage {
     pub bucket: String,
     /// minio.rootPath, or localStorage.path for the kind `local`.
     pub root_path: String,
-    /// For the kind `local`: the folders beside the root path from which backups may be imported.
+    /// For the kind `local`: directories besides the root path from which backups may be imported.
     pub import_folders: Vec<PathBuf>,
     /// minio.accessKeyID.
     pub access_key_id: Secret,
@@ -42,7 +42,7 @@ pub struct ObjectStorage {
     pub gcp_credential: Secret,
     /// A file that contains the credential instead.
     pub gcp_credential_file: Option<PathBuf>,
-    /// Holds the keys that have replaced those above. Read them with [`ObjectStorage::keys`].
+    /// Holds rotated credentials, which supersede the fields above. Read them with [`ObjectStoreConfig::keys`].
     #[serde(skip)]
     pub rotation: KeyRotation,
     /// minio.useSSL.
@@ -63,7 +63,7 @@ pub struct ObjectStorage {
     pub virtual_host: bool,
     /// minio.requestTimeoutMs.
     pub request_timeout_ms: u32,
-    /// minio.listObjectsMaxKeys; 0: the store's own size.
+    /// minio.listObjectsMaxKeys; 0 for the store's default page size.
     pub list_page_keys: usize,
     /// minio.useCRC32C.
     pub crc32c: bool,
@@ -71,19 +71,18 @@ pub struct ObjectStorage {
     pub gc_enabled: bool,
     /// Interval between the deletions of dropped segments and indexes (dataCoord.gc.interval).
     pub gc_interval_ms: u64,
-    /// Interval between searches for files without records (dataCoord.gc.scanInterval).
+    /// Interval between scans for orphan files, which no metadata refers to (dataCoord.gc.scanInterval).
     pub gc_scan_interval_ms: u64,
-    /// Newer files without records are kept, because nodes may still report them (dataCoord.gc.missingTolerance).
+    /// Orphan files younger than this are kept, because a node may still report them (dataCoord.gc.missingTolerance).
     pub gc_missing_tolerance_ms: u64,
     /// Dropped segments are kept for this time (dataCoord.gc.dropTolerance).
     pub gc_drop_tolerance_ms: u64,
     /// Maximum number of files that are deleted per second; 0: no limit.
     pub gc_files_per_s: u32,
-    /// Interval between the renewals of the marker that tells other clusters of this one.
+    /// Refresh interval of the marker object that tells other clusters that this cluster uses the store.
     pub gc_heartbeat_ms: u64,
 }
 
-/// The kind of storage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StorageKind {
@@ -94,7 +93,7 @@ pub enum StorageKind {
     /// An object store.
     #[default]
     Remote,
-    /// An object store that nodes access with another library.
+    /// An object store that Milvus nodes access through OpenDAL.
     Opendal,
 }
 
@@ -110,12 +109,12 @@ impl StorageKind {
     }
 }
 
-impl Default for ObjectStorage {
+impl Default for ObjectStoreConfig {
     /// Milvus' defaults.
     fn default() -> Self {
         Self {
             kind: StorageKind::Remote,
-            address: HostPort::named("localhost", 9000),
+            address: HostPort::from_static("localhost", 9000),
             bucket: "a-bucket".to_owned(),
             root_path: "files".to_owned(),
             import_folders: Vec::new(),
@@ -148,26 +147,26 @@ impl Default for ObjectStorage {
     }
 }
 
-impl ObjectStorage {
-    /// Returns the file with the certificates that Roost trusts besides the system's.
+impl ObjectStoreConfig {
+    /// Returns the CA file that Roost trusts in addition to the system roots.
     pub(crate) fn ca_file(&self) -> Option<&str> {
-        Some(self.ssl_ca_cert.as_str()).filter(|file| !file.is_empty() && *file != NO_CERTIFICATE)
+        Some(self.ssl_ca_cert.as_str()).filter(|file| !file.is_empty() && *file != CA_PLACEHOLDER)
     }
 
     pub(crate) fn request_timeout(&self) -> Duration {
         Duration::from_millis(self.request_timeout_ms.max(1).into())
     }
 
-    /// Brings the settings into the one form that Roost uses and that it sends to nodes.
-    pub(super) fn clean(&mut self) {
+    /// Converts the settings to the canonical form that Roost uses and sends to nodes.
+    pub(super) fn normalize(&mut self) {
         self.cloud_provider = self.cloud_provider.trim().to_lowercase();
         if self.kind != StorageKind::Local {
-            self.root_path = cloud::cleaned(&self.root_path);
+            self.root_path = cloud::clean_path(&self.root_path);
         }
     }
 
     /// Reads the keys from the configured files and returns a problem for each file that cannot be read.
-    pub(super) fn read_files(&mut self) -> Vec<Problem> {
+    pub(super) fn read_key_files(&mut self) -> Vec<ConfigProblem> {
         let files = [
             ("access_key_id_file", &self.access_key_id_file, &mut self.access_key_id),
             ("secret_access_key_file", &self.secret_access_key_file, &mut self.secret_access_key),
@@ -180,9 +179,9 @@ impl ObjectStorage {
                 // Editors and `echo` end a file with a newline.
                 Ok(text) => {
                     *secret =
-                        Secret::new(super::secrets::only_line(&text).unwrap_or(text.trim_end_matches(['\n', '\r'])))
+                        Secret::new(super::secrets::single_line(&text).unwrap_or(text.trim_end_matches(['\n', '\r'])))
                 }
-                Err(error) => problems.push(Problem {
+                Err(error) => problems.push(ConfigProblem {
                     key: format!("object_storage.{key}"),
                     reason: format!("cannot read {}: {error}", path.display()),
                 }),
@@ -191,55 +190,55 @@ impl ObjectStorage {
         problems
     }
 
-    /// Returns the invalid keys with the reasons.
-    pub(super) fn faults(&self) -> Vec<(&'static str, String)> {
-        let mut faults = Vec::new();
+    /// Returns a `(key, reason)` pair for each invalid setting.
+    pub(super) fn validate(&self) -> Vec<(&'static str, String)> {
+        let mut errors = Vec::new();
         let intervals = [
             ("object_storage.gc_interval_ms", self.gc_interval_ms),
             ("object_storage.gc_scan_interval_ms", self.gc_scan_interval_ms),
             ("object_storage.gc_heartbeat_ms", self.gc_heartbeat_ms),
         ];
         for (key, _) in intervals.into_iter().filter(|(_, interval_ms)| *interval_ms < GC_INTERVAL_MS_MIN) {
-            faults.push((key, format!("must be at least {GC_INTERVAL_MS_MIN}")));
+            errors.push((key, format!("must be at least {GC_INTERVAL_MS_MIN}")));
         }
         if self.kind == StorageKind::Local {
             if !self.root_path.starts_with('/') {
                 let hint = "must be the nodes' localStorage.path, from / on, because object_storage.kind is local";
-                faults.push(("object_storage.root_path", hint.to_owned()));
+                errors.push(("object_storage.root_path", hint.to_owned()));
             }
-            for folder in self.import_folders.iter().filter(|folder| !folder.is_absolute()) {
-                faults.push(("object_storage.import_folders", format!("{} must begin with /", folder.display())));
+            for dir in self.import_folders.iter().filter(|dir| !dir.is_absolute()) {
+                errors.push(("object_storage.import_folders", format!("{} must begin with /", dir.display())));
             }
-            return faults;
+            return errors;
         }
-        if !self.address.dialable() {
-            faults.push(("object_storage.address", format!("{} cannot be connected to", self.address)));
+        if !self.address.is_dialable() {
+            errors.push(("object_storage.address", format!("{} cannot be connected to", self.address)));
         }
         if self.bucket.is_empty() {
-            faults.push(("object_storage.bucket", "must not be empty".to_owned()));
+            errors.push(("object_storage.bucket", "must not be empty".to_owned()));
         }
         if self.root_path.split('/').any(|part| part == "..") {
-            faults.push(("object_storage.root_path", format!("{:?} leaves the bucket", self.root_path)));
+            errors.push(("object_storage.root_path", format!("{:?} leaves the bucket", self.root_path)));
         }
-        faults.extend(self.provider_fault());
-        faults
+        errors.extend(self.check_provider());
+        errors
     }
 
-    fn provider_fault(&self) -> Option<(&'static str, String)> {
+    fn check_provider(&self) -> Option<(&'static str, String)> {
         let Some(provider) = self.provider() else {
-            let reason = format!("{:?} must be {}", self.cloud_provider, cloud::NAMES);
+            let reason = format!("{:?} must be {}", self.cloud_provider, cloud::PROVIDER_NAMES);
             return Some(("object_storage.cloud_provider", reason));
         };
         let reason = format!("Roost cannot use the identities of {provider:?}; set an access key instead");
-        (self.iam && !provider.has_identity()).then_some(("object_storage.iam", reason))
+        (self.iam && !provider.supports_iam()).then_some(("object_storage.iam", reason))
     }
 
     /// Returns `None` only for settings that are invalid.
     pub fn provider(&self) -> Option<CloudProvider> {
-        CloudProvider::of(&self.cloud_provider, self.address.as_str())
+        CloudProvider::from_name(&self.cloud_provider, self.address.as_str())
     }
 
-    /// Whether the operator has named a store. Otherwise there may be none, as for a cluster without Milvus' nodes.
+    /// Whether the operator has configured a store. If not, none may exist, as in a cluster without Milvus nodes.
     pub fn is_configured(&self) -> bool {
         let default = Self::default();
         self.kind == StorageKind::Local
@@ -251,18 +250,18 @@ impl ObjectStorage {
             || self.gcp_credential != default.gcp_credential
     }
 
-    /// The root path without a trailing `/`. It is empty for the top of a bucket.
+    /// The root path without a trailing `/`. Empty for the bucket root.
     pub fn root(&self) -> &str {
         self.root_path.trim_end_matches('/')
     }
 
-    /// Whether a node's setting names the same root path, in any spelling.
+    /// Whether `path` equals the root path after normalization.
     pub fn has_root(&self, path: &str) -> bool {
-        cloud::cleaned(path) == cloud::cleaned(&self.root_path)
+        cloud::clean_path(path) == cloud::clean_path(&self.root_path)
     }
 
-    /// Converts the settings to the form in tasks of data nodes. It contains secrets and must not be logged.
-    pub fn to_wire(&self) -> StorageConfig {
+    /// Builds the storage configuration for data node tasks. The result contains secrets and must not be logged.
+    pub fn to_proto(&self) -> StorageConfig {
         let (root_path, storage_type) = (self.root_path.clone(), self.kind.name().to_owned());
         if self.kind == StorageKind::Local {
             return StorageConfig { root_path, storage_type, ..StorageConfig::default() };

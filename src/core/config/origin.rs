@@ -1,4 +1,4 @@
-//! A value for a setting, and where it comes from.
+//! Unparsed setting values and their origins, which error messages and listings show.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -7,9 +7,9 @@ use super::{Secret, is_secret};
 
 /// Where a value comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum ValueOrigin {
     Default,
-    /// A key of Milvus, and its file or variable.
+    /// A Milvus key, and the file or environment variable that sets it.
     Milvus {
         key: String,
         source: String,
@@ -21,32 +21,32 @@ pub enum Origin {
     Cluster,
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for ValueOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Origin::Default => f.write_str("default"),
-            Origin::Milvus { key, source } => write!(f, "{key} in {source}"),
-            Origin::File(path) => write!(f, "{}", path.display()),
-            Origin::Variable(name) => f.write_str(name),
-            Origin::Flag(flag) => f.write_str(flag),
-            Origin::Cluster => f.write_str("cluster"),
+            ValueOrigin::Default => f.write_str("default"),
+            ValueOrigin::Milvus { key, source } => write!(f, "{key} in {source}"),
+            ValueOrigin::File(path) => write!(f, "{}", path.display()),
+            ValueOrigin::Variable(name) => f.write_str(name),
+            ValueOrigin::Flag(flag) => f.write_str(flag),
+            ValueOrigin::Cluster => f.write_str("cluster"),
         }
     }
 }
 
-/// A value that has not been read yet.
+/// A setting whose value has not been parsed yet.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Given {
+pub struct RawSetting {
     /// Roost's dotted key.
     pub key: String,
-    /// As in a variable: YAML for a list or a map.
+    /// The value in environment variable syntax: lists and maps are written as YAML.
     pub text: String,
-    pub origin: Origin,
+    pub origin: ValueOrigin,
 }
 
-impl fmt::Debug for Given {
+impl fmt::Debug for RawSetting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = if is_secret(&self.key) { Secret::SHOWN } else { &self.text };
-        f.debug_struct("Given").field("key", &self.key).field("text", &text).field("origin", &self.origin).finish()
+        let text = if is_secret(&self.key) { Secret::REDACTED } else { &self.text };
+        f.debug_struct("RawSetting").field("key", &self.key).field("text", &text).field("origin", &self.origin).finish()
     }
 }

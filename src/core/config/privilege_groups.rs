@@ -1,12 +1,12 @@
-//! The section `security.privilege_groups`: other members for the built-in groups of privileges.
+//! The `security.privilege_groups` section: overrides the members of the built-in privilege groups.
 
 use serde::{Deserialize, Serialize};
 
-use super::validate::Problems;
+use super::validate::ErrorList;
 use crate::pb::common::ObjectPrivilege;
 
-/// The privileges of each built-in group, by the API's names. With an empty list a group keeps those of Milvus. A list
-/// is complete: unlike the built-in ones, it does not include the smaller group of its level.
+/// The privileges of each built-in group, by API name. An empty list keeps Milvus' defaults. An override must be
+/// exhaustive: unlike the defaults, it does not implicitly include the next weaker group of the same level.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PrivilegeGroups {
@@ -19,20 +19,20 @@ pub struct PrivilegeGroups {
     pub collection_read_only: Vec<String>,
     pub collection_read_write: Vec<String>,
     pub collection_admin: Vec<String>,
-    /// This group and the next two are those of grants by object type. Proxies expand them by their own settings.
+    /// This group and the next two apply to v1 grants (by object type). Proxies expand them using their own settings.
     pub read_only: Vec<String>,
     pub read_write: Vec<String>,
     pub admin: Vec<String>,
 }
 
 impl PrivilegeGroups {
-    /// Returns the API's name and the privileges of each group that has other members.
+    /// Returns the API name and the privileges of each overridden group.
     pub fn overrides(&self) -> impl Iterator<Item = (String, Vec<String>)> {
         let changed = self.all().into_iter().filter(|(.., privileges)| !privileges.is_empty());
         changed.map(|(_, name, privileges)| (name.to_owned(), privileges.clone()))
     }
 
-    /// Returns each group's key, its name in the API and its list.
+    /// Returns `(setting key, API name, privileges)` for each group.
     fn all(&self) -> [(&'static str, &'static str, &Vec<String>); 12] {
         [
             ("cluster_read_only", "ClusterReadOnly", &self.cluster_read_only),
@@ -50,10 +50,10 @@ impl PrivilegeGroups {
         ]
     }
 
-    pub(super) fn check(&self, found: &mut Problems) {
+    pub(super) fn check(&self, errors: &mut ErrorList) {
         for (key, _, privileges) in self.all() {
             for name in privileges {
-                found.check(is_single_privilege(name), format!("security.privilege_groups.{key}"), || {
+                errors.check(is_single_privilege(name), format!("security.privilege_groups.{key}"), || {
                     format!("`{name}` is not a single privilege, such as Search")
                 });
             }

@@ -1,66 +1,66 @@
-//! Replicas, loads, and how sealed segments are spread over query nodes. Milvus' settings `queryCoord.*`.
+//! The `query` section: replicas, loading, and segment balancing across query nodes (`queryCoord.*` in Milvus).
 
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::validate::Problems;
+use super::validate::ErrorList;
 use crate::pb::common::LoadPriority;
 use crate::state::limits::{MAX_NAME_BYTES, MAX_REPLICAS};
 use crate::state::{ClusterReplicas, LoadSettings};
 
-/// More frequent reports keep the nodes busy. With rarer ones a hung node would go unnoticed for too long.
+/// Allowed (min, max). Faster polling keeps the nodes busy; slower polling leaves a hung node unnoticed too long.
 const REPORT_INTERVAL_MS: (u64, u64) = (50, 60_000);
-/// Growing segments keep their memory for so long.
+/// Bounded because growing segments stay in memory during the delay.
 const HANDOFF_DELAY_MS_MAX: u64 = 60_000;
 /// A day.
-const PAUSE_MS_MAX: u64 = 86_400_000;
+const COOLDOWN_MS_MAX: u64 = 86_400_000;
 /// Factors are relative to 1, so a larger one is a mistake.
 const FACTOR_MAX: f64 = 1000.0;
-/// Each move of a plan searches all segments of its replica.
+/// Bounded because planning each move scans all segments of the replica.
 const MOVES_MAX: usize = 1024;
 
-/// Settings of QueryCoord. They must be the same on all nodes, because the leader uses its own.
+/// QueryCoord settings. They must match on all nodes, because whichever node leads uses its local values.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Query {
-    /// Replicas of a load if neither the request nor a property names a number; 0 for no setting.
+pub struct QueryConfig {
+    /// Default replica count, used if neither the load request nor a property specifies one; 0 means unset.
     pub replicas: u16,
-    /// Their resource groups: one for all, or one for each.
+    /// Default resource groups: either one for all replicas, or one per replica.
     pub resource_groups: Vec<String>,
-    /// `replicas` and `resource_groups` also replace what a request names.
+    /// Whether `replicas` and `resource_groups` also override the values in a load request.
     pub force_replicas: bool,
     /// A replica uses only the streaming nodes of its own resource group.
     pub strict_group_isolation: bool,
-    /// How long a load may make no progress before it is given up.
+    /// How long a load may make no progress before it is aborted.
     pub load_timeout_ms: u64,
-    /// `high` or `low` for all loads of segments. If empty, the purpose of each load decides.
+    /// Forces `high` or `low` priority for all segment loads. If empty, the priority depends on the load's purpose.
     pub load_priority: String,
     /// How long a query node without free memory or disk gets no new data.
     pub exhausted_pause_ms: u64,
-    /// Interval between requests for a query node's data, while no change is expected.
+    /// Interval between polls of a query node's data distribution while no change is expected.
     pub report_interval_ms: u64,
-    /// How long flushed rows are still searched as growing ones, once their sealed segment could be loaded.
+    /// How long a growing segment keeps serving searches after its sealed replacement becomes loadable.
     pub handoff_delay_ms: u64,
-    /// The policy until an operator chooses another one.
+    /// The balance policy, until an operator selects another one at runtime.
     pub balancer: SegmentPolicy,
-    /// Whether segments and delegators move for balance.
+    /// Whether segments and delegators are rebalanced automatically.
     pub auto_balance: bool,
-    /// Whether delegators follow their logs to other streaming nodes.
+    /// Whether a delegator follows its WAL when that moves to another streaming node.
     pub auto_balance_channels: bool,
-    /// Pause of the balance after it has begun to move segments.
+    /// Cooldown after the balancer has started to move segments.
     pub balance_interval_ms: u64,
     /// Maximum number of segments of one replica that move at once.
     pub balance_max_moves: usize,
-    /// Scores are even if they differ by less than this part.
+    /// Nodes count as balanced if their scores differ by less than this fraction.
     pub balance_tolerance: f64,
-    /// How much the rows of all collections count beside those of the collection that is placed.
+    /// Weight of a node's total row count, relative to its rows of the collection being balanced.
     pub global_row_factor: f64,
-    /// Vchannels get their own query nodes if there are this many for each.
+    /// Each vchannel gets exclusive query nodes if there are at least this many nodes per vchannel.
     pub nodes_per_channel: usize,
 }
 
-impl Default for Query {
+impl Default for QueryConfig {
     fn default() -> Self {
         Self {
             replicas: 0,
@@ -84,7 +84,7 @@ impl Default for Query {
     }
 }
 
-impl Query {
+impl QueryConfig {
     pub fn cluster_replicas(&self) -> ClusterReplicas {
         let settings = LoadSettings { replicas: self.replicas.into(), groups: self.resource_groups.clone() };
         ClusterReplicas { settings, forced: self.force_replicas }
@@ -94,40 +94,41 @@ impl Query {
         LoadPriority::from_str_name(&self.load_priority.trim().to_uppercase())
     }
 
-    /// The number of replicas and their groups need not fit together, because they are changed one after the other.
-    pub(super) fn check(&self, found: &mut Problems) {
+    /// Does not check `replicas` against `resource_groups`, because operators change them one at a time.
+    pub(super) fn check(&self, errors: &mut ErrorList) {
         for (key, value, (min, max)) in [
             ("query.replicas", usize::from(self.replicas), (0, MAX_REPLICAS)),
             ("query.balance_max_moves", self.balance_max_moves, (0, MOVES_MAX)),
         ] {
-            found.check((min..=max).contains(&value), key, || format!("{value} must be from {min} to {max}"));
+            errors.check((min..=max).contains(&value), key, || format!("{value} must be from {min} to {max}"));
         }
         for (key, value, (min, max)) in [
             ("query.report_interval_ms", self.report_interval_ms, REPORT_INTERVAL_MS),
             ("query.handoff_delay_ms", self.handoff_delay_ms, (0, HANDOFF_DELAY_MS_MAX)),
-            ("query.exhausted_pause_ms", self.exhausted_pause_ms, (0, PAUSE_MS_MAX)),
-            ("query.balance_interval_ms", self.balance_interval_ms, (0, PAUSE_MS_MAX)),
+            ("query.exhausted_pause_ms", self.exhausted_pause_ms, (0, COOLDOWN_MS_MAX)),
+            ("query.balance_interval_ms", self.balance_interval_ms, (0, COOLDOWN_MS_MAX)),
         ] {
-            found.check((min..=max).contains(&value), key, || format!("{value} must be from {min} to {max}"));
+            errors.check((min..=max).contains(&value), key, || format!("{value} must be from {min} to {max}"));
         }
         for (key, value) in
             [("query.balance_tolerance", self.balance_tolerance), ("query.global_row_factor", self.global_row_factor)]
         {
-            found.check((0.0..=FACTOR_MAX).contains(&value), key, || format!("{value} must be from 0 to {FACTOR_MAX}"));
+            errors
+                .check((0.0..=FACTOR_MAX).contains(&value), key, || format!("{value} must be from 0 to {FACTOR_MAX}"));
         }
-        found.check(self.load_timeout_ms > 0, "query.load_timeout_ms", || "must not be 0".to_owned());
-        found.check(self.nodes_per_channel > 0, "query.nodes_per_channel", || "must not be 0".to_owned());
+        errors.check(self.load_timeout_ms > 0, "query.load_timeout_ms", || "must not be 0".to_owned());
+        errors.check(self.nodes_per_channel > 0, "query.nodes_per_channel", || "must not be 0".to_owned());
         let is_priority = self.load_priority.is_empty() || self.forced_priority().is_some();
-        found.check(is_priority, "query.load_priority", || "must be `high` or `low`".to_owned());
+        errors.check(is_priority, "query.load_priority", || "must be `high` or `low`".to_owned());
         let groups = &self.resource_groups;
         let are_names = groups.iter().all(|name| (1..=MAX_NAME_BYTES).contains(&name.len()));
-        found.check(are_names && groups.len() <= MAX_REPLICAS, "query.resource_groups", || {
+        errors.check(are_names && groups.len() <= MAX_REPLICAS, "query.resource_groups", || {
             format!("must be at most {MAX_REPLICAS} names of 1 to {MAX_NAME_BYTES} bytes")
         });
     }
 }
 
-/// What is kept even among the query nodes of a replica. `querycoord` computes the scores.
+/// The policy for balancing segments across the query nodes of a replica. `querycoord` computes the scores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "&'static str")]
 pub enum SegmentPolicy {
@@ -166,16 +167,18 @@ impl SegmentPolicy {
     }
 }
 
-/// Ignores the case, and accepts a name without its ending `Balancer`.
+/// Parsing is case-insensitive, and the `Balancer` suffix is optional.
 impl FromStr for SegmentPolicy {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let is_meant = |policy: &Self| {
-            [policy.name(), policy.name().trim_end_matches("Balancer")].iter().any(|one| one.eq_ignore_ascii_case(text))
+        let has_name = |policy: &Self| {
+            [policy.name(), policy.name().trim_end_matches("Balancer")]
+                .iter()
+                .any(|name| name.eq_ignore_ascii_case(text))
         };
         let unknown = || format!("unknown policy, expected one of {}", Self::ALL.map(Self::name).join(", "));
-        Self::ALL.into_iter().find(is_meant).ok_or_else(unknown)
+        Self::ALL.into_iter().find(has_name).ok_or_else(unknown)
     }
 }
 
@@ -201,17 +204,17 @@ mod tests {
     #[test]
     fn values_that_would_stop_the_loop_are_refused() {
         let wrong = [
-            ("query.replicas", Query { replicas: 129, ..Query::default() }),
-            ("query.resource_groups", Query { resource_groups: vec![String::new()], ..Query::default() }),
-            ("query.load_timeout_ms", Query { load_timeout_ms: 0, ..Query::default() }),
-            ("query.load_priority", Query { load_priority: "urgent".into(), ..Query::default() }),
-            ("query.exhausted_pause_ms", Query { exhausted_pause_ms: u64::MAX, ..Query::default() }),
-            ("query.report_interval_ms", Query { report_interval_ms: 0, ..Query::default() }),
-            ("query.balance_tolerance", Query { balance_tolerance: f64::NAN, ..Query::default() }),
-            ("query.nodes_per_channel", Query { nodes_per_channel: 0, ..Query::default() }),
+            ("query.replicas", QueryConfig { replicas: 129, ..QueryConfig::default() }),
+            ("query.resource_groups", QueryConfig { resource_groups: vec![String::new()], ..QueryConfig::default() }),
+            ("query.load_timeout_ms", QueryConfig { load_timeout_ms: 0, ..QueryConfig::default() }),
+            ("query.load_priority", QueryConfig { load_priority: "urgent".into(), ..QueryConfig::default() }),
+            ("query.exhausted_pause_ms", QueryConfig { exhausted_pause_ms: u64::MAX, ..QueryConfig::default() }),
+            ("query.report_interval_ms", QueryConfig { report_interval_ms: 0, ..QueryConfig::default() }),
+            ("query.balance_tolerance", QueryConfig { balance_tolerance: f64::NAN, ..QueryConfig::default() }),
+            ("query.nodes_per_channel", QueryConfig { nodes_per_channel: 0, ..QueryConfig::default() }),
         ];
         for (key, query) in wrong {
-            let problems = Config { query, ..Config::dev(None).unwrap() }.problems();
+            let problems = Config { query, ..Config::dev(None).unwrap() }.validate();
             assert_eq!(Vec::from_iter(problems.into_iter().map(|problem| problem.key)), [key]);
         }
     }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::View;
 
-pub use protections::{BufferProtection, Protections};
+pub use protections::{BufferProtection, WriteProtections};
 
 /// A mebibyte, the unit of data rates and sizes in the file.
 const MIB: f64 = 1_048_576.0;
@@ -19,10 +19,10 @@ const MIB: f64 = 1_048_576.0;
 /// A rate per second, in the unit of the limited requests: calls, MiB or vectors. As in Milvus, -1 means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd, Deserialize, Serialize)]
 #[serde(from = "f64", into = "f64")]
-pub struct Rate(f64);
+pub struct QuotaRate(f64);
 
-impl Rate {
-    pub const UNLIMITED: Rate = Rate(f64::INFINITY);
+impl QuotaRate {
+    pub const UNLIMITED: QuotaRate = QuotaRate(f64::INFINITY);
 
     /// The rate, or infinity without a limit. Validation rejects NaN.
     pub fn per_second(self) -> f64 {
@@ -39,32 +39,32 @@ impl Rate {
     }
 }
 
-impl From<f64> for Rate {
+impl From<f64> for QuotaRate {
     fn from(value: f64) -> Self {
-        if value < 0.0 { Rate::UNLIMITED } else { Rate(value) }
+        if value < 0.0 { QuotaRate::UNLIMITED } else { QuotaRate(value) }
     }
 }
 
-impl From<Rate> for f64 {
-    fn from(rate: Rate) -> Self {
+impl From<QuotaRate> for f64 {
+    fn from(rate: QuotaRate) -> Self {
         if rate.0.is_finite() { rate.0 } else { -1.0 }
     }
 }
 
-impl Default for Rate {
+impl Default for QuotaRate {
     fn default() -> Self {
-        Rate::UNLIMITED
+        QuotaRate::UNLIMITED
     }
 }
 
 /// Rate limits for clients.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Quota {
-    /// The main switch: if it is off, the other settings have no effect (enabled). Unset, it is on, but a cluster with
-    /// old defaults then has only the protections and the denials of properties.
+pub struct QuotaConfig {
+    /// Master switch; if false, the other settings have no effect (enabled). Unset means on, but a cluster created by
+    /// Roost 0.2 or older then applies only the protections and the force-deny properties.
     pub enabled: Option<bool>,
-    /// Whether properties set no rates, and proxies keep those of their own settings. Only [`Quota::in_force`] sets it.
+    /// If true, rate properties are ignored and proxies keep their configured rates. Only [`QuotaConfig::effective`] sets it.
     #[serde(skip)]
     pub only_protects: bool,
     /// Interval between updates of the proxies' rates (quotaCenterCollectInterval).
@@ -76,26 +76,26 @@ pub struct Quota {
     /// Denies searches and queries, at the proxies (limitReading.forceDeny).
     pub force_deny_reading: bool,
     /// Calls that create, change, drop, load or release collections and partitions (ddl.*).
-    pub ddl: Ddl,
+    pub ddl: DdlRates,
     /// Calls that create, change or drop indexes (indexRate.*).
     pub index: DatabaseRates,
-    /// (flushRate.*)
-    pub flush: Flush,
-    /// (compactionRate.*)
+    /// Flush calls (flushRate.*).
+    pub flush: FlushRates,
+    /// Manual compaction calls (compactionRate.*).
     pub compaction: DatabaseRates,
     /// Calls that create, change or drop databases (dbRate.*).
     pub database: ClusterRate,
     /// Written data in MiB per second (dml.*).
-    pub dml: Dml,
+    pub dml: DmlRates,
     /// Searches in vectors per second, queries in calls per second (dql.*).
-    pub dql: Dql,
+    pub dql: DqlRates,
     /// Conditions that lower or stop writes (limitWriting.*).
-    pub protections: Protections,
+    pub protections: WriteProtections,
     /// A rate changes only if its relative change is at least this large (factorChangeThreshold).
     pub factor_change_threshold: f64,
 }
 
-impl Default for Quota {
+impl Default for QuotaConfig {
     fn default() -> Self {
         Self {
             enabled: None,
@@ -104,54 +104,56 @@ impl Default for Quota {
             force_deny_ddl: false,
             force_deny_writing: false,
             force_deny_reading: false,
-            ddl: Ddl::default(),
+            ddl: DdlRates::default(),
             index: DatabaseRates::default(),
-            flush: Flush::default(),
+            flush: FlushRates::default(),
             compaction: DatabaseRates::default(),
             database: ClusterRate::default(),
-            dml: Dml::default(),
-            dql: Dql::default(),
-            protections: Protections::default(),
+            dml: DmlRates::default(),
+            dql: DqlRates::default(),
+            protections: WriteProtections::default(),
             factor_change_threshold: 0.05,
         }
     }
 }
 
-impl Quota {
-    pub fn is_on(&self) -> bool {
+impl QuotaConfig {
+    pub fn is_enabled(&self) -> bool {
         self.enabled != Some(false)
     }
 
     /// Whether the load of nodes or the size of segments can lower any rate.
-    pub fn lowers_rates(&self) -> bool {
-        self.is_on() && self.protections.is_any_enabled()
+    pub fn can_throttle(&self) -> bool {
+        self.is_enabled() && self.protections.is_any_enabled()
     }
 
-    /// Whether proxies get limits. While a node of 0.2 may lead, the default sends none: it would never lift a denial.
-    pub fn reaches_proxies(&self, view: &View<'_>) -> io::Result<bool> {
-        self.enabled.map_or_else(|| view.may_run_old_nodes().map(|may| !may), Ok)
+    /// Whether limits are sent to proxies. By default not while a Roost 0.2 node may lead: it would never lift a
+    /// denial.
+    pub fn applies_to_proxies(&self, view: &View<'_>) -> io::Result<bool> {
+        self.enabled.map_or_else(|| view.may_run_old_nodes().map(|has_old| !has_old), Ok)
     }
 
-    /// Returns the settings that apply to this cluster. One with old defaults gets no limit that it did not have.
-    pub fn in_force(&self, view: &View<'_>) -> io::Result<Cow<'_, Quota>> {
+    /// Returns the settings that apply to this cluster. By default, a cluster from Roost <= 0.2 gets no new rate
+    /// limits.
+    pub fn effective(&self, view: &View<'_>) -> io::Result<Cow<'_, QuotaConfig>> {
         if self.enabled.is_some() || !view.has_old_defaults()? {
             return Ok(Cow::Borrowed(self));
         }
-        Ok(Cow::Owned(Quota {
+        Ok(Cow::Owned(QuotaConfig {
             only_protects: true,
             collect_interval_ms: self.collect_interval_ms,
-            flush: Flush { enabled: false, ..Flush::default() },
+            flush: FlushRates { enabled: false, ..FlushRates::default() },
             protections: self.protections.clone(),
             factor_change_threshold: self.factor_change_threshold,
-            ..Quota::default()
+            ..QuotaConfig::default()
         }))
     }
 }
 
-/// Rates of calls for collections and for partitions.
+/// Rate limits of collection and partition DDL.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Ddl {
+pub struct DdlRates {
     pub enabled: bool,
     /// (collectionRate, db.collectionRate)
     pub collection: CallRates,
@@ -163,32 +165,37 @@ pub struct Ddl {
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CallRates {
-    pub cluster: Rate,
-    pub database: Rate,
+    pub cluster: QuotaRate,
+    pub database: QuotaRate,
 }
 
-/// Rates for the whole cluster and for each database, with a switch (max, db.max).
+/// Rates for the whole cluster and for each database, with an enable flag (max, db.max).
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DatabaseRates {
     pub enabled: bool,
-    pub cluster: Rate,
-    pub database: Rate,
+    pub cluster: QuotaRate,
+    pub database: QuotaRate,
 }
 
 /// Rates of flushes (max, db.max, collection.max). The default allows one flush of a collection in ten seconds.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Flush {
+pub struct FlushRates {
     pub enabled: bool,
-    pub cluster: Rate,
-    pub database: Rate,
-    pub collection: Rate,
+    pub cluster: QuotaRate,
+    pub database: QuotaRate,
+    pub collection: QuotaRate,
 }
 
-impl Default for Flush {
+impl Default for FlushRates {
     fn default() -> Self {
-        Self { enabled: true, cluster: Rate::UNLIMITED, database: Rate::UNLIMITED, collection: Rate(0.1) }
+        Self {
+            enabled: true,
+            cluster: QuotaRate::UNLIMITED,
+            database: QuotaRate::UNLIMITED,
+            collection: QuotaRate(0.1),
+        }
     }
 }
 
@@ -197,19 +204,19 @@ impl Default for Flush {
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterRate {
     pub enabled: bool,
-    pub cluster: Rate,
+    pub cluster: QuotaRate,
 }
 
 /// Rates of writes.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Dml {
+pub struct DmlRates {
     pub enabled: bool,
-    /// Minimum rate of inserts into a collection, however full its nodes are, unless writes are denied
+    /// The floor below which throttling never lowers a collection's insert rate, unless writes are denied altogether
     /// (insertRate.collection.min).
-    pub insert_min: Rate,
+    pub insert_min: QuotaRate,
     /// Minimum rate of deletes (deleteRate.collection.min).
-    pub delete_min: Rate,
+    pub delete_min: QuotaRate,
     /// (insertRate.*)
     pub insert: DataRates,
     /// (deleteRate.*)
@@ -218,17 +225,24 @@ pub struct Dml {
     pub bulk_load: DataRates,
 }
 
-impl Default for Dml {
+impl Default for DmlRates {
     fn default() -> Self {
-        let (nothing, free) = (Rate(0.0), DataRates::default());
-        Self { enabled: false, insert_min: nothing, delete_min: nothing, insert: free, delete: free, bulk_load: free }
+        let (zero, no_limit) = (QuotaRate(0.0), DataRates::default());
+        Self {
+            enabled: false,
+            insert_min: zero,
+            delete_min: zero,
+            insert: no_limit,
+            delete: no_limit,
+            bulk_load: no_limit,
+        }
     }
 }
 
 /// Rates of reads.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Dql {
+pub struct DqlRates {
     pub enabled: bool,
     /// (searchRate.*)
     pub search: DataRates,
@@ -240,15 +254,15 @@ pub struct Dql {
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DataRates {
-    pub cluster: Rate,
-    pub database: Rate,
-    pub collection: Rate,
-    pub partition: Rate,
+    pub cluster: QuotaRate,
+    pub database: QuotaRate,
+    pub collection: QuotaRate,
+    pub partition: QuotaRate,
 }
 
-impl Quota {
+impl QuotaConfig {
     /// All rates by key.
-    pub(super) fn rates(&self) -> Vec<(String, Rate)> {
+    pub(super) fn rates(&self) -> Vec<(String, QuotaRate)> {
         let mut rates = vec![
             ("quota.ddl.collection.cluster".to_owned(), self.ddl.collection.cluster),
             ("quota.ddl.collection.database".to_owned(), self.ddl.collection.database),

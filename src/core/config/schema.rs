@@ -1,18 +1,18 @@
-//! The keys that exist and their values. They follow from the types of [`Config`], so a new field needs no entry here.
+//! Enumerates all configuration keys and values. They are derived from [`Config`], so a new field needs no entry here.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use serde_json::Value;
 
-use super::reader::{self, Kind};
-use super::tree::{Node, joined};
+use super::reader::{self, KeyKind};
+use super::tree::{Yaml, join_key};
 use super::{Config, Secret};
 
-type SecretOf = fn(&Config) -> Option<&Secret>;
+type SecretGetter = fn(&Config) -> Option<&Secret>;
 
 /// The settings of the type [`Secret`], which serializes without its value.
-pub(super) const SECRETS: [(&str, SecretOf); 7] = [
+pub(super) const SECRETS: [(&str, SecretGetter); 7] = [
     ("cluster.secret", |config| config.cluster.secret.as_ref()),
     ("milvus.password", |config| config.milvus.password.as_ref()),
     ("object_storage.access_key_id", |config| Some(&config.object_storage.access_key_id)),
@@ -22,28 +22,28 @@ pub(super) const SECRETS: [(&str, SecretOf); 7] = [
     ("trace.headers", |config| Some(&config.trace.headers)),
 ];
 
-/// Every section and setting. The key of the top is empty.
-static KINDS: LazyLock<BTreeMap<String, Kind>> = LazyLock::new(|| {
+/// The kind of every section and setting. The root has the empty key.
+static KINDS: LazyLock<BTreeMap<String, KeyKind>> = LazyLock::new(|| {
     let mut kinds = BTreeMap::new();
-    let mut open = vec![String::new()];
-    while let Some(key) = open.pop() {
-        // A key that refuses a list tells what it expects instead.
-        let kind = reader::check(&key, Node::List(Vec::new())).err().map_or(Kind::Other, |fault| fault.expected);
-        if let Kind::Section(names) = kind {
-            open.extend(names.iter().map(|name| joined(&key, name)));
+    let mut pending = vec![String::new()];
+    while let Some(key) = pending.pop() {
+        // Probe the key with an empty list: the resulting error says which kind of value it expects.
+        let kind = reader::check(&key, Yaml::List(Vec::new())).err().map_or(KeyKind::Other, |err| err.expected);
+        if let KeyKind::Section(names) = kind {
+            pending.extend(names.iter().map(|name| join_key(&key, name)));
         }
         kinds.insert(key, kind);
     }
     kinds
 });
 
-/// Whether the value of this key of Roost must never be shown.
+/// Whether the value of this Roost setting must never be shown.
 pub fn is_secret(key: &str) -> bool {
     SECRETS.iter().any(|(secret, _)| *secret == key)
 }
 
 /// Returns `None` for an unknown key.
-pub(super) fn kind(key: &str) -> Option<Kind> {
+pub(super) fn kind(key: &str) -> Option<KeyKind> {
     KINDS.get(key).copied()
 }
 
@@ -53,30 +53,30 @@ pub(super) fn keys() -> impl Iterator<Item = &'static str> {
 }
 
 impl Config {
-    /// Roost's own keys with their values, as a variable would give them. Secrets are hidden, and unset keys are empty.
+    /// Returns all Roost settings in environment variable syntax. Secrets are redacted, and unset values are empty.
     pub fn settings(&self) -> BTreeMap<String, String> {
         let text = |value: Value| match value {
             Value::Null => String::new(),
             Value::String(text) => text,
             other => other.to_string(),
         };
-        self.serialized().into_iter().map(|(key, value)| (key.to_owned(), text(value))).collect()
+        self.json_values().into_iter().map(|(key, value)| (key.to_owned(), text(value))).collect()
     }
 
     /// The value of every setting, secrets included.
-    pub(super) fn values(&self) -> BTreeMap<&'static str, Node> {
+    pub(super) fn values(&self) -> BTreeMap<&'static str, Yaml> {
         let mut values: BTreeMap<_, _> =
-            self.serialized().into_iter().map(|(key, value)| (key, Node::of_json(&value))).collect();
-        for (key, of) in SECRETS {
-            values.insert(key, of(self).map_or(Node::Null, |secret| Node::Scalar(secret.expose().to_owned())));
+            self.json_values().into_iter().map(|(key, value)| (key, Yaml::from_json(&value))).collect();
+        for (key, get) in SECRETS {
+            values.insert(key, get(self).map_or(Yaml::Null, |secret| Yaml::Scalar(secret.expose().to_owned())));
         }
         values
     }
 
-    fn serialized(&self) -> Vec<(&'static str, Value)> {
-        // Plain data always converts to JSON.
+    fn json_values(&self) -> Vec<(&'static str, Value)> {
+        // Serializing plain data cannot fail.
         let tree = serde_json::to_value(self).unwrap_or_default();
         let value = |key: &str| key.split('.').fold(&tree, |section, name| &section[name]).clone();
-        keys().filter(|key| !matches!(kind(key), Some(Kind::Section(_)))).map(|key| (key, value(key))).collect()
+        keys().filter(|key| !matches!(kind(key), Some(KeyKind::Section(_)))).map(|key| (key, value(key))).collect()
     }
 }

@@ -1,42 +1,42 @@
-//! The cluster's secret and the passwords of Milvus and of root: their files and their lengths.
+//! Reads and validates secrets: the cluster secret, the password of Milvus processes, and the root password.
 
 use std::path::Path;
 
-use super::validate::Problems;
-use super::{Config, Problem, Secret, read_text, unquoted};
+use super::validate::ErrorList;
+use super::{Config, ConfigProblem, Secret, read_text, unquote};
 
 /// Shorter secrets can be guessed.
 const SECRET_BYTES_MIN: usize = 16;
 /// Longer secrets are mistakes, such as a pasted file.
 const SECRET_BYTES_MAX: usize = 1024;
-/// A rotation needs two. Many more are the lines of some other file.
+/// Rotation needs two secrets. Many more lines suggest that the wrong file was configured.
 const SECRETS_MAX: usize = 8;
 
-/// Reads a file with one secret a line, and returns at least one. No error quotes the content.
+/// Reads a file with one secret per line, and returns at least one. Errors never quote the content.
 pub fn read_secrets(path: &Path) -> Result<Vec<Secret>, String> {
     parse(&read(path)?).map_err(|reason| format!("{}: {reason}", path.display()))
 }
 
-/// Reads a file with one password. White space and quotes on its line are part of it.
+/// Reads a file with one password. Whitespace and quotes are kept as part of the password.
 pub fn read_password(path: &Path) -> Result<Secret, String> {
     let text = read(path)?;
-    let line = only_line(&text).ok_or_else(|| {
-        let count = filled_lines(&text).count();
+    let line = single_line(&text).ok_or_else(|| {
+        let count = non_blank_lines(&text).count();
         format!("{}: has {count} lines, expected one with the password", path.display())
     });
     line.map(Secret::new)
 }
 
-/// Returns the only line of a file, or else the only one that is no comment.
-pub(super) fn only_line(text: &str) -> Option<&str> {
-    let mut lines: Vec<&str> = filled_lines(text).collect();
+/// Returns the only non-blank line, or else the only line that is not a comment.
+pub(super) fn single_line(text: &str) -> Option<&str> {
+    let mut lines: Vec<&str> = non_blank_lines(text).collect();
     if lines.len() > 1 {
         lines.retain(|line| !line.trim_start().starts_with('#'));
     }
     lines.pop().filter(|_| lines.is_empty())
 }
 
-fn filled_lines(text: &str) -> impl Iterator<Item = &str> {
+fn non_blank_lines(text: &str) -> impl Iterator<Item = &str> {
     text.split(['\r', '\n']).filter(|line| !line.trim().is_empty())
 }
 
@@ -48,14 +48,14 @@ fn parse(text: &str) -> Result<Vec<Secret>, String> {
     let mut secrets = Vec::new();
     let lines = text.lines().flat_map(|line| line.split('\r'));
     for (number, line) in (1..).zip(lines.map(str::trim)) {
-        // A remark must not become a secret.
+        // A comment must not become a valid secret.
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
         if line.starts_with("-----BEGIN") {
             return Err(format!("line {number} begins a key or a certificate, expected one secret a line"));
         }
-        let secret = Secret::new(unquoted(line));
+        let secret = Secret::new(unquote(line));
         check_length(&secret).map_err(|reason| format!("line {number} {reason}"))?;
         secrets.push(secret);
     }
@@ -74,59 +74,61 @@ fn check_length(secret: &Secret) -> Result<(), String> {
 }
 
 impl Config {
-    pub(super) fn check_secrets(&self, found: &mut Problems) {
+    pub(super) fn check_secrets(&self, errors: &mut ErrorList) {
         for (key, secret) in [("cluster.secret", &self.cluster.secret), ("milvus.password", &self.milvus.password)] {
             if let Some(Err(reason)) = secret.as_ref().map(check_length) {
-                found.check(false, key, || reason);
+                errors.check(false, key, || reason);
             }
         }
-        // A file that gave no secret has been reported.
+        // An unreadable or empty secret file has already been reported.
         if self.cluster.secret.is_some() || self.cluster.secret_file.is_some() {
             return;
         }
-        let mut open = vec![("listen.peer", self.listen.peer), ("listen.internal", self.listen.internal)];
+        let mut listeners = vec![("listen.peer", self.listen.peer), ("listen.internal", self.listen.internal)];
         if self.etcd.enabled {
-            open.push(("listen.client with etcd.enabled", self.listen.client));
+            listeners.push(("listen.client with etcd.enabled", self.listen.client));
         }
-        for (key, address) in open {
-            found.check(address.ip().is_loopback(), "cluster.secret", || {
+        for (key, address) in listeners {
+            errors.check(address.ip().is_loopback(), "cluster.secret", || {
                 format!("must be set because {key} ({address}) is reachable from other machines")
             });
         }
     }
 
-    /// Replaces each value that has a file by the first one in that file.
-    pub(super) fn read_secret_files(&mut self) -> Vec<Problem> {
-        let mut problems = self.object_storage.read_files();
+    /// Loads each secret whose `*_file` setting is set. If a file holds several secrets, the first is used.
+    pub(super) fn read_secret_files(&mut self) -> Vec<ConfigProblem> {
+        let mut problems = self.object_storage.read_key_files();
         for (key, file, value) in [
             ("cluster.secret_file", &self.cluster.secret_file, &mut self.cluster.secret),
             ("milvus.password_file", &self.milvus.password_file, &mut self.milvus.password),
         ] {
             match file.as_deref().map(read_secrets) {
                 Some(Ok(secrets)) => *value = secrets.into_iter().next(),
-                Some(Err(reason)) => problems.push(Problem { key: key.to_owned(), reason }),
+                Some(Err(reason)) => problems.push(ConfigProblem { key: key.to_owned(), reason }),
                 None => {}
             }
         }
         match self.security.default_root_password_file.as_deref().map(read_password) {
             Some(Ok(password)) => self.security.default_root_password = password,
-            Some(Err(reason)) => problems.push(Problem { key: "security.default_root_password_file".into(), reason }),
+            Some(Err(reason)) => {
+                problems.push(ConfigProblem { key: "security.default_root_password_file".into(), reason })
+            }
             None => {}
         }
         problems
     }
 
-    /// Takes the secrets that can be replaced while a node runs. Whether the cluster has a secret at all decides which
-    /// listeners are guarded, so a change of that needs a restart.
-    pub fn take_secrets_of(&mut self, wanted: &Config) {
+    /// Copies the secrets that can be rotated at runtime from `new`. Adding or removing the cluster secret needs a
+    /// restart, because its presence determines which listeners require authentication.
+    pub fn update_secrets(&mut self, new: &Config) {
         let has_secret = |config: &Config| config.cluster.secret.is_some() && !config.random_secret;
-        if has_secret(self) && has_secret(wanted) {
-            self.cluster.secret.clone_from(&wanted.cluster.secret);
-            self.cluster.secret_file.clone_from(&wanted.cluster.secret_file);
+        if has_secret(self) && has_secret(new) {
+            self.cluster.secret.clone_from(&new.cluster.secret);
+            self.cluster.secret_file.clone_from(&new.cluster.secret_file);
         }
-        self.milvus.password.clone_from(&wanted.milvus.password);
-        self.milvus.password_file.clone_from(&wanted.milvus.password_file);
-        self.object_storage.take_keys_of(&wanted.object_storage);
+        self.milvus.password.clone_from(&new.milvus.password);
+        self.milvus.password_file.clone_from(&new.milvus.password_file);
+        self.object_storage.update_keys(&new.object_storage);
     }
 }
 
@@ -135,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn remarks_blanks_and_quotes_are_no_part_of_a_secret() {
+    fn comments_whitespace_and_quotes_are_stripped() {
         let text = "# the new one, since Monday\r\n\r\n  0123456789abcdef \r\n\"#123456789abcde \"";
         assert_eq!(parse(text).unwrap(), ["0123456789abcdef", "#123456789abcde "].map(Secret::new));
         assert_eq!(parse(&text.replace('\n', "")), parse(text), "a carriage return alone ends a line too");
@@ -154,7 +156,7 @@ mod tests {
     fn a_running_node_does_not_give_up_its_secret() {
         let mut running = Config::default();
         running.cluster.secret = Some(Secret::new("old"));
-        running.take_secrets_of(&Config::default());
+        running.update_secrets(&Config::default());
         assert_eq!(running.cluster_secret(), "old");
     }
 }

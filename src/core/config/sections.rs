@@ -1,5 +1,5 @@
-//! Most sections of the configuration, with their defaults. Names end with their unit. `validate` checks values and
-//! combinations.
+//! The smaller configuration sections and their defaults. Setting names end with their unit. The `validate` module
+//! checks values and combinations.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -7,16 +7,16 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::address::{self, Host, HostPort};
-use super::network::Network;
+use super::address::{self, HostAddr, HostPort};
+use super::network::IpNetwork;
 
-/// This node.
+/// The identity and resources of this node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Node {
-    /// Unique in the cluster and never reused. 0 stands for `auto`: the disk or `cluster.join` gives it.
+pub struct NodeConfig {
+    /// Unique in the cluster and never reused. 0 means `auto`: the id is read from disk or assigned via `cluster.join`.
     pub id: u64,
-    /// The name under which a node with an empty disk replaces its former self.
+    /// A stable name. A node that restarts with an empty disk replaces the old member of the same name.
     pub name: Option<String>,
     /// The directory for RocksDB and snapshots. Must not be shared with other nodes.
     pub data_dir: PathBuf,
@@ -24,7 +24,7 @@ pub struct Node {
     pub memory_bytes: u64,
 }
 
-impl Default for Node {
+impl Default for NodeConfig {
     fn default() -> Self {
         Self { id: 0, name: None, data_dir: PathBuf::from("/var/lib/roost"), memory_bytes: 0 }
     }
@@ -33,24 +33,24 @@ impl Default for Node {
 /// Settings that all nodes of a cluster share.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Cluster {
-    /// Sent by peers, and by callers of the internal listener beyond loopback.
+pub struct ClusterConfig {
+    /// The shared secret that authenticates peers and non-loopback callers of the internal listener.
     pub secret: Option<Secret>,
-    /// Replaces `secret` by one secret a line. The first is sent, and all are accepted.
+    /// A file with one secret per line; overrides `secret`. The first secret is sent, and all are accepted.
     pub secret_file: Option<PathBuf>,
     /// Networks from which Milvus' processes may call the coordinators without the secret, which they cannot send.
     /// They must log in at the etcd API from the same address. Roost's own services always require the secret.
-    pub trusted_networks: Vec<Network>,
+    pub trusted_networks: Vec<IpNetwork>,
     /// The voters of a new cluster. A node with an empty disk that is not listed waits until it is added.
-    pub initial_members: Vec<Member>,
-    /// The peer addresses at which a node with an empty disk finds or founds its cluster.
+    pub initial_members: Vec<MemberConfig>,
+    /// The peer addresses that a node with an empty disk contacts to join or bootstrap its cluster.
     #[serde(deserialize_with = "address::peers")]
     pub join: Vec<HostPort>,
-    /// How long a member must be silent before an empty node of its name replaces it.
+    /// How long a member must be unresponsive before an empty node with the same name may replace it.
     pub replace_after_ms: u64,
 }
 
-impl Default for Cluster {
+impl Default for ClusterConfig {
     fn default() -> Self {
         Self {
             secret: None,
@@ -66,7 +66,7 @@ impl Default for Cluster {
 /// A member of the cluster and its addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub struct Member {
+pub struct MemberConfig {
     /// The member's `node.id`.
     pub id: u64,
     /// The address for Raft and forwarded calls.
@@ -81,7 +81,7 @@ pub struct Member {
 /// loopback.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Listen {
+pub struct ListenConfig {
     /// MilvusService.
     #[serde(deserialize_with = "address::listen")]
     pub client: SocketAddr,
@@ -96,7 +96,7 @@ pub struct Listen {
     pub http: SocketAddr,
 }
 
-impl Default for Listen {
+impl Default for ListenConfig {
     fn default() -> Self {
         Self {
             client: (Ipv4Addr::UNSPECIFIED, 19530).into(),
@@ -110,9 +110,9 @@ impl Default for Listen {
 /// Addresses at which others reach this node, if they differ from the listen addresses.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Advertise {
-    /// The host of all three, with the ports of the listeners.
-    pub host: Option<Host>,
+pub struct AdvertiseConfig {
+    /// The default host for the three addresses below, combined with each listener's port.
+    pub host: Option<HostAddr>,
     /// For Milvus clients.
     pub client: Option<HostPort>,
     /// For the other nodes.
@@ -123,36 +123,36 @@ pub struct Advertise {
     pub coordinator_ip: Option<IpAddr>,
 }
 
-/// Consensus.
+/// Raft timers, log retention and proposal batching.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Raft {
+pub struct RaftConfig {
     /// Interval between heartbeats of the leader.
     pub heartbeat_ms: u64,
-    /// Minimum random delay before a candidacy.
+    /// Lower bound of the randomized election timeout.
     pub election_min_ms: u64,
-    /// Maximum random delay before a candidacy; also the duration of a follower's lease.
+    /// Upper bound of the randomized election timeout; also the duration of a follower's lease.
     pub election_max_ms: u64,
     /// How long a leader without a quorum waits before it probes.
     pub quorum_loss_probe_ms: u64,
-    /// A snapshot is taken after this many bytes of log.
+    /// A snapshot is taken after this many bytes of Raft log.
     pub snapshot_log_bytes: u64,
-    /// Bytes of log that are kept after a snapshot, so that a restarted follower can catch up from the log.
+    /// Bytes of Raft log retained after a snapshot, so that a restarted follower can catch up without a snapshot.
     pub keep_log_bytes: u64,
-    /// Maximum size of commands in flight; further commands are rejected with code 8.
+    /// Maximum size of commands in flight; further commands are rejected with Milvus code 8 (rate limit).
     pub max_proposal_bytes_in_flight: u64,
-    /// Maximum number of commands in one log entry.
+    /// Maximum number of commands in one Raft log entry.
     pub batch_commands_max: usize,
-    /// Maximum time that commands wait for each other under load to share an entry; 0 disables waiting.
+    /// Maximum time that a command waits under load to be batched with others; 0 disables waiting.
     pub batch_wait_max_ms: u64,
-    /// Whether the clocks reveal that a hypervisor paused the machine. If not set, this is assumed except for KVM's
-    /// clocks.
+    /// Whether the clocks can be trusted to reveal that a hypervisor paused the machine. Defaults to true, except for
+    /// KVM clock sources.
     pub trust_clock: Option<bool>,
-    /// Maximum apply version of the cluster, so that the previous program version can still be restored.
+    /// Caps the cluster's apply version, so that a rollback to the previous release remains possible.
     pub apply_version_max: Option<u32>,
 }
 
-impl Default for Raft {
+impl Default for RaftConfig {
     fn default() -> Self {
         Self {
             heartbeat_ms: 100,
@@ -173,8 +173,8 @@ impl Default for Raft {
 /// Disk and memory.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Storage {
-    /// The node raises NOSPACE if less space is free.
+pub struct NodeStorageConfig {
+    /// The node raises the NOSPACE alarm if free disk space falls below this.
     pub min_free_bytes: u64,
     /// Size of a file that is deleted to recover from a full disk; 0 for none.
     pub ballast_bytes: u64,
@@ -184,7 +184,7 @@ pub struct Storage {
     pub write_buffer_bytes: u64,
 }
 
-impl Default for Storage {
+impl Default for NodeStorageConfig {
     fn default() -> Self {
         Self {
             min_free_bytes: 512 << 20,
@@ -198,14 +198,14 @@ impl Default for Storage {
 /// The timestamp oracle.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Tso {
-    /// How far ahead of the clock the replicated bound is set. A new leader waits at most this long.
+pub struct TsoConfig {
+    /// How far ahead of the clock the replicated timestamp upper bound is set. A new leader waits at most this long.
     pub window_ms: u64,
-    /// A clock that is further ahead of the other nodes' clocks does not move the bound.
+    /// A clock that is more than this ahead of the other nodes' clocks does not advance the upper bound.
     pub max_clock_ahead_ms: u64,
 }
 
-impl Default for Tso {
+impl Default for TsoConfig {
     fn default() -> Self {
         Self { window_ms: 3000, max_clock_ahead_ms: 60_000 }
     }
@@ -214,17 +214,16 @@ impl Default for Tso {
 /// The cache of collection descriptions.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Cache {
+pub struct CacheConfig {
     /// Approximate memory of the cache; 0 disables it.
     pub capacity_bytes: u64,
-    /// Older entries are read again; 0 for no limit. Not needed for correctness, because changes evict affected
-    /// entries.
+    /// Entry TTL; 0 for no limit. Not needed for correctness, because changes evict the affected entries.
     pub time_to_live_ms: u64,
     /// Threads that fill the cache when the node starts; 0 fills it on demand.
     pub warm_up_threads: usize,
 }
 
-impl Default for Cache {
+impl Default for CacheConfig {
     fn default() -> Self {
         Self { capacity_bytes: 64 << 20, time_to_live_ms: 0, warm_up_threads: 2 }
     }
@@ -233,21 +232,20 @@ impl Default for Cache {
 /// The etcd v3 API at the client listener.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Etcd {
-    /// Beyond loopback, callers must send the cluster's secret.
+pub struct EtcdConfig {
+    /// Whether to serve the etcd API. Non-loopback callers must send the cluster secret.
     pub enabled: bool,
     /// Number of recent revisions to keep; older history is compacted. 0 disables automatic compaction. Milvus never
     /// compacts, and expects its etcd to be configured with such a limit.
     pub auto_compaction_revisions: u64,
-    /// The prefix of the keys of this cluster's Milvus processes (etcd.rootPath); also their default name for the
-    /// cluster.
+    /// The key prefix that this cluster's Milvus processes use (etcd.rootPath); also the default cluster name.
     pub root_path: String,
-    /// Whether to write the keys with which those processes find their coordinators, with the leader's address. If not
-    /// set, the keys are written unless a Milvus with its own coordinators keeps its catalogue here.
+    /// Whether to publish the leader's address in the session keys through which Milvus discovers its coordinators.
+    /// Defaults to true, unless a Milvus that runs its own coordinators stores its catalog here.
     pub publish_coordinators: Option<bool>,
 }
 
-impl Default for Etcd {
+impl Default for EtcdConfig {
     fn default() -> Self {
         Self {
             enabled: false,
@@ -261,7 +259,7 @@ impl Default for Etcd {
 /// Authentication and authorization. Milvus' settings `common.security.*`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Security {
+pub struct SecurityConfig {
     /// Clients must authenticate with a user's password, and need a grant for each operation.
     pub authorization_enabled: bool,
     /// The password with which the first leader of a cluster creates the user root.
@@ -276,13 +274,13 @@ pub struct Security {
     pub public_privileges_enabled: bool,
     /// The base-2 logarithm of bcrypt's rounds for new passwords.
     pub bcrypt_cost: u32,
-    /// Loopback and trusted networks do not replace the secret. Unset, it is true except in an upgraded cluster.
+    /// Requires the secret even from loopback and trusted networks. Defaults to true, except in an upgraded cluster.
     pub strict: Option<bool>,
-    /// Other members for the built-in groups of privileges.
+    /// Overrides the members of the built-in privilege groups.
     pub privilege_groups: super::PrivilegeGroups,
 }
 
-impl Default for Security {
+impl Default for SecurityConfig {
     fn default() -> Self {
         Self {
             authorization_enabled: false,
@@ -301,16 +299,15 @@ impl Default for Security {
 /// Logging, always to stderr.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Log {
+pub struct LogConfig {
     /// A level, or tracing directives such as `info,roost_raft=debug`.
     pub level: String,
-    /// Text or JSON.
     pub format: LogFormat,
-    /// A call that takes this long is logged with its phases. 0: none is.
+    /// A request that takes this long is logged with its phase timings; 0 disables the slow request log.
     pub slow_request_ms: u64,
 }
 
-impl Default for Log {
+impl Default for LogConfig {
     fn default() -> Self {
         Self { level: "info".to_owned(), format: LogFormat::Text, slow_request_ms: 1000 }
     }
@@ -327,35 +324,33 @@ pub enum LogFormat {
     Json,
 }
 
-/// A secret text, which is not printed in logs.
+/// A string that is redacted when it is logged or serialized.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(String);
 
 impl Secret {
-    /// Wraps the text.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
 
-    /// The secret itself.
     pub fn expose(&self) -> &str {
         &self.0
     }
 }
 
 impl Secret {
-    pub(super) const SHOWN: &str = "(secret)";
+    pub(super) const REDACTED: &str = "(secret)";
 }
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(Self::SHOWN)
+        f.write_str(Self::REDACTED)
     }
 }
 
 impl Serialize for Secret {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(Self::SHOWN)
+        serializer.serialize_str(Self::REDACTED)
     }
 }

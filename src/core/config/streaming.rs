@@ -1,33 +1,33 @@
-//! Assignment of physical channels to streaming nodes. Milvus' settings `streaming.walBalancer.*`.
+//! The `streaming` section: pchannels and their assignment to streaming nodes (`streaming.walBalancer.*` in Milvus).
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::balance::{Settings, Weights};
-use super::validate::Problems;
+use super::validate::ErrorList;
 use crate::pb::store;
 use crate::state::limits::{MAX_CHANNEL_PREFIX_BYTES, MAX_PCHANNELS, MAX_PCHANNELS_ADDED, MAX_WORKER_LABELS};
 use crate::state::{ChannelNames, PCHANNELS, PChannelCommand};
 
-/// Checking more often costs too much, and a channel that hangs for minutes is an outage. Recovering a long log,
-/// however, may take an hour.
-const BALANCER_MS: (u64, u64) = (50, 600_000);
-const OPERATION_MS: (u64, u64) = (50, 3_600_000);
+/// Allowed (min, max). More frequent checks cost too much, and a channel that hangs for minutes is an outage. The
+/// operation timeout may be longer, because recovering a long WAL can take an hour.
+const CHECK_INTERVAL_MS: (u64, u64) = (50, 600_000);
+const OP_TIMEOUT_MS: (u64, u64) = (50, 3_600_000);
 /// Weights are relative to each other, so a larger one is a mistake.
 const BALANCER_WEIGHT_MAX: f64 = 1000.0;
 /// The values of Milvus' `mq.type`.
-const LOGS: [&str; 4] = ["woodpecker", "kafka", "pulsar", "rocksmq"];
+const WAL_KINDS: [&str; 4] = ["woodpecker", "kafka", "pulsar", "rocksmq"];
 
-/// Settings of the balancer. They must be the same on all nodes, because the leader uses its own.
+/// Balancer settings. They must match on all nodes, because whichever node leads uses its local values.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Streaming {
+pub struct StreamingConfig {
     /// Minimum number of physical channels. Existing channels are never removed.
     pub pchannels: u16,
-    /// The names of the physical channels, if their topics were made in advance. They replace `pchannels`.
+    /// Pre-created topics to use as physical channels. Overrides `pchannels`.
     pub topics: Vec<String>,
-    /// The kind of log that the streaming nodes are meant to use. If empty, any is accepted.
+    /// The WAL backend that streaming nodes are expected to use. If empty, any backend is accepted.
     pub wal: String,
     /// Only streaming nodes of this resource group get channels. If empty, all do.
     pub primary_resource_group: String,
@@ -43,22 +43,22 @@ pub struct Streaming {
     pub balancer_max_step: usize,
     /// A channel is not moved for balance until it has been on its node for this long.
     pub balancer_min_interval_ms: u64,
-    /// A channel is not moved for balance if its log has more than this to recover.
+    /// A channel is not rebalanced if its WAL recovery lag exceeds this.
     pub balancer_max_recovery_lag_ms: u64,
     /// Maximum moves for balance per second; 0 for no limit.
     pub balancer_moves_per_s: f64,
-    /// Weights of the parts of a layout's cost.
+    /// Weights of the terms in the balancer's cost function.
     pub balancer_weights: Weights,
-    /// Labels, with their values, that nodes with channels should have.
+    /// The balancer prefers nodes that have these labels and values.
     pub balancer_preferred_labels: BTreeMap<String, String>,
-    /// Maximum time for a node to release or to open a channel, before another node is tried. Opening a channel
-    /// recovers its log, and an interrupted recovery starts over, so the timeout is long.
+    /// Maximum time for a node to release or open a channel before another node is tried. Opening a channel recovers
+    /// its WAL, and an interrupted recovery starts over, so the timeout is long.
     pub balancer_operation_timeout_ms: u64,
-    /// Moves the channels of a node whose process has exited at once, and not when its session ends.
+    /// Reassigns a node's channels as soon as its process exits, without waiting for its session to expire.
     pub fail_over_on_exit: bool,
 }
 
-impl Default for Streaming {
+impl Default for StreamingConfig {
     fn default() -> Self {
         let policy = Settings::default();
         Self {
@@ -82,54 +82,54 @@ impl Default for Streaming {
     }
 }
 
-impl Streaming {
-    /// Returns the command that gives the cluster the configured channels, unless it has them.
+impl StreamingConfig {
+    /// Returns the command that updates the stored channels to the configured ones, or `None` if they already match.
     pub fn channel_change(&self, stored: &store::Streaming) -> Option<PChannelCommand> {
         let count = self.pchannels.min(PCHANNELS);
-        let has_count = !self.topics.is_empty() || count == stored.first_pchannels();
-        let is_stored = has_count && self.topics == stored.topics;
-        (!is_stored).then(|| PChannelCommand::SetChannels { count, topics: self.topics.clone() })
+        let has_count = !self.topics.is_empty() || count == stored.initial_pchannel_count();
+        let is_current = has_count && self.topics == stored.topics;
+        (!is_current).then(|| PChannelCommand::SetChannels { count, topics: self.topics.clone() })
     }
 
-    pub(super) fn check(&self, found: &mut Problems) {
-        self.check_channels(found);
+    pub(super) fn check(&self, errors: &mut ErrorList) {
+        self.check_channels(errors);
         for (key, value, (min, max)) in [
-            ("streaming.balancer_check_interval_ms", self.balancer_check_interval_ms, BALANCER_MS),
-            ("streaming.balancer_operation_timeout_ms", self.balancer_operation_timeout_ms, OPERATION_MS),
+            ("streaming.balancer_check_interval_ms", self.balancer_check_interval_ms, CHECK_INTERVAL_MS),
+            ("streaming.balancer_operation_timeout_ms", self.balancer_operation_timeout_ms, OP_TIMEOUT_MS),
         ] {
-            found.check((min..=max).contains(&value), key, || format!("{value} must be from {min} to {max}"));
+            errors.check((min..=max).contains(&value), key, || format!("{value} must be from {min} to {max}"));
         }
         for (key, value) in [
             ("streaming.balancer_rebalance_threshold", self.balancer_rebalance_threshold),
             ("streaming.balancer_moves_per_s", self.balancer_moves_per_s),
         ] {
-            found.check(value.is_finite() && value >= 0.0, key, || format!("{value} must be a number of 0 or more"));
+            errors.check(value.is_finite() && value >= 0.0, key, || format!("{value} must be a number of 0 or more"));
         }
-        let most = BALANCER_WEIGHT_MAX;
+        let max = BALANCER_WEIGHT_MAX;
         for (name, weight) in self.balancer_weights.named() {
             let key = format!("streaming.balancer_weights.{name}");
-            found.check((0.0..=most).contains(&weight), key, || format!("{weight} must be from 0 to {most}"));
+            errors.check((0.0..=max).contains(&weight), key, || format!("{weight} must be from 0 to {max}"));
         }
         let labels = self.balancer_preferred_labels.len();
-        found.check(labels <= MAX_WORKER_LABELS, "streaming.balancer_preferred_labels", || {
+        errors.check(labels <= MAX_WORKER_LABELS, "streaming.balancer_preferred_labels", || {
             format!("{labels} labels, at most {MAX_WORKER_LABELS} are allowed")
         });
     }
 
-    fn check_channels(&self, found: &mut Problems) {
-        found.check((1..=MAX_PCHANNELS).contains(&usize::from(self.pchannels)), "streaming.pchannels", || {
+    fn check_channels(&self, errors: &mut ErrorList) {
+        errors.check((1..=MAX_PCHANNELS).contains(&usize::from(self.pchannels)), "streaming.pchannels", || {
             format!("{} must be from 1 to {MAX_PCHANNELS}", self.pchannels)
         });
-        found.check(self.topics.len() <= MAX_PCHANNELS_ADDED, "streaming.topics", || {
+        errors.check(self.topics.len() <= MAX_PCHANNELS_ADDED, "streaming.topics", || {
             format!("{} topics, at most {MAX_PCHANNELS_ADDED} are allowed", self.topics.len())
         });
         for topic in &self.topics {
-            found.check(ChannelNames::is_topic(topic), "streaming.topics", || {
+            errors.check(ChannelNames::is_valid_topic(topic), "streaming.topics", || {
                 let form = format!("1 to {MAX_CHANNEL_PREFIX_BYTES} ASCII characters without spaces");
                 format!("`{topic}` must have {form}, and no `v` after its last `_`, which marks a virtual channel")
             });
         }
-        let is_log = self.wal.is_empty() || LOGS.iter().any(|log| log.eq_ignore_ascii_case(&self.wal));
-        found.check(is_log, "streaming.wal", || format!("`{}` is not one of {}", self.wal, LOGS.join(", ")));
+        let is_valid = self.wal.is_empty() || WAL_KINDS.iter().any(|kind| kind.eq_ignore_ascii_case(&self.wal));
+        errors.check(is_valid, "streaming.wal", || format!("`{}` is not one of {}", self.wal, WAL_KINDS.join(", ")));
     }
 }

@@ -1,61 +1,61 @@
-//! The tasks of data nodes: the slots that they take, and the settings that their requests contain.
+//! The `tasks` section: the slot usage of data node tasks, and the parameters sent with them.
 
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::compaction::{no_ratio, outside};
+use super::compaction::{check_range, check_ratio};
 
 const POSITIVE: RangeInclusive<u64> = 1..=i64::MAX.unsigned_abs();
 
-/// Settings of the tasks of data nodes. A change applies to the attempts that begin afterwards.
+/// Data node task settings. A change applies to attempts that start afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Tasks {
-    /// The slots for each 512 MiB of input. Smaller inputs take a part of them, and every task at least one.
+pub struct TasksConfig {
+    /// Slots per 512 MiB of input. Smaller inputs use a fraction of this, but every task uses at least one slot.
     pub index_slots: i64,
     pub scalar_index_slots: i64,
-    /// The same for sorts and statistics.
+    /// Like `index_slots`, for sort and statistics tasks.
     pub statistics_slots: i64,
     pub merge_slots: i64,
     pub clustering_slots: i64,
-    /// The slots for each batch of deletes.
+    /// Slots per `delete_batch` deletes in an L0 compaction.
     pub level0_slots: i64,
-    /// The deletes that a node checks together.
+    /// Number of deletes that a node checks against bloom filters in one batch.
     pub delete_batch: u32,
-    /// The size of the logs that a compaction writes.
+    /// The size of the binlogs that a compaction writes.
     pub binlog_bytes: u64,
-    /// Whether a merge keeps the order of sorted inputs, and up to how many of them.
+    /// Whether a compaction merge-sorts already sorted inputs, and the maximum number of input segments for that.
     pub merge_sort: bool,
     pub merge_sort_segments: i64,
-    /// The ids that are reserved for each log of the input.
+    /// Number of ids preallocated per input binlog.
     pub ids_per_log: u32,
-    /// The most keys of a JSON field that get a column of their own.
+    /// Maximum number of keys of a JSON field that are shredded into their own columns.
     pub json_max_columns: i64,
-    /// The part of the rows in which such a key must occur.
+    /// The fraction of rows in which a JSON key must occur to get its own column.
     pub json_column_ratio: f64,
     pub json_batch_rows: i64,
-    /// Whether data nodes fetch file resources for each task. Nodes that keep all of them fail such a task.
+    /// Whether data nodes fetch file resources per task (Milvus' `ref` mode). Nodes in `sync` mode fail such tasks.
     pub file_resources_by_task: bool,
-    /// The files of one task that counts rows.
+    /// Number of files per pre-import task, which counts their rows.
     pub import_files_per_scan: u32,
-    /// The largest size of the files of one task that writes rows. A larger file has its own task.
+    /// Maximum total file size per import task. A larger file gets its own task.
     pub import_task_bytes: u64,
-    /// The ids that are reserved for each imported value.
+    /// Number of ids preallocated per imported value.
     pub import_ids_per_value: u32,
-    /// A task takes a slot for so many files, or for so many bytes of buffers if that is more.
+    /// An import task uses one slot per this many files, or per `import_slot_bytes` of buffers, whichever is more.
     pub import_files_per_slot: u32,
     pub import_slot_bytes: u64,
-    /// The buffer of each shard of a partition, and that of an import of deletes.
+    /// Import buffer size per shard and partition. The next field is the buffer size for importing deletes.
     pub import_buffer_bytes: u64,
     pub import_delete_buffer_bytes: u64,
     /// The size of a segment with imported deletes.
     pub import_delete_segment_bytes: u64,
-    /// How long users can ask for an ended import.
+    /// How long a finished import job remains queryable.
     pub import_retention_ms: u64,
 }
 
-impl Default for Tasks {
+impl Default for TasksConfig {
     /// Milvus' defaults.
     fn default() -> Self {
         Self {
@@ -87,9 +87,9 @@ impl Default for Tasks {
     }
 }
 
-impl Tasks {
-    /// Returns the invalid keys with the reasons.
-    pub(super) fn faults(&self) -> Vec<(&'static str, String)> {
+impl TasksConfig {
+    /// Returns a `(key, reason)` pair for each invalid setting.
+    pub(super) fn validate(&self) -> Vec<(&'static str, String)> {
         let positive = [
             ("tasks.delete_batch", self.delete_batch.into()),
             ("tasks.binlog_bytes", self.binlog_bytes),
@@ -101,7 +101,7 @@ impl Tasks {
             ("tasks.import_slot_bytes", self.import_slot_bytes),
             ("tasks.import_delete_segment_bytes", self.import_delete_segment_bytes),
         ];
-        let faults = positive.into_iter().filter_map(|(key, value)| outside((key, value, POSITIVE)));
-        faults.chain(no_ratio(("tasks.json_column_ratio", self.json_column_ratio))).collect()
+        let errors = positive.into_iter().filter_map(|(key, value)| check_range((key, value, POSITIVE)));
+        errors.chain(check_ratio(("tasks.json_column_ratio", self.json_column_ratio))).collect()
     }
 }

@@ -1,5 +1,4 @@
-//! Tests of the layers, the defaults and each validation error. The environment is an argument, so tests do not change
-//! their own.
+//! Tests of layering, defaults and each validation error. The environment is passed in, so the real one is untouched.
 
 mod damaged;
 mod forms;
@@ -11,7 +10,7 @@ use std::fs;
 
 use clap::Parser;
 
-use super::{Args, Config, ConfigError, HostPort, LogFormat, Overrides, Resolved, Sources};
+use super::{Config, ConfigError, ConfigOverrides, ConfigSources, HostPort, LogFormat, ResolvedConfig, RoostdArgs};
 
 const MINIMAL: &str = "node: { id: 2 }\nlisten: { client: '127.0.0.1:19540' }\n";
 
@@ -19,45 +18,45 @@ fn environment(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect()
 }
 
-/// The file is gone when this returns.
-fn read(yaml: &str, variables: &[(&str, &str)], flags: &[&str]) -> Result<Sources, ConfigError> {
+/// Reads `yaml` from a temporary file, which is deleted before this returns.
+fn read(yaml: &str, variables: &[(&str, &str)], flags: &[&str]) -> Result<ConfigSources, ConfigError> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("roost.yaml");
     fs::write(&path, yaml).unwrap();
     let line = ["roostd", "--config", path.to_str().unwrap()];
-    let args = Args::try_parse_from(line.iter().chain(flags)).unwrap();
-    Sources::read(&args, &environment(variables))
+    let args = RoostdArgs::try_parse_from(line.iter().chain(flags)).unwrap();
+    ConfigSources::read(&args, &environment(variables))
 }
 
-fn resolved(yaml: &str, variables: &[(&str, &str)], flags: &[&str]) -> Result<Resolved, ConfigError> {
-    read(yaml, variables, flags)?.resolve(&Overrides::default())
+fn resolve(yaml: &str, variables: &[(&str, &str)], flags: &[&str]) -> Result<ResolvedConfig, ConfigError> {
+    read(yaml, variables, flags)?.resolve(&ConfigOverrides::default())
 }
 
 fn load(yaml: &str, variables: &[(&str, &str)], flags: &[&str]) -> Result<Config, ConfigError> {
-    Ok(resolved(yaml, variables, flags)?.config)
+    Ok(resolve(yaml, variables, flags)?.config)
 }
 
-/// The warnings, one in a line.
-fn warnings(resolved: &Resolved) -> String {
+/// Returns the warnings, one per line.
+fn warnings(resolved: &ResolvedConfig) -> String {
     resolved.warnings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
 /// The error message of an invalid configuration.
-fn refused(yaml: &str, variables: &[(&str, &str)], flags: &[&str]) -> String {
+fn load_error(yaml: &str, variables: &[(&str, &str)], flags: &[&str]) -> String {
     load(yaml, variables, flags).unwrap_err().to_string()
 }
 
 #[track_caller]
-fn assert_says(message: &str, parts: &[&str]) {
+fn assert_contains(message: &str, parts: &[&str]) {
     for part in parts {
         assert!(message.contains(part), "expected `{part}` in: {message}");
     }
 }
 
-/// Asserts that a minimal file with one more line is rejected with these texts.
+/// Asserts that a minimal file plus `line` is rejected with a message that contains all `parts`.
 #[track_caller]
 fn assert_refused(line: &str, parts: &[&str]) {
-    assert_says(&refused(&format!("{MINIMAL}{line}\n"), &[], &[]), parts);
+    assert_contains(&load_error(&format!("{MINIMAL}{line}\n"), &[], &[]), parts);
 }
 
 #[test]
@@ -144,7 +143,8 @@ fn dev_is_one_complete_node_on_loopback() {
 
 #[test]
 fn dev_obeys_flags_and_advertises_loopback_for_a_wildcard() {
-    let args = Args::try_parse_from(["roostd", "--dev", "--listen-client", "0.0.0.0:5", "--listen-peer", "0.0.0.0:6"]);
+    let args =
+        RoostdArgs::try_parse_from(["roostd", "--dev", "--listen-client", "0.0.0.0:5", "--listen-peer", "0.0.0.0:6"]);
     let config = Config::resolve(&args.unwrap(), &environment(&[("ROOST_LISTEN_HTTP", "127.0.0.1:8")])).unwrap();
     assert_eq!((config.listen.client.port(), config.listen.http.port()), (5, 8));
     assert_eq!(config.cluster.initial_members[0].client.as_str(), "127.0.0.1:5");
@@ -153,15 +153,15 @@ fn dev_obeys_flags_and_advertises_loopback_for_a_wildcard() {
 
 #[test]
 fn dev_and_config_exclude_each_other() {
-    let error = Args::try_parse_from(["roostd", "--dev", "--config", "x"]).unwrap_err().to_string();
-    assert_says(&error, &["--dev", "cannot be used with", "--config"]);
+    let error = RoostdArgs::try_parse_from(["roostd", "--dev", "--config", "x"]).unwrap_err().to_string();
+    assert_contains(&error, &["--dev", "cannot be used with", "--config"]);
 }
 
 #[test]
 fn an_unreadable_file_is_named() {
-    let args = Args { config: Some("/nonexistent/roost.yaml".into()), ..Args::default() };
+    let args = RoostdArgs { config: Some("/nonexistent/roost.yaml".into()), ..RoostdArgs::default() };
     let message = Config::resolve(&args, &BTreeMap::new()).unwrap_err().to_string();
-    assert_says(&message, &["/nonexistent/roost.yaml", "cannot read"]);
+    assert_contains(&message, &["/nonexistent/roost.yaml", "cannot read"]);
 }
 
 #[test]
@@ -176,62 +176,65 @@ fn a_wrong_file_names_key_and_line() {
     assert_refused(member, &["cluster.initial_members[0]", "missing field `internal`"]);
     assert_refused("advertise: { peer: 'a:b:c' }", &["advertise.peer: `a:b:c` is not host:port"]);
     assert_refused("node: { id: 1 }", &["node: is given twice", "line 3"]);
-    assert_says(&refused("- 1", &[], &[]), &["expected sections"]);
+    assert_contains(&load_error("- 1", &[], &[]), &["expected sections"]);
     let listen = "node: { id: 1 }\nlisten: { http: localhost }\n";
-    assert_says(&refused(listen, &[], &[]), &["listen.http: `localhost` is not IP:port"]);
+    assert_contains(&load_error(listen, &[], &[]), &["listen.http: `localhost` is not IP:port"]);
 }
 
 #[test]
 fn a_wrong_variable_or_flag_is_named_with_the_key_it_sets() {
-    let of = |name, value| refused(MINIMAL, &[(name, value)], &[]);
+    let of = |name, value| load_error(MINIMAL, &[(name, value)], &[]);
     let unknown = of("ROOST_RAFT_HARTBEAT_MS", "5");
-    assert_says(
+    assert_contains(
         &unknown,
         &["ROOST_RAFT_HARTBEAT_MS: unknown variable", "ROOST_RAFT_HEARTBEAT_MS", "`raft.heartbeat_ms`"],
     );
-    assert_says(&of("ROOST_RAFT_HEARTBEAT_MS", "often"), &["ROOST_RAFT_HEARTBEAT_MS", "a time", "raft.heartbeat_ms"]);
-    assert_says(&of("ROOST_LISTEN_PEER", "9"), &["ROOST_LISTEN_PEER", "listen.peer"]);
-    let flag = refused(MINIMAL, &[], &["--listen-http", "nowhere"]);
-    assert_says(&flag, &["--listen-http", "`nowhere` is not IP:port", "listen.http"]);
+    assert_contains(
+        &of("ROOST_RAFT_HEARTBEAT_MS", "often"),
+        &["ROOST_RAFT_HEARTBEAT_MS", "a time", "raft.heartbeat_ms"],
+    );
+    assert_contains(&of("ROOST_LISTEN_PEER", "9"), &["ROOST_LISTEN_PEER", "listen.peer"]);
+    let flag = load_error(MINIMAL, &[], &["--listen-http", "nowhere"]);
+    assert_contains(&flag, &["--listen-http", "`nowhere` is not IP:port", "listen.http"]);
 }
 
 #[test]
 fn identity_must_be_given() {
-    assert_says(&refused("", &[], &[]), &["node.id: must be set"]);
-    assert_says(&refused(MINIMAL, &[("ROOST_NODE_DATA_DIR", "")], &[]), &["node.data_dir: must not be empty"]);
+    assert_contains(&load_error("", &[], &[]), &["node.id: must be set"]);
+    assert_contains(&load_error(MINIMAL, &[("ROOST_NODE_DATA_DIR", "")], &[]), &["node.data_dir: must not be empty"]);
 }
 
 #[test]
 fn a_secret_is_required_beyond_loopback_and_has_a_length() {
-    let peer = refused(MINIMAL, &[], &["--listen-peer", "10.0.0.1:1"]);
-    assert_says(&peer, &["cluster.secret: must be set because listen.peer (10.0.0.1:1)"]);
-    let internal = refused(MINIMAL, &[("ROOST_ADVERTISE_INTERNAL", "n:1")], &["--listen-internal", "0.0.0.0:1"]);
-    assert_says(&internal, &["cluster.secret: must be set because listen.internal (0.0.0.0:1)"]);
-    let etcd = refused("node: { id: 2 }\nlisten: { client: '0.0.0.0:1' }\netcd: { enabled: true }\n", &[], &[]);
-    assert_says(&etcd, &["cluster.secret: must be set because listen.client with etcd.enabled (0.0.0.0:1)"]);
+    let peer = load_error(MINIMAL, &[], &["--listen-peer", "10.0.0.1:1"]);
+    assert_contains(&peer, &["cluster.secret: must be set because listen.peer (10.0.0.1:1)"]);
+    let internal = load_error(MINIMAL, &[("ROOST_ADVERTISE_INTERNAL", "n:1")], &["--listen-internal", "0.0.0.0:1"]);
+    assert_contains(&internal, &["cluster.secret: must be set because listen.internal (0.0.0.0:1)"]);
+    let etcd = load_error("node: { id: 2 }\nlisten: { client: '0.0.0.0:1' }\netcd: { enabled: true }\n", &[], &[]);
+    assert_contains(&etcd, &["cluster.secret: must be set because listen.client with etcd.enabled (0.0.0.0:1)"]);
     assert_refused("etcd: { auto_compaction_revisions: 2000000000000 }", &["etcd.auto_compaction_revisions"]);
     assert_refused("cluster: { secret: short }", &["cluster.secret: has 5 bytes, expected 16 to 1024"]);
 }
 
 #[test]
 fn members_are_unique_and_dialable() {
-    let members = |list: &str| refused(&format!("{MINIMAL}cluster: {{ initial_members: [{list}] }}\n"), &[], &[]);
+    let members = |list: &str| load_error(&format!("{MINIMAL}cluster: {{ initial_members: [{list}] }}\n"), &[], &[]);
     let first = "{id: 2, peer: 'a:1', client: 'a:2', internal: 'a:3'}";
     let twice = members(&format!("{first}, {{id: 2, peer: 'b:1', client: 'b:2', internal: 'b:3'}}"));
-    assert_says(&twice, &["cluster.initial_members[1].id: 2 is listed twice"]);
+    assert_contains(&twice, &["cluster.initial_members[1].id: 2 is listed twice"]);
     let shared = members(&format!("{first}, {{id: 3, peer: 'b:1', client: 'b:2', internal: 'a:1'}}"));
-    assert_says(&shared, &["cluster.initial_members[1].internal: a:1 is listed twice"]);
+    assert_contains(&shared, &["cluster.initial_members[1].internal: a:1 is listed twice"]);
     let zero = members("{id: 0, peer: '0.0.0.0:1', client: 'a:0', internal: 'a:3'}");
     let wildcard = "cluster.initial_members[0].peer: 0.0.0.0:1 cannot be connected to";
-    assert_says(&zero, &["cluster.initial_members[0].id: must be 1 or more", wildcard, "client: a:0 cannot be"]);
+    assert_contains(&zero, &["cluster.initial_members[0].id: must be 1 or more", wildcard, "client: a:0 cannot be"]);
 }
 
 #[test]
 fn addresses_do_not_clash_and_can_be_advertised() {
-    let clash = refused(MINIMAL, &[], &["--listen-http", "127.0.0.1:19540"]);
-    assert_says(&clash, &["listen.http: 127.0.0.1:19540 is already taken by listen.client (127.0.0.1:19540)"]);
-    let wildcard = refused("node: { id: 1 }", &[], &[]);
-    assert_says(&wildcard, &["advertise.client: must be set", "0.0.0.0:19530"]);
+    let clash = load_error(MINIMAL, &[], &["--listen-http", "127.0.0.1:19540"]);
+    assert_contains(&clash, &["listen.http: 127.0.0.1:19540 is already taken by listen.client (127.0.0.1:19540)"]);
+    let wildcard = load_error("node: { id: 1 }", &[], &[]);
+    assert_contains(&wildcard, &["advertise.client: must be set", "0.0.0.0:19530"]);
 }
 
 #[test]
@@ -283,13 +286,13 @@ fn keys_of_the_object_store_come_from_files_and_the_environment() {
     let yaml = format!("{MINIMAL}object_storage: {{ bucket: b, secret_access_key_file: '{}' }}\n", file.display());
     let variables = [("ROOST_OBJECT_STORAGE_ACCESS_KEY_ID", "12345"), ("ROOST_OBJECT_STORAGE_ADDRESS", "s3:443")];
     let config = load(&yaml, &variables, &[]).unwrap();
-    let wire = config.object_storage.to_wire();
+    let wire = config.object_storage.to_proto();
     assert_eq!((wire.access_key_id.as_str(), wire.secret_access_key.as_str()), ("12345", "from-a-file"));
     assert_eq!(
         (wire.address.as_str(), wire.bucket_name.as_str(), wire.storage_type.as_str()),
         ("s3:443", "b", "remote")
     );
-    let told = format!("{config:?} {:?}", config.shown());
+    let told = format!("{config:?} {:?}", config.list_settings());
     assert!(!told.contains("12345") && !told.contains("from-a-file"));
     assert_refused("object_storage: { kind: local }", &["object_storage.root_path: must be the nodes'"]);
     assert_refused("object_storage: { bucket: '' }", &["object_storage.bucket: must not be empty"]);
@@ -298,21 +301,21 @@ fn keys_of_the_object_store_come_from_files_and_the_environment() {
 
 #[test]
 fn all_problems_are_reported_at_once() {
-    let message = refused(&format!("{MINIMAL}raft: {{ heartbeat_ms: 1 }}\ntso: {{ window_ms: 1 }}\n"), &[], &[]);
-    assert_says(&message, &["invalid configuration:\n", "\n  raft.heartbeat_ms", "\n  tso.window_ms"]);
+    let message = load_error(&format!("{MINIMAL}raft: {{ heartbeat_ms: 1 }}\ntso: {{ window_ms: 1 }}\n"), &[], &[]);
+    assert_contains(&message, &["invalid configuration:\n", "\n  raft.heartbeat_ms", "\n  tso.window_ms"]);
 }
 
 #[test]
 fn host_and_port_are_parsed() {
     for good in ["a:1", "127.0.0.1:65535", "[::1]:1", "node-1.zone_a.example:23125"] {
         let parsed: HostPort = good.parse().unwrap();
-        assert!(parsed.dialable(), "{good}");
+        assert!(parsed.is_dialable(), "{good}");
         assert_eq!(parsed.to_string(), good);
     }
     for bad in ["", "a", ":1", "a:", "a:65536", "::1:1", "[a]:1", "a b:1", "http://a:1"] {
         assert!(bad.parse::<HostPort>().is_err(), "{bad}");
     }
-    assert!(!"[::]:1".parse::<HostPort>().unwrap().dialable());
+    assert!(!"[::]:1".parse::<HostPort>().unwrap().is_dialable());
     assert_eq!("h:23125".parse::<HostPort>().unwrap().port(), 23125);
 }
 
@@ -334,7 +337,8 @@ fn a_variable_loses_its_quotes() {
 #[test]
 fn with_users_loopback_needs_a_secret_that_was_configured() {
     let needs = |variables: &[(&str, &str)]| {
-        let config = Config::resolve(&Args { dev: true, ..Args::default() }, &environment(variables)).unwrap();
+        let config =
+            Config::resolve(&RoostdArgs { dev: true, ..RoostdArgs::default() }, &environment(variables)).unwrap();
         (config.internal_needs_secret(), config.etcd_needs_secret())
     };
     let users = ("ROOST_SECURITY_AUTHORIZATION_ENABLED", "true");

@@ -1,11 +1,11 @@
-//! The text of settings, as editors save it and shells pass it: files in every encoding that has a byte order mark, and
-//! variables that still have their quotes. Text that cannot be read is rejected with its position and the cause.
+//! Decodes configuration text as editors and shells produce it: UTF-8 or UTF-16 files with a byte order mark, and
+//! environment variables that still have their quotes. Errors give the position and the cause.
 
 use std::io;
 use std::path::Path;
 
 /// Removes one pair of quotes around the value of a variable. `docker run --env-file` does not remove them.
-pub fn unquoted(value: &str) -> &str {
+pub fn unquote(value: &str) -> &str {
     let pair = ['"', '\''].into_iter().find_map(|quote| Some((quote, value.strip_prefix(quote)?.strip_suffix(quote)?)));
     match pair {
         // The quotes at the ends of `"a": "b"` are not a pair.
@@ -14,7 +14,7 @@ pub fn unquoted(value: &str) -> &str {
     }
 }
 
-/// Reads a text file that a person has written. It has the encoding of its byte order mark, or else UTF-8.
+/// Reads a hand-written text file. A byte order mark selects the encoding; the default is UTF-8.
 pub fn read_text(path: &Path) -> io::Result<String> {
     decode(&std::fs::read(path)?).map_err(|reason| io::Error::new(io::ErrorKind::InvalidData, reason))
 }
@@ -24,29 +24,29 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
             Err("the file is saved as UTF-32; save it as UTF-8".to_owned())
         }
-        [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
-        [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, text @ ..] | text => utf8(text),
+        [0xff, 0xfe, text @ ..] => decode_utf16(text, u16::from_le_bytes),
+        [0xfe, 0xff, text @ ..] => decode_utf16(text, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, text @ ..] | text => decode_utf8(text),
     }
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
+fn decode_utf16(bytes: &[u8], to_u16: fn([u8; 2]) -> u16) -> Result<String, String> {
     let units = bytes.chunks(2).map(|pair| match pair {
-        [first, second] => unit([*first, *second]),
-        // A lone low surrogate is invalid, as half a character is.
+        [first, second] => to_u16([*first, *second]),
+        // Map a trailing odd byte to a lone low surrogate, so that decoding fails at that position.
         _ => 0xdc00,
     });
     let mut text = String::with_capacity(bytes.len() / 2);
-    for character in char::decode_utf16(units) {
-        match character {
-            Ok(character) => text.push(character),
-            Err(_) => return Err(format!("{}: the file is damaged: this is not UTF-16", place(&text))),
+    for ch in char::decode_utf16(units) {
+        match ch {
+            Ok(ch) => text.push(ch),
+            Err(_) => return Err(format!("{}: the file is damaged: this is not UTF-16", end_position(&text))),
         }
     }
     Ok(text)
 }
 
-fn utf8(bytes: &[u8]) -> Result<String, String> {
+fn decode_utf8(bytes: &[u8]) -> Result<String, String> {
     if bytes.contains(&0) {
         return Err(
             "the file is not text, or is saved as UTF-16 without a byte order mark; save it as UTF-8".to_owned()
@@ -60,52 +60,53 @@ fn utf8(bytes: &[u8]) -> Result<String, String> {
             Err(format!(
                 "{}: the byte {byte:#04x} is not UTF-8: the file is saved in another code page, such as Windows-1252; \
                  save it as UTF-8",
-                place(&String::from_utf8_lossy(before))
+                end_position(&String::from_utf8_lossy(before))
             ))
         }
     }
 }
 
 /// Returns the position of the character after `text`.
-fn place(text: &str) -> String {
+fn end_position(text: &str) -> String {
     let (lines, last) = (text.matches('\n').count(), text.rsplit('\n').next().unwrap_or_default());
     format!("line {}, column {}", lines + 1, last.chars().count() + 1)
 }
 
-/// Returns the first fault that a text gets by being copied from a page. Such YAML looks valid and is not.
-pub(super) fn hidden_cause(text: &str) -> Option<String> {
+/// Finds the first copy-and-paste artifact, such as a no-break space, that breaks YAML which looks valid.
+pub(super) fn find_paste_error(text: &str) -> Option<String> {
     // Whitespace alone on a line has no effect.
     let mut lines = text.lines().enumerate().filter(|(_, content)| !content.trim().is_empty());
     lines.find_map(|(line, content)| {
-        let (column, cause) = fence(content).or_else(|| in_indentation(content)).or_else(|| after_colon(content))?;
+        let (column, cause) =
+            find_code_fence(content).or_else(|| find_bad_indent(content)).or_else(|| find_bad_separator(content))?;
         Some(format!("line {}, column {}: {cause}", line + 1, column + 1))
     })
 }
 
-fn fence(line: &str) -> Option<(usize, String)> {
-    let column = line.chars().take_while(|character| *character == ' ').count();
+fn find_code_fence(line: &str) -> Option<(usize, String)> {
+    let column = line.chars().take_while(|ch| *ch == ' ').count();
     let is_fence = ["```", "~~~"].iter().any(|fence| line.trim_start().starts_with(fence));
     is_fence.then(|| (column, "a fence of Markdown; remove this line and the closing one".to_owned()))
 }
 
-fn in_indentation(line: &str) -> Option<(usize, String)> {
-    let (column, found) = line.chars().enumerate().find(|(_, character)| *character != ' ')?;
-    Some((column, format!("{} in the indentation; use spaces", invisible(found)?)))
+fn find_bad_indent(line: &str) -> Option<(usize, String)> {
+    let (column, first) = line.chars().enumerate().find(|(_, ch)| *ch != ' ')?;
+    Some((column, format!("{} in the indentation; use spaces", describe_invisible(first)?)))
 }
 
-fn after_colon(line: &str) -> Option<(usize, String)> {
+fn find_bad_separator(line: &str) -> Option<(usize, String)> {
     let before_comment = line.split('#').next()?;
     let mut pairs = before_comment.chars().zip(before_comment.chars().enumerate().skip(1));
-    // YAML allows a tab there.
-    pairs.find_map(|(before, (column, found))| {
-        let name = invisible(found).filter(|_| before == ':' && found != '\t')?;
+    // YAML allows a tab after a colon.
+    pairs.find_map(|(prev, (column, ch))| {
+        let name = describe_invisible(ch).filter(|_| prev == ':' && ch != '\t')?;
         Some((column, format!("{name} after a colon; use a plain space")))
     })
 }
 
 /// Names a character that only looks like a space.
-fn invisible(character: char) -> Option<String> {
-    match character {
+fn describe_invisible(ch: char) -> Option<String> {
+    match ch {
         ' ' | '\r' => None,
         '\t' => Some("a tab".to_owned()),
         '\u{a0}' => Some("a no-break space".to_owned()),
@@ -135,15 +136,15 @@ mod tests {
             ("'[\"a\", \"b\"]'", "[\"a\", \"b\"]"),
             ("\"{\"a\": \"b\"}\"", "{\"a\": \"b\"}"),
         ] {
-            assert_eq!(unquoted(value), expected, "{value}");
+            assert_eq!(unquote(value), expected, "{value}");
         }
     }
 
     #[test]
     fn a_file_is_decoded_by_its_mark() {
         let text = "log: { level: größe 🦀 }\n";
-        let units = |mark: [u8; 2], unit: fn(u16) -> [u8; 2]| {
-            mark.into_iter().chain(text.encode_utf16().flat_map(unit)).collect::<Vec<u8>>()
+        let units = |mark: [u8; 2], to_u16: fn(u16) -> [u8; 2]| {
+            mark.into_iter().chain(text.encode_utf16().flat_map(to_u16)).collect::<Vec<u8>>()
         };
         let little = units([0xff, 0xfe], u16::to_le_bytes);
         for bytes in [
@@ -164,7 +165,7 @@ mod tests {
 
     #[test]
     fn invisible_characters_are_named() {
-        let cause = |text: &str| hidden_cause(text).unwrap_or_default();
+        let cause = |text: &str| find_paste_error(text).unwrap_or_default();
         assert!(cause("node:\n\tid: 1\n").starts_with("line 2, column 1: a tab"));
         assert!(cause("node:\n  \u{a0}id: 1\n").starts_with("line 2, column 3: a no-break space"));
         assert!(cause("node:\n \u{3000}id: 1\n").starts_with("line 2, column 2: the invisible character U+3000"));

@@ -1,11 +1,11 @@
-//! TLS of each listener and each kind of outgoing call. A section inherits what it does not set from the top.
+//! The `tls` section, with a subsection per listener and kind of outgoing call. Unset keys inherit from `tls` itself.
 
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use super::validate::Problems;
+use super::validate::ErrorList;
 
 /// How much of the traffic is encrypted. A node in `prefer` works with nodes in every mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
@@ -13,25 +13,25 @@ use super::validate::Problems;
 pub enum TlsMode {
     #[default]
     Off,
-    /// Accepts both kinds of connections, and calls without TLS.
+    /// Accepts both TLS and plaintext connections, but dials in plaintext.
     Allow,
-    /// Accepts both kinds, and calls with TLS unless the other side has none.
+    /// Accepts both, and dials with TLS unless the remote side does not support it.
     Prefer,
     Require,
 }
 
-/// The files are PEM, and are read again when they change.
+/// TLS settings. All files are in PEM format and are reloaded when they change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Tls {
-    /// Unset: `require` for a listener that is told to verify its callers, `allow` for a client or internal listener
-    /// that has a certificate, and else `off`.
+pub struct TlsConfig {
+    /// Defaults to `require` for a listener that is configured to verify clients, `allow` for a client or internal
+    /// listener that has a certificate, and `off` otherwise.
     pub mode: Option<TlsMode>,
     /// The node's certificate, followed by the intermediate certificates.
     pub certificate: Option<PathBuf>,
     /// The private key of the certificate.
     pub key: Option<PathBuf>,
-    /// The certificates by which the other side is verified.
+    /// The CA certificates used to verify the remote side.
     pub authority: Option<PathBuf>,
     pub client: ListenerTls,
     pub internal: TlsSection,
@@ -43,7 +43,7 @@ pub struct Tls {
     pub proxy: CallTls,
 }
 
-/// All keys that a section can have. The internal listener needs them all, because the nodes call it too.
+/// All keys that a subsection can have. `internal` needs them all, because Roost nodes both serve and dial it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsSection {
@@ -53,9 +53,9 @@ pub struct TlsSection {
     pub authority: Option<PathBuf>,
     /// Whether callers with TLS need a certificate. Peers always do.
     pub verify_clients: bool,
-    /// A caller's certificate must hold one of these names, unless there are none.
+    /// If not empty, a client certificate must contain one of these names.
     pub allowed_names: Vec<String>,
-    /// The name that the certificate of a called server must hold, in place of its host.
+    /// The name to expect in a server's certificate, instead of the dialed host.
     pub server_name: Option<String>,
 }
 
@@ -85,7 +85,7 @@ section!(ListenerTls { verify_clients: bool, allowed_names: Vec<String> });
 section!(PeerTls { allowed_names: Vec<String>, server_name: Option<String> });
 section!(CallTls { server_name: Option<String> });
 
-/// A kind of connection, and so a section of [`Tls`].
+/// A kind of connection. Each kind has its own subsection in [`TlsConfig`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkKind {
     Client,
@@ -114,7 +114,7 @@ impl LinkKind {
         !matches!(self, Self::Milvus | Self::Proxy)
     }
 
-    fn has_calls(self) -> bool {
+    fn has_outgoing(self) -> bool {
         !matches!(self, Self::Client | Self::Http)
     }
 }
@@ -126,14 +126,14 @@ pub struct PemFile {
     pub setting: String,
 }
 
-/// A section with all that it inherits.
+/// The effective TLS settings of one kind of connection, after inheritance.
 #[derive(Clone, Debug)]
 pub struct LinkSettings {
     pub kind: LinkKind,
     pub mode: TlsMode,
     /// The certificate and its key.
     pub identity: Option<[PemFile; 2]>,
-    pub authority: Option<PemFile>,
+    pub ca: Option<PemFile>,
     pub verify_clients: bool,
     pub allowed_names: Vec<String>,
     pub server_name: Option<String>,
@@ -144,26 +144,26 @@ impl LinkSettings {
         self.kind.has_listener() && self.mode >= TlsMode::Allow
     }
 
-    pub fn calls_with_tls(&self) -> bool {
-        self.kind.has_calls() && self.mode >= TlsMode::Prefer
+    pub fn dials_with_tls(&self) -> bool {
+        self.kind.has_outgoing() && self.mode >= TlsMode::Prefer
     }
 }
 
-/// `internaltls.sni` as Milvus ships it. Its processes register by IP address, which their certificates rarely hold.
+/// Milvus' default `internaltls.sni`. Milvus processes register by IP address, which their certificates rarely contain.
 pub const MILVUS_SERVER_NAME: &str = "localhost";
 
-impl Tls {
-    pub fn of(&self, kind: LinkKind) -> LinkSettings {
+impl TlsConfig {
+    pub fn link_settings(&self, kind: LinkKind) -> LinkSettings {
         let section = self.section(kind);
-        let file = |name: &str, own: &Option<PathBuf>, shared: &Option<PathBuf>| match own {
+        let file = |name: &str, specific: &Option<PathBuf>, shared: &Option<PathBuf>| match specific {
             Some(path) => Some(PemFile { path: path.clone(), setting: format!("tls.{}.{name}", kind.name()) }),
             None => Some(PemFile { path: shared.clone()?, setting: format!("tls.{name}") }),
         };
         let certificate = file("certificate", &section.certificate, &self.certificate);
         let identity = certificate.zip(file("key", &section.key, &self.key)).map(<[PemFile; 2]>::from);
-        let is_offered = identity.is_some() && matches!(kind, LinkKind::Client | LinkKind::Internal);
+        let offers_tls = identity.is_some() && matches!(kind, LinkKind::Client | LinkKind::Internal);
         let verifies = section.verify_clients || !section.allowed_names.is_empty();
-        let default_mode = match (verifies, is_offered) {
+        let default_mode = match (verifies, offers_tls) {
             (true, _) => TlsMode::Require,
             (false, true) => TlsMode::Allow,
             (false, false) => TlsMode::Off,
@@ -173,7 +173,7 @@ impl Tls {
             kind,
             mode: section.mode.or(self.mode).unwrap_or(default_mode),
             identity,
-            authority: file("authority", &section.authority, &self.authority),
+            ca: file("authority", &section.authority, &self.authority),
             verify_clients: verifies || kind == LinkKind::Peer,
             allowed_names: section.allowed_names,
             server_name: section.server_name.or(default_name),
@@ -191,29 +191,29 @@ impl Tls {
         }
     }
 
-    pub(super) fn check(&self, found: &mut Problems) {
-        check_pair("tls", &self.certificate, &self.key, found);
-        LinkKind::ALL.into_iter().for_each(|kind| self.section(kind).check(kind, found));
-        self.check_needed("certificate", |link| link.identity.is_none() && link.accepts_tls(), found);
-        let verifies = |link: &LinkSettings| link.calls_with_tls() || link.accepts_tls() && link.verify_clients;
-        self.check_needed("authority", |link| link.authority.is_none() && verifies(link), found);
+    pub(super) fn check(&self, errors: &mut ErrorList) {
+        check_pair("tls", &self.certificate, &self.key, errors);
+        LinkKind::ALL.into_iter().for_each(|kind| self.section(kind).check(kind, errors));
+        self.check_required("certificate", |link| link.identity.is_none() && link.accepts_tls(), errors);
+        let verifies = |link: &LinkSettings| link.dials_with_tls() || link.accepts_tls() && link.verify_clients;
+        self.check_required("authority", |link| link.ca.is_none() && verifies(link), errors);
     }
 
-    fn check_needed(&self, file: &str, lacks_it: impl Fn(&LinkSettings) -> bool, found: &mut Problems) {
-        let lacking = LinkKind::ALL.into_iter().filter(|kind| lacks_it(&self.of(*kind)));
-        let names: Vec<&str> = lacking.map(LinkKind::name).collect();
-        found.check(names.is_empty(), format!("tls.{file}"), || {
+    fn check_required(&self, file: &str, is_missing: impl Fn(&LinkSettings) -> bool, errors: &mut ErrorList) {
+        let missing = LinkKind::ALL.into_iter().filter(|kind| is_missing(&self.link_settings(*kind)));
+        let names: Vec<&str> = missing.map(LinkKind::name).collect();
+        errors.check(names.is_empty(), format!("tls.{file}"), || {
             format!("must be set for TLS of {}; `roostctl cert create` makes the files", names.join(", "))
         });
     }
 }
 
 impl TlsSection {
-    fn check(&self, kind: LinkKind, found: &mut Problems) {
+    fn check(&self, kind: LinkKind, errors: &mut ErrorList) {
         let section = format!("tls.{}", kind.name());
-        check_pair(&section, &self.certificate, &self.key, found);
-        let mut check = |holds: bool, key: &str, reason: &str| {
-            found.check(holds, format!("{section}.{key}"), || reason.to_owned());
+        check_pair(&section, &self.certificate, &self.key, errors);
+        let mut check = |is_valid: bool, key: &str, reason: &str| {
+            errors.check(is_valid, format!("{section}.{key}"), || reason.to_owned());
         };
         let is_name = |name: &String| ServerName::try_from(name.as_str()).is_ok();
         check(self.allowed_names.iter().all(is_name), "allowed_names", "must be host names or IP addresses");
@@ -221,9 +221,9 @@ impl TlsSection {
     }
 }
 
-fn check_pair(section: &str, certificate: &Option<PathBuf>, key: &Option<PathBuf>, found: &mut Problems) {
+fn check_pair(section: &str, certificate: &Option<PathBuf>, key: &Option<PathBuf>, errors: &mut ErrorList) {
     let (missing, set) = if key.is_some() { ("certificate", "key") } else { ("key", "certificate") };
-    found.check(certificate.is_some() == key.is_some(), format!("{section}.{missing}"), || {
+    errors.check(certificate.is_some() == key.is_some(), format!("{section}.{missing}"), || {
         format!("must be set where {section}.{set} is")
     });
 }

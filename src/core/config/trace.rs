@@ -1,4 +1,4 @@
-//! The export of traces to a collector of OpenTelemetry.
+//! The `trace` section: trace export to an OpenTelemetry collector.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,25 +10,25 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 
 use super::Secret;
-use super::validate::Problems;
+use super::validate::ErrorList;
 
 /// Milvus' settings `trace.*`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Trace {
+pub struct TraceConfig {
     /// `host:port` of the collector. Empty: no spans are recorded.
     pub endpoint: String,
     pub protocol: TraceProtocol,
     pub tls: bool,
-    /// The certificates by which the collector is verified. Unset: those of the system.
+    /// The CA certificates used to verify the collector. Defaults to the system roots.
     pub authority: Option<PathBuf>,
-    /// Headers of each export: a JSON object, or its base64.
+    /// Headers sent with each export request: a JSON object, optionally base64-encoded.
     pub headers: Secret,
-    /// The part of the calls without a `traceparent` that begin a trace.
+    /// The fraction of requests without a `traceparent` header that start a new trace.
     pub sample_fraction: f64,
 }
 
-impl Default for Trace {
+impl Default for TraceConfig {
     /// Milvus' defaults.
     fn default() -> Self {
         Self {
@@ -50,39 +50,39 @@ pub enum TraceProtocol {
     Http,
 }
 
-impl Trace {
+impl TraceConfig {
     /// Returns the endpoint with its port, or `None` if the export is off.
     pub fn address(&self) -> Option<String> {
-        let endpoint = authority(&self.endpoint)?;
+        let endpoint = parse_endpoint(&self.endpoint)?;
         let port = endpoint.port_u16().unwrap_or(if self.tls { 443 } else { 80 });
         Some(format!("{}:{port}", endpoint.host()))
     }
 
     pub fn header_map(&self) -> HeaderMap {
-        headers(self.headers.expose()).unwrap_or_default()
+        parse_headers(self.headers.expose()).unwrap_or_default()
     }
 
-    pub(super) fn check(&self, found: &mut Problems) {
-        found.check(self.endpoint.is_empty() || self.address().is_some(), "trace.endpoint", || {
+    pub(super) fn check(&self, errors: &mut ErrorList) {
+        errors.check(self.endpoint.is_empty() || self.address().is_some(), "trace.endpoint", || {
             "must be HOST:PORT, and no URL; trace.tls and trace.protocol say how it is called".to_owned()
         });
-        found.check(headers(self.headers.expose()).is_some(), "trace.headers", || {
+        errors.check(parse_headers(self.headers.expose()).is_some(), "trace.headers", || {
             "must be a JSON object with the names and values of headers, or its base64".to_owned()
         });
-        found.check((0.0..=1.0).contains(&self.sample_fraction), "trace.sample_fraction", || {
+        errors.check((0.0..=1.0).contains(&self.sample_fraction), "trace.sample_fraction", || {
             format!("{} must be from 0 to 1", self.sample_fraction)
         });
     }
 }
 
 /// Accepts a host with or without a port.
-pub(super) fn authority(text: &str) -> Option<Authority> {
+pub(super) fn parse_endpoint(text: &str) -> Option<Authority> {
     let parsed: Authority = text.parse().ok().filter(|_| !text.contains('@'))?;
     let has_wrong_port = parsed.host() != text && parsed.port_u16().is_none_or(|port| port == 0);
     (!parsed.host().is_empty() && !has_wrong_port).then_some(parsed)
 }
 
-pub(super) fn headers(text: &str) -> Option<HeaderMap> {
+pub(super) fn parse_headers(text: &str) -> Option<HeaderMap> {
     if text.is_empty() {
         return Some(HeaderMap::new());
     }
@@ -100,7 +100,8 @@ mod tests {
 
     #[test]
     fn an_endpoint_is_a_host_with_or_without_a_port() {
-        let address = |endpoint: &str| Trace { endpoint: endpoint.to_owned(), ..Trace::default() }.address();
+        let address =
+            |endpoint: &str| TraceConfig { endpoint: endpoint.to_owned(), ..TraceConfig::default() }.address();
         assert_eq!(address("[::1]:4317").unwrap(), "[::1]:4317");
         assert_eq!(address("otlp.example").unwrap(), "otlp.example:443");
         for wrong in ["", ":4317", "a:0", "a:x", "a:99999", "http://a:4317", "a:4318/v1/traces", "user@a:4317"] {
@@ -111,10 +112,10 @@ mod tests {
     #[test]
     fn headers_are_json_or_its_base64() {
         let json = r#"{"Api-Key": "a b"}"#;
-        assert_eq!(headers(json).unwrap()["api-key"], "a b");
-        assert_eq!(headers(&BASE64_STANDARD.encode(json)), headers(json));
+        assert_eq!(parse_headers(json).unwrap()["api-key"], "a b");
+        assert_eq!(parse_headers(&BASE64_STANDARD.encode(json)), parse_headers(json));
         for wrong in ["a=b", "[]", r#"{"a": 1}"#, r#"{"a b": "c"}"#, r#"{"a": "b\n"}"#] {
-            assert_eq!(headers(wrong), None, "{wrong}");
+            assert_eq!(parse_headers(wrong), None, "{wrong}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! YAML as a tree whose scalars keep their text. Only a key's type says what `007`, `1.10` or `no` means.
+//! A YAML tree that keeps scalars as raw strings, because the meaning of `007`, `1.10` or `no` depends on the setting.
 
 use std::fmt;
 
@@ -6,11 +6,11 @@ use serde::de::{self, DeserializeSeed, EnumAccess, IgnoredAny, MapAccess, SeqAcc
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-const LONE_TAG: &str = "a value that begins with ! needs quotes";
+const BARE_TAG_HINT: &str = "a value that begins with ! needs quotes";
 
-/// The parser's messages that may quote the file or are hard to understand, and what to say instead.
-const CAUSES: [(&str, &str); 10] = [
-    (LONE_TAG, LONE_TAG),
+/// `(pattern, replacement)` for parser errors that may quote the file or are hard to understand.
+const ERROR_HINTS: [(&str, &str); 10] = [
+    (BARE_TAG_HINT, BARE_TAG_HINT),
     ("invalid value", "the value does not fit its tag"),
     ("invalid type", "a key must be a name; a value that begins with { needs quotes"),
     ("unknown anchor", "unknown anchor; a value that begins with * needs quotes"),
@@ -23,11 +23,11 @@ const CAUSES: [(&str, &str); 10] = [
 ];
 
 #[derive(Clone, PartialEq)]
-pub(super) enum Node {
+pub(super) enum Yaml {
     Null,
     Scalar(String),
-    List(Vec<Node>),
-    /// In the order of the text. A name may occur twice.
+    List(Vec<Yaml>),
+    /// Entries in source order. Duplicate names are preserved.
     Map(Vec<Field>),
 }
 
@@ -35,100 +35,103 @@ pub(super) enum Node {
 pub(super) struct Field {
     pub(super) name: String,
     pub(super) line: Option<usize>,
-    pub(super) node: Node,
+    pub(super) node: Yaml,
 }
 
-impl Node {
+impl Yaml {
     /// An error never quotes the text, which may hold secrets.
-    pub(super) fn parse(text: &str) -> Result<Node, String> {
+    pub(super) fn parse(text: &str) -> Result<Yaml, String> {
         let lines: Vec<usize> = text.split_inclusive('\n').map(|line| line.as_ptr().addr()).collect();
-        // The parser gives a scalar's text only to a caller that expects a scalar, so the shape is read first.
-        let mut node =
-            Shape { lines: &lines }.deserialize(serde_yaml_ng::Deserializer::from_str(text)).map_err(cause)?;
-        Texts(&mut node).deserialize(serde_yaml_ng::Deserializer::from_str(text)).map_err(cause)?;
+        // serde_yaml yields a scalar's raw text only when asked for a string, so a first pass reads the structure.
+        let mut node = ShapeSeed { lines: &lines }
+            .deserialize(serde_yaml_ng::Deserializer::from_str(text))
+            .map_err(describe_error)?;
+        ScalarSeed(&mut node).deserialize(serde_yaml_ng::Deserializer::from_str(text)).map_err(describe_error)?;
         Ok(node)
     }
 
-    pub(super) fn of_json(value: &Value) -> Node {
+    pub(super) fn from_json(value: &Value) -> Yaml {
         let field =
-            |(name, value): (&String, &Value)| Field { name: name.clone(), line: None, node: Node::of_json(value) };
+            |(name, value): (&String, &Value)| Field { name: name.clone(), line: None, node: Yaml::from_json(value) };
         match value {
-            Value::Null => Node::Null,
-            Value::String(text) => Node::Scalar(text.clone()),
-            Value::Bool(_) | Value::Number(_) => Node::Scalar(value.to_string()),
-            Value::Array(items) => Node::List(items.iter().map(Node::of_json).collect()),
-            Value::Object(fields) => Node::Map(fields.iter().map(field).collect()),
+            Value::Null => Yaml::Null,
+            Value::String(text) => Yaml::Scalar(text.clone()),
+            Value::Bool(_) | Value::Number(_) => Yaml::Scalar(value.to_string()),
+            Value::Array(items) => Yaml::List(items.iter().map(Yaml::from_json).collect()),
+            Value::Object(fields) => Yaml::Map(fields.iter().map(field).collect()),
         }
     }
 
     /// Sets a dotted key, and creates the maps above it.
-    pub(super) fn insert(&mut self, key: &str, value: Node) {
+    pub(super) fn insert(&mut self, key: &str, value: Yaml) {
         if key.is_empty() {
             *self = value;
             return;
         }
-        let (name, below) = key.split_once('.').unwrap_or((key, ""));
-        let mut fields = match std::mem::replace(self, Node::Null) {
-            Node::Map(fields) => fields,
+        let (name, rest) = key.split_once('.').unwrap_or((key, ""));
+        let mut fields = match std::mem::replace(self, Yaml::Null) {
+            Yaml::Map(fields) => fields,
             _ => Vec::new(),
         };
         if let Some(field) = fields.iter_mut().find(|field| field.name == name) {
-            field.node.insert(below, value);
+            field.node.insert(rest, value);
         } else {
-            let mut node = Node::Null;
-            node.insert(below, value);
+            let mut node = Yaml::Null;
+            node.insert(rest, value);
             fields.push(Field { name: name.to_owned(), line: None, node });
         }
-        *self = Node::Map(fields);
+        *self = Yaml::Map(fields);
     }
 }
 
-/// Any node may be a secret.
-impl fmt::Debug for Node {
+/// Omits the content, because any node may hold a secret.
+impl fmt::Debug for Yaml {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Node").finish_non_exhaustive()
+        f.debug_struct("Yaml").finish_non_exhaustive()
     }
 }
 
-/// Joins a section's key, which is empty at the top, and a name in it.
-pub(super) fn joined(section: &str, name: &str) -> String {
+/// Returns `section.name`, or just `name` for the root section, whose key is empty.
+pub(super) fn join_key(section: &str, name: &str) -> String {
     if section.is_empty() { name.to_owned() } else { format!("{section}.{name}") }
 }
 
-fn cause(error: serde_yaml_ng::Error) -> String {
+fn describe_error(error: serde_yaml_ng::Error) -> String {
     let message = error.to_string();
-    let Some((_, cause)) = CAUSES.into_iter().find(|(words, _)| message.contains(words)) else { return message };
+    let Some((_, cause)) = ERROR_HINTS.into_iter().find(|(pattern, _)| message.contains(pattern)) else {
+        return message;
+    };
     match error.location() {
-        Some(place) => format!("line {}, column {}: {cause}", place.line(), place.column()),
+        Some(location) => format!("line {}, column {}: {cause}", location.line(), location.column()),
         None => cause.to_owned(),
     }
 }
 
-/// Reads a tree with empty scalars.
+/// First pass: reads the structure of the tree, leaving scalars empty.
 #[derive(Clone, Copy)]
-struct Shape<'a> {
-    /// The address at which each line of the text begins.
+struct ShapeSeed<'a> {
+    /// The memory address at which each source line begins, used to compute line numbers.
     lines: &'a [usize],
 }
 
-impl<'de> DeserializeSeed<'de> for Shape<'_> {
-    type Value = Node;
+impl<'de> DeserializeSeed<'de> for ShapeSeed<'_> {
+    type Value = Yaml;
 
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Node, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Yaml, D::Error> {
         deserializer.deserialize_any(self)
     }
 }
 
 macro_rules! visit_scalars {
     ($($method:ident($type:ty)),*) => {
-        $(fn $method<E: de::Error>(self, _: $type) -> Result<Node, E> {
-            Ok(Node::Scalar(String::new()))
+        $(fn $method<E: de::Error>(self, _: $type) -> Result<Yaml, E> {
+            Ok(Yaml::Scalar(String::new()))
         })*
     };
 }
 
-impl<'de> Visitor<'de> for Shape<'_> {
-    type Value = Node;
+impl<'de> Visitor<'de> for ShapeSeed<'_> {
+    type Value = Yaml;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("YAML")
@@ -137,46 +140,47 @@ impl<'de> Visitor<'de> for Shape<'_> {
     visit_scalars!(visit_bool(bool), visit_f64(f64), visit_str(&str));
     visit_scalars!(visit_i64(i64), visit_u64(u64), visit_i128(i128), visit_u128(u128));
 
-    fn visit_unit<E: de::Error>(self) -> Result<Node, E> {
-        Ok(Node::Null)
+    fn visit_unit<E: de::Error>(self) -> Result<Yaml, E> {
+        Ok(Yaml::Null)
     }
 
-    fn visit_none<E: de::Error>(self) -> Result<Node, E> {
-        Ok(Node::Null)
+    fn visit_none<E: de::Error>(self) -> Result<Yaml, E> {
+        Ok(Yaml::Null)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Node, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Yaml, A::Error> {
         let mut items = Vec::new();
         while let Some(item) = access.next_element_seed(self)? {
             items.push(item);
         }
-        Ok(Node::List(items))
+        Ok(Yaml::List(items))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Node, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Yaml, A::Error> {
         let mut fields = Vec::new();
-        while let Some((name, line)) = access.next_key_seed(Name { lines: self.lines })? {
+        while let Some((name, line)) = access.next_key_seed(KeySeed { lines: self.lines })? {
             fields.push(Field { name, line, node: access.next_value_seed(self)? });
         }
-        Ok(Node::Map(fields))
+        Ok(Yaml::Map(fields))
     }
 
-    /// A tag means nothing. One without a value is rather a password without quotes.
-    fn visit_enum<A: EnumAccess<'de>>(self, access: A) -> Result<Node, A::Error> {
+    /// Ignores YAML tags. A tag without a value is probably an unquoted password that starts with `!`, so it is an
+    /// error.
+    fn visit_enum<A: EnumAccess<'de>>(self, access: A) -> Result<Yaml, A::Error> {
         let (_, tagged) = access.variant::<IgnoredAny>()?;
         match tagged.newtype_variant_seed(self)? {
-            Node::Null => Err(de::Error::custom(LONE_TAG)),
+            Yaml::Null => Err(de::Error::custom(BARE_TAG_HINT)),
             node => Ok(node),
         }
     }
 }
 
-/// Reads a key and its line.
-struct Name<'a> {
+/// Reads a mapping key and its line number.
+struct KeySeed<'a> {
     lines: &'a [usize],
 }
 
-impl<'de> DeserializeSeed<'de> for Name<'_> {
+impl<'de> DeserializeSeed<'de> for KeySeed<'_> {
     type Value = (String, Option<usize>);
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
@@ -184,14 +188,14 @@ impl<'de> DeserializeSeed<'de> for Name<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Name<'_> {
+impl<'de> Visitor<'de> for KeySeed<'_> {
     type Value = (String, Option<usize>);
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a name")
     }
 
-    /// The parser tells no positions, but a name without escapes is a part of the text.
+    /// The parser exposes no positions, but an unescaped name borrows from the source, so its address gives the line.
     fn visit_borrowed_str<E: de::Error>(self, name: &'de str) -> Result<Self::Value, E> {
         let line = self.lines.partition_point(|start| *start <= name.as_ptr().addr());
         Ok((name.to_owned(), Some(line)))
@@ -202,23 +206,23 @@ impl<'de> Visitor<'de> for Name<'_> {
     }
 }
 
-/// Fills in the scalars of a tree that [`Shape`] has read from the same text.
-struct Texts<'a>(&'a mut Node);
+/// Second pass: fills in the scalars of a tree that [`ShapeSeed`] has read from the same text.
+struct ScalarSeed<'a>(&'a mut Yaml);
 
-impl<'de> DeserializeSeed<'de> for Texts<'_> {
+impl<'de> DeserializeSeed<'de> for ScalarSeed<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
         match self.0 {
-            Node::Null => IgnoredAny::deserialize(deserializer).map(|_| ()),
-            Node::Scalar(text) => String::deserialize(deserializer).map(|read| *text = read),
-            Node::List(_) => deserializer.deserialize_seq(self),
-            Node::Map(_) => deserializer.deserialize_map(self),
+            Yaml::Null => IgnoredAny::deserialize(deserializer).map(|_| ()),
+            Yaml::Scalar(text) => String::deserialize(deserializer).map(|value| *text = value),
+            Yaml::List(_) => deserializer.deserialize_seq(self),
+            Yaml::Map(_) => deserializer.deserialize_map(self),
         }
     }
 }
 
-impl<'de> Visitor<'de> for Texts<'_> {
+impl<'de> Visitor<'de> for ScalarSeed<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -226,18 +230,18 @@ impl<'de> Visitor<'de> for Texts<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<(), A::Error> {
-        let Node::List(items) = self.0 else { return Ok(()) };
+        let Yaml::List(items) = self.0 else { return Ok(()) };
         for item in items {
-            access.next_element_seed(Texts(item))?;
+            access.next_element_seed(ScalarSeed(item))?;
         }
         Ok(())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<(), A::Error> {
-        let Node::Map(fields) = self.0 else { return Ok(()) };
+        let Yaml::Map(fields) = self.0 else { return Ok(()) };
         for field in fields {
             access.next_key::<IgnoredAny>()?;
-            access.next_value_seed(Texts(&mut field.node))?;
+            access.next_value_seed(ScalarSeed(&mut field.node))?;
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! Milvus ships `function.enableWriteBeforeMaterialization` as `auto`. Its nodes then wait until the coordinator has
-//! seen that all of them can read what the switch makes them write, and has stored `true` in etcd.
+//! Resolves `function.enableWriteBeforeMaterialization`, which Milvus ships as `auto`. Nodes keep the feature off until
+//! the coordinator has seen that all of them can read the data it produces, and has stored `true` in etcd.
 
 use std::io;
 use std::time::Duration;
@@ -10,33 +10,33 @@ use tokio::time::Instant;
 
 use super::publish::put_if_unchanged;
 use crate::config::WRITE_BEFORE_KEY;
-use crate::config::milvus_keys::normalized;
+use crate::config::milvus_keys::normalize;
 use crate::pb::etcd::api::PutRequest;
 use crate::pb::store::WorkerRole;
 use crate::state::Command;
 use crate::state::keyspace::{self, KeyspaceCommand};
 use crate::state::worker::{self, PatchChange};
 
-/// As in Milvus. An older node may only be restarting.
-const STABLE_FOR: Duration = Duration::from_secs(60);
+/// How long all nodes must have supported the feature, as in Milvus. An older node may merely be restarting.
+const STABLE_PERIOD: Duration = Duration::from_secs(60);
 
-/// The leader's wait for the switch.
+/// Tracks, on the leader, how long all nodes have supported the feature.
 #[derive(Default)]
 pub(super) struct AutoSetting {
     all_ready_since: Option<Instant>,
 }
 
 impl AutoSetting {
-    /// Returns the command that turns the switch on, once that is due. A stored decision stays.
-    pub fn due(&mut self, read: &dyn Read, root: &str, now: Instant) -> io::Result<Option<Command>> {
-        let key = format!("{root}/config/{}", normalized(WRITE_BEFORE_KEY)).into_bytes();
+    /// Returns the command that enables the setting once it is due. A stored value other than `auto` is left alone.
+    pub fn poll(&mut self, read: &dyn Read, root: &str, now: Instant) -> io::Result<Option<Command>> {
+        let key = format!("{root}/config/{}", normalize(WRITE_BEFORE_KEY)).into_bytes();
         let row = keyspace::get(read, &key)?;
-        let is_open = row.as_ref().is_none_or(|row| row.value == b"auto");
-        if !is_open || !are_all_ready(read)? {
+        let is_auto = row.as_ref().is_none_or(|row| row.value == b"auto");
+        if !is_auto || !are_all_ready(read)? {
             self.all_ready_since = None;
             return Ok(None);
         }
-        if now.duration_since(*self.all_ready_since.get_or_insert(now)) < STABLE_FOR {
+        if now.duration_since(*self.all_ready_since.get_or_insert(now)) < STABLE_PERIOD {
             return Ok(None);
         }
         let txn = put_if_unchanged(PutRequest { key, value: b"true".to_vec(), ..PutRequest::default() }, row.as_ref());
@@ -44,9 +44,9 @@ impl AutoSetting {
     }
 }
 
-/// While all older nodes are down, a new proxy alone must not decide.
+/// Returns whether all nodes support the feature. Proxies alone are not enough, since all older nodes may be down.
 fn are_all_ready(read: &dyn Read) -> io::Result<bool> {
     let workers = worker::all(read)?;
-    let has_it = workers.iter().all(|worker| PatchChange::WriteBeforeMaterialization.is_in(&worker.version));
-    Ok(has_it && workers.iter().any(|worker| worker.role() != WorkerRole::Proxy))
+    let all_support = workers.iter().all(|worker| PatchChange::WriteBeforeMaterialization.is_in(&worker.version));
+    Ok(all_support && workers.iter().any(|worker| worker.role() != WorkerRole::Proxy))
 }

@@ -1,4 +1,4 @@
-//! The features of Milvus 3.0, as operators see them.
+//! Lists the Milvus 3.0 features for operators: whether each is available, and whether its use prevents a rollback.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,27 +9,27 @@ use crate::state::worker::{self, Feature};
 
 pub(super) fn list(view: &View<'_>) -> io::Result<ListFeaturesResponse> {
     let mut uses: BTreeMap<_, _> = worker::first_uses(view.as_ref())?.into_iter().collect();
-    let way_back = uses.is_empty();
+    let can_roll_back = uses.is_empty();
     let mut features = Vec::new();
-    for feature in Feature::OFFERED {
-        let obstacle = worker::obstacle(view.as_ref(), feature)?;
-        let first = uses.remove(feature.name()).unwrap_or_default();
+    for feature in Feature::USER_FACING {
+        let blocker = worker::blocker(view.as_ref(), feature)?;
+        let first_use = uses.remove(feature.name()).unwrap_or_default();
         features.push(session::Feature {
             name: feature.name().to_owned(),
-            open: obstacle.is_none(),
-            waits_for: obstacle.unwrap_or_default(),
-            ends_way_back: feature.ends_way_back(),
-            first_used_ms: first.time_ms,
-            first_used_by: first.user,
+            open: blocker.is_none(),
+            waits_for: blocker.unwrap_or_default(),
+            ends_way_back: feature.blocks_rollback(),
+            first_used_ms: first_use.time_ms,
+            first_used_by: first_use.user,
         });
     }
-    features.extend(uses.into_iter().map(|(name, first)| session::Feature {
+    features.extend(uses.into_iter().map(|(name, first_use)| session::Feature {
         name,
         open: false,
         waits_for: "Roost does not support it".to_owned(),
         ends_way_back: true,
-        first_used_ms: first.time_ms,
-        first_used_by: first.user,
+        first_used_ms: first_use.time_ms,
+        first_used_by: first_use.user,
     }));
-    Ok(ListFeaturesResponse { way_back, features })
+    Ok(ListFeaturesResponse { way_back: can_roll_back, features })
 }

@@ -5,22 +5,22 @@ use std::collections::BTreeMap;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 
-use super::watch::WorkerHub;
-use crate::cluster::replica::Replica;
+use super::watch::WorkerWatchHub;
+use crate::cluster::raft_node::RaftNode;
 use crate::process::series::{Labels, Series};
 use crate::state::worker;
 
-/// Counts what this node did for worker nodes.
+/// Counts the worker registrations and keep-alives that this node has handled.
 #[derive(Clone, Debug, Default)]
-pub struct Counts {
+pub struct SessionMetrics {
     pub registered: Counter,
     pub renewed: Counter,
     pub dead: Counter,
 }
 
-impl Counts {
+impl SessionMetrics {
     pub fn register(&self, registry: &mut Registry) {
-        let Counts { registered, renewed, dead } = self.clone();
+        let SessionMetrics { registered, renewed, dead } = self.clone();
         registry.register("worker_registrations", "Worker nodes that registered at this leader", registered);
         registry.register("worker_keep_alives", "Renewals of sessions answered by this node", renewed);
         let help = "Keep-alives of workers that had already been declared dead";
@@ -28,20 +28,20 @@ impl Counts {
     }
 }
 
-pub fn worker_series(replica: &dyn Replica, hub: &WorkerHub) -> Vec<Series> {
+pub fn worker_series(raft: &dyn RaftNode, hub: &WorkerWatchHub) -> Vec<Series> {
     let mut counts = BTreeMap::<Labels, f64>::new();
     // If the tables cannot be read, the node stops, so these gauges are left out.
-    for worker in replica.view().and_then(|view| view.workers()).unwrap_or_default() {
-        let standing = match (worker.draining, worker.frozen) {
+    for worker in raft.view().and_then(|view| view.workers()).unwrap_or_default() {
+        let state = match (worker.draining, worker.frozen) {
             (true, _) => "draining",
             (false, true) => "frozen",
             (false, false) => "serving",
         };
-        let labels = vec![("role", worker::role_name(worker.role()).to_owned()), ("standing", standing.to_owned())];
+        let labels = vec![("role", worker::role_name(worker.role()).to_owned()), ("standing", state.to_owned())];
         *counts.entry(labels).or_default() += 1.0;
     }
     vec![
         Series::gauges("workers", "Live worker nodes, as seen by this node", counts),
-        Series::gauge("worker_watches", "Watches of worker nodes served by this node", hub.watching() as f64),
+        Series::gauge("worker_watches", "Watches of worker nodes served by this node", hub.watch_count() as f64),
     ]
 }

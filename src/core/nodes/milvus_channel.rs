@@ -1,5 +1,5 @@
-//! Connections to Milvus' own processes. Each call names the cluster and the intended server id, as Milvus' processes
-//! do among themselves. A process with another identity rejects the call.
+//! Connections to Milvus' processes. Each call carries the cluster name and the target's server id, as calls between
+//! Milvus' processes do. A process with a different identity rejects the call.
 
 use std::io;
 use std::time::Duration;
@@ -17,14 +17,14 @@ use crate::limits;
 use crate::tls::{Connector, open_socket};
 use crate::trace::{self, TRACEPARENT};
 
-/// How long the kernel repeats bytes of an order. A leader that is cut off may not learn that its term has ended.
+/// How long the kernel may retransmit a request. An isolated leader may not learn that its term has ended.
 #[cfg(target_os = "linux")]
-const UNDELIVERED_MS_MAX: u32 = 10_000;
+const TCP_USER_TIMEOUT_MS: u32 = 10_000;
 
-/// A connection to one process of Milvus.
+/// A connection to one Milvus process.
 pub type NodeChannel = InterceptedService<Channel, TargetHeaders>;
 
-/// Adds the cluster and the intended server id to each call, and the trace of the call that causes it.
+/// Adds the cluster name, the target's server id and the current trace context to each call.
 #[derive(Clone)]
 pub struct TargetHeaders {
     cluster: Option<AsciiMetadataValue>,
@@ -33,10 +33,10 @@ pub struct TargetHeaders {
     _owner: Option<watch::Sender<()>>,
 }
 
-/// What each call to one of Milvus' processes needs.
+/// The settings needed to call any Milvus process.
 #[derive(Clone)]
 pub struct MilvusCluster {
-    /// Milvus' name of the cluster.
+    /// The cluster name that Milvus uses.
     pub name: String,
     pub tls: Connector,
 }
@@ -48,24 +48,24 @@ impl From<&str> for MilvusCluster {
     }
 }
 
-/// Returns a connection to the process `server_id` at `address` (`host:port`). It connects within `wait` on first use,
-/// and again after every break.
-pub fn dial(cluster: &MilvusCluster, server_id: i64, address: &str, wait: Duration) -> Result<NodeChannel, Error> {
-    let channel = endpoint(address)?.connect_with_connector_lazy(cluster.tls.service(wait, open_socket));
+/// Returns a connection to the process `server_id` at `address` (`host:port`). It connects within `timeout` on first
+/// use, and reconnects after every failure.
+pub fn dial(cluster: &MilvusCluster, server_id: i64, address: &str, timeout: Duration) -> Result<NodeChannel, Error> {
+    let channel = endpoint(address)?.connect_with_connector_lazy(cluster.tls.service(timeout, open_socket));
     Ok(InterceptedService::new(channel, TargetHeaders::new(&cluster.name, server_id, None)))
 }
 
-/// Like [`dial`], for the orders of one leader term to a node that obeys any caller. The connection is reset when its
-/// last clone is dropped. After an ordinary close the kernel would still deliver the orders that wait in the socket.
+/// Like [`dial`], for one leader term's requests to a node that does not fence stale leaders. The connection is reset
+/// when its last clone is dropped, because after a normal close the kernel would still deliver buffered requests.
 pub fn dial_for_term(
     cluster: &MilvusCluster,
     server_id: i64,
     address: &str,
-    wait: Duration,
+    timeout: Duration,
 ) -> Result<NodeChannel, Error> {
-    let (owner, owned) = watch::channel(());
-    let endpoint = endpoint(address)?.executor(ConnectionTasks(owned));
-    let channel = endpoint.connect_with_connector_lazy(cluster.tls.service(wait, open_resetting_socket));
+    let (owner, owner_rx) = watch::channel(());
+    let endpoint = endpoint(address)?.executor(ConnectionTasks(owner_rx));
+    let channel = endpoint.connect_with_connector_lazy(cluster.tls.service(timeout, open_resetting_socket));
     Ok(InterceptedService::new(channel, TargetHeaders::new(&cluster.name, server_id, Some(owner))))
 }
 
@@ -78,21 +78,21 @@ fn endpoint(address: &str) -> Result<Endpoint, Error> {
 async fn open_resetting_socket(address: String) -> io::Result<TcpStream> {
     let socket = open_socket(address).await?;
     #[cfg(target_os = "linux")]
-    rustix::net::sockopt::set_tcp_user_timeout(&socket, UNDELIVERED_MS_MAX)?;
+    rustix::net::sockopt::set_tcp_user_timeout(&socket, TCP_USER_TIMEOUT_MS)?;
     socket.set_zero_linger()?;
     Ok(socket)
 }
 
-/// Runs the tasks of a connection while it has an owner. By themselves they would first write all that is queued.
+/// Runs a connection's tasks, and aborts them when its owner is dropped. Otherwise they would flush queued requests.
 struct ConnectionTasks(watch::Receiver<()>);
 
 impl hyper::rt::Executor<BoxFuture<'static, ()>> for ConnectionTasks {
     fn execute(&self, task: BoxFuture<'static, ()>) {
-        let mut owned = self.0.clone();
+        let mut owner_rx = self.0.clone();
         tokio::spawn(async move {
             tokio::select! {
                 biased;
-                _ = owned.changed() => {}
+                _ = owner_rx.changed() => {}
                 () = task => {}
             }
         });
@@ -111,7 +111,7 @@ impl Interceptor for TargetHeaders {
             request.metadata_mut().insert("cluster", cluster.clone());
         }
         request.metadata_mut().insert("serverid", self.server_id.clone());
-        if let Some(parent) = trace::with(|timeline| timeline.context?.header()).flatten() {
+        if let Some(parent) = trace::with_timeline(|timeline| timeline.context?.to_header()).flatten() {
             request.metadata_mut().as_mut().insert(TRACEPARENT, parent);
         }
         Ok(request)
@@ -121,7 +121,7 @@ impl Interceptor for TargetHeaders {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trace::{Context, Timeline};
+    use crate::trace::{Timeline, TraceContext};
 
     #[tokio::test]
     async fn a_node_gets_the_trace_of_the_call_that_causes_its_call() {
@@ -130,7 +130,7 @@ mod tests {
             let request = TargetHeaders::new("by-dev", 7, None).call(Request::new(())).unwrap();
             request.metadata().as_ref().get(TRACEPARENT).cloned()
         };
-        let timeline = Timeline::new(std::time::Instant::now(), Context::parse(parent.as_bytes()), false);
+        let timeline = Timeline::new(std::time::Instant::now(), TraceContext::parse(parent.as_bytes()), false);
         assert_eq!(trace::scope(timeline, async { sent() }).await.unwrap(), parent);
         assert_eq!(sent(), None);
     }

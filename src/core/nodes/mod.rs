@@ -1,20 +1,19 @@
-//! Milvus' processes. They register, stay alive, report their load, drain and leave through Roost's own API
-//! (`proto/roost/session.proto`). The log records which processes exist (`state/worker`). The leader's lessor decides
-//! when one is dead, as it does for every lease of the key space, so a keep-alive needs no log entry.
+//! Manages Milvus' worker processes. They register, send keep-alives and load reports, drain and leave through Roost's
+//! session API (`proto/roost/session.proto`). The state machine records which workers exist (`state/worker`). The
+//! leader's lessor expires their sessions like any other lease, so a keep-alive needs no Raft log entry.
 //!
-//! - `service`: the calls; `watch`: the changes since a revision; `wire`: rows in the form of the API;
-//! - `task`: the leader's work. It commits the session prefix and, if so configured, publishes the coordinator's
-//!   address (`publish`), so that Milvus' processes find it;
-//! - `version_gate`: nodes of unsupported versions; `wal_kind`: nodes with different logs; `metrics`;
-//! - `auto_setting`: the switch that waits for the versions of all nodes;
-//! - `milvus_channel`: connections to Milvus' processes; `streaming`: calls to streaming nodes, with their errors in
-//!   `streaming_error`; `file_resources`: gives nodes the files of analyzers;
-//! - `addressee`: rejects calls that are meant for another coordinator; `strays`: remembers their callers;
-//! - `proxy`: the registered proxies.
+//! - `service` handles the RPCs, `watch` streams changes since a revision, and `wire` converts rows to API messages.
+//! - `task` runs on the leader. It commits the session prefix and, if configured, publishes the coordinator's address
+//!   (`publish`), so that Milvus' processes can find it.
+//! - `version_gate` handles nodes of unsupported versions, and `wal_kind` nodes with different WAL implementations.
+//! - `auto_setting` enables a Milvus setting once all nodes support it.
+//! - `milvus_channel` connects to Milvus' processes. `streaming` calls streaming nodes, and `streaming_error` holds
+//!   their errors. `file_resources` distributes analyzer files.
+//! - `target_check` rejects calls addressed to another coordinator, and `strays` records their callers.
+//! - `proxy` lists the registered proxies.
 //!
-//! The node's side is `crate::client`.
+//! The worker's side of the protocol is in `crate::client`.
 
-mod addressee;
 mod auto_setting;
 pub mod exit;
 mod features;
@@ -27,6 +26,7 @@ mod service;
 mod strays;
 pub mod streaming;
 pub mod streaming_error;
+mod target_check;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -35,11 +35,11 @@ pub mod wal_kind;
 mod watch;
 mod wire;
 
-pub use addressee::AddresseeLayer;
 pub use metrics::worker_series;
-pub use publish::Publish;
+pub use publish::PublishMode;
 pub use service::SessionService;
 pub use strays::StrayCallers;
+pub use target_check::TargetCheckLayer;
 pub use task::SessionTask;
 pub use version_gate::{VersionGate, untested_version};
-pub use watch::WorkerHub;
+pub use watch::WorkerWatchHub;

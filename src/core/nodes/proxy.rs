@@ -6,63 +6,63 @@ use std::io;
 
 use roost_raft::kv::Read;
 
-use super::publish::{is_own, session_in};
-use crate::cluster::replica::Peer;
+use super::publish::{is_roost_session, parse_session};
+use crate::cluster::raft_node::ClusterMember;
 use crate::limits;
 use crate::pb::etcd::api::RangeRequest;
 use crate::pb::etcd::kv::{Event as KeyEvent, KeyValue};
 use crate::state::Event;
-use crate::state::keyspace::{self, QueryError};
-use crate::state::worker::{SessionValue, folder};
+use crate::state::keyspace::{self, MvccError};
+use crate::state::worker::{SessionValue, session_prefix};
 
 /// A registered proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Session {
+pub struct ProxySession {
     /// Milvus' ServerID.
     pub id: i64,
     /// `host:port` of its internal listener.
     pub address: String,
     pub version: String,
-    /// The revision at which the proxy registered. It distinguishes two proxies that registered under one id in turn.
-    pub registered: i64,
+    /// The revision at which the proxy registered. It distinguishes successive registrations under the same id.
+    pub create_revision: i64,
 }
 
-/// The location of sessions in the key space.
+/// The etcd key prefix under which Milvus' processes register their sessions.
 #[derive(Clone, Debug)]
-pub struct SessionFolder {
+pub struct SessionPrefix {
     /// Ends with `/`.
-    folder: String,
+    prefix: String,
 }
 
-impl SessionFolder {
+impl SessionPrefix {
     /// `root` is Milvus' etcd.rootPath.
-    pub fn under(root: &str) -> Self {
-        SessionFolder { folder: folder(root) }
+    pub fn new(root: &str) -> Self {
+        SessionPrefix { prefix: session_prefix(root) }
     }
 
-    fn proxies(&self) -> Vec<u8> {
-        format!("{}proxy-", self.folder).into_bytes()
+    fn proxy_prefix(&self) -> Vec<u8> {
+        format!("{}proxy-", self.prefix).into_bytes()
     }
 
-    /// Returns whether a change of this key may change the result of [`SessionFolder::sessions`].
-    pub fn concerns(&self, key: &[u8]) -> bool {
-        key.starts_with(self.folder.as_bytes())
+    /// Returns whether a change of this key may change the result of [`SessionPrefix::sessions`].
+    pub fn contains(&self, key: &[u8]) -> bool {
+        key.starts_with(self.prefix.as_bytes())
     }
 
-    /// Returns whether this event may change the result of [`SessionFolder::sessions`].
-    pub fn changes_with(&self, event: &Event) -> bool {
+    /// Returns whether this event may change the result of [`SessionPrefix::sessions`].
+    pub fn is_affected_by(&self, event: &Event) -> bool {
         let Event::KeysChanged(changes) = event else { return false };
-        let concerned = |event: &KeyEvent| event.kv.as_ref().is_some_and(|row| self.concerns(&row.key));
-        changes.events.as_ref().is_none_or(|events| events.iter().any(concerned))
+        let is_relevant = |event: &KeyEvent| event.kv.as_ref().is_some_and(|row| self.contains(&row.key));
+        changes.events.as_ref().is_none_or(|events| events.iter().any(is_relevant))
     }
 
     /// Returns whether a coordinator other than Roost is registered. The other sessions then belong to it,
     /// because a stock Milvus may use this cluster as its etcd.
-    pub fn has_another_coordinator(&self, read: &dyn Read, members: &[Peer]) -> io::Result<bool> {
+    pub fn has_another_coordinator(&self, read: &dyn Read, members: &[ClusterMember]) -> io::Result<bool> {
         for coordinator in ["rootcoord", "mixcoord"] {
-            let key = format!("{}{coordinator}", self.folder).into_bytes();
+            let key = format!("{}{coordinator}", self.prefix).into_bytes();
             let rows = range(read, RangeRequest { key, limit: 1, ..RangeRequest::default() })?;
-            if rows.iter().any(|row| parse(row).is_some() && !is_own(&session_in(row), members)) {
+            if rows.iter().any(|row| parse(row).is_some() && !is_roost_session(&parse_session(row), members)) {
                 return Ok(true);
             }
         }
@@ -70,12 +70,12 @@ impl SessionFolder {
     }
 
     /// Returns the registered proxies in the order of their keys, or none if they belong to another coordinator.
-    pub fn sessions(&self, read: &dyn Read, members: &[Peer]) -> io::Result<Vec<Session>> {
+    pub fn sessions(&self, read: &dyn Read, members: &[ClusterMember]) -> io::Result<Vec<ProxySession>> {
         if self.has_another_coordinator(read, members)? {
             return Ok(Vec::new());
         }
-        let (key, mut range_end) = (self.proxies(), self.proxies());
-        // The last byte is `-`.
+        let (key, mut range_end) = (self.proxy_prefix(), self.proxy_prefix());
+        // The last byte is `-`, so incrementing it cannot overflow.
         if let Some(last) = range_end.last_mut() {
             *last += 1;
         }
@@ -90,14 +90,14 @@ impl SessionFolder {
 
 fn range(read: &dyn Read, request: RangeRequest) -> io::Result<Vec<KeyValue>> {
     match keyspace::range(read, &request) {
-        Ok(found) => Ok(found.kvs),
-        Err(QueryError::Storage(error)) => Err(error),
-        Err(QueryError::Refused(error)) => Err(io::Error::other(error.to_string())),
+        Ok(response) => Ok(response.kvs),
+        Err(MvccError::Storage(error)) => Err(error),
+        Err(MvccError::Rejected(error)) => Err(io::Error::other(error.to_string())),
     }
 }
 
 /// Returns `None` if the row is not a valid session.
-fn parse(row: &KeyValue) -> Option<Session> {
+fn parse(row: &KeyValue) -> Option<ProxySession> {
     let key = String::from_utf8_lossy(&row.key);
     if row.lease == 0 {
         tracing::debug!(%key, "ignoring a session key without a lease");
@@ -109,7 +109,7 @@ fn parse(row: &KeyValue) -> Option<Session> {
             None
         }
         Ok(SessionValue { server_id: id, address, version, .. }) => {
-            Some(Session { id, address, version, registered: row.create_revision })
+            Some(ProxySession { id, address, version, create_revision: row.create_revision })
         }
         Err(error) => {
             tracing::warn!(%key, %error, "ignoring an unreadable session");

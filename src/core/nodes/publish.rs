@@ -1,6 +1,6 @@
-//! The coordinator's own sessions, `<root>/meta/session/{rootcoord,mixcoord,...}`, through which Milvus' processes find
-//! it. They name the leader, which keeps them alive, and pass to the next leader. In the meantime, every node accepts
-//! every call. Nothing is written if another coordinator is registered under the root.
+//! Publishes the coordinator's sessions, `<root>/meta/session/{rootcoord,mixcoord,...}`, through which Milvus'
+//! processes discover it. They point to the leader, which renews them until the next leader takes them over. Any node
+//! accepts calls in the meantime. Nothing is written if another coordinator is registered under the root.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -12,27 +12,27 @@ use crate::MILVUS_VERSION;
 use crate::cluster::call_error::CallError;
 use crate::cluster::leader::Leader;
 use crate::cluster::lessor::Lessor;
-use crate::cluster::replica::Peer;
+use crate::cluster::raft_node::ClusterMember;
 use crate::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcd::api::request_op::Request as Op;
 use crate::pb::etcd::api::{Compare, PutRequest, RequestOp, TxnRequest, TxnResponse};
 use crate::pb::etcd::kv::KeyValue;
 use crate::state::keyspace::{self, KeyspaceCommand, KeyspaceReply};
-use crate::state::worker::{SessionValue, counted, counter_key, folder, parse_version};
+use crate::state::worker::{SessionValue, counter_key, parse_counter, parse_version, session_prefix};
 use crate::state::{Command, Reply};
 
 /// How long the published sessions outlive their leader, in seconds. Milvus' own sessions use 30.
 const PUBLISHED_TTL_S: i64 = 30;
 
-/// The roles that Milvus' processes look up. Those of Milvus 2.6 look up `mixcoord`.
+/// The roles that Milvus' processes look up. Milvus 2.6 looks up `mixcoord`.
 const COORDINATORS: [&str; 5] = ["rootcoord", "datacoord", "querycoord", "mixcoord", "streamingcoord"];
 
-/// The label that marks a session as Roost's own, also after the node at its address has moved.
-const PUBLISHED_BY: &str = "ROOST_CLUSTER";
+/// The label that marks a session as published by Roost, even if no member has its address any more.
+const ROOST_LABEL: &str = "ROOST_CLUSTER";
 
 /// Whether the coordinator's sessions are published.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Publish {
+pub enum PublishMode {
     #[default]
     Never,
     /// Publish them once a node of Milvus 2.6 registers, unless a Milvus with its own coordinators uses this cluster as
@@ -41,65 +41,64 @@ pub enum Publish {
     Always,
 }
 
-/// The folder below Milvus' etcd.rootPath where its RootCoord keeps the catalogue. Roost writes nothing there.
-const FOREIGN_CATALOGUE: &str = "meta/root-coord/";
+/// The prefix below etcd.rootPath where Milvus' own RootCoord stores its catalog. Roost writes nothing there.
+const FOREIGN_CATALOG_PREFIX: &str = "meta/root-coord/";
 /// The oldest Milvus version whose nodes look for `mixcoord`.
-const OLDEST: [u32; 3] = [2, 6, 0];
+const MIXCOORD_VERSION_MIN: [u32; 3] = [2, 6, 0];
 
-/// Why nothing was published.
 #[derive(Debug, thiserror::Error)]
-enum Error {
+enum PublishError {
     #[error("{0} of another coordinator is registered under the same root: {1}")]
-    Foreign(&'static str, String),
+    ForeignCoordinator(&'static str, String),
     #[error(
         "{0} holds the catalogue of a Milvus with its own coordinators; set `etcd.publish_coordinators` \
          to `false` if this is intended, or to `true` to make this cluster the coordinator"
     )]
-    Taken(String),
+    ForeignCatalog(String),
     #[error("the counter of server ids is not a number")]
-    Counter,
+    InvalidCounter,
     #[error("this node has no internal address")]
     NoAddress,
     #[error("the keys were changed concurrently")]
-    Outrun,
+    Conflict,
     #[error(transparent)]
     Failed(#[from] CallError),
 }
 
-impl From<io::Error> for Error {
+impl From<io::Error> for PublishError {
     fn from(error: io::Error) -> Self {
-        Error::Failed(error.into())
+        PublishError::Failed(error.into())
     }
 }
 
 /// Publishes and renews the coordinator's sessions.
 pub(super) struct Publisher {
     lessor: Arc<Lessor>,
-    folder: String,
-    /// The folder of another Milvus' catalogue, which must be empty if it is set.
-    foreign: Option<String>,
-    /// Replaces this node's host. Milvus gives a connection 200 ms, which include the look-up of a name.
+    prefix: String,
+    /// The catalog prefix of a stock Milvus. If set, sessions are published only while it has no keys.
+    foreign_prefix: Option<String>,
+    /// Published instead of this node's hostname, because Milvus' 200 ms connect timeout includes the DNS lookup.
     ip: Option<IpAddr>,
 }
 
 impl Publisher {
-    pub fn new(lessor: Arc<Lessor>, root: &str, publish: Publish, ip: Option<IpAddr>) -> Self {
-        let foreign = (publish == Publish::UnlessTaken).then(|| format!("{root}/{FOREIGN_CATALOGUE}"));
-        Publisher { lessor, folder: folder(root), foreign, ip }
+    pub fn new(lessor: Arc<Lessor>, root: &str, mode: PublishMode, ip: Option<IpAddr>) -> Self {
+        let foreign_prefix = (mode == PublishMode::UnlessTaken).then(|| format!("{root}/{FOREIGN_CATALOG_PREFIX}"));
+        Publisher { lessor, prefix: session_prefix(root), foreign_prefix, ip }
     }
 
-    /// Fails if another Milvus keeps its catalogue under the root.
-    fn check_free(&self, leader: &Leader) -> Result<(), Error> {
-        let Some(folder) = &self.foreign else { return Ok(()) };
-        match keyspace::has_below(leader.view()?.as_ref(), folder.as_bytes())? {
-            true => Err(Error::Taken(folder.clone())),
+    /// Fails if another Milvus stores its catalog under the root.
+    fn check_no_foreign_catalog(&self, leader: &Leader) -> Result<(), PublishError> {
+        let Some(prefix) = &self.foreign_prefix else { return Ok(()) };
+        match keyspace::has_prefix(leader.view()?.as_ref(), prefix.as_bytes())? {
+            true => Err(PublishError::ForeignCatalog(prefix.clone())),
             false => Ok(()),
         }
     }
 
     /// Deletes the sessions that were published before the other Milvus arrived, because its coordinators wait for
     /// these keys.
-    async fn withdraw(&self, leader: &Leader, lease: &mut Option<i64>) {
+    async fn unpublish(&self, leader: &Leader, lease: &mut Option<i64>) {
         let Some(id) = lease.take() else { return };
         if let Err(error) = self.propose(leader, KeyspaceCommand::RevokeLease { id }).await {
             tracing::warn!(term = leader.term(), %error, "cannot delete the coordinator's sessions; they will expire");
@@ -107,30 +106,30 @@ impl Publisher {
     }
 
     /// Returns whether any node needs a coordinator. Nodes register before they need one.
-    fn is_awaited(&self, leader: &Leader) -> io::Result<bool> {
-        if self.foreign.is_none() {
+    fn is_needed(&self, leader: &Leader) -> io::Result<bool> {
+        if self.foreign_prefix.is_none() {
             return Ok(true);
         }
         let workers = leader.view()?.workers()?;
-        Ok(workers.iter().any(|worker| is_coordinated(&worker.version)))
+        Ok(workers.iter().any(|worker| needs_coordinator(&worker.version)))
     }
 
     /// Publishes the sessions, or renews them. `lease` is the lease under which they were published in this term.
-    pub async fn keep(&self, leader: &Leader, lease: &mut Option<i64>) {
-        match self.is_awaited(leader) {
+    pub async fn publish_or_renew(&self, leader: &Leader, lease: &mut Option<i64>) {
+        match self.is_needed(leader) {
             Ok(false) if lease.is_none() => return,
             Ok(_) => {}
             Err(error) => return tracing::error!(term = leader.term(), %error, "cannot read worker nodes"),
         }
-        if let Err(error) = self.check_free(leader) {
+        if let Err(error) = self.check_no_foreign_catalog(leader) {
             tracing::warn!(term = leader.term(), %error, "coordinator's sessions not published");
-            return self.withdraw(leader, lease).await;
+            return self.unpublish(leader, lease).await;
         }
-        let kept = match *lease {
-            Some(lease) => self.stands(leader, lease).await,
+        let is_intact = match *lease {
+            Some(lease) => self.renew(leader, lease).await,
             None => Ok(false),
         };
-        let outcome = match kept {
+        let outcome = match is_intact {
             Ok(true) => return,
             Ok(false) => self.publish(leader).await,
             Err(error) => Err(error),
@@ -140,62 +139,65 @@ impl Publisher {
                 tracing::info!(term = leader.term(), "coordinator's sessions published");
                 *lease = Some(granted);
             }
-            // Nodes that start together take server ids from the same counter. The next round tries again.
-            Err(Error::Outrun) => tracing::debug!(term = leader.term(), "coordinator's sessions not published yet"),
+            // Nodes that start together race for the server id counter. The next round retries.
+            Err(PublishError::Conflict) => {
+                tracing::debug!(term = leader.term(), "coordinator's sessions not published yet")
+            }
             Err(error) => tracing::warn!(term = leader.term(), %error, "coordinator's sessions not published"),
         }
     }
 
-    /// Renews the published sessions and returns whether all of them still exist and name this node's address.
-    async fn stands(&self, leader: &Leader, lease: i64) -> Result<bool, Error> {
+    /// Renews the published sessions, and returns whether all of them still exist and point to this node.
+    async fn renew(&self, leader: &Leader, lease: i64) -> Result<bool, PublishError> {
         if self.lessor.renew(lease).await?.is_none() {
             return Ok(false);
         }
-        let address = self.own_address(leader)?;
+        let address = self.local_address(leader)?;
         let view = leader.view()?;
         for role in COORDINATORS {
             let row = keyspace::get(view.as_ref(), &self.key(role))?;
-            if row.is_none_or(|row| row.lease != lease || session_in(&row).address != address) {
+            if row.is_none_or(|row| row.lease != lease || parse_session(&row).address != address) {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    fn own_address(&self, leader: &Leader) -> Result<String, Error> {
-        let own = leader.replica().members().into_iter().find(|member| member.id == leader.replica().node_id());
-        let named = own.map(|own| own.internal).filter(|address| !address.is_empty()).ok_or(Error::NoAddress)?;
-        let port = named.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
-        Ok(self.ip.zip(port).map_or(named, |(ip, port)| SocketAddr::new(ip, port).to_string()))
+    fn local_address(&self, leader: &Leader) -> Result<String, PublishError> {
+        let node = leader.raft().members().into_iter().find(|member| member.id == leader.raft().node_id());
+        let addr =
+            node.map(|node| node.internal).filter(|address| !address.is_empty()).ok_or(PublishError::NoAddress)?;
+        let port = addr.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+        Ok(self.ip.zip(port).map_or(addr, |(ip, port)| SocketAddr::new(ip, port).to_string()))
     }
 
     fn key(&self, role: &str) -> Vec<u8> {
-        format!("{}{role}", self.folder).into_bytes()
+        format!("{}{role}", self.prefix).into_bytes()
     }
 
     /// Writes all sessions in one transaction, which does nothing if any of them changed since it was read.
-    async fn publish(&self, leader: &Leader) -> Result<i64, Error> {
-        let members = leader.replica().members();
-        let address = self.own_address(leader)?;
-        let (mut compare, mut known_id) = (Vec::new(), None);
-        let counter = counter_key(&self.folder);
+    async fn publish(&self, leader: &Leader) -> Result<i64, PublishError> {
+        let members = leader.raft().members();
+        let address = self.local_address(leader)?;
+        let (mut compare, mut existing_id) = (Vec::new(), None);
+        let counter = counter_key(&self.prefix);
         let next = {
             let view = leader.view()?;
             for role in COORDINATORS {
                 let row = keyspace::get(view.as_ref(), &self.key(role))?;
                 if let Some(row) = &row {
-                    let published = session_in(row);
-                    if !is_own(&published, &members) {
-                        return Err(Error::Foreign(role, published.address));
+                    let published = parse_session(row);
+                    if !is_roost_session(&published, &members) {
+                        return Err(PublishError::ForeignCoordinator(role, published.address));
                     }
-                    known_id = Some(published.server_id).filter(|id| *id > 0);
+                    existing_id = Some(published.server_id).filter(|id| *id > 0);
                 }
-                compare.push(unchanged(self.key(role), row.as_ref()));
+                compare.push(compare_revision(self.key(role), row.as_ref()));
             }
             let row = keyspace::get(view.as_ref(), &counter)?;
-            compare.push(unchanged(counter.clone(), row.as_ref()));
+            compare.push(compare_revision(counter.clone(), row.as_ref()));
             match row {
-                Some(row) => counted(&row.value).ok_or(Error::Counter)?,
+                Some(row) => parse_counter(&row.value).ok_or(PublishError::InvalidCounter)?,
                 None => 1,
             }
         };
@@ -203,26 +205,26 @@ impl Publisher {
         let grant = KeyspaceCommand::GrantLease { id: lease, ttl_s: PUBLISHED_TTL_S };
         self.propose(leader, grant).await?;
         let mut success = Vec::new();
-        let server_id = known_id.unwrap_or(next);
-        if known_id.is_none() {
+        let server_id = existing_id.unwrap_or(next);
+        if existing_id.is_none() {
             let value = next.saturating_add(1).to_string().into_bytes();
             success.push(put(PutRequest { key: counter, value, ..PutRequest::default() }));
         }
         for role in COORDINATORS {
-            let value = self.value(leader, role, server_id, lease, &address).encode();
+            let value = self.session_value(leader, role, server_id, lease, &address).encode();
             success.push(put(PutRequest { key: self.key(role), value, lease, ..PutRequest::default() }));
         }
         let txn = TxnRequest { compare, success, failure: Vec::new() };
         match self.propose(leader, KeyspaceCommand::Txn(txn.encode_to_vec())).await? {
-            KeyspaceReply::Done(answer) if TxnResponse::decode(answer.as_slice()).is_ok_and(|done| done.succeeded) => {
+            KeyspaceReply::Done(bytes) if TxnResponse::decode(bytes.as_slice()).is_ok_and(|txn| txn.succeeded) => {
                 Ok(lease)
             }
             // The lease expires by itself.
-            _ => Err(Error::Outrun),
+            _ => Err(PublishError::Conflict),
         }
     }
 
-    fn value(&self, leader: &Leader, role: &str, server_id: i64, lease_id: i64, address: &str) -> SessionValue {
+    fn session_value(&self, leader: &Leader, role: &str, server_id: i64, lease_id: i64, address: &str) -> SessionValue {
         SessionValue {
             server_id,
             server_name: role.to_owned(),
@@ -232,34 +234,34 @@ impl Publisher {
             version: MILVUS_VERSION.to_owned(),
             lease_id,
             host_name: address.rsplit_once(':').map_or(address, |(host, _)| host).to_owned(),
-            server_labels: [(PUBLISHED_BY.to_owned(), leader.replica().cluster_id().to_string())].into(),
+            server_labels: [(ROOST_LABEL.to_owned(), leader.raft().cluster_id().to_string())].into(),
             ..SessionValue::default()
         }
     }
 
-    async fn propose(&self, leader: &Leader, command: KeyspaceCommand) -> Result<KeyspaceReply, Error> {
+    async fn propose(&self, leader: &Leader, command: KeyspaceCommand) -> Result<KeyspaceReply, PublishError> {
         match leader.propose(Command::Keyspace(command)).await? {
-            Reply::Keyspace(KeyspaceReply::Refused(_)) => Err(Error::Outrun),
+            Reply::Keyspace(KeyspaceReply::Refused(_)) => Err(PublishError::Conflict),
             Reply::Keyspace(reply) => Ok(reply),
-            _ => Err(Error::Outrun),
+            _ => Err(PublishError::Conflict),
         }
     }
 }
 
-/// An unreadable session has an empty address.
-pub(super) fn session_in(row: &KeyValue) -> SessionValue {
+/// Parses a session value. An invalid one yields a session with an empty address.
+pub(super) fn parse_session(row: &KeyValue) -> SessionValue {
     serde_json::from_slice(&row.value).unwrap_or_default()
 }
 
-/// Whether a coordinator's session was published by Roost. Those of Roost 0.2 have no label.
-pub(super) fn is_own(session: &SessionValue, members: &[Peer]) -> bool {
-    let names_member = !session.address.is_empty() && members.iter().any(|member| member.internal == session.address);
-    names_member || session.server_labels.contains_key(PUBLISHED_BY)
+/// Returns whether Roost published this session. Roost 0.2 sets no label, so a member's address also counts.
+pub(super) fn is_roost_session(session: &SessionValue, members: &[ClusterMember]) -> bool {
+    let is_member = !session.address.is_empty() && members.iter().any(|member| member.internal == session.address);
+    is_member || session.server_labels.contains_key(ROOST_LABEL)
 }
 
 /// Returns whether nodes of this version would wait for Roost. A node that reports no version counts too.
-fn is_coordinated(version: &str) -> bool {
-    parse_version(version).is_none_or(|version| version >= OLDEST)
+fn needs_coordinator(version: &str) -> bool {
+    parse_version(version).is_none_or(|version| version >= MIXCOORD_VERSION_MIN)
 }
 
 pub(super) fn put_if_missing(request: PutRequest) -> TxnRequest {
@@ -267,7 +269,11 @@ pub(super) fn put_if_missing(request: PutRequest) -> TxnRequest {
 }
 
 pub(super) fn put_if_unchanged(request: PutRequest, row: Option<&KeyValue>) -> TxnRequest {
-    TxnRequest { compare: vec![unchanged(request.key.clone(), row)], success: vec![put(request)], failure: Vec::new() }
+    TxnRequest {
+        compare: vec![compare_revision(request.key.clone(), row)],
+        success: vec![put(request)],
+        failure: Vec::new(),
+    }
 }
 
 fn put(request: PutRequest) -> RequestOp {
@@ -275,7 +281,7 @@ fn put(request: PutRequest) -> RequestOp {
 }
 
 /// Compares a key's revision with that of `row`. `None` requires that the key does not exist.
-fn unchanged(key: Vec<u8>, row: Option<&KeyValue>) -> Compare {
+fn compare_revision(key: Vec<u8>, row: Option<&KeyValue>) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),

@@ -1,5 +1,5 @@
-//! Processes of Milvus that call this node under another name. They wait for their coordinator before they register,
-//! so only their calls show them.
+//! Tracks Milvus processes that call this node with the wrong cluster name or root path. They wait for their
+//! coordinator before they register, so their calls are the only sign of them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,29 +8,29 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A process of another cluster may try an outdated address for a moment.
-const INSISTS_FOR: Duration = Duration::from_secs(3);
-const GONE_AFTER: Duration = Duration::from_secs(30);
+/// How long a name must recur before it is reported. A process of another cluster may briefly try a stale address.
+const REPORT_AFTER: Duration = Duration::from_secs(3);
+const EXPIRE_AFTER: Duration = Duration::from_secs(30);
 const NAMES_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 512;
 
 #[derive(Debug, Default)]
 pub struct StrayCallers {
-    /// The clusters that refused calls have named.
+    /// The cluster names sent by rejected calls.
     pub clusters: RepeatedNames,
-    /// The folders of sessions in which callers have found no coordinator.
-    pub session_folders: RepeatedNames,
+    /// The session prefixes under which callers found no coordinator.
+    pub session_prefixes: RepeatedNames,
 }
 
 impl StrayCallers {
-    /// Takes any read of the key space.
-    pub fn note_read(&self, key: &[u8], is_found: bool) {
-        let folder = key.strip_suffix(b"mixcoord").filter(|folder| folder.ends_with(b"/session/"));
-        let Some(folder) = folder.map(String::from_utf8_lossy) else { return };
+    /// Records a key space read if it looks up a coordinator, and ignores all other reads.
+    pub fn record_read(&self, key: &[u8], is_found: bool) {
+        let prefix = key.strip_suffix(b"mixcoord").filter(|prefix| prefix.ends_with(b"/session/"));
+        let Some(prefix) = prefix.map(String::from_utf8_lossy) else { return };
         if is_found {
-            self.session_folders.0.lock().remove(&*folder);
+            self.session_prefixes.0.lock().remove(&*prefix);
         } else {
-            self.session_folders.note(&folder);
+            self.session_prefixes.record(&prefix);
         }
     }
 }
@@ -40,9 +40,9 @@ impl StrayCallers {
 pub struct RepeatedNames(Mutex<BTreeMap<String, Range<Instant>>>);
 
 impl RepeatedNames {
-    pub(super) fn note(&self, name: &str) {
+    pub(super) fn record(&self, name: &str) {
         let (mut names, now) = (self.0.lock(), Instant::now());
-        names.retain(|_, seen| seen.end.elapsed() < GONE_AFTER);
+        names.retain(|_, seen| seen.end.elapsed() < EXPIRE_AFTER);
         if let Some(seen) = names.get_mut(name) {
             seen.end = now;
         } else if names.len() < NAMES_MAX && name.len() <= NAME_BYTES_MAX {
@@ -50,10 +50,10 @@ impl RepeatedNames {
         }
     }
 
-    /// Returns those that keep coming.
-    pub fn current(&self) -> Vec<String> {
-        let insists = |seen: &Range<Instant>| seen.end - seen.start >= INSISTS_FOR && seen.end.elapsed() < GONE_AFTER;
-        self.0.lock().iter().filter(|(_, seen)| insists(seen)).map(|(name, _)| name.clone()).collect()
+    /// Returns the names that have recurred for long enough and were seen recently.
+    pub fn recurring(&self) -> Vec<String> {
+        let recurs = |seen: &Range<Instant>| seen.end - seen.start >= REPORT_AFTER && seen.end.elapsed() < EXPIRE_AFTER;
+        self.0.lock().iter().filter(|(_, seen)| recurs(seen)).map(|(name, _)| name.clone()).collect()
     }
 }
 
@@ -62,16 +62,16 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_caller_counts_while_it_keeps_looking_in_vain() {
+    async fn a_caller_is_reported_while_its_lookups_keep_failing() {
         let strays = StrayCallers::default();
         let look =
-            |root: &str, is_found| strays.note_read(format!("{root}/meta/session/mixcoord").as_bytes(), is_found);
+            |root: &str, is_found| strays.record_read(format!("{root}/meta/session/mixcoord").as_bytes(), is_found);
         ["once", "lost", "early"].iter().for_each(|root| look(root, false));
-        tokio::time::advance(INSISTS_FOR).await;
+        tokio::time::advance(REPORT_AFTER).await;
         ["lost", "early"].iter().for_each(|root| look(root, false));
         look("early", true);
-        assert_eq!(strays.session_folders.current(), ["lost/meta/session/"]);
-        tokio::time::advance(GONE_AFTER).await;
-        assert!(strays.session_folders.current().is_empty());
+        assert_eq!(strays.session_prefixes.recurring(), ["lost/meta/session/"]);
+        tokio::time::advance(EXPIRE_AFTER).await;
+        assert!(strays.session_prefixes.recurring().is_empty());
     }
 }

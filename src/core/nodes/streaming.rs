@@ -19,7 +19,7 @@ use crate::pb::streaming::{
 };
 
 /// Maximum number of concurrent calls to one streaming node.
-const NODE_CALLS_AT_ONCE: usize = 64;
+const CALLS_PER_NODE_MAX: usize = 64;
 
 /// Why a node did not execute a request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,10 +32,10 @@ pub enum NodeError {
 }
 
 /// Connections to streaming nodes. Each node has one, which is opened on first use.
-pub struct Nodes {
+pub struct StreamingNodeClients {
     cluster: MilvusCluster,
-    links: Mutex<BTreeMap<i64, NodeConnection>>,
-    /// Nodes that seem to have exited, although their sessions may still exist. Their logs fence.
+    conns: Mutex<BTreeMap<i64, NodeConnection>>,
+    /// Nodes that seem to have exited, although their sessions may still exist. Their WALs fence stale writers.
     exited: Mutex<BTreeSet<i64>>,
 }
 
@@ -44,16 +44,16 @@ pub struct Nodes {
 struct NodeConnection {
     address: String,
     channel: NodeChannel,
-    /// Limits the concurrent assignments and removals of this node, so that a hanging node delays no other node. Status
-    /// requests need no permit, because logs may take long to open.
-    calls: Arc<Semaphore>,
+    /// Limits concurrent assignments and removals per node, so that a hung node does not delay the others. Status
+    /// requests need no permit, because opening a WAL can hold one for a long time.
+    permits: Arc<Semaphore>,
 }
 
 type Client = StreamingNodeManagerServiceClient<NodeChannel>;
 
-impl Nodes {
+impl StreamingNodeClients {
     pub fn new(cluster: MilvusCluster) -> Self {
-        Nodes { cluster, links: Mutex::default(), exited: Mutex::default() }
+        StreamingNodeClients { cluster, conns: Mutex::default(), exited: Mutex::default() }
     }
 
     pub fn cluster(&self) -> &MilvusCluster {
@@ -71,75 +71,75 @@ impl Nodes {
 
     /// Returns the connection to a node, for any of its services.
     pub fn channel(&self, node: &store::StreamingNode) -> Result<NodeChannel, NodeError> {
-        Ok(self.link(node)?.channel)
+        Ok(self.connection(node)?.channel)
     }
 
     /// Opens a separate connection to another listener of a node.
     pub fn dial(&self, worker: &store::Worker) -> Result<NodeChannel, NodeError> {
-        dial(&self.cluster, worker.id, &worker.address, limits::NODE_STATUS_WAIT)
+        dial(&self.cluster, worker.id, &worker.address, limits::NODE_STATUS_TIMEOUT)
             .map_err(|error| NodeError::Unreachable(format!("{}: {error}", worker.address)))
     }
 
-    fn link(&self, node: &store::StreamingNode) -> Result<NodeConnection, NodeError> {
-        let mut links = self.links.lock();
-        if let Some(link) = links.get(&node.server_id).filter(|link| link.address == node.address) {
-            return Ok(link.clone());
+    fn connection(&self, node: &store::StreamingNode) -> Result<NodeConnection, NodeError> {
+        let mut conns = self.conns.lock();
+        if let Some(conn) = conns.get(&node.server_id).filter(|conn| conn.address == node.address) {
+            return Ok(conn.clone());
         }
-        let channel = dial(&self.cluster, node.server_id, &node.address, limits::NODE_STATUS_WAIT)
+        let channel = dial(&self.cluster, node.server_id, &node.address, limits::NODE_STATUS_TIMEOUT)
             .map_err(|error| NodeError::Unreachable(format!("{}: {error}", node.address)))?;
-        let calls = Arc::new(Semaphore::new(NODE_CALLS_AT_ONCE));
-        let link = NodeConnection { address: node.address.clone(), channel, calls };
-        links.insert(node.server_id, link.clone());
-        Ok(link)
+        let permits = Arc::new(Semaphore::new(CALLS_PER_NODE_MAX));
+        let conn = NodeConnection { address: node.address.clone(), channel, permits };
+        conns.insert(node.server_id, conn.clone());
+        Ok(conn)
     }
 
-    /// Drops the connections to all other nodes.
-    pub fn keep_only(&self, live: &BTreeSet<i64>) {
-        self.links.lock().retain(|id, _| live.contains(id));
+    /// Drops the connections to all nodes that are not in `live`.
+    pub fn retain(&self, live: &BTreeSet<i64>) {
+        self.conns.lock().retain(|id, _| live.contains(id));
     }
 
-    /// Assigns a channel to `node` under a term. Returns once the node has opened the channel's log, which takes as
-    /// long as there is data to recover.
+    /// Assigns a channel to `node` under a term. Returns once the node has opened the channel's WAL, which can take
+    /// long if there is much data to recover.
     ///
-    /// A node ignores a term that it has already seen, even if it failed to open the log then or was interrupted. Its
+    /// A node ignores a term that it has already seen, even if it failed to open the WAL then or was interrupted. Its
     /// status then shows whether it has the channel. If not, it never will under this term.
     pub async fn assign(
         &self,
         node: &store::StreamingNode,
         channel: PChannelInfo,
-        wait: Duration,
+        timeout: Duration,
     ) -> Result<(), NodeError> {
-        let link = self.link(node)?;
-        let mut client = link.client();
-        let request = timed(StreamingNodeManagerAssignRequest { pchannel: Some(channel.clone()) }, wait);
-        match link.in_turn(wait, client.assign(request)).await {
+        let conn = self.connection(node)?;
+        let mut client = conn.client();
+        let request = timed_request(StreamingNodeManagerAssignRequest { pchannel: Some(channel.clone()) }, timeout);
+        match conn.call_limited(timeout, client.assign(request)).await {
             Err(ignored @ NodeError::Refused { code: StreamingCode::IgnoredOperation, .. }) => {
                 let status = self.status(node).await.unwrap_or_default();
-                let has_it = |info: &PChannelInfo| info.name == channel.name && info.term == channel.term;
-                match status.wals.iter().filter_map(|wal| wal.info.as_ref()).any(has_it) {
+                let is_open = |info: &PChannelInfo| info.name == channel.name && info.term == channel.term;
+                match status.wals.iter().filter_map(|wal| wal.info.as_ref()).any(is_open) {
                     true => Ok(()),
                     false => Err(ignored),
                 }
             }
-            done => done.map(|_| ()),
+            result => result.map(|_| ()),
         }
     }
 
     /// Removes a channel from `node` under a term. Succeeds also if the node does not hold the channel.
     ///
-    /// A node ignores a repeated request at once, even while it still closes the log. Its status then shows whether it
-    /// has finished.
+    /// A node answers a repeated request as ignored, even while it is still closing the WAL. Its status then shows
+    /// whether it has finished.
     pub async fn remove(
         &self,
         node: &store::StreamingNode,
         channel: PChannelInfo,
-        wait: Duration,
+        timeout: Duration,
     ) -> Result<(), NodeError> {
         use StreamingCode::{ChannelNotExist, IgnoredOperation, UnmatchedChannelTerm};
-        let link = self.link(node)?;
-        let mut client = link.client();
-        let request = timed(StreamingNodeManagerRemoveRequest { pchannel: Some(channel.clone()) }, wait);
-        match link.in_turn(wait, client.remove(request)).await {
+        let conn = self.connection(node)?;
+        let mut client = conn.client();
+        let request = timed_request(StreamingNodeManagerRemoveRequest { pchannel: Some(channel.clone()) }, timeout);
+        match conn.call_limited(timeout, client.remove(request)).await {
             Err(NodeError::Refused { code: ChannelNotExist, .. }) => Ok(()),
             Err(ignored @ NodeError::Refused { code: IgnoredOperation | UnmatchedChannelTerm, .. }) => {
                 let status = self.status(node).await?;
@@ -149,17 +149,17 @@ impl Nodes {
                     false => Ok(()),
                 }
             }
-            done => done.map(|_| ()),
+            result => result.map(|_| ()),
         }
     }
 
     /// Returns a node's report on its channels.
     pub async fn status(&self, node: &store::StreamingNode) -> Result<StreamingNodeMetrics, NodeError> {
-        let link = self.link(node)?;
-        let mut client = link.client();
-        let wait = limits::NODE_STATUS_WAIT;
-        let request = timed(StreamingNodeManagerCollectStatusRequest {}, wait);
-        Ok(answered(wait, client.collect_status(request)).await?.metrics.unwrap_or_default())
+        let conn = self.connection(node)?;
+        let mut client = conn.client();
+        let timeout = limits::NODE_STATUS_TIMEOUT;
+        let request = timed_request(StreamingNodeManagerCollectStatusRequest {}, timeout);
+        Ok(with_timeout(timeout, client.collect_status(request)).await?.metrics.unwrap_or_default())
     }
 }
 
@@ -168,33 +168,36 @@ impl NodeConnection {
         Client::new(self.channel.clone()).max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
     }
 
-    async fn in_turn<T>(
+    async fn call_limited<T>(
         &self,
-        wait: Duration,
+        timeout: Duration,
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, NodeError> {
         let call = async {
             // The semaphore is never closed.
-            let _turn = self.calls.acquire().await;
+            let _permit = self.permits.acquire().await;
             call.await
         };
-        answered(wait, call).await
+        with_timeout(timeout, call).await
     }
 }
 
-async fn answered<T>(wait: Duration, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, NodeError> {
-    match tokio::time::timeout(wait, call).await {
-        Ok(Ok(answer)) => Ok(answer.into_inner()),
+async fn with_timeout<T>(
+    timeout: Duration,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, NodeError> {
+    match tokio::time::timeout(timeout, call).await {
+        Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(match streaming_error(&status) {
             Some(error) => NodeError::Refused { code: error.code(), cause: error.cause },
             None => NodeError::Unreachable(format!("{:?}: {}", status.code(), status.message())),
         }),
-        Err(_) => Err(NodeError::Unreachable(format!("no answer within {wait:?}"))),
+        Err(_) => Err(NodeError::Unreachable(format!("no answer within {timeout:?}"))),
     }
 }
 
-fn timed<T>(message: T, wait: Duration) -> Request<T> {
+fn timed_request<T>(message: T, timeout: Duration) -> Request<T> {
     let mut request = Request::new(message);
-    request.set_timeout(wait);
+    request.set_timeout(timeout);
     request
 }

@@ -11,7 +11,7 @@ const TYPE_URL: &str = "type.googleapis.com/milvus.proto.streaming.StreamingErro
 
 /// google.rpc.Status, which gRPC carries in `grpc-status-details-bin`.
 #[derive(Clone, PartialEq, Message)]
-struct Details {
+struct RpcStatus {
     #[prost(int32, tag = "1")]
     code: i32,
     #[prost(string, tag = "2")]
@@ -21,7 +21,7 @@ struct Details {
 }
 
 /// Builds the status for `code`, with the gRPC code that Milvus chooses.
-pub fn refusal(code: StreamingCode, cause: impl Into<String>) -> Status {
+pub fn streaming_status(code: StreamingCode, cause: impl Into<String>) -> Status {
     let error = StreamingError { code: code.into(), cause: cause.into() };
     let grpc = match code {
         StreamingCode::InvaildArgument => Code::InvalidArgument,
@@ -32,15 +32,15 @@ pub fn refusal(code: StreamingCode, cause: impl Into<String>) -> Status {
     };
     let message = format!("{}: {}", code.as_str_name(), error.cause);
     let any = prost_types::Any { type_url: TYPE_URL.to_owned(), value: error.encode_to_vec() };
-    let details = Details { code: grpc as i32, message: message.clone(), details: vec![any] };
+    let details = RpcStatus { code: grpc as i32, message: message.clone(), details: vec![any] };
     Status::with_details(grpc, message, details.encode_to_vec().into())
 }
 
 /// Returns the streaming error of a status. Returns `None` if it has none, as after a lost connection.
 pub fn streaming_error(status: &Status) -> Option<StreamingError> {
-    let details = Details::decode(status.details()).ok()?;
-    let found = details.details.iter().find(|any| any.type_url == TYPE_URL)?;
-    StreamingError::decode(found.value.as_slice()).ok()
+    let details = RpcStatus::decode(status.details()).ok()?;
+    let detail = details.details.iter().find(|any| any.type_url == TYPE_URL)?;
+    StreamingError::decode(detail.value.as_slice()).ok()
 }
 
 /// Returns the code of a status' streaming error.
@@ -53,8 +53,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_is_read_again() {
-        let status = refusal(StreamingCode::ChannelFenced, "term 4 is over");
+    fn a_streaming_error_round_trips() {
+        let status = streaming_status(StreamingCode::ChannelFenced, "term 4 is over");
         assert_eq!(status.code(), Code::FailedPrecondition);
         assert_eq!(status.message(), "STREAMING_CODE_CHANNEL_FENCED: term 4 is over");
         let error = streaming_error(&status).unwrap();
@@ -67,7 +67,7 @@ mod tests {
         assert_eq!(streaming_code(&Status::unavailable("gone")), None);
         assert_eq!(streaming_code(&Status::with_details(Code::Unknown, "noise", vec![255, 1, 2].into())), None);
         let other = prost_types::Any { type_url: "type.googleapis.com/other".into(), value: vec![8, 2] };
-        let details = Details { code: 2, message: String::new(), details: vec![other] };
+        let details = RpcStatus { code: 2, message: String::new(), details: vec![other] };
         assert_eq!(streaming_code(&Status::with_details(Code::Unknown, "", details.encode_to_vec().into())), None);
     }
 }

@@ -1,5 +1,5 @@
-//! Changes of the workers since a revision. Whenever a watcher can send, it reads the changes since its last revision
-//! from the tables. So a slow watcher misses only intermediate states, and needs no buffer.
+//! Streams worker changes since a revision. Whenever a watcher is ready to send, it reads the changes since its last
+//! revision from the tables. A slow watcher therefore misses only intermediate states, and needs no buffer.
 
 use std::io;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::Status;
 
 use super::wire;
-use crate::cluster::replica::Replica;
+use crate::cluster::raft_node::RaftNode;
 use crate::pb::session::{Gone, WatchResponse};
 use crate::process::shutdown::Shutdown;
 use crate::state::Event;
@@ -19,51 +19,50 @@ use crate::state::Event;
 const WORKER_WATCHES_MAX: usize = 1024;
 
 /// Wakes this node's watchers when a worker changed.
-pub struct WorkerHub {
-    replica: Arc<dyn Replica>,
+pub struct WorkerWatchHub {
+    raft: Arc<dyn RaftNode>,
     /// The number of changes so far.
     changed: watch::Sender<u64>,
-    watchers: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
-/// One watcher.
 struct Watcher {
-    replica: Arc<dyn Replica>,
+    raft: Arc<dyn RaftNode>,
     changed: watch::Receiver<u64>,
     /// The last revision that was sent.
     after: u64,
     /// Whether a first response was sent. It is sent even if nothing has changed.
-    begun: bool,
+    started: bool,
     stop: Shutdown,
     _permit: OwnedSemaphorePermit,
 }
 
-impl WorkerHub {
-    pub fn new(replica: Arc<dyn Replica>) -> Arc<Self> {
-        let watchers = Arc::new(Semaphore::new(WORKER_WATCHES_MAX));
-        Arc::new(WorkerHub { replica, changed: watch::Sender::new(0), watchers })
+impl WorkerWatchHub {
+    pub fn new(raft: Arc<dyn RaftNode>) -> Arc<Self> {
+        let permits = Arc::new(Semaphore::new(WORKER_WATCHES_MAX));
+        Arc::new(WorkerWatchHub { raft, changed: watch::Sender::new(0), permits })
     }
 
-    /// Follows changes from this call on, until `shutdown` is requested.
+    /// Notifies the watchers of every worker change from this call on, until `shutdown` is requested.
     pub fn follow(self: Arc<Self>, shutdown: Shutdown) -> impl Future<Output = ()> + Send {
-        // The subscription must precede any watch, so it does not wait for the first poll of the future.
-        let mut changes = self.replica.changes();
+        // Subscribe now rather than at the future's first poll, because the subscription must precede any watch.
+        let mut changes = self.raft.changes();
         async move {
             loop {
                 let change = tokio::select! {
                     _ = shutdown.requested() => return,
                     change = changes.next() => change,
                 };
-                if change.may_include(is_of_workers) {
-                    self.changed.send_modify(|times| *times += 1);
+                if change.may_include(is_worker_event) {
+                    self.changed.send_modify(|count| *count += 1);
                 }
             }
         }
     }
 
     /// Returns the number of watches that this node serves.
-    pub fn watching(&self) -> usize {
-        WORKER_WATCHES_MAX.saturating_sub(self.watchers.available_permits())
+    pub fn watch_count(&self) -> usize {
+        WORKER_WATCHES_MAX.saturating_sub(self.permits.available_permits())
     }
 
     /// Returns the changes after a revision, and then each new change until `stop` is requested. Revision 0 returns all
@@ -73,10 +72,10 @@ impl WorkerHub {
         after: u64,
         stop: Shutdown,
     ) -> Result<impl Stream<Item = Result<WatchResponse, Status>> + Send + use<>, Status> {
-        let crowded = |_| Status::resource_exhausted("too many watches of workers on this node");
-        let permit = self.watchers.clone().try_acquire_owned().map_err(crowded)?;
-        let (replica, changed) = (self.replica.clone(), self.changed.subscribe());
-        let watcher = Watcher { replica, changed, after, begun: false, stop, _permit: permit };
+        let exhausted = |_| Status::resource_exhausted("too many watches of workers on this node");
+        let permit = self.permits.clone().try_acquire_owned().map_err(exhausted)?;
+        let (raft, changed) = (self.raft.clone(), self.changed.subscribe());
+        let watcher = Watcher { raft, changed, after, started: false, stop, _permit: permit };
         Ok(try_unfold(watcher, |mut watcher| async move {
             let response = watcher.next().await?;
             Ok(response.map(|response| (response, watcher)))
@@ -84,31 +83,31 @@ impl WorkerHub {
     }
 }
 
-fn is_of_workers(event: &Event) -> bool {
+fn is_worker_event(event: &Event) -> bool {
     matches!(event, Event::WorkerChanged { .. })
 }
 
 impl Watcher {
-    /// Waits for the next change. Returns `None` if the replica is closed.
+    /// Waits for the next change. Returns `None` if the Raft node is closed.
     async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         loop {
-            // The mark must precede the read of the tables, so that no change is missed.
+            // Clear the notification before reading the tables, so that no change is missed.
             self.changed.mark_unchanged();
-            let (replica, after) = (self.replica.clone(), self.after);
-            // The result may contain all workers, which are thousands of rows.
-            let reading = tokio::task::spawn_blocking(move || {
-                let view = replica.view()?;
+            let (raft, after) = (self.raft.clone(), self.after);
+            // Read on a blocking thread, because the result may contain thousands of workers.
+            let task = tokio::task::spawn_blocking(move || {
+                let view = raft.view()?;
                 view.worker_changes(after)
             });
-            let changes = reading.await.map_err(|error| unread(io::Error::other(error)))?.map_err(unread)?;
-            if !self.begun || changes.revision != self.after {
-                (self.begun, self.after) = (true, changes.revision);
+            let changes = task.await.map_err(|error| read_error(io::Error::other(error)))?.map_err(read_error)?;
+            if !self.started || changes.revision != self.after {
+                (self.started, self.after) = (true, changes.revision);
                 let gone = |(server_id, role): (i64, _)| Gone { server_id, role: i32::from(role) };
                 return Ok(Some(WatchResponse {
                     revision: changes.revision,
                     reset: changes.reset,
-                    changed: changes.changed.into_iter().map(wire::worker).collect(),
-                    gone: changes.gone.into_iter().map(gone).collect(),
+                    changed: changes.changed.into_iter().map(wire::to_proto).collect(),
+                    gone: changes.removed.into_iter().map(gone).collect(),
                 }));
             }
             tokio::select! {
@@ -119,7 +118,7 @@ impl Watcher {
     }
 }
 
-fn unread(error: io::Error) -> Status {
+fn read_error(error: io::Error) -> Status {
     tracing::error!(%error, "cannot read the workers");
     Status::internal(format!("cannot read the workers: {error}"))
 }

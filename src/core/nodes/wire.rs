@@ -1,11 +1,11 @@
-//! Converts rows of workers to the form of the API.
+//! Converts stored worker rows to the messages of the session API.
 
 use super::VersionGate;
-use crate::cluster::loads::Loads;
+use crate::cluster::loads::WorkerLoads;
 use crate::pb::session::{self, LoadReport, Resources};
 use crate::pb::store;
 
-pub(super) fn worker(row: store::Worker) -> session::Worker {
+pub(super) fn to_proto(row: store::Worker) -> session::Worker {
     session::Worker {
         server_id: row.id,
         role: row.role,
@@ -13,11 +13,11 @@ pub(super) fn worker(row: store::Worker) -> session::Worker {
         version: row.version,
         hostname: row.hostname,
         labels: row.labels,
-        capacity: row.capacity.map(|has| Resources {
-            cpu_millis: has.cpu_millis,
-            memory_bytes: has.memory_bytes,
-            disk_bytes: has.disk_bytes,
-            network_bytes_per_s: has.network_bytes_per_s,
+        capacity: row.capacity.map(|total| Resources {
+            cpu_millis: total.cpu_millis,
+            memory_bytes: total.memory_bytes,
+            disk_bytes: total.disk_bytes,
+            network_bytes_per_s: total.network_bytes_per_s,
         }),
         lease_id: row.lease,
         draining: row.draining,
@@ -30,13 +30,13 @@ pub(super) fn worker(row: store::Worker) -> session::Worker {
     }
 }
 
-/// Adds the worker's last report, its load as a share of its capacity, and the verdict on its version.
-pub(super) fn listed_worker(row: store::Worker, loads: &Loads, versions: VersionGate) -> session::Worker {
-    let (reported, load) = (loads.reported(row.id), loads.load(&row));
+/// Converts a worker for a listing, adding its last load report and any warning about its version.
+pub(super) fn to_list_entry(row: store::Worker, loads: &WorkerLoads, versions: VersionGate) -> session::Worker {
+    let (report, load) = (loads.last_report(row.id), loads.load(&row));
     session::Worker {
-        load: reported.map(|reported| LoadReport { load, ..reported.load }),
-        load_age_ms: reported.map_or(0, |reported| u64::try_from(reported.age.as_millis()).unwrap_or(u64::MAX)),
-        unsupported: versions.complaint(&row).unwrap_or_default(),
-        ..worker(row)
+        load: report.map(|report| LoadReport { load, ..report.load }),
+        load_age_ms: report.map_or(0, |report| u64::try_from(report.age.as_millis()).unwrap_or(u64::MAX)),
+        unsupported: versions.warning(&row).unwrap_or_default(),
+        ..to_proto(row)
     }
 }

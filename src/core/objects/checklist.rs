@@ -1,5 +1,5 @@
-//! Finds the expected files that a listing lacks. There may be many millions, and neither records nor all stores give
-//! them in the order of their names. So this is a hash join whose partitions spill to a temporary file.
+//! Finds the expected files that are missing from an object listing. There may be many millions, and neither the
+//! metadata nor every store returns them sorted by name, so this is a hash join that spills to a temporary file.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -11,50 +11,50 @@ use std::path::PathBuf;
 /// Memory holds one block of each partition, and at the end the hashes of one partition.
 const PARTITIONS: usize = 256;
 const BLOCK_BYTES: usize = 4096;
-/// An entry is a hash and a mark. All other marks are the tags of queries.
+/// An entry is a name hash and a marker: `EXPECTED`, `LISTED`, or the tag of a query.
 const ENTRY_BYTES: usize = 16;
 const EXPECTED: i64 = i64::MIN;
 const LISTED: i64 = i64::MIN + 1;
 
-/// Takes the expected names, then the listed ones, and then queries. All its methods may block.
+/// Callers first add all expected names, then the listed names, and then the queries. All methods may block.
 pub struct FileChecklist {
     hasher: RandomState,
     partitions: Vec<SpilledPartition>,
-    folder: PathBuf,
-    /// It has no name, so it ends with the process. Below about 50,000 entries there is none.
+    dir: PathBuf,
+    /// The anonymous spill file, which cannot outlive the process. It is created after about 50,000 entries.
     file: Option<File>,
     file_bytes: u64,
 }
 
 #[derive(Clone, Default)]
 struct SpilledPartition {
-    /// Of its full blocks in the file.
+    /// The offsets of this partition's full blocks in the spill file.
     offsets: Vec<u64>,
     last_block: Vec<u8>,
 }
 
 impl FileChecklist {
-    /// `folder` takes the temporary file.
-    pub fn new(folder: PathBuf) -> Self {
+    /// The spill file is created in `dir`.
+    pub fn new(dir: PathBuf) -> Self {
         let partitions = vec![SpilledPartition::default(); PARTITIONS];
-        FileChecklist { hasher: RandomState::new(), partitions, folder, file: None, file_bytes: 0 }
+        FileChecklist { hasher: RandomState::new(), partitions, dir, file: None, file_bytes: 0 }
     }
 
-    pub fn expected(&mut self, name: &str) -> io::Result<()> {
+    pub fn add_expected(&mut self, name: &str) -> io::Result<()> {
         self.append(name, EXPECTED)
     }
 
-    pub fn listed(&mut self, name: &str) -> io::Result<()> {
+    pub fn add_listed(&mut self, name: &str) -> io::Result<()> {
         self.append(name, LISTED)
     }
 
-    /// Makes [`Self::missing`] give the tag, if this file was expected and not listed.
+    /// Makes [`Self::find_missing`] report `tag` if this file was expected but not listed.
     pub fn query(&mut self, name: &str, tag: i64) -> io::Result<()> {
         self.append(name, tag)
     }
 
-    /// Returns how many files are missing, and visits the tags of those that were queried, in no order.
-    pub fn missing(&self, mut visit: impl FnMut(i64)) -> io::Result<u64> {
+    /// Returns the number of missing files, and calls `visit` with the tag of each queried one, in arbitrary order.
+    pub fn find_missing(&self, mut visit: impl FnMut(i64)) -> io::Result<u64> {
         let (mut count, mut block) = (0, vec![0; BLOCK_BYTES]);
         for partition in &self.partitions {
             let mut unlisted = HashSet::new();
@@ -70,17 +70,17 @@ impl FileChecklist {
         Ok(count)
     }
 
-    fn append(&mut self, name: &str, mark: i64) -> io::Result<()> {
+    fn append(&mut self, name: &str, marker: i64) -> io::Result<()> {
         let hash = self.hasher.hash_one(name);
         let Some(partition) = self.partitions.get_mut(hash as usize % PARTITIONS) else { return Ok(()) };
         partition.last_block.extend_from_slice(&hash.to_le_bytes());
-        partition.last_block.extend_from_slice(&mark.to_le_bytes());
+        partition.last_block.extend_from_slice(&marker.to_le_bytes());
         if partition.last_block.len() < BLOCK_BYTES {
             return Ok(());
         }
         let file = match &mut self.file {
             Some(file) => file,
-            none => none.insert(tempfile::tempfile_in(&self.folder)?),
+            none => none.insert(tempfile::tempfile_in(&self.dir)?),
         };
         file.write_all_at(&partition.last_block, self.file_bytes)?;
         partition.offsets.push(self.file_bytes);
@@ -110,19 +110,19 @@ mod tests {
     #[test]
     fn exactly_the_unlisted_files_are_missing_in_memory_and_on_disk() {
         for (count, spills) in [(1000, false), (50_000, true)] {
-            let folder = tempfile::tempdir().unwrap();
-            let mut checklist = FileChecklist::new(folder.path().to_owned());
-            (0..count).for_each(|file| checklist.expected(&file.to_string()).unwrap());
+            let dir = tempfile::tempdir().unwrap();
+            let mut checklist = FileChecklist::new(dir.path().to_owned());
+            (0..count).for_each(|file| checklist.add_expected(&file.to_string()).unwrap());
             // The last hundred are new.
             let all = || 0..count + 100;
-            all().rev().filter(|file| file % 97 != 0).for_each(|file| checklist.listed(&file.to_string()).unwrap());
+            all().rev().filter(|file| file % 97 != 0).for_each(|file| checklist.add_listed(&file.to_string()).unwrap());
             all().for_each(|file: i64| checklist.query(&file.to_string(), file).unwrap());
             let mut tags = Vec::new();
-            let missing = checklist.missing(|tag| tags.push(tag)).unwrap();
+            let find_missing = checklist.find_missing(|tag| tags.push(tag)).unwrap();
             tags.sort_unstable();
             assert_eq!(tags, Vec::from_iter((0..count).step_by(97)));
-            assert_eq!((missing, checklist.file.is_some()), (tags.len() as u64, spills));
-            assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+            assert_eq!((find_missing, checklist.file.is_some()), (tags.len() as u64, spills));
+            assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
         }
     }
 }

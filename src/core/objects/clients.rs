@@ -1,4 +1,5 @@
-//! Builds the client for each provider of object stores. Identities come from the variables that Milvus' nodes read.
+//! Builds the `object_store` client for each cloud provider. IAM credentials come from the same environment variables
+//! that Milvus nodes read.
 
 use std::sync::Arc;
 
@@ -8,23 +9,23 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::list::PaginatedListStore;
 use object_store::{ClientOptions, ObjectStore, RetryConfig};
 
-use super::google::{self, GoogleTokens};
+use super::google::{self, GoogleTokenProvider};
 use super::keys;
 use super::transport::StoreTransport;
-use crate::config::{CloudProvider, ObjectStorage, Secret};
+use crate::config::{CloudProvider, ObjectStoreConfig, Secret};
 
-/// Requests that are repeated at once. A later run repeats the others.
+/// The number of immediate retries. A request that still fails is left to the caller's next run.
 const RETRIES: usize = 2;
-/// The region of stores that have none.
-pub(super) const USUAL_REGION: &str = "us-east-1";
-/// Amazon's address for all regions. It only redirects to the others.
-const AMAZON: &str = "s3.amazonaws.com";
-const GOOGLE: &str = "storage.googleapis.com";
+/// Used for stores that have no regions.
+pub(super) const DEFAULT_REGION: &str = "us-east-1";
+/// The global S3 endpoint, which only redirects to the regional endpoints.
+const AWS_GLOBAL_HOST: &str = "s3.amazonaws.com";
+const GCS_HOST: &str = "storage.googleapis.com";
 
 const CONTAINER_URI: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
 const CONTAINER_TOKEN: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
-/// The library would also take the address and the bucket from variables, so it gets only these.
-const AWS_IDENTITY: [(&str, AmazonS3ConfigKey); 11] = [
+/// Only these variables are passed on, because `object_store` would also read the endpoint and bucket from others.
+const AWS_CREDENTIAL_VARS: [(&str, AmazonS3ConfigKey); 11] = [
     ("AWS_ACCESS_KEY_ID", AmazonS3ConfigKey::AccessKeyId),
     ("AWS_SECRET_ACCESS_KEY", AmazonS3ConfigKey::SecretAccessKey),
     ("AWS_SESSION_TOKEN", AmazonS3ConfigKey::Token),
@@ -37,7 +38,7 @@ const AWS_IDENTITY: [(&str, AmazonS3ConfigKey); 11] = [
     (CONTAINER_TOKEN, AmazonS3ConfigKey::ContainerAuthorizationTokenFile),
     ("AWS_EC2_METADATA_SERVICE_ENDPOINT", AmazonS3ConfigKey::MetadataEndpoint),
 ];
-const AZURE_IDENTITY: [(&str, AzureConfigKey); 5] = [
+const AZURE_CREDENTIAL_VARS: [(&str, AzureConfigKey); 5] = [
     ("AZURE_CLIENT_ID", AzureConfigKey::ClientId),
     ("AZURE_TENANT_ID", AzureConfigKey::AuthorityId),
     ("AZURE_FEDERATED_TOKEN_FILE", AzureConfigKey::FederatedTokenFile),
@@ -45,13 +46,13 @@ const AZURE_IDENTITY: [(&str, AzureConfigKey); 5] = [
     ("IDENTITY_ENDPOINT", AzureConfigKey::MsiEndpoint),
 ];
 
-/// Returns a variable of the environment. An empty one counts as missing.
-pub(super) fn variable(name: &str) -> Option<String> {
+/// An empty variable counts as unset.
+pub(super) fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Whether the store is reached with Amazon's protocol. With an identity, Google accepts only its own.
-pub(super) fn speaks_s3(settings: &ObjectStorage) -> bool {
+/// Whether the store is accessed through the S3 API. With IAM, GCS accepts only its native API.
+pub(super) fn uses_s3_api(settings: &ObjectStoreConfig) -> bool {
     match settings.provider() {
         Some(CloudProvider::Azure | CloudProvider::GcpNative) => false,
         Some(CloudProvider::Gcp) => !settings.iam,
@@ -59,103 +60,107 @@ pub(super) fn speaks_s3(settings: &ObjectStorage) -> bool {
     }
 }
 
-/// One client, as both of the library's traits.
+/// The same client behind two `object_store` traits.
 pub(super) struct StoreClient {
     pub objects: Arc<dyn ObjectStore>,
     pub pages: Arc<dyn PaginatedListStore>,
 }
 
 impl StoreClient {
-    fn of(client: impl ObjectStore + PaginatedListStore) -> Self {
+    fn new(client: impl ObjectStore + PaginatedListStore) -> Self {
         let client = Arc::new(client);
         StoreClient { objects: client.clone(), pages: client }
     }
 }
 
-/// Makes no request. The error contains no secrets.
-pub(super) fn client(settings: &ObjectStorage, transport: StoreTransport) -> Result<StoreClient, String> {
-    if speaks_s3(settings) {
-        return Ok(StoreClient::of(s3(settings, transport)?.build().map_err(|error| error.to_string())?));
+/// Sends no request. The error contains no secrets.
+pub(super) fn build_client(settings: &ObjectStoreConfig, transport: StoreTransport) -> Result<StoreClient, String> {
+    if uses_s3_api(settings) {
+        return Ok(StoreClient::new(s3_builder(settings, transport)?.build().map_err(|error| error.to_string())?));
     }
     if settings.provider() == Some(CloudProvider::Azure) {
-        return Ok(StoreClient::of(azure(settings, transport)?.build().map_err(|error| error.to_string())?));
+        return Ok(StoreClient::new(azure_builder(settings, transport)?.build().map_err(|error| error.to_string())?));
     }
-    Ok(StoreClient::of(google(settings, transport)?.build().map_err(|error| error.to_string())?))
+    Ok(StoreClient::new(gcs_builder(settings, transport)?.build().map_err(|error| error.to_string())?))
 }
 
-/// Returns a client of S3 that writes with checksums and deletes one file with each request. Some stores demand that,
-/// and others refuse the checksums.
-pub(super) fn fallback(settings: &ObjectStorage, transport: StoreTransport) -> Result<Arc<dyn ObjectStore>, String> {
-    let builder = s3(settings, transport)?.with_checksum_algorithm(Checksum::SHA256).with_disable_bulk_delete(true);
+/// Builds an S3 client that sends checksums and does not use bulk deletes. Some stores require this, while others
+/// reject the checksums.
+pub(super) fn build_fallback(
+    settings: &ObjectStoreConfig,
+    transport: StoreTransport,
+) -> Result<Arc<dyn ObjectStore>, String> {
+    let builder =
+        s3_builder(settings, transport)?.with_checksum_algorithm(Checksum::SHA256).with_disable_bulk_delete(true);
     Ok(Arc::new(builder.build().map_err(|error| error.to_string())?))
 }
 
-/// Returns what errors must not show. S3 quotes the key id in its refusals, and Azure has it in every URL.
-pub(super) fn secrets(settings: &ObjectStorage) -> Vec<Secret> {
+/// Returns the values to redact from errors. S3 quotes the key id in its errors, and Azure has it in every URL.
+pub(super) fn secrets(settings: &ObjectStoreConfig) -> Vec<Secret> {
     let variables = ["AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_ACCESS_KEY_ID"];
     let mut secrets = settings.recent_secrets();
-    secrets.extend(variables.into_iter().filter_map(variable).map(Secret::new));
+    secrets.extend(variables.into_iter().filter_map(env_var).map(Secret::new));
     secrets
 }
 
-pub(super) fn options(settings: &ObjectStorage) -> ClientOptions {
+pub(super) fn options(settings: &ObjectStoreConfig) -> ClientOptions {
     ClientOptions::new().with_allow_http(!settings.ssl).with_connect_timeout(settings.request_timeout())
 }
 
-fn retries(settings: &ObjectStorage) -> RetryConfig {
+fn retry_config(settings: &ObjectStoreConfig) -> RetryConfig {
     RetryConfig { max_retries: RETRIES, retry_timeout: 2 * settings.request_timeout(), ..RetryConfig::default() }
 }
 
-fn scheme(settings: &ObjectStorage) -> &'static str {
+fn scheme(settings: &ObjectStoreConfig) -> &'static str {
     if settings.ssl { "https" } else { "http" }
 }
 
-fn host(settings: &ObjectStorage) -> &str {
+fn host(settings: &ObjectStoreConfig) -> &str {
     let address = settings.address.as_str();
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// Returns the region of the settings, or else that of the environment.
-pub(super) fn region(settings: &ObjectStorage) -> String {
-    let own = Some(settings.region.clone()).filter(|region| !region.is_empty());
-    let found = own.or_else(|| variable("AWS_REGION")).or_else(|| variable("AWS_DEFAULT_REGION"));
-    found.unwrap_or_else(|| USUAL_REGION.to_owned())
+/// Returns the configured region, falling back to the environment and then to the default.
+pub(super) fn region(settings: &ObjectStoreConfig) -> String {
+    let configured = Some(settings.region.clone()).filter(|region| !region.is_empty());
+    let region = configured.or_else(|| env_var("AWS_REGION")).or_else(|| env_var("AWS_DEFAULT_REGION"));
+    region.unwrap_or_else(|| DEFAULT_REGION.to_owned())
 }
 
-/// Returns the URL of a bucket of S3.
-pub(super) fn bucket_url(settings: &ObjectStorage) -> String {
+/// Returns the URL of an S3 bucket.
+pub(super) fn bucket_url(settings: &ObjectStoreConfig) -> String {
     use CloudProvider::{Aliyun, Huawei, Tencent};
     let mut address = settings.address.as_str().to_owned();
-    if host(settings) == AMAZON && !settings.region.is_empty() {
-        address = address.replace(AMAZON, &format!("s3.{}.amazonaws.com", settings.region));
+    if host(settings) == AWS_GLOBAL_HOST && !settings.region.is_empty() {
+        address = address.replace(AWS_GLOBAL_HOST, &format!("s3.{}.amazonaws.com", settings.region));
     }
-    // These providers have no other form of names.
+    // These providers support only virtual-hosted-style URLs.
     if settings.virtual_host || matches!(settings.provider(), Some(Aliyun | Tencent | Huawei)) {
         return format!("{}://{}.{address}", scheme(settings), settings.bucket);
     }
     format!("{}://{address}/{}", scheme(settings), settings.bucket)
 }
 
-pub(super) fn s3(settings: &ObjectStorage, transport: StoreTransport) -> Result<AmazonS3Builder, String> {
+pub(super) fn s3_builder(settings: &ObjectStoreConfig, transport: StoreTransport) -> Result<AmazonS3Builder, String> {
     let mut builder = AmazonS3Builder::new()
         .with_http_connector(transport)
         .with_client_options(options(settings))
-        .with_retry(retries(settings))
+        .with_retry(retry_config(settings))
         .with_endpoint(bucket_url(settings))
-        // Only means that the library does not append the bucket to the URL.
+        // This only stops `object_store` from appending the bucket to the URL.
         .with_virtual_hosted_style_request(true)
         .with_bucket_name(&settings.bucket)
-        // Google's form of S3 deletes one file with each request.
+        // The S3-compatible API of GCS has no bulk delete.
         .with_disable_bulk_delete(settings.provider() == Some(CloudProvider::Gcp))
         .with_region(region(settings));
     if !settings.iam {
-        return Ok(builder.with_credentials(keys::of_s3(settings)));
+        return Ok(builder.with_credentials(keys::s3_provider(settings)));
     }
-    // The library would silently take the machine's identity instead.
-    if variable(CONTAINER_URI).is_some() && variable(CONTAINER_TOKEN).is_none() {
+    // `object_store` would silently fall back to the instance's credentials.
+    if env_var(CONTAINER_URI).is_some() && env_var(CONTAINER_TOKEN).is_none() {
         return Err(format!("object_storage.iam: {CONTAINER_URI} needs {CONTAINER_TOKEN}"));
     }
-    for (key, value) in AWS_IDENTITY.into_iter().filter_map(|(name, key)| Some((key, variable(name)?))) {
+    for (key, value) in AWS_CREDENTIAL_VARS.into_iter().filter_map(|(name, key)| Some((key, env_var(name)?))) {
         builder = builder.with_config(key, value);
     }
     if !settings.iam_endpoint.is_empty() {
@@ -165,7 +170,7 @@ pub(super) fn s3(settings: &ObjectStorage, transport: StoreTransport) -> Result<
 }
 
 /// The account is the access key id. `address` is either the provider's domain or a server with several accounts.
-fn azure(settings: &ObjectStorage, transport: StoreTransport) -> Result<MicrosoftAzureBuilder, String> {
+fn azure_builder(settings: &ObjectStoreConfig, transport: StoreTransport) -> Result<MicrosoftAzureBuilder, String> {
     let account = settings.access_key_id.expose();
     let endpoint = match host(settings) {
         domain if domain.starts_with("core.") => format!("https://{account}.blob.{domain}"),
@@ -174,18 +179,18 @@ fn azure(settings: &ObjectStorage, transport: StoreTransport) -> Result<Microsof
     let mut builder = MicrosoftAzureBuilder::new()
         .with_http_connector(transport)
         .with_client_options(options(settings))
-        .with_retry(retries(settings))
+        .with_retry(retry_config(settings))
         .with_endpoint(endpoint)
         .with_account(account)
         .with_container_name(&settings.bucket);
     if !settings.iam {
-        return match variable("AZURE_STORAGE_CONNECTION_STRING") {
+        return match env_var("AZURE_STORAGE_CONNECTION_STRING") {
             Some(connection) => with_connection_string(builder, &connection),
-            None => Ok(builder.with_credentials(keys::of_azure(settings))),
+            None => Ok(builder.with_credentials(keys::azure_provider(settings))),
         };
     }
-    for (key, value) in AZURE_IDENTITY.into_iter().filter_map(|(name, key)| Some((key, variable(name)?))) {
-        // Kubernetes ends the authority with a slash, and the library adds its own.
+    for (key, value) in AZURE_CREDENTIAL_VARS.into_iter().filter_map(|(name, key)| Some((key, env_var(name)?))) {
+        // Kubernetes sets AZURE_AUTHORITY_HOST with a trailing slash, and `object_store` adds another.
         builder = builder.with_config(key, value.trim_end_matches('/'));
     }
     Ok(builder)
@@ -203,24 +208,24 @@ fn with_connection_string(builder: MicrosoftAzureBuilder, text: &str) -> Result<
     Ok(builder.with_account(account).with_access_key(key).with_endpoint(endpoint))
 }
 
-fn google(settings: &ObjectStorage, transport: StoreTransport) -> Result<GoogleCloudStorageBuilder, String> {
+fn gcs_builder(settings: &ObjectStoreConfig, transport: StoreTransport) -> Result<GoogleCloudStorageBuilder, String> {
     let mut builder = GoogleCloudStorageBuilder::new()
         .with_http_connector(transport.clone())
         .with_client_options(options(settings))
-        .with_retry(retries(settings))
+        .with_retry(retry_config(settings))
         .with_disable_bulk_delete(true)
         .with_bucket_name(&settings.bucket);
     let credential = settings.keys().gcp_credential;
-    if host(settings) != GOOGLE && settings.address != ObjectStorage::default().address {
+    if host(settings) != GCS_HOST && settings.address != ObjectStoreConfig::default().address {
         builder = builder.with_base_url(&format!("{}://{}", scheme(settings), settings.address));
     } else if let Some(url) = google::base_url(&credential) {
         builder = builder.with_base_url(&url);
     }
     match (credential.expose(), settings.iam.then(google::default_file).flatten()) {
         ("", _) if !settings.iam => Err("gcpnative needs object_storage.gcp_credential or object_storage.iam".into()),
-        // The library asks for the machine's identity.
+        // `object_store` fetches the instance's credentials itself.
         ("", None) => Ok(builder),
-        (_, file) => Ok(builder.with_credentials(Arc::new(GoogleTokens::new(settings, file, transport)?))),
+        (_, file) => Ok(builder.with_credentials(Arc::new(GoogleTokenProvider::new(settings, file, transport)?))),
     }
 }
 
@@ -238,11 +243,11 @@ mod tests {
             ("huawei", "obs.example:80", "", "http://a-bucket.obs.example:80"),
             ("tencent", "cos.example:80", "", "http://a-bucket.cos.example:80"),
         ] {
-            let settings = ObjectStorage {
+            let settings = ObjectStoreConfig {
                 cloud_provider: provider.into(),
                 address: address.parse().unwrap(),
                 region: region.into(),
-                ..ObjectStorage::default()
+                ..ObjectStoreConfig::default()
             };
             assert_eq!(bucket_url(&settings), url);
         }

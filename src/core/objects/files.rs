@@ -1,5 +1,5 @@
-//! Names of a segment's files in the object store. The state stores only numbers; readers build the names from them, as
-//! Milvus' nodes do.
+//! The object storage paths of a segment's files. The state machine stores only ids; readers build the paths from them,
+//! as Milvus nodes do.
 
 use std::fmt;
 
@@ -8,19 +8,17 @@ use crate::pb::common::IndexState;
 use crate::pb::data::{Binlog, FieldBinlog, TextIndexStats};
 use crate::pb::store;
 
-/// The folder of all index files.
-pub const INDEX_FOLDER: &str = "index_files";
-/// The folder of all text indexes.
-pub const TEXT_FOLDER: &str = "text_log";
+pub const INDEX_PREFIX: &str = "index_files";
+/// The prefix of all text index files.
+pub const TEXT_LOG_PREFIX: &str = "text_log";
 /// Maximum number of rows or bytes of one file: far more than a node can write.
-const MOST: i64 = 1 << 40;
-/// The size of a file that the node did not find. With a local store, a streaming node of Milvus 2.6.20 looks for its
-/// new files below the bucket's name, where they are not.
+const FILE_SIZE_MAX: i64 = 1 << 40;
+/// The size that a node reports for a file that it cannot find. With local storage, a Milvus 2.6.20 streaming node
+/// wrongly looks for its new files under the bucket name.
 const UNKNOWN_SIZE: i64 = -1;
 
-/// The content of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum BinlogKind {
     /// Rows, by column group.
     Insert,
     /// Statistics of the primary key.
@@ -31,122 +29,126 @@ pub enum Kind {
     Bm25,
 }
 
-/// The segment that owns a file.
+/// The `collection/partition/segment` part of a file's path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct SegmentPath {
     pub collection_id: i64,
-    /// -1 for deletes in any partition.
+    /// -1 for deletes that apply to all partitions.
     pub partition_id: i64,
     pub segment_id: i64,
 }
 
-impl Kind {
-    /// Returns the folder of all files of this kind.
-    pub fn folder(self) -> &'static str {
+impl BinlogKind {
+    pub fn prefix(self) -> &'static str {
         match self {
-            Kind::Insert => "insert_log",
-            Kind::Stats => "stats_log",
-            Kind::Deltas => "delta_log",
-            Kind::Bm25 => "bm25_stats",
+            BinlogKind::Insert => "insert_log",
+            BinlogKind::Stats => "stats_log",
+            BinlogKind::Deltas => "delta_log",
+            BinlogKind::Bm25 => "bm25_stats",
         }
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for SegmentPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}/{}", self.collection_id, self.partition_id, self.segment_id)
     }
 }
 
-/// Puts the root path before a name. It is empty for the top of a bucket, where no name begins with a slash.
-pub fn below(root: &str, name: &str) -> String {
+/// Prepends the root path to a name. An empty root means the top of the bucket, and adds no leading slash.
+pub fn join_root(root: &str, name: &str) -> String {
     match root.trim_end_matches('/') {
         "" => name.to_owned(),
         root => format!("{root}/{name}"),
     }
 }
 
-/// Returns the name of a file below the nodes' root path in the object store. Files of deletes belong to no field.
-pub fn path(root: &str, kind: Kind, place: Place, field_id: i64, log_id: i64) -> String {
-    let folder = below(root, kind.folder());
+/// Returns the path of a binlog under `root`. Deltalog paths have no field id.
+pub fn binlog_path(root: &str, kind: BinlogKind, location: SegmentPath, field_id: i64, log_id: i64) -> String {
+    let prefix = join_root(root, kind.prefix());
     match kind {
-        Kind::Deltas => format!("{folder}/{place}/{log_id}"),
-        Kind::Insert | Kind::Stats | Kind::Bm25 => format!("{folder}/{place}/{field_id}/{log_id}"),
+        BinlogKind::Deltas => format!("{prefix}/{location}/{log_id}"),
+        BinlogKind::Insert | BinlogKind::Stats | BinlogKind::Bm25 => format!("{prefix}/{location}/{field_id}/{log_id}"),
     }
 }
 
-/// Returns the folder of the files of a built index.
-pub fn index_folder(root: &str, built: &store::SegmentIndex) -> String {
-    let store::SegmentIndex { build_id, version, partition_id, segment_id, .. } = built;
-    below(root, &format!("{INDEX_FOLDER}/{build_id}/{version}/{partition_id}/{segment_id}"))
+/// Returns the common prefix of a segment index's files.
+pub fn index_prefix(root: &str, index: &store::SegmentIndex) -> String {
+    let store::SegmentIndex { build_id, version, partition_id, segment_id, .. } = index;
+    join_root(root, &format!("{INDEX_PREFIX}/{build_id}/{version}/{partition_id}/{segment_id}"))
 }
 
-/// Returns the names of a segment's logs and of the files of its finished indexes, below the root path.
-pub fn recorded<'i>(
+/// Returns the paths of a segment's binlogs and finished index files, relative to the root path.
+pub fn segment_file_paths<'i>(
     segment: &store::Segment,
     files: &store::SegmentFiles,
     indexes: impl IntoIterator<Item = &'i store::SegmentIndex>,
 ) -> Vec<String> {
     let mut names = Vec::new();
-    for built in indexes.into_iter().filter(|built| built.state() == IndexState::Finished) {
-        let folder = index_folder("", built);
-        names.extend(built.files.iter().map(|file| format!("{folder}/{file}")));
+    for index in indexes.into_iter().filter(|index| index.state() == IndexState::Finished) {
+        let prefix = index_prefix("", index);
+        names.extend(index.files.iter().map(|file| format!("{prefix}/{file}")));
     }
-    // Only the manifest knows the names of such a segment's logs.
+    // If the segment has a manifest, its binlog paths are recorded only there.
     if !segment.manifest_path.is_empty() {
         return names;
     }
-    let place =
-        Place { collection_id: segment.collection_id, partition_id: segment.partition_id, segment_id: segment.id };
+    let location = SegmentPath {
+        collection_id: segment.collection_id,
+        partition_id: segment.partition_id,
+        segment_id: segment.id,
+    };
     let lists = [
-        (Kind::Insert, &files.binlogs),
-        (Kind::Stats, &files.statslogs),
-        (Kind::Deltas, &files.deltalogs),
-        (Kind::Bm25, &files.bm25_logs),
+        (BinlogKind::Insert, &files.binlogs),
+        (BinlogKind::Stats, &files.statslogs),
+        (BinlogKind::Deltas, &files.deltalogs),
+        (BinlogKind::Bm25, &files.bm25_logs),
     ];
     for (kind, groups) in lists {
         for group in groups {
-            names.extend(group.binlogs.iter().map(|log| path("", kind, place, group.field_id, log.log_id)));
+            names.extend(
+                group.binlogs.iter().map(|binlog| binlog_path("", kind, location, group.field_id, binlog.log_id)),
+            );
         }
     }
     names
 }
 
-/// Returns the number of a file, which is the last part of its name.
-pub fn log_id(path: &str) -> Option<i64> {
+/// The log id is the last component of a binlog's path.
+pub fn parse_log_id(path: &str) -> Option<i64> {
     path.rsplit('/').next()?.parse().ok()
 }
 
-/// Adds the names to the files.
-pub fn with_paths(root: &str, kind: Kind, place: Place, groups: &[FieldBinlog]) -> Vec<FieldBinlog> {
+/// Returns a copy of the binlogs with `log_path` filled in.
+pub fn with_paths(root: &str, kind: BinlogKind, location: SegmentPath, groups: &[FieldBinlog]) -> Vec<FieldBinlog> {
     let mut groups = groups.to_vec();
     for group in &mut groups {
-        for log in &mut group.binlogs {
-            log.log_path = path(root, kind, place, group.field_id, log.log_id);
+        for binlog in &mut group.binlogs {
+            binlog.log_path = binlog_path(root, kind, location, group.field_id, binlog.log_id);
         }
     }
     groups
 }
 
-/// Completes the names of a text index's files. Nodes report whole names, but a segment from Milvus' own coordinator
-/// has only their last parts.
-pub fn add_text_paths(root: &str, place: Place, index: &mut TextIndexStats) {
+/// Expands the file names of a text index to full paths. Nodes report full paths, but segments imported from Milvus'
+/// own coordinator have only base names.
+pub fn add_text_paths(root: &str, location: SegmentPath, index: &mut TextIndexStats) {
     let TextIndexStats { build_id, version, field_id, files, .. } = index;
     for name in files.iter_mut().filter(|name| !name.contains('/')) {
-        *name = below(root, &format!("{TEXT_FOLDER}/{build_id}/{version}/{place}/{field_id}/{name}"));
+        *name = join_root(root, &format!("{TEXT_LOG_PREFIX}/{build_id}/{version}/{location}/{field_id}/{name}"));
     }
 }
 
-/// Converts files to their stored form: numbers instead of names, and one group for each field.
+/// Converts binlogs to their stored form: log ids instead of paths, and one group per field.
 pub fn without_paths(groups: &[FieldBinlog]) -> Result<Vec<FieldBinlog>, Rejection> {
     let mut merged: Vec<FieldBinlog> = Vec::with_capacity(groups.len());
     for group in groups {
         let binlogs = group.binlogs.iter().map(without_path).collect::<Result<Vec<_>, _>>()?;
-        match merged.iter_mut().find(|earlier| earlier.field_id == group.field_id) {
-            Some(earlier) => {
-                earlier.binlogs.extend(binlogs);
-                if earlier.format.is_empty() {
-                    earlier.format.clone_from(&group.format);
+        match merged.iter_mut().find(|existing| existing.field_id == group.field_id) {
+            Some(existing) => {
+                existing.binlogs.extend(binlogs);
+                if existing.format.is_empty() {
+                    existing.format.clone_from(&group.format);
                 }
             }
             None => {
@@ -158,18 +160,19 @@ pub fn without_paths(groups: &[FieldBinlog]) -> Result<Vec<FieldBinlog>, Rejecti
     Ok(merged)
 }
 
-fn without_path(log: &Binlog) -> Result<Binlog, Rejection> {
-    let log_size = if log.log_size == UNKNOWN_SIZE { 0 } else { log.log_size };
+fn without_path(binlog: &Binlog) -> Result<Binlog, Rejection> {
+    let log_size = if binlog.log_size == UNKNOWN_SIZE { 0 } else { binlog.log_size };
     // Bounded sizes keep sums over all segments of a cluster from overflowing.
-    let sizes = [log.entries_num, log_size, log.memory_size];
-    if let Some(size) = sizes.iter().find(|size| !(0..=MOST).contains(*size)) {
-        return Err(Rejection::invalid(format!("log {} cannot have {size} rows or bytes", log.log_id)));
+    let sizes = [binlog.entries_num, log_size, binlog.memory_size];
+    if let Some(size) = sizes.iter().find(|size| !(0..=FILE_SIZE_MAX).contains(*size)) {
+        return Err(Rejection::invalid(format!("log {} cannot have {size} rows or bytes", binlog.log_id)));
     }
-    let log_id = match log.log_path.as_str() {
-        "" => log.log_id,
-        path => log_id(path).ok_or_else(|| Rejection::invalid(format!("invalid log path: {}", path.escape_debug())))?,
+    let log_id = match binlog.log_path.as_str() {
+        "" => binlog.log_id,
+        path => parse_log_id(path)
+            .ok_or_else(|| Rejection::invalid(format!("invalid log path: {}", path.escape_debug())))?,
     };
-    Ok(Binlog { log_id, log_size, log_path: String::new(), ..log.clone() })
+    Ok(Binlog { log_id, log_size, log_path: String::new(), ..binlog.clone() })
 }
 
 #[cfg(test)]
@@ -177,28 +180,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_made_of_numbers_and_back() {
-        let place = Place { collection_id: 1, partition_id: -1, segment_id: 3 };
-        assert_eq!(path("files", Kind::Insert, place, 100, 7), "files/insert_log/1/-1/3/100/7");
-        assert_eq!(path("files/", Kind::Deltas, place, 100, 7), "files/delta_log/1/-1/3/7");
-        assert_eq!(path("", Kind::Bm25, place, 104, 1), "bm25_stats/1/-1/3/104/1");
-        let log = |log_id| Binlog { log_id, entries_num: 5, ..Binlog::default() };
+    fn paths_round_trip_through_ids() {
+        let location = SegmentPath { collection_id: 1, partition_id: -1, segment_id: 3 };
+        assert_eq!(binlog_path("files", BinlogKind::Insert, location, 100, 7), "files/insert_log/1/-1/3/100/7");
+        assert_eq!(binlog_path("files/", BinlogKind::Deltas, location, 100, 7), "files/delta_log/1/-1/3/7");
+        assert_eq!(binlog_path("", BinlogKind::Bm25, location, 104, 1), "bm25_stats/1/-1/3/104/1");
+        let binlog = |log_id| Binlog { log_id, entries_num: 5, ..Binlog::default() };
         let group = |binlogs| FieldBinlog { field_id: 100, binlogs, ..FieldBinlog::default() };
-        let named = with_paths("files", Kind::Stats, place, &[group(vec![log(7)]), group(vec![log(1)])]);
-        assert_eq!(without_paths(&named).unwrap(), [group(vec![log(7), log(1)])]);
-        let strange = Binlog { log_path: "files/x".into(), ..log(7) };
+        let named = with_paths("files", BinlogKind::Stats, location, &[group(vec![binlog(7)]), group(vec![binlog(1)])]);
+        assert_eq!(without_paths(&named).unwrap(), [group(vec![binlog(7), binlog(1)])]);
+        let strange = Binlog { log_path: "files/x".into(), ..binlog(7) };
         assert!(without_paths(&[group(vec![strange])]).is_err());
         for wrong in [-1, i64::MAX] {
-            assert!(without_paths(&[group(vec![Binlog { entries_num: wrong, ..log(7) }])]).is_err());
+            assert!(without_paths(&[group(vec![Binlog { entries_num: wrong, ..binlog(7) }])]).is_err());
         }
     }
 
     #[test]
     fn only_bare_names_of_a_text_index_are_completed() {
-        let place = Place { collection_id: 1, partition_id: 2, segment_id: 3 };
+        let location = SegmentPath { collection_id: 1, partition_id: 2, segment_id: 3 };
         let files = vec!["meta.json_0".to_owned(), "files/text_log/9/1/1/2/3/102/a".to_owned()];
         let mut index = TextIndexStats { field_id: 102, version: 1, build_id: 9, files, ..TextIndexStats::default() };
-        add_text_paths("files", place, &mut index);
+        add_text_paths("files", location, &mut index);
         assert_eq!(index.files, ["files/text_log/9/1/1/2/3/102/meta.json_0", "files/text_log/9/1/1/2/3/102/a"]);
     }
 

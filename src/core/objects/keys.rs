@@ -1,4 +1,4 @@
-//! Gives each request the access key that is in force at that moment.
+//! Credential providers that look up the current access key for each request, so that keys can be rotated.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -7,16 +7,16 @@ use object_store::aws::{AwsCredential, AwsCredentialProvider};
 use object_store::azure::{AzureAccessKey, AzureCredential, AzureCredentialProvider};
 use object_store::{CredentialProvider, Error, Result};
 
-use crate::config::{ObjectStorage, StoreKeys};
+use crate::config::{ObjectStoreConfig, StoreCredentials};
 
 #[derive(Debug)]
-struct KeyInForce<C> {
-    settings: ObjectStorage,
-    convert: fn(StoreKeys) -> Result<C>,
+struct CurrentKeyProvider<C> {
+    settings: ObjectStoreConfig,
+    convert: fn(StoreCredentials) -> Result<C>,
 }
 
 #[tonic::async_trait]
-impl<C: Debug + Send + Sync> CredentialProvider for KeyInForce<C> {
+impl<C: Debug + Send + Sync> CredentialProvider for CurrentKeyProvider<C> {
     type Credential = C;
 
     async fn get_credential(&self) -> Result<Arc<C>> {
@@ -24,20 +24,20 @@ impl<C: Debug + Send + Sync> CredentialProvider for KeyInForce<C> {
     }
 }
 
-pub(super) fn of_s3(settings: &ObjectStorage) -> AwsCredentialProvider {
-    Arc::new(KeyInForce { settings: settings.clone(), convert: for_s3 })
+pub(super) fn s3_provider(settings: &ObjectStoreConfig) -> AwsCredentialProvider {
+    Arc::new(CurrentKeyProvider { settings: settings.clone(), convert: s3_credential })
 }
 
-pub(super) fn of_azure(settings: &ObjectStorage) -> AzureCredentialProvider {
-    Arc::new(KeyInForce { settings: settings.clone(), convert: for_azure })
+pub(super) fn azure_provider(settings: &ObjectStoreConfig) -> AzureCredentialProvider {
+    Arc::new(CurrentKeyProvider { settings: settings.clone(), convert: azure_credential })
 }
 
-fn for_s3(keys: StoreKeys) -> Result<AwsCredential> {
+fn s3_credential(keys: StoreCredentials) -> Result<AwsCredential> {
     let [key_id, secret_key] = [keys.access_key_id, keys.secret_access_key].map(|key| key.expose().to_owned());
     Ok(AwsCredential { key_id, secret_key, token: None })
 }
 
-fn for_azure(keys: StoreKeys) -> Result<AzureCredential> {
+fn azure_credential(keys: StoreCredentials) -> Result<AzureCredential> {
     let unusable =
         |_| Error::Generic { store: "Azure", source: "object_storage.secret_access_key is no Base64".into() };
     AzureAccessKey::try_new(keys.secret_access_key.expose()).map(AzureCredential::AccessKey).map_err(unusable)

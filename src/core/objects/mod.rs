@@ -1,17 +1,17 @@
-//! The object store of Milvus' nodes. Roost lists and deletes files, and writes a few small ones.
+//! The client for the object store that Milvus nodes use. Roost lists and deletes files, and writes a few small ones.
 //!
-//! - `files`: the names of a segment's files; `sample`: a quick look for some of them;
-//! - `checklist`: finds those that a listing lacks;
-//! - `clients`: one client for each provider; `region`: the region of a bucket;
-//! - `keys` and `google`: the credentials of requests;
-//! - `listing`: pages and their failures; `transport`: HTTP and TLS; `xml`: what the library does not read.
+//! - `files`: the paths of a segment's files; `sample`: a quick existence check on some of them
+//! - `checklist`: finds expected files that are missing from a listing
+//! - `clients`: a client for each cloud provider; `region`: bucket region discovery
+//! - `keys`, `google`: credential providers
+//! - `list_with`: pagination and retries; `transport`: HTTP and TLS; `xml`: parsing that `object_store` lacks
 
 mod checklist;
 mod clients;
 pub mod files;
 mod google;
 mod keys;
-mod listing;
+mod list_with;
 mod region;
 pub mod sample;
 #[cfg(any(test, feature = "testing"))]
@@ -30,80 +30,80 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
 
-use crate::config::{CloudProvider, ObjectStorage, Secret, StorageKind};
-use listing::{ListingKind, StoreLister};
+use crate::config::{CloudProvider, ObjectStoreConfig, Secret, StorageKind};
+use list_with::{ListingKind, StoreLister};
 use transport::StoreTransport;
 
 pub use checklist::FileChecklist;
-pub use listing::OddKeys;
+pub use list_with::InvalidKeys;
 
 /// Concurrent deletions, for stores that delete one file with each request.
 const CONCURRENT_DELETES: usize = 16;
 
-/// A store with a root path. Names of files are relative to the root path.
-pub struct Store {
+/// An object store client. File names are relative to its root path.
+pub struct StorageClient {
     inner: Arc<dyn ObjectStore>,
     root: Path,
-    /// `None` for a store that has no pages.
+    /// `None` if the store has no paginated listing.
     lister: Option<Arc<StoreLister>>,
-    /// Whether every listing waits for the store like a scan.
-    is_patient: bool,
+    /// Whether every listing retries failed pages, as a scan does.
+    retry_listings: bool,
     /// Only for S3, where one request can delete many files.
     fallback: Option<FallbackClient>,
-    /// Those of a remote store. Errors must not show their keys.
-    settings: Option<Box<ObjectStorage>>,
+    /// The settings of a remote store, kept to redact their secrets from errors.
+    settings: Option<Box<ObjectStoreConfig>>,
 }
 
-/// A client for stores of S3 that refuse the usual requests.
+/// A second client, for S3 stores that require checksums or reject bulk deletes.
 struct FallbackClient {
     client: Arc<dyn ObjectStore>,
-    /// Whether the store has demanded a checksum.
-    writes: AtomicBool,
+    /// Set once the store has rejected a write without a checksum.
+    needs_checksum: AtomicBool,
 }
 
-impl Store {
+impl StorageClient {
     pub fn new(inner: Box<dyn ObjectStore>, root: &str) -> Result<Self, String> {
-        Self::of(inner.into(), root)
+        Self::from_arc(inner.into(), root)
     }
 
-    fn of(inner: Arc<dyn ObjectStore>, root: &str) -> Result<Self, String> {
+    fn from_arc(inner: Arc<dyn ObjectStore>, root: &str) -> Result<Self, String> {
         let root = Path::parse(root).map_err(|error| format!("object_storage.root_path: {error}"))?;
-        Ok(Store { inner, root, lister: None, is_patient: false, fallback: None, settings: None })
+        Ok(StorageClient { inner, root, lister: None, retry_listings: false, fallback: None, settings: None })
     }
 
-    /// Connects to the configured store, and asks it for a region that is not set. The error contains no secrets.
-    pub async fn connect(settings: &ObjectStorage) -> Result<Self, String> {
+    /// Connects to the configured store, and discovers the region if none is set. The error contains no secrets.
+    pub async fn connect(settings: &ObjectStoreConfig) -> Result<Self, String> {
         if settings.kind == StorageKind::Local {
             let files = LocalFileSystem::new_with_prefix(settings.root()).map_err(|error| error.to_string())?;
             return Self::new(Box::new(files), "");
         }
         let transport = StoreTransport::new(settings)?;
-        if !is_amazon_like(settings) || !settings.region.is_empty() {
+        if !has_full_s3_api(settings) || !settings.region.is_empty() {
             return Self::remote(settings, transport);
         }
         let region = region::discover(settings, &transport).await.unwrap_or_default();
-        Self::remote(&ObjectStorage { region, ..settings.clone() }, transport)
+        Self::remote(&ObjectStoreConfig { region, ..settings.clone() }, transport)
     }
 
-    /// Creates the clients without any request, and so without the region of the bucket.
-    fn remote(settings: &ObjectStorage, transport: StoreTransport) -> Result<Self, String> {
-        let client = clients::client(settings, transport.clone())?;
-        let fallback = is_amazon_like(settings).then(|| clients::fallback(settings, transport)).transpose()?;
-        Ok(Store {
+    /// Creates the clients without sending any request, so it does not discover the bucket's region.
+    fn remote(settings: &ObjectStoreConfig, transport: StoreTransport) -> Result<Self, String> {
+        let client = clients::build_client(settings, transport.clone())?;
+        let fallback = has_full_s3_api(settings).then(|| clients::build_fallback(settings, transport)).transpose()?;
+        Ok(StorageClient {
             lister: Some(StoreLister::new(client.pages, settings)),
-            fallback: fallback.map(|client| FallbackClient { client, writes: false.into() }),
+            fallback: fallback.map(|client| FallbackClient { client, needs_checksum: false.into() }),
             settings: Some(Box::new(settings.clone())),
-            ..Self::of(client.objects, settings.root())?
+            ..Self::from_arc(client.objects, settings.root())?
         })
     }
 
-    /// Lets every listing wait for the store like a scan. That is for work on which no caller waits.
-    pub fn patient(self) -> Self {
-        Store { is_patient: true, ..self }
+    /// Makes every listing retry failed pages, as a scan does. Intended for background work.
+    pub fn with_list_retries(self) -> Self {
+        StorageClient { retry_listings: true, ..self }
     }
 
     /// Describes a failed request for operators, without credentials.
-    pub fn explain(&self, error: &Error) -> String {
+    pub fn format_error(&self, error: &Error) -> String {
         let mut text = error.to_string();
         // The text of a network error omits its cause, such as a refused connection.
         let causes = std::iter::successors(std::error::Error::source(error), |&cause| cause.source());
@@ -117,15 +117,15 @@ impl Store {
         credentials.fold(text, |text, secret| text.replace(secret, "***"))
     }
 
-    /// Connects to the configured store without its root path, as users name the files of an import.
-    pub async fn connect_whole(settings: &ObjectStorage) -> Result<Self, String> {
+    /// Connects without the root path, because users specify import files by their full paths.
+    pub async fn connect_without_root(settings: &ObjectStoreConfig) -> Result<Self, String> {
         if settings.kind == StorageKind::Local {
             return Self::new(Box::new(LocalFileSystem::new()), "");
         }
-        Ok(Store { root: Path::default(), ..Self::connect(settings).await? })
+        Ok(StorageClient { root: Path::default(), ..Self::connect(settings).await? })
     }
 
-    /// Returns the full name of a file.
+    /// Prepends the root path to a file name.
     pub fn path(&self, file: &str) -> Result<Path, Error> {
         match self.root.as_ref() {
             "" => Ok(Path::parse(file)?),
@@ -133,8 +133,8 @@ impl Store {
         }
     }
 
-    /// Returns a file's name below the root path.
-    pub fn name<'p>(&self, path: &'p Path) -> Option<&'p str> {
+    /// Strips the root path.
+    pub fn relative_path<'p>(&self, path: &'p Path) -> Option<&'p str> {
         match self.root.as_ref() {
             "" => Some(path.as_ref()),
             root => path.as_ref().strip_prefix(root)?.strip_prefix('/'),
@@ -146,140 +146,140 @@ impl Store {
         match async { self.inner.get(&self.path(file)?).await?.bytes().await }.await {
             Ok(bytes) => Ok(Some(bytes.into())),
             Err(Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(self.explain(&error)),
+            Err(error) => Err(self.format_error(&error)),
         }
     }
 
-    pub async fn has(&self, file: &str) -> Result<bool, String> {
+    pub async fn exists(&self, file: &str) -> Result<bool, String> {
         match async { self.inner.head(&self.path(file)?).await }.await {
             Ok(_) => Ok(true),
             Err(Error::NotFound { .. } | Error::InvalidPath { .. }) => Ok(false),
-            Err(error) => Err(self.explain(&error)),
+            Err(error) => Err(self.format_error(&error)),
         }
     }
 
-    /// Whether the store refuses the credentials for this file. The type of a listing's error does not tell.
-    pub async fn refuses(&self, file: &str) -> bool {
-        let answer = async { self.inner.get(&self.path(file)?).await }.await;
-        matches!(answer, Err(Error::PermissionDenied { .. } | Error::Unauthenticated { .. }))
+    /// Whether the store denies access to this file. Uses a GET, because listing errors have no distinct type for this.
+    pub async fn is_access_denied(&self, file: &str) -> bool {
+        let result = async { self.inner.get(&self.path(file)?).await }.await;
+        matches!(result, Err(Error::PermissionDenied { .. } | Error::Unauthenticated { .. }))
     }
 
     /// Replaces the content of a file.
     pub async fn write(&self, file: &str, content: Vec<u8>) -> Result<(), String> {
-        let written = async { self.put(&self.path(file)?, content.into()).await }.await;
-        written.map_err(|error| self.explain(&error))
+        let result = async { self.put(&self.path(file)?, content.into()).await }.await;
+        result.map_err(|error| self.format_error(&error))
     }
 
     async fn put(&self, path: &Path, content: PutPayload) -> Result<(), Error> {
         let Some(fallback) = &self.fallback else { return self.inner.put(path, content).await.map(drop) };
-        if !fallback.writes.load(Ordering::Relaxed) {
+        if !fallback.needs_checksum.load(Ordering::Relaxed) {
             match self.inner.put(path, content.clone()).await {
-                Err(error) if demands_checksum(&error) => fallback.writes.store(true, Ordering::Relaxed),
-                written => return written.map(drop),
+                Err(error) if is_checksum_required(&error) => fallback.needs_checksum.store(true, Ordering::Relaxed),
+                result => return result.map(drop),
             }
         }
         fallback.client.put(path, content).await.map(drop)
     }
 
-    /// Lists all files in a folder and its subfolders. Keys that are no file names, such as `a//b`, are left out.
-    pub fn list(&self, folder: &str) -> BoxStream<'static, Result<ObjectMeta, Error>> {
-        self.listing(folder, self.usual_listing())
+    /// Recursively lists the files under a prefix. Keys that are not valid paths, such as `a//b`, are skipped.
+    pub fn list(&self, prefix: &str) -> BoxStream<'static, Result<ObjectMeta, Error>> {
+        self.list_with(prefix, self.default_listing_kind())
     }
 
-    fn usual_listing(&self) -> ListingKind {
-        if self.is_patient { ListingKind::Patient } else { ListingKind::Quick }
+    fn default_listing_kind(&self) -> ListingKind {
+        if self.retry_listings { ListingKind::Retrying } else { ListingKind::FailFast }
     }
 
-    /// Lists the same, but waits for minutes for a store that is slow, busy or away, and counts what it leaves out.
-    pub fn scan(&self, folder: &str) -> BoxStream<'static, Result<ObjectMeta, Error>> {
-        self.listing(folder, ListingKind::Scan)
+    /// Like `list`, but retries for minutes if the store is slow, throttling or down, and counts the skipped keys.
+    pub fn scan(&self, prefix: &str) -> BoxStream<'static, Result<ObjectMeta, Error>> {
+        self.list_with(prefix, ListingKind::Scan)
     }
 
-    /// Returns the keys that scans have left out since the last call.
-    pub fn take_odd_keys(&self) -> OddKeys {
-        self.lister.as_ref().map(|lister| lister.take_odd_keys()).unwrap_or_default()
+    /// Returns the keys that scans have skipped since the last call.
+    pub fn take_invalid_keys(&self) -> InvalidKeys {
+        self.lister.as_ref().map(|lister| lister.take_invalid_keys()).unwrap_or_default()
     }
 
-    fn listing(&self, folder: &str, kind: ListingKind) -> BoxStream<'static, Result<ObjectMeta, Error>> {
-        match (self.path(folder), self.lister.clone()) {
-            (Ok(folder), Some(lister)) => lister.list(&folder, kind),
-            (Ok(folder), None) => self.inner.list(Some(&folder)),
+    fn list_with(&self, prefix: &str, kind: ListingKind) -> BoxStream<'static, Result<ObjectMeta, Error>> {
+        match (self.path(prefix), self.lister.clone()) {
+            (Ok(prefix), Some(lister)) => lister.list(&prefix, kind),
+            (Ok(prefix), None) => self.inner.list(Some(&prefix)),
             (Err(error), _) => stream::once(async { Err(error) }).boxed(),
         }
     }
 
-    /// Lists the names in one folder that begin with the prefix, in order. Names of folders end with a slash.
-    pub async fn entries(&self, prefix: &str) -> Result<Vec<String>, Error> {
-        let folder = prefix.trim_end_matches(|letter: char| letter != '/');
-        let path = self.path(folder)?;
+    /// Lists the names in one directory that start with `prefix`, sorted. Subdirectory names end with a slash.
+    pub async fn list_dir(&self, prefix: &str) -> Result<Vec<String>, Error> {
+        let dir = prefix.trim_end_matches(|c: char| c != '/');
+        let path = self.path(dir)?;
         let mut pages = match self.lister.clone() {
-            Some(lister) => lister.pages(&path, Some("/"), self.usual_listing()),
+            Some(lister) => lister.pages(&path, Some("/"), self.default_listing_kind()),
             None => stream::iter([self.inner.list_with_delimiter(Some(&path)).await]).boxed(),
         };
-        let name = |path: &Path, end: &str| format!("{folder}{}{end}", path.filename().unwrap_or_default());
+        let name = |path: &Path, suffix: &str| format!("{dir}{}{suffix}", path.filename().unwrap_or_default());
         let mut names = Vec::new();
         while let Some(page) = pages.next().await.transpose()? {
             names.extend(page.common_prefixes.iter().map(|inner| name(inner, "/")));
-            // Some tools store an empty file under the name of the folder itself.
+            // Some tools store an empty marker object under the directory's own name.
             names.extend(page.objects.iter().filter(|file| file.location != path).map(|file| name(&file.location, "")));
         }
         names.retain(|name| name.starts_with(prefix));
         names.sort();
-        // A folder may span pages.
+        // The same subdirectory may appear on several pages.
         names.dedup();
         Ok(names)
     }
 
-    /// Deletes files, and returns those that are left with the reasons. Missing files count as deleted.
+    /// Deletes files, and returns the failed paths with their errors. Missing files count as deleted.
     pub async fn delete(&self, files: &[Path]) -> Vec<(Path, String)> {
         let Some(fallback) = &self.fallback else { return self.delete_each(&self.inner, files).await };
-        let left = self.delete_in_bulk(files).await;
-        if left.len() == files.len() && left.first().is_some_and(|(_, why)| is_unsupported(why)) {
+        let failed = self.delete_in_bulk(files).await;
+        if failed.len() == files.len() && failed.first().is_some_and(|(_, reason)| is_unsupported(reason)) {
             return self.delete_each(&fallback.client, files).await;
         }
-        left
+        failed
     }
 
     async fn delete_each(&self, client: &Arc<dyn ObjectStore>, files: &[Path]) -> Vec<(Path, String)> {
         let delete = |path: Path| async move {
             match client.delete(&path).await {
                 Ok(()) | Err(Error::NotFound { .. }) => None,
-                Err(error) => Some((path, self.explain(&error))),
+                Err(error) => Some((path, self.format_error(&error))),
             }
         };
         let deletions: Vec<_> = files.iter().cloned().map(delete).collect();
-        let answers: Vec<_> = stream::iter(deletions).buffer_unordered(CONCURRENT_DELETES).collect().await;
-        answers.into_iter().flatten().collect()
+        let results: Vec<_> = stream::iter(deletions).buffer_unordered(CONCURRENT_DELETES).collect().await;
+        results.into_iter().flatten().collect()
     }
 
     async fn delete_in_bulk(&self, files: &[Path]) -> Vec<(Path, String)> {
         let all: Vec<_> = files.iter().cloned().map(Ok).collect();
-        let answers: Vec<_> = self.inner.delete_stream(stream::iter(all).boxed()).collect().await;
-        let (mut deleted, mut why) = (BTreeSet::new(), None);
-        for answer in answers {
-            match answer {
+        let results: Vec<_> = self.inner.delete_stream(stream::iter(all).boxed()).collect().await;
+        let (mut deleted, mut reason) = (BTreeSet::new(), None);
+        for result in results {
+            match result {
                 Ok(path) => _ = deleted.insert(path),
-                // It may concern one file or the whole request, so it does not tell which files are left.
-                Err(error) => why = why.or_else(|| Some(self.explain(&without_paths(error)))),
+                // An error may cover one file or the whole request, so it does not identify the failed files.
+                Err(error) => reason = reason.or_else(|| Some(self.format_error(&truncate_paths(error)))),
             }
         }
-        let left = files.iter().filter(|path| !deleted.contains(*path));
-        left.map(|path| (path.clone(), why.clone().unwrap_or_default())).collect()
+        let failed = files.iter().filter(|path| !deleted.contains(*path));
+        failed.map(|path| (path.clone(), reason.clone().unwrap_or_default())).collect()
     }
 }
 
-/// Whether a store has refused the kind of a request. The library gives the status only as text.
+/// Whether the store does not support this kind of request. `object_store` exposes the status only as text.
 fn is_unsupported(error: &str) -> bool {
     [400, 405, 501].iter().any(|status| error.contains(&format!("status code: {status}")))
 }
 
-/// A bucket with Object Lock does. Amazon and MinIO word that differently, but both name the header.
-fn demands_checksum(error: &Error) -> bool {
+/// Buckets with Object Lock require a checksum. AWS and MinIO word the error differently, but both name the header.
+fn is_checksum_required(error: &Error) -> bool {
     error.to_string().to_lowercase().contains("content-md5")
 }
 
-/// The error of a bulk deletion names all its files before the store's reason, which would then be cut off.
-fn without_paths(mut error: Error) -> Error {
+/// Keeps only the first path in a bulk delete error. Otherwise the cause, which follows the paths, would be cut off.
+fn truncate_paths(mut error: Error) -> Error {
     if let Error::PermissionDenied { path, .. }
     | Error::Unauthenticated { path, .. }
     | Error::NotFound { path, .. }
@@ -291,9 +291,9 @@ fn without_paths(mut error: Error) -> Error {
     error
 }
 
-/// Whether the store has regions and deletes several files at once. Google's form of S3 does neither.
-fn is_amazon_like(settings: &ObjectStorage) -> bool {
-    clients::speaks_s3(settings) && settings.provider() != Some(CloudProvider::Gcp)
+/// Whether the store has regions and bulk deletes. The S3-compatible API of GCS has neither.
+fn has_full_s3_api(settings: &ObjectStoreConfig) -> bool {
+    clients::uses_s3_api(settings) && settings.provider() != Some(CloudProvider::Gcp)
 }
 
 #[cfg(test)]

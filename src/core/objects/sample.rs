@@ -1,5 +1,5 @@
-//! A sample of the recorded files, which shows within seconds whether a store is the right one. It has all files of a
-//! small cluster. The same records give the same sample, in any order.
+//! Samples the files that the metadata refers to, to check within seconds that the right store is configured. For a
+//! small cluster the sample has all files. It is deterministic and independent of the insertion order.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 
-use super::Store;
-use crate::config::{ObjectStorage, StorageKind};
+use super::StorageClient;
+use crate::config::{ObjectStoreConfig, StorageKind};
 
 /// Maximum number of files in a sample.
 pub const MAX_FILES: usize = 1000;
-/// Maximum number of segments that they are taken from.
+/// Maximum number of segments in a sample.
 const MAX_SEGMENTS: usize = 500;
 const CONCURRENT_REQUESTS: usize = 32;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sample {
+pub struct FileSample {
     /// The segments with the lowest hashes, each with its id and its files.
     segments: BTreeMap<u64, (i64, Vec<String>)>,
 }
@@ -26,9 +26,9 @@ fn hash(value: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
-impl Sample {
+impl FileSample {
     /// Whether the segment would enter the sample. Most do not, so their files need not be read.
-    pub fn wants(&self, segment_id: i64) -> bool {
+    pub fn would_include(&self, segment_id: i64) -> bool {
         let is_lower = |(highest, _): (&u64, _)| hash(segment_id) < *highest;
         self.segments.len() < MAX_SEGMENTS || self.segments.last_key_value().is_some_and(is_lower)
     }
@@ -49,37 +49,41 @@ impl Sample {
         self.segments.values().map(|(id, _)| *id)
     }
 
-    /// Takes files from the segments in turn.
+    /// Picks files from the segments round-robin.
     pub fn files(&self) -> Vec<String> {
-        let round = |place: usize| self.segments.values().filter_map(move |(_, files)| files.get(place));
+        let round = |index: usize| self.segments.values().filter_map(move |(_, files)| files.get(index));
         (0..MAX_FILES).flat_map(round).take(MAX_FILES).cloned().collect()
     }
 }
 
-/// Returns those of the files that the store lacks. Without files, the store is not asked.
-pub async fn missing(settings: &ObjectStorage, files: Vec<String>, wait: Duration) -> Result<Vec<String>, String> {
+/// Returns the files that do not exist in the store. Does not connect if `files` is empty.
+pub async fn find_missing(
+    settings: &ObjectStoreConfig,
+    files: Vec<String>,
+    timeout: Duration,
+) -> Result<Vec<String>, String> {
     if files.is_empty() {
         return Ok(files);
     }
-    let looking = async {
-        let store = &Store::connect(settings).await?;
-        let look = |file: String| async move { store.has(&file).await.map(|is_there| (!is_there).then_some(file)) };
-        let looks: Vec<_> = files.into_iter().map(look).collect();
-        let answers: Vec<_> = stream::iter(looks).buffered(CONCURRENT_REQUESTS).try_collect().await?;
-        Ok(answers.into_iter().flatten().collect())
+    let check_all = async {
+        let store = &StorageClient::connect(settings).await?;
+        let check = |file: String| async move { store.exists(&file).await.map(|exists| (!exists).then_some(file)) };
+        let checks: Vec<_> = files.into_iter().map(check).collect();
+        let results: Vec<_> = stream::iter(checks).buffered(CONCURRENT_REQUESTS).try_collect().await?;
+        Ok(results.into_iter().flatten().collect())
     };
-    let answer = tokio::time::timeout(wait, looking).await;
-    answer.unwrap_or_else(|_| Err(format!("it has not answered within {wait:.1?}")))
+    let result = tokio::time::timeout(timeout, check_all).await;
+    result.unwrap_or_else(|_| Err(format!("it has not answered within {timeout:.1?}")))
 }
 
-/// How [`place`] begins for a local store.
-pub const LOCAL_PLACE: &str = "the folder ";
+/// The start of [`describe_location`]'s text for local storage.
+pub const LOCAL_LOCATION_PREFIX: &str = "the folder ";
 
-/// Says where these settings look for files.
-pub fn place(settings: &ObjectStorage) -> String {
-    let ObjectStorage { address, bucket, root_path, .. } = settings;
+/// Describes the configured storage location for use in messages.
+pub fn describe_location(settings: &ObjectStoreConfig) -> String {
+    let ObjectStoreConfig { address, bucket, root_path, .. } = settings;
     match settings.kind {
-        StorageKind::Local => format!("{LOCAL_PLACE}{root_path}"),
+        StorageKind::Local => format!("{LOCAL_LOCATION_PREFIX}{root_path}"),
         _ => format!("the store at {address} (bucket {bucket:?}, root path {root_path:?})"),
     }
 }
@@ -94,8 +98,8 @@ mod tests {
         with_every_store(async |bucket| {
             bucket.add(["log/1", "log/20"]);
             let files = ["log/1", "log/2", "../log/1"].map(str::to_owned);
-            let found = missing(&bucket.settings, files.to_vec(), Duration::from_secs(60)).await;
-            assert_eq!(found.as_deref(), Ok(&files[1..]), "{:?}", bucket.habit);
+            let found = find_missing(&bucket.settings, files.to_vec(), Duration::from_secs(60)).await;
+            assert_eq!(found.as_deref(), Ok(&files[1..]), "{:?}", bucket.quirk);
         })
         .await;
     }

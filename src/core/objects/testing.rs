@@ -1,5 +1,5 @@
-//! A bucket of S3 on loopback, with one habit of real stores. It checks no signatures. Each user of a store has a test
-//! that runs [`with_every_store`].
+//! A mock S3 bucket on loopback that imitates one quirk of real stores. It does not check signatures. Every component
+//! that uses the object store has a test that runs [`with_every_store`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,31 +15,31 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 
-use crate::config::ObjectStorage;
+use crate::config::ObjectStoreConfig;
 use crate::objects::xml::element;
 
 const PAGE_KEYS: usize = 4;
-/// More than the library's own attempts.
+/// More attempts than `object_store` makes by itself.
 const FAILED_ATTEMPTS: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Habit {
+pub enum StoreQuirk {
     Usual,
-    /// Has a certificate that is its own authority, as `openssl req -x509` makes it.
+    /// Uses a self-signed CA certificate, as created by `openssl req -x509`.
     SelfSigned,
     DemandsChecksums,
     RefusesChecksums,
     LacksBulkDeletion,
-    /// These two concern the first attempts of each kind of request.
+    /// This quirk and the next affect the first attempts of each kind of request.
     Throttles,
     DropsConnections,
-    /// Has keys in every folder that are no file names, on a page of their own.
-    HasOddKeys,
-    /// Begins each listing with a page without keys, as after many deletions in a bucket with versions.
+    /// Lists keys that are not valid paths under every prefix, on a separate page.
+    HasInvalidKeys,
+    /// Starts each listing with an empty page, as a versioned bucket does after many deletions.
     EmptyPages,
-    /// Has pages of 1000 keys, where the others have a few.
+    /// Returns 1000 keys per page instead of just a few.
     FullPages,
-    /// These three concern the first attempts for the second page of a listing.
+    /// This quirk and the next two affect the first attempts at the second page of a listing.
     TimesOutInside,
     FailsInside,
     HangsUp,
@@ -50,9 +50,9 @@ pub enum Habit {
     FindsNothing,
 }
 
-/// Runs a test against an empty bucket of each habit that every user of a store must bear.
-pub async fn with_every_store(test: impl AsyncFn(Arc<Bucket>)) {
-    use Habit::*;
+/// Runs a test against an empty bucket for each quirk that all users of the store must tolerate.
+pub async fn with_every_store(test: impl AsyncFn(Arc<MockBucket>)) {
+    use StoreQuirk::*;
     let habits = [
         Usual,
         SelfSigned,
@@ -61,28 +61,27 @@ pub async fn with_every_store(test: impl AsyncFn(Arc<Bucket>)) {
         LacksBulkDeletion,
         Throttles,
         DropsConnections,
-        HasOddKeys,
+        HasInvalidKeys,
         EmptyPages,
         FullPages,
     ];
     let test = &test;
-    join_all(habits.map(|habit| async move { test(Bucket::start(habit).await).await })).await;
+    join_all(habits.map(|quirk| async move { test(MockBucket::start(quirk).await).await })).await;
 }
 
-pub struct Bucket {
-    pub habit: Habit,
-    /// The time of all files.
+pub struct MockBucket {
+    pub quirk: StoreQuirk,
+    /// The modification time reported for all files.
     created: String,
-    /// The number of requests so far, by their method and whether they list.
+    /// Request counts, keyed by HTTP method and by whether the request is a listing.
     requests: Mutex<BTreeMap<(String, bool), usize>>,
-    /// The size of each page that was asked for.
+    /// The page size of each list request.
     pub page_sizes: Mutex<Vec<usize>>,
     pub files: Mutex<BTreeMap<String, Vec<u8>>>,
-    /// The token of each request for a page.
+    /// The continuation token of each list request.
     pub tokens: Mutex<Vec<String>>,
-    /// The headers of the last request.
-    pub last_head: Mutex<String>,
-    pub settings: ObjectStorage,
+    pub last_headers: Mutex<String>,
+    pub settings: ObjectStoreConfig,
     certificate: NamedTempFile,
 }
 
@@ -111,29 +110,29 @@ impl Request {
     }
 }
 
-impl Bucket {
-    pub async fn start(habit: Habit) -> Arc<Self> {
+impl MockBucket {
+    pub async fn start(quirk: StoreQuirk) -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let certificate = NamedTempFile::new().unwrap();
-        let settings = ObjectStorage {
+        let settings = ObjectStoreConfig {
             address: listener.local_addr().unwrap().to_string().parse().unwrap(),
-            ssl: habit == Habit::SelfSigned,
+            ssl: quirk == StoreQuirk::SelfSigned,
             ssl_ca_cert: certificate.path().display().to_string(),
             request_timeout_ms: 60_000,
-            ..ObjectStorage::default()
+            ..ObjectStoreConfig::default()
         };
-        let bucket = Arc::new(Bucket {
-            habit,
+        let bucket = Arc::new(MockBucket {
+            quirk,
             created: humantime::format_rfc3339_seconds(SystemTime::now()).to_string(),
             requests: Mutex::default(),
             page_sizes: Mutex::default(),
             files: Mutex::default(),
             tokens: Mutex::default(),
-            last_head: Mutex::default(),
+            last_headers: Mutex::default(),
             settings,
             certificate,
         });
-        tokio::spawn(bucket.clone().accept(listener, bucket.certify()));
+        tokio::spawn(bucket.clone().accept(listener, bucket.tls_acceptor()));
         bucket
     }
 
@@ -142,7 +141,7 @@ impl Bucket {
         self.files.lock().extend(names.into_iter().map(|name| (format!("files/{name}"), Vec::new())));
     }
 
-    fn certify(&self) -> TlsAcceptor {
+    fn tls_acceptor(&self) -> TlsAcceptor {
         let mut parameters = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
@@ -169,17 +168,19 @@ impl Bucket {
 
     async fn serve(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
         let request = Request::read(&mut stream).await?;
-        self.last_head.lock().clone_from(&request.head);
+        self.last_headers.lock().clone_from(&request.head);
         let kind = (request.method.clone(), request.query("list-type").is_some());
         let number = *self.requests.lock().entry(kind).and_modify(|count| *count += 1).or_insert(1);
         let answer = match request.query("list-type") {
-            _ if request.query("location").is_some() => Some(refusal(404, "NoSuchKey")),
-            _ if self.habit == Habit::Throttles && number <= FAILED_ATTEMPTS => Some(refusal(503, "SlowDown")),
-            _ if self.habit == Habit::DropsConnections && number == 1 => None,
-            _ if self.habit == Habit::DeniesAll => Some(refusal(403, "AccessDenied")),
-            _ if self.habit == Habit::FindsNothing => Some(refusal(404, "NoSuchBucket")),
+            _ if request.query("location").is_some() => Some(error_response(404, "NoSuchKey")),
+            _ if self.quirk == StoreQuirk::Throttles && number <= FAILED_ATTEMPTS => {
+                Some(error_response(503, "SlowDown"))
+            }
+            _ if self.quirk == StoreQuirk::DropsConnections && number == 1 => None,
+            _ if self.quirk == StoreQuirk::DeniesAll => Some(error_response(403, "AccessDenied")),
+            _ if self.quirk == StoreQuirk::FindsNothing => Some(error_response(404, "NoSuchBucket")),
             Some(_) => self.list(&request).await,
-            None => Some(self.answer(request)),
+            None => Some(self.respond(request)),
         };
         let Some((status, body)) = answer else { return Ok(()) };
         let fixed = "connection: close\r\netag: \"1\"\r\nlast-modified: Thu, 01 Jan 2026 00:00:00 GMT";
@@ -194,18 +195,18 @@ impl Bucket {
         let is_troubled = (2..2 + FAILED_ATTEMPTS).contains(&self.tokens.lock().len());
         let most: usize = request.query("max-keys").map_or(1000, |most| most.parse().unwrap());
         self.page_sizes.lock().push(most);
-        match self.habit {
-            Habit::TimesOutInside if is_troubled => return Some(refusal(504, "GatewayTimeout")),
-            Habit::FailsInside if is_troubled => return Some(refusal(500, "InternalError")),
-            Habit::HangsUp if is_troubled => return None,
-            Habit::SlowPages if most > 500 => std::future::pending().await,
+        match self.quirk {
+            StoreQuirk::TimesOutInside if is_troubled => return Some(error_response(504, "GatewayTimeout")),
+            StoreQuirk::FailsInside if is_troubled => return Some(error_response(500, "InternalError")),
+            StoreQuirk::HangsUp if is_troubled => return None,
+            StoreQuirk::SlowPages if most > 500 => std::future::pending().await,
             _ => {}
         }
         let prefix = request.query("prefix").unwrap_or_default();
-        let size = if self.habit == Habit::FullPages { most } else { most.min(PAGE_KEYS) };
-        let (keys, next) = match self.habit {
-            Habit::EmptyPages if token.is_empty() => (Vec::new(), Some("!".to_owned())),
-            Habit::HasOddKeys if token.is_empty() => {
+        let size = if self.quirk == StoreQuirk::FullPages { most } else { most.min(PAGE_KEYS) };
+        let (keys, next) = match self.quirk {
+            StoreQuirk::EmptyPages if token.is_empty() => (Vec::new(), Some("!".to_owned())),
+            StoreQuirk::HasInvalidKeys if token.is_empty() => {
                 (["", "/x", "../x", "&#x1;"].map(|odd| format!("{prefix}{odd}")).into(), Some("!".to_owned()))
             }
             _ => self.page(&prefix, &token, size),
@@ -236,20 +237,20 @@ impl Bucket {
         (keys, next)
     }
 
-    fn answer(&self, request: Request) -> (u16, Vec<u8>) {
+    fn respond(&self, request: Request) -> (u16, Vec<u8>) {
         let key = request.url.path().trim_start_matches("/a-bucket/").to_owned();
         let has_checksum = request.head.contains("\nx-amz-checksum-");
         let mut files = self.files.lock();
-        match (request.method.as_str(), self.habit) {
-            ("PUT", Habit::DemandsChecksums) if !has_checksum => {
-                refusal(400, "Content-MD5 OR x-amz-checksum- HTTP header is required")
+        match (request.method.as_str(), self.quirk) {
+            ("PUT", StoreQuirk::DemandsChecksums) if !has_checksum => {
+                error_response(400, "Content-MD5 OR x-amz-checksum- HTTP header is required")
             }
-            ("PUT", Habit::RefusesChecksums) if has_checksum => refusal(400, "Unsupported header"),
+            ("PUT", StoreQuirk::RefusesChecksums) if has_checksum => error_response(400, "Unsupported header"),
             ("PUT", _) => {
                 files.insert(key, request.body);
                 (200, Vec::new())
             }
-            ("POST", Habit::LacksBulkDeletion) => refusal(501, "NotImplemented"),
+            ("POST", StoreQuirk::LacksBulkDeletion) => error_response(501, "NotImplemented"),
             ("POST", _) => {
                 let body = String::from_utf8(request.body).unwrap();
                 let keys: Vec<&str> = body.split("<Object>").filter_map(|entry| element(entry, "Key")).collect();
@@ -263,12 +264,12 @@ impl Bucket {
             }
             _ => match files.get(&key) {
                 Some(content) => (200, content.clone()),
-                None => refusal(404, "NoSuchKey"),
+                None => error_response(404, "NoSuchKey"),
             },
         }
     }
 }
 
-fn refusal(status: u16, why: &str) -> (u16, Vec<u8>) {
-    (status, format!("<Error><Code>{why}</Code></Error>").into())
+fn error_response(status: u16, reason: &str) -> (u16, Vec<u8>) {
+    (status, format!("<Error><Code>{reason}</Code></Error>").into())
 }

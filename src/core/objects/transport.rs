@@ -1,5 +1,5 @@
-//! The HTTP client below the library of object stores. It verifies certificates like all other connections of Roost,
-//! and lets a listing see what happens to each of its pages.
+//! The HTTP transport for the `object_store` crate. It verifies certificates like all other Roost connections, and
+//! reports the outcome of each page request to its listing.
 
 use std::io;
 use std::sync::Arc;
@@ -16,70 +16,71 @@ use parking_lot::Mutex;
 use tokio_rustls::rustls::ClientConfig;
 
 use super::xml;
-use crate::config::{ObjectStorage, PemFile};
-use crate::tls::Authorities;
+use crate::config::{ObjectStoreConfig, PemFile};
+use crate::tls::CaBundle;
 
 const CA_SETTING: &str = "object_storage.ssl_ca_cert";
 
-const FIRST_THROTTLED_PAUSE: Duration = Duration::from_millis(50);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Makes the HTTP clients for a store and for its services of identities.
+/// Creates the HTTP clients for a store and its credential endpoints.
 #[derive(Clone, Debug)]
 pub(super) struct StoreTransport {
     tls: ClientConfig,
-    authorities: Arc<Authorities>,
-    wait: Duration,
+    ca_bundle: Arc<CaBundle>,
+    timeout: Duration,
 }
 
 impl StoreTransport {
-    pub(super) fn new(settings: &ObjectStorage) -> Result<Self, String> {
-        let authorities = match settings.ca_file().map(|file| PemFile { path: file.into(), setting: CA_SETTING.into() })
-        {
-            Some(file) => Authorities::of_system_and_file(file).map_err(|error| error.to_string())?,
-            None => Authorities::of_system(CA_SETTING),
+    pub(super) fn new(settings: &ObjectStoreConfig) -> Result<Self, String> {
+        let ca_bundle = match settings.ca_file().map(|file| PemFile { path: file.into(), setting: CA_SETTING.into() }) {
+            Some(file) => CaBundle::from_system_and_file(file).map_err(|error| error.to_string())?,
+            None => CaBundle::from_system(CA_SETTING),
         };
-        let tls = authorities.client_config().map_err(|error| error.to_string())?;
-        tokio::spawn(authorities.follow());
-        Ok(StoreTransport { tls, authorities, wait: settings.request_timeout() })
+        let tls = ca_bundle.client_config().map_err(|error| error.to_string())?;
+        tokio::spawn(ca_bundle.watch());
+        Ok(StoreTransport { tls, ca_bundle, timeout: settings.request_timeout() })
     }
 }
 
 impl HttpConnector for StoreTransport {
-    /// The library has other options for identities than for the store.
+    /// `object_store` passes different options for credential endpoints than for the store.
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let option = |key| options.get_config_value(&key).unwrap_or_default();
         let client = reqwest::Client::builder()
             .tls_backend_preconfigured(self.tls.clone())
             .https_only(option(ClientConfigKey::AllowHttp) != "true")
-            .connect_timeout(humantime::parse_duration(&option(ClientConfigKey::ConnectTimeout)).unwrap_or(self.wait))
+            .connect_timeout(
+                humantime::parse_duration(&option(ClientConfigKey::ConnectTimeout)).unwrap_or(self.timeout),
+            )
             .user_agent(concat!("roost/", env!("CARGO_PKG_VERSION")))
             .http1_only()
             .build()
             .map_err(|error| object_store::Error::Generic { store: "HTTP", source: error.into() })?;
         Ok(HttpClient::new(StoreHttpClient {
             client: HttpClient::new(client),
-            authorities: self.authorities.clone(),
-            wait: self.wait,
+            ca_bundle: self.ca_bundle.clone(),
+            timeout: self.timeout,
         }))
     }
 }
 
-/// Is shown without the library's preamble, because long errors are cut and this one ends with a command.
+/// Reported without `object_store`'s preamble, because long errors are truncated and this one ends with the fix.
 #[derive(Debug, thiserror::Error)]
 #[error("the TLS handshake has failed: {0}")]
 pub(super) struct HandshakeFailure(String);
 
-/// Travels with the request for one page of a listing.
+/// A request extension that sets the timeout of a list request and receives its outcome.
 #[derive(Clone)]
-pub(super) struct PageWatch {
-    pub wait: Duration,
-    /// Of the last attempt.
+pub(super) struct PageTracker {
+    pub timeout: Duration,
+    /// The outcome of the last attempt.
     pub outcome: Arc<Mutex<PageOutcome>>,
 }
 
 #[derive(Debug, Default)]
 pub(super) enum PageOutcome {
-    /// The library does not get the odd keys, because one of them would fail the whole page.
+    /// `odd_keys` are the invalid paths that were removed from the page, as `object_store` would fail on them.
     Listed {
         odd_keys: Vec<String>,
     },
@@ -93,73 +94,76 @@ pub(super) enum PageOutcome {
 #[derive(Debug)]
 struct StoreHttpClient {
     client: HttpClient,
-    authorities: Arc<Authorities>,
-    wait: Duration,
+    ca_bundle: Arc<CaBundle>,
+    timeout: Duration,
 }
 
 impl StoreHttpClient {
-    /// Repeats a request that the store throttles. With the library's three attempts, that takes up to one timeout.
-    async fn exchange(&self, request: HttpRequest, wait: Duration) -> Result<(Parts, Bytes), HttpError> {
-        let (began, mut pause) = (tokio::time::Instant::now(), FIRST_THROTTLED_PAUSE);
+    /// Retries a throttled request for a third of the request timeout, because `object_store` makes three attempts.
+    async fn send(&self, request: HttpRequest, timeout: Duration) -> Result<(Parts, Bytes), HttpError> {
+        let (start, mut backoff) = (tokio::time::Instant::now(), INITIAL_BACKOFF);
         loop {
-            let (head, body) = self.exchange_once(request.clone(), wait).await?;
+            let (head, body) = self.send_once(request.clone(), timeout).await?;
             let is_throttled = [StatusCode::SERVICE_UNAVAILABLE, StatusCode::TOO_MANY_REQUESTS].contains(&head.status);
-            if !is_throttled || began.elapsed() + pause > self.wait / 3 {
+            if !is_throttled || start.elapsed() + backoff > self.timeout / 3 {
                 return Ok((head, body));
             }
-            tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
-            pause *= 2;
+            tokio::time::sleep(backoff.mul_f64(rand::random_range(0.5..1.0))).await;
+            backoff *= 2;
         }
     }
 
-    /// Reads the whole answer, so that the time limit and the library's retries cover its body too.
-    async fn exchange_once(&self, request: HttpRequest, wait: Duration) -> Result<(Parts, Bytes), HttpError> {
-        let exchange = async {
-            let (head, body) = self.client.execute(request).await.map_err(|error| self.reword(error))?.into_parts();
+    /// Buffers the whole response, so that the timeout and `object_store`'s retries also cover the body.
+    async fn send_once(&self, request: HttpRequest, timeout: Duration) -> Result<(Parts, Bytes), HttpError> {
+        let send = async {
+            let (head, body) =
+                self.client.execute(request).await.map_err(|error| self.explain_tls_error(error))?.into_parts();
             Ok((head, body.bytes().await?))
         };
-        let late = || io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {wait:?}"));
-        tokio::time::timeout(wait, exchange).await.map_err(|_| HttpError::new(HttpErrorKind::Timeout, late()))?
+        let timed_out = || io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {timeout:?}"));
+        tokio::time::timeout(timeout, send).await.map_err(|_| HttpError::new(HttpErrorKind::Timeout, timed_out()))?
     }
 
-    fn reword(&self, error: HttpError) -> HttpError {
-        match self.authorities.explain(&error) {
-            Some(why) => HttpError::new(error.kind(), HandshakeFailure(why)),
+    fn explain_tls_error(&self, error: HttpError) -> HttpError {
+        match self.ca_bundle.explain(&error) {
+            Some(reason) => HttpError::new(error.kind(), HandshakeFailure(reason)),
             None => error,
         }
     }
 
-    async fn page(&self, request: HttpRequest, watch: PageWatch) -> Result<(Parts, Bytes), HttpError> {
-        let mut answer = self.exchange(request, watch.wait).await;
-        *watch.outcome.lock() = match &mut answer {
-            Ok((head, body)) if head.status.is_success() => PageOutcome::Listed { odd_keys: xml::take_odd_keys(body) },
+    async fn send_list_request(&self, request: HttpRequest, tracker: PageTracker) -> Result<(Parts, Bytes), HttpError> {
+        let mut result = self.send(request, tracker.timeout).await;
+        *tracker.outcome.lock() = match &mut result {
+            Ok((head, body)) if head.status.is_success() => {
+                PageOutcome::Listed { odd_keys: xml::take_invalid_keys(body) }
+            }
             Ok((head, _)) if head.status == StatusCode::GATEWAY_TIMEOUT => PageOutcome::TimedOut,
-            Ok((head, _)) if is_passing(head.status) => PageOutcome::Throttled,
+            Ok((head, _)) if is_transient(head.status) => PageOutcome::Throttled,
             Ok(_) => PageOutcome::Refused,
-            Err(error) if error.kind() == HttpErrorKind::Timeout && is_own_timeout(error) => PageOutcome::TimedOut,
+            Err(error) if error.kind() == HttpErrorKind::Timeout && is_response_timeout(error) => PageOutcome::TimedOut,
             Err(_) => PageOutcome::Unreachable,
         };
-        answer
+        result
     }
 }
 
 #[tonic::async_trait]
 impl HttpService for StoreHttpClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (head, body) = match request.extensions().get::<PageWatch>().cloned() {
-            Some(watch) => self.page(request, watch).await?,
-            None => self.exchange(request, self.wait).await?,
+        let (head, body) = match request.extensions().get::<PageTracker>().cloned() {
+            Some(tracker) => self.send_list_request(request, tracker).await?,
+            None => self.send(request, self.timeout).await?,
         };
         Ok(HttpResponse::from_parts(head, body.into()))
     }
 }
 
-fn is_passing(status: StatusCode) -> bool {
+fn is_transient(status: StatusCode) -> bool {
     let is_busy = [StatusCode::TOO_MANY_REQUESTS, StatusCode::REQUEST_TIMEOUT].contains(&status);
     is_busy || (status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED)
 }
 
-/// The other kind is that of a connection which is never accepted.
-fn is_own_timeout(error: &HttpError) -> bool {
+/// Distinguishes the timeout of `send_once` from a connect timeout.
+fn is_response_timeout(error: &HttpError) -> bool {
     std::error::Error::source(error).is_some_and(|cause| cause.is::<io::Error>())
 }

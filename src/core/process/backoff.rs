@@ -1,57 +1,57 @@
-//! Pauses between attempts that grow while attempts fail.
+//! Exponential backoff for retry loops.
 
 use std::time::Duration;
 
 use tokio::sync::watch;
 
-/// Waits for a change, at most for `pause`. A closed channel waits it out, so that the caller's loop does not spin.
-pub async fn pause_until_change<T>(pause: Duration, changes: &mut watch::Receiver<T>) {
+/// Sleeps for `delay`, or until a change arrives. A closed channel sleeps the full delay, so the caller does not spin.
+pub async fn sleep_until_change<T>(delay: Duration, changes: &mut watch::Receiver<T>) {
     tokio::select! {
         biased;
         Ok(()) = changes.changed() => {}
-        () = tokio::time::sleep(pause) => {}
+        () = tokio::time::sleep(delay) => {}
     }
 }
 
-/// Each pause is longer than the previous one, up to a maximum.
+/// A retry delay that grows with each attempt, up to a maximum.
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff {
-    first: Duration,
+    initial: Duration,
     current: Duration,
     max: Duration,
     growth_percent: u32,
 }
 
 impl Backoff {
-    /// Each pause is twice as long as the previous one.
-    pub const fn new(first: Duration, max: Duration) -> Self {
-        Backoff { first, current: first, max, growth_percent: 100 }
+    /// Creates a backoff whose delay doubles with each attempt.
+    pub const fn new(initial: Duration, max: Duration) -> Self {
+        Backoff { initial, current: initial, max, growth_percent: 100 }
     }
 
-    /// Each pause is longer than the previous one by this share instead.
-    pub const fn growing_by(self, growth_percent: u32) -> Self {
+    /// Grows the delay by this percentage instead of doubling it.
+    pub const fn with_growth(self, growth_percent: u32) -> Self {
         Backoff { growth_percent, ..self }
     }
 
-    /// Returns the pause before the next attempt, and lengthens the one after it.
-    pub fn pause(&mut self) -> Duration {
-        let pause = self.current;
-        self.current = pause.saturating_add(pause.saturating_mul(self.growth_percent) / 100).min(self.max);
-        pause
+    /// Returns the delay before the next attempt, and increases the following one.
+    pub fn next_delay(&mut self) -> Duration {
+        let delay = self.current;
+        self.current = delay.saturating_add(delay.saturating_mul(self.growth_percent) / 100).min(self.max);
+        delay
     }
 
-    /// Returns the pause before the next attempt and leaves it as it is.
+    /// Returns the next delay without advancing.
     pub const fn peek(&self) -> Duration {
         self.current
     }
 
-    /// Begins again with the first pause, after a success.
+    /// Restarts from the initial delay, after a success.
     pub const fn reset(&mut self) {
-        self.current = self.first;
+        self.current = self.initial;
     }
 
-    /// Continues with the longest pause, for failures that a quick retry does not resolve.
-    pub const fn slow_down(&mut self) {
+    /// Jumps to the maximum delay, for failures that a quick retry does not resolve.
+    pub const fn skip_to_max(&mut self) {
         self.current = self.max;
     }
 }
@@ -65,30 +65,30 @@ mod tests {
         let ms = Duration::from_millis;
         let mut backoff = Backoff::new(ms(10), ms(35));
         assert_eq!(
-            [backoff.pause(), backoff.pause(), backoff.peek(), backoff.pause()],
+            [backoff.next_delay(), backoff.next_delay(), backoff.peek(), backoff.next_delay()],
             [ms(10), ms(20), ms(35), ms(35)]
         );
         backoff.reset();
-        assert_eq!(backoff.pause(), ms(10));
-        backoff.slow_down();
-        assert_eq!(backoff.pause(), ms(35));
+        assert_eq!(backoff.next_delay(), ms(10));
+        backoff.skip_to_max();
+        assert_eq!(backoff.next_delay(), ms(35));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_change_ends_the_pause_and_a_closed_channel_does_not() {
         let (sender, mut changes) = watch::channel(());
-        let (began, pause) = (tokio::time::Instant::now(), Duration::from_secs(1));
+        let (began, delay) = (tokio::time::Instant::now(), Duration::from_secs(1));
         sender.send(()).unwrap();
-        pause_until_change(pause, &mut changes).await;
-        assert!(began.elapsed() < pause);
+        sleep_until_change(delay, &mut changes).await;
+        assert!(began.elapsed() < delay);
         drop(sender);
-        pause_until_change(pause, &mut changes).await;
-        assert!(began.elapsed() >= pause);
+        sleep_until_change(delay, &mut changes).await;
+        assert!(began.elapsed() >= delay);
     }
 
     #[test]
     fn pauses_grow_by_the_chosen_share() {
-        let mut backoff = Backoff::new(Duration::from_millis(40), Duration::from_millis(100)).growing_by(50);
-        assert_eq!([(); 4].map(|()| backoff.pause().as_millis()), [40, 60, 90, 100]);
+        let mut backoff = Backoff::new(Duration::from_millis(40), Duration::from_millis(100)).with_growth(50);
+        assert_eq!([(); 4].map(|()| backoff.next_delay().as_millis()), [40, 60, 90, 100]);
     }
 }

@@ -1,5 +1,5 @@
-//! The node's boot id, which increases with every start even if the clock goes back. Request ids of earlier starts
-//! expire by it.
+//! The node's boot id, which increases with every start even if the clock goes back. It is part of each request id, so
+//! that the requests of earlier starts can be expired.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -15,11 +15,11 @@ pub fn next(data_dir: &Path) -> io::Result<u64> {
     let last: u64 = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
     let boot = u64::try_from(now_ms).unwrap_or(u64::MAX).max(last.saturating_add(1));
-    let written = data_dir.join("boot.new");
-    let mut file = File::create(&written)?;
+    let temp_path = data_dir.join("boot.new");
+    let mut file = File::create(&temp_path)?;
     file.write_all(boot.to_string().as_bytes())?;
     file.sync_all()?;
-    fs::rename(&written, &path)?;
+    fs::rename(&temp_path, &path)?;
     File::open(data_dir)?.sync_all()?;
     Ok(boot)
 }

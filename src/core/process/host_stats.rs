@@ -6,12 +6,12 @@ use std::thread::available_parallelism;
 
 use parking_lot::Mutex;
 
-/// One answer has the usage of several roles. Measured from one role to the next, it would be 0 or 100.
-const TICKS_MIN: u64 = 100;
+/// Minimum sampling interval. One response reads the usage once per role, and so short a sample would be 0 or 100 %.
+const SAMPLE_TICKS_MIN: u64 = 100;
 
 /// The host's statistics. CPU usage is measured between two calls.
 #[derive(Debug, Default)]
-pub struct Machine {
+pub struct HostStats {
     last: Mutex<Measurement>,
 }
 
@@ -22,8 +22,8 @@ struct Measurement {
 }
 
 impl Measurement {
-    fn renew(&mut self, now: CpuTime) -> f64 {
-        if now.all.abs_diff(self.end.all) >= TICKS_MIN {
+    fn update(&mut self, now: CpuTime) -> f64 {
+        if now.total.abs_diff(self.end.total) >= SAMPLE_TICKS_MIN {
             *self = Measurement { end: now, percent: busy_percent(self.end, now) };
         }
         self.percent
@@ -34,26 +34,26 @@ impl Measurement {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct CpuTime {
     idle: u64,
-    all: u64,
+    total: u64,
 }
 
-impl Machine {
+impl HostStats {
     pub fn cores(&self) -> usize {
         available_parallelism().map_or(1, usize::from)
     }
 
-    /// CPU usage of all cores since the previous call, from 0 to 100. The first call returns the usage since the host
-    /// started, and one that follows another at once repeats its result.
+    /// Returns the CPU usage of all cores since the previous call, from 0 to 100. The first call measures from host
+    /// startup. Calls in quick succession return the same value.
     pub fn cpu_percent(&self) -> f64 {
-        let now = fs::read_to_string("/proc/stat").ok().and_then(|text| cpu_time(&text)).unwrap_or_default();
-        self.last.lock().renew(now)
+        let now = fs::read_to_string("/proc/stat").ok().and_then(|text| parse_cpu_time(&text)).unwrap_or_default();
+        self.last.lock().update(now)
     }
 
     /// The host's memory or, as in Milvus, the container's limit if that is lower. 0 if both are unknown.
     pub fn memory_bytes(&self) -> u64 {
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let limit = cgroup_limit(Path::new("/sys/fs/cgroup"), &groups);
-        kib_in("/proc/meminfo", "MemTotal:").into_iter().chain(limit).min().unwrap_or(0)
+        read_size_bytes("/proc/meminfo", "MemTotal:").into_iter().chain(limit).min().unwrap_or(0)
     }
 
     /// This process' resident memory, or 0 if unknown.
@@ -64,10 +64,10 @@ impl Machine {
 
 /// The resident memory of this process.
 pub fn resident_bytes() -> Option<u64> {
-    kib_in("/proc/self/status", "VmRSS:")
+    read_size_bytes("/proc/self/status", "VmRSS:")
 }
 
-/// Returns the lowest limit of memory among the process' groups and those above them, in both versions of cgroups.
+/// Returns the lowest memory limit among the process's cgroups and their ancestors, for both cgroup v1 and v2.
 fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
     let limit_of = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
@@ -82,26 +82,26 @@ fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
     groups.lines().filter_map(limit_of).min()
 }
 
-/// Reads a size in kB, the unit that Linux uses for all of them.
-fn kib_in(path: &str, key: &str) -> Option<u64> {
+/// Reads a `/proc` field that is given in kB, and converts it to bytes.
+fn read_size_bytes(path: &str, key: &str) -> Option<u64> {
     let text = fs::read_to_string(path).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix(key))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     kib.checked_mul(1024)
 }
 
-/// Parses the first line: user, nice, system, idle, waiting for I/O, and more.
-fn cpu_time(stat: &str) -> Option<CpuTime> {
+/// Parses the first line of `/proc/stat`: user, nice, system, idle, iowait, and so on.
+fn parse_cpu_time(stat: &str) -> Option<CpuTime> {
     let ticks: Vec<u64> =
         stat.lines().next()?.strip_prefix("cpu ")?.split_whitespace().map_while(|word| word.parse().ok()).collect();
     let idle = ticks.get(3)?.saturating_add(ticks.get(4).copied().unwrap_or(0));
-    Some(CpuTime { idle, all: ticks.iter().fold(0, |sum, ticks| sum.saturating_add(*ticks)) })
+    Some(CpuTime { idle, total: ticks.iter().fold(0, |sum, ticks| sum.saturating_add(*ticks)) })
 }
 
 fn busy_percent(before: CpuTime, now: CpuTime) -> f64 {
-    let all = now.all.saturating_sub(before.all);
-    let idle = now.idle.saturating_sub(before.idle).min(all);
-    if all == 0 { 0.0 } else { (all - idle) as f64 * 100.0 / all as f64 }
+    let total = now.total.saturating_sub(before.total);
+    let idle = now.idle.saturating_sub(before.idle).min(total);
+    if total == 0 { 0.0 } else { (total - idle) as f64 * 100.0 / total as f64 }
 }
 
 #[cfg(test)]
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn proc_files_are_readable() {
-        let machine = Machine::default();
+        let machine = HostStats::default();
         assert!(machine.cores() >= 1);
         assert!(machine.memory_bytes() > machine.used_bytes() && machine.used_bytes() > 1 << 20);
         assert!((0.0..=100.0).contains(&machine.cpu_percent()));
@@ -127,26 +127,26 @@ mod tests {
         }
         assert_eq!(cgroup_limit(root.path(), "0::/pod/a\n"), Some(700));
         assert_eq!(cgroup_limit(root.path(), "0::/\n"), None);
-        // In the first version, a container has its own group at the top, but reads the host's name for it.
+        // With cgroup v1, a container's group is mounted at the root, but is listed under its path on the host.
         assert_eq!(cgroup_limit(root.path(), "5:cpu:/pod\n4:memory:/docker/7f\n"), Some(500));
     }
 
     #[test]
     fn calls_in_a_row_share_one_measurement() {
         let mut last = Measurement::default();
-        assert_eq!(last.renew(CpuTime { idle: 80, all: 100 }), 20.0);
-        assert_eq!(last.renew(CpuTime { idle: 80, all: 101 }), 20.0);
-        assert_eq!(last.renew(CpuTime { idle: 130, all: 200 }), 50.0);
+        assert_eq!(last.update(CpuTime { idle: 80, total: 100 }), 20.0);
+        assert_eq!(last.update(CpuTime { idle: 80, total: 101 }), 20.0);
+        assert_eq!(last.update(CpuTime { idle: 130, total: 200 }), 50.0);
     }
 
     #[test]
     fn cpu_usage_is_the_share_of_time_that_was_not_idle() {
-        let first = cpu_time("cpu  10 0 10 70 10 0 0 0 0 0\ncpu0 1 2 3").unwrap();
-        assert_eq!(first, CpuTime { idle: 80, all: 100 });
+        let first = parse_cpu_time("cpu  10 0 10 70 10 0 0 0 0 0\ncpu0 1 2 3").unwrap();
+        assert_eq!(first, CpuTime { idle: 80, total: 100 });
         assert_eq!(busy_percent(CpuTime::default(), first), 20.0);
-        assert_eq!(busy_percent(first, CpuTime { idle: 85, all: 120 }), 75.0);
+        assert_eq!(busy_percent(first, CpuTime { idle: 85, total: 120 }), 75.0);
         assert_eq!(busy_percent(first, first), 0.0);
-        assert_eq!(cpu_time("cpu0 1 2 3 4"), None);
-        assert_eq!(cpu_time(""), None);
+        assert_eq!(parse_cpu_time("cpu0 1 2 3 4"), None);
+        assert_eq!(parse_cpu_time(""), None);
     }
 }

@@ -1,4 +1,4 @@
-//! The manual pages and shell completions of a program, made from its command line.
+//! Generates a program's man pages and shell completions from its clap definition.
 
 use std::fs;
 use std::io;
@@ -6,9 +6,9 @@ use std::path::Path;
 
 use clap_complete::Shell;
 
-/// Writes the folders `man` and `completions` below `folder`.
-pub fn write(mut command: clap::Command, folder: &Path) -> io::Result<()> {
-    let (pages, completions) = (folder.join("man"), folder.join("completions"));
+/// Writes the subdirectories `man` and `completions` into `dir`.
+pub fn write(mut command: clap::Command, dir: &Path) -> io::Result<()> {
+    let (pages, completions) = (dir.join("man"), dir.join("completions"));
     fs::create_dir_all(&pages)?;
     fs::create_dir_all(&completions)?;
     clap_mangen::generate_to(command.clone(), pages)?;

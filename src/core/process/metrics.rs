@@ -1,4 +1,4 @@
-//! Metrics of calls, and the registry behind `/metrics`.
+//! RPC metrics, and the registry behind `/metrics`.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::process::series::{Series, on_scrape};
 
 /// A method and its result. Only existing methods are counted, so the number of series is bounded.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Ended {
+struct CallLabels {
     method: String,
     /// The gRPC code. Rejections with a Milvus code count as 0.
     code: i32,
@@ -29,24 +29,24 @@ struct MethodLabel {
 /// The server's metrics. The Raft host registers its own in the same registry.
 pub struct Metrics {
     registry: Mutex<Registry>,
-    /// The metrics without Roost's prefix: those of the process, and Milvus' names.
+    /// The metrics without the `roost_` prefix: process metrics, and those that keep Milvus' names.
     unprefixed: Mutex<Registry>,
-    calls: Family<Ended, Counter>,
+    calls: Family<CallLabels, Counter>,
     seconds: Family<MethodLabel, Histogram>,
     forwarded: Counter,
     retried: Counter,
-    auth_failures: ByListener,
-    received: ByListener,
-    sent: ByListener,
+    auth_failures: ListenerCounters,
+    received: ListenerCounters,
+    sent: ListenerCounters,
 }
 
-type ByListener = Family<[(&'static str, &'static str); 1], Counter>;
+type ListenerCounters = Family<[(&'static str, &'static str); 1], Counter>;
 
 impl Metrics {
     pub fn new() -> Self {
         let mut registry = Registry::with_prefix("roost");
-        let calls = Family::<Ended, Counter>::default();
-        let seconds = Family::<MethodLabel, Histogram>::new_with_constructor(latency);
+        let calls = Family::<CallLabels, Counter>::default();
+        let seconds = Family::<MethodLabel, Histogram>::new_with_constructor(latency_histogram);
         let (forwarded, retried) = (Counter::default(), Counter::default());
         registry.register("calls", "Completed calls by method and gRPC code", calls.clone());
         registry.register("call_seconds", "Time from the first byte of a call to its reply", seconds.clone());
@@ -56,7 +56,7 @@ impl Metrics {
         let help = "Calls that were refused for a missing or wrong password, token or secret";
         registry.register("auth_failures", help, auth_failures.clone());
         let [received, sent] = ["received", "sent"].map(|way| {
-            let family = ByListener::default();
+            let family = ListenerCounters::default();
             let help = format!("Bytes {way} on the connections that a listener has accepted, without those of TLS");
             registry.register(format!("network_{way}_bytes"), help, family.clone());
             family
@@ -68,46 +68,46 @@ impl Metrics {
     }
 
     /// Registers the metrics of other modules.
-    pub fn register(&self, with: impl FnOnce(&mut Registry)) {
-        with(&mut self.registry.lock());
+    pub fn register(&self, f: impl FnOnce(&mut Registry)) {
+        f(&mut self.registry.lock());
     }
 
     /// Registers metrics whose names do not begin with `roost_`.
-    pub fn register_unprefixed(&self, with: impl FnOnce(&mut Registry)) {
-        with(&mut self.unprefixed.lock());
+    pub fn register_unprefixed(&self, f: impl FnOnce(&mut Registry)) {
+        f(&mut self.unprefixed.lock());
     }
 
-    /// Creates the series of a method. Keep them, so that calls do not build labels.
-    pub fn method(&self, path: &str) -> MethodSeries {
+    /// Creates the series of a method. Cache the result, so that labels are not rebuilt for each call.
+    pub fn method_series(&self, path: &str) -> MethodSeries {
         let method = path.trim_start_matches('/').to_owned();
-        let succeeded = self.calls.get_or_create_owned(&Ended { method: method.clone(), code: 0 });
+        let succeeded = self.calls.get_or_create_owned(&CallLabels { method: method.clone(), code: 0 });
         let seconds = self.seconds.get_or_create_owned(&MethodLabel { method: method.clone() });
         MethodSeries { method, calls: self.calls.clone(), succeeded, seconds }
     }
 
-    /// Returns the counter of missing and wrong passwords at `client`, `internal`, `peer` or `http`.
+    /// Returns the authentication failure counter of a listener: `client`, `internal`, `peer` or `http`.
     pub fn auth_failures(&self, listener: &'static str) -> Counter {
         self.auth_failures.get_or_create_owned(&[("listener", listener)])
     }
 
-    pub fn received(&self, listener: &'static str) -> Counter {
+    pub fn received_bytes(&self, listener: &'static str) -> Counter {
         self.received.get_or_create_owned(&[("listener", listener)])
     }
 
-    pub fn sent(&self, listener: &'static str) -> Counter {
+    pub fn sent_bytes(&self, listener: &'static str) -> Counter {
         self.sent.get_or_create_owned(&[("listener", listener)])
     }
 
-    pub fn forwarded(&self) {
+    pub fn inc_forwarded(&self) {
         self.forwarded.inc();
     }
 
-    pub fn retried(&self) {
+    pub fn inc_retried(&self) {
         self.retried.inc();
     }
 
     /// Returns all metrics in Prometheus' text format.
-    pub fn text(&self) -> Result<String, std::fmt::Error> {
+    pub fn encode(&self) -> Result<String, std::fmt::Error> {
         let mut text = String::new();
         encode_registry(&mut text, &self.registry.lock())?;
         encode_registry(&mut text, &self.unprefixed.lock())?;
@@ -119,18 +119,18 @@ impl Metrics {
 /// The series of one method.
 pub struct MethodSeries {
     method: String,
-    calls: Family<Ended, Counter>,
+    calls: Family<CallLabels, Counter>,
     succeeded: Counter,
     seconds: Histogram,
 }
 
 impl MethodSeries {
-    pub fn called(&self, code: i32, took: Duration) {
+    pub fn observe(&self, code: i32, elapsed: Duration) {
         match code {
             0 => self.succeeded.inc(),
-            code => self.calls.get_or_create(&Ended { method: self.method.clone(), code }).inc(),
+            code => self.calls.get_or_create(&CallLabels { method: self.method.clone(), code }).inc(),
         };
-        self.seconds.observe(took.as_secs_f64());
+        self.seconds.observe(elapsed.as_secs_f64());
     }
 }
 
@@ -147,6 +147,6 @@ fn resident_memory() -> Vec<Series> {
 }
 
 /// Buckets from 100 microseconds, for a local read, to 13 seconds, for a call that waited for an election.
-fn latency() -> Histogram {
+fn latency_histogram() -> Histogram {
     Histogram::new(exponential_buckets(1e-4, 2.0, 18))
 }

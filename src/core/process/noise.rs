@@ -1,4 +1,4 @@
-//! Drops warnings that tell a reader nothing: repetitions, and the failures that a stop itself causes.
+//! Filters log noise: repeated warnings and errors, and warnings that are only caused by the shutdown.
 
 use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -11,42 +11,42 @@ use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
 use tracing_subscriber::registry::LookupSpan;
 
-use super::throttle::Throttle;
+use super::throttle::LogThrottle;
 
 const PERIOD: Duration = Duration::from_secs(60);
-/// Enough to show that the line repeats.
-const EQUAL_LINES_MAX: u32 = 3;
-/// Bounds the memory. No person reads that many in a period.
+/// Identical lines logged per period, which is enough to show that a line repeats.
+const REPEATS_MAX: u32 = 3;
+/// Total lines per period. This only bounds memory use, since nobody reads that many.
 const LINES_MAX: u32 = 100_000;
-/// The code that carries out a stop. All other work fails meanwhile, as the node gives up its leadership.
-const OF_THE_STOP: [&str; 3] = ["roost_raft", "roost::server", "roost_core::process"];
+/// The log targets that perform the shutdown. All other work is expected to fail while the node steps down.
+const SHUTDOWN_TARGETS: [&str; 3] = ["roost_raft", "roost::server", "roost_core::process"];
 
-/// The audit log stays whole.
-pub(super) struct Noise {
-    lines: Throttle<u64>,
+/// The tracing layer that drops noisy lines. It never filters the audit log.
+pub(super) struct NoiseFilter {
+    throttle: LogThrottle<u64>,
     is_stopping: Arc<AtomicBool>,
 }
 
-impl Noise {
+impl NoiseFilter {
     pub fn new(is_stopping: Arc<AtomicBool>) -> Self {
-        Noise { lines: Throttle::new(PERIOD, EQUAL_LINES_MAX, LINES_MAX), is_stopping }
+        NoiseFilter { throttle: LogThrottle::new(PERIOD, REPEATS_MAX, LINES_MAX), is_stopping }
     }
 }
 
-impl<S: Subscriber + for<'s> LookupSpan<'s>> Layer<S> for Noise {
+impl<S: Subscriber + for<'s> LookupSpan<'s>> Layer<S> for NoiseFilter {
     fn event_enabled(&self, event: &Event<'_>, context: Context<'_, S>) -> bool {
         let metadata = event.metadata();
         if *metadata.level() > Level::WARN || metadata.target() == "audit" {
             return true;
         }
-        let is_of_work = !OF_THE_STOP.iter().any(|target| metadata.target().starts_with(target));
-        if *metadata.level() == Level::WARN && is_of_work && self.is_stopping.load(Ordering::Relaxed) {
+        let is_other_work = !SHUTDOWN_TARGETS.iter().any(|target| metadata.target().starts_with(target));
+        if *metadata.level() == Level::WARN && is_other_work && self.is_stopping.load(Ordering::Relaxed) {
             return false;
         }
-        let mut line = DefaultHasher::new();
-        (metadata.callsite(), context.event_span(event).map(|span| span.id())).hash(&mut line);
-        event.record(&mut |_: &Field, value: &dyn Debug| format!("{value:?}").hash(&mut line));
-        self.lines.allow(line.finish(), Instant::now()).is_some()
+        let mut hasher = DefaultHasher::new();
+        (metadata.callsite(), context.event_span(event).map(|span| span.id())).hash(&mut hasher);
+        event.record(&mut |_: &Field, value: &dyn Debug| format!("{value:?}").hash(&mut hasher));
+        self.throttle.allow(hasher.finish(), Instant::now()).is_some()
     }
 }
 
@@ -61,7 +61,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let is_stopping = Arc::<AtomicBool>::default();
         let subscriber = tracing_subscriber::fmt().with_writer(file.reopen().unwrap()).finish();
-        tracing::subscriber::with_default(subscriber.with(Noise::new(is_stopping.clone())), || {
+        tracing::subscriber::with_default(subscriber.with(NoiseFilter::new(is_stopping.clone())), || {
             for node in 0..10 {
                 tracing::warn!(node = 1, "equal");
                 tracing::error!(node, "different");

@@ -1,4 +1,4 @@
-//! Keeps the latest lines of the log in memory, for `roostctl debug bundle`.
+//! Keeps the most recent log lines in memory, for `roostctl debug bundle`.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use parking_lot::Mutex;
 
 const LINES_MAX: usize = 2000;
-/// The rest of a longer line is not kept.
+/// Longer lines are truncated.
 const LINE_BYTES_MAX: usize = 2048;
 
 static RECENT: Mutex<Ring> = Mutex::new(Ring(VecDeque::new()));
@@ -25,9 +25,9 @@ impl Ring {
 }
 
 /// Writes to stderr, and keeps a copy. The subscriber writes each line with one call.
-pub(super) struct Remembering;
+pub(super) struct TeeWriter;
 
-impl Write for Remembering {
+impl Write for TeeWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         RECENT.lock().push(line);
         io::stderr().write_all(line).map(|()| line.len())
@@ -38,13 +38,13 @@ impl Write for Remembering {
     }
 }
 
-/// Returns the kept lines, oldest first.
+/// Returns the buffered lines, oldest first.
 pub fn lines() -> Vec<String> {
-    let kept = RECENT.lock().0.clone();
-    kept.iter().map(|line| without_colours(String::from_utf8_lossy(line).trim_end())).collect()
+    let lines = RECENT.lock().0.clone();
+    lines.iter().map(|line| strip_colors(String::from_utf8_lossy(line).trim_end())).collect()
 }
 
-fn without_colours(line: &str) -> String {
+fn strip_colors(line: &str) -> String {
     let mut parts = line.split("\x1b[");
     let first = parts.next().unwrap_or_default();
     std::iter::once(first).chain(parts.map(|part| part.split_once('m').map_or("", |(_, text)| text))).collect()
@@ -65,6 +65,6 @@ mod tests {
 
     #[test]
     fn colours_are_removed() {
-        assert_eq!(without_colours("at \x1b[32m INFO\x1b[0m member\x1b["), "at  INFO member");
+        assert_eq!(strip_colors("at \x1b[32m INFO\x1b[0m member\x1b["), "at  INFO member");
     }
 }

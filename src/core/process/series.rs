@@ -1,4 +1,4 @@
-//! Metrics whose values are read on each scrape, so that nothing is counted in between and no old value stays.
+//! Metrics that are computed on each scrape, so they cost nothing between scrapes and never go stale.
 
 use std::fmt;
 
@@ -30,7 +30,7 @@ impl Series {
     }
 
     /// Returns gauges that differ in one label.
-    pub fn by<K: ToString>(
+    pub fn by_label<K: ToString>(
         name: &'static str,
         help: &'static str,
         label: &'static str,
@@ -39,12 +39,12 @@ impl Series {
         Self::gauges(name, help, samples.into_iter().map(|(key, value)| (vec![(label, key.to_string())], value)))
     }
 
-    /// Makes it a counter. Its name gets the suffix `_total`.
+    /// Turns the metric into a counter, whose name gets the suffix `_total`.
     pub fn counter(self) -> Self {
         Series { kind: MetricType::Counter, ..self }
     }
 
-    /// Removes the type, for Milvus' names that no type allows: those that end in `_count`.
+    /// Makes the metric untyped, for Milvus' metric names that end in `_count`, which no type allows.
     pub fn untyped(self) -> Self {
         Series { kind: MetricType::Unknown, ..self }
     }
@@ -73,7 +73,7 @@ impl Series {
     }
 }
 
-/// Adds the metrics that `read` returns to every scrape. It must not take long.
+/// Adds the metrics that `read` returns to every scrape. `read` must be fast.
 pub fn on_scrape(registry: &mut Registry, read: impl Fn() -> Vec<Series> + Send + Sync + 'static) {
     registry.register_collector(Box::new(OnScrape(read)));
 }
@@ -105,7 +105,10 @@ impl RequestCounts {
         let RequestCounts { total, success, fail } = self.clone();
         on_scrape(registry, move || {
             let all = [("total", &total), ("success", &success), ("fail", &fail)];
-            vec![Series::by(name, help, "status", all.map(|(status, count)| (status, count.get() as f64))).untyped()]
+            vec![
+                Series::by_label(name, help, "status", all.map(|(status, count)| (status, count.get() as f64)))
+                    .untyped(),
+            ]
         });
     }
 
@@ -126,7 +129,7 @@ mod tests {
             vec![
                 Series::gauge("a", "A", 2.0),
                 Series::gauge("b_seconds", "B", 0.5).counter(),
-                Series::by("c_count", "C", "name", [("x\"y", 1.0)]).untyped(),
+                Series::by_label("c_count", "C", "name", [("x\"y", 1.0)]).untyped(),
                 Series::gauges("d", "D", []),
             ]
         });

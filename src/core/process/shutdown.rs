@@ -12,7 +12,7 @@ const SIGNAL_EXIT_BASE: i32 = 128;
 
 /// Requests the shutdown. Clones share the same state.
 #[derive(Clone, Debug)]
-pub struct Trigger {
+pub struct ShutdownTrigger {
     sender: Arc<watch::Sender<Option<&'static str>>>,
 }
 
@@ -23,17 +23,17 @@ pub struct Shutdown {
 }
 
 /// Creates a shutdown without signals, for tests and for [`on_signals`].
-pub fn channel() -> (Trigger, Shutdown) {
+pub fn channel() -> (ShutdownTrigger, Shutdown) {
     let (sender, receiver) = watch::channel(None);
-    (Trigger { sender: Arc::new(sender) }, Shutdown { receiver })
+    (ShutdownTrigger { sender: Arc::new(sender) }, Shutdown { receiver })
 }
 
 /// Creates a shutdown that SIGTERM and SIGINT request. Must be called within a tokio runtime.
-pub fn on_signals() -> io::Result<(Trigger, Shutdown)> {
+pub fn on_signals() -> io::Result<(ShutdownTrigger, Shutdown)> {
     let (trigger, shutdown) = channel();
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let asked = trigger.clone();
+    let signal_trigger = trigger.clone();
     tokio::spawn(async move {
         loop {
             let (name, kind) = tokio::select! {
@@ -41,7 +41,7 @@ pub fn on_signals() -> io::Result<(Trigger, Shutdown)> {
                 Some(()) = interrupt.recv() => ("SIGINT", SignalKind::interrupt()),
                 else => return,
             };
-            if !asked.fire(name) {
+            if !signal_trigger.fire(name) {
                 tracing::warn!(signal = name, "second signal during shutdown; exiting immediately");
                 std::process::exit(SIGNAL_EXIT_BASE + kind.as_raw_value());
             }
@@ -50,7 +50,7 @@ pub fn on_signals() -> io::Result<(Trigger, Shutdown)> {
     Ok((trigger, shutdown))
 }
 
-impl Trigger {
+impl ShutdownTrigger {
     /// Requests the shutdown and returns whether this was the first request. The first reason is kept.
     pub fn fire(&self, reason: &'static str) -> bool {
         self.sender.send_if_modified(|slot| {
@@ -64,7 +64,7 @@ impl Trigger {
 }
 
 impl Shutdown {
-    /// Blocks until the shutdown is requested and returns the reason.
+    /// Waits until the shutdown is requested, and returns the reason.
     pub async fn requested(&self) -> &'static str {
         let mut receiver = self.receiver.clone();
         match receiver.wait_for(Option::is_some).await {

@@ -1,32 +1,32 @@
-//! Ends the sockets of this process without the tasks that own them, which may be blocked. Even the exit of a process
-//! closes no socket while one of its threads waits for a disk.
+//! Shuts down this process's sockets directly, bypassing the tasks that own them, which may be blocked. Even exiting
+//! does not close a process's sockets while one of its threads is stuck in disk I/O.
 
 use std::net::SocketAddr;
 use std::os::fd::{BorrowedFd, RawFd};
 
 use rustix::net::{Shutdown, getpeername, getsockname, shutdown};
 
-/// Ends all connections and listeners, so that the node looks dead to its callers and peers.
+/// Shuts down all connections and listeners, so that the node looks dead to its callers and peers.
 pub fn shut_down_all() {
     shut_down(|_, _| true);
 }
 
-/// Ends the connections that callers have made to these ports. The listeners stay.
+/// Shuts down the inbound connections on these ports, but keeps the listeners open.
 pub fn disconnect_callers(ports: &[u16]) {
     shut_down(|socket, local| ports.contains(&local.port()) && getpeername(socket).is_ok());
 }
 
-/// Leaves Unix sockets alone, because the log may go through one.
+/// Shuts down the matching IP sockets. Unix sockets are skipped, because log output may go through one.
 #[allow(unsafe_code, reason = "the owners of the descriptors cannot be reached")]
-fn shut_down(is_chosen: impl Fn(BorrowedFd<'_>, SocketAddr) -> bool) {
+fn shut_down(matches: impl Fn(BorrowedFd<'_>, SocketAddr) -> bool) {
     let Ok(entries) = std::fs::read_dir("/dev/fd") else { return };
-    for number in entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<RawFd>().ok()) {
+    for fd in entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<RawFd>().ok()) {
         // SAFETY: The descriptor is neither closed nor read here. If its owner closes it meanwhile, the calls fail, or
         // end another connection of this process, as the network may at any time.
-        let socket = unsafe { BorrowedFd::borrow_raw(number) };
+        let socket = unsafe { BorrowedFd::borrow_raw(fd) };
         let local = getsockname(socket).ok().and_then(|local| SocketAddr::try_from(local).ok());
-        if local.is_some_and(|local| is_chosen(socket, local)) {
-            // It may have ended already.
+        if local.is_some_and(|local| matches(socket, local)) {
+            // The socket may already be closed.
             let _ = shutdown(socket, Shutdown::Both);
         }
     }

@@ -1,4 +1,4 @@
-//! What the process tells its supervisor, and the limits that it inherits from it.
+//! Integration with the process supervisor: systemd notifications, and the inherited open files limit.
 
 use std::io;
 #[cfg(target_os = "linux")]
@@ -8,7 +8,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Sends a state such as `READY=1` to systemd, if that has asked for it: see sd_notify(3).
+/// Sends a state such as `READY=1` to systemd, if `NOTIFY_SOCKET` is set. See sd_notify(3).
 pub fn notify(state: &str) {
     if let Err(error) = send(state) {
         tracing::warn!(%error, state, "cannot write to NOTIFY_SOCKET");
@@ -30,7 +30,7 @@ pub fn open_files_limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Raises the soft limit to the hard one. The usual 1024 are fewer than the connections of one listener.
+/// Raises the soft limit to the hard limit. The usual 1024 is too low for the connections of even one listener.
 pub fn raise_open_files_limit() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {

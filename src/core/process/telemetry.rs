@@ -11,12 +11,12 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::reload;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 
-use super::noise::Noise;
-use super::recent_log::Remembering;
-use crate::config::{Log, LogFormat};
+use super::noise::NoiseFilter;
+use super::recent_log::TeeWriter;
+use crate::config::{LogConfig, LogFormat};
 
-/// Log targets of released versions, and where their code is now.
-const MOVED: &[(&str, &str)] = &[
+/// Maps the log targets of earlier releases to their current module paths, so that existing filters keep working.
+const MOVED_TARGETS: &[(&str, &str)] = &[
     ("roost::calls", "roost::monitor::calls"),
     ("roost::dataplane", "roost::gateway::dataplane"),
     ("roost::inventory", "roost::monitor::inventory"),
@@ -43,45 +43,45 @@ const MOVED: &[(&str, &str)] = &[
     ("roost_datacoord::scalar", "roost_datacoord::index::scalar"),
 ];
 
-/// openraft logs each failed attempt, and a stop as an error. Roost logs what they amount to. A later directive wins.
-const QUIET: &str = "openraft=off";
+/// openraft logs every failed attempt, and shutdown as an error, so Roost logs summaries instead. Users can override
+/// it.
+const DEFAULT_DIRECTIVE: &str = "openraft=off";
 
 type Reload = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>;
 
-/// Replaces the filter. Each statement caches whether it is disabled, so only enabled ones take the filter's lock.
+/// Replaces the filter. Each call site caches whether it is disabled, so only enabled ones take the filter's lock.
 static RELOAD: OnceLock<Reload> = OnceLock::new();
 static IS_STOPPING: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 /// Logging could not be started or changed.
 #[derive(Debug, Error)]
-pub enum Error {
+pub enum TelemetryError {
     /// `log.level` is neither a level nor a list of directives.
     #[error("log.level: {0}")]
     Filter(#[from] ParseError),
     /// Logging was already started in this process.
     #[error("cannot start logging: {0}")]
-    Installed(#[from] TryInitError),
-    /// The filter can no longer be reached.
+    AlreadyInstalled(#[from] TryInitError),
     #[error("cannot change the log level: {0}")]
     Reload(#[from] reload::Error),
 }
 
 /// Starts logging for the whole process. Must be called only once.
-pub fn init(log: &Log) -> Result<(), Error> {
-    let filter = filter(&log.level)?;
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| Remembering);
+pub fn init(log: &LogConfig) -> Result<(), TelemetryError> {
+    let filter = parse_filter(&log.level)?;
+    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| TeeWriter);
     let reload: Reload = match log.format {
         LogFormat::Text => {
             // Colours are for terminals, not for files.
             let builder = builder.with_ansi(io::stderr().is_terminal()).with_filter_reloading();
             let handle = builder.reload_handle();
-            builder.finish().with(Noise::new(IS_STOPPING.clone())).try_init()?;
+            builder.finish().with(NoiseFilter::new(IS_STOPPING.clone())).try_init()?;
             Box::new(move |filter| handle.reload(filter))
         }
         LogFormat::Json => {
             let builder = builder.json().flatten_event(true).with_current_span(true).with_filter_reloading();
             let handle = builder.reload_handle();
-            builder.finish().with(Noise::new(IS_STOPPING.clone())).try_init()?;
+            builder.finish().with(NoiseFilter::new(IS_STOPPING.clone())).try_init()?;
             Box::new(move |filter| handle.reload(filter))
         }
     };
@@ -89,38 +89,38 @@ pub fn init(log: &Log) -> Result<(), Error> {
     Ok(())
 }
 
-/// Replaces the directives of the log that [`init`] has started. A program with its own logging keeps its filter.
-pub fn set_level(directives: &str) -> Result<(), Error> {
-    let filter = filter(directives)?;
+/// Replaces the filter that [`init`] installed. Has no effect in a program that sets up its own logging.
+pub fn set_level(directives: &str) -> Result<(), TelemetryError> {
+    let filter = parse_filter(directives)?;
     Ok(RELOAD.get().map_or(Ok(()), |reload| reload(filter))?)
 }
 
-/// From now on, the work that this process gives up logs no warnings.
-pub fn stopping() {
+/// Suppresses the warnings of work that is aborted by the shutdown.
+pub fn set_stopping() {
     IS_STOPPING.store(true, Ordering::Relaxed);
 }
 
-/// Parses tracing directives. One for `roost::MODULE` also holds in the crate that defines the module, and one for a
-/// module that has moved holds in its new place.
-pub fn filter(directives: &str) -> Result<EnvFilter, ParseError> {
-    let given = directives.split(',').map(str::trim);
-    let in_crates: Vec<String> = given.clone().flat_map(in_crates).collect();
-    let moved = in_crates.iter().map(String::as_str).chain(given).flat_map(in_new_places);
-    let implied: String = moved.chain(in_crates.iter().cloned()).map(|directive| directive + ",").collect();
-    EnvFilter::builder().parse(format!("{QUIET},{implied}{directives}"))
+/// Parses tracing directives. A directive for `roost::MODULE` also applies to the crate that defines the module, and a
+/// directive for a moved module also applies to its new path.
+pub fn parse_filter(directives: &str) -> Result<EnvFilter, ParseError> {
+    let explicit = directives.split(',').map(str::trim);
+    let expanded: Vec<String> = explicit.clone().flat_map(expanded).collect();
+    let moved = expanded.iter().map(String::as_str).chain(explicit).flat_map(expand_moved);
+    let implied: String = moved.chain(expanded.iter().cloned()).map(|directive| directive + ",").collect();
+    EnvFilter::builder().parse(format!("{DEFAULT_DIRECTIVE},{implied}{directives}"))
 }
 
-fn in_crates(directive: &str) -> Vec<String> {
+fn expanded(directive: &str) -> Vec<String> {
     let Some(module) = directive.strip_prefix("roost::") else { return Vec::new() };
     vec![format!("roost_core::{module}"), format!("roost_{module}")]
 }
 
-fn in_new_places(directive: &str) -> impl Iterator<Item = String> {
+fn expand_moved(directive: &str) -> impl Iterator<Item = String> {
     let end = directive.find(['[', '=']).unwrap_or(directive.len());
     let (target, rest) = directive.split_at(end);
     // A target selects every module whose path begins with it.
-    MOVED.iter().filter_map(move |(old, new)| match target.strip_prefix(old) {
-        Some(below) => Some(format!("{new}{below}{rest}")),
+    MOVED_TARGETS.iter().filter_map(move |(old, new)| match target.strip_prefix(old) {
+        Some(suffix) => Some(format!("{new}{suffix}{rest}")),
         None => (old.starts_with(target) && !new.starts_with(target)).then(|| format!("{new}{rest}")),
     })
 }
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn a_module_is_named_by_its_public_path() {
-        let filter = filter("info,roost::access=debug,roost::streamingcoord::balancer=off").unwrap();
+        let filter = parse_filter("info,roost::access=debug,roost::streamingcoord::balancer=off").unwrap();
         tracing::subscriber::with_default(tracing_subscriber::fmt().with_env_filter(filter).finish(), || {
             assert!(enabled!(target: "roost_core::access::guard", Level::DEBUG));
             assert!(!enabled!(target: "roost_core::quota", Level::DEBUG));
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn openraft_logs_only_if_it_is_named() {
         for (directives, expected) in [("debug", false), ("info,openraft=warn", true)] {
-            let subscriber = tracing_subscriber::fmt().with_env_filter(filter(directives).unwrap()).finish();
+            let subscriber = tracing_subscriber::fmt().with_env_filter(parse_filter(directives).unwrap()).finish();
             let logs = || enabled!(target: "openraft::core", Level::WARN);
             assert_eq!(tracing::subscriber::with_default(subscriber, logs), expected, "{directives}");
         }
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn a_released_target_selects_its_code_in_another_crate() {
         for directives in ["off,roost::server::streaming=info", "off,roost::server=info"] {
-            let subscriber = tracing_subscriber::fmt().with_env_filter(filter(directives).unwrap()).finish();
+            let subscriber = tracing_subscriber::fmt().with_env_filter(parse_filter(directives).unwrap()).finish();
             tracing::subscriber::with_default(subscriber, || {
                 assert!(enabled!(target: "roost_streamingcoord::component", Level::INFO));
                 assert!(!enabled!(target: "roost_streamingcoord::balancer", Level::INFO));
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_released_target_selects_its_code_after_a_move() {
-        let filter = filter("info,roost::datacoord::work=debug,roost_core::state::build::queue=off").unwrap();
+        let filter = parse_filter("info,roost::datacoord::work=debug,roost_core::state::build::queue=off").unwrap();
         tracing::subscriber::with_default(tracing_subscriber::fmt().with_env_filter(filter).finish(), || {
             assert!(enabled!(target: "roost_datacoord::task::drive", Level::DEBUG));
             assert!(enabled!(target: "roost_datacoord::data_nodes::poll", Level::DEBUG));

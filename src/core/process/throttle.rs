@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Allows a number of lines in each period: some for each key, so that one caller cannot hide the others.
-pub struct Throttle<K> {
+/// Limits the log lines per period, both in total and per key, so that one caller cannot crowd out the others.
+pub struct LogThrottle<K> {
     period: Duration,
     per_key: u32,
-    in_all: u32,
+    total: u32,
     counts: Mutex<Counts<K>>,
 }
 
@@ -21,10 +21,10 @@ struct Counts<K> {
     omitted: u64,
 }
 
-impl<K: Eq + Hash> Throttle<K> {
-    pub fn new(period: Duration, per_key: u32, in_all: u32) -> Self {
+impl<K: Eq + Hash> LogThrottle<K> {
+    pub fn new(period: Duration, per_key: u32, total: u32) -> Self {
         let counts = Counts { since: Instant::now(), by_key: HashMap::new(), written: 0, omitted: 0 };
-        Throttle { period, per_key, in_all, counts: Mutex::new(counts) }
+        LogThrottle { period, per_key, total, counts: Mutex::new(counts) }
     }
 
     /// Returns how many lines were omitted since the last one, or `None` if this line must be omitted too.
@@ -34,7 +34,7 @@ impl<K: Eq + Hash> Throttle<K> {
             (counts.since, counts.written) = (now, 0);
             counts.by_key.clear();
         }
-        if counts.written >= self.in_all || counts.by_key.get(&key).is_some_and(|count| *count >= self.per_key) {
+        if counts.written >= self.total || counts.by_key.get(&key).is_some_and(|count| *count >= self.per_key) {
             counts.omitted += 1;
             return None;
         }
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn lines_are_limited_for_each_key_and_in_all() {
-        let (throttle, now) = (Throttle::new(Duration::from_secs(3600), 2, 4), Instant::now());
+        let (throttle, now) = (LogThrottle::new(Duration::from_secs(3600), 2, 4), Instant::now());
         let allowed = ["a", "a", "a", "a", "b", "c", "d"].map(|key| throttle.allow(key, now));
         assert_eq!(allowed, [Some(0), Some(0), None, None, Some(2), Some(0), None]);
         assert_eq!(throttle.allow("a", now + Duration::from_secs(3600)), Some(1));

@@ -1,5 +1,5 @@
-//! The cache entries of proxies that a change of the catalogue or of access control makes stale. A proxy keeps a
-//! collection's description and its shard leaders apart, and a notice about one of them may leave the other.
+//! Maps catalog and RBAC events to proxy cache invalidations. A proxy caches a collection's metadata and its shard
+//! leaders separately, and invalidating one may leave the other in place.
 
 use std::io;
 
@@ -8,49 +8,51 @@ use crate::pb::common::MsgType;
 use crate::state::access::AccessEvent;
 use crate::state::{Event, View};
 
-/// With this type a proxy also discards a description that it has requested before, and the shard leaders of the name.
-/// With `AlterCollection`, one of 2.6 would cache such a description until the next change.
-const WITH_LATE_REPLIES: MsgType = MsgType::RenameCollection;
+/// This message type makes a proxy also discard in-flight DescribeCollection responses, and the name's shard leaders.
+/// With `AlterCollection`, a 2.6 proxy would cache such a stale response until the next change.
+const EVICT_IN_FLIGHT: MsgType = MsgType::RenameCollection;
 
-/// Returns what the event makes stale. `view` includes the event and perhaps later ones.
-pub fn stale_after(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidation>> {
-    let things = match event {
-        // A late reply may have brought back the entry of a dropped one with this name.
+/// Returns the invalidations for an event. `view` reflects this event and possibly later ones.
+pub fn invalidations_for(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidation>> {
+    let invalidations = match event {
+        // On creation too: a late response may have re-cached a dropped database of the same name.
         Event::DatabaseCreated { name, .. } | Event::DatabaseDropped { name, .. } => {
-            vec![of_database(MsgType::DropDatabase, name)]
+            vec![evict_database(MsgType::DropDatabase, name)]
         }
         Event::CollectionCreated { database_id, collection_id, name }
         | Event::CollectionRenamed { old_database_id: database_id, old_name: name, collection_id, .. } => {
-            collection(view, WITH_LATE_REPLIES, *database_id, *collection_id, name)?
+            evict_collection(view, EVICT_IN_FLIGHT, *database_id, *collection_id, name)?
         }
-        Event::DatabaseAltered { name, .. } => vec![of_database(MsgType::AlterDatabase, name)],
-        // Only the notice of a drop makes a proxy forget the vchannels of an id, and it may have missed the first one.
+        Event::DatabaseAltered { name, .. } => vec![evict_database(MsgType::AlterDatabase, name)],
+        // Only DropCollection makes a proxy evict an id's vchannels. Resend it on undrop, in case the proxy missed it.
         Event::CollectionDropped { database_id, collection_id, name }
         | Event::CollectionUndropped { database_id, collection_id, name, .. } => {
-            collection(view, MsgType::DropCollection, *database_id, *collection_id, name)?
+            evict_collection(view, MsgType::DropCollection, *database_id, *collection_id, name)?
         }
         Event::CollectionAltered { database_id, collection_id, name }
         | Event::CollectionTruncated { database_id, collection_id, name } => {
-            altered(view, *database_id, *collection_id, name)?
+            evict_altered(view, *database_id, *collection_id, name)?
         }
         Event::AliasSet { database_id, collection_id, name } => {
-            collection(view, MsgType::AlterAlias, *database_id, *collection_id, name)?
+            evict_collection(view, MsgType::AlterAlias, *database_id, *collection_id, name)?
         }
         Event::AliasDropped { database_id, collection_id, name } => {
-            collection(view, MsgType::DropAlias, *database_id, *collection_id, name)?
+            evict_collection(view, MsgType::DropAlias, *database_id, *collection_id, name)?
         }
         Event::PartitionCreated { collection_id, name, .. } => {
-            partition(view, MsgType::CreatePartition, *collection_id, name)?
+            evict_partition(view, MsgType::CreatePartition, *collection_id, name)?
         }
-        Event::PartitionAnnounced { collection_id, partition_id } => announced(view, *collection_id, *partition_id)?,
+        Event::PartitionAnnounced { collection_id, partition_id } => {
+            evict_announced(view, *collection_id, *partition_id)?
+        }
         Event::PartitionDropped { collection_id, name, .. } => {
-            partition(view, MsgType::DropPartition, *collection_id, name)?
+            evict_partition(view, MsgType::DropPartition, *collection_id, name)?
         }
-        Event::LoadChanged { collection_id } => of_load(MsgType::LoadCollection, *collection_id),
-        Event::LoadEnded { collection_id } => of_load(MsgType::ReleaseCollection, *collection_id),
+        Event::LoadChanged { collection_id } => evict_load(MsgType::LoadCollection, *collection_id),
+        Event::LoadEnded { collection_id } => evict_load(MsgType::ReleaseCollection, *collection_id),
         Event::ServingChanged { collection_id: 0 } => Vec::new(),
-        Event::ServingChanged { collection_id } => vec![Invalidation::Leaders(*collection_id)],
-        Event::Access(event) => of_access(event),
+        Event::ServingChanged { collection_id } => vec![Invalidation::ShardLeaders(*collection_id)],
+        Event::Access(event) => evict_access(event),
         Event::IndexCreated { .. }
         | Event::IndexAltered { .. }
         | Event::IndexDropped { .. }
@@ -75,10 +77,10 @@ pub fn stale_after(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidatio
         | Event::MigrationChanged
         | Event::GarbageChanged => Vec::new(),
     };
-    Ok(things)
+    Ok(invalidations)
 }
 
-fn of_access(event: &AccessEvent) -> Vec<Invalidation> {
+fn evict_access(event: &AccessEvent) -> Vec<Invalidation> {
     match event {
         AccessEvent::User { name } => vec![Invalidation::User(name.clone()), Invalidation::Policy],
         AccessEvent::Role { .. } | AccessEvent::Groups => vec![Invalidation::Policy],
@@ -86,21 +88,33 @@ fn of_access(event: &AccessEvent) -> Vec<Invalidation> {
     }
 }
 
-fn collection(view: &View<'_>, why: MsgType, database_id: i64, id: i64, name: &str) -> io::Result<Vec<Invalidation>> {
+fn evict_collection(
+    view: &View<'_>,
+    msg_type: MsgType,
+    database_id: i64,
+    id: i64,
+    name: &str,
+) -> io::Result<Vec<Invalidation>> {
     // If the database is already dropped, its own event invalidates it.
     let database = view.database_by_id(database_id)?.map(|row| row.name).unwrap_or_default();
     // Without the database, the name would denote a collection of the default database.
     let collection = if database.is_empty() { String::new() } else { name.to_owned() };
-    Ok(vec![Invalidation::Meta(StaleMeta { why, database, collection, collection_id: id, partition: String::new() })])
+    Ok(vec![Invalidation::Meta(StaleMeta {
+        msg_type,
+        database,
+        collection,
+        collection_id: id,
+        partition: String::new(),
+    })])
 }
 
-fn altered(view: &View<'_>, database_id: i64, id: i64, name: &str) -> io::Result<Vec<Invalidation>> {
-    let notice = |why| collection(view, why, database_id, id, name);
-    Ok([notice(MsgType::AlterCollection)?, notice(WITH_LATE_REPLIES)?].concat())
+fn evict_altered(view: &View<'_>, database_id: i64, id: i64, name: &str) -> io::Result<Vec<Invalidation>> {
+    let evict = |msg_type| evict_collection(view, msg_type, database_id, id, name);
+    Ok([evict(MsgType::AlterCollection)?, evict(EVICT_IN_FLIGHT)?].concat())
 }
 
-/// Whether the event is one of the frequent ones, from the key space or the oracle, that never concern proxies. They do
-/// not need a view of the tables.
+/// Whether this is a frequent event, such as a KV or TSO update, that never affects proxies. Callers skip these events
+/// without opening a state view.
 pub fn is_irrelevant(event: &Event) -> bool {
     matches!(
         event,
@@ -124,8 +138,8 @@ pub fn is_irrelevant(event: &Event) -> bool {
     )
 }
 
-/// Whether the event changes the tree of limits.
-pub fn changes_limits(event: &Event) -> bool {
+/// Whether the event changes the limiter tree that proxies receive.
+pub fn affects_limits(event: &Event) -> bool {
     matches!(
         event,
         Event::DatabaseCreated { .. }
@@ -141,34 +155,39 @@ pub fn changes_limits(event: &Event) -> bool {
 }
 
 /// Invalidates everything that a proxy caches for a database.
-pub fn of_database(why: MsgType, name: &str) -> Invalidation {
-    let nothing = String::new;
+pub fn evict_database(msg_type: MsgType, name: &str) -> Invalidation {
+    let empty = String::new;
     Invalidation::Meta(StaleMeta {
-        why,
+        msg_type,
         database: name.to_owned(),
-        collection: nothing(),
+        collection: empty(),
         collection_id: 0,
-        partition: nothing(),
+        partition: empty(),
     })
 }
 
-/// A proxy of 2.6 keeps the shard leaders after the first notice, and would go on calling released delegators.
-fn of_load(why: MsgType, collection_id: i64) -> Vec<Invalidation> {
-    let nothing = String::new;
-    let meta = StaleMeta { why, database: nothing(), collection: nothing(), collection_id, partition: nothing() };
-    vec![Invalidation::Meta(meta), Invalidation::Leaders(collection_id)]
+/// A 2.6 proxy keeps its shard leaders after a metadata invalidation, and would keep calling released delegators.
+fn evict_load(msg_type: MsgType, collection_id: i64) -> Vec<Invalidation> {
+    let empty = String::new;
+    let meta = StaleMeta { msg_type, database: empty(), collection: empty(), collection_id, partition: empty() };
+    vec![Invalidation::Meta(meta), Invalidation::ShardLeaders(collection_id)]
 }
 
-/// Until now, proxies were shown the collection without this partition.
-fn announced(view: &View<'_>, collection_id: i64, partition_id: i64) -> io::Result<Vec<Invalidation>> {
+/// A partition is hidden from proxies until it is announced, so their cached collection lacks it.
+fn evict_announced(view: &View<'_>, collection_id: i64, partition_id: i64) -> io::Result<Vec<Invalidation>> {
     let Some(row) = view.partition_by_id(collection_id, partition_id)? else { return Ok(Vec::new()) };
-    partition(view, MsgType::CreatePartition, collection_id, &row.name)
+    evict_partition(view, MsgType::CreatePartition, collection_id, &row.name)
 }
 
 /// Returns nothing for a dropped collection, which has an event of its own.
-fn partition(view: &View<'_>, why: MsgType, collection_id: i64, name: &str) -> io::Result<Vec<Invalidation>> {
+fn evict_partition(
+    view: &View<'_>,
+    msg_type: MsgType,
+    collection_id: i64,
+    name: &str,
+) -> io::Result<Vec<Invalidation>> {
     let Some(row) = view.collection_by_id(collection_id)? else { return Ok(Vec::new()) };
     let Some(database) = view.database_by_id(row.database_id)? else { return Ok(Vec::new()) };
     let (collection, partition) = (row.name, name.to_owned());
-    Ok(vec![Invalidation::Meta(StaleMeta { why, database: database.name, collection, collection_id, partition })])
+    Ok(vec![Invalidation::Meta(StaleMeta { msg_type, database: database.name, collection, collection_id, partition })])
 }

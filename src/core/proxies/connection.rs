@@ -11,85 +11,85 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tonic::Request;
 
-use super::calls::{Client, Error, answered, send};
-use super::changes::of_database;
+use super::calls::{Client, ProxyError, await_status, send};
+use super::changes::evict_database;
 use super::dropped_names::DroppedNames;
-use super::invalidation::{Invalidation, Pending};
-use super::statuses::ProxyLine;
+use super::invalidation::{Invalidation, PendingInvalidations};
+use super::registry::ProxyStatus;
 use crate::cluster::leader::Leader;
-use crate::cluster::leader::tso::Oracle;
+use crate::cluster::leader::tso::TsoAllocator;
 use crate::limits;
 use crate::nodes::milvus_channel::{MilvusCluster, dial};
-use crate::nodes::proxy::Session;
+use crate::nodes::proxy::ProxySession;
 use crate::pb::common::MsgType;
 use crate::pb::proxy::proxy_client::ProxyClient;
 use crate::pb::proxy::{Limiter, LimiterNode, SetRatesRequest};
 use crate::process::backoff::Backoff;
-use crate::state::worker::is_3;
+use crate::state::worker::is_milvus3;
 
-/// Maximum number of collections in one invalidation of shard leaders.
-const LEADERS_AT_ONCE: usize = 4096;
+/// Maximum number of collections in one shard leader invalidation.
+const LEADERS_BATCH_SIZE: usize = 4096;
 
 /// The resources that all connections use.
-pub struct Shared {
-    pub oracle: Arc<Oracle>,
-    pub departed: Arc<DroppedNames>,
+pub struct ProxyContext {
+    pub oracle: Arc<TsoAllocator>,
+    pub dropped_names: Arc<DroppedNames>,
     pub cluster: MilvusCluster,
 }
 
 /// A registered proxy with its pending invalidations and rates.
 pub struct ProxyConnection {
-    pub session: Session,
-    pending: Mutex<Pending>,
-    /// The number of the latest invalidation, and the highest number up to which the proxy has processed all of them.
-    /// The first changes only under the lock of `pending`.
-    latest: AtomicU64,
-    processed: watch::Sender<u64>,
-    /// The latest invalidation after which a call showed that the proxy serves no clients. A later change needs a call
-    /// of its own, because the proxy may be back.
-    excused: watch::Sender<u64>,
+    pub session: ProxySession,
+    pending: Mutex<PendingInvalidations>,
+    /// The sequence number of the latest invalidation; it changes only while `pending` is locked. The proxy has
+    /// processed all invalidations up to `processed_seq`.
+    latest_seq: AtomicU64,
+    processed_seq: watch::Sender<u64>,
+    /// Nobody needs to wait for invalidations up to this number, because a later RPC showed that the proxy was not
+    /// serving clients. A newer invalidation needs another RPC, because the proxy may have come back.
+    waived_seq: watch::Sender<u64>,
     /// The latest rates, if they were not sent yet.
     rates: Mutex<Option<Arc<SetRatesRequest>>>,
     wake: Notify,
-    state: Mutex<State>,
+    state: Mutex<ConnectionState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct ConnectionState {
     rates_set: bool,
     /// Whether the proxy is known to have none of the limits that any leader sent.
     limits_lifted: bool,
     error: Option<String>,
-    /// The time since which some invalidation has been pending, and the proxy has not answered.
-    silent_since: Option<Instant>,
+    /// Since when the proxy has had pending invalidations without responding.
+    unresponsive_since: Option<Instant>,
 }
 
-/// The invalidations that a proxy had received or was due to receive at some moment.
-pub struct Awaited {
-    link: Arc<ProxyConnection>,
-    latest: u64,
+/// Lets a caller wait for all invalidations that were queued for a proxy before the barrier was created.
+pub struct InvalidationBarrier {
+    conn: Arc<ProxyConnection>,
+    latest_seq: u64,
 }
 
-impl Awaited {
-    /// Blocks until the proxy has processed the invalidations, or serves no clients. Returns its id if the deadline
-    /// comes first. Gives up a proxy that has not answered any call for a long time.
+impl InvalidationBarrier {
+    /// Waits until the proxy has processed the invalidations, is known not to serve clients, or has been unresponsive
+    /// for a long time. Returns the proxy's id if the deadline expires first.
     pub async fn wait_processed(self, deadline: Instant) -> Option<i64> {
-        let mut processed = self.link.processed.subscribe();
-        let mut excused = self.link.excused.subscribe();
+        let mut processed_seq = self.conn.processed_seq.subscribe();
+        let mut waived_seq = self.conn.waived_seq.subscribe();
         tokio::select! {
             biased;
-            _ = processed.wait_for(|number| *number >= self.latest) => None,
-            _ = excused.wait_for(|number| *number >= self.latest) => None,
-            () = self.silence() => None,
-            () = tokio::time::sleep_until(deadline.into()) => Some(self.link.session.id),
+            _ = processed_seq.wait_for(|seq| *seq >= self.latest_seq) => None,
+            _ = waived_seq.wait_for(|seq| *seq >= self.latest_seq) => None,
+            () = self.wait_unresponsive() => None,
+            () = tokio::time::sleep_until(deadline.into()) => Some(self.conn.session.id),
         }
     }
 
-    async fn silence(&self) {
+    async fn wait_unresponsive(&self) {
         loop {
-            let since = self.link.state.lock().silent_since;
-            tokio::time::sleep_until((since.unwrap_or_else(Instant::now) + limits::PROXIES_CONFIRM_WAIT).into()).await;
-            if self.link.state.lock().silent_since == since {
+            let since = self.conn.state.lock().unresponsive_since;
+            tokio::time::sleep_until((since.unwrap_or_else(Instant::now) + limits::PROXY_ACK_TIMEOUT).into()).await;
+            if self.conn.state.lock().unresponsive_since == since {
                 return;
             }
         }
@@ -98,43 +98,43 @@ impl Awaited {
 
 impl ProxyConnection {
     /// Creates the connection. The cache of a new proxy is unknown, so everything in it is invalidated.
-    pub fn new(session: Session) -> Arc<Self> {
-        let mut pending = Pending::default();
+    pub fn new(session: ProxySession) -> Arc<Self> {
+        let mut pending = PendingInvalidations::default();
         pending.add(Invalidation::Everything);
-        let state = State { silent_since: Some(Instant::now()), ..State::default() };
+        let state = ConnectionState { unresponsive_since: Some(Instant::now()), ..ConnectionState::default() };
         let (rates, state) = (Mutex::default(), Mutex::new(state));
-        let (latest, processed) = (AtomicU64::new(1), watch::Sender::new(0));
-        let link = ProxyConnection {
+        let (latest_seq, processed_seq) = (AtomicU64::new(1), watch::Sender::new(0));
+        let conn = ProxyConnection {
             session,
             pending: Mutex::new(pending),
-            latest,
-            processed,
-            excused: watch::Sender::new(0),
+            latest_seq,
+            processed_seq,
+            waived_seq: watch::Sender::new(0),
             rates,
             wake: Notify::new(),
             state,
         };
-        link.wake.notify_one();
-        Arc::new(link)
+        conn.wake.notify_one();
+        Arc::new(conn)
     }
 
-    pub fn invalidate(&self, things: &[Invalidation]) {
+    pub fn invalidate(&self, items: &[Invalidation]) {
         let mut pending = self.pending.lock();
-        things.iter().for_each(|thing| pending.add(thing.clone()));
-        self.latest.fetch_add(1, Ordering::Relaxed);
-        self.state.lock().silent_since.get_or_insert_with(Instant::now);
+        items.iter().for_each(|item| pending.add(item.clone()));
+        self.latest_seq.fetch_add(1, Ordering::Relaxed);
+        self.state.lock().unresponsive_since.get_or_insert_with(Instant::now);
         self.wake.notify_one();
     }
 
-    /// Returns all invalidations up to now.
-    pub fn awaited(self: &Arc<Self>) -> Awaited {
+    /// Returns a barrier for all invalidations queued so far.
+    pub fn barrier(self: &Arc<Self>) -> InvalidationBarrier {
         let _pending = self.pending.lock();
-        Awaited { link: self.clone(), latest: self.latest.load(Ordering::Relaxed) }
+        InvalidationBarrier { conn: self.clone(), latest_seq: self.latest_seq.load(Ordering::Relaxed) }
     }
 
     /// Marks the session as ended, so that no change waits for the proxy any more.
-    pub fn end(&self) {
-        self.processed.send_replace(u64::MAX);
+    pub fn close(&self) {
+        self.processed_seq.send_replace(u64::MAX);
     }
 
     /// Replaces the rates that were not sent yet.
@@ -143,7 +143,7 @@ impl ProxyConnection {
         self.wake.notify_one();
     }
 
-    /// Makes the proxy drop all rates and denials, unless it has done so. It then has the rates of its own settings.
+    /// Clears the proxy's rates and denials, unless already done. The proxy then falls back to its own configuration.
     pub fn lift_limits(&self) {
         let is_lifted = self.state.lock().limits_lifted;
         if !is_lifted {
@@ -151,11 +151,11 @@ impl ProxyConnection {
         }
     }
 
-    pub fn line(&self) -> ProxyLine {
+    pub fn status(&self) -> ProxyStatus {
         // The locks are taken in the same order everywhere.
         let stale = self.pending.lock().len();
         let state = self.state.lock();
-        ProxyLine {
+        ProxyStatus {
             id: self.session.id,
             address: self.session.address.clone(),
             version: self.session.version.clone(),
@@ -166,134 +166,134 @@ impl ProxyConnection {
     }
 
     /// Sends invalidations and rates until the task is aborted.
-    pub async fn serve(self: Arc<Self>, leader: Leader, shared: Arc<Shared>) {
-        let client = match self.client(&shared.cluster) {
+    pub async fn serve(self: Arc<Self>, leader: Leader, ctx: Arc<ProxyContext>) {
+        let client = match self.client(&ctx.cluster) {
             Ok(client) => client,
             Err(error) => {
-                let Session { id, address, .. } = &self.session;
+                let ProxySession { id, address, .. } = &self.session;
                 tracing::warn!(proxy = id, address, %error, "invalid proxy address");
                 self.state.lock().error = Some(error.to_string());
-                self.end();
+                self.close();
                 return;
             }
         };
-        let mut backoff = Backoff::new(limits::PROXY_RETRY_MIN, limits::PROXY_RETRY_MAX);
+        let mut backoff = Backoff::new(limits::PROXY_BACKOFF_MIN, limits::PROXY_BACKOFF_MAX);
         loop {
-            let latest = self.awaited().latest;
-            let outcome = match self.send_invalidations(&client, &leader, &shared).await {
-                Err(error) if error.shows_no_service() && error.is_unreachable() => Err(error),
+            let latest_seq = self.barrier().latest_seq;
+            let outcome = match self.send_invalidations(&client, &leader, &ctx).await {
+                Err(error) if error.is_not_serving() && error.is_unreachable() => Err(error),
                 // A proxy that rejects or delays an invalidation still needs its rates.
                 Err(error) if self.is_alive(&client, &error).await => self.send_rates(&client).await.and(Err(error)),
                 Err(error) => Err(error),
                 Ok(()) => self.send_rates(&client).await,
             };
-            let is_down = outcome.as_ref().is_err_and(Error::shows_no_service);
+            let is_down = outcome.as_ref().is_err_and(ProxyError::is_not_serving);
             if is_down {
-                self.excused.send_replace(latest);
+                self.waived_seq.send_replace(latest_seq);
             }
-            let failed = outcome.err().map(|error| error.to_string());
-            let before = std::mem::replace(&mut self.state.lock().error, failed.clone());
-            let Some(error) = failed else {
+            let failure = outcome.err().map(|error| error.to_string());
+            let previous = std::mem::replace(&mut self.state.lock().error, failure.clone());
+            let Some(error) = failure else {
                 backoff.reset();
                 self.wake.notified().await;
                 continue;
             };
-            if before.is_none() {
-                let Session { id, address, .. } = &self.session;
+            if previous.is_none() {
+                let ProxySession { id, address, .. } = &self.session;
                 tracing::warn!(proxy = id, address, %error, "cannot update a proxy");
             }
             tokio::select! {
-                () = tokio::time::sleep(backoff.pause()) => {}
+                () = tokio::time::sleep(backoff.next_delay()) => {}
                 () = self.wake.notified(), if is_down => {}
             }
         }
     }
 
-    /// A proxy that is alive serves clients from its old caches, so no change may succeed without it.
-    async fn is_alive(&self, client: &Client, error: &Error) -> bool {
-        // This call needs no lock that a description holds, and no user has that name.
+    /// Probes the proxy. A live proxy serves clients from its stale caches, so changes must keep waiting for it.
+    async fn is_alive(&self, client: &Client, error: &ProxyError) -> bool {
+        // This RPC does not need the lock that DescribeCollection holds in the proxy, and no user has an empty name.
         let probe = Invalidation::User(String::new());
-        let has_answered = matches!(error, Error::Refused { .. })
+        let has_responded = matches!(error, ProxyError::Rejected { .. })
             || !send(client.clone(), &probe, 0).await.is_err_and(|error| error.is_unreachable());
-        if has_answered {
-            self.state.lock().silent_since = Some(Instant::now());
+        if has_responded {
+            self.state.lock().unresponsive_since = Some(Instant::now());
         }
-        has_answered
+        has_responded
     }
 
     fn client(&self, cluster: &MilvusCluster) -> Result<Client, tonic::transport::Error> {
-        let Session { id, address, .. } = &self.session;
-        Ok(ProxyClient::new(dial(cluster, *id, address, limits::PROXY_CALL_WAIT)?))
+        let ProxySession { id, address, .. } = &self.session;
+        Ok(ProxyClient::new(dial(cluster, *id, address, limits::PROXY_CALL_TIMEOUT)?))
     }
 
     /// Sends the pending invalidations. Those that fail become pending again.
-    async fn send_invalidations(&self, client: &Client, leader: &Leader, shared: &Shared) -> Result<(), Error> {
-        let (taken, latest) = {
+    async fn send_invalidations(&self, client: &Client, leader: &Leader, ctx: &ProxyContext) -> Result<(), ProxyError> {
+        let (drained, latest_seq) = {
             let mut pending = self.pending.lock();
-            (pending.take(), self.latest.load(Ordering::Relaxed))
+            (pending.take(), self.latest_seq.load(Ordering::Relaxed))
         };
-        if taken.is_empty() {
-            self.record_processed(latest);
+        if drained.is_empty() {
+            self.record_processed(latest_seq);
             return Ok(());
         }
-        let put_back = |things: &[Invalidation], error| {
+        let requeue = |items: &[Invalidation], error| {
             let mut pending = self.pending.lock();
             // `Everything` has been expanded, and its parts are retried separately.
-            things.iter().for_each(|thing| pending.add(thing.clone()));
+            items.iter().for_each(|item| pending.add(item.clone()));
             Err(error)
         };
-        let folded: Vec<Invalidation> = taken.iter().cloned().collect();
-        let things = match expanded(taken, leader, shared, is_3(&self.session.version)) {
-            Ok(things) => things,
-            Err(error) => return put_back(&folded, Error::Here(format!("cannot read the tables: {error}"))),
+        let unexpanded: Vec<Invalidation> = drained.iter().cloned().collect();
+        let items = match expand(drained, leader, ctx, is_milvus3(&self.session.version)) {
+            Ok(items) => items,
+            Err(error) => return requeue(&unexpanded, ProxyError::Local(format!("cannot read the tables: {error}"))),
         };
         // The timestamp is later than all of these changes. The proxy discards replies to requests that it sent
         // earlier.
-        let deadline = Instant::now() + limits::PROXY_CALL_WAIT;
-        let timestamp = match shared.oracle.allocate(1, deadline).await {
+        let deadline = Instant::now() + limits::PROXY_CALL_TIMEOUT;
+        let timestamp = match ctx.oracle.allocate(1, deadline).await {
             Ok(timestamp) => timestamp,
-            Err(error) => return put_back(&folded, Error::Here(error.to_string())),
+            Err(error) => return requeue(&unexpanded, ProxyError::Local(error.to_string())),
         };
-        let mut refused = Ok(());
-        let mut rest = things.as_slice();
+        let mut result = Ok(());
+        let mut rest = items.as_slice();
         while !rest.is_empty() {
-            let (now, later) = rest.split_at(rest.len().min(limits::PROXY_CALLS_AT_ONCE));
-            let outcomes = join_all(now.iter().map(|thing| send(client.clone(), thing, timestamp))).await;
+            let (batch, remaining) = rest.split_at(rest.len().min(limits::PROXY_CONCURRENCY));
+            let outcomes = join_all(batch.iter().map(|item| send(client.clone(), item, timestamp))).await;
             let mut unreachable = None;
-            for (thing, outcome) in now.iter().zip(outcomes) {
+            for (item, outcome) in batch.iter().zip(outcomes) {
                 match outcome {
                     Ok(()) => {}
                     Err(error) if error.is_unreachable() => {
-                        unreachable = put_back(std::slice::from_ref(thing), error).err()
+                        unreachable = requeue(std::slice::from_ref(item), error).err()
                     }
-                    Err(error) => refused = put_back(std::slice::from_ref(thing), error),
+                    Err(error) => result = requeue(std::slice::from_ref(item), error),
                 }
             }
             if let Some(error) = unreachable {
-                return put_back(later, error);
+                return requeue(remaining, error);
             }
-            rest = later;
+            rest = remaining;
         }
-        if refused.is_ok() {
-            self.record_processed(latest);
+        if result.is_ok() {
+            self.record_processed(latest_seq);
         }
-        refused
+        result
     }
 
     /// Records that the proxy has processed all invalidations up to this number.
-    fn record_processed(&self, latest: u64) {
+    fn record_processed(&self, latest_seq: u64) {
         let pending = self.pending.lock();
-        self.state.lock().silent_since = (pending.len() > 0).then(Instant::now);
+        self.state.lock().unresponsive_since = (pending.len() > 0).then(Instant::now);
         // Keeps the maximum that marks an ended session.
-        self.processed.send_modify(|processed| *processed = latest.max(*processed));
+        self.processed_seq.send_modify(|processed_seq| *processed_seq = latest_seq.max(*processed_seq));
     }
 
-    async fn send_rates(&self, client: &Client) -> Result<(), Error> {
+    async fn send_rates(&self, client: &Client) -> Result<(), ProxyError> {
         let Some(rates) = self.rates.lock().take() else { return Ok(()) };
         let mut client = client.clone();
         self.state.lock().limits_lifted = false;
         // Failed rates are not sent again, because newer ones follow soon.
-        answered(client.set_rates(Request::new(SetRatesRequest::clone(&rates)))).await?;
+        await_status(client.set_rates(Request::new(SetRatesRequest::clone(&rates)))).await?;
         let mut state = self.state.lock();
         state.limits_lifted = *rates == no_limits();
         state.rates_set = !state.limits_lifted;
@@ -307,31 +307,31 @@ fn no_limits() -> SetRatesRequest {
     SetRatesRequest { root_limiter: Some(root), ..SetRatesRequest::default() }
 }
 
-/// Expands `Everything` to all names in the tables and the latest dropped ones.
-fn expanded(
-    things: BTreeSet<Invalidation>,
+/// Expands `Everything` into invalidations for all existing and recently dropped databases and users.
+fn expand(
+    items: BTreeSet<Invalidation>,
     leader: &Leader,
-    shared: &Shared,
-    is_3: bool,
+    ctx: &ProxyContext,
+    is_milvus_3: bool,
 ) -> io::Result<Vec<Invalidation>> {
-    if !things.contains(&Invalidation::Everything) {
-        return Ok(things.into_iter().collect());
+    if !items.contains(&Invalidation::Everything) {
+        return Ok(items.into_iter().collect());
     }
     let view = leader.view()?;
-    let mut databases: BTreeSet<String> = shared.departed.databases().into_iter().collect();
-    let mut users: BTreeSet<String> = shared.departed.users().into_iter().collect();
+    let mut databases: BTreeSet<String> = ctx.dropped_names.databases().into_iter().collect();
+    let mut users: BTreeSet<String> = ctx.dropped_names.users().into_iter().collect();
     let mut collections = Vec::new();
     for database in view.databases(None, usize::MAX)? {
-        // With a dropped database, a proxy of 2.6 evicts the shard leaders of its collections. One of 3.0 keeps them by
-        // id, also those of a collection whose release it has missed.
-        if is_3 {
+        // On DropDatabase, a 2.6 proxy also evicts the shard leaders of the database's collections. A 3.0 proxy caches
+        // them by id and keeps them, even for a collection whose release it missed.
+        if is_milvus_3 {
             collections.extend(view.collection_ids(database.id, None, usize::MAX)?);
         }
         databases.insert(database.name);
     }
     users.extend(view.access().users(None, usize::MAX)?.into_iter().map(|(name, _)| name));
-    let leaders = collections.chunks(LEADERS_AT_ONCE).map(<[i64]>::to_vec);
-    let databases = databases.iter().map(|name| of_database(MsgType::DropDatabase, name));
-    let caches = databases.chain(leaders.map(Invalidation::ManyLeaders));
+    let leaders = collections.chunks(LEADERS_BATCH_SIZE).map(<[i64]>::to_vec);
+    let databases = databases.iter().map(|name| evict_database(MsgType::DropDatabase, name));
+    let caches = databases.chain(leaders.map(Invalidation::ShardLeadersBatch));
     Ok([Invalidation::Policy].into_iter().chain(users.into_iter().map(Invalidation::User)).chain(caches).collect())
 }

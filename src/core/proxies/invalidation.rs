@@ -1,22 +1,22 @@
-//! Pending invalidations for a proxy. Duplicates are merged, and too many become a single one for everything.
+//! A proxy's pending cache invalidations. Duplicates are merged, and an overflow collapses into a full invalidation.
 
 use std::collections::BTreeSet;
 
 use crate::limits;
 use crate::pb::common::MsgType;
 
-/// A stale entry of the catalogue. Empty fields and 0 mean that the field does not apply.
+/// A stale entry in a proxy's metadata cache. An empty string or 0 means that the field does not apply.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StaleMeta {
     /// The kind of change, which determines what the proxy evicts.
-    pub why: MsgType,
+    pub msg_type: MsgType,
     pub database: String,
     pub collection: String,
     pub collection_id: i64,
     pub partition: String,
 }
 
-/// An invalidation, which is one call to the proxy. They are sent in this order: the others may wait for a lock there.
+/// One invalidation RPC. They are sent in variant order, because the later variants may block on a lock in the proxy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Invalidation {
     /// Roles and grants.
@@ -24,36 +24,36 @@ pub enum Invalidation {
     /// The user's cached password.
     User(String),
     Meta(StaleMeta),
-    /// The locations of this collection's shards.
-    Leaders(i64),
-    /// The same for several collections.
-    ManyLeaders(Vec<i64>),
+    /// The shard leaders of one collection.
+    ShardLeaders(i64),
+    /// The shard leaders of several collections.
+    ShardLeadersBatch(Vec<i64>),
     /// The whole cache.
     Everything,
 }
 
 /// Invalidations that were not sent yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Pending {
-    things: BTreeSet<Invalidation>,
+pub struct PendingInvalidations {
+    items: BTreeSet<Invalidation>,
 }
 
-impl Pending {
-    pub fn add(&mut self, thing: Invalidation) {
-        if self.things.contains(&Invalidation::Everything) {
+impl PendingInvalidations {
+    pub fn add(&mut self, item: Invalidation) {
+        if self.items.contains(&Invalidation::Everything) {
             return;
         }
-        self.things.insert(thing);
-        if self.things.len() > limits::PROXY_STALE_MAX || self.things.contains(&Invalidation::Everything) {
-            self.things = BTreeSet::from([Invalidation::Everything]);
+        self.items.insert(item);
+        if self.items.len() > limits::PROXY_INVALIDATIONS_MAX || self.items.contains(&Invalidation::Everything) {
+            self.items = BTreeSet::from([Invalidation::Everything]);
         }
     }
 
     pub fn take(&mut self) -> BTreeSet<Invalidation> {
-        std::mem::take(&mut self.things)
+        std::mem::take(&mut self.items)
     }
 
     pub fn len(&self) -> usize {
-        self.things.len()
+        self.items.len()
     }
 }

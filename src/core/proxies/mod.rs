@@ -1,28 +1,28 @@
 //! Milvus' proxies: the leader invalidates their caches after changes and sends them their rates.
 //!
-//! - `invalidation`, `changes`: pending invalidations, and the events of the log that cause them
-//! - `dropped_names`: names that a new leader must invalidate although the tables no longer contain them
+//! - `invalidation`, `changes`: pending invalidations, and the state machine events that cause them
+//! - `dropped_names`: dropped databases and users that a new leader must still invalidate
 //! - `connection`, `task`: the connection to each proxy, and the leader task that feeds them
-//! - `statuses`, `report`: the proxies' status and the limits, for operators
+//! - `registry`: other modules' handle to the connections; `report`: the quota report for operators
 //!
-//! A change is answered when the proxies have processed its invalidations, or after a short time. A proxy that does not
-//! answer delays callers only briefly, and does not delay other proxies. Its invalidations stay pending as long as its
-//! session lives, and if there are too many, its whole cache is invalidated. The same happens when a proxy registers
-//! and when the leader changes, because a new leader does not know what the previous one delivered.
+//! A metadata change returns once the proxies have processed its invalidations, or after a short timeout. An
+//! unresponsive proxy delays callers only briefly, and does not delay other proxies. Its invalidations stay pending as
+//! long as its session lives; if there are too many, its whole cache is invalidated. The same happens when a proxy
+//! registers and when the leader changes, because a new leader does not know what the previous one delivered.
 
 mod calls;
 mod changes;
 mod connection;
 mod dropped_names;
 mod invalidation;
+mod registry;
 pub mod report;
-mod statuses;
 mod task;
 #[cfg(test)]
 mod tests;
 
-pub use connection::Shared;
+pub use connection::ProxyContext;
 pub use dropped_names::DroppedNames;
-pub use report::QuotaReports;
-pub use statuses::{ProxyLine, ProxyStatuses};
+pub use registry::{ProxyRegistry, ProxyStatus};
+pub use report::QuotaReporter;
 pub use task::ProxyTask;

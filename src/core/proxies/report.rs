@@ -1,5 +1,5 @@
-//! The report of GetQuotaMetrics and roostctl: limits, rates, denials and usage. The JSON is a stable interface: fields
-//! are added, never renamed.
+//! The quota report for GetQuotaMetrics and roostctl: limits, rates, denials and usage. The JSON is a stable interface:
+//! fields are added, never renamed.
 
 use std::sync::Arc;
 
@@ -7,50 +7,49 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::call_error::CallError;
 use crate::cluster::metastore::Metastore;
-use crate::cluster::replica::Replica;
-use crate::config::Quota;
-use crate::limits::LIST_PAGE;
+use crate::cluster::raft_node::RaftNode;
+use crate::config::QuotaConfig;
+use crate::limits::LIST_PAGE_SIZE;
 use crate::pb::common;
 use crate::pb::internal::{GetQuotaMetricsRequest, GetQuotaMetricsResponse};
-use crate::proxies::{ProxyLine, ProxyStatuses};
-use crate::quota::DISK_QUOTA_USED;
+use crate::proxies::{ProxyRegistry, ProxyStatus};
+use crate::quota::DISK_QUOTA_DENIAL;
 use crate::quota::deny::{self, Denial};
-use crate::quota::limits::{KINDS, Level, limit, share};
-use crate::quota::load::{Factor, NodeLine, NodeLoads};
+use crate::quota::limits::{RATE_TYPES, RateScope, node_share, rate_limit};
+use crate::quota::load::{NodeLoadInfo, NodeLoads, RateFactor};
 use crate::rpc::handler::CallContext;
 use crate::state::{self, View};
 
 /// Maximum number of collections with lowered rates in a report.
-const FACTORS_SHOWN_MAX: usize = 1024;
+const REPORTED_FACTORS_MAX: usize = 1024;
 
-/// The content of the report.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Report {
+pub struct QuotaReport {
     /// Whether rates and denials are enforced.
     pub enabled: bool,
     /// Interval between updates of the proxies' rates.
     pub collect_interval_ms: u64,
-    /// Nodes that share the cluster's rates.
+    /// The number of Roost nodes that share the cluster's rates.
     pub nodes: usize,
-    pub denials: Vec<DenialLine>,
-    pub rates: Vec<RateLine>,
-    pub counts: Vec<CountLine>,
+    pub denials: Vec<DenialInfo>,
+    pub rates: Vec<RateInfo>,
+    pub counts: Vec<ObjectCount>,
     /// The registered proxies.
-    pub proxies: Vec<ProxyLine>,
+    pub proxies: Vec<ProxyStatus>,
     /// The load reports of Milvus' nodes.
     #[serde(default)]
-    pub loads: Vec<NodeLine>,
-    /// Collections with lowered rates of writes, ordered by id; the list may be incomplete.
+    pub loads: Vec<NodeLoadInfo>,
+    /// Collections with throttled writes, ordered by id. The list may be truncated.
     #[serde(default)]
-    pub factors: Vec<FactorLine>,
-    /// The total number of such collections.
+    pub factors: Vec<FactorInfo>,
+    /// The total number of collections with throttled writes.
     #[serde(default)]
     pub lowered: usize,
 }
 
 /// The remaining fraction of a collection's write rates.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct FactorLine {
+pub struct FactorInfo {
     pub collection_id: i64,
     /// 0 if writes are denied.
     pub factor: f64,
@@ -58,15 +57,15 @@ pub struct FactorLine {
     pub code: String,
 }
 
-/// A denial.
+/// A class of requests that is currently denied.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct DenialLine {
-    pub level: Level,
+pub struct DenialInfo {
+    pub level: RateScope,
     /// The database; empty for the cluster.
     pub database: String,
     /// Milvus' name of the state, such as `DenyToWrite`.
     pub state: String,
-    /// The single kind of calls that is denied; `None` if the denial covers the whole state.
+    /// Set if only this rate type is denied; `None` if the denial covers the whole quota state.
     pub rate_type: Option<String>,
     /// Milvus' error code by name, such as `ForceDeny`.
     pub code: String,
@@ -75,18 +74,18 @@ pub struct DenialLine {
 
 /// A rate in calls, bytes or vectors per second.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RateLine {
+pub struct RateInfo {
     pub rate_type: String,
     /// The scope: the cluster, or each database, collection or partition.
-    pub level: Level,
+    pub level: RateScope,
     pub limit: f64,
     /// The part that each node admits.
     pub share: f64,
 }
 
-/// The number of objects of a kind, and its limit.
+/// The current and maximum number of objects of one kind. `what` names the kind, such as `collections`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct CountLine {
+pub struct ObjectCount {
     pub what: String,
     /// The database; empty for the cluster.
     pub database: String,
@@ -95,56 +94,62 @@ pub struct CountLine {
 }
 
 /// Answers GetQuotaMetrics.
-pub struct QuotaReports {
+pub struct QuotaReporter {
     metastore: Metastore,
-    replica: Arc<dyn Replica>,
-    statuses: Arc<ProxyStatuses>,
+    raft: Arc<dyn RaftNode>,
+    proxies: Arc<ProxyRegistry>,
     loads: Arc<NodeLoads>,
 }
 
-impl QuotaReports {
+impl QuotaReporter {
     pub fn new(
         metastore: Metastore,
-        replica: Arc<dyn Replica>,
-        statuses: Arc<ProxyStatuses>,
+        raft: Arc<dyn RaftNode>,
+        proxies: Arc<ProxyRegistry>,
         loads: Arc<NodeLoads>,
     ) -> Arc<Self> {
-        Arc::new(QuotaReports { metastore, replica, statuses, loads })
+        Arc::new(QuotaReporter { metastore, raft, proxies, loads })
     }
 
     pub async fn metrics(
         &self,
-        asked: &CallContext<GetQuotaMetricsRequest>,
+        request: &CallContext<GetQuotaMetricsRequest>,
     ) -> Result<GetQuotaMetricsResponse, CallError> {
         let config = self.metastore.config();
-        let limits = state::Limits::from(&config.limits);
-        let most_users = config.limits.max_users;
-        let most_roles = config.limits.max_roles;
-        let mut report = self.without_tables(&*config.quota.in_force(&self.metastore.local_view()?)?);
-        let full = self.loads.latest().map(|latest| latest.factors.full.databases.clone()).unwrap_or_default();
-        let tables = self.metastore.list(&asked.call, move |view| {
-            let mut counts = counts_of_cluster(view, &limits, most_users, most_roles)?;
+        let limits = state::DdlLimits::from(&config.limits);
+        let max_users = config.limits.max_users;
+        let max_roles = config.limits.max_roles;
+        let mut report = self.base_report(&*config.quota.effective(&self.metastore.local_view()?)?);
+        let full_databases =
+            self.loads.latest().map(|latest| latest.factors.full.databases.clone()).unwrap_or_default();
+        let scan = self.metastore.list(&request.call, move |view| {
+            let mut counts = cluster_counts(view, &limits, max_users, max_roles)?;
             let mut denials = Vec::new();
             let mut after: Option<String> = None;
             loop {
-                let page = view.databases(after.as_deref(), LIST_PAGE)?;
+                let page = view.databases(after.as_deref(), LIST_PAGE_SIZE)?;
                 after = page.last().map(|database| database.name.clone());
                 for database in &page {
-                    let used = view.collections_in(database.id)?;
+                    let used = view.collection_count(database.id)?;
                     // With a limit that is not a number, no collection can be created.
                     let limit = state::max_collections(database, &limits).unwrap_or(0);
                     let limit = u64::try_from(limit.max(0)).unwrap_or(u64::MAX);
-                    counts.push(CountLine { what: "collections".into(), database: database.name.clone(), used, limit });
-                    let mut of_database = deny::in_database(&database.properties);
-                    of_database.extend(full.contains(&database.id).then_some(DISK_QUOTA_USED));
-                    denials.extend(of_database.iter().map(|denial| DenialLine::of(denial, &database.name)));
+                    counts.push(ObjectCount {
+                        what: "collections".into(),
+                        database: database.name.clone(),
+                        used,
+                        limit,
+                    });
+                    let mut db_denials = deny::database_denials(&database.properties);
+                    db_denials.extend(full_databases.contains(&database.id).then_some(DISK_QUOTA_DENIAL));
+                    denials.extend(db_denials.iter().map(|denial| DenialInfo::new(denial, &database.name)));
                 }
-                if page.len() < LIST_PAGE {
+                if page.len() < LIST_PAGE_SIZE {
                     return Ok((counts, denials));
                 }
             }
         });
-        let (counts, denials) = tables.await?;
+        let (counts, denials) = scan.await?;
         report.counts = counts;
         if report.enabled {
             report.denials.extend(denials);
@@ -153,71 +158,71 @@ impl QuotaReports {
         Ok(GetQuotaMetricsResponse { status: Some(common::Status::default()), metrics_info })
     }
 
-    /// The part of the report that comes from the configuration and the disks.
-    fn without_tables(&self, quota: &Quota) -> Report {
-        let nodes = self.replica.members().len().max(1);
+    /// Builds the part of the report that needs no catalog scan.
+    fn base_report(&self, quota: &QuotaConfig) -> QuotaReport {
+        let nodes = self.raft.members().len().max(1);
         let rate = |(kind, level)| {
-            let limit = limit(quota, kind, level)?;
-            let share = share(limit, kind, nodes);
-            Some(RateLine { rate_type: kind.as_str_name().to_owned(), level, limit, share })
+            let limit = rate_limit(quota, kind, level)?;
+            let share = node_share(limit, kind, nodes);
+            Some(RateInfo { rate_type: kind.as_str_name().to_owned(), level, limit, share })
         };
-        let pairs = KINDS.into_iter().flat_map(|kind| Level::ALL.map(|level| (kind, level)));
-        let mut denials = deny::in_cluster(quota, self.replica.disk_full());
+        let pairs = RATE_TYPES.into_iter().flat_map(|kind| RateScope::ALL.map(|level| (kind, level)));
+        let mut denials = deny::cluster_denials(quota, self.raft.is_disk_full());
         let snapshot = self.loads.latest().unwrap_or_default();
-        denials.extend(snapshot.factors.full.cluster.then_some(DISK_QUOTA_USED));
-        let factor = |(id, factor): (&i64, &Factor)| FactorLine {
+        denials.extend(snapshot.factors.full.cluster.then_some(DISK_QUOTA_DENIAL));
+        let factor = |(id, factor): (&i64, &RateFactor)| FactorInfo {
             collection_id: *id,
             factor: factor.value,
-            code: factor.why.as_str_name().to_owned(),
+            code: factor.code.as_str_name().to_owned(),
         };
-        Report {
-            enabled: quota.is_on(),
+        QuotaReport {
+            enabled: quota.is_enabled(),
             collect_interval_ms: quota.collect_interval_ms,
             nodes,
-            denials: denials.iter().map(|denial| DenialLine::of(denial, "")).collect(),
+            denials: denials.iter().map(|denial| DenialInfo::new(denial, "")).collect(),
             rates: pairs.filter_map(rate).collect(),
             counts: Vec::new(),
-            proxies: self.statuses.lines(),
+            proxies: self.proxies.statuses(),
             loads: snapshot.nodes.clone(),
-            factors: snapshot.factors.iter().take(FACTORS_SHOWN_MAX).map(factor).collect(),
+            factors: snapshot.factors.iter().take(REPORTED_FACTORS_MAX).map(factor).collect(),
             lowered: snapshot.factors.len(),
         }
     }
 }
 
-impl DenialLine {
+impl DenialInfo {
     /// `database` is empty for the cluster.
-    fn of(denial: &Denial, database: &str) -> Self {
-        let one = match denial.what {
-            deny::Denied::OneDdl(kind) => Some(kind.as_str_name().to_owned()),
+    fn new(denial: &Denial, database: &str) -> Self {
+        let rate_type = match denial.ops {
+            deny::DeniedOps::DdlType(kind) => Some(kind.as_str_name().to_owned()),
             _ => None,
         };
-        DenialLine {
-            level: if database.is_empty() { Level::Cluster } else { Level::Database },
+        DenialInfo {
+            level: if database.is_empty() { RateScope::Cluster } else { RateScope::Database },
             database: database.to_owned(),
-            state: denial.what.state().as_str_name().to_owned(),
-            rate_type: one,
+            state: denial.ops.state().as_str_name().to_owned(),
+            rate_type,
             code: denial.code.as_str_name().to_owned(),
             reason: denial.reason().to_owned(),
         }
     }
 }
 
-fn counts_of_cluster(
+fn cluster_counts(
     view: &View<'_>,
-    limits: &state::Limits,
-    most_users: u64,
-    most_roles: u64,
-) -> Result<Vec<CountLine>, CallError> {
+    limits: &state::DdlLimits,
+    max_users: u64,
+    max_roles: u64,
+) -> Result<Vec<ObjectCount>, CallError> {
     let (totals, access) = (view.totals()?, view.access().totals()?);
     let rows = [
         ("databases", totals.databases, limits.max_databases),
         ("collections", totals.collections, limits.max_collections),
         ("partitions x shards", totals.general_capacity, limits.max_general_capacity),
-        ("users", access.users, most_users),
-        ("roles", access.roles, most_roles),
+        ("users", access.users, max_users),
+        ("roles", access.roles, max_roles),
     ];
-    let line =
-        |(what, used, limit): (&str, u64, u64)| CountLine { what: what.into(), database: String::new(), used, limit };
-    Ok(rows.map(line).into())
+    let to_count =
+        |(what, used, limit): (&str, u64, u64)| ObjectCount { what: what.into(), database: String::new(), used, limit };
+    Ok(rows.map(to_count).into())
 }

@@ -1,32 +1,32 @@
 //! Token buckets on several levels. A call takes a token from each of its buckets or from none.
 //!
-//! A bucket holds the tokens of one second, at least one, and starts full. If a call lacks a token on one level, it
-//! takes none on the others, so rejected calls use up nothing. (Libraries such as governor take from one bucket at a
-//! time and cannot return tokens.)
+//! A bucket holds one second's worth of tokens, but at least one, and starts full. If a call lacks a token on one
+//! level, it takes none on the others, so rejected calls consume nothing. (Crates such as `governor` take from one
+//! bucket at a time and cannot return tokens.)
 
 use std::collections::HashMap;
 
-use super::limits::Level;
+use super::limits::RateScope;
 use crate::limits;
 use crate::pb::internal::RateType;
 
-/// Identifies a bucket: the kind of calls, and the cluster, database or collection with its id.
+/// Identifies a bucket by rate type and scope: the cluster, or a database or collection id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Key {
+pub struct BucketKey {
     pub kind: RateType,
-    pub level: Level,
+    pub level: RateScope,
     pub id: i64,
 }
 
 /// A request for one token, with the rate at which its bucket fills.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Claim {
-    pub key: Key,
+pub struct TokenRequest {
+    pub key: BucketKey,
     pub per_second: f64,
 }
 
-impl Claim {
-    fn size(&self) -> f64 {
+impl TokenRequest {
+    fn capacity(&self) -> f64 {
         self.per_second.max(1.0)
     }
 }
@@ -34,59 +34,59 @@ impl Claim {
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
     tokens: f64,
-    seen_ms: u64,
+    updated_ms: u64,
     per_second: f64,
 }
 
 impl Bucket {
-    /// Returns the tokens at `now_ms`.
-    fn tokens_at(&self, now_ms: u64, claim: &Claim) -> f64 {
-        let passed_s = now_ms.saturating_sub(self.seen_ms) as f64 / 1000.0;
-        (self.tokens + passed_s * claim.per_second).min(claim.size())
+    fn tokens_at(&self, now_ms: u64, request: &TokenRequest) -> f64 {
+        let elapsed_s = now_ms.saturating_sub(self.updated_ms) as f64 / 1000.0;
+        (self.tokens + elapsed_s * request.per_second).min(request.capacity())
     }
 
     /// Whether the bucket is full. Full buckets need not be stored.
     fn is_full(&self, now_ms: u64) -> bool {
-        let passed_s = now_ms.saturating_sub(self.seen_ms) as f64 / 1000.0;
-        self.tokens + passed_s * self.per_second >= self.per_second.max(1.0)
+        let elapsed_s = now_ms.saturating_sub(self.updated_ms) as f64 / 1000.0;
+        self.tokens + elapsed_s * self.per_second >= self.per_second.max(1.0)
     }
 }
 
 /// The buckets that are not full, at most [`limits::QUOTA_BUCKETS_MAX`].
 #[derive(Debug, Default)]
-pub struct Buckets {
-    open: HashMap<Key, Bucket>,
+pub struct TokenBuckets {
+    active: HashMap<BucketKey, Bucket>,
 }
 
-impl Buckets {
-    /// Takes a token for every claim. If a bucket is empty, takes nothing and returns its claim.
-    pub fn take(&mut self, claims: &[Claim], now_ms: u64) -> Result<(), Claim> {
-        let left =
-            |claim: &Claim| self.open.get(&claim.key).map_or(claim.size(), |found| found.tokens_at(now_ms, claim));
-        // Tokens are fractions. A missing thousandth must not make a caller wait for another tick of the clock.
-        const ALMOST: f64 = 0.999;
-        if let Some(short) = claims.iter().find(|claim| left(claim) < ALMOST) {
-            return Err(*short);
+impl TokenBuckets {
+    /// Takes a token for every request. If any bucket is empty, takes nothing and returns that request.
+    pub fn try_acquire(&mut self, requests: &[TokenRequest], now_ms: u64) -> Result<(), TokenRequest> {
+        let available = |request: &TokenRequest| {
+            self.active.get(&request.key).map_or(request.capacity(), |bucket| bucket.tokens_at(now_ms, request))
+        };
+        // Tolerate rounding: being a thousandth of a token short must not make a caller wait for the next clock tick.
+        const MIN_TOKENS: f64 = 0.999;
+        if let Some(exhausted) = requests.iter().find(|request| available(request) < MIN_TOKENS) {
+            return Err(*exhausted);
         }
-        let taken: Vec<f64> = claims.iter().map(|claim| (left(claim) - 1.0).max(0.0)).collect();
-        self.make_room(claims.len(), now_ms);
-        for (claim, tokens) in claims.iter().zip(taken) {
+        let remaining: Vec<f64> = requests.iter().map(|request| (available(request) - 1.0).max(0.0)).collect();
+        self.evict_if_needed(requests.len(), now_ms);
+        for (request, tokens) in requests.iter().zip(remaining) {
             // When the map is full, further scopes are counted only on the levels above them.
-            if self.open.len() < limits::QUOTA_BUCKETS_MAX || self.open.contains_key(&claim.key) {
-                self.open.insert(claim.key, Bucket { tokens, seen_ms: now_ms, per_second: claim.per_second });
+            if self.active.len() < limits::QUOTA_BUCKETS_MAX || self.active.contains_key(&request.key) {
+                self.active.insert(request.key, Bucket { tokens, updated_ms: now_ms, per_second: request.per_second });
             }
         }
         Ok(())
     }
 
-    fn make_room(&mut self, wanted: usize, now_ms: u64) {
-        if self.open.len().saturating_add(wanted) > limits::QUOTA_BUCKETS_MAX {
-            self.open.retain(|_, bucket| !bucket.is_full(now_ms));
+    fn evict_if_needed(&mut self, additional: usize, now_ms: u64) {
+        if self.active.len().saturating_add(additional) > limits::QUOTA_BUCKETS_MAX {
+            self.active.retain(|_, bucket| !bucket.is_full(now_ms));
         }
     }
 
     #[cfg(test)]
     pub fn len(&self) -> usize {
-        self.open.len()
+        self.active.len()
     }
 }

@@ -3,20 +3,20 @@
 use std::io;
 
 use crate::cluster::leader::{Leader, LeaderTask};
-use crate::cluster::replica::Change;
-use crate::config::{LiveConfig, Quota};
+use crate::cluster::raft_node::StateChange;
+use crate::config::{LiveConfig, QuotaConfig};
 use crate::state::Event;
 
 const WARNING: &str = "a quota has no effect until quota.enabled is true";
 
 /// The leader's task that logs the warnings.
-pub struct IgnoredQuotas {
+pub struct IgnoredQuotaWarner {
     pub config: LiveConfig,
 }
 
-impl IgnoredQuotas {
-    /// Warns about these settings, and then about properties. Never returns.
-    async fn watch(leader: &Leader, quota: &Quota) {
+impl IgnoredQuotaWarner {
+    /// Warns about the settings once, and then about properties as they change. Never returns.
+    async fn watch(leader: &Leader, quota: &QuotaConfig) {
         let mut changes = leader.changes();
         // A node that cannot read its tables stops, and a missed event costs only a warning.
         let _ = Self::check_settings(leader, quota);
@@ -26,21 +26,21 @@ impl IgnoredQuotas {
             return std::future::pending().await;
         }
         loop {
-            if let Change::Events(events) = changes.next().await {
+            if let StateChange::Events(events) = changes.next().await {
                 _ = events.iter().try_for_each(|event| Self::check_properties(leader, quota, event));
             }
         }
     }
 
-    fn check_settings(leader: &Leader, quota: &Quota) -> io::Result<()> {
-        let in_force = quota.in_force(&leader.view()?)?;
-        if has_ignored_settings(quota, &in_force) {
+    fn check_settings(leader: &Leader, quota: &QuotaConfig) -> io::Result<()> {
+        let effective = quota.effective(&leader.view()?)?;
+        if has_ignored_settings(quota, &effective) {
             tracing::warn!(section = "quota", "{WARNING}");
         }
         Ok(())
     }
 
-    fn check_properties(leader: &Leader, quota: &Quota, event: &Event) -> io::Result<()> {
+    fn check_properties(leader: &Leader, quota: &QuotaConfig, event: &Event) -> io::Result<()> {
         let (name, properties) = match event {
             Event::DatabaseCreated { database_id, name } | Event::DatabaseAltered { database_id, name } => {
                 let row = leader.view()?.database_by_id(*database_id)?;
@@ -53,8 +53,8 @@ impl IgnoredQuotas {
             }
             _ => return Ok(()),
         };
-        let in_force = quota.in_force(&leader.view()?)?;
-        for property in properties.iter().flatten().filter(|property| is_ignored(&property.key, &in_force)) {
+        let effective = quota.effective(&leader.view()?)?;
+        for property in properties.iter().flatten().filter(|property| is_ignored(&property.key, &effective)) {
             tracing::warn!(of = name, property = property.key, "{WARNING}");
         }
         Ok(())
@@ -62,41 +62,41 @@ impl IgnoredQuotas {
 }
 
 #[tonic::async_trait]
-impl LeaderTask for IgnoredQuotas {
+impl LeaderTask for IgnoredQuotaWarner {
     fn name(&self) -> &'static str {
         "ignored quotas"
     }
 
     async fn run(&self, leader: &Leader) {
-        let mut reconfigured = self.config.changes();
+        let mut config_changes = self.config.subscribe();
         loop {
             let config = self.config.get();
             tokio::select! {
                 () = Self::watch(leader, &config.quota) => {}
-                _ = reconfigured.changed() => {}
+                _ = config_changes.changed() => {}
             }
         }
     }
 }
 
 /// Whether the configuration differs from the defaults in a part that does not apply.
-fn has_ignored_settings(set: &Quota, in_force: &Quota) -> bool {
-    let mut usual = Quota { enabled: set.enabled, ..Quota::default() };
-    if in_force.is_on() {
-        if !in_force.only_protects {
+fn has_ignored_settings(configured: &QuotaConfig, effective: &QuotaConfig) -> bool {
+    let mut defaults = QuotaConfig { enabled: configured.enabled, ..QuotaConfig::default() };
+    if effective.is_enabled() {
+        if !effective.only_protects {
             return false;
         }
-        usual.protections = set.protections.clone();
-        usual.collect_interval_ms = set.collect_interval_ms;
-        usual.factor_change_threshold = set.factor_change_threshold;
+        defaults.protections = configured.protections.clone();
+        defaults.collect_interval_ms = configured.collect_interval_ms;
+        defaults.factor_change_threshold = configured.factor_change_threshold;
     }
-    serde_json::to_value(set).ok() != serde_json::to_value(usual).ok()
+    serde_json::to_value(configured).ok() != serde_json::to_value(defaults).ok()
 }
 
-fn is_ignored(key: &str, in_force: &Quota) -> bool {
+fn is_ignored(key: &str, effective: &QuotaConfig) -> bool {
     let is_rate = key.starts_with("collection.") && key.contains("Rate.");
-    if in_force.is_on() {
-        return is_rate && in_force.only_protects;
+    if effective.is_enabled() {
+        return is_rate && effective.only_protects;
     }
     is_rate || key.starts_with("database.force.deny.") || key.contains(".diskQuota.")
 }
@@ -104,8 +104,8 @@ fn is_ignored(key: &str, in_force: &Quota) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::replica::Replica;
-    use crate::testing::SoloReplica;
+    use crate::cluster::raft_node::RaftNode;
+    use crate::testing::SoloRaftNode;
 
     #[test]
     fn only_what_has_no_effect_is_reported() {
@@ -123,14 +123,14 @@ mod tests {
             ("{enabled: false}", false, false, 3),
             ("{enabled: false, protections: {disk: {cluster: 5}}}", false, true, 3),
         ] {
-            let replica = SoloReplica::new();
+            let raft = SoloRaftNode::new();
             if is_upgraded {
-                replica.upgrade_from(9);
+                raft.upgrade_from(9);
             }
-            let set: Quota = serde_yaml_ng::from_str(yaml).unwrap();
-            let in_force = set.in_force(&replica.view().unwrap()).unwrap();
-            assert_eq!(has_ignored_settings(&set, &in_force), settings, "{yaml}");
-            let ignored: Vec<&str> = KEYS.into_iter().filter(|key| is_ignored(key, &in_force)).collect();
+            let configured: QuotaConfig = serde_yaml_ng::from_str(yaml).unwrap();
+            let effective = configured.effective(&raft.view().unwrap()).unwrap();
+            assert_eq!(has_ignored_settings(&configured, &effective), settings, "{yaml}");
+            let ignored: Vec<&str> = KEYS.into_iter().filter(|key| is_ignored(key, &effective)).collect();
             assert_eq!(ignored, KEYS[..keys], "{yaml}");
         }
     }

@@ -1,4 +1,4 @@
-//! The groups of kinds of rates that are denied together.
+//! Classifies rate types into the groups that are denied together.
 
 use crate::pb::internal::RateType;
 

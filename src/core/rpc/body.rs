@@ -1,4 +1,4 @@
-//! Builds and buffers the bodies of replies, and keeps permits until a body has been sent.
+//! Helpers for response bodies: building, buffering, and holding a guard until a body has been sent.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -12,11 +12,11 @@ use tonic::body::Body;
 
 use crate::cluster::retry;
 use crate::limits;
-use crate::rpc::fields::FRAME_HEADER;
+use crate::rpc::fields::FRAME_HEADER_LEN;
 
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
-/// Builds the reply of a unary call from one message, which already has its header of five bytes.
+/// Builds a unary response from one message that already has its five-byte gRPC frame header.
 pub fn grpc_reply(frame: Bytes) -> Response<Body> {
     let trailers = HeaderMap::from_iter([(GRPC_STATUS, HeaderValue::from_static("0"))]);
     let body = Full::new(frame).with_trailers(std::future::ready(Some(Ok(trailers))));
@@ -25,14 +25,14 @@ pub fn grpc_reply(frame: Bytes) -> Response<Body> {
     response
 }
 
-/// Reads a complete reply, so that an interrupted one can be requested again instead of reaching the client. The reply
-/// is then one piece, whose whole size counts for its caller until it is sent.
-pub async fn whole(response: Response<Body>) -> Result<Response<Body>, ()> {
+/// Buffers a complete reply, so that an interrupted one can be retried instead of reaching the client. The reply
+/// becomes a single chunk, whose full size is charged to its caller until it is sent.
+pub async fn buffer_reply(response: Response<Body>) -> Result<Response<Body>, ()> {
     let (mut parts, body) = response.into_parts();
-    let collected = Limited::new(body, limits::REPLY_BYTES_MAX + FRAME_HEADER).collect().await.map_err(|_| ())?;
+    let collected = Limited::new(body, limits::REPLY_BYTES_MAX + FRAME_HEADER_LEN).collect().await.map_err(|_| ())?;
     let trailers = collected.trailers().cloned();
-    if let Some(mark) = trailers.as_ref().and_then(|trailers| trailers.get(retry::MARK)) {
-        parts.headers.insert(retry::MARK, mark.clone());
+    if let Some(hint) = trailers.as_ref().and_then(|trailers| trailers.get(retry::HINT_KEY)) {
+        parts.headers.insert(retry::HINT_KEY, hint.clone());
     }
     let data = collected.to_bytes();
     parts.extensions.insert(ReplyLength(data.len()));
@@ -40,26 +40,26 @@ pub async fn whole(response: Response<Body>) -> Result<Response<Body>, ()> {
     Ok(Response::from_parts(parts, Body::new(body)))
 }
 
-/// Extension of a reply that was read [`whole`].
+/// The body size, which [`buffer_reply`] attaches as a response extension.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplyLength(pub usize);
 
-/// Returns `body` so that it keeps `what` until its last piece was sent or its reader disconnected.
-pub fn held(body: Body, what: impl Send + Unpin + 'static) -> Body {
-    Body::new(GuardedBody { body, _what: what })
+/// Wraps `body` so that it holds `guard` until its last frame was sent or its reader disconnected.
+pub fn with_guard(body: Body, guard: impl Send + Unpin + 'static) -> Body {
+    Body::new(GuardedBody { body, _guard: guard })
 }
 
 struct GuardedBody<T> {
     body: Body,
-    _what: T,
+    _guard: T,
 }
 
 impl<T: Unpin> http_body::Body for GuardedBody<T> {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        Pin::new(&mut self.body).poll_frame(context)
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        Pin::new(&mut self.body).poll_frame(cx)
     }
 
     fn is_end_stream(&self) -> bool {

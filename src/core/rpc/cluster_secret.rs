@@ -1,21 +1,21 @@
-//! The shared secret, with which the caller of a guarded listener proves that it belongs to the cluster. Only a value
+//! Middleware that checks the shared secret, with which a caller proves that it belongs to the cluster. Only a value
 //! derived from the secret is sent, and it is compared in constant time.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use http::{HeaderValue, Request};
-use roost_raft::network::Secret;
+use roost_raft::network::SharedSecret;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::server::TcpConnectInfo;
 
-use super::{Handling, HttpService, Middleware, local};
-use crate::cluster::peers::SECRET;
+use super::{Dispatch, HttpService, Middleware, call_local};
+use crate::cluster::peers::SECRET_KEY;
 
-/// What a caller has shown to get in. It is an extension of the request.
+/// How a caller was authenticated, stored as a request extension.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Proof {
+pub enum AuthProof {
     #[default]
     None,
     /// The password of a user or of an operator.
@@ -24,73 +24,72 @@ pub enum Proof {
     Secret,
     /// The etcd API's token for `milvus.password`.
     Milvus,
-    /// The address of one of Milvus' processes.
+    /// The call came from the address of a Milvus process.
     Address,
 }
 
-/// Decides about calls without the secret, before their body is read.
+/// Decides whether to admit a call that lacks the secret, before its body is read.
 #[tonic::async_trait]
-pub trait Exemptions: Send + Sync {
-    async fn admit(&self, path: &str, source: Option<SocketAddr>) -> Result<Proof, Status>;
+pub trait SecretExemptions: Send + Sync {
+    async fn admit(&self, path: &str, source: Option<SocketAddr>) -> Result<AuthProof, Status>;
 }
 
 /// Accepts only calls with the right proof, or every call if no proof is expected.
 #[derive(Clone)]
 pub struct ClusterSecretLayer {
-    expected: Option<Secret>,
-    exemptions: Option<Arc<dyn Exemptions>>,
+    expected: Option<SharedSecret>,
+    exemptions: Option<Arc<dyn SecretExemptions>>,
 }
 
 impl ClusterSecretLayer {
-    /// `None` accepts every call, which is only for a listener that needs no guard.
+    /// `None` accepts every call. Use it only for a listener that needs no authentication.
     pub fn new(secret: Option<&str>) -> Self {
-        Self::sharing(secret.map(Secret::derive))
+        Self::with_shared_secret(secret.map(SharedSecret::derive))
     }
 
-    /// Accepts the values that the secret has at the time of each call.
-    pub fn sharing(expected: Option<Secret>) -> Self {
+    /// Uses a secret that may be rotated. Each call is checked against its current values.
+    pub fn with_shared_secret(expected: Option<SharedSecret>) -> Self {
         ClusterSecretLayer { expected, exemptions: None }
     }
 
-    pub fn except(self, exemptions: Arc<dyn Exemptions>) -> Self {
+    pub fn with_exemptions(self, exemptions: Arc<dyn SecretExemptions>) -> Self {
         ClusterSecretLayer { exemptions: Some(exemptions), ..self }
     }
 
     /// Returns `None` if the secret is missing or wrong.
-    fn proof<B>(&self, request: &Request<B>) -> Option<Proof> {
+    fn authenticate<B>(&self, request: &Request<B>) -> Option<AuthProof> {
         // An earlier layer has verified an operator.
-        if request.extensions().get() == Some(&Proof::Password) {
-            return Some(Proof::Password);
+        if request.extensions().get() == Some(&AuthProof::Password) {
+            return Some(AuthProof::Password);
         }
-        let Some(expected) = &self.expected else { return Some(Proof::None) };
-        let shown = request.headers().get(SECRET).map_or(&[][..], HeaderValue::as_bytes);
-        expected.accepts(shown).then_some(Proof::Secret)
+        let Some(expected) = &self.expected else { return Some(AuthProof::None) };
+        let token = request.headers().get(SECRET_KEY).map_or(&[][..], HeaderValue::as_bytes);
+        expected.accepts(token).then_some(AuthProof::Secret)
     }
 }
 
-/// Returns the address from which the connection comes.
-pub fn source<B>(request: &Request<B>) -> Option<SocketAddr> {
+pub fn remote_addr<B>(request: &Request<B>) -> Option<SocketAddr> {
     request.extensions().get::<TcpConnectInfo>()?.remote_addr()
 }
 
 impl Middleware for ClusterSecretLayer {
-    fn handle(&self, inner: &impl HttpService, mut request: Request<Body>) -> Handling {
-        if let Some(proof) = self.proof(&request) {
+    fn handle(&self, inner: &impl HttpService, mut request: Request<Body>) -> Dispatch {
+        if let Some(proof) = self.authenticate(&request) {
             request.extensions_mut().insert(proof);
-            return Handling::Pass(request);
+            return Dispatch::Pass(request);
         }
         let (exemptions, inner) = (self.exemptions.clone(), inner.clone());
-        let (uri, source) = (request.uri().clone(), source(&request));
-        Handling::Answer(Box::pin(async move {
+        let (uri, source) = (request.uri().clone(), remote_addr(&request));
+        Dispatch::Respond(Box::pin(async move {
             let admitted = match exemptions {
                 Some(exemptions) => exemptions.admit(uri.path(), source).await,
                 None => Err(Status::unauthenticated("the cluster's shared secret is missing or wrong")),
             };
             match admitted {
                 Ok(proof) => request.extensions_mut().insert(proof),
-                Err(refusal) => return refusal.into_http(),
+                Err(status) => return status.into_http(),
             };
-            local(inner, request).await
+            call_local(inner, request).await
         }))
     }
 }
@@ -100,12 +99,12 @@ mod tests {
     use super::*;
     use crate::cluster::peers::secret_proof;
 
-    fn admits(layer: &ClusterSecretLayer, shown: Option<&str>) -> bool {
+    fn admits(layer: &ClusterSecretLayer, token: Option<&str>) -> bool {
         let mut request = Request::new(());
-        if let Some(shown) = shown {
-            request.headers_mut().insert(SECRET, HeaderValue::from_str(shown).unwrap());
+        if let Some(token) = token {
+            request.headers_mut().insert(SECRET_KEY, HeaderValue::from_str(token).unwrap());
         }
-        layer.proof(&request).is_some()
+        layer.authenticate(&request).is_some()
     }
 
     #[test]

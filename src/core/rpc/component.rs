@@ -1,5 +1,5 @@
-//! The interface between a node and a part with its own services and tasks, such as DataCoord. The node keeps a list of
-//! these parts, and knows nothing else about their methods and tasks.
+//! The interface between a node and a component that has its own services and tasks, such as DataCoord. The node keeps
+//! a list of components, and knows their methods and tasks only through this trait.
 
 use std::sync::Arc;
 
@@ -11,13 +11,13 @@ use crate::cluster::leader::LeaderTask;
 use crate::cluster::method_table::MethodTable;
 use crate::process::shutdown::Shutdown;
 
-/// A coordinator's part of a node.
+/// A set of services and tasks that a node hosts.
 pub trait Component: Send + Sync + 'static {
-    /// The methods of its services.
+    /// Returns the method tables of the component's services.
     fn methods(&self) -> &'static [MethodTable];
 
-    /// Adds its services to the internal listener or the peer listener.
-    fn add_to(&self, routes: Routes) -> Routes;
+    /// Adds the component's services to the routes of the internal or peer listener.
+    fn add_routes(&self, routes: Routes) -> Routes;
 
     /// The tasks that run on the leader.
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
@@ -29,8 +29,7 @@ pub trait Component: Send + Sync + 'static {
         Box::pin(async {})
     }
 
-    /// Registers metrics.
-    fn register(&self, _registry: &mut Registry) {}
+    fn register_metrics(&self, _registry: &mut Registry) {}
 }
 
 /// Creates a generated server with the usual message limits.

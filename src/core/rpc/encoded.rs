@@ -9,48 +9,47 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
 use tonic_prost::ProstCodec;
 
-/// An encoded message.
-pub trait Encoded: Send + 'static {
+pub trait EncodedMessage: Send + 'static {
     fn encoded_len(&self) -> usize;
 
-    fn put(self, buffer: &mut impl BufMut);
+    fn write_to(self, buffer: &mut impl BufMut);
 }
 
-impl Encoded for Bytes {
+impl EncodedMessage for Bytes {
     fn encoded_len(&self) -> usize {
         self.len()
     }
 
-    fn put(self, buffer: &mut impl BufMut) {
+    fn write_to(self, buffer: &mut impl BufMut) {
         buffer.put(self);
     }
 }
 
 /// The codec of a streaming method that sends `Response` and receives `Request`.
-pub struct EncodedCodec<Response, Request> {
-    sending: BufferSettings,
+pub struct PassthroughCodec<Response, Request> {
+    settings: BufferSettings,
     types: PhantomData<fn(Request) -> Response>,
 }
 
-impl<Response, Request> EncodedCodec<Response, Request> {
-    /// `buffer` is the initial size of the buffer in bytes, and `write` the number of bytes that are sent at once.
-    pub fn new(buffer: usize, write: usize) -> Self {
-        EncodedCodec { sending: BufferSettings::new(buffer, write), types: PhantomData }
+impl<Response, Request> PassthroughCodec<Response, Request> {
+    /// `buffer_size` is the initial buffer size, and `write_size` the amount that is sent at once, both in bytes.
+    pub fn new(buffer_size: usize, write_size: usize) -> Self {
+        PassthroughCodec { settings: BufferSettings::new(buffer_size, write_size), types: PhantomData }
     }
 }
 
-impl<Response, Request> Codec for EncodedCodec<Response, Request>
+impl<Response, Request> Codec for PassthroughCodec<Response, Request>
 where
-    Response: Encoded,
+    Response: EncodedMessage,
     Request: Message + Default + Send + 'static,
 {
     type Encode = Response;
     type Decode = Request;
-    type Encoder = EncodedEncoder<Response>;
+    type Encoder = PassthroughEncoder<Response>;
     type Decoder = <ProstCodec<Request, Request> as Codec>::Decoder;
 
     fn encoder(&mut self) -> Self::Encoder {
-        EncodedEncoder { sending: self.sending, response: PhantomData }
+        PassthroughEncoder { settings: self.settings, response: PhantomData }
     }
 
     fn decoder(&mut self) -> Self::Decoder {
@@ -58,23 +57,23 @@ where
     }
 }
 
-/// The encoder of [`EncodedCodec`].
-pub struct EncodedEncoder<Response> {
-    sending: BufferSettings,
+/// The encoder of [`PassthroughCodec`].
+pub struct PassthroughEncoder<Response> {
+    settings: BufferSettings,
     response: PhantomData<fn() -> Response>,
 }
 
-impl<Response: Encoded> Encoder for EncodedEncoder<Response> {
+impl<Response: EncodedMessage> Encoder for PassthroughEncoder<Response> {
     type Item = Response;
     type Error = Status;
 
     fn encode(&mut self, response: Response, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
         buffer.reserve(response.encoded_len());
-        response.put(buffer);
+        response.write_to(buffer);
         Ok(())
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        self.sending
+        self.settings
     }
 }

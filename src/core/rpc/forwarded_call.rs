@@ -1,5 +1,5 @@
-//! The peer listener's side of forwarding. It reads the stamp of a call that another node forwarded. It never forwards
-//! a call again, so a call takes one hop at most.
+//! Receives forwarded calls on the peer listener, and restores their stamp: the request id, caller and deadline. It
+//! never forwards a call again, so a call takes at most one hop.
 
 use std::sync::Arc;
 
@@ -8,31 +8,31 @@ use roost_raft::network::proto::peer_server::SERVICE_NAME as RAFT;
 use tokio::runtime::Handle;
 use tonic::body::Body;
 
-use super::{Handling, HttpService, Middleware, local};
+use super::{Dispatch, HttpService, Middleware, call_local};
 use crate::cluster::call::Call;
-use crate::cluster::peers::CLUSTER;
-use crate::cluster::replica::{self, Replica};
+use crate::cluster::peers::CLUSTER_KEY;
+use crate::cluster::raft_node::{self, RaftNode};
 use crate::cluster::retry;
 
 /// Reads the stamps of forwarded calls. Must be behind a [`super::ClusterSecretLayer`], because the stamps are trusted.
 #[derive(Clone)]
 pub struct ForwardedCallLayer {
-    replica: Arc<dyn Replica>,
+    raft: Arc<dyn RaftNode>,
     runtime: Handle,
 }
 
 impl ForwardedCallLayer {
-    /// Runs calls of clients on `runtime`. The peer listener's own threads are for Raft, which no load may delay.
-    pub fn new(replica: Arc<dyn Replica>, runtime: Handle) -> Self {
-        ForwardedCallLayer { replica, runtime }
+    /// Runs client calls on `runtime`. The peer listener's threads are reserved for Raft, so that load cannot delay it.
+    pub fn new(raft: Arc<dyn RaftNode>, runtime: Handle) -> Self {
+        ForwardedCallLayer { raft, runtime }
     }
 
     /// Attaches the stamp that the call carries. A call that a peer makes for itself has no stamp and needs none.
-    fn attach_stamp(&self, request: &mut Request<Body>) -> Result<(), replica::Error> {
-        let Some(stamp) = Call::read(request.headers()) else { return Ok(()) };
-        let cluster = request.headers().get(CLUSTER).map_or(&[][..], http::HeaderValue::as_bytes);
-        if cluster != self.replica.cluster_id().as_bytes() {
-            return Err(replica::Error::NotLeader);
+    fn attach_stamp(&self, request: &mut Request<Body>) -> Result<(), raft_node::RaftNodeError> {
+        let Some(stamp) = Call::from_headers(request.headers()) else { return Ok(()) };
+        let cluster = request.headers().get(CLUSTER_KEY).map_or(&[][..], http::HeaderValue::as_bytes);
+        if cluster != self.raft.cluster_id().as_bytes() {
+            return Err(raft_node::RaftNodeError::NotLeader);
         }
         request.extensions_mut().insert(stamp);
         Ok(())
@@ -46,27 +46,28 @@ fn is_raft(path: &str) -> bool {
 }
 
 impl Middleware for ForwardedCallLayer {
-    fn handle(&self, inner: &impl HttpService, mut request: Request<Body>) -> Handling {
+    fn handle(&self, inner: &impl HttpService, mut request: Request<Body>) -> Dispatch {
         if is_raft(request.uri().path()) {
-            return Handling::Pass(request);
+            return Dispatch::Pass(request);
         }
-        if let Err(elsewhere) = self.attach_stamp(&mut request) {
-            return Handling::Answer(Box::pin(std::future::ready(retry::status(&elsewhere).into_http())));
+        if let Err(error) = self.attach_stamp(&mut request) {
+            return Dispatch::Respond(Box::pin(std::future::ready(retry::to_status(&error).into_http())));
         }
-        let running = CutOff(self.runtime.spawn(local(inner.clone(), request)));
-        Handling::Answer(Box::pin(async move {
-            let mut running = running;
-            // The task panicked, or the node is stopping. The log may have the entry.
-            let broken = |_| retry::status(&replica::Error::Unknown("the call was cut off".into())).into_http();
-            (&mut running.0).await.unwrap_or_else(broken)
+        let task = AbortOnDrop(self.runtime.spawn(call_local(inner.clone(), request)));
+        Dispatch::Respond(Box::pin(async move {
+            let mut task = task;
+            // The task panicked or the node is stopping, so the entry may or may not be in the Raft log.
+            let aborted =
+                |_| retry::to_status(&raft_node::RaftNodeError::Unknown("the call was cut off".into())).into_http();
+            (&mut task.0).await.unwrap_or_else(aborted)
         }))
     }
 }
 
 /// Cancels the call on its runtime when the caller disconnects.
-struct CutOff(tokio::task::JoinHandle<Response<Body>>);
+struct AbortOnDrop(tokio::task::JoinHandle<Response<Body>>);
 
-impl Drop for CutOff {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -81,7 +82,7 @@ mod tests {
     use tower::ServiceExt;
 
     use super::*;
-    use crate::testing::SoloReplica;
+    use crate::testing::SoloRaftNode;
 
     /// Returns the name of the thread that executes the call.
     async fn thread(_: Request<Body>) -> Result<Response<Body>, Infallible> {
@@ -96,8 +97,8 @@ mod tests {
         let clients =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name("clients").build().unwrap();
         let raft = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let layer = ForwardedCallLayer::new(SoloReplica::new(), clients.handle().clone());
-        let service = layer.around(tower::service_fn(thread));
+        let layer = ForwardedCallLayer::new(SoloRaftNode::new(), clients.handle().clone());
+        let service = layer.wrap(tower::service_fn(thread));
         let ran_on_clients = |path: &str| {
             let request = Request::builder().uri(path).body(Body::empty()).unwrap();
             let response = raft.block_on(service.clone().oneshot(request)).unwrap();

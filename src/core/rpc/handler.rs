@@ -1,5 +1,5 @@
-//! Handlers of Milvus' unary methods, as tables with one line per method. This module contains their shared parts: it
-//! unpacks a call and puts a rejection into each kind of reply.
+//! Support for declaring the handlers of Milvus' unary RPCs, one line per method. The `handlers!` macro unpacks each
+//! request into a `CallContext`, and converts a rejection into the method's reply type.
 
 use http::HeaderMap;
 use tonic::{Request, Status};
@@ -9,7 +9,7 @@ use crate::cluster::call_error::CallError;
 use crate::error::Rejection;
 use crate::state::DEFAULT_DATABASE;
 
-/// A call and its message.
+/// A request message, together with its caller, request id and deadline.
 #[derive(Debug)]
 pub struct CallContext<T> {
     pub call: Call,
@@ -20,41 +20,41 @@ pub struct CallContext<T> {
 
 impl<T> CallContext<T> {
     /// Returns an error if the call did not pass through an ingress.
-    pub fn of(request: Request<T>) -> Result<Self, Status> {
-        let call = Call::of(&request)?;
+    pub fn from_request(request: Request<T>) -> Result<Self, Status> {
+        let call = Call::from_request(&request)?;
         let connection_database = connection_database(request.metadata().as_ref()).to_owned();
         Ok(CallContext { call, message: request.into_inner(), connection_database })
     }
 
-    /// The same call with another message, which was part of the original one.
-    pub fn about<U>(&self, message: U) -> CallContext<U> {
+    /// Returns a context for the same call with another message, typically a part of the original one.
+    pub fn with_message<U>(&self, message: U) -> CallContext<U> {
         CallContext { call: self.call.clone(), message, connection_database: self.connection_database.clone() }
     }
 
-    /// The database that the call means: the message's own field, or else the connection's, or else the default one.
+    /// Resolves the target database: the message's own field, or else the connection's, or else the default one.
     pub fn database<'a>(&'a self, field: &'a str) -> &'a str {
-        let named = if field.is_empty() { &self.connection_database } else { field };
-        if named.is_empty() { DEFAULT_DATABASE } else { named }
+        let name = if field.is_empty() { &self.connection_database } else { field };
+        if name.is_empty() { DEFAULT_DATABASE } else { name }
     }
 }
 
-/// Returns the metadata `dbname`, or an empty text if it is missing.
+/// Returns the metadata `dbname`, or an empty string if it is missing.
 pub fn connection_database(headers: &HeaderMap) -> &str {
     headers.get("dbname").and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
 /// Rejects a call that Roost does not support yet.
-pub async fn not_served<T>(method: &str) -> Result<T, CallError> {
+pub async fn unsupported<T>(method: &str) -> Result<T, CallError> {
     Err(Rejection::Unimplemented { detail: format!("{method} is not served by Roost yet") }.into())
 }
 
-pub use roost_state_machine::replies::Reply;
+pub use roost_state_machine::replies::StatusResponse;
 
-/// Defines handlers inside the `impl` of a service: `name(Request) -> Reply = |service, asked| future;`. The future
+/// Defines handlers inside the `impl` of a service: `name(Request) -> Reply = |service, request| future;`. The future
 /// returns a `Result<impl Into<Reply>, CallError>`. Expands to the same code as an `async fn` with `async_trait`.
 #[macro_export]
 macro_rules! handlers {
-    ($($name:ident($request:ty) -> $reply:ty = |$service:pat_param, $asked:pat_param| $body:expr;)*) => { $(
+    ($($name:ident($request:ty) -> $reply:ty = |$service:pat_param, $context:pat_param| $body:expr;)*) => { $(
         fn $name<'s, 'async_trait>(
             &'s self,
             request: ::tonic::Request<$request>,
@@ -67,12 +67,12 @@ macro_rules! handlers {
         {
             Box::pin(async move {
                 let $service = self;
-                let asked = $crate::rpc::handler::CallContext::of(request)?;
-                let $asked = &asked;
+                let context = $crate::rpc::handler::CallContext::from_request(request)?;
+                let $context = &context;
                 let result: Result<_, $crate::cluster::call_error::CallError> = $body.await;
-                $crate::cluster::call_error::answer(
+                $crate::cluster::call_error::to_response(
                     result.map(<$reply>::from),
-                    <$reply as $crate::rpc::handler::Reply>::refused,
+                    <$reply as $crate::rpc::handler::StatusResponse>::from_status,
                 )
             })
         }

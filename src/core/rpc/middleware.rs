@@ -1,4 +1,4 @@
-//! A step of a listener before its services: it passes a call on, or takes it over.
+//! Middleware that runs in front of a listener's services, and either passes a call on or responds to it.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll};
@@ -10,7 +10,7 @@ use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::{Service, ServiceExt};
 
-/// A listener's services, or a middleware around them. Their errors are replies.
+/// A listener's services, or a middleware around them. It is infallible, because errors are sent as responses.
 pub trait HttpService:
     Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send> + Clone + Send + 'static
 {
@@ -22,21 +22,21 @@ impl<S> HttpService for S where
 }
 
 /// Runs the call on this node.
-pub async fn local(inner: impl HttpService, request: Request<Body>) -> Response<Body> {
+pub async fn call_local(inner: impl HttpService, request: Request<Body>) -> Response<Body> {
     let Ok(response) = inner.oneshot(request).await;
     response
 }
 
-/// What a middleware does with a call.
-pub enum Handling {
+/// A middleware's decision: pass the request to the inner service, or produce the response itself.
+pub enum Dispatch {
     Pass(Request<Body>),
-    Answer(BoxFuture<'static, Response<Body>>),
+    Respond(BoxFuture<'static, Response<Body>>),
 }
 
 pub trait Middleware: Clone {
-    fn handle(&self, inner: &impl HttpService, request: Request<Body>) -> Handling;
+    fn handle(&self, inner: &impl HttpService, request: Request<Body>) -> Dispatch;
 
-    fn around<S>(self, inner: S) -> WithMiddleware<Self, S> {
+    fn wrap<S>(self, inner: S) -> WithMiddleware<Self, S> {
         WithMiddleware { middleware: self, inner }
     }
 }
@@ -56,14 +56,14 @@ impl<M: Middleware, S: HttpService> Service<Request<Body>> for WithMiddleware<M,
     type Error = Infallible;
     type Future = Either<S::Future, NeverError<BoxFuture<'static, Response<Body>>>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        self.inner.poll_ready(context)
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.inner.poll_ready(cx)
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         match self.middleware.handle(&self.inner, request) {
-            Handling::Pass(request) => Either::Left(self.inner.call(request)),
-            Handling::Answer(answer) => Either::Right(answer.never_error()),
+            Dispatch::Pass(request) => Either::Left(self.inner.call(request)),
+            Dispatch::Respond(response) => Either::Right(response.never_error()),
         }
     }
 }

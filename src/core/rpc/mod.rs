@@ -2,15 +2,15 @@
 
 pub mod body;
 mod cluster_secret;
+pub mod coalesce;
 pub mod component;
 pub mod encoded;
 pub mod fields;
 mod forwarded_call;
-pub mod gather;
 pub mod handler;
 pub mod json;
 mod middleware;
 
-pub use cluster_secret::{ClusterSecretLayer, Exemptions, Proof, source};
+pub use cluster_secret::{AuthProof, ClusterSecretLayer, SecretExemptions, remote_addr};
 pub use forwarded_call::ForwardedCallLayer;
-pub use middleware::{Handling, HttpService, Middleware, WithMiddleware, local};
+pub use middleware::{Dispatch, HttpService, Middleware, WithMiddleware, call_local};

@@ -1,69 +1,71 @@
-//! Text analysis of a field: checks that its switches are consistent and that its JSON parameters have the expected
-//! shape. Only a node can validate an analyzer's own parameters, so [`analyzers_of`] lists them.
+//! Validates a field's analyzer settings: the flags must be consistent and the JSON parameters well-formed. Only a
+//! Milvus node can validate the analyzer definitions themselves, so [`collect_analyzers`] collects them for that purpose.
 
 use serde_json::{Map, Value};
 
 use crate::error::Rejection;
-use crate::limits::Dialect;
+use crate::limits::MilvusDialect;
 use crate::pb::query::AnalyzerInfo;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionType};
 use crate::state::param_key::{ANALYZER_PARAMS, ENABLE_ANALYZER, ENABLE_MATCH, MULTI_ANALYZER_PARAMS};
 
 use super::params;
 
-/// Returns the analyzers of these fields, except default ones. Milvus validates only those for matching and BM25, but
-/// a delegator creates the others too, and cannot load the collection if one is invalid.
-pub fn analyzers_of(fields: &[FieldSchema]) -> Vec<AnalyzerInfo> {
-    let mut found = Vec::new();
+/// Returns the non-default analyzers of these fields. Milvus validates only analyzers used for text match or BM25, but
+/// a delegator instantiates all of them, and cannot load the collection if one is invalid.
+pub fn collect_analyzers(fields: &[FieldSchema]) -> Vec<AnalyzerInfo> {
+    let mut infos = Vec::new();
     for field in fields.iter().filter(|field| is_text(field) && may_be_analyzed(field)) {
         let info = |name, params| AnalyzerInfo { field: field.name.trim().to_owned(), name, params };
         for pair in &field.type_params {
             match pair.key.as_str() {
-                ANALYZER_PARAMS => found.push(info(String::new(), pair.value.clone())),
+                ANALYZER_PARAMS => infos.push(info(String::new(), pair.value.clone())),
                 MULTI_ANALYZER_PARAMS => {
-                    found.extend(named(&pair.value).into_iter().map(|(name, params)| info(name, params.to_string())));
+                    infos.extend(
+                        named_analyzers(&pair.value).into_iter().map(|(name, params)| info(name, params.to_string())),
+                    );
                 }
                 _ => {}
             }
         }
     }
-    found
+    infos
 }
 
 fn is_text(field: &FieldSchema) -> bool {
     matches!(field.data_type(), DataType::VarChar | DataType::String | DataType::Text)
 }
 
-/// Milvus' engine reads the switch in any case, and its Go code does not.
+/// Parses `enable_analyzer` case-insensitively, as Milvus' C++ engine does, although its Go code does not.
 fn may_be_analyzed(field: &FieldSchema) -> bool {
-    let mut switches = field.type_params.iter().filter(|pair| pair.key == ENABLE_ANALYZER);
-    switches.any(|pair| params::switch(&pair.value.trim().to_lowercase()) == Some(true))
+    let mut flags = field.type_params.iter().filter(|pair| pair.key == ENABLE_ANALYZER);
+    flags.any(|pair| params::parse_bool(&pair.value.trim().to_lowercase()) == Some(true))
 }
 
 /// Returns the analyzers in `multi_analyzer_params` by their names.
-fn named(multi: &str) -> Map<String, Value> {
-    match object(multi).ok().and_then(|mut parsed| parsed.remove("analyzers")) {
+fn named_analyzers(json: &str) -> Map<String, Value> {
+    match parse_object(json).ok().and_then(|mut parsed| parsed.remove("analyzers")) {
         Some(Value::Object(analyzers)) => analyzers,
         _ => Map::new(),
     }
 }
 
 /// Checks the analyzer settings of a top-level field whose text is analyzed.
-pub(super) fn check(field: &FieldSchema, schema: &CollectionSchema, dialect: Dialect) -> Result<(), Rejection> {
+pub(super) fn check(field: &FieldSchema, schema: &CollectionSchema, dialect: MilvusDialect) -> Result<(), Rejection> {
     let name = &field.name;
-    let matching = is_text(field) && params::is_on(field, ENABLE_MATCH);
-    let is_checked_unused = dialect.is_3() && is_text(field) && params::is_on(field, ENABLE_ANALYZER);
-    if !matching && !feeds_bm25(name, schema) && !is_checked_unused {
+    let has_match = is_text(field) && params::is_enabled(field, ENABLE_MATCH);
+    let always_check = dialect.is_v3() && is_text(field) && params::is_enabled(field, ENABLE_ANALYZER);
+    if !has_match && !is_bm25_input(name, schema) && !always_check {
         return Ok(());
     }
-    if !params::is_on(field, ENABLE_ANALYZER) {
+    if !params::is_enabled(field, ENABLE_ANALYZER) {
         return Err(Rejection::invalid(format!(
             "field {name} which has enable_match or is input of BM25 function must also enable_analyzer"
         )));
     }
     let single = params::get(&field.type_params, ANALYZER_PARAMS);
-    if let Some(given) = params::get(&field.type_params, MULTI_ANALYZER_PARAMS) {
-        if matching {
+    if let Some(json) = params::get(&field.type_params, MULTI_ANALYZER_PARAMS) {
+        if has_match {
             return Err(Rejection::invalid(format!(
                 "multi analyzer now only support for bm25, but now field {name} enable match"
             )));
@@ -73,16 +75,16 @@ pub(super) fn check(field: &FieldSchema, schema: &CollectionSchema, dialect: Dia
                 "field {name} analyzer params should be none if has multi analyzer params"
             )));
         }
-        return multi(given, schema);
+        return check_multi_analyzer(json, schema);
     }
-    // An empty text means the default analyzer.
-    match single.filter(|given| !given.is_empty()) {
-        Some(given) => object(given).map(|_| ()),
+    // An empty string selects the default analyzer.
+    match single.filter(|json| !json.is_empty()) {
+        Some(json) => parse_object(json).map(|_| ()),
         None => Ok(()),
     }
 }
 
-fn feeds_bm25(field: &str, schema: &CollectionSchema) -> bool {
+fn is_bm25_input(field: &str, schema: &CollectionSchema) -> bool {
     schema
         .functions
         .iter()
@@ -90,15 +92,15 @@ fn feeds_bm25(field: &str, schema: &CollectionSchema) -> bool {
         .any(|function| function.input_field_names.iter().any(|input| input == field))
 }
 
-fn object(json: &str) -> Result<Map<String, Value>, Rejection> {
+fn parse_object(json: &str) -> Result<Map<String, Value>, Rejection> {
     super::embedded_json::parse(json)
         .map_err(|error| Rejection::invalid(format!("unmarshal analyzers failed: {error}")))
 }
 
 /// Checks `{"analyzers": {name: parameters}, "by_field": field, "alias": {value: name}}`. One analyzer must be named
 /// `default`.
-fn multi(given: &str, schema: &CollectionSchema) -> Result<(), Rejection> {
-    let parsed = object(given)?;
+fn check_multi_analyzer(json: &str, schema: &CollectionSchema) -> Result<(), Rejection> {
+    let parsed = parse_object(json)?;
     let by_field = parsed.get("by_field").ok_or_else(|| {
         Rejection::invalid("multi analyzer params now must set by_field to specify with field decide analyzer")
     })?;
@@ -106,12 +108,12 @@ fn multi(given: &str, schema: &CollectionSchema) -> Result<(), Rejection> {
         let detail = format!("multi analyzer params by_field must be string but now: {by_field}");
         return Err(Rejection::invalid(detail));
     };
-    let Some(decides) = schema.fields.iter().find(|field| field.name == *by_field) else {
+    let Some(selector) = schema.fields.iter().find(|field| field.name == *by_field) else {
         let collection = &schema.name;
         let detail = format!("multi analyzer dependent field {by_field} not exist in collection {collection}");
         return Err(Rejection::invalid(detail));
     };
-    if decides.data_type != i32::from(DataType::VarChar) {
+    if selector.data_type != i32::from(DataType::VarChar) {
         return Err(Rejection::invalid(format!(
             "multi analyzer params now only support by string field, but field {by_field} is not string"
         )));
@@ -138,7 +140,7 @@ mod tests {
     use crate::pb::common::KeyValuePair;
     use crate::pb::schema::FunctionSchema;
 
-    fn verdict(pairs: &[(&str, &str)], bm25: bool) -> Result<(), String> {
+    fn validate(pairs: &[(&str, &str)], bm25: bool) -> Result<(), String> {
         let type_params =
             pairs.iter().map(|(key, value)| KeyValuePair { key: (*key).into(), value: (*value).into() }).collect();
         let varchar = i32::from(DataType::VarChar);
@@ -155,23 +157,23 @@ mod tests {
             };
             schema.functions.push(function);
         }
-        check(&text, &schema, Dialect::Milvus2).map_err(|rejection| rejection.reason())
+        check(&text, &schema, MilvusDialect::Milvus2).map_err(|rejection| rejection.reason())
     }
 
     #[test]
     fn matching_and_bm25_need_an_analyzer() {
         let both = "field text which has enable_match or is input of BM25 function must also enable_analyzer: \
                     invalid parameter";
-        assert_eq!(verdict(&[("enable_match", "true")], false), Err(both.into()));
-        assert_eq!(verdict(&[], true), Err(both.into()));
-        verdict(&[("enable_match", "true"), ("enable_analyzer", "true")], true).unwrap();
-        verdict(&[], false).unwrap();
+        assert_eq!(validate(&[("enable_match", "true")], false), Err(both.into()));
+        assert_eq!(validate(&[], true), Err(both.into()));
+        validate(&[("enable_match", "true"), ("enable_analyzer", "true")], true).unwrap();
+        validate(&[], false).unwrap();
     }
 
     #[test]
     fn several_analyzers_are_chosen_by_a_string_field_and_have_a_default() {
         let on = ("enable_analyzer", "true");
-        let multi = |json: &str| verdict(&[on, ("multi_analyzer_params", json)], true);
+        let multi = |json: &str| validate(&[on, ("multi_analyzer_params", json)], true);
         multi(r#"{"by_field": "language", "analyzers": {"default": {}, "en": {}}, "alias": {"us": "en"}}"#).unwrap();
         for (json, part) in [
             ("[]", "unmarshal analyzers failed"),
@@ -187,8 +189,8 @@ mod tests {
             let reason = multi(json).unwrap_err();
             assert!(reason.contains(part), "{json}: {reason}");
         }
-        let single = verdict(&[on, ("analyzer_params", "{}"), ("multi_analyzer_params", "{}")], true);
+        let single = validate(&[on, ("analyzer_params", "{}"), ("multi_analyzer_params", "{}")], true);
         assert!(single.unwrap_err().contains("analyzer params should be none"));
-        assert!(verdict(&[on, ("analyzer_params", "{")], true).is_err());
+        assert!(validate(&[on, ("analyzer_params", "{")], true).is_err());
     }
 }

@@ -1,40 +1,41 @@
-//! Bounds far above Milvus' limits. Its rules come in Milvus' order, and some of them compare or copy each part of a
-//! schema for each other one before anything is counted.
+//! Coarse size caps, far above Milvus' limits, that bound the cost of schema validation. The regular checks run in
+//! Milvus' order, and some of them do quadratic work before any limit is enforced.
 
 use crate::error::Rejection;
 use crate::limits::{Limits, MAX_NAME_BYTES};
 use crate::pb::schema::{CollectionSchema, FunctionSchema, StructArrayFieldSchema};
 
-/// Clients that exceed a limit by less get Milvus' own answer.
-const PARTS_MIN: usize = 2048;
+/// The cap is at least this high, so that a schema moderately over a limit gets the same error as in Milvus.
+const COUNT_CAP_MIN: usize = 2048;
 const NAME_BYTES_MAX: usize = 8 * MAX_NAME_BYTES;
 
 pub(super) fn check_schema(schema: &CollectionSchema, limits: &Limits) -> Result<(), Rejection> {
     schema.struct_array_fields.iter().try_for_each(|parent| check_struct(parent, limits))?;
     let members: usize = schema.struct_array_fields.iter().map(|parent| 1 + parent.fields.len()).sum();
-    check_parts(schema.fields.len() + members, limits)?;
-    let uses = |function: &FunctionSchema| 1 + function.input_field_names.len() + function.output_field_names.len();
-    check_parts(schema.functions.iter().map(uses).sum(), limits)
+    check_count(schema.fields.len() + members, limits)?;
+    let ref_count =
+        |function: &FunctionSchema| 1 + function.input_field_names.len() + function.output_field_names.len();
+    check_count(schema.functions.iter().map(ref_count).sum(), limits)
 }
 
-/// Its name is repeated in each member, with any blanks around it.
+/// Caps the name length too, because the struct's untrimmed name is copied into each member's name.
 pub(super) fn check_struct(parent: &StructArrayFieldSchema, limits: &Limits) -> Result<(), Rejection> {
-    check_padded(&parent.name)?;
-    check_parts(parent.fields.len(), limits)
+    check_untrimmed_len(&parent.name)?;
+    check_count(parent.fields.len(), limits)
 }
 
-/// Milvus' rules ignore blanks around the name of a field, but the name is stored and copied with them.
-pub(super) fn check_padded(name: &str) -> Result<(), Rejection> {
+/// Milvus trims a field name before validating it, but stores and copies it untrimmed.
+pub(super) fn check_untrimmed_len(name: &str) -> Result<(), Rejection> {
     if name.len() > NAME_BYTES_MAX {
         return Err(Rejection::invalid(format!("the name of a field has {} bytes", name.len())));
     }
     Ok(())
 }
 
-fn check_parts(count: usize, limits: &Limits) -> Result<(), Rejection> {
-    let most = limits.max_fields;
-    if count > most.saturating_mul(4).max(PARTS_MIN) {
-        return Err(Rejection::invalid(format!("maximum field's number should be limited to {most}")));
+fn check_count(count: usize, limits: &Limits) -> Result<(), Rejection> {
+    let max = limits.max_fields;
+    if count > max.saturating_mul(4).max(COUNT_CAP_MIN) {
+        return Err(Rejection::invalid(format!("maximum field's number should be limited to {max}")));
     }
     Ok(())
 }
@@ -48,7 +49,7 @@ mod tests {
         let limits = Limits::default();
         let padded = StructArrayFieldSchema { name: format!("s{}", " ".repeat(100_000)), ..Default::default() };
         assert!(check_struct(&padded, &limits).is_err());
-        assert!(crate::schema::names::new_field(&padded.name, &limits).is_err());
+        assert!(crate::schema::names::check_new_field(&padded.name, &limits).is_err());
         let with = |fields: usize, inputs: usize| CollectionSchema {
             fields: vec![Default::default(); fields],
             functions: vec![FunctionSchema { input_field_names: vec![String::new(); inputs], ..Default::default() }],

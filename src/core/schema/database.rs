@@ -1,22 +1,26 @@
-//! Properties of a database. Milvus validates only the time zone; other values are stored unseen.
+//! Validation of database properties. Milvus validates only the time zone; other values are stored unchecked.
 
 use super::{params, times, unsupported};
 use crate::error::Rejection;
-use crate::limits::{Dialect, MAX_PROPERTIES};
+use crate::limits::{MAX_PROPERTIES, MilvusDialect};
 use crate::pb::common::KeyValuePair;
 use crate::state::param_key::REPLICATE_ID;
 
 const ENCRYPTED: &str = "cipher.enabled";
 const ROOT_KEY: &str = "cipher.key";
-const CIPHERS: [&str; 3] = [ENCRYPTED, ROOT_KEY, "cipher.ezID"];
+const CIPHER_KEYS: [&str; 3] = [ENCRYPTED, ROOT_KEY, "cipher.ezID"];
 const REPLICATE_END: &str = "replicate.endTS";
 
 /// Validates the properties of a new database.
-pub fn new_database_properties(pairs: &[KeyValuePair], dialect: Dialect) -> Result<Vec<(String, String)>, Rejection> {
+pub fn new_database_properties(
+    pairs: &[KeyValuePair],
+    dialect: MilvusDialect,
+) -> Result<Vec<(String, String)>, Rejection> {
     times::check_zone(pairs)?;
-    check_unencrypted(pairs).map_err(|why| why.within("failed to tidy database cipher properties"))?;
-    let plain: Vec<KeyValuePair> = pairs.iter().filter(|pair| !CIPHERS.contains(&pair.key.as_str())).cloned().collect();
-    bounded(&plain, dialect)
+    check_unencrypted(pairs).map_err(|err| err.context("failed to tidy database cipher properties"))?;
+    let rest: Vec<KeyValuePair> =
+        pairs.iter().filter(|pair| !CIPHER_KEYS.contains(&pair.key.as_str())).cloned().collect();
+    to_properties(&rest, dialect)
 }
 
 fn check_unencrypted(pairs: &[KeyValuePair]) -> Result<(), Rejection> {
@@ -30,8 +34,8 @@ fn check_unencrypted(pairs: &[KeyValuePair]) -> Result<(), Rejection> {
     }
 }
 
-/// Validates the properties that a change sets, like Milvus' proxy. Returns whether the change also needs an existing
-/// database with replication, which Roost does not serve.
+/// Validates the properties that a request sets, like Milvus' proxy. Returns true if the request ends replication,
+/// which requires an existing, replicating database. Roost does not support replication.
 pub fn check_database_alteration(set: &[KeyValuePair]) -> Result<bool, Rejection> {
     times::check_zone(set)?;
     if params::get(set, REPLICATE_ID).is_some() {
@@ -40,8 +44,8 @@ pub fn check_database_alteration(set: &[KeyValuePair]) -> Result<bool, Rejection
     Ok(params::get(set, REPLICATE_END).is_some_and(|end| end.parse::<u64>().is_ok()))
 }
 
-/// The error for an end of a replication that was never started.
-pub fn database_without_replication() -> Rejection {
+/// The error for ending replication on a database that is not replicating.
+pub fn replication_disabled_error() -> Rejection {
     Rejection::invalid(
         "can't set the replicate end ts property in alter database request when db replicate is disabled",
     )
@@ -51,7 +55,7 @@ pub fn database_without_replication() -> Rejection {
 pub fn altered_database_properties(
     set: &[KeyValuePair],
     delete: &[String],
-    dialect: Dialect,
+    dialect: MilvusDialect,
 ) -> Result<Vec<(String, String)>, Rejection> {
     if set.is_empty() && delete.is_empty() {
         return Err(Rejection::invalid(
@@ -63,14 +67,14 @@ pub fn altered_database_properties(
         return Err(Rejection::invalid(detail));
     }
     let mut keys = set.iter().map(|pair| pair.key.as_str()).chain(delete.iter().map(String::as_str));
-    if keys.any(|key| CIPHERS.contains(&key)) {
+    if keys.any(|key| CIPHER_KEYS.contains(&key)) {
         return Err(Rejection::invalid("can not alter cipher related properties"));
     }
     times::check_zone(set)?;
-    bounded(set, dialect)
+    to_properties(set, dialect)
 }
 
-fn bounded(pairs: &[KeyValuePair], dialect: Dialect) -> Result<Vec<(String, String)>, Rejection> {
+fn to_properties(pairs: &[KeyValuePair], dialect: MilvusDialect) -> Result<Vec<(String, String)>, Rejection> {
     unsupported::check_properties(pairs, dialect)?;
     if pairs.len() > MAX_PROPERTIES {
         let detail = format!("a database with {} properties, at most {MAX_PROPERTIES} are accepted", pairs.len());
@@ -86,11 +90,11 @@ mod tests {
     type Stored = Result<Vec<(String, String)>, Rejection>;
 
     fn new_database_properties(pairs: &[KeyValuePair]) -> Stored {
-        super::new_database_properties(pairs, Dialect::Milvus2)
+        super::new_database_properties(pairs, MilvusDialect::Milvus2)
     }
 
     fn altered_database_properties(set: &[KeyValuePair], delete: &[String]) -> Stored {
-        super::altered_database_properties(set, delete, Dialect::Milvus2)
+        super::altered_database_properties(set, delete, MilvusDialect::Milvus2)
     }
 
     fn pair(key: &str, value: &str) -> KeyValuePair {

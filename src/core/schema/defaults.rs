@@ -1,4 +1,4 @@
-//! Default values: they must have the field's type and respect its range and length. Times are stored as microseconds.
+//! Validates field default values against the field's type, range and length. Timestamps are stored as microseconds.
 
 use chrono_tz::Tz;
 
@@ -13,20 +13,20 @@ use super::{geometry, params, times, types};
 /// Checks the defaults of all fields like Milvus' RootCoord.
 pub(super) fn check(fields: &mut [FieldSchema]) -> Result<(), Rejection> {
     for field in fields {
-        let what = || format!("type:{}, name:{}", types::type_name(field.data_type), field.name);
+        let describe = || format!("type:{}, name:{}", types::type_name(field.data_type), field.name);
         if field.data_type == i32::from(DataType::ArrayOfStruct) {
-            return Err(Rejection::invalid(format!("Invalid field type, {}", what())));
+            return Err(Rejection::invalid(format!("Invalid field type, {}", describe())));
         }
         if field.data_type == i32::from(DataType::ArrayOfVector) {
-            let detail = format!("ArrayOfVector is only supported in struct array field, {}", what());
+            let detail = format!("ArrayOfVector is only supported in struct array field, {}", describe());
             return Err(Rejection::invalid(detail));
         }
         if field.nullable && field.is_primary_key {
-            return Err(Rejection::invalid(format!("primary field not support null, {}", what())));
+            return Err(Rejection::invalid(format!("primary field not support null, {}", describe())));
         }
         match field.default_value.as_ref().and_then(|value| value.data.as_ref()) {
             Some(_) if field.is_primary_key => {
-                return Err(Rejection::invalid(format!("primary field not support default_value, {}", what())));
+                return Err(Rejection::invalid(format!("primary field not support default_value, {}", describe())));
             }
             Some(data) => check_default(field, data)?,
             // Some clients send an empty value for every nullable field; it is not a default.
@@ -41,13 +41,13 @@ pub(super) fn check(fields: &mut [FieldSchema]) -> Result<(), Rejection> {
 fn check_default(field: &FieldSchema, data: &Data) -> Result<(), Rejection> {
     let data_type = DataType::try_from(field.data_type).unwrap_or_default();
     match (data_type, data) {
-        (DataType::Array | DataType::Json, _) => Err(unsupported(field)),
-        (vector, _) if is_vector(vector) => Err(unsupported(field)),
+        (DataType::Array | DataType::Json, _) => Err(unsupported_type(field)),
+        (vector, _) if is_vector(vector) => Err(unsupported_type(field)),
         (DataType::Geometry, Data::StringData(value)) if geometry::is_well_known_text(value) => Ok(()),
         (DataType::Geometry, _) => Err(Rejection::invalid("invalid default value for geometry field")),
-        (DataType::Int8, Data::IntData(value)) => within(*value, i8::MIN.into(), i8::MAX.into()),
-        (DataType::Int16, Data::IntData(value)) => within(*value, i16::MIN.into(), i16::MAX.into()),
-        (DataType::VarChar, Data::StringData(value)) => fits(field, value),
+        (DataType::Int8, Data::IntData(value)) => check_range(*value, i8::MIN.into(), i8::MAX.into()),
+        (DataType::Int16, Data::IntData(value)) => check_range(*value, i16::MIN.into(), i16::MAX.into()),
+        (DataType::VarChar, Data::StringData(value)) => check_length(field, value),
         (DataType::Bool, Data::BoolData(_))
         | (DataType::Int32, Data::IntData(_))
         | (DataType::Int64, Data::LongData(_))
@@ -58,7 +58,7 @@ fn check_default(field: &FieldSchema, data: &Data) -> Result<(), Rejection> {
             "type ({}) of field ({}) is not equal to the type({}) of default_value",
             types::type_name(field.data_type),
             field.name,
-            data_name(data)
+            value_type_name(data)
         ))),
     }
 }
@@ -81,20 +81,20 @@ fn time_text(field: &FieldSchema) -> Option<&str> {
 }
 
 /// Converts a default of type TIMESTAMPTZ to text in `zone`.
-pub(super) fn show_time(field: &mut FieldSchema, zone: Tz) {
+pub(super) fn format_time(field: &mut FieldSchema, zone: Tz) {
     if let Some(Data::TimestamptzData(micros)) = field.default_value.as_ref().and_then(|value| value.data.as_ref())
-        && let Some(text) = times::shown(*micros, zone)
+        && let Some(text) = times::format_timestamp(*micros, zone)
     {
         field.default_value = Some(ValueField { data: Some(Data::StringData(text)) });
     }
 }
 
-fn unsupported(field: &FieldSchema) -> Rejection {
-    let (what, name) = (types::type_name(field.data_type), &field.name);
-    Rejection::invalid(format!("type not support default_value, type:{what}, name:{name}"))
+fn unsupported_type(field: &FieldSchema) -> Rejection {
+    let (kind, name) = (types::type_name(field.data_type), &field.name);
+    Rejection::invalid(format!("type not support default_value, type:{kind}, name:{name}"))
 }
 
-fn within(value: i32, lower: i32, upper: i32) -> Result<(), Rejection> {
+fn check_range(value: i32, lower: i32, upper: i32) -> Result<(), Rejection> {
     if (lower..=upper).contains(&value) {
         return Ok(());
     }
@@ -106,19 +106,19 @@ fn within(value: i32, lower: i32, upper: i32) -> Result<(), Rejection> {
     })
 }
 
-fn fits(field: &FieldSchema, value: &str) -> Result<(), Rejection> {
-    let most = params::get(&field.type_params, MAX_LENGTH).and_then(|given| given.parse::<usize>().ok());
-    match most {
-        Some(most) if value.len() > most => Err(Rejection::ParameterUnexpected {
+fn check_length(field: &FieldSchema, value: &str) -> Result<(), Rejection> {
+    let max = params::get(&field.type_params, MAX_LENGTH).and_then(|text| text.parse::<usize>().ok());
+    match max {
+        Some(max) if value.len() > max => Err(Rejection::ParameterUnexpected {
             expected: "valid length string".to_owned(),
             actual: "string length exceeds max length".to_owned(),
-            detail: format!("the length ({}) of string exceeds max length ({most})", value.len()),
+            detail: format!("the length ({}) of string exceeds max length ({max})", value.len()),
         }),
         _ => Ok(()),
     }
 }
 
-fn data_name(data: &Data) -> &'static str {
+fn value_type_name(data: &Data) -> &'static str {
     match data {
         Data::BoolData(_) => "DataType_Bool",
         Data::IntData(_) => "DataType_Int",
@@ -126,7 +126,7 @@ fn data_name(data: &Data) -> &'static str {
         Data::FloatData(_) => "DataType_Float",
         Data::DoubleData(_) => "DataType_Double",
         Data::StringData(_) => "DataType_VarChar",
-        // Milvus spells it so.
+        // The typo is in Milvus' own message.
         Data::BytesData(_) => "DataType_SJON",
         Data::TimestamptzData(_) => "DataType_Timestamptz",
     }
@@ -148,7 +148,7 @@ mod tests {
         }
     }
 
-    fn verdict(data_type: DataType, data: Data) -> Result<(), String> {
+    fn validate(data_type: DataType, data: Data) -> Result<(), String> {
         check(&mut [with_default(data_type, data)]).map_err(|refusal| refusal.reason())
     }
 
@@ -166,30 +166,30 @@ mod tests {
             (DataType::Geometry, Data::StringData("POINT (1 2)".into())),
             (DataType::Timestamptz, Data::TimestamptzData(1)),
         ] {
-            assert_eq!(verdict(data_type, data), Ok(()), "{data_type:?}");
+            assert_eq!(validate(data_type, data), Ok(()), "{data_type:?}");
         }
         let err = |reason: &str| Err(format!("{reason}: invalid parameter"));
         let differs = |field: &str, value: &str| {
             err(&format!("type ({field}) of field (f) is not equal to the type({value}) of default_value"))
         };
-        assert_eq!(verdict(DataType::Bool, Data::IntData(1)), differs("Bool", "DataType_Int"));
-        assert_eq!(verdict(DataType::Int64, Data::BytesData(vec![])), differs("Int64", "DataType_SJON"));
+        assert_eq!(validate(DataType::Bool, Data::IntData(1)), differs("Bool", "DataType_Int"));
+        assert_eq!(validate(DataType::Int64, Data::BytesData(vec![])), differs("Int64", "DataType_SJON"));
         for data_type in [DataType::Array, DataType::Json, DataType::FloatVector] {
             let reason = format!("type not support default_value, type:{}, name:f", data_type.as_str_name());
-            assert_eq!(verdict(data_type, Data::IntData(1)), err(&reason));
+            assert_eq!(validate(data_type, Data::IntData(1)), err(&reason));
         }
         let geometry = err("invalid default value for geometry field");
-        assert_eq!(verdict(DataType::Geometry, Data::StringData("POINT".into())), geometry);
+        assert_eq!(validate(DataType::Geometry, Data::StringData("POINT".into())), geometry);
     }
 
     #[test]
     fn a_default_is_within_range_and_length() {
         assert_eq!(
-            verdict(DataType::Int8, Data::IntData(300)),
+            validate(DataType::Int8, Data::IntData(300)),
             Err("default value out of range: invalid parameter[300 out of range -128 <= value <= 127]".into())
         );
         assert_eq!(
-            verdict(DataType::VarChar, Data::StringData("abcd".into())),
+            validate(DataType::VarChar, Data::StringData("abcd".into())),
             Err("the length (4) of string exceeds max length (3): invalid parameter[expected=valid length string]\
                  [actual=string length exceeds max length]"
                 .into())
@@ -202,7 +202,7 @@ mod tests {
         resolve_time(&mut field, Tz::Asia__Shanghai).unwrap();
         let micros = Data::TimestamptzData(1_000_000);
         assert_eq!(field, with_default(DataType::Timestamptz, micros));
-        show_time(&mut field, Tz::UTC);
+        format_time(&mut field, Tz::UTC);
         assert_eq!(field, with_default(DataType::Timestamptz, Data::StringData("1970-01-01T00:00:01Z".into())));
         let mut other = with_default(DataType::VarChar, Data::StringData("soon".into()));
         resolve_time(&mut other, Tz::UTC).unwrap();

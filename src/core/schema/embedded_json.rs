@@ -1,12 +1,12 @@
-//! Parses JSON that a caller has put into a text field. The ingress sees only the length of that text, but a parsed
-//! object takes up to a hundred times its size.
+//! Parses JSON embedded in a string field of a request, with a cap on the number of values. The ingress limits only the
+//! string's length, but the parsed form can take up to a hundred times as much memory.
 
 use serde::de::{DeserializeOwned, Error};
 
-/// Maximum number of values. Lists of stop words are the longest ones that people have.
+/// Maximum number of JSON values. The largest legitimate inputs are stop word lists.
 const VALUES_MAX: usize = 100_000;
 
-/// Parses the text, unless it may have too many values. Separators within strings count too.
+/// Parses JSON unless it may exceed the cap. The estimate is conservative: separators inside strings count too.
 pub fn parse<T: DeserializeOwned>(text: impl AsRef<[u8]>) -> serde_json::Result<T> {
     let text = text.as_ref();
     let mut separators = text.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{'));

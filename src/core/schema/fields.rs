@@ -1,14 +1,14 @@
-//! Rules for fields: their number, reserved names, and the parameters that each type requires.
+//! Field validation: field counts, reserved names, and the parameters that each type requires.
 
 use crate::error::Rejection;
-use crate::limits::{Dialect, Limits};
+use crate::limits::{Limits, MilvusDialect};
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::state::SKIP_LOAD;
 use crate::state::param_key::WARMUP;
 use crate::state::vector::{has_vectors, vector_fields};
 
-use super::normal::{DYNAMIC_FIELD, NAMESPACE_FIELD, ROW_ID_FIELD, TIMESTAMP_FIELD};
+use super::normalize::{DYNAMIC_FIELD, NAMESPACE_FIELD, ROW_ID_FIELD, TIMESTAMP_FIELD};
 use super::{names, params, properties, types};
 
 /// Checks the number of fields and of vector fields. A struct field counts as one, plus one for each member.
@@ -16,13 +16,13 @@ pub(super) fn check_counts(schema: &CollectionSchema, limits: &Limits) -> Result
     let members = schema.struct_array_fields.iter().map(|parent| parent.fields.len().saturating_add(1));
     let total = schema.fields.len().saturating_add(members.fold(0, usize::saturating_add));
     if total > limits.max_fields {
-        let most = limits.max_fields;
-        return Err(Rejection::invalid(format!("maximum field's number should be limited to {most}")));
+        let max = limits.max_fields;
+        return Err(Rejection::invalid(format!("maximum field's number should be limited to {max}")));
     }
     let vectors = vector_fields(schema).count();
     if vectors > limits.max_vector_fields {
-        let most = limits.max_vector_fields;
-        return Err(Rejection::invalid(format!("maximum vector field's number should be limited to {most}")));
+        let max = limits.max_vector_fields;
+        return Err(Rejection::invalid(format!("maximum vector field's number should be limited to {max}")));
     }
     if vectors == 0 {
         return Err(Rejection::invalid("schema does not contain vector field"));
@@ -31,23 +31,22 @@ pub(super) fn check_counts(schema: &CollectionSchema, limits: &Limits) -> Result
 }
 
 /// Clients request the dynamic field with `enable_dynamic_field` and must not declare it.
-pub(super) fn no_explicit_dynamic(schema: &CollectionSchema) -> Result<(), Rejection> {
+pub(super) fn check_no_dynamic(schema: &CollectionSchema) -> Result<(), Rejection> {
     match schema.fields.iter().any(|field| field.is_dynamic) {
         true => Err(Rejection::invalid("cannot explicitly set a field as a dynamic field")),
         false => Ok(()),
     }
 }
 
-/// Rejects the names of the server's own fields.
-pub(super) fn no_system_names(schema: &CollectionSchema) -> Result<(), Rejection> {
-    let own = [ROW_ID_FIELD, TIMESTAMP_FIELD, DYNAMIC_FIELD, NAMESPACE_FIELD];
+pub(super) fn check_no_system_names(schema: &CollectionSchema) -> Result<(), Rejection> {
+    let reserved = [ROW_ID_FIELD, TIMESTAMP_FIELD, DYNAMIC_FIELD, NAMESPACE_FIELD];
     let structs = schema.struct_array_fields.iter().map(|parent| &parent.name);
     let mut names = schema.fields.iter().map(|field| &field.name).chain(structs);
-    if names.any(|name| own.contains(&name.as_str())) {
+    if names.any(|name| reserved.contains(&name.as_str())) {
         return Err(Rejection::ParameterUnexpected {
             expected: "schema don't contains system field".to_owned(),
             actual: "contains".to_owned(),
-            detail: format!("schema contains system field: {}", own.join(", ")),
+            detail: format!("schema contains system field: {}", reserved.join(", ")),
         });
     }
     Ok(())
@@ -55,13 +54,13 @@ pub(super) fn no_system_names(schema: &CollectionSchema) -> Result<(), Rejection
 
 /// Whether the field is skipped when its collection is loaded without a list of fields.
 fn skips_loading(field: &FieldSchema) -> bool {
-    params::is_on(field, SKIP_LOAD)
+    params::is_enabled(field, SKIP_LOAD)
 }
 
-/// Keys and at least one vector field must be loaded.
-pub(super) fn check_loaded(schema: &CollectionSchema) -> Result<(), Rejection> {
+/// Key fields and at least one vector field must not skip loading.
+pub(super) fn check_skip_load(schema: &CollectionSchema) -> Result<(), Rejection> {
     for field in &schema.fields {
-        let skips = params::get(&field.type_params, SKIP_LOAD).map_or(Ok(false), params::parsed_switch);
+        let skips = params::get(&field.type_params, SKIP_LOAD).map_or(Ok(false), params::try_parse_bool);
         if !skips.map_err(|detail| Rejection::Unexpected { detail })? {
             continue;
         }
@@ -82,14 +81,14 @@ pub(super) fn check_loaded(schema: &CollectionSchema) -> Result<(), Rejection> {
 
 /// Checks the name and the parameters of a top-level field, like Milvus' proxy.
 pub(super) fn check(field: &FieldSchema, collection: &str, limits: &Limits) -> Result<(), Rejection> {
-    names::new_field(&field.name, limits)?;
+    names::check_new_field(&field.name, limits)?;
     let data_type = DataType::try_from(field.data_type).unwrap_or_default();
     let is_array = data_type == DataType::Array;
     if has_vectors(data_type) {
         types::check_dimension(field, data_type, limits)?;
     }
-    let text = i32::from(DataType::VarChar);
-    if field.data_type == text || (is_array && field.element_type == text) {
+    let varchar = i32::from(DataType::VarChar);
+    if field.data_type == varchar || (is_array && field.element_type == varchar) {
         types::check_length(field, collection, limits)?;
     }
     if is_array {
@@ -102,13 +101,13 @@ pub(super) fn check(field: &FieldSchema, collection: &str, limits: &Limits) -> R
     check_warmup(&field.type_params, "field", &field.name, limits.dialect)
 }
 
-/// Checks the policy for loading a field or a struct field.
+/// Checks the warmup policy of a field or a struct field.
 pub(super) fn check_warmup(
     type_params: &[KeyValuePair],
-    what: &str,
+    kind: &str,
     name: &str,
-    dialect: Dialect,
+    dialect: MilvusDialect,
 ) -> Result<(), Rejection> {
     let policy = params::get(type_params, WARMUP).map_or(Ok(()), |policy| properties::check_warmup(policy, dialect));
-    policy.map_err(|why| Rejection::invalid(format!("invalid warmup policy for {what} {name}: {}", why.reason())))
+    policy.map_err(|err| Rejection::invalid(format!("invalid warmup policy for {kind} {name}: {}", err.reason())))
 }

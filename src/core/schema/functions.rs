@@ -1,16 +1,16 @@
-//! Functions of a schema, which compute fields. Only the declarations are checked; nodes run the functions.
+//! Validates schema functions, such as BM25, which compute fields. Only declarations are checked; nodes run them.
 
 use std::collections::BTreeSet;
 
 use crate::error::Rejection;
-use crate::limits::Dialect;
+use crate::limits::MilvusDialect;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
 use crate::state::param_key::ENABLE_ANALYZER;
 
 use super::{params, types};
 
-/// Checks all functions and marks their output fields, ignoring the client's marks.
-pub(super) fn check(schema: &mut CollectionSchema, dialect: Dialect) -> Result<(), Rejection> {
+/// Checks all functions and recomputes `is_function_output`, ignoring the flags that the client sent.
+pub(super) fn check(schema: &mut CollectionSchema, dialect: MilvusDialect) -> Result<(), Rejection> {
     let CollectionSchema { fields, functions, .. } = schema;
     for field in fields.iter_mut() {
         field.is_function_output = false;
@@ -18,7 +18,7 @@ pub(super) fn check(schema: &mut CollectionSchema, dialect: Dialect) -> Result<(
     let mut names_seen = BTreeSet::new();
     let mut outputs_seen = BTreeSet::new();
     for function in functions.iter() {
-        declared(function, dialect)?;
+        check_declaration(function, dialect)?;
         if !names_seen.insert(&function.name) {
             return Err(Rejection::invalid(format!("duplicate function name: {}", function.name)));
         }
@@ -31,8 +31,8 @@ pub(super) fn check(schema: &mut CollectionSchema, dialect: Dialect) -> Result<(
     Ok(())
 }
 
-/// Checks a function without the fields that it names.
-fn declared(function: &FunctionSchema, dialect: Dialect) -> Result<(), Rejection> {
+/// Checks the declaration itself, without looking up its input and output fields.
+fn check_declaration(function: &FunctionSchema, dialect: MilvusDialect) -> Result<(), Rejection> {
     let FunctionSchema { name, input_field_names: inputs, output_field_names: outputs, .. } = function;
     if name.is_empty() {
         return Err(Rejection::missing("function name cannot be empty"));
@@ -43,32 +43,32 @@ fn declared(function: &FunctionSchema, dialect: Dialect) -> Result<(), Rejection
     if outputs.is_empty() {
         return Err(Rejection::missing(format!("function output field names cannot be empty, function: {name}")));
     }
-    let mut seen = BTreeSet::new();
+    let mut seen_inputs = BTreeSet::new();
     for input in inputs {
         if input.is_empty() {
             let detail = format!("function input field name cannot be empty string, function: {name}");
             return Err(Rejection::missing(detail));
         }
-        if !seen.insert(input) {
+        if !seen_inputs.insert(input) {
             return Err(Rejection::invalid(format!(
                 "each function input field should be used exactly once in the same function, function: {name}, \
                  input field: {input}"
             )));
         }
     }
-    let mut produced = BTreeSet::new();
+    let mut seen_outputs = BTreeSet::new();
     for output in outputs {
         if output.is_empty() {
             let detail = format!("function output field name cannot be empty string, function: {name}");
             return Err(Rejection::missing(detail));
         }
-        if seen.contains(output) {
+        if seen_inputs.contains(output) {
             return Err(Rejection::invalid(format!(
                 "a single field cannot be both input and output in the same function, function: {name}, \
                  field: {output}"
             )));
         }
-        if !produced.insert(output) {
+        if !seen_outputs.insert(output) {
             return Err(Rejection::invalid(format!(
                 "each function output field should be used exactly once in the same function, function: {name}, \
                  output field: {output}"
@@ -79,12 +79,12 @@ fn declared(function: &FunctionSchema, dialect: Dialect) -> Result<(), Rejection
         Ok(FunctionType::Bm25) if !function.params.is_empty() => {
             Err(Rejection::invalid("BM25 function accepts no params"))
         }
-        // Milvus' text, although it means that a provider is missing.
+        // The message is copied from Milvus. The real cause is the missing provider parameter.
         Ok(FunctionType::TextEmbedding) if function.params.is_empty() => {
             Err(Rejection::invalid("TextEmbedding function accepts no params"))
         }
         Ok(FunctionType::Bm25 | FunctionType::TextEmbedding) => Ok(()),
-        Ok(FunctionType::MinHash) if dialect.is_3() => Ok(()),
+        Ok(FunctionType::MinHash) if dialect.is_v3() => Ok(()),
         _ => Err(Rejection::invalid("check function params with unknown function type")),
     }
 }
@@ -95,26 +95,26 @@ fn check_inputs(function: &FunctionSchema, fields: &[FieldSchema]) -> Result<(),
         let field = fields.iter().find(|field| field.name == *name);
         inputs.push(field.ok_or_else(|| Rejection::invalid(format!("function input field not found: {name}")))?);
     }
-    let bm25 = function.r#type() == FunctionType::Bm25;
-    let embeds = function.r#type() == FunctionType::TextEmbedding;
+    let is_bm25 = function.r#type() == FunctionType::Bm25;
+    let is_embedding = function.r#type() == FunctionType::TextEmbedding;
     match inputs.as_slice() {
-        [only] if is_text(only) => match () {
-            () if bm25 && !params::is_on(only, ENABLE_ANALYZER) => {
+        [input] if is_text(input) => match () {
+            () if is_bm25 && !params::is_enabled(input, ENABLE_ANALYZER) => {
                 Err(Rejection::invalid("BM25 function input field must set enable_analyzer to true"))
             }
-            () if embeds && only.nullable => {
-                let (function, field) = (&function.name, &only.name);
+            () if is_embedding && input.nullable => {
+                let (function, field) = (&function.name, &input.name);
                 let detail = format!("function input field cannot be nullable: function {function}, field {field}");
                 Err(Rejection::invalid(detail))
             }
             () => Ok(()),
         },
-        several if !embeds => {
-            let first = several.first().map_or(0, |field| field.data_type);
+        all if !is_embedding => {
+            let first = all.first().map_or(0, |field| field.data_type);
             Err(Rejection::invalid(format!(
                 "{} function input field must be a VARCHAR/TEXT field, got {} field with type {}",
                 function.r#type().as_str_name(),
-                several.len(),
+                all.len(),
                 types::type_name(first)
             )))
         }
@@ -126,14 +126,14 @@ fn is_text(field: &FieldSchema) -> bool {
     matches!(DataType::try_from(field.data_type), Ok(DataType::VarChar | DataType::Text))
 }
 
-/// Checks the output fields of a function. `seen` contains those of the functions before it.
+/// Checks the output fields of a function. `seen` holds the outputs of the preceding functions.
 fn check_outputs<'a>(
     function: &'a FunctionSchema,
     fields: &[FieldSchema],
     seen: &mut BTreeSet<&'a String>,
 ) -> Result<(), Rejection> {
     let name = &function.name;
-    let refuse = |what: &str, field: &str| {
+    let reject = |what: &str, field: &str| {
         Err(Rejection::invalid(format!("function output field cannot be {what}: function {name}, field {field}")))
     };
     let mut data_types = Vec::with_capacity(function.output_field_names.len());
@@ -142,13 +142,13 @@ fn check_outputs<'a>(
             return Err(Rejection::invalid(format!("function output field not found: {output}")));
         };
         if field.is_primary_key {
-            return refuse("primary key", output);
+            return reject("primary key", output);
         }
         if field.is_partition_key || field.is_clustering_key {
-            return refuse("partition key or clustering key", output);
+            return reject("partition key or clustering key", output);
         }
         if field.nullable {
-            return refuse("nullable", output);
+            return reject("nullable", output);
         }
         if !seen.insert(output) {
             let detail = format!("duplicate function output field: function {name}, field {output}");
@@ -160,8 +160,8 @@ fn check_outputs<'a>(
 }
 
 fn check_output_types(kind: FunctionType, data_types: &[i32]) -> Result<(), Rejection> {
-    let is_only = |wanted: DataType| data_types == [i32::from(wanted)];
-    let wanted = match kind {
+    let is_only = |expected: DataType| data_types == [i32::from(expected)];
+    let expected = match kind {
         FunctionType::Bm25 => DataType::SparseFloatVector,
         FunctionType::MinHash => DataType::BinaryVector,
         _ if is_only(DataType::FloatVector) || is_only(DataType::Int8Vector) => return Ok(()),
@@ -172,11 +172,11 @@ fn check_output_types(kind: FunctionType, data_types: &[i32]) -> Result<(), Reje
     };
     let kind = kind.as_str_name();
     Err(Rejection::invalid(match data_types {
-        _ if is_only(wanted) => return Ok(()),
+        _ if is_only(expected) => return Ok(()),
         [other] => {
-            let (wanted, other) = (wanted.as_str_name(), types::type_name(*other));
-            format!("{kind} function output field must be a {wanted} field, but got {other}")
+            let (expected, other) = (expected.as_str_name(), types::type_name(*other));
+            format!("{kind} function output field must be a {expected} field, but got {other}")
         }
-        several => format!("{kind} function only need 1 output field, but got {}", several.len()),
+        all => format!("{kind} function only need 1 output field, but got {}", all.len()),
     }))
 }

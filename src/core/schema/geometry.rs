@@ -1,5 +1,5 @@
-//! Validates the well-known text of geometries in default values: a known shape and a balanced list of numbers. The
-//! nodes that index a polygon check that it is closed.
+//! Syntax check for geometry default values in WKT (well-known text): a known shape, followed by numbers in balanced
+//! parentheses. Whether a polygon is closed is checked by the nodes that index it.
 
 const SHAPES: [&str; 7] =
     ["POINT", "LINESTRING", "POLYGON", "MULTIPOINT", "MULTILINESTRING", "MULTIPOLYGON", "GEOMETRYCOLLECTION"];
@@ -17,29 +17,29 @@ pub(super) fn is_well_known_text(text: &str) -> bool {
     rest == "EMPTY" || (shape == "GEOMETRYCOLLECTION" && is_collection(rest)) || is_number_list(rest)
 }
 
-fn inside(text: &str) -> Option<&str> {
+fn strip_parens(text: &str) -> Option<&str> {
     text.strip_prefix('(')?.strip_suffix(')')
 }
 
 /// Whether the text is a list of numbers in balanced parentheses, separated by commas and spaces.
 fn is_number_list(text: &str) -> bool {
-    if inside(text).is_none() {
+    if strip_parens(text).is_none() {
         return false;
     }
     let mut depth = 0_usize;
     let mut numbers = 0_usize;
-    for piece in text.split_inclusive(['(', ')', ',', ' ']) {
-        let number = piece.trim_end_matches(['(', ')', ',', ' ']);
+    for token in text.split_inclusive(['(', ')', ',', ' ']) {
+        let number = token.trim_end_matches(['(', ')', ',', ' ']);
         if !number.is_empty() {
             if depth == 0 || !number.parse::<f64>().is_ok_and(f64::is_finite) {
                 return false;
             }
             numbers = numbers.saturating_add(1);
         }
-        depth = match piece.chars().last() {
+        depth = match token.chars().last() {
             Some('(') => depth.saturating_add(1),
             Some(')') => match depth.checked_sub(1) {
-                Some(less) => less,
+                Some(outer) => outer,
                 None => return false,
             },
             _ => depth,
@@ -50,7 +50,7 @@ fn is_number_list(text: &str) -> bool {
 
 /// Whether the text is a list of geometries. Nested collections are not supported in default values.
 fn is_collection(text: &str) -> bool {
-    let Some(list) = inside(text) else {
+    let Some(list) = strip_parens(text) else {
         return false;
     };
     let mut depth = 0_i64;

@@ -1,9 +1,9 @@
 //! Validation of CreateCollection requests, which turns a request into a `NewCollection`. `alterations` validates later
 //! changes.
 //!
-//! Rules, texts and their order are those of Milvus, its proxy's before its RootCoord's, so clients get the same
-//! errors. The `Dialect` of the limits says of which version. The functions are pure; `state` checks a request against
-//! existing objects.
+//! The rules, error messages and their order follow Milvus (proxy checks first, then RootCoord checks), so clients get
+//! the same errors. `Limits::dialect` selects the Milvus version. All functions are pure; the `state` module checks a
+//! request against existing objects.
 
 mod alterations;
 mod analyzers;
@@ -18,7 +18,7 @@ mod geometry;
 mod keys;
 mod min_hash;
 mod names;
-mod normal;
+mod normalize;
 mod params;
 mod properties;
 mod structs;
@@ -29,28 +29,30 @@ mod types;
 mod unsupported;
 
 use crate::error::Rejection;
-use crate::limits::{Dialect, Limits, MAX_SCHEMA_BYTES};
+use crate::limits::{Limits, MAX_SCHEMA_BYTES, MilvusDialect};
 use crate::pb::common::ConsistencyLevel;
 use crate::pb::milvus::CreateCollectionRequest;
 use crate::pb::schema::CollectionSchema;
-use crate::state::check_expiry;
+use crate::state::check_ttl;
 use crate::state::memory;
 
 pub use alterations::{
-    Alteration, Altered, SchemaAction, added_field, added_struct, alteration, altered_field, changed_functions,
-    check_alteration, check_altered_analyzer, function_change_is_retired, named_function, schema_action,
-    sets_or_deletes,
+    AlterTarget, Alteration, SchemaAction, check_alter_field_size, check_alteration, check_altered_analyzer,
+    check_function_change, check_function_request, check_set_or_delete, parse_alteration, parse_schema_action,
+    prepare_new_field, prepare_new_struct, retired_function_rpc_error,
 };
-pub use analyzers::analyzers_of;
+pub use analyzers::collect_analyzers;
 pub use database::{
-    altered_database_properties, check_database_alteration, database_without_replication, new_database_properties,
+    altered_database_properties, check_database_alteration, new_database_properties, replication_disabled_error,
 };
-pub use names::{alias_name, collection_name, database_name, index_name, new_name, not_too_many, partition_name};
-pub use normal::{client_schema, is_users_own};
-pub use params::switch;
+pub use names::{
+    check_alias, check_collection, check_database, check_index_name, check_name_count, check_name_len, check_partition,
+};
+pub use normalize::{client_schema, is_user_field};
+pub use params::parse_bool;
 pub use properties::check_warmup;
 
-/// A valid declaration of a collection, with defaults for everything that the request left open.
+/// A validated collection definition, with defaults for everything that the request left unspecified.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NewCollection {
     pub name: String,
@@ -68,81 +70,81 @@ pub struct NewCollection {
 
 /// Who has sent a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum RequestOrigin {
     Client,
-    /// A proxy has tried the embedding functions, and may know more providers than Roost.
+    /// A proxy has already tested the embedding functions, and may support more providers than Roost.
     Proxy,
 }
 
-/// A request that Milvus' proxy accepts.
+/// A schema that has passed the checks of Milvus' proxy.
 #[derive(Debug)]
-pub struct Declared {
+pub struct ValidatedSchema {
     schema: CollectionSchema,
     /// The number of partitions of a collection with a partition key.
     partitions: Option<u64>,
 }
 
-/// Validates a request like Milvus' proxy. The function is pure. `schema` is the [`decoded`] schema of the request.
-pub fn declared(
+/// Validates a request like Milvus' proxy. `schema` is the request's schema, as returned by [`decoded`].
+pub fn validate_create(
     req: &CreateCollectionRequest,
     mut schema: CollectionSchema,
     limits: &Limits,
-    origin: Origin,
-) -> Result<Declared, Rejection> {
+    origin: RequestOrigin,
+) -> Result<ValidatedSchema, Rejection> {
     let dialect = limits.dialect;
     bounds::check_schema(&schema, limits)?;
     unsupported::check_schema(&schema, dialect)?;
     unsupported::check_properties(&req.properties, dialect)?;
-    // A proxy sends the long names.
-    structs::shorten(&mut schema);
-    let trusts_functions = properties::trusts_functions(&req.properties)?;
+    // A proxy sends qualified names (`struct[member]`).
+    structs::unqualify_names(&mut schema);
+    let skip_provider_check = properties::skips_provider_check(&req.properties)?;
     functions::check(&mut schema, dialect)?;
-    if origin == Origin::Client && !trusts_functions {
+    if origin == RequestOrigin::Client && !skip_provider_check {
         schema.functions.iter().try_for_each(|function| embeddings::check(function, &schema))?;
     }
-    // Even if functions are trusted: a streaming node cannot take rows if these parameters are wrong.
+    // Always check MinHash parameters: if they are wrong, a streaming node cannot accept inserts.
     schema.functions.iter().try_for_each(|function| min_hash::check(function, &schema))?;
     if req.shards_num > 0 && req.shards_num.unsigned_abs() > limits.max_shards {
-        let most = limits.max_shards;
-        return Err(Rejection::invalid(format!("maximum shards's number should be limited to {most}")));
+        let max = limits.max_shards;
+        return Err(Rejection::invalid(format!("maximum shards's number should be limited to {max}")));
     }
     fields::check_counts(&schema, limits)?;
-    names::collection_name(&schema.name)?;
-    names::new_name("collection", &schema.name, limits)?;
-    names::description(&schema.description, limits)?;
-    if dialect.is_3() {
-        names::no_reserved_fields(&schema)?;
+    names::check_collection(&schema.name)?;
+    names::check_name_len("collection", &schema.name, limits)?;
+    names::check_description(&schema.description, limits)?;
+    if dialect.is_v3() {
+        names::check_no_reserved(&schema)?;
     }
-    keys::primary(&schema)?;
-    fields::no_explicit_dynamic(&schema)?;
-    keys::auto_id(&schema)?;
+    keys::check_primary(&schema)?;
+    fields::check_no_dynamic(&schema)?;
+    keys::check_auto_id(&schema)?;
     types::check_declared(&schema)?;
-    let partitions = keys::partition(&schema, req.num_partitions, limits)?;
-    properties::isolation(&req.properties, &req.collection_name, partitions.is_some())?;
+    let partitions = keys::check_partition(&schema, req.num_partitions, limits)?;
+    properties::parse_isolation(&req.properties, &req.collection_name, partitions.is_some())?;
     properties::check_query_mode(&req.properties)?;
     properties::check_new_values(&req.properties, dialect)?;
-    keys::clustering(&schema)?;
+    keys::check_clustering(&schema)?;
     schema.fields.iter().try_for_each(|field| fields::check(field, &schema.name, limits))?;
     schema.struct_array_fields.iter_mut().try_for_each(|parent| structs::check(parent, &schema.name, limits))?;
-    schema.struct_array_fields.iter().try_for_each(|parent| names::new_name("field", &parent.name, limits))?;
-    schema.struct_array_fields.iter_mut().for_each(structs::lengthen);
-    names::no_duplicate_fields(&schema)?;
-    fields::check_loaded(&schema)?;
-    if dialect.is_3() {
+    schema.struct_array_fields.iter().try_for_each(|parent| names::check_name_len("field", &parent.name, limits))?;
+    schema.struct_array_fields.iter_mut().for_each(structs::qualify_names);
+    names::check_no_duplicates(&schema)?;
+    fields::check_skip_load(&schema)?;
+    if dialect.is_v3() {
         properties::check_ttl(&req.properties)?;
-        check_expiry(&schema, &[], &req.properties)?;
+        check_ttl(&schema, &[], &req.properties)?;
     }
-    Ok(Declared { schema, partitions })
+    Ok(ValidatedSchema { schema, partitions })
 }
 
-/// Validates and completes a request like Milvus' RootCoord. The function is pure.
-pub fn completed(
+/// Validates a request like Milvus' RootCoord, and fills in ids and defaults.
+pub fn build_collection(
     req: &CreateCollectionRequest,
-    declared: Declared,
+    validated: ValidatedSchema,
     limits: &Limits,
     default_partition: &str,
 ) -> Result<NewCollection, Rejection> {
-    let Declared { mut schema, partitions } = declared;
+    let ValidatedSchema { mut schema, partitions } = validated;
     if req.collection_name != schema.name {
         return Err(Rejection::ParameterUnexpected {
             expected: "collection name matches schema name".to_owned(),
@@ -151,20 +153,20 @@ pub fn completed(
         });
     }
     defaults::check(&mut schema.fields)?;
-    // Not the time zone of the collection, which is a property of the request.
-    let zone = times::zone_of(&schema.properties);
+    // Use the schema's time zone here, not the collection's, which is in the request's properties.
+    let zone = times::zone_or_utc(&schema.properties);
     schema.fields.iter_mut().try_for_each(|field| defaults::resolve_time(field, zone))?;
     schema.struct_array_fields.iter().try_for_each(|parent| structs::check_stored(parent, limits))?;
-    fields::no_system_names(&schema)?;
+    fields::check_no_system_names(&schema)?;
     schema.fields.iter().try_for_each(|field| analyzers::check(field, &schema, limits.dialect))?;
     schema.fields.iter().try_for_each(types::check_stored)?;
-    let mut properties = properties::bounded(&req.properties)?;
+    let mut properties = properties::normalize(&req.properties)?;
     properties.retain(|(key, _)| key != properties::ENCRYPTION_ZONE);
     let consistency = match properties::take_consistency(&mut properties) {
         Some(level) => level,
-        None => known_consistency(req.consistency_level)?,
+        None => check_consistency(req.consistency_level)?,
     };
-    normal::complete(&mut schema);
+    normalize::complete(&mut schema);
     Ok(NewCollection {
         name: schema.name.clone(),
         schema,
@@ -176,26 +178,25 @@ pub fn completed(
     })
 }
 
-/// Decodes the schema of a request.
-pub fn decoded(bytes: &[u8], dialect: Dialect) -> Result<CollectionSchema, Rejection> {
+pub fn decode_schema(bytes: &[u8], dialect: MilvusDialect) -> Result<CollectionSchema, Rejection> {
     if bytes.len() > MAX_SCHEMA_BYTES {
         let detail = format!("the schema has {} bytes, at most {MAX_SCHEMA_BYTES} are accepted", bytes.len());
         return Err(Rejection::ParameterTooLarge { detail });
     }
-    let schema = unsupported::decoded(bytes, "CollectionSchema", dialect)?;
-    memory::SCHEMA.check(memory::of_schema(&schema))?;
+    let schema = unsupported::decode_strict(bytes, "CollectionSchema", dialect)?;
+    memory::SCHEMA.check(memory::schema_size(&schema))?;
     Ok(schema)
 }
 
-/// Milvus' RootCoord ends when it receives an unknown level.
-fn known_consistency(level: i32) -> Result<i32, Rejection> {
+/// Rejects an unknown consistency level, which would crash Milvus' RootCoord.
+fn check_consistency(level: i32) -> Result<i32, Rejection> {
     ConsistencyLevel::try_from(level)
         .map(i32::from)
         .map_err(|_| Rejection::invalid(format!("unknown consistency level: {level}")))
 }
 
-fn partition_names(default: &str, numbered: Option<u64>) -> Vec<String> {
-    match numbered {
+fn partition_names(default: &str, count: Option<u64>) -> Vec<String> {
+    match count {
         None => vec![default.to_owned()],
         Some(count) => (0..count).map(|index| format!("{default}_{index}")).collect(),
     }

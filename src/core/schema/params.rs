@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::error::Rejection;
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::FieldSchema;
-pub use crate::state::switch;
+pub use crate::state::parse_bool;
 
 /// Maximum size of a type parameter's key and value together. Analyzer parameters are JSON of a few KiB.
 const MAX_TYPE_PARAM_BYTES: usize = 64 * 1024;
@@ -15,8 +15,8 @@ pub(super) fn get<'a>(params: &'a [KeyValuePair], key: &str) -> Option<&'a str> 
     params.iter().find(|pair| pair.key == key).map(|pair| pair.value.as_str())
 }
 
-/// Parses a number like Go's strconv.ParseInt. The error has Go's text.
-pub(super) fn integer(value: &str) -> Result<i64, String> {
+/// Parses an integer like Go's `strconv.ParseInt`, with the same error message.
+pub(super) fn parse_int(value: &str) -> Result<i64, String> {
     use std::num::IntErrorKind::{NegOverflow, PosOverflow};
     value.parse::<i64>().map_err(|error| match error.kind() {
         PosOverflow | NegOverflow => format!("strconv.ParseInt: parsing {value:?}: value out of range"),
@@ -24,14 +24,14 @@ pub(super) fn integer(value: &str) -> Result<i64, String> {
     })
 }
 
-/// Parses a switch like Go's strconv.ParseBool. The error has Go's text.
-pub(super) fn parsed_switch(value: &str) -> Result<bool, String> {
-    switch(value).ok_or_else(|| format!("strconv.ParseBool: parsing {value:?}: invalid syntax"))
+/// Parses a boolean like Go's `strconv.ParseBool`, with the same error message.
+pub(super) fn try_parse_bool(value: &str) -> Result<bool, String> {
+    parse_bool(value).ok_or_else(|| format!("strconv.ParseBool: parsing {value:?}: invalid syntax"))
 }
 
-/// Whether a switch of the field is on. As in Milvus, invalid values count as off.
-pub(super) fn is_on(field: &FieldSchema, key: &str) -> bool {
-    get(&field.type_params, key).and_then(switch).unwrap_or(false)
+/// Whether a boolean type parameter of the field is true. As in Milvus, an invalid value counts as false.
+pub(super) fn is_enabled(field: &FieldSchema, key: &str) -> bool {
+    get(&field.type_params, key).and_then(parse_bool).unwrap_or(false)
 }
 
 /// Rejects duplicate keys and oversized values in a field's type and index parameters.
@@ -72,19 +72,22 @@ mod tests {
 
     #[test]
     fn numbers_and_switches_are_rejected_with_the_texts_of_go() {
-        assert_eq!(integer("+8"), Ok(8));
-        assert_eq!(integer("x"), Err("strconv.ParseInt: parsing \"x\": invalid syntax".into()));
-        assert_eq!(integer(""), Err("strconv.ParseInt: parsing \"\": invalid syntax".into()));
+        assert_eq!(parse_int("+8"), Ok(8));
+        assert_eq!(parse_int("x"), Err("strconv.ParseInt: parsing \"x\": invalid syntax".into()));
+        assert_eq!(parse_int(""), Err("strconv.ParseInt: parsing \"\": invalid syntax".into()));
         let large = "9223372036854775808";
-        assert_eq!(integer(large), Err(format!("strconv.ParseInt: parsing \"{large}\": value out of range")));
-        assert_eq!(parsed_switch("T"), Ok(true));
-        assert_eq!(parsed_switch("x"), Err("strconv.ParseBool: parsing \"x\": invalid syntax".into()));
+        assert_eq!(parse_int(large), Err(format!("strconv.ParseInt: parsing \"{large}\": value out of range")));
+        assert_eq!(try_parse_bool("T"), Ok(true));
+        assert_eq!(try_parse_bool("x"), Err("strconv.ParseBool: parsing \"x\": invalid syntax".into()));
     }
 
     #[test]
     fn switches_are_parsed_as_in_go() {
-        assert_eq!((switch("True"), switch("0"), switch("yes"), switch("")), (Some(true), Some(false), None, None));
-        assert!(is_on(&field(&[("enable_match", "true")]), "enable_match"));
-        assert!(!is_on(&field(&[("enable_match", "on")]), "enable_match"));
+        assert_eq!(
+            (parse_bool("True"), parse_bool("0"), parse_bool("yes"), parse_bool("")),
+            (Some(true), Some(false), None, None)
+        );
+        assert!(is_enabled(&field(&[("enable_match", "true")]), "enable_match"));
+        assert!(!is_enabled(&field(&[("enable_match", "on")]), "enable_match"));
     }
 }

@@ -1,82 +1,82 @@
-//! Properties of a collection. Milvus validates only some of their values; others are stored unseen.
+//! Validation of collection properties. Milvus validates only some values; the others are stored unchecked.
 
 use super::{params, times};
-use crate::error::{Rejection, inserted};
-use crate::limits::{Dialect, MAX_PROPERTIES, MAX_PROPERTY_BYTES};
+use crate::error::{Rejection, trim_for_error};
+use crate::limits::{MAX_PROPERTIES, MAX_PROPERTY_BYTES, MilvusDialect};
 use crate::pb::common::{ConsistencyLevel, KeyValuePair};
 use crate::state::check_warmup_policy;
 use crate::state::param_key::{ISOLATION, TTL_SECONDS, WARMUP, WARMUPS};
 
-/// Sent as a property, but stored beside the properties.
+/// Sent as a property, but stored in a separate field.
 const CONSISTENCY: &str = "consistency_level";
-/// A new collection has the zone of its database, which has none. A restored backup brings that of another one.
+/// Dropped on creation: collections inherit their database's zone, which is none, but a restored backup may carry one.
 pub(super) const ENCRYPTION_ZONE: &str = "cipher.ezID";
 /// 100 years. The value -1 means that rows never expire.
 const TTL_MAX: i64 = 3_155_760_000;
 pub(super) const QUERY_MODE: &str = "query_mode";
 const LARGE_TOPK: &str = "large_topk";
-/// Whether a proxy calls the services of functions when they are declared.
-const UNCHECKED_FUNCTIONS: &str = "disable_func_runtime_check";
+/// Stops a proxy from test-calling a function's provider when the function is declared.
+const DISABLE_FUNC_CHECK: &str = "disable_func_runtime_check";
 
-/// Limits the sizes of the properties and removes duplicate keys. The last value of a key counts.
-pub(super) fn bounded(pairs: &[KeyValuePair]) -> Result<Vec<(String, String)>, Rejection> {
+/// Enforces the size limits on properties and removes duplicate keys. The last value of a key wins.
+pub(super) fn normalize(pairs: &[KeyValuePair]) -> Result<Vec<(String, String)>, Rejection> {
     if pairs.len() > MAX_PROPERTIES {
         let count = pairs.len();
         let detail = format!("the collection has {count} properties, at most {MAX_PROPERTIES} are accepted");
         return Err(Rejection::ParameterTooLarge { detail });
     }
-    let mut kept: Vec<(String, String)> = Vec::with_capacity(pairs.len());
+    let mut unique: Vec<(String, String)> = Vec::with_capacity(pairs.len());
     for KeyValuePair { key, value } in pairs {
         if key.len().saturating_add(value.len()) > MAX_PROPERTY_BYTES {
             let detail = format!("a property of the collection has more than {MAX_PROPERTY_BYTES} bytes");
             return Err(Rejection::ParameterTooLarge { detail });
         }
-        match kept.iter_mut().find(|(earlier, _)| earlier == key) {
-            Some((_, earlier)) => earlier.clone_from(value),
-            None => kept.push((key.clone(), value.clone())),
+        match unique.iter_mut().find(|(existing, _)| existing == key) {
+            Some((_, existing)) => existing.clone_from(value),
+            None => unique.push((key.clone(), value.clone())),
         }
     }
-    Ok(kept)
+    Ok(unique)
 }
 
 /// Removes the consistency level from the properties. Like Milvus, ignores unknown levels.
 pub(super) fn take_consistency(properties: &mut Vec<(String, String)>) -> Option<i32> {
-    let place = properties.iter().position(|(key, _)| key == CONSISTENCY)?;
-    let (_, level) = properties.remove(place);
-    let known = match level.parse::<i32>() {
+    let index = properties.iter().position(|(key, _)| key == CONSISTENCY)?;
+    let (_, level) = properties.remove(index);
+    let parsed = match level.parse::<i32>() {
         Ok(number) => ConsistencyLevel::try_from(number).ok(),
         Err(_) => ConsistencyLevel::from_str_name(&level),
     };
-    known.map(i32::from)
+    parsed.map(i32::from)
 }
 
-/// Checks the values of a new collection, in the order of Milvus' proxy. That of 3.0 checks the TTL's range last.
-pub(super) fn check_new_values(pairs: &[KeyValuePair], dialect: Dialect) -> Result<(), Rejection> {
+/// Checks a new collection's property values in the order of Milvus' proxy. Milvus 3.0 checks the TTL range later.
+pub(super) fn check_new_values(pairs: &[KeyValuePair], dialect: MilvusDialect) -> Result<(), Rejection> {
     times::check_zone(pairs)?;
-    if !dialect.is_3() {
+    if !dialect.is_v3() {
         check_ttl(pairs)?;
-    } else if let Some(Err(why)) = params::get(pairs, TTL_SECONDS).map(params::integer) {
-        return Err(Rejection::invalid(format!("collection ttl property value not valid, parse error: {why}")));
+    } else if let Some(Err(err)) = params::get(pairs, TTL_SECONDS).map(params::parse_int) {
+        return Err(Rejection::invalid(format!("collection ttl property value not valid, parse error: {err}")));
     }
     check_warmups(pairs, dialect)
 }
 
 /// Whether the providers of a new collection's functions are left unchecked.
-pub(super) fn trusts_functions(pairs: &[KeyValuePair]) -> Result<bool, Rejection> {
-    any_case_switch(pairs, UNCHECKED_FUNCTIONS)
-        .map_err(|why| Rejection::invalid(format!("failed to parse {UNCHECKED_FUNCTIONS} param: {why}")))
+pub(super) fn skips_provider_check(pairs: &[KeyValuePair]) -> Result<bool, Rejection> {
+    get_bool(pairs, DISABLE_FUNC_CHECK)
+        .map_err(|err| Rejection::invalid(format!("failed to parse {DISABLE_FUNC_CHECK} param: {err}")))
 }
 
-/// The value of a switch, which is off if it is missing.
-fn any_case_switch(pairs: &[KeyValuePair], key: &str) -> Result<bool, String> {
-    params::get(pairs, key).map_or(Ok(false), |value| params::parsed_switch(&value.to_lowercase()))
+/// Parses a boolean property, ignoring case. A missing property is false.
+fn get_bool(pairs: &[KeyValuePair], key: &str) -> Result<bool, String> {
+    params::get(pairs, key).map_or(Ok(false), |value| params::try_parse_bool(&value.to_lowercase()))
 }
 
-/// Whether the properties isolate the values of the partition key, which the collection must have.
-pub(super) fn isolation(pairs: &[KeyValuePair], collection: &str, has_key: bool) -> Result<bool, Rejection> {
-    let isolated = any_case_switch(pairs, ISOLATION);
+/// Returns whether partition key isolation is enabled. Fails if it is enabled without a partition key.
+pub(super) fn parse_isolation(pairs: &[KeyValuePair], collection: &str, has_key: bool) -> Result<bool, Rejection> {
+    let isolated = get_bool(pairs, ISOLATION);
     let isolated =
-        isolated.map_err(|why| Rejection::invalid(format!("failed to parse partition key isolation: {why}")))?;
+        isolated.map_err(|err| Rejection::invalid(format!("failed to parse partition key isolation: {err}")))?;
     if isolated && !has_key {
         return Err(Rejection::IllegalSchema {
             collection: collection.to_owned(),
@@ -88,7 +88,7 @@ pub(super) fn isolation(pairs: &[KeyValuePair], collection: &str, has_key: bool)
     Ok(isolated)
 }
 
-/// Checks the mode for queries, which has only one value, and rejects other spellings of its key.
+/// Checks `query_mode`, which has only one valid value, and rejects its key in the wrong case.
 pub(super) fn check_query_mode(pairs: &[KeyValuePair]) -> Result<(), Rejection> {
     match pairs.iter().find(|pair| pair.key.eq_ignore_ascii_case(QUERY_MODE)) {
         Some(KeyValuePair { key, .. }) if key != QUERY_MODE => {
@@ -101,17 +101,16 @@ pub(super) fn check_query_mode(pairs: &[KeyValuePair]) -> Result<(), Rejection> 
     }
 }
 
-/// Checks the policy for loading data into memory.
-pub fn check_warmup(policy: &str, dialect: Dialect) -> Result<(), Rejection> {
-    check_warmup_policy(policy, inserted(policy), dialect)
+pub fn check_warmup(policy: &str, dialect: MilvusDialect) -> Result<(), Rejection> {
+    check_warmup_policy(policy, trim_for_error(policy), dialect)
 }
 
-/// Whether the key is a policy for loading, of a field or of a collection.
+/// Whether the key sets a field-level or collection-level warmup policy.
 pub(super) fn is_warmup(key: &str) -> bool {
     key == WARMUP || WARMUPS.contains(&key)
 }
 
-pub(super) fn check_warmups(pairs: &[KeyValuePair], dialect: Dialect) -> Result<(), Rejection> {
+pub(super) fn check_warmups(pairs: &[KeyValuePair], dialect: MilvusDialect) -> Result<(), Rejection> {
     for KeyValuePair { key, value } in pairs.iter().filter(|pair| is_warmup(&pair.key)) {
         if key == WARMUP {
             return Err(Rejection::invalid(
@@ -120,7 +119,7 @@ pub(super) fn check_warmups(pairs: &[KeyValuePair], dialect: Dialect) -> Result<
             ));
         }
         check_warmup(value, dialect)
-            .map_err(|why| Rejection::invalid(format!("invalid warmup value for key {key}: {}", why.reason())))?;
+            .map_err(|err| Rejection::invalid(format!("invalid warmup value for key {key}: {}", err.reason())))?;
     }
     Ok(())
 }
@@ -139,22 +138,22 @@ pub(super) fn check_ttl(pairs: &[KeyValuePair]) -> Result<(), Rejection> {
 mod tests {
     use super::*;
 
-    fn pairs(given: &[(&str, &str)]) -> Vec<KeyValuePair> {
-        given.iter().map(|(key, value)| KeyValuePair { key: (*key).into(), value: (*value).into() }).collect()
+    fn pairs(entries: &[(&str, &str)]) -> Vec<KeyValuePair> {
+        entries.iter().map(|(key, value)| KeyValuePair { key: (*key).into(), value: (*value).into() }).collect()
     }
 
-    fn values(given: &[(&str, &str)]) -> Result<(), String> {
-        let pairs = pairs(given);
-        let checked = trusts_functions(&pairs).and_then(|_| isolation(&pairs, "c", true));
+    fn values(entries: &[(&str, &str)]) -> Result<(), String> {
+        let pairs = pairs(entries);
+        let checked = skips_provider_check(&pairs).and_then(|_| parse_isolation(&pairs, "c", true));
         checked
             .and_then(|_| check_query_mode(&pairs))
-            .and_then(|()| check_new_values(&pairs, Dialect::Milvus2))
+            .and_then(|()| check_new_values(&pairs, MilvusDialect::Milvus2))
             .map_err(|refusal| refusal.reason())
     }
 
     #[test]
     fn only_some_values_are_checked() {
-        for (key, good, bad, why) in [
+        for (key, good, bad, err) in [
             (TTL_SECONDS, "3600", "x", "collection TTL is not a valid positive integer"),
             (TTL_SECONDS, "-1", "-2", "collection TTL is out of range, expect [-1, 3155760000], got -2"),
             (
@@ -179,14 +178,14 @@ mod tests {
             ),
             (QUERY_MODE, "large_topk", "small", "invalid query_mode value \"small\", valid values: [large_topk]"),
             (
-                UNCHECKED_FUNCTIONS,
+                DISABLE_FUNC_CHECK,
                 "true",
                 "x",
                 "failed to parse disable_func_runtime_check param: strconv.ParseBool: parsing \"x\": invalid syntax",
             ),
         ] {
             assert_eq!(values(&[(key, good)]), Ok(()), "{key}={good}");
-            assert_eq!(values(&[(key, bad)]), Err(format!("{why}: invalid parameter")), "{key}={bad}");
+            assert_eq!(values(&[(key, bad)]), Err(format!("{err}: invalid parameter")), "{key}={bad}");
         }
         for key in ["mmap.enabled", "collection.replica.number", "collection.autocompaction.enabled", "anything"] {
             assert_eq!(values(&[(key, "x")]), Ok(()), "{key}");
@@ -198,19 +197,19 @@ mod tests {
 
     #[test]
     fn isolation_needs_a_partition_key() {
-        let refusal = isolation(&pairs(&[(ISOLATION, "true")]), "c", false).unwrap_err();
+        let refusal = parse_isolation(&pairs(&[(ISOLATION, "true")]), "c", false).unwrap_err();
         assert_eq!(
             refusal.reason(),
             "partition key isolation mode is enabled but no partition key field is set. Please set the partition key \
              first: illegal collection schema[collection=c]"
         );
-        assert_eq!(isolation(&pairs(&[(ISOLATION, "false")]), "c", false), Ok(false));
+        assert_eq!(parse_isolation(&pairs(&[(ISOLATION, "false")]), "c", false), Ok(false));
     }
 
     #[test]
     fn the_consistency_level_is_no_property() {
         let taken = |level: &str| {
-            let mut properties = bounded(&pairs(&[("a", "1"), (CONSISTENCY, level)])).unwrap();
+            let mut properties = normalize(&pairs(&[("a", "1"), (CONSISTENCY, level)])).unwrap();
             let level = take_consistency(&mut properties);
             assert_eq!(properties, [("a".to_owned(), "1".to_owned())]);
             level
@@ -220,9 +219,9 @@ mod tests {
 
     #[test]
     fn properties_are_few_and_small() {
-        let kept = |given: &[(&str, &str)]| bounded(&pairs(given)).map_err(|refusal| refusal.code());
-        assert_eq!(kept(&[("a", "1"), ("b", "2"), ("a", "3")]).unwrap(), kept(&[("a", "3"), ("b", "2")]).unwrap());
-        assert_eq!(kept(&[("a", &"x".repeat(MAX_PROPERTY_BYTES))]), Err(1102));
-        assert_eq!(kept(&[("a", "1"); MAX_PROPERTIES + 1]), Err(1102));
+        let unique = |entries: &[(&str, &str)]| normalize(&pairs(entries)).map_err(|refusal| refusal.code());
+        assert_eq!(unique(&[("a", "1"), ("b", "2"), ("a", "3")]).unwrap(), unique(&[("a", "3"), ("b", "2")]).unwrap());
+        assert_eq!(unique(&[("a", &"x".repeat(MAX_PROPERTY_BYTES))]), Err(1102));
+        assert_eq!(unique(&[("a", "1"); MAX_PROPERTIES + 1]), Err(1102));
     }
 }

@@ -1,26 +1,26 @@
-//! Struct fields: a cell holds a list of structs, and each member is stored as one array. Milvus' processes use the
-//! name `struct[member]` for a member, clients use `member`.
+//! Validates struct array fields. Each row holds a list of structs, and each member (sub-field) is stored as one array.
+//! Milvus processes use the qualified name `struct[member]`, whereas clients use plain `member`.
 
 use crate::error::Rejection;
 use crate::limits::Limits;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, StructArrayFieldSchema};
-use crate::state::name::of_member as short_name;
+use crate::state::name::subfield_name as short_name;
 use crate::state::param_key::MAX_CAPACITY;
 use crate::state::vector::is_vector;
 
 use super::{fields, names, params, types};
 
-/// Checks a struct field like Milvus' proxy. Members have their short names, and become nullable if the field is.
+/// Checks a struct field like Milvus' proxy. Expects unqualified member names. Members inherit the field's nullability.
 pub(super) fn check(parent: &mut StructArrayFieldSchema, collection: &str, limits: &Limits) -> Result<(), Rejection> {
     if parent.fields.is_empty() {
         return Err(Rejection::invalid(format!("struct array field {} has no sub-fields", parent.name)));
     }
     fields::check_warmup(&parent.type_params, "struct field", &parent.name, limits.dialect)?;
     parent.fields.iter().try_for_each(|member| check_member(member, collection, limits))?;
-    if !limits.dialect.is_3() {
+    if !limits.dialect.is_v3() {
         return Ok(());
     }
-    same_capacity(parent, limits)?;
+    check_same_capacity(parent, limits)?;
     for member in &mut parent.fields {
         if member.nullable && !parent.nullable {
             return Err(Rejection::invalid(format!(
@@ -37,7 +37,7 @@ pub(super) fn check(parent: &mut StructArrayFieldSchema, collection: &str, limit
 fn check_member(member: &FieldSchema, collection: &str, limits: &Limits) -> Result<(), Rejection> {
     use DataType::{Array, ArrayOfStruct, ArrayOfVector, SparseFloatVector, VarChar};
     let name = &member.name;
-    names::new_field(name, limits)?;
+    names::check_new_field(name, limits)?;
     if !matches!(member.data_type(), Array | ArrayOfVector) {
         return Err(Rejection::invalid(format!(
             "fields in StructArrayField can only be array or array of struct, but field {name} is {}",
@@ -52,10 +52,10 @@ fn check_member(member: &FieldSchema, collection: &str, limits: &Limits) -> Resu
         types::check_element(member.element_type)?;
     } else {
         if !is_vector(element) || element == SparseFloatVector {
-            let given = types::type_name(member.element_type);
-            let start = if limits.dialect.is_3() { "Unsupported" } else { "unsupported" };
+            let kind = types::type_name(member.element_type);
+            let prefix = if limits.dialect.is_v3() { "Unsupported" } else { "unsupported" };
             return Err(Rejection::invalid(format!(
-                "{start} element type {given} of ArrayOfVector field {name}, only fixed dimension vector types \
+                "{prefix} element type {kind} of ArrayOfVector field {name}, only fixed dimension vector types \
                  are supported"
             )));
         }
@@ -64,7 +64,7 @@ fn check_member(member: &FieldSchema, collection: &str, limits: &Limits) -> Resu
     if element == VarChar {
         types::check_length(member, collection, limits)?;
     }
-    if limits.dialect.is_3() {
+    if limits.dialect.is_v3() {
         types::check_capacity(member, collection, limits)?;
     } else if member.nullable {
         let detail = format!("nullable is not supported for fields in struct array now, fieldName = {name}");
@@ -73,7 +73,7 @@ fn check_member(member: &FieldSchema, collection: &str, limits: &Limits) -> Resu
     fields::check_warmup(&member.type_params, "field", name, limits.dialect)
 }
 
-/// Checks a struct field like Milvus' RootCoord. Members have their long names.
+/// Checks a struct field like Milvus' RootCoord. Expects qualified member names.
 pub(super) fn check_stored(parent: &StructArrayFieldSchema, limits: &Limits) -> Result<(), Rejection> {
     for member in &parent.fields {
         if member.default_value.is_some() {
@@ -86,26 +86,26 @@ pub(super) fn check_stored(parent: &StructArrayFieldSchema, limits: &Limits) -> 
         }
         params::check(member)?;
     }
-    same_capacity(parent, limits)
+    check_same_capacity(parent, limits)
 }
 
 /// All members of a struct field must have the same capacity, because their arrays have the same length.
-fn same_capacity(parent: &StructArrayFieldSchema, limits: &Limits) -> Result<(), Rejection> {
+fn check_same_capacity(parent: &StructArrayFieldSchema, limits: &Limits) -> Result<(), Rejection> {
     let (key, parent_name) = (MAX_CAPACITY, &parent.name);
     let mut expected: Option<i64> = None;
     for member in &parent.fields {
         let name = &member.name;
-        let Some(given) = params::get(&member.type_params, key) else {
+        let Some(value) = params::get(&member.type_params, key) else {
             return Err(Rejection::missing(format!(
                 "type param({key}) should be specified for field {name} in struct array field {parent_name}"
             )));
         };
-        let capacity = params::integer(given).map_err(|_| {
+        let capacity = params::parse_int(value).map_err(|_| {
             Rejection::invalid(format!(
                 "the value for {key} of field {name} in struct array field {parent_name} must be an integer"
             ))
         })?;
-        types::is_capacity(capacity, limits)?;
+        types::check_capacity_range(capacity, limits)?;
         let first = *expected.get_or_insert(capacity);
         if capacity != first {
             return Err(Rejection::invalid(format!(
@@ -118,14 +118,14 @@ fn same_capacity(parent: &StructArrayFieldSchema, limits: &Limits) -> Result<(),
 }
 
 /// Renames all members to `struct[member]`.
-pub(super) fn lengthen(StructArrayFieldSchema { name, fields, .. }: &mut StructArrayFieldSchema) {
+pub(super) fn qualify_names(StructArrayFieldSchema { name, fields, .. }: &mut StructArrayFieldSchema) {
     for member in fields {
         member.name = format!("{name}[{}]", short_name(name, &member.name));
     }
 }
 
 /// Renames all members to `member`.
-pub(super) fn shorten(schema: &mut CollectionSchema) {
+pub(super) fn unqualify_names(schema: &mut CollectionSchema) {
     for StructArrayFieldSchema { name, fields, .. } in &mut schema.struct_array_fields {
         for member in fields {
             member.name = short_name(name, &member.name).to_owned();
@@ -148,12 +148,12 @@ mod tests {
             StructArrayFieldSchema { name: "clips".into(), fields: vec![member], ..StructArrayFieldSchema::default() };
         let mut schema = CollectionSchema { struct_array_fields: vec![parent], ..CollectionSchema::default() };
         let original = schema.clone();
-        lengthen(&mut schema.struct_array_fields[0]);
+        qualify_names(&mut schema.struct_array_fields[0]);
         let once = schema.clone();
-        lengthen(&mut schema.struct_array_fields[0]);
+        qualify_names(&mut schema.struct_array_fields[0]);
         assert_eq!(schema, once);
         assert_eq!(schema.struct_array_fields[0].fields[0].name, "clips[start]");
-        shorten(&mut schema);
+        unqualify_names(&mut schema);
         assert_eq!(schema, original);
     }
 }

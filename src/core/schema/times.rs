@@ -1,62 +1,62 @@
-//! Times and time zones in a schema, in the formats of Milvus. A time without an offset is in a time zone. The proposer
-//! converts it to an instant with the time zone data in its binary, and only the instant is stored.
+//! Parses and formats timestamps and time zones as Milvus does. The proposer converts a time without a UTC offset to an
+//! instant, using the time zone data compiled into its binary; only the instant is stored.
 
 use chrono::{DateTime, Duration, NaiveDate, NaiveDateTime, Offset, TimeZone};
 use chrono_tz::Tz;
 
 use super::params;
-use crate::error::{Rejection, inserted};
+use crate::error::{Rejection, trim_for_error};
 use crate::pb::common::KeyValuePair;
 use crate::state::TIME_ZONE;
 
 const MICROS_PER_SECOND: i64 = 1_000_000;
 /// The allowed offsets from UTC in hours.
-const OFFSETS: std::ops::RangeInclusive<i64> = -12..=14;
+const OFFSET_HOURS: std::ops::RangeInclusive<i64> = -12..=14;
 
 /// Checks the time zone that the properties set, if any.
 pub(super) fn check_zone(properties: &[KeyValuePair]) -> Result<(), Rejection> {
     match params::get(properties, TIME_ZONE) {
-        Some(name) if zone(name).is_none() => {
-            Err(Rejection::invalid(format!("unknown or invalid IANA Time Zone ID: {}", inserted(name))))
+        Some(name) if parse_zone(name).is_none() => {
+            Err(Rejection::invalid(format!("unknown or invalid IANA Time Zone ID: {}", trim_for_error(name))))
         }
         _ => Ok(()),
     }
 }
 
 /// Returns the time zone that the properties set, or UTC.
-pub(super) fn zone_of(properties: &[KeyValuePair]) -> Tz {
-    params::get(properties, TIME_ZONE).and_then(zone).unwrap_or(Tz::UTC)
+pub(super) fn zone_or_utc(properties: &[KeyValuePair]) -> Tz {
+    params::get(properties, TIME_ZONE).and_then(parse_zone).unwrap_or(Tz::UTC)
 }
 
-fn zone(name: &str) -> Option<Tz> {
+fn parse_zone(name: &str) -> Option<Tz> {
     name.parse().ok()
 }
 
-/// Parses a time such as `2025-01-31T12:30:00.5+08:00` to microseconds since 1970. The `T` may be a space, and the
-/// offset `Z` or missing, or after a space `+08`. Without an offset the time is in `zone`.
+/// Parses a time such as `2025-01-31T12:30:00.5+08:00` to Unix microseconds. The `T` may be a space, in which case the
+/// offset may be shortened to `+08`. The offset may also be `Z`, or omitted for a local time in `zone`.
 pub(super) fn parse(text: &str, zone: Tz) -> Result<i64, Rejection> {
-    let unknown = || Rejection::invalid(format!("invalid timestamp string: '{text}'. Does not match any known format"));
-    let (local, micros, offset) = parts(text).ok_or_else(unknown)?;
+    let invalid = || Rejection::invalid(format!("invalid timestamp string: '{text}'. Does not match any known format"));
+    let (local, micros, offset) = parse_parts(text).ok_or_else(invalid)?;
     let offset = match offset {
-        Some(offset) if !(OFFSETS.start() * 3600..=OFFSETS.end() * 3600).contains(&offset) => {
-            let (hours, least, most) = (offset / 3600, OFFSETS.start(), OFFSETS.end());
+        Some(offset) if !(OFFSET_HOURS.start() * 3600..=OFFSET_HOURS.end() * 3600).contains(&offset) => {
+            let (hours, min, max) = (offset / 3600, OFFSET_HOURS.start(), OFFSET_HOURS.end());
             return Err(Rejection::invalid(format!(
-                "UTC offset hour {hours} is out of the valid range [{least}, {most}]"
+                "UTC offset hour {hours} is out of the valid range [{min}, {max}]"
             )));
         }
         Some(offset) => offset,
-        None => zone_offset(zone, local).ok_or_else(unknown)?,
+        None => zone_offset(zone, local).ok_or_else(invalid)?,
     };
     // Years have at most four digits, so the products cannot overflow.
     Ok((local.and_utc().timestamp() - offset) * MICROS_PER_SECOND + micros)
 }
 
-/// Splits a time into its local seconds, its microseconds, and its offset in seconds if it has one.
-fn parts(text: &str) -> Option<(NaiveDateTime, i64, Option<i64>)> {
+/// Returns the local date and time, the fractional microseconds, and the UTC offset in seconds, if any.
+fn parse_parts(text: &str) -> Option<(NaiveDateTime, i64, Option<i64>)> {
     let (date, time) = text.split_at_checked(10)?;
     let separator = time.chars().next().filter(|c| matches!(c, 'T' | ' '))?;
     let mut date = date.split('-');
-    let date = (number(date.next()?, 4)?, number(date.next()?, 2)?, number(date.next()?, 2)?);
+    let date = (parse_digits(date.next()?, 4)?, parse_digits(date.next()?, 2)?, parse_digits(date.next()?, 2)?);
     let time = time.get(1..)?;
     let (time, offset) = time.split_at(time.find(['Z', '+', '-']).unwrap_or(time.len()));
     let (clock, micros) = match time.split_once(['.', ',']) {
@@ -65,8 +65,8 @@ fn parts(text: &str) -> Option<(NaiveDateTime, i64, Option<i64>)> {
     };
     let mut clock = clock.split(':');
     let hour = clock.next()?;
-    let hour = number(hour, 1).or_else(|| number(hour, 2))?;
-    let (minute, second) = (number(clock.next()?, 2)?, number(clock.next()?, 2)?);
+    let hour = parse_digits(hour, 1).or_else(|| parse_digits(hour, 2))?;
+    let (minute, second) = (parse_digits(clock.next()?, 2)?, parse_digits(clock.next()?, 2)?);
     if clock.next().is_some() {
         return None;
     }
@@ -81,48 +81,48 @@ fn parts(text: &str) -> Option<(NaiveDateTime, i64, Option<i64>)> {
 }
 
 /// Formats an instant in a time zone, without zeros at the end of the fraction.
-pub(super) fn shown(micros: i64, zone: Tz) -> Option<String> {
-    let at = DateTime::from_timestamp_micros(micros)?.with_timezone(&zone);
+pub(super) fn format_timestamp(micros: i64, zone: Tz) -> Option<String> {
+    let time = DateTime::from_timestamp_micros(micros)?.with_timezone(&zone);
     let fraction = match micros.rem_euclid(MICROS_PER_SECOND) {
         0 => String::new(),
         micros => format!(".{micros:06}").trim_end_matches('0').to_owned(),
     };
-    let offset = match at.offset().fix().local_minus_utc() / 60 {
+    let offset = match time.offset().fix().local_minus_utc() / 60 {
         0 => "Z".to_owned(),
         minutes => {
             let sign = if minutes < 0 { '-' } else { '+' };
             format!("{sign}{:02}:{:02}", minutes.abs() / 60, minutes.abs() % 60)
         }
     };
-    Some(format!("{}{fraction}{offset}", at.format("%Y-%m-%dT%H:%M:%S")))
+    Some(format!("{}{fraction}{offset}", time.format("%Y-%m-%dT%H:%M:%S")))
 }
 
 /// Returns the offset of a local time in seconds east of UTC. If clocks show the time twice, the first occurrence
 /// counts. Times that are skipped when clocks go forward get the offset from before the change.
 fn zone_offset(zone: Tz, local: NaiveDateTime) -> Option<i64> {
-    let found = zone.offset_from_local_datetime(&local).earliest();
-    let offset = match found {
+    let earliest = zone.offset_from_local_datetime(&local).earliest();
+    let offset = match earliest {
         Some(offset) => offset,
         None => zone.offset_from_local_datetime(&local.checked_sub_signed(Duration::days(1))?).earliest()?,
     };
     Some(offset.fix().local_minus_utc().into())
 }
 
-/// Parses this number of digits.
-fn number(text: &str, digits: usize) -> Option<u16> {
+/// Parses a number with exactly `digits` digits.
+fn parse_digits(text: &str, digits: usize) -> Option<u16> {
     let is_number = text.len() == digits && text.bytes().all(|byte| byte.is_ascii_digit());
     if is_number { text.parse().ok() } else { None }
 }
 
-/// Parses `+08:00` to seconds, and `+08` if `short` is set.
-fn offset_seconds(text: &str, short: bool) -> Option<i64> {
+/// Parses `+08:00` to seconds, and `+08` if `allow_short` is set.
+fn offset_seconds(text: &str, allow_short: bool) -> Option<i64> {
     let sign = if text.starts_with('-') { -1 } else { 1 };
     let (hours, minutes) = match text.get(1..)?.split_once(':') {
-        Some((hours, minutes)) => (number(hours, 2)?, number(minutes, 2)?),
-        None if short => (number(text.get(1..)?, 2)?, 0),
+        Some((hours, minutes)) => (parse_digits(hours, 2)?, parse_digits(minutes, 2)?),
+        None if allow_short => (parse_digits(text.get(1..)?, 2)?, 0),
         None => return None,
     };
-    // Go accepts these limits themselves.
+    // The bounds are inclusive because Go accepts 24 hours and 60 minutes.
     (hours <= 24 && minutes <= 60).then(|| sign * (i64::from(hours) * 3600 + i64::from(minutes) * 60))
 }
 
@@ -207,7 +207,7 @@ mod tests {
             assert_eq!(parsed(local, zone), parsed(utc, "UTC"), "{local} in {zone}");
             assert!(parsed(utc, "UTC").is_ok(), "{utc}");
         }
-        assert_eq!(parsed("0001-01-01T00:00:00", "Etc/GMT-14").map(|at| at < 0), Ok(true));
+        assert_eq!(parsed("0001-01-01T00:00:00", "Etc/GMT-14").map(|time| time < 0), Ok(true));
     }
 
     #[test]
@@ -217,9 +217,9 @@ mod tests {
             ("2025-01-01T08:00:00.25+08:00", "Asia/Shanghai"),
             ("2025-07-01T00:00:00.000001-02:30", "America/St_Johns"),
         ] {
-            assert_eq!(shown(parsed(text, "UTC").unwrap(), zone.parse().unwrap()).as_deref(), Some(text));
+            assert_eq!(format_timestamp(parsed(text, "UTC").unwrap(), zone.parse().unwrap()).as_deref(), Some(text));
         }
-        assert_eq!(shown(i64::MAX, Tz::UTC), None);
+        assert_eq!(format_timestamp(i64::MAX, Tz::UTC), None);
     }
 
     #[test]
@@ -227,12 +227,12 @@ mod tests {
         let properties = |zone: &str| [KeyValuePair { key: TIME_ZONE.into(), value: zone.into() }];
         for good in ["UTC", "Asia/Shanghai", "America/Argentina/Buenos_Aires"] {
             check_zone(&properties(good)).unwrap();
-            assert_eq!(zone_of(&properties(good)).name(), good);
+            assert_eq!(zone_or_utc(&properties(good)).name(), good);
         }
         for bad in ["", "Mars/Olympus", "asia/shanghai"] {
             let reason = format!("unknown or invalid IANA Time Zone ID: {bad}: invalid parameter");
             assert_eq!(check_zone(&properties(bad)).unwrap_err().reason(), reason);
         }
-        assert_eq!((check_zone(&[]), zone_of(&[])), (Ok(()), Tz::UTC));
+        assert_eq!((check_zone(&[]), zone_or_utc(&[])), (Ok(()), Tz::UTC));
     }
 }

@@ -1,7 +1,7 @@
-//! The fields of a certificate (RFC 5280, section 4.1), and the form in which webpki reads them.
+//! Parses X.509 certificates (RFC 5280, section 4.1), and normalizes them into a form that webpki accepts.
 //!
-//! Libraries read and write every byte. x509-cert's own type of a certificate refuses some that Go accepts, such as
-//! those with long serial numbers, and cannot be changed. So each field is decoded only when it is needed.
+//! All DER encoding and decoding is left to libraries. x509-cert's own certificate type is immutable and rejects some
+//! certificates that Go accepts, such as those with long serial numbers, so each field is decoded only when needed.
 
 use std::net::IpAddr;
 
@@ -20,12 +20,12 @@ use x509_cert::time::Time;
 
 use super::PROVIDER;
 
-/// These restrict nothing unless policyConstraints demands a policy, and webpki refuses that extension.
-const POLICIES: [ObjectIdentifier; 3] = [ID_CE_CERTIFICATE_POLICIES, ID_CE_POLICY_MAPPINGS, ID_CE_INHIBIT_ANY_POLICY];
+/// These extensions restrict nothing unless policyConstraints requires a policy, and webpki rejects that extension.
+const POLICY_EXTENSIONS: [ObjectIdentifier; 3] =
+    [ID_CE_CERTIFICATE_POLICIES, ID_CE_POLICY_MAPPINGS, ID_CE_INHIBIT_ANY_POLICY];
 
-const RSA_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
+const RSA_MODULUS_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
 
-/// The place of a certificate in a chain.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ChainRole {
     Leaf,
@@ -33,14 +33,14 @@ pub(super) enum ChainRole {
 }
 
 #[derive(Clone, Debug, Sequence)]
-struct Envelope {
+struct SignedCertificate {
     fields: Any,
     algorithm: Any,
     signature: Any,
 }
 
 #[derive(Clone, Debug, Sequence)]
-struct Fields {
+struct TbsCertificate {
     #[asn1(context_specific = "0", optional = "true")]
     version: Option<Version>,
     serial_number: Any,
@@ -63,52 +63,52 @@ struct PublicKey {
     bits: BitString,
 }
 
-/// Nothing is verified yet.
+/// A parsed but unverified certificate.
 #[derive(Debug)]
 pub(super) struct Certificate {
-    /// What the signature covers.
-    pub signed: Vec<u8>,
-    envelope: Envelope,
-    fields: Fields,
+    /// The bytes that the signature covers (the TBSCertificate).
+    pub tbs_der: Vec<u8>,
+    envelope: SignedCertificate,
+    fields: TbsCertificate,
     public_key: Vec<u8>,
 }
 
-/// A certificate in the form that webpki reads. Its signature is still that of the original.
+/// A certificate rewritten so that webpki accepts it. It still carries the original's signature.
 #[derive(Debug)]
-pub(super) struct NormalForm {
+pub(super) struct NormalizedCert {
     pub der: CertificateDer<'static>,
-    pub signed: Vec<u8>,
+    pub tbs_der: Vec<u8>,
 }
 
 impl Certificate {
     pub fn parse(bytes: &[u8]) -> Option<Self> {
-        let envelope = Envelope::from_der(bytes).ok()?;
-        let fields: Fields = envelope.fields.decode_as().ok()?;
+        let envelope = SignedCertificate::from_der(bytes).ok()?;
+        let fields: TbsCertificate = envelope.fields.decode_as().ok()?;
         if fields.extensions.is_some() && fields.version != Some(Version::V3) {
             return None;
         }
-        let (signed, public_key) = (envelope.fields.to_der().ok()?, fields.key.to_der().ok()?);
-        Some(Certificate { signed, envelope, fields, public_key })
+        let (tbs_der, public_key) = (envelope.fields.to_der().ok()?, fields.key.to_der().ok()?);
+        Some(Certificate { tbs_der, envelope, fields, public_key })
     }
 
-    /// Leaves out what Go ignores and webpki refuses: an old version, unique ids, policies, and that a leaf is a CA.
-    pub fn normalize(&self, role: ChainRole) -> Option<NormalForm> {
+    /// Removes what Go ignores but webpki rejects: a version below 3, unique ids, policies, and a leaf's CA flag.
+    pub fn normalize(&self, role: ChainRole) -> Option<NormalizedCert> {
         let is_ignored = |Extension { extn_id: id, .. }| {
-            POLICIES.contains(&id) || (id == ID_CE_BASIC_CONSTRAINTS && role == ChainRole::Leaf)
+            POLICY_EXTENSIONS.contains(&id) || (id == ID_CE_BASIC_CONSTRAINTS && role == ChainRole::Leaf)
         };
         let all = self.fields.extensions.iter().flatten();
-        let kept = all.filter(|extension| !extension.decode_as::<Extension>().is_ok_and(is_ignored));
-        let (version, extensions) = (Some(Version::V3), Some(kept.cloned().collect()));
-        let fields = Fields { version, issuer_id: None, subject_id: None, extensions, ..self.fields.clone() };
-        let envelope = Envelope { fields: Any::encode_from(&fields).ok()?, ..self.envelope.clone() };
-        Some(NormalForm { der: envelope.to_der().ok()?.into(), signed: envelope.fields.to_der().ok()? })
+        let retained = all.filter(|extension| !extension.decode_as::<Extension>().is_ok_and(is_ignored));
+        let (version, extensions) = (Some(Version::V3), Some(retained.cloned().collect()));
+        let fields = TbsCertificate { version, issuer_id: None, subject_id: None, extensions, ..self.fields.clone() };
+        let envelope = SignedCertificate { fields: Any::encode_from(&fields).ok()?, ..self.envelope.clone() };
+        Some(NormalizedCert { der: envelope.to_der().ok()?.into(), tbs_der: envelope.fields.to_der().ok()? })
     }
 
-    pub fn names_as_issuer(&self, other: &Certificate) -> bool {
+    pub fn has_issuer_name_of(&self, other: &Certificate) -> bool {
         self.fields.issuer == other.fields.subject
     }
 
-    /// Returns the Unix times of its start and its end. Go writes the year 1 for an unset start, which counts as 1970.
+    /// Returns notBefore and notAfter as Unix times. Go writes the year 1 for an unset start, which is treated as 1970.
     pub fn validity(&self) -> Option<[i64; 2]> {
         let unix = |time: &Any| Some(Time::from_der(&time.to_der().ok()?).ok()?.to_unix_duration().as_secs());
         let [start, end] = &self.fields.validity[..] else { return None };
@@ -120,10 +120,10 @@ impl Certificate {
         &self.public_key
     }
 
-    /// Before version 3 a certificate could not tell, and only roots were CAs.
-    pub fn may_be_authority(&self) -> bool {
+    /// Certificates before version 3 have no basicConstraints, so only self-issued roots count as CAs.
+    pub fn can_be_ca(&self) -> bool {
         if self.fields.version != Some(Version::V3) {
-            return self.names_as_issuer(self);
+            return self.has_issuer_name_of(self);
         }
         self.extension(ID_CE_BASIC_CONSTRAINTS).first().is_some_and(|is_ca| is_ca.decode_as::<bool>() == Ok(true))
     }
@@ -140,16 +140,16 @@ impl Certificate {
 
     pub fn has_supported_signature(&self) -> bool {
         let supported = PROVIDER.signature_verification_algorithms.all;
-        supported.iter().any(|one| *one.signature_alg_id() == *self.fields.algorithm.value())
+        supported.iter().any(|item| *item.signature_alg_id() == *self.fields.algorithm.value())
     }
 
-    /// Names the key if ring cannot verify its signatures.
+    /// Describes the key type if `ring` cannot verify signatures made with it.
     pub fn unsupported_key(&self) -> Option<String> {
         let algorithm = self.fields.key.algorithm.value();
         if *algorithm == *alg_id::RSA_ENCRYPTION {
             let numbers = Vec::<AnyRef<'_>>::from_der(self.fields.key.bits.raw_bytes()).ok()?;
             let bytes = UintRef::new(numbers.first()?.value()).ok()?.as_bytes().len();
-            return (!RSA_BYTES.contains(&bytes)).then(|| format!("an RSA key of {} bits", bytes * 8));
+            return (!RSA_MODULUS_BYTES.contains(&bytes)).then(|| format!("an RSA key of {} bits", bytes * 8));
         }
         if *algorithm == *alg_id::ECDSA_P521 {
             return Some("a P-521 key".to_owned());
@@ -159,11 +159,12 @@ impl Certificate {
         (!is_supported).then(|| "a key other than plain RSA, P-256, P-384 or Ed25519".to_owned())
     }
 
-    /// Returns the elements of an extension's value, or none.
+    /// Returns the elements of an extension's value, or an empty list if it is absent or malformed.
     fn extension(&self, id: ObjectIdentifier) -> Vec<Any> {
-        let mut readable = self.fields.extensions.iter().flatten().filter_map(|one| one.decode_as::<Extension>().ok());
-        let found = readable.find(|extension| extension.extn_id == id);
-        found.and_then(|extension| Vec::from_der(extension.extn_value.as_bytes()).ok()).unwrap_or_default()
+        let mut extensions =
+            self.fields.extensions.iter().flatten().filter_map(|item| item.decode_as::<Extension>().ok());
+        let matching = extensions.find(|extension| extension.extn_id == id);
+        matching.and_then(|extension| Vec::from_der(extension.extn_value.as_bytes()).ok()).unwrap_or_default()
     }
 }
 

@@ -1,8 +1,8 @@
 //! Lets webpki verify the chains that Go accepts.
 //!
-//! webpki follows the rules of the public web, which the certificates of private clusters often break. So it gets each
-//! certificate in a normal form, and checks the path, the dates, the purposes and the constraints on that. Signatures
-//! are checked on the original bytes, from which the normal form is derived.
+//! webpki enforces the rules of the public web PKI, which private clusters' certificates often break. It is therefore
+//! given normalized certificates, on which it checks the path, validity, key usage and constraints. Signatures are
+//! checked against the original bytes.
 
 use std::cell::Cell;
 
@@ -13,35 +13,35 @@ use tokio_rustls::rustls::pki_types::{
 };
 use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage, RequiredEkuNotFoundContext};
 
-use super::certificate::{Certificate, ChainRole, NormalForm};
-use super::{PROVIDER, wording};
+use super::certificate::{Certificate, ChainRole, NormalizedCert};
+use super::{PROVIDER, diagnostics};
 
 const ANY_EXTENDED_KEY_USAGE: &[usize] = &[2, 5, 29, 37, 0];
 const INTERMEDIATES_MAX: usize = 8;
-/// Certificates that the search for a path may visit. webpki tries all orders of intermediates that have one name, and
-/// would visit 200,000. A chain with cross-signed CAs needs about ten.
+/// Maximum number of certificates that path building may visit. webpki tries every order of intermediates with the same
+/// name, up to 200,000 visits. A chain with cross-signed CAs needs about ten.
 const VISITS_MAX: usize = 32;
 
-/// What the other side has shown.
+/// The certificate chain that a peer presented.
 #[derive(Debug)]
-pub(super) struct Chain {
-    leaf: (Certificate, NormalForm),
-    intermediates: Vec<(Certificate, NormalForm)>,
+pub(super) struct CertChain {
+    leaf: (Certificate, NormalizedCert),
+    intermediates: Vec<(Certificate, NormalizedCert)>,
 }
 
-impl Chain {
+impl CertChain {
     pub fn parse(leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<Self, Error> {
-        let read = |bytes: &[u8], role| {
+        let parse = |bytes: &[u8], role| {
             let certificate = Certificate::parse(bytes)?;
-            let normal = certificate.normalize(role)?;
-            Some((certificate, normal))
+            let normalized = certificate.normalize(role)?;
+            Some((certificate, normalized))
         };
-        Ok(Chain {
-            leaf: read(leaf, ChainRole::Leaf).ok_or_else(|| wording::of_webpki(webpki::Error::BadDer))?,
+        Ok(CertChain {
+            leaf: parse(leaf, ChainRole::Leaf).ok_or_else(|| diagnostics::from_webpki(webpki::Error::BadDer))?,
             intermediates: intermediates
                 .iter()
                 .take(INTERMEDIATES_MAX)
-                .filter_map(|one| read(one, ChainRole::Issuer))
+                .filter_map(|item| parse(item, ChainRole::Issuer))
                 .collect(),
         })
     }
@@ -50,7 +50,7 @@ impl Chain {
         &self.leaf.0
     }
 
-    pub fn normal_leaf(&self) -> &CertificateDer<'static> {
+    pub fn normalized_leaf(&self) -> &CertificateDer<'static> {
         &self.leaf.1.der
     }
 
@@ -58,22 +58,22 @@ impl Chain {
         self.members().map(|(certificate, _)| certificate)
     }
 
-    fn members(&self) -> impl Iterator<Item = &(Certificate, NormalForm)> {
+    fn members(&self) -> impl Iterator<Item = &(Certificate, NormalizedCert)> {
         std::iter::once(&self.leaf).chain(&self.intermediates)
     }
 
     pub fn verify(&self, anchors: &[TrustAnchor<'_>], usage: KeyUsage, now: UnixTime) -> Result<(), webpki::Error> {
         let all = PROVIDER.signature_verification_algorithms.all;
-        let adapted = Vec::from_iter(all.iter().map(|&algorithm| OnOriginal { algorithm, chain: self }));
-        let algorithms = Vec::from_iter(adapted.iter().map(|one| one as &dyn SignatureVerificationAlgorithm));
-        let intermediates = Vec::from_iter(self.intermediates.iter().map(|(_, normal)| normal.der.clone()));
-        let leaf = EndEntityCert::try_from(self.normal_leaf())?;
+        let adapted = Vec::from_iter(all.iter().map(|&algorithm| OriginalBytesVerifier { algorithm, chain: self }));
+        let algorithms = Vec::from_iter(adapted.iter().map(|item| item as &dyn SignatureVerificationAlgorithm));
+        let intermediates = Vec::from_iter(self.intermediates.iter().map(|(_, normalized)| normalized.der.clone()));
+        let leaf = EndEntityCert::try_from(self.normalized_leaf())?;
         leaf.verify_for_usage(&algorithms, anchors, &intermediates, now, UsageCheck::new(usage), None, None).map(drop)
     }
 
-    /// Checks the leaf's dates and purposes. webpki does that before it looks for an issuer.
+    /// Checks the leaf's validity period and key usage. webpki does that before it looks for an issuer.
     pub fn verify_leaf_alone(&self, usage: KeyUsage, now: UnixTime) -> Result<(), webpki::Error> {
-        let leaf = EndEntityCert::try_from(self.normal_leaf())?;
+        let leaf = EndEntityCert::try_from(self.normalized_leaf())?;
         match leaf.verify_for_usage(&[], &[], &[], now, UsageCheck::new(usage), None, None) {
             Ok(_) | Err(webpki::Error::UnknownIssuer) => Ok(()),
             Err(error) => Err(error),
@@ -81,7 +81,7 @@ impl Chain {
     }
 
     pub fn has_name(&self, name: &ServerName<'_>) -> bool {
-        let leaf = EndEntityCert::try_from(self.normal_leaf());
+        let leaf = EndEntityCert::try_from(self.normalized_leaf());
         leaf.is_ok_and(|leaf| leaf.verify_is_valid_for_subject_name(name).is_ok()) || self.has_short_wildcard(name)
     }
 
@@ -94,18 +94,18 @@ impl Chain {
     }
 }
 
-/// Verifies the signature of a normal form on its original.
+/// Verifies a normalized certificate's signature against the bytes of the original certificate.
 #[derive(Debug)]
-struct OnOriginal<'c> {
+struct OriginalBytesVerifier<'c> {
     algorithm: &'static dyn SignatureVerificationAlgorithm,
-    chain: &'c Chain,
+    chain: &'c CertChain,
 }
 
-impl SignatureVerificationAlgorithm for OnOriginal<'_> {
+impl SignatureVerificationAlgorithm for OriginalBytesVerifier<'_> {
     fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
         let (original, _) =
-            self.chain.members().find(|(_, normal)| normal.signed == message).ok_or(InvalidSignature)?;
-        self.algorithm.verify_signature(key, &original.signed, signature)
+            self.chain.members().find(|(_, normalized)| normalized.tbs_der == message).ok_or(InvalidSignature)?;
+        self.algorithm.verify_signature(key, &original.tbs_der, signature)
     }
 
     fn public_key_alg_id(&self) -> AlgorithmIdentifier {
@@ -117,7 +117,7 @@ impl SignatureVerificationAlgorithm for OnOriginal<'_> {
     }
 }
 
-/// Also accepts a certificate that is for any purpose. webpki calls it at each visit, so it ends a long search too.
+/// A key usage check that also accepts anyExtendedKeyUsage. webpki calls it on each visit, so it enforces `VISITS_MAX`.
 struct UsageCheck {
     usage: KeyUsage,
     visits: Cell<usize>,
@@ -140,7 +140,7 @@ impl ExtendedKeyUsageValidator for UsageCheck {
             {
                 Ok(())
             }
-            verdict => verdict,
+            result => result,
         }
     }
 }

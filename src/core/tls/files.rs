@@ -1,4 +1,4 @@
-//! Certificates, keys and authorities in PEM files that may be replaced at any time.
+//! Loads certificates, keys and CAs from PEM files, which may be replaced at any time.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -17,7 +17,7 @@ const NO_CERTIFICATE: &str =
 const NO_KEY: &str = "holds no private key in PEM format; convert DER or PKCS#12 with `openssl pkey -in OLD -out NEW`";
 const ENCRYPTED: &str = "is encrypted; write it without a passphrase: `openssl pkey -in OLD -out NEW`";
 
-/// Why TLS cannot be used.
+/// An error in the TLS configuration or its files.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
     #[error("{} ({}): {why}", file.path.display(), file.setting)]
@@ -30,19 +30,19 @@ pub enum TlsError {
 
 type Parse<T, const N: usize> = fn(&[Pem; N]) -> Result<T, TlsError>;
 
-/// The last usable content of some files. Their times of change are no guide, because copies may keep them.
-pub(super) struct Watched<T, const N: usize> {
-    what: &'static str,
+/// The last valid value parsed from some files. Changes are detected by content, because a copy may preserve the mtime.
+pub(super) struct Reloadable<T, const N: usize> {
+    label: &'static str,
     parse: Parse<T, N>,
-    seen: Mutex<[Pem; N]>,
+    last_read: Mutex<[Pem; N]>,
     value: ArcSwap<T>,
 }
 
-impl<T, const N: usize> Watched<T, N> {
-    pub(super) fn load(what: &'static str, files: [PemFile; N], parse: Parse<T, N>) -> Result<Arc<Self>, TlsError> {
-        let read = files.each_ref().map(Pem::read);
-        let value = ArcSwap::from_pointee(parse(&read)?);
-        Ok(Arc::new(Watched { what, parse, seen: Mutex::new(read), value }))
+impl<T, const N: usize> Reloadable<T, N> {
+    pub(super) fn load(label: &'static str, files: [PemFile; N], parse: Parse<T, N>) -> Result<Arc<Self>, TlsError> {
+        let contents = files.each_ref().map(Pem::contents);
+        let value = ArcSwap::from_pointee(parse(&contents)?);
+        Ok(Arc::new(Reloadable { label, parse, last_read: Mutex::new(contents), value }))
     }
 
     pub(super) fn current(&self) -> Arc<T> {
@@ -51,22 +51,22 @@ impl<T, const N: usize> Watched<T, N> {
 
     /// Reads the files again. Blocks.
     pub(super) fn refresh(&self) {
-        let mut seen = self.seen.lock();
-        let read = seen.each_ref().map(|pem| Pem::read(&pem.file));
-        if read != *seen {
-            match (self.parse)(&read) {
+        let mut last_read = self.last_read.lock();
+        let contents = last_read.each_ref().map(|pem| Pem::contents(&pem.file));
+        if contents != *last_read {
+            match (self.parse)(&contents) {
                 Ok(parsed) => {
                     self.value.store(Arc::new(parsed));
-                    tracing::info!(file = %read[0].file.path.display(), "{} reloaded", self.what);
+                    tracing::info!(file = %contents[0].file.path.display(), "{} reloaded", self.label);
                 }
-                Err(error) => tracing::warn!(%error, "cannot load the new {}; keeping the old one", self.what),
+                Err(error) => tracing::warn!(%error, "cannot load the new {}; keeping the old one", self.label),
             }
-            *seen = read;
+            *last_read = contents;
         }
     }
 }
 
-/// A file at one moment.
+/// The contents of a PEM file at the time it was read.
 #[derive(PartialEq)]
 pub(super) struct Pem {
     file: PemFile,
@@ -74,8 +74,8 @@ pub(super) struct Pem {
 }
 
 impl Pem {
-    fn read(file: &PemFile) -> Self {
-        // Tools write names in any code page around the blocks.
+    fn contents(file: &PemFile) -> Self {
+        // Some tools write non-UTF-8 names outside the PEM blocks.
         let lossy = |_| std::fs::read(&file.path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         Pem { file: file.clone(), text: read_text(&file.path).or_else(lossy).map_err(|error| error.to_string()) }
     }
@@ -88,32 +88,32 @@ impl Pem {
         self.text.as_ref().is_ok_and(|text| text.trim().is_empty())
     }
 
-    pub fn fault(&self, why: impl Display) -> TlsError {
-        TlsError::File { file: self.file.clone(), why: why.to_string() }
+    pub fn error(&self, reason: impl Display) -> TlsError {
+        TlsError::File { file: self.file.clone(), why: reason.to_string() }
     }
 
-    /// Repairs what copying from YAML and joining files does: indentation, byte order marks, a missing line end.
-    fn cleaned(&self) -> Result<String, TlsError> {
-        let text = self.text.as_ref().map_err(|why| self.fault(why))?;
+    /// Repairs damage from YAML pasting and file concatenation: indentation, byte order marks and a missing newline.
+    fn normalized_text(&self) -> Result<String, TlsError> {
+        let text = self.text.as_ref().map_err(|reason| self.error(reason))?;
         let text = text.replace('\u{feff}', "").replace("----------BEGIN", "-----\n-----BEGIN");
         Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
     }
 
     pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        match CertificateDer::pem_slice_iter(self.cleaned()?.as_bytes()).collect::<Result<Vec<_>, _>>() {
-            Ok(chain) if chain.is_empty() => Err(self.fault(NO_CERTIFICATE)),
+        match CertificateDer::pem_slice_iter(self.normalized_text()?.as_bytes()).collect::<Result<Vec<_>, _>>() {
+            Ok(chain) if chain.is_empty() => Err(self.error(NO_CERTIFICATE)),
             Ok(chain) => Ok(chain),
-            Err(_) => Err(self.fault(NOT_PEM)),
+            Err(_) => Err(self.error(NOT_PEM)),
         }
     }
 
-    /// The parser's own messages may quote a line of the key.
+    /// Discards the parser's error messages, because they may quote a line of the key.
     pub fn private_key(&self) -> Result<Vec<u8>, TlsError> {
-        let text = self.cleaned()?;
-        let marks = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
-        let is_encrypted = marks.iter().any(|mark| text.contains(mark));
+        let text = self.normalized_text()?;
+        let markers = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
+        let is_encrypted = markers.iter().any(|marker| text.contains(marker));
         PrivateKeyDer::from_pem_slice(text.as_bytes()).map(|key| key.secret_der().to_vec()).map_err(|error| {
-            self.fault(match error {
+            self.error(match error {
                 _ if is_encrypted => ENCRYPTED,
                 pem::Error::NoItemsFound => NO_KEY,
                 _ => NOT_PEM,

@@ -1,13 +1,14 @@
-//! TLS of a node's connections. An [`Acceptor`] serves a listener, and a [`Connector`] a kind of outgoing call.
+//! TLS for a node's connections. Each listener has a [`MaybeTlsAcceptor`], and each kind of call a [`Connector`].
 //!
-//! Each handshake uses the files as they were last read. Sessions are never resumed, so that a removed authority
-//! vouches for no new connection. Open connections stay.
+//! Each handshake uses the most recently loaded files. Sessions are never resumed, so a removed CA is not trusted for
+//! any new connection. Established connections stay open.
 
 mod acceptor;
-mod authorities;
+mod ca_bundle;
 mod certificate;
 mod chain;
 mod connector;
+mod diagnostics;
 mod files;
 mod identity;
 mod stream;
@@ -16,7 +17,6 @@ pub mod testing;
 mod threads;
 mod trust;
 mod verifier;
-mod wording;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -29,56 +29,55 @@ use prometheus_client::registry::Registry;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
-pub use acceptor::{Acceptor, PlainCount};
-pub use authorities::Authorities;
+pub use acceptor::{MaybeTlsAcceptor, PlainConnectionGuard};
+pub use ca_bundle::CaBundle;
 pub use connector::{ConnectService, Connector, open_socket};
 pub use files::TlsError;
-pub use stream::Stream;
+pub use stream::MaybeTlsStream;
 
-use crate::config::{LinkKind, LinkSettings, PemFile, Tls};
+use crate::config::{LinkKind, LinkSettings, PemFile, TlsConfig};
 use crate::process::series::{Series, on_scrape};
 use certificate::Certificate;
 use identity::Identity;
 
-/// The names of protocols in a handshake (ALPN).
+/// ALPN protocol ids.
 const HTTP2: &[u8] = b"h2";
 const HTTP1: &[u8] = b"http/1.1";
-/// Between looks at the files.
-const WATCH_PERIOD: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 #[allow(deprecated, reason = "the library with post-quantum key exchange takes minutes of C to build")]
 pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
 
-type ByListener = Family<[(&'static str, &'static str); 1], Gauge>;
+type ListenerGauges = Family<[(&'static str, &'static str); 1], Gauge>;
 
-/// Both ends of one kind of connection.
+/// The server and client TLS configuration for one kind of connection.
 #[derive(Clone, Default)]
-pub struct Link {
+pub struct TlsLink {
     /// `None`: the listener has no TLS.
-    pub acceptor: Option<Arc<Acceptor>>,
+    pub acceptor: Option<Arc<MaybeTlsAcceptor>>,
     pub connector: Connector,
 }
 
-/// All connections of a node. By default they are plain.
+/// The TLS configuration of all of a node's connections. The default is plaintext.
 #[derive(Clone, Default)]
-pub struct Links {
-    pub client: Link,
-    pub internal: Link,
-    pub peer: Link,
-    pub http: Link,
+pub struct TlsLinks {
+    pub client: TlsLink,
+    pub internal: TlsLink,
+    pub peer: TlsLink,
+    pub http: TlsLink,
     pub milvus: Connector,
     pub proxy: Connector,
-    files: Files,
-    plain_connections: ByListener,
+    files: LoadedFiles,
+    plain_connections: ListenerGauges,
 }
 
-impl Links {
-    /// Reads the files that the modes need.
-    pub fn load(settings: &Tls) -> Result<Self, TlsError> {
-        let mut files = Files::default();
-        let plain_connections = ByListener::default();
-        let mut link = |kind| files.link(&settings.of(kind), &plain_connections);
-        Ok(Links {
+impl TlsLinks {
+    /// Loads the files that the configured TLS modes need.
+    pub fn load(settings: &TlsConfig) -> Result<Self, TlsError> {
+        let mut files = LoadedFiles::default();
+        let plain_connections = ListenerGauges::default();
+        let mut link = |kind| files.link(&settings.link_settings(kind), &plain_connections);
+        Ok(TlsLinks {
             client: link(LinkKind::Client)?,
             internal: link(LinkKind::Internal)?,
             peer: link(LinkKind::Peer)?,
@@ -96,84 +95,85 @@ impl Links {
         let files = self.files.clone();
         on_scrape(registry, move || {
             let help = "Unix time at which the certificate in force ends, by the setting that names its file";
-            vec![Series::by("tls_certificate_expiry_timestamp_seconds", help, "setting", files.ends())]
+            vec![Series::by_label("tls_certificate_expiry_timestamp_seconds", help, "setting", files.expiries())]
         });
     }
 
-    /// Returns the setting of the certificate that ends first, and that Unix time.
-    pub fn first_end(&self) -> Option<(String, u64)> {
-        let ends = self.files.ends().into_iter().map(|(setting, end)| (setting.to_string(), end as u64));
-        ends.min_by_key(|(_, end)| *end)
+    /// Returns the setting name and Unix expiry time of the certificate that expires first.
+    pub fn earliest_expiry(&self) -> Option<(String, u64)> {
+        let expiries = self.files.expiries().into_iter().map(|(setting, expiry)| (setting.to_string(), expiry as u64));
+        expiries.min_by_key(|(_, expiry)| *expiry)
     }
 
-    /// Puts changed files in force. A slow file system must not delay handshakes, so these read none.
-    pub async fn follow(self) {
-        while !self.files.identities.is_empty() || !self.files.authorities.is_empty() {
-            tokio::time::sleep(WATCH_PERIOD).await;
+    /// Reloads changed files in the background, so that a slow file system never delays a handshake.
+    pub async fn watch(self) {
+        while !self.files.identities.is_empty() || !self.files.ca_bundles.is_empty() {
+            tokio::time::sleep(RELOAD_INTERVAL).await;
             let files = self.files.clone();
-            // A panic has been printed, and the next round tries again.
+            // A panic has already been printed, and the next iteration retries.
             let _ = tokio::task::spawn_blocking(move || files.refresh()).await;
         }
     }
 
-    /// Warns when peers would refuse this node. Open connections would hide that until the next restart.
-    pub async fn warn_of_refusal(self, own_peer_address: String) {
-        let Link { acceptor: Some(acceptor), connector } = self.peer else { return };
-        let mut was_sound = true;
+    /// Warns when peers would reject this node's certificate. Open connections would hide that until the next restart.
+    pub async fn monitor_own_certificate(self, own_peer_address: String) {
+        let TlsLink { acceptor: Some(acceptor), connector } = self.peer else { return };
+        let mut was_valid = true;
         loop {
-            let checked = connector.check_own(&own_peer_address).and_then(|()| Ok(acceptor.check_own()?));
-            if let (true, Err(error)) = (was_sound, &checked) {
+            let result = connector.check_own(&own_peer_address).and_then(|()| Ok(acceptor.check_own_certificate()?));
+            if let (true, Err(error)) = (was_valid, &result) {
                 tracing::warn!(%error, "the other nodes will refuse this node's certificate in new connections");
             }
-            was_sound = checked.is_ok();
-            tokio::time::sleep(WATCH_PERIOD).await;
+            was_valid = result.is_ok();
+            tokio::time::sleep(RELOAD_INTERVAL).await;
         }
     }
 }
 
 /// Links share their files, so that a change is logged once.
 #[derive(Clone, Default)]
-struct Files {
+struct LoadedFiles {
     identities: BTreeMap<[PemFile; 2], Arc<Identity>>,
-    authorities: BTreeMap<PemFile, Arc<Authorities>>,
+    ca_bundles: BTreeMap<PemFile, Arc<CaBundle>>,
 }
 
-impl Files {
+impl LoadedFiles {
     fn refresh(&self) {
-        self.authorities.values().for_each(|authorities| authorities.refresh());
+        self.ca_bundles.values().for_each(|ca_bundle| ca_bundle.refresh());
         self.identities.values().for_each(|identity| identity.refresh());
     }
 
-    /// A chain ends with its first certificate. A list of authorities ends with the issuer of this node.
-    fn ends(&self) -> BTreeMap<&str, f64> {
-        let end = |certificate: &CertificateDer<'_>| Certificate::parse(certificate)?.validity().map(|[_, end]| end);
+    /// Expiry times by setting. A chain expires with its earliest certificate, a CA bundle with this node's issuer.
+    fn expiries(&self) -> BTreeMap<&str, f64> {
+        let expiry =
+            |certificate: &CertificateDer<'_>| Certificate::parse(certificate)?.validity().map(|[_, expiry]| expiry);
         let chains =
-            self.identities.iter().map(|([file, _], one)| (file, one.current().cert.iter().filter_map(end).min()));
-        let own = Vec::from_iter(self.identities.values().filter_map(|one| identity::chain_of(one)));
-        let lists = self.authorities.iter().map(|(file, one)| (file, one.current().end(&own)));
-        chains.chain(lists).filter_map(|(file, end)| Some((file.setting.as_str(), end? as f64))).collect()
+            self.identities.iter().map(|([file, _], item)| (file, item.current().cert.iter().filter_map(expiry).min()));
+        let own_chains = Vec::from_iter(self.identities.values().filter_map(|item| identity::chain_of(item)));
+        let bundles = self.ca_bundles.iter().map(|(file, item)| (file, item.current().expiry(&own_chains)));
+        chains.chain(bundles).filter_map(|(file, expiry)| Some((file.setting.as_str(), expiry? as f64))).collect()
     }
 
-    fn link(&mut self, settings: &LinkSettings, plain: &ByListener) -> Result<Link, TlsError> {
-        if !settings.accepts_tls() && !settings.calls_with_tls() {
-            return Ok(Link::default());
+    fn link(&mut self, settings: &LinkSettings, plain: &ListenerGauges) -> Result<TlsLink, TlsError> {
+        if !settings.accepts_tls() && !settings.dials_with_tls() {
+            return Ok(TlsLink::default());
         }
-        let identity = shared(&mut self.identities, &settings.identity, identity::load)?;
-        let authorities = shared(&mut self.authorities, &settings.authority, Authorities::of_file)?;
-        Ok(Link {
-            acceptor: Acceptor::of(settings, identity.clone(), authorities.clone(), plain)?,
-            connector: Connector::of(settings, identity, authorities)?,
+        let identity = get_or_load(&mut self.identities, &settings.identity, identity::load)?;
+        let ca_bundle = get_or_load(&mut self.ca_bundles, &settings.ca, CaBundle::from_file)?;
+        Ok(TlsLink {
+            acceptor: MaybeTlsAcceptor::from_settings(settings, identity.clone(), ca_bundle.clone(), plain)?,
+            connector: Connector::from_settings(settings, identity, ca_bundle)?,
         })
     }
 }
 
-fn shared<K: Ord + Clone, V>(
-    known: &mut BTreeMap<K, Arc<V>>,
+fn get_or_load<K: Ord + Clone, V>(
+    cache: &mut BTreeMap<K, Arc<V>>,
     files: &Option<K>,
     load: fn(K) -> Result<Arc<V>, TlsError>,
 ) -> Result<Option<Arc<V>>, TlsError> {
     let Some(files) = files else { return Ok(None) };
-    Ok(Some(match known.entry(files.clone()) {
+    Ok(Some(match cache.entry(files.clone()) {
         Entry::Occupied(entry) => entry.get().clone(),
         Entry::Vacant(entry) => entry.insert(load(files.clone())?).clone(),
     }))

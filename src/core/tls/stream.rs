@@ -1,4 +1,4 @@
-//! The stream of a connection: plain, or inside TLS.
+//! A TCP stream that is either plaintext or wrapped in TLS.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -9,23 +9,23 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
-use super::wording;
+use super::diagnostics;
 
-pub enum Stream {
+pub enum MaybeTlsStream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-impl Stream {
+impl MaybeTlsStream {
     pub fn socket(&self) -> &TcpStream {
         match self {
-            Stream::Plain(stream) => stream,
-            Stream::Tls(stream) => stream.get_ref().0,
+            MaybeTlsStream::Plain(stream) => stream,
+            MaybeTlsStream::Tls(stream) => stream.get_ref().0,
         }
     }
 }
 
-impl Connection for Stream {
+impl Connection for MaybeTlsStream {
     fn connected(&self) -> Connected {
         self.socket().connected()
     }
@@ -35,11 +35,11 @@ impl Connection for Stream {
 macro_rules! either {
     ($either:expr, $stream:ident => $call:expr) => {
         match $either.get_mut() {
-            Stream::Plain(stream) => {
+            MaybeTlsStream::Plain(stream) => {
                 let $stream = Pin::new(stream);
                 $call
             }
-            Stream::Tls(stream) => {
+            MaybeTlsStream::Tls(stream) => {
                 let $stream = Pin::new(stream);
                 $call
             }
@@ -47,21 +47,21 @@ macro_rules! either {
     };
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for MaybeTlsStream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        either!(self, stream => stream.poll_read(context, buffer)).map_err(reword)
+        either!(self, stream => stream.poll_read(context, buffer)).map_err(explain_tls_error)
     }
 }
 
-/// With TLS 1.3 a client learns only from its first read that its certificate is refused.
-fn reword(error: io::Error) -> io::Error {
-    match wording::cause(&error) {
-        Some(cause) => io::Error::new(error.kind(), wording::of_protocol(cause)),
+/// With TLS 1.3, a client learns only on its first read that its certificate was rejected.
+fn explain_tls_error(error: io::Error) -> io::Error {
+    match diagnostics::find_tls_error(&error) {
+        Some(cause) => io::Error::new(error.kind(), diagnostics::explain_protocol(cause)),
         None => error,
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for MaybeTlsStream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         either!(self, stream => stream.poll_write(context, bytes))
     }
@@ -84,8 +84,8 @@ impl AsyncWrite for Stream {
 
     fn is_write_vectored(&self) -> bool {
         match self {
-            Stream::Plain(stream) => stream.is_write_vectored(),
-            Stream::Tls(stream) => stream.is_write_vectored(),
+            MaybeTlsStream::Plain(stream) => stream.is_write_vectored(),
+            MaybeTlsStream::Tls(stream) => stream.is_write_vectored(),
         }
     }
 }

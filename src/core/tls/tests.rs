@@ -13,13 +13,13 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::config::TlsMode::{self, Allow, Off, Prefer, Require};
-use crate::config::{Args, Config};
+use crate::config::{Config, RoostdArgs};
 
 type Issuer = CertifiedIssuer<'static, KeyPair>;
 
 const HOST: &str = "127.0.0.1";
 
-fn authority_until(name: &str, year: i32) -> Issuer {
+fn new_ca_until(name: &str, year: i32) -> Issuer {
     let mut parameters = CertificateParams::new([name.to_owned()]).unwrap();
     parameters.distinguished_name.push(DnType::CommonName, name);
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -27,19 +27,19 @@ fn authority_until(name: &str, year: i32) -> Issuer {
     CertifiedIssuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap()
 }
 
-fn authority(name: &str) -> Issuer {
-    authority_until(name, 4000)
+fn new_ca(name: &str) -> Issuer {
+    new_ca_until(name, 4000)
 }
 
-/// The files of one node, and the links that follow them.
-struct Folder(TempDir, RefCell<Vec<Links>>);
+/// The TLS files of one node, and the links that reload them.
+struct CertDir(TempDir, RefCell<Vec<TlsLinks>>);
 
-impl Folder {
+impl CertDir {
     fn new(issuer: &Issuer, name: &str) -> Self {
-        let folder = Folder(tempfile::tempdir().unwrap(), RefCell::default());
-        folder.write("ca", issuer.pem());
-        folder.renew(issuer, name);
-        folder
+        let dir = CertDir(tempfile::tempdir().unwrap(), RefCell::default());
+        dir.write("ca", issuer.pem());
+        dir.renew(issuer, name);
+        dir
     }
 
     fn renew(&self, issuer: &Issuer, name: &str) {
@@ -57,41 +57,41 @@ impl Folder {
         self.1.borrow().iter().for_each(|links| links.files.refresh());
     }
 
-    fn settings(&self, mode: TlsMode) -> Tls {
+    fn settings(&self, mode: TlsMode) -> TlsConfig {
         let [certificate, key, authority] = ["crt", "key", "ca"].map(|name| Some(self.path(name)));
-        Tls { mode: Some(mode), certificate, key, authority, ..Tls::default() }
+        TlsConfig { mode: Some(mode), certificate, key, authority, ..TlsConfig::default() }
     }
 
-    fn links(&self, mode: TlsMode) -> Links {
-        let links = Links::load(&self.settings(mode)).unwrap();
+    fn links(&self, mode: TlsMode) -> TlsLinks {
+        let links = TlsLinks::load(&self.settings(mode)).unwrap();
         self.1.borrow_mut().push(links.clone());
         links
     }
 }
 
 /// Returns "tls", "plain", or why the call was not answered.
-async fn call(connector: &Connector, server: &Link) -> String {
+async fn call(connector: &Connector, server: &TlsLink) -> String {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let calling = async {
         let mut stream = connector.connect(&address, Duration::from_secs(30), open_socket).await?;
         std::io::Result::Ok(match (stream.write_u8(b'?').await, stream.read_u8().await?, stream) {
-            (Ok(()), b'!', Stream::Tls(_)) => "tls",
-            (Ok(()), b'!', Stream::Plain(_)) => "plain",
+            (Ok(()), b'!', MaybeTlsStream::Tls(_)) => "tls",
+            (Ok(()), b'!', MaybeTlsStream::Plain(_)) => "plain",
             _ => "refused",
         })
     };
     tokio::select! {
         outcome = calling => outcome.map_or_else(|error| format!("refused: {error}"), str::to_owned),
-        () = answer(listener, server) => unreachable!(),
+        () = serve(listener, server) => unreachable!(),
     }
 }
 
-async fn answer(listener: TcpListener, server: &Link) {
+async fn serve(listener: TcpListener, server: &TlsLink) {
     while let Ok((socket, _)) = listener.accept().await {
         let accepted = match &server.acceptor {
             Some(acceptor) => acceptor.accept(socket).await,
-            None => Ok(Stream::Plain(socket)),
+            None => Ok(MaybeTlsStream::Plain(socket)),
         };
         if let Ok(mut stream) = accepted
             && stream.read_u8().await.is_ok_and(|byte| byte == b'?')
@@ -101,7 +101,7 @@ async fn answer(listener: TcpListener, server: &Link) {
     }
 }
 
-async fn assert_call(caller: &Link, server: &Link, expected: &str) {
+async fn assert_call(caller: &TlsLink, server: &TlsLink, expected: &str) {
     let outcome = call(&caller.connector, server).await;
     match expected {
         "tls" | "plain" => assert_eq!(outcome, expected),
@@ -111,7 +111,7 @@ async fn assert_call(caller: &Link, server: &Link, expected: &str) {
 
 #[tokio::test]
 async fn each_pair_of_modes_connects_as_the_manual_says() {
-    let folder = Folder::new(&authority("a"), HOST);
+    let dir = CertDir::new(&new_ca("a"), HOST);
     for (caller, outcomes) in [
         (Off, ["plain", "plain", "plain", "refused"]),
         (Allow, ["plain", "plain", "plain", "refused"]),
@@ -119,59 +119,58 @@ async fn each_pair_of_modes_connects_as_the_manual_says() {
         (Require, ["does not answer with TLS", "tls", "tls", "tls"]),
     ] {
         for (server, expected) in [Off, Allow, Prefer, Require].into_iter().zip(outcomes) {
-            assert_call(&folder.links(caller).peer, &folder.links(server).peer, expected).await;
+            assert_call(&dir.links(caller).peer, &dir.links(server).peer, expected).await;
         }
     }
 }
 
 #[tokio::test]
 async fn a_wrong_certificate_is_no_reason_to_call_without_tls() {
-    let (ours, theirs) = (authority("a"), authority("b"));
-    let own = Folder::new(&ours, HOST);
-    for (server, cause) in [(Folder::new(&theirs, HOST), "not signed by"), (Folder::new(&ours, "x"), "not valid for")] {
+    let (ours, theirs) = (new_ca("a"), new_ca("b"));
+    let own = CertDir::new(&ours, HOST);
+    for (server, cause) in [(CertDir::new(&theirs, HOST), "not signed by"), (CertDir::new(&ours, "x"), "not valid for")]
+    {
         assert_call(&own.links(Prefer).peer, &server.links(Prefer).peer, cause).await;
     }
 }
 
 #[tokio::test]
 async fn a_peer_needs_a_certificate_of_the_authority_with_an_allowed_name() {
-    let ours = authority("a");
-    let (own, other) = (Folder::new(&ours, HOST), Folder::new(&ours, "milvus"));
+    let ours = new_ca("a");
+    let (own, other) = (CertDir::new(&ours, HOST), CertDir::new(&ours, "milvus"));
     let (server, caller) = (own.links(Require), other.links(Require).peer);
     let connector = Connector::new(PemFile { path: own.path("ca"), setting: String::new() }, None, None).unwrap();
-    let anonymous = Link { acceptor: None, connector };
+    let anonymous = TlsLink { acceptor: None, connector };
     assert_call(&anonymous, &server.internal, "tls").await;
     assert_call(&anonymous, &server.peer, "demands a client's certificate").await;
     assert_call(&caller, &server.peer, "tls").await;
 
     let mut settings = own.settings(Require);
     settings.peer.allowed_names = vec!["roost-node".to_owned()];
-    let strict = Links::load(&settings).unwrap().peer;
-    assert!(strict.acceptor.as_ref().unwrap().check_own().is_err());
+    let strict = TlsLinks::load(&settings).unwrap().peer;
+    assert!(strict.acceptor.as_ref().unwrap().check_own_certificate().is_err());
     assert_call(&caller, &strict, "refused").await;
     other.renew(&ours, "roost-node");
     assert_call(&caller, &strict, "tls").await;
-    other.renew(&authority("b"), "roost-node");
+    other.renew(&new_ca("b"), "roost-node");
     assert_call(&caller, &strict, "refused").await;
 }
 
 #[tokio::test]
-async fn an_authority_is_replaced_in_three_steps_and_then_vouches_for_none() {
-    let (old, new) = (authority("old"), authority("new"));
-    let folders = [(); 3].map(|()| Folder::new(&old, HOST));
-    let [one, two, left] = folders.each_ref().map(|folder| folder.links(Require).peer);
-    let trust_both = |folder: &Folder| folder.write("ca", old.pem() + &new.pem());
+async fn a_ca_is_rotated_in_three_steps_and_then_distrusted() {
+    let (old, new) = (new_ca("old"), new_ca("new"));
+    let folders = [(); 3].map(|()| CertDir::new(&old, HOST));
+    let [one, two, left] = folders.each_ref().map(|dir| dir.links(Require).peer);
+    let trust_both = |dir: &CertDir| dir.write("ca", old.pem() + &new.pem());
     trust_both(&folders[2]);
     assert_call(&left, &one, "tls").await;
-    let steps: [&dyn Fn(&Folder); 4] = [
-        &trust_both,
-        &|folder| folder.write("key", "-----BEGIN PRIV"),
-        &|folder| folder.renew(&new, HOST),
-        &|folder| folder.write("ca", new.pem()),
-    ];
+    let steps: [&dyn Fn(&CertDir); 4] =
+        [&trust_both, &|dir| dir.write("key", "-----BEGIN PRIV"), &|dir| dir.renew(&new, HOST), &|dir| {
+            dir.write("ca", new.pem())
+        }];
     for step in steps {
-        for folder in &folders[..2] {
-            step(folder);
+        for dir in &folders[..2] {
+            step(dir);
             assert_call(&one, &two, "tls").await;
             assert_call(&two, &one, "tls").await;
         }
@@ -183,31 +182,31 @@ async fn an_authority_is_replaced_in_three_steps_and_then_vouches_for_none() {
 #[tokio::test]
 async fn a_self_signed_certificate_counts_if_it_is_listed_current_and_for_the_host() {
     for (name, year, expected) in [(HOST, 4000, "tls"), (HOST, 2001, "expired"), ("x", 4000, "not valid for")] {
-        let own = authority_until(name, year);
-        let folder = Folder::new(&own, HOST);
-        folder.write("crt", own.pem());
-        folder.write("key", own.key().serialize_pem());
-        let link = folder.links(Require).internal;
+        let own = new_ca_until(name, year);
+        let dir = CertDir::new(&own, HOST);
+        dir.write("crt", own.pem());
+        dir.write("key", own.key().serialize_pem());
+        let link = dir.links(Require).internal;
         assert_call(&link, &link, expected).await;
-        folder.write("ca", authority(name).pem());
+        dir.write("ca", new_ca(name).pem());
         assert_call(&link, &link, "refused").await;
     }
 }
 
 #[test]
-fn the_end_of_the_own_ca_is_told_even_beside_a_later_one() {
-    let expired = authority_until("a", 1999);
-    let folder = Folder::new(&expired, HOST);
-    folder.write("ca", expired.pem() + &authority("b").pem());
-    let links = folder.links(Require);
-    assert_eq!(links.first_end(), Some(("tls.authority".to_owned(), 915_148_800)));
+fn the_issuing_cas_expiry_is_reported_even_if_another_expires_later() {
+    let expired = new_ca_until("a", 1999);
+    let dir = CertDir::new(&expired, HOST);
+    dir.write("ca", expired.pem() + &new_ca("b").pem());
+    let links = dir.links(Require);
+    assert_eq!(links.earliest_expiry(), Some(("tls.authority".to_owned(), 915_148_800)));
     assert!(links.peer.connector.own_fault().unwrap().contains("CA expired at 1999"));
 }
 
 #[test]
 fn files_are_read_as_people_save_them() {
-    let issuer = authority("a");
-    let (folder, pem, other) = (Folder::new(&issuer, HOST), issuer.pem(), authority("b").pem());
+    let issuer = new_ca("a");
+    let (dir, pem, other) = (CertDir::new(&issuer, HOST), issuer.pem(), new_ca("b").pem());
     for bytes in [
         format!("\u{feff}{other}\u{feff}{}", pem.replace('\n', "\r\n")).into_bytes(),
         format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
@@ -215,8 +214,8 @@ fn files_are_read_as_people_save_them() {
         format!("  {}", pem.replace('\n', " \n\n  ")).into_bytes(),
         [b"subject=M\xfcller\n", pem.as_bytes()].concat(),
     ] {
-        folder.write("ca", bytes);
-        folder.links(Require).peer.connector.check_own("127.0.0.1:23125").unwrap();
+        dir.write("ca", bytes);
+        dir.links(Require).peer.connector.check_own("127.0.0.1:23125").unwrap();
     }
 }
 
@@ -233,38 +232,38 @@ fn a_file_that_cannot_be_used_is_refused_with_the_cause() {
         ("crt", "no certificate\n".to_owned(), "crt (tls.certificate): holds no certificate"),
         ("ca", pem("CERTIFICATE", "AAAA"), "ca (tls.authority): "),
     ] {
-        let folder = Folder::new(&authority("a"), HOST);
-        folder.write(name, text);
-        let refusal = || Links::load(&folder.settings(Allow)).err().unwrap().to_string();
-        assert!(refusal().contains(cause), "{}", refusal());
-        fs::remove_file(folder.path(name)).unwrap();
-        assert!(refusal().contains("No such file"), "{}", refusal());
+        let dir = CertDir::new(&new_ca("a"), HOST);
+        dir.write(name, text);
+        let error = || TlsLinks::load(&dir.settings(Allow)).err().unwrap().to_string();
+        assert!(error().contains(cause), "{}", error());
+        fs::remove_file(dir.path(name)).unwrap();
+        assert!(error().contains("No such file"), "{}", error());
     }
 }
 
-fn configured(variables: &[(&str, &str)], of_milvus: &str) -> Result<Tls, String> {
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("user.yaml"), of_milvus).unwrap();
-    let milvus_config = (!of_milvus.is_empty()).then(|| folder.path().to_owned());
+fn load_settings(variables: &[(&str, &str)], milvus_yaml: &str) -> Result<TlsConfig, String> {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("user.yaml"), milvus_yaml).unwrap();
+    let milvus_config = (!milvus_yaml.is_empty()).then(|| dir.path().to_owned());
     let variables = variables.iter().map(|(name, value)| (format!("ROOST_TLS_{name}"), value.to_string())).collect();
-    let config = Config::resolve(&Args { dev: true, milvus_config, ..Args::default() }, &variables);
+    let config = Config::resolve(&RoostdArgs { dev: true, milvus_config, ..RoostdArgs::default() }, &variables);
     config.map(|config| config.tls).map_err(|error| error.to_string())
 }
 
 #[test]
 fn sections_inherit_from_the_top_and_then_from_milvus() {
-    let modes = |tls: &Tls| LinkKind::ALL.map(|kind| tls.of(kind).mode);
+    let modes = |tls: &TlsConfig| LinkKind::ALL.map(|kind| tls.link_settings(kind).mode);
     let own = [("CERTIFICATE", "c"), ("KEY", "k"), ("MODE", "Prefer"), ("AUTHORITY", "a"), ("HTTP_MODE", "off")];
-    assert_eq!(modes(&configured(&own[..2], "").unwrap()), [Allow, Allow, Off, Off, Off, Off]);
-    let refusal = configured(&own[..3], "").unwrap_err();
-    assert!(refusal.contains("tls.authority") && refusal.contains("internal, peer, milvus, proxy"), "{refusal}");
+    assert_eq!(modes(&load_settings(&own[..2], "").unwrap()), [Allow, Allow, Off, Off, Off, Off]);
+    let error = load_settings(&own[..3], "").unwrap_err();
+    assert!(error.contains("tls.authority") && error.contains("internal, peer, milvus, proxy"), "{error}");
 
-    let of_milvus = "common.security: { internaltlsEnabled: true, tlsMode: 1 }\ninternaltls.sni: m.example";
-    let taken = configured(&[], of_milvus).unwrap();
+    let milvus_yaml = "common.security: { internaltlsEnabled: true, tlsMode: 1 }\ninternaltls.sni: m.example";
+    let taken = load_settings(&[], milvus_yaml).unwrap();
     assert_eq!(modes(&taken), [Allow, Allow, Off, Off, Require, Require]);
     assert_eq!(taken.milvus.authority, Some("configs/cert/ca.pem".into()));
     assert_eq!(taken.proxy.authority, Some("configs/cert/server.pem".into()));
-    let both = configured(&own, of_milvus).unwrap();
+    let both = load_settings(&own, milvus_yaml).unwrap();
     assert_eq!(modes(&both), [Prefer, Prefer, Prefer, Off, Prefer, Prefer]);
     assert_eq!((both.internal.certificate, both.milvus.server_name), (None, Some("m.example".to_owned())));
 }
@@ -272,7 +271,7 @@ fn sections_inherit_from_the_top_and_then_from_milvus() {
 #[test]
 fn the_client_port_is_no_silent_way_around_a_proxy_that_verifies_its_callers() {
     let own = [("CERTIFICATE", "c"), ("KEY", "k"), ("AUTHORITY", "a"), ("CLIENT_VERIFY_CLIENTS", "true")];
-    let of_milvus = "common.security.tlsMode: 2";
-    assert!(configured(&own[..3], of_milvus).unwrap_err().contains("tls.client.verify_clients"));
-    assert_eq!(configured(&own, of_milvus).unwrap().of(LinkKind::Client).mode, Require);
+    let milvus_yaml = "common.security.tlsMode: 2";
+    assert!(load_settings(&own[..3], milvus_yaml).unwrap_err().contains("tls.client.verify_clients"));
+    assert_eq!(load_settings(&own, milvus_yaml).unwrap().link_settings(LinkKind::Client).mode, Require);
 }

@@ -1,4 +1,4 @@
-//! The verifier of every connection, for servers and for clients.
+//! Implements rustls' server and client certificate verifiers, which all connections use.
 
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -8,8 +8,8 @@ use tokio_rustls::rustls::{
 };
 use webpki::KeyUsage;
 
-use super::authorities::Authorities;
-use super::chain::Chain;
+use super::ca_bundle::CaBundle;
+use super::chain::CertChain;
 use super::trust::TrustStore;
 use super::{PROVIDER, TlsError};
 
@@ -22,8 +22,8 @@ macro_rules! handshake_signatures {
             leaf: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            let chain = Chain::parse(leaf, &[])?;
-            crypto::$verify(message, chain.normal_leaf(), signature, &PROVIDER.signature_verification_algorithms)
+            let chain = CertChain::parse(leaf, &[])?;
+            crypto::$verify(message, chain.normalized_leaf(), signature, &PROVIDER.signature_verification_algorithms)
         })*
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -32,7 +32,7 @@ macro_rules! handshake_signatures {
     };
 }
 
-impl ServerCertVerifier for Authorities {
+impl ServerCertVerifier for CaBundle {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -41,7 +41,7 @@ impl ServerCertVerifier for Authorities {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let chain = Chain::parse(leaf, intermediates)?;
+        let chain = CertChain::parse(leaf, intermediates)?;
         self.current().verify(&chain, KeyUsage::server_auth(), now)?;
         if !chain.has_name(name) {
             let (expected, presented) = (name.to_owned(), chain.leaf().hosts());
@@ -64,7 +64,7 @@ impl ClientCertVerifier for TrustStore {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verify(&Chain::parse(leaf, intermediates)?, KeyUsage::client_auth(), now)?;
+        self.verify(&CertChain::parse(leaf, intermediates)?, KeyUsage::client_auth(), now)?;
         Ok(ClientCertVerified::assertion())
     }
 

@@ -1,5 +1,5 @@
-//! Where the time of a call goes. The ingress runs each call in a [`scope`], and code that waits marks its [`Phase`]
-//! with [`enter`]. Outside a call, as in the leader's tasks, the marks do nothing.
+//! Breaks the latency of a call down into phases. The ingress runs each call in a [`scope`], and code that waits marks
+//! its [`CallPhase`] with [`enter`]. Outside a call, such as in leader tasks, this has no effect.
 
 mod context;
 mod timeline;
@@ -7,41 +7,41 @@ mod timeline;
 use std::cell::RefCell;
 use std::time::Instant;
 
-pub use context::{Context, TRACEPARENT, TraceId};
-pub use timeline::{Interval, Phase, Timeline};
+pub use context::{TRACEPARENT, TraceContext, TraceId};
+pub use timeline::{CallPhase, PhaseInterval, Timeline};
 
 tokio::task_local! {
     static TIMELINE: RefCell<Option<Timeline>>;
 }
 
-/// Runs a call. The timeline is still there while an unfinished `call` is dropped.
+/// Runs `call` with `timeline` as its task-local timeline, which stays accessible while a cancelled call is dropped.
 pub fn scope<F: Future>(timeline: Timeline, call: F) -> impl Future<Output = F::Output> {
     TIMELINE.scope(RefCell::new(Some(timeline)), call)
 }
 
 /// Removes the timeline from the current call.
-pub fn take() -> Option<Timeline> {
+pub fn take_timeline() -> Option<Timeline> {
     TIMELINE.try_with(RefCell::take).ok()?
 }
 
-/// Returns `None` outside a call.
-pub fn with<T>(change: impl FnOnce(&mut Timeline) -> T) -> Option<T> {
-    TIMELINE.try_with(|timeline| timeline.borrow_mut().as_mut().map(change)).ok()?
+/// Runs `f` on the current call's timeline. Returns `None` outside a call.
+pub fn with_timeline<T>(f: impl FnOnce(&mut Timeline) -> T) -> Option<T> {
+    TIMELINE.try_with(|timeline| timeline.borrow_mut().as_mut().map(f)).ok()?
 }
 
-/// Counts the time of the current call for `phase`, until the result is dropped.
-pub fn enter(phase: Phase) -> Entered {
-    Entered(with(|timeline| timeline.enter(phase, Instant::now())).map(|()| phase))
+/// Attributes the current call's time to `phase` until the returned guard is dropped.
+pub fn enter(phase: CallPhase) -> PhaseGuard {
+    PhaseGuard(with_timeline(|timeline| timeline.enter(phase, Instant::now())).map(|()| phase))
 }
 
-/// An open phase.
+/// Leaves its phase when dropped.
 #[must_use]
-pub struct Entered(Option<Phase>);
+pub struct PhaseGuard(Option<CallPhase>);
 
-impl Drop for Entered {
+impl Drop for PhaseGuard {
     fn drop(&mut self) {
         if let Some(phase) = self.0 {
-            with(|timeline| timeline.leave(phase, Instant::now()));
+            with_timeline(|timeline| timeline.leave(phase, Instant::now()));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Verifies a backup: reads it back from its place, restores it into a scratch folder, and looks for its files.
+//! Verifies a backup: downloads it, restores it into a scratch directory, and checks that its data files exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::DirBuilder;
@@ -12,133 +12,141 @@ use roost_raft::storage::rocks::{RocksBudget, RocksEngine};
 use roost_raft::types::Member;
 use tokio::sync::OwnedMutexGuard;
 
-use super::named_files::NamedFiles;
-use super::{Vault, blocking};
+use super::referenced_files::ReferencedFiles;
+use super::{BackupStore, run_blocking};
 use crate::cluster::data_dir;
-use crate::cluster::restore::{Restore, restore};
+use crate::cluster::restore::{RestoreOptions, restore};
 use crate::config::Config;
-use crate::objects::Store;
-use crate::objects::files::{INDEX_FOLDER, Kind, Place, path};
+use crate::objects::StorageClient;
+use crate::objects::files::{BinlogKind, INDEX_PREFIX, SegmentPath, binlog_path};
 use crate::pb::backup::Verification;
 use crate::pb::common::{IndexState, SegmentState};
 use crate::pb::store::{self, Backup};
 use crate::state::tables::{COLLECTION_NAMES, SEGMENTS};
 use crate::state::{Roost, View};
 
-/// The scratch folder in a data directory. The node removes it when it starts.
-pub const SCRATCH: &str = "backup.scratch";
-/// A restore needs room for the snapshot file, a copy of it, and the database.
-const COPIES: u64 = 3;
-/// The restored copy is read once.
+/// The name of the scratch directory inside the data directory. The node removes it at startup.
+pub const SCRATCH_DIR: &str = "backup.scratch";
+/// A restore needs disk space for the snapshot file, a copy of it, and the database.
+const SPACE_FACTOR: u64 = 3;
+/// A small memory budget suffices, because the restored copy is read only once.
 const BUDGET: RocksBudget = RocksBudget { block_cache_bytes: 16 << 20, write_buffer_bytes: 16 << 20 };
-const PAGE: usize = 1024;
+const PAGE_SIZE: usize = 1024;
 
-/// A private folder that is removed when this value is dropped.
-pub struct Scratch {
-    folder: PathBuf,
-    /// Excludes other users of the same folder.
-    _turn: Option<OwnedMutexGuard<()>>,
+/// A private directory that is removed when this value is dropped.
+pub struct ScratchDir {
+    dir: PathBuf,
+    /// Prevents concurrent use of the same directory.
+    _guard: Option<OwnedMutexGuard<()>>,
 }
 
-impl Scratch {
-    /// Removes what a killed process has left there.
-    pub fn new(folder: PathBuf, turn: Option<OwnedMutexGuard<()>>) -> Result<Self, String> {
-        let made = data_dir::remove(&folder).and_then(|()| DirBuilder::new().mode(0o700).create(&folder));
-        made.map_err(|error| format!("{}: {error}", folder.display()))?;
-        Ok(Scratch { folder, _turn: turn })
+impl ScratchDir {
+    /// Creates the directory, first removing any leftovers of a killed process.
+    pub fn new(dir: PathBuf, guard: Option<OwnedMutexGuard<()>>) -> Result<Self, String> {
+        let result = data_dir::remove(&dir).and_then(|()| DirBuilder::new().mode(0o700).create(&dir));
+        result.map_err(|error| format!("{}: {error}", dir.display()))?;
+        Ok(ScratchDir { dir, _guard: guard })
     }
 
     /// Returns the path for the snapshot file.
     pub fn file(&self) -> PathBuf {
-        self.folder.join("backup.roost")
+        self.dir.join("backup.roost")
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
-        // If this fails, the next use of the folder tries again.
-        let _ = data_dir::remove(&self.folder);
+        // If this fails, the next use of the directory tries again.
+        let _ = data_dir::remove(&self.dir);
     }
 }
 
-/// Restores a backup into the scratch folder, and returns what `read` finds in the restored state.
-pub async fn restored<T: Send + 'static>(
+/// Restores a backup into the scratch directory, and runs `read` on the restored state.
+pub async fn with_restored<T: Send + 'static>(
     config: &Config,
-    vault: &Vault,
+    store: &BackupStore,
     backup: &Backup,
-    scratch: Scratch,
+    scratch: ScratchDir,
     read: impl FnOnce(&dyn Read) -> io::Result<T> + Send + 'static,
 ) -> Result<T, String> {
-    check_space(&scratch.folder, backup, config.storage.min_free_bytes)?;
-    vault.download(backup, &scratch.file()).await?;
-    // The thread owns the folder, because it goes on if this task is cancelled.
-    let restoring = blocking(move || {
-        let (data_dir, members) = (scratch.folder.join("node"), BTreeMap::from([(1, Member::default())]));
-        restore(&Restore { file: scratch.file(), data_dir: data_dir.clone(), node_id: 1, members })?;
+    check_space(&scratch.dir, backup, config.storage.min_free_bytes)?;
+    store.download(backup, &scratch.file()).await?;
+    // The blocking thread owns the directory, because it keeps running if this task is cancelled.
+    let task = run_blocking(move || {
+        let (data_dir, members) = (scratch.dir.join("node"), BTreeMap::from([(1, Member::default())]));
+        restore(&RestoreOptions { file: scratch.file(), data_dir: data_dir.clone(), node_id: 1, members })?;
         let state = RocksEngine::open(&data_dir.join("db"), BUDGET)?;
-        Roost.restored(&state)?;
+        Roost.on_restore(&state)?;
         read(&state)
     });
-    restoring.await.map_err(|why| format!("backup {} cannot be restored: {why}", backup.name))
+    task.await.map_err(|reason| format!("backup {} cannot be restored: {reason}", backup.name))
 }
 
 /// A verification must not bring the node's disk below its reserve.
-fn check_space(folder: &Path, backup: &Backup, reserve: u64) -> Result<(), String> {
-    let free = data_dir::free_bytes(folder).map_err(|error| format!("{}: {error}", folder.display()))?;
-    let needed = backup.bytes.saturating_mul(COPIES).saturating_add(reserve);
-    let short = || format!("to verify the backup, {} needs {needed} free bytes and has {free}", folder.display());
-    (free >= needed).then_some(()).ok_or_else(short)
+fn check_space(dir: &Path, backup: &Backup, reserve: u64) -> Result<(), String> {
+    let free = data_dir::free_bytes(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    let needed = backup.bytes.saturating_mul(SPACE_FACTOR).saturating_add(reserve);
+    let no_space = || format!("to verify the backup, {} needs {needed} free bytes and has {free}", dir.display());
+    (free >= needed).then_some(()).ok_or_else(no_space)
 }
 
-/// Restores a backup into the scratch folder, and looks for the files of its segments and indexes.
-pub async fn verify(config: &Config, vault: &Vault, backup: &Backup, scratch: Scratch) -> Result<Verification, String> {
-    // The scratch folder itself ends with the restore.
-    let folder = scratch.folder.parent().unwrap_or(&scratch.folder).to_owned();
-    let (found, named) = restored(config, vault, backup, scratch, move |read| named_files(read, folder)).await?;
-    let found = Verification { name: backup.name.clone(), ..found };
-    if found.files == 0 {
-        return Ok(found);
+/// Restores a backup into the scratch directory, and checks that its segment and index files exist.
+pub async fn verify(
+    config: &Config,
+    store: &BackupStore,
+    backup: &Backup,
+    scratch: ScratchDir,
+) -> Result<Verification, String> {
+    // Spill to the parent directory, because the scratch directory is removed after the restore.
+    let dir = scratch.dir.parent().unwrap_or(&scratch.dir).to_owned();
+    let (report, files) = with_restored(config, store, backup, scratch, move |read| collect_files(read, dir)).await?;
+    let report = Verification { name: backup.name.clone(), ..report };
+    if report.files == 0 {
+        return Ok(report);
     }
-    let (missing_files, examples) = named.missing_in(&Store::connect(&config.object_storage).await?).await?;
-    Ok(Verification { missing_files, examples, ..found })
+    let (missing_files, examples) = files.find_missing(&StorageClient::connect(&config.object_storage).await?).await?;
+    Ok(Verification { missing_files, examples, ..report })
 }
 
 /// Counts the collections, the live segments and their files, and returns these files.
-fn named_files(read: &dyn Read, folder: PathBuf) -> io::Result<(Verification, NamedFiles)> {
-    let (mut found, mut named, mut after) = (Verification::default(), NamedFiles::new(folder)?, None);
-    COLLECTION_NAMES.for_each(read, &(), |_, _| found.collections += 1)?;
+fn collect_files(read: &dyn Read, dir: PathBuf) -> io::Result<(Verification, ReferencedFiles)> {
+    let (mut report, mut files, mut after) = (Verification::default(), ReferencedFiles::new(dir)?, None);
+    COLLECTION_NAMES.for_each(read, &(), |_, _| report.collections += 1)?;
     loop {
-        let page = SEGMENTS.page(read, &(), after.as_ref(), PAGE)?;
+        let page = SEGMENTS.page(read, &(), after.as_ref(), PAGE_SIZE)?;
         for (_, segment) in page.iter().filter(|(_, segment)| segment.state() != SegmentState::Dropped) {
-            found.segments += 1;
-            for name in files_of(&View::new(read), segment)? {
-                found.files += 1;
-                named.add(&name)?;
+            report.segments += 1;
+            for name in segment_files(&View::new(read), segment)? {
+                report.files += 1;
+                files.add(&name)?;
             }
         }
-        let Some((last, _)) = page.last() else { return Ok((found, named)) };
+        let Some((last, _)) = page.last() else { return Ok((report, files)) };
         after = Some(*last);
     }
 }
 
-fn files_of(view: &View<'_>, segment: &store::Segment) -> io::Result<BTreeSet<String>> {
+fn segment_files(view: &View<'_>, segment: &store::Segment) -> io::Result<BTreeSet<String>> {
     let mut names = BTreeSet::new();
     let &store::Segment { collection_id, partition_id, id: segment_id, .. } = segment;
-    let (place, files) = (Place { collection_id, partition_id, segment_id }, view.segments().files(segment_id)?);
+    let (location, files) =
+        (SegmentPath { collection_id, partition_id, segment_id }, view.segments().files(segment_id)?);
     let lists = [
-        (Kind::Insert, files.binlogs),
-        (Kind::Stats, files.statslogs),
-        (Kind::Deltas, files.deltalogs),
-        (Kind::Bm25, files.bm25_logs),
+        (BinlogKind::Insert, files.binlogs),
+        (BinlogKind::Stats, files.statslogs),
+        (BinlogKind::Deltas, files.deltalogs),
+        (BinlogKind::Bm25, files.bm25_logs),
     ];
     for (kind, groups) in lists {
         for group in groups {
-            names.extend(group.binlogs.iter().map(|log| path("", kind, place, group.field_id, log.log_id)));
+            names.extend(
+                group.binlogs.iter().map(|binlog| binlog_path("", kind, location, group.field_id, binlog.log_id)),
+            );
         }
     }
     for index in view.tasks().indexes(segment_id)?.iter().filter(|index| index.state() == IndexState::Finished) {
-        let folder = format!("{INDEX_FOLDER}/{}/{}/{partition_id}/{segment_id}", index.build_id, index.version);
-        names.extend(index.files.iter().map(|file| format!("{folder}/{file}")));
+        let prefix = format!("{INDEX_PREFIX}/{}/{}/{partition_id}/{segment_id}", index.build_id, index.version);
+        names.extend(index.files.iter().map(|file| format!("{prefix}/{file}")));
     }
     Ok(names)
 }

@@ -1,6 +1,6 @@
-//! `roostctl cert`: the files for TLS, in one folder for each holder. It calls no node.
+//! `roostctl cert`: generates TLS certificates and keys offline, with one directory per certificate.
 
-mod authority;
+mod ca;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,14 +12,14 @@ use roost_core::config::MILVUS_SERVER_NAME;
 use serde::Serialize;
 
 use crate::Context;
-use crate::exit::Failure;
+use crate::exit::CtlError;
 use crate::output::{self, Report};
-use authority::Authority;
+use ca::CertAuthority;
 
-/// Only the nodes' certificates hold this name, for `tls.peer.allowed_names`.
+/// Only node certificates carry this name, so that `tls.peer.allowed_names` can select them.
 const NODE_NAME: &str = "roost-node";
-/// For Milvus' shipped settings, and for roostctl's default endpoint.
-const OF_ALL_SERVERS: [&str; 2] = [MILVUS_SERVER_NAME, "127.0.0.1"];
+/// Every server certificate has these names, to match Milvus' default settings and roostctl's default endpoint.
+const DEFAULT_SERVER_NAMES: [&str; 2] = [MILVUS_SERVER_NAME, "127.0.0.1"];
 const MILVUS: &str = "milvus";
 
 const HELP: &str = "\
@@ -38,16 +38,16 @@ pub enum Command {
 pub struct CreateArgs {
     /// The host names and IP addresses of one node, such as roost-1,10.0.0.1; the first names its folder
     #[arg(value_name = "NAMES", required_unless_present_any = ["milvus", "client"])]
-    nodes: Vec<Names>,
+    nodes: Vec<HostNames>,
     /// The folder of the authority and the certificates
     #[arg(long, default_value = "certs")]
     dir: PathBuf,
     /// Make Milvus' certificate anew, with these further names; without this option only a missing one is made
     #[arg(long, value_name = "NAMES", num_args = 0..=1, require_equals = true, default_missing_value = MILVUS)]
-    milvus: Option<Names>,
+    milvus: Option<HostNames>,
     /// Also make a certificate for this client; repeat the option for several
     #[arg(long, value_name = "NAME")]
-    client: Vec<Names>,
+    client: Vec<HostNames>,
     /// How long the certificates last
     #[arg(long, default_value_t = 730, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
@@ -55,29 +55,29 @@ pub struct CreateArgs {
 
 /// At least one host name or IP address.
 #[derive(Clone, Debug)]
-struct Names(Vec<String>);
+struct HostNames(Vec<String>);
 
-impl FromStr for Names {
+impl FromStr for HostNames {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let names: Vec<String> = text.split(',').map(|name| name.trim().to_ascii_lowercase()).collect();
-        match names.iter().find(|name| !is_name(name)) {
+        match names.iter().find(|name| !is_valid_host(name)) {
             Some(name) => Err(format!("'{name}' is not a host name or an IP address, without a port")),
-            None => Ok(Names(names)),
+            None => Ok(HostNames(names)),
         }
     }
 }
 
-fn is_name(name: &str) -> bool {
-    let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-    let is_label = |label: &str| (1..=63).contains(&label.len()) && label.bytes().all(is_letter);
+fn is_valid_host(name: &str) -> bool {
+    let is_label_char = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    let is_label = |label: &str| (1..=63).contains(&label.len()) && label.bytes().all(is_label_char);
     name.parse::<IpAddr>().is_ok() || name.strip_prefix("*.").unwrap_or(name).split('.').all(is_label)
 }
 
-/// A certificate to make.
+/// A certificate to issue.
 #[derive(Serialize)]
-struct Holder {
+struct CertSpec {
     certificate: PathBuf,
     key: PathBuf,
     names: Vec<String>,
@@ -86,54 +86,54 @@ struct Holder {
 }
 
 impl CreateArgs {
-    fn holders(&self) -> Vec<Holder> {
-        let node = |names: &Names| self.holder("node", [&names.0[..], &[NODE_NAME.to_owned()]].concat(), true);
-        let mut holders: Vec<Holder> = self.nodes.iter().map(node).collect();
-        let further = self.milvus.iter().flat_map(|names| names.0.clone());
-        let milvus = self.holder(MILVUS, std::iter::once(MILVUS.to_owned()).chain(further).collect(), true);
-        if self.milvus.is_some() || !Authority::is_in(&self.dir) || !milvus.certificate.exists() {
-            holders.push(milvus);
+    fn specs(&self) -> Vec<CertSpec> {
+        let node = |names: &HostNames| self.spec("node", [&names.0[..], &[NODE_NAME.to_owned()]].concat(), true);
+        let mut specs: Vec<CertSpec> = self.nodes.iter().map(node).collect();
+        let extra_names = self.milvus.iter().flat_map(|names| names.0.clone());
+        let milvus = self.spec(MILVUS, std::iter::once(MILVUS.to_owned()).chain(extra_names).collect(), true);
+        if self.milvus.is_some() || !CertAuthority::exists_in(&self.dir) || !milvus.certificate.exists() {
+            specs.push(milvus);
         }
-        holders.extend(self.client.iter().map(|names| self.holder("client", names.0.clone(), false)));
-        holders
+        specs.extend(self.client.iter().map(|names| self.spec("client", names.0.clone(), false)));
+        specs
     }
 
-    fn holder(&self, stem: &str, mut names: Vec<String>, is_server: bool) -> Holder {
+    fn spec(&self, stem: &str, mut names: Vec<String>, is_server: bool) -> CertSpec {
         let file = self.dir.join(names[0].trim_start_matches("*.")).join(stem);
         if is_server {
-            names.extend(OF_ALL_SERVERS.map(str::to_owned));
+            names.extend(DEFAULT_SERVER_NAMES.map(str::to_owned));
         }
         let mut seen = BTreeSet::new();
         names.retain(|name| seen.insert(name.clone()));
-        Holder { certificate: file.with_extension("crt"), key: file.with_extension("key"), names, is_server }
+        CertSpec { certificate: file.with_extension("crt"), key: file.with_extension("key"), names, is_server }
     }
 }
 
 #[derive(Serialize)]
-struct Created {
+struct CertReport {
     authority: PathBuf,
     authority_is_new: bool,
     days: u32,
-    certificates: Vec<Holder>,
+    certificates: Vec<CertSpec>,
 }
 
-impl Report for Created {
+impl Report for CertReport {
     fn table(&self) -> String {
-        let row = |holder: &Holder| vec![holder.certificate.display().to_string(), holder.names.join(",")];
+        let row = |spec: &CertSpec| vec![spec.certificate.display().to_string(), spec.names.join(",")];
         let table = output::table(&["CERTIFICATE", "NAMES"], self.certificates.iter().map(row));
         let age = if self.authority_is_new { "new" } else { "existing" };
         format!("{table}\nThe {age} CA {} has signed them for {} days.", self.authority.display(), self.days)
     }
 }
 
-pub fn run(context: &Context, Command::Create(args): Command) -> Result<(), Failure> {
-    let certificates = args.holders();
-    let mut folders = BTreeSet::new();
-    if let Some(twice) = certificates.iter().find(|holder| !folders.insert(holder.certificate.parent())) {
-        return Err(Failure::Usage(format!("{} is the first name of two certificates", twice.names[0])));
+pub fn run(ctx: &Context, Command::Create(args): Command) -> Result<(), CtlError> {
+    let certificates = args.specs();
+    let mut dirs = BTreeSet::new();
+    if let Some(duplicate) = certificates.iter().find(|spec| !dirs.insert(spec.certificate.parent())) {
+        return Err(CtlError::Usage(format!("{} is the first name of two certificates", duplicate.names[0])));
     }
-    let authority = Authority::open(&args.dir)?;
-    certificates.iter().try_for_each(|holder| authority.issue(holder, args.days))?;
-    let Authority { file, is_new, .. } = authority;
-    context.output.print(&Created { authority: file, authority_is_new: is_new, days: args.days, certificates })
+    let ca = CertAuthority::open(&args.dir)?;
+    certificates.iter().try_for_each(|spec| ca.issue(spec, args.days))?;
+    let CertAuthority { file, is_new, .. } = ca;
+    ctx.output.print(&CertReport { authority: file, authority_is_new: is_new, days: args.days, certificates })
 }

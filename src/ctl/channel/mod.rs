@@ -1,4 +1,4 @@
-//! `roostctl channel list|describe|history|plan|balance|move`.
+//! `roostctl channel list|describe|history|plan|balance|move`: manages the assignment of pchannels to streaming nodes.
 
 mod plan;
 
@@ -8,10 +8,10 @@ use tokio::time::sleep;
 
 use self::plan::PlanView;
 use super::Context;
-use super::exit::Failure;
+use super::exit::CtlError;
 use super::limits;
-use super::output::{Done, Report, facts, or_dash, table};
-use super::session::{Secured, Session};
+use super::output::{DoneReport, Report, format_pairs, or_dash, table};
+use super::session::{AuthChannel, CtlSession};
 use roost_core::pb::roost_streaming::streaming_client::StreamingClient;
 use roost_core::pb::roost_streaming::{
     BalanceRequest, Channel, DescribeChannelRequest, DescribeChannelResponse, ListChannelsRequest, MoveChannelRequest,
@@ -74,84 +74,84 @@ pub enum Command {
     },
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::List => list(context).await,
+        Command::List => list(ctx).await,
         Command::Describe { channel } => {
-            let found = described(&context.dialer.any().await?, &channel).await?;
-            context.output.print(&ChannelView::from(found.channel.unwrap_or_default()))
+            let response = describe(&ctx.dialer.any_node().await?, &channel).await?;
+            ctx.output.print(&ChannelView::from(response.channel.unwrap_or_default()))
         }
         Command::History { channel } => {
-            let found = described(&context.dialer.any().await?, &channel).await?;
-            context.output.print(&Terms { terms: found.terms.into_iter().map(TermView::from).collect() })
+            let response = describe(&ctx.dialer.any_node().await?, &channel).await?;
+            ctx.output.print(&TermHistory { terms: response.terms.into_iter().map(TermView::from).collect() })
         }
         Command::Plan { explain, force } => {
-            let session = context.dialer.with_leader().await?;
-            let asked = PlanRequest { force };
-            let rpc = session.of(asked, async |channel, it| client(channel).plan(it).await);
-            context.output.print(&PlanView::new(rpc.await?, explain))
+            let session = ctx.dialer.with_leader().await?;
+            let request = PlanRequest { force };
+            let rpc = session.call(request, async |channel, req| client(channel).plan(req).await);
+            ctx.output.print(&PlanView::new(rpc.await?, explain))
         }
         Command::Balance { no_wait } => {
-            let session = context.dialer.with_leader().await?;
-            let asked = BalanceRequest { no_wait };
-            let rpc = session.of(asked, async |channel, it| client(channel).balance(it).await);
+            let session = ctx.dialer.with_leader().await?;
+            let request = BalanceRequest { no_wait };
+            let rpc = session.call(request, async |channel, req| client(channel).balance(req).await);
             match rpc.await?.plan {
-                Some(plan) => context.output.print(&PlanView::new(plan, true)),
-                None => context.output.print(
-                    &Done { kind: "channels", name: "all", done: "are looked at" }
-                        .worded("the balancer now looks at all channels".to_owned()),
+                Some(plan) => ctx.output.print(&PlanView::new(plan, true)),
+                None => ctx.output.print(
+                    &DoneReport { kind: "channels", name: "all", done: "are looked at" }
+                        .with_text("the balancer now looks at all channels".to_owned()),
                 ),
             }
         }
-        Command::Move { channel, node, no_wait, .. } => order(context, &channel, node, no_wait).await,
+        Command::Move { channel, node, no_wait, .. } => move_channel(ctx, &channel, node, no_wait).await,
     }
 }
 
-/// Returns a client for the operators' streaming service.
-pub fn client(channel: Secured) -> StreamingClient<Secured> {
+/// Returns a client for the streaming admin service.
+pub fn client(channel: AuthChannel) -> StreamingClient<AuthChannel> {
     StreamingClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX)
 }
 
-async fn list(context: &Context) -> Result<(), Failure> {
-    let session = context.dialer.any().await?;
-    let asked = ListChannelsRequest {};
-    let found = session.of(asked, async |channel, it| client(channel).list_channels(it).await).await?;
-    context.output.print(&Channels {
-        channels: found.channels.into_iter().map(ChannelView::from).collect(),
-        version: found.version,
-        control_channel: found.control_channel,
-        allow_rebalance: found.allow_rebalance,
+async fn list(ctx: &Context) -> Result<(), CtlError> {
+    let session = ctx.dialer.any_node().await?;
+    let request = ListChannelsRequest {};
+    let response = session.call(request, async |channel, req| client(channel).list_channels(req).await).await?;
+    ctx.output.print(&Channels {
+        channels: response.channels.into_iter().map(ChannelView::from).collect(),
+        version: response.version,
+        control_channel: response.control_channel,
+        allow_rebalance: response.allow_rebalance,
     })
 }
 
-async fn described(session: &Session, channel: &str) -> Result<DescribeChannelResponse, Failure> {
-    let asked = DescribeChannelRequest { name: channel.to_owned() };
-    session.of(asked, async |channel, it| client(channel).describe_channel(it).await).await
+async fn describe(session: &CtlSession, channel: &str) -> Result<DescribeChannelResponse, CtlError> {
+    let request = DescribeChannelRequest { name: channel.to_owned() };
+    session.call(request, async |channel, req| client(channel).describe_channel(req).await).await
 }
 
-async fn order(context: &Context, channel: &str, node: Option<i64>, no_wait: bool) -> Result<(), Failure> {
-    let session = context.dialer.with_leader().await?;
-    let asked = MoveChannelRequest { channel: channel.to_owned(), server_id: node.unwrap_or(0) };
-    session.of(asked, async |channel, it| client(channel).move_channel(it).await).await?;
+async fn move_channel(ctx: &Context, channel: &str, node: Option<i64>, no_wait: bool) -> Result<(), CtlError> {
+    let session = ctx.dialer.with_leader().await?;
+    let request = MoveChannelRequest { channel: channel.to_owned(), server_id: node.unwrap_or(0) };
+    session.call(request, async |channel, req| client(channel).move_channel(req).await).await?;
     let done = match node {
         None => "may be anywhere",
         Some(_) if no_wait => "is ordered to the node",
         Some(node) => {
-            while !described(&session, channel).await?.channel.is_some_and(|found| has(&found, node)) {
-                sleep(limits::CTL_RETRY_PAUSE).await;
+            while !describe(&session, channel).await?.channel.is_some_and(|info| is_assigned_to(&info, node)) {
+                sleep(limits::CTL_RETRY_DELAY).await;
             }
             "is on the node"
         }
     };
-    context.output.print(&Done { kind: "channel", name: channel, done })
+    ctx.output.print(&DoneReport { kind: "channel", name: channel, done })
 }
 
-fn has(channel: &Channel, node: i64) -> bool {
+fn is_assigned_to(channel: &Channel, node: i64) -> bool {
     channel.state == "assigned" && channel.server_id == node
 }
 
-/// Converts a number from the wire, where 0 means none.
-pub fn some(number: i64) -> Option<i64> {
+/// Converts a protobuf server id, in which 0 means none.
+pub fn non_zero_id(number: i64) -> Option<i64> {
     (number != 0).then_some(number)
 }
 
@@ -168,20 +168,21 @@ impl Report for Channels {
         if self.channels.is_empty() {
             return "no channels: no streaming node has registered yet".to_owned();
         }
-        let rows = self.channels.iter().map(|one| {
+        let rows = self.channels.iter().map(|channel| {
             vec![
-                one.name.clone(),
-                one.state.clone(),
-                one.term.to_string(),
-                or_dash(one.node),
-                one.address.clone(),
-                one.vchannels.to_string(),
-                or_dash(one.pinned),
+                channel.name.clone(),
+                channel.state.clone(),
+                channel.term.to_string(),
+                or_dash(channel.node),
+                channel.address.clone(),
+                channel.vchannels.to_string(),
+                or_dash(channel.pinned),
             ]
         });
         let rows = table(&["CHANNEL", "STATE", "TERM", "NODE", "ADDRESS", "VCHANNELS", "PINNED"], rows);
         let rebalance = if self.allow_rebalance { "" } else { "\nrebalancing is off" };
-        let note = |one: &ChannelView| Some(format!("\n{} waits for {}", one.name, one.waits_for.as_ref()?));
+        let note =
+            |channel: &ChannelView| Some(format!("\n{} waits for {}", channel.name, channel.waits_for.as_ref()?));
         let notes: String = self.channels.iter().filter_map(note).collect();
         format!("{rows}{notes}{rebalance}")
     }
@@ -204,20 +205,20 @@ struct ChannelView {
 }
 
 impl From<Channel> for ChannelView {
-    fn from(found: Channel) -> Self {
+    fn from(channel: Channel) -> Self {
         ChannelView {
-            name: found.name,
-            state: found.state,
-            term: found.term,
-            node: some(found.server_id),
-            address: found.address,
-            access_mode: found.access_mode,
-            vchannels: found.vchannels,
-            pinned: some(found.pinned),
-            last_assigned_ms: found.last_assigned_ms,
-            changed_ms: found.changed_ms,
-            removing: found.removing.into_iter().map(TermView::from).collect(),
-            waits_for: Some(found.waits_for).filter(|text| !text.is_empty()),
+            name: channel.name,
+            state: channel.state,
+            term: channel.term,
+            node: non_zero_id(channel.server_id),
+            address: channel.address,
+            access_mode: channel.access_mode,
+            vchannels: channel.vchannels,
+            pinned: non_zero_id(channel.pinned),
+            last_assigned_ms: channel.last_assigned_ms,
+            changed_ms: channel.changed_ms,
+            removing: channel.removing.into_iter().map(TermView::from).collect(),
+            waits_for: Some(channel.waits_for).filter(|text| !text.is_empty()),
         }
     }
 }
@@ -225,8 +226,8 @@ impl From<Channel> for ChannelView {
 impl Report for ChannelView {
     fn table(&self) -> String {
         let removing: Vec<String> =
-            self.removing.iter().map(|past| format!("{} (term {})", or_dash(past.node), past.term)).collect();
-        facts(&[
+            self.removing.iter().map(|entry| format!("{} (term {})", or_dash(entry.node), entry.term)).collect();
+        format_pairs(&[
             ("name", self.name.clone()),
             ("state", self.state.clone()),
             ("term", self.term.to_string()),
@@ -244,7 +245,7 @@ impl Report for ChannelView {
 }
 
 #[derive(Debug, Serialize)]
-struct Terms {
+struct TermHistory {
     terms: Vec<TermView>,
 }
 
@@ -258,23 +259,23 @@ struct TermView {
 }
 
 impl From<Term> for TermView {
-    fn from(found: Term) -> Self {
+    fn from(term: Term) -> Self {
         TermView {
-            term: found.term,
-            node: some(found.server_id),
-            address: found.address,
-            ordered_ms: found.ordered_ms,
-            assigned_ms: (found.assigned_ms != 0).then_some(found.assigned_ms),
+            term: term.term,
+            node: non_zero_id(term.server_id),
+            address: term.address,
+            ordered_ms: term.ordered_ms,
+            assigned_ms: (term.assigned_ms != 0).then_some(term.assigned_ms),
         }
     }
 }
 
-impl Report for Terms {
+impl Report for TermHistory {
     fn table(&self) -> String {
-        let rows = self.terms.iter().map(|past| {
-            let took = past.assigned_ms.map(|at| format!("{} ms", at.saturating_sub(past.ordered_ms)));
-            let (term, node) = (past.term.to_string(), or_dash(past.node));
-            vec![term, node, past.address.clone(), past.ordered_ms.to_string(), or_dash(took)]
+        let rows = self.terms.iter().map(|entry| {
+            let took = entry.assigned_ms.map(|at| format!("{} ms", at.saturating_sub(entry.ordered_ms)));
+            let (term, node) = (entry.term.to_string(), or_dash(entry.node));
+            vec![term, node, entry.address.clone(), entry.ordered_ms.to_string(), or_dash(took)]
         });
         table(&["TERM", "NODE", "ADDRESS", "ORDERED MS", "TAKEN WITHIN"], rows)
     }

@@ -1,10 +1,10 @@
-//! A plan of the balancer, as printed by `roostctl channel plan` and `balance`.
+//! The channel balancer's plan, as printed by `roostctl channel plan` and `balance`.
 
 use serde::Serialize;
 
-use super::some;
+use super::non_zero_id;
 use crate::exit::one_line;
-use crate::output::{Report, facts, or_dash, table};
+use crate::output::{Report, format_pairs, or_dash, table};
 use roost_core::pb::roost_streaming::{Move, PlanResponse, PlannedNode};
 
 #[derive(Debug, Serialize)]
@@ -50,34 +50,34 @@ fn non_empty(text: String) -> Option<String> {
 
 impl PlanView {
     pub fn new(plan: PlanResponse, explain: bool) -> Self {
-        let moved = |one: Move| MoveView {
-            channel: one.channel,
-            from: some(one.from),
-            to: one.to,
-            reason: one.reason,
-            veto: non_empty(one.veto),
+        let move_view = |proto: Move| MoveView {
+            channel: proto.channel,
+            from: non_zero_id(proto.from),
+            to: proto.to,
+            reason: proto.reason,
+            veto: non_empty(proto.veto),
         };
-        let node = |one: PlannedNode| NodeView {
-            node: one.server_id,
-            weight: one.weight,
-            load: one.load,
-            frozen: one.frozen,
-            draining: one.draining,
-            suspicion: non_empty(one.suspicion),
-            channels_before: one.channels_before,
-            channels_after: one.channels_after,
-            vchannels_before: one.vchannels_before,
-            vchannels_after: one.vchannels_after,
+        let node_view = |proto: PlannedNode| NodeView {
+            node: proto.server_id,
+            weight: proto.weight,
+            load: proto.load,
+            frozen: proto.frozen,
+            draining: proto.draining,
+            suspicion: non_empty(proto.suspicion),
+            channels_before: proto.channels_before,
+            channels_after: proto.channels_after,
+            vchannels_before: proto.vchannels_before,
+            vchannels_after: proto.vchannels_after,
         };
         PlanView {
             policy: plan.policy,
-            moves: plan.moves.into_iter().map(moved).collect(),
+            moves: plan.moves.into_iter().map(move_view).collect(),
             cost_before: plan.cost_before,
             cost_after: plan.cost_after,
             unplaced: plan.unplaced,
             no_rebalance: non_empty(plan.no_rebalance),
             notes: plan.notes,
-            nodes: plan.nodes.into_iter().map(node).collect(),
+            nodes: plan.nodes.into_iter().map(node_view).collect(),
             explain,
         }
     }
@@ -86,11 +86,11 @@ impl PlanView {
         if self.moves.is_empty() {
             return "no channels to move".to_owned();
         }
-        let rows = self.moves.iter().map(|one| {
-            let mut row = vec![one.channel.clone(), or_dash(one.from), one.to.to_string()];
+        let rows = self.moves.iter().map(|step| {
+            let mut row = vec![step.channel.clone(), or_dash(step.from), step.to.to_string()];
             if self.explain {
-                let veto = one.veto.as_ref().map(|veto| format!(" (refused: {veto})")).unwrap_or_default();
-                row.push(one_line(&format!("{}{veto}", one.reason)));
+                let veto = step.veto.as_ref().map(|veto| format!(" (refused: {veto})")).unwrap_or_default();
+                row.push(one_line(&format!("{}{veto}", step.reason)));
             }
             row
         });
@@ -101,19 +101,19 @@ impl PlanView {
     }
 
     fn nodes_table(&self) -> String {
-        let rows = self.nodes.iter().map(|one| {
-            let state = match (one.draining, one.frozen, &one.suspicion) {
+        let rows = self.nodes.iter().map(|node| {
+            let state = match (node.draining, node.frozen, &node.suspicion) {
                 (true, ..) => "draining".to_owned(),
-                (false, _, Some(why)) => format!("avoided: {}", one_line(why)),
+                (false, _, Some(reason)) => format!("avoided: {}", one_line(reason)),
                 (false, true, None) => "frozen".to_owned(),
                 (false, false, None) => "-".to_owned(),
             };
             vec![
-                one.node.to_string(),
-                format!("{:.2}", one.weight),
-                or_dash(one.load.map(|load| format!("{load:.2}"))),
-                format!("{} -> {}", one.channels_before, one.channels_after),
-                format!("{} -> {}", one.vchannels_before, one.vchannels_after),
+                node.node.to_string(),
+                format!("{:.2}", node.weight),
+                or_dash(node.load.map(|load| format!("{load:.2}"))),
+                format!("{} -> {}", node.channels_before, node.channels_after),
+                format!("{} -> {}", node.vchannels_before, node.vchannels_after),
                 state,
             ]
         });
@@ -126,7 +126,7 @@ impl Report for PlanView {
         if !self.explain {
             return self.moves_table();
         }
-        let head = facts(&[
+        let head = format_pairs(&[
             ("policy", self.policy.clone()),
             ("cost", format!("{:.4} -> {:.4}", self.cost_before, self.cost_after)),
             ("not rebalanced because", or_dash(self.no_rebalance.clone())),

@@ -1,11 +1,11 @@
-//! `roostctl cluster health`: the verdict on the members, and the exit code that follows from it.
+//! `roostctl cluster health`: reports the health of the Raft members and sets the exit code accordingly.
 
 use serde::Serialize;
 
 use crate::Context;
-use crate::exit::{Failure, one_line};
-use crate::output::{Report, facts, or_dash};
-use crate::view::{AlarmView, alarm_table, views};
+use crate::exit::{CtlError, one_line};
+use crate::output::{Report, format_pairs, or_dash};
+use crate::view::{AlarmView, alarm_table, to_views};
 use roost_core::pb::admin::{HealthRequest, HealthResponse, Verdict};
 
 pub const HELP: &str = "\
@@ -14,11 +14,12 @@ JSON: {\"verdict\": healthy|degraded|unhealthy, \"reasons\": [text], \"alarms\":
 healthy: no problems. degraded: writes are served, but something needs attention. unhealthy: writes are not served.
 The exit code is 6 unless healthy (with --allow-degraded: only when unhealthy).";
 
-pub async fn run(context: &Context, allow_degraded: bool) -> Result<(), Failure> {
-    let session = context.dialer.any().await?;
-    let health = Health::from(session.call(HealthRequest {}, async |mut client, it| client.health(it).await).await?);
-    context.output.print(&health)?;
-    health.judge(allow_degraded)
+pub async fn run(ctx: &Context, allow_degraded: bool) -> Result<(), CtlError> {
+    let session = ctx.dialer.any_node().await?;
+    let health =
+        Health::from(session.call_admin(HealthRequest {}, async |mut client, req| client.health(req).await).await?);
+    ctx.output.print(&health)?;
+    health.ensure_healthy(allow_degraded)
 }
 
 #[derive(Debug, Serialize)]
@@ -42,7 +43,7 @@ impl From<HealthResponse> for Health {
                 Verdict::Unhealthy | Verdict::Unspecified => "unhealthy",
             },
             reasons: health.reasons,
-            alarms: views(health.alarms),
+            alarms: to_views(health.alarms),
             leader: health.leader,
             term: health.term,
             voters: health.voters,
@@ -53,7 +54,7 @@ impl From<HealthResponse> for Health {
 
 impl Report for Health {
     fn table(&self) -> String {
-        let mut text = facts(&[
+        let mut text = format_pairs(&[
             ("verdict", self.verdict.to_owned()),
             ("leader", or_dash(self.leader)),
             ("term", self.term.to_string()),
@@ -70,11 +71,11 @@ impl Report for Health {
 }
 
 impl Health {
-    fn judge(&self, allow_degraded: bool) -> Result<(), Failure> {
+    fn ensure_healthy(&self, allow_degraded: bool) -> Result<(), CtlError> {
         match self.verdict {
             "healthy" => Ok(()),
             "degraded" if allow_degraded => Ok(()),
-            verdict => Err(Failure::Unhealthy(verdict.to_owned())),
+            verdict => Err(CtlError::Unhealthy(verdict.to_owned())),
         }
     }
 }
@@ -88,7 +89,7 @@ mod tests {
     fn health_decides_the_exit_code() {
         let judged = |verdict: i32, lenient| {
             let health = Health::from(HealthResponse { verdict, ..Default::default() });
-            health.judge(lenient).map_err(|failure| failure.exit_code())
+            health.ensure_healthy(lenient).map_err(|failure| failure.exit_code())
         };
         assert_eq!(judged(Verdict::Healthy.into(), false), Ok(()));
         assert_eq!(judged(Verdict::Degraded.into(), false), Err(6));

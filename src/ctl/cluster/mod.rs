@@ -1,4 +1,4 @@
-//! `roostctl cluster status|health|ok-to-stop|init|recover|rollout`.
+//! `roostctl cluster status|health|ok-to-stop|init|recover|rollout`: commands for the Raft cluster as a whole.
 
 mod health;
 mod ok_to_stop;
@@ -11,10 +11,10 @@ use serde::Serialize;
 use self::recover::RecoverArgs;
 use super::Context;
 use super::confirm::confirm;
-use super::exit::{Failure, one_line};
+use super::exit::{CtlError, one_line};
 use super::member::MemberArg;
-use super::output::{Report, facts, or_dash, table};
-use super::view::{AlarmView, MemberView, hex, node_state, views};
+use super::output::{Report, format_pairs, or_dash, table};
+use super::view::{AlarmView, MemberView, hex, state_name, to_views};
 use roost_core::pb::admin::{
     ClusterStatusRequest, ClusterStatusResponse, InitRequest, InitResponse, MemberReport, NodeStatus,
 };
@@ -61,54 +61,54 @@ pub enum Command {
     Rollout(rollout::RolloutArgs),
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::Status => status(context).await,
-        Command::Health { allow_degraded } => health::run(context, allow_degraded).await,
-        Command::OkToStop => ok_to_stop::run(context).await,
-        Command::Init { members } => init(context, &members).await,
-        Command::Recover(args) => recover::run(context, args),
+        Command::Status => status(ctx).await,
+        Command::Health { allow_degraded } => health::run(ctx, allow_degraded).await,
+        Command::OkToStop => ok_to_stop::run(ctx).await,
+        Command::Init { members } => init(ctx, &members).await,
+        Command::Recover(args) => recover::run(ctx, args),
         Command::Rollout(args) => rollout::run(args).await,
     }
 }
 
-async fn status(context: &Context) -> Result<(), Failure> {
-    let session = context.dialer.any().await?;
-    let rpc = session.call(ClusterStatusRequest {}, async |mut client, it| client.cluster_status(it).await);
-    let cluster = Cluster::from(rpc.await?);
-    context.output.print(&cluster)
+async fn status(ctx: &Context) -> Result<(), CtlError> {
+    let session = ctx.dialer.any_node().await?;
+    let rpc = session.call_admin(ClusterStatusRequest {}, async |mut client, req| client.cluster_status(req).await);
+    let cluster = ClusterView::from(rpc.await?);
+    ctx.output.print(&cluster)
 }
 
-async fn init(context: &Context, members: &[MemberArg]) -> Result<(), Failure> {
+async fn init(ctx: &Context, members: &[MemberArg]) -> Result<(), CtlError> {
     super::member::check_distinct(members)?;
-    let session = context.dialer.any().await?;
+    let session = ctx.dialer.any_node().await?;
     let ids = members.iter().map(|member| member.id.to_string()).collect::<Vec<_>>().join(", ");
-    confirm(context.yes, &format!("Initialize {} as a new cluster of nodes {ids}?", session.node))?;
+    confirm(ctx.yes, &format!("Initialize {} as a new cluster of nodes {ids}?", session.node))?;
     let request = InitRequest { members: members.iter().map(MemberArg::to_voter).collect() };
-    let done = Initialized::from(session.call(request, async |mut client, it| client.init(it).await).await?);
-    context.output.print(&done)
+    let report = InitReport::from(session.call_admin(request, async |mut client, req| client.init(req).await).await?);
+    ctx.output.print(&report)
 }
 
 #[derive(Debug, Serialize)]
-struct Cluster {
+struct ClusterView {
     cluster_id: String,
     asked_node: u64,
     leader: Option<u64>,
     term: u64,
-    nodes: Vec<Node>,
+    nodes: Vec<NodeView>,
 }
 
 #[derive(Debug, Serialize)]
-struct Node {
+struct NodeView {
     member: MemberView,
     reachable: bool,
     error: Option<String>,
     took_us: u64,
-    status: Option<Status>,
+    status: Option<StatusView>,
 }
 
 #[derive(Debug, Serialize)]
-struct Status {
+struct StatusView {
     state: &'static str,
     removed: Option<String>,
     term: u64,
@@ -129,37 +129,37 @@ struct Status {
     alarms: Vec<AlarmView>,
 }
 
-impl From<ClusterStatusResponse> for Cluster {
-    fn from(answer: ClusterStatusResponse) -> Self {
-        let statuses = || answer.reports.iter().filter_map(|report| report.status.as_ref());
+impl From<ClusterStatusResponse> for ClusterView {
+    fn from(response: ClusterStatusResponse) -> Self {
+        let statuses = || response.reports.iter().filter_map(|report| report.status.as_ref());
         // The members may disagree during a change of leadership: the highest term is the most recent one.
         let newest = statuses().max_by_key(|status| (status.term, status.leader.is_some()));
-        Cluster {
+        ClusterView {
             cluster_id: newest.map(|status| status.cluster_id.clone()).unwrap_or_default(),
-            asked_node: answer.asked_node,
+            asked_node: response.asked_node,
             leader: newest.and_then(|status| status.leader),
             term: newest.map_or(0, |status| status.term),
-            nodes: views(answer.reports),
+            nodes: to_views(response.reports),
         }
     }
 }
 
-impl From<MemberReport> for Node {
+impl From<MemberReport> for NodeView {
     fn from(report: MemberReport) -> Self {
-        Node {
+        NodeView {
             member: report.member.unwrap_or_default().into(),
             reachable: report.status.is_some(),
             error: report.status.is_none().then(|| one_line(&report.error)),
             took_us: report.took_us,
-            status: report.status.map(Status::from),
+            status: report.status.map(StatusView::from),
         }
     }
 }
 
-impl From<NodeStatus> for Status {
+impl From<NodeStatus> for StatusView {
     fn from(status: NodeStatus) -> Self {
-        Status {
-            state: node_state(status.state()),
+        StatusView {
+            state: state_name(status.state()),
             removed: Some(status.removed).filter(|text| !text.is_empty()),
             term: status.term,
             leader: status.leader,
@@ -176,14 +176,14 @@ impl From<NodeStatus> for Status {
             uptime_ms: status.uptime_ms,
             version: status.version,
             incarnation: status.incarnation,
-            alarms: views(status.alarms),
+            alarms: to_views(status.alarms),
         }
     }
 }
 
-impl Report for Cluster {
+impl Report for ClusterView {
     fn table(&self) -> String {
-        let summary = facts(&[
+        let summary = format_pairs(&[
             ("cluster", self.cluster_id.clone()),
             ("leader", or_dash(self.leader)),
             ("term", self.term.to_string()),
@@ -205,7 +205,7 @@ impl Report for Cluster {
             "VERSION",
             "NAME",
         ];
-        let mut text = format!("{summary}\n\n{}", table(&header, self.nodes.iter().map(Node::row)));
+        let mut text = format!("{summary}\n\n{}", table(&header, self.nodes.iter().map(NodeView::row)));
         for node in &self.nodes {
             if let Some(error) = &node.error {
                 text.push_str(&format!("\n\nnode {} does not answer: {error}", node.member.id));
@@ -218,41 +218,41 @@ impl Report for Cluster {
     }
 }
 
-impl Node {
+impl NodeView {
     fn row(&self) -> Vec<String> {
-        let of = |show: fn(&Status) -> String| or_dash(self.status.as_ref().map(show));
+        let cell = |show: fn(&StatusView) -> String| or_dash(self.status.as_ref().map(show));
         vec![
             self.member.id.to_string(),
             self.member.role.to_owned(),
             self.status.as_ref().map_or("unreachable", |status| status.state).to_owned(),
-            of(|status| status.term.to_string()),
-            of(|status| status.last_log_index.to_string()),
-            of(|status| status.committed_index.to_string()),
-            of(|status| status.applied_index.to_string()),
-            of(|status| status.snapshot_index.to_string()),
+            cell(|status| status.term.to_string()),
+            cell(|status| status.last_log_index.to_string()),
+            cell(|status| status.committed_index.to_string()),
+            cell(|status| status.applied_index.to_string()),
+            cell(|status| status.snapshot_index.to_string()),
             or_dash(self.member.lag_entries),
-            of(|status| format!("{:.1}ms", status.wal_sync_p99_us as f64 / 1000.0)),
-            of(|status| status.alarms.len().to_string()),
+            cell(|status| format!("{:.1}ms", status.wal_sync_p99_us as f64 / 1000.0)),
+            cell(|status| status.alarms.len().to_string()),
             self.member.address.client.clone(),
             self.member.address.internal.clone(),
-            of(|status| status.version.clone()),
+            cell(|status| status.version.clone()),
             or_dash(self.member.name.as_ref()),
         ]
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Initialized {
+struct InitReport {
     cluster_id: String,
 }
 
-impl From<InitResponse> for Initialized {
-    fn from(done: InitResponse) -> Self {
-        Initialized { cluster_id: done.cluster_id }
+impl From<InitResponse> for InitReport {
+    fn from(response: InitResponse) -> Self {
+        InitReport { cluster_id: response.cluster_id }
     }
 }
 
-impl Report for Initialized {
+impl Report for InitReport {
     fn table(&self) -> String {
         format!("cluster {} is initialized", self.cluster_id)
     }
@@ -280,8 +280,8 @@ mod tests {
         }
     }
 
-    fn cluster() -> Cluster {
-        let answer = ClusterStatusResponse {
+    fn cluster() -> ClusterView {
+        let response = ClusterStatusResponse {
             asked_node: 2,
             reports: vec![
                 report(1, Some(status(NodeState::Leader, 7, Some(1)))),
@@ -289,7 +289,7 @@ mod tests {
                 report(3, None),
             ],
         };
-        answer.into()
+        response.into()
     }
 
     #[test]

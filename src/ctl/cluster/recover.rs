@@ -1,4 +1,4 @@
-//! `roostctl cluster recover`: works offline, on the directory of a node that has survived its majority.
+//! `roostctl cluster recover`: after a permanent quorum loss, makes a new cluster from a survivor's data, offline.
 
 use std::path::PathBuf;
 
@@ -6,11 +6,11 @@ use serde::Serialize;
 
 use crate::Context;
 use crate::confirm::confirm;
-use crate::exit::Failure;
+use crate::exit::CtlError;
 use crate::node_config::{self, ConfigFiles};
-use crate::output::{Report, facts};
-use roost_core::cluster::data_dir::{self, Replaced};
-use roost_core::cluster::recover::{Recovered, recover};
+use crate::output::{Report, format_pairs};
+use roost_core::cluster::data_dir::{self, ReplaceOutcome};
+use roost_core::cluster::recover::{RecoveredCluster, recover};
 
 pub const HELP: &str = "\
 Use it only if a majority of the voters is lost for good, and only on one node: the survivor with the newest log. Stop
@@ -32,10 +32,10 @@ pub struct RecoverArgs {
 }
 
 impl RecoverArgs {
-    /// Returns the data directory, and the node that the configuration expects there.
-    fn node(self) -> Result<(PathBuf, Option<u64>), Failure> {
+    /// Returns the data directory, and the node id that the configuration expects to find in it.
+    fn resolve_node(self) -> Result<(PathBuf, Option<u64>), CtlError> {
         match self.data_dir {
-            Some(dir) if !self.files.are_given() => Ok((dir, None)),
+            Some(dir) if !self.files.is_set() => Ok((dir, None)),
             data_dir => {
                 let node = self.files.load(None, data_dir)?.node;
                 Ok((node.data_dir, Some(node.id).filter(|id| *id != 0)))
@@ -44,33 +44,34 @@ impl RecoverArgs {
     }
 }
 
-pub fn run(context: &Context, args: RecoverArgs) -> Result<(), Failure> {
-    let (dir, node_id) = args.node()?;
-    let shown = dir.display().to_string();
-    let failed = |error| Failure::io(format_args!("cannot recover {shown}"), &error);
+pub fn run(ctx: &Context, args: RecoverArgs) -> Result<(), CtlError> {
+    let (dir, node_id) = args.resolve_node()?;
+    let dir_name = dir.display().to_string();
+    let to_error = |error| CtlError::io(format_args!("cannot recover {dir_name}"), &error);
     if !data_dir::has_data(&dir) {
-        return Err(Failure::Failed(format!("{shown} contains no data of a node")));
+        return Err(CtlError::Failed(format!("{dir_name} contains no data of a node")));
     }
-    data_dir::check_unused(&dir).map_err(failed)?;
+    data_dir::check_unused(&dir).map_err(to_error)?;
     let question = format!(
-        "Make the node in {shown} the only voter of a new cluster? Writes that it lacks are lost, and the other nodes \
+        "Make the node in {dir_name} the only voter of a new cluster? Writes that it lacks are lost, and the other nodes \
          must never start from their old disks again."
     );
-    confirm(context.yes, &question)?;
-    let Replaced { made: Recovered { survivor, restored }, old } = recover(&dir, node_id).map_err(failed)?;
-    context.output.print(&Recovery {
-        data_dir: shown,
+    confirm(ctx.yes, &question)?;
+    let ReplaceOutcome { output: RecoveredCluster { survivor, restored }, old_dir: old } =
+        recover(&dir, node_id).map_err(to_error)?;
+    ctx.output.print(&RecoveryReport {
+        data_dir: dir_name,
         node_id: survivor.node_id,
         old_cluster_id: survivor.cluster_id.to_string(),
         applied_index: survivor.applied_index,
         last_log_index: survivor.last_log_index,
         cluster_id: restored.cluster_id.to_string(),
-        replaced: old.map(|folder| folder.display().to_string()),
+        replaced: old.map(|path| path.display().to_string()),
     })
 }
 
 #[derive(Debug, Serialize)]
-struct Recovery {
+struct RecoveryReport {
     data_dir: String,
     node_id: u64,
     old_cluster_id: String,
@@ -80,7 +81,7 @@ struct Recovery {
     replaced: Option<String>,
 }
 
-impl Report for Recovery {
+impl Report for RecoveryReport {
     fn table(&self) -> String {
         let executed = self.last_log_index.saturating_sub(self.applied_index);
         let mut pairs = vec![
@@ -91,6 +92,6 @@ impl Report for Recovery {
             ("new cluster", self.cluster_id.clone()),
         ];
         pairs.extend(self.replaced.clone().map(|old| ("old data", old)));
-        facts(&pairs)
+        format_pairs(&pairs)
     }
 }

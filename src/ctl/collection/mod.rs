@@ -1,4 +1,4 @@
-//! `roostctl collection list|describe|create|alter|drop`; `undrop` has the commands about dropped ones.
+//! `roostctl collection list|describe|create|alter|drop`. The commands for dropped collections are in `undrop`.
 
 mod create;
 mod report;
@@ -6,13 +6,13 @@ mod report;
 use clap::{ArgGroup, Subcommand};
 use serde::Serialize;
 
-use self::create::CreateArgs;
-use self::report::Collection;
+use self::create::CreateCollectionArgs;
+use self::report::CollectionDetails;
 use super::alias::DatabaseArg;
 use super::confirm::confirm;
-use super::exit::Failure;
-use super::output::{Done, Report, table};
-use super::tso::given_at;
+use super::exit::CtlError;
+use super::output::{DoneReport, Report, table};
+use super::tso::format_ts;
 use super::{Context, property, schema_file, undrop};
 use roost_core::pb::catalog::{AlterCollectionRequest, DropCollectionRequest, InspectCollectionRequest};
 use roost_core::pb::common::KeyValuePair;
@@ -39,7 +39,7 @@ pub enum Command {
     #[command(after_help = LIST_JSON)]
     List {
         #[command(flatten)]
-        place: DatabaseArg,
+        scope: DatabaseArg,
     },
     /// Show a collection's schema, channels, aliases and properties
     #[command(after_help = DESCRIBE_JSON)]
@@ -51,11 +51,11 @@ pub enum Command {
         #[arg(long, conflicts_with = "name")]
         id: Option<i64>,
         #[command(flatten)]
-        place: DatabaseArg,
+        scope: DatabaseArg,
     },
     /// Create a collection from a schema file; succeeds if an identical one exists
-    #[command(after_help = schema_file::FORM)]
-    Create(CreateArgs),
+    #[command(after_help = schema_file::FORMAT_HELP)]
+    Create(CreateCollectionArgs),
     /// Set or delete properties of a collection
     #[command(after_help = DONE_JSON, group = ArgGroup::new("change").required(true))]
     Alter {
@@ -68,9 +68,9 @@ pub enum Command {
         #[arg(long, value_name = "KEY", group = "change")]
         unset: Vec<String>,
         #[command(flatten)]
-        place: DatabaseArg,
+        scope: DatabaseArg,
         #[command(flatten)]
-        condition: Condition,
+        condition: RevisionArg,
     },
     /// Drop a collection with all its data; succeeds if it does not exist
     #[command(after_help = DONE_JSON)]
@@ -78,88 +78,88 @@ pub enum Command {
         /// Name of the collection (not an alias)
         name: String,
         #[command(flatten)]
-        place: DatabaseArg,
+        scope: DatabaseArg,
         #[command(flatten)]
-        condition: Condition,
+        condition: RevisionArg,
     },
     /// List the dropped collections of a database that can be brought back, and until when
     #[command(after_help = undrop::LIST_JSON)]
     Dropped {
         #[command(flatten)]
-        place: DatabaseArg,
+        scope: DatabaseArg,
     },
     /// Bring a dropped collection back with its flushed rows and its indexes
     #[command(after_help = undrop::UNDROP_HELP)]
-    Undrop(undrop::Undrop),
+    Undrop(undrop::UndropArgs),
 }
 
 /// The condition for a change.
 #[derive(Debug, clap::Args)]
-pub struct Condition {
+pub struct RevisionArg {
     /// Proceed only if the collection has this revision (see `collection describe`); 0: only if it does not exist
     #[arg(long, value_name = "N")]
     pub if_revision: Option<u64>,
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::List { place } => list(context, place.db).await,
-        Command::Describe { name, id, place } => describe(context, place.db, name, id).await,
+        Command::List { scope } => list(ctx, scope.db).await,
+        Command::Describe { name, id, scope } => describe(ctx, scope.db, name, id).await,
         Command::Create(args) => {
-            create::create(context, &args).await?;
-            done(context, &args.name, "created")
+            create::create(ctx, &args).await?;
+            print_done(ctx, &args.name, "created")
         }
-        Command::Alter { name, set, unset, place, condition } => {
-            let properties = property::prepared(set);
-            let delete_keys = property::deleted(unset);
-            let (db_name, collection_name, if_revision) = (place.db, name.clone(), condition.if_revision);
+        Command::Alter { name, set, unset, scope, condition } => {
+            let properties = property::normalize(set);
+            let delete_keys = property::keys_to_delete(unset);
+            let (db_name, collection_name, if_revision) = (scope.db, name.clone(), condition.if_revision);
             let request = AlterCollectionRequest { db_name, collection_name, if_revision, properties, delete_keys };
-            let session = context.dialer.with_leader().await?;
-            session.catalog(request, async |mut client, it| client.alter_collection(it).await).await?;
-            done(context, &name, "altered")
+            let session = ctx.dialer.with_leader().await?;
+            session.call_catalog(request, async |mut client, req| client.alter_collection(req).await).await?;
+            print_done(ctx, &name, "altered")
         }
-        Command::Drop { name, place, condition } => {
-            confirm(context.yes, &format!("Drop collection {}.{name} and everything in it?", place.db))?;
-            let (db_name, collection_name, if_revision) = (place.db, name.clone(), condition.if_revision);
+        Command::Drop { name, scope, condition } => {
+            confirm(ctx.yes, &format!("Drop collection {}.{name} and everything in it?", scope.db))?;
+            let (db_name, collection_name, if_revision) = (scope.db, name.clone(), condition.if_revision);
             let request = DropCollectionRequest { db_name, collection_name, if_revision };
-            let session = context.dialer.with_leader().await?;
-            session.catalog(request, async |mut client, it| client.drop_collection(it).await).await?;
-            done(context, &name, "dropped")
+            let session = ctx.dialer.with_leader().await?;
+            session.call_catalog(request, async |mut client, req| client.drop_collection(req).await).await?;
+            print_done(ctx, &name, "dropped")
         }
-        Command::Dropped { place } => undrop::list(context, place.db).await,
-        Command::Undrop(asked) => undrop::undrop(context, asked).await,
+        Command::Dropped { scope } => undrop::list(ctx, scope.db).await,
+        Command::Undrop(args) => undrop::undrop(ctx, args).await,
     }
 }
 
-fn done(context: &Context, name: &str, done: &'static str) -> Result<(), Failure> {
-    context.output.print(&Done { kind: "collection", name, done })
+fn print_done(ctx: &Context, name: &str, done: &'static str) -> Result<(), CtlError> {
+    ctx.output.print(&DoneReport { kind: "collection", name, done })
 }
 
-async fn list(context: &Context, db_name: String) -> Result<(), Failure> {
-    let session = context.dialer.any().await?;
+async fn list(ctx: &Context, db_name: String) -> Result<(), CtlError> {
+    let session = ctx.dialer.any_node().await?;
     let request = ShowCollectionsRequest { db_name, ..Default::default() };
-    let list = session.ask(request, async |mut client, it| client.show_collections(it).await).await?;
+    let list = session.call_rootcoord(request, async |mut client, req| client.show_collections(req).await).await?;
     let rows = list.collection_names.into_iter().zip(list.collection_ids).zip(list.shards_num);
     let rows = rows.zip(list.created_timestamps);
-    let entry = |(((name, id), shards), created_timestamp)| Entry { name, id, shards, created_timestamp };
-    context.output.print(&Collections { collections: rows.map(entry).collect() })
+    let entry = |(((name, id), shards), created_timestamp)| CollectionSummary { name, id, shards, created_timestamp };
+    ctx.output.print(&Collections { collections: rows.map(entry).collect() })
 }
 
-async fn describe(context: &Context, db_name: String, name: Option<String>, id: Option<i64>) -> Result<(), Failure> {
-    let session = context.dialer.any().await?;
+async fn describe(ctx: &Context, db_name: String, name: Option<String>, id: Option<i64>) -> Result<(), CtlError> {
+    let session = ctx.dialer.any_node().await?;
     let (collection_name, collection_id) = (name.unwrap_or_default(), id.unwrap_or_default());
     let request = InspectCollectionRequest { db_name, collection_name, collection_id };
-    let found = session.catalog(request, async |mut client, it| client.inspect_collection(it).await).await?;
-    context.output.print(&Collection::from(found))
+    let response = session.call_catalog(request, async |mut client, req| client.inspect_collection(req).await).await?;
+    ctx.output.print(&CollectionDetails::from(response))
 }
 
 #[derive(Debug, Serialize)]
 struct Collections {
-    collections: Vec<Entry>,
+    collections: Vec<CollectionSummary>,
 }
 
 #[derive(Debug, Serialize)]
-struct Entry {
+struct CollectionSummary {
     name: String,
     id: i64,
     shards: i32,
@@ -168,9 +168,9 @@ struct Entry {
 
 impl Report for Collections {
     fn table(&self) -> String {
-        let row = |entry: &Entry| {
+        let row = |entry: &CollectionSummary| {
             let (id, shards) = (entry.id.to_string(), entry.shards.to_string());
-            vec![entry.name.clone(), id, shards, given_at(entry.created_timestamp)]
+            vec![entry.name.clone(), id, shards, format_ts(entry.created_timestamp)]
         };
         table(&["NAME", "ID", "SHARDS", "CREATED"], self.collections.iter().map(row))
     }

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::output::{Report, facts, table};
-use crate::tso::given_at;
+use crate::output::{Report, format_pairs, table};
+use crate::tso::format_ts;
 use crate::{property, schema_file};
 use roost_core::pb::catalog::InspectCollectionResponse;
 use roost_core::pb::schema::{DataType, FieldSchema, FunctionSchema};
 
 /// A collection's schema and state.
 #[derive(Debug, Serialize)]
-pub struct Collection {
+pub struct CollectionDetails {
     name: String,
     id: i64,
     database: String,
@@ -42,7 +42,7 @@ pub struct Collection {
     functions: Vec<Function>,
 }
 
-/// What a struct field has besides its members, which are among the fields.
+/// The attributes of a struct field itself. Its members are listed with the collection's other fields.
 #[derive(Debug, Serialize)]
 struct StructField {
     name: String,
@@ -75,43 +75,43 @@ struct Function {
     description: String,
 }
 
-impl From<InspectCollectionResponse> for Collection {
-    fn from(inspected: InspectCollectionResponse) -> Self {
-        let InspectCollectionResponse { description, revision, state, load_percent, replicas, indexes, .. } = inspected;
-        let found = description.unwrap_or_default();
-        let consistency = found.consistency_level().as_str_name();
-        let schema = found.schema.unwrap_or_default();
+impl From<InspectCollectionResponse> for CollectionDetails {
+    fn from(response: InspectCollectionResponse) -> Self {
+        let InspectCollectionResponse { description, revision, state, load_percent, replicas, indexes, .. } = response;
+        let info = description.unwrap_or_default();
+        let consistency = info.consistency_level().as_str_name();
+        let schema = info.schema.unwrap_or_default();
         let mut fields: Vec<Field> = schema.fields.into_iter().map(|field| Field::new("", field)).collect();
         let mut structs = Vec::new();
         for parent in schema.struct_array_fields {
             let prefix = format!("{}.", parent.name);
             fields.extend(parent.fields.into_iter().map(|field| Field::new(&prefix, field)));
-            let params = property::map(parent.type_params);
+            let params = property::to_map(parent.type_params);
             structs.push(StructField { name: parent.name, description: parent.description, params });
         }
-        Collection {
-            name: found.collection_name,
-            id: found.collection_id,
-            database: found.db_name,
-            database_id: found.db_id,
+        CollectionDetails {
+            name: info.collection_name,
+            id: info.collection_id,
+            database: info.db_name,
+            database_id: info.db_id,
             description: schema.description,
-            aliases: found.aliases,
-            created_by: crate::data::present(inspected.created_by),
+            aliases: info.aliases,
+            created_by: crate::data::non_empty(response.created_by),
             revision,
             state,
             load_percent,
             replicas,
             indexes,
-            partitions: found.num_partitions,
-            shards: found.shards_num,
+            partitions: info.num_partitions,
+            shards: info.shards_num,
             consistency,
             dynamic_field: schema.enable_dynamic_field,
             schema_version: schema.version,
-            created_timestamp: found.created_timestamp,
-            updated_timestamp: found.update_timestamp,
-            properties: property::map(found.properties),
-            virtual_channels: found.virtual_channel_names,
-            physical_channels: found.physical_channel_names,
+            created_timestamp: info.created_timestamp,
+            updated_timestamp: info.update_timestamp,
+            properties: property::to_map(info.properties),
+            virtual_channels: info.virtual_channel_names,
+            physical_channels: info.physical_channel_names,
             fields,
             structs,
             functions: schema.functions.into_iter().map(Function::from).collect(),
@@ -119,8 +119,8 @@ impl From<InspectCollectionResponse> for Collection {
     }
 }
 
-impl Collection {
-    fn loaded(&self) -> String {
+impl CollectionDetails {
+    fn format_load_state(&self) -> String {
         match self.load_percent {
             None => "no".to_owned(),
             Some(percent) => format!("{percent} %, {} replicas", self.replicas),
@@ -130,9 +130,10 @@ impl Collection {
 
 impl Field {
     fn new(prefix: &str, field: FieldSchema) -> Self {
-        let name_of = |number| {
+        let type_name = |number| {
             // A type that this binary does not support is shown by its number.
-            DataType::try_from(number).map_or_else(|_| format!("{number}"), |known| known.as_str_name().to_owned())
+            DataType::try_from(number)
+                .map_or_else(|_| format!("{number}"), |data_type| data_type.as_str_name().to_owned())
         };
         let attributes = [
             ("primary key", field.is_primary_key),
@@ -146,11 +147,11 @@ impl Field {
         Field {
             name: format!("{prefix}{}", field.name),
             id: field.field_id,
-            data_type: name_of(field.data_type),
-            element_type: (field.element_type != 0).then(|| name_of(field.element_type)),
-            attributes: attributes.into_iter().filter_map(|(name, has)| has.then_some(name)).collect(),
-            params: property::map(field.type_params),
-            default: field.default_value.as_ref().and_then(schema_file::shown_default),
+            data_type: type_name(field.data_type),
+            element_type: (field.element_type != 0).then(|| type_name(field.element_type)),
+            attributes: attributes.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect(),
+            params: property::to_map(field.type_params),
+            default: field.default_value.as_ref().and_then(schema_file::default_to_json),
             description: field.description,
         }
     }
@@ -160,15 +161,15 @@ impl From<FunctionSchema> for Function {
     fn from(function: FunctionSchema) -> Self {
         let kind = function.r#type().as_str_name();
         let FunctionSchema { name, id, input_field_names, output_field_names, params, description, .. } = function;
-        let (inputs, outputs, params) = (input_field_names, output_field_names, property::map(params));
+        let (inputs, outputs, params) = (input_field_names, output_field_names, property::to_map(params));
         Function { name, id, kind, inputs, outputs, params, description }
     }
 }
 
-impl Report for Collection {
+impl Report for CollectionDetails {
     fn table(&self) -> String {
         let list = |names: &[String]| if names.is_empty() { "-".to_owned() } else { names.join(" ") };
-        let facts = facts(&[
+        let summary = format_pairs(&[
             ("name", self.name.clone()),
             ("id", self.id.to_string()),
             ("database", format!("{} ({})", self.database, self.database_id)),
@@ -176,7 +177,7 @@ impl Report for Collection {
             ("created by", crate::output::or_dash(self.created_by.as_deref().map(crate::exit::one_line))),
             ("revision", self.revision.to_string()),
             ("state", self.state.clone()),
-            ("loaded", self.loaded()),
+            ("loaded", self.format_load_state()),
             ("indexes", list(&self.indexes)),
             ("aliases", list(&self.aliases)),
             ("partitions", self.partitions.to_string()),
@@ -184,33 +185,35 @@ impl Report for Collection {
             ("consistency", self.consistency.to_owned()),
             ("dynamic field", self.dynamic_field.to_string()),
             ("schema version", self.schema_version.to_string()),
-            ("created", given_at(self.created_timestamp)),
-            ("updated", given_at(self.updated_timestamp)),
-            ("properties", property::line(&self.properties)),
+            ("created", format_ts(self.created_timestamp)),
+            ("updated", format_ts(self.updated_timestamp)),
+            ("properties", property::to_line(&self.properties)),
             ("virtual channels", list(&self.virtual_channels)),
             ("physical channels", list(&self.physical_channels)),
         ]);
         let field = |field: &Field| {
-            let of = field.element_type.as_ref().map_or_else(String::new, |element| format!(" of {element}"));
+            let suffix = field.element_type.as_ref().map_or_else(String::new, |element| format!(" of {element}"));
             vec![
                 field.id.to_string(),
                 field.name.clone(),
-                format!("{}{of}", field.data_type),
+                format!("{}{suffix}", field.data_type),
                 if field.attributes.is_empty() { "-".to_owned() } else { field.attributes.join(", ") },
-                property::line(&field.params),
+                property::to_line(&field.params),
             ]
         };
         let fields = table(&["FIELD", "NAME", "TYPE", "ATTRIBUTES", "PARAMS"], self.fields.iter().map(field));
         if self.functions.is_empty() {
-            return format!("{facts}\n\n{fields}");
+            return format!("{summary}\n\n{fields}");
         }
-        let function = |one: &Function| {
-            let (kind, params) = (one.kind.to_owned(), property::line(&one.params));
-            vec![one.id.to_string(), one.name.clone(), kind, list(&one.inputs), list(&one.outputs), params]
+        let function_row = |func: &Function| {
+            let (kind, params) = (func.kind.to_owned(), property::to_line(&func.params));
+            vec![func.id.to_string(), func.name.clone(), kind, list(&func.inputs), list(&func.outputs), params]
         };
-        let functions =
-            table(&["FUNCTION", "NAME", "TYPE", "INPUTS", "OUTPUTS", "PARAMS"], self.functions.iter().map(function));
-        format!("{facts}\n\n{fields}\n\n{functions}")
+        let functions = table(
+            &["FUNCTION", "NAME", "TYPE", "INPUTS", "OUTPUTS", "PARAMS"],
+            self.functions.iter().map(function_row),
+        );
+        format!("{summary}\n\n{fields}\n\n{functions}")
     }
 }
 
@@ -240,19 +243,22 @@ mod tests {
             ..Default::default()
         };
         let description = Some(DescribeCollectionResponse { schema: Some(schema), ..Default::default() });
-        let inspected = InspectCollectionResponse {
+        let response = InspectCollectionResponse {
             description,
             revision: 7,
             load_percent: Some(100),
             replicas: 2,
             ..Default::default()
         };
-        let shown = Collection::from(inspected);
-        let names: Vec<&str> = shown.fields.iter().map(|field| field.name.as_str()).collect();
+        let details = CollectionDetails::from(response);
+        let names: Vec<&str> = details.fields.iter().map(|field| field.name.as_str()).collect();
         assert_eq!(names, ["id", "v", "n", "s.v"]);
-        assert_eq!(shown.fields[0].attributes, ["primary key", "auto id"]);
-        assert_eq!((shown.fields[1].data_type.as_str(), shown.fields[2].data_type.as_str()), ("FloatVector", "9999"));
-        let text = shown.table();
+        assert_eq!(details.fields[0].attributes, ["primary key", "auto id"]);
+        assert_eq!(
+            (details.fields[1].data_type.as_str(), details.fields[2].data_type.as_str()),
+            ("FloatVector", "9999")
+        );
+        let text = details.table();
         assert!(text.contains("\n0      v     FloatVector  -                     dim=8\n"), "{text}");
         assert!(text.contains("aliases:           -\n"), "{text}");
         assert!(text.contains("revision:          7\n") && text.contains("100 %, 2 replicas\n"), "{text}");
@@ -276,7 +282,7 @@ mod tests {
                 "description": "x"}]}"#,
         );
         let description = Some(DescribeCollectionResponse { schema: Some(declared.clone()), ..Default::default() });
-        let shown = Collection::from(InspectCollectionResponse { description, ..Default::default() });
-        assert_eq!(read(&serde_json::to_string(&shown).unwrap()), declared);
+        let details = CollectionDetails::from(InspectCollectionResponse { description, ..Default::default() });
+        assert_eq!(read(&serde_json::to_string(&details).unwrap()), declared);
     }
 }

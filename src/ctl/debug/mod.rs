@@ -1,6 +1,6 @@
-//! `roostctl debug bundle`: the state of all nodes in one file, for a report.
+//! `roostctl debug bundle`: collects the state of all nodes into one archive, for a bug report.
 //!
-//! The parts are the outputs of other verbs, which show no secrets, and each member's metrics and latest log lines.
+//! It contains the output of other commands, which print no secrets, and each member's metrics and latest log lines.
 
 mod archive;
 
@@ -13,21 +13,21 @@ use futures::FutureExt;
 use futures::future::{LocalBoxFuture, join_all};
 use serde::Serialize;
 
-use super::exit::{Failure, one_line};
-use super::login::Login;
-use super::output::{Output, Report};
+use super::exit::{CtlError, one_line};
+use super::login::CtlLogin;
+use super::output::{Printer, Report};
 use super::{Cli, Context};
 use roost_core::limits;
 use roost_core::pb::admin::MemberListRequest;
 use roost_core::pb::monitor::ReadDiagnosticsRequest;
 use roost_core::pb::monitor::monitor_client::MonitorClient;
 
-const JSON: &str = "JSON: {\"file\", \"bytes\", \"parts\": [name], \"missing\": [{\"part\", \"reason\"}]}";
-/// All files are below this folder.
-const FOLDER: &str = "roost-bundle";
+const JSON_HELP: &str = "JSON: {\"file\", \"bytes\", \"parts\": [name], \"missing\": [{\"part\", \"reason\"}]}";
+/// The top-level directory of the archive.
+const BUNDLE_DIR: &str = "roost-bundle";
 
-/// The files about the whole cluster, and the verbs that print them.
-const VERBS: &[(&str, &str)] = &[
+/// The cluster-wide files, each with the command that produces it.
+const COMMANDS: &[(&str, &str)] = &[
     ("problems.json", "problems"),
     ("health.json", "health"),
     ("cluster-health.json", "cluster health"),
@@ -56,7 +56,7 @@ const VERBS: &[(&str, &str)] = &[
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Write the state, settings, metrics and latest log lines of all nodes into one .tar.gz, without secrets
-    #[command(after_help = JSON)]
+    #[command(after_help = JSON_HELP)]
     Bundle {
         /// A file that does not exist yet [default: roost-bundle-SECONDS.tar.gz]
         file: Option<PathBuf>,
@@ -66,71 +66,72 @@ pub enum Command {
     },
 }
 
-/// One file of the bundle, or why it is missing.
+/// The name of a file in the bundle, with its content or the reason why it is missing.
 type Part = (String, Result<String, String>);
 
 #[derive(Debug, Serialize)]
-struct Missing {
+struct MissingPart {
     part: String,
     reason: String,
 }
 
 #[derive(Debug, Serialize)]
-struct Written {
+struct BundleReport {
     file: String,
     bytes: usize,
     parts: Vec<String>,
-    missing: Vec<Missing>,
+    missing: Vec<MissingPart>,
 }
 
-pub async fn run(context: &Context, Command::Bundle { file, complete }: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, Command::Bundle { file, complete }: Command) -> Result<(), CtlError> {
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let file = file.unwrap_or_else(|| PathBuf::from(format!("{FOLDER}-{now_s}.tar.gz")));
+    let file = file.unwrap_or_else(|| PathBuf::from(format!("{BUNDLE_DIR}-{now_s}.tar.gz")));
     if file.exists() {
-        return Err(Failure::Failed(format!("{} exists already", file.display())));
+        return Err(CtlError::Failed(format!("{} exists already", file.display())));
     }
     let (mut files, mut missing) = (Vec::new(), Vec::new());
-    for (part, content) in collect(context).await? {
+    for (part, content) in collect(ctx).await? {
         match content {
             Ok(text) => files.push((part, text)),
-            Err(reason) => missing.push(Missing { part, reason }),
+            Err(reason) => missing.push(MissingPart { part, reason }),
         }
     }
     files.push((
         "missing.txt".to_owned(),
-        missing.iter().map(|one| format!("{}: {}\n", one.part, one.reason)).collect(),
+        missing.iter().map(|item| format!("{}: {}\n", item.part, item.reason)).collect(),
     ));
-    let saved = archive::packed(FOLDER, &files, now_s).and_then(|packed| save(&file, &packed).map(|()| packed.len()));
-    let bytes = saved.map_err(|error| Failure::io(file.display(), &error))?;
+    let saved = archive::pack(BUNDLE_DIR, &files, now_s).and_then(|data| save(&file, &data).map(|()| data.len()));
+    let bytes = saved.map_err(|error| CtlError::io(file.display(), &error))?;
     let parts = files.into_iter().map(|(name, _)| name).collect();
-    let lacking = missing.len();
-    context.output.print(&Written { file: file.display().to_string(), bytes, parts, missing })?;
-    match lacking {
-        1.. if complete => Err(Failure::Failed(format!("the bundle lacks {lacking} parts"))),
+    let missing_count = missing.len();
+    ctx.output.print(&BundleReport { file: file.display().to_string(), bytes, parts, missing })?;
+    match missing_count {
+        1.. if complete => Err(CtlError::Failed(format!("the bundle lacks {missing_count} parts"))),
         _ => Ok(()),
     }
 }
 
-/// Asks for all parts at once, so that those that get no answer share one timeout.
-async fn collect(context: &Context) -> Result<Vec<Part>, Failure> {
-    let session = context.dialer.any().await?;
-    let rpc = session.call(MemberListRequest {}, async |mut client, it| client.member_list(it).await);
-    // A removed node lists no members, and one that has not joined has none. 0 means the called node.
+/// Fetches all parts concurrently, so that calls without a response share one timeout.
+async fn collect(ctx: &Context) -> Result<Vec<Part>, CtlError> {
+    let session = ctx.dialer.any_node().await?;
+    let rpc = session.call_admin(MemberListRequest {}, async |mut client, req| client.member_list(req).await);
+    // A node that was removed, or has not joined yet, lists no members. Node id 0 means the contacted node.
     let mut nodes: Vec<u64> = rpc.await.unwrap_or_default().members.iter().map(|member| member.id).collect();
     if nodes.is_empty() {
         nodes.push(0);
     }
-    let of_cluster = VERBS.iter().map(|(name, verb)| async move { ((*name).to_owned(), printed(context, verb).await) });
-    let of_nodes = nodes.into_iter().map(|node| of_node(context, node));
-    let (mut parts, more) = tokio::join!(join_all(of_cluster), join_all(of_nodes));
-    parts.extend(more.into_iter().flatten());
+    let cluster_parts =
+        COMMANDS.iter().map(|(name, command)| async move { ((*name).to_owned(), capture_json(ctx, command).await) });
+    let node_parts = nodes.into_iter().map(|node| collect_node(ctx, node));
+    let (mut parts, per_node) = tokio::join!(join_all(cluster_parts), join_all(node_parts));
+    parts.extend(per_node.into_iter().flatten());
     Ok(parts)
 }
 
-async fn of_node(context: &Context, node: u64) -> [Part; 3] {
-    let reading = async {
-        let session = context.dialer.any().await?;
-        let rpc = session.of(ReadDiagnosticsRequest { node }, async |channel, request| {
+async fn collect_node(ctx: &Context, node: u64) -> [Part; 3] {
+    let diagnostics = async {
+        let session = ctx.dialer.any_node().await?;
+        let rpc = session.call(ReadDiagnosticsRequest { node }, async |channel, request| {
             MonitorClient::new(channel)
                 .max_decoding_message_size(limits::REPLY_BYTES_MAX)
                 .read_diagnostics(request)
@@ -138,46 +139,48 @@ async fn of_node(context: &Context, node: u64) -> [Part; 3] {
         });
         rpc.await
     };
-    let verb = if node == 0 { "config show".to_owned() } else { format!("config show --node {node}") };
-    let (settings, found) = tokio::join!(printed(context, &verb), reading);
-    let found = found.map_err(|failure| failure.to_string());
+    let command = if node == 0 { "config show".to_owned() } else { format!("config show --node {node}") };
+    let (settings, response) = tokio::join!(capture_json(ctx, &command), diagnostics);
+    let response = response.map_err(|failure| failure.to_string());
     [
         (format!("node-{node}/settings.json"), settings),
-        (format!("node-{node}/metrics.txt"), found.clone().map(|found| found.metrics)),
-        (format!("node-{node}/log.txt"), found.map(|found| lines(&found.log_lines))),
+        (format!("node-{node}/metrics.txt"), response.clone().map(|response| response.metrics)),
+        (format!("node-{node}/log.txt"), response.map(|response| join_lines(&response.log_lines))),
     ]
 }
 
-/// Runs a verb, and returns its JSON. A verb that has printed a verdict before it fails has done its work.
-fn printed<'a>(context: &'a Context, verb: &'a str) -> LocalBoxFuture<'a, Result<String, String>> {
-    let running = async move {
-        let cli = Cli::try_parse_from(["roostctl"].into_iter().chain(verb.split(' '))).map_err(|it| it.to_string())?;
-        let ((output, captured), dialer) = (Output::capturing(), context.dialer.another(&context.login));
-        let ended = super::dispatch(Context { dialer, login: Login::default(), output, yes: false }, cli.noun).await;
-        match (ended, captured.take()) {
+/// Runs a command and returns its JSON. A command that prints a report and then fails counts as successful.
+fn capture_json<'a>(ctx: &'a Context, command: &'a str) -> LocalBoxFuture<'a, Result<String, String>> {
+    let future = async move {
+        let cli =
+            Cli::try_parse_from(["roostctl"].into_iter().chain(command.split(' '))).map_err(|err| err.to_string())?;
+        let ((output, captured), dialer) = (Printer::capturing(), ctx.dialer.with_login(&ctx.login));
+        let result =
+            super::dispatch(Context { dialer, login: CtlLogin::default(), output, yes: false }, cli.noun).await;
+        match (result, captured.take()) {
             (Err(failure), documents) if documents.is_empty() => Err(one_line(&failure.to_string())),
-            (_, documents) => Ok(lines(&documents)),
+            (_, documents) => Ok(join_lines(&documents)),
         }
     };
-    running.boxed_local()
+    future.boxed_local()
 }
 
-fn lines(texts: &[String]) -> String {
+fn join_lines(texts: &[String]) -> String {
     texts.iter().flat_map(|text| [text.as_str(), "\n"]).collect()
 }
 
-/// Only the owner can read the file, and it appears when it is complete.
+/// Creates the file atomically, readable only by its owner.
 fn save(file: &Path, content: &[u8]) -> std::io::Result<()> {
-    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let mut unfinished = tempfile::NamedTempFile::new_in(folder)?;
-    unfinished.write_all(content)?;
-    unfinished.persist_noclobber(file).map(drop).map_err(|refused| refused.error)
+    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let mut temp_file = tempfile::NamedTempFile::new_in(dir)?;
+    temp_file.write_all(content)?;
+    temp_file.persist_noclobber(file).map(drop).map_err(|err| err.error)
 }
 
-impl Report for Written {
+impl Report for BundleReport {
     fn table(&self) -> String {
         let mut lines = vec![format!("wrote {} with {} parts, {} bytes", self.file, self.parts.len(), self.bytes)];
-        lines.extend(self.missing.iter().map(|one| format!("missing: {}: {}", one.part, one.reason)));
+        lines.extend(self.missing.iter().map(|item| format!("missing: {}: {}", item.part, item.reason)));
         lines.join("\n")
     }
 }
@@ -188,8 +191,8 @@ mod tests {
 
     #[test]
     fn every_verb_of_a_bundle_exists() {
-        for (_, verb) in VERBS {
-            Cli::try_parse_from(["roostctl"].into_iter().chain(verb.split(' '))).unwrap();
+        for (_, command) in COMMANDS {
+            Cli::try_parse_from(["roostctl"].into_iter().chain(command.split(' '))).unwrap();
         }
     }
 }

@@ -1,12 +1,12 @@
-//! `roostctl import etcd` and `roostctl export etcd`. They copy keys between a live etcd and Roost's etcd API, as of
-//! one revision of the source. `copy` does the work, `store` is one of its two sides, `resume` the state of an
-//! interrupted copy, and `whole` guards the keys of a Milvus.
+//! `roostctl import etcd` and `roostctl export etcd` copy keys between a live etcd and Roost's etcd API, as of one
+//! source revision. `copy` does the work, `client` talks to either side, `resume` saves the progress for an interrupted
+//! copy, and `completeness` rejects a partial copy of a Milvus cluster.
 
+pub mod client;
+mod completeness;
 mod copy;
 pub mod pages;
 mod resume;
-pub mod store;
-mod whole;
 
 use std::path::PathBuf;
 
@@ -14,13 +14,13 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use super::connect::Endpoint;
-use super::exit::Failure;
+use super::exit::CtlError;
 use super::login::parse_secret;
-use super::output::{Report, facts, warn};
+use super::output::{Report, format_pairs, warn};
 use super::tls::EtcdTlsArgs;
 use super::{Context, migration};
-use copy::Copy;
-use store::{Credentials, Store};
+use client::{EtcdClient, EtcdCredentials};
+use copy::EtcdCopier;
 
 const ABOUT: &str = "\
 Copies every key with the prefix, as of one revision of the source. Keys with a lease are left out and counted, because
@@ -31,29 +31,29 @@ compared. Milvus' own keys stay etcd keys, which Milvus' coordinators can use an
 To continue an interrupted copy, repeat the same command: the state file contains the revision and the last key. Stop
 the source's writers first: later writes are not copied, and the command fails if there were any.";
 
-const JSON: &str = "\
+const JSON_HELP: &str = "\
 --timeout limits each wait for a server, not the whole copy.
 JSON: {\"from\", \"to\", \"prefix\", \"revision\", \"keys\", \"bytes\", \"leased_keys_left_out\",
        \"leased_bytes_left_out\", \"target_keys_before\", \"dry_run\", \"resumed\", \"blake3\": null in a dry run}";
 
 #[derive(Debug, Subcommand)]
-pub enum Import {
+pub enum ImportSubcommand {
     /// Import keys from a live etcd
-    #[command(long_about = format!("Import keys from a live etcd into Roost.\n\n{ABOUT}"), after_help = JSON)]
+    #[command(long_about = format!("Import keys from a live etcd into Roost.\n\n{ABOUT}"), after_help = JSON_HELP)]
     Etcd(ImportArgs),
     /// Move the metadata of a Milvus 2.6 into an empty cluster
     #[command(long_about = migration::import::ABOUT, after_help = migration::import::help())]
-    Milvus(migration::import::Args),
+    Milvus(migration::import::ImportMilvusArgs),
 }
 
 #[derive(Debug, Subcommand)]
-pub enum Export {
+pub enum ExportSubcommand {
     /// Export keys to a live etcd
-    #[command(long_about = format!("Export keys from Roost to a live etcd.\n\n{ABOUT}"), after_help = JSON)]
+    #[command(long_about = format!("Export keys from Roost to a live etcd.\n\n{ABOUT}"), after_help = JSON_HELP)]
     Etcd(ExportArgs),
     /// Write the metadata into an etcd, for Milvus' own coordinators
     #[command(long_about = migration::export::ABOUT, after_help = migration::HELP)]
-    Milvus(migration::export::Args),
+    Milvus(migration::export::ExportMilvusArgs),
     /// Let the cluster serve again after an export to Milvus
     #[command(after_help = "JSON: {\"kind\", \"name\", \"done\"}")]
     Undo,
@@ -67,7 +67,7 @@ pub struct ImportArgs {
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:19530")]
     to: Vec<Endpoint>,
     #[command(flatten)]
-    options: Options,
+    options: CopyOptions,
 }
 
 #[derive(clap::Args, Debug)]
@@ -78,7 +78,7 @@ pub struct ExportArgs {
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:19530")]
     from: Vec<Endpoint>,
     #[command(flatten)]
-    options: Options,
+    options: CopyOptions,
 }
 
 /// The etcd and the credentials for it.
@@ -105,7 +105,7 @@ struct EtcdArgs {
 
 /// The keys to copy, and how to copy them.
 #[derive(clap::Args, Clone, Debug)]
-pub struct Options {
+pub struct CopyOptions {
     /// Prefix of the keys to copy, such as woodpecker/ and then by-dev/ for Milvus; empty: all keys
     #[arg(long)]
     pub prefix: String,
@@ -130,54 +130,61 @@ pub struct Options {
 }
 
 impl EtcdArgs {
-    fn store(self, context: &Context) -> Result<Store, Failure> {
+    fn into_client(self, ctx: &Context) -> Result<EtcdClient, CtlError> {
         if self.user.is_none() && self.password.as_ref().is_some_and(|password| !password.is_empty()) {
             warn("the password for the etcd has no effect without --user");
         }
-        let credentials = self.user.zip(self.password).map(|(name, password)| Credentials { name, password });
+        let credentials = self.user.zip(self.password).map(|(name, password)| EtcdCredentials { name, password });
         let tls = self.tls.connector(&self.endpoints)?;
-        Ok(Store::new("etcd", "--user and --password", self.endpoints, credentials, context.dialer.timeout)
+        Ok(EtcdClient::new("etcd", "--user and --password", self.endpoints, credentials, ctx.dialer.timeout)
             .with_tls(tls))
     }
 }
 
-/// Returns Roost's side of a copy. Its etcd API has one account, whose password is the cluster's secret.
-fn roost(context: &Context, endpoints: Vec<Endpoint>) -> Result<Store, Failure> {
-    let secret = context.login.secret.clone();
-    let credentials = secret.map(|password| Credentials { name: "root".to_owned(), password });
-    let tls = context.dialer.tls.connector(&endpoints)?;
-    let store = Store::new("Roost", "ROOST_CLUSTER_SECRET or --secret", endpoints, credentials, context.dialer.timeout);
-    Ok(store.with_tls(tls))
+/// Returns a client for Roost's etcd API, which has a single account with the cluster secret as its password.
+fn roost_client(ctx: &Context, endpoints: Vec<Endpoint>) -> Result<EtcdClient, CtlError> {
+    let secret = ctx.login.secret.clone();
+    let credentials = secret.map(|password| EtcdCredentials { name: "root".to_owned(), password });
+    let tls = ctx.dialer.tls.connector(&endpoints)?;
+    let client =
+        EtcdClient::new("Roost", "ROOST_CLUSTER_SECRET or --secret", endpoints, credentials, ctx.dialer.timeout);
+    Ok(client.with_tls(tls))
 }
 
-pub async fn import(context: &Context, command: Import) -> Result<(), Failure> {
+pub async fn import(ctx: &Context, command: ImportSubcommand) -> Result<(), CtlError> {
     let args = match command {
-        Import::Etcd(args) => args,
-        Import::Milvus(args) => return migration::import::run(context, args).await,
+        ImportSubcommand::Etcd(args) => args,
+        ImportSubcommand::Milvus(args) => return migration::import::run(ctx, args).await,
     };
-    let (from, to) = (args.etcd.store(context)?, roost(context, args.to)?);
-    run(context, from, to, args.options, "roostctl-import-etcd.state").await
+    let (from, to) = (args.etcd.into_client(ctx)?, roost_client(ctx, args.to)?);
+    run(ctx, from, to, args.options, "roostctl-import-etcd.state").await
 }
 
-pub async fn export(context: &Context, command: Export) -> Result<(), Failure> {
+pub async fn export(ctx: &Context, command: ExportSubcommand) -> Result<(), CtlError> {
     let args = match command {
-        Export::Etcd(args) => args,
-        Export::Milvus(args) => return migration::export::run(context, args).await,
-        Export::Undo => return migration::export::undo(context).await,
+        ExportSubcommand::Etcd(args) => args,
+        ExportSubcommand::Milvus(args) => return migration::export::run(ctx, args).await,
+        ExportSubcommand::Undo => return migration::export::undo(ctx).await,
     };
-    let (from, to) = (roost(context, args.from)?, args.etcd.store(context)?);
-    run(context, from, to, args.options, "roostctl-export-etcd.state").await
+    let (from, to) = (roost_client(ctx, args.from)?, args.etcd.into_client(ctx)?);
+    run(ctx, from, to, args.options, "roostctl-export-etcd.state").await
 }
 
-async fn run(context: &Context, from: Store, to: Store, options: Options, state: &str) -> Result<(), Failure> {
+async fn run(
+    ctx: &Context,
+    from: EtcdClient,
+    to: EtcdClient,
+    options: CopyOptions,
+    state: &str,
+) -> Result<(), CtlError> {
     let state = options.state.clone().unwrap_or_else(|| PathBuf::from(state));
-    let copied = Copy { from, to, options, state, yes: context.yes }.run().await?;
-    context.output.print(&copied)
+    let report = EtcdCopier { from, to, options, state_file: state, yes: ctx.yes }.run().await?;
+    ctx.output.print(&report)
 }
 
 /// The result of a copy or of a dry run.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub struct Copied {
+pub struct CopyReport {
     from: String,
     to: String,
     prefix: String,
@@ -192,10 +199,10 @@ pub struct Copied {
     blake3: Option<String>,
 }
 
-impl Report for Copied {
+impl Report for CopyReport {
     fn table(&self) -> String {
         let hash = self.blake3.clone().unwrap_or_else(|| "not compared (dry run)".to_owned());
-        facts(&[
+        format_pairs(&[
             ("from", self.from.clone()),
             ("to", self.to.clone()),
             ("prefix", self.prefix.clone()),

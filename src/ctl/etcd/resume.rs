@@ -1,5 +1,5 @@
-//! The state of a copy until it is complete, so that an interrupted copy can be resumed. The file is replaced
-//! atomically after each page, so it is complete at any time.
+//! Saves the progress of an etcd copy in a state file, so that an interrupted copy can be resumed. The file is replaced
+//! atomically after each page, so it is never partially written.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::super::exit::Failure;
+use super::super::exit::CtlError;
 use crate::snapshot::file::sync_parent;
 
 /// The version of the file format.
@@ -15,7 +15,7 @@ const VERSION: u32 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Progress {
+pub struct CopyProgress {
     version: u32,
     /// The ids of both clusters: a copy can be resumed only between the same two.
     pub source_cluster: u64,
@@ -23,9 +23,9 @@ pub struct Progress {
     pub prefix: String,
     /// The revision of the source that is copied.
     pub revision: i64,
-    /// The target's keys under the prefix when the copy began.
+    /// The number of keys that the target had under the prefix when the copy began.
     pub target_keys_before: u64,
-    /// Whether those keys were deleted.
+    /// Whether the target's existing keys have been deleted.
     pub cleared: bool,
     /// The last copied key, in hexadecimal. Everything up to it is in the target.
     last_key: Option<String>,
@@ -35,9 +35,9 @@ pub struct Progress {
     pub leased_bytes: u64,
 }
 
-impl Progress {
-    pub fn begin(source_cluster: u64, target_cluster: u64, prefix: &str, revision: i64, target_keys: u64) -> Self {
-        Progress {
+impl CopyProgress {
+    pub fn new(source_cluster: u64, target_cluster: u64, prefix: &str, revision: i64, target_keys: u64) -> Self {
+        CopyProgress {
             version: VERSION,
             source_cluster,
             target_cluster,
@@ -54,14 +54,15 @@ impl Progress {
     }
 
     /// Returns the state of an interrupted copy in `path`, if there is one.
-    pub fn load(path: &Path) -> Result<Option<Self>, Failure> {
+    pub fn load(path: &Path) -> Result<Option<Self>, CtlError> {
         let text = match fs::read(path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(Failure::io(path.display(), &error)),
+            Err(error) => return Err(CtlError::io(path.display(), &error)),
         };
-        let unreadable = |why: String| Failure::Failed(format!("{}: not the state of a copy: {why}", path.display()));
-        let progress: Progress = serde_json::from_slice(&text).map_err(|error| unreadable(error.to_string()))?;
+        let unreadable =
+            |reason: String| CtlError::Failed(format!("{}: not the state of a copy: {reason}", path.display()));
+        let progress: CopyProgress = serde_json::from_slice(&text).map_err(|error| unreadable(error.to_string()))?;
         if progress.version != VERSION {
             return Err(unreadable(format!("its version is {}", progress.version)));
         }
@@ -71,7 +72,7 @@ impl Progress {
         }
     }
 
-    pub fn save(&self, path: &Path) -> Result<(), Failure> {
+    pub fn save(&self, path: &Path) -> Result<(), CtlError> {
         let partial = PathBuf::from(format!("{}.partial", path.display()));
         let write = || {
             let mut file = File::create(&partial)?;
@@ -80,13 +81,13 @@ impl Progress {
             fs::rename(&partial, path)?;
             sync_parent(path)
         };
-        write().map_err(|error| Failure::io(path.display(), &error))
+        write().map_err(|error| CtlError::io(path.display(), &error))
     }
 
-    /// Removes the file of a complete copy.
-    pub fn remove(path: &Path) -> Result<(), Failure> {
+    /// Removes the state file once the copy is complete.
+    pub fn remove(path: &Path) -> Result<(), CtlError> {
         match fs::remove_file(path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Failure::io(path.display(), &error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(CtlError::io(path.display(), &error)),
             _ => Ok(()),
         }
     }
@@ -95,7 +96,7 @@ impl Progress {
         self.last_key.as_deref().and_then(from_hex)
     }
 
-    pub fn reached(&mut self, key: &[u8]) {
+    pub fn set_last_key(&mut self, key: &[u8]) {
         self.last_key = Some(key.iter().map(|byte| format!("{byte:02x}")).collect());
     }
 }
@@ -114,29 +115,29 @@ mod tests {
     fn progress_is_read_as_it_was_written() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state");
-        assert_eq!(Progress::load(&path).unwrap(), None);
-        let mut progress = Progress::begin(u64::MAX, 2, "by-dev/", 77, 0);
+        assert_eq!(CopyProgress::load(&path).unwrap(), None);
+        let mut progress = CopyProgress::new(u64::MAX, 2, "by-dev/", 77, 0);
         progress.save(&path).unwrap();
-        progress.reached(b"by-dev/\x00\xff");
+        progress.set_last_key(b"by-dev/\x00\xff");
         progress.keys = 3;
         progress.save(&path).unwrap();
-        let loaded = Progress::load(&path).unwrap().unwrap();
+        let loaded = CopyProgress::load(&path).unwrap().unwrap();
         assert_eq!(loaded, progress);
         assert_eq!(loaded.last_key().unwrap(), b"by-dev/\x00\xff");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no partial file is left");
-        Progress::remove(&path).unwrap();
-        Progress::remove(&path).unwrap();
+        CopyProgress::remove(&path).unwrap();
+        CopyProgress::remove(&path).unwrap();
     }
 
     #[test]
     fn other_files_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state");
-        let good = serde_json::to_string(&Progress::begin(1, 2, "", 3, 0)).unwrap();
+        let good = serde_json::to_string(&CopyProgress::new(1, 2, "", 3, 0)).unwrap();
         let bad_key = good.replace("\"last_key\":null", "\"last_key\":\"abc\"");
         for text in ["", "{}", "[1]", &good.replace("\"version\":1", "\"version\":2"), &bad_key] {
             fs::write(&path, text).unwrap();
-            assert_eq!(Progress::load(&path).unwrap_err().exit_code(), 1, "{text}");
+            assert_eq!(CopyProgress::load(&path).unwrap_err().exit_code(), 1, "{text}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `roostctl member list|add|promote|remove|replace`.
+//! `roostctl member list|add|promote|remove|replace`: manages the Raft membership.
 
 mod replace;
 
@@ -11,9 +11,9 @@ use self::replace::replace;
 use super::Context;
 use super::confirm::confirm;
 use super::connect::Endpoint;
-use super::exit::Failure;
-use super::output::{Report, facts, note, or_dash};
-use super::view::{MemberView, member_table, views};
+use super::exit::CtlError;
+use super::output::{Report, format_pairs, note, or_dash};
+use super::view::{MemberView, member_table, to_views};
 use roost_core::config::HostPort;
 use roost_core::pb::admin::{
     Address, Member, MemberAddRequest, MemberChangeResponse, MemberListRequest, MemberListResponse,
@@ -37,14 +37,14 @@ pub enum Command {
     List,
     /// Add a started, empty node as a learner: it receives the log but does not vote
     #[command(after_help = CHANGE_JSON)]
-    Add(AddArgs),
+    Add(AddMemberArgs),
     /// Make a caught-up learner a voter
     #[command(after_help = CHANGE_JSON)]
     Promote {
         #[arg(value_name = "NODE_ID")]
         id: u64,
         #[command(flatten)]
-        force: Force,
+        force: ForceArg,
     },
     /// Remove a member for good
     #[command(after_help = CHANGE_JSON)]
@@ -52,7 +52,7 @@ pub enum Command {
         #[arg(value_name = "NODE_ID")]
         id: u64,
         #[command(flatten)]
-        force: Force,
+        force: ForceArg,
     },
     /// Replace a member with a new node, in one resumable operation
     #[command(after_help = REPLACE_JSON)]
@@ -66,12 +66,12 @@ pub enum Command {
         #[command(flatten)]
         address: AddressArgs,
         #[command(flatten)]
-        force: Force,
+        force: ForceArg,
     },
 }
 
 #[derive(Args, Clone, Copy, Debug)]
-pub struct Force {
+pub struct ForceArg {
     /// Proceed even if no majority of the voters would answer: writes are then rejected until more of them return
     #[arg(long)]
     force: bool,
@@ -79,7 +79,7 @@ pub struct Force {
 
 /// The node to add: its peer address alone, or its id and all addresses.
 #[derive(Args, Debug)]
-pub struct AddArgs {
+pub struct AddMemberArgs {
     /// The node's peer address, at which it is asked for the rest. With the three addresses: its node.id
     #[arg(value_name = "HOST[:PORT]|NODE_ID")]
     node: NewNode,
@@ -97,7 +97,7 @@ pub struct AddArgs {
 #[derive(Clone, Debug)]
 enum NewNode {
     Id(u64),
-    At(HostPort),
+    PeerAddress(HostPort),
 }
 
 impl FromStr for NewNode {
@@ -107,19 +107,21 @@ impl FromStr for NewNode {
         match text.trim().parse() {
             Ok(0) => Err("node ids begin at 1".to_owned()),
             Ok(id) => Ok(NewNode::Id(id)),
-            Err(_) => HostPort::of_peer(text).map(NewNode::At),
+            Err(_) => HostPort::parse_peer(text).map(NewNode::PeerAddress),
         }
     }
 }
 
-impl AddArgs {
-    fn to_wire(&self) -> Result<MemberAddRequest, Failure> {
+impl AddMemberArgs {
+    fn to_proto(&self) -> Result<MemberAddRequest, CtlError> {
         let (id, address) = match (&self.node, self.peer.clone(), self.client.clone(), self.internal.clone()) {
-            (NewNode::At(peer), None, ..) => (0, Address { peer: peer.to_string(), ..Address::default() }),
+            (NewNode::PeerAddress(peer), None, ..) => (0, Address { peer: peer.to_string(), ..Address::default() }),
             (NewNode::Id(id), Some(peer), Some(client), Some(internal)) => {
-                (*id, AddressArgs { peer, client, internal }.to_wire())
+                (*id, AddressArgs { peer, client, internal }.to_proto())
             }
-            _ => return Err(Failure::Usage("give a host alone, or an id with --peer, --client and --internal".into())),
+            _ => {
+                return Err(CtlError::Usage("give a host alone, or an id with --peer, --client and --internal".into()));
+            }
         };
         Ok(MemberAddRequest { id, address: Some(address) })
     }
@@ -140,7 +142,7 @@ pub struct AddressArgs {
 }
 
 impl AddressArgs {
-    fn to_wire(&self) -> Address {
+    fn to_proto(&self) -> Address {
         Address { peer: self.peer.to_string(), client: self.client.to_string(), internal: self.internal.to_string() }
     }
 }
@@ -162,7 +164,7 @@ impl FromStr for MemberArg {
         for part in text.trim().trim_end_matches(',').split(',') {
             let (key, value) = part.split_once('=').ok_or_else(|| format!("'{part}' is not key=value"))?;
             let address = || value.parse::<Endpoint>();
-            let repeated = match key.trim().to_ascii_lowercase().as_str() {
+            let is_duplicate = match key.trim().to_ascii_lowercase().as_str() {
                 "id" => {
                     let number: u64 = value.trim().parse().map_err(|_| format!("'{value}' is not a node id"))?;
                     id.replace(number).is_some()
@@ -172,7 +174,7 @@ impl FromStr for MemberArg {
                 "internal" => internal.replace(address()?).is_some(),
                 other => return Err(format!("unknown key '{other}': use id, peer, client, internal")),
             };
-            if repeated {
+            if is_duplicate {
                 return Err(format!("'{key}' is given twice"));
             }
         }
@@ -192,7 +194,7 @@ impl MemberArg {
         Address { peer: self.peer.to_string(), client: self.client.to_string(), internal: self.internal.to_string() }
     }
 
-    /// Converts the member to a first voter on the wire.
+    /// Converts the member to the protobuf message for an initial voter.
     pub fn to_voter(&self) -> Member {
         Member { id: self.id, role: Role::Voter.into(), address: Some(self.to_address()), ..Default::default() }
     }
@@ -204,102 +206,102 @@ impl MemberArg {
     }
 }
 
-/// Rejects members that share an id or a peer address, which is a typing error.
-pub fn check_distinct(members: &[MemberArg]) -> Result<(), Failure> {
-    for (at, member) in members.iter().enumerate() {
-        for other in members.iter().skip(at + 1) {
+/// Rejects members that share an id or a peer address, which indicates a typo.
+pub fn check_distinct(members: &[MemberArg]) -> Result<(), CtlError> {
+    for (index, member) in members.iter().enumerate() {
+        for other in members.iter().skip(index + 1) {
             if member.id == other.id {
-                return Err(Failure::Usage(format!("member {} is given twice", member.id)));
+                return Err(CtlError::Usage(format!("member {} is given twice", member.id)));
             }
             if member.peer == other.peer {
-                return Err(Failure::Usage(format!("members {} and {} share {}", member.id, other.id, member.peer)));
+                return Err(CtlError::Usage(format!("members {} and {} share {}", member.id, other.id, member.peer)));
             }
         }
     }
     Ok(())
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::List => list(context).await,
-        Command::Add(node) => add(context, node.to_wire()?).await,
-        Command::Promote { id, force: Force { force } } => promote(context, MemberPromoteRequest { id, force }).await,
-        Command::Remove { id, force: Force { force } } => remove(context, MemberRemoveRequest { id, force }).await,
-        Command::Replace { old_id, new_id, address, force: Force { force } } => {
-            let new_address = Some(address.to_wire());
-            replace(context, MemberReplaceRequest { old_id, new_id, new_address, force }).await
+        Command::List => list(ctx).await,
+        Command::Add(node) => add(ctx, node.to_proto()?).await,
+        Command::Promote { id, force: ForceArg { force } } => promote(ctx, MemberPromoteRequest { id, force }).await,
+        Command::Remove { id, force: ForceArg { force } } => remove(ctx, MemberRemoveRequest { id, force }).await,
+        Command::Replace { old_id, new_id, address, force: ForceArg { force } } => {
+            let new_address = Some(address.to_proto());
+            replace(ctx, MemberReplaceRequest { old_id, new_id, new_address, force }).await
         }
     }
 }
 
-async fn list(context: &Context) -> Result<(), Failure> {
-    context.output.print(&Members::from(ask(context).await?))
+async fn list(ctx: &Context) -> Result<(), CtlError> {
+    ctx.output.print(&MemberList::from(fetch_members(ctx).await?))
 }
 
-pub async fn ask(context: &Context) -> Result<MemberListResponse, Failure> {
-    let session = context.dialer.any().await?;
-    session.call(MemberListRequest {}, async |mut client, it| client.member_list(it).await).await
+pub async fn fetch_members(ctx: &Context) -> Result<MemberListResponse, CtlError> {
+    let session = ctx.dialer.any_node().await?;
+    session.call_admin(MemberListRequest {}, async |mut client, req| client.member_list(req).await).await
 }
 
-async fn add(context: &Context, request: MemberAddRequest) -> Result<(), Failure> {
+async fn add(ctx: &Context, request: MemberAddRequest) -> Result<(), CtlError> {
     let advice = match request.id {
         0 => {
             "a node with cluster.join votes once it has caught up; for another, run: roostctl member promote ID".into()
         }
         id => format!("node {id} is a learner; once it has caught up, run: roostctl member promote {id}"),
     };
-    let rpc = context.dialer.on_leader(request, async |mut client, it| client.member_add(it).await);
-    let change = Change::from(rpc.await?);
+    let rpc = ctx.dialer.call_leader(request, async |mut client, req| client.member_add(req).await);
+    let change = MembershipChange::from(rpc.await?);
     note(&advice);
-    context.output.print(&change)
+    ctx.output.print(&change)
 }
 
-async fn promote(context: &Context, request: MemberPromoteRequest) -> Result<(), Failure> {
-    let rpc = context.dialer.on_leader(request, async |mut client, it| client.member_promote(it).await);
-    let change = Change::from(rpc.await?);
-    context.output.print(&change)
+async fn promote(ctx: &Context, request: MemberPromoteRequest) -> Result<(), CtlError> {
+    let rpc = ctx.dialer.call_leader(request, async |mut client, req| client.member_promote(req).await);
+    let change = MembershipChange::from(rpc.await?);
+    ctx.output.print(&change)
 }
 
-async fn remove(context: &Context, request: MemberRemoveRequest) -> Result<(), Failure> {
-    confirm(context.yes, &format!("Remove member {} for good? Its id can never be used again.", request.id))?;
-    let rpc = context.dialer.on_leader(request, async |mut client, it| client.member_remove(it).await);
-    let change = Change::from(rpc.await?);
-    context.output.print(&change)
+async fn remove(ctx: &Context, request: MemberRemoveRequest) -> Result<(), CtlError> {
+    confirm(ctx.yes, &format!("Remove member {} for good? Its id can never be used again.", request.id))?;
+    let rpc = ctx.dialer.call_leader(request, async |mut client, req| client.member_remove(req).await);
+    let change = MembershipChange::from(rpc.await?);
+    ctx.output.print(&change)
 }
 
 #[derive(Debug, Serialize)]
-pub struct Members {
+pub struct MemberList {
     term: u64,
     leader: Option<u64>,
     members: Vec<MemberView>,
 }
 
-impl From<MemberListResponse> for Members {
+impl From<MemberListResponse> for MemberList {
     fn from(list: MemberListResponse) -> Self {
-        Members { term: list.term, leader: list.leader, members: views(list.members) }
+        MemberList { term: list.term, leader: list.leader, members: to_views(list.members) }
     }
 }
 
-impl Report for Members {
+impl Report for MemberList {
     fn table(&self) -> String {
-        let summary = facts(&[("leader", or_dash(self.leader)), ("term", self.term.to_string())]);
+        let summary = format_pairs(&[("leader", or_dash(self.leader)), ("term", self.term.to_string())]);
         format!("{summary}\n\n{}", member_table(&self.members))
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Change {
+struct MembershipChange {
     index: u64,
     members: Vec<MemberView>,
 }
 
-impl From<MemberChangeResponse> for Change {
+impl From<MemberChangeResponse> for MembershipChange {
     fn from(change: MemberChangeResponse) -> Self {
-        Change { index: change.index, members: views(change.members) }
+        MembershipChange { index: change.index, members: to_views(change.members) }
     }
 }
 
-impl Report for Change {
+impl Report for MembershipChange {
     fn table(&self) -> String {
         format!("committed at {}\n\n{}", self.index, member_table(&self.members))
     }
@@ -348,7 +350,7 @@ mod tests {
         let address = Address { peer: "p:1".into(), client: "c:1".into(), internal: "i:1".into() };
         let voter = Member { id: 1, role: Role::Voter.into(), address: Some(address), ..Default::default() };
         let learner = Member { id: 4, role: Role::Learner.into(), lag_entries: Some(120), ..Default::default() };
-        let list = Members::from(MemberListResponse { members: vec![voter, learner], term: 3, leader: Some(1) });
+        let list = MemberList::from(MemberListResponse { members: vec![voter, learner], term: 3, leader: Some(1) });
         let text = list.table();
         assert!(text.starts_with("leader: 1\nterm:   3\n\nID  ROLE     PEER  CLIENT  INTERNAL  LAG  NAME\n"), "{text}");
         assert!(text.contains("\n4   learner                          120"), "{text}");

@@ -1,16 +1,16 @@
-//! The options that lead to Milvus' etcd: its addresses, TLS and the account.
+//! The options for connecting to Milvus' etcd: TLS and credentials.
 
 use std::fs::File;
 use std::io::BufReader;
 use std::path::PathBuf;
 
-use roost_core::config::unquoted;
+use roost_core::config::unquote;
 use roost_core::pb::etcd::api::{RangeRequest, ResponseHeader};
 
 use crate::Context;
 use crate::connect::Endpoint;
-use crate::etcd::store::{Credentials, Store};
-use crate::exit::Failure;
+use crate::etcd::client::{EtcdClient, EtcdCredentials};
+use crate::exit::CtlError;
 use crate::output::warn;
 use crate::tls::EtcdTlsArgs;
 use crate::user::{first_line, warn_about_password};
@@ -20,7 +20,7 @@ const LOGIN_HINT: &str = "--etcd-user, and --etcd-password-file or ROOSTCTL_ETCD
 
 /// The command has the option `--etcd` with the addresses.
 #[derive(clap::Args, Debug)]
-// clap leaves the group of a struct empty if that flattens another.
+// clap leaves a struct's implicit argument group empty if the struct flattens another, so list the arguments here.
 #[group(args = ["etcd_user", "etcd_password_file", "etcd_cacert", "etcd_cert", "etcd_key"])]
 pub struct Login {
     /// User name for the etcd; its password is in ROOSTCTL_ETCD_PASSWORD or --etcd-password-file
@@ -34,18 +34,18 @@ pub struct Login {
 }
 
 impl Login {
-    /// Reads the files. The store connects with its first call.
-    pub fn store(&self, context: &Context, endpoints: Vec<Endpoint>) -> Result<Store, Failure> {
+    /// Reads the TLS and password files. The client connects lazily, on its first call.
+    pub fn client(&self, ctx: &Context, endpoints: Vec<Endpoint>) -> Result<EtcdClient, CtlError> {
         let tls = self.tls.connector(&endpoints)?;
-        Ok(Store::new("etcd", LOGIN_HINT, endpoints, self.credentials()?, context.dialer.timeout).with_tls(tls))
+        Ok(EtcdClient::new("etcd", LOGIN_HINT, endpoints, self.credentials()?, ctx.dialer.timeout).with_tls(tls))
     }
 
-    fn credentials(&self) -> Result<Option<Credentials>, Failure> {
+    fn credentials(&self) -> Result<Option<EtcdCredentials>, CtlError> {
         let password = match &self.etcd_password_file {
             Some(path) => File::open(path)
                 .and_then(|file| first_line(BufReader::new(file)))
-                .map_err(|error| Failure::io(format_args!("the password in {}", path.display()), &error))?,
-            None => unquoted(&std::env::var(PASSWORD_VARIABLE).unwrap_or_default()).to_owned(),
+                .map_err(|error| CtlError::io(format_args!("the password in {}", path.display()), &error))?,
+            None => unquote(&std::env::var(PASSWORD_VARIABLE).unwrap_or_default()).to_owned(),
         };
         warn_about_password(&password);
         let Some(name) = self.etcd_user.clone() else {
@@ -56,20 +56,20 @@ impl Login {
         };
         if password.is_empty() {
             let text = format!("--etcd-user needs a password in --etcd-password-file or {PASSWORD_VARIABLE}");
-            return Err(Failure::Usage(text));
+            return Err(CtlError::Usage(text));
         }
-        Ok(Some(Credentials { name, password }))
+        Ok(Some(EtcdCredentials { name, password }))
     }
 }
 
-/// Returns the etcd's id and its current revision. It reads a key below the root path, as an account may be limited.
-pub async fn header(store: &mut Store, root_path: &str) -> Result<ResponseHeader, Failure> {
+/// Returns etcd's cluster id and revision. Reads under the root path, because the account may be restricted to it.
+pub async fn fetch_header(client: &mut EtcdClient, root_path: &str) -> Result<ResponseHeader, CtlError> {
     let request = RangeRequest { key: format!("{root_path}/").into(), count_only: true, ..RangeRequest::default() };
-    let answer = store.range(request).await.map_err(|denied| match denied.into() {
-        Failure::Unreachable(why) => Failure::Unreachable(format!(
-            "{why} (an etcd with TLS needs --etcd-cacert, and may need --etcd-cert and --etcd-key)"
+    let response = client.range(request).await.map_err(|err| match err.into() {
+        CtlError::Unreachable(reason) => CtlError::Unreachable(format!(
+            "{reason} (an etcd with TLS needs --etcd-cacert, and may need --etcd-cert and --etcd-key)"
         )),
         failure => failure,
     })?;
-    answer.header.ok_or_else(|| Failure::Failed(format!("{} sent no header", store.describe())))
+    response.header.ok_or_else(|| CtlError::Failed(format!("{} sent no header", client.describe())))
 }

@@ -1,22 +1,22 @@
-//! `roostctl export milvus`: makes Milvus' keys of a snapshot of the running cluster. `target` writes them.
+//! `roostctl export milvus`: converts a snapshot of the running cluster into Milvus' etcd keys, which `target` writes.
 
 use std::io::{BufReader, Seek, Write};
 
-use roost_core::cluster::replica::cluster_number;
+use roost_core::cluster::raft_node::numeric_cluster_id;
 use roost_core::pb::admin::SnapshotBegin;
 use roost_core::state::{View, migration};
-use roost_migration::source::{SortedKeys, Sorter, State, temporary_file};
-use roost_migration::{Report, Target};
+use roost_migration::source::{KeySorter, SnapshotState, SortedKeys, temporary_file};
+use roost_migration::{KvSink, MigrationReport};
 
-use super::calls::{Call, Calls};
+use super::api::{MigrationApi, MigrationRpc};
 use super::etcd_args::{self, Login};
-use super::of_file;
-use super::summary::{Outcome, Summary};
-use super::target::{Content, Etcd};
+use super::file_error;
+use super::summary::{MigrationResult, MigrationSummary};
+use super::target::{EtcdContent, ExportTarget};
 use crate::confirm::confirm;
 use crate::connect::Endpoint;
-use crate::exit::Failure;
-use crate::output::{Done, note, warn};
+use crate::exit::CtlError;
+use crate::output::{DoneReport, note, warn};
 use crate::{Context, config, snapshot};
 
 pub const ABOUT: &str = "\
@@ -28,12 +28,12 @@ are not exported. A dry run works beside them and changes nothing.
 No process of Milvus starts on the etcd until the export is complete and verified. Repeat the command to continue after
 a break. Roost keeps its metadata, but serves nothing until `roostctl export undo`.";
 
-const UNFINISHED: &str = "\
+const UNFINISHED_HINT: &str = "\
 the export has not ended: repeat the command to continue it. The cluster serves nothing; if it stays with Roost, \
 use `roostctl export undo`, and then `roostctl gc release`";
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct ExportMilvusArgs {
     /// Client addresses of the etcd for Milvus
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true)]
     etcd: Vec<Endpoint>,
@@ -44,88 +44,85 @@ pub struct Args {
     login: Login,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result<(), Failure> {
-    let mut store = args.login.store(context, args.etcd)?;
-    let root_path = &config::value(context, "etcd.root_path").await?;
-    let etcd_id = etcd_args::header(&mut store, root_path).await?.cluster_id;
-    let mut etcd = Etcd::new(store, root_path);
+pub async fn run(ctx: &Context, args: ExportMilvusArgs) -> Result<(), CtlError> {
+    let mut client = args.login.client(ctx, args.etcd)?;
+    let root_path = &config::get_value(ctx, "etcd.root_path").await?;
+    let etcd_id = etcd_args::fetch_header(&mut client, root_path).await?.cluster_id;
+    let mut etcd = ExportTarget::new(client, root_path);
     let content = etcd.content().await?;
-    let Export { keys, cluster_id, mut summary } = Export::of_cluster(context, &etcd).await?;
-    if etcd_id == cluster_number(&cluster_id) {
-        return Err(Failure::Usage(format!("{} is this Roost cluster itself: name a real etcd", etcd.describe())));
+    let Export { keys, cluster_id, mut summary } = Export::from_cluster(ctx, &etcd).await?;
+    if etcd_id == numeric_cluster_id(&cluster_id) {
+        return Err(CtlError::Usage(format!("{} is this Roost cluster itself: name a real etcd", etcd.describe())));
     }
-    if matches!(content, Content::Keys(_)) && summary.refusal().is_none() && etcd.has_export(&keys).await? {
+    if matches!(content, EtcdContent::Keys(_)) && summary.error().is_none() && etcd.has_export(&keys).await? {
         // The cluster may have been reopened since.
         if !args.dry_run {
-            close(&Calls::new(&context.dialer)).await?;
-            check_unchanged(context, &etcd).await.inspect_err(|_| note(UNFINISHED))?;
+            close_cluster(&MigrationApi::new(&ctx.dialer)).await?;
+            check_unchanged(ctx, &etcd).await.inspect_err(|_| note(UNFINISHED_HINT))?;
         }
-        return summary.print(context, Outcome::DoneBefore);
+        return summary.print(ctx, MigrationResult::DoneBefore);
     }
-    if let Some(obstacle) = etcd.obstacle(&content, &cluster_id) {
-        summary.report.refusals.add(obstacle);
+    if let Some(conflict) = etcd.conflict(&content, &cluster_id) {
+        summary.report.refusals.add(conflict);
     }
-    if let Some(failure) = summary.refusal() {
-        return summary.refuse(context, failure);
+    if let Some(failure) = summary.error() {
+        return summary.print_and_fail(ctx, failure);
     }
-    etcd.warn_of_limits(&keys, matches!(content, Content::Unfinished(_))).await?;
+    etcd.warn_about_limits(&keys, matches!(content, EtcdContent::Unfinished(_))).await?;
     if args.dry_run {
-        return summary.print(context, Outcome::Checked);
+        return summary.print(ctx, MigrationResult::Checked);
     }
     drop(keys);
-    let calls = Calls::new(&context.dialer);
-    let closed_index = close(&calls).await?;
-    let written = write(context, &calls, &mut etcd, &content, closed_index).await;
-    written.inspect_err(|_| note(UNFINISHED))?.print(context, Outcome::Done)
+    let api = MigrationApi::new(&ctx.dialer);
+    let closed_index = close_cluster(&api).await?;
+    let result = write(ctx, &api, &mut etcd, &content, closed_index).await;
+    result.inspect_err(|_| note(UNFINISHED_HINT))?.print(ctx, MigrationResult::Done)
 }
 
-async fn check_unchanged(context: &Context, etcd: &Etcd<'_>) -> Result<(), Failure> {
-    let Export { keys, .. } = Export::of_cluster(context, etcd).await?;
+async fn check_unchanged(ctx: &Context, etcd: &ExportTarget<'_>) -> Result<(), CtlError> {
+    let Export { keys, .. } = Export::from_cluster(ctx, etcd).await?;
     match etcd.has_export(&keys).await? {
         true => Ok(()),
-        false => Err(Failure::Failed("the cluster has just changed: export it to an empty etcd".to_owned())),
+        false => Err(CtlError::Failed("the cluster has just changed: export it to an empty etcd".to_owned())),
     }
 }
 
-/// Returns the log entry since which the cluster is closed.
-async fn close(calls: &Calls<'_>) -> Result<u64, Failure> {
-    let closed_index = calls.make(Call::PrepareExport).await?.closed_index;
+/// Stops the cluster from serving, and returns the Raft log index at which it was closed.
+async fn close_cluster(api: &MigrationApi<'_>) -> Result<u64, CtlError> {
+    let closed_index = api.call(MigrationRpc::PrepareExport).await?.closed_index;
     if closed_index == 0 {
         warn("the cluster's apply version is too old to close it: stop Roost before Milvus starts");
     }
     Ok(closed_index)
 }
 
-pub async fn undo(context: &Context) -> Result<(), Failure> {
-    confirm(
-        context.yes,
-        "Have all processes of Milvus that used the exported metadata stopped, with nothing written?",
-    )?;
-    Calls::new(&context.dialer).make(Call::Reopen).await?;
+pub async fn undo(ctx: &Context) -> Result<(), CtlError> {
+    confirm(ctx.yes, "Have all processes of Milvus that used the exported metadata stopped, with nothing written?")?;
+    MigrationApi::new(&ctx.dialer).call(MigrationRpc::Reopen).await?;
     warn("delete the exported keys: a Milvus that starts on them would delete this cluster's newer files");
-    let sentence = "the cluster serves again; its garbage collection waits for `roostctl gc release`".to_owned();
-    context.output.print(&Done { kind: "export", name: "milvus", done: "undone" }.worded(sentence))
+    let message = "the cluster serves again; its garbage collection waits for `roostctl gc release`".to_owned();
+    ctx.output.print(&DoneReport { kind: "export", name: "milvus", done: "undone" }.with_text(message))
 }
 
-/// Takes a new snapshot, because garbage collection may have deleted files of the first one before it was held back.
+/// Exports a fresh snapshot, because garbage collection may have deleted files of the first before it was suspended.
 async fn write(
-    context: &Context,
-    calls: &Calls<'_>,
-    etcd: &mut Etcd<'_>,
-    found: &Content,
+    ctx: &Context,
+    api: &MigrationApi<'_>,
+    etcd: &mut ExportTarget<'_>,
+    content: &EtcdContent,
     closed_index: u64,
-) -> Result<Summary, Failure> {
-    let Export { keys, cluster_id, mut summary } = Export::of_cluster(context, etcd).await?;
-    if let Some(failure) = summary.refusal() {
+) -> Result<MigrationSummary, CtlError> {
+    let Export { keys, cluster_id, mut summary } = Export::from_cluster(ctx, etcd).await?;
+    if let Some(failure) = summary.error() {
         return Err(failure);
     }
-    let guard = etcd.write(&keys, found, &cluster_id).await?;
-    // This fails if a process of Milvus has registered at Roost in the meantime.
-    if calls.make(Call::PrepareExport).await?.closed_index != closed_index {
-        return Err(Failure::Failed("the export was undone meanwhile, so it may lack changes".to_owned()));
+    let guard = etcd.write(&keys, content, &cluster_id).await?;
+    // This call fails if a Milvus process has registered with Roost in the meantime.
+    if api.call(MigrationRpc::PrepareExport).await?.closed_index != closed_index {
+        return Err(CtlError::Failed("the export was undone meanwhile, so it may lack changes".to_owned()));
     }
     etcd.release(&keys, &guard).await?;
-    summary.resumed = matches!(found, Content::Unfinished(_));
+    summary.resumed = matches!(content, EtcdContent::Unfinished(_));
     Ok(summary)
 }
 
@@ -133,37 +130,37 @@ async fn write(
 struct Export {
     keys: SortedKeys,
     cluster_id: String,
-    summary: Summary,
+    summary: MigrationSummary,
 }
 
 impl Export {
-    async fn of_cluster(context: &Context, etcd: &Etcd<'_>) -> Result<Self, Failure> {
-        let (state, snapshot) = download(context).await?;
+    async fn from_cluster(ctx: &Context, etcd: &ExportTarget<'_>) -> Result<Self, CtlError> {
+        let (state, snapshot) = download(ctx).await?;
         let (keys, report) = convert(state, etcd.root_path)?;
-        let summary = Summary::new(etcd.describe(), etcd.root_path, &keys, report);
+        let summary = MigrationSummary::new(etcd.describe(), etcd.root_path, &keys, report);
         Ok(Export { keys, cluster_id: snapshot.cluster_id, summary })
     }
 }
 
-async fn download(context: &Context) -> Result<(State, SnapshotBegin), Failure> {
-    let mut file = temporary_file().map_err(of_file)?;
-    let failed = |error| Failure::io(format_args!("the snapshot in {}", std::env::temp_dir().display()), &error);
-    let session = context.dialer.with_leader().await?;
-    let (begin, _) = snapshot::download(context, &session, &mut |data| file.write_all(data).map_err(failed)).await?;
+async fn download(ctx: &Context) -> Result<(SnapshotState, SnapshotBegin), CtlError> {
+    let mut file = temporary_file().map_err(file_error)?;
+    let to_error = |error| CtlError::io(format_args!("the snapshot in {}", std::env::temp_dir().display()), &error);
+    let session = ctx.dialer.with_leader().await?;
+    let (begin, _) = snapshot::download(ctx, &session, &mut |data| file.write_all(data).map_err(to_error)).await?;
     if begin.may_be_stale {
-        return Err(Failure::NoLeader(format!("{} reached no quorum, and may lack the latest writes", session.node)));
+        return Err(CtlError::NoLeader(format!("{} reached no quorum, and may lack the latest writes", session.node)));
     }
-    file.rewind().map_err(failed)?;
-    Ok((State::read(&mut BufReader::new(file)).map_err(failed)?, begin))
+    file.rewind().map_err(to_error)?;
+    Ok((SnapshotState::read(&mut BufReader::new(file)).map_err(to_error)?, begin))
 }
 
-fn convert(state: State, root_path: &str) -> Result<(SortedKeys, Report), Failure> {
-    if migration::import(&state).map_err(of_file)?.is_open() {
-        return Err(Failure::Failed("an import is open, so the cluster has nothing to export".to_owned()));
+fn convert(state: SnapshotState, root_path: &str) -> Result<(SortedKeys, MigrationReport), CtlError> {
+    if migration::current(&state).map_err(file_error)?.is_in_progress() {
+        return Err(CtlError::Failed("an import is open, so the cluster has nothing to export".to_owned()));
     }
-    let mut sorter = Sorter::new().map_err(of_file)?;
+    let mut sorter = KeySorter::new().map_err(file_error)?;
     let mut write = |(key, value): (Vec<u8>, Vec<u8>)| sorter.put(&key, &value);
-    let report = roost_migration::export(&View::new(&state), &mut Target::new(root_path, &mut write))?;
+    let report = roost_migration::export(&View::new(&state), &mut KvSink::new(root_path, &mut write))?;
     drop(state);
-    Ok((sorter.finish().map_err(of_file)?, report))
+    Ok((sorter.finish().map_err(file_error)?, report))
 }

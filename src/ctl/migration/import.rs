@@ -1,34 +1,34 @@
-//! `roostctl import milvus`. It keeps no state: a repeated command makes the same batches, and Roost knows how many of
-//! them it has.
+//! `roostctl import milvus`: moves Milvus' metadata into an empty Roost cluster. The command needs no state to resume:
+//! a rerun builds the same batches, and Roost knows how many it has applied.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use roost_core::pb::migration::{AddBatchRequest, BeginImportRequest, FinishImportRequest, Import, Phase};
-use roost_core::state::migration::Digest;
-use roost_migration::Meta;
+use roost_core::state::migration::BatchDigest;
+use roost_migration::MetaKv;
 
-use super::batches::Batches;
-use super::calls::{Call, Calls};
+use super::api::{MigrationApi, MigrationRpc};
+use super::batches::ImportBatches;
 use super::etcd_args::Login;
-use super::meter::Meter;
+use super::meter::ProgressMeter;
 use super::preflight::Preflight;
-use super::source::Source;
+use super::source::ImportSource;
 use super::status;
-use super::summary::{Outcome, Summary};
+use super::summary::{MigrationResult, MigrationSummary};
 use crate::confirm::confirm;
 use crate::connect::Endpoint;
-use crate::exit::{Failure, one_line};
+use crate::exit::{CtlError, one_line};
 use crate::output::{note, warn};
 use crate::view::hex;
 use crate::{Context, config};
 
-/// Batches in flight, so that the next one has arrived when the leader has applied one.
-const BATCHES_AT_ONCE: usize = 4;
-/// The part of the source's description that Roost stores.
-const DESCRIPTION_CHARS: usize = 200;
-const SHOWN_SESSIONS: usize = 20;
+/// Batches are pipelined, so that the next batch has arrived by the time the leader has applied the previous one.
+const BATCHES_IN_FLIGHT: usize = 4;
+/// Roost stores at most this many characters of the source's description.
+const DESCRIPTION_CHARS_MAX: usize = 200;
+const LISTED_SESSIONS_MAX: usize = 20;
 
 pub const ABOUT: &str = "\
 Move the metadata of a Milvus 2.6 or 3.0 into a running, empty Roost cluster.
@@ -44,12 +44,12 @@ Roost serves nothing until the import is complete and verified. Repeat the comma
 Afterwards, garbage collection waits for `roostctl gc release`.";
 
 pub fn help() -> String {
-    format!("{}\n{}", super::HELP, status::JSON)
+    format!("{}\n{}", super::HELP, status::JSON_HELP)
 }
 
 #[derive(clap::Args, Debug)]
 #[command(group = clap::ArgGroup::new("action").required(true).args(["etcd", "snapshot", "status", "abort"]))]
-pub struct Args {
+pub struct ImportMilvusArgs {
     /// Client addresses of Milvus' etcd
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     etcd: Vec<Endpoint>,
@@ -72,68 +72,68 @@ pub struct Args {
     login: Login,
 }
 
-/// Milvus ignores a slash at the end.
+/// Strips trailing slashes, which Milvus ignores.
 fn parse_root_path(text: &str) -> Result<String, Infallible> {
     Ok(text.trim().trim_end_matches('/').to_owned())
 }
 
-pub async fn run(context: &Context, args: Args) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, args: ImportMilvusArgs) -> Result<(), CtlError> {
     if args.status {
-        return status::show(context).await;
+        return status::show(ctx).await;
     }
     if args.abort {
-        return status::abort(context).await;
+        return status::abort(ctx).await;
     }
     let root_path = &args.root_path;
-    let store = args.login.store(context, args.etcd)?;
-    let calls = Calls::new(&context.dialer);
+    let client = args.login.client(ctx, args.etcd)?;
+    let api = MigrationApi::new(&ctx.dialer);
     if !args.dry_run {
-        check_early(context, &calls, root_path).await?;
+        precheck(ctx, &api, root_path).await?;
     }
     let source = match &args.snapshot {
-        Some(file) => Source::of_snapshot(file, root_path)?,
-        None => Source::of_etcd(store, root_path).await?,
+        Some(file) => ImportSource::from_snapshot(file, root_path)?,
+        None => ImportSource::from_etcd(client, root_path).await?,
     };
-    let (batches, report) = Batches::of(&source.keys, root_path)?;
-    let mut summary = Summary::new(source.description.clone(), root_path, &source.keys, report);
+    let (batches, report) = ImportBatches::build(&source.keys, root_path)?;
+    let mut summary = MigrationSummary::new(source.description.clone(), root_path, &source.keys, report);
     summary.digest = Some(hex(&batches.digest.to_vec()));
-    summary.sessions = roost_migration::sessions(&Meta::new(&source.keys, root_path))?;
+    summary.sessions = roost_migration::sessions(&MetaKv::new(&source.keys, root_path))?;
     if args.dry_run {
-        ask_roost(context, root_path, batches.digest, &mut summary).await;
-        summary.heed_obstacles();
+        check_with_roost(ctx, root_path, batches.digest, &mut summary).await;
+        summary.obstacles_to_errors();
     }
-    match summary.refusal() {
-        Some(failure) => summary.refuse(context, failure),
-        None if args.dry_run => summary.print(context, Outcome::Checked),
-        None => Transfer { calls, source, batches, root_path }.run(context, summary).await,
+    match summary.error() {
+        Some(failure) => summary.print_and_fail(ctx, failure),
+        None if args.dry_run => summary.print(ctx, MigrationResult::Checked),
+        None => Importer { api, source, batches, root_path }.run(ctx, summary).await,
     }
 }
 
-/// Returns the call that refuses what the beginning of an import would, and changes nothing.
-fn check(root_path: &str) -> Call {
-    Call::Begin(BeginImportRequest { root_path: root_path.to_owned(), check_only: true, ..Default::default() })
+/// Returns a BeginImport call that runs the server's checks without changing anything.
+fn check_only_rpc(root_path: &str) -> MigrationRpc {
+    MigrationRpc::Begin(BeginImportRequest { root_path: root_path.to_owned(), check_only: true, ..Default::default() })
 }
 
-/// Fails if Roost is missing or not empty, before a read that may take a minute. Another root path shows later, because
-/// only the source tells whether the option or Roost's setting is wrong.
-async fn check_early(context: &Context, calls: &Calls<'_>, root_path: &str) -> Result<(), Failure> {
-    let is_new = calls.make(Call::Get).await?.phase() == Phase::None;
-    if is_new && config::value(context, "etcd.root_path").await? == root_path {
-        calls.make(check(root_path)).await?;
+/// Fails fast if Roost is unreachable or not empty, because reading the source may take a minute. A root path mismatch
+/// is reported later, because only the source shows whether the option or Roost's setting is wrong.
+async fn precheck(ctx: &Context, api: &MigrationApi<'_>, root_path: &str) -> Result<(), CtlError> {
+    let is_new = api.call(MigrationRpc::Get).await?.phase() == Phase::None;
+    if is_new && config::get_value(ctx, "etcd.root_path").await? == root_path {
+        api.call(check_only_rpc(root_path)).await?;
     }
     Ok(())
 }
 
-/// Adds to a dry run what Roost would refuse, if it answers.
-async fn ask_roost(context: &Context, root_path: &str, digest: Digest, summary: &mut Summary) {
-    // Unlike the call, this does not wait for a node that is not there.
-    if let Err(failure) = context.dialer.any().await {
+/// Adds Roost's objections to the summary of a dry run, if Roost is reachable.
+async fn check_with_roost(ctx: &Context, root_path: &str, digest: BatchDigest, summary: &mut MigrationSummary) {
+    // Probe first: unlike a migration call, the probe does not keep retrying an unreachable node.
+    if let Err(failure) = ctx.dialer.any_node().await {
         summary.roost_checked = false;
         return note(&format!("Roost was not checked: {failure}"));
     }
-    let calls = Calls::new(&context.dialer);
-    match calls.make(check(root_path)).await {
-        Ok(import) if import.phase() == Phase::None || import.is_of(digest) => {}
+    let api = MigrationApi::new(&ctx.dialer);
+    match api.call(check_only_rpc(root_path)).await {
+        Ok(import) if import.phase() == Phase::None || import.has_digest(digest) => {}
         Ok(import) => summary
             .report
             .refusals
@@ -141,119 +141,120 @@ async fn ask_roost(context: &Context, root_path: &str, digest: Digest, summary: 
         Err(failure) => summary.report.refusals.add(failure.to_string()),
     }
     // Both calls may fail for the same reason.
-    if let Err(failure) = compare_settings(&calls, summary).await
+    if let Err(failure) = compare_settings(&api, summary).await
         && summary.report.refusals.is_empty()
     {
         summary.report.refusals.add(failure.to_string());
     }
 }
 
-async fn compare_settings(calls: &Calls<'_>, summary: &mut Summary) -> Result<(), Failure> {
-    summary.preflight.ask(calls, &summary.report.needs, !summary.sessions.is_empty()).await
+async fn compare_settings(api: &MigrationApi<'_>, summary: &mut MigrationSummary) -> Result<(), CtlError> {
+    summary.preflight.check_with_leader(api, &summary.report.needs, !summary.sessions.is_empty()).await
 }
 
-struct Transfer<'a> {
-    calls: Calls<'a>,
-    source: Source,
-    batches: Batches,
+struct Importer<'a> {
+    api: MigrationApi<'a>,
+    source: ImportSource,
+    batches: ImportBatches,
     root_path: &'a str,
 }
 
-impl Transfer<'_> {
-    async fn run(mut self, context: &Context, mut summary: Summary) -> Result<(), Failure> {
-        let earlier = self.calls.make(Call::Get).await?;
-        let is_known = earlier.is_of(self.batches.digest);
-        if is_known && earlier.phase() == Phase::Done {
-            summary.kept_settings = earlier.kept_settings;
-            return summary.print(context, Outcome::DoneBefore);
+impl Importer<'_> {
+    async fn run(mut self, ctx: &Context, mut summary: MigrationSummary) -> Result<(), CtlError> {
+        let existing = self.api.call(MigrationRpc::Get).await?;
+        let is_rerun = existing.has_digest(self.batches.digest);
+        if is_rerun && existing.phase() == Phase::Done {
+            summary.kept_settings = existing.kept_settings;
+            return summary.print(ctx, MigrationResult::DoneBefore);
         }
-        // Nobody is asked about an import that Roost refuses anyway.
-        self.calls.make(check(self.root_path)).await?;
-        compare_settings(&self.calls, &mut summary).await?;
-        if let Err(failure) = self.confirm_risks(context, &summary) {
-            return summary.refuse(context, failure);
+        // Check first, so that the operator is not prompted for an import that Roost would reject anyway.
+        self.api.call(check_only_rpc(self.root_path)).await?;
+        compare_settings(&self.api, &mut summary).await?;
+        if let Err(failure) = self.confirm_risks(ctx, &summary) {
+            return summary.print_and_fail(ctx, failure);
         }
-        summary.accept_obstacles();
-        let begun = self.begin().await?;
-        if is_known {
-            note(&format!("resuming after {} of {} batches", begun.applied, begun.batches));
+        summary.obstacles_to_warnings();
+        let import = self.begin().await?;
+        if is_rerun {
+            note(&format!("resuming after {} of {} batches", import.applied, import.batches));
         }
-        self.send_from(begun.applied).await?;
+        self.send_from(import.applied).await?;
         self.source.check_unchanged(self.root_path).await?;
         summary.kept_settings = self.finish().await?.kept_settings;
-        summary.resumed = is_known;
-        summary.print(context, Outcome::Done)
+        summary.resumed = is_rerun;
+        summary.print(ctx, MigrationResult::Done)
     }
 
-    /// Warns of each risk, also with `--yes`, and asks once.
-    fn confirm_risks(&self, context: &Context, summary: &Summary) -> Result<(), Failure> {
-        let unstopped = self.check_stopped(&summary.sessions)?;
+    /// Prints a warning for each risk, even with `--yes`, and then prompts once.
+    fn confirm_risks(&self, ctx: &Context, summary: &MigrationSummary) -> Result<(), CtlError> {
+        let session_warning = self.check_stopped(&summary.sessions)?;
         let Preflight { obstacles, warnings, .. } = &summary.preflight;
-        let risks: Vec<&String> = obstacles.iter().chain(warnings).chain(&unstopped).collect();
+        let risks: Vec<&String> = obstacles.iter().chain(warnings).chain(&session_warning).collect();
         risks.iter().for_each(|risk| warn(&one_line(risk)));
-        if risks.is_empty() { Ok(()) } else { confirm(context.yes, "Import it despite these warnings?") }
+        if risks.is_empty() { Ok(()) } else { confirm(ctx.yes, "Import it despite these warnings?") }
     }
 
-    /// Fails for sessions in an etcd. Returns a warning for those in a snapshot, whose processes may have been dead.
-    fn check_stopped(&self, sessions: &[String]) -> Result<Option<String>, Failure> {
+    /// Fails if a live etcd has sessions. Sessions in a snapshot yield a warning, as their processes may have been
+    /// dead.
+    fn check_stopped(&self, sessions: &[String]) -> Result<Option<String>, CtlError> {
         if sessions.is_empty() {
             return Ok(None);
         }
-        let shown: Vec<_> = sessions.iter().take(SHOWN_SESSIONS).map(|name| one_line(name)).collect();
-        let found = format!("{} has {} sessions ({})", self.source.description, sessions.len(), shown.join(", "));
+        let names: Vec<_> = sessions.iter().take(LISTED_SESSIONS_MAX).map(|name| one_line(name)).collect();
+        let text = format!("{} has {} sessions ({})", self.source.description, sessions.len(), names.join(", "));
         if self.source.is_snapshot() {
-            return Ok(Some(format!("{found}. What these processes wrote afterwards would be lost")));
+            return Ok(Some(format!("{text}. What these processes wrote afterwards would be lost")));
         }
-        Err(Failure::Failed(format!("{found}: stop all processes of Milvus, and wait until their sessions have ended")))
+        Err(CtlError::Failed(format!("{text}: stop all processes of Milvus, and wait until their sessions have ended")))
     }
 
-    async fn begin(&self) -> Result<Import, Failure> {
+    async fn begin(&self) -> Result<Import, CtlError> {
         let request = BeginImportRequest {
             digest: self.batches.digest.to_vec(),
             batches: self.batches.count(),
             root_path: self.root_path.to_owned(),
-            description: self.source.description.chars().take(DESCRIPTION_CHARS).collect(),
+            description: self.source.description.chars().take(DESCRIPTION_CHARS_MAX).collect(),
             check_only: false,
         };
-        self.calls.make(Call::Begin(request)).await
+        self.api.call(MigrationRpc::Begin(request)).await
     }
 
-    async fn send_from(&self, first: u64) -> Result<(), Failure> {
-        let sent = stream::iter(first..self.batches.count()).map(|number| self.send(number));
-        let mut sent = sent.buffered(BATCHES_AT_ONCE);
-        let mut meter = Meter::new("batches sent");
-        while sent.try_next().await.inspect_err(|_| note_open())?.is_some() {
+    async fn send_from(&self, first: u64) -> Result<(), CtlError> {
+        let sends = stream::iter(first..self.batches.count()).map(|number| self.send(number));
+        let mut sends = sends.buffered(BATCHES_IN_FLIGHT);
+        let mut meter = ProgressMeter::new("batches sent");
+        while sends.try_next().await.inspect_err(|_| print_resume_hint())?.is_some() {
             meter.add(1);
         }
         Ok(())
     }
 
-    async fn send(&self, number: u64) -> Result<Import, Failure> {
+    async fn send(&self, number: u64) -> Result<Import, CtlError> {
         let request =
             AddBatchRequest { digest: self.batches.digest.to_vec(), number, batch: self.batches.get(number)? };
-        self.calls.make(Call::Add(request)).await
+        self.api.call(MigrationRpc::Add(request)).await
     }
 
-    async fn finish(&self) -> Result<Import, Failure> {
+    async fn finish(&self) -> Result<Import, CtlError> {
         loop {
             let request = FinishImportRequest { digest: self.batches.digest.to_vec() };
-            let import = self.calls.make(Call::Finish(request)).await.inspect_err(|_| note_open())?;
+            let import = self.api.call(MigrationRpc::Finish(request)).await.inspect_err(|_| print_resume_hint())?;
             match import.phase() {
                 Phase::Done => return Ok(import),
                 Phase::Verifying => note("the leader verifies the import"),
                 Phase::Failed => {
                     import.problems.iter().for_each(|problem| note(&one_line(problem)));
                     let advice = "empty the cluster with `roostctl import milvus --abort`";
-                    return Err(Failure::Failed(format!("the verification has found these problems: {advice}")));
+                    return Err(CtlError::Failed(format!("the verification has found these problems: {advice}")));
                 }
                 Phase::None | Phase::Receiving | Phase::Aborting => {
-                    return Err(Failure::Failed("the import was aborted".to_owned()));
+                    return Err(CtlError::Failed("the import was aborted".to_owned()));
                 }
             }
         }
     }
 }
 
-fn note_open() {
+fn print_resume_hint() {
     note("the import has not ended: repeat the command to continue it, or use `roostctl import milvus --abort`");
 }

@@ -4,25 +4,25 @@ use std::time::{Duration, Instant};
 
 use crate::output::note;
 
-const PERIOD: Duration = Duration::from_secs(2);
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
-pub struct Meter {
-    /// Such as "keys read".
-    what: &'static str,
+pub struct ProgressMeter {
+    /// The text after the count, such as "keys read".
+    label: &'static str,
     count: u64,
-    reported: Instant,
+    reported_at: Instant,
 }
 
-impl Meter {
-    pub fn new(what: &'static str) -> Self {
-        Meter { what, count: 0, reported: Instant::now() }
+impl ProgressMeter {
+    pub fn new(label: &'static str) -> Self {
+        ProgressMeter { label, count: 0, reported_at: Instant::now() }
     }
 
     pub fn add(&mut self, count: usize) {
         self.count += count as u64;
-        if self.reported.elapsed() >= PERIOD {
-            self.reported = Instant::now();
-            note(&format!("{} {}", self.count, self.what));
+        if self.reported_at.elapsed() >= REPORT_INTERVAL {
+            self.reported_at = Instant::now();
+            note(&format!("{} {}", self.count, self.label));
         }
     }
 }

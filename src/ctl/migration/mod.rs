@@ -1,9 +1,9 @@
-//! `roostctl import milvus` and `roostctl export milvus`. The crate `roost-migration` translates the metadata, and this
-//! module carries it: `source` and `batches` into Roost, `target` into an etcd.
+//! `roostctl import milvus` and `roostctl export milvus`. The `roost-migration` crate converts the metadata, and this
+//! module transfers it: `source` and `batches` prepare an import into Roost, and `target` writes an export to etcd.
 
+mod api;
 mod batches;
-mod calls;
-mod differences;
+mod diff;
 mod etcd_args;
 pub mod export;
 pub mod import;
@@ -16,7 +16,7 @@ mod target;
 
 use std::io;
 
-use super::exit::{Failure, one_line};
+use super::exit::{CtlError, one_line};
 
 pub const HELP: &str = "\
 --timeout limits each wait for a server, not the whole command. Temporary files without names are kept in TMPDIR.
@@ -26,18 +26,18 @@ JSON: {\"etcd\", \"root_path\", \"outcome\": \"checked\", \"refused\", \"done\" 
        \"kept_settings\": [key], \"roost_checked\": false if a dry run has reached no Roost, \"rows\": {fate: count},
        \"files\": {\"store\", \"checked\", \"missing\": [name]} or null without an answer, \"warnings\": [text]}";
 
-impl From<roost_migration::Error> for Failure {
-    fn from(error: roost_migration::Error) -> Self {
-        Failure::Failed(one_line(&error.to_string()))
+impl From<roost_migration::MigrationError> for CtlError {
+    fn from(error: roost_migration::MigrationError) -> Self {
+        CtlError::Failed(one_line(&error.to_string()))
     }
 }
 
-/// Converts an error of a temporary file, which names its folder.
-fn of_file(error: io::Error) -> Failure {
-    roost_migration::Error::from(error).into()
+/// Converts an I/O error on a temporary file. The message names the temporary directory.
+fn file_error(error: io::Error) -> CtlError {
+    roost_migration::MigrationError::from(error).into()
 }
 
-/// Returns the prefixes of a cluster's keys in order. None begins with another.
+/// Returns the sorted key prefixes of a cluster. The prefixes do not overlap.
 fn prefixes(root_path: &str) -> Vec<String> {
     let mut prefixes = roost_migration::prefixes(root_path);
     prefixes.sort();

@@ -1,78 +1,78 @@
-//! The keys of the old cluster at one revision, from its etcd or from a snapshot file. The etcd is only read.
+//! Reads the old cluster's keys at one revision, from its etcd or from an etcd snapshot file. Never writes to etcd.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use roost_core::pb::etcd::api::RangeRequest;
 use roost_core::pb::etcd::kv::KeyValue;
-use roost_migration::Keys;
-use roost_migration::source::{Snapshot, SortedKeys, SortedWriter};
+use roost_migration::KvSource;
+use roost_migration::source::{EtcdSnapshot, SortedKeys, SortedWriter};
 
-use super::meter::Meter;
-use super::{etcd_args, of_file, prefixes};
-use crate::etcd::pages::{self, Pages};
-use crate::etcd::store::{Denied, Store};
-use crate::exit::{Failure, one_line};
+use super::meter::ProgressMeter;
+use super::{etcd_args, file_error, prefixes};
+use crate::etcd::client::{EtcdCallError, EtcdClient};
+use crate::etcd::pages::{self, PageReader};
+use crate::exit::{CtlError, one_line};
 use crate::output::{note, warn};
 
-/// The etcd of a running cluster compacts its history every few minutes, which ends a read.
+/// A running cluster's etcd compacts its history every few minutes, which aborts a read at an older revision.
 const READ_ATTEMPTS: usize = 3;
-/// Limits of the search for other root paths, which only serves a message.
+/// Limits on the search for other root paths, which only feeds a hint in an error message.
 const ROOTS_MAX: usize = 10;
 const SEARCH_PAGES_MAX: usize = 50;
 const SEARCH_PAGE_KEYS: i64 = 1000;
-/// What follows a root path in the keys of Milvus' coordinators.
+/// The path segment that follows the root path in the keys of Milvus' coordinators.
 const META: &str = "/meta/";
 
-pub struct Source {
+pub struct ImportSource {
     pub keys: SortedKeys,
     pub description: String,
     /// `None` for a snapshot.
-    etcd: Option<(Store, Seen)>,
+    etcd: Option<(EtcdClient, Baseline)>,
 }
 
-/// What a later look at the etcd is compared with.
+/// The state of etcd when it was read, used to detect later changes.
 #[derive(Clone, Copy)]
-struct Seen {
+struct Baseline {
     revision: i64,
     /// The number of keys below the root path that have no lease.
-    lasting: u64,
+    unleased: u64,
 }
 
-impl Source {
-    pub async fn of_etcd(mut store: Store, root_path: &str) -> Result<Self, Failure> {
-        let description = store.describe();
+impl ImportSource {
+    pub async fn from_etcd(mut client: EtcdClient, root_path: &str) -> Result<Self, CtlError> {
+        let description = client.describe();
         for _ in 0..READ_ATTEMPTS {
-            let revision = etcd_args::header(&mut store, root_path).await?.revision;
-            let (keys, seen) = match read(&mut store, root_path, revision).await {
-                Err(Denied::Compacted) => {
+            let revision = etcd_args::fetch_header(&mut client, root_path).await?.revision;
+            let (keys, base) = match read(&mut client, root_path, revision).await {
+                Err(EtcdCallError::Compacted) => {
                     note(&format!("{description} has compacted revision {revision}; reading again"));
                     continue;
                 }
                 read => read?,
             };
             if !has_cluster(&keys, root_path) {
-                return Err(no_cluster(&description, root_path, &search_roots(&mut store).await));
+                return Err(no_cluster_error(&description, root_path, &search_roots(&mut client).await));
             }
-            return Ok(Source { keys, description, etcd: Some((store, seen)) });
+            return Ok(ImportSource { keys, description, etcd: Some((client, base)) });
         }
-        Err(Failure::Failed(format!("{description} compacts its history faster than it can be read: use --snapshot")))
+        Err(CtlError::Failed(format!("{description} compacts its history faster than it can be read: use --snapshot")))
     }
 
-    pub fn of_snapshot(path: &Path, root_path: &str) -> Result<Self, Failure> {
+    pub fn from_snapshot(path: &Path, root_path: &str) -> Result<Self, CtlError> {
         let prefixes = prefixes(root_path);
-        let own = format!("{root_path}{META}");
+        let meta_prefix = format!("{root_path}{META}");
         let mut roots = BTreeSet::new();
-        let snapshot = Snapshot::read(path, &mut |key| {
-            if roots.len() < ROOTS_MAX && !key.starts_with(own.as_bytes()) {
-                roots.extend(root_of(key));
+        let snapshot = EtcdSnapshot::read(path, &mut |key| {
+            if roots.len() < ROOTS_MAX && !key.starts_with(meta_prefix.as_bytes()) {
+                roots.extend(parse_root_path(key));
             }
             prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
         });
-        let Snapshot { keys, has_checksum, .. } = snapshot.map_err(|error| Failure::io(path.display(), &error))?;
+        let EtcdSnapshot { keys, has_checksum, .. } = snapshot.map_err(|error| CtlError::io(path.display(), &error))?;
         let description = one_line(&format!("the snapshot {}", path.display()));
         if !has_cluster(&keys, root_path) {
-            return Err(no_cluster(&description, root_path, &roots));
+            return Err(no_cluster_error(&description, root_path, &roots));
         }
         if !has_checksum {
             warn(&format!(
@@ -80,7 +80,7 @@ impl Source {
                  was up to date and has stopped cleanly"
             ));
         }
-        Ok(Source { keys, description, etcd: None })
+        Ok(ImportSource { keys, description, etcd: None })
     }
 
     pub fn is_snapshot(&self) -> bool {
@@ -88,10 +88,10 @@ impl Source {
     }
 
     /// Fails if a key of the cluster was written or deleted after it was read.
-    pub async fn check_unchanged(&mut self, root_path: &str) -> Result<(), Failure> {
-        let Some((store, seen)) = &mut self.etcd else { return Ok(()) };
-        let Some(change) = first_change(store, root_path, *seen).await? else { return Ok(()) };
-        Err(Failure::Failed(format!(
+    pub async fn check_unchanged(&mut self, root_path: &str) -> Result<(), CtlError> {
+        let Some((client, base)) = &mut self.etcd else { return Ok(()) };
+        let Some(change) = first_change(client, root_path, *base).await? else { return Ok(()) };
+        Err(CtlError::Failed(format!(
             "{} has changed during the import ({change}), so the import stays open. Stop all processes of Milvus and \
              repeat the command",
             self.description
@@ -99,50 +99,54 @@ impl Source {
     }
 }
 
-async fn read(store: &mut Store, root_path: &str, revision: i64) -> Result<(SortedKeys, Seen), Denied> {
-    let failed = |error| Denied::Failed(of_file(error));
-    let mut keys = SortedWriter::new().map_err(failed)?;
-    let mut meter = Meter::new("keys read");
-    let own = format!("{root_path}/");
-    let mut lasting = 0;
+async fn read(
+    client: &mut EtcdClient,
+    root_path: &str,
+    revision: i64,
+) -> Result<(SortedKeys, Baseline), EtcdCallError> {
+    let to_error = |error| EtcdCallError::Failed(file_error(error));
+    let mut keys = SortedWriter::new().map_err(to_error)?;
+    let mut meter = ProgressMeter::new("keys read");
+    let root_prefix = format!("{root_path}/");
+    let mut unleased = 0;
     for prefix in prefixes(root_path) {
-        let mut pages = Pages::new(prefix.as_bytes(), None, revision);
+        let mut pages = PageReader::new(prefix.as_bytes(), None, revision);
         loop {
-            let rows = pages.next(store).await?;
+            let rows = pages.next(client).await?;
             if rows.is_empty() {
                 break;
             }
-            rows.iter().try_for_each(|row| keys.put(&row.key, &row.value)).map_err(failed)?;
+            rows.iter().try_for_each(|row| keys.put(&row.key, &row.value)).map_err(to_error)?;
             meter.add(rows.len());
-            lasting += count_lasting(&rows, &own);
+            unleased += count_unleased(&rows, &root_prefix);
         }
     }
-    Ok((keys.finish().map_err(failed)?, Seen { revision, lasting }))
+    Ok((keys.finish().map_err(to_error)?, Baseline { revision, unleased }))
 }
 
-/// The leases of killed processes may end at any time.
-fn count_lasting(rows: &[KeyValue], prefix: &str) -> u64 {
+/// Leased keys are not counted, because the leases of killed processes may expire at any time.
+fn count_unleased(rows: &[KeyValue], prefix: &str) -> u64 {
     rows.iter().filter(|row| row.lease == 0 && row.key.starts_with(prefix.as_bytes())).count() as u64
 }
 
-/// Describes a change below the root path. Other clusters may write Woodpecker's folder meanwhile, but no process of
-/// this one does so without a session.
-async fn first_change(store: &mut Store, root_path: &str, seen: Seen) -> Result<Option<String>, Failure> {
-    if etcd_args::header(store, root_path).await?.revision == seen.revision {
+/// Describes the first change under the root path. Woodpecker's prefix is not checked: other clusters may write to it,
+/// and this cluster's processes cannot do so without a session under the root path.
+async fn first_change(client: &mut EtcdClient, root_path: &str, base: Baseline) -> Result<Option<String>, CtlError> {
+    if etcd_args::fetch_header(client, root_path).await?.revision == base.revision {
         return Ok(None);
     }
-    let own = format!("{root_path}/");
-    let mut pages = Pages::new(own.as_bytes(), None, 0).without_values();
-    let mut found = 0;
+    let root_prefix = format!("{root_path}/");
+    let mut pages = PageReader::new(root_prefix.as_bytes(), None, 0).without_values();
+    let mut count = 0;
     loop {
-        let rows = pages.next(store).await?;
-        if let Some(row) = rows.iter().find(|row| row.mod_revision > seen.revision) {
+        let rows = pages.next(client).await?;
+        if let Some(row) = rows.iter().find(|row| row.mod_revision > base.revision) {
             return Ok(Some(format!("{} was written", row.key.escape_ascii())));
         }
         if rows.is_empty() {
-            return Ok((found != seen.lasting).then(|| format!("it has {found} keys instead of {}", seen.lasting)));
+            return Ok((count != base.unleased).then(|| format!("it has {count} keys instead of {}", base.unleased)));
         }
-        found += count_lasting(&rows, &own);
+        count += count_unleased(&rows, &root_prefix);
     }
 }
 
@@ -150,34 +154,34 @@ fn has_cluster(keys: &SortedKeys, root_path: &str) -> bool {
     keys.scan(format!("{root_path}{META}").as_bytes()).next().is_some()
 }
 
-fn root_of(key: &[u8]) -> Option<String> {
+fn parse_root_path(key: &[u8]) -> Option<String> {
     let (root_path, _) = str::from_utf8(key).ok()?.split_once(META)?;
     Some(root_path.to_owned())
 }
 
-/// Returns the root paths that a short search finds. The account may have no right to search.
-async fn search_roots(store: &mut Store) -> BTreeSet<String> {
+/// Returns the root paths that a bounded scan finds. Ignores errors, because the account may lack the permission.
+async fn search_roots(client: &mut EtcdClient) -> BTreeSet<String> {
     let mut roots = BTreeSet::new();
-    let (key, range_end) = pages::bounds(b"");
+    let (key, range_end) = pages::prefix_range(b"");
     let mut request = RangeRequest { key, range_end, limit: SEARCH_PAGE_KEYS, keys_only: true, ..Default::default() };
     for _ in 0..SEARCH_PAGES_MAX {
-        let rows = store.range(request.clone()).await.map(|answer| answer.kvs).unwrap_or_default();
+        let rows = client.range(request.clone()).await.map(|response| response.kvs).unwrap_or_default();
         let Some(last) = rows.last() else { break };
-        roots.extend(rows.iter().filter_map(|row| root_of(&row.key)));
-        request.key = match root_of(&last.key) {
-            Some(root_path) => pages::bounds(format!("{root_path}{META}").as_bytes()).1,
-            None => pages::after(&last.key),
+        roots.extend(rows.iter().filter_map(|row| parse_root_path(&row.key)));
+        request.key = match parse_root_path(&last.key) {
+            Some(root_path) => pages::prefix_range(format!("{root_path}{META}").as_bytes()).1,
+            None => pages::key_after(&last.key),
         };
     }
     roots
 }
 
-fn no_cluster(description: &str, root_path: &str, roots: &BTreeSet<String>) -> Failure {
-    let named: Vec<String> = roots.iter().take(ROOTS_MAX).map(|root| format!("{root:?}")).collect();
-    let advice = if named.is_empty() {
+fn no_cluster_error(description: &str, root_path: &str, roots: &BTreeSet<String>) -> CtlError {
+    let names: Vec<String> = roots.iter().take(ROOTS_MAX).map(|root| format!("{root:?}")).collect();
+    let advice = if names.is_empty() {
         "no other root path was found".to_owned()
     } else {
-        format!("set --root-path to Milvus' etcd.rootPath; found: {}", named.join(", "))
+        format!("set --root-path to Milvus' etcd.rootPath; found: {}", names.join(", "))
     };
-    Failure::Failed(format!("{description} has no keys of Milvus below the root path {root_path:?}: {advice}"))
+    CtlError::Failed(format!("{description} has no keys of Milvus below the root path {root_path:?}: {advice}"))
 }

@@ -1,38 +1,38 @@
-//! `roostctl import milvus --status` and `--abort`.
+//! `roostctl import milvus --status` and `--abort`: shows or aborts the current import.
 
 use roost_core::pb::migration::{Import, Phase};
 use serde::Serialize;
 
-use super::calls::{Call, Calls};
+use super::api::{MigrationApi, MigrationRpc};
 use crate::Context;
 use crate::confirm::confirm;
 use crate::data::{text_or_dash, time_or_dash};
-use crate::exit::{Failure, one_line};
-use crate::output::{Report, facts};
+use crate::exit::{CtlError, one_line};
+use crate::output::{Report, format_pairs};
 use crate::view::hex;
 
-pub const JSON: &str = "\
+pub const JSON_HELP: &str = "\
 With --status or --abort: {\"phase\": \"none\", \"receiving\", \"verifying\", \"failed\", \"aborting\" or \"done\",
        \"source\", \"digest\", \"batches\", \"applied\", \"records\", \"began_ms\", \"ended_ms\", \"problems\": [text],
        \"kept_settings\": [key]}";
 
-pub async fn show(context: &Context) -> Result<(), Failure> {
-    context.output.print(&Shown::from(Calls::new(&context.dialer).make(Call::Get).await?))
+pub async fn show(ctx: &Context) -> Result<(), CtlError> {
+    ctx.output.print(&ImportStatus::from(MigrationApi::new(&ctx.dialer).call(MigrationRpc::Get).await?))
 }
 
-pub async fn abort(context: &Context) -> Result<(), Failure> {
-    confirm(context.yes, "Abort the open import, and delete what has arrived of it?")?;
-    let calls = Calls::new(&context.dialer);
+pub async fn abort(ctx: &Context) -> Result<(), CtlError> {
+    confirm(ctx.yes, "Abort the open import, and delete what has arrived of it?")?;
+    let api = MigrationApi::new(&ctx.dialer);
     loop {
-        let import = calls.make(Call::Abort).await?;
+        let import = api.call(MigrationRpc::Abort).await?;
         if import.phase() != Phase::Aborting {
-            return context.output.print(&Shown::from(import));
+            return ctx.output.print(&ImportStatus::from(import));
         }
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Shown {
+struct ImportStatus {
     phase: &'static str,
     source: String,
     digest: String,
@@ -45,7 +45,7 @@ struct Shown {
     kept_settings: Vec<String>,
 }
 
-impl From<Import> for Shown {
+impl From<Import> for ImportStatus {
     fn from(import: Import) -> Self {
         let phase = match import.phase() {
             Phase::None => "none",
@@ -55,7 +55,7 @@ impl From<Import> for Shown {
             Phase::Aborting => "aborting",
             Phase::Done => "done",
         };
-        Shown {
+        ImportStatus {
             phase,
             source: import.description,
             digest: hex(&import.digest),
@@ -70,7 +70,7 @@ impl From<Import> for Shown {
     }
 }
 
-impl Report for Shown {
+impl Report for ImportStatus {
     fn table(&self) -> String {
         if self.digest.is_empty() {
             return "no import is open or done".to_owned();
@@ -86,6 +86,6 @@ impl Report for Shown {
         ];
         pairs.extend(self.problems.iter().map(|problem| ("problem", one_line(problem))));
         pairs.extend(self.kept_settings.iter().map(|key| ("kept setting", one_line(key))));
-        facts(&pairs)
+        format_pairs(&pairs)
     }
 }

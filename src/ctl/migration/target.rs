@@ -1,8 +1,9 @@
-//! Writes an export into an etcd, so that Milvus cannot start on a part of it.
+//! Writes an export to etcd in a way that prevents Milvus from starting on a partial export.
 //!
-//! Each process of Milvus first takes a server id from a counter, and waits while that is no number. The counter
-//! therefore holds a text until all other keys are verified. This guard names the attempt, and each write compares it,
-//! so a late write of an earlier attempt has no effect. An attempt writes only what differs, so it continues any other.
+//! Every Milvus process first allocates a server id from a counter key, and waits while its value is not a number. So
+//! the counter holds a guard string until all other keys are verified. The guard identifies the attempt, and every
+//! transaction compares it, which fences off late writes from earlier attempts. An attempt writes only the keys that
+//! differ, so it can resume any earlier attempt.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -11,111 +12,113 @@ use roost_core::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUni
 use roost_core::pb::etcd::api::request_op::Request as Op;
 use roost_core::pb::etcd::api::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use roost_core::state::worker;
-use roost_migration::Keys;
+use roost_migration::KvSource;
 use roost_migration::source::SortedKeys;
 
-use super::differences::{Difference, Differences};
-use super::meter::Meter;
-use super::{of_file, prefixes};
-use crate::etcd::pages::Pages;
-use crate::etcd::store::{Denied, Store};
-use crate::exit::Failure;
+use super::diff::{DiffScanner, KeyDiff};
+use super::meter::ProgressMeter;
+use super::{file_error, prefixes};
+use crate::etcd::client::{EtcdCallError, EtcdClient};
+use crate::etcd::pages::PageReader;
+use crate::exit::CtlError;
 use crate::output::warn;
 
-/// The beginning of a guard. The id of Roost's cluster and the attempt follow.
-const GUARD: &str = "unfinished export of Roost cluster ";
+/// A guard consists of this prefix, the Roost cluster id and the attempt.
+const GUARD_PREFIX: &str = "unfinished export of Roost cluster ";
 /// etcd's defaults of `--max-txn-ops`, `--max-request-bytes` and `--quota-backend-bytes`.
-const TXN_OPERATIONS: usize = 128;
-const REQUEST_BYTES: usize = 3 << 19;
+const TXN_OPS_MAX: usize = 128;
+const REQUEST_BYTES_MAX: usize = 3 << 19;
 const QUOTA_BYTES: u64 = 2 << 30;
 /// Bytes of keys and values in a transaction, unless a single key is larger.
-const TXN_BYTES: usize = 1 << 20;
-/// What a request has in addition to one key and its value, at most.
+const TXN_BYTES_MAX: usize = 1 << 20;
+/// An upper bound on the size of a request beyond its key and value.
 const REQUEST_OVERHEAD_BYTES: usize = 1024;
-/// What etcd's database stores with each key, about.
+/// The approximate storage overhead per key in etcd's database.
 const KEY_OVERHEAD_BYTES: u64 = 64;
-/// Transactions in flight, which share the syncs of etcd's log.
-const TXNS_AT_ONCE: usize = 8;
+/// Concurrent transactions share the fsyncs of etcd's WAL.
+const TXNS_IN_FLIGHT: usize = 8;
 
-/// What an etcd has of a cluster.
-pub enum Content {
-    Nothing,
-    /// With its guard.
+/// The data that the target etcd already holds under the cluster's prefixes.
+pub enum EtcdContent {
+    Empty,
+    /// An unfinished export. Holds its guard.
     Unfinished(Vec<u8>),
-    /// With the first one.
+    /// Existing keys. Holds the first key.
     Keys(Vec<u8>),
 }
 
-pub struct Etcd<'a> {
-    store: Store,
+pub struct ExportTarget<'a> {
+    client: EtcdClient,
     pub root_path: &'a str,
-    /// The key of the counter of server ids.
-    counter: Vec<u8>,
+    /// The key of Milvus' server id counter.
+    counter_key: Vec<u8>,
 }
 
-impl<'a> Etcd<'a> {
-    pub fn new(store: Store, root_path: &'a str) -> Self {
-        Etcd { store, root_path, counter: worker::counter_key(&worker::folder(root_path)) }
+impl<'a> ExportTarget<'a> {
+    pub fn new(client: EtcdClient, root_path: &'a str) -> Self {
+        ExportTarget { client, root_path, counter_key: worker::counter_key(&worker::session_prefix(root_path)) }
     }
 
     pub fn describe(&self) -> String {
-        self.store.describe()
+        self.client.describe()
     }
 
-    pub async fn content(&mut self) -> Result<Content, Failure> {
-        if let Some(guard) = self.counter_value().await?.filter(|value| value.starts_with(GUARD.as_bytes())) {
-            return Ok(Content::Unfinished(guard));
+    pub async fn content(&mut self) -> Result<EtcdContent, CtlError> {
+        if let Some(guard) = self.counter_value().await?.filter(|value| value.starts_with(GUARD_PREFIX.as_bytes())) {
+            return Ok(EtcdContent::Unfinished(guard));
         }
         for prefix in prefixes(self.root_path) {
-            let rows = Pages::new(prefix.as_bytes(), None, 0).without_values().next(&mut self.store).await?;
+            let rows = PageReader::new(prefix.as_bytes(), None, 0).without_values().next(&mut self.client).await?;
             if let Some(row) = rows.into_iter().next() {
-                return Ok(Content::Keys(row.key));
+                return Ok(EtcdContent::Keys(row.key));
             }
         }
-        Ok(Content::Nothing)
+        Ok(EtcdContent::Empty)
     }
 
-    async fn counter_value(&mut self) -> Result<Option<Vec<u8>>, Failure> {
-        let request = RangeRequest { key: self.counter.clone(), ..RangeRequest::default() };
-        Ok(self.store.range(request).await?.kvs.pop().map(|row| row.value))
+    async fn counter_value(&mut self) -> Result<Option<Vec<u8>>, CtlError> {
+        let request = RangeRequest { key: self.counter_key.clone(), ..RangeRequest::default() };
+        Ok(self.client.range(request).await?.kvs.pop().map(|row| row.value))
     }
 
     /// Returns why the Roost cluster with this id must not write here.
-    pub fn obstacle(&self, content: &Content, cluster_id: &str) -> Option<String> {
-        let found = match content {
-            Content::Nothing => return None,
-            Content::Unfinished(guard) if guard.starts_with(format!("{GUARD}{cluster_id} ").as_bytes()) => return None,
-            Content::Unfinished(_) => "an unfinished export of another Roost cluster".to_owned(),
-            Content::Keys(first) => format!("keys of this cluster, such as {}", first.escape_ascii()),
+    pub fn conflict(&self, content: &EtcdContent, cluster_id: &str) -> Option<String> {
+        let existing = match content {
+            EtcdContent::Empty => return None,
+            EtcdContent::Unfinished(guard) if guard.starts_with(format!("{GUARD_PREFIX}{cluster_id} ").as_bytes()) => {
+                return None;
+            }
+            EtcdContent::Unfinished(_) => "an unfinished export of another Roost cluster".to_owned(),
+            EtcdContent::Keys(first) => format!("keys of this cluster, such as {}", first.escape_ascii()),
         };
         let prefixes = prefixes(self.root_path).join(" or ");
-        Some(format!("{} has {found}: name an etcd that has no key below {prefixes}", self.describe()))
+        Some(format!("{} has {existing}: name an etcd that has no key below {prefixes}", self.describe()))
     }
 
-    /// Returns whether the etcd has exactly these keys. The bounds of timestamps and ids move in an idle cluster too.
-    pub async fn has_export(&self, keys: &SortedKeys) -> Result<bool, Failure> {
+    /// Returns whether etcd has exactly these keys. Ignores the TSO and id bounds, which advance even when idle.
+    pub async fn has_export(&self, keys: &SortedKeys) -> Result<bool, CtlError> {
         let is_bound = |key: &[u8]| key.ends_with(b"/gid/timestamp") || key.ends_with(b"/idTimestamp");
-        let mut differences = Differences::new(self.store.clone(), self.root_path, keys);
-        while let Some(difference) = differences.next().await? {
-            if !matches!(difference, Difference::Changed((key, _)) if is_bound(&key)) {
+        let mut diffs = DiffScanner::new(self.client.clone(), self.root_path, keys);
+        while let Some(diff) = diffs.next().await? {
+            if !matches!(diff, KeyDiff::Changed((key, _)) if is_bound(&key)) {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// Only warns, because an etcd does not tell its limits. One that is `begun` has a part of the keys.
-    pub async fn warn_of_limits(&mut self, keys: &SortedKeys, begun: bool) -> Result<(), Failure> {
-        // The account may have no right to the status.
-        let status = self.store.status().await.unwrap_or_default();
-        let used = if begun { 0 } else { status.db_size_in_use.unsigned_abs() };
+    /// Only warns, because etcd does not report all its limits. If `resuming`, etcd already holds some of the keys.
+    pub async fn warn_about_limits(&mut self, keys: &SortedKeys, resuming: bool) -> Result<(), CtlError> {
+        // The account may lack the permission to read the status.
+        let status = self.client.status().await.unwrap_or_default();
+        let used = if resuming { 0 } else { status.db_size_in_use.unsigned_abs() };
         if let Some(warning) = quota_warning(keys.count(), keys.bytes(), used, status.db_size_quota.unsigned_abs()) {
             warn(&warning);
         }
         for pair in keys.scan(b"") {
-            let (key, value) = pair.map_err(of_file)?;
+            let (key, value) = pair.map_err(file_error)?;
             let bytes = key.len() + value.len() + REQUEST_OVERHEAD_BYTES;
-            if bytes > REQUEST_BYTES {
+            if bytes > REQUEST_BYTES_MAX {
                 warn(&format!("{} needs an etcd with --max-request-bytes of {bytes} or more", key.escape_ascii()));
             }
         }
@@ -123,19 +126,25 @@ impl<'a> Etcd<'a> {
     }
 
     /// Writes and verifies all keys but the counter. Returns the guard.
-    pub async fn write(&mut self, keys: &SortedKeys, found: &Content, cluster_id: &str) -> Result<Vec<u8>, Failure> {
+    pub async fn write(
+        &mut self,
+        keys: &SortedKeys,
+        content: &EtcdContent,
+        cluster_id: &str,
+    ) -> Result<Vec<u8>, CtlError> {
         let attempt = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
-        let guard = format!("{GUARD}{cluster_id} ({attempt})").into_bytes();
-        let earlier = if let Content::Unfinished(earlier) = found { Some(earlier.as_slice()) } else { None };
-        self.swap_counter(earlier, &guard).await?;
-        let mut differences = Differences::new(self.store.clone(), self.root_path, keys);
-        let mut txns = Txns::default();
-        let mut meter = Meter::new("keys written");
-        while let Some(difference) = differences.next().await? {
-            if difference.key() != self.counter {
-                txns.add(self.operation(difference)?);
+        let guard = format!("{GUARD_PREFIX}{cluster_id} ({attempt})").into_bytes();
+        let old_guard =
+            if let EtcdContent::Unfinished(old_guard) = content { Some(old_guard.as_slice()) } else { None };
+        self.swap_counter(old_guard, &guard).await?;
+        let mut diffs = DiffScanner::new(self.client.clone(), self.root_path, keys);
+        let mut txns = TxnBatcher::default();
+        let mut meter = ProgressMeter::new("keys written");
+        while let Some(diff) = diffs.next().await? {
+            if diff.key() != self.counter_key {
+                txns.add(self.to_operation(diff)?);
             }
-            if txns.full.len() >= TXNS_AT_ONCE {
+            if txns.full.len() >= TXNS_IN_FLIGHT {
                 meter.add(self.commit(&guard, std::mem::take(&mut txns.full)).await?);
             }
         }
@@ -146,17 +155,17 @@ impl<'a> Etcd<'a> {
     }
 
     /// Returns the operation that removes a difference, and its size.
-    fn operation(&self, difference: Difference) -> Result<(Op, usize), Failure> {
-        match difference {
-            Difference::Missing((key, value)) | Difference::Changed((key, value)) => {
+    fn to_operation(&self, diff: KeyDiff) -> Result<(Op, usize), CtlError> {
+        match diff {
+            KeyDiff::Missing((key, value)) | KeyDiff::Changed((key, value)) => {
                 let bytes = key.len() + value.len();
                 Ok((Op::RequestPut(PutRequest { key, value, ..PutRequest::default() }), bytes))
             }
-            Difference::Surplus(key) if key.starts_with(format!("{}/", self.root_path).as_bytes()) => {
+            KeyDiff::Extra(key) if key.starts_with(format!("{}/", self.root_path).as_bytes()) => {
                 let bytes = key.len();
                 Ok((Op::RequestDeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }), bytes))
             }
-            Difference::Surplus(key) => Err(Failure::Failed(format!(
+            KeyDiff::Extra(key) => Err(CtlError::Failed(format!(
                 "{} has the key {}, which is no part of the export: delete it, unless another cluster owns it",
                 self.describe(),
                 key.escape_ascii()
@@ -164,55 +173,57 @@ impl<'a> Etcd<'a> {
         }
     }
 
-    /// Returns the number of operations.
-    async fn commit(&mut self, guard: &[u8], txns: Vec<Vec<RequestOp>>) -> Result<usize, Failure> {
+    /// Commits the transactions concurrently, each conditional on the guard. Returns the number of operations.
+    async fn commit(&mut self, guard: &[u8], txns: Vec<Vec<RequestOp>>) -> Result<usize, CtlError> {
         let count = txns.iter().map(Vec::len).sum();
         let commits = txns.into_iter().map(|success| {
-            let txn = TxnRequest { compare: vec![self.counter_is(Some(guard))], success, failure: Vec::new() };
-            let mut store = self.store.clone();
-            async move { store.txn(txn).await.map(|held| held.then_some(store)) }
+            let txn = TxnRequest { compare: vec![self.compare_counter(Some(guard))], success, failure: Vec::new() };
+            let mut client = self.client.clone();
+            async move { client.txn(txn).await.map(|succeeded| succeeded.then_some(client)) }
         });
-        let stores = try_join_all(commits).await.map_err(|denied| match denied {
-            Denied::TooLarge => Failure::Failed(format!("{} needs a larger --max-request-bytes", self.describe())),
-            denied => denied.into(),
+        let clients = try_join_all(commits).await.map_err(|err| match err {
+            EtcdCallError::TooLarge => {
+                CtlError::Failed(format!("{} needs a larger --max-request-bytes", self.describe()))
+            }
+            err => err.into(),
         })?;
-        for store in stores {
-            // It may have a new connection or a new token.
-            self.store = store.ok_or_else(|| self.taken_over())?;
+        for client in clients {
+            // Keep the clone, which may have reconnected or renewed its token.
+            self.client = client.ok_or_else(|| self.takeover_error())?;
         }
         Ok(count)
     }
 
-    async fn verify(&self, keys: &SortedKeys) -> Result<(), Failure> {
-        let mut differences = Differences::new(self.store.clone(), self.root_path, keys);
-        while let Some(difference) = differences.next().await? {
-            if difference.key() != self.counter {
-                let key = difference.key().escape_ascii();
-                return Err(Failure::Failed(format!("another program has changed {key} in {}", self.describe())));
+    async fn verify(&self, keys: &SortedKeys) -> Result<(), CtlError> {
+        let mut diffs = DiffScanner::new(self.client.clone(), self.root_path, keys);
+        while let Some(diff) = diffs.next().await? {
+            if diff.key() != self.counter_key {
+                let key = diff.key().escape_ascii();
+                return Err(CtlError::Failed(format!("another program has changed {key} in {}", self.describe())));
             }
         }
         Ok(())
     }
 
     /// Replaces the guard with the counter, after which Milvus can start.
-    pub async fn release(&mut self, keys: &SortedKeys, guard: &[u8]) -> Result<(), Failure> {
-        let next_id = keys.get(&self.counter).map_err(of_file)?;
-        let next_id = next_id.ok_or_else(|| Failure::Failed("the export has no counter of server ids".to_owned()))?;
+    pub async fn release(&mut self, keys: &SortedKeys, guard: &[u8]) -> Result<(), CtlError> {
+        let next_id = keys.get(&self.counter_key).map_err(file_error)?;
+        let next_id = next_id.ok_or_else(|| CtlError::Failed("the export has no counter of server ids".to_owned()))?;
         self.swap_counter(Some(guard), &next_id).await
     }
 
-    async fn swap_counter(&mut self, old: Option<&[u8]>, new: &[u8]) -> Result<(), Failure> {
-        let put = PutRequest { key: self.counter.clone(), value: new.to_vec(), ..PutRequest::default() };
+    async fn swap_counter(&mut self, old: Option<&[u8]>, new: &[u8]) -> Result<(), CtlError> {
+        let put = PutRequest { key: self.counter_key.clone(), value: new.to_vec(), ..PutRequest::default() };
         let success = vec![RequestOp { request: Some(Op::RequestPut(put)) }];
-        let txn = TxnRequest { compare: vec![self.counter_is(old)], success, failure: Vec::new() };
-        // The answer to a first attempt may have been lost.
-        if self.store.txn(txn).await? || self.counter_value().await?.as_deref() == Some(new) {
+        let txn = TxnRequest { compare: vec![self.compare_counter(old)], success, failure: Vec::new() };
+        // The comparison also fails on a retry whose first attempt succeeded, but lost its response.
+        if self.client.txn(txn).await? || self.counter_value().await?.as_deref() == Some(new) {
             return Ok(());
         }
-        Err(self.taken_over())
+        Err(self.takeover_error())
     }
 
-    fn counter_is(&self, value: Option<&[u8]>) -> Compare {
+    fn compare_counter(&self, value: Option<&[u8]>) -> Compare {
         let (target, expected) = match value {
             Some(value) => (CompareTarget::Value, TargetUnion::Value(value.to_vec())),
             None => (CompareTarget::Version, TargetUnion::Version(0)),
@@ -220,22 +231,22 @@ impl<'a> Etcd<'a> {
         Compare {
             result: CompareResult::Equal.into(),
             target: target.into(),
-            key: self.counter.clone(),
+            key: self.counter_key.clone(),
             target_union: Some(expected),
             range_end: Vec::new(),
         }
     }
 
-    fn taken_over(&self) -> Failure {
-        Failure::Failed(format!("another export or a process of Milvus writes into {}", self.describe()))
+    fn takeover_error(&self) -> CtlError {
+        CtlError::Failed(format!("another export or a process of Milvus writes into {}", self.describe()))
     }
 }
 
-/// Only etcd 3.6 tells its quota. Earlier ones report 0.
-fn quota_warning(keys: u64, bytes: u64, used: u64, told_quota: u64) -> Option<String> {
-    // Pages are not full, and Milvus needs room for its history.
+/// Only etcd 3.6 reports its quota. Earlier versions report 0.
+fn quota_warning(keys: u64, bytes: u64, used: u64, reported_quota: u64) -> Option<String> {
+    // Add 50%, because database pages are not full, and Milvus needs space for its revision history.
     let needed = (bytes + keys * KEY_OVERHEAD_BYTES) / 2 * 3 + used;
-    let quota = if told_quota == 0 { QUOTA_BYTES } else { told_quota };
+    let quota = if reported_quota == 0 { QUOTA_BYTES } else { reported_quota };
     (needed > quota).then(|| {
         let (needed, quota) = (needed >> 20, quota >> 20);
         format!("the etcd needs about {needed} MiB: raise its --quota-backend-bytes if that is still {quota} MiB")
@@ -244,25 +255,25 @@ fn quota_warning(keys: u64, bytes: u64, used: u64, told_quota: u64) -> Option<St
 
 /// Groups operations into transactions that any etcd accepts.
 #[derive(Default)]
-struct Txns {
+struct TxnBatcher {
     full: Vec<Vec<RequestOp>>,
-    open: Vec<RequestOp>,
-    open_bytes: usize,
+    current: Vec<RequestOp>,
+    current_bytes: usize,
 }
 
-impl Txns {
+impl TxnBatcher {
     fn add(&mut self, (operation, bytes): (Op, usize)) {
-        if self.open.len() == TXN_OPERATIONS || self.open_bytes + bytes > TXN_BYTES {
+        if self.current.len() == TXN_OPS_MAX || self.current_bytes + bytes > TXN_BYTES_MAX {
             self.close();
         }
-        self.open.push(RequestOp { request: Some(operation) });
-        self.open_bytes += bytes;
+        self.current.push(RequestOp { request: Some(operation) });
+        self.current_bytes += bytes;
     }
 
     fn close(&mut self) {
-        if !self.open.is_empty() {
-            self.full.push(std::mem::take(&mut self.open));
-            self.open_bytes = 0;
+        if !self.current.is_empty() {
+            self.full.push(std::mem::take(&mut self.current));
+            self.current_bytes = 0;
         }
     }
 }
@@ -273,8 +284,10 @@ mod tests {
 
     #[test]
     fn transactions_stay_within_the_limits() {
-        let mut txns = Txns::default();
-        for bytes in [vec![1; 200], vec![TXN_BYTES, TXN_BYTES + 1, TXN_BYTES / 2, TXN_BYTES / 2]].concat() {
+        let mut txns = TxnBatcher::default();
+        for bytes in
+            [vec![1; 200], vec![TXN_BYTES_MAX, TXN_BYTES_MAX + 1, TXN_BYTES_MAX / 2, TXN_BYTES_MAX / 2]].concat()
+        {
             txns.add((Op::RequestPut(PutRequest::default()), bytes));
         }
         txns.close();

@@ -1,27 +1,27 @@
-//! `roostctl node features`.
+//! `roostctl node features`: lists the Milvus 3.0 feature gates, and whether a rollback to 2.6 is still possible.
 
-use crate::data::time;
+use crate::data::format_time;
 use crate::exit::one_line;
 use crate::output::{Report, or_dash, table};
 use roost_core::pb::session::{Feature, ListFeaturesResponse};
 
-pub const JSON: &str = "\
+pub const JSON_HELP: &str = "\
 JSON: {\"way_back\": nodes of 2.6 can still serve, \"features\": [{\"name\", \"open\", \"waits_for\",
   \"ends_way_back\", \"first_used_ms\": 0 if never, \"first_used_by\"}]}";
 
 impl Report for ListFeaturesResponse {
     fn table(&self) -> String {
         let row = |feature: &Feature| {
-            let used = (feature.first_used_ms > 0).then(|| time(feature.first_used_ms));
+            let first_used = (feature.first_used_ms > 0).then(|| format_time(feature.first_used_ms));
             let open = if feature.open { "yes".to_owned() } else { format!("no: {}", one_line(&feature.waits_for)) };
-            let ends = if feature.ends_way_back { "yes" } else { "no" };
-            vec![one_line(&feature.name), ends.to_owned(), or_dash(used), open]
+            let blocks_rollback = if feature.ends_way_back { "yes" } else { "no" };
+            vec![one_line(&feature.name), blocks_rollback.to_owned(), or_dash(first_used), open]
         };
-        let verdict = match self.way_back {
+        let summary = match self.way_back {
             true => "Nodes can still go back to Milvus 2.6.",
             false => "Nodes cannot go back to Milvus 2.6: a feature that prevents the rollback was used.",
         };
         let header = ["FEATURE", "ENDS_WAY_BACK", "FIRST_USED", "OPEN"];
-        format!("{}\n{verdict}", table(&header, self.features.iter().map(row)))
+        format!("{}\n{summary}", table(&header, self.features.iter().map(row)))
     }
 }

@@ -1,4 +1,4 @@
-//! `roostctl node list|describe|drain|freeze|recoveries|features`.
+//! `roostctl node list|describe|drain|freeze|recoveries|features`: manages Milvus' worker nodes.
 
 mod features;
 
@@ -10,11 +10,11 @@ use clap::{Subcommand, ValueEnum, value_parser};
 use serde::Serialize;
 
 use super::Context;
-use super::data::time;
-use super::exit::{Failure, one_line};
-use super::output::{Done, Report, facts, or_dash, table, warn};
-use super::query::serving;
-use super::session::Secured;
+use super::data::format_time;
+use super::exit::{CtlError, one_line};
+use super::output::{DoneReport, Report, format_pairs, or_dash, table, warn};
+use super::query::call_serving;
+use super::session::AuthChannel;
 use roost_core::limits;
 use roost_core::pb::serving::{ListRecoveriesRequest, ListRecoveriesResponse, Recovery};
 use roost_core::pb::session::session_client::SessionClient;
@@ -35,7 +35,7 @@ JSON: {\"recoveries\": [{\"node\", \"state\", \"cause\", \"segments\", \"channel
   \"detected_ms\", \"planned_ms\", \"completed_ms\", \"failures\"}]}";
 const DONE_JSON: &str = "JSON: {\"kind\": \"node\", \"name\", \"done\"}";
 /// How long `--stale` waits for a leader.
-const LEADER_WAIT: Duration = Duration::from_secs(1);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -52,13 +52,13 @@ pub enum Command {
     /// Show one node, with every role of its server id
     #[command(after_help = LIST_JSON)]
     Describe {
-        #[arg(value_name = "SERVER_ID", value_parser = server_ids())]
+        #[arg(value_name = "SERVER_ID", value_parser = server_id_parser())]
         id: i64,
     },
     /// Move all work away from a node, before it is stopped
     #[command(after_help = DONE_JSON)]
     Drain {
-        #[arg(value_name = "SERVER_ID", value_parser = server_ids())]
+        #[arg(value_name = "SERVER_ID", value_parser = server_id_parser())]
         id: i64,
         /// Let the node receive work again
         #[arg(long)]
@@ -67,7 +67,7 @@ pub enum Command {
     /// Assign no new work to nodes; they keep their current work
     #[command(after_help = DONE_JSON)]
     Freeze {
-        #[arg(value_name = "SERVER_ID", required = true, value_parser = server_ids())]
+        #[arg(value_name = "SERVER_ID", required = true, value_parser = server_id_parser())]
         ids: Vec<i64>,
         /// Let the nodes receive new work again
         #[arg(long)]
@@ -77,12 +77,12 @@ pub enum Command {
     #[command(after_help = RECOVERIES_JSON)]
     Recoveries,
     /// Show which features of Milvus 3.0 are open, and whether nodes can still go back to 2.6
-    #[command(after_help = features::JSON)]
+    #[command(after_help = features::JSON_HELP)]
     Features,
 }
 
-/// Accepts the ids of nodes. In a request, 0 means every node.
-fn server_ids() -> RangedI64ValueParser<i64> {
+/// Accepts only positive ids, because 0 means all nodes in a request.
+fn server_id_parser() -> RangedI64ValueParser<i64> {
     value_parser!(i64).range(1..)
 }
 
@@ -105,68 +105,68 @@ impl From<RoleArg> for WorkerRole {
     }
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
         Command::List { role, stale } => {
             let role = role.map_or(WorkerRole::Unspecified, WorkerRole::from).into();
             let request = ListRequest { role, server_id: 0 };
-            let nodes = if stale { list_or_stale(context, request).await? } else { list(context, request).await? };
-            context.output.print(&nodes)
+            let nodes = if stale { list_or_stale(ctx, request).await? } else { list(ctx, request).await? };
+            ctx.output.print(&nodes)
         }
         Command::Describe { id } => {
-            let nodes = list(context, ListRequest { role: 0, server_id: id }).await?;
+            let nodes = list(ctx, ListRequest { role: 0, server_id: id }).await?;
             if nodes.nodes.is_empty() {
-                return Err(Failure::Failed(format!("worker node {id} does not exist or is dead")));
+                return Err(CtlError::Failed(format!("worker node {id} does not exist or is dead")));
             }
-            context.output.print(&Described(nodes))
+            ctx.output.print(&NodeDetails(nodes))
         }
         Command::Recoveries => {
-            let found = serving(context, ListRecoveriesRequest {}, async |api, it| api.list_recoveries(it).await);
-            context.output.print(&found.await?)
+            let response = call_serving(ctx, ListRecoveriesRequest {}, async |api, req| api.list_recoveries(req).await);
+            ctx.output.print(&response.await?)
         }
         Command::Features => {
-            let session = context.dialer.with_leader().await?;
-            let call = async |channel, it| workers(channel).list_features(it).await;
-            context.output.print(&session.of(ListFeaturesRequest {}, call).await?)
+            let session = ctx.dialer.with_leader().await?;
+            let call = async |channel, req| client(channel).list_features(req).await;
+            ctx.output.print(&session.call(ListFeaturesRequest {}, call).await?)
         }
         Command::Drain { id, undo } => {
-            let session = context.dialer.with_leader().await?;
+            let session = ctx.dialer.with_leader().await?;
             let request = DrainRequest { server_id: id, draining: !undo };
-            session.of(request, async |channel, it| workers(channel).drain(it).await).await?;
-            done(context, &id.to_string(), if undo { "no longer drained" } else { "draining" })
+            session.call(request, async |channel, req| client(channel).drain(req).await).await?;
+            print_done(ctx, &id.to_string(), if undo { "no longer drained" } else { "draining" })
         }
         Command::Freeze { ids, undo } => {
-            let session = context.dialer.with_leader().await?;
+            let session = ctx.dialer.with_leader().await?;
             let name = ids.iter().map(i64::to_string).collect::<Vec<_>>().join(" ");
             let request = FreezeRequest { server_ids: ids, frozen: !undo };
-            session.of(request, async |channel, it| workers(channel).freeze(it).await).await?;
-            done(context, &name, if undo { "no longer frozen" } else { "frozen" })
+            session.call(request, async |channel, req| client(channel).freeze(req).await).await?;
+            print_done(ctx, &name, if undo { "no longer frozen" } else { "frozen" })
         }
     }
 }
 
-fn done(context: &Context, name: &str, done: &'static str) -> Result<(), Failure> {
-    context.output.print(&Done { kind: "node", name, done })
+fn print_done(ctx: &Context, name: &str, done: &'static str) -> Result<(), CtlError> {
+    ctx.output.print(&DoneReport { kind: "node", name, done })
 }
 
-fn workers(channel: Secured) -> SessionClient<Secured> {
+fn client(channel: AuthChannel) -> SessionClient<AuthChannel> {
     SessionClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX)
 }
 
-async fn list(context: &Context, request: ListRequest) -> Result<Nodes, Failure> {
-    let session = context.dialer.with_leader().await?;
-    Ok(Nodes::of(session.of(request, async |channel, it| workers(channel).list(it).await).await?, false))
+async fn list(ctx: &Context, request: ListRequest) -> Result<Nodes, CtlError> {
+    let session = ctx.dialer.with_leader().await?;
+    Ok(Nodes::new(session.call(request, async |channel, req| client(channel).list(req).await).await?, false))
 }
 
-async fn list_or_stale(context: &Context, request: ListRequest) -> Result<Nodes, Failure> {
-    let wait = LEADER_WAIT.min(context.dialer.timeout / 2);
-    if let Ok(Ok(nodes)) = tokio::time::timeout(wait, list(context, request)).await {
+async fn list_or_stale(ctx: &Context, request: ListRequest) -> Result<Nodes, CtlError> {
+    let wait = LEADER_TIMEOUT.min(ctx.dialer.timeout / 2);
+    if let Ok(Ok(nodes)) = tokio::time::timeout(wait, list(ctx, request)).await {
         return Ok(nodes);
     }
-    let session = context.dialer.any().await?;
-    let found = session.of(request, async |channel, it| workers(channel).list_stale(it).await).await?;
+    let session = ctx.dialer.any_node().await?;
+    let response = session.call(request, async |channel, req| client(channel).list_stale(req).await).await?;
     warn("no leader answered, so these are the workers that the node last knew of");
-    Ok(Nodes::of(found, true))
+    Ok(Nodes::new(response, true))
 }
 
 #[derive(Debug, Serialize)]
@@ -177,8 +177,8 @@ struct Nodes {
 }
 
 impl Nodes {
-    fn of(found: ListResponse, stale: bool) -> Self {
-        Nodes { revision: found.revision, stale, nodes: found.workers.into_iter().map(Node::from).collect() }
+    fn new(response: ListResponse, stale: bool) -> Self {
+        Nodes { revision: response.revision, stale, nodes: response.workers.into_iter().map(Node::from).collect() }
     }
 }
 
@@ -215,7 +215,7 @@ impl From<Worker> for Node {
             lease: worker.lease_id,
             draining: worker.draining,
             frozen: worker.frozen,
-            unsupported: Some(worker.unsupported).filter(|complaint| !complaint.is_empty()),
+            unsupported: Some(worker.unsupported).filter(|reason| !reason.is_empty()),
             registered_ms: worker.registered_ms,
             revision: worker.revision,
             load: worker.load.and_then(|report: LoadReport| report.load),
@@ -237,11 +237,11 @@ impl Node {
         }
     }
 
-    fn shown_load(&self) -> String {
+    fn format_load(&self) -> String {
         or_dash(self.load.map(|load| format!("{:.0}%", load * 100.0)))
     }
 
-    fn shown_labels(&self) -> String {
+    fn format_labels(&self) -> String {
         let labels: Vec<String> = self.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
         or_dash(Some(one_line(&labels.join(","))).filter(|labels| !labels.is_empty()))
     }
@@ -252,7 +252,7 @@ impl Report for Nodes {
         let row = |node: &Node| {
             let (id, role, state) = (node.id.to_string(), node.role.to_owned(), node.state().to_owned());
             let (address, version) = (one_line(&node.address), one_line(&node.version));
-            vec![id, role, state, address, version, node.shown_load(), node.shown_labels()]
+            vec![id, role, state, address, version, node.format_load(), node.format_labels()]
         };
         match self.nodes.is_empty() {
             true => "no worker nodes".to_owned(),
@@ -263,48 +263,48 @@ impl Report for Nodes {
     }
 }
 
-/// The same nodes, shown to people line by line.
+/// Has the same JSON as [`Nodes`], but prints one field per line instead of a table.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-struct Described(Nodes);
+struct NodeDetails(Nodes);
 
-impl Report for Described {
+impl Report for NodeDetails {
     fn table(&self) -> String {
-        let shown = |amounts: &Option<Resources>| match amounts {
+        let format_resources = |resources: &Option<Resources>| match resources {
             None => "-".to_owned(),
             Some(Resources { cpu_millis, memory_bytes, disk_bytes, network_bytes_per_s }) => format!(
                 "{cpu_millis} mCPU, {memory_bytes} bytes of memory, {disk_bytes} of disk, {network_bytes_per_s} B/s"
             ),
         };
-        let one = |node: &Node| {
-            facts(&[
+        let format_node = |node: &Node| {
+            format_pairs(&[
                 ("id", node.id.to_string()),
                 ("role", node.role.to_owned()),
                 ("state", node.state().to_owned()),
                 ("address", one_line(&node.address)),
                 ("version", one_line(node.unsupported.as_ref().unwrap_or(&node.version))),
                 ("hostname", one_line(&node.hostname)),
-                ("labels", node.shown_labels()),
-                ("capacity", shown(&node.capacity)),
-                ("used", shown(&node.used)),
-                ("load", node.shown_load()),
+                ("labels", node.format_labels()),
+                ("capacity", format_resources(&node.capacity)),
+                ("used", format_resources(&node.used)),
+                ("load", node.format_load()),
                 ("load age", or_dash(node.load_age_ms.map(|age| format!("{age} ms")))),
                 ("lease", node.lease.to_string()),
                 ("registered", format!("{} ms", node.registered_ms)),
                 ("revision", node.revision.to_string()),
             ])
         };
-        self.0.nodes.iter().map(one).collect::<Vec<_>>().join("\n\n")
+        self.0.nodes.iter().map(format_node).collect::<Vec<_>>().join("\n\n")
     }
 }
 
 impl Report for ListRecoveriesResponse {
     fn table(&self) -> String {
-        let row = |one: &Recovery| {
-            let took = or_dash(one.completed_ms.checked_sub(one.detected_ms).map(|ms| format!("{ms}ms")));
-            let counts = [one.segments, one.channels, one.collections_left].map(|count| count.to_string());
-            let first = [one.node.to_string(), one.state.clone(), time(one.detected_ms), took];
-            first.into_iter().chain(counts).chain([one_line(&one.cause)]).collect()
+        let row = |item: &Recovery| {
+            let took = or_dash(item.completed_ms.checked_sub(item.detected_ms).map(|ms| format!("{ms}ms")));
+            let counts = [item.segments, item.channels, item.collections_left].map(|count| count.to_string());
+            let first = [item.node.to_string(), item.state.clone(), format_time(item.detected_ms), took];
+            first.into_iter().chain(counts).chain([one_line(&item.cause)]).collect()
         };
         let header = ["NODE", "STATE", "DETECTED", "TOOK", "SEGMENTS", "CHANNELS", "COLLECTIONS_LEFT", "CAUSE"];
         let mut lines = vec![table(&header, self.recoveries.iter().map(row))];

@@ -1,19 +1,19 @@
-//! The keys of a schema file that concern the whole collection, its functions and its indexes. REST puts some of them
-//! into `schema`, `params` or `data`; each is read wherever it stands.
+//! Reads the collection-level keys of a schema file, including functions and indexes. The REST API nests some of these
+//! keys in `schema`, `params` or `data`, so each key is accepted at any of those levels.
 
 use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::entry::{Entry, Names, Remarks, known, required, text_or_empty};
-use super::{Declaration, field};
+use super::entry::{Diagnostics, KeyAliases, SchemaEntry, find_key, required, text_or_empty};
+use super::{CollectionSpec, field};
 use crate::property;
 use roost_core::client::data::CreateFieldIndexRequest;
 use roost_core::pb::common::ConsistencyLevel;
 use roost_core::pb::schema::{FunctionSchema, FunctionType};
 use roost_core::state::param_key::{INDEX_TYPE, ISOLATION, MAX_FIELD_ID, METRIC_TYPE, MMAP, REPLICATE_ID, TTL_FIELD};
 
-const KEYS: [Names; 14] = [
+const KEYS: [KeyAliases; 14] = [
     "fields",
     "struct_fields|struct_array_fields",
     "functions",
@@ -29,10 +29,10 @@ const KEYS: [Names; 14] = [
     "schema",
     "params",
 ];
-const RARE_KEYS: [Names; 8] =
+const RARE_KEYS: [KeyAliases; 8] =
     ["structs", "name|collection_name", "id|collection_id", "data", "code", "enable_namespace", "aliases", "indexes"];
-/// The properties that REST has in `params`.
-const PROPERTIES: [Names; 8] = [
+/// The properties that the REST API passes in `params`.
+const PROPERTIES: [KeyAliases; 8] = [
     "collection.ttl.seconds|ttlSeconds",
     TTL_FIELD,
     ISOLATION,
@@ -42,10 +42,11 @@ const PROPERTIES: [Names; 8] = [
     "warmup.vectorField",
     "warmup.vectorIndex",
 ];
-/// REST's quick setup, which has these in place of fields.
-const QUICK: [Names; 6] = ["dimension", "idType", "metricType", "primaryFieldName", "vectorFieldName", "max_length"];
-/// What a description says about the existing collection, and no new one can be given.
-const FACTS: [Names; 14] = [
+/// The keys of the REST API's quick setup, which replace the field list.
+const QUICK_SETUP_KEYS: [KeyAliases; 6] =
+    ["dimension", "idType", "metricType", "primaryFieldName", "vectorFieldName", "max_length"];
+/// Keys in describe output that report on the existing collection and cannot be set on a new one.
+const READ_ONLY_KEYS: [KeyAliases; 14] = [
     "database_id",
     "created_by",
     "revision",
@@ -61,91 +62,91 @@ const FACTS: [Names; 14] = [
     "consistency_level_name",
     "message",
 ];
-/// Properties that are the state of the existing collection.
-const STATES: [&str; 4] = ["collection.on.truncating", MAX_FIELD_ID, REPLICATE_ID, "replicate.endTS"];
-const FUNCTION_KEYS: [Names; 6] =
+/// Properties that hold internal state of the existing collection, and so are not copied.
+const STATE_PROPERTIES: [&str; 4] = ["collection.on.truncating", MAX_FIELD_ID, REPLICATE_ID, "replicate.endTS"];
+const FUNCTION_KEYS: [KeyAliases; 6] =
     ["name", "type|function_type", "inputs|input_field_names", "outputs|output_field_names", "params", "description"];
-/// The server assigns them.
-const FUNCTION_IDS: [Names; 3] = ["id", "input_field_ids", "output_field_ids"];
-const INDEX_KEYS: [Names; 5] = ["fieldName", "indexName", "indexType", "metricType", "params"];
+/// These keys are ignored, because the server assigns the ids.
+const FUNCTION_IDS: [KeyAliases; 3] = ["id", "input_field_ids", "output_field_ids"];
+const INDEX_KEYS: [KeyAliases; 5] = ["fieldName", "indexName", "indexType", "metricType", "params"];
 
 /// Reads a whole file for a collection called `name`.
-pub fn read(file: &Entry, name: &str, remarks: &mut Remarks) -> Result<Declaration, String> {
-    let mut reader = Reader { remarks, found: BTreeMap::new(), declared: Declaration::default() };
-    reader.gather(file)?;
-    name.clone_into(&mut reader.declared.schema.name);
-    reader.check_answer()?;
+pub fn read(file: &SchemaEntry, name: &str, diag: &mut Diagnostics) -> Result<CollectionSpec, String> {
+    let mut reader = Reader { diag, entries: BTreeMap::new(), spec: CollectionSpec::default() };
+    reader.collect_entries(file)?;
+    name.clone_into(&mut reader.spec.schema.name);
+    reader.check_response_code()?;
     reader.read_fields()?;
-    for (key, entry) in reader.found.clone() {
-        if let Err(why) = reader.set(key, &entry) {
-            reader.remarks.refuse(why)?;
+    for (key, entry) in reader.entries.clone() {
+        if let Err(reason) = reader.apply_key(key, &entry) {
+            reader.diag.reject(reason)?;
         }
     }
     reader.check_outputs()?;
-    Ok(reader.declared)
+    Ok(reader.spec)
 }
 
 struct Reader<'a> {
-    remarks: &'a mut Remarks,
-    /// The keys of all levels that are not read yet.
-    found: BTreeMap<&'static str, Entry>,
-    declared: Declaration,
+    diag: &'a mut Diagnostics,
+    /// The unprocessed entries from all nesting levels, by canonical key.
+    entries: BTreeMap<&'static str, SchemaEntry>,
+    spec: CollectionSpec,
 }
 
 impl Reader<'_> {
-    fn gather(&mut self, object: &Entry) -> Result<(), String> {
-        let others = [&RARE_KEYS[..], &PROPERTIES[..], &QUICK[..], &FACTS[..]].concat();
-        let mut found = object.object(&KEYS, &others, self.remarks)?;
-        let inner = ["data", "schema", "params"].map(|key| found.remove(key));
-        for (key, entry) in found {
-            let earlier = self.found.entry(key).or_insert_with(|| entry.clone());
-            if earlier.value != entry.value {
-                self.remarks.refuse(entry.says(&format!("contradicts {}", earlier.place)))?;
+    fn collect_entries(&mut self, object: &SchemaEntry) -> Result<(), String> {
+        let hidden = [&RARE_KEYS[..], &PROPERTIES[..], &QUICK_SETUP_KEYS[..], &READ_ONLY_KEYS[..]].concat();
+        let mut entries = object.object(&KEYS, &hidden, self.diag)?;
+        let inner = ["data", "schema", "params"].map(|key| entries.remove(key));
+        for (key, entry) in entries {
+            let existing = self.entries.entry(key).or_insert_with(|| entry.clone());
+            if existing.value != entry.value {
+                self.diag.reject(entry.message(&format!("contradicts {}", existing.path)))?;
             }
         }
         for entry in inner.iter().flatten() {
-            if let Err(why) = self.gather(entry) {
-                self.remarks.refuse(why)?;
+            if let Err(reason) = self.collect_entries(entry) {
+                self.diag.reject(reason)?;
             }
         }
         Ok(())
     }
 
     /// Whether the file describes an existing collection.
-    fn is_description(&self) -> bool {
-        self.found.contains_key("id")
+    fn from_describe(&self) -> bool {
+        self.entries.contains_key("id")
     }
 
-    fn check_answer(&mut self) -> Result<(), String> {
-        match self.found.remove("code") {
+    fn check_response_code(&mut self) -> Result<(), String> {
+        match self.entries.remove("code") {
             Some(code) if !matches!(code.integer(), Ok(0 | 200)) => {
-                self.remarks.refuse(code.says(&format!("{} means that Milvus answered with an error", code.value)))
+                self.diag.reject(code.message(&format!("{} means that Milvus answered with an error", code.value)))
             }
             _ => Ok(()),
         }
     }
 
     fn read_fields(&mut self) -> Result<(), String> {
-        let fields = match self.found.remove("fields") {
+        let fields = match self.entries.remove("fields") {
             Some(fields) => fields,
             None => self.quick_setup()?,
         };
         for entry in fields.items("field")? {
-            field::add(&mut self.declared.schema, entry, self.remarks)?;
+            field::add(&mut self.spec.schema, entry, self.diag)?;
         }
-        if let Some(functions) = self.found.remove("functions") {
+        if let Some(functions) = self.entries.remove("functions") {
             for entry in functions.items("function")? {
-                self.declared.schema.functions.push(function(&entry, self.remarks)?);
+                self.spec.schema.functions.push(read_function(&entry, self.diag)?);
             }
         }
         Ok(())
     }
 
     /// Returns the two fields of REST's quick setup, and declares its index.
-    fn quick_setup(&mut self) -> Result<Entry, String> {
-        let dimension = self.found.remove("dimension").ok_or("the key fields is missing")?.integer()?;
-        let max_length = self.found.remove("max_length").map(|entry| entry.value);
-        let mut text = |key: &str, default: &str| self.found.remove(key).map_or(Ok(default.to_owned()), |it| it.text());
+    fn quick_setup(&mut self) -> Result<SchemaEntry, String> {
+        let dimension = self.entries.remove("dimension").ok_or("the key fields is missing")?.integer()?;
+        let max_length = self.entries.remove("max_length").map(|entry| entry.value);
+        let mut text = |key: &str, default: &str| self.entries.remove(key).map_or(Ok(default.to_owned()), |e| e.text());
         let key = text("primaryFieldName", "id")?;
         let key_type = text("idType", "Int64")?;
         let vector = text("vectorFieldName", "vector")?;
@@ -154,79 +155,80 @@ impl Reader<'_> {
             {"name": key, "type": key_type, "is_primary": true, "max_length": max_length},
             {"name": vector, "type": "FloatVector", "dim": dimension},
         ]);
-        self.declared.schema.enable_dynamic_field = !self.found.contains_key("dynamic_field");
-        self.declared.indexes.push(CreateFieldIndexRequest {
+        self.spec.schema.enable_dynamic_field = !self.entries.contains_key("dynamic_field");
+        self.spec.indexes.push(CreateFieldIndexRequest {
             field_name: vector.clone(),
             index_name: vector,
             params: [(METRIC_TYPE.to_owned(), metric)].into(),
             ..Default::default()
         });
-        Ok(Entry { place: String::new(), value })
+        Ok(SchemaEntry { path: String::new(), value })
     }
 
-    fn set(&mut self, key: &'static str, entry: &Entry) -> Result<(), String> {
-        let is_description = self.is_description();
-        let declared = &mut self.declared;
+    fn apply_key(&mut self, key: &'static str, entry: &SchemaEntry) -> Result<(), String> {
+        let from_describe = self.from_describe();
+        let spec = &mut self.spec;
         match key {
-            "description" => declared.schema.description = entry.text()?,
-            "dynamic_field" => declared.schema.enable_dynamic_field |= entry.switch()?,
+            "description" => spec.schema.description = entry.text()?,
+            "dynamic_field" => spec.schema.enable_dynamic_field |= entry.boolean()?,
             "auto_id" => {
-                let is_on = entry.switch()?;
-                let keys = declared.schema.fields.iter_mut().filter(|field| field.is_primary_key);
+                let is_on = entry.boolean()?;
+                let keys = spec.schema.fields.iter_mut().filter(|field| field.is_primary_key);
                 keys.for_each(|field| field.auto_id |= is_on);
             }
             "struct_fields" => {
                 for item in entry.items("field")? {
-                    field::add(&mut declared.schema, item, self.remarks)?;
+                    field::add(&mut spec.schema, item, self.diag)?;
                 }
             }
             "structs" => {
                 for item in entry.items("struct")? {
-                    field::complete_struct(&mut declared.schema, &item, self.remarks)?;
+                    field::complete_struct(&mut spec.schema, &item, self.diag)?;
                 }
             }
-            "shards" => declared.shards = Some(entry.integer()?.try_into().map_err(|_| entry.says("too many"))?),
-            "partitions" if declared.schema.fields.iter().any(|field| field.is_partition_key) => {
-                declared.partitions = Some(entry.integer()?);
+            "shards" => spec.shards = Some(entry.integer()?.try_into().map_err(|_| entry.message("too many"))?),
+            "partitions" if spec.schema.fields.iter().any(|field| field.is_partition_key) => {
+                spec.partitions = Some(entry.integer()?);
             }
-            "partitions" if !is_description => return Err(entry.says("has no effect without a partition key")),
-            "consistency" => declared.consistency = ConsistencyLevel::try_from(entry.word(consistency_name)?).ok(),
+            "partitions" if !from_describe => return Err(entry.message("has no effect without a partition key")),
+            "consistency" => spec.consistency = ConsistencyLevel::try_from(entry.enum_value(consistency_name)?).ok(),
             "properties" => {
-                let is_copied = |(key, _): &(String, String)| !is_description || !STATES.contains(&key.as_str());
-                declared.properties.extend(entry.pairs()?.into_iter().filter(is_copied));
+                let is_copied =
+                    |(key, _): &(String, String)| !from_describe || !STATE_PROPERTIES.contains(&key.as_str());
+                spec.properties.extend(entry.pairs()?.into_iter().filter(is_copied));
             }
             "indexParams" => self.read_indexes(entry)?,
-            "database" if !is_description => declared.database = Some(entry.text()?).filter(|name| !name.is_empty()),
-            "name" if !is_description && entry.text()? != declared.schema.name => {
-                self.remarks.warnings.push(entry.says("has no effect: the command names the collection"));
+            "database" if !from_describe => spec.database = Some(entry.text()?).filter(|name| !name.is_empty()),
+            "name" if !from_describe && entry.text()? != spec.schema.name => {
+                self.diag.warnings.push(entry.message("has no effect: the command names the collection"));
             }
-            "enable_namespace" if entry.switch()? => return Err(entry.says("Roost does not support namespaces")),
+            "enable_namespace" if entry.boolean()? => return Err(entry.message("Roost does not support namespaces")),
             "aliases" | "indexes" if entry.value != json!([]) => {
-                self.remarks.warnings.push(entry.says("they are not created with the collection"));
+                self.diag.warnings.push(entry.message("they are not created with the collection"));
             }
-            _ if known(key, &PROPERTIES).is_some() => _ = declared.properties.insert(key.to_owned(), entry.scalar()?),
-            _ if known(key, &QUICK).is_some() => return Err(entry.says("has no effect beside fields")),
-            _ if known(key, &FACTS).is_some() && !is_description => {
-                return Err(entry.says("has no effect on a new collection"));
+            _ if find_key(key, &PROPERTIES).is_some() => _ = spec.properties.insert(key.to_owned(), entry.scalar()?),
+            _ if find_key(key, &QUICK_SETUP_KEYS).is_some() => return Err(entry.message("has no effect beside fields")),
+            _ if find_key(key, &READ_ONLY_KEYS).is_some() && !from_describe => {
+                return Err(entry.message("has no effect on a new collection"));
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn read_indexes(&mut self, list: &Entry) -> Result<(), String> {
+    fn read_indexes(&mut self, list: &SchemaEntry) -> Result<(), String> {
         for entry in list.items("the index of")? {
-            let found = entry.object(&INDEX_KEYS, &[], self.remarks)?;
-            let mut params = found.get("params").map(Entry::pairs).transpose()?.unwrap_or_default();
+            let entries = entry.object(&INDEX_KEYS, &[], self.diag)?;
+            let mut params = entries.get("params").map(SchemaEntry::pairs).transpose()?.unwrap_or_default();
             for (key, param) in [("indexType", INDEX_TYPE), ("metricType", METRIC_TYPE)] {
-                let text = text_or_empty(&found, key)?;
-                if !text.is_empty() && params.insert(param.to_owned(), text.clone()).is_some_and(|own| own != text) {
-                    return Err(entry.says(&format!("{key} contradicts {param} in params")));
+                let text = text_or_empty(&entries, key)?;
+                if !text.is_empty() && params.insert(param.to_owned(), text.clone()).is_some_and(|old| old != text) {
+                    return Err(entry.message(&format!("{key} contradicts {param} in params")));
                 }
             }
-            self.declared.indexes.push(CreateFieldIndexRequest {
-                field_name: required(&found, "fieldName", &entry)?.text()?,
-                index_name: text_or_empty(&found, "indexName")?,
+            self.spec.indexes.push(CreateFieldIndexRequest {
+                field_name: required(&entries, "fieldName", &entry)?.text()?,
+                index_name: text_or_empty(&entries, "indexName")?,
                 params: params.into_iter().collect(),
                 ..Default::default()
             });
@@ -234,12 +236,12 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// The server marks the outputs itself, and ignores other marks.
+    /// Rejects a field marked as a function output that no function produces. The server would ignore the mark.
     fn check_outputs(&mut self) -> Result<(), String> {
-        let schema = &self.declared.schema;
+        let schema = &self.spec.schema;
         for field in schema.fields.iter().filter(|field| field.is_function_output) {
             if !schema.functions.iter().any(|function| function.output_field_names.contains(&field.name)) {
-                self.remarks.refuse(format!("field {}: no function has it as its output", field.name))?;
+                self.diag.reject(format!("field {}: no function has it as its output", field.name))?;
             }
         }
         Ok(())
@@ -254,15 +256,15 @@ fn function_name(number: i32) -> Option<&'static str> {
     FunctionType::try_from(number).ok().filter(|kind| *kind != FunctionType::Unknown).map(|kind| kind.as_str_name())
 }
 
-fn function(entry: &Entry, remarks: &mut Remarks) -> Result<FunctionSchema, String> {
-    let found = entry.object(&FUNCTION_KEYS, &FUNCTION_IDS, remarks)?;
+fn read_function(entry: &SchemaEntry, diag: &mut Diagnostics) -> Result<FunctionSchema, String> {
+    let entries = entry.object(&FUNCTION_KEYS, &FUNCTION_IDS, diag)?;
     Ok(FunctionSchema {
-        name: required(&found, "name", entry)?.text()?,
-        description: text_or_empty(&found, "description")?,
-        r#type: required(&found, "type", entry)?.word(function_name)?,
-        input_field_names: required(&found, "inputs", entry)?.names()?,
-        output_field_names: required(&found, "outputs", entry)?.names()?,
-        params: property::pairs(found.get("params").map(Entry::pairs).transpose()?.unwrap_or_default()),
+        name: required(&entries, "name", entry)?.text()?,
+        description: text_or_empty(&entries, "description")?,
+        r#type: required(&entries, "type", entry)?.enum_value(function_name)?,
+        input_field_names: required(&entries, "inputs", entry)?.names()?,
+        output_field_names: required(&entries, "outputs", entry)?.names()?,
+        params: property::to_pairs(entries.get("params").map(SchemaEntry::pairs).transpose()?.unwrap_or_default()),
         ..FunctionSchema::default()
     })
 }

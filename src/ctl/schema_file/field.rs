@@ -1,10 +1,10 @@
-//! The fields of a schema file, with their types, parameters and defaults, and the members of struct fields.
+//! Reads the fields of a schema file: their types, parameters and defaults, and the members of struct fields.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::entry::{Entry, Names, Remarks, as_text, known, listed, required, text_or_empty};
+use super::entry::{Diagnostics, KeyAliases, SchemaEntry, as_text, find_key, join_keys, required, text_or_empty};
 use super::syntax;
 use crate::property;
 use roost_core::config::value;
@@ -14,7 +14,7 @@ use roost_core::state::param_key::{DIM, ENABLE_ANALYZER, ENABLE_MATCH, MAX_CAPAC
 use roost_core::state::system_field::{FIRST_USER_ID, ROW_ID, ROW_ID_FIELD, TIMESTAMP, TIMESTAMP_FIELD};
 use roost_core::state::vector::is_vector;
 
-const KEYS: [Names; 9] = [
+const KEYS: [KeyAliases; 9] = [
     "name|fieldName",
     "type|dataType|dtype",
     "element_type|elementDataType",
@@ -25,8 +25,8 @@ const KEYS: [Names; 9] = [
     "fields|struct_fields",
     "id|field_id",
 ];
-/// Each is a word in `attributes`, or a key with a switch.
-const ATTRIBUTES: [Names; 7] = [
+/// An attribute is given either as an item of `attributes`, or as a boolean key of the field.
+const ATTRIBUTES: [KeyAliases; 7] = [
     "primary key|is_primary|is_primary_key|primary",
     "auto id",
     "partition key|is_partition_key",
@@ -36,8 +36,8 @@ const ATTRIBUTES: [Names; 7] = [
     "function output|is_function_output",
 ];
 const SKIP_LOAD: &str = "field.skipLoad";
-/// Each is a key of `params`, or of the field itself.
-const PARAMS: [Names; 10] = [
+/// A parameter is given either inside `params`, or directly as a key of the field.
+const PARAMS: [KeyAliases; 10] = [
     "dim|dimension",
     MAX_LENGTH,
     MAX_CAPACITY,
@@ -52,17 +52,17 @@ const PARAMS: [Names; 10] = [
 
 /// A field as the file declares it.
 struct Field {
-    entry: Entry,
+    entry: SchemaEntry,
     id: Option<i64>,
-    /// Without parameters.
+    /// The schema without its type parameters, which are collected in `params`.
     schema: FieldSchema,
     params: BTreeMap<String, String>,
-    members: Option<Entry>,
+    members: Option<SchemaEntry>,
 }
 
-/// Adds a field or a struct field to the schema, unless it is one that the server adds.
-pub fn add(schema: &mut CollectionSchema, entry: Entry, remarks: &mut Remarks) -> Result<(), String> {
-    let mut field = Field::read(entry, remarks)?;
+/// Adds a field or a struct field to the schema. Skips the system and dynamic fields, which the server adds.
+pub fn add(schema: &mut CollectionSchema, entry: SchemaEntry, diag: &mut Diagnostics) -> Result<(), String> {
+    let mut field = Field::read(entry, diag)?;
     if matches!(
         (field.schema.name.as_str(), field.id),
         (ROW_ID_FIELD, Some(ROW_ID)) | (TIMESTAMP_FIELD, Some(TIMESTAMP))
@@ -74,10 +74,10 @@ pub fn add(schema: &mut CollectionSchema, entry: Entry, remarks: &mut Remarks) -
         return Ok(());
     }
     if field.id.is_some_and(|id| id < FIRST_USER_ID) {
-        remarks.warnings.push(field.entry.says("its id has no effect: the server assigns ids"));
+        diag.warnings.push(field.entry.message("its id has no effect: the server assigns ids"));
     }
     if let Some(members) = field.members.take() {
-        schema.struct_array_fields.push(field.into_struct(&members, remarks)?);
+        schema.struct_array_fields.push(field.into_struct(&members, diag)?);
     } else if let Some((parent, member)) = field.schema.name.clone().split_once('.') {
         member.clone_into(&mut field.schema.name);
         add_member(&mut schema.struct_array_fields, parent, field.into_member()?);
@@ -87,22 +87,26 @@ pub fn add(schema: &mut CollectionSchema, entry: Entry, remarks: &mut Remarks) -
     Ok(())
 }
 
-/// Adds what a description says about a struct field itself, whose members it lists among the fields.
-pub fn complete_struct(schema: &mut CollectionSchema, entry: &Entry, remarks: &mut Remarks) -> Result<(), String> {
-    let found = entry.object(&["name", "description", "params"], &[], remarks)?;
-    let name = required(&found, "name", entry)?.text()?;
-    let parent = schema.struct_array_fields.iter_mut().find(|own| own.name == name);
-    let parent = parent.ok_or_else(|| entry.says("no field is a member of it"))?;
-    parent.description = text_or_empty(&found, "description")?;
-    parent.type_params = property::pairs(params(entry, &found, remarks)?);
+/// Sets a struct field's description and parameters. Describe output lists them apart from the struct's members.
+pub fn complete_struct(
+    schema: &mut CollectionSchema,
+    entry: &SchemaEntry,
+    diag: &mut Diagnostics,
+) -> Result<(), String> {
+    let entries = entry.object(&["name", "description", "params"], &[], diag)?;
+    let name = required(&entries, "name", entry)?.text()?;
+    let parent = schema.struct_array_fields.iter_mut().find(|item| item.name == name);
+    let parent = parent.ok_or_else(|| entry.message("no field is a member of it"))?;
+    parent.description = text_or_empty(&entries, "description")?;
+    parent.type_params = property::to_pairs(read_params(entry, &entries, diag)?);
     Ok(())
 }
 
 fn add_member(structs: &mut Vec<StructArrayFieldSchema>, parent: &str, member: FieldSchema) {
-    match structs.iter_mut().find(|own| own.name == parent) {
-        Some(found) => found.fields.push(member),
+    match structs.iter_mut().find(|item| item.name == parent) {
+        Some(existing) => existing.fields.push(member),
         None => {
-            // A description shows only the members. All are nullable if their struct is.
+            // Describe output shows nullability only on the members, which are all nullable if their struct is.
             let nullable = member.nullable;
             structs.push(StructArrayFieldSchema {
                 name: parent.into(),
@@ -115,20 +119,20 @@ fn add_member(structs: &mut Vec<StructArrayFieldSchema>, parent: &str, member: F
 }
 
 impl Field {
-    fn read(entry: Entry, remarks: &mut Remarks) -> Result<Field, String> {
-        let mut found = entry.object(&[&KEYS[..], &ATTRIBUTES[..]].concat(), &PARAMS, remarks)?;
-        let members = found.remove("fields");
-        let data_type = match found.get("type") {
+    fn read(entry: SchemaEntry, diag: &mut Diagnostics) -> Result<Field, String> {
+        let mut entries = entry.object(&[&KEYS[..], &ATTRIBUTES[..]].concat(), &PARAMS, diag)?;
+        let members = entries.remove("fields");
+        let data_type = match entries.get("type") {
             None if members.is_some() => DataType::ArrayOfStruct,
-            _ => data_type(required(&found, "type", &entry)?)?,
+            _ => read_data_type(required(&entries, "type", &entry)?)?,
         };
-        let attributes = attributes(&found)?;
-        let default = found.get("default").map(|given| default_value(data_type, given)).transpose()?;
+        let attributes = read_attributes(&entries)?;
+        let default = entries.get("default").map(|raw| default_value(data_type, raw)).transpose()?;
         let schema = FieldSchema {
-            name: required(&found, "name", &entry)?.text()?,
-            description: text_or_empty(&found, "description")?,
+            name: required(&entries, "name", &entry)?.text()?,
+            description: text_or_empty(&entries, "description")?,
             data_type: data_type.into(),
-            element_type: found.get("element_type").map_or(Ok(DataType::None), element_type)?.into(),
+            element_type: entries.get("element_type").map_or(Ok(DataType::None), read_element_type)?.into(),
             is_primary_key: attributes.contains(&"primary key"),
             auto_id: attributes.contains(&"auto id"),
             is_partition_key: attributes.contains(&"partition key"),
@@ -139,43 +143,43 @@ impl Field {
             default_value: default.map(|data| ValueField { data: Some(data) }),
             ..FieldSchema::default()
         };
-        if members.is_some() && (attributes.iter().any(|own| *own != "nullable") || schema.default_value.is_some()) {
-            return Err(entry.says("a struct field has no default, and no attribute but nullable"));
+        if members.is_some() && (attributes.iter().any(|attr| *attr != "nullable") || schema.default_value.is_some()) {
+            return Err(entry.message("a struct field has no default, and no attribute but nullable"));
         }
         if schema.element_type() != DataType::None && !is_list(data_type) {
-            remarks.refuse(entry.says("element_type has no effect: the type is not Array"))?;
+            diag.reject(entry.message("element_type has no effect: the type is not Array"))?;
         }
-        let id = found.get("id").map(Entry::integer).transpose()?;
-        let params = params(&entry, &found, remarks)?;
+        let id = entries.get("id").map(SchemaEntry::integer).transpose()?;
+        let params = read_params(&entry, &entries, diag)?;
         Ok(Field { entry, id, schema, params, members })
     }
 
-    fn into_struct(mut self, members: &Entry, remarks: &mut Remarks) -> Result<StructArrayFieldSchema, String> {
+    fn into_struct(mut self, members: &SchemaEntry, diag: &mut Diagnostics) -> Result<StructArrayFieldSchema, String> {
         use DataType::{Array, ArrayOfStruct, Struct};
         if !matches!((self.schema.data_type(), self.schema.element_type()), (Array, Struct) | (ArrayOfStruct, _)) {
-            return Err(self.entry.says("only an Array of Struct has fields"));
+            return Err(self.entry.message("only an Array of Struct has fields"));
         }
         // Milvus stores the capacity with each member.
         let capacity = self.params.remove(MAX_CAPACITY);
         let mut fields = Vec::new();
-        for entry in members.items(&self.entry.says("field"))? {
-            let mut member = Field::read(entry, remarks)?;
+        for entry in members.items(&self.entry.message("field"))? {
+            let mut member = Field::read(entry, diag)?;
             if let Some(capacity) = &capacity
                 && member.params.entry(MAX_CAPACITY.to_owned()).or_insert_with(|| capacity.clone()).as_str() != capacity
             {
-                return Err(member.entry.says("max_capacity contradicts that of its struct"));
+                return Err(member.entry.message("max_capacity contradicts that of its struct"));
             }
             fields.push(member.into_member()?);
         }
         let FieldSchema { name, description, nullable, .. } = self.schema;
-        let type_params = property::pairs(self.params);
+        let type_params = property::to_pairs(self.params);
         Ok(StructArrayFieldSchema { name, description, fields, type_params, nullable, ..Default::default() })
     }
 
     /// Milvus stores a member as an array. pymilvus declares it by the type of the elements.
     fn into_member(mut self) -> Result<FieldSchema, String> {
         if self.members.is_some() {
-            return Err(self.entry.says("a struct cannot contain a struct"));
+            return Err(self.entry.message("a struct cannot contain a struct"));
         }
         if !is_list(self.schema.data_type()) {
             let list = if is_vector(self.schema.data_type()) { DataType::ArrayOfVector } else { DataType::Array };
@@ -185,17 +189,17 @@ impl Field {
         self.finish()
     }
 
-    /// Checks the numbers that the type needs, because the server's errors about them name no field or no key.
+    /// Checks the numeric parameters that the type requires, because the server's errors omit the field or the key.
     fn finish(self) -> Result<FieldSchema, String> {
         let Field { entry, schema, params, .. } = self;
         let element = Some(schema.element_type()).filter(|_| is_list(schema.data_type()));
-        for key in [Some(schema.data_type()), element].into_iter().flatten().filter_map(needed_param) {
-            let text = params.get(key).ok_or_else(|| entry.says(&format!("its type needs a value for {key}")))?;
+        for key in [Some(schema.data_type()), element].into_iter().flatten().filter_map(required_param) {
+            let text = params.get(key).ok_or_else(|| entry.message(&format!("its type needs a value for {key}")))?;
             if text.parse::<i64>().is_err() {
-                return Err(entry.says(&format!("{key}: {text} is not a whole number")));
+                return Err(entry.message(&format!("{key}: {text} is not a whole number")));
             }
         }
-        Ok(FieldSchema { type_params: property::pairs(params), ..schema })
+        Ok(FieldSchema { type_params: property::to_pairs(params), ..schema })
     }
 }
 
@@ -203,7 +207,7 @@ fn is_list(data_type: DataType) -> bool {
     matches!(data_type, DataType::Array | DataType::ArrayOfVector | DataType::ArrayOfStruct)
 }
 
-fn needed_param(data_type: DataType) -> Option<&'static str> {
+fn required_param(data_type: DataType) -> Option<&'static str> {
     match data_type {
         DataType::VarChar => Some(MAX_LENGTH),
         DataType::Array | DataType::ArrayOfVector => Some(MAX_CAPACITY),
@@ -212,82 +216,81 @@ fn needed_param(data_type: DataType) -> Option<&'static str> {
     }
 }
 
-fn data_type(entry: &Entry) -> Result<DataType, String> {
-    let name_of = |number: i32| {
-        DataType::try_from(number).ok().filter(|known| *known != DataType::None).map(|known| known.as_str_name())
-    };
-    Ok(DataType::try_from(entry.word(name_of)?).unwrap_or_default())
+fn read_data_type(entry: &SchemaEntry) -> Result<DataType, String> {
+    let name_of =
+        |number: i32| DataType::try_from(number).ok().filter(|ty| *ty != DataType::None).map(|ty| ty.as_str_name());
+    Ok(DataType::try_from(entry.enum_value(name_of)?).unwrap_or_default())
 }
 
 /// Clients write the type `None` for a field without elements.
-fn element_type(entry: &Entry) -> Result<DataType, String> {
+fn read_element_type(entry: &SchemaEntry) -> Result<DataType, String> {
     match entry.scalar()?.to_ascii_lowercase().as_str() {
         "" | "0" | "none" => Ok(DataType::None),
-        _ => data_type(entry),
+        _ => read_data_type(entry),
     }
 }
 
-/// Returns the attributes that are on.
-fn attributes(found: &BTreeMap<&'static str, Entry>) -> Result<Vec<&'static str>, String> {
-    let mut on = Vec::new();
-    if let Some(list) = found.get("attributes") {
+/// Returns the enabled attributes.
+fn read_attributes(entries: &BTreeMap<&'static str, SchemaEntry>) -> Result<Vec<&'static str>, String> {
+    let mut enabled = Vec::new();
+    if let Some(list) = entries.get("attributes") {
         for word in list.names()? {
-            let unknown = || list.says(&format!("{word} is unknown; known are {}", listed(&ATTRIBUTES)));
-            on.push(known(&word, &ATTRIBUTES).ok_or_else(unknown)?);
+            let unknown = || list.message(&format!("{word} is unknown; known are {}", join_keys(&ATTRIBUTES)));
+            enabled.push(find_key(&word, &ATTRIBUTES).ok_or_else(unknown)?);
         }
     }
-    for (key, entry) in found.iter().filter(|(key, _)| known(key, &ATTRIBUTES).is_some()) {
-        if entry.switch()? {
-            on.push(*key);
-        } else if on.contains(key) {
-            return Err(entry.says("contradicts the attributes"));
+    for (key, entry) in entries.iter().filter(|(key, _)| find_key(key, &ATTRIBUTES).is_some()) {
+        if entry.boolean()? {
+            enabled.push(*key);
+        } else if enabled.contains(key) {
+            return Err(entry.message("contradicts the attributes"));
         }
     }
-    Ok(on)
+    Ok(enabled)
 }
 
-/// Returns the parameters with the keys and values that Milvus reads.
-fn params(
-    field: &Entry,
-    found: &BTreeMap<&'static str, Entry>,
-    remarks: &mut Remarks,
+/// Returns the parameters, with keys and values normalized to Milvus' format.
+fn read_params(
+    field: &SchemaEntry,
+    entries: &BTreeMap<&'static str, SchemaEntry>,
+    diag: &mut Diagnostics,
 ) -> Result<BTreeMap<String, String>, String> {
-    let mut given = Vec::from_iter(found.get("params").map(Entry::pairs).transpose()?.unwrap_or_default());
-    let own = found.iter().filter(|(key, _)| known(key, &PARAMS).is_some());
-    given.extend(own.map(|(key, entry)| ((*key).to_owned(), as_text(&entry.value))));
+    let mut pairs = Vec::from_iter(entries.get("params").map(SchemaEntry::pairs).transpose()?.unwrap_or_default());
+    let inline = entries.iter().filter(|(key, _)| find_key(key, &PARAMS).is_some());
+    pairs.extend(inline.map(|(key, entry)| ((*key).to_owned(), as_text(&entry.value))));
     let mut params = BTreeMap::new();
-    for (key, text) in given {
-        let Some(key) = known(&key, &PARAMS) else {
-            let warning = format!("the parameter {key} is only stored; known are {}", listed(&PARAMS));
-            remarks.warnings.push(field.says(&warning));
+    for (key, text) in pairs {
+        let Some(key) = find_key(&key, &PARAMS) else {
+            let warning = format!("the parameter {key} is only stored; known are {}", join_keys(&PARAMS));
+            diag.warnings.push(field.message(&warning));
             params.insert(key, text);
             continue;
         };
-        let plain = match key {
+        let normalized = match key {
             DIM | MAX_LENGTH | MAX_CAPACITY => {
-                Ok(value::integer(&text).map_or(text.clone(), |whole| whole.to_string()))
+                Ok(value::parse_int(&text).map_or(text.clone(), |number| number.to_string()))
             }
-            ENABLE_ANALYZER | ENABLE_MATCH | MMAP | SKIP_LOAD => property::plain_switch(&text),
+            ENABLE_ANALYZER | ENABLE_MATCH | MMAP | SKIP_LOAD => property::to_bool(&text),
             _ => Ok(text.clone()),
         };
-        if let Err(why) = &plain {
-            remarks.refuse(field.says(&format!("{key}: {why}")))?;
+        if let Err(reason) = &normalized {
+            diag.reject(field.message(&format!("{key}: {reason}")))?;
         }
-        let plain = plain.unwrap_or(text);
-        if params.insert(key.to_owned(), plain.clone()).is_some_and(|earlier| earlier != plain) {
-            remarks.refuse(field.says(&format!("{key} has two values")))?;
+        let normalized = normalized.unwrap_or(text);
+        if params.insert(key.to_owned(), normalized.clone()).is_some_and(|old| old != normalized) {
+            diag.reject(field.message(&format!("{key} has two values")))?;
         }
     }
     Ok(params)
 }
 
-pub fn default_value(data_type: DataType, given: &Entry) -> Result<Data, String> {
-    let value = if data_type == DataType::Json { given.value.clone() } else { unwrapped(&given.value) };
-    let entry = Entry { place: given.place.clone(), value };
-    let invalid = || entry.says(&format!("{} is not a value of the type {}", entry.value, data_type.as_str_name()));
+pub fn default_value(data_type: DataType, raw: &SchemaEntry) -> Result<Data, String> {
+    let value = if data_type == DataType::Json { raw.value.clone() } else { unwrap_default(&raw.value) };
+    let entry = SchemaEntry { path: raw.path.clone(), value };
+    let invalid = || entry.message(&format!("{} is not a value of the type {}", entry.value, data_type.as_str_name()));
     let number = || entry.scalar()?.parse::<f64>().ok().filter(|number| number.is_finite()).ok_or_else(invalid);
     Ok(match data_type {
-        DataType::Bool => Data::BoolData(entry.switch()?),
+        DataType::Bool => Data::BoolData(entry.boolean()?),
         DataType::Int8 | DataType::Int16 | DataType::Int32 => {
             Data::IntData(i32::try_from(entry.integer()?).map_err(|_| invalid())?)
         }
@@ -301,25 +304,25 @@ pub fn default_value(data_type: DataType, given: &Entry) -> Result<Data, String>
     })
 }
 
-/// Returns the value in protobuf's message for a default: REST's `{"Data": {"LongData": 5}}`, pymilvus'
-/// `long_data: 5`, or the latter as a text with its line break.
-fn unwrapped(value: &Value) -> Value {
+/// Extracts a default value from its protobuf wrapper: REST's `{"Data": {"LongData": 5}}`, pymilvus' `long_data: 5`, or
+/// the latter as a string with a trailing newline.
+fn unwrap_default(value: &Value) -> Value {
     let inner = match value {
         Value::Object(object) if object.len() == 1 => {
             object.iter().find(|(key, _)| key.to_ascii_lowercase().ends_with("data")).map(|(_, inner)| inner.clone())
         }
         Value::String(text)
-            if text.ends_with('\n') && text.split(':').next().is_some_and(|it| it.ends_with("_data")) =>
+            if text.ends_with('\n') && text.split(':').next().is_some_and(|key| key.ends_with("_data")) =>
         {
             syntax::parse(text).ok().map(|document| document.value).filter(Value::is_object)
         }
         _ => None,
     };
-    inner.map_or_else(|| value.clone(), |inner| unwrapped(&inner))
+    inner.map_or_else(|| value.clone(), |inner| unwrap_default(&inner))
 }
 
 /// Converts a default back to JSON. Returns `None` if it cannot be represented.
-pub fn shown_default(default: &ValueField) -> Option<Value> {
+pub fn default_to_json(default: &ValueField) -> Option<Value> {
     Some(match default.data.as_ref()? {
         Data::BoolData(value) => (*value).into(),
         Data::IntData(value) => (*value).into(),

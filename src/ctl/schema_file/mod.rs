@@ -1,12 +1,12 @@
-//! Reads the declaration of a collection from a file: in Roost's own form, which `collection describe -o json` prints,
-//! as a schema or description of pymilvus, or as a request or answer of Milvus' REST API.
+//! Reads a collection definition from a file. Accepts Roost's own format, which `collection describe -o json` prints, a
+//! pymilvus schema or description, and a request or response of Milvus' REST API.
 //!
-//! The forms differ mostly in the names of their keys, so one reader takes all of them, and any mixture.
+//! The formats differ mostly in their key names, so one reader handles all of them, even when mixed.
 
 mod collection;
 mod entry;
 mod field;
-mod first_form;
+mod legacy_format;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -14,16 +14,16 @@ mod tests;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::exit::Failure;
+use super::exit::CtlError;
 use super::output::warn;
-use entry::{Entry, Remarks};
+use entry::{Diagnostics, SchemaEntry};
 use roost_core::client::data::CreateFieldIndexRequest;
 use roost_core::pb::common::ConsistencyLevel;
 use roost_core::pb::schema::CollectionSchema;
 
-pub use field::shown_default;
+pub use field::default_to_json;
 
-pub const FORM: &str = "\
+pub const FORMAT_HELP: &str = "\
 FILE is JSON: {\"description\": text, \"dynamic_field\": bool,
   \"fields\": [{\"name\", \"type\": Int64, VarChar, FloatVector..., \"element_type\": of an Array, \"description\",
     \"attributes\": [primary key | auto id | partition key | clustering key | nullable], \"params\": {key: value},
@@ -36,33 +36,33 @@ Only the names and types of fields are required. `collection describe -o json` p
 Also valid: pymilvus' schema.to_dict() and describe_collection(), and REST's create request and describe answer.
 Options override the file.";
 
-/// What a file says about a collection.
+/// A collection as a schema file defines it.
 #[derive(Debug, Default, PartialEq)]
-pub struct Declaration {
+pub struct CollectionSpec {
     pub schema: CollectionSchema,
     pub database: Option<String>,
     pub shards: Option<i32>,
     pub consistency: Option<ConsistencyLevel>,
     pub partitions: Option<i64>,
     pub properties: BTreeMap<String, String>,
-    /// Without the names of the database and the collection.
+    /// The index requests, with the database and collection names left empty.
     pub indexes: Vec<CreateFieldIndexRequest>,
 }
 
-/// Reads the declaration of a collection called `name`, and prints the warnings about it.
-pub fn read(path: &Path, name: &str) -> Result<Declaration, Failure> {
-    let about = |what: &str| format!("{}: {}", path.display(), what.replace(char::is_control, " "));
-    let text = roost_core::config::read_text(path).map_err(|error| Failure::Usage(about(&error.to_string())))?;
-    let (declared, warnings) = parse(&text, name).map_err(|why| Failure::Usage(about(&why)))?;
-    warnings.iter().for_each(|warning| warn(&about(warning)));
-    Ok(declared)
+/// Reads the definition of a collection called `name`, and prints any warnings.
+pub fn read(path: &Path, name: &str) -> Result<CollectionSpec, CtlError> {
+    let with_path = |message: &str| format!("{}: {}", path.display(), message.replace(char::is_control, " "));
+    let text = roost_core::config::read_text(path).map_err(|error| CtlError::Usage(with_path(&error.to_string())))?;
+    let (spec, warnings) = parse(&text, name).map_err(|reason| CtlError::Usage(with_path(&reason)))?;
+    warnings.iter().for_each(|warning| warn(&with_path(warning)));
+    Ok(spec)
 }
 
-/// Returns the declaration and the warnings.
-fn parse(text: &str, name: &str) -> Result<(Declaration, Vec<String>), String> {
+/// Returns the definition and the warnings.
+fn parse(text: &str, name: &str) -> Result<(CollectionSpec, Vec<String>), String> {
     let document = syntax::parse(text)?;
-    let mut remarks = Remarks { is_lenient: first_form::matches(text), warnings: Vec::new() };
-    document.repeated.into_iter().try_for_each(|why| remarks.refuse(why))?;
-    let declared = collection::read(&Entry { place: String::new(), value: document.value }, name, &mut remarks)?;
-    Ok((declared, remarks.warnings))
+    let mut diag = Diagnostics { is_lenient: legacy_format::matches(text), warnings: Vec::new() };
+    document.duplicates.into_iter().try_for_each(|reason| diag.reject(reason))?;
+    let spec = collection::read(&SchemaEntry { path: String::new(), value: document.value }, name, &mut diag)?;
+    Ok((spec, diag.warnings))
 }

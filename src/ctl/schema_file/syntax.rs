@@ -1,33 +1,32 @@
-//! The text of a schema file: JSON, also with comments, trailing commas and a Markdown fence, or a dictionary as Python
-//! prints it. An error names its line and column, but quotes no text: parameters of functions may be credentials.
+//! A lenient parser for schema files. Accepts JSON with comments, trailing commas or a Markdown fence, and printed
+//! Python dictionaries. Errors give a line and column but quote no text, as function parameters may hold credentials.
 
 use serde_json::{Map, Value};
 
-/// Deeper nesting is no schema, and would exhaust the stack.
+/// No real schema nests this deeply, and unbounded nesting would overflow the stack.
 const DEPTH_MAX: usize = 128;
 const FENCE: &str = "```";
 
-/// The content of a file.
 #[derive(Debug)]
-pub struct Document {
+pub struct SchemaDocument {
     pub value: Value,
-    /// A sentence for each key that an object repeats. The last value counts.
-    pub repeated: Vec<String>,
+    /// One message for each duplicate key in an object. The last value wins.
+    pub duplicates: Vec<String>,
 }
 
-pub fn parse(text: &str) -> Result<Document, String> {
-    let text = unfenced(text)?;
-    let mut parser = Parser { text: &text, rest: &text, repeated: Vec::new() };
+pub fn parse(text: &str) -> Result<SchemaDocument, String> {
+    let text = strip_fence(text)?;
+    let mut parser = Parser { text: &text, rest: &text, duplicates: Vec::new() };
     let value = parser.value(0)?;
-    parser.skip_blanks()?;
+    parser.skip_whitespace()?;
     if !parser.rest.is_empty() {
         return Err(parser.error("more text follows the schema"));
     }
-    Ok(Document { value, repeated: parser.repeated })
+    Ok(SchemaDocument { value, duplicates: parser.duplicates })
 }
 
-/// Empties the lines outside a Markdown code block, so that the others keep their numbers.
-fn unfenced(text: &str) -> Result<String, String> {
+/// Blanks the lines outside a Markdown code block, which preserves the line numbers inside it.
+fn strip_fence(text: &str) -> Result<String, String> {
     let is_fence = |(_, line): &(usize, &str)| line.trim_start().starts_with(FENCE);
     let fences: Vec<usize> = text.lines().enumerate().filter(is_fence).map(|(index, _)| index).collect();
     match fences[..] {
@@ -44,15 +43,15 @@ fn unfenced(text: &str) -> Result<String, String> {
 struct Parser<'a> {
     text: &'a str,
     rest: &'a str,
-    repeated: Vec<String>,
+    duplicates: Vec<String>,
 }
 
 impl<'a> Parser<'a> {
-    fn error(&self, why: &str) -> String {
+    fn error(&self, reason: &str) -> String {
         let before = &self.text[..self.text.len() - self.rest.len()];
         let line = before.matches('\n').count() + 1;
         let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
-        format!("line {line}, column {column}: {why}")
+        format!("line {line}, column {column}: {reason}")
     }
 
     fn expected(&self, what: &str) -> String {
@@ -63,8 +62,8 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Skips comments and white space, also the kinds that come with a copy from a web page.
-    fn skip_blanks(&mut self) -> Result<(), String> {
+    /// Skips comments and whitespace, including the zero-width characters in text pasted from a web page.
+    fn skip_whitespace(&mut self) -> Result<(), String> {
         loop {
             self.rest = self.rest.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{200b}' || c == '\u{feff}');
             if self.rest.starts_with("//") || self.rest.starts_with('#') {
@@ -77,16 +76,16 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Skips `sign` if it comes next.
-    fn accept(&mut self, sign: char) -> Result<bool, String> {
-        self.skip_blanks()?;
-        let Some(rest) = self.rest.strip_prefix(sign) else { return Ok(false) };
+    /// Consumes `token` if it comes next.
+    fn accept(&mut self, token: char) -> Result<bool, String> {
+        self.skip_whitespace()?;
+        let Some(rest) = self.rest.strip_prefix(token) else { return Ok(false) };
         self.rest = rest;
         Ok(true)
     }
 
     /// Skips the comma after an item, unless `end` follows.
-    fn separator(&mut self, end: char) -> Result<(), String> {
+    fn skip_separator(&mut self, end: char) -> Result<(), String> {
         if self.accept(',')? || self.rest.starts_with(end) {
             return Ok(());
         }
@@ -106,7 +105,7 @@ impl<'a> Parser<'a> {
         } else if self.rest.starts_with(['"', '\'']) {
             self.string().map(Value::String)
         } else {
-            self.bare(depth + 1)
+            self.bare_literal(depth + 1)
         }
     }
 
@@ -118,14 +117,14 @@ impl<'a> Parser<'a> {
             }
             let key = self.string()?;
             if entries.contains_key(&key) {
-                let sentence = self.error(&format!("the key {key} is given twice"));
-                self.repeated.push(sentence);
+                let message = self.error(&format!("the key {key} is given twice"));
+                self.duplicates.push(message);
             }
             if !self.accept(':')? {
                 return Err(self.expected("a colon"));
             }
             entries.insert(key, self.value(depth)?);
-            self.separator('}')?;
+            self.skip_separator('}')?;
         }
         Ok(Value::Object(entries))
     }
@@ -134,14 +133,14 @@ impl<'a> Parser<'a> {
         let mut items = Vec::new();
         while !self.accept(']')? {
             items.push(self.value(depth)?);
-            self.separator(']')?;
+            self.skip_separator(']')?;
         }
         Ok(Value::Array(items))
     }
 
     /// Reads the number of `<DataType.INT64: 5>`.
     fn python_enum(&mut self, depth: usize) -> Result<Value, String> {
-        self.rest = &self.rest[self.word().len()..];
+        self.rest = &self.rest[self.peek_word().len()..];
         if !self.accept(':')? {
             return Err(self.expected("a type such as <DataType.INT64: 5>"));
         }
@@ -178,13 +177,13 @@ impl<'a> Parser<'a> {
     }
 
     /// Returns the name or number that comes next.
-    fn word(&self) -> &'a str {
+    fn peek_word(&self) -> &'a str {
         let is_end = |c: char| !c.is_ascii_alphanumeric() && !"_.+-".contains(c);
         self.rest.split(is_end).next().unwrap_or_default()
     }
 
-    fn bare(&mut self, depth: usize) -> Result<Value, String> {
-        let word = self.word();
+    fn bare_literal(&mut self, depth: usize) -> Result<Value, String> {
+        let word = self.peek_word();
         let after = &self.rest[word.len()..];
         // pymilvus prints a default as `long_data: 5`.
         if let Some(rest) = after.strip_prefix(':').filter(|_| word.ends_with("_data")) {

@@ -1,4 +1,4 @@
-//! Schema files in the forms that people have, and the messages about their mistakes.
+//! Tests the supported schema file formats, and the error messages for invalid files.
 
 use prost::Message;
 use serde_json::Value;
@@ -8,9 +8,9 @@ use roost_core::limits::Limits;
 use roost_core::pb::milvus::CreateCollectionRequest;
 use roost_core::pb::schema::value_field::Data;
 use roost_core::pb::schema::{DataType, FunctionType, ValueField};
-use roost_core::schema::{self, Origin};
+use roost_core::schema::{self, RequestOrigin};
 
-const OWN: &str = r#"{
+const ROOST_FORMAT: &str = r#"{
     "description": "all books", "dynamic_field": true,
     "fields": [
         {"name": "id", "type": "Int64", "attributes": ["primary key", "auto id"]},
@@ -24,7 +24,7 @@ const OWN: &str = r#"{
 }"#;
 
 /// `print(schema.to_dict())`
-const PRINTED: &str = "{'auto_id': True, 'description': 'all books', 'fields': [
+const PYMILVUS_SCHEMA: &str = "{'auto_id': True, 'description': 'all books', 'fields': [
     {'name': 'id', 'description': '', 'type': <DataType.INT64: 5>, 'is_primary': True, 'auto_id': True},
     {'name': 'title', 'description': '', 'type': <DataType.VARCHAR: 21>,
         'params': {'max_length': 64, 'enable_analyzer': True}},
@@ -38,7 +38,7 @@ const PRINTED: &str = "{'auto_id': True, 'description': 'all books', 'fields': [
         {'name': 'v', 'description': '', 'type': <DataType.FLOAT_VECTOR: 101>, 'params': {'dim': 8}}]}]}";
 
 /// `json.dumps(client.describe_collection(name), default=str)`
-const DESCRIBED: &str = r#"{
+const PYMILVUS_DESCRIPTION: &str = r#"{
     "collection_name": "old", "auto_id": true, "num_shards": 2, "description": "all books",
     "fields": [
         {"field_id": 100, "name": "id", "description": "", "type": 5, "params": {}, "auto_id": true,
@@ -77,7 +77,7 @@ const REST_REQUEST: &str = r#"{
     "params": {"shardsNum": "2", "consistencyLevel": "Strong", "ttlSeconds": 60}
 }"#;
 
-const REST_ANSWER: &str = r#"{"code": 0, "message": "", "data": {
+const REST_RESPONSE: &str = r#"{"code": 0, "message": "", "data": {
     "collectionName": "old", "collectionID": 7, "description": "all books", "autoId": true, "aliases": [],
     "consistencyLevel": "Strong", "enableDynamicField": true, "indexes": [], "load": "LoadStateLoaded",
     "partitionsNum": 1, "shardsNum": 2, "properties": [{"key": "collection.ttl.seconds", "value": "60"}],
@@ -98,7 +98,7 @@ const REST_ANSWER: &str = r#"{"code": 0, "message": "", "data": {
 
 /// Reads a file that must give no warning.
 #[track_caller]
-fn clean(text: &str) -> Declaration {
+fn parse_ok(text: &str) -> CollectionSpec {
     let (declared, warnings) = parse(text, "books").unwrap();
     assert!(warnings.is_empty(), "{warnings:?}");
     declared
@@ -108,13 +108,13 @@ fn with_field(field: &str) -> String {
     format!("{{\"fields\": [{field}]}}")
 }
 
-fn refusal(text: &str) -> String {
+fn parse_err(text: &str) -> String {
     parse(text, "books").unwrap_err()
 }
 
 #[test]
-fn the_own_form_gives_a_schema_that_the_server_accepts() {
-    let own = clean(OWN).schema;
+fn the_roost_format_gives_a_valid_schema() {
+    let own = parse_ok(ROOST_FORMAT).schema;
     assert_eq!((own.name.as_str(), own.description.as_str(), own.enable_dynamic_field), ("books", "all books", true));
     let names: Vec<_> = own.fields.iter().map(|field| field.name.as_str()).collect();
     assert_eq!(names, ["id", "title", "year", "sparse"]);
@@ -127,49 +127,52 @@ fn the_own_form_gives_a_schema_that_the_server_accepts() {
 
     let request =
         CreateCollectionRequest { collection_name: "books".into(), schema: own.encode_to_vec(), ..Default::default() };
-    let declared = schema::declared(&request, own, &Limits::default(), Origin::Client).unwrap();
-    schema::completed(&request, declared, &Limits::default(), "_default").unwrap();
+    let declared = schema::validate_create(&request, own, &Limits::default(), RequestOrigin::Client).unwrap();
+    schema::build_collection(&request, declared, &Limits::default(), "_default").unwrap();
 }
 
 #[test]
 fn the_forms_of_pymilvus_and_rest_give_the_same_schema() {
-    for text in [PRINTED, DESCRIBED, REST_REQUEST, REST_ANSWER] {
-        assert_eq!(clean(text).schema, clean(OWN).schema, "{text}");
+    for text in [PYMILVUS_SCHEMA, PYMILVUS_DESCRIPTION, REST_REQUEST, REST_RESPONSE] {
+        assert_eq!(parse_ok(text).schema, parse_ok(ROOST_FORMAT).schema, "{text}");
     }
 }
 
 #[test]
 fn shards_consistency_and_properties_are_taken() {
-    for text in [DESCRIBED, REST_REQUEST, REST_ANSWER] {
-        let file = clean(text);
+    for text in [PYMILVUS_DESCRIPTION, REST_REQUEST, REST_RESPONSE] {
+        let file = parse_ok(text);
         assert_eq!((file.shards, file.consistency, file.partitions), (Some(2), Some(ConsistencyLevel::Strong), None));
-        assert_eq!(crate::property::line(&file.properties), "collection.ttl.seconds=60");
+        assert_eq!(crate::property::to_line(&file.properties), "collection.ttl.seconds=60");
     }
     let keyed = r#"{"partitions": 8, "fields": [{"name": "k", "type": "Int64", "is_partition_key": true}]}"#;
-    assert_eq!(clean(keyed).partitions, Some(8));
+    assert_eq!(parse_ok(keyed).partitions, Some(8));
 }
 
 #[test]
 fn a_request_of_rest_names_its_database_and_indexes() {
-    let file = clean(REST_REQUEST);
+    let file = parse_ok(REST_REQUEST);
     assert_eq!(file.database.as_deref(), Some("shelf"));
     let index = &file.indexes[0];
     assert_eq!((index.field_name.as_str(), index.index_name.as_str()), ("sparse", "words"));
-    assert_eq!(crate::property::line(&index.params), "bm25_k1=1.5 index_type=SPARSE_INVERTED_INDEX metric_type=BM25");
+    assert_eq!(
+        crate::property::to_line(&index.params),
+        "bm25_k1=1.5 index_type=SPARSE_INVERTED_INDEX metric_type=BM25"
+    );
 
-    let quick = clean(r#"{"dimension": 8, "idType": "VarChar", "autoID": true, "params": {"max_length": 32}}"#);
+    let quick = parse_ok(r#"{"dimension": 8, "idType": "VarChar", "autoID": true, "params": {"max_length": 32}}"#);
     let spelt_out = r#"{"dynamic_field": true, "indexParams": [
         {"fieldName": "vector", "indexName": "vector", "metricType": "COSINE"}], "fields": [
         {"name": "id", "type": "VarChar", "attributes": ["primary key", "auto id"], "params": {"max_length": 32}},
         {"name": "vector", "type": "FloatVector", "params": {"dim": 8}}]}"#;
-    assert_eq!(quick, clean(spelt_out));
+    assert_eq!(quick, parse_ok(spelt_out));
 }
 
 #[test]
-fn the_words_of_pymilvus_have_an_effect_in_the_own_form() {
+fn pymilvus_keys_work_in_the_roost_format() {
     let text = r#"{"enable_dynamic_field": true, "auto_id": true,
         "fields": [{"name": "id", "type": "int64", "attributes": ["primary_key"]}]}"#;
-    let read = clean(text).schema;
+    let read = parse_ok(text).schema;
     assert!(read.enable_dynamic_field && read.fields[0].is_primary_key && read.fields[0].auto_id);
 }
 
@@ -197,30 +200,30 @@ fn types_and_numbers_have_several_spellings() {
     ] {
         let params = r#"{"dim": 8.0, "maxLength": "6.4e1", "mmap_enabled": "yes", "warmup": null}"#;
         let field = format!(r#"{{"name": "a", "type": {written}, "description": null, "params": {params}}}"#);
-        let read = clean(&with_field(&field)).schema.fields.remove(0);
+        let read = parse_ok(&with_field(&field)).schema.fields.remove(0);
         assert_eq!(read.data_type(), meant, "{written}");
-        let params = crate::property::map(read.type_params);
-        assert_eq!(crate::property::line(&params), "dim=8 max_length=64 mmap.enabled=true");
+        let params = crate::property::to_map(read.type_params);
+        assert_eq!(crate::property::to_line(&params), "dim=8 max_length=64 mmap.enabled=true");
     }
 }
 
 #[test]
 fn comments_fences_and_pasted_blanks_are_read() {
     for text in [
-        format!("// the books\n# of the shelf\n/* all\nof them */{OWN} // end"),
-        format!("Here is the schema:\n```json\n{OWN}\n```\nEnjoy!"),
-        OWN.replace("\": ", "\":\u{a0}").replace('\n', "\r\n"),
-        OWN.replace("]}]\n}", "],},],\n}"),
+        format!("// the books\n# of the shelf\n/* all\nof them */{ROOST_FORMAT} // end"),
+        format!("Here is the schema:\n```json\n{ROOST_FORMAT}\n```\nEnjoy!"),
+        ROOST_FORMAT.replace("\": ", "\":\u{a0}").replace('\n', "\r\n"),
+        ROOST_FORMAT.replace("]}]\n}", "],},],\n}"),
     ] {
-        assert_ne!(text, OWN);
-        assert_eq!(clean(&text), clean(OWN), "{text}");
+        assert_ne!(text, ROOST_FORMAT);
+        assert_eq!(parse_ok(&text), parse_ok(ROOST_FORMAT), "{text}");
     }
     let quoted = r#"{'fields': [], 'description': 'it\'s "a" // b\xa0#'}"#;
-    assert_eq!(clean(quoted).schema.description, "it's \"a\" // b\u{a0}#");
+    assert_eq!(parse_ok(quoted).schema.description, "it's \"a\" // b\u{a0}#");
 }
 
 #[test]
-fn an_error_of_syntax_has_its_place_and_quotes_nothing() {
+fn a_syntax_error_has_a_position_and_quotes_nothing() {
     for (text, reason) in [
         ("", "line 1, column 1: the file ends where a JSON value is expected"),
         ("```\n{\n  “fields”: []}\n```", "line 3, column 3: a typographic quote; use \""),
@@ -231,9 +234,9 @@ fn an_error_of_syntax_has_its_place_and_quotes_nothing() {
         ("{} {}", "line 1, column 4: more text follows the schema"),
         ("{} /* a", "line 1, column 4: the comment does not end"),
     ] {
-        assert_eq!(refusal(text), reason);
+        assert_eq!(parse_err(text), reason);
     }
-    assert!(refusal(&"[".repeat(100_000)).contains("nested too deeply"));
+    assert!(parse_err(&"[".repeat(100_000)).contains("nested too deeply"));
 }
 
 #[test]
@@ -251,15 +254,15 @@ fn errors_name_the_field_the_key_and_the_cause() {
         (r#""type": null"#, "field a: the key type is missing"),
         (r#""type": "Int8", "type": "Bool""#, "line 1, column 49: the key type is given twice"),
     ] {
-        let refused = refusal(&with_field(&format!("{{\"name\": \"a\", {field}}}")));
+        let refused = parse_err(&with_field(&format!("{{\"name\": \"a\", {field}}}")));
         assert!(refused.starts_with(reason), "{refused}");
     }
-    assert_eq!(refusal("{}"), "the key fields is missing");
-    assert!(refusal(r#"{"code": 100, "message": "not found"}"#).contains("Milvus answered with an error"));
+    assert_eq!(parse_err("{}"), "the key fields is missing");
+    assert!(parse_err(r#"{"code": 100, "message": "not found"}"#).contains("Milvus answered with an error"));
 }
 
 #[test]
-fn a_word_without_an_effect_only_warns_in_a_file_that_was_accepted_before() {
+fn an_ignored_key_only_warns_in_a_legacy_file() {
     for (key, reason) in [
         (r#""dynamic": true"#, "unknown key dynamic; known are fields, "),
         (r#""shards": "many""#, "shards: \"many\" is not a whole number"),
@@ -273,12 +276,12 @@ fn a_word_without_an_effect_only_warns_in_a_file_that_was_accepted_before() {
         let (declared, warnings) = parse(&file("\"Int64\""), "books").unwrap();
         assert!(warnings.len() == 1 && warnings[0].starts_with(reason), "{warnings:?}");
         assert_eq!(declared.schema.fields.len(), 1);
-        assert_eq!(refusal(&file("5")), warnings[0]);
+        assert_eq!(parse_err(&file("5")), warnings[0]);
     }
 }
 
 #[test]
-fn what_is_not_copied_or_not_read_is_named() {
+fn ignored_input_is_reported() {
     let text = r#"{"id": 7, "name": "old", "database": "shelf", "revision": 3, "partitions": 2, "aliases": ["tomes"],
         "fields": [{"name": "a", "type": "Int64", "params": {"colour": "red"}}]}"#;
     let (file, warnings) = parse(text, "books").unwrap();
@@ -301,8 +304,8 @@ fn a_default_is_shown_as_it_is_given() {
         (DataType::Json, "{\"a\":[1,null]}"),
     ] {
         let value: Value = serde_json::from_str(value).unwrap();
-        let data = field::default_value(data_type, &Entry { place: String::new(), value: value.clone() }).unwrap();
-        assert_eq!(shown_default(&ValueField { data: Some(data) }), Some(value), "{data_type:?}");
+        let data = field::default_value(data_type, &SchemaEntry { path: String::new(), value: value.clone() }).unwrap();
+        assert_eq!(default_to_json(&ValueField { data: Some(data) }), Some(value), "{data_type:?}");
     }
-    assert_eq!(shown_default(&ValueField::default()), None);
+    assert_eq!(default_to_json(&ValueField::default()), None);
 }

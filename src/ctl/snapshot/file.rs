@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::exit::Failure;
+use crate::exit::CtlError;
 
 /// A snapshot file that is being written. Dropping it before [`PartialFile::finish`] removes the data.
 #[derive(Debug)]
@@ -22,20 +22,20 @@ pub struct PartialFile {
 
 impl PartialFile {
     /// Fails if `target` exists, unless `force` is set. A partial file of an earlier attempt is overwritten.
-    pub fn create(target: &Path, force: bool) -> Result<Self, Failure> {
-        refuse_existing(target, force)?;
+    pub fn create(target: &Path, force: bool) -> Result<Self, CtlError> {
+        check_target(target, force)?;
         let mut name = target.file_name().ok_or_else(|| not_a_file(target))?.to_owned();
         name.push(".partial");
         let partial = target.with_file_name(name);
         // Only the owner may read it: a snapshot contains the cluster's whole state, including password hashes.
         let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial);
-        let file = opened.map_err(|error| Failure::io(partial.display(), &error))?;
+        let file = opened.map_err(|error| CtlError::io(partial.display(), &error))?;
         let hasher = blake3::Hasher::new();
         Ok(PartialFile { target: target.to_owned(), partial, file, hasher, bytes: 0, force, finished: false })
     }
 
-    pub fn write(&mut self, data: &[u8]) -> Result<(), Failure> {
-        self.file.write_all(data).map_err(|error| Failure::io(self.partial.display(), &error))?;
+    pub fn write(&mut self, data: &[u8]) -> Result<(), CtlError> {
+        self.file.write_all(data).map_err(|error| CtlError::io(self.partial.display(), &error))?;
         self.hasher.update(data);
         self.bytes += data.len() as u64;
         Ok(())
@@ -48,16 +48,16 @@ impl PartialFile {
         bytes: u64,
         blake3: &[u8],
         check: impl FnOnce(&Path) -> io::Result<()>,
-    ) -> Result<blake3::Hash, Failure> {
+    ) -> Result<blake3::Hash, CtlError> {
         let hash = self.hasher.finalize();
         if self.bytes != bytes || hash.as_bytes().as_slice() != blake3 {
             let (received, name) = (self.bytes, self.target.display());
-            return Err(Failure::Failed(format!(
+            return Err(CtlError::Failed(format!(
                 "{name}: damaged in transfer ({received} of {bytes} bytes, or a wrong checksum); nothing was saved"
             )));
         }
-        check(&self.partial).map_err(|error| Failure::io(self.partial.display(), &error))?;
-        self.publish().map_err(|error| Failure::io(self.target.display(), &error))?;
+        check(&self.partial).map_err(|error| CtlError::io(self.partial.display(), &error))?;
+        self.publish().map_err(|error| CtlError::io(self.target.display(), &error))?;
         self.finished = true;
         Ok(hash)
     }
@@ -81,7 +81,7 @@ impl PartialFile {
 impl Drop for PartialFile {
     fn drop(&mut self) {
         if !self.finished {
-            // If this fails, the rest is still named `.partial`, and the next attempt overwrites it.
+            // If this fails, the leftover file keeps its `.partial` suffix, and the next attempt overwrites it.
             let _ = fs::remove_file(&self.partial);
         }
     }
@@ -93,20 +93,20 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(parent)?.sync_all()
 }
 
-fn refuse_existing(target: &Path, force: bool) -> Result<(), Failure> {
+fn check_target(target: &Path, force: bool) -> Result<(), CtlError> {
     match fs::symlink_metadata(target) {
-        Ok(found) if found.is_dir() => Err(not_a_file(target)),
+        Ok(metadata) if metadata.is_dir() => Err(not_a_file(target)),
         Ok(_) if !force => {
-            Err(Failure::Failed(format!("{} already exists; use --force to replace it", target.display())))
+            Err(CtlError::Failed(format!("{} already exists; use --force to replace it", target.display())))
         }
         Ok(_) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(Failure::io(target.display(), &error)),
+        Err(error) => Err(CtlError::io(target.display(), &error)),
     }
 }
 
-fn not_a_file(target: &Path) -> Failure {
-    Failure::Failed(format!("{} is not a file name", target.display()))
+fn not_a_file(target: &Path) -> CtlError {
+    CtlError::Failed(format!("{} is not a file name", target.display()))
 }
 
 #[cfg(test)]

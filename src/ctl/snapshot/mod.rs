@@ -14,9 +14,9 @@ use self::expiry::complete_until_ms;
 use self::file::PartialFile;
 use self::restore::NodeArgs;
 use super::Context;
-use super::exit::Failure;
-use super::output::{Report, facts, note, or_dash};
-use super::session::{Feed, Session};
+use super::exit::CtlError;
+use super::output::{Report, format_pairs, note, or_dash};
+use super::session::{CtlSession, ResponseStream};
 use super::view::hex;
 use roost_core::pb::admin::snapshot_save_chunk::Part;
 use roost_core::pb::admin::{
@@ -77,70 +77,70 @@ pub struct RestoreArgs {
     pub node: NodeArgs,
 }
 
-pub async fn run(context: &Context, command: Command) -> Result<(), Failure> {
+pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::Save { file, force } => save(context, &file, force).await,
-        Command::Restore(args) => restore(context, &args),
-        Command::Status { file: None } => status(context).await,
-        Command::Status { file: Some(file) } => check(context, &file),
-        Command::Trigger => trigger(context).await,
+        Command::Save { file, force } => save(ctx, &file, force).await,
+        Command::Restore(args) => restore(ctx, &args),
+        Command::Status { file: None } => status(ctx).await,
+        Command::Status { file: Some(file) } => verify_file(ctx, &file),
+        Command::Trigger => trigger(ctx).await,
     }
 }
 
-fn restore(context: &Context, args: &RestoreArgs) -> Result<(), Failure> {
+fn restore(ctx: &Context, args: &RestoreArgs) -> Result<(), CtlError> {
     let target = args.node.target()?;
-    target.confirm(context)?;
+    target.confirm(ctx)?;
     let restored = target.restore(&args.file)?;
     expiry::warn_if_expired(&args.file);
-    context.output.print(&restored)
+    ctx.output.print(&restored)
 }
 
-async fn save(context: &Context, target: &Path, force: bool) -> Result<(), Failure> {
+async fn save(ctx: &Context, target: &Path, force: bool) -> Result<(), CtlError> {
     let mut file = PartialFile::create(target, force)?;
-    let (begin, end) = download(context, &context.dialer.any().await?, &mut |data| file.write(data)).await?;
+    let (begin, end) = download(ctx, &ctx.dialer.any_node().await?, &mut |data| file.write(data)).await?;
     let checksum = file.finish(end.bytes, &end.blake3, |partial| SnapshotFile::verify(partial).map(drop))?;
     if begin.may_be_stale {
         let node = begin.node_id;
         note(&format!("roostctl: warning: node {node} reached no quorum, so the snapshot may lack the latest writes"));
     }
-    context.output.print(&Saved::new(target, end.bytes, &checksum, begin))
+    ctx.output.print(&SavedSnapshot::new(target, end.bytes, &checksum, begin))
 }
 
-/// Passes the bytes of a new snapshot of the session's node to `write`.
+/// Streams a new snapshot from the session's node, and passes each chunk to `write`.
 pub async fn download(
-    context: &Context,
-    session: &Session,
-    write: &mut dyn FnMut(&[u8]) -> Result<(), Failure>,
-) -> Result<(SnapshotBegin, SnapshotEnd), Failure> {
-    let rpc = session.open(SnapshotSaveRequest {}, Some(context.dialer.timeout), async |mut client, it| {
-        client.snapshot_save(it).await
+    ctx: &Context,
+    session: &CtlSession,
+    write: &mut dyn FnMut(&[u8]) -> Result<(), CtlError>,
+) -> Result<(SnapshotBegin, SnapshotEnd), CtlError> {
+    let rpc = session.open_stream(SnapshotSaveRequest {}, Some(ctx.dialer.timeout), async |mut client, req| {
+        client.snapshot_save(req).await
     });
-    let mut feed = rpc.await?;
+    let mut stream = rpc.await?;
     let node = &session.node;
-    let Some(Part::Begin(begin)) = next_part(&mut feed).await? else {
-        return Err(Failure::Failed(format!("{node}: the stream does not begin with a snapshot header")));
+    let Some(Part::Begin(begin)) = next_part(&mut stream).await? else {
+        return Err(CtlError::Failed(format!("{node}: the stream does not begin with a snapshot header")));
     };
     let mut bytes = 0;
     loop {
-        match next_part(&mut feed).await? {
+        match next_part(&mut stream).await? {
             Some(Part::Data(data)) => {
                 write(&data)?;
                 bytes += data.len();
             }
             Some(Part::End(end)) => return Ok((begin, end)),
             Some(Part::Begin(_)) | None => {
-                return Err(Failure::Failed(format!("{node}: the stream ended early, after {bytes} bytes")));
+                return Err(CtlError::Failed(format!("{node}: the stream ended early, after {bytes} bytes")));
             }
         }
     }
 }
 
-async fn next_part(feed: &mut Feed<SnapshotSaveChunk>) -> Result<Option<Part>, Failure> {
-    Ok(feed.next().await?.and_then(|chunk| chunk.part))
+async fn next_part(stream: &mut ResponseStream<SnapshotSaveChunk>) -> Result<Option<Part>, CtlError> {
+    Ok(stream.next().await?.and_then(|chunk| chunk.part))
 }
 
 #[derive(Debug, Serialize)]
-struct Saved {
+struct SavedSnapshot {
     file: String,
     bytes: u64,
     blake3: String,
@@ -153,9 +153,9 @@ struct Saved {
     may_be_stale: bool,
 }
 
-impl Saved {
+impl SavedSnapshot {
     fn new(target: &Path, bytes: u64, checksum: &blake3::Hash, begin: SnapshotBegin) -> Self {
-        Saved {
+        SavedSnapshot {
             file: target.display().to_string(),
             bytes,
             blake3: checksum.to_hex().to_string(),
@@ -170,9 +170,9 @@ impl Saved {
     }
 }
 
-impl Report for Saved {
+impl Report for SavedSnapshot {
     fn table(&self) -> String {
-        facts(&[
+        format_pairs(&[
             ("file", self.file.clone()),
             ("bytes", self.bytes.to_string()),
             ("blake3", self.blake3.clone()),
@@ -186,10 +186,10 @@ impl Report for Saved {
     }
 }
 
-async fn status(context: &Context) -> Result<(), Failure> {
-    let session = context.dialer.any().await?;
-    let rpc = session.call(SnapshotStatusRequest {}, async |mut client, it| client.snapshot_status(it).await);
-    context.output.print(&rpc.await?)
+async fn status(ctx: &Context) -> Result<(), CtlError> {
+    let session = ctx.dialer.any_node().await?;
+    let rpc = session.call_admin(SnapshotStatusRequest {}, async |mut client, req| client.snapshot_status(req).await);
+    ctx.output.print(&rpc.await?)
 }
 
 impl Report for SnapshotStatusResponse {
@@ -198,7 +198,7 @@ impl Report for SnapshotStatusResponse {
             0 => "none".to_owned(),
             index => format!("up to {index} of term {}", self.term),
         };
-        facts(&[
+        format_pairs(&[
             ("node", self.node_id.to_string()),
             ("snapshot", snapshot),
             ("log", format!("{} to {}", self.first_log_index, self.last_log_index)),
@@ -207,9 +207,9 @@ impl Report for SnapshotStatusResponse {
     }
 }
 
-fn check(context: &Context, file: &Path) -> Result<(), Failure> {
-    let found = SnapshotFile::verify(file).map_err(|error| Failure::io(file.display(), &error))?;
-    context.output.print(&VerifiedSnapshot::from(found))
+fn verify_file(ctx: &Context, file: &Path) -> Result<(), CtlError> {
+    let snapshot = SnapshotFile::verify(file).map_err(|error| CtlError::io(file.display(), &error))?;
+    ctx.output.print(&VerifiedSnapshot::from(snapshot))
 }
 
 /// The content of a complete, undamaged snapshot file.
@@ -245,7 +245,7 @@ impl From<SnapshotFile> for VerifiedSnapshot {
 impl Report for VerifiedSnapshot {
     fn table(&self) -> String {
         let members: Vec<String> = self.members.iter().map(u64::to_string).collect();
-        facts(&[
+        format_pairs(&[
             ("file", format!("{}: complete and undamaged", self.file)),
             ("cluster", or_dash(self.cluster_id.as_ref())),
             ("node", self.node_id.to_string()),
@@ -259,26 +259,26 @@ impl Report for VerifiedSnapshot {
     }
 }
 
-async fn trigger(context: &Context) -> Result<(), Failure> {
-    let session = context.dialer.any().await?;
-    let rpc = session.call(SnapshotTriggerRequest {}, async |mut client, it| client.snapshot_trigger(it).await);
-    let built = Built::from(rpc.await?);
-    context.output.print(&built)
+async fn trigger(ctx: &Context) -> Result<(), CtlError> {
+    let session = ctx.dialer.any_node().await?;
+    let rpc = session.call_admin(SnapshotTriggerRequest {}, async |mut client, req| client.snapshot_trigger(req).await);
+    let report = TriggerReport::from(rpc.await?);
+    ctx.output.print(&report)
 }
 
 #[derive(Debug, Serialize)]
-struct Built {
+struct TriggerReport {
     node_id: u64,
     index: u64,
 }
 
-impl From<SnapshotTriggerResponse> for Built {
-    fn from(built: SnapshotTriggerResponse) -> Self {
-        Built { node_id: built.node_id, index: built.index }
+impl From<SnapshotTriggerResponse> for TriggerReport {
+    fn from(response: SnapshotTriggerResponse) -> Self {
+        TriggerReport { node_id: response.node_id, index: response.index }
     }
 }
 
-impl Report for Built {
+impl Report for TriggerReport {
     fn table(&self) -> String {
         format!("node {} has a snapshot up to {}", self.node_id, self.index)
     }
@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn a_saved_snapshot_as_json() {
         let begin = SnapshotBegin { node_id: 2, index: 9, term: 3, state_hash: vec![0xab], ..Default::default() };
-        let saved = Saved::new(Path::new("/b/file"), 3, &blake3::hash(b"abc"), begin);
+        let saved = SavedSnapshot::new(Path::new("/b/file"), 3, &blake3::hash(b"abc"), begin);
         let json = serde_json::to_value(&saved).unwrap();
         assert_eq!((json["file"].as_str(), json["index"].as_u64()), (Some("/b/file"), Some(9)));
         assert_eq!(json["state_hash"], "ab");

@@ -1,5 +1,5 @@
-//! `roostctl snapshot restore`, and what every offline restore shares: the node that it is for, and the replacement of
-//! that node's data.
+//! The offline restore behind `snapshot restore` and `backup restore`: identifies the target node and replaces its
+//! data.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,12 +10,12 @@ use serde::Serialize;
 
 use crate::Context;
 use crate::confirm::confirm;
-use crate::exit::Failure;
+use crate::exit::CtlError;
 use crate::member::{MemberArg, check_distinct};
 use crate::node_config::{self, ConfigFiles};
-use crate::output::{Report, facts, warn};
+use crate::output::{Report, format_pairs, warn};
 use roost_core::cluster::data_dir;
-use roost_core::cluster::restore::{self, Restore};
+use roost_core::cluster::restore::{self, RestoreOptions};
 use roost_core::config::{self, Config, HostPort};
 
 /// The node to restore. Options override its configuration.
@@ -39,7 +39,7 @@ pub struct NodeArgs {
 
 /// One node of the new cluster.
 #[derive(Debug)]
-pub struct Target {
+pub struct RestoreTarget {
     pub data_dir: PathBuf,
     pub node_id: u64,
     pub members: BTreeMap<u64, Member>,
@@ -47,103 +47,114 @@ pub struct Target {
 
 impl NodeArgs {
     /// Reads the configuration as the node does.
-    pub fn configuration(&self) -> Result<Config, Failure> {
+    pub fn load_config(&self) -> Result<Config, CtlError> {
         self.files.load(self.node_id, self.data_dir.clone())
     }
 
-    /// Returns the node that the options name, or else the configuration.
-    pub fn target(&self) -> Result<Target, Failure> {
+    /// Returns the target node from the options alone if they suffice, and otherwise from the configuration.
+    pub fn target(&self) -> Result<RestoreTarget, CtlError> {
         match (&self.data_dir, self.node_id) {
-            (Some(data_dir), Some(node_id)) if !self.files.are_given() => self.among(&[], data_dir.clone(), node_id),
-            _ => self.target_in(&self.configuration()?),
+            (Some(data_dir), Some(node_id)) if !self.files.is_set() => {
+                self.build_target(&[], data_dir.clone(), node_id)
+            }
+            _ => self.target_from_config(&self.load_config()?),
         }
     }
 
-    /// Returns the node of its [`Self::configuration`].
-    pub fn target_in(&self, config: &Config) -> Result<Target, Failure> {
+    /// Returns the target node for a `config` from [`Self::load_config`].
+    pub fn target_from_config(&self, config: &Config) -> Result<RestoreTarget, CtlError> {
         let data_dir = config.node.data_dir.clone();
-        if !config.joins() {
-            return self.among(&config.cluster.initial_members, data_dir, config.node.id);
+        if !config.uses_join() {
+            return self.build_target(&config.cluster.initial_members, data_dir, config.node.id);
         }
-        let listed = config.listed_members();
-        let members = self.voters(&listed);
-        let id_at = |peer: HostPort| members.iter().find(|(_, at)| at.peer == peer.as_str()).map(|(id, _)| *id);
-        let advertised = config.locate().map_err(|error| Failure::Usage(error.to_string()))?.peer;
-        let unlisted = Failure::Usage(format!("this node, {advertised}, is not listed: start it empty, and it joins"));
-        let node_id = id_at(advertised).or_else(|| id_at(config.own_entry().ok()?)).ok_or(unlisted)?;
-        self.among(&listed, data_dir, node_id)
+        let configured = config.join_members();
+        let members = self.voters(&configured);
+        let find_id = |peer: HostPort| members.iter().find(|(_, node)| node.peer == peer.as_str()).map(|(id, _)| *id);
+        let advertised = config.locate_self().map_err(|error| CtlError::Usage(error.to_string()))?.peer;
+        let not_listed =
+            CtlError::Usage(format!("this node, {advertised}, is not listed: start it empty, and it joins"));
+        let node_id = find_id(advertised).or_else(|| find_id(config.local_join_entry().ok()?)).ok_or(not_listed)?;
+        self.build_target(&configured, data_dir, node_id)
     }
 
-    fn voters(&self, configured: &[config::Member]) -> BTreeMap<u64, Member> {
+    fn voters(&self, configured: &[config::MemberConfig]) -> BTreeMap<u64, Member> {
         match self.members.is_empty() {
-            true => configured.iter().map(entry).collect(),
+            true => configured.iter().map(to_entry).collect(),
             false => self.members.iter().map(MemberArg::to_entry).collect(),
         }
     }
 
-    fn among(&self, configured: &[config::Member], data_dir: PathBuf, node_id: u64) -> Result<Target, Failure> {
+    fn build_target(
+        &self,
+        configured: &[config::MemberConfig],
+        data_dir: PathBuf,
+        node_id: u64,
+    ) -> Result<RestoreTarget, CtlError> {
         check_distinct(&self.members)?;
         let members = self.voters(configured);
         if members.is_empty() {
             let text = "the configuration has no cluster.initial_members: add them, or name each voter with --member";
-            return Err(Failure::Usage(text.to_owned()));
+            return Err(CtlError::Usage(text.to_owned()));
         }
         if !members.contains_key(&node_id) {
-            return Err(Failure::Usage(format!("--node-id {node_id} is not one of the members")));
+            return Err(CtlError::Usage(format!("--node-id {node_id} is not one of the members")));
         }
-        Ok(Target { data_dir, node_id, members })
+        Ok(RestoreTarget { data_dir, node_id, members })
     }
 }
 
-fn entry(listed: &config::Member) -> (u64, Member) {
-    let [peer, client, internal] = [&listed.peer, &listed.client, &listed.internal].map(|at| at.as_str().to_owned());
-    (listed.id, Member { peer, client, internal })
+fn to_entry(member: &config::MemberConfig) -> (u64, Member) {
+    let [peer, client, internal] = [&member.peer, &member.client, &member.internal].map(|a| a.as_str().to_owned());
+    (member.id, Member { peer, client, internal })
 }
 
-const LATER_CHANGES: &str = "collections and partitions that are newer than the restored state lose their rows, and \
+const DATA_LOSS_WARNING: &str = "collections and partitions that are newer than the restored state lose their rows, and \
                              collections that were dropped since then may lose their unflushed writes. Unflushed \
                              writes that the retention of Kafka or Pulsar has deleted are lost without an error";
 
-impl Target {
-    /// Refuses a running node, says what a restore loses, and asks before data is replaced.
-    pub fn confirm(&self, context: &Context) -> Result<(), Failure> {
+impl RestoreTarget {
+    /// Fails if the node is running, warns about the data loss, and prompts before existing data is replaced.
+    pub fn confirm(&self, ctx: &Context) -> Result<(), CtlError> {
         let dir = &self.data_dir;
-        data_dir::check_unused(dir).map_err(|error| self.failed(&error))?;
-        warn(LATER_CHANGES);
+        data_dir::check_unused(dir).map_err(|error| self.io_error(&error))?;
+        warn(DATA_LOSS_WARNING);
         if !data_dir::has_data(dir) {
             return Ok(());
         }
-        confirm(context.yes, &format!("{} contains data. Replace it with the restored node?", dir.display()))
+        confirm(ctx.yes, &format!("{} contains data. Replace it with the restored node?", dir.display()))
     }
 
     /// Replaces the node's data with the state in a snapshot file.
-    pub fn restore(&self, file: &Path) -> Result<Restored, Failure> {
-        self.replace(|folder| {
+    pub fn restore(&self, file: &Path) -> Result<RestoredNode, CtlError> {
+        self.replace(|dir| {
             let (node_id, members) = (self.node_id, self.members.clone());
-            let request = Restore { file: file.to_owned(), data_dir: folder.to_owned(), node_id, members };
+            let request = RestoreOptions { file: file.to_owned(), data_dir: dir.to_owned(), node_id, members };
             restore::restore(&request).map_err(|error| io::Error::other(format!("{}: {error}", file.display())))
         })
     }
 
-    /// Replaces the node's data with what `make` writes into a new folder.
-    pub fn replace(&self, make: impl FnOnce(&Path) -> io::Result<restore::Restored>) -> Result<Restored, Failure> {
-        let done = data_dir::replace(&self.data_dir, make).map_err(|error| self.failed(&error))?;
-        Ok(Restored {
+    /// Replaces the node's data with the files that `populate` writes into a new directory.
+    pub fn replace(
+        &self,
+        populate: impl FnOnce(&Path) -> io::Result<restore::RestoredCluster>,
+    ) -> Result<RestoredNode, CtlError> {
+        let result = data_dir::replace(&self.data_dir, populate).map_err(|error| self.io_error(&error))?;
+        Ok(RestoredNode {
             data_dir: self.data_dir.display().to_string(),
             node_id: self.node_id,
-            cluster_id: done.made.cluster_id.to_string(),
-            index: done.made.index,
-            replaced: done.old.map(|path| path.display().to_string()),
+            cluster_id: result.output.cluster_id.to_string(),
+            index: result.output.index,
+            replaced: result.old_dir.map(|path| path.display().to_string()),
         })
     }
 
-    fn failed(&self, error: &io::Error) -> Failure {
-        Failure::io(format_args!("cannot restore into {}", self.data_dir.display()), error)
+    fn io_error(&self, error: &io::Error) -> CtlError {
+        CtlError::io(format_args!("cannot restore into {}", self.data_dir.display()), error)
     }
 }
 
 #[derive(Debug, Serialize)]
-pub struct Restored {
+pub struct RestoredNode {
     data_dir: String,
     node_id: u64,
     cluster_id: String,
@@ -151,7 +162,7 @@ pub struct Restored {
     replaced: Option<String>,
 }
 
-impl Report for Restored {
+impl Report for RestoredNode {
     fn table(&self) -> String {
         let mut pairs = vec![
             ("data_dir", self.data_dir.clone()),
@@ -160,6 +171,6 @@ impl Report for Restored {
             ("index", self.index.to_string()),
         ];
         pairs.extend(self.replaced.clone().map(|old| ("old data", old)));
-        facts(&pairs)
+        format_pairs(&pairs)
     }
 }

@@ -1,4 +1,4 @@
-//! The calls of proxies, which name collections by their ids.
+//! Snapshot RPCs from proxies, which identify collections by id.
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::{Rejection, ok_status};
@@ -12,35 +12,38 @@ use roost_core::pb::data::{
 use roost_core::pb::store;
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::collection_snapshot::{CreateSnapshot, SnapshotCommand, SnapshotView};
-use roost_core::state::pairs;
+use roost_core::state::to_pairs;
 
-use super::calls::{self, Standing};
-use crate::{DataCoord, definition};
+use super::calls::{self, RestoreProgress};
+use crate::{DataCoord, to_index_info};
 
 impl DataCoord {
     pub(crate) async fn create_snapshot_by_id(
         &self,
-        asked: &CallContext<CreateSnapshotRequest>,
+        request: &CallContext<CreateSnapshotRequest>,
     ) -> Result<(), CallError> {
         let CreateSnapshotRequest { name, description, collection_id, compaction_protection_seconds, .. } =
-            asked.message.clone();
+            request.message.clone();
         let protection_ms = calls::protection_ms(compaction_protection_seconds)?;
-        self.take_snapshot(&asked.call, CreateSnapshot { collection_id, name, description, protection_ms }).await
+        self.take_snapshot(&request.call, CreateSnapshot { collection_id, name, description, protection_ms }).await
     }
 
-    pub(crate) async fn drop_snapshot_by_id(&self, asked: &CallContext<DropSnapshotRequest>) -> Result<(), CallError> {
-        let DropSnapshotRequest { name, collection_id, .. } = asked.message.clone();
-        self.release_snapshot(&asked.call, SnapshotCommand::Drop { collection_id, name }).await.map(drop)
+    pub(crate) async fn drop_snapshot_by_id(
+        &self,
+        request: &CallContext<DropSnapshotRequest>,
+    ) -> Result<(), CallError> {
+        let DropSnapshotRequest { name, collection_id, .. } = request.message.clone();
+        self.release_snapshot(&request.call, SnapshotCommand::Drop { collection_id, name }).await.map(drop)
     }
 
     pub(crate) async fn list_snapshots_by_id(
         &self,
-        asked: &CallContext<ListSnapshotsRequest>,
+        request: &CallContext<ListSnapshotsRequest>,
     ) -> Result<ListSnapshotsResponse, CallError> {
         // Milvus ignores the database, which proxies send only with a collection.
-        let ListSnapshotsRequest { collection_id, partition_id, .. } = asked.message;
-        let of = Some(collection_id).filter(|id| *id > 0);
-        let mut rows = self.metastore.list(&asked.call, move |view| calls::ready(view, of)).await?;
+        let ListSnapshotsRequest { collection_id, partition_id, .. } = request.message;
+        let collection_id = Some(collection_id).filter(|id| *id > 0);
+        let mut rows = self.metastore.list(&request.call, move |view| calls::list_ready(view, collection_id)).await?;
         rows.retain(|row| partition_id <= 0 || row.partitions.contains(&partition_id));
         Ok(ListSnapshotsResponse {
             status: Some(ok_status()),
@@ -50,26 +53,26 @@ impl DataCoord {
 
     pub(crate) async fn describe_snapshot_by_id(
         &self,
-        asked: &CallContext<DescribeSnapshotRequest>,
+        request: &CallContext<DescribeSnapshotRequest>,
     ) -> Result<DescribeSnapshotResponse, CallError> {
-        let view = self.metastore.view(&asked.call).await?;
-        let row = calls::find(&view, asked.message.collection_id, &asked.message.name)?;
+        let view = self.metastore.view(&request.call).await?;
+        let row = calls::find_ready(&view, request.message.collection_id, &request.message.name)?;
         let mut response = DescribeSnapshotResponse { status: Some(ok_status()), ..Default::default() };
-        if asked.message.include_collection_info {
+        if request.message.include_collection_info {
             let store::SnapshotDefinition { collection, partitions, indexes } =
                 SnapshotView::new(view.as_ref()).definition(row.id)?;
-            response.collection_info = Some(description(collection.unwrap_or_default(), partitions)?);
-            response.index_infos = indexes.into_iter().map(definition).collect();
+            response.collection_info = Some(describe_collection(collection.unwrap_or_default(), partitions)?);
+            response.index_infos = indexes.into_iter().map(to_index_info).collect();
         }
-        response.snapshot_info = Some(info(row));
+        response.snapshot_info = Some(snapshot_info(row));
         Ok(response)
     }
 
     pub(crate) async fn restore_snapshot_by_id(
         &self,
-        asked: &CallContext<RestoreSnapshotRequest>,
+        ctx: &CallContext<RestoreSnapshotRequest>,
     ) -> Result<RestoreSnapshotResponse, CallError> {
-        let request = &asked.message;
+        let request = &ctx.message;
         if request.external || !request.snapshot_s3_location.is_empty() || !request.external_spec.is_empty() {
             let detail = "Roost does not support the restore of an external snapshot".to_owned();
             return Err(Rejection::Unimplemented { detail }.into());
@@ -81,24 +84,24 @@ impl DataCoord {
             return Err(Rejection::missing("target collection name is required").into());
         }
         let target = (request.target_db_name.as_str(), request.target_collection_name.as_str());
-        let id = self.begin_restore(&asked.call, (request.source_collection_id, &request.name), target).await?;
+        let id = self.begin_restore(&ctx.call, (request.source_collection_id, &request.name), target).await?;
         Ok(RestoreSnapshotResponse { status: Some(ok_status()), job_id: id, collection_id: id })
     }
 
     pub(crate) async fn restore_state_by_id(
         &self,
-        asked: &CallContext<GetRestoreSnapshotStateRequest>,
+        request: &CallContext<GetRestoreSnapshotStateRequest>,
     ) -> Result<GetRestoreSnapshotStateResponse, CallError> {
-        let job = calls::job(&self.metastore.view(&asked.call).await?, asked.message.job_id)?;
+        let job = calls::find_job(&self.metastore.view(&request.call).await?, request.message.job_id)?;
         Ok(GetRestoreSnapshotStateResponse { status: Some(ok_status()), info: Some(job_info(job)) })
     }
 
     pub(crate) async fn restore_jobs_by_id(
         &self,
-        asked: &CallContext<ListRestoreSnapshotJobsRequest>,
+        request: &CallContext<ListRestoreSnapshotJobsRequest>,
     ) -> Result<ListRestoreSnapshotJobsResponse, CallError> {
-        let ListRestoreSnapshotJobsRequest { collection_id, db_id, .. } = asked.message;
-        let jobs = self.metastore.list(&asked.call, move |view| calls::jobs(view, collection_id, db_id)).await?;
+        let ListRestoreSnapshotJobsRequest { collection_id, db_id, .. } = request.message;
+        let jobs = self.metastore.list(&request.call, move |view| calls::list_jobs(view, collection_id, db_id)).await?;
         Ok(ListRestoreSnapshotJobsResponse {
             status: Some(ok_status()),
             jobs: jobs.into_iter().map(job_info).collect(),
@@ -107,22 +110,22 @@ impl DataCoord {
 
     pub(crate) async fn pin_snapshot_by_id(
         &self,
-        asked: &CallContext<PinSnapshotDataRequest>,
+        request: &CallContext<PinSnapshotDataRequest>,
     ) -> Result<PinSnapshotDataResponse, CallError> {
-        let PinSnapshotDataRequest { name, collection_id, ttl_seconds, .. } = &asked.message;
-        let pin_id = self.pin(&asked.call, *collection_id, name, calls::pin_ms(*ttl_seconds)?).await?;
+        let PinSnapshotDataRequest { name, collection_id, ttl_seconds, .. } = &request.message;
+        let pin_id = self.pin(&request.call, *collection_id, name, calls::pin_ttl_ms(*ttl_seconds)?).await?;
         Ok(PinSnapshotDataResponse { status: Some(ok_status()), pin_id })
     }
 
     pub(crate) async fn unpin_snapshot_by_id(
         &self,
-        asked: &CallContext<UnpinSnapshotDataRequest>,
+        request: &CallContext<UnpinSnapshotDataRequest>,
     ) -> Result<(), CallError> {
-        self.release_snapshot(&asked.call, SnapshotCommand::Unpin { pin: asked.message.pin_id }).await.map(drop)
+        self.release_snapshot(&request.call, SnapshotCommand::Unpin { pin: request.message.pin_id }).await.map(drop)
     }
 }
 
-fn info(row: store::CollectionSnapshot) -> SnapshotInfo {
+fn snapshot_info(row: store::CollectionSnapshot) -> SnapshotInfo {
     let expiring = row.pins.iter().filter(|pin| pin.expires_ms != 0);
     SnapshotInfo {
         id: row.id,
@@ -139,20 +142,23 @@ fn info(row: store::CollectionSnapshot) -> SnapshotInfo {
     }
 }
 
-fn description(row: store::Collection, partitions: Vec<store::Partition>) -> Result<CollectionDescription, CallError> {
+fn describe_collection(
+    row: store::Collection,
+    partitions: Vec<store::Partition>,
+) -> Result<CollectionDescription, CallError> {
     Ok(CollectionDescription {
         schema: Some(row.decoded_schema()?),
         num_partitions: row.partitions.into(),
         num_shards: row.shards.into(),
         consistency_level: row.consistency,
-        properties: pairs(&row.properties),
+        properties: to_pairs(&row.properties),
         partitions: partitions.into_iter().map(|partition| (partition.name, partition.id)).collect(),
         virtual_channel_names: row.vchannels,
     })
 }
 
 fn job_info(job: store::RestoreJob) -> RestoreSnapshotInfo {
-    let Standing { state, percent, took_ms } = Standing::of(&job);
+    let RestoreProgress { state, percent, elapsed_ms: took_ms } = RestoreProgress::from_job(&job);
     RestoreSnapshotInfo {
         job_id: job.id,
         snapshot_name: job.snapshot_name,

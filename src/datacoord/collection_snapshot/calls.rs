@@ -1,4 +1,4 @@
-//! What the calls of proxies, clients and operators share: the checks of Milvus' coordinator, and the commands.
+//! Logic shared by the snapshot RPCs of proxies, clients and operators: Milvus' coordinator checks, and the proposals.
 
 use std::time::{Duration, Instant};
 
@@ -11,66 +11,78 @@ use roost_core::pb::store::{self, RestoreStage};
 use roost_core::state::collection_snapshot::{
     CreateSnapshot, RestoreSnapshot, SnapshotCommand, SnapshotReply, SnapshotView,
 };
-use roost_core::state::name::quoted;
-use roost_core::state::worker::{Feature, check_open};
-use roost_core::state::{Command, Limits, Reply, View};
+use roost_core::state::name::for_error;
+use roost_core::state::worker::{Feature, check_available};
+use roost_core::state::{Command, DdlLimits, Reply, View};
 
 use crate::DataCoord;
 
 /// Milvus' limits, in seconds: 7 days and 30 days.
-const PROTECTION_MAX: i64 = 7 * 24 * 3600;
-const PIN_MAX: i64 = 30 * 24 * 3600;
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// The time for an answer before the call's deadline.
-const ANSWER_MARGIN: Duration = Duration::from_millis(500);
+const PROTECTION_SECS_MAX: i64 = 7 * 24 * 3600;
+const PIN_SECS_MAX: i64 = 30 * 24 * 3600;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Time reserved for sending the response before the call's deadline.
+const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
 
-/// Returns the time of a protection from compaction in milliseconds.
+/// Validates the compaction protection period and converts it to milliseconds.
 pub(crate) fn protection_ms(seconds: i64) -> Result<u64, Rejection> {
     match seconds {
         ..0 => Err(Rejection::invalid("compaction_protection_seconds must be non-negative")),
-        0..=PROTECTION_MAX => Ok(seconds.unsigned_abs() * 1000),
-        _ => Err(Rejection::invalid(format!("compaction_protection_seconds must not exceed {PROTECTION_MAX}"))),
+        0..=PROTECTION_SECS_MAX => Ok(seconds.unsigned_abs() * 1000),
+        _ => Err(Rejection::invalid(format!("compaction_protection_seconds must not exceed {PROTECTION_SECS_MAX}"))),
     }
 }
 
-/// Returns the time of a pin in milliseconds.
-pub(super) fn pin_ms(seconds: i64) -> Result<u64, Rejection> {
+/// Validates a pin's TTL and converts it to milliseconds.
+pub(super) fn pin_ttl_ms(seconds: i64) -> Result<u64, Rejection> {
     match seconds {
         ..0 => Err(Rejection::invalid("ttl_seconds must be non-negative")),
-        0..=PIN_MAX => Ok(seconds.unsigned_abs() * 1000),
-        _ => Err(Rejection::invalid(format!("ttl_seconds exceeds maximum of {PIN_MAX} (30 days)"))),
+        0..=PIN_SECS_MAX => Ok(seconds.unsigned_abs() * 1000),
+        _ => Err(Rejection::invalid(format!("ttl_seconds exceeds maximum of {PIN_SECS_MAX} (30 days)"))),
     }
 }
 
-/// Returns a snapshot that is ready.
-pub(crate) fn find(view: &View<'_>, collection_id: i64, name: &str) -> Result<store::CollectionSnapshot, CallError> {
-    let found = SnapshotView::new(view.as_ref()).named(collection_id, name)?.filter(|row| row.is_ready());
-    Ok(found
-        .ok_or_else(|| Rejection::SnapshotNotFound { snapshot: quoted(name).to_owned(), collection: collection_id })?)
+pub(crate) fn find_ready(
+    view: &View<'_>,
+    collection_id: i64,
+    name: &str,
+) -> Result<store::CollectionSnapshot, CallError> {
+    let row = SnapshotView::new(view.as_ref()).get_by_name(collection_id, name)?.filter(|row| row.is_ready());
+    Ok(row.ok_or_else(|| Rejection::SnapshotNotFound {
+        snapshot: for_error(name).to_owned(),
+        collection: collection_id,
+    })?)
 }
 
-/// Returns the collection as a snapshot has it, if there is such a snapshot.
-fn source_of(view: &View<'_>, collection_id: i64, name: &str) -> Result<Option<store::Collection>, CallError> {
+/// Returns the collection definition stored in a snapshot, or `None` if the snapshot does not exist.
+fn source_collection(view: &View<'_>, collection_id: i64, name: &str) -> Result<Option<store::Collection>, CallError> {
     let snapshots = SnapshotView::new(view.as_ref());
-    let Some(row) = snapshots.named(collection_id, name)? else { return Ok(None) };
+    let Some(row) = snapshots.get_by_name(collection_id, name)? else { return Ok(None) };
     Ok(snapshots.definition(row.id)?.collection)
 }
 
-/// Returns the snapshots of one collection or of all that are ready, oldest first.
-pub(super) fn ready(view: &View<'_>, collection_id: Option<i64>) -> Result<Vec<store::CollectionSnapshot>, CallError> {
-    let (snapshots, mut found) = (SnapshotView::new(view.as_ref()), Vec::new());
+/// Returns the ready snapshots of one collection, or of all collections, oldest first.
+pub(super) fn list_ready(
+    view: &View<'_>,
+    collection_id: Option<i64>,
+) -> Result<Vec<store::CollectionSnapshot>, CallError> {
+    let (snapshots, mut rows) = (SnapshotView::new(view.as_ref()), Vec::new());
     for id in snapshots.ids(collection_id)? {
-        found.extend(snapshots.get(id)?.filter(|row| row.is_ready()));
+        rows.extend(snapshots.get(id)?.filter(|row| row.is_ready()));
     }
-    Ok(found)
+    Ok(rows)
 }
 
-pub(super) fn job(view: &View<'_>, id: i64) -> Result<store::RestoreJob, CallError> {
+pub(super) fn find_job(view: &View<'_>, id: i64) -> Result<store::RestoreJob, CallError> {
     Ok(SnapshotView::new(view.as_ref()).job(id)?.ok_or(Rejection::RestoreNotFound { job: id })?)
 }
 
-/// Returns the restores into one collection, or else into one database, or else all. 0 means none.
-pub(super) fn jobs(view: &View<'_>, collection_id: i64, database_id: i64) -> Result<Vec<store::RestoreJob>, CallError> {
+/// Returns the restore jobs, filtered by target collection, or else by target database. An id of 0 means no filter.
+pub(super) fn list_jobs(
+    view: &View<'_>,
+    collection_id: i64,
+    database_id: i64,
+) -> Result<Vec<store::RestoreJob>, CallError> {
     let snapshots = SnapshotView::new(view.as_ref());
     if collection_id != 0 {
         return Ok(snapshots.job(collection_id)?.into_iter().collect());
@@ -80,16 +92,16 @@ pub(super) fn jobs(view: &View<'_>, collection_id: i64, database_id: i64) -> Res
     Ok(jobs)
 }
 
-/// A restore in Milvus' terms.
-pub(super) struct Standing {
+/// The progress of a restore job, as Milvus reports it.
+pub(super) struct RestoreProgress {
     pub state: RestoreSnapshotState,
     pub percent: i32,
-    /// 0 until it has ended.
-    pub took_ms: u64,
+    /// 0 until the job has ended.
+    pub elapsed_ms: u64,
 }
 
-impl Standing {
-    pub fn of(job: &store::RestoreJob) -> Self {
+impl RestoreProgress {
+    pub fn from_job(job: &store::RestoreJob) -> Self {
         let state = match job.stage() {
             RestoreStage::Planning | RestoreStage::Unspecified => RestoreSnapshotState::RestoreSnapshotPending,
             RestoreStage::Completed => RestoreSnapshotState::RestoreSnapshotCompleted,
@@ -97,85 +109,85 @@ impl Standing {
             _ => RestoreSnapshotState::RestoreSnapshotExecuting,
         };
         let percent = job.copied_segments.saturating_mul(100).checked_div(job.segments).unwrap_or(100);
-        // A client that waits for 100 must find all rows.
-        let most = if job.stage() == RestoreStage::Completed { 100 } else { 99 };
-        let percent = i32::try_from(percent.min(most)).unwrap_or_default();
-        Standing { state, percent, took_ms: job.ended_ms.saturating_sub(job.begun_ms) }
+        // Report 100 only on completion: a client that waits for it expects all rows to be visible.
+        let percent_max = if job.stage() == RestoreStage::Completed { 100 } else { 99 };
+        let percent = i32::try_from(percent.min(percent_max)).unwrap_or_default();
+        RestoreProgress { state, percent, elapsed_ms: job.ended_ms.saturating_sub(job.begun_ms) }
     }
 }
 
 impl DataCoord {
-    /// Returns when the snapshot is ready.
+    /// Creates a snapshot and waits until it is ready.
     pub(crate) async fn take_snapshot(&self, call: &Call, command: CreateSnapshot) -> Result<(), CallError> {
-        let until = call.deadline.checked_sub(ANSWER_MARGIN).unwrap_or(call.deadline);
+        let deadline = call.deadline.checked_sub(RESPONSE_MARGIN).unwrap_or(call.deadline);
         let is_taking = || -> Result<bool, CallError> {
-            Ok(SnapshotView::new(self.metastore.local_view()?.as_ref()).is_taking(command.collection_id)?)
+            Ok(SnapshotView::new(self.metastore.local_view()?.as_ref()).is_creating(command.collection_id)?)
         };
-        // One is taken at a time.
-        while is_taking()? && Instant::now() < until {
-            tokio::time::sleep(LOOK_EVERY).await;
+        // A collection can have only one snapshot in progress.
+        while is_taking()? && Instant::now() < deadline {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let created = reply!(Reply::CollectionSnapshot(SnapshotReply::Created { id }) => id);
-        let id = self.propose_if_open(call, SnapshotCommand::Create(command), created).await?;
+        let extract_id = reply!(Reply::CollectionSnapshot(SnapshotReply::Created { id }) => id);
+        let id = self.propose_if_enabled(call, SnapshotCommand::Create(command), extract_id).await?;
         loop {
             let row = SnapshotView::new(self.metastore.local_view()?.as_ref()).get(id)?;
-            let why = match row {
+            let reason = match row {
                 Some(row) if row.is_ready() => return Ok(()),
-                Some(_) if Instant::now() < until => None,
+                Some(_) if Instant::now() < deadline => None,
                 Some(_) => Some(Rejection::Unfinished { detail: "the snapshot is still being taken".into(), step: id }),
                 None => Some(Rejection::invalid("the snapshot was dropped while it was taken")),
             };
-            if let Some(why) = why {
-                return Err(CallError::Committed(why));
+            if let Some(reason) = reason {
+                return Err(CallError::Committed(reason));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Begins a restore, and returns the id of its job and of its new collection.
+    /// Starts a restore and returns the job id, which is also the id of the new collection.
     pub(crate) async fn begin_restore(
         &self,
         call: &Call,
         (collection_id, name): (i64, &str),
         (database, new_name): (&str, &str),
     ) -> Result<i64, CallError> {
-        let source = source_of(&self.metastore.view(call).await?, collection_id, name)?;
-        self.supply_resources_of(call, &source.unwrap_or_default()).await?;
+        let source = source_collection(&self.metastore.view(call).await?, collection_id, name)?;
+        self.sync_resources_for(call, &source.unwrap_or_default()).await?;
         let command = RestoreSnapshot {
             collection_id,
             name: name.to_owned(),
             database: database.to_owned(),
             new_name: new_name.to_owned(),
             ts: self.metastore.timestamp(call).await?,
-            limits: Limits::from(&self.config.get().limits),
+            limits: DdlLimits::from(&self.config.get().limits),
         };
-        let created = reply!(Reply::CollectionCreated { collection_id, .. } => collection_id);
-        self.propose_if_open(call, SnapshotCommand::Restore(command), created).await
+        let extract_id = reply!(Reply::CollectionCreated { collection_id, .. } => collection_id);
+        self.propose_if_enabled(call, SnapshotCommand::Restore(command), extract_id).await
     }
 
     /// Returns the id of the new pin.
-    pub(super) async fn pin(&self, call: &Call, collection_id: i64, name: &str, for_ms: u64) -> Result<i64, CallError> {
-        let command = SnapshotCommand::Pin { collection_id, name: name.to_owned(), for_ms };
-        let created = reply!(Reply::CollectionSnapshot(SnapshotReply::Created { id }) => id);
-        self.metastore.propose(call, Command::CollectionSnapshot(command), created).await
+    pub(super) async fn pin(&self, call: &Call, collection_id: i64, name: &str, ttl_ms: u64) -> Result<i64, CallError> {
+        let command = SnapshotCommand::Pin { collection_id, name: name.to_owned(), for_ms: ttl_ms };
+        let extract_id = reply!(Reply::CollectionSnapshot(SnapshotReply::Created { id }) => id);
+        self.metastore.propose(call, Command::CollectionSnapshot(command), extract_id).await
     }
 
-    /// Drops a snapshot or ends a pin, which works with nodes of any version. Returns whether there was one.
+    /// Drops a snapshot or removes a pin, regardless of the nodes' versions. Returns whether it existed.
     pub(crate) async fn release_snapshot(&self, call: &Call, command: SnapshotCommand) -> Result<bool, CallError> {
         let changed = reply!(Reply::CollectionSnapshot(reply) => reply != SnapshotReply::Gone);
         self.metastore.propose(call, Command::CollectionSnapshot(command), changed).await
     }
 
-    async fn propose_if_open(
+    async fn propose_if_enabled(
         &self,
         call: &Call,
         command: SnapshotCommand,
-        expected: impl FnOnce(Reply) -> Result<i64, Reply>,
+        extract: impl FnOnce(Reply) -> Result<i64, Reply>,
     ) -> Result<i64, CallError> {
-        let is_open = check_open(self.metastore.view(call).await?.as_ref(), Feature::Snapshots);
-        match is_open {
-            Ok(()) => self.metastore.propose(call, Command::CollectionSnapshot(command), expected).await,
-            Err(why) => self.metastore.refuse(call, why, expected).await,
+        let feature_gate = check_available(self.metastore.view(call).await?.as_ref(), Feature::Snapshots);
+        match feature_gate {
+            Ok(()) => self.metastore.propose(call, Command::CollectionSnapshot(command), extract).await,
+            Err(reason) => self.metastore.reject(call, reason, extract).await,
         }
     }
 }

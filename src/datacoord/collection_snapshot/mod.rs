@@ -1,69 +1,70 @@
-//! Snapshots of collections and their restores (`state/collection_snapshot` has the rules).
+//! Collection snapshots and restores. The state transitions are in `state/collection_snapshot`.
 //!
-//! - `calls`: what the calls of all services share; `by_id`: those of proxies; `by_name`: those of clients;
-//! - `copying`: the leader's tasks for data nodes; `order`: their requests, and the check of their results;
-//! - this file: the leader's steps.
+//! - `calls`: logic shared by all RPCs; `by_id`: proxy RPCs; `by_name`: client RPCs;
+//! - `copy_task`: runs copy tasks on data nodes; `request`: builds their requests and verifies their results;
+//! - this file: the leader loop that advances snapshots and restores step by step.
 
 mod by_id;
 mod by_name;
 pub(crate) mod calls;
-mod copying;
-mod order;
+mod copy_task;
+mod request;
 
 use std::time::Duration;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::replica::ChangeFeed;
+use roost_core::cluster::raft_node::ChangeFeed;
 use roost_core::error::Rejection;
 use roost_core::state::collection_snapshot::{SnapshotCommand, SnapshotReply, SnapshotView};
 use roost_core::state::{Command, Event, Reply};
 
-pub(crate) use by_name::present_names;
+pub(crate) use by_name::current_names;
 
+use crate::context::TermContext;
 use crate::limits;
-use crate::shared::Shared;
 
-/// How often the leader looks for what has become due by time alone.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Snapshots and restores that are read at once.
-const PAGE: usize = 64;
+/// How often the leader checks for steps that become due without a state change.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of snapshots and restores fetched per read.
+const PAGE_SIZE: usize = 64;
 
 /// Runs while this node leads.
-pub(crate) async fn run(shared: &Shared) {
-    tokio::join!(tend(shared), copying::run(shared));
+pub(crate) async fn run(shared: &TermContext) {
+    tokio::join!(advance_loop(shared), copy_task::run(shared));
 }
 
-async fn tend(shared: &Shared) {
+async fn advance_loop(shared: &TermContext) {
     let mut changes = shared.leader.changes();
     loop {
-        match step_due(shared).await {
-            Ok(0) => _ = tokio::time::timeout(LOOK_EVERY, changed(&mut changes)).await,
+        match advance_due(shared).await {
+            Ok(0) => _ = tokio::time::timeout(POLL_INTERVAL, wait_for_change(&mut changes)).await,
             Ok(_) => {}
             Err(error) => {
                 tracing::warn!(%error, "could not continue a snapshot of a collection or a restore; retrying");
-                tokio::time::sleep(limits::TASKS_RETRY).await;
+                tokio::time::sleep(limits::TASK_RETRY_DELAY).await;
             }
         }
     }
 }
 
-/// Executes one step of each in turn, so that a large or a damaged one does not delay others. Returns their number.
-async fn step_due(shared: &Shared) -> Result<usize, CallError> {
-    let due = SnapshotView::new(shared.leader.view()?.as_ref()).due(shared.leader.now_ms(), PAGE)?;
+/// Advances each due snapshot or restore by one step, so a large or corrupt one cannot starve the rest. Returns how
+/// many were due.
+async fn advance_due(shared: &TermContext) -> Result<usize, CallError> {
+    let due = SnapshotView::new(shared.leader.view()?.as_ref()).due(shared.leader.now_ms(), PAGE_SIZE)?;
     let mut outcome = Ok(due.len());
     for id in due {
-        if let Err(error) = propose(shared, SnapshotCommand::Tend { id }).await {
+        if let Err(error) = propose(shared, SnapshotCommand::Advance { id }).await {
             outcome = Err(error);
         }
     }
     outcome
 }
 
-async fn changed(changes: &mut ChangeFeed) {
+async fn wait_for_change(changes: &mut ChangeFeed) {
     while !changes.next().await.may_include(|event| matches!(event, Event::CollectionSnapshotsChanged { .. })) {}
 }
 
-async fn propose(shared: &Shared, command: SnapshotCommand) -> Result<SnapshotReply, CallError> {
+async fn propose(shared: &TermContext, command: SnapshotCommand) -> Result<SnapshotReply, CallError> {
     match shared.leader.propose(Command::CollectionSnapshot(command)).await? {
         Reply::CollectionSnapshot(reply) => Ok(reply),
         other => {

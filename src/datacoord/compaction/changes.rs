@@ -1,25 +1,25 @@
-//! Collects which collections have changed, so that only these are read again.
+//! Tracks which collections have changed, so that only those need to be reloaded.
 
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
-use roost_core::cluster::replica::{Change, ChangeFeed};
+use roost_core::cluster::raft_node::{ChangeFeed, StateChange};
 use roost_core::state::Event;
 
-/// The changes since they were last taken.
+/// Accumulates changes between calls to `take`.
 #[derive(Default)]
-pub(crate) struct Changes(Mutex<Changed>);
+pub(crate) struct ChangeTracker(Mutex<ChangeSet>);
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Changed {
+pub(crate) struct ChangeSet {
     /// A snapshot has replaced the state, or events were missed.
-    pub everything: bool,
+    pub reload_all: bool,
     pub collections: BTreeSet<i64>,
-    /// Collections whose unsorted segments or checkpoints have changed. Only compactions of level 0 depend on those.
-    pub streamed: BTreeSet<i64>,
+    /// Collections whose unsorted segments or checkpoints have changed, which only affects L0 compaction.
+    pub l0_collections: BTreeSet<i64>,
 }
 
-impl Changed {
+impl ChangeSet {
     fn record(&mut self, event: &Event) {
         match event {
             Event::SegmentsChanged { collection_id }
@@ -31,28 +31,28 @@ impl Changed {
             | Event::IndexCreated { collection_id, .. }
             | Event::IndexDropped { collection_id, .. } => _ = self.collections.insert(*collection_id),
             Event::UnsortedSegmentsChanged { collection_id } | Event::CheckpointsChanged { collection_id } => {
-                self.streamed.insert(*collection_id);
+                self.l0_collections.insert(*collection_id);
             }
             _ => {}
         }
     }
 }
 
-impl Changes {
-    /// Records events until it is cancelled. The queue of events is short, so this does nothing else.
+impl ChangeTracker {
+    /// Records events until cancelled. The event queue is short, so this loop must do no other work.
     pub(crate) async fn listen(&self, mut feed: ChangeFeed) {
         loop {
             match feed.next().await {
-                Change::Events(events) => {
+                StateChange::Events(events) => {
                     let mut changed = self.0.lock();
                     events.iter().for_each(|event| changed.record(event));
                 }
-                Change::Reset => self.0.lock().everything = true,
+                StateChange::Reset => self.0.lock().reload_all = true,
             }
         }
     }
 
-    pub(crate) fn take(&self) -> Changed {
+    pub(crate) fn take(&self) -> ChangeSet {
         std::mem::take(&mut self.0.lock())
     }
 }

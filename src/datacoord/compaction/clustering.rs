@@ -1,77 +1,80 @@
-//! Ends clusterings. A data node writes unsorted segments, and a file with the range of keys in each. Sorting gives the
-//! segments new ids, so the leader replaces the ids in that file before delegators read it.
+//! Finalizes clustering compactions. A data node writes unsorted segments and a partition stats file with their key
+//! ranges. Sorting gives the segments new ids, so the leader updates that file before delegators read it.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use roost_core::objects::Store;
+use roost_core::objects::StorageClient;
 use roost_core::pb::common::{IndexState, SegmentState};
 use roost_core::pb::store;
 use roost_core::state::task::EndClustering;
 use roost_core::state::{TaskCommand, View};
 
-use crate::shared::Shared;
+use crate::context::TermContext;
 
-/// The folder of the statistics, below the root path of the object store.
-pub(crate) const FOLDER: &str = "part_stats";
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// Pause after an error of the object store or the log.
+/// Relative to the root path of the object store.
+pub(crate) const PARTITION_STATS_PREFIX: &str = "part_stats";
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Delay after an object store or Raft error.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
-/// What follows each key in JSON.
-const KEY_END: &str = "\":";
+const JSON_KEY_END: &str = "\":";
 
 /// Runs until it is cancelled.
-pub(super) async fn run(shared: &Shared) {
+pub(super) async fn run(shared: &TermContext) {
     loop {
-        if let Err(why) = look(shared).await {
-            tracing::warn!(why, "could not write the statistics of a clustered partition; retrying");
+        if let Err(reason) = finalize_ready(shared).await {
+            tracing::warn!(reason, "could not write the statistics of a clustered partition; retrying");
             tokio::time::sleep(RETRY_DELAY).await;
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Ends the clusterings that are ready. An error of one does not stop the others.
-async fn look(shared: &Shared) -> Result<(), String> {
-    // Usually there is none, which is not worth waking another thread.
+/// Finalizes every ready clustering, even if some of them fail.
+async fn finalize_ready(shared: &TermContext) -> Result<(), String> {
+    // Usually no clustering is pending, so check inline before waking a reader thread.
     if shared.leader.view().is_ok_and(|view| view.tasks().clusterings(None).is_ok_and(|all| all.is_empty())) {
         return Ok(());
     }
     let mut result = Ok(());
-    for (clustering, sorted) in shared.leader.read(ready).await.map_err(|error| error.to_string())? {
-        result = result.and(end(shared, clustering, &sorted).await);
+    for (clustering, sorted_ids) in shared.leader.read(list_ready).await.map_err(|error| error.to_string())? {
+        result = result.and(finalize(shared, clustering, &sorted_ids).await);
     }
     result
 }
 
-/// Returns the clusterings whose segments are sorted and indexed, each with the new ids of these.
-fn ready(view: &View<'_>) -> io::Result<Vec<(store::Clustering, BTreeMap<i64, i64>)>> {
-    let mut found = Vec::new();
+/// Returns the clusterings whose segments are sorted and indexed, each with a map from old to new segment ids.
+fn list_ready(view: &View<'_>) -> io::Result<Vec<(store::Clustering, BTreeMap<i64, i64>)>> {
+    let mut ready = Vec::new();
     for clustering in view.tasks().clusterings(None)? {
         if is_ready(view, &clustering)? {
             let ids = clustering.segments.iter().map(|id| Ok((*id, sorted_id(view, *id)?)));
-            let sorted = ids.collect::<io::Result<_>>()?;
-            found.push((clustering, sorted));
+            let sorted_ids = ids.collect::<io::Result<_>>()?;
+            ready.push((clustering, sorted_ids));
         }
     }
-    Ok(found)
+    Ok(ready)
 }
 
-async fn end(shared: &Shared, clustering: store::Clustering, sorted: &BTreeMap<i64, i64>) -> Result<(), String> {
+async fn finalize(
+    shared: &TermContext,
+    clustering: store::Clustering,
+    sorted_ids: &BTreeMap<i64, i64>,
+) -> Result<(), String> {
     let store::Clustering { collection_id, partition_id, vchannel, version, .. } = clustering;
-    let store = Store::connect(&shared.config.get().object_storage).await?;
-    let name = format!("{FOLDER}/{collection_id}/{partition_id}/{vchannel}/{version}");
+    let store = StorageClient::connect(&shared.config.get().object_storage).await?;
+    let name = format!("{PARTITION_STATS_PREFIX}/{collection_id}/{partition_id}/{vchannel}/{version}");
     let text = store.read(&name).await?.and_then(|bytes| String::from_utf8(bytes).ok());
     match &text {
-        Some(text) => store.write(&name, renamed(text, sorted).into_bytes()).await?,
+        Some(text) => store.write(&name, replace_segment_ids(text, sorted_ids).into_bytes()).await?,
         None => tracing::warn!(name, "a clustering has left no statistics, so searches skip none of its segments"),
     }
     let end = EndClustering { vchannel, partition_id, version, has_statistics: text.is_some() };
     shared.propose(TaskCommand::EndClustering(end)).await.map(drop).map_err(|error| error.to_string())
 }
 
-/// Whether all segments of a clustering are sorted, and no index of them is still to be built.
+/// Whether all output segments of a clustering are sorted and have no pending index build.
 pub(super) fn is_ready(view: &View<'_>, clustering: &store::Clustering) -> io::Result<bool> {
     let indexes = view.indexes(clustering.collection_id)?;
     for id in &clustering.segments {
@@ -81,7 +84,7 @@ pub(super) fn is_ready(view: &View<'_>, clustering: &store::Clustering) -> io::R
             return Ok(false);
         }
         for index in &indexes {
-            let state = view.tasks().index(row.id, index.id)?.map(|built| built.state());
+            let state = view.tasks().index(row.id, index.id)?.map(|build| build.state());
             if !matches!(state, Some(IndexState::Finished | IndexState::Failed)) {
                 return Ok(false);
             }
@@ -90,20 +93,20 @@ pub(super) fn is_ready(view: &View<'_>, clustering: &store::Clustering) -> io::R
     Ok(true)
 }
 
-/// Returns the id that a segment has after its sort, or its own id if it needs none or is still unsorted.
+/// Returns the id of the segment's sorted successor, or `id` itself if it has none.
 pub(super) fn sorted_id(view: &View<'_>, id: i64) -> io::Result<i64> {
     let unsorted = view.segments().get(id)?.filter(|row| !row.sorted);
     Ok(unsorted.and_then(|row| row.compacted_to.first().copied()).unwrap_or(id))
 }
 
-/// Replaces the keys of JSON objects that are ids of segments. The text is not parsed, because a range of floats must
-/// keep its exact digits. Repeating it changes nothing.
-fn renamed(text: &str, sorted: &BTreeMap<i64, i64>) -> String {
+/// Replaces segment ids that appear as JSON object keys. The text is not parsed, because float ranges must keep their
+/// exact digits. Idempotent.
+fn replace_segment_ids(text: &str, sorted_ids: &BTreeMap<i64, i64>) -> String {
     let rename = |part: &str| {
-        let (before, key) = part.strip_suffix(KEY_END)?.rsplit_once('"')?;
-        Some(format!("{before}\"{}{KEY_END}", sorted.get(&key.parse().ok()?)?))
+        let (before, key) = part.strip_suffix(JSON_KEY_END)?.rsplit_once('"')?;
+        Some(format!("{before}\"{}{JSON_KEY_END}", sorted_ids.get(&key.parse().ok()?)?))
     };
-    text.split_inclusive(KEY_END).map(|part| rename(part).unwrap_or_else(|| part.to_owned())).collect()
+    text.split_inclusive(JSON_KEY_END).map(|part| rename(part).unwrap_or_else(|| part.to_owned())).collect()
 }
 
 #[cfg(test)]
@@ -116,8 +119,8 @@ mod tests {
             let ranges = r#"[{"min":"11","max":"\"11\":"},{"min":0.10000000000000001}]"#;
             format!(r#"{{"segmentStats":{{"{first}":{{"fieldStats":{ranges},"NumRows":11}},"12":{{}}}},"Version":11}}"#)
         };
-        let sorted = [(11, 21)].into();
-        assert_eq!(renamed(&text(11), &sorted), text(21));
-        assert_eq!(renamed(&text(21), &sorted), text(21));
+        let sorted_ids = [(11, 21)].into();
+        assert_eq!(replace_segment_ids(&text(11), &sorted_ids), text(21));
+        assert_eq!(replace_segment_ids(&text(21), &sorted_ids), text(21));
     }
 }

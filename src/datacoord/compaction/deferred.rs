@@ -1,61 +1,61 @@
-//! Compactions of users whose segments are still being sorted or indexed. Those would be left out, so the request is
-//! recorded, and the leader orders its tasks when they are ready.
+//! Defers manual compactions whose segments are still being sorted or indexed and would otherwise be skipped. The
+//! request is recorded, and the leader proposes its tasks once the segments are ready.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::config::Compaction;
+use roost_core::config::CompactionConfig;
 use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::milvus::ManualCompactionRequest;
 use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::task::{DEFERRED_SINCE, DeferCompaction};
 use roost_core::state::{TaskCommand, View};
 
-use super::calls::order_rest;
-use super::policy::manual::{Effect, ManualRequest, Room};
+use super::calls::propose_remaining;
+use super::policy::manual::{ManualKind, ManualRequest, NodeCapacity};
+use crate::context::TermContext;
 use crate::limits::TASK_FAILURES_MIN;
-use crate::shared::Shared;
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
-/// The leader pauses for at least this multiple of the time that a look took.
-const REST_FACTOR: u32 = 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The delay between polls is at least this multiple of the last poll's read time.
+const COOLDOWN_FACTOR: u32 = 20;
 
-/// Returns the command that defers a new request, if it must wait. One that names its segments never does.
-pub(super) fn deferral(
+/// Returns the command to defer a new request, if it must wait. A request with explicit segment ids never waits.
+pub(super) fn build_command(
     view: &View<'_>,
     collection_id: i64,
-    wanted: &ManualRequest,
-    settings: &Compaction,
+    manual: &ManualRequest,
+    settings: &CompactionConfig,
 ) -> io::Result<Option<DeferCompaction>> {
     let may_wait =
-        wanted.effect != Effect::Deletes && wanted.segments.is_empty() && view.apply_version()? >= DEFERRED_SINCE;
-    if !may_wait || !awaits_segments(view, collection_id, wanted, settings, None)? {
+        manual.kind != ManualKind::L0 && manual.segments.is_empty() && view.apply_version()? >= DEFERRED_SINCE;
+    if !may_wait || !has_pending_segments(view, collection_id, manual, settings, None)? {
         return Ok(None);
     }
     Ok(Some(DeferCompaction {
         collection_id,
-        partition_id: wanted.partition_id,
-        vchannel: wanted.vchannel.clone(),
-        target_mib: if let Effect::Merge(mib) = wanted.effect { mib } else { 0 },
-        is_clustering: wanted.effect == Effect::Cluster,
-        segment_bytes_max: wanted.room.bytes,
-        query_nodes: wanted.room.nodes,
+        partition_id: manual.partition_id,
+        vchannel: manual.vchannel.clone(),
+        target_mib: if let ManualKind::Merge(mib) = manual.kind { mib } else { 0 },
+        is_clustering: manual.kind == ManualKind::Cluster,
+        segment_bytes_max: manual.capacity.segment_bytes,
+        query_nodes: manual.capacity.query_nodes,
     }))
 }
 
-/// Returns an equal request that still waits, unless segments have appeared since. A second one would only rewrite its
-/// results.
-pub(super) fn equal(view: &View<'_>, command: &DeferCompaction) -> io::Result<Option<i64>> {
-    let is_equal = |one: &store::DeferredCompaction| {
-        (one.partition_id, &one.vchannel, one.target_mib, one.is_clustering)
+/// Returns the id of an identical request that is still deferred, unless new segments have appeared since. A second
+/// request would only rewrite the output of the first.
+pub(super) fn find_duplicate(view: &View<'_>, command: &DeferCompaction) -> io::Result<Option<i64>> {
+    let is_equal = |other: &store::DeferredCompaction| {
+        (other.partition_id, &other.vchannel, other.target_mib, other.is_clustering)
             == (command.partition_id, &command.vchannel, command.target_mib, command.is_clustering)
     };
-    let mut all = view.tasks().compactions_of_collection(command.collection_id)?.into_iter();
-    let Some(last) = all.rfind(|row| row.deferred.as_ref().is_some_and(is_equal)) else { return Ok(None) };
+    let mut requests = view.tasks().collection_compactions(command.collection_id)?.into_iter();
+    let Some(last) = requests.rfind(|row| row.deferred.as_ref().is_some_and(is_equal)) else { return Ok(None) };
     for vchannel in view.collection_by_id(command.collection_id)?.unwrap_or_default().vchannels {
-        let flushed = view.segments().of_channel_in(&vchannel, SegmentState::Flushed)?;
+        let flushed = view.segments().by_channel_state(&vchannel, SegmentState::Flushed)?;
         if flushed.iter().any(|row| row.level() != SegmentLevel::L0 && !is_older(row, last.id)) {
             return Ok(None);
         }
@@ -63,12 +63,12 @@ pub(super) fn equal(view: &View<'_>, command: &DeferCompaction) -> io::Result<Op
     Ok(Some(last.id))
 }
 
-/// Whether a segment is older than a request, or was made from such a one.
+/// Whether the segment, or a segment it was compacted from, predates the request. Both ids come from one counter.
 fn is_older(row: &store::Segment, request: i64) -> bool {
     row.id < request || row.compaction_from.iter().any(|id| *id < request)
 }
 
-fn request_of(deferred: &store::DeferredCompaction) -> ManualRequest {
+fn to_request(deferred: &store::DeferredCompaction) -> ManualRequest {
     let request = ManualCompactionRequest {
         partition_id: deferred.partition_id,
         channel: deferred.vchannel.clone(),
@@ -76,37 +76,37 @@ fn request_of(deferred: &store::DeferredCompaction) -> ManualRequest {
         major_compaction: deferred.is_clustering,
         ..ManualCompactionRequest::default()
     };
-    let room = Room { bytes: deferred.segment_bytes_max, nodes: deferred.query_nodes };
-    ManualRequest { room, ..ManualRequest::of(&request) }
+    let capacity = NodeCapacity { segment_bytes: deferred.segment_bytes_max, query_nodes: deferred.query_nodes };
+    ManualRequest { capacity, ..ManualRequest::from_proto(&request) }
 }
 
-/// Whether a task keeps the request from a segment. A deferred request, with its id in `since`, waits only for older
-/// segments and their direct successors, so steady writes cannot delay it for ever. It also waits for the merges that
-/// have taken them meanwhile, but for no task that keeps failing.
-fn awaits_segments(
+/// Whether a task still holds a segment that the request needs. An already deferred request (`deferred_id`) waits only
+/// for older segments and their direct successors, so steady writes cannot starve it. It also waits for merges that
+/// have picked up those segments in the meantime, but never for a task that keeps failing.
+fn has_pending_segments(
     view: &View<'_>,
     collection_id: i64,
-    wanted: &ManualRequest,
-    settings: &Compaction,
-    since: Option<i64>,
+    manual: &ManualRequest,
+    settings: &CompactionConfig,
+    deferred_id: Option<i64>,
 ) -> io::Result<bool> {
     let tasks = view.tasks();
-    let (covered, needs_indexes) = (tasks.covered(collection_id)?, wanted.effect == Effect::Rewrite);
+    let (coverage, needs_indexes) = (tasks.coverage(collection_id)?, manual.kind == ManualKind::Rewrite);
     let vchannels = view.collection_by_id(collection_id)?.unwrap_or_default().vchannels;
-    for vchannel in vchannels.iter().filter(|name| wanted.vchannel.is_empty() || wanted.vchannel == **name) {
-        for row in view.segments().of_channel_in(vchannel, SegmentState::Flushed)? {
-            let is_meant = (wanted.partition_id <= 0 || wanted.partition_id == row.partition_id)
+    for vchannel in vchannels.iter().filter(|name| manual.vchannel.is_empty() || manual.vchannel == **name) {
+        for row in view.segments().by_channel_state(vchannel, SegmentState::Flushed)? {
+            let is_selected = (manual.partition_id <= 0 || manual.partition_id == row.partition_id)
                 && (row.level() != SegmentLevel::L0 && !row.importing)
-                && since.is_none_or(|request| is_older(&row, request));
-            if !is_meant {
+                && deferred_id.is_none_or(|request| is_older(&row, request));
+            if !is_selected {
                 continue;
             }
-            let is_replaced = match since {
+            let is_being_rewritten = match deferred_id {
                 Some(_) => tasks.is_compacting(row.id)?,
                 None => !row.sorted && tasks.has_task(row.id, TaskKind::Sort)?,
             };
-            let lacks_index = needs_indexes && settings.only_indexed && !covered.has(&row)?;
-            if (is_replaced && !keeps_failing(view, &row)?) || (lacks_index && is_being_indexed(view, row.id)?) {
+            let lacks_index = needs_indexes && settings.only_indexed && !coverage.covers(&row)?;
+            if (is_being_rewritten && !keeps_failing(view, &row)?) || (lacks_index && is_being_indexed(view, row.id)?) {
                 return Ok(true);
             }
         }
@@ -114,11 +114,11 @@ fn awaits_segments(
     Ok(false)
 }
 
-/// Failures outlive their tasks, so only those of a kind that has the segment now count.
+/// Failure records outlive their tasks, so a failure counts only while the segment has a task of that kind.
 fn keeps_failing(view: &View<'_>, segment: &store::Segment) -> io::Result<bool> {
-    for failure in view.tasks().failures_of_segment(segment)? {
-        let rewrites = !matches!(failure.kind(), TaskKind::Text | TaskKind::Json);
-        if rewrites && failure.count >= TASK_FAILURES_MIN && view.tasks().has_task(segment.id, failure.kind())? {
+    for failure in view.tasks().segment_failures(segment)? {
+        let is_rewrite = !matches!(failure.kind(), TaskKind::Text | TaskKind::Json);
+        if is_rewrite && failure.count >= TASK_FAILURES_MIN && view.tasks().has_task(segment.id, failure.kind())? {
             return Ok(true);
         }
     }
@@ -128,7 +128,7 @@ fn keeps_failing(view: &View<'_>, segment: &store::Segment) -> io::Result<bool> 
 fn is_being_indexed(view: &View<'_>, segment_id: i64) -> io::Result<bool> {
     for index in view.tasks().indexes(segment_id)? {
         if let Some(task) = view.tasks().task(index.build_id)?
-            && view.tasks().failure_of_task(&task)?.is_none_or(|failure| failure.count < TASK_FAILURES_MIN)
+            && view.tasks().task_failure(&task)?.is_none_or(|failure| failure.count < TASK_FAILURES_MIN)
         {
             return Ok(true);
         }
@@ -136,62 +136,64 @@ fn is_being_indexed(view: &View<'_>, segment_id: i64) -> io::Result<bool> {
     Ok(false)
 }
 
-/// The deferred compactions that the leader knows.
+/// The deferred compactions that the leader is tracking.
 #[derive(Default)]
-struct Deferred {
+struct DeferredQueue {
     ids: BTreeSet<i64>,
     /// The id of the newest compaction that was read.
-    last_read: i64,
+    last_seen_id: i64,
 }
 
 /// Runs until it is cancelled.
-pub(super) async fn run(shared: &Shared) {
-    let mut deferred = Deferred::default();
+pub(super) async fn run(shared: &TermContext) {
+    let mut queue = DeferredQueue::default();
     loop {
-        let began = Instant::now();
-        let pause = match deferred.look(shared).await {
-            Ok(read) => LOOK_INTERVAL.max(read.saturating_mul(REST_FACTOR)),
+        let started = Instant::now();
+        let delay = match queue.poll(shared).await {
+            Ok(read_time) => POLL_INTERVAL.max(read_time.saturating_mul(COOLDOWN_FACTOR)),
             Err(error) => {
                 tracing::warn!(%error, "could not continue a user's compaction; retrying");
-                crate::limits::TASKS_RETRY.max(began.elapsed())
+                crate::limits::TASK_RETRY_DELAY.max(started.elapsed())
             }
         };
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(delay).await;
     }
 }
 
-impl Deferred {
-    /// Orders the tasks of the requests that are ready. Returns the time of the reads that found that out.
-    async fn look(&mut self, shared: &Shared) -> Result<Duration, CallError> {
-        let new = shared.leader.view()?.tasks().compactions_after(self.last_read)?;
-        self.last_read = new.last().map_or(self.last_read, |row| row.id);
-        self.ids.extend(new.iter().filter(|row| row.deferred.is_some()).map(|row| row.id));
-        let (settings, mut read) = (shared.config.get().compaction, Duration::ZERO);
+impl DeferredQueue {
+    /// Proposes the tasks of the requests that are ready. Returns the time spent on the readiness checks.
+    async fn poll(&mut self, shared: &TermContext) -> Result<Duration, CallError> {
+        let new_rows = shared.leader.view()?.tasks().compactions_after(self.last_seen_id)?;
+        self.last_seen_id = new_rows.last().map_or(self.last_seen_id, |row| row.id);
+        self.ids.extend(new_rows.iter().filter(|row| row.deferred.is_some()).map(|row| row.id));
+        let (settings, mut read_time) = (shared.config.get().compaction, Duration::ZERO);
         for id in self.ids.clone() {
-            let reading = move |view: &View<'_>| {
-                let began = Instant::now();
-                Ok((ready(view, id, &settings)?, began.elapsed()))
+            let read = move |view: &View<'_>| {
+                let started = Instant::now();
+                Ok((request_if_ready(view, id, &settings)?, started.elapsed()))
             };
-            let (found, took) = shared.leader.read(reading).await?;
-            read += took;
-            let Some((collection_id, wanted)) = found else { continue };
-            match order_rest(&shared.leader, settings, collection_id, id, wanted).await {
-                Err(CallError::Rejected(why)) => tracing::warn!(id, %why, "a user's compaction is no longer possible"),
+            let (request, elapsed) = shared.leader.read(read).await?;
+            read_time += elapsed;
+            let Some((collection_id, manual)) = request else { continue };
+            match propose_remaining(&shared.leader, settings, collection_id, id, manual).await {
+                Err(CallError::Rejected(reason)) => {
+                    tracing::warn!(id, %reason, "a user's compaction is no longer possible")
+                }
                 outcome => outcome?,
             }
             shared.propose(TaskCommand::EndDeferral { id }).await?;
             self.ids.remove(&id);
         }
-        Ok(read)
+        Ok(read_time)
     }
 }
 
-/// Returns the collection and the request of a compaction that waits no longer.
-fn ready(view: &View<'_>, id: i64, settings: &Compaction) -> io::Result<Option<(i64, ManualRequest)>> {
+/// Returns the collection id and the request of a deferred compaction, or `None` if it must keep waiting.
+fn request_if_ready(view: &View<'_>, id: i64, settings: &CompactionConfig) -> io::Result<Option<(i64, ManualRequest)>> {
     let store::Compaction { collection_id, plans, deferred, .. } = view.tasks().compaction(id)?.unwrap_or_default();
-    // Its own results are younger than its first task, which an earlier leader may have ordered.
-    let below = plans.first().map_or(view.next_id()?, |plan| plan.task_id);
-    let wanted = ManualRequest { below, ..request_of(&deferred.unwrap_or_default()) };
-    let waits = plans.is_empty() && awaits_segments(view, collection_id, &wanted, settings, Some(id))?;
-    Ok((!waits).then_some((collection_id, wanted)))
+    // Exclude the request's own output, which is newer than its first task (possibly from a previous leader).
+    let id_limit = plans.first().map_or(view.next_id()?, |plan| plan.task_id);
+    let manual = ManualRequest { id_limit, ..to_request(&deferred.unwrap_or_default()) };
+    let must_wait = plans.is_empty() && has_pending_segments(view, collection_id, &manual, settings, Some(id))?;
+    Ok((!must_wait).then_some((collection_id, manual)))
 }

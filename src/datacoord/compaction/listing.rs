@@ -1,4 +1,4 @@
-//! Compactions as clients list them: those of one request, or all that are known of a collection.
+//! Lists compaction plans for clients, either of one manual compaction or of a whole collection.
 
 use std::io;
 
@@ -10,65 +10,68 @@ use roost_core::pb::store::{self, CompactionPlanState, TaskKind};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::View;
 
-use super::calls::{NOTHING, follow_sorts, followed, state};
+use super::calls::{NO_ID, manual_status, resolve_sorts, to_state};
 use crate::DataCoord;
 
 impl DataCoord {
-    /// Returns which segments a user's compaction has replaced. For a collection, returns its compactions in the queue
-    /// and the recorded ones of users: an automatic compaction leaves no record.
+    /// Returns which segments a manual compaction has replaced. Given a collection, returns its queued compactions and
+    /// its recorded manual ones; a finished automatic compaction leaves no record.
     pub async fn compaction_plans(
         &self,
-        asked: &CallContext<GetCompactionPlansRequest>,
+        request: &CallContext<GetCompactionPlansRequest>,
     ) -> Result<GetCompactionPlansResponse, CallError> {
-        let GetCompactionPlansRequest { compaction_id, db_name, collection_name, collection_id } = &asked.message;
+        let GetCompactionPlansRequest { compaction_id, db_name, collection_name, collection_id } = &request.message;
         let collection_id = match collection_name.as_str() {
             "" => *collection_id,
-            name => self.collection(asked, db_name, name).await?.id,
+            name => self.collection(request, db_name, name).await?.id,
         };
         let compaction_id = *compaction_id;
         let read = move |view: &View<'_>| {
-            let request = view.tasks().compaction(compaction_id)?;
-            let is_running =
-                request.clone().map(|row| followed(view, row)).transpose()?.is_some_and(|one| one.is_running);
+            let compaction = view.tasks().compaction(compaction_id)?;
+            let is_running = compaction
+                .clone()
+                .map(|row| manual_status(view, row))
+                .transpose()?
+                .is_some_and(|status| status.is_running);
             let infos = match collection_id {
-                0 => of_requests(view, Vec::from_iter(request))?,
-                id => of_collection(view, id, compaction_id)?,
+                0 => list_for_requests(view, Vec::from_iter(compaction))?,
+                id => list_for_collection(view, id, compaction_id)?,
             };
             Ok((infos, is_running))
         };
-        let (merge_infos, is_running) = self.metastore.list(&asked.call, read).await?;
-        let is_open = |info: &CompactionMergeInfo| {
+        let (merge_infos, is_running) = self.metastore.list(&request.call, read).await?;
+        let is_active = |info: &CompactionMergeInfo| {
             matches!(info.state(), CompactionTaskState::Executing | CompactionTaskState::Pipelining)
         };
-        let state = state(is_running || merge_infos.iter().any(is_open));
+        let state = to_state(is_running || merge_infos.iter().any(is_active));
         Ok(GetCompactionPlansResponse { status: Some(ok_status()), state: state.into(), merge_infos })
     }
 }
 
-/// `request` is 0 for all compactions of the collection.
-fn of_collection(view: &View<'_>, id: i64, request: i64) -> Result<Vec<CompactionMergeInfo>, CallError> {
+/// A `trigger_id` of 0 selects all compactions of the collection.
+fn list_for_collection(view: &View<'_>, id: i64, trigger_id: i64) -> Result<Vec<CompactionMergeInfo>, CallError> {
     let collection = view.collection_by_id(id)?.ok_or(Rejection::CollectionIdNotFound { id })?;
-    let mut infos = of_requests(view, view.tasks().compactions_of_collection(id)?)?;
+    let mut infos = list_for_requests(view, view.tasks().collection_compactions(id)?)?;
     for vchannel in &collection.vchannels {
-        let automatic = view.tasks().compactions_of_channel(vchannel)?.into_iter().filter(|task| task.request == 0);
-        infos.extend(automatic.map(queued));
+        let automatic = view.tasks().channel_compactions(vchannel)?.into_iter().filter(|task| task.request == 0);
+        infos.extend(automatic.map(info_from_task));
     }
-    infos.retain(|info| request == 0 || info.trigger_id == request);
+    infos.retain(|info| trigger_id == 0 || info.trigger_id == trigger_id);
     infos.sort_by_key(|info| info.plan_id);
     Ok(infos)
 }
 
-fn of_requests(view: &View<'_>, requests: Vec<store::Compaction>) -> io::Result<Vec<CompactionMergeInfo>> {
+fn list_for_requests(view: &View<'_>, requests: Vec<store::Compaction>) -> io::Result<Vec<CompactionMergeInfo>> {
     let mut infos = Vec::new();
     for store::Compaction { id, collection_id, plans, .. } in requests {
         for plan in plans {
-            infos.push(CompactionMergeInfo { trigger_id: id, collection_id, ..recorded(view, plan)? });
+            infos.push(CompactionMergeInfo { trigger_id: id, collection_id, ..info_from_plan(view, plan)? });
         }
     }
     Ok(infos)
 }
 
-fn queued(task: store::Task) -> CompactionMergeInfo {
+fn info_from_task(task: store::Task) -> CompactionMergeInfo {
     let kind = match task.kind() {
         TaskKind::L0Compaction => CompactionType::Level0Delete,
         TaskKind::Cluster => CompactionType::Clustering,
@@ -77,7 +80,7 @@ fn queued(task: store::Task) -> CompactionMergeInfo {
     let state = if task.node == 0 { CompactionTaskState::Pipelining } else { CompactionTaskState::Executing };
     CompactionMergeInfo {
         sources: task.inputs,
-        target: NOTHING,
+        target: NO_ID,
         plan_id: task.id,
         trigger_id: task.request,
         collection_id: task.collection_id,
@@ -89,23 +92,23 @@ fn queued(task: store::Task) -> CompactionMergeInfo {
     }
 }
 
-/// The record of an ended task names only segments. They tell its place and its kind until they are collected.
-fn recorded(view: &View<'_>, mut plan: store::CompactionPlan) -> io::Result<CompactionMergeInfo> {
+/// A finished plan stores only segment ids. Partition, vchannel and type come from a segment, until GC removes it.
+fn info_from_plan(view: &View<'_>, mut plan: store::CompactionPlan) -> io::Result<CompactionMergeInfo> {
     if plan.state() == CompactionPlanState::Executing
         && let Some(task) = view.tasks().task(plan.task_id)?
     {
-        return Ok(CompactionMergeInfo { sources: plan.sources, ..queued(task) });
+        return Ok(CompactionMergeInfo { sources: plan.sources, ..info_from_task(task) });
     }
     let first = |ids: &[i64]| ids.first().map(|id| view.segments().get(*id)).transpose().map(Option::flatten);
-    let witness = first(&plan.targets)?.or(first(&plan.sources)?);
-    let kind = match witness.as_ref().map(store::Segment::level) {
+    let sample = first(&plan.targets)?.or(first(&plan.sources)?);
+    let kind = match sample.as_ref().map(store::Segment::level) {
         None => CompactionType::Undefined,
         Some(SegmentLevel::L0) => CompactionType::Level0Delete,
         Some(SegmentLevel::L2) => CompactionType::Clustering,
         Some(_) => CompactionType::Mix,
     };
-    let (partition_id, channel) = witness.map(|row| (row.partition_id, row.vchannel)).unwrap_or_default();
-    follow_sorts(view, &mut plan)?;
+    let (partition_id, channel) = sample.map(|row| (row.partition_id, row.vchannel)).unwrap_or_default();
+    resolve_sorts(view, &mut plan)?;
     let (state, reason) = match plan.state() {
         CompactionPlanState::Executing => (CompactionTaskState::Executing, ""),
         CompactionPlanState::Completed | CompactionPlanState::Unspecified => (CompactionTaskState::Completed, ""),
@@ -114,7 +117,7 @@ fn recorded(view: &View<'_>, mut plan: store::CompactionPlan) -> io::Result<Comp
     };
     Ok(CompactionMergeInfo {
         // Older clients expect one result.
-        target: plan.targets.first().copied().unwrap_or(NOTHING),
+        target: plan.targets.first().copied().unwrap_or(NO_ID),
         sources: plan.sources,
         targets: plan.targets,
         plan_id: plan.task_id,

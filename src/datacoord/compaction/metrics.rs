@@ -9,18 +9,18 @@ use prometheus_client::registry::Registry;
 /// Clones share their values.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RoundMetrics {
-    seconds: Gauge<f64, AtomicU64>,
-    ended: Gauge<f64, AtomicU64>,
+    duration: Gauge<f64, AtomicU64>,
+    end_time: Gauge<f64, AtomicU64>,
     segments: Gauge,
 }
 
 /// Clears the metrics when the term ends.
-pub(super) struct Leading(pub RoundMetrics);
+pub(super) struct ResetGuard(pub RoundMetrics);
 
-impl Drop for Leading {
+impl Drop for ResetGuard {
     fn drop(&mut self) {
-        self.0.seconds.set(0.0);
-        self.0.ended.set(0.0);
+        self.0.duration.set(0.0);
+        self.0.end_time.set(0.0);
         self.0.segments.set(0);
     }
 }
@@ -28,18 +28,18 @@ impl Drop for Leading {
 impl RoundMetrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("compaction_round");
-        registry.register("seconds", "Duration of the last planning round over all collections", self.seconds.clone());
+        registry.register("seconds", "Duration of the last planning round over all collections", self.duration.clone());
         registry.register(
             "end_timestamp_seconds",
             "Unix time at which the last planning round ended",
-            self.ended.clone(),
+            self.end_time.clone(),
         );
         registry.register("segments", "Candidates of the last planning round", self.segments.clone());
     }
 
-    pub(super) fn record(&self, took: Duration, segments: usize) {
-        self.seconds.set(took.as_secs_f64());
-        self.ended.set(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64());
+    pub(super) fn record(&self, elapsed: Duration, segments: usize) {
+        self.duration.set(elapsed.as_secs_f64());
+        self.end_time.set(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64());
         self.segments.set(i64::try_from(segments).unwrap_or(i64::MAX));
     }
 }

@@ -1,85 +1,84 @@
-//! Compactions: which segments are merged or get their deletes applied, and when. Data nodes execute them like their
-//! other tasks (`task`).
+//! Compaction planning: which segments are merged or have deletes applied, and when. Data nodes execute compactions
+//! like any other task (see `task`).
 //!
-//! - `picture`: what the policies know about segments; `read`: reads it from the replicated state;
-//! - `policy`: decides what is compacted; `planner`: orders it while this node leads;
-//! - `changes`: which collections have changed; `calls`: requests of users; `metrics`: the planner's rounds;
-//! - `room`: how large a segment the nodes can take; `clustering`: what follows the task of a clustering;
-//! - `deferred`: requests that wait for sorts and indexes; `late`: deletes that wait too long;
-//! - `listing`: compactions as clients see them.
+//! - `summary`: the segment metadata that the policies need; `read`: builds it from the replicated state;
+//! - `policy`: decides what to compact; `planner`: proposes those compactions on the leader;
+//! - `changes`: tracks changed collections; `calls`: manual compaction RPCs; `metrics`: planner metrics;
+//! - `capacity`: the largest segment that the nodes can handle; `clustering`: finalizes clustering compactions;
+//! - `deferred`: requests that wait for sorts and index builds; `backlog`: deletes that wait too long;
+//! - `listing`: lists compaction plans for clients.
 
+mod backlog;
 mod calls;
+mod capacity;
 pub(crate) mod changes;
 pub(crate) mod clustering;
 mod deferred;
-mod late;
 mod listing;
 mod metrics;
-mod picture;
 mod planner;
 mod policy;
 mod read;
-mod room;
+mod summary;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
 
 use roost_core::pb::store::TaskKind;
-use roost_core::state::task::OrderCompaction;
+use roost_core::state::task::CompactionSpec;
 
-use crate::shared::Shared;
-pub(crate) use calls::{FollowedRequest, followed};
-use changes::Changes;
-pub(crate) use late::WaitingDeletes;
+use crate::context::TermContext;
+pub(crate) use backlog::DeleteBacklog;
+pub(crate) use calls::{ManualCompactionStatus, manual_status};
+use changes::ChangeTracker;
 pub(super) use metrics::RoundMetrics;
 use planner::Planner;
-pub(crate) use read::{full_bytes, merges_automatically};
+pub(crate) use read::{auto_compaction_property, full_bytes};
 
-/// Maximum number of compactions in one log entry.
-const ORDERS_AT_ONCE: usize = 64;
-/// Maximum number of their inputs, unless a single compaction has more.
-const INPUTS_AT_ONCE: usize = 512;
-/// A compaction of deletes counts as at least this many inputs, because its order is compared with all segments of the
-/// vchannel.
-const DELETES_COUNT_MIN: usize = 64;
+/// Maximum number of compactions in one Raft log entry.
+const BATCH_TASKS_MAX: usize = 64;
+/// Maximum number of input segments in one Raft log entry, unless a single compaction has more.
+const BATCH_INPUTS_MAX: usize = 512;
+/// An L0 compaction counts as at least this many inputs, because it is checked against every segment of the vchannel.
+const L0_WEIGHT_MIN: usize = 64;
 
-/// Plans compactions and ends clusterings while this node leads.
-pub(crate) async fn run(shared: &Arc<Shared>, metrics: RoundMetrics, waiting: Arc<WaitingDeletes>) {
-    let _leading = metrics::Leading(metrics.clone());
-    tokio::join!(plan(shared, metrics, waiting), clustering::run(shared), deferred::run(shared));
+/// Plans compactions and finalizes clusterings while this node is the leader.
+pub(crate) async fn run(shared: &Arc<TermContext>, metrics: RoundMetrics, backlog: Arc<DeleteBacklog>) {
+    let _guard = metrics::ResetGuard(metrics.clone());
+    tokio::join!(run_planner(shared, metrics, backlog), clustering::run(shared), deferred::run(shared));
 }
 
-async fn plan(shared: &Arc<Shared>, metrics: RoundMetrics, waiting: Arc<WaitingDeletes>) {
-    waiting.clear();
-    let changes = Changes::default();
+async fn run_planner(shared: &Arc<TermContext>, metrics: RoundMetrics, backlog: Arc<DeleteBacklog>) {
+    backlog.clear();
+    let changes = ChangeTracker::default();
     let feed = shared.leader.changes();
     tokio::select! {
         () = changes.listen(feed) => {}
-        () = Planner::new(shared.clone(), metrics, waiting).run(&changes) => {}
+        () = Planner::new(shared.clone(), metrics, backlog).run(&changes) => {}
     }
 }
 
-/// Divides compactions into portions for one log entry each.
-fn portions(orders: Vec<OrderCompaction>) -> Vec<Vec<OrderCompaction>> {
-    let mut portions: Vec<Vec<OrderCompaction>> = Vec::new();
+/// Splits compactions into batches of one Raft log entry each.
+fn into_batches(specs: Vec<CompactionSpec>) -> Vec<Vec<CompactionSpec>> {
+    let mut batches: Vec<Vec<CompactionSpec>> = Vec::new();
     let mut inputs = 0;
-    for order in orders {
-        let own = count(&order);
-        inputs += own;
-        match portions.last_mut() {
-            Some(last) if last.len() < ORDERS_AT_ONCE && inputs <= INPUTS_AT_ONCE => last.push(order),
+    for spec in specs {
+        let weight = input_weight(&spec);
+        inputs += weight;
+        match batches.last_mut() {
+            Some(last) if last.len() < BATCH_TASKS_MAX && inputs <= BATCH_INPUTS_MAX => last.push(spec),
             _ => {
-                inputs = own;
-                portions.push(vec![order]);
+                inputs = weight;
+                batches.push(vec![spec]);
             }
         }
     }
-    portions
+    batches
 }
 
 /// Returns how many inputs the compaction counts as.
-fn count(order: &OrderCompaction) -> usize {
-    let least = if order.kind == i32::from(TaskKind::L0Compaction) { DELETES_COUNT_MIN } else { 0 };
-    order.inputs.len().max(least)
+fn input_weight(spec: &CompactionSpec) -> usize {
+    let min = if spec.kind == i32::from(TaskKind::L0Compaction) { L0_WEIGHT_MIN } else { 0 };
+    spec.inputs.len().max(min)
 }

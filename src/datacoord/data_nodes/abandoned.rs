@@ -1,5 +1,5 @@
-//! Deletes attempts whose results no longer count on their nodes, where they would keep slots and memory. The usual
-//! cause is a node that does not answer, so the leader tries until it does or leaves.
+//! Drops abandoned task attempts on their data nodes, where they would hold slots and memory. The usual cause is an
+//! unresponsive node, so the leader retries until the node responds or leaves the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,31 +9,30 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::DataNodes;
-use super::node::{DataNode, TaskName};
+use super::node::{DataNode, TaskKey};
 
-/// Pause before a node that did not answer is asked again.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The id of a node, and the revision at which it registered.
-type Process = (i64, i64);
+type NodeSession = (i64, i64);
 
-/// The attempts that are still to be deleted.
+/// The attempts that have yet to be dropped.
 #[derive(Default)]
-pub(crate) struct Abandoned {
-    by_node: Mutex<BTreeMap<Process, BTreeSet<TaskName>>>,
+pub(crate) struct AbandonedTasks {
+    by_node: Mutex<BTreeMap<NodeSession, BTreeSet<TaskKey>>>,
     added: Notify,
 }
 
 impl DataNodes {
-    /// Deletes an attempt on its node: at once if the node answers, and otherwise later.
-    pub(crate) async fn drop_task(&self, node: &DataNode, task: TaskName) {
+    /// Drops an attempt on its node, and retries in the background if the node does not respond.
+    pub(crate) async fn drop_task(&self, node: &DataNode, task: TaskKey) {
         if !node.drop_task(&task).await {
             self.abandon(node.id, node.revision, task);
         }
     }
 
-    /// Deletes an attempt on its node in the background. Node 0 has none.
-    pub(crate) fn abandon(&self, node: i64, revision: i64, task: TaskName) {
+    /// Drops an attempt in the background. Does nothing if `node` is 0 (unassigned).
+    pub(crate) fn abandon(&self, node: i64, revision: i64, task: TaskKey) {
         if node != 0 {
             self.abandoned.by_node.lock().entry((node, revision)).or_default().insert(task);
             self.abandoned.added.notify_one();
@@ -44,16 +43,16 @@ impl DataNodes {
     pub(super) async fn drop_abandoned(&self) {
         loop {
             self.abandoned.added.notified().await;
-            let all = std::mem::take(&mut *self.abandoned.by_node.lock());
-            let answered = join_all(all.into_iter().map(|(process, tasks)| self.drop_on(process, tasks))).await;
-            if answered.contains(&false) {
-                tokio::time::sleep(AGAIN).await;
+            let pending = std::mem::take(&mut *self.abandoned.by_node.lock());
+            let results = join_all(pending.into_iter().map(|(session, tasks)| self.drop_on_node(session, tasks))).await;
+            if results.contains(&false) {
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
 
     /// Returns false if some attempts are left for the next round.
-    async fn drop_on(&self, (id, revision): Process, mut tasks: BTreeSet<TaskName>) -> bool {
+    async fn drop_on_node(&self, (id, revision): NodeSession, mut tasks: BTreeSet<TaskKey>) -> bool {
         match self.find(id, revision) {
             Ok(None) => return true,
             Ok(Some(node)) => {

@@ -1,4 +1,4 @@
-//! Polls a task on its node, until the node has left or is silent for too long.
+//! Polls a task on its data node. Polling fails once the node has left or has been unresponsive for too long.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -8,23 +8,23 @@ use roost_core::pb::index::QueryTaskResponse;
 use roost_core::process::backoff::Backoff;
 
 use super::DataNodes;
-use super::node::{DataNode, Error, TaskName};
+use super::node::{DataNode, DataNodeError, TaskKey};
 
-/// Pauses between polls. They grow by a tenth, so noticing a task's end adds about a tenth to its run time.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2)).growing_by(10);
-/// How long a registered data node may be silent before its tasks are given to another node.
-const SILENT_MAX: Duration = Duration::from_secs(30);
+/// The delay grows by 10% per poll, so detecting a task's completion adds about 10% to its run time.
+const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2)).with_growth(10);
+/// How long a registered data node may be unresponsive before its tasks are reassigned.
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The error code of a node that is starting or stopping.
 pub(crate) const NOT_READY: i32 = 1;
 
 /// Why an attempt did not finish a task.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Stopped {
+pub(crate) enum AttemptError {
     #[error(transparent)]
-    Node(#[from] Error),
-    /// The node still has the task.
+    Node(#[from] DataNodeError),
+    /// A proposal or a read of the replicated state failed. The data node still has the task.
     #[error(transparent)]
-    Log(#[from] CallError),
+    Raft(#[from] CallError),
     #[error("{0}")]
     Retry(String),
     /// Another attempt would fail too.
@@ -34,58 +34,60 @@ pub(crate) enum Stopped {
     NodeGone,
 }
 
-impl Stopped {
+impl AttemptError {
     /// Whether the node may still have the attempt.
-    pub(crate) fn may_leave_task(&self) -> bool {
-        matches!(self, Stopped::Node(Error::Unreachable(..)) | Stopped::Log(_))
+    pub(crate) fn may_still_be_running(&self) -> bool {
+        matches!(self, AttemptError::Node(DataNodeError::Unreachable(..)) | AttemptError::Raft(_))
     }
 
-    /// Whether a node has blamed the task. Otherwise any other task would have stopped too.
-    pub(crate) fn is_fault_of_task(&self) -> bool {
+    /// Whether the failure is specific to this task, rather than one that any task would have hit.
+    pub(crate) fn is_task_failure(&self) -> bool {
         match self {
-            Stopped::Retry(_) | Stopped::Failed(_) => true,
-            Stopped::Node(Error::Refused(_, code, _)) => *code != NOT_READY,
-            Stopped::Node(Error::Unreachable(..)) | Stopped::Log(_) | Stopped::NodeGone => false,
+            AttemptError::Retry(_) | AttemptError::Failed(_) => true,
+            AttemptError::Node(DataNodeError::Rejected(_, code, _)) => *code != NOT_READY,
+            AttemptError::Node(DataNodeError::Unreachable(..)) | AttemptError::Raft(_) | AttemptError::NodeGone => {
+                false
+            }
         }
     }
 }
 
-impl From<io::Error> for Stopped {
+impl From<io::Error> for AttemptError {
     fn from(error: io::Error) -> Self {
-        Stopped::Log(error.into())
+        AttemptError::Raft(error.into())
     }
 }
 
-pub(crate) struct Poll<'n> {
+pub(crate) struct TaskPoller<'n> {
     nodes: &'n DataNodes,
     node: &'n DataNode,
-    name: TaskName,
+    key: TaskKey,
     /// `None` before the first poll.
     backoff: Option<Backoff>,
-    last_answer: Instant,
+    last_response: Instant,
 }
 
-impl<'n> Poll<'n> {
-    pub(crate) fn new(nodes: &'n DataNodes, node: &'n DataNode, name: TaskName) -> Self {
-        Poll { nodes, node, name, backoff: None, last_answer: Instant::now() }
+impl<'n> TaskPoller<'n> {
+    pub(crate) fn new(nodes: &'n DataNodes, node: &'n DataNode, key: TaskKey) -> Self {
+        TaskPoller { nodes, node, key, backoff: None, last_response: Instant::now() }
     }
 
-    /// Returns the next answer of the node.
-    pub(crate) async fn next(&mut self) -> Result<QueryTaskResponse, Stopped> {
+    /// Returns the node's next QueryTask response.
+    pub(crate) async fn next(&mut self) -> Result<QueryTaskResponse, AttemptError> {
         loop {
             if let Some(backoff) = &mut self.backoff {
                 if self.nodes.find(self.node.id, self.node.revision)?.is_none() {
-                    return Err(Stopped::NodeGone);
+                    return Err(AttemptError::NodeGone);
                 }
-                tokio::time::sleep(backoff.pause()).await;
+                tokio::time::sleep(backoff.next_delay()).await;
             }
-            self.backoff.get_or_insert(PAUSES);
-            match self.node.query(&self.name).await {
+            self.backoff.get_or_insert(POLL_BACKOFF);
+            match self.node.query_task(&self.key).await {
                 Ok(response) => {
-                    self.last_answer = Instant::now();
+                    self.last_response = Instant::now();
                     return Ok(response);
                 }
-                Err(error) if self.last_answer.elapsed() > SILENT_MAX => return Err(error.into()),
+                Err(error) if self.last_response.elapsed() > UNRESPONSIVE_TIMEOUT => return Err(error.into()),
                 Err(_) => {}
             }
         }
@@ -98,9 +100,9 @@ mod tests {
 
     #[test]
     fn the_end_of_a_task_is_noticed_soon() {
-        let (mut pauses, mut run_time) = (PAUSES, Duration::ZERO);
+        let (mut pauses, mut run_time) = (POLL_BACKOFF, Duration::ZERO);
         while run_time < Duration::from_secs(60) {
-            let pause = pauses.pause();
+            let pause = pauses.next_delay();
             assert!(pause <= run_time / 10 + Duration::from_millis(60), "{pause:?} after {run_time:?}");
             run_time += pause;
         }
@@ -108,13 +110,13 @@ mod tests {
 
     #[test]
     fn a_restart_of_the_node_is_no_fault_of_the_task() {
-        let refused = |code| Stopped::Node(Error::Refused(7, code, String::new()));
-        let silent = Stopped::Node(Error::Unreachable(7, String::new()));
-        for why in [Stopped::NodeGone, silent, refused(NOT_READY), io::Error::other("unread").into()] {
-            assert!(!why.is_fault_of_task(), "{why}");
+        let refused = |code| AttemptError::Node(DataNodeError::Rejected(7, code, String::new()));
+        let silent = AttemptError::Node(DataNodeError::Unreachable(7, String::new()));
+        for reason in [AttemptError::NodeGone, silent, refused(NOT_READY), io::Error::other("unread").into()] {
+            assert!(!reason.is_task_failure(), "{reason}");
         }
-        for why in [Stopped::Retry(String::new()), Stopped::Failed(String::new()), refused(1100)] {
-            assert!(why.is_fault_of_task(), "{why}");
+        for reason in [AttemptError::Retry(String::new()), AttemptError::Failed(String::new()), refused(1100)] {
+            assert!(reason.is_task_failure(), "{reason}");
         }
     }
 }

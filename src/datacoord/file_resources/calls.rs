@@ -1,4 +1,4 @@
-//! The calls about file resources. A change is answered when all nodes have it.
+//! File resource RPCs. A change is acknowledged once all nodes have received it.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -9,60 +9,63 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
 use roost_core::limits::CHANGE_BARRIER_MARGIN;
-use roost_core::nodes::file_resources::{receivers, send_to_all, supply_streaming_nodes};
+use roost_core::nodes::file_resources::{sync_nodes, sync_streaming_nodes, target_nodes};
 use roost_core::pb::milvus::{
     AddFileResourceRequest, FileResourceInfo, ListFileResourcesResponse, RemoveFileResourceRequest,
 };
 use roost_core::pb::{common, store};
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::worker::{Feature, check_open, knows_3};
+use roost_core::state::worker::{Feature, check_available, has_milvus3};
 use roost_core::state::{Command, FileResourceCommand, Reply, View, file_resource};
 use roost_raft::kv::Read;
 
 use super::path;
 use crate::DataCoord;
 
-/// Collections that a listing names for each resource.
-const USERS_SHOWN: usize = 8;
+/// Maximum number of collections listed per resource.
+const USED_BY_MAX: usize = 8;
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl DataCoord {
-    pub async fn add_file_resource(&self, asked: &CallContext<AddFileResourceRequest>) -> Result<(), CallError> {
-        self.add_resource(&asked.call, &asked.message.name, &asked.message.path).await.map(drop)
+    pub async fn add_file_resource(&self, request: &CallContext<AddFileResourceRequest>) -> Result<(), CallError> {
+        self.add_resource(&request.call, &request.message.name, &request.message.path).await.map(drop)
     }
 
-    pub async fn remove_file_resource(&self, asked: &CallContext<RemoveFileResourceRequest>) -> Result<(), CallError> {
-        self.remove_resource(&asked.call, &asked.message.name).await.map(drop)
+    pub async fn remove_file_resource(
+        &self,
+        request: &CallContext<RemoveFileResourceRequest>,
+    ) -> Result<(), CallError> {
+        self.remove_resource(&request.call, &request.message.name).await.map(drop)
     }
 
-    /// Gives the answer of Milvus 2.6 to a client's call, unless a node of 3.0 is there.
+    /// Rejects the call as unimplemented, like Milvus 2.6, unless the cluster has a 3.0 node.
     pub async fn require_file_resources(&self, call: &Call, method: &str) -> Result<(), CallError> {
-        let is_known = knows_3(self.metastore.view(call).await?.as_ref())?;
-        if is_known { Ok(()) } else { Err(Rejection::NotImplemented { call: method.to_owned() }.into()) }
+        let is_supported = has_milvus3(self.metastore.view(call).await?.as_ref())?;
+        if is_supported { Ok(()) } else { Err(Rejection::NotImplemented { call: method.to_owned() }.into()) }
     }
 
-    /// Must run on the leader. Returns false if the name has this path already.
+    /// Must run on the leader. Returns false if the resource already exists with this path.
     pub(crate) async fn add_resource(&self, call: &Call, name: &str, path: &str) -> Result<bool, CallError> {
-        check_open(self.metastore.view(call).await?.as_ref(), Feature::FileResources)?;
-        file_resource::check(name, path)?;
+        check_available(self.metastore.view(call).await?.as_ref(), Feature::FileResources)?;
+        file_resource::validate(name, path)?;
         path::check(&self.storage, path).await?;
         let command = FileResourceCommand::Add { name: name.to_owned(), path: path.to_owned() };
         let changed = self.change_resources(call, command).await?;
-        self.spread_resources(call, "add").await?;
+        self.sync_resources(call, "add").await?;
         Ok(changed)
     }
 
     /// Must run on the leader. Returns false if there is no such resource.
     pub(crate) async fn remove_resource(&self, call: &Call, name: &str) -> Result<bool, CallError> {
-        // No resource has a name that could not be added, and the log needs no copy of a huge one.
-        if file_resource::check(name, "").is_err() {
+        // An invalid name cannot exist, and returning early keeps oversized names out of the Raft log.
+        if file_resource::validate(name, "").is_err() {
             return Ok(false);
         }
         self.wait_for_drops(call).await?;
         let changed = self.change_resources(call, FileResourceCommand::Remove { name: name.to_owned() }).await?;
         if changed {
-            self.spread_resources(call, "remove").await?;
+            self.sync_resources(call, "remove").await?;
         }
         Ok(changed)
     }
@@ -70,23 +73,23 @@ impl DataCoord {
     pub async fn list_file_resources(&self, call: &Call) -> Result<ListFileResourcesResponse, CallError> {
         let list = self.metastore.list(call, |view| Ok(file_resource::list(view.as_ref())?)).await?;
         let resources = list.resources.into_iter();
-        let resources = resources.map(|one| FileResourceInfo { id: one.id, name: one.name, path: one.path }).collect();
+        let resources = resources.map(|row| FileResourceInfo { id: row.id, name: row.name, path: row.path }).collect();
         Ok(ListFileResourcesResponse { status: Some(common::Status::default()), resources })
     }
 
-    /// Must precede the return of a collection, which streaming nodes that have joined since may not be able to read.
-    pub(crate) async fn supply_resources_of(&self, call: &Call, row: &store::Collection) -> Result<(), CallError> {
+    /// Must be called before a collection is restored: streaming nodes that have joined since may lack its resources.
+    pub(crate) async fn sync_resources_for(&self, call: &Call, row: &store::Collection) -> Result<(), CallError> {
         if !row.decoded_schema()?.file_resource_ids.is_empty() {
-            supply_streaming_nodes(&self.metastore, &self.resources.cluster, answer_by(call)).await?;
+            sync_streaming_nodes(&self.metastore, &self.resources.cluster, response_deadline(call)).await?;
         }
         Ok(())
     }
 
-    /// Spares a removal right after a collection's drop its refusal.
+    /// Waits for pending collection drops, so that removing a resource right after a drop is not rejected.
     async fn wait_for_drops(&self, call: &Call) -> Result<(), CallError> {
-        let until = answer_by(call);
-        while Instant::now() < until && file_resource::is_any_drop_unconsumed(self.metastore.local_view()?.as_ref())? {
-            tokio::time::sleep(LOOK_EVERY).await;
+        let deadline = response_deadline(call);
+        while Instant::now() < deadline && file_resource::has_unconsumed_drop(self.metastore.local_view()?.as_ref())? {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -96,28 +99,28 @@ impl DataCoord {
         self.metastore.propose(call, Command::FileResource(command), changed).await
     }
 
-    /// Waits for the nodes. The leader's task goes on with those that fail here.
-    async fn spread_resources(&self, call: &Call, verb: &str) -> Result<(), CallError> {
+    /// Sends the list to all nodes and waits for them. The leader's sync task retries the nodes that fail here.
+    async fn sync_resources(&self, call: &Call, verb: &str) -> Result<(), CallError> {
         let (list, nodes) = {
             let view = self.metastore.local_view()?;
-            (file_resource::list(view.as_ref())?, receivers(view.as_ref())?)
+            (file_resource::list(view.as_ref())?, target_nodes(view.as_ref())?)
         };
-        let sent = send_to_all(&self.resources.cluster, &nodes, &list, answer_by(call)).await;
+        let result = sync_nodes(&self.resources.cluster, &nodes, &list, response_deadline(call)).await;
         let context = format!("{verb} file resource success but some node sync failed");
-        sent.map_err(|why| CallError::Committed(why.within(context)))
+        result.map_err(|reason| CallError::Committed(reason.context(context)))
     }
 }
 
-fn answer_by(call: &Call) -> Instant {
+fn response_deadline(call: &Call) -> Instant {
     call.deadline.checked_sub(CHANGE_BARRIER_MARGIN).unwrap_or_else(Instant::now)
 }
 
 pub(crate) fn list_for_operators(read: &dyn Read) -> Result<ListResourcesResponse, CallError> {
     let mut resources = Vec::new();
     for resource in file_resource::list(read)?.resources {
-        let users = file_resource::users(read, resource.id)?;
-        let used_by = users.iter().take(USERS_SHOWN).map(|id| full_name(read, *id)).collect::<io::Result<_>>()?;
-        let uses = users.len() as u64;
+        let collections = file_resource::collections_using(read, resource.id)?;
+        let used_by = collections.iter().take(USED_BY_MAX).map(|id| full_name(read, *id)).collect::<io::Result<_>>()?;
+        let uses = collections.len() as u64;
         resources.push(FileResource { id: resource.id, name: resource.name, path: resource.path, uses, used_by });
     }
     Ok(ListResourcesResponse { resources })

@@ -1,7 +1,7 @@
 //! File resources: the dictionaries and word lists of analyzers.
 //!
-//! - `calls`: adds, removes and lists them; `path`: which files may be resources;
-//! - `sync`: the leader's task, which gives each change to all nodes, and the list to each new node.
+//! - `calls`: the add, remove and list RPCs; `path`: path validation;
+//! - `sync`: the leader task that pushes the list to all nodes after a change, and to each new node.
 
 mod calls;
 mod path;

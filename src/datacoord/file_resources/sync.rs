@@ -1,4 +1,5 @@
-//! The leader's task. It knows nothing of earlier terms, so it first gives the list to every node.
+//! The leader task that pushes the file resource list to the nodes. It keeps no state across terms, so a new leader
+//! first sends the list to every node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -7,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::nodes::file_resources::{receivers, send};
+use roost_core::nodes::file_resources::{sync_node, target_nodes};
 use roost_core::nodes::milvus_channel::MilvusCluster;
 use roost_core::pb::internal::SyncFileResourceRequest;
 use roost_core::pb::store::Worker;
@@ -15,20 +16,20 @@ use roost_core::process::backoff::Backoff;
 use roost_core::state::{Event, file_resource};
 use tokio::task::JoinSet;
 
-use crate::{Finding, limits};
+use crate::{DataCoordFinding, limits};
 
 /// How long a node may take to fetch the files.
-const FETCH_WAIT: Duration = Duration::from_secs(600);
-/// Pause after a failure; doubles from the first to the second.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
+/// Bounds of the exponential backoff after a failure.
 const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(3);
-/// A node counts as a problem after it has failed for this long. One that starts or has ended fails for less.
-const PROBLEM_AFTER: Duration = Duration::from_secs(20);
+/// A node is reported once it has been failing for this long. A starting or exited node fails only briefly.
+const REPORT_AFTER: Duration = Duration::from_secs(20);
 
 /// A node's server id, and the revision at which it registered.
-type Life = (i64, i64);
-/// Since when each node fails, and its last reason.
-type Failures = Mutex<BTreeMap<Life, (Instant, String)>>;
+type NodeSession = (i64, i64);
+/// For each failing node, when the failures began and the last error.
+type Failures = Mutex<BTreeMap<NodeSession, (Instant, String)>>;
 
 /// Keeps the nodes' copies of file resources up to date.
 pub(crate) struct ResourceSync {
@@ -36,22 +37,22 @@ pub(crate) struct ResourceSync {
     failures: Arc<Failures>,
 }
 
-/// The nodes that have one version of the list, or are getting it. Dropping it ends the calls.
+/// The per-node tasks that send one version of the list. Dropping the round cancels them.
 #[derive(Default)]
-struct Round {
+struct SyncRound {
     list: Arc<SyncFileResourceRequest>,
-    nodes: BTreeMap<Life, JoinSet<()>>,
+    nodes: BTreeMap<NodeSession, JoinSet<()>>,
 }
 
-/// The entry of one node among the failures. It leaves with the node's task.
-struct Failure {
-    all: Arc<Failures>,
-    life: Life,
+/// Removes a node's entry from [`Failures`] when its send task ends.
+struct FailureGuard {
+    failures: Arc<Failures>,
+    session: NodeSession,
 }
 
-impl Drop for Failure {
+impl Drop for FailureGuard {
     fn drop(&mut self) {
-        self.all.lock().remove(&self.life);
+        self.failures.lock().remove(&self.session);
     }
 }
 
@@ -61,45 +62,51 @@ impl ResourceSync {
     }
 
     /// Returns a finding if nodes keep failing to fetch the files.
-    pub(crate) fn problem(&self) -> Option<Finding> {
+    pub(crate) fn problem(&self) -> Option<DataCoordFinding> {
         let failures = self.failures.lock();
-        let mut lasting = failures.values().filter(|(since, _)| since.elapsed() >= PROBLEM_AFTER);
-        let (_, reason) = lasting.next()?;
-        Some(Finding::FileResourcesFail { nodes: 1 + lasting.count(), reason: reason.clone() })
+        let mut persistent = failures.values().filter(|(since, _)| since.elapsed() >= REPORT_AFTER);
+        let (_, reason) = persistent.next()?;
+        Some(DataCoordFinding::ResourceSyncFailing { nodes: 1 + persistent.count(), reason: reason.clone() })
     }
 
-    /// Begins to send the present list to the nodes that lack it.
-    fn follow(&self, leader: &Leader, round: &mut Round) -> io::Result<()> {
+    /// Starts sending the current list to the nodes that lack it.
+    fn reconcile(&self, leader: &Leader, round: &mut SyncRound) -> io::Result<()> {
         let view = leader.view()?;
         let version = file_resource::version(view.as_ref())?;
         if version == 0 {
             return Ok(());
         }
         if version != round.list.version {
-            *round = Round { list: Arc::new(file_resource::list(view.as_ref())?), nodes: BTreeMap::new() };
+            *round = SyncRound { list: Arc::new(file_resource::list(view.as_ref())?), nodes: BTreeMap::new() };
         }
         let mut live = BTreeSet::new();
-        for node in receivers(view.as_ref())? {
-            let life = (node.id, node.created_revision);
-            live.insert(life);
-            let failure = || Failure { all: self.failures.clone(), life };
-            let sending = || JoinSet::from_iter([insist(self.cluster.clone(), node, round.list.clone(), failure())]);
-            round.nodes.entry(life).or_insert_with(sending);
+        for node in target_nodes(view.as_ref())? {
+            let session = (node.id, node.created_revision);
+            live.insert(session);
+            let guard = || FailureGuard { failures: self.failures.clone(), session };
+            let spawn =
+                || JoinSet::from_iter([send_with_retry(self.cluster.clone(), node, round.list.clone(), guard())]);
+            round.nodes.entry(session).or_insert_with(spawn);
         }
-        round.nodes.retain(|life, _| live.contains(life));
+        round.nodes.retain(|session, _| live.contains(session));
         Ok(())
     }
 }
 
 /// Returns when the node has the files.
-async fn insist(cluster: MilvusCluster, node: Worker, list: Arc<SyncFileResourceRequest>, failure: Failure) {
+async fn send_with_retry(
+    cluster: MilvusCluster,
+    node: Worker,
+    list: Arc<SyncFileResourceRequest>,
+    guard: FailureGuard,
+) {
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
-    let began = Instant::now();
-    while let Err(why) = send(&cluster, &node, &list, Instant::now() + FETCH_WAIT).await {
-        if failure.all.lock().insert(failure.life, (began, why.clone())).is_none() {
-            tracing::warn!(why, "a node lacks file resources; retrying");
+    let started = Instant::now();
+    while let Err(reason) = sync_node(&cluster, &node, &list, Instant::now() + FETCH_TIMEOUT).await {
+        if guard.failures.lock().insert(guard.session, (started, reason.clone())).is_none() {
+            tracing::warn!(reason, "a node lacks file resources; retrying");
         }
-        tokio::time::sleep(backoff.pause()).await;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 
@@ -111,15 +118,15 @@ impl LeaderTask for ResourceSync {
 
     async fn run(&self, leader: &Leader) {
         let mut changes = leader.changes();
-        let mut round = Round::default();
-        let concerns = |event: &Event| matches!(event, Event::FileResourcesChanged | Event::WorkerChanged { .. });
+        let mut round = SyncRound::default();
+        let is_relevant = |event: &Event| matches!(event, Event::FileResourcesChanged | Event::WorkerChanged { .. });
         loop {
-            if let Err(error) = self.follow(leader, &mut round) {
+            if let Err(error) = self.reconcile(leader, &mut round) {
                 tracing::error!(%error, "could not read the file resources");
-                tokio::time::sleep(limits::TASKS_RETRY).await;
+                tokio::time::sleep(limits::TASK_RETRY_DELAY).await;
                 continue;
             }
-            while !changes.next().await.may_include(concerns) {}
+            while !changes.next().await.may_include(is_relevant) {}
         }
     }
 }

@@ -1,12 +1,12 @@
-//! Flushes for clients without a proxy: the coordinator writes the messages that a proxy would write. Before the first
-//! streaming node joins there are no rows, so every flush is complete at once.
+//! Flush RPCs for clients that connect without a proxy: the coordinator appends the WAL messages that a proxy would. No
+//! rows exist before the first streaming node joins, so until then every flush completes immediately.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::named_collection;
+use roost_core::cluster::lookup::require_collection;
 use roost_core::error::Rejection;
 use roost_core::limits::COLLECTIONS_PER_FLUSH;
 use roost_core::pb::common::{self, SegmentState};
@@ -26,61 +26,63 @@ use roost_core::state::View;
 use roost_core::state::broadcast::message;
 use roost_streamingcoord::broadcast::time_tick;
 
-use super::{is_flushed, seconds, standing};
+use super::{is_flushed, read_flush_status, unix_seconds};
 use crate::{DataCoord, recovery};
 
 impl DataCoord {
     /// Flushes collections. Must run on the leader. All collections must exist.
-    pub async fn flush(&self, asked: &CallContext<FlushRequest>) -> Result<FlushResponse, CallError> {
-        let FlushRequest { db_name, collection_names, .. } = &asked.message;
+    pub async fn flush(&self, request: &CallContext<FlushRequest>) -> Result<FlushResponse, CallError> {
+        let FlushRequest { db_name, collection_names, .. } = &request.message;
         let names = collection_names.iter().collect::<BTreeSet<_>>();
         if names.len() > COLLECTIONS_PER_FLUSH {
             let detail = format!("{} collections, at most {COLLECTIONS_PER_FLUSH} can be flushed at once", names.len());
             return Err(Rejection::ParameterTooLarge { detail }.into());
         }
-        let (database, wanted) = (asked.database(db_name).to_owned(), names.iter().map(|name| (*name).clone()));
-        let wanted: Vec<String> = wanted.collect();
+        let (database, requested) = (request.database(db_name).to_owned(), names.iter().map(|name| (*name).clone()));
+        let requested: Vec<String> = requested.collect();
         let read = move |view: &View<'_>| {
             // Schemas are large, and many names may be aliases of one collection.
-            let slim =
+            let strip_schema =
                 |store::Collection { id, vchannels, .. }| store::Collection { id, vchannels, ..Default::default() };
-            let row = |name| named_collection(view, &database, name).map(slim);
-            let rows = wanted.iter().map(|name| Ok((name.clone(), row(name)?)));
+            let row = |name| require_collection(view, &database, name).map(strip_schema);
+            let rows = requested.iter().map(|name| Ok((name.clone(), row(name)?)));
             let rows = rows.collect::<Result<Vec<_>, CallError>>()?;
             Ok((rows, view.streaming()?.ever_enabled))
         };
-        let (rows, has_logs) = self.metastore.list(&asked.call, read).await?;
-        let ts = self.metastore.timestamp(&asked.call).await?;
+        let (rows, has_wal) = self.metastore.list(&request.call, read).await?;
+        let ts = self.metastore.timestamp(&request.call).await?;
         let mut response = FlushResponse {
             status: Some(common::Status::default()),
-            db_name: asked.database(db_name).to_owned(),
-            coll_seal_times: rows.iter().map(|(name, _)| (name.clone(), seconds(ts))).collect(),
+            db_name: request.database(db_name).to_owned(),
+            coll_seal_times: rows.iter().map(|(name, _)| (name.clone(), unix_seconds(ts))).collect(),
             coll_flush_ts: rows.iter().map(|(name, _)| (name.clone(), ts)).collect(),
             ..FlushResponse::default()
         };
         for (name, row) in rows {
-            let sealed = if has_logs { self.write_flush(&asked.call, &row, ts).await? } else { Vec::new() };
-            let standing = self.metastore.list(&asked.call, move |view| Ok(standing(view, &row)?)).await?;
+            let sealed = if has_wal { self.append_flush(&request.call, &row, ts).await? } else { Vec::new() };
+            let flush_status =
+                self.metastore.list(&request.call, move |view| Ok(read_flush_status(view, &row)?)).await?;
             response.coll_seg_i_ds.push(segments_entry(&name, sealed));
-            response.flush_coll_seg_i_ds.push(segments_entry(&name, standing.flushed));
-            // Milvus returns those of the last collection only.
-            let checkpoints = standing.checkpoints.into_iter();
-            response.channel_cps = checkpoints.map(|(key, at)| CheckpointEntry { key, value: Some(at) }).collect();
+            response.flush_coll_seg_i_ds.push(segments_entry(&name, flush_status.flushed));
+            // Like Milvus, return only the last collection's checkpoints.
+            let checkpoints = flush_status.checkpoints.into_iter();
+            response.channel_cps =
+                checkpoints.map(|(key, position)| CheckpointEntry { key, value: Some(position) }).collect();
         }
         Ok(response)
     }
 
     /// Writes the flush message to all vchannels. Returns the segments that the streaming nodes have sealed.
-    async fn write_flush(&self, call: &Call, row: &store::Collection, ts: u64) -> Result<Vec<i64>, CallError> {
+    async fn append_flush(&self, call: &Call, row: &store::Collection, ts: u64) -> Result<Vec<i64>, CallError> {
         let header = ManualFlushMessageHeader { collection_id: row.id, flush_ts: ts, ..Default::default() };
         let mut properties: BTreeMap<String, String> =
             message::properties(MessageType::ManualFlush, &header).into_iter().collect();
-        // Rows that were written before the client's call must come first.
+        // The barrier orders the flush after all rows written before the client's call.
         properties.extend([time_tick::barrier(ts)]);
         let append = |vchannel: &String| {
             let (vchannel, mut properties) = (vchannel.clone(), properties.clone());
             properties.insert(message::VCHANNEL.to_owned(), vchannel.clone());
-            async move { self.logs.append(call, &vchannel, Message { payload: Vec::new(), properties }).await }
+            async move { self.wal.append(call, &vchannel, Message { payload: Vec::new(), properties }).await }
         };
         let results = try_join_all(row.vchannels.iter().map(append)).await?;
         let sealed = |extra: prost_types::Any| {
@@ -93,74 +95,74 @@ impl DataCoord {
     /// Returns the state of a flush. Unknown segments count as flushed, as in Milvus.
     pub async fn flush_state(
         &self,
-        asked: &CallContext<GetFlushStateRequest>,
+        request: &CallContext<GetFlushStateRequest>,
     ) -> Result<GetFlushStateResponse, CallError> {
-        let GetFlushStateRequest { db_name, collection_name, segment_i_ds, flush_ts } = &asked.message;
+        let GetFlushStateRequest { db_name, collection_name, segment_i_ds, flush_ts } = &request.message;
         let row = match collection_name.is_empty() {
             true => None,
             false => {
-                schema::collection_name(collection_name)?;
-                Some(self.collection(asked, db_name, collection_name).await?)
+                schema::check_collection(collection_name)?;
+                Some(self.collection(request, db_name, collection_name).await?)
             }
         };
-        let view = self.metastore.view(&asked.call).await?;
+        let view = self.metastore.view(&request.call).await?;
         let flushed = !view.streaming()?.ever_enabled || is_flushed(&view, row.as_ref(), segment_i_ds, *flush_ts)?;
         Ok(GetFlushStateResponse { status: Some(common::Status::default()), flushed })
     }
 
     /// Flushes everything that was written before the returned timestamp. Must run on the leader.
-    pub async fn flush_all(&self, asked: &CallContext<FlushAllRequest>) -> Result<FlushAllResponse, CallError> {
+    pub async fn flush_all(&self, request: &CallContext<FlushAllRequest>) -> Result<FlushAllResponse, CallError> {
         let status = Some(common::Status::default());
-        if self.has_logs(asked).await? {
-            let written = self.write_flush_all(asked).await?;
-            let (flush_all_ts, cluster_info) = (written.ts, Some(written.cluster()));
-            let entries = written.messages.into_iter().map(|(key, sent)| MessageEntry { key, value: Some(sent) });
+        if self.has_wal(request).await? {
+            let result = self.broadcast_flush_all(request).await?;
+            let (flush_all_ts, cluster_info) = (result.max_ts, Some(result.cluster_info()));
+            let entries = result.messages.into_iter().map(|(key, message)| MessageEntry { key, value: Some(message) });
             return Ok(FlushAllResponse { status, flush_all_ts, flush_all_msgs: entries.collect(), cluster_info });
         }
-        let flush_all_ts = self.metastore.timestamp(&asked.call).await?;
+        let flush_all_ts = self.metastore.timestamp(&request.call).await?;
         Ok(FlushAllResponse { status, flush_all_ts, ..FlushAllResponse::default() })
     }
 
     pub async fn flush_all_state(
         &self,
-        asked: &CallContext<GetFlushAllStateRequest>,
+        request: &CallContext<GetFlushAllStateRequest>,
     ) -> Result<GetFlushAllStateResponse, CallError> {
-        if self.has_logs(asked).await? {
-            return self.get_flush_all_state(asked).await;
+        if self.has_wal(request).await? {
+            return self.get_flush_all_state(request).await;
         }
         let status = Some(common::Status::default());
         Ok(GetFlushAllStateResponse { status, flushed: true, ..GetFlushAllStateResponse::default() })
     }
 
-    async fn has_logs<T>(&self, asked: &CallContext<T>) -> Result<bool, CallError> {
-        let view = self.metastore.view(&asked.call).await?;
+    async fn has_wal<T>(&self, request: &CallContext<T>) -> Result<bool, CallError> {
+        let view = self.metastore.view(&request.call).await?;
         Ok(view.streaming()?.ever_enabled)
     }
 
     /// Returns the saved segments of a collection, which must exist.
     pub async fn persistent_segments(
         &self,
-        asked: &CallContext<GetPersistentSegmentInfoRequest>,
+        request: &CallContext<GetPersistentSegmentInfoRequest>,
     ) -> Result<GetPersistentSegmentInfoResponse, CallError> {
-        let GetPersistentSegmentInfoRequest { db_name, collection_name, states, .. } = &asked.message;
-        let row = self.collection(asked, db_name, collection_name).await?;
+        let GetPersistentSegmentInfoRequest { db_name, collection_name, states, .. } = &request.message;
+        let row = self.collection(request, db_name, collection_name).await?;
         let states: BTreeSet<i32> = match states.is_empty() {
             true => [SegmentState::Flushing, SegmentState::Flushed, SegmentState::Sealed].map(i32::from).into(),
             false => states.iter().copied().collect(),
         };
         let read = move |view: &View<'_>| {
-            let mut segments = recovery::current(view, row.id, None)?;
+            let mut segments = recovery::visible_segments(view, row.id, None)?;
             if states.contains(&i32::from(SegmentState::Dropped)) {
                 segments.retain(|row| row.state() != SegmentState::Dropped);
                 for vchannel in &row.vchannels {
-                    let all = view.segments().of_channel(vchannel)?;
+                    let all = view.segments().by_channel(vchannel)?;
                     segments.extend(all.into_iter().filter(|row| row.state() == SegmentState::Dropped));
                 }
             }
             segments.retain(|row| states.contains(&row.state));
-            Ok(segments.into_iter().map(persistent).collect())
+            Ok(segments.into_iter().map(to_persistent_info).collect())
         };
-        let infos = self.metastore.list(&asked.call, read).await?;
+        let infos = self.metastore.list(&request.call, read).await?;
         Ok(GetPersistentSegmentInfoResponse { status: Some(common::Status::default()), infos })
     }
 }
@@ -169,7 +171,7 @@ fn segments_entry(collection: &str, segments: Vec<i64>) -> SegmentsEntry {
     SegmentsEntry { key: collection.to_owned(), value: Some(LongArray { data: segments }) }
 }
 
-fn persistent(row: store::Segment) -> PersistentSegmentInfo {
+fn to_persistent_info(row: store::Segment) -> PersistentSegmentInfo {
     PersistentSegmentInfo {
         segment_id: row.id,
         collection_id: row.collection_id,

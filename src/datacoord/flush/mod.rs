@@ -1,13 +1,12 @@
-//! Flushes save everything that was written before a moment to files. Streaming nodes flush when they read a message
-//! for it in a log. Either the coordinator or a proxy writes that message; the coordinator reports the progress.
+//! A flush persists all writes before a timestamp to the object store. Streaming nodes flush when they read a flush
+//! message from the WAL. The coordinator or a proxy appends that message; the coordinator reports the progress.
 //!
-//! - this file: checks what has been flushed; `collection`: flushes that a proxy has begun; `everything`: flushes of
-//!   all logs at once;
+//! - this file: checks what has been flushed; `collection`: flushes started by a proxy; `flush_all`: flushes all WALs;
 //! - `client`: flushes for clients without a proxy.
 
 mod client;
 mod collection;
-mod everything;
+mod flush_all;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,8 +16,8 @@ use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::store;
 use roost_core::state::{View, physical_ms};
 
-/// Whether these segments, and everything else that was written to the collection before the timestamp, are in files.
-/// The vchannels are checked too, because some segments may not be known here yet.
+/// Whether `segments`, and all other writes to the collection before `flush_ts`, are persisted. The vchannel
+/// checkpoints are checked too, because some segments may not have been reported yet.
 fn is_flushed(
     view: &View<'_>,
     collection: Option<&store::Collection>,
@@ -32,15 +31,15 @@ fn is_flushed(
         }
     }
     for vchannel in collection.into_iter().flat_map(|row| &row.vchannels) {
-        let saved = view.segments().checkpoint(vchannel)?;
-        if saved.is_none_or(|position| position.timestamp < flush_ts) {
+        let checkpoint = view.segments().checkpoint(vchannel)?;
+        if checkpoint.is_none_or(|position| position.timestamp < flush_ts) {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-/// The state of a collection when it is flushed.
+/// A collection's flush progress.
 struct FlushStatus {
     /// Flushed segments that contain rows.
     flushed: Vec<i64>,
@@ -48,20 +47,20 @@ struct FlushStatus {
     checkpoints: BTreeMap<String, MsgPosition>,
 }
 
-fn standing(view: &View<'_>, collection: &store::Collection) -> io::Result<FlushStatus> {
-    let mut standing = FlushStatus { flushed: Vec::new(), checkpoints: BTreeMap::new() };
+fn read_flush_status(view: &View<'_>, collection: &store::Collection) -> io::Result<FlushStatus> {
+    let mut status = FlushStatus { flushed: Vec::new(), checkpoints: BTreeMap::new() };
     for vchannel in &collection.vchannels {
-        let flushed = view.segments().of_channel_in(vchannel, SegmentState::Flushed)?;
+        let flushed = view.segments().by_channel_state(vchannel, SegmentState::Flushed)?;
         let with_rows = flushed.into_iter().filter(|row| row.level() != SegmentLevel::L0);
-        standing.flushed.extend(with_rows.map(|row| row.id));
+        status.flushed.extend(with_rows.map(|row| row.id));
         if let Some(position) = view.segments().checkpoint(vchannel)? {
-            standing.checkpoints.insert(vchannel.clone(), position);
+            status.checkpoints.insert(vchannel.clone(), position);
         }
     }
-    Ok(standing)
+    Ok(status)
 }
 
 /// Returns the seconds of a hybrid timestamp.
-fn seconds(ts: u64) -> i64 {
+fn unix_seconds(ts: u64) -> i64 {
     i64::try_from(physical_ms(ts) / 1000).unwrap_or(i64::MAX)
 }

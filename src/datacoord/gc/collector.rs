@@ -1,4 +1,4 @@
-//! One run of garbage collection: its steps, and its report.
+//! Executes one garbage collection run: deletes files in batches, called steps, and commits the progress.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,26 +10,25 @@ use futures::TryStreamExt;
 use object_store::path::Path;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
-use roost_core::config::ObjectStorage;
+use roost_core::config::ObjectStoreConfig;
 use roost_core::error::Rejection;
-use roost_core::objects::Store;
+use roost_core::objects::StorageClient;
 use roost_core::pb::store;
-use roost_core::state::garbage::{Progress, Step};
+use roost_core::state::garbage::{GcProgress, GcStep};
 use roost_core::state::{Command, GarbageCommand, GarbageReply, Reply};
 use roost_raft::kv::Read;
 
-use super::loaded::Loaded;
+use super::usage::UsageSource;
 
-/// Maximum number of files of one step.
-pub(super) const FILES_AT_ONCE: usize = 1000;
-/// How long a step may delete files. The state considers it over after twice this time.
-const STEP_WAIT: Duration = Duration::from_secs(30);
-/// A run ends after this many steps without any success in a row.
+pub(super) const FILES_PER_STEP: usize = 1000;
+/// How long a step may delete files. The state machine considers the step finished after twice this time.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// A run is aborted after this many consecutive steps that delete nothing.
 const FAILED_STEPS_MAX: u32 = 3;
 
 /// A file to delete.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Target {
+pub(super) struct GarbageFile {
     pub path: Path,
     pub bytes: u64,
     /// 0 if it is unknown.
@@ -38,37 +37,35 @@ pub(super) struct Target {
 
 /// Why a run ends early.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Halt {
-    /// This node may not lead any more. The next leader continues the run.
+pub(super) enum GcError {
+    /// This node may have lost leadership. The next leader resumes the run.
     #[error(transparent)]
-    Log(#[from] CallError),
+    Raft(#[from] CallError),
     #[error("{0}")]
     Failed(String),
 }
 
-impl From<io::Error> for Halt {
+impl From<io::Error> for GcError {
     fn from(error: io::Error) -> Self {
-        Halt::Log(error.into())
+        GcError::Raft(error.into())
     }
 }
 
-/// Everything that a run needs.
+/// The state and dependencies of one GC run.
 pub(super) struct Collector {
     pub leader: Leader,
-    pub settings: Arc<ObjectStorage>,
-    pub store: Store,
-    /// The folder for temporary files.
-    pub scratch: PathBuf,
-    pub loaded: Arc<dyn Loaded>,
+    pub settings: Arc<ObjectStoreConfig>,
+    pub store: StorageClient,
+    pub temp_dir: PathBuf,
+    pub usage: Arc<dyn UsageSource>,
     pub run: store::GarbageRun,
     /// What was done since the last report.
-    pub progress: Progress,
+    pub progress: GcProgress,
     pub failed_steps: u32,
-    /// When the scan began, by the clock of the store.
-    pub store_ms: Option<u64>,
+    /// When the scan began, by the object store's clock.
+    pub store_now_ms: Option<u64>,
 }
 
-/// Executes a command of garbage collection.
 pub(super) async fn propose(leader: &Leader, command: GarbageCommand) -> Result<GarbageReply, CallError> {
     match leader.propose(Command::Garbage(command)).await? {
         Reply::Garbage(reply) => Ok(reply),
@@ -84,8 +81,8 @@ impl Collector {
     pub(super) async fn execute(mut self) -> Result<(), CallError> {
         match self.delete_garbage().await {
             Ok(()) => {}
-            Err(Halt::Log(error)) => return Err(error),
-            Err(Halt::Failed(why)) => self.progress.fail(why),
+            Err(GcError::Raft(error)) => return Err(error),
+            Err(GcError::Failed(reason)) => self.progress.add_error(reason),
         }
         let (run, progress) = (self.run.id, std::mem::take(&mut self.progress));
         tracing::info!(run, dry = self.run.dry, %progress, errors = ?progress.errors, "garbage collection has run");
@@ -93,9 +90,9 @@ impl Collector {
         Ok(())
     }
 
-    async fn delete_garbage(&mut self) -> Result<(), Halt> {
+    async fn delete_garbage(&mut self) -> Result<(), GcError> {
         if self.run.scan {
-            self.survey().await?;
+            self.precheck().await?;
         }
         self.delete_records().await?;
         if self.run.scan {
@@ -112,80 +109,81 @@ impl Collector {
     pub(super) async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&dyn Read) -> io::Result<T> + Send + 'static,
-    ) -> Result<T, Halt> {
+    ) -> Result<T, GcError> {
         Ok(self.leader.read(move |view| read(view.as_ref())).await?)
     }
 
-    /// Deletes files and returns those that are left. A dry run only counts them.
-    pub(super) async fn delete(&mut self, files: &[Target]) -> Result<BTreeSet<Path>, Halt> {
+    /// Deletes files and returns those that could not be deleted. A dry run only counts them.
+    pub(super) async fn delete(&mut self, files: &[GarbageFile]) -> Result<BTreeSet<Path>, GcError> {
         if self.run.dry {
-            self.count(files.iter());
-            files.iter().for_each(|file| self.progress.show(file.path.as_ref()));
+            self.count_deleted(files.iter());
+            files.iter().for_each(|file| self.progress.add_example(file.path.as_ref()));
             return Ok(BTreeSet::new());
         }
-        let mut left = BTreeSet::new();
-        for files in files.chunks(FILES_AT_ONCE) {
-            left.append(&mut self.step(files).await?);
+        let mut undeleted = BTreeSet::new();
+        for files in files.chunks(FILES_PER_STEP) {
+            undeleted.append(&mut self.step(files).await?);
         }
-        Ok(left)
+        Ok(undeleted)
     }
 
-    async fn step(&mut self, files: &[Target]) -> Result<BTreeSet<Path>, Halt> {
+    async fn step(&mut self, files: &[GarbageFile]) -> Result<BTreeSet<Path>, GcError> {
         self.check_markers().await?;
         let collections: BTreeSet<i64> = files.iter().map(|file| file.collection_id).collect();
-        let all = || files.iter().map(|file| file.path.clone());
+        let all_paths = || files.iter().map(|file| file.path.clone());
         match self.report(collections.into_iter().collect()).await? {
-            GarbageReply::Go => {}
-            GarbageReply::Paused => return Ok(all().collect()),
-            _ => return Err(Halt::Failed("the run was stopped".to_owned())),
+            GarbageReply::Proceed => {}
+            GarbageReply::Paused => return Ok(all_paths().collect()),
+            _ => return Err(GcError::Failed("the run was stopped".to_owned())),
         }
-        let (begun, paths) = (Instant::now(), all().collect::<Vec<_>>());
-        let left = match tokio::time::timeout(STEP_WAIT, self.store.delete(&paths)).await {
-            Ok(left) => left,
+        let (started, paths) = (Instant::now(), all_paths().collect::<Vec<_>>());
+        let undeleted = match tokio::time::timeout(STEP_TIMEOUT, self.store.delete(&paths)).await {
+            Ok(undeleted) => undeleted,
             Err(_) => paths.into_iter().map(|path| (path, "the object store is too slow".to_owned())).collect(),
         };
-        left.iter().for_each(|(path, error)| self.progress.fail(format!("{path}: {error}")));
-        self.progress.failed_files = self.progress.failed_files.saturating_add(left.len() as u64);
-        let left: BTreeSet<Path> = left.into_iter().map(|(path, _)| path).collect();
-        self.count(files.iter().filter(|file| !left.contains(&file.path)));
-        self.failed_steps = if left.len() < files.len() { 0 } else { self.failed_steps.saturating_add(1) };
-        // Tells a waiting pause that the step is over, before the leader sleeps.
+        undeleted.iter().for_each(|(path, error)| self.progress.add_error(format!("{path}: {error}")));
+        self.progress.failed_files = self.progress.failed_files.saturating_add(undeleted.len() as u64);
+        let undeleted: BTreeSet<Path> = undeleted.into_iter().map(|(path, _)| path).collect();
+        self.count_deleted(files.iter().filter(|file| !undeleted.contains(&file.path)));
+        self.failed_steps = if undeleted.len() < files.len() { 0 } else { self.failed_steps.saturating_add(1) };
+        // Report before sleeping, so that a waiting pause request sees that the step has finished.
         self.report(Vec::new()).await?;
         if self.failed_steps >= FAILED_STEPS_MAX {
-            return Err(Halt::Failed("the object store does not delete files".to_owned()));
+            return Err(GcError::Failed("the object store does not delete files".to_owned()));
         }
-        self.limit_rate(begun, files.len()).await;
-        Ok(left)
+        self.limit_rate(started, files.len()).await;
+        Ok(undeleted)
     }
 
-    /// Reports the progress, and asks whether files of these collections may be deleted now.
+    /// Commits the progress and requests permission to delete files of `collections`.
     async fn report(&mut self, collections: Vec<i64>) -> Result<GarbageReply, CallError> {
         let (run, progress) = (self.run.id, std::mem::take(&mut self.progress));
-        self.propose(GarbageCommand::Step(Step { run, progress, collections })).await
+        self.propose(GarbageCommand::Step(GcStep { run, progress, collections })).await
     }
 
-    fn count<'f>(&mut self, files: impl Iterator<Item = &'f Target>) {
+    fn count_deleted<'f>(&mut self, files: impl Iterator<Item = &'f GarbageFile>) {
         for file in files {
             self.progress.files = self.progress.files.saturating_add(1);
             self.progress.bytes = self.progress.bytes.saturating_add(file.bytes);
         }
     }
 
-    async fn limit_rate(&self, begun: Instant, files: usize) {
+    async fn limit_rate(&self, started: Instant, files: usize) {
         let per_s = self.settings.gc_files_per_s;
         if per_s > 0 {
-            let due = Duration::from_secs(files as u64) / per_s;
-            tokio::time::sleep(due.saturating_sub(begun.elapsed())).await;
+            let min_duration = Duration::from_secs(files as u64) / per_s;
+            tokio::time::sleep(min_duration.saturating_sub(started.elapsed())).await;
         }
     }
 
-    /// Lists the files in a folder that belongs to one collection.
-    pub(super) async fn files_in(&self, folder: &str, collection_id: i64) -> Result<Vec<Target>, Halt> {
-        let target = |file: object_store::ObjectMeta| Target { path: file.location, bytes: file.size, collection_id };
-        self.store.list(folder).map_ok(target).try_collect().await.map_err(|error| self.cannot_list(folder, &error))
+    /// Lists the files under a prefix that belongs to one collection.
+    pub(super) async fn list_files(&self, prefix: &str, collection_id: i64) -> Result<Vec<GarbageFile>, GcError> {
+        let to_garbage =
+            |file: object_store::ObjectMeta| GarbageFile { path: file.location, bytes: file.size, collection_id };
+        self.store.list(prefix).map_ok(to_garbage).try_collect().await.map_err(|error| self.list_error(prefix, &error))
     }
 
-    pub(super) fn cannot_list(&self, folder: &str, error: &object_store::Error) -> Halt {
-        Halt::Failed(format!("cannot list {folder}: {}", self.store.explain(error)))
+    pub(super) fn list_error(&self, prefix: &str, error: &object_store::Error) -> GcError {
+        GcError::Failed(format!("cannot list {prefix}: {}", self.store.format_error(error)))
     }
 }

@@ -1,64 +1,66 @@
-//! Tells operators why files are not deleted. No call of a client would show that.
+//! Health checks that tell operators why GC is not deleting files, which no client call would reveal.
 
 use std::io;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::replica::Replica;
-use roost_core::config::ObjectStorage;
+use roost_core::cluster::raft_node::RaftNode;
+use roost_core::config::ObjectStoreConfig;
 use roost_core::pb::store::{GarbageRun, GarbageRunState};
 use roost_core::state::garbage::GarbageView;
 
 use super::has_another_coordinator;
-use crate::{DataCoord, Finding};
+use crate::{DataCoord, DataCoordFinding};
 
 impl DataCoord {
     /// Returns why files are not deleted. Must run on the leader.
-    pub async fn store_problems(&self) -> Result<Vec<Finding>, CallError> {
-        let mut problems = Vec::from_iter(self.probe.fault().await.map(Finding::Store));
-        if collects(self.metastore.replica().as_ref(), &self.storage)? {
+    pub async fn store_problems(&self) -> Result<Vec<DataCoordFinding>, CallError> {
+        let mut problems = Vec::from_iter(self.probe.fault().await.map(DataCoordFinding::Store));
+        if is_gc_applicable(self.metastore.raft().as_ref(), &self.storage)? {
             let view = self.metastore.local_view()?;
-            // A fault of the store is reported once.
+            // Do not report an object store fault twice.
             let sampled = self.imported_files.finding(&view).await?;
-            let sampled = sampled.filter(|finding| problems.is_empty() || !matches!(finding, Finding::Store(_)));
+            let sampled =
+                sampled.filter(|finding| problems.is_empty() || !matches!(finding, DataCoordFinding::Store(_)));
             let garbage = view.garbage();
-            problems.extend(sampled.or(loss(garbage)?));
-            // During a hold only dry runs begin, so the failure of another run cannot be repaired.
-            let (hold, mut runs) = (hold(garbage)?, garbage.runs()?);
+            problems.extend(sampled.or(missing_files_finding(garbage)?));
+            // Only dry runs start during a hold, so a failed real run could not be retried and is not reported.
+            let (hold, mut runs) = (hold_finding(garbage)?, garbage.runs()?);
             runs.retain(|run| run.dry || hold.is_none());
-            problems.extend(hold.into_iter().chain(failure(&runs)));
+            problems.extend(hold.into_iter().chain(failed_run_finding(&runs)));
         }
         Ok(problems)
     }
 }
 
-/// Whether the cluster has files to delete. One that is only a catalogue, or the etcd of a Milvus, has none.
-pub(super) fn collects(replica: &dyn Replica, settings: &ObjectStorage) -> io::Result<bool> {
-    let has_store = settings.is_configured() || replica.view()?.garbage().has_segments()?;
-    Ok(has_store && !has_another_coordinator(replica)?)
+/// Whether the cluster owns any files. It does not if it serves only as a catalog, or as etcd for a Milvus.
+pub(super) fn is_gc_applicable(raft: &dyn RaftNode, settings: &ObjectStoreConfig) -> io::Result<bool> {
+    let has_store = settings.is_configured() || raft.view()?.garbage().has_segments()?;
+    Ok(has_store && !has_another_coordinator(raft)?)
 }
 
-fn loss(garbage: GarbageView<'_>) -> io::Result<Option<Finding>> {
-    let found = garbage.findings()?;
-    let which = format!("{} in the last scan, of {}", found.missing_files, found.incomplete_collections.join(", "));
-    Ok((found.missing_files > 0).then_some(Finding::FilesMissing(which)))
+fn missing_files_finding(garbage: GarbageView<'_>) -> io::Result<Option<DataCoordFinding>> {
+    let findings = garbage.findings()?;
+    let detail =
+        format!("{} in the last scan, of {}", findings.missing_files, findings.incomplete_collections.join(", "));
+    Ok((findings.missing_files > 0).then_some(DataCoordFinding::FilesMissing(detail)))
 }
 
-fn hold(garbage: GarbageView<'_>) -> io::Result<Option<Finding>> {
+fn hold_finding(garbage: GarbageView<'_>) -> io::Result<Option<DataCoordFinding>> {
     let status = garbage.status()?;
     if status.held.is_empty() {
         return Ok(None);
     }
-    let objection = garbage.objection()?;
-    Ok(Some(Finding::GarbageHeld { reason: status.held, objection, is_reviewed: status.reviewed }))
+    let objection = garbage.release_blocker()?;
+    Ok(Some(DataCoordFinding::GcHeld { reason: status.held, blocker: objection, is_reviewed: status.reviewed }))
 }
 
 /// Describes the last run if it has failed. A dry run deletes nothing, so its success does not hide an earlier failure.
-fn failure(newest_first: &[GarbageRun]) -> Option<Finding> {
+fn failed_run_finding(newest_first: &[GarbageRun]) -> Option<DataCoordFinding> {
     let mut ended = newest_first.iter().filter(|run| run.ended_ms > 0);
     let last = [ended.clone().next(), ended.find(|run| !run.dry)];
     let failed = last.into_iter().flatten().find(|run| run.state() == GarbageRunState::PartiallyFailed)?;
     let error = failed.errors.first().cloned().unwrap_or_default();
-    Some(Finding::GarbageRunFailed { run: failed.id, error, ended_ms: failed.ended_ms })
+    Some(DataCoordFinding::GcRunFailed { run: failed.id, error, ended_ms: failed.ended_ms })
 }
 
 #[cfg(test)]
@@ -77,12 +79,12 @@ mod tests {
             errors: vec!["denied".into()],
             ..GarbageRun::default()
         };
-        let failure = |runs: &[GarbageRun]| failure(runs).map(|finding| finding.to_string());
+        let failed_run_finding = |runs: &[GarbageRun]| failed_run_finding(runs).map(|finding| finding.to_string());
         let failed = run(1, PartiallyFailed, false);
         let shown = Some("run 1 of garbage collection has failed: denied (`roostctl gc run` tries again)".to_owned());
-        assert_eq!(failure(&[run(3, Running, false), run(2, Completed, true), failed.clone()]), shown);
-        assert_eq!(failure(&[run(2, Completed, false), failed]), None);
-        assert_eq!(failure(&[run(1, PartiallyFailed, true)]), shown);
-        assert_eq!(failure(&[run(2, Completed, true), run(1, PartiallyFailed, true)]), None);
+        assert_eq!(failed_run_finding(&[run(3, Running, false), run(2, Completed, true), failed.clone()]), shown);
+        assert_eq!(failed_run_finding(&[run(2, Completed, false), failed]), None);
+        assert_eq!(failed_run_finding(&[run(1, PartiallyFailed, true)]), shown);
+        assert_eq!(failed_run_finding(&[run(2, Completed, true), run(1, PartiallyFailed, true)]), None);
     }
 }

@@ -1,11 +1,11 @@
-//! Decides whether a file has a record. Files with unexpected names are never deleted.
+//! Decides whether a file is an orphan, i.e. no metadata record needs it. Files with unexpected names are kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use roost_core::objects::files::INDEX_FOLDER as INDEXES;
+use roost_core::objects::files::INDEX_PREFIX as INDEXES;
 use roost_core::pb::common::{IndexState, SegmentState};
 use roost_core::pb::data::FieldBinlog;
 use roost_core::pb::store;
@@ -13,261 +13,261 @@ use roost_core::state::View;
 use roost_core::state::collection_snapshot::SnapshotView;
 use roost_core::state::garbage::GarbageView;
 use roost_core::state::import::ImportView;
-use roost_core::state::task::ASSIGNED;
+use roost_core::state::task::RANK_ASSIGNED;
 use roost_raft::kv::Read;
 
-use super::names::{JSON, OLD_JSON, TEXTS, id_of_log};
-use crate::compaction::clustering::FOLDER as PARTITION_STATS;
+use super::paths::{JSON_STATS, LEGACY_JSON, TEXT_LOG, strip_cluster_id};
+use crate::compaction::clustering::PARTITION_STATS_PREFIX as PARTITION_STATS;
 
-/// The folders whose files are checked.
-pub(crate) const FOLDERS: [&str; 10] = [
+/// The prefixes that are scanned for orphans.
+pub(crate) const SCAN_PREFIXES: [&str; 10] = [
     "insert_log",
     "stats_log",
     "delta_log",
     "bm25_stats",
-    TEXTS,
-    JSON,
-    OLD_JSON,
+    TEXT_LOG,
+    JSON_STATS,
+    LEGACY_JSON,
     INDEXES,
     PARTITION_STATS,
     "analyze_stats",
 ];
-/// Tasks that are read at once.
-const PAGE: usize = 1024;
+const PAGE_SIZE: usize = 1024;
 
-/// Ids whose files may be needed although no record names them: nodes use them for the results of unfinished tasks and
-/// imports, or this cluster has not assigned them.
+/// Ids whose files may be needed although no record references them: either nodes use them for the output of unfinished
+/// tasks and imports, or this cluster has not allocated them.
 #[derive(Debug, Default)]
-struct Reserved {
-    /// Ids from here on belong to another cluster or coordinator that uses the same folders.
+struct ReservedIds {
+    /// Ids from here on belong to another cluster or coordinator that uses the same prefixes.
     next_id: i64,
-    ids: Vec<Range<i64>>,
+    ranges: Vec<Range<i64>>,
     /// The oldest unfinished task on each segment. It may add files with later ids.
-    tasks: BTreeMap<i64, i64>,
+    oldest_tasks: BTreeMap<i64, i64>,
 }
 
-impl Reserved {
+impl ReservedIds {
     fn read(read: &dyn Read) -> io::Result<Self> {
         let (view, imports) = (View::new(read), ImportView::new(read));
-        let (mut found, mut after) = (Self { next_id: view.next_id()?, ..Self::default() }, None);
-        for job in imports.open()? {
+        let (mut reserved, mut after) = (Self { next_id: view.next_id()?, ..Self::default() }, None);
+        for job in imports.open_job_ids()? {
             for task in imports.tasks(job)?.into_iter().filter(|task| task.writes) {
                 let segments = i64::try_from(task.places.len()).unwrap_or(i64::MAX);
-                found.ids.push(task.first_id..task.first_id.saturating_add(task.ids));
-                found.ids.push(task.first_segment..task.first_segment.saturating_add(segments));
+                reserved.ranges.push(task.first_id..task.first_id.saturating_add(task.ids));
+                reserved.ranges.push(task.first_segment..task.first_segment.saturating_add(segments));
             }
         }
         loop {
-            let page = view.tasks().queue(after, PAGE)?;
-            for (_, id) in page.iter().filter(|(place, _)| *place == ASSIGNED) {
+            let page = view.tasks().queue(after, PAGE_SIZE)?;
+            for (_, id) in page.iter().filter(|(priority, _)| *priority == RANK_ASSIGNED) {
                 if let Some(task) = view.tasks().task(*id)? {
-                    found.add(&task);
+                    reserved.add(&task);
                 }
             }
-            // Tasks that no node has follow after those that nodes have.
+            // The queue lists assigned tasks first, so stop at the first unassigned one.
             after = page.last().copied();
-            if after.is_none_or(|(place, _)| place != ASSIGNED) {
-                return Ok(found);
+            if after.is_none_or(|(priority, _)| priority != RANK_ASSIGNED) {
+                return Ok(reserved);
             }
         }
     }
 
     fn add(&mut self, task: &store::Task) {
-        // The sorted segment has the id after the task's.
-        self.ids.push(task.id..task.id.saturating_add(2));
-        self.ids.push(task.plan_id..task.plan_id.saturating_add(1));
-        self.ids.push(task.first_log..task.first_log.saturating_add(task.logs));
-        self.ids.push(task.first_segment..task.first_segment.saturating_add(task.segments));
+        // A sort task's output segment has the id `task.id + 1`.
+        self.ranges.push(task.id..task.id.saturating_add(2));
+        self.ranges.push(task.plan_id..task.plan_id.saturating_add(1));
+        self.ranges.push(task.first_log..task.first_log.saturating_add(task.logs));
+        self.ranges.push(task.first_segment..task.first_segment.saturating_add(task.segments));
         for segment in task.inputs.iter().chain(&task.targets).chain([&task.segment_id]) {
-            let oldest = self.tasks.entry(*segment).or_insert(task.id);
+            let oldest = self.oldest_tasks.entry(*segment).or_insert(task.id);
             *oldest = task.id.min(*oldest);
         }
     }
 
-    fn has(&self, id: i64) -> bool {
+    fn contains(&self, id: i64) -> bool {
         // 0 means that a task reserves nothing.
-        id != 0 && (id >= self.next_id || self.ids.iter().any(|range| range.contains(&id)))
+        id != 0 && (id >= self.next_id || self.ranges.iter().any(|range| range.contains(&id)))
     }
 
     /// Whether an unfinished task may have written this file of a segment.
-    fn is_written(&self, segment: i64, log: i64) -> bool {
-        self.has(segment) || self.has(log) || self.tasks.get(&segment).is_some_and(|task| log >= *task)
+    fn is_in_flight(&self, segment: i64, log_id: i64) -> bool {
+        self.contains(segment)
+            || self.contains(log_id)
+            || self.oldest_tasks.get(&segment).is_some_and(|task| log_id >= *task)
     }
 }
 
-/// The records of one view, compared with names of files.
+/// Matches file names against the metadata of one view.
 pub(super) struct FileMatcher<'v> {
     view: View<'v>,
     garbage: GarbageView<'v>,
-    reserved: Reserved,
-    /// The segment of the last file, because a listing is ordered.
-    last: Option<(i64, Record)>,
+    reserved: ReservedIds,
+    /// The previous file's segment. Listings are sorted, so consecutive files usually share it.
+    cached: Option<(i64, SegmentRefs)>,
 }
 
-/// Whether a scan of this state takes the file for garbage. For the fuzzer, which needs no store.
+/// Whether a scan would treat the file as garbage. Used by the fuzzer, which has no object store.
 pub fn is_orphan(read: &dyn Read, name: &str) -> io::Result<bool> {
-    Ok(FileMatcher::new(read)?.orphan(name)?.is_some())
+    Ok(FileMatcher::new(read)?.orphan_owner(name)?.is_some())
 }
 
-/// Whether the folders of a file have numbers where Milvus' nodes write them, in their spelling.
-fn is_expected(parts: &[&str]) -> bool {
-    let numbers = match parts.first().copied().unwrap_or_default() {
+/// Whether the path has canonical decimal ids in all the positions where Milvus' nodes write them.
+fn has_expected_layout(parts: &[&str]) -> bool {
+    let id_count = match parts.first().copied().unwrap_or_default() {
         PARTITION_STATS => 2,
         INDEXES => 4,
-        TEXTS | OLD_JSON => 5,
-        JSON => 6,
+        TEXT_LOG | LEGACY_JSON => 5,
+        JSON_STATS => 6,
         _ => 3,
     };
     let is_number = |part: &&str| part.parse::<i64>().is_ok_and(|number| number.to_string() == *part);
-    parts.len() > numbers + 1 && parts.iter().skip(1).take(numbers).all(is_number)
+    parts.len() > id_count + 1 && parts.iter().skip(1).take(id_count).all(is_number)
 }
 
-/// The record of a segment.
+/// Which files of a segment the metadata still references.
 #[derive(Clone)]
-enum Record {
-    /// There is none.
-    Missing,
-    /// Every file may be needed: nodes still write the segment, a snapshot holds it, or the record itself is being
-    /// deleted with its files.
-    Open,
-    Closed(Arc<Named>),
+enum SegmentRefs {
+    NoRecord,
+    /// Any file may be needed: the segment is still being written, a snapshot holds it, or its record is being deleted
+    /// together with its files.
+    All,
+    Listed(Arc<FileIds>),
 }
 
-/// Numbers in the names of a segment's files.
+/// The log ids and build ids of a segment's files.
 #[derive(Default)]
-struct Named {
+struct FileIds {
     stats: BTreeSet<i64>,
     deltas: BTreeSet<i64>,
-    /// The tasks that built indexes of texts and statistics of JSON fields.
-    texts: BTreeSet<i64>,
-    json: BTreeSet<i64>,
+    text_builds: BTreeSet<i64>,
+    json_builds: BTreeSet<i64>,
 }
 
-impl From<store::SegmentFiles> for Named {
+impl From<store::SegmentFiles> for FileIds {
     fn from(files: store::SegmentFiles) -> Self {
-        let logs =
-            |groups: &[FieldBinlog]| groups.iter().flat_map(|group| &group.binlogs).map(|log| log.log_id).collect();
-        Named {
-            stats: logs(&files.statslogs),
-            deltas: logs(&files.deltalogs),
-            texts: files.text_stats.values().map(|text| text.build_id).collect(),
-            json: files.json_stats.values().map(|json| json.build_id).collect(),
+        let log_ids = |groups: &[FieldBinlog]| {
+            groups.iter().flat_map(|group| &group.binlogs).map(|binlog| binlog.log_id).collect()
+        };
+        FileIds {
+            stats: log_ids(&files.statslogs),
+            deltas: log_ids(&files.deltalogs),
+            text_builds: files.text_stats.values().map(|text| text.build_id).collect(),
+            json_builds: files.json_stats.values().map(|json| json.build_id).collect(),
         }
     }
 }
 
 impl<'v> FileMatcher<'v> {
     pub(super) fn new(read: &'v dyn Read) -> io::Result<Self> {
-        let (view, garbage, reserved) = (View::new(read), GarbageView::new(read), Reserved::read(read)?);
-        Ok(FileMatcher { view, garbage, reserved, last: None })
+        let (view, garbage, reserved) = (View::new(read), GarbageView::new(read), ReservedIds::read(read)?);
+        Ok(FileMatcher { view, garbage, reserved, cached: None })
     }
 
-    /// Returns the collection of a file that no record needs, or 0 if the name does not tell it. Returns `None` if the
-    /// file must be kept.
-    pub(super) fn orphan(&mut self, name: &str) -> io::Result<Option<i64>> {
+    /// Returns the collection id of an orphan file (0 if its name does not contain one), or `None` if the file must be
+    /// kept.
+    pub(super) fn orphan_owner(&mut self, name: &str) -> io::Result<Option<i64>> {
         let parts: Vec<&str> = name.split('/').collect();
-        let number = |place: usize| parts.get(place).and_then(|part| part.parse::<i64>().ok());
-        let Some(folder) = parts.first().copied().filter(|_| is_expected(&parts)) else { return Ok(None) };
-        // The position of the collection's id, if a segment's id follows two positions later.
-        let place = match folder {
+        let id_at = |position: usize| parts.get(position).and_then(|part| part.parse::<i64>().ok());
+        let Some(prefix) = parts.first().copied().filter(|_| has_expected_layout(&parts)) else { return Ok(None) };
+        // The position of the collection id in the path. The segment id comes two components later.
+        let position = match prefix {
             "insert_log" | "stats_log" | "delta_log" | "bm25_stats" => 1,
-            TEXTS | OLD_JSON => 3,
-            JSON => 4,
-            INDEXES => return self.orphan_of_index(number(1), number(2), number(4)),
-            PARTITION_STATS => return self.orphan_of_partition(&parts),
-            "analyze_stats" => return self.orphan_of_collection(number(3)),
+            TEXT_LOG | LEGACY_JSON => 3,
+            JSON_STATS => 4,
+            INDEXES => return self.index_orphan_owner(id_at(1), id_at(2), id_at(4)),
+            PARTITION_STATS => return self.stats_orphan_owner(&parts),
+            "analyze_stats" => return self.collection_orphan_owner(id_at(3)),
             _ => return Ok(None),
         };
-        let (Some(collection), Some(segment)) = (number(place), number(place + 2)) else { return Ok(None) };
-        // Files of a segment are logs with a number, or belong to the task that made them.
-        let made_by = if place == 1 { parts.last().and_then(|part| part.parse().ok()) } else { number(place - 2) };
-        if self.reserved.is_written(segment, made_by.map_or(0, id_of_log)) {
+        let (Some(collection), Some(segment)) = (id_at(position), id_at(position + 2)) else { return Ok(None) };
+        // A binlog is identified by its log id, any other file by the id of the build that wrote it.
+        let file_id = if position == 1 { parts.last().and_then(|part| part.parse().ok()) } else { id_at(position - 2) };
+        if self.reserved.is_in_flight(segment, file_id.map_or(0, strip_cluster_id)) {
             return Ok(None);
         }
-        let is_needed = match self.record(segment)? {
-            Record::Missing => false,
-            Record::Open => true,
-            Record::Closed(files) => match (folder, made_by) {
-                ("stats_log", Some(log)) => files.stats.contains(&log),
-                ("delta_log", Some(log)) => files.deltas.contains(&log),
-                // A new field makes a task build them all again, and query nodes may still read the earlier ones.
-                (TEXTS, Some(build)) => files.texts.last().is_some_and(|last| build <= *last),
-                (JSON | OLD_JSON, Some(build)) => files.json.last().is_some_and(|last| build <= *last),
-                // A manifest may name more files of the segment than its record.
+        let is_needed = match self.segment_refs(segment)? {
+            SegmentRefs::NoRecord => false,
+            SegmentRefs::All => true,
+            SegmentRefs::Listed(files) => match (prefix, file_id) {
+                ("stats_log", Some(log_id)) => files.stats.contains(&log_id),
+                ("delta_log", Some(log_id)) => files.deltas.contains(&log_id),
+                // Adding a field rebuilds all of these, and query nodes may still read the earlier builds.
+                (TEXT_LOG, Some(build)) => files.text_builds.last().is_some_and(|last| build <= *last),
+                (JSON_STATS | LEGACY_JSON, Some(build)) => files.json_builds.last().is_some_and(|last| build <= *last),
+                // A manifest may list more files than the segment's record does.
                 _ => true,
             },
         };
         Ok((!is_needed).then_some(collection))
     }
 
-    fn record(&mut self, id: i64) -> io::Result<Record> {
-        if let Some((last, record)) = &self.last
+    fn segment_refs(&mut self, id: i64) -> io::Result<SegmentRefs> {
+        if let Some((last, refs)) = &self.cached
             && *last == id
         {
-            return Ok(record.clone());
+            return Ok(refs.clone());
         }
-        let record = match self.view.segments().get(id)? {
-            // A snapshot may name logs that the segment has replaced since.
-            Some(_) if SnapshotView::new(self.view.as_ref()).holds(id)? => Record::Open,
+        let refs = match self.view.segments().get(id)? {
+            // A snapshot may reference binlogs that the segment has since replaced.
+            Some(_) if SnapshotView::new(self.view.as_ref()).is_held(id)? => SegmentRefs::All,
             Some(row) => match row.state() {
                 SegmentState::Flushed | SegmentState::Dropped if !row.importing => {
-                    Record::Closed(Arc::new(Named::from(self.view.segments().files(id)?)))
+                    SegmentRefs::Listed(Arc::new(FileIds::from(self.view.segments().files(id)?)))
                 }
-                _ => Record::Open,
+                _ => SegmentRefs::All,
             },
-            None if self.garbage.discarded_segment(id)?.is_some() => Record::Open,
-            None => Record::Missing,
+            None if self.garbage.discarded_segment(id)?.is_some() => SegmentRefs::All,
+            None => SegmentRefs::NoRecord,
         };
-        self.last = Some((id, record.clone()));
-        Ok(record)
+        self.cached = Some((id, refs.clone()));
+        Ok(refs)
     }
 
-    /// Files of an index are needed if its record names their attempt, or does not name any yet.
-    fn orphan_of_index(
+    /// Index files are needed if they belong to the recorded version of the build, or the build has not finished.
+    fn index_orphan_owner(
         &self,
         build: Option<i64>,
         version: Option<i64>,
         segment: Option<i64>,
     ) -> io::Result<Option<i64>> {
         let (Some(build), Some(version), Some(segment)) = (build, version, segment) else { return Ok(None) };
-        if self.reserved.has(build) || self.view.tasks().task(build)?.is_some() {
+        if self.reserved.contains(build) || self.view.tasks().task(build)?.is_some() {
             return Ok(None);
         }
         if let Some(row) = self.view.tasks().indexes(segment)?.into_iter().find(|row| row.build_id == build) {
-            let is_old = row.state() == IndexState::Finished && row.version != version;
-            return Ok(is_old.then_some(row.collection_id));
+            let is_superseded = row.state() == IndexState::Finished && row.version != version;
+            return Ok(is_superseded.then_some(row.collection_id));
         }
         let being_deleted = self.garbage.discarded_segment(segment)?.is_some()
             || !self.garbage.discarded_indexes_of(segment)?.is_empty();
         Ok((!being_deleted).then_some(0))
     }
 
-    /// Statistics of a partition are needed from their clustering until two later ones have ended, as in Milvus.
-    fn orphan_of_partition(&self, parts: &[&str]) -> io::Result<Option<i64>> {
+    /// As in Milvus, partition stats are kept until two later clusterings have finished.
+    fn stats_orphan_owner(&self, parts: &[&str]) -> io::Result<Option<i64>> {
         let [_, collection, partition, vchannel, version] = parts else { return Ok(None) };
-        let numbers = [collection, partition, version].map(|part| part.parse::<i64>().ok());
-        let [Some(collection), Some(partition), Some(version)] = numbers else { return Ok(None) };
+        let ids = [collection, partition, version].map(|part| part.parse::<i64>().ok());
+        let [Some(collection), Some(partition), Some(version)] = ids else { return Ok(None) };
         let Some(row) = self.view.collection_by_id(collection)? else {
-            return self.orphan_of_collection(Some(collection));
+            return self.collection_orphan_owner(Some(collection));
         };
         if row.has_retired(vchannel) {
             return Ok(Some(collection));
         }
-        if self.reserved.has(version) || !row.vchannels.iter().any(|own| own == vchannel) {
+        if self.reserved.contains(version) || !row.vchannels.iter().any(|name| name == vchannel) {
             return Ok(None);
         }
         let tasks = self.view.tasks();
-        let is_new = tasks.clusterings(Some(vchannel))?.iter().any(|clustering| clustering.version == version);
+        let is_pending = tasks.clusterings(Some(vchannel))?.iter().any(|clustering| clustering.version == version);
         let stats = tasks.partition_stats(vchannel)?.into_iter().find(|(id, _)| *id == partition);
-        let is_read = stats.is_some_and(|(_, stats)| [stats.version, stats.previous].contains(&version));
-        Ok((!is_new && !is_read).then_some(collection))
+        let is_in_use = stats.is_some_and(|(_, stats)| [stats.version, stats.previous].contains(&version));
+        Ok((!is_pending && !is_in_use).then_some(collection))
     }
 
     /// These files describe several segments, so they stay as long as their collection.
-    fn orphan_of_collection(&self, collection: Option<i64>) -> io::Result<Option<i64>> {
-        let Some(collection) = collection.filter(|id| !self.reserved.has(*id)) else { return Ok(None) };
+    fn collection_orphan_owner(&self, collection: Option<i64>) -> io::Result<Option<i64>> {
+        let Some(collection) = collection.filter(|id| !self.reserved.contains(*id)) else { return Ok(None) };
         let is_gone =
-            self.view.collection_in_any_state(collection)?.is_none() && self.garbage.is_clean(collection, None)?;
+            self.view.collection_in_any_state(collection)?.is_none() && self.garbage.is_purged(collection, None)?;
         Ok(is_gone.then_some(collection))
     }
 }

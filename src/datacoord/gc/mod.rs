@@ -1,74 +1,74 @@
-//! Garbage collection: deletes the files and records of dropped segments and indexes, and files that no record names.
-//! The runs, their results, and pauses are in the log (`state/garbage`).
+//! Garbage collection (GC): deletes the files and metadata records of dropped segments and indexes, and orphan files.
+//! Runs, their results and pauses are replicated (`state/garbage`). A hold stops GC until an operator releases it.
 //!
-//! - `collector`: one run with its steps; `records`: dropped segments and indexes; `scan`: files without records;
-//! - `unused`: finds records that can be discarded; `matcher`: decides whether a file has a record;
-//! - `names`: the files of a record; `loaded`: the segments that query nodes use;
-//! - `survey`: compares records and store before a scan; `missing`: recorded files that do not exist;
-//! - `promised`: the files that must exist; `imported`: a first look for them after an import;
-//! - `marker`: tells clusters on one root path of each other; `probe`: renews it;
-//! - `calls`: the calls about garbage collection; `health`, `metrics`: what monitoring sees.
+//! - `collector`: executes one run; `records`: deletes dropped segments and indexes; `scan`: deletes orphan files;
+//! - `unused`: finds records that can be discarded; `matcher`: decides whether a file is an orphan;
+//! - `paths`: the file paths of a record; `usage`: the segments in use on query nodes;
+//! - `precheck`: compares metadata and store before a scan; `missing`: referenced files that do not exist;
+//! - `referenced`: the files that must exist; `migrated`: spot-checks them after a migration;
+//! - `marker`: detects clusters that share a root path; `probe`: renews the marker; `clone_detector`: detects copies;
+//! - `calls`: the GC RPCs; `health`, `metrics`: monitoring.
 
 mod calls;
+mod clone_detector;
 mod collector;
 mod health;
-mod imported;
-mod loaded;
 mod marker;
 mod matcher;
 mod metrics;
+mod migrated;
 mod missing;
-mod names;
+mod paths;
+mod precheck;
 mod probe;
-mod promised;
 mod records;
+mod referenced;
 mod scan;
-mod survey;
 #[cfg(test)]
 mod tests;
-mod twin;
 mod unused;
+mod usage;
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::replica::Replica;
-use roost_core::config::ObjectStorage;
+use roost_core::cluster::raft_node::RaftNode;
+use roost_core::config::ObjectStoreConfig;
 use roost_core::error::Rejection;
-use roost_core::nodes::proxy::SessionFolder;
-use roost_core::objects::Store;
-use roost_core::state::garbage::{Progress, Schedule};
-use roost_core::state::worker::folder;
+use roost_core::nodes::proxy::SessionPrefix;
+use roost_core::objects::StorageClient;
+use roost_core::state::garbage::{GcProgress, GcSchedule};
+use roost_core::state::worker::session_prefix;
 use roost_core::state::{GarbageCommand, GarbageReply};
 
 use self::collector::{Collector, propose};
-use self::loaded::QueryNodes;
-use crate::shared::Shared;
+use self::usage::QueryNodes;
+use crate::context::TermContext;
 
-pub(crate) use imported::ImportedFiles;
-pub use marker::Heartbeat;
+pub use clone_detector::CloneDetector;
+pub use marker::MarkerHeartbeat;
 pub(crate) use marker::Markers;
-pub(crate) use matcher::FOLDERS;
+pub(crate) use matcher::SCAN_PREFIXES;
 pub use matcher::is_orphan;
-pub use probe::Fault as StoreFault;
+pub(crate) use migrated::MigratedFilesCheck;
+pub use probe::StoreFault;
 pub(super) use probe::StoreProbe;
-pub(crate) use records::ORDERS_MS;
-pub use twin::TwinWatch;
+pub(crate) use records::LOAD_GRACE_MS;
 
 /// Interval between checks whether a run is due. Operators wait this long for a requested run.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Pause after an error of the log.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay after a Raft error.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Collects garbage while this node leads.
-pub(super) async fn run(shared: &Arc<Shared>) {
+pub(super) async fn run(shared: &Arc<TermContext>) {
     loop {
         match run_next(shared).await {
-            Ok(()) => tokio::time::sleep(LOOK_EVERY).await,
+            Ok(()) => tokio::time::sleep(POLL_INTERVAL).await,
             // The cluster is new or being upgraded.
-            Err(CallError::Rejected(Rejection::NotSupported { .. })) => tokio::time::sleep(LOOK_EVERY).await,
+            Err(CallError::Rejected(Rejection::NotSupported { .. })) => tokio::time::sleep(POLL_INTERVAL).await,
             Err(error) => {
                 tracing::warn!(%error, "garbage collection was interrupted");
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -78,7 +78,7 @@ pub(super) async fn run(shared: &Arc<Shared>) {
 }
 
 /// Executes the next run, if one is due.
-async fn run_next(shared: &Arc<Shared>) -> Result<(), CallError> {
+async fn run_next(shared: &Arc<TermContext>) -> Result<(), CallError> {
     let settings = Arc::new(shared.config.get().object_storage.clone());
     let schedule = schedule(&settings);
     if !is_due(shared, schedule)? {
@@ -87,12 +87,12 @@ async fn run_next(shared: &Arc<Shared>) -> Result<(), CallError> {
     let GarbageReply::Begun { run: Some(id) } = propose(&shared.leader, GarbageCommand::Begin(schedule)).await? else {
         return Ok(());
     };
-    let store = match Store::connect(&settings).await {
-        Ok(store) => store.patient(),
-        Err(why) => {
-            tracing::warn!(why, "garbage collection cannot use the object store");
-            let mut progress = Progress::default();
-            progress.fail(why);
+    let store = match StorageClient::connect(&settings).await {
+        Ok(store) => store.with_list_retries(),
+        Err(reason) => {
+            tracing::warn!(reason, "garbage collection cannot use the object store");
+            let mut progress = GcProgress::default();
+            progress.add_error(reason);
             propose(&shared.leader, GarbageCommand::End { run: id, progress }).await?;
             return Ok(());
         }
@@ -102,31 +102,31 @@ async fn run_next(shared: &Arc<Shared>) -> Result<(), CallError> {
         leader: shared.leader.clone(),
         settings,
         store,
-        scratch: shared.config.get().node.data_dir.clone(),
-        loaded: Arc::new(QueryNodes { replica: shared.leader.replica().clone(), cluster: shared.cluster.clone() }),
+        temp_dir: shared.config.get().node.data_dir.clone(),
+        usage: Arc::new(QueryNodes { raft: shared.leader.raft().clone(), cluster: shared.cluster.clone() }),
         run,
-        progress: Progress::default(),
+        progress: GcProgress::default(),
         failed_steps: 0,
-        store_ms: None,
+        store_now_ms: None,
     };
     collector.execute().await
 }
 
-fn is_due(shared: &Shared, schedule: Schedule) -> io::Result<bool> {
+fn is_due(shared: &TermContext, schedule: GcSchedule) -> io::Result<bool> {
     let is_due = shared.leader.view()?.garbage().is_due(schedule)?;
-    let replica = shared.leader.replica();
-    Ok(is_due && replica.has_checked_rows() && !has_another_coordinator(replica.as_ref())?)
+    let raft = shared.leader.raft();
+    Ok(is_due && raft.has_checked_rows() && !has_another_coordinator(raft.as_ref())?)
 }
 
-/// Whether another coordinator uses this cluster as its etcd. The files are recorded there, so Roost leaves them alone.
-fn has_another_coordinator(replica: &dyn Replica) -> io::Result<bool> {
-    let view = replica.view()?;
-    let prefix = view.worker_book()?.session_prefix;
-    let place = SessionFolder::under(prefix.strip_suffix(&folder("")).unwrap_or_default());
-    place.has_another_coordinator(view.as_ref(), &replica.members())
+/// Whether another coordinator uses this cluster as its etcd. That coordinator owns the files, so Roost keeps them.
+fn has_another_coordinator(raft: &dyn RaftNode) -> io::Result<bool> {
+    let view = raft.view()?;
+    let prefix = view.worker_meta()?.session_prefix;
+    let sessions = SessionPrefix::new(prefix.strip_suffix(&session_prefix("")).unwrap_or_default());
+    sessions.has_another_coordinator(view.as_ref(), &raft.members())
 }
 
-fn schedule(settings: &ObjectStorage) -> Schedule {
+fn schedule(settings: &ObjectStoreConfig) -> GcSchedule {
     let interval_ms = if settings.gc_enabled { settings.gc_interval_ms } else { u64::MAX };
-    Schedule { interval_ms, scan_interval_ms: settings.gc_scan_interval_ms }
+    GcSchedule { interval_ms, scan_interval_ms: settings.gc_scan_interval_ms }
 }

@@ -1,4 +1,4 @@
-//! The leader's regular visit of the object store: it renews the cluster's marker, and looks for those of others.
+//! The leader's periodic object store probe: renews this cluster's marker and checks for other clusters' markers.
 
 use std::io;
 use std::sync::Arc;
@@ -8,60 +8,59 @@ use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::config::LiveConfig;
-use roost_core::objects::Store;
+use roost_core::objects::StorageClient;
 use roost_core::pb::store::{GarbageRun, GarbageRunState};
 use roost_core::state::{DEFAULT_DATABASE_ID, GarbageCommand};
 use tokio::sync::watch;
 
+use super::clone_detector::CloneDetector;
 use super::collector::propose;
 use super::has_another_coordinator;
-use super::marker::{Markers, fresh_ms};
-use super::metrics::Metrics;
-use super::twin::TwinWatch;
+use super::marker::{Markers, marker_ttl_ms};
+use super::metrics::GcMetrics;
 
-/// A store may start after Roost, and Milvus' nodes create the bucket. The pause doubles between these.
+/// Bounds of the exponential backoff. The store may start after Roost, and Milvus' nodes create the bucket.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(8);
-/// A store that refuses a key says so at once.
-const REFUSAL_WAIT: Duration = Duration::from_secs(1);
-/// Interval between checks whether a new cluster has its first rows.
-const FOUNDING_LOOK: Duration = Duration::from_millis(50);
-/// How long a restored cluster waits for its epoch, which is part of the marker's name. An old member may prevent it.
-const EPOCH_WAIT: Duration = Duration::from_secs(10);
-/// How long a check of health waits for the first visit.
-const FIRST_WAIT: Duration = Duration::from_secs(2);
+/// Short, because a store that denies access responds immediately.
+const ACCESS_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a restored cluster waits for its epoch, part of the marker's name. A member on an old version may block it.
+const EPOCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a health check waits for the first probe.
+const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why a visit has failed.
+/// Why a probe of the object store failed.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum Fault {
+pub enum StoreFault {
     #[error("the object store cannot be listed, so no file is deleted: check the settings `object_storage`: {0}")]
     Unreachable(String),
-    /// The store answers, and does not accept the credentials.
+    /// The store is reachable but rejects the credentials.
     #[error("the object store cannot be listed, so no file is deleted: check the settings `object_storage`: {0}")]
-    Refused(String),
+    AccessDenied(String),
     #[error("other clusters cannot notice this one: allow it to write in roost_clusters of the object store: {0}")]
     ReadOnly(String),
 }
 
-impl From<io::Error> for Fault {
+impl From<io::Error> for StoreFault {
     fn from(error: io::Error) -> Self {
-        Fault::Unreachable(error.to_string())
+        StoreFault::Unreachable(error.to_string())
     }
 }
 
-/// The leader task that visits the store.
+/// The leader task that probes the object store.
 pub(crate) struct StoreProbe {
     config: LiveConfig,
-    /// The result of this term's last visit.
-    visited: watch::Sender<Option<Result<(), Fault>>>,
-    twin_seen: Mutex<Option<Instant>>,
-    metrics: Metrics,
+    /// The result of the last probe in this term.
+    last_result: watch::Sender<Option<Result<(), StoreFault>>>,
+    clone_seen_at: Mutex<Option<Instant>>,
+    metrics: GcMetrics,
 }
 
 impl StoreProbe {
     pub(crate) fn new(config: LiveConfig) -> Arc<Self> {
-        let visited = watch::Sender::new(None);
-        Arc::new(StoreProbe { config, visited, twin_seen: Mutex::default(), metrics: Metrics::default() })
+        let last_result = watch::Sender::new(None);
+        Arc::new(StoreProbe { config, last_result, clone_seen_at: Mutex::default(), metrics: GcMetrics::default() })
     }
 
     pub(crate) fn register(&self, registry: &mut Registry) {
@@ -72,108 +71,121 @@ impl StoreProbe {
         self.config.get().object_storage.is_configured()
     }
 
-    /// Fails while a twin may still be running.
-    pub(super) fn check_no_twin(&self) -> Result<(), String> {
-        let fresh = Duration::from_millis(fresh_ms(&self.config.get().object_storage));
-        match self.twin_seen.lock().and_then(|seen| fresh.checked_sub(seen.elapsed())) {
-            Some(left) => Err(format!(
+    /// Fails while a clone of this cluster may still be running.
+    pub(super) fn check_no_clone(&self) -> Result<(), String> {
+        let ttl = Duration::from_millis(marker_ttl_ms(&self.config.get().object_storage));
+        match self.clone_seen_at.lock().and_then(|seen| ttl.checked_sub(seen.elapsed())) {
+            Some(remaining) => Err(format!(
                 "a copy of this cluster may still be writing its marker: stop it, and try again in {} s",
-                left.as_secs() + 1
+                remaining.as_secs() + 1
             )),
             None => Ok(()),
         }
     }
 
-    /// Returns what went wrong in the last visit.
-    pub(super) async fn fault(&self) -> Option<Fault> {
-        let mut visited = self.visited.subscribe();
+    /// Returns the error of the last probe, if any.
+    pub(super) async fn fault(&self) -> Option<StoreFault> {
+        let mut last_result = self.last_result.subscribe();
         if self.is_configured() {
-            let first = tokio::time::timeout(FIRST_WAIT, visited.wait_for(Option::is_some)).await.is_ok();
-            if !first {
-                return Some(Fault::Unreachable("it has not answered yet".to_owned()));
+            let has_result =
+                tokio::time::timeout(FIRST_PROBE_TIMEOUT, last_result.wait_for(Option::is_some)).await.is_ok();
+            if !has_result {
+                return Some(StoreFault::Unreachable("it has not answered yet".to_owned()));
             }
         }
-        visited.borrow().clone()?.err()
+        last_result.borrow().clone()?.err()
     }
 
-    async fn keep_visiting(&self, leader: &Leader) {
-        let mut changes = self.config.changes();
-        let (mut store, mut retry) = (None, RETRY_MIN);
-        let began = Instant::now();
-        while !self.is_founded(leader).unwrap_or(false)
-            || (leader.replica().awaits_epoch() && began.elapsed() < EPOCH_WAIT)
+    async fn probe_loop(&self, leader: &Leader) {
+        let mut changes = self.config.subscribe();
+        let (mut store, mut backoff) = (None, RETRY_MIN);
+        let started = Instant::now();
+        while !self.is_bootstrapped(leader).unwrap_or(false)
+            || (leader.raft().is_epoch_pending() && started.elapsed() < EPOCH_TIMEOUT)
         {
-            tokio::time::sleep(FOUNDING_LOOK).await;
+            tokio::time::sleep(BOOTSTRAP_POLL_INTERVAL).await;
         }
-        let mut twins = loop {
-            match TwinWatch::begin(leader).await {
-                Ok(twins) => break twins,
-                Err(_) => tokio::time::sleep(FOUNDING_LOOK).await,
+        let mut detector = loop {
+            match CloneDetector::start(leader).await {
+                Ok(detector) => break detector,
+                Err(_) => tokio::time::sleep(BOOTSTRAP_POLL_INTERVAL).await,
             }
         };
-        // An earlier leader may have seen it a moment ago.
-        if leader.view().and_then(|view| view.garbage().has_twin()).unwrap_or(true) {
-            *self.twin_seen.lock() = Some(Instant::now());
+        // The previous leader may have seen the clone a moment ago.
+        if leader.view().and_then(|view| view.garbage().has_clone()).unwrap_or(true) {
+            *self.clone_seen_at.lock() = Some(Instant::now());
         }
         loop {
             let interval = Duration::from_millis(self.config.get().object_storage.gc_heartbeat_ms);
-            let visited = self.visit(leader, &mut twins, &mut store).await;
-            if let (Err(fault), RETRY_MIN) = (&visited, retry) {
+            let result = self.probe(leader, &mut detector, &mut store).await;
+            if let (Err(fault), RETRY_MIN) = (&result, backoff) {
                 tracing::warn!("{fault}");
             }
-            let pause = if visited.is_ok() { interval } else { retry.min(interval) };
-            retry = if visited.is_ok() { RETRY_MIN } else { RETRY_MAX.min(retry * 2) };
-            self.metrics.set_unreachable(matches!(visited, Err(Fault::Unreachable(_) | Fault::Refused(_))));
-            self.visited.send_replace(Some(visited));
+            let delay = if result.is_ok() { interval } else { backoff.min(interval) };
+            backoff = if result.is_ok() { RETRY_MIN } else { RETRY_MAX.min(backoff * 2) };
+            self.metrics
+                .set_unreachable(matches!(result, Err(StoreFault::Unreachable(_) | StoreFault::AccessDenied(_))));
+            self.last_result.send_replace(Some(result));
             // A change of the settings may have shortened the interval.
-            _ = tokio::time::timeout(pause, changes.changed()).await;
+            _ = tokio::time::timeout(delay, changes.changed()).await;
         }
     }
 
-    /// Whether the cluster has the time of its creation, which is part of the marker's name.
-    fn is_founded(&self, leader: &Leader) -> io::Result<bool> {
+    /// Whether the cluster's creation time, which is part of the marker's name, has been committed.
+    fn is_bootstrapped(&self, leader: &Leader) -> io::Result<bool> {
         Ok(leader.view()?.database_by_id(DEFAULT_DATABASE_ID)?.is_some())
     }
 
-    /// The default address may belong to any other program, until a run has found the cluster's files there.
+    /// The default address may belong to an unrelated service, so it is trusted only once a GC run has confirmed it.
     fn has_store(&self, leader: &Leader) -> io::Result<bool> {
-        let is_proof = |run: &GarbageRun| run.files > 0 || (run.scan && run.state() == GarbageRunState::Completed);
-        Ok(self.is_configured() || leader.view()?.garbage().runs()?.iter().any(is_proof))
+        let confirms_store =
+            |run: &GarbageRun| run.files > 0 || (run.scan && run.state() == GarbageRunState::Completed);
+        Ok(self.is_configured() || leader.view()?.garbage().runs()?.iter().any(confirms_store))
     }
 
-    /// `kept` is the client of the last visit, if that has succeeded.
-    async fn visit(&self, leader: &Leader, twins: &mut TwinWatch, kept: &mut Option<Store>) -> Result<(), Fault> {
-        if kept.is_none() && !self.has_store(leader)? {
+    /// `cached` holds the client of the previous probe, if that probe succeeded.
+    async fn probe(
+        &self,
+        leader: &Leader,
+        detector: &mut CloneDetector,
+        cached: &mut Option<StorageClient>,
+    ) -> Result<(), StoreFault> {
+        if cached.is_none() && !self.has_store(leader)? {
             return Ok(());
         }
-        let store = match kept.take() {
+        let store = match cached.take() {
             Some(store) => store,
-            None => Store::connect(&self.config.get().object_storage).await.map_err(Fault::Unreachable)?,
+            None => StorageClient::connect(&self.config.get().object_storage).await.map_err(StoreFault::Unreachable)?,
         };
-        self.exchange_markers(leader, twins, &store).await?;
-        *kept = Some(store);
+        self.check_and_renew(leader, detector, &store).await?;
+        *cached = Some(store);
         Ok(())
     }
 
-    async fn exchange_markers(&self, leader: &Leader, twins: &mut TwinWatch, store: &Store) -> Result<(), Fault> {
-        let markers = Markers::new(store, leader.replica().as_ref(), &self.config.get().object_storage)?;
-        // Read before the listing, so that the markers that a release deletes do not undo it.
+    async fn check_and_renew(
+        &self,
+        leader: &Leader,
+        detector: &mut CloneDetector,
+        store: &StorageClient,
+    ) -> Result<(), StoreFault> {
+        let markers = Markers::new(store, leader.raft().as_ref(), &self.config.get().object_storage)?;
+        // Read the hold before listing, so that markers deleted by a concurrent release do not trigger a new hold.
         let is_held = !leader.view()?.garbage().status()?.held.is_empty();
-        let neighbour = match markers.neighbour().await {
-            Ok(neighbour) => neighbour,
-            Err(error) => return Err(why_unlisted(&markers, error).await),
+        let hold_reason = match markers.hold_reason().await {
+            Ok(hold_reason) => hold_reason,
+            Err(error) => return Err(classify_list_error(&markers, error).await),
         };
-        if has_another_coordinator(leader.replica().as_ref())? {
+        if has_another_coordinator(leader.raft().as_ref())? {
             return Ok(());
         }
-        let own = markers.read_own().await.map_err(Fault::Unreachable)?;
-        if twins.notice(leader, &own).await.map_err(|error| Fault::Unreachable(error.to_string()))? {
-            *self.twin_seen.lock() = Some(Instant::now());
+        let own_marker = markers.read_own().await.map_err(StoreFault::Unreachable)?;
+        if detector.detect(leader, &own_marker).await.map_err(|error| StoreFault::Unreachable(error.to_string()))? {
+            *self.clone_seen_at.lock() = Some(Instant::now());
         }
-        let renewed = markers.renew(twins.writer(leader).await).await.map_err(Fault::ReadOnly);
-        if let Some(reason) = neighbour.filter(|_| !is_held) {
+        let renewed = markers.renew(detector.writer(leader).await).await.map_err(StoreFault::ReadOnly);
+        if let Some(reason) = hold_reason.filter(|_| !is_held) {
             tracing::warn!(reason, "garbage collection is held back");
-            // The next visit tries again, and every step of a run looks for markers itself.
+            // The next probe retries, and every GC step checks the markers itself.
             if let Err(error) = propose(leader, GarbageCommand::Hold { reason }).await {
                 tracing::debug!(%error, "could not hold garbage collection back");
             }
@@ -182,10 +194,10 @@ impl StoreProbe {
     }
 }
 
-async fn why_unlisted(markers: &Markers<'_>, error: String) -> Fault {
-    match tokio::time::timeout(REFUSAL_WAIT, markers.are_refused()).await {
-        Ok(true) => Fault::Refused(error),
-        _ => Fault::Unreachable(error),
+async fn classify_list_error(markers: &Markers<'_>, error: String) -> StoreFault {
+    match tokio::time::timeout(ACCESS_CHECK_TIMEOUT, markers.is_access_denied()).await {
+        Ok(true) => StoreFault::AccessDenied(error),
+        _ => StoreFault::Unreachable(error),
     }
 }
 
@@ -196,8 +208,8 @@ impl LeaderTask for StoreProbe {
     }
 
     async fn run(&self, leader: &Leader) {
-        self.visited.send_replace(None);
+        self.last_result.send_replace(None);
         let config = self.config.get();
-        tokio::join!(self.keep_visiting(leader), self.metrics.follow(leader.replica(), &config.object_storage));
+        tokio::join!(self.probe_loop(leader), self.metrics.update_loop(leader.raft(), &config.object_storage));
     }
 }

@@ -1,92 +1,93 @@
 //! Deletes dropped segments and indexes: first their files, then their records.
 //!
-//! Each record is discarded some time before its files are deleted. In this time, query nodes finish orders that name
-//! the files.
+//! A record is marked as discarded some time before its files are deleted. This grace period lets query nodes finish
+//! in-flight load requests that reference the files.
 
 use std::collections::BTreeSet;
 use std::io;
 
 use roost_core::pb::store;
-use roost_core::state::backup::Pins;
+use roost_core::state::backup::BackupPins;
 use roost_core::state::collection_snapshot::SnapshotView;
-use roost_core::state::garbage::{Discard, Forget, GarbageView, INDEXES_AT_ONCE, SEGMENTS_AT_ONCE};
+use roost_core::state::garbage::{DiscardRecords, GarbageView, INDEX_BATCH_SIZE, PurgeRecords, SEGMENT_BATCH_SIZE};
 use roost_core::state::{GarbageCommand, View};
 
-use super::collector::{Collector, Halt, Target};
-use super::names::{self, Files};
-use super::unused::Unused;
+use super::collector::{Collector, GarbageFile, GcError};
+use super::paths::{self, RecordFiles};
+use super::unused::UnusedRecords;
 
-/// Query nodes finish orders within this time.
-pub(crate) const ORDERS_MS: u64 = 10 * 60 * 1000;
+/// Query nodes finish a load request within this time.
+pub(crate) const LOAD_GRACE_MS: u64 = 10 * 60 * 1000;
 
-/// Returns the segments and builds whose files a snapshot names. The view must be that of their records, because the
-/// end of a hold changes these.
-fn held(view: &View<'_>, ids: impl Iterator<Item = i64>) -> io::Result<BTreeSet<i64>> {
-    let mut found = BTreeSet::new();
+/// Returns the segment and build ids that a snapshot references. `view` must be the view from which their records were
+/// read, because releasing the reference changes those records.
+fn held_by_snapshots(view: &View<'_>, ids: impl Iterator<Item = i64>) -> io::Result<BTreeSet<i64>> {
+    let mut held = BTreeSet::new();
     for id in ids {
-        if SnapshotView::new(view.as_ref()).holds(id)? {
-            found.insert(id);
+        if SnapshotView::new(view.as_ref()).is_held(id)? {
+            held.insert(id);
         }
     }
-    Ok(found)
+    Ok(held)
 }
 
 impl Collector {
-    pub(super) async fn delete_records(&mut self) -> Result<(), Halt> {
+    pub(super) async fn delete_records(&mut self) -> Result<(), GcError> {
         let tolerance_ms = self.settings.gc_drop_tolerance_ms;
-        let (unused, is_open, asked_ms) = self
+        let (unused, has_discarded, queried_ms) = self
             .read(move |read| {
                 let garbage = GarbageView::new(read);
-                let is_open =
+                let has_discarded =
                     !garbage.discarded_segments(None, 1)?.is_empty() || !garbage.discarded_indexes(None, 1)?.is_empty();
-                Ok((Unused::find(read, tolerance_ms)?, is_open, View::new(read).clock_ms()?))
+                Ok((UnusedRecords::find(read, tolerance_ms)?, has_discarded, View::new(read).clock_ms()?))
             })
             .await?;
-        for vchannels in unused.vchannels.chunks(INDEXES_AT_ONCE) {
-            self.forget(Forget { vchannels: vchannels.to_vec(), ..Forget::default() }).await?;
+        for vchannels in unused.vchannels.chunks(INDEX_BATCH_SIZE) {
+            self.purge_records(PurgeRecords { vchannels: vchannels.to_vec(), ..PurgeRecords::default() }).await?;
         }
-        if unused.segments.is_empty() && unused.indexes.is_empty() && !is_open {
+        if unused.segments.is_empty() && unused.indexes.is_empty() && !has_discarded {
             return Ok(());
         }
-        let loaded = match self.loaded.in_use().await {
+        let loaded = match self.usage.in_use().await {
             Ok(loaded) => loaded,
-            Err(why) => {
+            Err(reason) => {
                 // Any dropped segment may be in use.
-                self.progress.fail(why);
+                self.progress.add_error(reason);
                 return Ok(());
             }
         };
-        let (known, dry) = (loaded.segments.clone(), self.run.dry);
-        let unused = self.read(move |read| unused.without_needed(read, &known, dry)).await?;
+        let (loaded_segments, dry) = (loaded.segments.clone(), self.run.dry);
+        let unused = self.read(move |read| unused.without_needed(read, &loaded_segments, dry)).await?;
         match self.run.dry {
-            true => self.show(unused, &loaded.builds).await?,
+            true => self.report_dry_run(unused, &loaded.builds).await?,
             false => self.discard(&unused).await?,
         }
-        self.delete_segments(&loaded.segments, asked_ms).await?;
-        self.delete_indexes(&loaded.builds, asked_ms).await
+        self.delete_segments(&loaded.segments, queried_ms).await?;
+        self.delete_indexes(&loaded.builds, queried_ms).await
     }
 
-    async fn discard(&self, unused: &Unused) -> Result<(), Halt> {
+    async fn discard(&self, unused: &UnusedRecords) -> Result<(), GcError> {
         let drop_tolerance_ms = self.settings.gc_drop_tolerance_ms;
-        for rows in unused.segments.chunks(SEGMENTS_AT_ONCE) {
+        for rows in unused.segments.chunks(SEGMENT_BATCH_SIZE) {
             let segments = rows.iter().map(|row| row.id).collect();
-            let discard = Discard { segments, indexes: Vec::new(), drop_tolerance_ms };
+            let discard = DiscardRecords { segments, indexes: Vec::new(), drop_tolerance_ms };
             self.propose(GarbageCommand::Discard(discard)).await?;
         }
-        for rows in unused.indexes.chunks(INDEXES_AT_ONCE) {
+        for rows in unused.indexes.chunks(INDEX_BATCH_SIZE) {
             let indexes = rows.iter().map(|row| (row.segment_id, row.index_id)).collect();
-            let discard = Discard { segments: Vec::new(), indexes, drop_tolerance_ms };
+            let discard = DiscardRecords { segments: Vec::new(), indexes, drop_tolerance_ms };
             self.propose(GarbageCommand::Discard(discard)).await?;
         }
         Ok(())
     }
 
     /// Counts the files that a run would discard and delete.
-    async fn show(&mut self, mut unused: Unused, loaded: &BTreeSet<i64>) -> Result<(), Halt> {
+    async fn report_dry_run(&mut self, mut unused: UnusedRecords, loaded: &BTreeSet<i64>) -> Result<(), GcError> {
         let pins = self.pins()?;
         let builds = unused.indexes.iter().map(|index| index.build_id);
-        let held = held(&self.leader.view()?, unused.segments.iter().map(|segment| segment.id).chain(builds))?;
-        let is_kept = |id: i64| held.contains(&id) || pins.keeps_record(id, u64::MAX);
+        let held =
+            held_by_snapshots(&self.leader.view()?, unused.segments.iter().map(|segment| segment.id).chain(builds))?;
+        let is_kept = |id: i64| held.contains(&id) || pins.pins_record(id, u64::MAX);
         unused.segments.retain(|segment| !is_kept(segment.id));
         unused.indexes.retain(|index| !is_kept(index.build_id));
         unused.indexes.retain(|index| !loaded.contains(&index.build_id));
@@ -99,67 +100,72 @@ impl Collector {
                 let (files, indexes) = (Some(view.segments().files(id)?), view.tasks().indexes(id)?);
                 store::DiscardedSegment { segment: Some(segment), files, indexes, at_ms: 0 }
             };
-            let files = self.targets(names::of_segment(&discarded), collection_id).await?;
+            let files = self.resolve_files(paths::segment_files(&discarded), collection_id).await?;
             self.delete(&files).await?;
         }
         for index in unused.indexes {
             let collection_id = index.collection_id;
             let discarded = store::DiscardedIndex { index: Some(index), at_ms: 0 };
-            let files = self.targets(names::of_index(&discarded), collection_id).await?;
+            let files = self.resolve_files(paths::index_files(&discarded), collection_id).await?;
             self.delete(&files).await?;
         }
         Ok(())
     }
 
-    /// Returns the backups whose files stay. They must be read after the records.
-    fn pins(&self) -> Result<Pins, Halt> {
-        Ok(Pins::read(self.leader.view()?.as_ref())?)
+    /// Returns the backup pins, which protect files from deletion. They must be read after the records.
+    fn pins(&self) -> Result<BackupPins, GcError> {
+        Ok(BackupPins::read(self.leader.view()?.as_ref())?)
     }
 
-    /// Whether the files of a discarded record may be deleted now. Its age counts until the query nodes were asked,
-    /// because orders that they finished later are not in their answers.
-    fn is_ripe(&self, asked_ms: u64, at_ms: u64, collection_id: i64) -> Result<bool, Halt> {
-        let age_ms = asked_ms.saturating_sub(at_ms);
+    /// Whether the files of a discarded record may be deleted now. Its age is measured at the time the query nodes were
+    /// queried, because their responses do not include loads that finished later.
+    fn is_deletable(&self, queried_ms: u64, discarded_ms: u64, collection_id: i64) -> Result<bool, GcError> {
+        let age_ms = queried_ms.saturating_sub(discarded_ms);
         let is_paused = self.leader.view()?.garbage().is_paused(collection_id)?;
-        Ok(self.run.dry || (age_ms >= ORDERS_MS.min(self.settings.gc_drop_tolerance_ms) && !is_paused))
+        Ok(self.run.dry || (age_ms >= LOAD_GRACE_MS.min(self.settings.gc_drop_tolerance_ms) && !is_paused))
     }
 
-    async fn delete_segments(&mut self, loaded: &BTreeSet<i64>, asked_ms: u64) -> Result<(), Halt> {
+    async fn delete_segments(&mut self, loaded: &BTreeSet<i64>, queried_ms: u64) -> Result<(), GcError> {
         let mut after = None;
         loop {
             let (page, held) = {
                 let view = self.leader.view()?;
-                let page = view.garbage().discarded_segments(after, SEGMENTS_AT_ONCE)?;
-                let held = held(&view, page.iter().flat_map(|row| &row.segment).map(|segment| segment.id))?;
+                let page = view.garbage().discarded_segments(after, SEGMENT_BATCH_SIZE)?;
+                let held =
+                    held_by_snapshots(&view, page.iter().flat_map(|row| &row.segment).map(|segment| segment.id))?;
                 (page, held)
             };
             let (pins, mut records) = (self.pins()?, Vec::new());
             for row in &page {
                 let Some(segment) = &row.segment else { continue };
                 after = Some(segment.id);
-                if held.contains(&segment.id) || pins.keeps_record(segment.id, row.at_ms) {
+                if held.contains(&segment.id) || pins.pins_record(segment.id, row.at_ms) {
                     continue;
                 }
-                if !loaded.contains(&segment.id) && self.is_ripe(asked_ms, row.at_ms, segment.collection_id)? {
-                    records.push((segment.id, self.targets(names::of_segment(row), segment.collection_id).await?));
+                if !loaded.contains(&segment.id) && self.is_deletable(queried_ms, row.at_ms, segment.collection_id)? {
+                    records.push((
+                        segment.id,
+                        self.resolve_files(paths::segment_files(row), segment.collection_id).await?,
+                    ));
                 }
             }
-            let segments = self.delete_of(records).await?;
+            let segments = self.delete_files(records).await?;
             self.progress.segments = self.progress.segments.saturating_add(segments.len() as u64);
-            self.forget(Forget { segments, ..Forget::default() }).await?;
-            if page.len() < SEGMENTS_AT_ONCE {
+            self.purge_records(PurgeRecords { segments, ..PurgeRecords::default() }).await?;
+            if page.len() < SEGMENT_BATCH_SIZE {
                 return Ok(());
             }
         }
     }
 
-    async fn delete_indexes(&mut self, loaded: &BTreeSet<i64>, asked_ms: u64) -> Result<(), Halt> {
+    async fn delete_indexes(&mut self, loaded: &BTreeSet<i64>, queried_ms: u64) -> Result<(), GcError> {
         let mut after = None;
         loop {
             let (page, held) = {
                 let view = self.leader.view()?;
-                let page = view.garbage().discarded_indexes(after, INDEXES_AT_ONCE)?;
-                let held = held(&view, page.iter().flat_map(|row| &row.index).map(|index| index.build_id))?;
+                let page = view.garbage().discarded_indexes(after, INDEX_BATCH_SIZE)?;
+                let held =
+                    held_by_snapshots(&view, page.iter().flat_map(|row| &row.index).map(|index| index.build_id))?;
                 (page, held)
             };
             let (pins, mut records) = (self.pins()?, Vec::new());
@@ -167,49 +173,49 @@ impl Collector {
                 let Some(index) = &row.index else { continue };
                 let key = (index.segment_id, index.index_id);
                 after = Some(key);
-                if held.contains(&index.build_id) || pins.keeps_record(index.build_id, row.at_ms) {
+                if held.contains(&index.build_id) || pins.pins_record(index.build_id, row.at_ms) {
                     continue;
                 }
-                if !loaded.contains(&index.build_id) && self.is_ripe(asked_ms, row.at_ms, index.collection_id)? {
-                    records.push((key, self.targets(names::of_index(row), index.collection_id).await?));
+                if !loaded.contains(&index.build_id) && self.is_deletable(queried_ms, row.at_ms, index.collection_id)? {
+                    records.push((key, self.resolve_files(paths::index_files(row), index.collection_id).await?));
                 }
             }
-            let indexes = self.delete_of(records).await?;
+            let indexes = self.delete_files(records).await?;
             self.progress.indexes = self.progress.indexes.saturating_add(indexes.len() as u64);
-            self.forget(Forget { indexes, ..Forget::default() }).await?;
-            if page.len() < INDEXES_AT_ONCE {
+            self.purge_records(PurgeRecords { indexes, ..PurgeRecords::default() }).await?;
+            if page.len() < INDEX_BATCH_SIZE {
                 return Ok(());
             }
         }
     }
 
     /// Deletes the files of records. Returns the records that have no files left.
-    async fn delete_of<K>(&mut self, records: Vec<(K, Vec<Target>)>) -> Result<Vec<K>, Halt> {
-        let files: Vec<Target> = records.iter().flat_map(|(_, files)| files).cloned().collect();
-        let left = self.delete(&files).await?;
-        let is_done = |(_, files): &(K, Vec<Target>)| files.iter().all(|file| !left.contains(&file.path));
+    async fn delete_files<K>(&mut self, records: Vec<(K, Vec<GarbageFile>)>) -> Result<Vec<K>, GcError> {
+        let files: Vec<GarbageFile> = records.iter().flat_map(|(_, files)| files).cloned().collect();
+        let undeleted = self.delete(&files).await?;
+        let is_done = |(_, files): &(K, Vec<GarbageFile>)| files.iter().all(|file| !undeleted.contains(&file.path));
         Ok(records.into_iter().filter(is_done).map(|(key, _)| key).collect())
     }
 
-    async fn forget(&self, forget: Forget) -> Result<(), Halt> {
-        if !self.run.dry && forget != Forget::default() {
-            self.propose(GarbageCommand::Forget(forget)).await?;
+    async fn purge_records(&self, command: PurgeRecords) -> Result<(), GcError> {
+        if !self.run.dry && command != PurgeRecords::default() {
+            self.propose(GarbageCommand::Purge(command)).await?;
         }
         Ok(())
     }
 
-    /// Returns the files of a record.
-    async fn targets(&self, files: Files, collection_id: i64) -> Result<Vec<Target>, Halt> {
-        let mut targets = Vec::with_capacity(files.named.len());
-        for (name, bytes) in files.named {
-            let path = self.store.path(&name).map_err(|error| Halt::Failed(error.to_string()))?;
-            targets.push(Target { path, bytes, collection_id });
+    /// Returns the files of a record, listing its prefixes in the object store.
+    async fn resolve_files(&self, files: RecordFiles, collection_id: i64) -> Result<Vec<GarbageFile>, GcError> {
+        let mut targets = Vec::with_capacity(files.objects.len());
+        for (name, bytes) in files.objects {
+            let path = self.store.path(&name).map_err(|error| GcError::Failed(error.to_string()))?;
+            targets.push(GarbageFile { path, bytes, collection_id });
         }
-        for folder in &files.folders {
-            targets.extend(self.files_in(folder, collection_id).await?);
+        for prefix in &files.prefixes {
+            targets.extend(self.list_files(prefix, collection_id).await?);
         }
-        targets.sort_by(|one, other| one.path.cmp(&other.path));
-        targets.dedup_by(|one, other| one.path == other.path);
+        targets.sort_by(|a, b| a.path.cmp(&b.path));
+        targets.dedup_by(|a, b| a.path == b.path);
         Ok(targets)
     }
 }

@@ -1,11 +1,11 @@
-//! The calls about imports. They return committed facts only.
+//! Import RPCs. Responses reflect only committed state.
 
 use prost::Message as _;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
-use roost_core::limits::LIST_PAGE;
+use roost_core::limits::LIST_PAGE_SIZE;
 use roost_core::pb::common;
 use roost_core::pb::internal::{
     GetImportProgressRequest, GetImportProgressResponse, ImportRequestInternal, ImportResponse,
@@ -16,28 +16,28 @@ use roost_core::rpc::handler::CallContext;
 use roost_core::state::import::{ImportView, SubmitImport};
 use roost_core::state::{Command, Event, ImportCommand, ImportReply, Reply, worker};
 
-use super::folders::Folders;
+use super::allowed_dirs::AllowedDirs;
 use super::{backup, deletes, options, progress};
 use crate::DataCoord;
 
 impl DataCoord {
-    /// Starts an import for a proxy. Returns once the logs contain the import, so that later deletes affect its rows.
-    pub(crate) async fn import(&self, asked: &CallContext<ImportRequestInternal>) -> Result<ImportResponse, CallError> {
-        let request = &asked.message;
+    /// Starts an import for a proxy. Returns once the import is in the WALs, so that later deletes affect its rows.
+    pub(crate) async fn import(&self, ctx: &CallContext<ImportRequestInternal>) -> Result<ImportResponse, CallError> {
+        let request = &ctx.message;
         let schema = request.schema.as_ref().filter(|schema| !schema.fields.is_empty());
         let schema = schema.ok_or_else(|| Rejection::invalid("collection schema has no fields"))?;
-        let has_two_phases = options::has_two_phases(&request.options);
-        // Without a node of 3.0 the option is unknown, as it always was.
-        let is_known = has_two_phases && worker::knows_3(self.metastore.view(&asked.call).await?.as_ref())?;
-        options::check(&request.options, &self.storage.bucket, is_known)?;
+        let is_two_phase = options::is_two_phase(&request.options);
+        // Two-phase imports are rejected unless the cluster has a Milvus 3.0 node.
+        let supports_two_phase = is_two_phase && worker::has_milvus3(self.metastore.view(&ctx.call).await?.as_ref())?;
+        options::check(&request.options, &self.storage.bucket, supports_two_phase)?;
         let collection_id = request.collection_id;
-        let given = request.options.clone();
-        self.metastore.list(&asked.call, move |view| deletes::check(view, collection_id, &given)).await?;
+        let import_options = request.options.clone();
+        self.metastore.list(&ctx.call, move |view| deletes::check(view, collection_id, &import_options)).await?;
         let mut files: Vec<Vec<String>> = request.files.iter().map(|file| file.paths.clone()).collect();
-        if options::of_backup(&request.options) {
+        if options::is_backup(&request.options) {
             let is_upgraded = self.metastore.local_view()?.has_old_defaults()?;
-            let folders = Folders::of(&self.storage, is_upgraded, &self.tolerated_imports).await;
-            files = backup::segments(&self.storage, &folders, &files).await?;
+            let allowed = AllowedDirs::new(&self.storage, is_upgraded, &self.tolerated_imports).await;
+            files = backup::list_segments(&self.storage, &allowed, &files).await?;
         }
         let submit = SubmitImport {
             collection_id,
@@ -48,24 +48,24 @@ impl DataCoord {
             is_l0: options::is_l0(&request.options),
             timeout_ms: options::timeout_ms(&request.options)?,
         };
-        let kind = if has_two_phases { ImportCommand::SubmitInTwoPhases } else { ImportCommand::Submit };
+        let kind = if is_two_phase { ImportCommand::SubmitInTwoPhases } else { ImportCommand::Submit };
         let command = Command::Import(kind(Box::new(submit)));
-        let submitted = reply!(Reply::Import(ImportReply::Submitted { job }) => job);
-        let job = self.metastore.propose(&asked.call, command, submitted).await?;
-        let waiting = format!("import job {job} waits for streaming nodes, and starts when they have it");
-        self.import_after(&asked.call, job, ImportStage::Announced, waiting).await?;
+        let extract_job = reply!(Reply::Import(ImportReply::Submitted { job }) => job);
+        let job = self.metastore.propose(&ctx.call, command, extract_job).await?;
+        let detail = format!("import job {job} waits for streaming nodes, and starts when they have it");
+        self.wait_for_import(&ctx.call, job, ImportStage::Announced, detail).await?;
         Ok(ImportResponse { status: Some(common::Status::default()), job_id: job.to_string() })
     }
 
-    /// Returns the job once it has left a stage in which it waits for the logs. `detail` tells that it has not.
-    pub(super) async fn import_after(
+    /// Waits until the job has left `stage`, in which it waits for the WALs. `detail` is the error text on timeout.
+    pub(super) async fn wait_for_import(
         &self,
         call: &Call,
         id: i64,
         stage: ImportStage,
         detail: String,
     ) -> Result<Option<store::ImportJob>, CallError> {
-        let mut changes = self.metastore.replica().changes();
+        let mut changes = self.metastore.raft().changes();
         loop {
             let job = self.metastore.local_view()?.imports().job(id)?;
             if job.as_ref().is_none_or(|job| job.stage() != stage) {
@@ -74,7 +74,7 @@ impl DataCoord {
             let changed = async {
                 while !changes.next().await.may_include(|event| *event == Event::ImportsChanged { job: id }) {}
             };
-            if tokio::time::timeout_at(call.answer_by().into(), changed).await.is_err() {
+            if tokio::time::timeout_at(call.reply_deadline().into(), changed).await.is_err() {
                 return Err(CallError::unfinished(detail, id));
             }
         }
@@ -83,52 +83,52 @@ impl DataCoord {
     /// Lists the imports of a collection, or all if the id is 0.
     pub async fn list_imports(
         &self,
-        asked: &CallContext<ListImportsRequestInternal>,
+        request: &CallContext<ListImportsRequestInternal>,
     ) -> Result<ListImportsResponse, CallError> {
-        let collection_id = asked.message.collection_id;
+        let collection_id = request.message.collection_id;
         let read = move |view: &ImportView<'_>| {
-            let mut found = ListImportsResponse { status: Some(common::Status::default()), ..Default::default() };
+            let mut response = ListImportsResponse { status: Some(common::Status::default()), ..Default::default() };
             let mut after = None;
             loop {
-                let page = view.jobs(after, LIST_PAGE)?;
-                let Some(last) = page.last() else { return Ok(found) };
+                let page = view.jobs(after, LIST_PAGE_SIZE)?;
+                let Some(last) = page.last() else { return Ok(response) };
                 after = Some(last.id);
                 for job in page.iter().filter(|job| collection_id == 0 || job.collection_id == collection_id) {
-                    let (state, percent) = progress::outline(view, job)?;
-                    found.job_i_ds.push(job.id.to_string());
-                    found.states.push(state.into());
-                    found.reasons.push(progress::reason(job));
-                    found.progresses.push(percent);
-                    found.collection_names.push(job.collection_name.clone());
+                    let (state, percent) = progress::state_and_percent(view, job)?;
+                    response.job_i_ds.push(job.id.to_string());
+                    response.states.push(state.into());
+                    response.reasons.push(progress::failure_reason(job));
+                    response.progresses.push(percent);
+                    response.collection_names.push(job.collection_name.clone());
                 }
             }
         };
-        self.read_imports(&asked.call, read).await
+        self.read_imports(&request.call, read).await
     }
 
     /// Returns the progress of an import.
     pub(crate) async fn import_progress(
         &self,
-        asked: &CallContext<GetImportProgressRequest>,
+        request: &CallContext<GetImportProgressRequest>,
     ) -> Result<GetImportProgressResponse, CallError> {
-        let id = &asked.message.job_id;
-        let why = format!("parse job id failed: strconv.ParseInt: parsing {id:?}: invalid syntax");
-        let id = id.parse().map_err(|_| Rejection::invalid(why))?;
-        let read = move |view: &ImportView<'_>| Ok(progress::response(view, &existing(view, id)?)?);
-        self.read_imports(&asked.call, read).await
+        let id = &request.message.job_id;
+        let reason = format!("parse job id failed: strconv.ParseInt: parsing {id:?}: invalid syntax");
+        let id = id.parse().map_err(|_| Rejection::invalid(reason))?;
+        let read = move |view: &ImportView<'_>| Ok(progress::build_response(view, &find_job(view, id)?)?);
+        self.read_imports(&request.call, read).await
     }
 
     /// Checks that an import exists.
     pub async fn require_import(&self, call: &Call, id: i64) -> Result<(), CallError> {
-        self.read_imports(call, move |view| existing(view, id).map(drop)).await
+        self.read_imports(call, move |view| find_job(view, id).map(drop)).await
     }
 
-    /// Aborts an import for an operator. None of its rows was visible. Returns false if it is too late.
+    /// Aborts an import for an operator, before any of its rows become visible. Returns false if it is too late.
     pub async fn abort_import(&self, call: &Call, id: i64) -> Result<bool, CallError> {
         self.require_import(call, id).await?;
         let command = ImportCommand::Fail { job: id, reason: "aborted by an operator".to_owned() };
-        let replied = reply!(Reply::Import(reply) => reply);
-        let reply = self.metastore.propose(call, Command::Import(command), replied).await?;
+        let extract = reply!(Reply::Import(reply) => reply);
+        let reply = self.metastore.propose(call, Command::Import(command), extract).await?;
         Ok(reply == ImportReply::Done)
     }
 
@@ -142,6 +142,6 @@ impl DataCoord {
     }
 }
 
-fn existing(view: &ImportView<'_>, id: i64) -> Result<store::ImportJob, CallError> {
+fn find_job(view: &ImportView<'_>, id: i64) -> Result<store::ImportJob, CallError> {
     view.job(id)?.ok_or_else(|| Rejection::ImportNotFound { job: id }.into())
 }

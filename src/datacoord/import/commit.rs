@@ -1,4 +1,4 @@
-//! The calls about the second phase of an import.
+//! RPCs that commit or roll back a two-phase import.
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
@@ -12,9 +12,9 @@ use crate::DataCoord;
 impl DataCoord {
     /// Must run on the leader. Returns once the job is completed, so that later deletes affect its rows.
     pub(crate) async fn commit_import(&self, call: &Call, job: i64) -> Result<(), CallError> {
-        self.change_import(call, ImportCommand::Commit { job }).await?;
-        let waiting = format!("import job {job} waits for streaming nodes, and is completed when they have its commit");
-        match self.import_after(call, job, ImportStage::Committing, waiting).await? {
+        self.propose_import(call, ImportCommand::Commit { job }).await?;
+        let detail = format!("import job {job} waits for streaming nodes, and is completed when they have its commit");
+        match self.wait_for_import(call, job, ImportStage::Committing, detail).await? {
             Some(row) if row.stage() == ImportStage::Failed => {
                 let detail = format!("job {job} has failed: {}", row.reason);
                 Err(CallError::Committed(Rejection::ImportInvalid { detail }))
@@ -23,18 +23,18 @@ impl DataCoord {
         }
     }
 
-    /// Must run on the leader. Ends a job in two phases for its user.
+    /// Aborts a two-phase import at the user's request. Must run on the leader.
     pub(crate) async fn roll_back_import(&self, call: &Call, job: i64) -> Result<(), CallError> {
-        self.change_import(call, ImportCommand::Abort { job }).await
+        self.propose_import(call, ImportCommand::Abort { job }).await
     }
 
-    /// A streaming node has read a commit, and saves nothing of that log until it gets a success. Roost has the time of
-    /// the commit from the log's acknowledgement, and keeps the later deletes until the rows are visible.
-    pub(crate) async fn commit_was_read(&self) -> Result<(), CallError> {
+    /// Called by a streaming node that has read a commit; it stops flushing that WAL until this succeeds. A no-op:
+    /// Roost takes the commit timestamp from the WAL's ack, and retains later deletes until the rows are visible.
+    pub(crate) async fn ack_import_commit(&self) -> Result<(), CallError> {
         Ok(())
     }
 
-    async fn change_import(&self, call: &Call, command: ImportCommand) -> Result<(), CallError> {
+    async fn propose_import(&self, call: &Call, command: ImportCommand) -> Result<(), CallError> {
         self.metastore.propose(call, Command::Import(command), reply!(Reply::Import(_) => ())).await
     }
 }

@@ -1,5 +1,5 @@
-//! Imported deletes keep their own times, and rows that are imported in two phases get the time of their commit. So
-//! the deletes of a backup would miss its rows. Milvus 3.0 refuses all imports of deletes for that reason.
+//! Keeps L0 imports and two-phase imports apart. Imported deletes keep their timestamps, while two-phase rows get the
+//! commit timestamp, so a backup's deletes would miss its rows. Milvus 3.0 rejects all L0 imports for this reason.
 
 use std::io;
 
@@ -11,13 +11,13 @@ use roost_core::state::View;
 
 use super::options;
 
-/// Refuses an import that would bring both kinds together in a collection.
+/// Rejects an import that would mix both kinds in one collection.
 pub(super) fn check(view: &View<'_>, collection_id: i64, options: &[KeyValuePair]) -> Result<(), CallError> {
-    let has_two_phases = options::has_two_phases(options);
+    let is_two_phase = options::is_two_phase(options);
     let is_mixed = if options::is_l0(options) {
-        has_two_phases || has_job(view, collection_id, |job| job.has_two_phases)? || has_committed(view, collection_id)?
+        is_two_phase || has_job(view, collection_id, |job| job.has_two_phases)? || has_commit_ts(view, collection_id)?
     } else {
-        has_two_phases && options::of_backup(options) && has_job(view, collection_id, |job| job.is_l0)?
+        is_two_phase && options::is_backup(options) && has_job(view, collection_id, |job| job.is_l0)?
     };
     if is_mixed {
         let detail = "l0_import and auto_commit=false cannot be used in one collection, because the deletes would miss \
@@ -27,15 +27,15 @@ pub(super) fn check(view: &View<'_>, collection_id: i64, options: &[KeyValuePair
     Ok(())
 }
 
-fn has_job(view: &View<'_>, collection_id: i64, is_meant: fn(&store::ImportJob) -> bool) -> io::Result<bool> {
+fn has_job(view: &View<'_>, collection_id: i64, filter: fn(&store::ImportJob) -> bool) -> io::Result<bool> {
     let jobs = view.imports().jobs(None, usize::MAX)?;
-    Ok(jobs.iter().any(|job| job.collection_id == collection_id && job.stage() != ImportStage::Failed && is_meant(job)))
+    Ok(jobs.iter().any(|job| job.collection_id == collection_id && job.stage() != ImportStage::Failed && filter(job)))
 }
 
-/// Whether a segment has the time of a commit. It outlasts the record of its job.
-fn has_committed(view: &View<'_>, collection_id: i64) -> io::Result<bool> {
+/// Whether any segment has a commit timestamp, which outlives the record of its import job.
+fn has_commit_ts(view: &View<'_>, collection_id: i64) -> io::Result<bool> {
     for vchannel in view.collection_by_id(collection_id)?.unwrap_or_default().vchannels {
-        if view.segments().of_channel_in(&vchannel, SegmentState::Flushed)?.iter().any(|row| row.commit_ts != 0) {
+        if view.segments().by_channel_state(&vchannel, SegmentState::Flushed)?.iter().any(|row| row.commit_ts != 0) {
             return Ok(true);
         }
     }

@@ -1,4 +1,4 @@
-//! Executes one job. Every step starts from the committed state, so a new leader continues where the last one stopped.
+//! Drives one import job. Every step starts from the committed state, so a new leader resumes where the last stopped.
 
 use std::io;
 use std::pin::pin;
@@ -12,36 +12,36 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
 use roost_core::pb::store::{self, ImportStage};
 use roost_core::process::backoff::Backoff;
-use roost_core::quota::DISK_QUOTA_USED;
+use roost_core::quota::DISK_QUOTA_DENIAL;
 use roost_core::state::{ImportCommand, ImportReply};
 use tokio::sync::Notify;
 
-use super::task::{Task, propose};
-use super::{order, space};
-use crate::shared::Shared;
+use super::task::{TaskRunner, propose};
+use super::{request, space};
+use crate::context::TermContext;
 
-/// Tasks of one job that wait for a node or run at the same time.
-const IMPORT_TASKS_AT_ONCE: usize = 64;
-/// Pause after an error of the log; doubles from the first to the second.
+/// Maximum number of queued or running tasks per job.
+const CONCURRENT_TASKS_MAX: usize = 64;
+/// Bounds of the exponential backoff after a Raft error.
 const IMPORT_RETRY_MIN: Duration = Duration::from_millis(100);
 const IMPORT_RETRY_MAX: Duration = Duration::from_secs(5);
-/// How many times longer than a check of all segments the pause after it is. Large jobs have thousands of them.
-const CHECKS_REST: u32 = 10;
+/// The delay after a readiness check, as a multiple of its duration. Large jobs have thousands of segments to check.
+const COOLDOWN_FACTOR: u32 = 10;
 /// Milvus' reason for a job that took too long.
 const TIMED_OUT: &str = "import timeout";
 
 /// A job that the leader executes.
-pub(super) struct Job {
-    pub(super) shared: Arc<Shared>,
+pub(super) struct JobDriver {
+    pub(super) shared: Arc<TermContext>,
     pub(super) id: i64,
     /// Notified when the job, its collection or its segments have changed.
     pub(super) changed: Arc<Notify>,
-    /// The end of the job's time limit, if it has one.
-    pub(super) limit: OnceLock<Option<Instant>>,
+    /// `None` if the job has no timeout.
+    pub(super) deadline: OnceLock<Option<Instant>>,
 }
 
 /// Returns when nothing is left to do.
-pub(super) async fn drive(job: &Job) {
+pub(super) async fn drive(job: &JobDriver) {
     let mut backoff = Backoff::new(IMPORT_RETRY_MIN, IMPORT_RETRY_MAX);
     job.drop_finished_tasks().await;
     loop {
@@ -49,7 +49,7 @@ pub(super) async fn drive(job: &Job) {
             Ok(true) => backoff.reset(),
             Ok(false) => return,
             Err(error) => {
-                let pause = backoff.pause();
+                let pause = backoff.next_delay();
                 tracing::warn!(id = job.id, %error, ?pause, "could not continue an import; retrying");
                 tokio::time::sleep(pause).await;
             }
@@ -57,11 +57,11 @@ pub(super) async fn drive(job: &Job) {
     }
 }
 
-impl Job {
-    /// Carries the job on until its stage changes. Returns false if nothing is left to do.
+impl JobDriver {
+    /// Drives the job until its stage changes. Returns false if nothing is left to do.
     async fn step(&self) -> Result<bool, CallError> {
-        let Some((row, trouble)) = self.read()? else { return Ok(false) };
-        if let Some(reason) = trouble {
+        let Some((row, failure)) = self.read()? else { return Ok(false) };
+        if let Some(reason) = failure {
             propose(&self.shared, ImportCommand::Fail { job: self.id, reason }).await?;
             return Ok(true);
         }
@@ -69,16 +69,16 @@ impl Job {
             ImportStage::Announced | ImportStage::Uncommitted => self.wait().await,
             ImportStage::Committing => self.changed.notified().await,
             ImportStage::Writing if space::exceeds_quota(&self.shared, &row)? => {
-                let reason = DISK_QUOTA_USED.reason().to_owned();
+                let reason = DISK_QUOTA_DENIAL.reason().to_owned();
                 propose(&self.shared, ImportCommand::Fail { job: self.id, reason }).await?;
             }
             ImportStage::Scanning | ImportStage::Writing => {
-                self.choose_size(&row).await?;
+                self.set_segment_size(&row).await?;
                 self.execute_tasks(&row).await?;
-                // The stage ends with the last result, before its task was deleted on the node.
+                // The last result ends the stage before its task has been dropped on the node.
                 self.drop_finished_tasks().await;
             }
-            ImportStage::Building => self.complete().await?,
+            ImportStage::Building => self.try_complete().await?,
             ImportStage::Failed => {
                 self.drop_tasks(|_| true).await?;
                 while propose(&self.shared, ImportCommand::Drop { job: self.id }).await? == ImportReply::More {}
@@ -89,8 +89,8 @@ impl Job {
         Ok(true)
     }
 
-    /// Sets the size of the job's segments. The log cannot do so by itself, because it must not depend on settings.
-    async fn choose_size(&self, row: &store::ImportJob) -> Result<(), CallError> {
+    /// Proposes the job's segment size. The state machine cannot compute it, because apply must not depend on settings.
+    async fn set_segment_size(&self, row: &store::ImportJob) -> Result<(), CallError> {
         if row.stage() != ImportStage::Scanning || row.segment_bytes != 0 {
             return Ok(());
         }
@@ -102,7 +102,7 @@ impl Job {
         }
     }
 
-    /// Returns the job, and why it cannot succeed.
+    /// Returns the job, and the reason to fail it, if any.
     fn read(&self) -> io::Result<Option<(store::ImportJob, Option<String>)>> {
         let view = self.shared.leader.view()?;
         let imports = view.imports();
@@ -112,56 +112,56 @@ impl Job {
         }
         // The replicated clock stands still while nothing is written, so it is read only once.
         let now_ms = view.clock_ms()?;
-        let limit = || match row.deadline_ms {
+        let deadline = || match row.deadline_ms {
             0 => None,
             deadline_ms => Instant::now().checked_add(Duration::from_millis(deadline_ms.saturating_sub(now_ms))),
         };
-        let is_late = self.limit.get_or_init(limit).is_some_and(|limit| limit <= Instant::now());
-        let is_late = is_late && row.stage() != ImportStage::Committing;
-        let trouble = imports.dropped(&row)?.or_else(|| is_late.then(|| TIMED_OUT.to_owned()));
-        Ok(Some((row, trouble)))
+        let is_expired = self.deadline.get_or_init(deadline).is_some_and(|deadline| deadline <= Instant::now());
+        let is_expired = is_expired && row.stage() != ImportStage::Committing;
+        let failure = imports.dropped_reason(&row)?.or_else(|| is_expired.then(|| TIMED_OUT.to_owned()));
+        Ok(Some((row, failure)))
     }
 
-    /// Waits for a change, at most until the job's time limit.
+    /// Waits for a change, or until the job's deadline.
     async fn wait(&self) {
-        match self.limit.get().copied().flatten() {
+        match self.deadline.get().copied().flatten() {
             None => self.changed.notified().await,
-            Some(limit) => _ = tokio::time::timeout_at(limit.into(), self.changed.notified()).await,
+            Some(deadline) => _ = tokio::time::timeout_at(deadline.into(), self.changed.notified()).await,
         }
     }
 
-    /// Executes the tasks of the present stage on data nodes. Returns early if the job cannot succeed any more.
+    /// Runs the current stage's tasks on data nodes. Returns early if the job can no longer succeed.
     async fn execute_tasks(&self, row: &store::ImportJob) -> Result<(), CallError> {
-        let writes = row.stage() == ImportStage::Writing;
+        let is_writing = row.stage() == ImportStage::Writing;
         let mut tasks = self.shared.leader.view()?.imports().tasks(self.id)?;
-        tasks.retain(|task| task.writes == writes);
+        tasks.retain(|task| task.writes == is_writing);
         let execute = |task: store::ImportTask| {
-            let task = Task { shared: &self.shared, job: self.id, id: task.id };
+            let task = TaskRunner { shared: &self.shared, job: self.id, id: task.id };
             async move { task.execute().await }
         };
         let tasks: Vec<_> = tasks.into_iter().map(execute).collect();
-        let mut all = pin!(stream::iter(tasks).buffer_unordered(IMPORT_TASKS_AT_ONCE));
+        let mut running = pin!(stream::iter(tasks).buffer_unordered(CONCURRENT_TASKS_MAX));
         loop {
-            if !self.read()?.is_some_and(|(now, trouble)| now.stage() == row.stage() && trouble.is_none()) {
+            if !self.read()?.is_some_and(|(current, failure)| current.stage() == row.stage() && failure.is_none()) {
                 return Ok(());
             }
             tokio::select! {
-                done = all.next() => if done.is_none() { return Ok(()) },
+                done = running.next() => if done.is_none() { return Ok(()) },
                 () = self.wait() => {}
             }
         }
     }
 
-    /// Shows the rows if all segments are ready, and waits for a change otherwise.
-    async fn complete(&self) -> Result<(), CallError> {
+    /// Makes the rows visible if all segments are ready, and otherwise waits for a change.
+    async fn try_complete(&self) -> Result<(), CallError> {
         let started = Instant::now();
         let is_ready = {
             let view = self.shared.leader.view()?;
             let imports = view.imports();
             let Some(row) = imports.job(self.id)? else { return Ok(()) };
-            let standing = imports.standing(&row)?;
+            let status = imports.segments(&row)?;
             // The state machine also decides what to do if segments are lost.
-            standing.lost || standing.is_ready()
+            status.has_lost || status.is_ready()
         };
         if is_ready {
             let reply = propose(&self.shared, ImportCommand::Complete { job: self.id }).await?;
@@ -169,26 +169,26 @@ impl Job {
                 return Ok(());
             }
         }
-        let rest = started.elapsed() * CHECKS_REST;
+        let cooldown = started.elapsed() * COOLDOWN_FACTOR;
         self.wait().await;
-        tokio::time::sleep(rest).await;
+        tokio::time::sleep(cooldown).await;
         Ok(())
     }
 
-    /// Deletes finished tasks on their nodes. Their own execution may have ended before it did so.
+    /// Drops finished tasks on their nodes, in case their runners were cancelled before doing so.
     async fn drop_finished_tasks(&self) {
         if let Err(error) = self.drop_tasks(|task| task.done).await {
             tracing::debug!(id = self.id, %error, "could not read the tasks of an import");
         }
     }
 
-    /// Deletes tasks on their nodes.
-    async fn drop_tasks(&self, is_meant: impl Fn(&store::ImportTask) -> bool) -> io::Result<()> {
+    /// Drops the assigned tasks that match `filter` on their nodes.
+    async fn drop_tasks(&self, filter: impl Fn(&store::ImportTask) -> bool) -> io::Result<()> {
         let tasks = self.shared.leader.view()?.imports().tasks(self.id)?;
         let mut drops = Vec::new();
-        for task in tasks.iter().filter(|task| task.node != 0 && is_meant(task)) {
+        for task in tasks.iter().filter(|task| task.node != 0 && filter(task)) {
             if let Some(node) = self.shared.nodes.find(task.node, task.node_revision)? {
-                drops.push(async move { self.shared.nodes.drop_task(&node, order::dropped_name(task)).await });
+                drops.push(async move { self.shared.nodes.drop_task(&node, request::drop_key(task)).await });
             }
         }
         join_all(drops).await;

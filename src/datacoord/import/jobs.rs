@@ -1,5 +1,5 @@
-//! The leader's task: executes every open job, and deletes the records of old ones. Events of the log wake the jobs, so
-//! that a small import does not wait for a timer.
+//! The leader task that drives all unfinished import jobs and purges the records of old ones. State machine events wake
+//! the jobs, so a small import does not wait for a timer.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,64 +7,62 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::replica::Change;
+use roost_core::cluster::raft_node::StateChange;
 use roost_core::state::{Event, ImportCommand};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::drive::{Job, drive};
+use super::drive::{JobDriver, drive};
+use crate::context::TermContext;
 use crate::limits;
-use crate::shared::Shared;
 
-/// How often old jobs are looked for.
-const OLD_IMPORTS_INTERVAL: Duration = Duration::from_secs(60);
-/// Jobs that are read at once.
-const PAGE: usize = 1024;
+const PURGE_INTERVAL: Duration = Duration::from_secs(60);
+const PAGE_SIZE: usize = 1024;
 
 /// The running jobs. Dropped when the leader's term ends, which aborts them.
 #[derive(Default)]
-struct Running {
-    set: JoinSet<i64>,
-    /// The collection of each job, and what wakes the job.
+struct RunningJobs {
+    drivers: JoinSet<i64>,
+    /// Job id to (collection id, waker).
     jobs: BTreeMap<i64, (i64, Arc<Notify>)>,
 }
 
 /// Executes imports while this node leads.
-pub(crate) async fn run(shared: &Arc<Shared>) {
+pub(crate) async fn run(shared: &Arc<TermContext>) {
     let mut changes = shared.leader.changes();
-    let (mut running, mut is_stale) = (Running::default(), true);
-    let mut old = tokio::time::interval(OLD_IMPORTS_INTERVAL);
+    let (mut running, mut is_stale) = (RunningJobs::default(), true);
+    let mut purge_timer = tokio::time::interval(PURGE_INTERVAL);
     loop {
         if is_stale {
-            match running.begin(shared) {
+            match running.spawn_new(shared) {
                 Ok(()) => is_stale = false,
                 Err(error) => {
                     tracing::error!(%error, "could not read the open imports");
-                    tokio::time::sleep(limits::TASKS_RETRY).await;
+                    tokio::time::sleep(limits::TASK_RETRY_DELAY).await;
                     continue;
                 }
             }
         }
         tokio::select! {
             change = changes.next() => match change {
-                Change::Events(events) => for event in events.iter() {
+                StateChange::Events(events) => for event in events.iter() {
                     is_stale |= matches!(event, Event::ImportsChanged { .. });
-                    running.wake(|job, collection_id| concerns(event, job, collection_id));
+                    running.wake(|job, collection_id| affects_job(event, job, collection_id));
                 },
-                Change::Reset => {
+                StateChange::Reset => {
                     is_stale = true;
                     running.wake(|_, _| true);
                 }
             },
-            Some(ended) = running.set.join_next() => match ended {
+            Some(result) = running.drivers.join_next() => match result {
                 Ok(id) => _ = running.jobs.remove(&id),
-                // The failed job is unknown, so all jobs are restarted.
+                // The error does not identify the job that panicked, so restart all jobs.
                 Err(error) => {
                     tracing::error!(%error, "import panicked");
-                    (running, is_stale) = (Running::default(), true);
+                    (running, is_stale) = (RunningJobs::default(), true);
                 }
             },
-            _ = old.tick() => if let Err(error) = forget_old(shared).await {
+            _ = purge_timer.tick() => if let Err(error) = purge_old_jobs(shared).await {
                 tracing::warn!(%error, "could not delete the records of old imports");
             },
         }
@@ -72,7 +70,7 @@ pub(crate) async fn run(shared: &Arc<Shared>) {
 }
 
 /// Whether an event may allow a job to continue, or may end it.
-fn concerns(event: &Event, id: i64, of: i64) -> bool {
+fn affects_job(event: &Event, id: i64, job_collection: i64) -> bool {
     match event {
         Event::ImportsChanged { job } => *job == id,
         Event::TasksChanged { collection_id }
@@ -80,25 +78,25 @@ fn concerns(event: &Event, id: i64, of: i64) -> bool {
         | Event::CollectionDropped { collection_id, .. }
         | Event::CollectionTruncated { collection_id, .. }
         | Event::PartitionDropped { collection_id, .. }
-        | Event::IndexDropped { collection_id, .. } => *collection_id == of,
+        | Event::IndexDropped { collection_id, .. } => *collection_id == job_collection,
         _ => false,
     }
 }
 
-impl Running {
+impl RunningJobs {
     /// Starts the open jobs that are not running.
-    fn begin(&mut self, shared: &Arc<Shared>) -> io::Result<()> {
+    fn spawn_new(&mut self, shared: &Arc<TermContext>) -> io::Result<()> {
         let view = shared.leader.view()?;
         let imports = view.imports();
-        for id in imports.open()? {
+        for id in imports.open_job_ids()? {
             if self.jobs.contains_key(&id) {
                 continue;
             }
             let Some(row) = imports.job(id)? else { continue };
             let changed = Arc::new(Notify::new());
             self.jobs.insert(id, (row.collection_id, changed.clone()));
-            let job = Job { shared: shared.clone(), id, changed, limit: OnceLock::new() };
-            self.set.spawn(async move {
+            let job = JobDriver { shared: shared.clone(), id, changed, deadline: OnceLock::new() };
+            self.drivers.spawn(async move {
                 drive(&job).await;
                 id
             });
@@ -106,30 +104,30 @@ impl Running {
         Ok(())
     }
 
-    fn wake(&self, is_meant: impl Fn(i64, i64) -> bool) {
+    fn wake(&self, filter: impl Fn(i64, i64) -> bool) {
         for (id, (collection_id, changed)) in &self.jobs {
-            if is_meant(*id, *collection_id) {
+            if filter(*id, *collection_id) {
                 changed.notify_one();
             }
         }
     }
 }
 
-async fn forget_old(shared: &Shared) -> Result<(), CallError> {
+async fn purge_old_jobs(shared: &TermContext) -> Result<(), CallError> {
     let mut after = None;
     loop {
         let page = {
             let view = shared.leader.view()?;
-            let before = view.clock_ms()?.saturating_sub(shared.config.get().tasks.import_retention_ms);
-            let mut page = view.imports().jobs(after, PAGE)?;
+            let cutoff_ms = view.clock_ms()?.saturating_sub(shared.config.get().tasks.import_retention_ms);
+            let mut page = view.imports().jobs(after, PAGE_SIZE)?;
             // Jobs are listed by age.
-            page.retain(|job| job.created_ms < before);
-            page.into_iter().map(|job| (job.id, job.has_ended() && job.ended_ms < before)).collect::<Vec<_>>()
+            page.retain(|job| job.created_ms < cutoff_ms);
+            page.into_iter().map(|job| (job.id, job.has_ended() && job.ended_ms < cutoff_ms)).collect::<Vec<_>>()
         };
         let Some((last, _)) = page.last() else { return Ok(()) };
         after = Some(*last);
         for (job, _) in page.into_iter().filter(|(_, is_old)| *is_old) {
-            super::task::propose(shared, ImportCommand::Forget { job }).await?;
+            super::task::propose(shared, ImportCommand::Purge { job }).await?;
         }
     }
 }

@@ -1,29 +1,29 @@
-//! Bulk imports: files of users become segments. The state machine keeps the jobs (`state/import`), and the leader
+//! Bulk import: turns users' files into segments. The state machine stores the jobs (`state/import`), and the leader
 //! executes them.
 //!
-//! - `calls`: the calls of proxies and clients; `options`: the options of a request; `progress`: what users see of a
-//!   job; `space`: the size of segments, and disk quotas;
-//! - `commit`: the calls about the second phase of a job; `deletes`: the imports that it excludes;
-//! - `backup`: finds the segments of a backup; `folders`: where it may be;
-//! - `jobs`: the leader's task; `drive`: executes one job; `task`: executes one task of a job on data nodes;
-//! - `order`: the requests to a node, as Milvus' own coordinator sends them; `answer`: interprets its answers.
+//! - `calls`: proxy and client RPCs; `options`: request options; `progress`: progress reports;
+//! - `space`: segment size and disk quotas;
+//! - `commit`: two-phase import RPCs; `deletes`: keeps L0 and two-phase imports apart;
+//! - `backup`: lists the segments of a backup; `allowed_dirs`: where a local backup may be located;
+//! - `jobs`: the leader task; `drive`: drives one job; `task`: runs one task of a job on data nodes;
+//! - `request`: builds data node requests like Milvus' coordinator does; `response`: parses the responses.
 
-mod answer;
+mod allowed_dirs;
 mod backup;
 mod calls;
 mod commit;
 mod deletes;
 mod drive;
-mod folders;
 mod jobs;
 mod options;
-mod order;
 mod progress;
+mod request;
+mod response;
 mod space;
 mod task;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use folders::{Tolerated, is_in_folders};
+pub(crate) use allowed_dirs::{ToleratedPath, is_allowed_path};
 pub(super) use jobs::run;
-pub(crate) use progress::reason;
+pub(crate) use progress::failure_reason;

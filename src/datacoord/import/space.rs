@@ -1,17 +1,17 @@
-//! The space that an import takes: the size of its segments, and its part of the disk quotas.
+//! Chooses an import's segment size and checks the import against the disk quotas.
 
 use std::io;
 
 use roost_core::pb::store::{self, ImportStage};
-use roost_core::quota::disk_left;
+use roost_core::quota::remaining_disk_quota;
 use roost_core::state::import::ImportView;
-use roost_core::state::pairs;
+use roost_core::state::to_pairs;
 
 use super::options;
 use crate::compaction::full_bytes;
-use crate::shared::Shared;
+use crate::context::TermContext;
 
-pub(super) fn segment_bytes(shared: &Shared, job: &store::ImportJob) -> io::Result<i64> {
+pub(super) fn segment_bytes(shared: &TermContext, job: &store::ImportJob) -> io::Result<i64> {
     let config = shared.config.get();
     if job.is_l0 {
         return Ok(i64::try_from(config.tasks.import_delete_segment_bytes).unwrap_or(i64::MAX));
@@ -22,48 +22,49 @@ pub(super) fn segment_bytes(shared: &Shared, job: &store::ImportJob) -> io::Resu
     Ok(i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 
-/// Whether the rows need more disk space than the quotas leave, after the rows that other jobs are about to write.
-/// Counts only before the first task has begun.
-pub(super) fn exceeds_quota(shared: &Shared, job: &store::ImportJob) -> io::Result<bool> {
+/// Whether the job would exceed a disk quota, counting the rows that other jobs are about to write. Always false once
+/// the job's first write task has started.
+pub(super) fn exceeds_quota(shared: &TermContext, job: &store::ImportJob) -> io::Result<bool> {
     let view = shared.leader.view()?;
     let imports = view.imports();
-    let own = Unwritten::of(&imports, job)?;
-    if own.has_begun || options::skips_disk_quota(&pairs(&imports.input(job.id)?.options)) {
+    let pending = PendingWrites::read(&imports, job)?;
+    if pending.has_started || options::skips_disk_quota(&to_pairs(&imports.input(job.id)?.options)) {
         return Ok(false);
     }
     let config = shared.config.get();
-    let Some(left) = disk_left(view.as_ref(), &config.quota, job.collection_id, &job.partitions)? else {
+    let Some(available) = remaining_disk_quota(view.as_ref(), &config.quota, job.collection_id, &job.partitions)?
+    else {
         return Ok(false);
     };
-    let mut in_collection = own.bytes;
-    let mut in_cluster = own.bytes;
-    for id in imports.open()?.into_iter().filter(|id| *id != job.id) {
+    let mut collection_bytes = pending.bytes;
+    let mut cluster_bytes = pending.bytes;
+    for id in imports.open_job_ids()?.into_iter().filter(|id| *id != job.id) {
         let Some(other) = imports.job(id)?.filter(|other| other.stage() == ImportStage::Writing) else { continue };
-        let unwritten = Unwritten::of(&imports, &other)?;
-        // Of two jobs that are checked at the same time, the older one goes first.
-        let bytes = if unwritten.has_begun || other.id < job.id { unwritten.bytes } else { 0 };
-        in_cluster = in_cluster.saturating_add(bytes);
+        let other_writes = PendingWrites::read(&imports, &other)?;
+        // If two jobs are checked at the same time, the older one has priority.
+        let bytes = if other_writes.has_started || other.id < job.id { other_writes.bytes } else { 0 };
+        cluster_bytes = cluster_bytes.saturating_add(bytes);
         if other.collection_id == job.collection_id {
-            in_collection = in_collection.saturating_add(bytes);
+            collection_bytes = collection_bytes.saturating_add(bytes);
         }
     }
     let totals = view.segments().all_totals()?;
     let used: f64 = totals.iter().map(|(_, totals)| totals.disk_bytes as f64).sum();
-    Ok(in_collection > left || used + in_cluster as f64 > config.quota.protections.disk.cluster.bytes())
+    Ok(collection_bytes > available || used + cluster_bytes as f64 > config.quota.protections.disk.cluster.bytes())
 }
 
-/// The rows of a job that no segment counts yet.
-struct Unwritten {
+/// A job's data that is not yet counted in any segment.
+struct PendingWrites {
     bytes: u64,
-    has_begun: bool,
+    has_started: bool,
 }
 
-impl Unwritten {
-    fn of(imports: &ImportView<'_>, job: &store::ImportJob) -> io::Result<Self> {
+impl PendingWrites {
+    fn read(imports: &ImportView<'_>, job: &store::ImportJob) -> io::Result<Self> {
         let mut tasks = imports.tasks(job.id)?;
         tasks.retain(|task| task.writes);
         let files = tasks.iter().filter(|task| !task.done).flat_map(|task| &task.files);
         let bytes = files.map(|file| u64::try_from(file.memory_bytes).unwrap_or(0)).fold(0, u64::saturating_add);
-        Ok(Unwritten { bytes, has_begun: tasks.iter().any(|task| task.attempt > 0) })
+        Ok(PendingWrites { bytes, has_started: tasks.iter().any(|task| task.attempt > 0) })
     }
 }

@@ -1,31 +1,31 @@
-//! The index that the server chooses for a field if the user asks for AUTOINDEX, as Milvus' proxy chooses it.
+//! Resolves AUTOINDEX to a concrete index for a field, in the same way as Milvus' proxy.
 
-use roost_core::config::{Index, Problem};
+use roost_core::config::{ConfigProblem, IndexConfig};
 use roost_core::error::Rejection;
 use roost_core::pb::schema::{DataType, FieldSchema};
 use roost_core::state::param_key::{INDEX_TYPE, METRIC_TYPE};
 
-use super::params::Map;
-use super::{kinds, metric_types, scalar};
+use super::params::ParamMap;
+use super::{metric_types, scalar, vector_types};
 
 const REFINE_TYPE: &str = "refine_type";
 
-/// Returns the parameters for such vectors. They include a metric type; `metric` is the one that the user wants.
-pub(crate) fn of_vectors(settings: &Index, vector: DataType, metric: Option<&str>) -> Map {
-    let (configured, usual_metric) = match vector {
+/// Returns the index parameters for a vector type, always with a metric type. `metric` is the user's choice, if any.
+pub(crate) fn vector_params(settings: &IndexConfig, vector: DataType, metric: Option<&str>) -> ParamMap {
+    let (configured, default_metric) = match vector {
         DataType::SparseFloatVector => (&settings.auto_sparse, "IP"),
-        DataType::BinaryVector if metric == Some(metric_types::DUPLICATES) => (&settings.auto_deduplicate, "HAMMING"),
+        DataType::BinaryVector if metric == Some(metric_types::MHJACCARD) => (&settings.auto_deduplicate, "HAMMING"),
         DataType::BinaryVector => (&settings.auto_binary, "HAMMING"),
         DataType::Int8Vector => (&settings.auto_int8, "COSINE"),
         _ => (&settings.auto_float, "COSINE"),
     };
     let mut params = configured.0.clone();
-    params.entry(METRIC_TYPE.to_owned()).or_insert_with(|| usual_metric.to_owned());
-    // Vectors of 16 bits can be refined only in their own format, or in a smaller one.
-    if let Some(refined) = params.get_mut(REFINE_TYPE) {
-        match (vector, refined.to_lowercase().as_str()) {
-            (DataType::Float16Vector, "bf16" | "fp32") => "FP16".clone_into(refined),
-            (DataType::BFloat16Vector, "fp16" | "fp32") => "BF16".clone_into(refined),
+    params.entry(METRIC_TYPE.to_owned()).or_insert_with(|| default_metric.to_owned());
+    // 16-bit vectors can be refined only in their own format or a smaller one.
+    if let Some(refine_type) = params.get_mut(REFINE_TYPE) {
+        match (vector, refine_type.to_lowercase().as_str()) {
+            (DataType::Float16Vector, "bf16" | "fp32") => "FP16".clone_into(refine_type),
+            (DataType::BFloat16Vector, "fp16" | "fp32") => "BF16".clone_into(refine_type),
             _ => {}
         }
     }
@@ -33,7 +33,7 @@ pub(crate) fn of_vectors(settings: &Index, vector: DataType, metric: Option<&str
 }
 
 /// Returns the index type for a scalar field.
-pub(crate) fn of_scalar<'s>(settings: &'s Index, field: &FieldSchema) -> Result<&'s str, Rejection> {
+pub(crate) fn scalar_index_type<'s>(settings: &'s IndexConfig, field: &FieldSchema) -> Result<&'s str, Rejection> {
     use DataType::{Array, Bool, Double, Float, Geometry, Int8, Int16, Int32, Int64, Json, Timestamptz, VarChar};
     let types = &settings.auto_scalar;
     let data_type = field.data_type();
@@ -46,24 +46,24 @@ pub(crate) fn of_scalar<'s>(settings: &'s Index, field: &FieldSchema) -> Result<
         Json => &types.json,
         Geometry => &types.geometry,
         _ => {
-            let why = format!("create auto index on type:{} is not supported", data_type.as_str_name());
+            let reason = format!("create auto index on type:{} is not supported", data_type.as_str_name());
             return Err(Rejection::ParameterUnexpected {
                 expected: "supported field".to_owned(),
-                actual: Rejection::invalid(why).reason(),
+                actual: Rejection::invalid(reason).reason(),
                 detail: String::new(),
             });
         }
     })
 }
 
-/// Returns the settings with which no index could be created.
-pub fn index_problems(settings: &Index) -> Vec<Problem> {
+/// Validates the AUTOINDEX settings and returns those that cannot produce a valid index.
+pub fn index_problems(settings: &IndexConfig) -> Vec<ConfigProblem> {
     let vectors = [
         ("auto_float", DataType::FloatVector, None),
         ("auto_int8", DataType::Int8Vector, None),
         ("auto_binary", DataType::BinaryVector, None),
         ("auto_sparse", DataType::SparseFloatVector, None),
-        ("auto_deduplicate", DataType::BinaryVector, Some(metric_types::DUPLICATES)),
+        ("auto_deduplicate", DataType::BinaryVector, Some(metric_types::MHJACCARD)),
     ];
     let scalars = [
         ("auto_scalar.int", DataType::Int64),
@@ -76,16 +76,17 @@ pub fn index_problems(settings: &Index) -> Vec<Problem> {
     ];
     let vectors = vectors.map(|(key, vector, metric)| (key, check_vectors(settings, vector, metric)));
     let scalars = scalars.map(|(key, data_type)| (key, check_scalar(settings, data_type)));
-    let problem = |(key, checked): (&str, Result<(), Rejection>)| {
-        Some(Problem { key: format!("index.{key}"), reason: checked.err()?.reason() })
+    let problem = |(key, result): (&str, Result<(), Rejection>)| {
+        Some(ConfigProblem { key: format!("index.{key}"), reason: result.err()?.reason() })
     };
     vectors.into_iter().chain(scalars).filter_map(problem).collect()
 }
 
-fn check_vectors(settings: &Index, vector: DataType, metric: Option<&str>) -> Result<(), Rejection> {
-    let params = of_vectors(settings, vector, metric);
+fn check_vectors(settings: &IndexConfig, vector: DataType, metric: Option<&str>) -> Result<(), Rejection> {
+    let params = vector_params(settings, vector, metric);
     let value = |key: &str| params.get(key).map(String::as_str).unwrap_or_default();
-    let Some(kind) = kinds::available(value(INDEX_TYPE), settings, true).filter(|kind| kind.takes(vector, false))
+    let Some(kind) =
+        vector_types::find_available(value(INDEX_TYPE), settings, true).filter(|kind| kind.supports(vector, false))
     else {
         let detail = format!("{INDEX_TYPE} {:?} is no index for a {}", value(INDEX_TYPE), vector.as_str_name());
         return Err(Rejection::invalid(detail));
@@ -94,10 +95,10 @@ fn check_vectors(settings: &Index, vector: DataType, metric: Option<&str>) -> Re
     kind.check(&params, None, true)
 }
 
-fn check_scalar(settings: &Index, data_type: DataType) -> Result<(), Rejection> {
+fn check_scalar(settings: &IndexConfig, data_type: DataType) -> Result<(), Rejection> {
     let field = FieldSchema { data_type: data_type.into(), ..FieldSchema::default() };
-    let index_type = of_scalar(settings, &field)?;
-    let mut params = Map::from([(scalar::CAST.to_owned(), "VARCHAR".to_owned())]);
-    scalar::complete(index_type, settings, &mut params);
+    let index_type = scalar_index_type(settings, &field)?;
+    let mut params = ParamMap::from([(scalar::CAST_TYPE.to_owned(), "VARCHAR".to_owned())]);
+    scalar::fill_defaults(index_type, settings, &mut params);
     scalar::check(index_type, &field, &params, true)
 }

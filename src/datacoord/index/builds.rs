@@ -1,72 +1,71 @@
-//! Indexes of segments in the form that query nodes need.
+//! Converts segment index builds to the form that query nodes need.
 
 use std::io;
 
-use roost_core::objects::files::index_folder;
+use roost_core::objects::files::index_prefix;
 use roost_core::pb::common::{IndexState, KeyValuePair};
 use roost_core::pb::index::IndexFilePathInfo;
 use roost_core::pb::store;
 use roost_core::state::View;
 use roost_core::state::param_key::INDEX_TYPE;
 
-/// Returns the finished indexes of each of these segments. File names are complete, below the object store's root path
-/// `root` ([`roost_core::config::ObjectStorage::root`]). An index without files means that the segment is searched
-/// row by row.
+/// Returns the finished indexes of each segment. File paths are full paths under the object store's `root`
+/// ([`roost_core::config::ObjectStoreConfig::root`]). An index without files means brute-force search.
 pub fn infos(view: &View<'_>, root: &str, segment_ids: &[i64]) -> io::Result<Vec<(i64, Vec<IndexFilePathInfo>)>> {
-    let mut known = Known::default();
-    let mut all = Vec::with_capacity(segment_ids.len());
+    let mut cache = IndexCache::default();
+    let mut by_segment = Vec::with_capacity(segment_ids.len());
     for id in segment_ids {
         let mut infos = Vec::new();
-        for built in view.tasks().indexes(*id)? {
-            if built.state() != IndexState::Finished {
+        for build in view.tasks().indexes(*id)? {
+            if build.state() != IndexState::Finished {
                 continue;
             }
-            if let Some(index) = known.find(view, &built)? {
-                infos.push(info(root, &built, index));
+            if let Some(index) = cache.find(view, &build)? {
+                infos.push(to_path_info(root, &build, index));
             }
         }
-        all.push((*id, infos));
+        by_segment.push((*id, infos));
     }
-    Ok(all)
+    Ok(by_segment)
 }
 
 /// Caches the indexes of the last collection, because requested segments usually belong to one collection.
 #[derive(Default)]
-struct Known {
+struct IndexCache {
     collection_id: i64,
     indexes: Vec<store::Index>,
 }
 
-impl Known {
+impl IndexCache {
     /// Returns `None` if the index was dropped.
-    fn find(&mut self, view: &View<'_>, built: &store::SegmentIndex) -> io::Result<Option<&store::Index>> {
-        if self.collection_id != built.collection_id {
-            *self = Known { collection_id: built.collection_id, indexes: view.indexes(built.collection_id)? };
+    fn find(&mut self, view: &View<'_>, build: &store::SegmentIndex) -> io::Result<Option<&store::Index>> {
+        if self.collection_id != build.collection_id {
+            *self = IndexCache { collection_id: build.collection_id, indexes: view.indexes(build.collection_id)? };
         }
-        Ok(self.indexes.iter().find(|index| index.id == built.index_id))
+        Ok(self.indexes.iter().find(|index| index.id == build.index_id))
     }
 }
 
-fn info(root: &str, built: &store::SegmentIndex, index: &store::Index) -> IndexFilePathInfo {
-    let folder = index_folder(root, built);
+fn to_path_info(root: &str, build: &store::SegmentIndex, index: &store::Index) -> IndexFilePathInfo {
+    let prefix = index_prefix(root, build);
     // The type that was built, even if the index has been changed to another type since.
     let param = |param: &store::Property| {
-        let value = if param.key == INDEX_TYPE { &built.index_type } else { &param.value };
+        let value = if param.key == INDEX_TYPE { &build.index_type } else { &param.value };
         KeyValuePair { key: param.key.clone(), value: value.clone() }
     };
     IndexFilePathInfo {
-        segment_id: built.segment_id,
+        segment_id: build.segment_id,
         field_id: index.field_id,
         index_id: index.id,
-        build_id: built.build_id,
-        index_name: built.index_type.clone(),
+        build_id: build.build_id,
+        index_name: build.index_type.clone(),
         index_params: index.index_params.iter().chain(&index.type_params).map(param).collect(),
-        index_file_paths: built.files.iter().map(|file| format!("{folder}/{file}")).collect(),
-        serialized_size: built.disk_bytes,
-        index_version: built.version,
-        num_rows: built.rows,
-        current_index_version: built.engine_version,
-        mem_size: built.memory_bytes,
-        current_scalar_index_version: built.scalar_engine_version,
+        index_file_paths: build.files.iter().map(|file| format!("{prefix}/{file}")).collect(),
+        serialized_size: build.disk_bytes,
+        index_version: build.version,
+        num_rows: build.rows,
+        current_index_version: build.engine_version,
+        mem_size: build.memory_bytes,
+        current_scalar_index_version: build.scalar_engine_version,
     }
 }

@@ -1,8 +1,8 @@
-//! Index requests of clients, by name. They get the checks of Milvus' proxies, and then go the way of the proxies'
-//! requests.
+//! Index requests from clients, which identify the collection by name. Each request is validated as Milvus' proxy would
+//! validate it, and is then passed to the id-based handler that serves proxies.
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::named_collection;
+use roost_core::cluster::lookup::require_collection;
 use roost_core::error::Rejection;
 use roost_core::pb::common::{self, KeyValuePair};
 use roost_core::pb::index::{self, IndexInfo};
@@ -17,54 +17,55 @@ use roost_core::rpc::handler::CallContext;
 use roost_core::schema;
 use roost_core::state::{JSON_PATH, Properties};
 
-use super::by_id::named;
-use super::progress::Counting;
-use super::{newer, params, path};
+use super::by_id::filter_by_name;
+use super::progress::CountMode;
+use super::{json_path, milvus3, params};
 use crate::DataCoord;
 
 impl DataCoord {
     /// Creates an index. Must run on the leader. Repeating the same request succeeds.
-    pub async fn create_index(&self, asked: &CallContext<CreateIndexRequest>) -> Result<(), CallError> {
-        let request = &asked.message;
-        let row = self.collection(asked, &request.db_name, &request.collection_name).await?;
-        schema::index_name(request.index_name.trim())?;
+    pub async fn create_index(&self, ctx: &CallContext<CreateIndexRequest>) -> Result<(), CallError> {
+        let request = &ctx.message;
+        let row = self.collection(ctx, &request.db_name, &request.collection_name).await?;
+        schema::check_index_name(request.index_name.trim())?;
         let schema = row.decoded_schema()?;
-        let field = params::named_field(&schema, &request.field_name)?;
+        let field = params::find_field(&schema, &request.field_name)?;
         let config = self.config.get();
-        let is_3 = newer::apply_to(&self.metastore.local_view()?)?;
-        let wanted = params::complete(&config.index, &schema, field, &request.field_name, &request.extra_params, is_3)?;
+        let is_v3 = milvus3::is_enabled(&self.metastore.local_view()?)?;
+        let spec =
+            params::build_spec(&config.index, &schema, field, &request.field_name, &request.extra_params, is_v3)?;
         let by_id = index::CreateIndexRequest {
             collection_id: row.id,
             field_id: field.field_id,
             index_name: request.index_name.clone(),
-            type_params: key_values(wanted.type_params),
-            index_params: key_values(wanted.index_params),
-            user_index_params: key_values(wanted.user_params),
-            is_auto_index: wanted.is_auto,
-            user_autoindex_metric_type_specified: !wanted.metric_is_default,
+            type_params: to_key_values(spec.type_params),
+            index_params: to_key_values(spec.index_params),
+            user_index_params: to_key_values(spec.user_params),
+            is_auto_index: spec.is_auto,
+            user_autoindex_metric_type_specified: !spec.metric_is_default,
             ..index::CreateIndexRequest::default()
         };
         drop((row, schema));
-        self.create_index_by_id(&asked.about(by_id)).await
+        self.create_index_by_id(&ctx.with_message(by_id)).await
     }
 
-    /// Sets or deletes parameters that may change while the collection is not loaded. Must run on the leader.
-    pub async fn alter_index(&self, asked: &CallContext<AlterIndexRequest>) -> Result<(), CallError> {
-        let request = &asked.message;
+    /// Sets or deletes mutable index parameters. The collection must not be loaded. Must run on the leader.
+    pub async fn alter_index(&self, ctx: &CallContext<AlterIndexRequest>) -> Result<(), CallError> {
+        let request = &ctx.message;
         if !request.extra_params.is_empty() && !request.delete_keys.is_empty() {
             return Err(Rejection::invalid("cannot provide both DeleteKeys and ExtraParams").into());
         }
         let mut keys = request.extra_params.iter().map(|pair| &pair.key).chain(&request.delete_keys);
-        if let Some(key) = keys.find(|key| !params::is_changeable(key)) {
+        if let Some(key) = keys.find(|key| !params::is_mutable(key)) {
             return Err(Rejection::invalid(format!("{key} is not a configable index property")).into());
         }
-        let set = request.extra_params.iter().cloned().map(|pair| (pair.key, pair.value)).collect();
-        params::check_warmup(&set, newer::apply_to(&self.metastore.local_view()?)?)?;
-        let row = self.collection(asked, &request.db_name, &request.collection_name).await?;
+        let updates = request.extra_params.iter().cloned().map(|pair| (pair.key, pair.value)).collect();
+        params::check_warmup(&updates, milvus3::is_enabled(&self.metastore.local_view()?)?)?;
+        let row = self.collection(ctx, &request.db_name, &request.collection_name).await?;
         if request.index_name.is_empty() {
             return Err(Rejection::invalid("index name is empty").into());
         }
-        if self.metastore.view(&asked.call).await?.load(row.id)?.is_some() {
+        if self.metastore.view(&ctx.call).await?.load(row.id)?.is_some() {
             let detail = "can't alter index on loaded collection, please release the collection first".to_owned();
             return Err(Rejection::CollectionLoaded { collection: request.collection_name.clone(), detail }.into());
         }
@@ -74,135 +75,135 @@ impl DataCoord {
             params: request.extra_params.clone(),
             delete_keys: request.delete_keys.clone(),
         };
-        self.alter_index_by_id(&asked.about(by_id)).await
+        self.alter_index_by_id(&ctx.with_message(by_id)).await
     }
 
-    /// Deletes an index. Must run on the leader. A missing index is a success.
-    pub async fn drop_index(&self, asked: &CallContext<DropIndexRequest>) -> Result<(), CallError> {
-        let DropIndexRequest { db_name, collection_name, index_name, .. } = &asked.message;
-        let row = self.collection(asked, db_name, collection_name).await?;
+    /// Drops an index. Must run on the leader. Succeeds if the index does not exist.
+    pub async fn drop_index(&self, request: &CallContext<DropIndexRequest>) -> Result<(), CallError> {
+        let DropIndexRequest { db_name, collection_name, index_name, .. } = &request.message;
+        let row = self.collection(request, db_name, collection_name).await?;
         let (collection_id, index_name) = (row.id, index_name.clone());
         let by_id = index::DropIndexRequest { collection_id, index_name, ..index::DropIndexRequest::default() };
-        self.drop_index_by_id(&asked.about(by_id)).await
+        self.drop_index_by_id(&request.with_message(by_id)).await
     }
 
     /// Describes one index, or all if the name is empty.
     pub async fn describe_index(
         &self,
-        asked: &CallContext<DescribeIndexRequest>,
+        request: &CallContext<DescribeIndexRequest>,
     ) -> Result<DescribeIndexResponse, CallError> {
-        let DescribeIndexRequest { db_name, collection_name, index_name, timestamp, .. } = &asked.message;
-        let row = self.valid_collection(asked, db_name, collection_name).await?;
-        let infos = self.infos(asked, row.id, index_name, Counting::Until(*timestamp)).await;
-        let infos = infos.map_err(|failure| match failure {
+        let DescribeIndexRequest { db_name, collection_name, index_name, timestamp, .. } = &request.message;
+        let row = self.validated_collection(request, db_name, collection_name).await?;
+        let infos = self.describe_indexes(request, row.id, index_name, CountMode::Until(*timestamp)).await;
+        let infos = infos.map_err(|error| match error {
             CallError::Rejected(Rejection::IndexNotFound { .. }) if index_name.is_empty() => {
                 Rejection::CollectionWithoutIndex { collection: collection_name.clone() }.into()
             }
             other => other,
         })?;
         let schema = row.decoded_schema()?;
-        let described = |info: IndexInfo| IndexDescription {
-            field_name: shown_field(&schema, &info),
+        let describe = |info: IndexInfo| IndexDescription {
+            field_name: indexed_field_name(&schema, &info),
             pending_index_rows: info.pending_index_rows,
-            ..description(info)
+            ..to_description(info)
         };
-        let index_descriptions = infos.into_iter().map(described).collect();
+        let index_descriptions = infos.into_iter().map(describe).collect();
         Ok(DescribeIndexResponse { status: Some(common::Status::default()), index_descriptions })
     }
 
-    /// Like [`DataCoord::describe_index`], but the results of merges count at once.
+    /// Like [`DataCoord::describe_index`], but compaction outputs count immediately, even if they are not indexed yet.
     pub async fn index_statistics(
         &self,
-        asked: &CallContext<GetIndexStatisticsRequest>,
+        request: &CallContext<GetIndexStatisticsRequest>,
     ) -> Result<GetIndexStatisticsResponse, CallError> {
-        let GetIndexStatisticsRequest { db_name, collection_name, index_name, .. } = &asked.message;
-        let row = self.valid_collection(asked, db_name, collection_name).await?;
-        let infos = self.infos(asked, row.id, index_name, Counting::Now).await?;
+        let GetIndexStatisticsRequest { db_name, collection_name, index_name, .. } = &request.message;
+        let row = self.validated_collection(request, db_name, collection_name).await?;
+        let infos = self.describe_indexes(request, row.id, index_name, CountMode::Now).await?;
         let schema = row.decoded_schema()?;
-        let described = |info: IndexInfo| IndexDescription {
-            field_name: field_of(&schema, &info).map(|field| field.name.clone()).unwrap_or_default(),
+        let describe = |info: IndexInfo| IndexDescription {
+            field_name: indexed_field(&schema, &info).map(|field| field.name.clone()).unwrap_or_default(),
             params: if info.user_index_params.is_empty() { &info.index_params } else { &info.user_index_params }
                 .clone(),
-            ..description(info)
+            ..to_description(info)
         };
-        let index_descriptions = infos.into_iter().map(described).collect();
+        let index_descriptions = infos.into_iter().map(describe).collect();
         Ok(GetIndexStatisticsResponse { status: Some(common::Status::default()), index_descriptions })
     }
 
     pub async fn index_state(
         &self,
-        asked: &CallContext<GetIndexStateRequest>,
+        request: &CallContext<GetIndexStateRequest>,
     ) -> Result<GetIndexStateResponse, CallError> {
-        let GetIndexStateRequest { db_name, collection_name, index_name, .. } = &asked.message;
-        let collection_id = self.valid_collection(asked, db_name, collection_name).await?.id;
+        let GetIndexStateRequest { db_name, collection_name, index_name, .. } = &request.message;
+        let collection_id = self.validated_collection(request, db_name, collection_name).await?.id;
         let by_id = index::GetIndexStateRequest { collection_id, index_name: index_name.clone() };
         let index::GetIndexStateResponse { status, state, fail_reason } =
-            self.index_state_by_id(&asked.about(by_id)).await?;
+            self.index_state_by_id(&request.with_message(by_id)).await?;
         Ok(GetIndexStateResponse { status, state, fail_reason })
     }
 
     pub async fn index_progress(
         &self,
-        asked: &CallContext<GetIndexBuildProgressRequest>,
+        request: &CallContext<GetIndexBuildProgressRequest>,
     ) -> Result<GetIndexBuildProgressResponse, CallError> {
-        let GetIndexBuildProgressRequest { db_name, collection_name, index_name, .. } = &asked.message;
-        let collection_id = self.valid_collection(asked, db_name, collection_name).await?.id;
+        let GetIndexBuildProgressRequest { db_name, collection_name, index_name, .. } = &request.message;
+        let collection_id = self.validated_collection(request, db_name, collection_name).await?.id;
         let by_id = index::GetIndexBuildProgressRequest { collection_id, index_name: index_name.clone() };
         let index::GetIndexBuildProgressResponse { status, indexed_rows, total_rows, .. } =
-            self.index_progress_by_id(&asked.about(by_id)).await?;
+            self.index_progress_by_id(&request.with_message(by_id)).await?;
         Ok(GetIndexBuildProgressResponse { status, indexed_rows, total_rows })
     }
 
     /// Returns the collection. Rejects an invalid name before looking it up.
-    async fn valid_collection<T>(
+    async fn validated_collection<T>(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<T>,
         database: &str,
         collection: &str,
     ) -> Result<store::Collection, CallError> {
-        schema::collection_name(collection)?;
-        self.collection(asked, database, collection).await
+        schema::check_collection(collection)?;
+        self.collection(request, database, collection).await
     }
 
     /// Returns the collection, or an error if it is missing.
     pub async fn collection<T>(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<T>,
         database: &str,
         collection: &str,
     ) -> Result<store::Collection, CallError> {
-        let view = self.metastore.view(&asked.call).await?;
-        named_collection(&view, asked.database(database), collection)
+        let view = self.metastore.view(&request.call).await?;
+        require_collection(&view, request.database(database), collection)
     }
 
     /// Returns the indexes with this name, or all if the name is empty.
     pub(crate) async fn indexes<T>(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<T>,
         collection: i64,
         name: &str,
     ) -> Result<Vec<store::Index>, CallError> {
-        let view = self.metastore.view(&asked.call).await?;
-        Ok(named(view.indexes(collection)?, name))
+        let view = self.metastore.view(&request.call).await?;
+        Ok(filter_by_name(view.indexes(collection)?, name))
     }
 }
 
-fn field_of<'a>(schema: &'a CollectionSchema, info: &IndexInfo) -> Option<&'a FieldSchema> {
-    let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
-    schema.fields.iter().chain(members).find(|field| field.field_id == info.field_id)
+fn indexed_field<'a>(schema: &'a CollectionSchema, info: &IndexInfo) -> Option<&'a FieldSchema> {
+    let sub_fields = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
+    schema.fields.iter().chain(sub_fields).find(|field| field.field_id == info.field_id)
 }
 
 /// Returns the name of the indexed field. For the dynamic field it is the first key of the path.
-fn shown_field(schema: &CollectionSchema, info: &IndexInfo) -> String {
-    let Some(field) = field_of(schema, info) else { return String::new() };
+fn indexed_field_name(schema: &CollectionSchema, info: &IndexInfo) -> String {
+    let Some(field) = indexed_field(schema, info) else { return String::new() };
     let path = info.index_params.iter().find(|pair| pair.key == JSON_PATH).map(|pair| pair.value.as_str());
     match path.filter(|path| field.is_dynamic && !path.is_empty()) {
-        Some(path) => path::first_key(path),
+        Some(path) => json_path::first_key(path),
         None => field.name.clone(),
     }
 }
 
-fn description(info: IndexInfo) -> IndexDescription {
+fn to_description(info: IndexInfo) -> IndexDescription {
     IndexDescription {
         index_name: info.index_name,
         index_id: info.index_id,
@@ -217,6 +218,6 @@ fn description(info: IndexInfo) -> IndexDescription {
     }
 }
 
-fn key_values(properties: Properties) -> Vec<KeyValuePair> {
+fn to_key_values(properties: Properties) -> Vec<KeyValuePair> {
     properties.into_iter().map(|(key, value)| KeyValuePair { key, value }).collect()
 }

@@ -1,28 +1,28 @@
-//! Metric types, which define the distance between two vectors, and the kinds of vectors that they support.
+//! Metric types, which define the distance between two vectors, and the vector types that each supports.
 
 use roost_core::error::Rejection;
 use roost_core::pb::schema::{DataType, FieldSchema};
 use roost_core::state::param_key::METRIC_TYPE;
 
-use super::params::{Map, invalid_params};
+use super::params::{ParamMap, invalid_params};
 
 pub(crate) const BM25: &str = "BM25";
-/// Compares signatures; only for an index that finds duplicates.
-pub(crate) const DUPLICATES: &str = "MHJACCARD";
+/// Compares MinHash signatures; only for deduplication indexes.
+pub(crate) const MHJACCARD: &str = "MHJACCARD";
 
 pub(crate) const DENSE: [&str; 3] = ["L2", "IP", "COSINE"];
-const BINARY: [&str; 5] = ["HAMMING", "JACCARD", "SUBSTRUCTURE", "SUPERSTRUCTURE", DUPLICATES];
-/// Metrics of binary vectors that inverted lists and graphs support.
-pub(crate) const BINARY_LISTS: [&str; 2] = ["HAMMING", "JACCARD"];
-/// Metrics between two lists of vectors.
-const OF_LISTS: [&str; 6] =
+const BINARY: [&str; 5] = ["HAMMING", "JACCARD", "SUBSTRUCTURE", "SUPERSTRUCTURE", MHJACCARD];
+/// The binary metrics that IVF and HNSW indexes support.
+pub(crate) const BINARY_ANN: [&str; 2] = ["HAMMING", "JACCARD"];
+/// Metrics between two embedding lists (lists of vectors).
+const EMB_LIST: [&str; 6] =
     ["MAX_SIM", "MAX_SIM_COSINE", "MAX_SIM_L2", "MAX_SIM_IP", "MAX_SIM_HAMMING", "MAX_SIM_JACCARD"];
 
 /// Checks whether the field's vectors support this metric.
 pub(crate) fn check_field(
     field: &FieldSchema,
     data_type: DataType,
-    of_bm25: bool,
+    is_bm25: bool,
     metric: &str,
 ) -> Result<(), Rejection> {
     let detail = match data_type {
@@ -38,11 +38,11 @@ pub(crate) fn check_field(
         DataType::SparseFloatVector if metric != "IP" && metric != BM25 => {
             "only IP&BM25 is the supported metric type for sparse index".to_owned()
         }
-        DataType::SparseFloatVector if metric == BM25 && !of_bm25 => {
+        DataType::SparseFloatVector if metric == BM25 && !is_bm25 => {
             "only BM25 Function output field support BM25 metric type".to_owned()
         }
-        DataType::ArrayOfVector if !compares_lists(metric) => {
-            let (kind, known): (_, &[&str]) = match DataType::try_from(field.element_type).unwrap_or_default() {
+        DataType::ArrayOfVector if !is_emb_list(metric) => {
+            let (kind, supported): (_, &[&str]) = match DataType::try_from(field.element_type).unwrap_or_default() {
                 DataType::FloatVector | DataType::Float16Vector | DataType::BFloat16Vector => ("float", &DENSE),
                 DataType::BinaryVector => ("binary", &BINARY),
                 DataType::Int8Vector => ("int", &DENSE),
@@ -52,7 +52,7 @@ pub(crate) fn check_field(
                     )));
                 }
             };
-            if known.contains(&metric) {
+            if supported.contains(&metric) {
                 return Ok(());
             }
             format!("array of vector with {kind} element type does not support metric type: {metric}")
@@ -62,49 +62,49 @@ pub(crate) fn check_field(
     Err(invalid_params(detail))
 }
 
-/// Checks the metric of a field with lists of these vectors as Milvus 3.0 does, in one step.
-pub(crate) fn check_lists_at_once(vector: DataType, metric: &str) -> Result<(), Rejection> {
-    let (of_numbers, of_bits) = OF_LISTS.split_at(4);
-    let (kind, known) = match vector {
-        DataType::BinaryVector => ("binary", [BINARY.as_slice(), of_bits].concat()),
-        DataType::Int8Vector => ("int", [DENSE.as_slice(), of_numbers].concat()),
-        _ => ("float", [DENSE.as_slice(), of_numbers].concat()),
+/// Validates the metric of a vector array field in a single step, as Milvus 3.0 does. `vector` is the element type.
+pub(crate) fn check_vector_array_v3(vector: DataType, metric: &str) -> Result<(), Rejection> {
+    let (dense_metrics, binary_metrics) = EMB_LIST.split_at(4);
+    let (kind, supported) = match vector {
+        DataType::BinaryVector => ("binary", [BINARY.as_slice(), binary_metrics].concat()),
+        DataType::Int8Vector => ("int", [DENSE.as_slice(), dense_metrics].concat()),
+        _ => ("float", [DENSE.as_slice(), dense_metrics].concat()),
     };
-    if known.contains(&metric) {
+    if supported.contains(&metric) {
         return Ok(());
     }
-    let why = Rejection::invalid(format!(
+    let reason = Rejection::invalid(format!(
         "array of vector with {kind} element type does not support metric type: {metric}, supported: [{}]",
-        known.join(" ")
+        supported.join(" ")
     ));
-    Err(invalid_params(why.to_string()))
+    Err(invalid_params(reason.to_string()))
 }
 
 /// Whether the metric compares two lists of vectors.
-pub(crate) fn compares_lists(metric: &str) -> bool {
-    OF_LISTS.contains(&metric)
+pub(crate) fn is_emb_list(metric: &str) -> bool {
+    EMB_LIST.contains(&metric)
 }
 
-/// Returns the metric between lists that is made of this metric between vectors.
-pub(crate) fn between_lists(metric: &str) -> String {
+/// Returns the embedding list metric that is based on this vector metric.
+pub(crate) fn to_emb_list(metric: &str) -> String {
     format!("MAX_SIM_{metric}")
 }
 
-/// Checks that a metric between lists is made of one that their vectors support.
-pub(crate) fn check_lists(vector: DataType, metric: &str) -> Result<(), Rejection> {
-    let known: &[&str] = if vector == DataType::BinaryVector { &BINARY_LISTS } else { &DENSE };
-    if known.contains(&metric.strip_prefix("MAX_SIM_").unwrap_or("COSINE")) {
+/// Checks that an embedding list metric is based on a metric that the element type supports.
+pub(crate) fn check_emb_list(vector: DataType, metric: &str) -> Result<(), Rejection> {
+    let supported: &[&str] = if vector == DataType::BinaryVector { &BINARY_ANN } else { &DENSE };
+    if supported.contains(&metric.strip_prefix("MAX_SIM_").unwrap_or("COSINE")) {
         return Ok(());
     }
     Err(Rejection::invalid(format!(
         "metric type {metric} not found or not supported, supported: [{}] (or MAX_SIM_*/DTW_* compound forms thereof)",
-        known.join(" ")
+        supported.join(" ")
     )))
 }
 
-/// Returns the fault if a graph cannot use this metric of binary vectors.
-pub(crate) fn of_binary_graph(params: &Map, _: Option<i32>) -> Option<String> {
+/// Returns an error message if the metric is a binary metric that HNSW does not support.
+pub(crate) fn check_binary_hnsw(params: &ParamMap, _: Option<i32>) -> Option<String> {
     let metric = params.get(METRIC_TYPE)?.as_str();
-    let fault = format!("metric type {metric} not found or not supported, supported: [{}]", BINARY_LISTS.join(" "));
-    (BINARY.contains(&metric) && !BINARY_LISTS.contains(&metric)).then_some(fault)
+    let error = format!("metric type {metric} not found or not supported, supported: [{}]", BINARY_ANN.join(" "));
+    (BINARY.contains(&metric) && !BINARY_ANN.contains(&metric)).then_some(error)
 }

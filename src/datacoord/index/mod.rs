@@ -1,24 +1,24 @@
-//! Indexes of collections: the calls that define them, the checks of their parameters, and their progress.
+//! Collection indexes: the index RPCs, parameter validation, and build progress.
 //!
-//! - `by_name`: the calls of clients; `by_id`: those of Milvus' proxies;
-//! - `params`, `kinds`, `rules`, `metric_types`, `scalar`, `path`: validate the parameters of an index;
-//! - `automatic`: the index that the server chooses; `newer`: what Milvus 3.0 adds;
-//! - `progress`: progress of indexes; `builds`: finished indexes.
+//! - `by_name`: RPCs from clients; `by_id`: RPCs from Milvus' proxies;
+//! - `params`, `vector_types`, `rules`, `metric_types`, `scalar`, `json_path`: parameter validation;
+//! - `automatic`: AUTOINDEX, where the server chooses the index; `milvus3`: additions of Milvus 3.0;
+//! - `progress`: build progress; `builds`: finished index builds.
 
 mod automatic;
 pub mod builds;
 mod by_id;
 mod by_name;
-mod kinds;
+mod json_path;
 mod metric_types;
-mod newer;
+mod milvus3;
 mod params;
-mod path;
 pub(crate) mod progress;
 mod rules;
 mod scalar;
 #[cfg(test)]
 mod tests;
+mod vector_types;
 
 pub use automatic::index_problems;
-pub use by_id::definition;
+pub use by_id::to_index_info;

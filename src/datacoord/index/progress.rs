@@ -1,5 +1,5 @@
-//! The progress of an index over all flushed segments of the collection, as Milvus counts it. Growing segments do not
-//! count.
+//! Computes the build progress of an index over a collection's flushed segments, as Milvus does. Growing segments do
+//! not count.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Write;
@@ -9,24 +9,23 @@ use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
 use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::View;
 
-/// Maximum number of failed segments that an answer names.
+/// Maximum number of failed segments listed in a response.
 const REASONS_MAX: usize = 16;
 /// The `last_expire_ts` of imported segments and of their sorted successors.
 const IMPORTED_TS: u64 = u64::MAX;
 
-/// How a client's call counts the results of merges that lack the index.
+/// How a progress request counts compaction outputs that are not indexed yet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Counting {
-    /// Their inputs count instead. Merges that began after this timestamp do not change the state, so that a wait for
-    /// the index ends, and not before all rows have had it. 0: the creation of the index.
+pub(crate) enum CountMode {
+    /// The compaction inputs count instead. Compactions that started after this timestamp do not affect the state, so a
+    /// wait for the index ends, but not before every row has been indexed once. 0 means the index's creation time.
     Until(u64),
-    /// They count like all other segments.
+    /// Compaction outputs count like any other segment.
     Now,
 }
 
-/// The progress of one index.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Progress {
+pub(crate) struct IndexProgress {
     pub(crate) state: IndexState,
     pub(crate) fail_reason: String,
     pub(crate) total_rows: i64,
@@ -36,190 +35,190 @@ pub(crate) struct Progress {
     pub(crate) versions: Option<(i32, i32)>,
 }
 
-impl Progress {
+impl IndexProgress {
     /// Returns the progress from the totals, in which every flushed segment counts.
-    pub(crate) fn of(view: &View<'_>, index: &store::Index) -> io::Result<Self> {
+    pub(crate) fn read(view: &View<'_>, index: &store::Index) -> io::Result<Self> {
         let flushed = view.tasks().flushed_totals(index.collection_id)?;
-        let mut progress = Self::between(&flushed, view.tasks().index_totals(index.collection_id, index.id)?);
+        let mut progress = Self::from_totals(&flushed, view.tasks().index_totals(index.collection_id, index.id)?);
         if progress.state == IndexState::InProgress {
-            progress.fail_reason = retried(view, index)?;
+            progress.fail_reason = retry_reason(view, index)?;
         }
         Ok(progress)
     }
 
-    /// Returns the progress that clients see for indexes of one collection. Reads the segments once, and only while
-    /// some lack an index.
-    pub(crate) fn for_clients(view: &View<'_>, indexes: &[store::Index], counting: Counting) -> io::Result<Vec<Self>> {
+    /// Returns the client-visible progress of a collection's indexes. Reads the segments at most once, and only if an
+    /// index is unfinished.
+    pub(crate) fn for_clients(view: &View<'_>, indexes: &[store::Index], mode: CountMode) -> io::Result<Vec<Self>> {
         let mut channels = None;
-        let mut all = Vec::with_capacity(indexes.len());
+        let mut results = Vec::with_capacity(indexes.len());
         for index in indexes {
-            let totals = Self::of(view, index)?;
+            let totals = Self::read(view, index)?;
             if totals.state == IndexState::Finished {
-                all.push(totals);
+                results.push(totals);
                 continue;
             }
             if channels.is_none() {
                 channels = Some(segments_by_channel(view, index.collection_id)?);
             }
-            let mut lacking = Lacking::default();
+            let mut unindexed = UnindexedSegments::default();
             for segments in channels.iter().flatten() {
-                lacking.add_channel(view, index, counting, segments)?;
+                unindexed.add_channel(view, index, mode, segments)?;
             }
-            all.push(totals.judged_by(lacking, view, index)?);
+            results.push(totals.with_unindexed(unindexed, view, index)?);
         }
-        Ok(all)
+        Ok(results)
     }
 
-    fn judged_by(self, lacking: Lacking, view: &View<'_>, index: &store::Index) -> io::Result<Self> {
-        let (state, fail_reason) = match lacking {
-            Lacking { failed: 1.., .. } => (IndexState::Failed, lacking.reasons),
-            Lacking { is_awaited: true, .. } => (IndexState::InProgress, retried(view, index)?),
+    fn with_unindexed(self, unindexed: UnindexedSegments, view: &View<'_>, index: &store::Index) -> io::Result<Self> {
+        let (state, fail_reason) = match unindexed {
+            UnindexedSegments { failed: 1.., .. } => (IndexState::Failed, unindexed.reasons),
+            UnindexedSegments { is_pending: true, .. } => (IndexState::InProgress, retry_reason(view, index)?),
             _ => (IndexState::Finished, String::new()),
         };
         // Inputs still contain the rows that the merge has removed.
-        let indexed_rows = self.indexed_rows.saturating_add(lacking.rows_of_inputs).min(self.total_rows);
-        Ok(Progress { state, fail_reason, indexed_rows, ..self })
+        let indexed_rows = self.indexed_rows.saturating_add(unindexed.input_rows).min(self.total_rows);
+        Ok(IndexProgress { state, fail_reason, indexed_rows, ..self })
     }
 
-    fn between(flushed: &store::FlushedTotals, built: store::IndexTotals) -> Self {
-        let state = match built {
-            _ if built.failed_segments > 0 => IndexState::Failed,
-            // Segments that are not sorted yet have no row for the index at all. Those without rows never get one.
-            _ if built.finished_segments < flushed.segments && built.finished_rows < flushed.rows => {
+    fn from_totals(flushed: &store::FlushedTotals, totals: store::IndexTotals) -> Self {
+        let state = match totals {
+            _ if totals.failed_segments > 0 => IndexState::Failed,
+            // Unsorted segments have no index record yet, and empty segments never get one.
+            _ if totals.finished_segments < flushed.segments && totals.finished_rows < flushed.rows => {
                 IndexState::InProgress
             }
             _ => IndexState::Finished,
         };
-        let versions = || built.engine_versions.keys();
-        Progress {
+        let versions = || totals.engine_versions.keys();
+        IndexProgress {
             state,
             total_rows: flushed.rows,
-            indexed_rows: built.finished_rows,
-            pending_rows: flushed.rows.saturating_sub(built.finished_rows).max(0),
+            indexed_rows: totals.finished_rows,
+            pending_rows: flushed.rows.saturating_sub(totals.finished_rows).max(0),
             versions: versions().next().copied().zip(versions().next_back().copied()),
-            fail_reason: built.fail_reason,
+            fail_reason: totals.fail_reason,
         }
     }
 }
 
 fn segments_by_channel(view: &View<'_>, collection_id: i64) -> io::Result<Vec<Vec<store::Segment>>> {
     let vchannels = view.collection_by_id(collection_id)?.unwrap_or_default().vchannels;
-    vchannels.iter().map(|vchannel| view.segments().outlines(vchannel)).collect()
+    vchannels.iter().map(|vchannel| view.segments().summaries(vchannel)).collect()
 }
 
-/// Whether the segment gets indexes. One of storage V3 may be flushed although its logs count no rows.
+/// Whether the segment gets indexes. A storage V3 segment may be flushed although its binlogs report no rows.
 fn is_indexable(row: &store::Segment) -> bool {
     row.state() == SegmentState::Flushed && row.level() != SegmentLevel::L0 && row.rows > 0
 }
 
-/// Whether the segment had all its rows at this time. An imported one has no such time, and counts once it is visible.
-fn is_older(row: &store::Segment, ts: u64) -> bool {
+/// Whether all rows were written by `ts`. An imported segment has no write time, and counts once it is visible.
+fn is_written_by(row: &store::Segment, ts: u64) -> bool {
     if row.last_expire_ts == IMPORTED_TS { !row.importing } else { row.last_expire_ts <= ts }
 }
 
 /// The segments of a vchannel by id, in any state.
-type Known<'s> = HashMap<i64, &'s store::Segment>;
+type SegmentMap<'s> = HashMap<i64, &'s store::Segment>;
 
-/// Whether a segment without the index has rows from before this time that never had it, not even in its inputs.
-fn has_older_rows(
+/// Whether an unindexed segment has rows from before `ts` that were never indexed, not even in its compaction inputs.
+fn has_unindexed_rows(
     view: &View<'_>,
     index: &store::Index,
-    known: &Known<'_>,
+    by_id: &SegmentMap<'_>,
     row: &store::Segment,
     ts: u64,
 ) -> io::Result<bool> {
-    let mut open = vec![row];
+    let mut stack = vec![row];
     let mut seen = BTreeSet::new();
-    while let Some(row) = open.pop() {
-        if is_older(row, ts) {
+    while let Some(row) = stack.pop() {
+        if is_written_by(row, ts) {
             return Ok(true);
         }
-        for input in row.compaction_from.iter().filter(|id| seen.insert(**id)).filter_map(|id| known.get(id)) {
-            if view.tasks().index(input.id, index.id)?.is_none_or(|built| built.state() != IndexState::Finished) {
-                open.push(input);
+        for input in row.compaction_from.iter().filter(|id| seen.insert(**id)).filter_map(|id| by_id.get(id)) {
+            if view.tasks().index(input.id, index.id)?.is_none_or(|build| build.state() != IndexState::Finished) {
+                stack.push(input);
             }
         }
     }
     Ok(false)
 }
 
-/// Returns why a build of the index, or else a sort that precedes it, is tried again. Empty if none is.
-fn retried(view: &View<'_>, index: &store::Index) -> io::Result<String> {
-    if let Some(failure) = view.tasks().failures_of_index(index.collection_id, index.id, 1)?.pop() {
+/// Returns why an index build, or else the sort that precedes it, is being retried. Empty if there is no retry.
+fn retry_reason(view: &View<'_>, index: &store::Index) -> io::Result<String> {
+    if let Some(failure) = view.tasks().index_failures(index.collection_id, index.id, 1)?.pop() {
         return Ok(format!("{}: its build {failure};", failure.segment_id));
     }
-    let others = view.tasks().failures_of_index(index.collection_id, 0, usize::MAX)?;
-    let sort = others.iter().find(|failure| failure.kind() == TaskKind::Sort);
+    let failures = view.tasks().index_failures(index.collection_id, 0, usize::MAX)?;
+    let sort = failures.iter().find(|failure| failure.kind() == TaskKind::Sort);
     Ok(sort.map(|failure| format!("{}: its sort {failure};", failure.segment_id)).unwrap_or_default())
 }
 
-/// The flushed segments without the index.
+/// A summary of the flushed segments that lack the index.
 #[derive(Default)]
-struct Lacking {
-    /// Whether one of them keeps the index in progress.
-    is_awaited: bool,
+struct UnindexedSegments {
+    /// Whether any of the segments keeps the index in progress.
+    is_pending: bool,
     failed: usize,
     reasons: String,
-    /// The rows of the indexed segments that they were made from.
-    rows_of_inputs: i64,
+    /// Row count of the indexed compaction inputs of these segments.
+    input_rows: i64,
 }
 
-impl Lacking {
+impl UnindexedSegments {
     /// `segments` contains all segments of a vchannel, in any state.
     fn add_channel(
         &mut self,
         view: &View<'_>,
         index: &store::Index,
-        counting: Counting,
+        mode: CountMode,
         segments: &[store::Segment],
     ) -> io::Result<()> {
-        let known: Known<'_> = segments.iter().map(|row| (row.id, row)).collect();
+        let by_id: SegmentMap<'_> = segments.iter().map(|row| (row.id, row)).collect();
         let mut inputs = Vec::new();
         for row in segments.iter().filter(|row| is_indexable(row)) {
-            let built = view.tasks().index(row.id, index.id)?;
-            if built.as_ref().is_some_and(|built| built.state() == IndexState::Finished) {
+            let build = view.tasks().index(row.id, index.id)?;
+            if build.as_ref().is_some_and(|build| build.state() == IndexState::Finished) {
                 continue;
             }
-            let counts = match counting {
-                Counting::Now => built.is_some() || is_older(row, index.created_ts),
-                Counting::Until(0) => has_older_rows(view, index, &known, row, index.created_ts)?,
-                Counting::Until(ts) => has_older_rows(view, index, &known, row, ts)?,
+            let is_counted = match mode {
+                CountMode::Now => build.is_some() || is_written_by(row, index.created_ts),
+                CountMode::Until(0) => has_unindexed_rows(view, index, &by_id, row, index.created_ts)?,
+                CountMode::Until(ts) => has_unindexed_rows(view, index, &by_id, row, ts)?,
             };
-            if counts {
-                self.add(built);
+            if is_counted {
+                self.add(build);
             }
             inputs.extend(&row.compaction_from);
         }
-        if matches!(counting, Counting::Until(_)) {
-            self.add_inputs(view, index, &known, inputs)?;
+        if matches!(mode, CountMode::Until(_)) {
+            self.add_inputs(view, index, &by_id, inputs)?;
         }
         Ok(())
     }
 
-    fn add(&mut self, built: Option<store::SegmentIndex>) {
-        self.is_awaited = true;
-        let Some(built) = built.filter(|built| built.state() == IndexState::Failed) else { return };
+    fn add(&mut self, build: Option<store::SegmentIndex>) {
+        self.is_pending = true;
+        let Some(build) = build.filter(|build| build.state() == IndexState::Failed) else { return };
         self.failed += 1;
         if self.failed <= REASONS_MAX {
-            // Writing to a text cannot fail.
-            let _ = write!(self.reasons, "{}: {};", built.segment_id, built.fail_reason);
+            // Writing to a `String` cannot fail.
+            let _ = write!(self.reasons, "{}: {};", build.segment_id, build.fail_reason);
         }
     }
 
-    /// Counts the rows of these inputs that have the index, and of the inputs of the others.
+    /// Adds the rows of the indexed inputs in `stack`. An unindexed input is replaced by its own inputs, recursively.
     fn add_inputs(
         &mut self,
         view: &View<'_>,
         index: &store::Index,
-        known: &Known<'_>,
-        mut open: Vec<i64>,
+        by_id: &SegmentMap<'_>,
+        mut stack: Vec<i64>,
     ) -> io::Result<()> {
         let mut seen = BTreeSet::new();
-        while let Some(id) = open.pop() {
-            let Some(input) = known.get(&id).filter(|_| seen.insert(id)) else { continue };
-            match view.tasks().index(id, index.id)?.map(|built| built.state()) {
-                Some(IndexState::Finished) => self.rows_of_inputs = self.rows_of_inputs.saturating_add(input.rows),
-                _ => open.extend(&input.compaction_from),
+        while let Some(id) = stack.pop() {
+            let Some(input) = by_id.get(&id).filter(|_| seen.insert(id)) else { continue };
+            match view.tasks().index(id, index.id)?.map(|build| build.state()) {
+                Some(IndexState::Finished) => self.input_rows = self.input_rows.saturating_add(input.rows),
+                _ => stack.extend(&input.compaction_from),
             }
         }
         Ok(())
@@ -233,22 +232,23 @@ mod tests {
     #[test]
     fn an_index_is_done_when_every_flushed_segment_has_it() {
         let flushed = store::FlushedTotals { segments: 2, rows: 1500 };
-        let built = store::IndexTotals {
+        let build = store::IndexTotals {
             finished_segments: 1,
             finished_rows: 1000,
             engine_versions: [(0, 1)].into(),
             ..store::IndexTotals::default()
         };
-        let found = Progress::between(&flushed, built.clone());
+        let found = IndexProgress::from_totals(&flushed, build.clone());
         assert_eq!((found.state, found.indexed_rows, found.pending_rows), (IndexState::InProgress, 1000, 500));
         let engine_versions = [(0, 1), (8, 1)].into();
-        let all = store::IndexTotals { finished_segments: 2, finished_rows: 1500, engine_versions, ..built.clone() };
-        let found = Progress::between(&flushed, all);
+        let results =
+            store::IndexTotals { finished_segments: 2, finished_rows: 1500, engine_versions, ..build.clone() };
+        let found = IndexProgress::from_totals(&flushed, results);
         assert_eq!((found.state, found.versions), (IndexState::Finished, Some((0, 8))));
-        let failed = store::IndexTotals { failed_segments: 1, fail_reason: "7: no file;".into(), ..built };
-        let found = Progress::between(&flushed, failed);
+        let failed = store::IndexTotals { failed_segments: 1, fail_reason: "7: no file;".into(), ..build };
+        let found = IndexProgress::from_totals(&flushed, failed);
         assert_eq!((found.state, found.fail_reason.as_str()), (IndexState::Failed, "7: no file;"));
-        let none = Progress::between(&store::FlushedTotals::default(), store::IndexTotals::default());
+        let none = IndexProgress::from_totals(&store::FlushedTotals::default(), store::IndexTotals::default());
         assert_eq!((none.state, none.versions), (IndexState::Finished, None));
     }
 }

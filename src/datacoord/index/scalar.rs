@@ -1,12 +1,12 @@
 //! Index types of scalar fields: the fields and parameters that each supports.
 
-use roost_core::config::Index;
+use roost_core::config::IndexConfig;
 use roost_core::error::Rejection;
 use roost_core::pb::schema::{DataType, FieldSchema};
 
-use super::params::Map;
+use super::params::ParamMap;
 
-pub(crate) const CAST: &str = "json_cast_type";
+pub(crate) const CAST_TYPE: &str = "json_cast_type";
 pub(crate) const CAST_FUNCTION: &str = "json_cast_function";
 /// Only the server may choose this type.
 const HYBRID: &str = "HYBRID";
@@ -14,20 +14,20 @@ const BITMAP: &str = "BITMAP";
 pub(crate) const INVERTED: &str = "INVERTED";
 const NGRAM: &str = "NGRAM";
 const RTREE: &str = "RTREE";
-const SORTED: &str = "STL_SORT";
+const STL_SORT: &str = "STL_SORT";
 
 /// The number of distinct values up to which a hybrid index is a bitmap.
 const CARDINALITY: &str = "bitmap_cardinality_limit";
 const CARDINALITY_MAX: i64 = 1000;
-const CASTS: [&str; 7] = ["BOOL", "DOUBLE", "VARCHAR", "ARRAY_BOOL", "ARRAY_DOUBLE", "ARRAY_VARCHAR", "JSON"];
+const CAST_TYPES: [&str; 7] = ["BOOL", "DOUBLE", "VARCHAR", "ARRAY_BOOL", "ARRAY_DOUBLE", "ARRAY_VARCHAR", "JSON"];
 
 /// Whether users may request this type.
 pub(crate) fn is_known(index_type: &str) -> bool {
-    matches!(index_type, INVERTED | SORTED | "Asceneding" | "TRIE" | "Trie" | "marisa-trie" | BITMAP | RTREE | NGRAM)
+    matches!(index_type, INVERTED | STL_SORT | "Asceneding" | "TRIE" | "Trie" | "marisa-trie" | BITMAP | RTREE | NGRAM)
 }
 
 /// Whether the index can be memory-mapped.
-pub(crate) fn maps(index_type: &str) -> bool {
+pub(crate) fn supports_mmap(index_type: &str) -> bool {
     matches!(index_type, INVERTED | BITMAP | HYBRID | "Trie" | NGRAM)
 }
 
@@ -35,8 +35,8 @@ pub(crate) fn is_bitmap(index_type: &str) -> bool {
     index_type == BITMAP
 }
 
-/// Adds the parameters without which data nodes cannot build an index of this type.
-pub(crate) fn complete(index_type: &str, settings: &Index, params: &mut Map) {
+/// Adds the parameters that data nodes require to build an index of this type.
+pub(crate) fn fill_defaults(index_type: &str, settings: &IndexConfig, params: &mut ParamMap) {
     if index_type == HYBRID {
         params.entry(CARDINALITY.to_owned()).or_insert_with(|| settings.bitmap_cardinality_limit.to_string());
         params.insert("hybrid_low_cardinality_index_type".to_owned(), settings.hybrid_low_type.clone());
@@ -44,46 +44,46 @@ pub(crate) fn complete(index_type: &str, settings: &Index, params: &mut Map) {
     }
 }
 
-/// Returns the types that an index of Milvus 3.0 converts the values of a JSON path to. An inverted one knows more.
-fn newer_casts(index_type: &str) -> Option<&'static [&'static str]> {
+/// Returns the JSON cast types of an index type that gained JSON support in Milvus 3.0. INVERTED supports more.
+fn v3_cast_types(index_type: &str) -> Option<&'static [&'static str]> {
     match index_type {
-        SORTED => Some(&["DOUBLE", "VARCHAR"]),
+        STL_SORT => Some(&["DOUBLE", "VARCHAR"]),
         BITMAP => Some(&["BOOL", "VARCHAR"]),
         HYBRID => Some(&["BOOL", "DOUBLE", "VARCHAR"]),
         _ => None,
     }
 }
 
-/// Returns the type that the server has chosen for a JSON path, or the inverted one if that cannot hold the values.
-pub(crate) fn fitting_json<'t>(chosen: &'t str, params: &Map, is_3: bool) -> &'t str {
-    let cast = params.get(CAST).map(String::as_str).unwrap_or_default();
-    if newer_casts(chosen).is_some_and(|casts| !is_3 || !casts.contains(&cast)) { INVERTED } else { chosen }
+/// Returns the AUTOINDEX type for a JSON path: `auto_type`, or INVERTED if that does not support the cast type.
+pub(crate) fn json_index_type<'t>(auto_type: &'t str, params: &ParamMap, is_v3: bool) -> &'t str {
+    let cast = params.get(CAST_TYPE).map(String::as_str).unwrap_or_default();
+    if v3_cast_types(auto_type).is_some_and(|casts| !is_v3 || !casts.contains(&cast)) { INVERTED } else { auto_type }
 }
 
 /// Checks whether the field supports this index with these parameters.
-pub(crate) fn check(index_type: &str, field: &FieldSchema, params: &Map, is_3: bool) -> Result<(), Rejection> {
+pub(crate) fn check(index_type: &str, field: &FieldSchema, params: &ParamMap, is_v3: bool) -> Result<(), Rejection> {
     let data_type = DataType::try_from(field.data_type).unwrap_or_default();
     let name = data_type.as_str_name();
-    if let Some(casts) = newer_casts(index_type).filter(|_| is_3 && data_type == DataType::Json) {
+    if let Some(casts) = v3_cast_types(index_type).filter(|_| is_v3 && data_type == DataType::Json) {
         let cast = required_cast(params)?;
         if !casts.contains(&cast) {
             return Err(Rejection::invalid(format!("json_cast_type {cast} is not supported for {index_type} index")));
         }
         return if index_type == HYBRID { check_cardinality(params) } else { Ok(()) };
     }
-    // The members of a struct are named `struct[member]`.
-    let is_member = data_type == DataType::Array && field.name.contains('[');
+    // The sub-fields of a struct are named `struct[field]`.
+    let is_sub_field = data_type == DataType::Array && field.name.contains('[');
     match index_type {
-        SORTED if is_3 && is_member && sorts(field.element_type()) => Ok(()),
-        SORTED if is_3 && is_member => Err(Rejection::invalid(format!(
+        STL_SORT if is_v3 && is_sub_field && is_sortable(field.element_type()) => Ok(()),
+        STL_SORT if is_v3 && is_sub_field => Err(Rejection::invalid(format!(
             "STL_SORT are only supported on numeric, varchar or timestamptz field, got struct sub-field of {}",
             field.element_type().as_str_name()
         ))),
-        INVERTED if !inverts(data_type) => {
+        INVERTED if !supports_inverted(data_type) => {
             Err(Rejection::invalid(format!("INVERTED are not supported on {name} field")))
         }
         INVERTED if data_type == DataType::Json => check_cast(params),
-        SORTED | "Asceneding" if !sorts(data_type) => Err(Rejection::invalid(format!(
+        STL_SORT | "Asceneding" if !is_sortable(data_type) => Err(Rejection::invalid(format!(
             "STL_SORT are only supported on numeric, varchar or timestamptz field, got {name}"
         ))),
         "TRIE" | "Trie" | "marisa-trie" if !is_text(data_type) => {
@@ -94,11 +94,11 @@ pub(crate) fn check(index_type: &str, field: &FieldSchema, params: &Map, is_3: b
             Err(Rejection::invalid(format!("RTREE index can only be built on geometry field, got {name}")))
         }
         NGRAM => check_ngram(data_type, params),
-        HYBRID if !inverts(data_type) || data_type == DataType::Json => {
+        HYBRID if !supports_inverted(data_type) || data_type == DataType::Json => {
             Err(Rejection::invalid("hybrid index are only supported on bool, int, float, string and array field"))
         }
         HYBRID => check_cardinality(params),
-        INVERTED | SORTED | "Asceneding" | "TRIE" | "Trie" | "marisa-trie" | RTREE => Ok(()),
+        INVERTED | STL_SORT | "Asceneding" | "TRIE" | "Trie" | "marisa-trie" | RTREE => Ok(()),
         other => Err(Rejection::invalid(format!("invalid index type: {other}"))),
     }
 }
@@ -112,32 +112,34 @@ fn is_text(data_type: DataType) -> bool {
     matches!(data_type, DataType::VarChar | DataType::String)
 }
 
-fn inverts(data_type: DataType) -> bool {
+fn supports_inverted(data_type: DataType) -> bool {
     is_number(data_type) || is_text(data_type) || matches!(data_type, DataType::Bool | DataType::Array | DataType::Json)
 }
 
-fn sorts(data_type: DataType) -> bool {
+fn is_sortable(data_type: DataType) -> bool {
     is_number(data_type) || is_text(data_type) || data_type == DataType::Timestamptz
 }
 
 /// Bitmaps need few distinct values, so they do not support floating-point numbers.
 fn check_bitmap(field: &FieldSchema, data_type: DataType) -> Result<(), Rejection> {
-    let few = |data_type: DataType| {
-        let fraction = matches!(data_type, DataType::Float | DataType::Double);
-        (is_number(data_type) && !fraction) || is_text(data_type) || data_type == DataType::Bool
+    let is_discrete = |data_type: DataType| {
+        let is_float = matches!(data_type, DataType::Float | DataType::Double);
+        (is_number(data_type) && !is_float) || is_text(data_type) || data_type == DataType::Bool
     };
     let element = DataType::try_from(field.element_type).unwrap_or_default();
-    let fault = match data_type {
+    let error = match data_type {
         _ if field.is_primary_key => "create bitmap index on primary key not supported",
-        DataType::Array if !few(element) => "bitmap index are only supported on bool, int, string for array field",
+        DataType::Array if !is_discrete(element) => {
+            "bitmap index are only supported on bool, int, string for array field"
+        }
         DataType::Array => return Ok(()),
-        other if !few(other) => "bitmap index are only supported on bool, int, string and array field",
+        other if !is_discrete(other) => "bitmap index are only supported on bool, int, string and array field",
         _ => return Ok(()),
     };
-    Err(Rejection::invalid(fault))
+    Err(Rejection::invalid(error))
 }
 
-fn check_cardinality(params: &Map) -> Result<(), Rejection> {
+fn check_cardinality(params: &ParamMap) -> Result<(), Rejection> {
     match params.get(CARDINALITY).and_then(|limit| limit.parse::<i64>().ok()) {
         Some(1..=CARDINALITY_MAX) => Ok(()),
         _ => Err(Rejection::invalid(format!(
@@ -146,17 +148,17 @@ fn check_cardinality(params: &Map) -> Result<(), Rejection> {
     }
 }
 
-fn required_cast(params: &Map) -> Result<&str, Rejection> {
-    params.get(CAST).map(String::as_str).ok_or_else(|| Rejection::ParameterAbsent {
-        param: CAST.to_owned(),
+fn required_cast(params: &ParamMap) -> Result<&str, Rejection> {
+    params.get(CAST_TYPE).map(String::as_str).ok_or_else(|| Rejection::ParameterAbsent {
+        param: CAST_TYPE.to_owned(),
         detail: "json index must specify cast type".to_owned(),
     })
 }
 
 /// Checks the type that the values at a JSON path are converted to.
-fn check_cast(params: &Map) -> Result<(), Rejection> {
+fn check_cast(params: &ParamMap) -> Result<(), Rejection> {
     let cast = required_cast(params)?;
-    if !CASTS.contains(&cast) {
+    if !CAST_TYPES.contains(&cast) {
         return Err(Rejection::invalid(format!("json_cast_type {cast} is not supported")));
     }
     match params.get(CAST_FUNCTION).map(String::as_str) {
@@ -170,12 +172,12 @@ fn check_cast(params: &Map) -> Result<(), Rejection> {
 }
 
 /// Checks an index of text fragments that have from `min_gram` to `max_gram` characters.
-fn check_ngram(data_type: DataType, params: &Map) -> Result<(), Rejection> {
+fn check_ngram(data_type: DataType, params: &ParamMap) -> Result<(), Rejection> {
     if !is_text(data_type) && data_type != DataType::Json {
         return Err(Rejection::invalid("ngram index can only be created on VARCHAR or JSON field"));
     }
     if data_type == DataType::Json {
-        match params.get(CAST).map(String::as_str) {
+        match params.get(CAST_TYPE).map(String::as_str) {
             None => return Err(Rejection::missing("JSON field with ngram index must specify json_cast_type")),
             Some("VARCHAR") => {}
             Some(cast) => {
@@ -184,17 +186,17 @@ fn check_ngram(data_type: DataType, params: &Map) -> Result<(), Rejection> {
             }
         }
     }
-    let (Some(least), Some(most)) = (params.get("min_gram"), params.get("max_gram")) else {
+    let (Some(min), Some(max)) = (params.get("min_gram"), params.get("max_gram")) else {
         return Err(Rejection::missing("Ngram index must specify both min_gram and max_gram"));
     };
-    let number = |key: &str, value: &str| {
+    let parse = |key: &str, value: &str| {
         let detail = format!("{key} for Ngram index must be an integer, got: {value}");
         value.parse::<i64>().map_err(|_| Rejection::invalid(detail))
     };
-    let (least, most) = (number("min_gram", least)?, number("max_gram", most)?);
-    if least <= 0 || most <= 0 || least > most {
+    let (min, max) = (parse("min_gram", min)?, parse("max_gram", max)?);
+    if min <= 0 || max <= 0 || min > max {
         return Err(Rejection::invalid(format!(
-            "invalid min_gram or max_gram value for Ngram index, min_gram: {least}, max_gram: {most}"
+            "invalid min_gram or max_gram value for Ngram index, min_gram: {min}, max_gram: {max}"
         )));
     }
     Ok(())

@@ -1,15 +1,15 @@
-//! Requests to create an index: a table of valid ones with their meaning, and one of invalid ones with Milvus' errors.
+//! Table-driven tests of index parameters: valid requests with their results, and invalid ones with Milvus' errors.
 
-mod newer;
-mod refusals;
+mod milvus3;
+mod rejections;
 mod rules;
 
-use roost_core::config::Index;
+use roost_core::config::IndexConfig;
 use roost_core::error::Rejection;
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
 
-use super::params::{IndexSpec, complete, named_field};
+use super::params::{IndexSpec, build_spec, find_field};
 
 fn pairs(pairs: &[(&str, &str)]) -> Vec<KeyValuePair> {
     pairs.iter().map(|(key, value)| KeyValuePair { key: key.to_string(), value: value.to_string() }).collect()
@@ -59,28 +59,28 @@ fn schema() -> CollectionSchema {
     CollectionSchema { fields, functions: vec![bm25], ..CollectionSchema::default() }
 }
 
-fn ask(field: &str, extra: &[(&str, &str)]) -> Result<IndexSpec, Rejection> {
+fn spec_for(field: &str, extra: &[(&str, &str)]) -> Result<IndexSpec, Rejection> {
     let schema = schema();
-    complete(&Index::default(), &schema, named_field(&schema, field)?, field, &pairs(extra), false)
+    build_spec(&IndexConfig::default(), &schema, find_field(&schema, field)?, field, &pairs(extra), false)
 }
 
-fn built(wanted: &IndexSpec) -> Vec<(&str, &str)> {
-    wanted.index_params.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect()
+fn index_params(spec: &IndexSpec) -> Vec<(&str, &str)> {
+    spec.index_params.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect()
 }
 
 #[test]
 fn requested_parameters_are_used() {
-    let wanted = ask(
+    let spec = spec_for(
         "float",
         &[("index_type", "IVF_FLAT"), ("metric_type", "L2"), ("params", r#"{"nlist": 128, "mmap.enabled": "true"}"#)],
     )
     .unwrap();
     let expected = [("index_type", "IVF_FLAT"), ("metric_type", "L2"), ("mmap.enabled", "true"), ("nlist", "128")];
-    assert_eq!(built(&wanted), expected);
+    assert_eq!(index_params(&spec), expected);
     // The index does not repeat the field's parameters, and each has its own mmap setting.
-    assert_eq!(wanted.type_params, [("dim".to_owned(), "8".to_owned())]);
-    assert_eq!(wanted.user_params[2].0, "params", "as the user wrote it");
-    assert!(!wanted.is_auto && !wanted.metric_is_default);
+    assert_eq!(spec.type_params, [("dim".to_owned(), "8".to_owned())]);
+    assert_eq!(spec.user_params[2].0, "params", "as the user wrote it");
+    assert!(!spec.is_auto && !spec.metric_is_default);
 }
 
 #[test]
@@ -116,12 +116,12 @@ fn the_server_chooses_by_the_fields_type() {
             ],
         ),
     ] {
-        let wanted = ask(field, &extra).unwrap();
-        assert_eq!(built(&wanted), expected, "{field} {extra:?}");
-        let user: Vec<&str> = wanted.user_params.iter().map(|(key, _)| key.as_str()).collect();
+        let spec = spec_for(field, &extra).unwrap();
+        assert_eq!(index_params(&spec), expected, "{field} {extra:?}");
+        let user: Vec<&str> = spec.user_params.iter().map(|(key, _)| key.as_str()).collect();
         assert_eq!(user, ["index_type", "metric_type"]);
-        assert_eq!(wanted.user_params[0].1, "AUTOINDEX");
-        assert_eq!(wanted.metric_is_default, !extra.iter().any(|(key, _)| *key == "metric_type"));
+        assert_eq!(spec.user_params[0].1, "AUTOINDEX");
+        assert_eq!(spec.metric_is_default, !extra.iter().any(|(key, _)| *key == "metric_type"));
     }
     let mixed = vec![
         ("bitmap_cardinality_limit", "100"),
@@ -140,9 +140,9 @@ fn the_server_chooses_by_the_fields_type() {
         ("when", vec![("index_type", "STL_SORT")]),
     ] {
         for extra in [vec![], vec![("index_type", "AUTOINDEX")]] {
-            let wanted = ask(field, &extra).unwrap();
-            assert_eq!(built(&wanted), expected, "{field}");
-            assert!(wanted.is_auto);
+            let spec = spec_for(field, &extra).unwrap();
+            assert_eq!(index_params(&spec), expected, "{field}");
+            assert!(spec.is_auto);
         }
     }
 }
@@ -158,7 +158,7 @@ fn every_index_type_accepts_its_parameters() {
         ("float", "HNSW_PRQ", r#"{"M": 2048, "m": 8, "nrq": 16}"#),
         ("float", "DISKANN", "{}"),
     ] {
-        ask(field, &[("index_type", index), ("metric_type", "COSINE"), ("params", params)]).unwrap();
+        spec_for(field, &[("index_type", index), ("metric_type", "COSINE"), ("params", params)]).unwrap();
     }
     for (field, index, metric) in [
         ("binary", "BIN_FLAT", "SUPERSTRUCTURE"),
@@ -170,15 +170,15 @@ fn every_index_type_accepts_its_parameters() {
         ("binary", "MINHASH_LSH", "MHJACCARD"),
         ("sparse", "SPARSE_WAND", "IP"),
     ] {
-        ask(field, &[("index_type", index), ("metric_type", metric)]).unwrap();
+        spec_for(field, &[("index_type", index), ("metric_type", metric)]).unwrap();
     }
     for (field, index) in
         [("title", "TRIE"), ("title", "INVERTED"), ("count", "STL_SORT"), ("flag", "BITMAP"), ("place", "RTREE")]
     {
-        assert_eq!(built(&ask(field, &[("index_type", index)]).unwrap()), [("index_type", index)]);
+        assert_eq!(index_params(&spec_for(field, &[("index_type", index)]).unwrap()), [("index_type", index)]);
     }
-    ask("title", &[("index_type", "NGRAM"), ("min_gram", "2"), ("max_gram", "3")]).unwrap();
-    let disk = ask("float", &[("index_type", "DISKANN"), ("metric_type", "L2"), ("max_degree", "64")]).unwrap();
+    spec_for("title", &[("index_type", "NGRAM"), ("min_gram", "2"), ("max_gram", "3")]).unwrap();
+    let disk = spec_for("float", &[("index_type", "DISKANN"), ("metric_type", "L2"), ("max_degree", "64")]).unwrap();
     assert_eq!(disk.index_params.iter().find(|(key, _)| key == "max_degree").unwrap().1, "64");
     assert!(disk.index_params.iter().any(|(key, value)| key == "search_list_size" && value == "100"));
 }
@@ -186,9 +186,9 @@ fn every_index_type_accepts_its_parameters() {
 #[test]
 fn json_indexes_refer_to_a_path() {
     let cast = ("json_cast_type", " double");
-    let wanted = ask("doc", &[("index_type", "INVERTED"), cast, ("json_path", r#"doc["a"]"#)]).unwrap();
+    let spec = spec_for("doc", &[("index_type", "INVERTED"), cast, ("json_path", r#"doc["a"]"#)]).unwrap();
     let expected = [("index_type", "INVERTED"), ("json_cast_type", "DOUBLE"), ("json_path", r#"doc["a"]"#)];
-    assert_eq!(built(&wanted), expected);
-    let color = ask("color", &[cast]).unwrap();
-    assert_eq!(built(&color)[2], ("json_path", "color"), "a key of the dynamic field");
+    assert_eq!(index_params(&spec), expected);
+    let color = spec_for("color", &[cast]).unwrap();
+    assert_eq!(index_params(&color)[2], ("json_path", "color"), "a key of the dynamic field");
 }

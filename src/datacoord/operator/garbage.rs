@@ -1,11 +1,11 @@
-//! Shows garbage collection to operators, and explains why a dropped segment still exists.
+//! Operator API for garbage collection. Also explains why a dropped segment has not been deleted yet.
 
 use std::collections::BTreeSet;
 use std::io;
 
 use roost_core::client::data::{GarbagePause, GarbageRun, ListGarbageRunsResponse};
 use roost_core::cluster::call_error::CallError;
-use roost_core::config::ObjectStorage;
+use roost_core::config::ObjectStoreConfig;
 use roost_core::error::Rejection;
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::data::{GcCommand, GcControlRequest};
@@ -23,7 +23,7 @@ pub(super) fn list(read: &dyn Read) -> Result<ListGarbageRunsResponse, CallError
     let status = view.status()?;
     let pause = |(collection_id, ticket, until_ms)| GarbagePause { collection_id, ticket, until_ms };
     Ok(ListGarbageRunsResponse {
-        runs: view.runs()?.into_iter().map(line).collect(),
+        runs: view.runs()?.into_iter().map(to_proto).collect(),
         pauses: view.pauses()?.into_iter().map(pause).collect(),
         held: status.held,
         reviewed: status.reviewed,
@@ -31,11 +31,11 @@ pub(super) fn list(read: &dyn Read) -> Result<ListGarbageRunsResponse, CallError
 }
 
 pub(super) fn describe(read: &dyn Read, id: i64) -> Result<GarbageRun, CallError> {
-    let missing = || Rejection::invalid(format!("there is no run {id} of garbage collection, or no more"));
-    Ok(GarbageView::new(read).run(id)?.map(line).ok_or_else(missing)?)
+    let not_found = || Rejection::invalid(format!("there is no run {id} of garbage collection, or no more"));
+    Ok(GarbageView::new(read).run(id)?.map(to_proto).ok_or_else(not_found)?)
 }
 
-fn line(run: store::GarbageRun) -> GarbageRun {
+fn to_proto(run: store::GarbageRun) -> GarbageRun {
     let state = match run.state() {
         GarbageRunState::Unspecified | GarbageRunState::Pending => "pending",
         GarbageRunState::Running => "running",
@@ -69,8 +69,8 @@ fn line(run: store::GarbageRun) -> GarbageRun {
     }
 }
 
-/// Returns the request of a backup tool that has the same effect. Without a duration, it ends the pause.
-pub(super) fn control(
+/// Builds the GcControl request that a backup tool would send: a pause if `seconds` is set, or else a resume.
+pub(super) fn control_request(
     read: &dyn Read,
     database: &str,
     collection: &str,
@@ -89,32 +89,41 @@ pub(super) fn control(
 }
 
 /// Explains why the files of a dropped segment still exist.
-pub(super) fn why_kept(read: &dyn Read, settings: &ObjectStorage, row: &store::Segment) -> io::Result<Vec<String>> {
+pub(super) fn why_retained(
+    read: &dyn Read,
+    settings: &ObjectStoreConfig,
+    row: &store::Segment,
+) -> io::Result<Vec<String>> {
     let (view, garbage) = (View::new(read), GarbageView::new(read));
     let (now_ms, status) = (view.clock_ms()?, garbage.status()?);
-    let mut texts = Vec::new();
+    let mut reasons = Vec::new();
     if !settings.gc_enabled {
-        texts.push("regular garbage collection is disabled; `roostctl gc run` starts a run".to_owned());
+        reasons.push("regular garbage collection is disabled; `roostctl gc run` starts a run".to_owned());
     }
     if !status.held.is_empty() {
-        let next = "review `roostctl gc run --dry-run`, then use `roostctl gc release`";
-        texts.push(format!("garbage collection is held back because {}: {next}", status.held));
+        let hint = "review `roostctl gc run --dry-run`, then use `roostctl gc release`";
+        reasons.push(format!("garbage collection is held back because {}: {hint}", status.held));
     }
-    let concerns = |paused: i64| paused == 0 || paused == row.collection_id;
-    for (_, ticket, until_ms) in garbage.pauses()?.into_iter().filter(|(paused, _, _)| concerns(*paused)) {
+    let applies = |id: i64| id == 0 || id == row.collection_id;
+    for (_, ticket, until_ms) in garbage.pauses()?.into_iter().filter(|(id, _, _)| applies(*id)) {
         let minutes = until_ms.saturating_sub(now_ms).div_ceil(MS_PER_MINUTE);
         let ticket = ticket.escape_debug();
-        texts.push(format!("garbage collection is paused for {minutes} more minutes (ticket \"{ticket}\")"));
+        reasons.push(format!("garbage collection is paused for {minutes} more minutes (ticket \"{ticket}\")"));
     }
-    texts.push(what_needs(read, settings, row, now_ms)?);
-    Ok(texts)
+    reasons.push(retention_reason(read, settings, row, now_ms)?);
+    Ok(reasons)
 }
 
-fn what_needs(read: &dyn Read, settings: &ObjectStorage, row: &store::Segment, now_ms: u64) -> io::Result<String> {
+fn retention_reason(
+    read: &dyn Read,
+    settings: &ObjectStoreConfig,
+    row: &store::Segment,
+    now_ms: u64,
+) -> io::Result<String> {
     let view = View::new(read);
-    let kept_until_ms = row.dropped_at_ms.saturating_add(settings.gc_drop_tolerance_ms);
-    if kept_until_ms > now_ms {
-        let minutes = kept_until_ms.saturating_sub(now_ms).div_ceil(MS_PER_MINUTE);
+    let retained_until_ms = row.dropped_at_ms.saturating_add(settings.gc_drop_tolerance_ms);
+    if retained_until_ms > now_ms {
+        let minutes = retained_until_ms.saturating_sub(now_ms).div_ceil(MS_PER_MINUTE);
         return Ok(format!("dropped segments are kept for some time, this one for {minutes} more minutes"));
     }
     for input in &row.compaction_from {
@@ -122,7 +131,7 @@ fn what_needs(read: &dyn Read, settings: &ObjectStorage, row: &store::Segment, n
             return Ok(format!("segment {input}, from which it was made, must be deleted first"));
         }
     }
-    if let Some(task) = super::tasks::of_segment(read, row.id)?.first() {
+    if let Some(task) = super::tasks::by_segment(read, row.id)?.first() {
         return Ok(format!("task {} of a data node still uses it", task.id));
     }
     let before = Some(row.id.saturating_sub(1));

@@ -16,39 +16,39 @@ use super::page::{self, Cursor};
 const STATES: [&str; 8] =
     ["announced", "scanning", "writing", "building", "uncommitted", "committing", "completed", "failed"];
 
-/// Returns one page by id, which is the order of their requests.
+/// Returns one page of jobs in id order, which is their creation order.
 pub(super) fn list(read: &dyn Read, filter: &Filter) -> Result<ListImportJobsResponse, CallError> {
     let (view, jobs) = (View::new(read), ImportView::new(read));
     page::check_state(&filter.state, &STATES, "an import")?;
     let (collection, partition) = page::scope(&view, filter)?;
-    let keys = |after: Option<Cursor>, most| {
-        let page = jobs.jobs(after.map(|(_, id)| id), most)?;
+    let keys = |after: Option<Cursor>, limit| {
+        let page = jobs.jobs(after.map(|(_, id)| id), limit)?;
         Ok(page.into_iter().map(|job| (0, job.id)).collect())
     };
-    let show = |(_, id): Cursor| {
-        let is_meant = |job: &store::ImportJob| {
+    let load = |(_, id): Cursor| {
+        let is_selected = |job: &store::ImportJob| {
             collection.is_none_or(|id| id == job.collection_id)
                 && partition.is_none_or(|id| job.partitions.contains(&id))
-                && (filter.state.is_empty() || filter.state == state(job))
+                && (filter.state.is_empty() || filter.state == state_name(job))
         };
-        jobs.job(id)?.filter(is_meant).map(|job| line(&view, job)).transpose()
+        jobs.job(id)?.filter(is_selected).map(|job| to_proto(&view, job)).transpose()
     };
-    let page = page::read(filter, keys, show)?;
-    Ok(ListImportJobsResponse { next: page.next(), jobs: page.rows })
+    let page = page::read(filter, keys, load)?;
+    Ok(ListImportJobsResponse { next: page.next_token(), jobs: page.rows })
 }
 
-pub(super) fn job(read: &dyn Read, id: i64) -> Result<ImportJob, CallError> {
+pub(super) fn get_job(read: &dyn Read, id: i64) -> Result<ImportJob, CallError> {
     let job = ImportView::new(read).job(id)?.ok_or(Rejection::ImportNotFound { job: id })?;
-    Ok(line(&View::new(read), job)?)
+    Ok(to_proto(&View::new(read), job)?)
 }
 
-/// Adds the progress that clients see.
+/// Combines a job with its client-visible progress.
 pub(super) fn describe(job: ImportJob, progress: GetImportProgressResponse) -> DescribeImportJobResponse {
-    let file = |line: ImportTaskProgress| ImportFile {
-        name: line.file_name,
-        bytes: line.file_size,
-        rows: line.total_rows,
-        percent: line.progress,
+    let file = |task: ImportTaskProgress| ImportFile {
+        name: task.file_name,
+        bytes: task.file_size,
+        rows: task.total_rows,
+        percent: task.progress,
     };
     DescribeImportJobResponse {
         job: Some(job),
@@ -59,7 +59,7 @@ pub(super) fn describe(job: ImportJob, progress: GetImportProgressResponse) -> D
     }
 }
 
-fn state(job: &store::ImportJob) -> &'static str {
+fn state_name(job: &store::ImportJob) -> &'static str {
     match job.stage() {
         ImportStage::Unspecified | ImportStage::Announced => "announced",
         ImportStage::Scanning => "scanning",
@@ -72,11 +72,11 @@ fn state(job: &store::ImportJob) -> &'static str {
     }
 }
 
-fn line(view: &View<'_>, job: store::ImportJob) -> io::Result<ImportJob> {
+fn to_proto(view: &View<'_>, job: store::ImportJob) -> io::Result<ImportJob> {
     Ok(ImportJob {
-        database: page::names(view, job.collection_id)?.0,
-        state: state(&job).to_owned(),
-        reason: crate::import::reason(&job),
+        database: page::collection_names(view, job.collection_id)?.0,
+        state: state_name(&job).to_owned(),
+        reason: crate::import::failure_reason(&job),
         id: job.id,
         collection_id: job.collection_id,
         collection: job.collection_name,

@@ -1,61 +1,59 @@
-//! The pages of lists. A call reads a limited number of rows, however many a filter skips, and returns where to
-//! continue.
+//! Pagination and filters for list RPCs. A call scans a bounded number of rows, even if the filter skips most of them,
+//! and returns a cursor from which to continue.
 
 use std::io;
 
 use roost_core::client::data::Filter;
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::named_collection;
+use roost_core::cluster::lookup::require_collection;
 use roost_core::error::Rejection;
 use roost_core::state::View;
-use roost_core::state::name::shown;
+use roost_core::state::name::truncate;
 
-/// Number of rows in a page if the caller sets no limit, and the maximum.
-const LISTED: u32 = 100;
-const LISTED_MAX: u32 = 1000;
+const DEFAULT_PAGE_SIZE: u32 = 100;
+const MAX_PAGE_SIZE: u32 = 1000;
 /// Maximum number of rows that one call reads.
-const READ_MAX: usize = 10_000;
-/// Number of keys that are read at once.
-const KEYS: usize = 1000;
+const SCAN_LIMIT: usize = 10_000;
+const KEY_BATCH_SIZE: usize = 1000;
 
-/// The place of a row in a list: a group of rows, such as a partition, and the id.
+/// The position of a row in a list: its group (such as a partition) and its id.
 pub(super) type Cursor = (i64, i64);
 
-/// One page, and the place of its last row if more may follow.
+/// One page of rows. `last` is the cursor of the last scanned row if more may follow.
 pub(super) struct Page<T> {
     pub rows: Vec<T>,
     last: Option<Cursor>,
 }
 
-/// Returns the names of a collection's database and of the collection. They are empty if it is dropped.
-pub(super) fn names(view: &View<'_>, collection_id: i64) -> io::Result<(String, String)> {
+/// Returns the database name and the collection name. Both are empty if the collection was dropped.
+pub(super) fn collection_names(view: &View<'_>, collection_id: i64) -> io::Result<(String, String)> {
     let Some(row) = view.collection_by_id(collection_id)? else { return Ok(Default::default()) };
     Ok((view.database_by_id(row.database_id)?.unwrap_or_default().name, row.name))
 }
 
 impl<T> Page<T> {
-    /// Returns the text with which a caller continues. Empty at the end of the list.
-    pub(super) fn next(&self) -> String {
+    /// Returns the token for the next page, or an empty string at the end of the list.
+    pub(super) fn next_token(&self) -> String {
         self.last.map_or_else(String::new, |(group, id)| format!("{group}.{id}"))
     }
 }
 
-/// Reads one page. `keys` returns up to a number of places in order, after a place. `show` returns `None` for a row
-/// that the filter skips.
+/// Reads one page. `keys(after, limit)` returns the next cursors in order. `load` returns the row at a cursor, or
+/// `None` if the filter skips it.
 pub(super) fn read<T>(
     filter: &Filter,
     keys: impl Fn(Option<Cursor>, usize) -> io::Result<Vec<Cursor>>,
-    mut show: impl FnMut(Cursor) -> io::Result<Option<T>>,
+    mut load: impl FnMut(Cursor) -> io::Result<Option<T>>,
 ) -> Result<Page<T>, CallError> {
-    let limit = if filter.limit == 0 { LISTED } else { filter.limit.min(LISTED_MAX) } as usize;
-    let (mut last, mut rows, mut left) = (place(&filter.after)?, Vec::new(), READ_MAX);
-    while left > 0 {
-        let asked = left.min(KEYS);
-        let found = keys(last, asked)?;
-        let is_end = found.len() < asked;
-        for key in found {
-            rows.extend(show(key)?);
-            (last, left) = (Some(key), left.saturating_sub(1));
+    let limit = if filter.limit == 0 { DEFAULT_PAGE_SIZE } else { filter.limit.min(MAX_PAGE_SIZE) } as usize;
+    let (mut last, mut rows, mut budget) = (parse_cursor(&filter.after)?, Vec::new(), SCAN_LIMIT);
+    while budget > 0 {
+        let batch_size = budget.min(KEY_BATCH_SIZE);
+        let batch = keys(last, batch_size)?;
+        let is_end = batch.len() < batch_size;
+        for key in batch {
+            rows.extend(load(key)?);
+            (last, budget) = (Some(key), budget.saturating_sub(1));
             if rows.len() == limit {
                 return Ok(Page { rows, last });
             }
@@ -67,13 +65,13 @@ pub(super) fn read<T>(
     Ok(Page { rows, last })
 }
 
-fn place(after: &str) -> Result<Option<Cursor>, Rejection> {
+fn parse_cursor(after: &str) -> Result<Option<Cursor>, Rejection> {
     if after.is_empty() {
         return Ok(None);
     }
-    let numbers = after.split_once('.').and_then(|(group, id)| Some((group.parse().ok()?, id.parse().ok()?)));
-    let wrong = || Rejection::invalid(format!("invalid cursor: {}", shown(after).escape_debug()));
-    numbers.map(Some).ok_or_else(wrong)
+    let cursor = after.split_once('.').and_then(|(group, id)| Some((group.parse().ok()?, id.parse().ok()?)));
+    let invalid = || Rejection::invalid(format!("invalid cursor: {}", truncate(after).escape_debug()));
+    cursor.map(Some).ok_or_else(invalid)
 }
 
 /// Finds a collection by name, alias or id. An id may belong to a collection that was dropped, because its data may
@@ -81,17 +79,17 @@ fn place(after: &str) -> Result<Option<Cursor>, Rejection> {
 pub(super) fn collection_id(view: &View<'_>, database: &str, collection: &str) -> Result<i64, CallError> {
     match collection.parse() {
         Ok(id) => Ok(id),
-        Err(_) => Ok(named_collection(view, database, collection)?.id),
+        Err(_) => Ok(require_collection(view, database, collection)?.id),
     }
 }
 
 /// Finds a partition by name or id. A name may consist of digits. No partition has the id 0, which would mean all.
 pub(super) fn partition_id(view: &View<'_>, collection_id: i64, partition: &str) -> Result<i64, CallError> {
-    if let Some(found) = view.partition(collection_id, partition)? {
-        return Ok(found.id);
+    if let Some(row) = view.partition(collection_id, partition)? {
+        return Ok(row.id);
     }
-    let missing = || Rejection::PartitionNotFound { partition: shown(partition).to_owned() };
-    Ok(partition.parse::<i64>().ok().filter(|id| *id != 0).ok_or_else(missing)?)
+    let not_found = || Rejection::PartitionNotFound { partition: truncate(partition).to_owned() };
+    Ok(partition.parse::<i64>().ok().filter(|id| *id != 0).ok_or_else(not_found)?)
 }
 
 /// Returns the collection and the partition to which a filter restricts a list.
@@ -110,11 +108,11 @@ pub(super) fn scope(view: &View<'_>, filter: &Filter) -> Result<(Option<i64>, Op
     }
 }
 
-/// Checks the state in a filter. An empty one means all. `what` is the subject of the error.
-pub(super) fn check_state(state: &str, known: &[&str], what: &str) -> Result<(), Rejection> {
-    if state.is_empty() || known.contains(&state) {
+/// Validates a filter's state; an empty state matches everything. `subject` starts the error message.
+pub(super) fn check_state(state: &str, valid: &[&str], subject: &str) -> Result<(), Rejection> {
+    if state.is_empty() || valid.contains(&state) {
         return Ok(());
     }
-    let name = shown(state).escape_debug();
-    Err(Rejection::invalid(format!("{what} is {}, not {name}", known.join(", "))))
+    let name = truncate(state).escape_debug();
+    Err(Rejection::invalid(format!("{subject} is {}, not {name}", valid.join(", "))))
 }

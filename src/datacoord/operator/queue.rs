@@ -1,4 +1,4 @@
-//! Lists the tasks of data nodes, and cancels them for operators.
+//! Operator API for listing and cancelling data node tasks.
 
 use roost_core::client::data::{Filter, ListTasksResponse, ListedTask};
 use roost_core::cluster::call::Call;
@@ -10,9 +10,9 @@ use roost_core::state::task::{FailAttempt, is_compaction};
 use roost_core::state::{Command, Reply, TaskCommand, TaskReply, View};
 use roost_raft::kv::Read;
 
-use super::compactions::{QUEUED, RUNNING, WAITING, of_queue};
+use super::compactions::{RUNNING, TASK_STATES, WAITING, queue_cursors};
 use super::page::{self, Cursor};
-use super::tasks::{self, DataNodes};
+use super::tasks::{self, RegisteredNodes};
 use crate::DataCoord;
 
 const CANCELLED: &str = "cancelled by an operator";
@@ -24,49 +24,49 @@ pub(super) fn list(
     created_ms: impl Fn(&store::Task) -> u64,
 ) -> Result<ListTasksResponse, CallError> {
     let view = View::new(read);
-    page::check_state(&filter.state, &QUEUED, "a task")?;
+    page::check_state(&filter.state, &TASK_STATES, "a task")?;
     let (collection, partition) = page::scope(&view, filter)?;
-    let is_meant = |task: &store::Task| {
+    let is_selected = |task: &store::Task| {
         (filter.state.is_empty() || filter.state == if task.node == 0 { WAITING } else { RUNNING })
             && collection.is_none_or(|id| id == task.collection_id)
             && partition.is_none_or(|id| id == task.partition_id || task.partition_id < 0)
     };
-    let nodes = DataNodes::read(&view)?;
-    let show = |(_, id): Cursor| {
-        let Some(task) = view.tasks().task(id)?.filter(is_meant) else { return Ok(None) };
-        let (database, collection) = page::names(&view, task.collection_id)?;
-        let failure = view.tasks().failure_of_task(&task)?.unwrap_or_default();
+    let nodes = RegisteredNodes::read(&view)?;
+    let load = |(_, id): Cursor| {
+        let Some(task) = view.tasks().task(id)?.filter(is_selected) else { return Ok(None) };
+        let (database, collection) = page::collection_names(&view, task.collection_id)?;
+        let failure = view.tasks().task_failure(&task)?.unwrap_or_default();
         Ok(Some(ListedTask {
             database,
             collection,
             created_ms: created_ms(&task),
             failures: failure.count,
             error: failure.reason,
-            task: Some(tasks::line(&task)),
+            task: Some(tasks::to_proto(&task)),
             collection_id: task.collection_id,
             started_ms: if task.node == 0 { 0 } else { task.given_ms },
-            waits_for: nodes.waits_for(&view, &task)?,
+            waits_for: nodes.wait_reason(&view, &task)?,
             segments: if is_compaction(task.kind()) { task.inputs } else { vec![task.segment_id] },
         }))
     };
-    let page = page::read(filter, |after, most| of_queue(&view, after, most), show)?;
-    Ok(ListTasksResponse { next: page.next(), tasks: page.rows })
+    let page = page::read(filter, |after, limit| queue_cursors(&view, after, limit), load)?;
+    Ok(ListTasksResponse { next: page.next_token(), tasks: page.rows })
 }
 
-/// Returns the command that ends the present attempt of a task. Segments need all tasks other than compactions.
-pub(crate) fn cancellation(view: &View<'_>, id: i64) -> Result<Command, CallError> {
-    let missing = || Rejection::invalid(format!("there is no task {id}, or no more"));
-    let task = view.tasks().task(id)?.ok_or_else(missing)?;
+/// Builds the command that fails a task's current attempt. Only compactions end permanently; other tasks are required.
+pub(crate) fn cancel_command(view: &View<'_>, id: i64) -> Result<Command, CallError> {
+    let not_found = || Rejection::invalid(format!("there is no task {id}, or no more"));
+    let task = view.tasks().task(id)?.ok_or_else(not_found)?;
     let (attempt, is_final) = (task.attempt, is_compaction(task.kind()));
     Ok(Command::Task(TaskCommand::FailAttempt(FailAttempt { id, attempt, reason: CANCELLED.to_owned(), is_final })))
 }
 
 impl DataCoord {
-    /// Returns false if no node has the task. The leader deletes the attempt on its node after the next poll.
+    /// Returns false if the task is unassigned. The leader drops the attempt from its node after the next poll.
     pub(super) async fn cancel_task(&self, call: &Call, id: i64) -> Result<bool, CallError> {
         let command = {
             let view = self.metastore.view(call).await?;
-            cancellation(&view, id)?
+            cancel_command(&view, id)?
         };
         let reply = self.metastore.propose(call, command, reply!(Reply::Task(reply) => reply)).await?;
         Ok(reply == TaskReply::Done)

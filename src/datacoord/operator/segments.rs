@@ -10,7 +10,7 @@ use roost_core::pb::common::{IndexState, SegmentState};
 use roost_core::pb::data::FieldBinlog;
 use roost_core::pb::store;
 use roost_core::state::View;
-use roost_core::state::backup::Pins;
+use roost_core::state::backup::BackupPins;
 use roost_core::state::garbage::GarbageView;
 use roost_core::state::tables::{CHANNEL_SEGMENTS, COLLECTION_SEGMENTS, SEGMENTS};
 use roost_raft::kv::Read;
@@ -29,82 +29,90 @@ const STATES: [(&str, SegmentState); 6] = [
     ("importing", SegmentState::Importing),
 ];
 
-/// Returns one page: by partition and id for a collection, or else by id.
+/// Returns one page of segments, ordered by partition and id within a collection, or else by id.
 pub(super) fn list(read: &dyn Read, filter: &Filter) -> Result<ListSegmentsResponse, CallError> {
     let view = View::new(read);
     page::check_state(&filter.state, &STATES.map(|(name, _)| name), "a segment")?;
     let state = STATES.iter().find(|(name, _)| *name == filter.state).map(|(_, state)| *state);
-    let show = |(_, id): Cursor| {
+    let load = |(_, id): Cursor| {
         let row = SEGMENTS.get(read, &id)?.ok_or_else(|| SEGMENTS.missing(&id))?;
-        Ok(state.is_none_or(|state| row.state() == state).then(|| line(row)))
+        Ok(state.is_none_or(|state| row.state() == state).then(|| to_proto(row)))
     };
     let (Some(collection_id), partition) = page::scope(&view, filter)? else {
-        return answer(page::read(filter, |after, most| by_id(read, after, most), show));
+        return to_response(page::read(filter, |after, limit| all_cursors(read, after, limit), load));
     };
-    // Segments in a rare state are found without reading the others. A dropped collection has no list of vchannels.
+    // The state index avoids a full scan. It is keyed by vchannel, so it cannot be used for a dropped collection.
     if let (Some(state), None, Some(row)) = (state, partition, view.collection_in_any_state(collection_id)?) {
-        return answer(page::read(filter, |after, most| in_state(read, &row.vchannels, state, after, most), show));
+        return to_response(page::read(
+            filter,
+            |after, limit| state_cursors(read, &row.vchannels, state, after, limit),
+            load,
+        ));
     }
-    answer(page::read(filter, |after, most| of_collection(read, collection_id, partition, after, most), show))
+    to_response(page::read(
+        filter,
+        |after, limit| collection_cursors(read, collection_id, partition, after, limit),
+        load,
+    ))
 }
 
-fn answer(page: Result<page::Page<Segment>, CallError>) -> Result<ListSegmentsResponse, CallError> {
+fn to_response(page: Result<page::Page<Segment>, CallError>) -> Result<ListSegmentsResponse, CallError> {
     let page = page?;
-    Ok(ListSegmentsResponse { next: page.next(), segments: page.rows })
+    Ok(ListSegmentsResponse { next: page.next_token(), segments: page.rows })
 }
 
 /// Returns one segment with its indexes and tasks, and why it is in its state.
 pub(super) fn describe(read: &dyn Read, config: &Config, id: i64) -> Result<DescribeSegmentResponse, CallError> {
     let view = View::new(read);
-    let Some(row) = view.segments().get(id)? else { return discarded(read, id) };
-    let (files, known) = (view.segments().files(id)?, view.indexes(row.collection_id)?);
-    let logs = |groups: &[FieldBinlog]| {
+    let Some(row) = view.segments().get(id)? else { return describe_discarded(read, id) };
+    let (files, indexes) = (view.segments().files(id)?, view.indexes(row.collection_id)?);
+    let count_binlogs = |groups: &[FieldBinlog]| {
         u32::try_from(groups.iter().map(|group| group.binlogs.len()).sum::<usize>()).unwrap_or(u32::MAX)
     };
-    let index = |built: store::SegmentIndex| {
-        let name = known.iter().find(|index| index.id == built.index_id).map(|index| index.name.clone());
+    let index = |build: store::SegmentIndex| {
+        let name = indexes.iter().find(|index| index.id == build.index_id).map(|index| index.name.clone());
         SegmentIndex {
-            index_id: built.index_id,
+            index_id: build.index_id,
             name: name.unwrap_or_default(),
-            state: match built.state() {
+            state: match build.state() {
                 IndexState::Finished => "finished",
                 IndexState::Failed => "failed",
                 IndexState::InProgress => "building",
                 _ => "waiting",
             }
             .to_owned(),
-            r#type: built.index_type,
-            reason: built.fail_reason,
-            files: u32::try_from(built.files.len()).unwrap_or(u32::MAX),
-            disk_bytes: built.disk_bytes,
+            r#type: build.index_type,
+            reason: build.fail_reason,
+            files: u32::try_from(build.files.len()).unwrap_or(u32::MAX),
+            disk_bytes: build.disk_bytes,
         }
     };
     Ok(DescribeSegmentResponse {
         indexes: view.tasks().indexes(id)?.into_iter().map(index).collect(),
-        tasks: tasks::of_segment(read, id)?.iter().map(tasks::line).collect(),
+        tasks: tasks::by_segment(read, id)?.iter().map(tasks::to_proto).collect(),
         causes: Explainer::new(read)?.causes(&row, config)?,
-        row_files: logs(&files.binlogs),
-        delete_files: logs(&files.deltalogs),
-        segment: Some(line(row)),
+        row_files: count_binlogs(&files.binlogs),
+        delete_files: count_binlogs(&files.deltalogs),
+        segment: Some(to_proto(row)),
     })
 }
 
-/// Returns a segment whose record is being deleted with its files.
-fn discarded(read: &dyn Read, id: i64) -> Result<DescribeSegmentResponse, CallError> {
-    let found = GarbageView::new(read).discarded_segment(id)?;
-    let found = found.ok_or(Rejection::SegmentNotFound { segment: id })?;
-    let text = match Pins::read(read)?.keeps_record(id, found.at_ms) {
+/// Describes a segment whose record and files are being deleted.
+fn describe_discarded(read: &dyn Read, id: i64) -> Result<DescribeSegmentResponse, CallError> {
+    let record = GarbageView::new(read).discarded_segment(id)?;
+    let record = record.ok_or(Rejection::SegmentNotFound { segment: id })?;
+    let text = match BackupPins::read(read)?.pins_record(id, record.at_ms) {
         true => "a kept backup names its files (see `roostctl backup list`)".to_owned(),
         false => "its files are being deleted (see `roostctl gc list` for errors)".to_owned(),
     };
     Ok(DescribeSegmentResponse {
-        segment: found.segment.map(line),
+        segment: record.segment.map(to_proto),
         causes: vec![Cause { lacks: DELETED.to_owned(), text }],
         ..DescribeSegmentResponse::default()
     })
 }
 
-fn line(row: store::Segment) -> Segment {
+fn to_proto(row: store::Segment) -> Segment {
     let name = STATES.iter().find(|(_, state)| *state == row.state()).map_or("unknown", |(name, _)| name);
     Segment {
         state: name.to_owned(),
@@ -124,46 +132,46 @@ fn line(row: store::Segment) -> Segment {
     }
 }
 
-/// Returns the places of all segments by id.
-fn by_id(read: &dyn Read, after: Option<Cursor>, most: usize) -> io::Result<Vec<Cursor>> {
+/// Returns the cursors of all segments in id order.
+fn all_cursors(read: &dyn Read, after: Option<Cursor>, limit: usize) -> io::Result<Vec<Cursor>> {
     let from = after.map_or(i64::MIN, |(_, id)| id.saturating_add(1));
-    Ok(SEGMENTS.keys(read, &from, &i64::MAX, most)?.into_iter().map(|id| (0, id)).collect())
+    Ok(SEGMENTS.keys(read, &from, &i64::MAX, limit)?.into_iter().map(|id| (0, id)).collect())
 }
 
-/// Returns the places of a collection's segments, grouped by partition.
-fn of_collection(
+/// Returns the cursors of a collection's segments, grouped by partition.
+fn collection_cursors(
     read: &dyn Read,
     collection_id: i64,
     partition: Option<i64>,
     after: Option<Cursor>,
-    most: usize,
+    limit: usize,
 ) -> io::Result<Vec<Cursor>> {
     let first = (partition.unwrap_or(i64::MIN), i64::MIN);
     let (group, id) = after.map_or(first, |(group, id)| (group, id.saturating_add(1)));
     let (from, to) = ((collection_id, group, id), (collection_id, partition.unwrap_or(i64::MAX), i64::MAX));
-    let keys = COLLECTION_SEGMENTS.keys(read, &from, &to, most)?;
+    let keys = COLLECTION_SEGMENTS.keys(read, &from, &to, limit)?;
     Ok(keys.into_iter().map(|(_, partition, id)| (partition, id)).collect())
 }
 
-/// Returns the places of the segments in one state, grouped by the number of their vchannel.
-pub(super) fn in_state(
+/// Returns the cursors of the segments in `state`, grouped by vchannel index.
+pub(super) fn state_cursors(
     read: &dyn Read,
     vchannels: &[String],
     state: SegmentState,
     after: Option<Cursor>,
-    most: usize,
+    limit: usize,
 ) -> io::Result<Vec<Cursor>> {
     let state = u8::try_from(i32::from(state)).unwrap_or(u8::MAX);
     let (first, mut from) = after.map_or((0, i64::MIN), |(group, id)| (group, id.saturating_add(1)));
-    let mut places = Vec::new();
+    let mut cursors = Vec::new();
     for (group, vchannel) in (0_i64..).zip(vchannels).skip_while(|(group, _)| *group < first) {
         let key = |id: i64| (vchannel.clone().into(), (state, id));
-        let keys = CHANNEL_SEGMENTS.keys(read, &key(from), &key(i64::MAX), most.saturating_sub(places.len()))?;
-        places.extend(keys.into_iter().map(|(_, (_, id))| (group, id)));
-        if places.len() >= most {
+        let keys = CHANNEL_SEGMENTS.keys(read, &key(from), &key(i64::MAX), limit.saturating_sub(cursors.len()))?;
+        cursors.extend(keys.into_iter().map(|(_, (_, id))| (group, id)));
+        if cursors.len() >= limit {
             break;
         }
         from = i64::MIN;
     }
-    Ok(places)
+    Ok(cursors)
 }

@@ -1,4 +1,4 @@
-//! The tasks of data nodes, and what they wait for.
+//! Describes data node tasks to operators, including what each task is waiting for.
 
 use std::io;
 
@@ -9,11 +9,11 @@ use roost_core::state::tables::{SEGMENT_TASKS, TASKS};
 use roost_raft::kv::Read;
 
 /// Maximum number of tasks that are shown for one segment.
-const SHOWN: usize = 1000;
+const SEGMENT_TASKS_MAX: usize = 1000;
 
 /// Returns the waiting and running tasks of a segment.
-pub(super) fn of_segment(read: &dyn Read, segment_id: i64) -> io::Result<Vec<store::Task>> {
-    let page = SEGMENT_TASKS.page(read, &segment_id, None, SHOWN)?;
+pub(super) fn by_segment(read: &dyn Read, segment_id: i64) -> io::Result<Vec<store::Task>> {
+    let page = SEGMENT_TASKS.page(read, &segment_id, None, SEGMENT_TASKS_MAX)?;
     page.into_iter().filter_map(|(_, reference)| TASKS.get(read, &reference.id).transpose()).collect()
 }
 
@@ -34,45 +34,45 @@ pub(crate) fn kind_name(kind: TaskKind) -> &'static str {
     }
 }
 
-pub(super) fn line(task: &store::Task) -> Task {
+pub(super) fn to_proto(task: &store::Task) -> Task {
     Task { id: task.id, kind: kind(task).to_owned(), node: task.node, attempt: task.attempt }
 }
 
 /// The registered data nodes.
-pub(super) struct DataNodes(Vec<store::Worker>);
+pub(super) struct RegisteredNodes(Vec<store::Worker>);
 
-impl DataNodes {
+impl RegisteredNodes {
     pub(super) fn read(view: &View<'_>) -> io::Result<Self> {
         let mut nodes = view.workers()?;
         nodes.retain(|worker| worker.role() == WorkerRole::DataNode);
-        Ok(DataNodes(nodes))
+        Ok(RegisteredNodes(nodes))
     }
 
     /// Explains why a task is not finished.
-    pub(super) fn waits_for(&self, view: &View<'_>, task: &store::Task) -> io::Result<String> {
+    pub(super) fn wait_reason(&self, view: &View<'_>, task: &store::Task) -> io::Result<String> {
         let store::Task { node, node_revision, attempt, .. } = task;
-        let failure = view.tasks().failure_of_task(task)?;
-        let has_it = |worker: &store::Worker| worker.id == *node && worker.created_revision == *node_revision;
-        let is_open = |worker: &store::Worker| !worker.draining && !worker.frozen && !worker.stopping;
-        let now = if self.0.iter().any(has_it) {
+        let failure = view.tasks().task_failure(task)?;
+        let is_assignee = |worker: &store::Worker| worker.id == *node && worker.created_revision == *node_revision;
+        let is_schedulable = |worker: &store::Worker| !worker.draining && !worker.frozen && !worker.stopping;
+        let status = if self.0.iter().any(is_assignee) {
             &format!("data node {node} works on it, in attempt {attempt}")
-        } else if view.tasks().is_held(task)? {
+        } else if view.tasks().is_blocked(task)? {
             "it waits for another task on the same partition"
         } else if self.0.is_empty() {
             "no data node is registered, so start one"
-        } else if !self.0.iter().any(is_open) {
+        } else if !self.0.iter().any(is_schedulable) {
             "all data nodes are frozen or draining (see `roostctl node list --role datanode`)"
         } else if failure.is_some() {
             "it is tried again after a pause"
         } else {
             "it waits for a free slot; start more data nodes if this lasts"
         };
-        Ok(failure.map_or_else(|| now.to_owned(), |failure| format!("{now}; it {failure}")))
+        Ok(failure.map_or_else(|| status.to_owned(), |failure| format!("{status}; it {failure}")))
     }
 }
 
-/// Names the task of a segment that has failed.
-pub fn name(failure: &store::TaskFailure) -> &'static str {
+/// Returns the display name of a failed task.
+pub fn task_name(failure: &store::TaskFailure) -> &'static str {
     match failure.kind() {
         TaskKind::Sort => "sort",
         TaskKind::Index => "index",

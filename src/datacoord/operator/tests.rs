@@ -1,4 +1,4 @@
-//! What operators see of a collection, from its first flush on.
+//! Tests of the operator API over the life of a collection, starting with its first flush.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::config::Config;
 use roost_core::pb::common::SegmentState;
 use roost_core::pb::store::{self, TaskKind, WorkerRole};
-use roost_core::state::task::{AssignTask, FinishTask, OrderCompaction, SortedSegment, TaskOutput};
+use roost_core::state::task::{AssignTask, CompactionSpec, FinishTask, SortedSegment, TaskOutput};
 use roost_core::state::testing::segments::{flushed, write};
 use roost_core::state::testing::{TS, World, create_collection};
 use roost_core::state::worker::RegisterWorker;
@@ -20,21 +20,21 @@ use roost_raft::kv::Txn;
 
 use super::{compactions, garbage, indexes, page, segments};
 
-struct Site {
+struct Fixture {
     world: World,
     collection: store::Collection,
 }
 
-impl Site {
+impl Fixture {
     fn new() -> Self {
         let mut world = World::default();
         let reply = world.run(Command::CreateCollection(create_collection("", "books")));
         let Reply::CollectionCreated { collection_id, .. } = reply else { panic!("{reply:?}") };
         let collection = world.view().collection_by_id(collection_id).unwrap().unwrap();
-        Site { world, collection }
+        Fixture { world, collection }
     }
 
-    /// Writes a flushed segment after a change.
+    /// Writes a flushed segment, modified by `change`.
     fn flush(&mut self, id: i64, change: impl FnOnce(&mut store::Segment)) {
         let (mut segment, files) = flushed(id, &self.collection, 2000);
         change(&mut segment);
@@ -60,7 +60,7 @@ impl Site {
         };
         let reply = self.world.run(Command::Worker(WorkerCommand::Register(register)));
         let Reply::Worker(WorkerReply::Registered { server_id, .. }) = reply else { panic!("{reply:?}") };
-        self.world.view().worker_as(server_id, WorkerRole::DataNode).unwrap().unwrap()
+        self.world.view().worker_with_role(server_id, WorkerRole::DataNode).unwrap().unwrap()
     }
 
     fn index(&mut self) -> i64 {
@@ -90,14 +90,14 @@ impl Site {
         }
     }
 
-    /// Returns the causes for a segment, one text each.
+    /// Returns a segment's causes as strings.
     fn causes(&self, id: i64) -> Vec<String> {
         let found = segments::describe(&self.world.tables, &Config::default(), id).unwrap();
         found.causes.into_iter().map(|cause| format!("{}: {}", cause.lacks, cause.text)).collect()
     }
 
     /// Returns the ids of all segments that a filter selects, read in pages of this size.
-    fn listed(&self, filter: &Filter, limit: u32) -> Vec<i64> {
+    fn list_ids(&self, filter: &Filter, limit: u32) -> Vec<i64> {
         let (mut filter, mut ids) = (Filter { limit, ..filter.clone() }, Vec::new());
         loop {
             let page = segments::list(&self.world.tables, &filter).unwrap();
@@ -111,17 +111,17 @@ impl Site {
     }
 }
 
-fn books() -> Filter {
+fn books_filter() -> Filter {
     Filter { collection: "books".into(), ..Filter::default() }
 }
 
-fn refused<T: std::fmt::Debug>(answer: Result<T, CallError>) -> String {
-    answer.unwrap_err().to_string()
+fn error_message<T: std::fmt::Debug>(result: Result<T, CallError>) -> String {
+    result.unwrap_err().to_string()
 }
 
 #[test]
 fn a_segment_explains_itself_until_it_is_replaced() {
-    let mut site = Site::new();
+    let mut site = Fixture::new();
     site.flush(5000, |_| {});
     let no_node = "no data node is registered, so start one";
     let expected = [
@@ -136,14 +136,14 @@ fn a_segment_explains_itself_until_it_is_replaced() {
     let node = site.data_node();
     assert!(site.causes(5000)[0].contains("it waits for a free slot"), "{:?}", site.causes(5000));
     let (_, task) = site.world.view().tasks().queue(None, 9).unwrap()[0];
-    let assign = AssignTask { id: task, node: node.id, node_revision: node.created_revision, logs: 100 };
+    let assign = AssignTask { id: task, node: node.id, node_revision: node.created_revision, log_id_count: 100 };
     assert_eq!(site.run_task(TaskCommand::Assign(assign)), TaskReply::Assigned { attempt: 1 });
     let running = format!("data node {} works on it, in attempt 1", node.id);
     assert!(site.causes(5000)[0].ends_with(&running), "{:?}", site.causes(5000));
 
     let files = flushed(0, &site.collection, 2000).1.encode_to_vec();
     let sorted = SortedSegment { rows: 2000, storage_version: 2, manifest_path: String::new(), files };
-    let finish = FinishTask { id: task, attempt: 1, made: TaskOutput::Sorted(sorted) };
+    let finish = FinishTask { id: task, attempt: 1, output: TaskOutput::Sorted(sorted) };
     assert_eq!(site.run_task(TaskCommand::Finish(finish)), TaskReply::Done);
     let new = task + 1;
     let expected = [
@@ -165,19 +165,20 @@ fn a_segment_explains_itself_until_it_is_replaced() {
     config.compaction.enabled = false;
     assert!(merged(&config).contains("`compaction.enabled`"), "{}", merged(&config));
     let missing = segments::describe(&site.world.tables, &Config::default(), 1);
-    assert!(refused(missing).contains("segment not found"));
+    assert!(error_message(missing).contains("segment not found"));
 }
 
 #[test]
 fn every_filter_selects_the_same_segments_in_any_page_size() {
-    let mut site = Site::new();
+    let mut site = Fixture::new();
     for id in 5000..5012 {
         site.flush(id, |segment| {
             segment.partition_id = 7 + id % 2;
             segment.set_state(if id % 3 == 0 { SegmentState::Growing } else { SegmentState::Flushed });
         });
     }
-    let of = |partition: &str, state: &str| Filter { partition: partition.into(), state: state.into(), ..books() };
+    let of =
+        |partition: &str, state: &str| Filter { partition: partition.into(), state: state.into(), ..books_filter() };
     let by_id = Filter { state: "growing".into(), ..Filter::default() };
     for (filter, expected) in [
         (Filter::default(), (5000..5012).collect::<Vec<i64>>()),
@@ -188,76 +189,76 @@ fn every_filter_selects_the_same_segments_in_any_page_size() {
         (of("8", "growing"), vec![5001, 5007]),
     ] {
         for limit in [1, 2, 5, 100] {
-            assert_eq!(site.listed(&filter, limit), expected, "{filter:?}");
+            assert_eq!(site.list_ids(&filter, limit), expected, "{filter:?}");
         }
     }
     let id = Filter { collection: site.collection.id.to_string(), ..Filter::default() };
-    assert_eq!(site.listed(&id, 100), site.listed(&books(), 3), "by partition");
-    let list = |filter: Filter| refused(segments::list(&site.world.tables, &filter));
+    assert_eq!(site.list_ids(&id, 100), site.list_ids(&books_filter(), 3), "by partition");
+    let list = |filter: Filter| error_message(segments::list(&site.world.tables, &filter));
     assert!(list(of("", "lost")).contains("not lost"));
-    assert!(list(Filter { after: "x".into(), ..books() }).contains("invalid cursor: x"));
+    assert!(list(Filter { after: "x".into(), ..books_filter() }).contains("invalid cursor: x"));
     assert!(list(Filter { partition: "8".into(), ..Filter::default() }).contains("name of its collection"));
     assert!(list(Filter { collection: "films".into(), ..Filter::default() }).contains("films"));
 }
 
 #[test]
 fn a_call_reads_a_limited_number_of_rows() {
-    const ALL: i64 = 25_000;
-    let keys = |after: Option<page::Cursor>, most: usize| {
+    const SEGMENT_COUNT: i64 = 25_000;
+    let keys = |after: Option<page::Cursor>, limit: usize| {
         let from = after.map_or(0, |(_, id)| id + 1);
-        Ok((from..ALL).take(most).map(|id| (0, id)).collect())
+        Ok((from..SEGMENT_COUNT).take(limit).map(|id| (0, id)).collect())
     };
     let (mut filter, mut calls, mut found) = (Filter::default(), 0, Vec::new());
     loop {
         let mut read = 0;
         let show = |(_, id)| {
             read += 1;
-            Ok((id == ALL - 1).then_some(id))
+            Ok((id == SEGMENT_COUNT - 1).then_some(id))
         };
         let page = page::read(&filter, keys, show).unwrap();
         assert!(read <= 10_000);
         calls += 1;
-        filter.after = page.next();
+        filter.after = page.next_token();
         found.extend(page.rows);
         if filter.after.is_empty() {
             break;
         }
     }
-    assert_eq!((calls, found), (3, vec![ALL - 1]));
+    assert_eq!((calls, found), (3, vec![SEGMENT_COUNT - 1]));
 }
 
 #[test]
 fn segments_without_an_index_are_grouped_by_cause() {
-    let mut site = Site::new();
+    let mut site = Fixture::new();
     let id = site.index();
     for segment in 5000..5003 {
         site.flush(segment, |_| {});
     }
-    let asked =
+    let request =
         |index: &str| DescribeIndexRequest { collection: "books".into(), index: index.into(), ..Default::default() };
-    let found = indexes::describe(&site.world.tables, &asked("v")).unwrap();
-    assert_eq!(indexes::describe(&site.world.tables, &asked(&id.to_string())).unwrap(), found);
+    let found = indexes::describe(&site.world.tables, &request("v")).unwrap();
+    assert_eq!(indexes::describe(&site.world.tables, &request(&id.to_string())).unwrap(), found);
     let [cause] = &found.causes[..] else { panic!("{found:?}") };
     assert_eq!((cause.segments, cause.example, found.partial), (3, 5000, false));
     assert!(cause.text.starts_with("it must be sorted first"), "{}", cause.text);
     let line = found.index.unwrap();
     assert_eq!((line.state.as_str(), line.segments, line.indexed_segments), ("building", 3, 0));
     assert_eq!((line.collection.as_str(), line.r#type.as_str()), ("books", "HNSW"));
-    let listed = |state: &str| {
-        let filter = Filter { state: state.into(), ..books() };
+    let list_ids = |state: &str| {
+        let filter = Filter { state: state.into(), ..books_filter() };
         indexes::list(&site.world.tables, &filter).unwrap().indexes
     };
-    assert_eq!((listed("building"), listed("finished")), (vec![line], vec![]));
-    assert!(refused(indexes::describe(&site.world.tables, &asked("w"))).contains('w'));
+    assert_eq!((list_ids("building"), list_ids("finished")), (vec![line], vec![]));
+    assert!(error_message(indexes::describe(&site.world.tables, &request("w"))).contains('w'));
 }
 
 #[test]
 fn a_requested_compaction_is_listed_with_its_parts() {
-    let mut site = Site::new();
+    let mut site = Fixture::new();
     for id in [5000, 5001] {
         site.flush(id, |segment| (segment.sorted, segment.invisible) = (true, false));
     }
-    let order = OrderCompaction {
+    let order = CompactionSpec {
         kind: TaskKind::Merge.into(),
         collection_id: site.collection.id,
         partition_id: 7,
@@ -266,19 +267,19 @@ fn a_requested_compaction_is_listed_with_its_parts() {
         max_bytes: 1 << 30,
         request: 0,
     };
-    let begin = TaskCommand::BeginCompaction { collection_id: site.collection.id, orders: vec![order] };
+    let begin = TaskCommand::BeginCompaction { collection_id: site.collection.id, plans: vec![order] };
     let reply = site.run_task(begin);
     let TaskReply::Begun { id, tasks } = &reply else { panic!("{reply:?}") };
     let list = |filter: Filter, requested| {
-        let asked = ListCompactionsRequest { filter: Some(filter), requested };
-        compactions::list(&site.world.tables, &asked).unwrap().compactions
+        let request = ListCompactionsRequest { filter: Some(filter), requested };
+        compactions::list(&site.world.tables, &request).unwrap().compactions
     };
-    let [waiting] = &list(books(), false)[..] else { panic!("{:?}", list(books(), false)) };
+    let [waiting] = &list(books_filter(), false)[..] else { panic!("{:?}", list(books_filter(), false)) };
     assert_eq!((waiting.id, waiting.kind.as_str(), waiting.state.as_str()), (tasks[0], "merge", "waiting"));
     assert_eq!((waiting.request, &waiting.sources[..]), (*id, &[5000, 5001][..]));
-    assert_eq!(list(Filter::default(), false), list(books(), false));
-    assert!(list(Filter { state: "running".into(), ..books() }, false).is_empty());
-    let requests = list(books(), true);
+    assert_eq!(list(Filter::default(), false), list(books_filter(), false));
+    assert!(list(Filter { state: "running".into(), ..books_filter() }, false).is_empty());
+    let requests = list(books_filter(), true);
     assert_eq!((requests[0].id, requests[0].kind.as_str(), requests[0].state.as_str()), (*id, "request", "running"));
 
     let request = compactions::describe(&site.world.tables, *id).unwrap();
@@ -289,25 +290,28 @@ fn a_requested_compaction_is_listed_with_its_parts() {
     assert!(site.causes(5000).contains(&merged), "{:?}", site.causes(5000));
 
     let run = |collection: &str, kind: &str| {
-        let asked = RunCompactionRequest { collection: collection.into(), kind: kind.into(), ..Default::default() };
-        compactions::order(&site.world.tables, &asked)
+        let request = RunCompactionRequest { collection: collection.into(), kind: kind.into(), ..Default::default() };
+        compactions::to_manual_request(&site.world.tables, &request)
     };
     let order = run("books", "deletes").unwrap();
     assert_eq!((order.collection_id, order.l0_compaction), (site.collection.id, true));
-    assert!(refused(run("books", "x")).contains('x'));
-    assert!(refused(run("77", "")).contains("77"), "nothing is compacted in a collection that does not exist");
+    assert!(error_message(run("books", "x")).contains('x'));
+    assert!(error_message(run("77", "")).contains("77"), "nothing is compacted in a collection that does not exist");
     let zero = RunCompactionRequest { collection: "books".into(), partition: "0".into(), ..Default::default() };
-    assert!(refused(compactions::order(&site.world.tables, &zero)).contains("partition=0"), "0 would mean all");
-    let ended = Filter { state: "completed".into(), ..books() };
+    assert!(
+        error_message(compactions::to_manual_request(&site.world.tables, &zero)).contains("partition=0"),
+        "0 would mean all"
+    );
+    let ended = Filter { state: "completed".into(), ..books_filter() };
     let ended = ListCompactionsRequest { filter: Some(ended), requested: false };
-    assert!(refused(compactions::list(&site.world.tables, &ended)).contains("not completed"));
+    assert!(error_message(compactions::list(&site.world.tables, &ended)).contains("not completed"));
 }
 
 #[test]
 fn a_dry_run_and_a_pause_are_listed() {
-    let mut site = Site::new();
-    let reply = site.world.run(Command::Garbage(GarbageCommand::Ask { dry: true }));
-    let Reply::Garbage(GarbageReply::Asked { run }) = reply else { panic!("{reply:?}") };
+    let mut site = Fixture::new();
+    let reply = site.world.run(Command::Garbage(GarbageCommand::Request { dry: true }));
+    let Reply::Garbage(GarbageReply::Requested { run }) = reply else { panic!("{reply:?}") };
     let (collection_id, ticket) = (site.collection.id, "backup".to_owned());
     let pause = GarbageCommand::Pause { collection_id, ticket: ticket.clone(), for_ms: 90_000 };
     site.world.run(Command::Garbage(pause));
@@ -315,7 +319,7 @@ fn a_dry_run_and_a_pause_are_listed() {
     assert_eq!((found.runs[0].id, found.runs[0].dry, found.runs[0].state.as_str()), (run, true, "pending"));
     assert_eq!((found.pauses[0].collection_id, &found.pauses[0].ticket), (collection_id, &ticket));
     assert_eq!(garbage::describe(&site.world.tables, run).unwrap(), found.runs[0]);
-    assert!(refused(garbage::describe(&site.world.tables, run + 1)).contains("no run"));
+    assert!(error_message(garbage::describe(&site.world.tables, run + 1)).contains("no run"));
 
     site.flush(5000, |segment| segment.set_state(SegmentState::Dropped));
     let paused = "deleted: garbage collection is paused for 2 more minutes (ticket \"backup\")".to_owned();

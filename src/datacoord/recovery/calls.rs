@@ -1,4 +1,4 @@
-//! The calls that return recovery information.
+//! The RPCs that return recovery info for vchannels and collections.
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
@@ -11,62 +11,61 @@ use roost_core::rpc::handler::CallContext;
 use roost_core::state::View;
 use roost_core::state::segment::{collection_of, is_dropped};
 
-use super::{Recovery, channel_recovery, later_deletes, recovery};
+use super::{RecoveryInfo, channel_recovery, recovery_info, successor_deltalogs};
 use crate::DataCoord;
 
 impl DataCoord {
-    /// Returns what a streaming node needs to open a vchannel's log. A node skips a vchannel that is reported as
-    /// dropped until it opens the log again. That error is therefore returned only for vchannels that no
-    /// collection has.
+    /// Returns what a streaming node needs to recover a vchannel from the WAL. A node skips a vchannel that is reported
+    /// as dropped until it reopens the WAL, so that error is returned only for vchannels that belong to no collection.
     pub(crate) async fn get_channel_recovery_info(
         &self,
-        asked: &CallContext<GetChannelRecoveryInfoRequest>,
+        request: &CallContext<GetChannelRecoveryInfoRequest>,
     ) -> Result<GetChannelRecoveryInfoResponse, CallError> {
-        let vchannel = asked.message.vchannel.clone();
+        let vchannel = request.message.vchannel.clone();
         let read = move |view: &View<'_>| {
             let collection_id = collection_of(&vchannel)
                 .ok_or_else(|| Rejection::invalid(format!("invalid vchannel name: {}", vchannel.escape_debug())))?;
-            let gone = || Rejection::ChannelNotAvailable { channel: vchannel.clone() };
+            let not_available = || Rejection::ChannelNotAvailable { channel: vchannel.clone() };
             let collection = view.collection_by_id(collection_id)?;
-            let collection = collection.filter(|row| !row.has_retired(&vchannel)).ok_or_else(gone)?;
+            let collection = collection.filter(|row| !row.has_retired(&vchannel)).ok_or_else(not_available)?;
             if view.segments().checkpoint(&vchannel)?.is_some_and(|position| is_dropped(&position)) {
-                return Err(gone().into());
+                return Err(not_available().into());
             }
             let detail = format!("collection {collection_id} has no place in the log of {vchannel} yet");
-            // An orphan never gets a place, and its node saves nothing of the whole WAL while it waits for one.
-            let missing =
-                if collection.vchannels.contains(&vchannel) { Rejection::NotReady { detail } } else { gone() };
-            Ok(channel_recovery(view, &collection, &vchannel)?.ok_or(missing)?)
+            // An orphaned vchannel never gets a position, and its node persists nothing from the WAL while waiting.
+            let error =
+                if collection.vchannels.contains(&vchannel) { Rejection::NotReady { detail } } else { not_available() };
+            Ok(channel_recovery(view, &collection, &vchannel)?.ok_or(error)?)
         };
-        self.metastore.list(&asked.call, read).await
+        self.metastore.list(&request.call, read).await
     }
 
     pub(crate) async fn get_recovery_info_v2(
         &self,
-        asked: &CallContext<GetRecoveryInfoRequestV2>,
+        request: &CallContext<GetRecoveryInfoRequestV2>,
     ) -> Result<GetRecoveryInfoResponseV2, CallError> {
-        let (collection_id, partitions) = (asked.message.collection_id, asked.message.partition_i_ds.clone());
+        let (collection_id, partitions) = (request.message.collection_id, request.message.partition_i_ds.clone());
         let read = move |view: &View<'_>| {
-            let Recovery { channels, segments } = recovery(view, collection_id, &partitions)?;
+            let RecoveryInfo { channels, segments } = recovery_info(view, collection_id, &partitions)?;
             Ok(GetRecoveryInfoResponseV2 { status: Some(common::Status::default()), channels, segments })
         };
-        self.metastore.list(&asked.call, read).await
+        self.metastore.list(&request.call, read).await
     }
 
-    /// Serves nodes older than 2.3, which expect all files in one answer.
+    /// Serves nodes older than Milvus 2.3, which expect all binlogs in one response.
     pub(crate) async fn get_recovery_info(
         &self,
-        asked: &CallContext<GetRecoveryInfoRequest>,
+        request: &CallContext<GetRecoveryInfoRequest>,
     ) -> Result<GetRecoveryInfoResponse, CallError> {
-        let GetRecoveryInfoRequest { collection_id, partition_id, .. } = asked.message;
+        let GetRecoveryInfoRequest { collection_id, partition_id, .. } = request.message;
         let root = self.storage.root().to_owned();
         let read = move |view: &View<'_>| {
             let partitions = (partition_id > 0).then_some(partition_id);
-            let Recovery { channels, segments } = recovery(view, collection_id, partitions.as_slice())?;
+            let RecoveryInfo { channels, segments } = recovery_info(view, collection_id, partitions.as_slice())?;
             let mut binlogs = Vec::with_capacity(segments.len());
             for segment in segments {
                 let mut files = view.segments().files(segment.id)?;
-                files.deltalogs.extend(later_deletes(view, segment.id, &root)?);
+                files.deltalogs.extend(successor_deltalogs(view, segment.id, &root)?);
                 binlogs.push(SegmentBinlogs {
                     segment_id: segment.id,
                     field_binlogs: files.binlogs,
@@ -79,6 +78,6 @@ impl DataCoord {
             }
             Ok(GetRecoveryInfoResponse { status: Some(common::Status::default()), channels, binlogs })
         };
-        self.metastore.list(&asked.call, read).await
+        self.metastore.list(&request.call, read).await
     }
 }

@@ -1,85 +1,85 @@
-//! Recovery information: which segments and log positions make up a collection. Query nodes read it to load a
-//! collection, and streaming nodes to open a log.
+//! Recovery info: which segments and WAL positions make up a collection. Query nodes need it to load a collection, and
+//! streaming nodes to open a WAL.
 //!
-//! - `view`: chooses between compacted segments and their inputs; `later`: deletes that the inputs lack;
-//! - this file: builds the answers.
+//! - `selection`: chooses between compaction outputs and their inputs; `deletes`: the deletes that the inputs lack;
+//! - this file: builds the responses.
 
 mod calls;
-mod later;
+mod deletes;
+mod selection;
 #[cfg(test)]
 mod tests;
-mod view;
 
 use std::collections::BTreeMap;
 use std::io;
 
-pub use later::later_deletes;
+pub use deletes::successor_deltalogs;
 use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::{data, store};
 use roost_core::state::View;
 use roost_core::state::segment::is_seekable;
 
-use view::Lists;
+use selection::SegmentLists;
 
-/// Dropped segments are listed for this long, and as long as readers of the log may still meet their rows (Milvus:
-/// dataCoord.gc.dropTolerance).
-const DROPPED_TOLD_MS: u64 = 3 * 60 * 60 * 1000;
+/// Dropped segments are listed for this long (Milvus: dataCoord.gc.dropTolerance), and beyond that for as long as WAL
+/// readers may still encounter their rows.
+const DROP_TOLERANCE_MS: u64 = 3 * 60 * 60 * 1000;
 
 /// What query nodes need to load all rows of a collection.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Recovery {
+pub struct RecoveryInfo {
     pub channels: Vec<data::VchannelInfo>,
-    /// Segments that are read from files, without the names of these files.
+    /// The segments to load from object storage, without their binlog lists.
     pub segments: Vec<data::SegmentOutline>,
 }
 
 /// Returns the recovery information of these partitions, or of all if the list is empty. It is empty for a missing
 /// collection.
-pub fn recovery(view: &View<'_>, collection_id: i64, partitions: &[i64]) -> io::Result<Recovery> {
-    let Some(collection) = view.collection_by_id(collection_id)? else { return Ok(Recovery::default()) };
-    let (now_ms, covered) = (view.clock_ms()?, view.tasks().covered(collection_id)?);
-    let all = collection.vchannels.iter().map(|vchannel| view.segments().outlines(vchannel));
-    let all = all.collect::<io::Result<Vec<_>>>()?;
-    let mut found = Recovery { channels: Vec::new(), segments: Vec::with_capacity(all.iter().map(Vec::len).sum()) };
-    for (vchannel, segments) in collection.vchannels.iter().zip(all) {
+pub fn recovery_info(view: &View<'_>, collection_id: i64, partitions: &[i64]) -> io::Result<RecoveryInfo> {
+    let Some(collection) = view.collection_by_id(collection_id)? else { return Ok(RecoveryInfo::default()) };
+    let (now_ms, coverage) = (view.clock_ms()?, view.tasks().coverage(collection_id)?);
+    let by_channel = collection.vchannels.iter().map(|vchannel| view.segments().summaries(vchannel));
+    let by_channel = by_channel.collect::<io::Result<Vec<_>>>()?;
+    let mut info =
+        RecoveryInfo { channels: Vec::new(), segments: Vec::with_capacity(by_channel.iter().map(Vec::len).sum()) };
+    for (vchannel, segments) in collection.vchannels.iter().zip(by_channel) {
         let seek = seek_position(view, vchannel)?;
-        let lists = Lists::of(&segments, partitions, |row| covered.has(row))?;
-        let begins = lists.deletes.iter().filter_map(|row| row.start_position.clone());
-        let delete_checkpoint = begins.min_by_key(|position| position.timestamp).or_else(|| seek.clone());
+        let lists = SegmentLists::select(&segments, partitions, |row| coverage.covers(row))?;
+        let starts = lists.l0.iter().filter_map(|row| row.start_position.clone());
+        let delete_checkpoint = starts.min_by_key(|position| position.timestamp).or_else(|| seek.clone());
         let seek_ts = seek.as_ref().map_or(0, |position| position.timestamp);
-        found.channels.push(data::VchannelInfo {
+        info.channels.push(data::VchannelInfo {
             collection_id,
             channel_name: vchannel.clone(),
             seek_position: seek,
             unflushed_segment_ids: ids(&lists.growing),
             flushed_segment_ids: ids(&lists.flushed),
-            dropped_segment_ids: still_listed(&lists.dropped, now_ms, seek_ts),
-            level_zero_segment_ids: ids(&lists.deletes),
+            dropped_segment_ids: recently_dropped(&lists.dropped, now_ms, seek_ts),
+            level_zero_segment_ids: ids(&lists.l0),
             delete_checkpoint,
             partition_stats_versions: stats_versions(view, vchannel, partitions)?,
             ..data::VchannelInfo::default()
         });
-        found.segments.extend(lists.flushed.into_iter().filter(|row| row.rows > 0).map(|row| outline(row, vchannel)));
+        info.segments.extend(lists.flushed.into_iter().filter(|row| row.rows > 0).map(|row| to_outline(row, vchannel)));
     }
-    Ok(found)
+    Ok(info)
 }
 
-/// Returns the version of the statistics of each clustered partition, by which a delegator skips segments.
+/// Returns the statistics version of each clustered partition. Delegators use these statistics to prune segments.
 fn stats_versions(view: &View<'_>, vchannel: &str, partitions: &[i64]) -> io::Result<BTreeMap<i64, i64>> {
     let all = view.tasks().partition_stats(vchannel)?.into_iter();
-    let asked = all.filter(|(partition_id, _)| partitions.is_empty() || partitions.contains(partition_id));
-    Ok(asked.map(|(partition_id, stats)| (partition_id, stats.version)).collect())
+    let selected = all.filter(|(partition_id, _)| partitions.is_empty() || partitions.contains(partition_id));
+    Ok(selected.map(|(partition_id, stats)| (partition_id, stats.version)).collect())
 }
 
-/// Returns what a streaming node needs to open the log of a vchannel, or `None` if the collection has no position in it
-/// yet.
+/// Returns what a streaming node needs to recover a vchannel, or `None` if the vchannel has no WAL position yet.
 fn channel_recovery(
     view: &View<'_>,
     collection: &store::Collection,
     vchannel: &str,
 ) -> io::Result<Option<data::GetChannelRecoveryInfoResponse>> {
-    let segments = view.segments().outlines(vchannel)?;
+    let segments = view.segments().summaries(vchannel)?;
     let Some(seek) = seek_position(view, vchannel)? else { return Ok(None) };
     let (now_ms, seek_ts) = (view.clock_ms()?, seek.timestamp);
     let mut info = data::VchannelInfo {
@@ -88,21 +88,23 @@ fn channel_recovery(
         seek_position: Some(seek),
         ..data::VchannelInfo::default()
     };
-    let mut foreign = Vec::new();
+    let mut non_streaming = Vec::new();
     let mut dropped = Vec::new();
     for row in segments.iter().filter(|row| !row.importing) {
-        let has_place = row.start_position.is_some() || row.dml_position.is_some();
+        let has_position = row.start_position.is_some() || row.dml_position.is_some();
         match (row.state(), row.level()) {
-            (SegmentState::Dropped, _) if has_place => dropped.push(row),
+            (SegmentState::Dropped, _) if has_position => dropped.push(row),
             (SegmentState::Dropped, _) => {}
             (_, SegmentLevel::L0) => info.level_zero_segment_ids.push(row.id),
-            (SegmentState::Flushed | SegmentState::Flushing, _) if has_place => info.flushed_segment_ids.push(row.id),
+            (SegmentState::Flushed | SegmentState::Flushing, _) if has_position => {
+                info.flushed_segment_ids.push(row.id)
+            }
             (SegmentState::Flushed | SegmentState::Flushing, _) => {}
-            // This includes segments without position and files, because the node continues them.
+            // This includes segments with no position or files yet, because the node resumes writing them.
             _ => {
                 info.unflushed_segment_ids.push(row.id);
                 if !row.created_by_streaming {
-                    foreign.push(data::SegmentNotCreatedByStreaming {
+                    non_streaming.push(data::SegmentNotCreatedByStreaming {
                         collection_id: row.collection_id,
                         partition_id: row.partition_id,
                         segment_id: row.id,
@@ -111,64 +113,68 @@ fn channel_recovery(
             }
         }
     }
-    info.dropped_segment_ids = still_listed(&dropped, now_ms, seek_ts);
+    info.dropped_segment_ids = recently_dropped(&dropped, now_ms, seek_ts);
     Ok(Some(data::GetChannelRecoveryInfoResponse {
         status: Some(roost_core::pb::common::Status::default()),
         info: Some(info),
-        segments_not_created_by_streaming: foreign,
+        segments_not_created_by_streaming: non_streaming,
         ..data::GetChannelRecoveryInfoResponse::default()
     }))
 }
 
-/// Returns the segments that clients see, including growing ones and those with deletes.
-pub(super) fn current(view: &View<'_>, collection_id: i64, partition: Option<i64>) -> io::Result<Vec<store::Segment>> {
+/// Returns the segments that clients see, including growing and L0 segments.
+pub(super) fn visible_segments(
+    view: &View<'_>,
+    collection_id: i64,
+    partition: Option<i64>,
+) -> io::Result<Vec<store::Segment>> {
     let Some(collection) = view.collection_by_id(collection_id)? else { return Ok(Vec::new()) };
-    let mut found = Vec::new();
+    let mut visible = Vec::new();
     for vchannel in &collection.vchannels {
-        let segments = view.segments().of_channel(vchannel)?;
-        let lists = Lists::of(&segments, partition.as_slice(), |_| Ok(true))?;
-        found.extend(lists.flushed.into_iter().chain(lists.deletes).cloned());
-        let is_meant = |row: &store::Segment| partition.is_none_or(|partition| row.partition_id == partition);
-        let is_added = |row: &store::Segment| {
+        let segments = view.segments().by_channel(vchannel)?;
+        let lists = SegmentLists::select(&segments, partition.as_slice(), |_| Ok(true))?;
+        visible.extend(lists.flushed.into_iter().chain(lists.l0).cloned());
+        let is_selected = |row: &store::Segment| partition.is_none_or(|partition| row.partition_id == partition);
+        let is_unlisted = |row: &store::Segment| {
             let is_sealed = matches!(row.state(), SegmentState::Flushed | SegmentState::Flushing);
             // Clients see a segment that waits to be sorted as flushed.
             row.state() != SegmentState::Dropped
                 && row.level() != SegmentLevel::L0
                 && (!is_sealed || row.importing || (row.invisible && !row.created_by_compaction))
         };
-        found.extend(segments.into_iter().filter(|row| is_meant(row) && is_added(row)));
+        visible.extend(segments.into_iter().filter(|row| is_selected(row) && is_unlisted(row)));
     }
-    Ok(found)
+    Ok(visible)
 }
 
-/// Returns the position from which the vchannel's log is read. Everything before it is in files.
+/// Returns the WAL position from which the vchannel is replayed. All earlier data is in binlogs.
 fn seek_position(view: &View<'_>, vchannel: &str) -> io::Result<Option<MsgPosition>> {
     if let Some(checkpoint) = view.segments().checkpoint(vchannel)? {
         return Ok(Some(checkpoint));
     }
-    let segments = view.segments().of_channel(vchannel)?;
+    let segments = view.segments().by_channel(vchannel)?;
     let live = segments.iter().filter(|row| row.state() != SegmentState::Dropped);
-    let places = live.filter_map(|row| row.dml_position.as_ref().or(row.start_position.as_ref()));
-    // Segments that were compacted, or that returned after a drop, have times but no place in this log.
-    let places = places.filter(|position| is_seekable(position));
-    Ok(places.min_by_key(|position| position.timestamp).cloned())
+    let positions = live.filter_map(|row| row.dml_position.as_ref().or(row.start_position.as_ref()));
+    // Compaction outputs and undropped segments have timestamps, but no seekable position in this WAL.
+    let positions = positions.filter(|position| is_seekable(position));
+    Ok(positions.min_by_key(|position| position.timestamp).cloned())
 }
 
 fn ids(rows: &[&store::Segment]) -> Vec<i64> {
     rows.iter().map(|row| row.id).collect()
 }
 
-/// Returns the dropped segments whose rows a reader of the log may still meet.
-fn still_listed(dropped: &[&store::Segment], now_ms: u64, seek_ts: u64) -> Vec<i64> {
+/// Returns the segments that were dropped within the tolerance, or whose rows a WAL reader may still encounter.
+fn recently_dropped(dropped: &[&store::Segment], now_ms: u64, seek_ts: u64) -> Vec<i64> {
     let is_listed = |row: &&store::Segment| {
         let end = row.dml_position.as_ref().map_or(0, |position| position.timestamp);
-        now_ms.saturating_sub(row.dropped_at_ms) < DROPPED_TOLD_MS || end > seek_ts
+        now_ms.saturating_sub(row.dropped_at_ms) < DROP_TOLERANCE_MS || end > seek_ts
     };
     dropped.iter().copied().filter(is_listed).map(|row| row.id).collect()
 }
 
 /// Returns the fields of a segment that query nodes need to load it.
-fn outline(row: &store::Segment, vchannel: &str) -> data::SegmentOutline {
+fn to_outline(row: &store::Segment, vchannel: &str) -> data::SegmentOutline {
     data::SegmentOutline {
         id: row.id,
         collection_id: row.collection_id,

@@ -1,5 +1,5 @@
-//! Plays random flushes, deletes, sorts and compactions, with results that come late or never, against a model of the
-//! rows. After each step, the recovery information shows every row exactly once.
+//! Model test: runs random flushes, deletes, sorts and compactions, whose results may arrive late or never. After each
+//! step, the recovery info must cover every row exactly once.
 
 mod node;
 
@@ -13,23 +13,23 @@ use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::data::{Binlog, FieldBinlog, SegmentInfo};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::store::{self, TaskKind};
-use roost_core::state::task::{AssignTask, FinishTask, OrderCompaction};
+use roost_core::state::task::{AssignTask, CompactionSpec, FinishTask};
 use roost_core::state::testing::segments::write;
 use roost_core::state::testing::*;
 use roost_core::state::{Command, IndexCommand, Reply, TaskCommand, TaskReply};
 use roost_raft::kv::Txn;
 
-use super::{later_deletes, outline, recovery};
+use super::{recovery_info, successor_deltalogs, to_outline};
 
 /// A key, and when it was written or deleted.
 type Row = (i64, u64);
 
 const PARTITIONS: [&str; 2] = ["one", "two"];
-/// Every row of the model counts as many, so that two of them are enough for an index.
-const ROWS: i64 = 600;
+/// Each model row is reported as this many rows, so that two are enough to get an index.
+const ROW_WEIGHT: i64 = 600;
 
 #[derive(Clone, Debug)]
-enum Do {
+enum Op {
     /// Also deletes older rows with these keys.
     Insert {
         partition: usize,
@@ -37,11 +37,11 @@ enum Do {
     },
     Flush(Pick),
     Delete(Vec<i64>),
-    /// Orders a compaction of the segments whose turn is in the bits.
-    Order {
+    /// Queues a compaction of the segments that the bit mask selects.
+    Compact {
         kind: TaskKind,
         partition: usize,
-        chosen: u8,
+        mask: u8,
     },
     /// A node gets a task, and computes its result at once.
     Assign(Pick),
@@ -54,21 +54,21 @@ enum Do {
     DropPartition(usize),
 }
 
-fn step() -> impl Strategy<Value = Do> {
+fn step() -> impl Strategy<Value = Op> {
     let keys = || vec(0..24_i64, 1..6);
     let kinds = select(
         &[TaskKind::Merge, TaskKind::Merge, TaskKind::Cluster, TaskKind::L0Compaction, TaskKind::L0Compaction][..],
     );
     prop_oneof![
-        6 => (0..2_usize, keys()).prop_map(|(partition, keys)| Do::Insert { partition, keys }),
-        5 => any::<Pick>().prop_map(Do::Flush),
-        4 => keys().prop_map(Do::Delete),
+        6 => (0..2_usize, keys()).prop_map(|(partition, keys)| Op::Insert { partition, keys }),
+        5 => any::<Pick>().prop_map(Op::Flush),
+        4 => keys().prop_map(Op::Delete),
         6 => (kinds, 0..2_usize, any::<u8>())
-            .prop_map(|(kind, partition, chosen)| Do::Order { kind, partition, chosen }),
-        12 => any::<Pick>().prop_map(Do::Assign),
-        10 => (any::<Pick>(), any::<bool>()).prop_map(|(which, again)| Do::Finish { which, again }),
-        1 => any::<Pick>().prop_map(Do::Fail),
-        1 => (0..2_usize).prop_map(Do::DropPartition),
+            .prop_map(|(kind, partition, mask)| Op::Compact { kind, partition, mask }),
+        12 => any::<Pick>().prop_map(Op::Assign),
+        10 => (any::<Pick>(), any::<bool>()).prop_map(|(which, again)| Op::Finish { which, again }),
+        1 => any::<Pick>().prop_map(Op::Fail),
+        1 => (0..2_usize).prop_map(Op::DropPartition),
     ]
 }
 
@@ -78,12 +78,12 @@ struct Cluster {
     partitions: [i64; 2],
     ts: u64,
     /// The rows that queries must find, with their partition.
-    alive: BTreeMap<i64, (u64, i64)>,
+    live_rows: BTreeMap<i64, (u64, i64)>,
     /// The content of all files.
-    logs: BTreeMap<i64, Vec<Row>>,
+    binlogs: BTreeMap<i64, Vec<Row>>,
     /// Segments that have no files yet, with their partition.
     growing: BTreeMap<i64, (i64, Vec<Row>)>,
-    /// What nodes have computed.
+    /// Task results that nodes have computed.
     results: Vec<FinishTask>,
 }
 
@@ -96,10 +96,11 @@ impl Cluster {
         let mut world = World::default();
         let reply = world.run(Command::CreateCollection(create_collection("", "books")));
         let Reply::CollectionCreated { collection_id, .. } = reply else { panic!("{reply:?}") };
-        world.run(Command::Index(IndexCommand::Create(index_of(collection_id, 101, "v"))));
+        world.run(Command::Index(IndexCommand::Create(index_command(collection_id, 101, "v"))));
         let collection = world.view().collection_by_id(collection_id).unwrap().unwrap();
-        let (alive, logs, growing, results) = Default::default();
-        let mut cluster = Cluster { world, collection, partitions: [0; 2], ts: TS, alive, logs, growing, results };
+        let (live_rows, logs, growing, results) = Default::default();
+        let mut cluster =
+            Cluster { world, collection, partitions: [0; 2], ts: TS, live_rows, binlogs: logs, growing, results };
         cluster.partitions = [0, 1].map(|number| cluster.create_partition(number));
         cluster
     }
@@ -111,7 +112,7 @@ impl Cluster {
         }
     }
 
-    fn id(&mut self) -> i64 {
+    fn next_id(&mut self) -> i64 {
         match self.world.run(alloc(1)) {
             Reply::IdsAllocated { first, .. } => first,
             reply => panic!("{reply:?}"),
@@ -125,22 +126,22 @@ impl Cluster {
         }
     }
 
-    /// Writes a file, and returns its entry in a list.
-    fn write_log(&mut self, log_id: i64, rows: Vec<Row>) -> FieldBinlog {
+    /// Writes a binlog and returns its metadata.
+    fn write_binlog(&mut self, log_id: i64, rows: Vec<Row>) -> FieldBinlog {
         let times = || rows.iter().map(|(_, ts)| *ts);
         let log = Binlog {
             log_id,
-            entries_num: i64::try_from(rows.len()).unwrap() * ROWS,
+            entries_num: i64::try_from(rows.len()).unwrap() * ROW_WEIGHT,
             timestamp_from: times().min().unwrap(),
             timestamp_to: times().max().unwrap(),
             ..Binlog::default()
         };
-        assert_eq!(self.logs.insert(log_id, rows), None, "file {log_id} was written twice");
+        assert_eq!(self.binlogs.insert(log_id, rows), None, "file {log_id} was written twice");
         FieldBinlog { binlogs: vec![log], ..FieldBinlog::default() }
     }
 
-    fn read_logs(&self, groups: &[FieldBinlog]) -> Vec<Row> {
-        groups.iter().flat_map(|group| &group.binlogs).flat_map(|log| self.logs[&log.log_id].clone()).collect()
+    fn read_binlogs(&self, groups: &[FieldBinlog]) -> Vec<Row> {
+        groups.iter().flat_map(|group| &group.binlogs).flat_map(|log| self.binlogs[&log.log_id].clone()).collect()
     }
 
     fn files(&self, segment_id: i64) -> store::SegmentFiles {
@@ -174,11 +175,11 @@ impl Cluster {
         let (ts, partition_id) = (self.ts, self.partitions[partition]);
         self.delete(keys.clone());
         let open = self.growing.iter().find(|(_, (own, _))| *own == partition_id).map(|(id, _)| *id);
-        let id = open.unwrap_or_else(|| self.id());
+        let id = open.unwrap_or_else(|| self.next_id());
         let (_, rows) = self.growing.entry(id).or_insert((partition_id, Vec::new()));
         rows.extend(keys.iter().map(|key| (*key, ts)));
         let rows = rows.clone();
-        self.alive.extend(keys.into_iter().map(|key| (key, (ts, partition_id))));
+        self.live_rows.extend(keys.into_iter().map(|key| (key, (ts, partition_id))));
         let (state, level) = (SegmentState::Growing.into(), SegmentLevel::L1.into());
         let segment = store::Segment { id, partition_id, state, level, ..store::Segment::default() };
         self.save(segment, &rows, &store::SegmentFiles::default());
@@ -186,47 +187,47 @@ impl Cluster {
 
     fn flush(&mut self, id: i64) {
         let (partition_id, rows) = self.growing.remove(&id).unwrap();
-        let log_id = self.id();
-        let binlogs = vec![self.write_log(log_id, rows.clone())];
+        let log_id = self.next_id();
+        let binlogs = vec![self.write_binlog(log_id, rows.clone())];
         let segment = store::Segment {
             id,
             partition_id,
             state: SegmentState::Flushed.into(),
             level: SegmentLevel::L1.into(),
-            rows: i64::try_from(rows.len()).unwrap() * ROWS,
+            rows: i64::try_from(rows.len()).unwrap() * ROW_WEIGHT,
             invisible: true,
             ..store::Segment::default()
         };
         self.save(segment, &rows, &store::SegmentFiles { binlogs, ..store::SegmentFiles::default() });
     }
 
-    /// Deletes what exists of these keys. Deletes in one partition have a segment of their own.
+    /// Deletes the keys that exist. Deletes within a single partition get their own segment.
     fn delete(&mut self, keys: Vec<i64>) {
         let mut deletes = BTreeMap::<i64, Vec<Row>>::new();
         for key in keys {
-            if let Some((_, partition)) = self.alive.remove(&key) {
+            if let Some((_, partition)) = self.live_rows.remove(&key) {
                 let of = if key % 3 == 0 { -1 } else { partition };
                 deletes.entry(of).or_default().push((key, self.ts));
             }
         }
         for (partition_id, rows) in deletes {
-            let (id, log_id) = (self.id(), self.id());
-            let deltalogs = vec![self.write_log(log_id, rows.clone())];
+            let (id, log_id) = (self.next_id(), self.next_id());
+            let deltalogs = vec![self.write_binlog(log_id, rows.clone())];
             let (state, level) = (SegmentState::Flushed.into(), SegmentLevel::L0.into());
             let segment = store::Segment { id, partition_id, state, level, ..store::Segment::default() };
             self.save(segment, &rows, &store::SegmentFiles { deltalogs, ..store::SegmentFiles::default() });
         }
     }
 
-    /// Orders a compaction of some flushed segments. It may be refused.
-    fn order(&mut self, kind: TaskKind, partition_id: i64, chosen: u8) {
+    /// Queues a compaction of some flushed segments. The command may be rejected.
+    fn compact(&mut self, kind: TaskKind, partition_id: i64, mask: u8) {
         let is_l0 = kind == TaskKind::L0Compaction;
-        let mut segments = self.world.view().segments().of_collection(self.collection.id, Some(partition_id)).unwrap();
+        let mut segments = self.world.view().segments().by_collection(self.collection.id, Some(partition_id)).unwrap();
         segments.retain(|row| {
             row.state() == SegmentState::Flushed && (row.level() == SegmentLevel::L0) == is_l0 && !row.invisible
         });
-        let is_chosen = |(number, _): &(usize, store::Segment)| chosen >> (number % 8) & 1 == 1;
-        let order = OrderCompaction {
+        let is_chosen = |(number, _): &(usize, store::Segment)| mask >> (number % 8) & 1 == 1;
+        let compact = CompactionSpec {
             kind: kind.into(),
             collection_id: self.collection.id,
             partition_id,
@@ -235,7 +236,7 @@ impl Cluster {
             max_bytes: 1 << 30,
             request: 0,
         };
-        self.run_task(TaskCommand::Compact(vec![order]));
+        self.run_task(TaskCommand::Compact(vec![compact]));
     }
 
     fn tasks(&self) -> Vec<i64> {
@@ -243,41 +244,41 @@ impl Cluster {
     }
 
     fn assign(&mut self, id: i64) {
-        let assign = AssignTask { id, node: 3, node_revision: 9, logs: 1000 };
+        let assign = AssignTask { id, node: 3, node_revision: 9, log_id_count: 1000 };
         if let TaskReply::Assigned { attempt } = self.run_task(TaskCommand::Assign(assign)) {
             let task = self.world.view().tasks().task(id).unwrap().unwrap();
             let made = self.execute(&task);
-            self.results.push(FinishTask { id, attempt, made });
+            self.results.push(FinishTask { id, attempt, output: made });
         }
     }
 
-    fn run(&mut self, act: Do) {
+    fn run(&mut self, op: Op) {
         self.ts += 10;
-        match act {
-            Do::Insert { partition, keys } => self.insert(partition, keys),
-            Do::Flush(which) => {
+        match op {
+            Op::Insert { partition, keys } => self.insert(partition, keys),
+            Op::Flush(which) => {
                 let growing: Vec<i64> = self.growing.keys().copied().collect();
                 if !growing.is_empty() {
                     self.flush(*which.get(&growing));
                 }
             }
-            Do::Delete(keys) => self.delete(keys),
-            Do::Order { kind, partition, chosen } => {
-                let of_all = kind == TaskKind::L0Compaction && chosen % 2 == 0;
-                self.order(kind, if of_all { -1 } else { self.partitions[partition] }, chosen);
+            Op::Delete(keys) => self.delete(keys),
+            Op::Compact { kind, partition, mask } => {
+                let of_all = kind == TaskKind::L0Compaction && mask % 2 == 0;
+                self.compact(kind, if of_all { -1 } else { self.partitions[partition] }, mask);
             }
-            Do::Assign(which) => {
+            Op::Assign(which) => {
                 let tasks = self.tasks();
                 if !tasks.is_empty() {
                     self.assign(*which.get(&tasks));
                 }
             }
-            Do::Finish { which, again } if !self.results.is_empty() => {
+            Op::Finish { which, again } if !self.results.is_empty() => {
                 let result = self.results.remove(which.index(self.results.len()));
                 self.results.extend(again.then(|| result.clone()));
                 self.run_task(TaskCommand::Finish(result));
             }
-            Do::Fail(which) => {
+            Op::Fail(which) => {
                 let tasks = self.tasks();
                 if !tasks.is_empty() {
                     let task = self.world.view().tasks().task(*which.get(&tasks)).unwrap().unwrap();
@@ -285,49 +286,50 @@ impl Cluster {
                     self.run_task(TaskCommand::Fail { id, attempt, reason });
                 }
             }
-            Do::DropPartition(number) => {
+            Op::DropPartition(number) => {
                 self.world.run(drop_partition("books", PARTITIONS[number]));
                 let dropped = self.partitions[number];
-                self.alive.retain(|_, (_, partition)| *partition != dropped);
+                self.live_rows.retain(|_, (_, partition)| *partition != dropped);
                 self.growing.retain(|_, (partition, _)| *partition != dropped);
                 self.partitions[number] = self.create_partition(number);
             }
-            Do::Finish { .. } => {}
+            Op::Finish { .. } => {}
         }
     }
 
     /// Compares what query nodes read with the rows that exist.
     fn check(&self) {
         let view = self.world.view();
-        let found = recovery(&view, self.collection.id, &[]).unwrap();
+        let found = recovery_info(&view, self.collection.id, &[]).unwrap();
         let [channel] = &found.channels[..] else { panic!("{found:?}") };
-        let deletes = channel.level_zero_segment_ids.iter().flat_map(|id| self.read_logs(&self.files(*id).deltalogs));
+        let deletes =
+            channel.level_zero_segment_ids.iter().flat_map(|id| self.read_binlogs(&self.files(*id).deltalogs));
         let deletes: Vec<Row> = deletes.collect();
         let mut shown = Vec::new();
         for id in channel.unflushed_segment_ids.iter().chain(&channel.flushed_segment_ids) {
             let files = self.files(*id);
-            let mut own = self.read_logs(&files.deltalogs);
-            own.extend(self.read_logs(&later_deletes(&view, *id, "").unwrap()));
+            let mut own = self.read_binlogs(&files.deltalogs);
+            own.extend(self.read_binlogs(&successor_deltalogs(&view, *id, "").unwrap()));
             own.extend(&deletes);
-            let rows = self.growing.get(id).map_or_else(|| self.read_logs(&files.binlogs), |(_, rows)| rows.clone());
+            let rows = self.growing.get(id).map_or_else(|| self.read_binlogs(&files.binlogs), |(_, rows)| rows.clone());
             shown.extend(rows.into_iter().filter(|row| !is_deleted(row, &own)));
         }
         shown.sort_unstable();
-        let alive: Vec<Row> = self.alive.iter().map(|(key, (ts, _))| (*key, *ts)).collect();
-        assert_eq!(shown, alive, "{channel:?}");
+        let live_rows: Vec<Row> = self.live_rows.iter().map(|(key, (ts, _))| (*key, *ts)).collect();
+        assert_eq!(shown, live_rows, "{channel:?}");
     }
 
-    /// Finishes all tasks, and writes all deletes into the segments of their rows.
+    /// Finishes all tasks, and compacts all deletes into the segments that hold their rows.
     fn settle(&mut self) {
         for id in self.growing.keys().copied().collect::<Vec<_>>() {
             self.flush(id);
         }
         for partition_id in [-1, self.partitions[0], self.partitions[1]] {
             self.finish_all();
-            self.order(TaskKind::L0Compaction, partition_id, u8::MAX);
+            self.compact(TaskKind::L0Compaction, partition_id, u8::MAX);
         }
         self.finish_all();
-        let segments = self.world.view().segments().of_collection(self.collection.id, None).unwrap();
+        let segments = self.world.view().segments().by_collection(self.collection.id, None).unwrap();
         let is_left = |row: &store::Segment| row.state() == SegmentState::Flushed && !row.sorted;
         assert!(!segments.iter().any(is_left), "{segments:?}");
     }
@@ -357,8 +359,8 @@ proptest! {
     #[test]
     fn every_row_is_shown_once(steps in vec(step(), 1..120)) {
         let mut cluster = Cluster::new();
-        for act in steps {
-            cluster.run(act);
+        for op in steps {
+            cluster.run(op);
             cluster.check();
         }
         cluster.settle();
@@ -389,5 +391,5 @@ fn milvus_reads_an_outline_as_a_segment() {
         manifest_path: "m".into(),
         ..Default::default()
     };
-    assert_eq!(outline(&row, "v").encode_to_vec(), expected.encode_to_vec());
+    assert_eq!(to_outline(&row, "v").encode_to_vec(), expected.encode_to_vec());
 }

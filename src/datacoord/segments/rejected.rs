@@ -1,5 +1,5 @@
-//! Records the saves that a node takes for done although they were rejected. It forgets their rows, which then exist
-//! only in the log.
+//! Tracks rejected SaveBinlogPaths calls that the node treats as successful. The node discards the rows, which then
+//! exist only in the WAL.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,12 +12,12 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::error::code::SEGMENT_NOT_FOUND;
 use roost_core::pb::data::{FieldBinlog, SaveBinlogPathsRequest};
 
-use crate::{DataCoord, Finding};
+use crate::{DataCoord, DataCoordFinding};
 
-/// Milvus' codes for an unknown channel and an unknown segment. A node repeats a save after any other.
-const FINAL_CODES: [i32; 2] = [500, SEGMENT_NOT_FOUND];
-/// How long a rejected save is a problem. Nothing that Roost sees ends it.
-const REPORTED_MS: u64 = 60 * 60 * 1000;
+/// Milvus' error codes for an unknown channel and an unknown segment. A node retries a save after any other error.
+const NON_RETRIED_CODES: [i32; 2] = [500, SEGMENT_NOT_FOUND];
+/// How long a rejected save is reported. Roost cannot observe when the problem is resolved.
+const REPORT_WINDOW_MS: u64 = 60 * 60 * 1000;
 
 /// Rows of an existing collection that no node will save again.
 #[derive(Clone, Debug)]
@@ -34,7 +34,7 @@ impl fmt::Display for RejectedSave {
     }
 }
 
-/// Clones share their values.
+/// Counters of rejected saves, and the latest save that lost rows. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RejectedSaves {
     by_code: Family<[(&'static str, i32); 1], Counter>,
@@ -43,7 +43,7 @@ pub(crate) struct RejectedSaves {
 
 impl RejectedSaves {
     pub(crate) fn register(&self, registry: &mut Registry) {
-        for code in FINAL_CODES {
+        for code in NON_RETRIED_CODES {
             self.by_code.get_or_create(&[("code", code)]).inc_by(0);
         }
         let help = "Saves of streaming nodes that were rejected for good, by Milvus' code";
@@ -53,20 +53,21 @@ impl RejectedSaves {
 
 impl DataCoord {
     /// Returns the latest rejected save of rows, if it is recent and its collection exists.
-    pub fn lost_rows(&self) -> Result<Option<Finding>, CallError> {
+    pub fn lost_rows(&self) -> Result<Option<DataCoordFinding>, CallError> {
         let Some(save) = self.rejected_saves.latest.lock().clone() else { return Ok(None) };
         let view = self.metastore.local_view()?;
-        let is_recent = view.clock_ms()?.saturating_sub(save.at_ms) < REPORTED_MS;
-        Ok((is_recent && view.collection_by_id(save.collection_id)?.is_some()).then_some(Finding::SaveRejected(save)))
+        let is_recent = view.clock_ms()?.saturating_sub(save.at_ms) < REPORT_WINDOW_MS;
+        Ok((is_recent && view.collection_by_id(save.collection_id)?.is_some())
+            .then_some(DataCoordFinding::SaveRejected(save)))
     }
 
-    fn has_channel_of(&self, request: &SaveBinlogPathsRequest) -> Result<bool, CallError> {
+    fn has_channel(&self, request: &SaveBinlogPathsRequest) -> Result<bool, CallError> {
         let collection = self.metastore.local_view()?.collection_by_id(request.collection_id)?;
         Ok(collection.is_some_and(|row| row.vchannels.contains(&request.channel)))
     }
 
-    fn remember_lost_rows(&self, request: &SaveBinlogPathsRequest) -> Result<(), CallError> {
-        let rows = entries(&request.field2_binlog_paths);
+    fn record_lost_rows(&self, request: &SaveBinlogPathsRequest) -> Result<(), CallError> {
+        let rows = entry_count(&request.field2_binlog_paths);
         if rows > 0 && !request.dropped {
             let SaveBinlogPathsRequest { collection_id, segment_id, .. } = *request;
             let at_ms = self.metastore.local_view()?.clock_ms()?;
@@ -75,37 +76,37 @@ impl DataCoord {
         Ok(())
     }
 
-    /// Counts the failed save, unless its node will repeat it. Logs it if its collection exists.
+    /// Counts a failed save that the node will not retry, and logs a warning if the collection still exists.
     pub(super) fn record_rejected_save(&self, request: &SaveBinlogPathsRequest, error: &CallError) {
         let (CallError::Rejected(rejection) | CallError::Committed(rejection)) = error else { return };
         let code = rejection.code();
-        if !FINAL_CODES.contains(&code) {
+        if !NON_RETRIED_CODES.contains(&code) {
             return;
         }
         self.rejected_saves.by_code.get_or_create(&[("code", code)]).inc();
         // The rows of a collection that has just been dropped are no loss.
-        if matches!(self.has_channel_of(request), Ok(false)) {
+        if matches!(self.has_channel(request), Ok(false)) {
             return;
         }
-        // After the other code, the channel's next owner saves the rows.
+        // If the channel was unknown instead, its next owner saves the rows.
         if code == SEGMENT_NOT_FOUND {
-            // An error of the tables is logged where it arises.
-            let _ = self.remember_lost_rows(request);
+            // Storage errors are logged where they occur.
+            let _ = self.record_lost_rows(request);
         }
         tracing::warn!(
             segment = request.segment_id,
-            vchannel = ?roost_core::state::name::shown(&request.channel),
+            vchannel = ?roost_core::state::name::truncate(&request.channel),
             node = request.base.as_ref().map_or(0, |base| base.source_id),
-            rows = entries(&request.field2_binlog_paths),
-            deletes = entries(&request.deltalogs),
+            rows = entry_count(&request.field2_binlog_paths),
+            deletes = entry_count(&request.deltalogs),
             code,
             "save rejected; the node forgets its rows"
         );
     }
 }
 
-/// Every group of columns lists the same rows.
-fn entries(groups: &[FieldBinlog]) -> i64 {
+/// Counts only the first column group, because all groups cover the same rows.
+fn entry_count(groups: &[FieldBinlog]) -> i64 {
     let logs = groups.first().into_iter().flat_map(|group| &group.binlogs);
     logs.fold(0, |sum, log| sum.saturating_add(log.entries_num))
 }

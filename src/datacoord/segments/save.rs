@@ -1,27 +1,28 @@
-//! Streaming nodes create segments and save their files. A node drops the rows as soon as the call succeeds, so success
-//! is returned only for files that the log contains.
+//! The RPCs with which streaming nodes create segments and save binlog paths. A node discards its rows as soon as a
+//! save succeeds, so success is returned only once the paths are committed to the Raft log.
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
-use roost_core::objects::files::{self, Kind, Place};
+use roost_core::objects::files::{self, BinlogKind, SegmentPath};
 use roost_core::pb::data::{AllocSegmentRequest, AllocSegmentResponse, FieldBinlog, SaveBinlogPathsRequest};
 use roost_core::pb::{common, store};
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::segment::{AllocDetails, AllocSegment, FilesChange, Position, SaveSegment, V3, first_manifest};
+use roost_core::state::segment::{
+    AllocDetails, AllocSegment, FilesChange, SaveSegment, V3, WalPosition, initial_manifest,
+};
 use roost_core::state::{Command, Reply, SegmentCommand, SegmentReply};
 
-use super::{ATTEMPTS, done, info, overtaken};
+use super::{MAX_ATTEMPTS, conflict_error, ensure_done, to_info};
 use crate::DataCoord;
 
 impl DataCoord {
-    /// Creates a segment with the id that the node has chosen. The node repeats the call whenever it reads the log
-    /// again.
+    /// Creates a segment with the id that the node has chosen. The node repeats the call whenever it replays the WAL.
     pub(crate) async fn alloc_segment(
         &self,
-        asked: &CallContext<AllocSegmentRequest>,
+        ctx: &CallContext<AllocSegmentRequest>,
     ) -> Result<AllocSegmentResponse, CallError> {
-        let request = &asked.message;
+        let request = &ctx.message;
         let command = AllocSegment {
             segment_id: request.segment_id,
             collection_id: request.collection_id,
@@ -30,83 +31,84 @@ impl DataCoord {
             storage_version: request.storage_version,
             created_by_streaming: request.is_created_by_streaming,
         };
-        let command = self.with_details(command, request.schema_version)?;
-        done(&self.submit(asked, command).await?)?;
+        let command = self.alloc_command(command, request.schema_version)?;
+        ensure_done(&self.submit(ctx, command).await?)?;
         let view = self.metastore.local_view()?;
         let segments = view.segments();
         let row = segments.get(request.segment_id)?;
         let row = row.ok_or(Rejection::SegmentNotFound { segment: request.segment_id })?;
-        let segment = info(row, segments.files(request.segment_id)?);
+        let segment = to_info(row, segments.files(request.segment_id)?);
         Ok(AllocSegmentResponse { segment_info: Some(segment), status: Some(common::Status::default()) })
     }
 
-    /// Adds what only nodes of Milvus 3.0 need, unless some members of Roost do not know it yet.
-    fn with_details(&self, alloc: AllocSegment, schema_version: i32) -> Result<SegmentCommand, CallError> {
+    /// Includes the details that only Milvus 3.0 nodes need, provided that all Roost members can apply them.
+    fn alloc_command(&self, alloc: AllocSegment, schema_version: i32) -> Result<SegmentCommand, CallError> {
         let mut details = AllocDetails { schema_version, manifest_path: String::new() };
         if alloc.storage_version >= V3 {
             let AllocSegment { collection_id, partition_id, segment_id, .. } = alloc;
-            let folder = format!("{}/{}", Kind::Insert.folder(), Place { collection_id, partition_id, segment_id });
-            details.manifest_path = first_manifest(files::below(self.storage.root(), &folder));
+            let prefix =
+                format!("{}/{}", BinlogKind::Insert.prefix(), SegmentPath { collection_id, partition_id, segment_id });
+            details.manifest_path = initial_manifest(files::join_root(self.storage.root(), &prefix));
         }
         if details == AllocDetails::default() {
             return Ok(SegmentCommand::Alloc(alloc));
         }
         let detailed = SegmentCommand::AllocWithDetails(alloc.clone(), details);
-        let is_known =
+        let is_supported =
             self.metastore.local_view()?.apply_version()? >= Command::Segment(detailed.clone()).min_apply_version();
-        Ok(if is_known { detailed } else { SegmentCommand::Alloc(alloc) })
+        Ok(if is_supported { detailed } else { SegmentCommand::Alloc(alloc) })
     }
 
-    /// Saves the files of a segment. The request lists all files; only new ones are written to the log.
-    pub(crate) async fn save_binlog_paths(&self, asked: &CallContext<SaveBinlogPathsRequest>) -> Result<(), CallError> {
-        let request = &asked.message;
-        let listed = store::SegmentFiles {
+    /// Saves a segment's binlog paths. The request lists all files, but only new ones are written to the Raft log.
+    pub(crate) async fn save_binlog_paths(&self, ctx: &CallContext<SaveBinlogPathsRequest>) -> Result<(), CallError> {
+        let request = &ctx.message;
+        let reported = store::SegmentFiles {
             binlogs: files::without_paths(&request.field2_binlog_paths)?,
             statslogs: files::without_paths(&request.field2_statslog_paths)?,
             deltalogs: files::without_paths(&request.deltalogs)?,
             bm25_logs: files::without_paths(&request.field2_bm25log_paths)?,
             ..store::SegmentFiles::default()
         };
-        let is_kept = request.dropped && self.is_replayed_drop(&asked.call, &request.channel, Some(request)).await?;
-        for _ in 0..ATTEMPTS {
+        let is_replayed = request.dropped && self.is_replayed_drop(&ctx.call, &request.channel, Some(request)).await?;
+        for _ in 0..MAX_ATTEMPTS {
             let change = {
                 let view = self.metastore.local_view()?;
                 let segments = view.segments();
                 let base = segments.get(request.segment_id)?.map_or(0, |row| row.files_revision);
                 let old = segments.files(request.segment_id)?;
                 match request.with_full_binlogs {
-                    true => FilesChange::between(base, &old, &listed),
-                    false => FilesChange::between(base, &old, &joined(&old, &listed)?),
+                    true => FilesChange::between(base, &old, &reported),
+                    false => FilesChange::between(base, &old, &merge_files(&old, &reported)?),
                 }
             };
-            let save = save(request, change);
-            // No more rows will come to such a segment.
-            let save = if is_kept { SaveSegment { dropped: false, flushed: true, ..save } } else { save };
+            let save = save_command(request, change);
+            // A replayed drop keeps the segment. It is marked as flushed because it will receive no more rows.
+            let save = if is_replayed { SaveSegment { dropped: false, flushed: true, ..save } } else { save };
             let command = SegmentCommand::Save(Box::new(save));
-            let answer = self.submit(asked, command).await;
-            match answer.inspect_err(|error| self.record_rejected_save(request, error))? {
-                SegmentReply::Conflict => self.metastore.barrier(&asked.call).await?,
-                reply => return done(&reply),
+            let result = self.submit(ctx, command).await;
+            match result.inspect_err(|error| self.record_rejected_save(request, error))? {
+                SegmentReply::Conflict => self.metastore.read_barrier(&ctx.call).await?,
+                reply => return ensure_done(&reply),
             }
         }
-        Err(overtaken())
+        Err(conflict_error())
     }
 
     /// Proposes a node's command.
     pub(super) async fn submit<T>(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<T>,
         command: SegmentCommand,
     ) -> Result<SegmentReply, CallError> {
-        let replied = reply!(Reply::Segment(reply) => reply);
-        self.metastore.propose(&asked.call, Command::Segment(command), replied).await
+        let expected = reply!(Reply::Segment(reply) => reply);
+        self.metastore.propose(&request.call, Command::Segment(command), expected).await
     }
 }
 
-fn save(request: &SaveBinlogPathsRequest, files: FilesChange) -> SaveSegment {
-    let own = request.check_points.iter().find(|point| point.segment_id == request.segment_id);
-    let begin = |start: &roost_core::pb::data::SegmentStartPosition| {
-        start.start_position.as_ref().map(|position| (start.segment_id, Position::of(position)))
+fn save_command(request: &SaveBinlogPathsRequest, files: FilesChange) -> SaveSegment {
+    let checkpoint = request.check_points.iter().find(|point| point.segment_id == request.segment_id);
+    let to_start = |start: &roost_core::pb::data::SegmentStartPosition| {
+        start.start_position.as_ref().map(|position| (start.segment_id, WalPosition::from_proto(position)))
     };
     SaveSegment {
         segment_id: request.segment_id,
@@ -121,20 +123,20 @@ fn save(request: &SaveBinlogPathsRequest, files: FilesChange) -> SaveSegment {
         // Data nodes sort every segment before it is read from files.
         unsorted: true,
         files,
-        saved: own.and_then(|point| point.position.as_ref()).map(Position::of),
-        begins: request.start_positions.iter().filter_map(begin).collect(),
+        checkpoint: checkpoint.and_then(|point| point.position.as_ref()).map(WalPosition::from_proto),
+        start_positions: request.start_positions.iter().filter_map(to_start).collect(),
         manifest_path: request.manifest_path.clone(),
     }
 }
 
-/// Returns the existing files and those that a node older than 2.6 adds.
-fn joined(old: &store::SegmentFiles, more: &store::SegmentFiles) -> Result<store::SegmentFiles, Rejection> {
-    let join = |old: &[FieldBinlog], more: &[FieldBinlog]| files::without_paths(&[old, more].concat());
+/// Appends to the existing files, for nodes older than Milvus 2.6, which report only new files.
+fn merge_files(old: &store::SegmentFiles, new: &store::SegmentFiles) -> Result<store::SegmentFiles, Rejection> {
+    let join = |old: &[FieldBinlog], new: &[FieldBinlog]| files::without_paths(&[old, new].concat());
     Ok(store::SegmentFiles {
-        binlogs: join(&old.binlogs, &more.binlogs)?,
-        statslogs: join(&old.statslogs, &more.statslogs)?,
-        deltalogs: join(&old.deltalogs, &more.deltalogs)?,
-        bm25_logs: join(&old.bm25_logs, &more.bm25_logs)?,
+        binlogs: join(&old.binlogs, &new.binlogs)?,
+        statslogs: join(&old.statslogs, &new.statslogs)?,
+        deltalogs: join(&old.deltalogs, &new.deltalogs)?,
+        bm25_logs: join(&old.bm25_logs, &new.bm25_logs)?,
         ..store::SegmentFiles::default()
     })
 }

@@ -1,19 +1,19 @@
 //! The leader task that drops the remaining segments of a partition or vchannel if there were too many for one command.
-//! The state lists them, so a new leader continues the work.
+//! The pending work is in the state machine, so a new leader resumes it.
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
-use roost_core::cluster::leader::cleanup::Cleanup;
+use roost_core::cluster::leader::cleanup::CleanupTask;
 use roost_core::state::{Command, SegmentCommand};
 
-/// Partitions and vchannels that are read at once.
-const PAGE: usize = 64;
+/// Maximum number of partitions, and of vchannels, per round.
+const PAGE_SIZE: usize = 64;
 
 /// Drops remaining segments while this node leads.
-pub struct Sweeper;
+pub struct SegmentSweeper;
 
 #[tonic::async_trait]
-impl Cleanup for Sweeper {
+impl CleanupTask for SegmentSweeper {
     fn name(&self) -> &'static str {
         "segment sweeper"
     }
@@ -31,14 +31,14 @@ impl Cleanup for Sweeper {
     }
 }
 
-impl Sweeper {
+impl SegmentSweeper {
     fn commands(&self, leader: &Leader) -> Result<Vec<SegmentCommand>, CallError> {
         let view = leader.view()?;
         let segments = view.segments();
-        let of_partition =
+        let sweep_partition =
             |(collection_id, partition_id)| SegmentCommand::SweepPartition { collection_id, partition_id };
-        let of_channel = |vchannel| SegmentCommand::SweepChannel { vchannel };
-        let partitions = segments.partitions_to_sweep(PAGE)?.into_iter().map(of_partition);
-        Ok(partitions.chain(segments.channels_to_sweep(PAGE)?.into_iter().map(of_channel)).collect())
+        let sweep_channel = |vchannel| SegmentCommand::SweepChannel { vchannel };
+        let partitions = segments.partitions_to_sweep(PAGE_SIZE)?.into_iter().map(sweep_partition);
+        Ok(partitions.chain(segments.channels_to_sweep(PAGE_SIZE)?.into_iter().map(sweep_channel)).collect())
     }
 }

@@ -1,8 +1,8 @@
-//! The calls of a streaming node of a Milvus 2.6.20 cluster about one vchannel, from its first row on, and the answers.
-//! Sizes, times and positions were recorded there.
+//! Replays the RPCs that a Milvus 2.6.20 streaming node sends for one vchannel, from its first row on, and checks the
+//! responses. Sizes, timestamps and positions were recorded from a real cluster.
 
-mod answers;
 mod completion;
+mod responses;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,33 +10,33 @@ use std::sync::Arc;
 use roost_core::cluster::leader::tso::{PeerClocks, WindowExtender};
 use roost_core::cluster::peers::Peers;
 use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::raft_node::RaftNode;
 use roost_core::config::Config;
-use roost_core::nodes::streaming::Nodes;
+use roost_core::nodes::streaming::StreamingNodeClients;
 use roost_core::pb::common::{MsgBase, SegmentLevel, SegmentState, WalName};
 use roost_core::pb::data::data_coord_server::DataCoord as DataCoordServer;
 use roost_core::pb::data::{self, Binlog, CheckPoint, FieldBinlog, SaveBinlogPathsRequest, SegmentStartPosition};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::store::{self, WorkerRole};
-use roost_core::services::Services;
+use roost_core::services::NodeServices;
 use roost_core::state::testing::{create_collection, drop_collection};
 use roost_core::state::worker::RegisterWorker;
 use roost_core::state::{
-    AssignOrder, Command, CreateCollection, PChannelCommand, Reply, WorkerCommand, WorkerReply, pchannel_name,
+    AssignPChannel, Command, CreateCollection, PChannelCommand, Reply, WorkerCommand, WorkerReply, pchannel_name,
 };
-use roost_core::testing::{SoloReplica, call};
-use roost_streamingcoord::broadcast::{BroadcastProgress, BroadcastService, LogWriter};
+use roost_core::testing::{SoloRaftNode, call};
+use roost_streamingcoord::broadcast::{BroadcastProgress, BroadcastService, WalWriter};
 use tonic::Request;
 
 use crate::DataCoord;
 
 const SEGMENT: i64 = 471_220_446_053_994_946;
-const DELETES: i64 = 471_220_446_053_994_974;
+const L0_SEGMENT: i64 = 471_220_446_053_994_974;
 const FLUSH_TS: u64 = 471_220_453_285_298_177;
 
-/// A leader, a registered streaming node, and a collection in its logs.
+/// A leader, a registered streaming node, and a collection in that node's WALs.
 struct Cluster {
-    replica: Arc<SoloReplica>,
+    raft: Arc<SoloRaftNode>,
     proposer: Arc<Proposer>,
     datacoord: DataCoord,
     node: i64,
@@ -46,20 +46,20 @@ struct Cluster {
 
 impl Cluster {
     async fn new() -> Self {
-        let replica = SoloReplica::new();
+        let raft = SoloRaftNode::new();
         let config = Config::default();
-        let services = Services::new(replica.clone(), &config, 1);
+        let services = NodeServices::new(raft.clone(), &config, 1);
         let proposer = services.proposer.clone();
-        services.clock.settled_for(1);
-        replica.lead(1);
-        let clocks = Arc::new(PeerClocks::new(replica.clone(), Arc::new(Peers::new(None))));
+        services.clock.mark_verified(1);
+        raft.lead(1);
+        let clocks = Arc::new(PeerClocks::new(raft.clone(), Arc::new(Peers::new(None))));
         let keeper = WindowExtender::new(services.oracle.clone(), clocks);
         tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![Arc::new(keeper)]));
         let metastore = services.metastore.clone();
         let (board, cluster) = (Arc::<BroadcastProgress>::default(), "by-dev".to_owned());
-        let service = BroadcastService { metastore, replica: replica.clone(), board, cluster };
-        let nodes = Arc::new(Nodes::new("by-dev".into()));
-        let logs = LogWriter { service, nodes };
+        let service = BroadcastService { metastore, raft: raft.clone(), progress: board, cluster };
+        let nodes = Arc::new(StreamingNodeClients::new("by-dev".into()));
+        let logs = WalWriter { service, nodes };
         let datacoord = DataCoord::new(&services, &config, logs);
         let propose = async |command| proposer.propose_internal(1, command).await.unwrap();
         propose(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
@@ -78,17 +78,17 @@ impl Cluster {
             other => panic!("{other:?}"),
         };
         propose(Command::PChannel(PChannelCommand::Add { names: vec![pchannel_name(0)] })).await;
-        let order = AssignOrder { name: pchannel_name(0), term: 1, node };
-        propose(Command::PChannel(PChannelCommand::Assign { orders: vec![order] })).await;
-        propose(Command::PChannel(PChannelCommand::AssignDone { taken: vec![(pchannel_name(0), 2)] })).await;
+        let order = AssignPChannel { name: pchannel_name(0), term: 1, node };
+        propose(Command::PChannel(PChannelCommand::Assign { assignments: vec![order] })).await;
+        propose(Command::PChannel(PChannelCommand::AssignDone { accepted: vec![(pchannel_name(0), 2)] })).await;
         propose(Command::CreateCollection(CreateCollection { shards: 1, ..create_collection("", "c") })).await;
         let (collection, partition) = {
-            let view = replica.view().unwrap();
+            let view = raft.view().unwrap();
             let collection = view.collection(view.database("").unwrap().unwrap().id, "c").unwrap().unwrap();
             let partition = view.partitions(collection.id).unwrap()[0].id;
             (collection, partition)
         };
-        Cluster { replica, proposer, datacoord, node, collection, partition }
+        Cluster { raft, proposer, datacoord, node, collection, partition }
     }
 
     /// Returns the service as other processes call it.
@@ -100,8 +100,8 @@ impl Cluster {
         self.collection.vchannels[0].clone()
     }
 
-    fn position(&self, place: u8, timestamp: u64) -> MsgPosition {
-        let msg_id = vec![place, 0, 0x74, 0xfd, 0x7f, 0x1c, 0x8a, 6];
+    fn position(&self, offset: u8, timestamp: u64) -> MsgPosition {
+        let msg_id = vec![offset, 0, 0x74, 0xfd, 0x7f, 0x1c, 0x8a, 6];
         MsgPosition {
             channel_name: self.vchannel(),
             msg_id,
@@ -116,7 +116,7 @@ impl Cluster {
     }
 
     /// Returns the request that saves 233 flushed rows.
-    fn flushed(&self) -> SaveBinlogPathsRequest {
+    fn save_flushed_request(&self) -> SaveBinlogPathsRequest {
         let log = |log_id, log_size, memory_size| Binlog {
             entries_num: 233,
             timestamp_from: 471_220_453_114_904_598,
@@ -159,34 +159,34 @@ impl Cluster {
     }
 
     /// Returns the request that saves two deleted rows of unknown partitions.
-    fn deletes(&self) -> SaveBinlogPathsRequest {
+    fn save_deletes_request(&self) -> SaveBinlogPathsRequest {
         let log = Binlog { entries_num: 2, log_size: 12, log_id: 471_220_446_053_994_991, ..Default::default() };
         let start = Some(self.position(0x1d, 471_220_456_156_037_137));
         SaveBinlogPathsRequest {
-            segment_id: DELETES,
+            segment_id: L0_SEGMENT,
             field2_binlog_paths: Vec::new(),
             field2_statslog_paths: Vec::new(),
             deltalogs: vec![FieldBinlog { field_id: 100, binlogs: vec![log], ..Default::default() }],
             check_points: vec![CheckPoint {
-                segment_id: DELETES,
+                segment_id: L0_SEGMENT,
                 position: Some(self.position(0x24, 471_220_456_470_347_780)),
                 num_of_rows: 0,
             }],
-            start_positions: vec![SegmentStartPosition { start_position: start, segment_id: DELETES }],
+            start_positions: vec![SegmentStartPosition { start_position: start, segment_id: L0_SEGMENT }],
             seg_level: SegmentLevel::L0.into(),
             partition_id: -1,
             storage_version: 0,
-            ..self.flushed()
+            ..self.save_flushed_request()
         }
     }
 
-    async fn checkpoint(&self, place: u8, ts: u64) -> i32 {
+    async fn checkpoint(&self, offset: u8, ts: u64) -> i32 {
         let request = data::UpdateChannelCheckpointRequest {
             base: self.base(),
-            channel_checkpoints: vec![self.position(place, ts)],
+            channel_checkpoints: vec![self.position(offset, ts)],
             ..Default::default()
         };
-        self.service().update_channel_checkpoint(asked(request)).await.unwrap().into_inner().code
+        self.service().update_channel_checkpoint(grpc_request(request)).await.unwrap().into_inner().code
     }
 
     async fn alloc(&self) -> data::SegmentInfo {
@@ -199,7 +199,7 @@ impl Cluster {
             is_created_by_streaming: true,
             schema_version: 0,
         };
-        let answer = self.service().alloc_segment(asked(request)).await.unwrap().into_inner();
+        let answer = self.service().alloc_segment(grpc_request(request)).await.unwrap().into_inner();
         assert_eq!(answer.status.unwrap().code, 0);
         answer.segment_info.unwrap()
     }
@@ -211,22 +211,22 @@ impl Cluster {
             collection_id: self.collection.id,
             ..Default::default()
         };
-        self.service().get_flush_state(asked(request)).await.unwrap().into_inner().flushed
+        self.service().get_flush_state(grpc_request(request)).await.unwrap().into_inner().flushed
     }
 
     async fn infos(&self, include_un_healthy: bool) -> data::GetSegmentInfoResponse {
         let request =
             data::GetSegmentInfoRequest { segment_i_ds: vec![SEGMENT], include_un_healthy, ..Default::default() };
-        self.service().get_segment_info(asked(request)).await.unwrap().into_inner()
+        self.service().get_segment_info(grpc_request(request)).await.unwrap().into_inner()
     }
 
     async fn recovery(&self) -> data::GetChannelRecoveryInfoResponse {
         let request = data::GetChannelRecoveryInfoRequest { vchannel: self.vchannel(), ..Default::default() };
-        self.service().get_channel_recovery_info(asked(request)).await.unwrap().into_inner()
+        self.service().get_channel_recovery_info(grpc_request(request)).await.unwrap().into_inner()
     }
 }
 
-fn asked<T>(message: T) -> Request<T> {
+fn grpc_request<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.extensions_mut().insert(call());
     request
@@ -253,29 +253,36 @@ async fn a_streaming_node_writes_flushes_and_recovers() {
     assert_eq!(begun, expected);
 
     // A proxy flushes the collection.
-    let flush = |collection_id| datacoord.flush(asked(data::FlushRequest { collection_id, ..Default::default() }));
+    let flush =
+        |collection_id| datacoord.flush(grpc_request(data::FlushRequest { collection_id, ..Default::default() }));
     let flushing = flush(cluster.collection.id).await.unwrap().into_inner();
     assert!(flushing.segment_i_ds.is_empty() && flushing.flush_segment_i_ds.is_empty() && flushing.flush_ts > 0);
     assert_eq!(flushing.channel_cps[&cluster.vchannel()], cluster.position(6, 471_220_452_538_187_794));
     assert_eq!(flush(1).await.unwrap().into_inner().status.unwrap().code, 100);
     assert!(!cluster.is_flushed().await);
     for _ in 0..2 {
-        assert_eq!(datacoord.save_binlog_paths(asked(cluster.flushed())).await.unwrap().into_inner().code, 0);
+        assert_eq!(
+            datacoord.save_binlog_paths(grpc_request(cluster.save_flushed_request())).await.unwrap().into_inner().code,
+            0
+        );
     }
     assert!(!cluster.is_flushed().await, "the vchannel is not saved up to the flush");
     assert_eq!(cluster.checkpoint(0x11, 471_220_453_586_763_782).await, 0);
     assert!(cluster.is_flushed().await);
     let count = data::GetCollectionStatisticsRequest { collection_id: cluster.collection.id, ..Default::default() };
-    let count = datacoord.get_collection_statistics(asked(count)).await.unwrap().into_inner();
+    let count = datacoord.get_collection_statistics(grpc_request(count)).await.unwrap().into_inner();
     assert_eq!((count.stats[0].key.as_str(), count.stats[0].value.as_str()), ("row_count", "233"));
-    assert_eq!(datacoord.save_binlog_paths(asked(cluster.deletes())).await.unwrap().into_inner().code, 0);
+    assert_eq!(
+        datacoord.save_binlog_paths(grpc_request(cluster.save_deletes_request())).await.unwrap().into_inner().code,
+        0
+    );
 
-    // Another node opens the log.
+    // Another node opens the WAL.
     let info = cluster.recovery().await.info.unwrap();
     assert_eq!(info.seek_position, Some(cluster.position(0x11, 471_220_453_586_763_782)));
     assert_eq!((info.flushed_segment_ids, info.unflushed_segment_ids), (vec![SEGMENT], vec![]));
     let shown = cluster.infos(true).await;
-    let saved = cluster.flushed();
+    let saved = cluster.save_flushed_request();
     let expected = data::SegmentInfo {
         num_of_rows: 233,
         state: SegmentState::Flushed.into(),
@@ -288,12 +295,12 @@ async fn a_streaming_node_writes_flushes_and_recovers() {
     };
     assert_eq!((shown.infos, shown.channel_checkpoint.len()), (vec![expected], 1));
 
-    // Query nodes read the rows from the log until they are sorted.
+    // Query nodes read the rows from the WAL until they are sorted.
     let request = data::GetRecoveryInfoRequestV2 { collection_id: cluster.collection.id, ..Default::default() };
-    let target = datacoord.get_recovery_info_v2(asked(request)).await.unwrap().into_inner();
+    let target = datacoord.get_recovery_info_v2(grpc_request(request)).await.unwrap().into_inner();
     let channel = &target.channels[0];
-    assert_eq!((&channel.unflushed_segment_ids, &channel.level_zero_segment_ids), (&vec![SEGMENT], &vec![DELETES]));
-    assert_eq!(channel.delete_checkpoint, cluster.deletes().start_positions[0].start_position);
+    assert_eq!((&channel.unflushed_segment_ids, &channel.level_zero_segment_ids), (&vec![SEGMENT], &vec![L0_SEGMENT]));
+    assert_eq!(channel.delete_checkpoint, cluster.save_deletes_request().start_positions[0].start_position);
     assert!(target.segments.is_empty() && channel.flushed_segment_ids.is_empty());
 }
 
@@ -304,41 +311,45 @@ async fn a_previous_owner_cannot_save_and_a_drop_may_be_repeated() {
     cluster.alloc().await;
     let foreign = SaveBinlogPathsRequest {
         base: Some(MsgBase { source_id: cluster.node + 1, ..Default::default() }),
-        ..cluster.flushed()
+        ..cluster.save_flushed_request()
     };
-    assert_eq!(datacoord.save_binlog_paths(asked(foreign)).await.unwrap().into_inner().code, 500);
-    let unknown = SaveBinlogPathsRequest { segment_id: 7, ..cluster.flushed() };
-    assert_eq!(datacoord.save_binlog_paths(asked(unknown)).await.unwrap().into_inner().code, 600);
+    assert_eq!(datacoord.save_binlog_paths(grpc_request(foreign)).await.unwrap().into_inner().code, 500);
+    let unknown = SaveBinlogPathsRequest { segment_id: 7, ..cluster.save_flushed_request() };
+    assert_eq!(datacoord.save_binlog_paths(grpc_request(unknown)).await.unwrap().into_inner().code, 600);
     assert_eq!(cluster.alloc().await.state(), SegmentState::Growing);
 
     cluster.proposer.propose_internal(1, drop_collection("", "c")).await.unwrap();
     for _ in 0..2 {
         let drop = data::DropVirtualChannelRequest { channel_name: cluster.vchannel(), ..Default::default() };
-        let dropped = datacoord.drop_virtual_channel(asked(drop)).await.unwrap().into_inner();
+        let dropped = datacoord.drop_virtual_channel(grpc_request(drop)).await.unwrap().into_inner();
         assert_eq!(dropped.status.unwrap().code, 0);
         assert_eq!(cluster.alloc().await.state(), SegmentState::Dropped, "it is not revived");
     }
-    assert_eq!(datacoord.save_binlog_paths(asked(cluster.flushed())).await.unwrap().into_inner().code, 0);
+    assert_eq!(
+        datacoord.save_binlog_paths(grpc_request(cluster.save_flushed_request())).await.unwrap().into_inner().code,
+        0
+    );
     assert_eq!(cluster.recovery().await.status.unwrap().code, 503);
     assert_eq!(cluster.infos(true).await.infos.len(), 1);
     assert_eq!(cluster.infos(false).await.status.unwrap().code, 600);
     let confirm = data::GcConfirmRequest { collection_id: cluster.collection.id, partition_id: -1 };
-    assert!(!datacoord.gc_confirm(asked(confirm)).await.unwrap().into_inner().gc_finished);
+    assert!(!datacoord.gc_confirm(grpc_request(confirm)).await.unwrap().into_inner().gc_finished);
 }
 
 #[tokio::test]
-async fn saves_that_are_rejected_for_good_are_counted() {
+async fn permanently_rejected_saves_are_counted() {
     let cluster = Cluster::new().await;
     let mut registry = prometheus_client::registry::Registry::default();
-    roost_core::rpc::component::Component::register(&cluster.datacoord, &mut registry);
-    let save = async |request| cluster.service().save_binlog_paths(asked(request)).await.unwrap().into_inner().code;
-    assert_eq!(save(cluster.flushed()).await, 600);
+    roost_core::rpc::component::Component::register_metrics(&cluster.datacoord, &mut registry);
+    let save =
+        async |request| cluster.service().save_binlog_paths(grpc_request(request)).await.unwrap().into_inner().code;
+    assert_eq!(save(cluster.save_flushed_request()).await, 600);
     cluster.alloc().await;
     let base = Some(MsgBase { source_id: cluster.node + 1, ..Default::default() });
     for _ in 0..2 {
-        assert_eq!(save(SaveBinlogPathsRequest { base: base.clone(), ..cluster.flushed() }).await, 500);
+        assert_eq!(save(SaveBinlogPathsRequest { base: base.clone(), ..cluster.save_flushed_request() }).await, 500);
     }
-    assert_eq!(save(cluster.flushed()).await, 0);
+    assert_eq!(save(cluster.save_flushed_request()).await, 0);
     let mut text = String::new();
     prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
     for line in ["segment_saves_rejected_total{code=\"500\"} 2\n", "segment_saves_rejected_total{code=\"600\"} 1\n"] {
@@ -349,11 +360,15 @@ async fn saves_that_are_rejected_for_good_are_counted() {
 #[tokio::test]
 async fn rejected_rows_are_a_problem_while_their_collection_exists() {
     let cluster = Cluster::new().await;
-    let save = async |request| cluster.service().save_binlog_paths(asked(request)).await.unwrap().into_inner().code;
+    let save =
+        async |request| cluster.service().save_binlog_paths(grpc_request(request)).await.unwrap().into_inner().code;
     let is_problem = || cluster.datacoord.lost_rows().unwrap().is_some();
-    assert_eq!(save(SaveBinlogPathsRequest { field2_binlog_paths: Vec::new(), ..cluster.flushed() }).await, 600);
+    assert_eq!(
+        save(SaveBinlogPathsRequest { field2_binlog_paths: Vec::new(), ..cluster.save_flushed_request() }).await,
+        600
+    );
     assert!(!is_problem(), "it has no rows");
-    assert_eq!(save(cluster.flushed()).await, 600);
+    assert_eq!(save(cluster.save_flushed_request()).await, 600);
     assert!(is_problem());
     cluster.proposer.propose_internal(1, drop_collection("", "c")).await.unwrap();
     assert!(!is_problem());
@@ -363,7 +378,7 @@ async fn rejected_rows_are_a_problem_while_their_collection_exists() {
 async fn compactions_are_refused_while_they_are_disabled() {
     let cluster = Cluster::new().await;
     let request = roost_core::pb::milvus::ManualCompactionRequest::default();
-    let request = roost_core::rpc::handler::CallContext::of(asked(request)).unwrap();
+    let request = roost_core::rpc::handler::CallContext::from_request(grpc_request(request)).unwrap();
     assert_eq!(cluster.datacoord.compact(&request).await.unwrap().compaction_id, -1);
     let mut config = Config::default();
     config.compaction.enabled = false;

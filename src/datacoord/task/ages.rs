@@ -1,5 +1,5 @@
-//! Since when tasks exist. Their rows have no such time, but ids only rise, so a few pairs of the next id and the time
-//! date them all. Every node notes these pairs, so that a new leader knows them too.
+//! Estimates when tasks were created. Task records have no creation time, but ids only increase, so periodic samples of
+//! the next id are enough to date them. Every node takes samples, so that a new leader has them too.
 
 use std::collections::VecDeque;
 use std::io;
@@ -8,68 +8,69 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use roost_core::cluster::leader::clock::GuardedClock;
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::raft_node::RaftNode;
 use roost_core::pb::store;
 use roost_core::process::shutdown::Shutdown;
 
-const PERIOD: Duration = Duration::from_secs(1);
-/// With more marks, every second one is deleted. Some tasks then seem younger than they are.
-const MARKS_MAX: usize = 4096;
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Above this limit, every other sample is discarded. Some tasks then appear younger than they are.
+const SAMPLES_MAX: usize = 4096;
 
-/// All lower ids existed at this time.
+/// All ids below `next_id` had been allocated by `at_ms`.
 #[derive(Clone, Copy, Debug)]
-struct Mark {
+struct Sample {
     next_id: i64,
     at_ms: u64,
 }
 
-/// The marks from the oldest task on.
+/// The samples taken since the oldest task was created.
 #[derive(Debug, Default)]
-pub(crate) struct Ages(Mutex<VecDeque<Mark>>);
+pub(crate) struct TaskAges(Mutex<VecDeque<Sample>>);
 
-impl Ages {
+impl TaskAges {
     /// Returns when this node first saw the task.
     pub fn created_ms(&self, task: &store::Task, now_ms: u64) -> u64 {
-        let marks = self.0.lock();
-        let seen_ms =
-            marks.get(marks.partition_point(|mark| mark.next_id <= task.id)).map_or(now_ms, |mark| mark.at_ms);
+        let samples = self.0.lock();
+        let seen_ms = samples
+            .get(samples.partition_point(|sample| sample.next_id <= task.id))
+            .map_or(now_ms, |sample| sample.at_ms);
         // The task may be older than this process.
         if task.given_ms == 0 { seen_ms } else { seen_ms.min(task.given_ms) }
     }
 
-    pub async fn follow(self: Arc<Self>, replica: Arc<dyn Replica>, clock: Arc<GuardedClock>, shutdown: Shutdown) {
-        let mut ended_below = 0;
+    pub async fn run(self: Arc<Self>, raft: Arc<dyn RaftNode>, clock: Arc<GuardedClock>, shutdown: Shutdown) {
+        let mut min_id = 0;
         loop {
-            match self.look(replica.as_ref(), ended_below, clock.now_ms()) {
-                Ok(oldest) => ended_below = oldest,
+            match self.poll(raft.as_ref(), min_id, clock.now_ms()) {
+                Ok(oldest) => min_id = oldest,
                 Err(error) => tracing::debug!(%error, "could not read the oldest task"),
             }
-            if tokio::time::timeout(PERIOD, shutdown.requested()).await.is_ok() {
+            if tokio::time::timeout(SAMPLE_INTERVAL, shutdown.requested()).await.is_ok() {
                 return;
             }
         }
     }
 
-    /// Returns the lowest id that a task has or will have. A search from there skips the rows that were deleted.
-    fn look(&self, replica: &dyn Replica, ended_below: i64, at_ms: u64) -> io::Result<i64> {
-        let view = replica.view()?;
+    /// Takes a sample. Returns the lowest id of any current or future task, so that the next scan skips tombstones.
+    fn poll(&self, raft: &dyn RaftNode, min_id: i64, at_ms: u64) -> io::Result<i64> {
+        let view = raft.view()?;
         let next_id = view.next_id()?;
-        let oldest = view.tasks().tasks(ended_below.min(next_id).saturating_sub(1), 1)?.pop();
+        let oldest = view.tasks().tasks(min_id.min(next_id).saturating_sub(1), 1)?.pop();
         let oldest = oldest.map_or(next_id, |task| task.id);
-        self.note(Mark { next_id, at_ms }, oldest);
+        self.record(Sample { next_id, at_ms }, oldest);
         Ok(oldest)
     }
 
-    fn note(&self, mark: Mark, oldest: i64) {
-        let mut marks = self.0.lock();
-        if marks.back().is_none_or(|last| last.next_id < mark.next_id) {
-            marks.push_back(mark);
+    fn record(&self, sample: Sample, oldest: i64) {
+        let mut samples = self.0.lock();
+        if samples.back().is_none_or(|last| last.next_id < sample.next_id) {
+            samples.push_back(sample);
         }
-        while marks.front().is_some_and(|first| first.next_id <= oldest) {
-            marks.pop_front();
+        while samples.front().is_some_and(|first| first.next_id <= oldest) {
+            samples.pop_front();
         }
-        if marks.len() > MARKS_MAX {
-            *marks = marks.iter().step_by(2).copied().collect();
+        if samples.len() > SAMPLES_MAX {
+            *samples = samples.iter().step_by(2).copied().collect();
         }
     }
 }
@@ -78,27 +79,27 @@ impl Ages {
 mod tests {
     use super::*;
 
-    fn created_ms(ages: &Ages, id: i64, given_ms: u64) -> u64 {
-        ages.created_ms(&store::Task { id, given_ms, ..Default::default() }, 99_999)
+    fn created_ms(ages: &TaskAges, id: i64, assigned_ms: u64) -> u64 {
+        ages.created_ms(&store::Task { id, given_ms: assigned_ms, ..Default::default() }, 99_999)
     }
 
     #[test]
-    fn a_task_has_the_time_of_the_first_mark_above_its_id() {
-        let ages = Ages::default();
+    fn a_task_has_the_time_of_the_first_sample_above_its_id() {
+        let ages = TaskAges::default();
         for (next_id, at_ms) in [(10, 1), (20, 2), (20, 3), (30, 4)] {
-            ages.note(Mark { next_id, at_ms }, 10);
+            ages.record(Sample { next_id, at_ms }, 10);
         }
         assert_eq!([10, 19, 20, 30].map(|id| created_ms(&ages, id, 0)), [2, 2, 4, 99_999]);
         assert_eq!([1, 7].map(|given_ms| created_ms(&ages, 20, given_ms)), [1, 4]);
     }
 
     #[test]
-    fn a_task_that_never_ends_keeps_its_time_and_the_marks_are_bounded() {
-        let ages = Ages::default();
-        (1..20_000).for_each(|second| ages.note(Mark { next_id: second * 10, at_ms: second as u64 }, 5));
+    fn a_task_that_never_ends_keeps_its_time_and_samples_are_bounded() {
+        let ages = TaskAges::default();
+        (1..20_000).for_each(|second| ages.record(Sample { next_id: second * 10, at_ms: second as u64 }, 5));
         assert_eq!((created_ms(&ages, 5, 0), created_ms(&ages, 199_985, 0)), (1, 19_999));
-        assert!(ages.0.lock().len() <= MARKS_MAX);
-        ages.note(Mark { next_id: 200_000, at_ms: 20_000 }, 200_000);
+        assert!(ages.0.lock().len() <= SAMPLES_MAX);
+        ages.record(Sample { next_id: 200_000, at_ms: 20_000 }, 200_000);
         assert!(ages.0.lock().is_empty());
     }
 }

@@ -1,33 +1,32 @@
-//! Orders text indexes and JSON statistics for segments that lack them: those that are older than a field, and those
-//! whose task has failed. A new segment gets them without this.
+//! Backfills text indexes and JSON statistics for segments that predate a field or whose task has failed. New segments
+//! get their tasks without this loop.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::state::task::STATISTICS_AT_ONCE;
+use roost_core::state::task::STATISTICS_BATCH_SIZE;
 use roost_core::state::{Command, TaskCommand, View};
 use tokio::time::Instant;
 
-use super::backlog::Backlog;
-use crate::compaction::changes::Changes;
-use crate::shared::Shared;
+use super::backlog::StatsBacklog;
+use crate::compaction::changes::ChangeTracker;
+use crate::context::TermContext;
 
-/// The pause between two looks is this multiple of the time that the last one took, within these bounds.
-const REST_FACTOR: u32 = 10;
-const REST_MIN: Duration = Duration::from_secs(1);
-const REST_MAX: Duration = Duration::from_secs(5);
-/// Maximum number of segments whose files one look reads.
-const SEGMENTS_PER_LOOK: usize = 2048;
-/// Time between two repetitions of failed tasks.
+/// The delay between rounds is this multiple of the last round's duration, clamped to the bounds below.
+const DELAY_FACTOR: u32 = 10;
+const DELAY_MIN: Duration = Duration::from_secs(1);
+const DELAY_MAX: Duration = Duration::from_secs(5);
+/// Maximum number of segments whose file lists are read per round.
+const SEGMENTS_PER_ROUND: usize = 2048;
+/// How often failed tasks are retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Runs until it is cancelled.
-pub(super) async fn run(shared: &Shared) {
-    let changes = Changes::default();
-    let feed = shared.leader.changes();
-    let inspector =
-        Inspector { shared, backlog: None, lacking: Vec::new(), retry_after: Instant::now() + RETRY_INTERVAL };
+pub(super) async fn run(ctx: &TermContext) {
+    let changes = ChangeTracker::default();
+    let feed = ctx.leader.changes();
+    let inspector = Inspector { ctx, backlog: None, pending: Vec::new(), retry_after: Instant::now() + RETRY_INTERVAL };
     tokio::select! {
         () = changes.listen(feed) => {}
         () = inspector.run(&changes) => {}
@@ -35,69 +34,69 @@ pub(super) async fn run(shared: &Shared) {
 }
 
 struct Inspector<'s> {
-    shared: &'s Shared,
-    /// `None` before the first look, and after the state could not be read.
-    backlog: Option<Backlog>,
-    /// The segments whose tasks are not ordered yet.
-    lacking: Vec<i64>,
+    ctx: &'s TermContext,
+    /// `None` before the first round, and after a read error.
+    backlog: Option<StatsBacklog>,
+    /// The segments whose tasks have not been proposed yet.
+    pending: Vec<i64>,
     retry_after: Instant,
 }
 
 impl Inspector<'_> {
-    async fn run(mut self, changes: &Changes) {
+    async fn run(mut self, changes: &ChangeTracker) {
         loop {
             let started = Instant::now();
-            if let Err(error) = self.look(changes).await {
+            if let Err(error) = self.run_round(changes).await {
                 tracing::debug!(%error, "could not order the statistics of segments; retrying");
             }
-            tokio::time::sleep(started.elapsed().saturating_mul(REST_FACTOR).clamp(REST_MIN, REST_MAX)).await;
+            tokio::time::sleep(started.elapsed().saturating_mul(DELAY_FACTOR).clamp(DELAY_MIN, DELAY_MAX)).await;
         }
     }
 
-    async fn look(&mut self, changes: &Changes) -> Result<(), CallError> {
-        let needed = Command::Task(TaskCommand::Statistics { segments: Vec::new() }).min_apply_version();
-        if self.shared.leader.view()?.apply_version()? < needed {
-            // The first look after the upgrade reads all collections.
+    async fn run_round(&mut self, changes: &ChangeTracker) -> Result<(), CallError> {
+        let min_version = Command::Task(TaskCommand::Statistics { segments: Vec::new() }).min_apply_version();
+        if self.ctx.leader.view()?.apply_version()? < min_version {
+            // The first round after the upgrade reads all collections.
             changes.take();
             return Ok(());
         }
-        if self.lacking.is_empty() {
-            self.search(changes).await?;
+        if self.pending.is_empty() {
+            self.scan(changes).await?;
         }
-        while let Some(segments) = self.lacking.chunks(STATISTICS_AT_ONCE).next().map(<[i64]>::to_vec) {
+        while let Some(segments) = self.pending.chunks(STATISTICS_BATCH_SIZE).next().map(<[i64]>::to_vec) {
             let count = segments.len();
-            self.shared.propose(TaskCommand::Statistics { segments }).await?;
-            self.lacking.drain(..count);
+            self.ctx.propose(TaskCommand::Statistics { segments }).await?;
+            self.pending.drain(..count);
         }
         Ok(())
     }
 
     /// Adds the changes to the backlog, and checks its next segments.
-    async fn search(&mut self, changes: &Changes) -> Result<(), CallError> {
+    async fn scan(&mut self, changes: &ChangeTracker) -> Result<(), CallError> {
         let changed = changes.take();
-        let with_json = self.shared.config.get().compaction.json_shredding;
-        let known = self.backlog.take().filter(|backlog| backlog.with_json == with_json);
-        let wants_all = changed.everything || known.is_none();
-        let mut backlog = known.unwrap_or_else(|| Backlog::new(with_json));
-        let retries = Instant::now() >= self.retry_after;
-        if retries {
+        let with_json = self.ctx.config.get().compaction.json_shredding;
+        let cached = self.backlog.take().filter(|backlog| backlog.with_json == with_json);
+        let full_scan = changed.reload_all || cached.is_none();
+        let mut backlog = cached.unwrap_or_else(|| StatsBacklog::new(with_json));
+        let retry_due = Instant::now() >= self.retry_after;
+        if retry_due {
             self.retry_after = Instant::now() + RETRY_INTERVAL;
         }
         let read = move |view: &View<'_>| {
             let mut collections: BTreeSet<i64> = changed.collections;
-            if wants_all {
+            if full_scan {
                 collections.extend(view.segments().all_totals()?.into_iter().map(|((id, _), _)| id));
             }
             collections.into_iter().try_for_each(|id| backlog.add_collection(view, id))?;
-            if retries {
+            if retry_due {
                 backlog.add_failed(view)?;
             }
-            let lacking = backlog.check(view, SEGMENTS_PER_LOOK)?;
-            Ok((backlog, lacking))
+            let pending = backlog.check(view, SEGMENTS_PER_ROUND)?;
+            Ok((backlog, pending))
         };
-        let (backlog, lacking) = self.shared.leader.read(read).await?;
+        let (backlog, pending) = self.ctx.leader.read(read).await?;
         self.backlog = Some(backlog);
-        self.lacking = lacking;
+        self.pending = pending;
         Ok(())
     }
 }

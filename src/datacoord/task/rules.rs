@@ -1,4 +1,4 @@
-//! Commits the settings that commands need when they queue tasks, whenever they differ from those in the log.
+//! Commits the settings that the state machine needs to queue tasks, whenever they differ from the committed values.
 
 use std::time::Duration;
 
@@ -7,36 +7,36 @@ use roost_core::config::Config;
 use roost_core::state::task::TaskRules;
 use roost_core::state::{Command, TaskCommand};
 
-use crate::shared::Shared;
+use crate::context::TermContext;
 
-/// The end of an upgrade, which allows the command, wakes no task.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// Polling is needed because no event signals the end of an upgrade, which enables the command.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until it is cancelled.
-pub(super) async fn run(shared: &Shared) {
-    let mut changes = shared.config.changes();
+pub(super) async fn run(ctx: &TermContext) {
+    let mut changes = ctx.config.subscribe();
     loop {
-        if let Err(error) = commit(shared).await {
+        if let Err(error) = commit(ctx).await {
             tracing::debug!(%error, "could not commit the settings of tasks; retrying");
         }
-        _ = tokio::time::timeout(LOOK_INTERVAL, changes.changed()).await;
+        _ = tokio::time::timeout(POLL_INTERVAL, changes.changed()).await;
     }
 }
 
-async fn commit(shared: &Shared) -> Result<(), CallError> {
-    let wanted = rules(&shared.config.get());
-    let command = TaskCommand::Configure(wanted);
+async fn commit(ctx: &TermContext) -> Result<(), CallError> {
+    let desired = rules(&ctx.config.get());
+    let command = TaskCommand::Configure(desired);
     let is_due = {
-        let view = shared.leader.view()?;
-        view.tasks().rules()? != wanted && view.apply_version()? >= Command::Task(command.clone()).min_apply_version()
+        let view = ctx.leader.view()?;
+        view.tasks().rules()? != desired && view.apply_version()? >= Command::Task(command.clone()).min_apply_version()
     };
     if is_due {
-        shared.propose(command).await?;
+        ctx.propose(command).await?;
     }
     Ok(())
 }
 
-/// All numbers are positive, like those that the log returns.
+/// Clamps all values to at least 1, to match the values that the state machine returns.
 fn rules(config: &Config) -> TaskRules {
     TaskRules {
         min_indexed_rows: config.index.min_segment_rows.max(1).into(),

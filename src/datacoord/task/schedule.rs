@@ -1,104 +1,105 @@
-//! Reads new tasks from the state, and drives those that the queue gives a place.
+//! The scheduler loop: reads new tasks from the state machine, and drives those that get a permit from the queue.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost_core::cluster::replica::ChangeFeed;
+use roost_core::cluster::raft_node::ChangeFeed;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
-use super::changed;
 use super::drive::drive;
-use super::queue::{Ended, Queue, Ticket};
+use super::queue::{Outcome, TaskQueue, Ticket};
+use super::wait_for_change;
+use crate::context::TermContext;
 use crate::limits;
-use crate::shared::Shared;
 
-/// New tasks that are read at once.
-const PAGE: usize = 4096;
-/// The next step waits for this multiple of the time that the last one took, up to the maximum.
-const REST_FACTOR: u32 = 10;
-const REST_MAX: Duration = Duration::from_millis(200);
-/// Events within this time are handled together: a flush writes many segments.
-const GATHER: Duration = Duration::from_millis(5);
+/// Maximum number of new tasks read per step.
+const PAGE_SIZE: usize = 4096;
+/// The delay between steps is this multiple of the last step's duration, up to [`DELAY_MAX`].
+const DELAY_FACTOR: u32 = 10;
+const DELAY_MAX: Duration = Duration::from_millis(200);
+/// Events within this window are handled together, because a flush writes many segments.
+const DEBOUNCE: Duration = Duration::from_millis(5);
 
-/// The tasks of one term. Dropping it aborts the running ones. A task ends only during its own turn, so each is read
-/// once.
+/// Schedules the tasks of one term; dropping it aborts the running attempts. A task ends only while it is being driven,
+/// so each task is read only once.
 #[derive(Default)]
-struct Schedule {
-    queue: Queue,
-    running: JoinSet<(Ticket, Ended)>,
+struct Scheduler {
+    queue: TaskQueue,
+    running: JoinSet<(Ticket, Outcome)>,
     /// The id of the newest task in the queue.
     last_read: i64,
 }
 
 /// Runs until it is cancelled.
-pub(super) async fn run(shared: &Arc<Shared>) {
-    let mut changes = shared.leader.changes();
-    let mut schedule = Schedule::default();
+pub(super) async fn run(ctx: &Arc<TermContext>) {
+    let mut changes = ctx.leader.changes();
+    let mut scheduler = Scheduler::default();
     loop {
         let started = Instant::now();
-        let has_more = match schedule.step(shared) {
+        let has_more = match scheduler.step(ctx) {
             Ok(has_more) => has_more,
             Err(error) => {
                 tracing::error!(%error, "could not read the task queue");
-                tokio::time::sleep(limits::TASKS_RETRY).await;
+                tokio::time::sleep(limits::TASK_RETRY_DELAY).await;
                 true
             }
         };
-        let rests_until = Instant::now() + started.elapsed().saturating_mul(REST_FACTOR).min(REST_MAX);
+        let next_step = Instant::now() + started.elapsed().saturating_mul(DELAY_FACTOR).min(DELAY_MAX);
         if !has_more {
-            schedule.wait(&mut changes).await;
+            scheduler.wait(&mut changes).await;
         }
-        tokio::time::sleep_until(rests_until.max(Instant::now() + GATHER)).await;
+        tokio::time::sleep_until(next_step.max(Instant::now() + DEBOUNCE)).await;
         while changes.try_next().is_some() {}
-        while let Some(ended) = schedule.running.try_join_next() {
-            schedule.ended(ended);
+        while let Some(result) = scheduler.running.try_join_next() {
+            scheduler.on_finished(result);
         }
     }
 }
 
-impl Schedule {
-    /// Reads new tasks, and starts as many as have a place. Returns true if some are still unread.
-    fn step(&mut self, shared: &Arc<Shared>) -> io::Result<bool> {
-        let view = shared.leader.view()?;
+impl Scheduler {
+    /// Reads new tasks, and starts as many as get a permit. Returns true if more tasks remain to be read.
+    fn step(&mut self, ctx: &Arc<TermContext>) -> io::Result<bool> {
+        let view = ctx.leader.view()?;
         let tasks = view.tasks();
-        let new = tasks.tasks(self.last_read, PAGE)?;
-        for task in &new {
-            self.queue.add(Ticket::of(task));
+        let page = tasks.tasks(self.last_read, PAGE_SIZE)?;
+        for task in &page {
+            self.queue.add(Ticket::new(task));
             self.last_read = task.id;
         }
         let now = Instant::now();
         while let Some(ticket) = self.queue.next(now) {
-            // Checked here and not in the task, so that the end of the other task is seen afterwards.
-            let is_held = tasks.task(ticket.id).and_then(|task| task.map_or(Ok(false), |task| tasks.is_held(&task)));
-            if is_held.inspect_err(|_| self.queue.end(ticket, Ended::Again, now))? {
-                self.queue.hold(ticket);
+            // Check before spawning, so that the blocking task's completion is handled after this task is parked.
+            let is_blocked =
+                tasks.task(ticket.id).and_then(|task| task.map_or(Ok(false), |task| tasks.is_blocked(&task)));
+            if is_blocked.inspect_err(|_| self.queue.finish(ticket, Outcome::Requeue, now))? {
+                self.queue.block(ticket);
                 continue;
             }
-            let shared = shared.clone();
-            self.running.spawn(async move { (ticket, drive(&shared, ticket).await) });
+            let ctx = ctx.clone();
+            self.running.spawn(async move { (ticket, drive(&ctx, ticket).await) });
         }
-        Ok(new.len() == PAGE)
+        Ok(page.len() == PAGE_SIZE)
     }
 
     /// Waits until another task may start.
     async fn wait(&mut self, changes: &mut ChangeFeed) {
-        let pause_ends = self.queue.pause_ends();
+        let next_retry = self.queue.next_retry();
         tokio::select! {
-            () = changed(changes) => {}
-            Some(ended) = self.running.join_next() => self.ended(ended),
-            () = tokio::time::sleep_until(pause_ends.unwrap_or_else(Instant::now)), if pause_ends.is_some() => {}
+            () = wait_for_change(changes) => {}
+            Some(result) = self.running.join_next() => self.on_finished(result),
+            () = tokio::time::sleep_until(next_retry.unwrap_or_else(Instant::now)), if next_retry.is_some() => {}
         }
     }
 
-    fn ended(&mut self, ended: Result<(Ticket, Ended), JoinError>) {
-        match ended {
-            Ok((ticket, ended)) => self.queue.end(ticket, ended, Instant::now()),
-            // The failed task is unknown, so all tasks are restarted.
+    fn on_finished(&mut self, result: Result<(Ticket, Outcome), JoinError>) {
+        match result {
+            Ok((ticket, result)) => self.queue.finish(ticket, result, Instant::now()),
+            // The error does not say which task panicked, so restart all tasks.
             Err(error) => {
                 tracing::error!(%error, "data node task panicked");
-                *self = Schedule::default();
+                *self = Scheduler::default();
             }
         }
     }

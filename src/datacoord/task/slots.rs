@@ -1,14 +1,14 @@
-//! The slots that a task needs on a data node. They follow the settings and the size of the input.
+//! Computes how many data node slots a task needs, from the settings and the input size.
 
-use roost_core::config::Tasks;
+use roost_core::config::TasksConfig;
 use roost_core::pb::store::TaskKind;
 
 const MIB: u64 = 1 << 20;
 
-/// `bytes` is the size in memory: of the indexed field for an index, else of the segment.
-pub(super) fn slots(settings: &Tasks, kind: TaskKind, of_vectors: bool, bytes: u64) -> i64 {
-    let taken = match kind {
-        TaskKind::Index if of_vectors => by_size(settings.index_slots, bytes, [4, 16, 64]),
+/// `bytes` is the in-memory size of the indexed field for an index build, and of the whole segment otherwise.
+pub(super) fn slots(settings: &TasksConfig, kind: TaskKind, is_vector: bool, bytes: u64) -> i64 {
+    let count = match kind {
+        TaskKind::Index if is_vector => by_size(settings.index_slots, bytes, [4, 16, 64]),
         TaskKind::Index => by_size(settings.scalar_index_slots, bytes, [4, 16, 64]),
         TaskKind::Json => by_size(settings.statistics_slots, bytes.saturating_mul(2), [2, 4, 8]),
         TaskKind::Merge => settings.merge_slots,
@@ -17,21 +17,21 @@ pub(super) fn slots(settings: &Tasks, kind: TaskKind, of_vectors: bool, bytes: u
             by_size(settings.statistics_slots, bytes, [2, 4, 8])
         }
     };
-    taken.max(1)
+    count.max(1)
 }
 
 /// Returns the slots for writing this many deletes into other segments.
-pub(super) fn for_deletes(settings: &Tasks, rows: i64) -> i64 {
+pub(super) fn l0_slots(settings: &TasksConfig, rows: i64) -> i64 {
     (settings.level0_slots.saturating_mul(rows) / i64::from(settings.delete_batch.max(1))).max(1)
 }
 
-/// `parts` contains the divisors of the full usage above 100 MiB, above 10 MiB, and below.
-fn by_size(full: i64, bytes: u64, parts: [i64; 3]) -> i64 {
-    let [large, middle, small] = parts;
+/// Scales `full`, the slots per 512 MiB. `divisors` apply to smaller inputs: from 100 MiB, from 10 MiB, and below.
+fn by_size(full: i64, bytes: u64, divisors: [i64; 3]) -> i64 {
+    let [large, medium, small] = divisors;
     match bytes / MIB {
         size @ 512.. => full.saturating_mul(i64::try_from(size / 512).unwrap_or(i64::MAX)),
         100.. => full / large,
-        10.. => full / middle,
+        10.. => full / medium,
         _ => full / small,
     }
 }
@@ -56,8 +56,8 @@ mod tests {
             (TaskKind::Merge, false, 900, 4),
             (TaskKind::Cluster, false, 0, 65_535),
         ] {
-            assert_eq!(slots(&Tasks::default(), kind, vectors, mib * MIB), expected, "{kind:?} of {mib} MiB");
+            assert_eq!(slots(&TasksConfig::default(), kind, vectors, mib * MIB), expected, "{kind:?} of {mib} MiB");
         }
-        assert_eq!([0, 200, 300, 5000].map(|rows| for_deletes(&Tasks::default(), rows)), [1, 1, 2, 40]);
+        assert_eq!([0, 200, 300, 5000].map(|rows| l0_slots(&TasksConfig::default(), rows)), [1, 1, 2, 40]);
     }
 }

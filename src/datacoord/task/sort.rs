@@ -1,44 +1,44 @@
 //! The request to sort a segment: a compaction plan with one input.
 
-use roost_core::config::{Config, ObjectStorage};
+use roost_core::config::{Config, ObjectStoreConfig};
 use roost_core::pb::data::{CompactionPlan, CompactionSegmentBinlogs, CompactionType, IdRange, SegmentLevel};
 use roost_core::pb::index::StorageConfig;
 use roost_core::pb::store;
 use serde::Serialize;
 
-use super::subject::Subject;
+use super::input::TaskInput;
 
 const NS_PER_MS: i64 = 1_000_000;
 
-pub(super) fn plan(subject: &Subject, task: &store::Task, slots: i64, storage: &ObjectStorage) -> CompactionPlan {
-    let segment = &subject.segment;
-    // The lifetime of rows that await a commit begins with that.
-    let ttl_ms = subject.ttl_ms.filter(|_| !segment.awaits_commit).and_then(|ttl_ms| i64::try_from(ttl_ms).ok());
+pub(super) fn plan(input: &TaskInput, task: &store::Task, slots: i64, storage: &ObjectStoreConfig) -> CompactionPlan {
+    let segment = &input.segment;
+    // The TTL of uncommitted rows starts only at their commit.
+    let ttl_ms = input.ttl_ms.filter(|_| !segment.awaits_commit).and_then(|ttl_ms| i64::try_from(ttl_ms).ok());
     let ids = |begin: i64, count: i64| Some(IdRange { begin, end: begin.saturating_add(count) });
     CompactionPlan {
         plan_id: task.task_id(),
-        segment_binlogs: vec![input(segment, &subject.files)],
-        start_time: i64::try_from(subject.now_ms / 1000).unwrap_or(i64::MAX),
+        segment_binlogs: vec![segment_binlogs(segment, &input.files)],
+        start_time: i64::try_from(input.now_ms / 1000).unwrap_or(i64::MAX),
         r#type: CompactionType::SortCompaction.into(),
         channel: segment.vchannel.clone(),
         collection_ttl: ttl_ms.unwrap_or(-1000).saturating_mul(NS_PER_MS),
         total_rows: segment.rows,
-        schema: Some(subject.schema.clone()),
+        schema: Some(input.schema.clone()),
         begin_log_id: task.first_log,
         // The id after the task's is reserved for the sorted segment.
         pre_allocated_segment_i_ds: ids(task.id.saturating_add(1), 1),
         slot_usage: slots,
-        max_size: i64::try_from(subject.full_bytes).unwrap_or(i64::MAX),
+        max_size: i64::try_from(input.max_bytes).unwrap_or(i64::MAX),
         pre_allocated_log_i_ds: ids(task.first_log, task.logs),
-        json_params: params(&subject.config, storage),
-        file_resources: subject.resources.clone(),
-        current_scalar_index_version: subject.versions.scalar,
+        json_params: json_params(&input.config, storage),
+        file_resources: input.resources.clone(),
+        current_scalar_index_version: input.versions.scalar,
         ..CompactionPlan::default()
     }
 }
 
-/// Returns a segment of a plan with all its files.
-pub(super) fn input(segment: &store::Segment, files: &store::SegmentFiles) -> CompactionSegmentBinlogs {
+/// Returns the plan entry for a segment, with all its files.
+pub(super) fn segment_binlogs(segment: &store::Segment, files: &store::SegmentFiles) -> CompactionSegmentBinlogs {
     CompactionSegmentBinlogs {
         segment_id: segment.id,
         field_binlogs: files.binlogs.clone(),
@@ -55,40 +55,40 @@ pub(super) fn input(segment: &store::Segment, files: &store::SegmentFiles) -> Co
     }
 }
 
-/// Settings that data nodes read as JSON beside the plan.
+/// Settings that data nodes read from the plan's `json_params`.
 #[derive(Serialize)]
-struct Params<'s> {
+struct JsonParams<'s> {
     storage_version: i64,
     binlog_max_size: u64,
     use_merge_sort: bool,
     max_segment_merge_sort: i64,
     prefer_segment_size_ratio: f64,
     bloom_filter_apply_batch_size: i64,
-    storage_config: Storage<'s>,
+    storage_config: StorageJson<'s>,
 }
 
 /// A [`StorageConfig`] as Go writes it: with Go's field names, and without empty fields.
 #[derive(Serialize)]
-struct Storage<'s> {
+struct StorageJson<'s> {
     #[serde(skip_serializing_if = "str::is_empty")]
     address: &'s str,
     #[serde(rename = "access_keyID", skip_serializing_if = "str::is_empty")]
     access_key_id: &'s str,
     #[serde(skip_serializing_if = "str::is_empty")]
     secret_access_key: &'s str,
-    #[serde(rename = "useSSL", skip_serializing_if = "is_off")]
+    #[serde(rename = "useSSL", skip_serializing_if = "is_false")]
     use_ssl: bool,
     #[serde(skip_serializing_if = "str::is_empty")]
     bucket_name: &'s str,
     #[serde(skip_serializing_if = "str::is_empty")]
     root_path: &'s str,
-    #[serde(rename = "useIAM", skip_serializing_if = "is_off")]
+    #[serde(rename = "useIAM", skip_serializing_if = "is_false")]
     use_iam: bool,
     #[serde(rename = "IAMEndpoint", skip_serializing_if = "str::is_empty")]
     iam_endpoint: &'s str,
     #[serde(skip_serializing_if = "str::is_empty")]
     storage_type: &'s str,
-    #[serde(skip_serializing_if = "is_off")]
+    #[serde(skip_serializing_if = "is_false")]
     use_virtual_host: bool,
     #[serde(skip_serializing_if = "str::is_empty")]
     region: &'s str,
@@ -102,12 +102,12 @@ struct Storage<'s> {
     gcp_credential_json: &'s str,
     #[serde(skip_serializing_if = "str::is_empty")]
     ssl_tls_min_version: &'s str,
-    #[serde(skip_serializing_if = "is_off")]
+    #[serde(skip_serializing_if = "is_false")]
     use_crc32c_checksum: bool,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_off(value: &bool) -> bool {
+fn is_false(value: &bool) -> bool {
     !value
 }
 
@@ -116,9 +116,9 @@ fn is_zero(value: &i64) -> bool {
     *value == 0
 }
 
-impl<'s> From<&'s StorageConfig> for Storage<'s> {
+impl<'s> From<&'s StorageConfig> for StorageJson<'s> {
     fn from(config: &'s StorageConfig) -> Self {
-        Storage {
+        StorageJson {
             address: &config.address,
             access_key_id: &config.access_key_id,
             secret_access_key: &config.secret_access_key,
@@ -140,17 +140,17 @@ impl<'s> From<&'s StorageConfig> for Storage<'s> {
     }
 }
 
-fn params(settings: &Config, storage: &ObjectStorage) -> String {
-    let config = storage.to_wire();
-    let params = Params {
+fn json_params(settings: &Config, storage: &ObjectStoreConfig) -> String {
+    let config = storage.to_proto();
+    let params = JsonParams {
         storage_version: 2,
         binlog_max_size: settings.tasks.binlog_bytes,
         use_merge_sort: settings.tasks.merge_sort,
         max_segment_merge_sort: settings.tasks.merge_sort_segments,
         prefer_segment_size_ratio: settings.compaction.clustering_preferred_ratio,
         bloom_filter_apply_batch_size: settings.tasks.delete_batch.into(),
-        storage_config: Storage::from(&config),
+        storage_config: StorageJson::from(&config),
     };
-    // Plain data always has a JSON form.
+    // Serializing plain data cannot fail.
     serde_json::to_string(&params).unwrap_or_default()
 }

@@ -1,23 +1,23 @@
 //! The request to build a text index or JSON statistics of a segment.
 
-use roost_core::config::ObjectStorage;
+use roost_core::config::ObjectStoreConfig;
 use roost_core::pb::index::{CreateStatsRequest, StatsSubJob};
 use roost_core::pb::store::{self, TaskKind};
 
-use super::subject::Subject;
+use super::input::TaskInput;
 
 /// The format of JSON statistics that query nodes of Milvus 2.6 read.
 const JSON_FORMAT: i64 = 3;
 
 pub(super) fn request(
-    subject: &Subject,
+    input: &TaskInput,
     task: &store::Task,
     slots: i64,
     cluster: &str,
-    storage: &ObjectStorage,
+    storage: &ObjectStoreConfig,
 ) -> CreateStatsRequest {
-    let segment = &subject.segment;
-    let of_texts = task.kind() == TaskKind::Text;
+    let segment = &input.segment;
+    let is_text = task.kind() == TaskKind::Text;
     CreateStatsRequest {
         cluster_id: cluster.to_owned(),
         task_id: task.task_id(),
@@ -25,10 +25,10 @@ pub(super) fn request(
         partition_id: segment.partition_id,
         insert_channel: segment.vchannel.clone(),
         segment_id: segment.id,
-        insert_logs: subject.files.binlogs.clone(),
-        storage_config: Some(storage.to_wire()),
-        schema: Some(subject.schema.clone()),
-        sub_job_type: if of_texts { StatsSubJob::TextIndexJob } else { StatsSubJob::JsonKeyIndexJob }.into(),
+        insert_logs: input.files.binlogs.clone(),
+        storage_config: Some(storage.to_proto()),
+        schema: Some(input.schema.clone()),
+        sub_job_type: if is_text { StatsSubJob::TextIndexJob } else { StatsSubJob::JsonKeyIndexJob }.into(),
         target_segment_id: segment.id,
         start_log_id: task.first_log,
         end_log_id: task.first_log.saturating_add(task.logs),
@@ -38,12 +38,12 @@ pub(super) fn request(
         json_key_stats_data_format: JSON_FORMAT,
         task_slot: slots,
         storage_version: segment.storage_version,
-        current_scalar_index_version: subject.versions.scalar,
-        json_stats_max_shredding_columns: subject.config.tasks.json_max_columns,
-        json_stats_shredding_ratio_threshold: subject.config.tasks.json_column_ratio,
-        json_stats_write_batch_size: subject.config.tasks.json_batch_rows,
+        current_scalar_index_version: input.versions.scalar,
+        json_stats_max_shredding_columns: input.config.tasks.json_max_columns,
+        json_stats_shredding_ratio_threshold: input.config.tasks.json_column_ratio,
+        json_stats_write_batch_size: input.config.tasks.json_batch_rows,
         manifest_path: segment.manifest_path.clone(),
-        file_resources: if of_texts { subject.resources.clone() } else { Vec::new() },
+        file_resources: if is_text { input.resources.clone() } else { Vec::new() },
         ..CreateStatsRequest::default()
     }
 }

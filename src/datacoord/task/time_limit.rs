@@ -1,34 +1,34 @@
-//! The time that a data node gets for one attempt. A task that a node reports as running for ever would hold back the
-//! sorts and the deletes of its partition.
+//! The timeout for one attempt on a data node. Without it, a task that a node reports as running forever would block
+//! the sorts and L0 compactions of its partition.
 
 use std::time::Duration;
 
-use roost_core::config::Compaction;
+use roost_core::config::CompactionConfig;
 
-use crate::data_nodes::poll::Stopped;
+use crate::data_nodes::poll::AttemptError;
 
-/// A compaction's third attempt is its last. It gets this multiple of the configured time, so that a slow one can end.
+/// A compaction's third and last attempt gets this multiple of the configured timeout, so that slow ones can finish.
 const FACTOR_MAX: u32 = 8;
 
 pub(crate) struct TimeLimit {
-    allowed: Duration,
-    used: Duration,
+    timeout: Duration,
+    elapsed: Duration,
 }
 
 impl TimeLimit {
-    /// `used` is the time for which the attempt has run already.
-    pub(crate) fn new(settings: &Compaction, attempt: i64, used: Duration) -> Self {
+    /// `elapsed` is how long the attempt has been running.
+    pub(crate) fn new(settings: &CompactionConfig, attempt: i64, elapsed: Duration) -> Self {
         let factor = u32::try_from(attempt).unwrap_or(FACTOR_MAX).saturating_pow(2).clamp(1, FACTOR_MAX);
-        let allowed = Duration::from_millis(settings.task_timeout_ms).saturating_mul(factor);
-        TimeLimit { allowed, used }
+        let timeout = Duration::from_millis(settings.task_timeout_ms).saturating_mul(factor);
+        TimeLimit { timeout, elapsed }
     }
 
     pub(crate) fn is_exceeded(&self) -> bool {
-        !self.allowed.is_zero() && self.used >= self.allowed
+        !self.timeout.is_zero() && self.elapsed >= self.timeout
     }
 
-    pub(crate) fn failure(&self) -> Stopped {
-        Stopped::Retry(format!("it was still running after {:?} (compaction.task_timeout_ms)", self.allowed))
+    pub(crate) fn to_error(&self) -> AttemptError {
+        AttemptError::Retry(format!("it was still running after {:?} (compaction.task_timeout_ms)", self.timeout))
     }
 }
 
@@ -37,9 +37,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn later_attempts_get_more_time_and_that_under_another_leader_counts() {
+    fn later_attempts_get_more_time_and_time_under_a_previous_leader_counts() {
         let is_exceeded = |task_timeout_ms, attempt, hours: u64| {
-            let settings = Compaction { task_timeout_ms, ..Compaction::default() };
+            let settings = CompactionConfig { task_timeout_ms, ..CompactionConfig::default() };
             TimeLimit::new(&settings, attempt, Duration::from_secs(hours * 3600)).is_exceeded()
         };
         const HOUR: u64 = 3_600_000;

@@ -1,20 +1,20 @@
-//! The index versions that query nodes can load, from their sessions. Indexes of newer versions would be useless.
-//! The settings may choose another version within that range, and have segments rewritten to get it.
+//! Chooses index engine versions that all query nodes can load, according to their sessions. The settings may select
+//! another version within that range, and may have segments rewritten to reach it.
 //!
-//! Versions that Milvus 2.6 cannot read wait until all nodes run 3.0, because they end the way back.
+//! Versions that Milvus 2.6 cannot read are used only once all nodes run 3.0, because they make a rollback impossible.
 
 use std::io;
 
-use roost_core::config::Index;
+use roost_core::config::IndexConfig;
 use roost_core::pb::store::{self, WorkerRole};
 use roost_core::state::worker::{self, Feature};
 use roost_core::state::{View, keyspace};
 use serde::Deserialize;
 
-/// The first version of vector indexes that 3.0 writes in a format of its own. Nodes of 2.6 report it too, but write
-/// and expect the older format of sparse vectors.
+/// The first vector index version that Milvus 3.0 writes in its own format. Milvus 2.6 nodes report this version too,
+/// but write and expect the older sparse vector format.
 pub(crate) const NEW_VECTOR_VERSION: i32 = 10;
-/// The first version of scalar indexes that 2.6 lacks.
+/// The first scalar index version that Milvus 2.6 does not support.
 pub(crate) const NEW_SCALAR_VERSION: i32 = 4;
 
 /// The highest versions that the data nodes may build now.
@@ -26,18 +26,18 @@ struct Ceiling {
 
 impl Ceiling {
     fn read(view: &View<'_>) -> io::Result<Self> {
-        if worker::obstacle(view.as_ref(), Feature::NewIndexVersion)?.is_none() {
+        if worker::blocker(view.as_ref(), Feature::NewIndexVersion)?.is_none() {
             return Ok(Ceiling { vector: i32::MAX, scalar: i32::MAX });
         }
-        let is_newer = |one: &store::Worker| one.role() == WorkerRole::DataNode && worker::is_3(&one.version);
-        let vector = NEW_VECTOR_VERSION - i32::from(view.workers()?.iter().any(is_newer));
+        let is_v3 = |node: &store::Worker| node.role() == WorkerRole::DataNode && worker::is_milvus3(&node.version);
+        let vector = NEW_VECTOR_VERSION - i32::from(view.workers()?.iter().any(is_v3));
         Ok(Ceiling { vector, scalar: NEW_SCALAR_VERSION - 1 })
     }
 }
 
 /// The versions that all query nodes support.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Versions {
+pub(crate) struct IndexVersions {
     /// The version of vector indexes; 0 if there is no query node.
     pub(crate) vector: i32,
     pub(crate) scalar: i32,
@@ -48,112 +48,116 @@ pub(crate) struct Versions {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Session {
-    index_engine_version: Range,
-    scalar_index_engine_version: Range,
+    index_engine_version: VersionRange,
+    scalar_index_engine_version: VersionRange,
     index_non_encoding: bool,
 }
 
 #[derive(Clone, Copy, Default, Deserialize)]
 #[serde(default)]
-struct Range {
+struct VersionRange {
     #[serde(rename = "MinimalIndexVersion")]
-    least: i32,
+    min: i32,
     #[serde(rename = "CurrentIndexVersion")]
     current: i32,
     #[serde(rename = "MaximumIndexVersion")]
-    most: i32,
+    max: i32,
 }
 
-/// The versions for which a segment is rewritten, so that its indexes are built again.
+/// Decides which index versions are stale. A segment with a stale index is rewritten, which rebuilds its indexes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Rebuild {
-    vector: Stale,
-    scalar: Stale,
+pub(crate) struct RebuildPolicy {
+    vector: StaleIf,
+    scalar: StaleIf,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Stale {
+enum StaleIf {
     #[default]
     Never,
     Below(i32),
     OtherThan(i32),
 }
 
-/// What the settings and the query nodes say about one kind of index.
-struct Choice {
-    ranges: Vec<Range>,
-    /// Negative: none.
+/// Selects the version of vector or scalar indexes from the settings and the query nodes' supported ranges.
+struct VersionSelector {
+    ranges: Vec<VersionRange>,
+    /// The configured version; negative if unset.
     target: i32,
-    /// Whether the target counts also if it is older than the nodes' version.
+    /// Whether the target applies even if it is older than the nodes' current version.
     is_forced: bool,
 }
 
-impl Versions {
-    pub(crate) fn read(view: &View<'_>, settings: &Index) -> io::Result<Self> {
-        let (wanted, ceiling) = (Self::of(&sessions(view)?, settings), Ceiling::read(view)?);
-        Ok(Versions { vector: wanted.vector.min(ceiling.vector), scalar: wanted.scalar.min(ceiling.scalar), ..wanted })
+impl IndexVersions {
+    pub(crate) fn read(view: &View<'_>, settings: &IndexConfig) -> io::Result<Self> {
+        let (desired, ceiling) = (Self::from_sessions(&sessions(view)?, settings), Ceiling::read(view)?);
+        Ok(IndexVersions {
+            vector: desired.vector.min(ceiling.vector),
+            scalar: desired.scalar.min(ceiling.scalar),
+            ..desired
+        })
     }
 
-    fn of(sessions: &[Session], settings: &Index) -> Self {
-        Versions {
-            vector: Choice::of_vectors(sessions, settings).version(),
-            scalar: Choice::of_scalars(sessions, settings).version(),
+    fn from_sessions(sessions: &[Session], settings: &IndexConfig) -> Self {
+        IndexVersions {
+            vector: VersionSelector::for_vectors(sessions, settings).version(),
+            scalar: VersionSelector::for_scalars(sessions, settings).version(),
             non_encoding: !sessions.is_empty() && sessions.iter().all(|session| session.index_non_encoding),
         }
     }
 }
 
-impl Rebuild {
-    pub(crate) fn read(view: &View<'_>, settings: &Index) -> io::Result<Self> {
+impl RebuildPolicy {
+    pub(crate) fn read(view: &View<'_>, settings: &IndexConfig) -> io::Result<Self> {
         if !(settings.auto_upgrade || settings.rebuild_vectors || settings.rebuild_scalars) {
             return Ok(Self::default());
         }
-        let (wanted, ceiling) = (Self::of(&sessions(view)?, settings), Ceiling::read(view)?);
-        Ok(Rebuild { vector: wanted.vector.up_to(ceiling.vector), scalar: wanted.scalar.up_to(ceiling.scalar) })
+        let (desired, ceiling) = (Self::from_sessions(&sessions(view)?, settings), Ceiling::read(view)?);
+        Ok(RebuildPolicy { vector: desired.vector.cap(ceiling.vector), scalar: desired.scalar.cap(ceiling.scalar) })
     }
 
-    fn of(sessions: &[Session], settings: &Index) -> Self {
-        Rebuild {
-            vector: Choice::of_vectors(sessions, settings).stale(settings.auto_upgrade),
-            scalar: Choice::of_scalars(sessions, settings).stale(settings.auto_upgrade),
+    fn from_sessions(sessions: &[Session], settings: &IndexConfig) -> Self {
+        RebuildPolicy {
+            vector: VersionSelector::for_vectors(sessions, settings).stale_if(settings.auto_upgrade),
+            scalar: VersionSelector::for_scalars(sessions, settings).stale_if(settings.auto_upgrade),
         }
     }
 
-    /// Whether the index must be built again. One without files has no version.
-    pub(crate) fn wants(self, built: &store::SegmentIndex, of_vectors: bool) -> bool {
-        let version = if of_vectors { built.engine_version } else { built.scalar_engine_version };
-        let stale = if of_vectors { self.vector } else { self.scalar };
+    /// An index without files has no version, and is never rebuilt.
+    pub(crate) fn needs_rebuild(self, build: &store::SegmentIndex, is_vector: bool) -> bool {
+        let version = if is_vector { build.engine_version } else { build.scalar_engine_version };
+        let stale = if is_vector { self.vector } else { self.scalar };
         match stale {
-            _ if built.files.is_empty() => false,
-            Stale::Never => false,
-            Stale::Below(current) => version < current,
-            Stale::OtherThan(target) => version != target,
+            _ if build.files.is_empty() => false,
+            StaleIf::Never => false,
+            StaleIf::Below(current) => version < current,
+            StaleIf::OtherThan(target) => version != target,
         }
     }
 }
 
-impl Stale {
-    /// No segment is rewritten for a version that it would not get.
-    fn up_to(self, ceiling: i32) -> Self {
+impl StaleIf {
+    /// Disables rebuilds if the desired version is above the ceiling, because a rebuild could not reach it.
+    fn cap(self, ceiling: i32) -> Self {
         match self {
-            Stale::Below(version) | Stale::OtherThan(version) if version > ceiling => Stale::Never,
+            StaleIf::Below(version) | StaleIf::OtherThan(version) if version > ceiling => StaleIf::Never,
             other => other,
         }
     }
 }
 
-impl Choice {
-    fn of_vectors(sessions: &[Session], settings: &Index) -> Self {
+impl VersionSelector {
+    fn for_vectors(sessions: &[Session], settings: &IndexConfig) -> Self {
         let ranges = sessions.iter().map(|session| session.index_engine_version).collect();
-        Choice { ranges, target: settings.vector_version, is_forced: settings.rebuild_vectors }
+        VersionSelector { ranges, target: settings.vector_version, is_forced: settings.rebuild_vectors }
     }
 
-    fn of_scalars(sessions: &[Session], settings: &Index) -> Self {
+    fn for_scalars(sessions: &[Session], settings: &IndexConfig) -> Self {
         let ranges = sessions.iter().map(|session| session.scalar_index_engine_version).collect();
-        Choice { ranges, target: settings.scalar_version, is_forced: settings.rebuild_scalars }
+        VersionSelector { ranges, target: settings.scalar_version, is_forced: settings.rebuild_scalars }
     }
 
-    fn forced(&self) -> Option<i32> {
+    fn forced_target(&self) -> Option<i32> {
         (self.is_forced && self.target >= 0).then_some(self.target)
     }
 
@@ -163,22 +167,22 @@ impl Choice {
 
     /// Returns the version of new indexes, within the range that all nodes can load.
     fn version(&self) -> i32 {
-        let least = self.ranges.iter().map(|range| range.least).max().unwrap_or(0);
+        let min = self.ranges.iter().map(|range| range.min).max().unwrap_or(0);
         // Older nodes do not report a maximum.
-        let most = self.ranges.iter().map(|range| range.most.max(range.current)).filter(|most| *most > 0).min();
-        self.forced().unwrap_or(self.current().max(self.target)).max(least).min(most.unwrap_or(i32::MAX))
+        let max = self.ranges.iter().map(|range| range.max.max(range.current)).filter(|max| *max > 0).min();
+        self.forced_target().unwrap_or(self.current().max(self.target)).max(min).min(max.unwrap_or(i32::MAX))
     }
 
-    /// A new index is never stale, or its segment would be rewritten for ever.
-    fn stale(&self, upgrades: bool) -> Stale {
+    /// A newly built index must never be stale, or its segment would be rewritten forever.
+    fn stale_if(&self, auto_upgrade: bool) -> StaleIf {
         if self.ranges.is_empty() {
-            Stale::Never
-        } else if self.forced().is_some() {
-            Stale::OtherThan(self.version())
-        } else if upgrades {
-            Stale::Below(self.current())
+            StaleIf::Never
+        } else if self.forced_target().is_some() {
+            StaleIf::OtherThan(self.version())
+        } else if auto_upgrade {
+            StaleIf::Below(self.current())
         } else {
-            Stale::Never
+            StaleIf::Never
         }
     }
 }
@@ -208,12 +212,15 @@ mod tests {
         let new = r#"{"ServerID":3,"IndexEngineVersion":{"CurrentIndexVersion":8,"MaximumIndexVersion":10},
             "ScalarIndexEngineVersion":{"CurrentIndexVersion":3,"MaximumIndexVersion":3},"IndexNonEncoding":true}"#;
         let old = r#"{"IndexEngineVersion":{"CurrentIndexVersion":6},"ScalarIndexEngineVersion":{}}"#;
-        let of = |texts: &[&str]| {
-            Versions::of(&texts.iter().map(|text| session(text)).collect::<Vec<_>>(), &Index::default())
+        let from_sessions = |texts: &[&str]| {
+            IndexVersions::from_sessions(
+                &texts.iter().map(|text| session(text)).collect::<Vec<_>>(),
+                &IndexConfig::default(),
+            )
         };
-        assert_eq!(of(&[new, new]), Versions { vector: 8, scalar: 3, non_encoding: true });
-        assert_eq!(of(&[new, old]), Versions { vector: 6, scalar: 0, non_encoding: false });
-        assert_eq!(of(&[]), Versions::default());
+        assert_eq!(from_sessions(&[new, new]), IndexVersions { vector: 8, scalar: 3, non_encoding: true });
+        assert_eq!(from_sessions(&[new, old]), IndexVersions { vector: 6, scalar: 0, non_encoding: false });
+        assert_eq!(from_sessions(&[]), IndexVersions::default());
     }
 
     #[test]
@@ -228,15 +235,19 @@ mod tests {
             (7, true, true, 7, &[5, 8, 10]),
             (1, true, false, 5, &[7, 8, 10]),
         ] {
-            let settings = Index { vector_version, rebuild_vectors, auto_upgrade, ..Index::default() };
-            assert_eq!(Versions::of(&[session(node)], &settings).vector, version);
-            let rebuild = Rebuild::of(&[session(node)], &settings);
-            let built =
+            let settings = IndexConfig { vector_version, rebuild_vectors, auto_upgrade, ..IndexConfig::default() };
+            assert_eq!(IndexVersions::from_sessions(&[session(node)], &settings).vector, version);
+            let rebuild = RebuildPolicy::from_sessions(&[session(node)], &settings);
+            let build =
                 |engine_version| store::SegmentIndex { engine_version, files: vec!["f".into()], ..Default::default() };
-            let found: Vec<i32> = [5, 7, 8, 10].into_iter().filter(|old| rebuild.wants(&built(*old), true)).collect();
+            let found: Vec<i32> =
+                [5, 7, 8, 10].into_iter().filter(|old| rebuild.needs_rebuild(&build(*old), true)).collect();
             assert_eq!(found, rebuilt, "{vector_version} {rebuild_vectors} {auto_upgrade}");
-            assert!(!rebuild.wants(&built(5), false) && !rebuild.wants(&store::SegmentIndex::default(), true));
-            assert_eq!(Rebuild::of(&[], &settings), Rebuild::default());
+            assert!(
+                !rebuild.needs_rebuild(&build(5), false)
+                    && !rebuild.needs_rebuild(&store::SegmentIndex::default(), true)
+            );
+            assert_eq!(RebuildPolicy::from_sessions(&[], &settings), RebuildPolicy::default());
         }
     }
 }

@@ -1,13 +1,13 @@
-//! Checks that the files of a dropped collection exist. Its records prove only that this cluster has deleted none. The
-//! cluster of which this one is a restored copy, a rule of the bucket or an operator may have.
+//! Checks that the files of a dropped collection still exist. The metadata proves only that this cluster has not
+//! deleted them; the cluster it was restored from, a bucket lifecycle rule or an operator may have.
 
 use std::collections::BTreeSet;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
-use roost_core::objects::Store;
-use roost_core::objects::files::{Kind, Place, index_folder, path};
+use roost_core::objects::StorageClient;
+use roost_core::objects::files::{BinlogKind, SegmentPath, binlog_path, index_prefix};
 use roost_core::pb::store;
 use roost_core::state::View;
 use roost_core::state::undrop::UndropView;
@@ -15,92 +15,95 @@ use roost_raft::kv::Read;
 
 use crate::DataCoord;
 
-/// Segments that are read at once.
-const PAGE: usize = 256;
+/// Number of segments checked per batch.
+const PAGE_SIZE: usize = 256;
 /// Concurrent requests to the object store.
 const CONCURRENT_LISTINGS: usize = 32;
 
-/// The files that one listing must show.
-struct Expected {
-    folder: String,
+/// The files that must exist under one prefix.
+struct ExpectedFiles {
+    prefix: String,
     names: Vec<String>,
 }
 
 impl DataCoord {
     pub(super) async fn check_files(&self, collection_id: i64) -> Result<(), CallError> {
-        let (mut after, mut connected) = (None, None);
+        let (mut after, mut cached) = (None, None);
         loop {
-            let (expected, last) = self.read_dropped(move |read| next_page(read, collection_id, after)).await?;
+            let (expected, last) = self.read_blocking(move |read| next_page(read, collection_id, after)).await?;
             if last.is_none() {
                 return Ok(());
             }
             after = last;
-            let store = match connected.take() {
+            let store = match cached.take() {
                 Some(store) => store,
-                None => Store::connect(&self.storage).await.map_err(unchecked)?,
+                None => StorageClient::connect(&self.storage).await.map_err(store_error)?,
             };
             let checks: Vec<_> = expected.iter().map(|expected| check(&store, expected)).collect();
             stream::iter(checks).buffer_unordered(CONCURRENT_LISTINGS).try_collect::<()>().await?;
-            connected = Some(store);
+            cached = Some(store);
         }
     }
 }
 
-fn unchecked(why: String) -> Rejection {
-    Rejection::invalid(format!("cannot check the collection's files in the object store: {why}"))
+fn store_error(reason: String) -> Rejection {
+    Rejection::invalid(format!("cannot check the collection's files in the object store: {reason}"))
 }
 
-async fn check(store: &Store, expected: &Expected) -> Result<(), Rejection> {
-    let listed = store.list(&expected.folder).try_collect::<Vec<_>>().await;
-    let listed = listed.map_err(|error| unchecked(store.explain(&error)))?;
-    let present: BTreeSet<&str> = listed.iter().filter_map(|file| store.name(&file.location)).collect();
+async fn check(store: &StorageClient, expected: &ExpectedFiles) -> Result<(), Rejection> {
+    let listing = store.list(&expected.prefix).try_collect::<Vec<_>>().await;
+    let listing = listing.map_err(|error| store_error(store.format_error(&error)))?;
+    let present: BTreeSet<&str> = listing.iter().filter_map(|file| store.relative_path(&file.location)).collect();
     match expected.names.iter().find(|name| !present.contains(name.as_str())) {
         Some(name) => Err(Rejection::invalid(format!("too late: the object store no longer has the file {name}"))),
         None => Ok(()),
     }
 }
 
-/// Returns the files of the segments after the id `after`, and the last of these segments.
-fn next_page(read: &dyn Read, id: i64, after: Option<i64>) -> Result<(Vec<Expected>, Option<i64>), CallError> {
+/// Returns the expected files of the next page of segments, and the page's last segment id.
+fn next_page(read: &dyn Read, id: i64, after: Option<i64>) -> Result<(Vec<ExpectedFiles>, Option<i64>), CallError> {
     let view = View::new(read);
     let segments = view.segments();
     let dropped = UndropView::new(read);
-    let (ids, mut expected) = (dropped.segments(id, after, PAGE)?, Vec::new());
+    let (ids, mut expected) = (dropped.segments(id, after, PAGE_SIZE)?, Vec::new());
     for id in &ids {
-        // Garbage collection has taken a missing segment, so the command is refused.
+        // A missing segment has been garbage collected, so the undrop command will be rejected anyway.
         let Some(segment) = segments.get(*id)? else { continue };
-        expected.extend(logs(&segment, &segments.files(*id)?));
-        expected.extend(dropped.indexes_of(*id)?.iter().map(of_index));
+        expected.extend(binlog_files(&segment, &segments.files(*id)?));
+        expected.extend(dropped.segment_indexes(*id)?.iter().map(index_files));
     }
     expected.retain(|expected| !expected.names.is_empty());
     Ok((expected, ids.last().copied()))
 }
 
-fn logs(segment: &store::Segment, files: &store::SegmentFiles) -> Vec<Expected> {
-    let place =
-        Place { collection_id: segment.collection_id, partition_id: segment.partition_id, segment_id: segment.id };
-    // Only a manifest knows the names of its segment's rows.
+fn binlog_files(segment: &store::Segment, files: &store::SegmentFiles) -> Vec<ExpectedFiles> {
+    let location = SegmentPath {
+        collection_id: segment.collection_id,
+        partition_id: segment.partition_id,
+        segment_id: segment.id,
+    };
+    // If the segment has a manifest, only the manifest lists its insert files.
     let inserts = if segment.manifest_path.is_empty() { files.binlogs.as_slice() } else { &[] };
     let lists = [
-        (Kind::Insert, inserts),
-        (Kind::Stats, files.statslogs.as_slice()),
-        (Kind::Deltas, files.deltalogs.as_slice()),
-        (Kind::Bm25, files.bm25_logs.as_slice()),
+        (BinlogKind::Insert, inserts),
+        (BinlogKind::Stats, files.statslogs.as_slice()),
+        (BinlogKind::Deltas, files.deltalogs.as_slice()),
+        (BinlogKind::Bm25, files.bm25_logs.as_slice()),
     ];
-    let mut found = Vec::new();
+    let mut expected = Vec::new();
     for (kind, groups) in lists {
         let mut names = Vec::new();
         for group in groups {
-            names.extend(group.binlogs.iter().map(|log| path("", kind, place, group.field_id, log.log_id)));
+            names.extend(group.binlogs.iter().map(|log| binlog_path("", kind, location, group.field_id, log.log_id)));
         }
-        found.push(Expected { folder: format!("{}/{place}", kind.folder()), names });
+        expected.push(ExpectedFiles { prefix: format!("{}/{location}", kind.prefix()), names });
     }
-    found
+    expected
 }
 
-fn of_index(built: &store::SegmentIndex) -> Expected {
-    let folder = index_folder("", built);
-    Expected { names: built.files.iter().map(|file| format!("{folder}/{file}")).collect(), folder }
+fn index_files(build: &store::SegmentIndex) -> ExpectedFiles {
+    let prefix = index_prefix("", build);
+    ExpectedFiles { names: build.files.iter().map(|file| format!("{prefix}/{file}")).collect(), prefix }
 }
 
 #[cfg(test)]
@@ -113,12 +116,12 @@ mod tests {
     async fn a_missing_file_is_noticed_in_every_store() {
         with_every_store(async |bucket| {
             let names = (0..6).map(|log| format!("insert_log/1/{log}")).collect();
-            let expected = Expected { folder: "insert_log/1".into(), names };
+            let expected = ExpectedFiles { prefix: "insert_log/1".into(), names };
             bucket.add(&expected.names);
-            let store = Store::connect(&bucket.settings).await.unwrap();
-            assert_eq!(check(&store, &expected).await, Ok(()), "{:?}", bucket.habit);
+            let store = StorageClient::connect(&bucket.settings).await.unwrap();
+            assert_eq!(check(&store, &expected).await, Ok(()), "{:?}", bucket.quirk);
             bucket.files.lock().pop_last();
-            assert!(check(&store, &expected).await.unwrap_err().to_string().contains("too late"), "{:?}", bucket.habit);
+            assert!(check(&store, &expected).await.unwrap_err().to_string().contains("too late"), "{:?}", bucket.quirk);
         })
         .await;
     }

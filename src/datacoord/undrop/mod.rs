@@ -1,6 +1,6 @@
-//! Lists dropped collections and brings them back (`state/collection/undrop` has the rules).
+//! Lists dropped collections and recovers them ("undrop"). The rules are in `state/collection/undrop`.
 //!
-//! - `files`: checks that a collection's files exist; `task`: the leader's steps; this file: the operators' calls.
+//! - `files`: checks that a collection's files exist; `task`: the leader task; this file: the operator RPCs.
 
 mod files;
 mod task;
@@ -13,42 +13,42 @@ use roost_core::client::data::{
 };
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::change_barrier::Change;
+use roost_core::cluster::change_barrier::BarrierScope;
 use roost_core::cluster::metastore::reply;
-use roost_core::config::ObjectStorage;
+use roost_core::config::ObjectStoreConfig;
 use roost_core::error::Rejection;
 use roost_core::pb::store::{self, DroppedState};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::name::database_or_default;
 use roost_core::state::undrop::{UndropCollection, UndropView};
-use roost_core::state::{CollectionChange, Command, Limits, Reply, View};
+use roost_core::state::{CollectionChange, Command, DdlLimits, Reply, View};
 use roost_raft::kv::Read;
-pub(crate) use task::DroppedCollections;
+pub(crate) use task::DroppedCollectionTask;
 
 use crate::DataCoord;
 
-/// Collections that one page of the list reads.
-const PAGE: usize = 1000;
-/// A drop usually ends within this time, so an undrop that follows it at once waits.
-const SETTLE_WAIT: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// The time for an answer before the call's deadline.
-const ANSWER_MARGIN: Duration = Duration::from_millis(500);
+/// Number of collections scanned per list page.
+const PAGE_SIZE: usize = 1000;
+/// How long an undrop waits for the preceding drop to finish. A drop usually finishes within this time.
+const DROP_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Time reserved for responding before the call's deadline.
+const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
 
-const NOT_KEPT: &str = "no such dropped collection is kept: garbage collection has taken it, a version before 0.3.0 \
+const NOT_RETAINED: &str = "no such dropped collection is kept: garbage collection has taken it, a version before 0.3.0 \
                         dropped it, or it was never dropped";
 
 pub(crate) fn list(
     read: &dyn Read,
-    settings: &ObjectStorage,
-    asked: &ListDroppedCollectionsRequest,
+    settings: &ObjectStoreConfig,
+    request: &ListDroppedCollectionsRequest,
 ) -> Result<ListDroppedCollectionsResponse, CallError> {
-    let page = UndropView::new(read).page(asked.after, PAGE)?;
-    let next = page.last().map(|row| row.id).filter(|_| page.len() == PAGE);
-    let database = database_or_default(&asked.db_name);
-    let line = |row: store::DroppedCollection| DroppedCollection {
+    let page = UndropView::new(read).page(request.after, PAGE_SIZE)?;
+    let next = page.last().map(|row| row.id).filter(|_| page.len() == PAGE_SIZE);
+    let database = database_or_default(&request.db_name);
+    let to_proto = |row: store::DroppedCollection| DroppedCollection {
         id: row.id,
-        returning: row.is_moving(),
+        returning: row.is_undropping(),
         dropped_ms: row.dropped_ms,
         kept_until_ms: row.dropped_ms.saturating_add(settings.gc_drop_tolerance_ms),
         segments: row.segments,
@@ -56,123 +56,123 @@ pub(crate) fn list(
         name: row.name,
         failure: row.failure,
     };
-    let shown = page.into_iter().filter(|row| row.database == database && is_listed(row));
-    Ok(ListDroppedCollectionsResponse { collections: shown.map(line).collect(), next })
+    let rows = page.into_iter().filter(|row| row.database == database && is_listed(row));
+    Ok(ListDroppedCollectionsResponse { collections: rows.map(to_proto).collect(), next })
 }
 
 fn is_listed(row: &store::DroppedCollection) -> bool {
-    row.state() == DroppedState::Kept || row.is_moving()
+    row.state() == DroppedState::Kept || row.is_undropping()
 }
 
-/// Returns the one collection that the request means.
-fn find(read: &dyn Read, asked: &UndropCollectionRequest) -> Result<store::DroppedCollection, CallError> {
+/// Finds the dropped collection by id, or by name if the name is unambiguous.
+fn find(read: &dyn Read, request: &UndropCollectionRequest) -> Result<store::DroppedCollection, CallError> {
     let dropped = UndropView::new(read);
-    if let Some(id) = asked.id {
-        return Ok(dropped.get(id)?.ok_or_else(|| Rejection::CollectionIdNotFound { id }.within(NOT_KEPT))?);
+    if let Some(id) = request.id {
+        return Ok(dropped.get(id)?.ok_or_else(|| Rejection::CollectionIdNotFound { id }.context(NOT_RETAINED))?);
     }
-    let (database, name) = (database_or_default(&asked.db_name), &asked.name);
-    let mut found = dropped.named(database, name)?;
-    found.retain(is_listed);
-    if found.len() > 1 {
-        let (count, name) = (found.len(), name.escape_debug());
+    let (database, name) = (database_or_default(&request.db_name), &request.name);
+    let mut matches = dropped.find_by_name(database, name)?;
+    matches.retain(is_listed);
+    if matches.len() > 1 {
+        let (count, name) = (matches.len(), name.escape_debug());
         let detail = format!("{count} collections were dropped under the name {name}; choose one by its id");
         return Err(Rejection::invalid(detail).into());
     }
-    let missing = || Rejection::CollectionNotFound { database: database.to_owned(), collection: name.clone() };
-    Ok(found.pop().ok_or_else(|| missing().within(NOT_KEPT))?)
+    let not_found = || Rejection::CollectionNotFound { database: database.to_owned(), collection: name.clone() };
+    Ok(matches.pop().ok_or_else(|| not_found().context(NOT_RETAINED))?)
 }
 
 impl DataCoord {
     pub(crate) async fn undrop(
         &self,
-        asked: &CallContext<UndropCollectionRequest>,
+        request: &CallContext<UndropCollectionRequest>,
     ) -> Result<UndropCollectionResponse, CallError> {
-        let begun = reply!(Reply::CollectionCreated { collection_id, .. } => collection_id);
-        let id = match self.checked_undrop(asked).await {
-            Ok(command) => self.metastore.propose(&asked.call, command, begun).await?,
-            // An earlier copy of this call may have brought the collection back.
-            Err(CallError::Rejected(why)) => self.metastore.refuse(&asked.call, why, begun).await?,
+        let expected = reply!(Reply::CollectionCreated { collection_id, .. } => collection_id);
+        let id = match self.prepare_undrop(request).await {
+            Ok(command) => self.metastore.propose(&request.call, command, expected).await?,
+            // An earlier attempt of this call may already have recovered the collection.
+            Err(CallError::Rejected(reason)) => self.metastore.reject(&request.call, reason, expected).await?,
             Err(other) => return Err(other),
         };
-        self.returned(&asked.call, id).await
+        self.wait_for_undrop(&request.call, id).await
     }
 
-    async fn checked_undrop(&self, asked: &CallContext<UndropCollectionRequest>) -> Result<Command, CallError> {
-        let CallContext { call, message, .. } = asked;
-        self.metastore.barrier(call).await?;
-        let wanted = message.clone();
-        let row = self.read_dropped(move |read| find(read, &wanted)).await?;
-        let settled_by = before_deadline(call).min(Instant::now() + SETTLE_WAIT);
-        while (self.unsettled(&row)?.is_some() || self.is_replaying()?) && Instant::now() < settled_by {
-            tokio::time::sleep(LOOK_EVERY).await;
+    async fn prepare_undrop(&self, request: &CallContext<UndropCollectionRequest>) -> Result<Command, CallError> {
+        let CallContext { call, message, .. } = request;
+        self.metastore.read_barrier(call).await?;
+        let query = message.clone();
+        let row = self.read_blocking(move |read| find(read, &query)).await?;
+        let deadline = response_deadline(call).min(Instant::now() + DROP_TIMEOUT);
+        while (self.why_drop_pending(&row)?.is_some() || self.is_replaying()?) && Instant::now() < deadline {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        // The command would refuse it too, but the drop may end meanwhile, with segments that were not checked.
-        if let Some(why) = self.unsettled(&row)? {
-            let detail = format!("the drop of collection {} has not ended: {why}; try again later", row.id);
+        // Apply checks this too, but the drop could finish before then, with segments whose files were not checked.
+        if let Some(reason) = self.why_drop_pending(&row)? {
+            let detail = format!("the drop of collection {} has not ended: {reason}; try again later", row.id);
             return Err(Rejection::invalid(detail).into());
         }
         if !message.skip_file_check && row.state() == DroppedState::Kept {
             self.check_files(row.id).await?;
         }
         let definition = UndropView::new(self.metastore.local_view()?.as_ref()).definition(row.id)?;
-        self.supply_resources_of(call, &definition.unwrap_or_default()).await?;
+        self.sync_resources_for(call, &definition.unwrap_or_default()).await?;
         let command = UndropCollection {
             collection_id: row.id,
             name: if message.new_name.is_empty() { row.name } else { message.new_name.clone() },
             ts: self.metastore.timestamp(call).await?,
-            limits: Limits::from(&self.config.get().limits),
+            limits: DdlLimits::from(&self.config.get().limits),
         };
         Ok(Command::Collection(CollectionChange::Undrop(command)))
     }
 
-    fn unsettled(&self, row: &store::DroppedCollection) -> Result<Option<&'static str>, CallError> {
-        let why = UndropView::new(self.metastore.local_view()?.as_ref()).unsettled(row.id)?;
-        Ok(why.filter(|_| row.state() == DroppedState::Kept))
+    fn why_drop_pending(&self, row: &store::DroppedCollection) -> Result<Option<&'static str>, CallError> {
+        let reason = UndropView::new(self.metastore.local_view()?.as_ref()).pending_drop_reason(row.id)?;
+        Ok(reason.filter(|_| row.state() == DroppedState::Kept))
     }
 
     fn is_replaying(&self) -> Result<bool, CallError> {
-        Ok(roost_core::state::orphan::may_be_unknown(self.metastore.local_view()?.as_ref())?)
+        Ok(roost_core::state::orphan::may_have_unknown(self.metastore.local_view()?.as_ref())?)
     }
 
-    /// Waits for the leader's steps, as long as the call may take.
-    async fn returned(&self, call: &Call, id: i64) -> Result<UndropCollectionResponse, CallError> {
+    /// Waits until the leader task finishes the undrop, or the call's deadline is near.
+    async fn wait_for_undrop(&self, call: &Call, id: i64) -> Result<UndropCollectionResponse, CallError> {
         loop {
-            let response = outcome(self.metastore.local_view()?.as_ref(), id)?;
+            let response = undrop_status(self.metastore.local_view()?.as_ref(), id)?;
             if response.done {
-                self.metastore.wait_until_usable(call, &Change::Collection(id)).await?;
+                self.metastore.wait_until_usable(call, &BarrierScope::Collection(id)).await?;
             }
-            if response.done || Instant::now() >= before_deadline(call) {
+            if response.done || Instant::now() >= response_deadline(call) {
                 return Ok(response);
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Reads many rows, on a thread that may block.
-    async fn read_dropped<T: Send + 'static>(
+    /// Runs a large read on the blocking thread pool.
+    async fn read_blocking<T: Send + 'static>(
         &self,
         read: impl FnOnce(&dyn Read) -> Result<T, CallError> + Send + 'static,
     ) -> Result<T, CallError> {
         let metastore = self.metastore.clone();
-        let reading = tokio::task::spawn_blocking(move || read(metastore.local_view()?.as_ref()));
-        let cut_off = |error| Rejection::Internal { detail: format!("a listing was cut off: {error}") };
-        reading.await.map_err(cut_off)?
+        let handle = tokio::task::spawn_blocking(move || read(metastore.local_view()?.as_ref()));
+        let join_error = |error| Rejection::Internal { detail: format!("a listing was cut off: {error}") };
+        handle.await.map_err(join_error)?
     }
 }
 
-fn before_deadline(call: &Call) -> Instant {
-    call.deadline.checked_sub(ANSWER_MARGIN).unwrap_or(call.deadline)
+fn response_deadline(call: &Call) -> Instant {
+    call.deadline.checked_sub(RESPONSE_MARGIN).unwrap_or(call.deadline)
 }
 
-/// Returns how far an undrop is that has begun.
-fn outcome(read: &dyn Read, id: i64) -> Result<UndropCollectionResponse, CallError> {
+/// Returns the status of an undrop that has started.
+fn undrop_status(read: &dyn Read, id: i64) -> Result<UndropCollectionResponse, CallError> {
     if let Some(collection) = View::new(read).collection_by_id(id)? {
         return Ok(UndropCollectionResponse { id, name: collection.name, done: true });
     }
     let row = UndropView::new(read).get(id)?.unwrap_or_default();
-    if row.is_moving() {
+    if row.is_undropping() {
         return Ok(UndropCollectionResponse { id, name: row.new_name, done: false });
     }
-    let why = if row.failure.is_empty() { "it was dropped again" } else { &row.failure };
-    Err(CallError::Committed(Rejection::invalid(format!("collection {id} stays dropped: {why}"))))
+    let reason = if row.failure.is_empty() { "it was dropped again" } else { &row.failure };
+    Err(CallError::Committed(Rejection::invalid(format!("collection {id} stays dropped: {reason}"))))
 }

@@ -1,12 +1,12 @@
-//! Counts that the tables do not keep, for metrics and for `roostctl storage list`.
+//! Usage figures that the state machine does not store, computed for metrics and for `roostctl storage list`.
 //!
-//! - `segments`: a collection's segments by kind, with the sizes of their indexes;
-//! - `garbage`: its files that wait for deletion, and what keeps them; `work`: tasks and imports.
+//! - `segments`: a collection's segments by kind, with their index sizes;
+//! - `garbage`: files that await deletion, and what blocks it; `work`: unfinished tasks and imports.
 
 mod garbage;
 mod segments;
 mod work;
 
-pub use garbage::{Garbage, Keepers, discarded_indexes};
-pub use segments::{Amount, Counting, SegmentCounts, SegmentKind};
-pub use work::{Backlog, Work};
+pub use garbage::{GarbageUsage, GcBlockers, discarded_indexes};
+pub use segments::{SegmentCounter, SegmentCounts, SegmentKind, SegmentUsage};
+pub use work::{TaskBacklog, TaskBacklogs};

@@ -1,8 +1,8 @@
-//! Makes the records of users, roles and privilege groups, and then those of the grants.
+//! Converts Milvus' users, roles, privilege groups and grants into import records.
 
 use std::collections::BTreeSet;
 
-use roost_core::access::policy::Groups;
+use roost_core::access::policy::GroupMembers;
 use roost_core::access::privilege::Privilege;
 use roost_core::pb::migration::access_record::Kind;
 use roost_core::pb::migration::record::Subject;
@@ -14,48 +14,47 @@ use roost_core::state::limits::MAX_PRIVILEGE_GROUPS;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::narrowed::UserRoles;
+use super::stricter::UserRoles;
 use super::{StoredRole, StoredUser, path, scope};
-use crate::keys::Entry;
-use crate::{Meta, Records, Report, Result};
+use crate::keys::KvEntry;
+use crate::{MetaKv, MigrationReport, RecordSink, Result};
 
-/// The fields of a user in any version of Milvus. It still uses the first three.
+/// The JSON fields of a user across all Milvus versions. Only the first three are still in use.
 const USER_FIELDS: [&str; 7] =
     ["encrypted_password", "description", "time_tick", "username", "tenant", "is_super", "sha256_password"];
 
-/// Where an import reads, and where its results go.
 pub(super) struct Importer<'a> {
-    pub meta: &'a Meta<'a>,
-    records: &'a mut dyn Records,
-    pub report: &'a mut Report,
+    pub meta: &'a MetaKv<'a>,
+    records: &'a mut dyn RecordSink,
+    pub report: &'a mut MigrationReport,
 }
 
-pub(crate) fn import(meta: &Meta<'_>, records: &mut dyn Records, report: &mut Report) -> Result<()> {
+pub(crate) fn import(meta: &MetaKv<'_>, records: &mut dyn RecordSink, report: &mut MigrationReport) -> Result<()> {
     let mut importer = Importer { meta, records, report };
-    let users = importer.users()?;
-    let roles = importer.roles()?;
-    let users = importer.memberships(users, &roles)?;
-    let groups = importer.groups()?;
-    importer.grants(&users, &roles, &groups)
+    let users = importer.import_users()?;
+    let roles = importer.import_roles()?;
+    let users = importer.import_memberships(users, &roles)?;
+    let groups = importer.import_groups()?;
+    importer.import_grants(&users, &roles, &groups)
 }
 
 impl Importer<'_> {
-    /// Adds a record about the thing that `title` names, unless Roost would reject it.
-    pub(super) fn add(&mut self, title: &str, kind: Kind) -> Result<()> {
+    /// Adds a record, or reports a refusal if it is invalid. `label` identifies the object in the report.
+    pub(super) fn add(&mut self, label: &str, kind: Kind) -> Result<()> {
         let record = AccessRecord { kind: Some(kind) };
-        if let Err(rejection) = record.check() {
-            self.report.refusals.add(format!("{title}: Roost cannot hold it: {rejection}"));
+        if let Err(rejection) = record.validate() {
+            self.report.refusals.add(format!("{label}: Roost cannot hold it: {rejection}"));
             return Ok(());
         }
         self.records.add(Subject::Access(record))
     }
 
-    fn users(&mut self) -> Result<BTreeSet<String>> {
+    fn import_users(&mut self) -> Result<BTreeSet<String>> {
         let mut names = BTreeSet::new();
         for entry in self.meta.scan(path::USERS) {
             let entry = entry?;
-            let Some([name]) = self.parts(&entry) else { continue };
-            let fields = self.fields(&entry, &USER_FIELDS)?;
+            let Some([name]) = self.split_key(&entry) else { continue };
+            let fields = self.parse_json(&entry, &USER_FIELDS)?;
             let stored = StoredUser::deserialize(fields).map_err(|_| entry.damaged("its value is no user"))?;
             let user = User {
                 name: name.to_owned(),
@@ -69,12 +68,12 @@ impl Importer<'_> {
         Ok(names)
     }
 
-    fn roles(&mut self) -> Result<BTreeSet<String>> {
+    fn import_roles(&mut self) -> Result<BTreeSet<String>> {
         let mut names = BTreeSet::from([ADMIN.to_owned(), PUBLIC.to_owned()]);
         for entry in self.meta.scan(path::ROLES) {
             let entry = entry?;
-            let Some([name]) = self.parts(&entry) else { continue };
-            let fields = self.fields(&entry, &["description"])?;
+            let Some([name]) = self.split_key(&entry) else { continue };
+            let fields = self.parse_json(&entry, &["description"])?;
             let stored = StoredRole::deserialize(fields).map_err(|_| entry.damaged("its value is no role"))?;
             if !is_built_in(name) {
                 let role = Role { name: name.to_owned(), description: stored.description };
@@ -88,44 +87,44 @@ impl Importer<'_> {
         Ok(names)
     }
 
-    fn memberships(&mut self, users: BTreeSet<String>, roles: &BTreeSet<String>) -> Result<UserRoles> {
+    fn import_memberships(&mut self, users: BTreeSet<String>, roles: &BTreeSet<String>) -> Result<UserRoles> {
         let mut users: UserRoles = users.into_iter().map(|user| (user, BTreeSet::new())).collect();
         for entry in self.meta.scan(path::MEMBERSHIPS) {
             let entry = entry?;
-            let Some([user, role]) = self.parts(&entry) else { continue };
-            let title = format!("role {role} of user {user}");
-            if let Some(own) = users.get_mut(user).filter(|_| roles.contains(role)) {
-                own.insert(role.to_owned());
-                self.add(&title, Kind::Membership(Membership { user: user.to_owned(), role: role.to_owned() }))?;
+            let Some([user, role]) = self.split_key(&entry) else { continue };
+            let label = format!("role {role} of user {user}");
+            if let Some(user_roles) = users.get_mut(user).filter(|_| roles.contains(role)) {
+                user_roles.insert(role.to_owned());
+                self.add(&label, Kind::Membership(Membership { user: user.to_owned(), role: role.to_owned() }))?;
                 self.report.count("roles of users");
             } else {
-                self.report.changed.add(format!("{title} is left out, because one of them does not exist"));
+                self.report.changed.add(format!("{label} is left out, because one of them does not exist"));
             }
         }
         Ok(users)
     }
 
-    fn groups(&mut self) -> Result<Groups> {
-        let mut groups = Groups::new();
+    fn import_groups(&mut self) -> Result<GroupMembers> {
+        let mut groups = GroupMembers::new();
         for entry in self.meta.scan(path::GROUPS) {
             let entry = entry?;
             let info: PrivilegeGroupInfo = entry.decode()?;
-            let name = entry.rest();
+            let name = entry.suffix();
             if info.group_name != name {
                 return Err(entry.damaged("its value has another name"));
             }
-            let title = format!("privilege group {name}");
-            // Roost's grants name a custom group without a prefix.
-            if Privilege::stored(name).is_some() {
-                self.report.refusals.add(format!("{title}: Roost reserves the name: replace the group in Milvus"));
+            let label = format!("privilege group {name}");
+            // Roost's grants refer to a custom group without a prefix, so its name could collide with a privilege.
+            if Privilege::from_stored_name(name).is_some() {
+                self.report.refusals.add(format!("{label}: Roost reserves the name: replace the group in Milvus"));
             }
-            let members = self.members(&title, &info);
+            let members = self.members(&label, &info);
             let row = store::PrivilegeGroup {
                 level: members.first().and_then(|first| first.level()).map_or(0, |level| level as u32),
                 privileges: members.iter().map(|member| member.name().to_owned()).collect(),
             };
             groups.insert(name.to_owned(), row.privileges.clone());
-            self.add(&title, Kind::Group(PrivilegeGroup { name: name.to_owned(), row: Some(row) }))?;
+            self.add(&label, Kind::Group(PrivilegeGroup { name: name.to_owned(), row: Some(row) }))?;
             self.report.count("privilege groups");
         }
         if groups.len() > MAX_PRIVILEGE_GROUPS {
@@ -135,27 +134,27 @@ impl Importer<'_> {
         Ok(groups)
     }
 
-    /// Returns the members that are single privileges. Milvus does not expand a group within a group, but Roost would.
-    fn members(&mut self, title: &str, info: &PrivilegeGroupInfo) -> Vec<Privilege> {
+    /// Returns the members that are individual privileges. Nested groups have no effect in Milvus, but would in Roost.
+    fn members(&mut self, label: &str, info: &PrivilegeGroupInfo) -> Vec<Privilege> {
         let mut members = Vec::new();
         for name in info.privileges.iter().map(|member| &member.name) {
-            match Privilege::named(name).filter(|privilege| !privilege.is_group()) {
+            match Privilege::from_name(name).filter(|privilege| !privilege.is_group()) {
                 Some(privilege) if members.contains(&privilege) => {}
                 Some(privilege) => members.push(privilege),
-                None => self.report.changed.add(format!("{title} loses {name}, which is no single privilege")),
+                None => self.report.changed.add(format!("{label} loses {name}, which is no single privilege")),
             }
         }
         for member in &members {
             for other in scope::implied(*member).filter(|other| !members.contains(other)) {
-                self.report.changed.add(format!("{title}: in Roost, {} includes {}", member.name(), other.name()));
+                self.report.changed.add(format!("{label}: in Roost, {} includes {}", member.name(), other.name()));
             }
         }
         members
     }
 
-    /// Splits a key after its prefix. Milvus ignores a key with another number of parts.
-    pub(super) fn parts<'e, const N: usize>(&mut self, entry: &'e Entry) -> Option<[&'e str; N]> {
-        let parts: Vec<&str> = entry.rest().split('/').collect();
+    /// Splits the key's suffix into `N` components. Any other key is reported as unknown; Milvus ignores it.
+    pub(super) fn split_key<'e, const N: usize>(&mut self, entry: &'e KvEntry) -> Option<[&'e str; N]> {
+        let parts: Vec<&str> = entry.suffix().split('/').collect();
         let parts = <[&str; N]>::try_from(parts).ok().filter(|parts| !parts.contains(&""));
         if parts.is_none() {
             self.report.unknown.add(entry.key.clone());
@@ -163,13 +162,13 @@ impl Importer<'_> {
         parts
     }
 
-    /// Parses a JSON object and reports its unknown fields. The parser's errors may quote a secret.
-    fn fields(&mut self, entry: &Entry, known: &[&str]) -> Result<Value> {
+    /// Parses a JSON object and reports unknown fields. The parser's error is discarded, as it may quote a secret.
+    fn parse_json(&mut self, entry: &KvEntry, known_fields: &[&str]) -> Result<Value> {
         let mut fields = Map::new();
         if !entry.value.is_empty() {
             fields = serde_json::from_slice(&entry.value).map_err(|_| entry.damaged("its value is no JSON object"))?;
         }
-        for name in fields.keys().filter(|name| !known.contains(&name.as_str())) {
+        for name in fields.keys().filter(|name| !known_fields.contains(&name.as_str())) {
             self.report.unknown.add(format!("field {name:?} (key {})", entry.key));
         }
         Ok(Value::Object(fields))

@@ -1,14 +1,14 @@
-//! Users with their passwords, roles, grants and privilege groups.
+//! Migrates RBAC metadata: users and their passwords, roles, grants and privilege groups.
 //!
-//! A grant is translated by its effect, not by its text: Milvus enforces some grants differently than they read.
+//! Grants are translated by effect rather than literally, because Milvus does not enforce all of them as written.
 
 mod export;
 mod export_grants;
 mod import;
 mod import_grants;
-mod narrowed;
 pub(crate) mod path;
 mod scope;
+mod stricter;
 #[cfg(test)]
 mod tests;
 
@@ -18,10 +18,10 @@ pub(crate) use export::export;
 pub(crate) use import::import;
 pub(crate) use path::KINDS;
 
-/// Milvus stores the grant of a group, built-in or custom, under this prefix and the group's name.
+/// In a grant, Milvus refers to a built-in or custom privilege group by this prefix plus the group name.
 const GROUP_PREFIX: &str = "PrivilegeGroup";
 
-/// The JSON value of a user's key. Milvus' own value also has the time of its last change, to ignore repetitions.
+/// A user's JSON value in etcd. Milvus also stores the time of the last change, in order to ignore replays.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
 struct StoredUser {
@@ -29,7 +29,7 @@ struct StoredUser {
     description: String,
 }
 
-/// The JSON value of a role's key. Before roles had descriptions, it was empty.
+/// A role's JSON value in etcd. Milvus versions without role descriptions store an empty value.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
 struct StoredRole {

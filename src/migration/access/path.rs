@@ -1,9 +1,9 @@
-//! Where Milvus keeps users, roles and grants. All paths begin below `<root path>/meta/`.
+//! The etcd key layout of Milvus' users, roles and grants. All paths are relative to `<root path>/meta/`.
 
 use md5::{Digest, Md5};
 use roost_core::state::access::GrantKey;
 
-use crate::kinds::{Fate, Kind};
+use crate::kinds::{Action, KeyKind};
 
 pub(crate) const USERS: &str = "root-coord/credential/users/";
 pub(crate) const ROLES: &str = "root-coord/credential/roles/";
@@ -15,16 +15,16 @@ pub(crate) const GRANTEES: &str = "root-coord/credential/grantee-privileges/";
 pub(crate) const PRIVILEGES: &str = "root-coord/credential/grantee-id/";
 pub(crate) const GROUPS: &str = "root-coord/privilege-group/";
 
-pub(crate) const KINDS: &[Kind] = &[
-    Kind { prefix: USERS, fate: Fate::Read },
-    Kind { prefix: ROLES, fate: Fate::Read },
-    Kind { prefix: MEMBERSHIPS, fate: Fate::Read },
-    Kind { prefix: GRANTEES, fate: Fate::Read },
-    Kind { prefix: PRIVILEGES, fate: Fate::Read },
-    Kind { prefix: GROUPS, fate: Fate::Message("milvus.proto.milvus.PrivilegeGroupInfo") },
+pub(crate) const KINDS: &[KeyKind] = &[
+    KeyKind { prefix: USERS, action: Action::Read },
+    KeyKind { prefix: ROLES, action: Action::Read },
+    KeyKind { prefix: MEMBERSHIPS, action: Action::Read },
+    KeyKind { prefix: GRANTEES, action: Action::Read },
+    KeyKind { prefix: PRIVILEGES, action: Action::Read },
+    KeyKind { prefix: GROUPS, action: Action::Decode("milvus.proto.milvus.PrivilegeGroupInfo") },
 ];
 
-/// Returns the path of the role and the object of a grant.
+/// Returns the path of a grant's grantee, which is Milvus' term for a role paired with an object.
 pub(crate) fn grantee(key: &GrantKey) -> String {
     format!("{GRANTEES}{}/{}/{}.{}", key.role, key.object_type.name(), key.database, key.object)
 }

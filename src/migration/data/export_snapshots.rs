@@ -1,16 +1,16 @@
-//! Snapshots of collections stay behind. Milvus reads them from files of its own, which Roost does not write.
+//! Collection snapshots cannot be exported: Milvus reads them from its own files, which Roost does not write.
 
 use roost_core::state::View;
 use roost_core::state::collection_snapshot::SnapshotView;
 
-use crate::{Report, Result};
+use crate::{MigrationReport, Result};
 
-/// Names each snapshot, and refuses while a restore has a collection that is not complete.
-pub(super) fn name_snapshots(view: &View<'_>, report: &mut Report) -> Result<()> {
+/// Reports each snapshot as lost, and refuses the export while a restore is in progress.
+pub(super) fn report_snapshots(view: &View<'_>, report: &mut MigrationReport) -> Result<()> {
     let snapshots = SnapshotView::new(view.as_ref());
     for id in snapshots.ids(None)? {
         let Some(row) = snapshots.get(id)? else { continue };
-        let collection = view.collection_by_id(row.collection_id)?.map_or(row.collection, |present| present.name);
+        let collection = view.collection_by_id(row.collection_id)?.map_or(row.collection, |current| current.name);
         report.changed.add(format!(
             "The snapshot {} of collection {collection} is lost, and Milvus deletes its files: restore it first.",
             row.name.escape_debug()

@@ -1,4 +1,4 @@
-//! Makes the records of DataCoord's keys.
+//! Converts DataCoord's keys into import records.
 
 use std::collections::BTreeSet;
 
@@ -12,73 +12,77 @@ use roost_core::state::segment::collection_of;
 
 use super::lineage::Lineage;
 use super::{CHECKPOINTS, PARTITION_STATS, jobs, path, segments, tasks};
-use crate::catalogue::{Catalogue, Known};
-use crate::keys::Entry;
-use crate::{Meta, Records, Report, Result};
+use crate::catalog::{Catalog, LiveCollection};
+use crate::keys::KvEntry;
+use crate::{MetaKv, MigrationReport, RecordSink, Result};
 
 const UNUSED_STATS: &str = "statistics of partitions that no query reads";
 
 pub(crate) fn import(
-    meta: &Meta<'_>,
-    catalogue: &Catalogue,
-    records: &mut dyn Records,
-    report: &mut Report,
+    meta: &MetaKv<'_>,
+    catalog: &Catalog,
+    records: &mut dyn RecordSink,
+    report: &mut MigrationReport,
 ) -> Result<()> {
-    let mut lineage = Lineage::read(meta, catalogue, report)?;
-    let compactions = tasks::open_compactions(meta, report)?;
+    let mut lineage = Lineage::read(meta, catalog, report)?;
+    let compactions = tasks::pending_compactions(meta, report)?;
     for task in &compactions {
         tasks::repair(meta, task, &mut lineage)?;
     }
-    jobs::import(meta, catalogue, &mut lineage, records, report)?;
-    lineage.settle(report);
-    compactions.iter().for_each(|task| tasks::name_compaction(task, &lineage, report));
-    tasks::name_statistics(meta, report)?;
-    checkpoints(meta, catalogue, records, report)?;
-    segments::import(meta, catalogue, &lineage, records, report)?;
+    jobs::import(meta, catalog, &mut lineage, records, report)?;
+    lineage.resolve(report);
+    compactions.iter().for_each(|task| tasks::report_compaction(task, &lineage, report));
+    tasks::report_stats_tasks(meta, report)?;
+    import_checkpoints(meta, catalog, records, report)?;
+    segments::import(meta, catalog, &lineage, records, report)?;
     let abandoned = compactions.iter().filter(|task| tasks::is_abandoned(task, &lineage));
-    partition_stats(meta, catalogue, &abandoned.map(|task| task.plan_id).collect(), records, report)?;
-    file_resources(meta, report)
+    import_partition_stats(meta, catalog, &abandoned.map(|task| task.plan_id).collect(), records, report)?;
+    report_file_resources(meta, report)
 }
 
-pub(super) fn add(records: &mut dyn Records, kind: Kind) -> Result<()> {
+pub(super) fn add(records: &mut dyn RecordSink, kind: Kind) -> Result<()> {
     records.add(Subject::Data(DataRecord { kind: Some(kind) }))
 }
 
-/// Returns the collection that has this vchannel.
-fn owner<'c>(catalogue: &'c Catalogue, vchannel: &str) -> Option<&'c Known> {
-    let known = catalogue.collections.get(&collection_of(vchannel)?)?;
-    known.row.vchannels.iter().any(|own| own == vchannel).then_some(known)
+fn find_collection<'c>(catalog: &'c Catalog, vchannel: &str) -> Option<&'c LiveCollection> {
+    let collection = catalog.collections.get(&collection_of(vchannel)?)?;
+    collection.row.vchannels.iter().any(|name| name == vchannel).then_some(collection)
 }
 
-fn checkpoints(meta: &Meta<'_>, catalogue: &Catalogue, records: &mut dyn Records, report: &mut Report) -> Result<()> {
+fn import_checkpoints(
+    meta: &MetaKv<'_>,
+    catalog: &Catalog,
+    records: &mut dyn RecordSink,
+    report: &mut MigrationReport,
+) -> Result<()> {
     let mut saved = BTreeSet::new();
     for entry in meta.scan(path::CHECKPOINTS) {
         let entry = entry?;
-        if owner(catalogue, entry.rest()).is_none() {
-            report.leave("checkpoints of dropped collections");
+        if find_collection(catalog, entry.suffix()).is_none() {
+            report.skip("checkpoints of dropped collections");
             continue;
         }
         // Milvus 2.2 stored the name of the pchannel.
-        let position = MsgPosition { channel_name: entry.rest().to_owned(), ..entry.decode()? };
+        let position = MsgPosition { channel_name: entry.suffix().to_owned(), ..entry.decode()? };
         saved.insert(position.channel_name.clone());
         add(records, Kind::Checkpoint(store::Checkpoint { position: Some(position) }))?;
         report.count(CHECKPOINTS);
     }
-    // Until a node has saved a vchannel, it is read from where its collection begins.
-    let beginnings = catalogue.collections.values().flat_map(|known| &known.row.start_positions);
-    for position in beginnings.filter(|position| !saved.contains(&position.channel_name)) {
+    // A vchannel without a saved checkpoint is read from its collection's start position.
+    let starts = catalog.collections.values().flat_map(|collection| &collection.row.start_positions);
+    for position in starts.filter(|position| !saved.contains(&position.channel_name)) {
         add(records, Kind::Checkpoint(store::Checkpoint { position: Some(position.clone()) }))?;
     }
     Ok(())
 }
 
-/// A version is the id of its clustering, which may be `abandoned`.
-fn partition_stats(
-    meta: &Meta<'_>,
-    catalogue: &Catalogue,
+/// A stats version is the plan id of the clustering compaction that wrote it. Versions in `abandoned` are skipped.
+fn import_partition_stats(
+    meta: &MetaKv<'_>,
+    catalog: &Catalog,
     abandoned: &BTreeSet<i64>,
-    records: &mut dyn Records,
-    report: &mut Report,
+    records: &mut dyn RecordSink,
+    report: &mut MigrationReport,
 ) -> Result<()> {
     let mut unused = 0_usize;
     for entry in meta.scan(path::PARTITION_STATS) {
@@ -88,12 +92,13 @@ fn partition_stats(
     for entry in meta.scan(path::CURRENT_STATS) {
         let entry = entry?;
         let [_, partition_id] = entry.ids()?;
-        let vchannel = entry.rest().splitn(3, '/').nth(2).unwrap_or_default().to_owned();
-        let has_place = owner(catalogue, &vchannel).is_some_and(|known| known.partitions.contains(&partition_id));
-        let mut versions = versions(meta, &entry)?;
+        let vchannel = entry.suffix().splitn(3, '/').nth(2).unwrap_or_default().to_owned();
+        let has_partition =
+            find_collection(catalog, &vchannel).is_some_and(|owner| owner.partitions.contains(&partition_id));
+        let mut versions = stats_versions(meta, &entry)?;
         versions.retain(|version| !abandoned.contains(version));
-        let Some(version) = versions.pop().filter(|_| has_place) else {
-            report.leave(UNUSED_STATS);
+        let Some(version) = versions.pop().filter(|_| has_partition) else {
+            report.skip(UNUSED_STATS);
             continue;
         };
         let previous = versions.pop();
@@ -102,16 +107,16 @@ fn partition_stats(
         add(records, Kind::PartitionStats(migration::PartitionStats { vchannel, partition_id, row }))?;
         report.count(PARTITION_STATS);
     }
-    (0..unused).for_each(|_| report.leave(UNUSED_STATS));
+    (0..unused).for_each(|_| report.skip(UNUSED_STATS));
     Ok(())
 }
 
 /// Returns the versions of a partition's statistics up to the current one, in order.
-fn versions(meta: &Meta<'_>, current: &Entry) -> Result<Vec<i64>> {
+fn stats_versions(meta: &MetaKv<'_>, current: &KvEntry) -> Result<Vec<i64>> {
     let latest = str::from_utf8(&current.value).ok().and_then(|text| text.parse::<i64>().ok());
     let latest = latest.ok_or_else(|| current.damaged("its value is no number"))?;
     let mut versions = Vec::new();
-    for entry in meta.scan(&format!("{}{}/", path::PARTITION_STATS, current.rest())) {
+    for entry in meta.scan(&format!("{}{}/", path::PARTITION_STATS, current.suffix())) {
         let [version] = entry?.ids()?;
         versions.extend((version <= latest).then_some(version));
     }
@@ -119,7 +124,7 @@ fn versions(meta: &Meta<'_>, current: &Entry) -> Result<Vec<i64>> {
     Ok(versions)
 }
 
-fn file_resources(meta: &Meta<'_>, report: &mut Report) -> Result<()> {
+fn report_file_resources(meta: &MetaKv<'_>, report: &mut MigrationReport) -> Result<()> {
     for entry in meta.scan(path::FILE_RESOURCES) {
         let FileResourceInfo { name, path, .. } = entry?.decode()?;
         report.changed.add(format!("Roost has no file resources: {name:?} is left out, and its file {path:?} stays."));

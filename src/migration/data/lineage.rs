@@ -1,45 +1,45 @@
-//! Decides which segments hold the rows. Milvus writes the results of a compaction first and drops its inputs
-//! afterwards, each in several transactions. Roost does both at once, so it must get either the inputs or the results.
+//! Resolves interrupted compactions. Milvus saves a compaction's results and then drops its inputs, each in several
+//! transactions. Roost does both atomically, so an import must keep either the inputs or the results.
 
 use roost_core::pb::common::SegmentState;
 use roost_core::pb::data::SegmentInfo;
 
 use super::path;
-use crate::catalogue::Catalogue;
-use crate::{Meta, Report, Result};
+use crate::catalog::Catalog;
+use crate::{MetaKv, MigrationReport, Result};
 
-/// What is remembered of a segment.
+/// The per-segment state that the import keeps in memory.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Outline {
+pub(super) struct SegmentFlags {
     id: i64,
     pub is_live: bool,
-    /// It is from a clustering, and no query has seen it.
+    /// The segment is a clustering result that was never visible to queries.
     pub is_hidden: bool,
-    /// It is from a bulk import, and no query has seen it.
+    /// The segment belongs to a bulk import and was never visible to queries.
     pub is_importing: bool,
-    /// It was dropped because a compaction has read it.
+    /// The segment was dropped as a compaction input.
     pub is_compacted: bool,
-    /// It is the result of a compaction that does not count.
+    /// The segment is the result of a compaction that the import rolls back.
     pub is_undone: bool,
-    /// Its collection and its partition exist.
-    has_place: bool,
-    /// It is live, or its rows are in a live segment.
-    has_rows_in_use: bool,
+    /// The segment's collection and partition exist.
+    has_parent: bool,
+    /// The segment is live, or its rows were compacted into a live segment.
+    has_live_rows: bool,
 }
 
-/// All segments, and which of them were made from which.
+/// The compaction graph of all segments.
 #[derive(Default)]
 pub(super) struct Lineage {
-    /// By id.
-    outlines: Vec<Outline>,
-    /// Result and input, sorted.
+    /// Sorted by id.
+    segments: Vec<SegmentFlags>,
+    /// Sorted `(result, input)` edges.
     inputs: Vec<(i64, i64)>,
-    /// Input and result, sorted.
+    /// Sorted `(input, result)` edges.
     results: Vec<(i64, i64)>,
 }
 
 impl Lineage {
-    pub fn read(meta: &Meta<'_>, catalogue: &Catalogue, report: &mut Report) -> Result<Self> {
+    pub fn read(meta: &MetaKv<'_>, catalog: &Catalog, report: &mut MigrationReport) -> Result<Self> {
         let mut lineage = Lineage::default();
         for entry in meta.scan(path::SEGMENTS) {
             let entry = entry?;
@@ -48,180 +48,179 @@ impl Lineage {
                 return Err(entry.damaged(format!("there is no segment state {}", info.state)));
             }
             if !info.is_fake {
-                lineage.outlines.push(outline(&info, catalogue));
+                lineage.segments.push(to_flags(&info, catalog));
                 lineage.inputs.extend(info.compaction_from.iter().map(|input| (info.id, *input)));
             }
         }
-        lineage.outlines.sort_unstable_by_key(|outline| outline.id);
+        lineage.segments.sort_unstable_by_key(|segment| segment.id);
         lineage.inputs.sort_unstable();
         lineage.inputs.dedup();
         lineage.results = lineage.inputs.iter().map(|(result, input)| (*input, *result)).collect();
         lineage.results.sort_unstable();
-        for same in lineage.outlines.chunk_by(|first, second| first.id == second.id) {
-            if let [Outline { id, .. }, _, ..] = same {
-                let folder = meta.key(path::SEGMENTS);
-                report.refusals.add(format!("The segment {id} has several keys below {folder}: delete the wrong one."));
+        for group in lineage.segments.chunk_by(|first, second| first.id == second.id) {
+            if let [SegmentFlags { id, .. }, _, ..] = group {
+                let prefix = meta.key(path::SEGMENTS);
+                report.refusals.add(format!("The segment {id} has several keys below {prefix}: delete the wrong one."));
             }
         }
         Ok(lineage)
     }
 
-    fn place(&self, id: i64) -> Option<usize> {
-        self.outlines.binary_search_by_key(&id, |outline| outline.id).ok()
+    fn index_of(&self, id: i64) -> Option<usize> {
+        self.segments.binary_search_by_key(&id, |segment| segment.id).ok()
     }
 
-    pub fn get(&self, id: i64) -> Option<Outline> {
-        self.outlines.get(self.place(id)?).copied()
+    pub fn get(&self, id: i64) -> Option<SegmentFlags> {
+        self.segments.get(self.index_of(id)?).copied()
     }
 
-    fn change(&mut self, id: i64, change: fn(&mut Outline)) {
-        if let Some(outline) = self.place(id).and_then(|place| self.outlines.get_mut(place)) {
-            change(outline);
+    fn update(&mut self, id: i64, update: fn(&mut SegmentFlags)) {
+        if let Some(segment) = self.index_of(id).and_then(|index| self.segments.get_mut(index)) {
+            update(segment);
         }
     }
 
     pub fn is_live(&self, id: i64) -> bool {
-        self.get(id).is_some_and(|outline| outline.is_live)
+        self.get(id).is_some_and(|segment| segment.is_live)
     }
 
-    fn has_rows_in_use(&self, id: i64) -> bool {
-        self.get(id).is_some_and(|outline| outline.has_rows_in_use)
+    fn has_live_rows(&self, id: i64) -> bool {
+        self.get(id).is_some_and(|segment| segment.has_live_rows)
     }
 
     fn inputs(&self, id: i64) -> impl Iterator<Item = i64> {
-        linked(&self.inputs, id)
+        neighbors(&self.inputs, id)
     }
 
     /// Returns the segments that have replaced this one.
     pub fn results(&self, id: i64) -> impl Iterator<Item = i64> {
-        linked(&self.results, id).filter(|result| self.get(*result).is_some_and(|outline| !outline.is_undone))
+        neighbors(&self.results, id).filter(|result| self.get(*result).is_some_and(|segment| !segment.is_undone))
     }
 
     pub fn drop_segment(&mut self, id: i64) {
-        self.change(id, |outline| outline.is_live = false);
+        self.update(id, |segment| segment.is_live = false);
     }
 
-    /// Lets queries see a segment of a bulk import.
-    pub fn reveal(&mut self, id: i64) {
-        self.change(id, |outline| outline.is_importing = false);
+    pub fn make_visible(&mut self, id: i64) {
+        self.update(id, |segment| segment.is_importing = false);
     }
 
-    /// Takes back the drop of a compaction's input.
+    /// Undoes the drop of a compaction input.
     pub fn revive(&mut self, id: i64) {
-        self.change(id, |outline| {
-            if outline.is_compacted && outline.has_place {
-                outline.is_live = true;
-                outline.is_compacted = false;
+        self.update(id, |segment| {
+            if segment.is_compacted && segment.has_parent {
+                segment.is_live = true;
+                segment.is_compacted = false;
             }
         });
     }
 
     /// Drops an input whose rows are in the results of its compaction.
-    pub fn replace(&mut self, id: i64) {
-        self.change(id, |outline| {
-            outline.is_compacted |= outline.is_live;
-            outline.is_live = false;
+    pub fn mark_compacted(&mut self, id: i64) {
+        self.update(id, |segment| {
+            segment.is_compacted |= segment.is_live;
+            segment.is_live = false;
         });
     }
 
-    /// Leaves each row in exactly one live segment.
-    pub fn settle(&mut self, report: &mut Report) {
-        self.drop_unseen(report);
-        let mut made: Vec<i64> = self.inputs.iter().map(|(result, _)| *result).collect();
-        made.dedup();
+    /// Completes or rolls back each interrupted compaction, so that every row is in exactly one live segment.
+    pub fn resolve(&mut self, report: &mut MigrationReport) {
+        self.drop_invisible(report);
+        let mut results: Vec<i64> = self.inputs.iter().map(|(result, _)| *result).collect();
+        results.dedup();
         // A result has a higher id than its inputs.
-        for result in made.iter().rev() {
-            if self.has_rows_in_use(*result) {
+        for result in results.iter().rev() {
+            if self.has_live_rows(*result) {
                 let inputs: Vec<i64> = self.inputs(*result).collect();
-                inputs.into_iter().for_each(|input| self.change(input, |outline| outline.has_rows_in_use = true));
+                inputs.into_iter().for_each(|input| self.update(input, |flags| flags.has_live_rows = true));
             }
         }
-        for result in &made {
+        for result in &results {
             self.finish_if_complete(*result, report);
         }
-        for result in made.iter().rev() {
+        for result in results.iter().rev() {
             if self.inputs(*result).any(|input| self.is_live(input)) {
                 self.undo(*result, report);
             }
         }
     }
 
-    fn drop_unseen(&mut self, report: &mut Report) {
-        let mut unseen = 0_u64;
-        for outline in &mut self.outlines {
-            if outline.is_live && (outline.is_hidden || outline.is_importing) {
-                outline.is_live = false;
-                unseen += 1;
+    fn drop_invisible(&mut self, report: &mut MigrationReport) {
+        let mut dropped = 0_u64;
+        for segment in &mut self.segments {
+            if segment.is_live && (segment.is_hidden || segment.is_importing) {
+                segment.is_live = false;
+                dropped += 1;
             }
-            outline.has_rows_in_use = outline.is_live;
+            segment.has_live_rows = segment.is_live;
         }
-        if unseen > 0 {
-            let line = format!("Segments of unfinished bulk imports and clusterings are dropped: {unseen}.");
+        if dropped > 0 {
+            let line = format!("Segments of unfinished bulk imports and clusterings are dropped: {dropped}.");
             report.unfinished.add(line + " No query has seen them.");
         }
     }
 
-    /// Drops the remaining inputs of a compaction that has dropped one, because all its results are written by then.
-    fn finish_if_complete(&mut self, result: i64, report: &mut Report) {
+    /// Drops a compaction's remaining inputs if one is already dropped, which proves that all results were saved.
+    fn finish_if_complete(&mut self, result: i64, report: &mut MigrationReport) {
         let live: Vec<i64> = self.inputs(result).filter(|input| self.is_live(*input)).collect();
-        if live.is_empty() || !self.has_rows_in_use(result) {
+        if live.is_empty() || !self.has_live_rows(result) {
             return;
         }
-        if self.inputs(result).any(|input| !self.is_live(input) && !self.has_rival(input, result)) {
+        if self.inputs(result).any(|input| !self.is_live(input) && !self.is_compacted_elsewhere(input, result)) {
             let count = live.len();
-            live.into_iter().for_each(|input| self.replace(input));
+            live.into_iter().for_each(|input| self.mark_compacted(input));
             let line =
                 format!("The compaction into segment {result} is finished: its last inputs ({count}) are dropped.");
             report.unfinished.add(line);
         }
     }
 
-    /// Whether another compaction than that of `result` has taken the rows of this input.
-    fn has_rival(&self, input: i64, result: i64) -> bool {
-        self.results(input).any(|other| self.has_rows_in_use(other) && !self.inputs(other).eq(self.inputs(result)))
+    /// Whether `input` was consumed by a compaction other than the one that produced `result`.
+    fn is_compacted_elsewhere(&self, input: i64, result: i64) -> bool {
+        self.results(input).any(|other| self.has_live_rows(other) && !self.inputs(other).eq(self.inputs(result)))
     }
 
     /// Drops a result whose inputs are live. Its files may be incomplete, and other results may be missing.
-    fn undo(&mut self, result: i64, report: &mut Report) {
-        let Some(outline) = self.get(result) else { return };
-        let later: Vec<i64> = self.results(result).filter(|later| self.has_rows_in_use(*later)).collect();
-        // The sort of a clustering's result adds no other rows.
-        let is_only_sorted = outline.is_hidden && later.iter().all(|sorted| self.is_live(*sorted));
-        if !later.is_empty() && !is_only_sorted {
+    fn undo(&mut self, result: i64, report: &mut MigrationReport) {
+        let Some(segment) = self.get(result) else { return };
+        let next: Vec<i64> = self.results(result).filter(|next| self.has_live_rows(*next)).collect();
+        // Sorting a clustering result mixes in no other rows, so the sorted segment can be dropped too.
+        let is_only_sorted = segment.is_hidden && next.iter().all(|sorted| self.is_live(*sorted));
+        if !next.is_empty() && !is_only_sorted {
             report.refusals.add(format!(
                 "The segment {result} was compacted again although its own inputs are live, so rows would be lost or \
                  doubled: start Milvus, and compact the collection."
             ));
             return;
         }
-        if outline.has_rows_in_use {
+        if segment.has_live_rows {
             report.unfinished.add(format!("The compaction into segment {result} is undone: its inputs stay."));
         }
-        later.into_iter().for_each(|sorted| self.drop_segment(sorted));
-        self.change(result, |outline| {
-            outline.is_live = false;
-            outline.is_undone = true;
+        next.into_iter().for_each(|sorted| self.drop_segment(sorted));
+        self.update(result, |segment| {
+            segment.is_live = false;
+            segment.is_undone = true;
         });
     }
 }
 
-fn linked(links: &[(i64, i64)], id: i64) -> impl Iterator<Item = i64> {
-    let from_first = links.get(links.partition_point(|(from, _)| *from < id)..).unwrap_or_default();
-    from_first.iter().take_while(move |(from, _)| *from == id).map(|(_, to)| *to)
+fn neighbors(edges: &[(i64, i64)], id: i64) -> impl Iterator<Item = i64> {
+    let tail = edges.get(edges.partition_point(|(from, _)| *from < id)..).unwrap_or_default();
+    tail.iter().take_while(move |(from, _)| *from == id).map(|(_, to)| *to)
 }
 
-fn outline(info: &SegmentInfo, catalogue: &Catalogue) -> Outline {
+fn to_flags(info: &SegmentInfo, catalog: &Catalog) -> SegmentFlags {
     use SegmentState::{Flushed, Flushing, Growing, Sealed};
-    let known = catalogue.collections.get(&info.collection_id);
-    // Partition -1 means all.
-    let has_place = known.is_some_and(|known| info.partition_id < 0 || known.partitions.contains(&info.partition_id));
-    Outline {
+    let owner = catalog.collections.get(&info.collection_id);
+    // Partition id -1 means all partitions.
+    let has_parent = owner.is_some_and(|owner| info.partition_id < 0 || owner.partitions.contains(&info.partition_id));
+    SegmentFlags {
         id: info.id,
-        is_live: has_place && matches!(info.state(), Growing | Sealed | Flushing | Flushed),
+        is_live: has_parent && matches!(info.state(), Growing | Sealed | Flushing | Flushed),
         is_hidden: info.is_invisible && info.created_by_compaction,
         is_importing: info.is_importing,
         is_compacted: info.compacted,
-        has_place,
-        ..Outline::default()
+        has_parent,
+        ..SegmentFlags::default()
     }
 }

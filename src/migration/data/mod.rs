@@ -1,33 +1,33 @@
-//! What Milvus' DataCoord stores, except the definitions of indexes.
+//! Migrates DataCoord's metadata, except for index definitions.
 //!
-//! - `path`: the keys; `import`: checkpoints, statistics of partitions, and the order of the steps;
-//! - `lineage`: which segments hold the rows, if the coordinator was stopped between two writes;
-//! - `tasks`: unfinished compactions and statistics; `jobs`: bulk imports; `segments`: their records;
-//! - `repairs`: values that older versions have stored wrongly; `ledger`: what becomes of each row;
-//! - `export`, `export_jobs`, `export_snapshots`: the way back.
+//! - `path`: the key layout; `import`: the entry point, checkpoints and partition stats;
+//! - `lineage`: which segments are live if the coordinator was stopped between two writes;
+//! - `tasks`: unfinished compaction and stats tasks; `jobs`: bulk imports; `segments`: segment records;
+//! - `repairs`: values that older Milvus versions stored incorrectly; `tally`: row counts for the report;
+//! - `export`, `export_jobs`, `export_snapshots`: the rollback to Milvus.
 //!
-//! An import reads the segments twice, and remembers only a few bytes of each in between.
+//! An import scans the segments twice, and keeps only a few bytes per segment in memory between the passes.
 
 mod export;
 mod export_jobs;
 mod export_snapshots;
 mod import;
 mod jobs;
-mod ledger;
 mod lineage;
 pub(crate) mod path;
 mod repairs;
 mod segments;
+mod tally;
 mod tasks;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use export::export;
 pub(crate) use import::import;
-pub(crate) use jobs::has_two_phases;
+pub(crate) use jobs::is_two_phase;
 pub(crate) use path::KINDS;
 
-// What reports count, in both directions.
+// Labels of the counts in import and export reports.
 const SEGMENTS: &str = "segments";
 const DROPPED_SEGMENTS: &str = "dropped segments";
 const SEGMENT_INDEXES: &str = "indexes of segments";

@@ -1,6 +1,6 @@
-//! The folders of DataCoord's keys.
+//! The etcd key prefixes of DataCoord, relative to `<root path>/meta/`. Each comment shows the rest of the key.
 
-use crate::kinds::{Fate, Kind};
+use crate::kinds::{Action, KeyKind};
 
 /// `<collection>/<partition>/<segment>`.
 pub(crate) const SEGMENTS: &str = "datacoord-meta/s/";
@@ -26,34 +26,34 @@ pub(crate) const IMPORT_JOBS: &str = "datacoord-meta/import-job/";
 pub(crate) const IMPORT_TASKS: &str = "datacoord-meta/import-task/";
 pub(crate) const FILE_RESOURCES: &str = "datacoord-meta/file_resource/";
 
-const LOGS: Fate = Fate::Message("milvus.proto.data.FieldBinlog");
-const OF_OLD_VERSIONS: Fate = Fate::Left("keys about segments and vchannels that Milvus 2.6 no longer reads");
+const DECODE_BINLOG: Action = Action::Decode("milvus.proto.data.FieldBinlog");
+const SKIP_OBSOLETE: Action = Action::Skip("keys about segments and vchannels that Milvus 2.6 no longer reads");
 
-pub(crate) const KINDS: &[Kind] = &[
-    Kind { prefix: SEGMENTS, fate: Fate::Message("milvus.proto.data.SegmentInfo") },
-    Kind { prefix: BINLOGS, fate: LOGS },
-    Kind { prefix: STATSLOGS, fate: LOGS },
-    Kind { prefix: DELTALOGS, fate: LOGS },
-    Kind { prefix: BM25_LOGS, fate: LOGS },
-    Kind { prefix: SEGMENT_INDEXES, fate: Fate::Message("milvus.proto.index.SegmentIndex") },
-    Kind { prefix: CHECKPOINTS, fate: Fate::Message("milvus.proto.msg.MsgPosition") },
-    Kind { prefix: REMOVAL_MARKS, fate: Fate::Left("marks of vchannels, which follow from their collections") },
-    Kind { prefix: PARTITION_STATS, fate: Fate::Message("milvus.proto.data.PartitionStatsInfo") },
-    Kind { prefix: CURRENT_STATS, fate: Fate::Read },
-    Kind { prefix: COMPACTIONS, fate: Fate::Message("milvus.proto.data.CompactionTask") },
-    Kind { prefix: STATS_TASKS, fate: Fate::Message("milvus.proto.index.StatsTask") },
-    Kind { prefix: IMPORT_JOBS, fate: Fate::Message("milvus.proto.data.ImportJob") },
-    Kind { prefix: IMPORT_TASKS, fate: Fate::Message("milvus.proto.data.ImportTaskV2") },
-    Kind { prefix: FILE_RESOURCES, fate: Fate::Message("milvus.proto.data.FileResourceInfo") },
-    Kind {
+pub(crate) const KINDS: &[KeyKind] = &[
+    KeyKind { prefix: SEGMENTS, action: Action::Decode("milvus.proto.data.SegmentInfo") },
+    KeyKind { prefix: BINLOGS, action: DECODE_BINLOG },
+    KeyKind { prefix: STATSLOGS, action: DECODE_BINLOG },
+    KeyKind { prefix: DELTALOGS, action: DECODE_BINLOG },
+    KeyKind { prefix: BM25_LOGS, action: DECODE_BINLOG },
+    KeyKind { prefix: SEGMENT_INDEXES, action: Action::Decode("milvus.proto.index.SegmentIndex") },
+    KeyKind { prefix: CHECKPOINTS, action: Action::Decode("milvus.proto.msg.MsgPosition") },
+    KeyKind { prefix: REMOVAL_MARKS, action: Action::Skip("marks of vchannels, which follow from their collections") },
+    KeyKind { prefix: PARTITION_STATS, action: Action::Decode("milvus.proto.data.PartitionStatsInfo") },
+    KeyKind { prefix: CURRENT_STATS, action: Action::Read },
+    KeyKind { prefix: COMPACTIONS, action: Action::Decode("milvus.proto.data.CompactionTask") },
+    KeyKind { prefix: STATS_TASKS, action: Action::Decode("milvus.proto.index.StatsTask") },
+    KeyKind { prefix: IMPORT_JOBS, action: Action::Decode("milvus.proto.data.ImportJob") },
+    KeyKind { prefix: IMPORT_TASKS, action: Action::Decode("milvus.proto.data.ImportTaskV2") },
+    KeyKind { prefix: FILE_RESOURCES, action: Action::Decode("milvus.proto.data.FileResourceInfo") },
+    KeyKind {
         prefix: "datacoord-meta/preimport-task/",
-        fate: Fate::Left("row counts of bulk imports, which an unfinished job takes again"),
+        action: Action::Skip("row counts of bulk imports, which an unfinished job takes again"),
     },
-    Kind {
+    KeyKind {
         prefix: "datacoord-meta/analyze-task/",
-        fate: Fate::Left("analyses of vectors, which only their clustering needs"),
+        action: Action::Skip("analyses of vectors, which only their clustering needs"),
     },
-    Kind { prefix: "channelwatch/", fate: OF_OLD_VERSIONS },
-    Kind { prefix: "flushed-segment/", fate: OF_OLD_VERSIONS },
-    Kind { prefix: "segmentRefer/", fate: OF_OLD_VERSIONS },
+    KeyKind { prefix: "channelwatch/", action: SKIP_OBSOLETE },
+    KeyKind { prefix: "flushed-segment/", action: SKIP_OBSOLETE },
+    KeyKind { prefix: "segmentRefer/", action: SKIP_OBSOLETE },
 ];

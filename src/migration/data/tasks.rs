@@ -1,30 +1,30 @@
-//! Unfinished compactions and statistics. None is taken over, because the data nodes have stopped and Roost plans its
-//! own. But their records tell which writes of the old coordinator may be incomplete.
+//! Handles unfinished compaction and stats tasks. None is imported, because the data nodes have stopped and Roost plans
+//! its own. The tasks do show, however, which writes of the old coordinator may be incomplete.
 
 use roost_core::pb::data::{CompactionTask, CompactionTaskState as State, CompactionType};
 use roost_core::pb::index::{JobState, StatsTask};
 
 use super::lineage::Lineage;
 use super::path;
-use crate::{Meta, Report, Result};
+use crate::{MetaKv, MigrationReport, Result};
 
 /// Returns the compactions that Milvus has not cleaned up.
-pub(super) fn open_compactions(meta: &Meta<'_>, report: &mut Report) -> Result<Vec<CompactionTask>> {
-    let mut open = Vec::new();
+pub(super) fn pending_compactions(meta: &MetaKv<'_>, report: &mut MigrationReport) -> Result<Vec<CompactionTask>> {
+    let mut pending = Vec::new();
     for entry in meta.scan(path::COMPACTIONS) {
         let task: CompactionTask = entry?.decode()?;
         if task.state() == State::Cleaned {
-            report.leave("records of ended compactions");
+            report.skip("records of ended compactions");
         } else {
-            open.push(CompactionTask { schema: None, ..task });
+            pending.push(CompactionTask { schema: None, ..task });
         }
     }
-    Ok(open)
+    Ok(pending)
 }
 
-/// Makes the corrections that do not follow from the segments alone.
-pub(super) fn repair(meta: &Meta<'_>, task: &CompactionTask, lineage: &mut Lineage) -> Result<()> {
-    // These two kinds save results and drop inputs in one go, which Milvus splits into transactions in any order.
+/// Makes the lineage corrections that cannot be derived from the segments alone.
+pub(super) fn repair(meta: &MetaKv<'_>, task: &CompactionTask, lineage: &mut Lineage) -> Result<()> {
+    // L0 and sort compactions save results and drop inputs in one update, which Milvus splits up in arbitrary order.
     let may_be_torn = matches!(task.state(), State::Executing | State::Pipelining);
     match task.r#type() {
         // Deletes that are applied twice do no harm.
@@ -33,7 +33,7 @@ pub(super) fn repair(meta: &Meta<'_>, task: &CompactionTask, lineage: &mut Linea
         }
         CompactionType::SortCompaction if may_be_torn => {
             for input in &task.input_segments {
-                if is_still_equal(meta, task, *input, lineage)? {
+                if is_result_unchanged(meta, task, *input, lineage)? {
                     lineage.revive(*input);
                 }
             }
@@ -44,8 +44,8 @@ pub(super) fn repair(meta: &Meta<'_>, task: &CompactionTask, lineage: &mut Linea
     Ok(())
 }
 
-/// Whether nothing has happened to the result of a sort, so that its input has the same rows.
-fn is_still_equal(meta: &Meta<'_>, task: &CompactionTask, input: i64, lineage: &Lineage) -> Result<bool> {
+/// Whether a sort's result is still live and has no deletes, so that it has the same rows as its input.
+fn is_result_unchanged(meta: &MetaKv<'_>, task: &CompactionTask, input: i64, lineage: &Lineage) -> Result<bool> {
     for result in lineage.results(input) {
         let deletes = format!("{}{}/{}/{result}/", path::DELTALOGS, task.collection_id, task.partition_id);
         if !lineage.is_live(result) || meta.scan(&deletes).next().transpose()?.is_some() {
@@ -55,11 +55,11 @@ fn is_still_equal(meta: &Meta<'_>, task: &CompactionTask, input: i64, lineage: &
     Ok(true)
 }
 
-/// A clustering shows its results before it is completed, and drops its inputs afterwards. The unsorted segments that
-/// link the two may be deleted by then.
+/// A clustering compaction makes its results visible before it completes, and drops its inputs afterwards. The
+/// intermediate unsorted segments that link inputs to results may already be deleted.
 fn repair_clustering(task: &CompactionTask, lineage: &mut Lineage) {
     if task.state() == State::Completed {
-        task.input_segments.iter().for_each(|input| lineage.replace(*input));
+        task.input_segments.iter().for_each(|input| lineage.mark_compacted(*input));
     } else if is_abandoned(task, lineage) {
         task.result_segments.iter().for_each(|result| lineage.drop_segment(*result));
     }
@@ -69,9 +69,9 @@ pub(super) fn is_abandoned(task: &CompactionTask, lineage: &Lineage) -> bool {
     task.input_segments.iter().all(|input| lineage.is_live(*input))
 }
 
-/// Says what has become of a compaction, once the lineage is settled.
-pub(super) fn name_compaction(task: &CompactionTask, lineage: &Lineage, report: &mut Report) {
-    let fate = if task.input_segments.iter().any(|input| lineage.is_live(*input)) {
+/// Reports the outcome of a compaction. The lineage must already be resolved.
+pub(super) fn report_compaction(task: &CompactionTask, lineage: &Lineage, report: &mut MigrationReport) {
+    let outcome = if task.input_segments.iter().any(|input| lineage.is_live(*input)) {
         "its inputs stay, and Roost plans anew"
     } else {
         "its inputs are dropped, and nothing is left to do"
@@ -79,19 +79,19 @@ pub(super) fn name_compaction(task: &CompactionTask, lineage: &Lineage, report: 
     let CompactionTask { plan_id, collection_id, .. } = task;
     let kind = task.r#type().as_str_name();
     let state = task.state().as_str_name();
-    report.unfinished.add(format!("The {kind} {plan_id} of collection {collection_id} is {state}: {fate}."));
+    report.unfinished.add(format!("The {kind} {plan_id} of collection {collection_id} is {state}: {outcome}."));
 }
 
-pub(super) fn name_statistics(meta: &Meta<'_>, report: &mut Report) -> Result<()> {
-    let mut open = 0_u64;
+pub(super) fn report_stats_tasks(meta: &MetaKv<'_>, report: &mut MigrationReport) -> Result<()> {
+    let mut pending = 0_u64;
     for entry in meta.scan(path::STATS_TASKS) {
         match entry?.decode::<StatsTask>()?.state() {
-            JobState::Finished | JobState::Failed => report.leave("records of ended statistics tasks"),
-            JobState::None | JobState::Init | JobState::InProgress | JobState::Retry => open += 1,
+            JobState::Finished | JobState::Failed => report.skip("records of ended statistics tasks"),
+            JobState::None | JobState::Init | JobState::InProgress | JobState::Retry => pending += 1,
         }
     }
-    if open > 0 {
-        report.unfinished.add(format!("Statistics tasks are unfinished: {open}. Roost builds what segments lack."));
+    if pending > 0 {
+        report.unfinished.add(format!("Statistics tasks are unfinished: {pending}. Roost builds what segments lack."));
     }
     Ok(())
 }

@@ -1,63 +1,66 @@
-//! What Milvus 3.0 stores beyond 2.6. It has the same keys for all else.
+//! Migrates the metadata that is new in Milvus 3.0. All other keys are the same as in 2.6.
 //!
-//! - `resources`: file resources, in both directions;
-//! - `uses`: the features that Roost serves, and that end the way back to 2.6;
-//! - `refusals`: those that Roost does not serve.
+//! - `resources`: the import and export of file resources;
+//! - `features`: features that Roost supports, but whose use blocks a rollback to 2.6;
+//! - `unsupported`: features that Roost does not support.
 
-mod refusals;
+mod features;
 mod resources;
 #[cfg(test)]
 mod tests;
-mod uses;
+mod unsupported;
 
 use roost_core::state::{View, woodpecker, worker};
 
-use crate::catalogue::Catalogue;
-use crate::kinds::{Fate, Kind};
-use crate::{Meta, Records, Report, Result, cluster};
+use crate::catalog::Catalog;
+use crate::kinds::{Action, KeyKind};
+use crate::{MetaKv, MigrationReport, RecordSink, Result, cluster};
 
 pub(crate) use resources::{export as export_resources, import as import_resources};
 
-/// `<job>`. A restore of a snapshot copies segments.
+/// Followed by `<job>`. Milvus restores a snapshot with a copy-segment job.
 const RESTORES: &str = "datacoord-meta/copy-segment-job/";
-const OF_EXTERNAL: Fate = Fate::Left("refreshes of external collections");
+const SKIP_REFRESH: Action = Action::Skip("refreshes of external collections");
 
-pub(crate) const KINDS: &[Kind] = &[
-    Kind { prefix: resources::FOLDER, fate: Fate::Message("milvus.proto.internal.FileResourceInfo") },
-    Kind { prefix: resources::VERSION, fate: Fate::Left("the version of the file resources, which nodes learn anew") },
-    Kind {
+pub(crate) const KINDS: &[KeyKind] = &[
+    KeyKind { prefix: resources::PREFIX, action: Action::Decode("milvus.proto.internal.FileResourceInfo") },
+    KeyKind {
+        prefix: resources::VERSION,
+        action: Action::Skip("the version of the file resources, which nodes learn anew"),
+    },
+    KeyKind {
         prefix: "datacoord-meta/snapshot/",
-        fate: Fate::Refused(
+        action: Action::Refuse(
             "Roost cannot take over Milvus' snapshots: restore those that you need into collections, and drop all",
         ),
     },
-    Kind { prefix: RESTORES, fate: Fate::Read },
-    Kind { prefix: "datacoord-meta/copy-segment-task/", fate: Fate::Left("tasks of restores of snapshots") },
-    Kind { prefix: "datacoord-meta/external-collection-refresh-job/", fate: OF_EXTERNAL },
-    Kind { prefix: "datacoord-meta/external-collection-refresh-task/", fate: OF_EXTERNAL },
+    KeyKind { prefix: RESTORES, action: Action::Read },
+    KeyKind { prefix: "datacoord-meta/copy-segment-task/", action: Action::Skip("tasks of restores of snapshots") },
+    KeyKind { prefix: "datacoord-meta/external-collection-refresh-job/", action: SKIP_REFRESH },
+    KeyKind { prefix: "datacoord-meta/external-collection-refresh-task/", action: SKIP_REFRESH },
 ];
 
-/// Names the features that keep the cluster from moving, and records those that keep it on 3.0.
+/// Reports the features that block the import, and records those that block a rollback to 2.6.
 pub(crate) fn import(
-    meta: &Meta<'_>,
-    catalogue: &Catalogue,
-    logs: &cluster::Logs,
-    records: &mut dyn Records,
-    report: &mut Report,
+    meta: &MetaKv<'_>,
+    catalog: &Catalog,
+    wals: &cluster::Wals,
+    records: &mut dyn RecordSink,
+    report: &mut MigrationReport,
 ) -> Result<()> {
-    if !cluster::is_of_3(meta)? {
+    if !cluster::has_milvus3_version(meta)? {
         return Ok(());
     }
-    refusals::check(meta, catalogue, report)?;
-    uses::import(meta, catalogue, logs, records, report)
+    unsupported::check(meta, catalog, report)?;
+    features::import(meta, catalog, wals, records, report)
 }
 
-/// Returns why only Milvus 3.0 can go on with this state, or nothing if 2.6 can too.
-pub(crate) fn reasons(view: &View<'_>, root_path: &str) -> Result<Vec<String>> {
+/// Returns the used features that require Milvus 3.0. If there are none, Milvus 2.6 can use the export too.
+pub(crate) fn used_features(view: &View<'_>, root_path: &str) -> Result<Vec<String>> {
     let mut names: Vec<String> = worker::first_uses(view.as_ref())?.into_iter().map(|(name, _)| name).collect();
-    let log = worker::Feature::LogBelowRootPath.name().to_owned();
-    if woodpecker::is_below(view.as_ref(), root_path)? && !names.contains(&log) {
-        names.push(log);
+    let wal_feature = worker::Feature::WalUnderRootPath.name().to_owned();
+    if woodpecker::is_under_root(view.as_ref(), root_path)? && !names.contains(&wal_feature) {
+        names.push(wal_feature);
     }
     Ok(names)
 }

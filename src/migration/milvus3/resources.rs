@@ -1,4 +1,4 @@
-//! File resources keep their ids. Their files stay where they are.
+//! Migrates Milvus 3.0 file resources. They keep their ids, and their files are not moved.
 
 use std::collections::BTreeSet;
 
@@ -8,27 +8,27 @@ use roost_core::pb::migration::record::Subject;
 use roost_core::state::View;
 use roost_core::state::file_resource::{self, MAX_FILE_RESOURCES};
 
-use crate::{Meta, Records, Report, Result, Target};
+use crate::{KvSink, MetaKv, MigrationReport, RecordSink, Result};
 
-/// `<id>`.
-pub(super) const FOLDER: &str = "root-coord/file_resource_info/";
-/// A number in decimal digits.
+/// Followed by `<id>`.
+pub(super) const PREFIX: &str = "root-coord/file_resource_info/";
+/// The value is a decimal number.
 pub(super) const VERSION: &str = "root-coord/file_resource_version";
-const COUNTED: &str = "file resources";
+const REPORT_LABEL: &str = "file resources";
 
-pub(crate) fn import(meta: &Meta<'_>, records: &mut dyn Records, report: &mut Report) -> Result<()> {
+pub(crate) fn import(meta: &MetaKv<'_>, records: &mut dyn RecordSink, report: &mut MigrationReport) -> Result<()> {
     let mut names = BTreeSet::new();
-    for entry in meta.scan(FOLDER) {
+    for entry in meta.scan(PREFIX) {
         let entry = entry?;
         let resource: FileResourceInfo = entry.decode()?;
         if entry.ids()? != [resource.id] || !names.insert(resource.name.clone()) {
             return Err(entry.damaged("its value has another id, or the name of another resource"));
         }
-        if let Err(why) = file_resource::check(&resource.name, &resource.path) {
-            report.refusals.add(format!("file resource {}: {why}: add it under other names", resource.id));
+        if let Err(reason) = file_resource::validate(&resource.name, &resource.path) {
+            report.refusals.add(format!("file resource {}: {reason}: add it under other names", resource.id));
         }
         records.add(Subject::FileResource(resource))?;
-        report.count(COUNTED);
+        report.count(REPORT_LABEL);
     }
     if names.len() > MAX_FILE_RESOURCES as usize {
         report.refusals.add(format!("remove all but {MAX_FILE_RESOURCES} of the {} file resources", names.len()));
@@ -36,14 +36,14 @@ pub(crate) fn import(meta: &Meta<'_>, records: &mut dyn Records, report: &mut Re
     Ok(())
 }
 
-pub(crate) fn export(view: &View<'_>, target: &mut Target<'_>, report: &mut Report) -> Result<()> {
+pub(crate) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut MigrationReport) -> Result<()> {
     let list = file_resource::list(view.as_ref())?;
     if list.resources.is_empty() {
         return Ok(());
     }
     for resource in list.resources {
-        target.put(&format!("{FOLDER}{}", resource.id), resource.encode_to_vec())?;
-        report.count(COUNTED);
+        sink.put(&format!("{PREFIX}{}", resource.id), resource.encode_to_vec())?;
+        report.count(REPORT_LABEL);
     }
-    target.put(VERSION, list.version.to_string().into_bytes())
+    sink.put(VERSION, list.version.to_string().into_bytes())
 }

@@ -1,4 +1,4 @@
-//! The recorded cluster, with the keys and fields that Milvus 3.0 adds.
+//! Tests migrating the recorded cluster, extended with the keys and fields of Milvus 3.0.
 
 use prost::Message;
 use roost_core::pb::common::KeyValuePair;
@@ -12,30 +12,30 @@ use roost_core::state::access::{ANY, AccessCommand, Grant, GrantKey, ObjectType}
 use roost_core::state::testing::World;
 use roost_core::state::{Command, file_resource, worker};
 
-use super::refusals::{Build, Collection, Restore, Source};
+use super::unsupported::{Collection, IndexBuild, RestoreJob, Schema};
 use super::{RESTORES, resources};
-use crate::testing::{KeyMap, exported, imported, key, message, paths, put, recorded, report};
-use crate::{catalogue, data};
+use crate::testing::{KeyMap, key, message, paths, put, recorded, report, run_export, run_import};
+use crate::{catalog, data};
 
 const COLLECTION: i64 = 471_221_620_495_877_213;
 
 type Change = fn(&mut KeyMap);
 
-fn of_3() -> KeyMap {
+fn milvus3_keys() -> KeyMap {
     let mut keys = recorded();
     put(&mut keys, "session/version", "3.0.0".into());
     put(&mut keys, "streamingcoord-meta/version", StreamingVersion { version: 3 }.encode_to_vec());
     keys
 }
 
-/// Returns the first path in a folder that names the collection.
-fn own(keys: &KeyMap, folder: &str) -> String {
-    paths(keys, folder).into_iter().find(|path| path.contains(&COLLECTION.to_string())).unwrap()
+/// Returns the first path under a prefix that contains the collection id.
+fn first_path(keys: &KeyMap, prefix: &str) -> String {
+    paths(keys, prefix).into_iter().find(|path| path.contains(&COLLECTION.to_string())).unwrap()
 }
 
-/// Adds fields to the value of the collection's first key in a folder.
-fn extend(keys: &mut KeyMap, folder: &str, more: &impl Message) {
-    let path = own(keys, folder);
+/// Appends protobuf fields to the value of the collection's first key under a prefix.
+fn extend(keys: &mut KeyMap, prefix: &str, more: &impl Message) {
+    let path = first_path(keys, prefix);
     keys.get_mut(&key(&path)).unwrap().extend(more.encode_to_vec());
 }
 
@@ -45,31 +45,31 @@ fn pair(key: &str, value: &str) -> KeyValuePair {
 
 fn set_property(keys: &mut KeyMap, key: &str, value: &str) {
     let more = CollectionInfo { properties: vec![pair(key, value)], ..CollectionInfo::default() };
-    extend(keys, catalogue::path::COLLECTIONS, &more);
+    extend(keys, catalog::path::COLLECTIONS, &more);
 }
 
 fn add_field(keys: &mut KeyMap, data_type: DataType, type_params: Vec<KeyValuePair>) {
     let data_type = data_type.into();
     let field = FieldSchema { field_id: 200, name: "added".into(), data_type, type_params, ..FieldSchema::default() };
-    put(keys, &catalogue::path::field(COLLECTION, 200), field.encode_to_vec());
+    put(keys, &catalog::path::field(COLLECTION, 200), field.encode_to_vec());
 }
 
-fn uses(world: &World) -> Vec<String> {
+fn used_features(world: &World) -> Vec<String> {
     worker::first_uses(world.view().as_ref()).unwrap().into_iter().map(|(name, _)| name).collect()
 }
 
 #[test]
 fn a_cluster_without_new_features_can_return_to_2_6() {
-    let (world, _) = imported(&of_3());
-    assert!(uses(&world).is_empty());
-    assert_eq!(exported(&world).0[&key("session/version")], b"2.6.20");
+    let (world, _) = run_import(&milvus3_keys());
+    assert!(used_features(&world).is_empty());
+    assert_eq!(run_export(&world).0[&key("session/version")], b"2.6.20");
 }
 
 #[test]
 fn a_ttl_field_that_2_6_has_ignored_is_left_out() {
     let mut keys = recorded();
     set_property(&mut keys, "ttl_field", "expiry");
-    let (world, told) = imported(&keys);
+    let (world, told) = run_import(&keys);
     assert!(told.changed.lines.iter().any(|line| line.contains("ttl_field had no effect")), "{told:?}");
     let row = world.view().collection_by_id(COLLECTION).unwrap().unwrap();
     assert!(row.properties.iter().all(|property| property.key != "ttl_field"));
@@ -77,19 +77,19 @@ fn a_ttl_field_that_2_6_has_ignored_is_left_out() {
 
 #[test]
 fn a_wildcard_grant_names_newer_privileges_only_if_2_6_is_ruled_out() {
-    let mut used = of_3();
+    let mut used = milvus3_keys();
     set_property(&mut used, "max_field_id", "150");
-    for (keys, has_newer) in [(of_3(), false), (used, true)] {
-        let (mut world, _) = imported(&keys);
+    for (keys, has_newer) in [(milvus3_keys(), false), (used, true)] {
+        let (mut world, _) = run_import(&keys);
         let [role, database, object, privilege] = ["keeper", "shop", "c", ANY].map(str::to_owned);
         let key = GrantKey { role, object_type: ObjectType::Collection, database, object, privilege };
         world.run(Command::Access(AccessCommand::Grant(Grant { key, grantor: "root".into(), of_group: false })));
-        assert_eq!(exported(&world).0.keys().any(|key| key.ends_with(b"/PrivilegeCreateSnapshot")), has_newer);
+        assert_eq!(run_export(&world).0.keys().any(|key| key.ends_with(b"/PrivilegeCreateSnapshot")), has_newer);
     }
 }
 
 #[test]
-fn each_feature_that_ends_the_way_back_is_recorded() {
+fn each_feature_that_blocks_rollback_is_recorded() {
     let cases: [(Change, &str); 5] = [
         (|keys| set_property(keys, "max_field_id", "150"), "dropping a field"),
         (|keys| set_property(keys, "ttl_field", "expiry"), "TTL by entity"),
@@ -107,14 +107,14 @@ fn each_feature_that_ends_the_way_back_is_recorded() {
         ),
     ];
     for (change, name) in cases {
-        let mut keys = of_3();
+        let mut keys = milvus3_keys();
         change(&mut keys);
-        let (world, told) = imported(&keys);
-        assert_eq!(uses(&world), [name]);
+        let (world, told) = run_import(&keys);
+        assert_eq!(used_features(&world), [name]);
         assert!(told.changed.lines.iter().any(|line| line.ends_with(name)), "{told:?}");
-        let (back, _) = exported(&world);
+        let (back, _) = run_export(&world);
         assert_eq!(back[&key("session/version")], b"3.0.0");
-        let segment = own(&keys, data::path::SEGMENTS);
+        let segment = first_path(&keys, data::path::SEGMENTS);
         let commit = |keys: &KeyMap| message::<SegmentInfo>(keys, &segment).commit_timestamp;
         assert_eq!(commit(&back), commit(&keys));
     }
@@ -122,21 +122,21 @@ fn each_feature_that_ends_the_way_back_is_recorded() {
 
 #[test]
 fn file_resources_move_in_both_directions_with_their_users() {
-    let mut keys = of_3();
+    let mut keys = milvus3_keys();
     let resource = FileResourceInfo { name: "words".into(), path: "words/a.txt".into(), id: 7 };
-    let path = format!("{}7", resources::FOLDER);
+    let path = format!("{}7", resources::PREFIX);
     put(&mut keys, &path, resource.encode_to_vec());
     put(&mut keys, resources::VERSION, "1".into());
     let analyzer = r#"{"filter": [{"stop_words_file": {"type": "remote", "resource_name": "words"}}]}"#;
     add_field(&mut keys, DataType::VarChar, vec![pair("enable_analyzer", "true"), pair("analyzer_params", analyzer)]);
 
-    let (world, told) = imported(&keys);
-    assert_eq!(uses(&world), ["an analyzer with a file resource"]);
+    let (world, told) = run_import(&keys);
+    assert_eq!(used_features(&world), ["an analyzer with a file resource"]);
     assert_eq!((told.moved["file resources"], told.unknown.is_empty()), (1, true));
-    assert_eq!(file_resource::users(world.view().as_ref(), 7).unwrap(), [COLLECTION]);
-    let (back, _) = exported(&world);
+    assert_eq!(file_resource::collections_using(world.view().as_ref(), 7).unwrap(), [COLLECTION]);
+    let (back, _) = run_export(&world);
     assert_eq!(message::<FileResourceInfo>(&back, &path), resource);
-    let info: CollectionInfo = message(&back, &own(&back, catalogue::path::COLLECTIONS));
+    let info: CollectionInfo = message(&back, &first_path(&back, catalog::path::COLLECTIONS));
     assert_eq!(info.schema.unwrap().file_resource_ids, [7]);
 }
 
@@ -146,11 +146,11 @@ fn each_feature_that_roost_lacks_is_named() {
         (|keys| add_field(keys, DataType::Text, Vec::new()), "the type TEXT"),
         (|keys| set_property(keys, "rls.enabled", "true"), "row-level security"),
         (|keys| put(keys, "datacoord-meta/snapshot/1/2", vec![8, 1]), "Milvus' snapshots"),
-        (|keys| extend(keys, data::path::SEGMENT_INDEXES, &Build { store_path_version: 1 }), "index_v1"),
+        (|keys| extend(keys, data::path::SEGMENT_INDEXES, &IndexBuild { store_path_version: 1 }), "index_v1"),
         (
             |keys| {
-                let schema = Some(Source { external_source: "s3://a/b".into() });
-                extend(keys, catalogue::path::COLLECTIONS, &Collection { id: COLLECTION, schema });
+                let schema = Some(Schema { external_source: "s3://a/b".into() });
+                extend(keys, catalog::path::COLLECTIONS, &Collection { id: COLLECTION, schema });
             },
             "external collections",
         ),
@@ -163,14 +163,14 @@ fn each_feature_that_roost_lacks_is_named() {
         ),
         (
             |keys| {
-                let restore = Restore { collection_name: "c".into(), state: 2 };
+                let restore = RestoreJob { collection_name: "c".into(), state: 2 };
                 put(keys, &format!("{RESTORES}1"), restore.encode_to_vec());
             },
             "a snapshot is being restored into c",
         ),
     ];
     for (change, name) in cases {
-        let mut keys = of_3();
+        let mut keys = milvus3_keys();
         change(&mut keys);
         let refusals = report(&keys).refusals.lines;
         assert!(matches!(&refusals[..], [only] if only.contains(name)), "{name}: {refusals:?}");

@@ -1,4 +1,4 @@
-//! Writes the keys of resource groups and loads. They name no nodes: Milvus assigns those that join.
+//! Exports resource groups, loads and replicas. Their node lists are empty, because Milvus assigns nodes as they join.
 
 use prost::Message;
 use roost_core::pb::query::{self, CollectionLoadInfo, LoadStatus, PartitionLoadInfo};
@@ -6,16 +6,15 @@ use roost_core::pb::store;
 use roost_core::state::{DEFAULT_GROUP, UNBOUNDED, View};
 
 use super::{GROUPS, LOADED_PARTITIONS, LOADS, REPLICAS};
-use crate::{Report, Result, Target};
+use crate::{KvSink, MigrationReport, Result};
 
-/// Number of loads that are read at once.
-const PAGE: usize = 1024;
+const PAGE_SIZE: usize = 1024;
 
-pub(crate) fn export(view: &View<'_>, target: &mut Target<'_>, report: &mut Report) -> Result<()> {
+pub(crate) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut MigrationReport) -> Result<()> {
     for (name, group) in view.resource_groups()? {
         let capacity = if name == DEFAULT_GROUP { UNBOUNDED } else { group.requests };
         let stored = query::ResourceGroup { name, capacity, nodes: Vec::new(), config: Some(group.config()) };
-        target.put(&format!("{GROUPS}{}", stored.name), stored.encode_to_vec())?;
+        sink.put(&format!("{GROUPS}{}", stored.name), stored.encode_to_vec())?;
         report.count("resource groups");
     }
     let balance = view.balance()?;
@@ -24,20 +23,20 @@ pub(crate) fn export(view: &View<'_>, target: &mut Target<'_>, report: &mut Repo
     }
     let mut after = None;
     loop {
-        let page = view.loads(after, PAGE)?;
+        let page = view.loads(after, PAGE_SIZE)?;
         let Some(last) = page.last() else { return Ok(()) };
         after = Some(last.collection_id);
-        page.iter().try_for_each(|load| put_load(view, load, target, report))?;
+        page.iter().try_for_each(|load| put_load(view, load, sink, report))?;
     }
 }
 
-fn put_load(view: &View<'_>, load: &store::Load, target: &mut Target<'_>, report: &mut Report) -> Result<()> {
+fn put_load(view: &View<'_>, load: &store::Load, sink: &mut KvSink<'_>, report: &mut MigrationReport) -> Result<()> {
     let collection_id = load.collection_id;
     let Some(collection) = view.collection_by_id(collection_id)? else { return Ok(()) };
     let info = load_info(view, load, collection.database_id)?;
-    target.put(&format!("{LOADS}{collection_id}"), info.encode_to_vec())?;
+    sink.put(&format!("{LOADS}{collection_id}"), info.encode_to_vec())?;
     report.count("loads");
-    for partition in view.partitions_of(&collection)?.iter().filter(|partition| load.holds(partition.id)) {
+    for partition in view.partitions_of(&collection)?.iter().filter(|partition| load.includes(partition.id)) {
         let stored = PartitionLoadInfo {
             collection_id,
             partition_id: partition.id,
@@ -46,18 +45,18 @@ fn put_load(view: &View<'_>, load: &store::Load, target: &mut Target<'_>, report
             field_index_id: info.field_index_id.clone(),
             recover_times: 0,
         };
-        target.put(&format!("{LOADED_PARTITIONS}{collection_id}/{}", partition.id), stored.encode_to_vec())?;
+        sink.put(&format!("{LOADED_PARTITIONS}{collection_id}/{}", partition.id), stored.encode_to_vec())?;
     }
     for store::Replica { id, resource_group } in load.replicas.iter().cloned() {
         let stored = query::Replica { id, collection_id, resource_group, ..Default::default() };
-        target.put(&format!("{REPLICAS}{collection_id}/{id}"), stored.encode_to_vec())?;
+        sink.put(&format!("{REPLICAS}{collection_id}/{id}"), stored.encode_to_vec())?;
         report.count("replicas");
     }
     Ok(())
 }
 
 fn load_info(view: &View<'_>, load: &store::Load, db_id: i64) -> Result<CollectionLoadInfo> {
-    // Milvus gives up only a load that was never complete.
+    // Milvus cancels a load only if it has never completed.
     let was_complete = view.serving(load.collection_id)?.target_version != 0;
     let status = if was_complete { LoadStatus::Loaded } else { LoadStatus::Loading };
     let load_type = match load.r#type() {

@@ -7,7 +7,7 @@ use roost_core::state::DEFAULT_GROUP;
 use roost_core::state::testing::World;
 
 use super::{GROUPS, LOADED_PARTITIONS, LOADS, OLD_REPLICAS, REPLICAS};
-use crate::testing::{KeyMap, exported, imported, message, paths, put, recorded, remove};
+use crate::testing::{KeyMap, message, paths, put, recorded, remove, run_export, run_import};
 
 /// Returns the recorded keys, and the collection with several loaded partitions.
 fn partitioned() -> (KeyMap, i64) {
@@ -31,7 +31,7 @@ fn load(world: &World, id: i64) -> store::Load {
 #[test]
 fn loads_replicas_and_groups_come_back_without_their_nodes() {
     let keys = recorded();
-    let (back, _) = exported(&imported(&keys).0);
+    let (back, _) = run_export(&run_import(&keys).0);
     for prefix in [LOADS, LOADED_PARTITIONS, REPLICAS, GROUPS] {
         assert_eq!(paths(&back, prefix), paths(&keys, prefix));
     }
@@ -57,12 +57,12 @@ fn loads_replicas_and_groups_come_back_without_their_nodes() {
 #[test]
 fn only_a_load_that_was_complete_is_never_given_up() {
     let (mut keys, id) = partitioned();
-    assert_ne!(imported(&keys).0.view().serving(id).unwrap().target_version, 0);
+    assert_ne!(run_import(&keys).0.view().serving(id).unwrap().target_version, 0);
     change(&mut keys, id, |info| info.set_status(LoadStatus::Loading));
-    let (world, report) = imported(&keys);
+    let (world, report) = run_import(&keys);
     assert_eq!(world.view().serving(id).unwrap().target_version, 0);
     assert!(report.unfinished.lines.iter().any(|line| line.ends_with(&format!("({id}) begins again"))));
-    let back: CollectionLoadInfo = message(&exported(&world).0, &format!("{LOADS}{id}"));
+    let back: CollectionLoadInfo = message(&run_export(&world).0, &format!("{LOADS}{id}"));
     assert_eq!(back.status(), LoadStatus::Loading);
 }
 
@@ -74,9 +74,9 @@ fn a_released_partition_stays_released() {
         let path = paths(&keys, &format!("{LOADED_PARTITIONS}{id}/")).remove(0);
         let released = message::<PartitionLoadInfo>(&keys, &path).partition_id;
         remove(&mut keys, &path);
-        let (world, _) = imported(&keys);
-        assert!(!load(&world, id).holds(released));
-        assert_eq!(paths(&exported(&world).0, LOADED_PARTITIONS), paths(&keys, LOADED_PARTITIONS));
+        let (world, _) = run_import(&keys);
+        assert!(!load(&world, id).includes(released));
+        assert_eq!(paths(&run_export(&world).0, LOADED_PARTITIONS), paths(&keys, LOADED_PARTITIONS));
     }
 }
 
@@ -85,7 +85,7 @@ fn what_milvus_would_release_is_counted_and_left() {
     let (mut keys, id) = partitioned();
     change(&mut keys, id, |info| info.replica_number = 0);
     put(&mut keys, &format!("{LOADS}7"), CollectionLoadInfo { collection_id: 7, ..Default::default() }.encode_to_vec());
-    let (world, report) = imported(&keys);
+    let (world, report) = run_import(&keys);
     assert_eq!(world.view().load(id).unwrap(), None);
     assert_eq!(report.left["loads without partitions or replicas"], 1);
     assert_eq!(report.left["loads of dropped collections"], 1);
@@ -95,14 +95,14 @@ fn what_milvus_would_release_is_counted_and_left() {
 #[test]
 fn keys_of_earlier_versions_are_read_as_milvus_reads_them() {
     let (mut keys, id) = partitioned();
-    let fields = load(&imported(&keys).0, id).fields;
+    let fields = load(&run_import(&keys).0, id).fields;
     change(&mut keys, id, |info| info.load_fields.clear());
     remove(&mut keys, &format!("{REPLICAS}{id}/"));
     let replica = milvus::ReplicaInfo { replica_id: 9, collection_id: id, ..Default::default() };
     put(&mut keys, &format!("{OLD_REPLICAS}9"), replica.encode_to_vec());
     let group = query::ResourceGroup { name: "old".to_owned(), capacity: 3, ..Default::default() };
     put(&mut keys, &format!("{GROUPS}old"), group.encode_to_vec());
-    let (world, _) = imported(&keys);
+    let (world, _) = run_import(&keys);
     let row = load(&world, id);
     assert!(fields.iter().all(|field| row.fields.contains(field)));
     assert_eq!(row.replicas, [store::Replica { id: 9, resource_group: DEFAULT_GROUP.to_owned() }]);
@@ -115,7 +115,7 @@ fn a_load_without_replicas_gets_new_ones() {
     let (mut keys, id) = partitioned();
     change(&mut keys, id, |info| info.replica_number = 2);
     remove(&mut keys, &format!("{REPLICAS}{id}/"));
-    let (world, report) = imported(&keys);
+    let (world, report) = run_import(&keys);
     let replicas = load(&world, id).replicas;
     assert!(0 < replicas[0].id && replicas[0].id < replicas[1].id, "{replicas:?}");
     assert!(report.changed.lines.iter().any(|line| line.contains("has lost its replicas")));

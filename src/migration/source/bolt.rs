@@ -1,7 +1,7 @@
 //! Reads a bbolt database, which is etcd's file format: B+ trees in pages of one size, with little-endian numbers.
 //!
-//! Pages have no checksums, so every position is checked. A walk reads no more pages than the file has, so it ends
-//! even if they form a cycle. The file is not mapped, because mapped pages count as memory of the process.
+//! Pages have no checksums, so every offset is checked. A walk reads no more pages than the file has, so it terminates
+//! even if they form a cycle. The file is not memory-mapped, because mapped pages count toward the process' memory.
 
 use std::fs::File;
 use std::io;
@@ -9,17 +9,17 @@ use std::os::unix::fs::FileExt;
 
 const MAGIC: u32 = 0xed0c_daed;
 const VERSION: u32 = 2;
-/// A page begins with its id (8 bytes), its kind (2), its number of elements (2) and its number of further pages (4).
+/// A page header has the page id (8 bytes), flags (2), element count (2) and overflow page count (4).
 const HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;
 const BRANCH: u16 = 1;
 const LEAF: u16 = 2;
-/// The flag of an element whose value is a bucket: its root page and a counter, and its only leaf if the root is 0.
-const BUCKET: u32 = 1;
+/// Marks an element whose value is a bucket: a root page id, a sequence number and, if the root is 0, an inline leaf.
+const BUCKET_FLAG: u32 = 1;
 const BUCKET_HEADER_BYTES: usize = 16;
 /// The part of a meta page that is used. Its last 8 bytes are the checksum.
 pub(super) const META_BYTES: usize = 80;
-/// A page holds only a few large values, and those of etcd have some MiB at most.
+/// A page holds only a few large values, and etcd values are at most a few MiB.
 const MAX_NODE_BYTES: u64 = 128 << 20;
 /// Each branch has at least two children, and real trees have about five levels.
 const MAX_DEPTH: u32 = 40;
@@ -29,37 +29,37 @@ pub(super) fn damaged(problem: impl std::fmt::Display) -> io::Error {
 }
 
 pub(super) fn has_magic(start: &[u8]) -> bool {
-    number(start, HEADER_BYTES).is_ok_and(|magic| u32::from_le_bytes(magic) == MAGIC)
+    array_at(start, HEADER_BYTES).is_ok_and(|magic| u32::from_le_bytes(magic) == MAGIC)
 }
 
-fn part(bytes: &[u8], start: usize, length: usize) -> io::Result<&[u8]> {
-    let found = bytes.get(start..).and_then(|rest| rest.get(..length));
-    found.ok_or_else(|| damaged("an element lies outside of its page"))
+fn slice_at(bytes: &[u8], start: usize, length: usize) -> io::Result<&[u8]> {
+    let slice = bytes.get(start..).and_then(|rest| rest.get(..length));
+    slice.ok_or_else(|| damaged("an element lies outside of its page"))
 }
 
-fn number<const N: usize>(bytes: &[u8], start: usize) -> io::Result<[u8; N]> {
-    part(bytes, start, N)?.try_into().map_err(damaged)
+fn array_at<const N: usize>(bytes: &[u8], start: usize) -> io::Result<[u8; N]> {
+    slice_at(bytes, start, N)?.try_into().map_err(damaged)
 }
 
 fn u16_at(bytes: &[u8], start: usize) -> io::Result<u16> {
-    number(bytes, start).map(u16::from_le_bytes)
+    array_at(bytes, start).map(u16::from_le_bytes)
 }
 
 fn u32_at(bytes: &[u8], start: usize) -> io::Result<u32> {
-    number(bytes, start).map(u32::from_le_bytes)
+    array_at(bytes, start).map(u32::from_le_bytes)
 }
 
 fn u64_at(bytes: &[u8], start: usize) -> io::Result<u64> {
-    number(bytes, start).map(u64::from_le_bytes)
+    array_at(bytes, start).map(u64::from_le_bytes)
 }
 
-/// One of the first two pages. Commits write them in turn.
+/// A meta page. The file starts with two, and commits alternate between them.
 #[derive(Clone, Copy)]
 struct Meta {
     page_bytes: u64,
     root: u64,
     pages: u64,
-    transaction: u64,
+    txid: u64,
 }
 
 impl Meta {
@@ -69,7 +69,7 @@ impl Meta {
             io::ErrorKind::UnexpectedEof => io::Error::other("it is truncated within its first two pages"),
             _ => error,
         })?;
-        if !has_magic(&page) || fnv1a(part(&page, HEADER_BYTES, 56)?) != u64_at(&page, 72)? {
+        if !has_magic(&page) || fnv1a(slice_at(&page, HEADER_BYTES, 56)?) != u64_at(&page, 72)? {
             return Err(damaged("a meta page does not match its checksum"));
         }
         let version = u32_at(&page, 20)?;
@@ -80,7 +80,7 @@ impl Meta {
         if !page_bytes.is_power_of_two() || page_bytes < 512 {
             return Err(damaged(format_args!("its pages have {page_bytes} bytes")));
         }
-        Ok(Meta { page_bytes, root: u64_at(&page, 32)?, pages: u64_at(&page, 56)?, transaction: u64_at(&page, 64)? })
+        Ok(Meta { page_bytes, root: u64_at(&page, 32)?, pages: u64_at(&page, 56)?, txid: u64_at(&page, 64)? })
     }
 }
 
@@ -97,37 +97,37 @@ pub(super) struct Element<'a> {
 
 type Visit<'a> = dyn FnMut(Element<'_>) -> io::Result<()> + 'a;
 
-pub(super) struct Database<'a> {
+pub(super) struct BoltDb<'a> {
     file: &'a File,
     meta: Meta,
 }
 
-impl<'a> Database<'a> {
-    /// bbolt would fall back to the older meta page. That would drop the last commit in silence, so both must be whole.
+impl<'a> BoltDb<'a> {
+    /// Requires both meta pages to be valid. bbolt would fall back to the older one, silently losing the last commit.
     pub(super) fn open(file: &'a File, file_bytes: u64) -> io::Result<Self> {
         let first = Meta::read(file, 0)?;
         let second = Meta::read(file, first.page_bytes)?;
-        let meta = if second.transaction > first.transaction { second } else { first };
+        let meta = if second.txid > first.txid { second } else { first };
         let needed = meta.pages.saturating_mul(meta.page_bytes);
         if file_bytes < needed {
             return Err(io::Error::other(format!("it is truncated: it has {file_bytes} of {needed} bytes")));
         }
-        Ok(Database { file, meta })
+        Ok(BoltDb { file, meta })
     }
 
     /// Visits the elements of a top-level bucket in the order of their keys. Returns whether the bucket exists.
     pub(super) fn for_each(&self, bucket: &[u8], visit: &mut Visit<'_>) -> io::Result<bool> {
-        let mut found = None;
-        self.walk().tree(self.meta.root, 0, &mut |element| {
+        let mut bucket_value = None;
+        self.walk().visit_tree(self.meta.root, 0, &mut |element| {
             if element.is_bucket && element.key == bucket {
-                found = Some(element.value.to_vec());
+                bucket_value = Some(element.value.to_vec());
             }
             Ok(())
         })?;
-        let Some(bucket) = found else { return Ok(false) };
+        let Some(bucket) = bucket_value else { return Ok(false) };
         match u64_at(&bucket, 0)? {
-            0 => self.walk().leaf(bucket.get(BUCKET_HEADER_BYTES..).unwrap_or_default(), visit)?,
-            root => self.walk().tree(root, 0, visit)?,
+            0 => self.walk().visit_leaf(bucket.get(BUCKET_HEADER_BYTES..).unwrap_or_default(), visit)?,
+            root => self.walk().visit_tree(root, 0, visit)?,
         }
         Ok(true)
     }
@@ -141,26 +141,27 @@ struct Walk<'a> {
     file: &'a File,
     meta: Meta,
     pages_left: u64,
-    /// No key is empty, so the first one is greater than this too.
+    /// Used to check the key order. Starts empty, which sorts before every valid key.
     last_key: Vec<u8>,
 }
 
 impl Walk<'_> {
-    fn tree(&mut self, id: u64, depth: u32, visit: &mut Visit<'_>) -> io::Result<()> {
-        let node = self.node(id)?;
+    fn visit_tree(&mut self, id: u64, depth: u32, visit: &mut Visit<'_>) -> io::Result<()> {
+        let node = self.read_node(id)?;
         if u16_at(&node, 8)? != BRANCH {
-            return self.leaf(&node, visit);
+            return self.visit_leaf(&node, visit);
         }
-        let children = elements(&node)?.map(|start| u64_at(&node, start + 8)).collect::<io::Result<Vec<u64>>>()?;
+        let children =
+            element_offsets(&node)?.map(|start| u64_at(&node, start + 8)).collect::<io::Result<Vec<u64>>>()?;
         drop(node);
         if children.is_empty() || depth == MAX_DEPTH {
             return Err(damaged(format_args!("page {id} leads to no leaf")));
         }
-        children.into_iter().try_for_each(|child| self.tree(child, depth + 1, visit))
+        children.into_iter().try_for_each(|child| self.visit_tree(child, depth + 1, visit))
     }
 
-    /// Reads a page with those that continue it.
-    fn node(&mut self, id: u64) -> io::Result<Vec<u8>> {
+    /// Reads a page together with its overflow pages.
+    fn read_node(&mut self, id: u64) -> io::Result<Vec<u8>> {
         let Meta { page_bytes, pages, .. } = self.meta;
         if id >= pages || page_bytes > MAX_NODE_BYTES {
             return Err(damaged(format_args!("it refers to page {id}, and has {pages} of {page_bytes} bytes")));
@@ -178,30 +179,29 @@ impl Walk<'_> {
         Ok(node)
     }
 
-    fn leaf(&mut self, node: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
+    fn visit_leaf(&mut self, node: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
         if u16_at(node, 8)? != LEAF {
             return Err(damaged("a page of a tree is neither a branch nor a leaf"));
         }
         // Keys and values follow the elements without a gap.
-        let mut next = HEADER_BYTES + elements(node)?.len() * ELEMENT_BYTES;
-        for start in elements(node)? {
+        let mut next = HEADER_BYTES + element_offsets(node)?.len() * ELEMENT_BYTES;
+        for start in element_offsets(node)? {
             if start + u32_at(node, start + 4)? as usize != next {
                 return Err(damaged("the elements of a page do not follow each other"));
             }
-            let key = part(node, next, u32_at(node, start + 8)? as usize)?;
-            let value = part(node, next + key.len(), u32_at(node, start + 12)? as usize)?;
+            let key = slice_at(node, next, u32_at(node, start + 8)? as usize)?;
+            let value = slice_at(node, next + key.len(), u32_at(node, start + 12)? as usize)?;
             next += key.len() + value.len();
             if key <= self.last_key.as_slice() {
                 return Err(damaged("its keys are out of order"));
             }
             key.clone_into(&mut self.last_key);
-            visit(Element { key, value, is_bucket: u32_at(node, start)? & BUCKET != 0 })?;
+            visit(Element { key, value, is_bucket: u32_at(node, start)? & BUCKET_FLAG != 0 })?;
         }
         Ok(())
     }
 }
 
-/// Returns the positions of a page's elements.
-fn elements(node: &[u8]) -> io::Result<impl ExactSizeIterator<Item = usize> + use<>> {
+fn element_offsets(node: &[u8]) -> io::Result<impl ExactSizeIterator<Item = usize> + use<>> {
     Ok((0..usize::from(u16_at(node, 10)?)).map(|index| HEADER_BYTES + index * ELEMENT_BYTES))
 }

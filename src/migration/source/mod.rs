@@ -1,5 +1,4 @@
-//! Holds the keys of an etcd and Roost's state in temporary files, because they may not fit into memory, and reads
-//! them from snapshots.
+//! Reads etcd snapshots and Roost snapshots into sorted temporary files, because they may not fit into memory.
 
 mod bolt;
 mod snapshot;
@@ -10,8 +9,8 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use snapshot::Snapshot;
+pub use snapshot::EtcdSnapshot;
 pub use sorted::{SortedKeys, SortedWriter};
-pub use sorter::Sorter;
+pub use sorter::KeySorter;
 pub use spool::temporary_file;
-pub use state::State;
+pub use state::SnapshotState;

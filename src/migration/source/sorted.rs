@@ -1,10 +1,10 @@
-//! Keys in order in a temporary file. Memory holds only the first key of each block.
+//! A sorted key-value table in a temporary file. Only the first key of each block is kept in memory.
 
 use std::fs::File;
 use std::io;
 
 use super::spool::{Cursor, Row, Spool};
-use crate::keys::{Keys, Pair, Pairs};
+use crate::keys::{KvIter, KvPair, KvSource};
 
 /// A seek reads about this much. The index then takes about 3 % of the file's size.
 const BLOCK_BYTES: u64 = 4096;
@@ -16,7 +16,7 @@ struct Block {
     position: u64,
 }
 
-/// Takes keys that are in order already.
+/// Builds a [`SortedKeys`] from keys that are already in order.
 pub struct SortedWriter {
     spool: Spool,
     blocks: Vec<Block>,
@@ -61,14 +61,14 @@ impl SortedKeys {
         self.count
     }
 
-    /// Returns the size of the keys and values, and a few bytes for each.
+    /// Returns the file size: the keys and values, plus a few bytes of overhead per pair.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let first = next_with(&mut self.cursor_before(key), key)?;
-        Ok(first.filter(|(found, _)| found == key).map(|(_, value)| value))
+        let first = next_with_prefix(&mut self.cursor_before(key), key)?;
+        Ok(first.filter(|(first_key, _)| first_key == key).map(|(_, value)| value))
     }
 
     /// Returns the number of blocks that begin with this key or a smaller one.
@@ -76,27 +76,28 @@ impl SortedKeys {
         self.blocks.partition_point(|block| *block.first_key <= *key)
     }
 
-    fn start_of(&self, block: usize) -> u64 {
+    fn block_offset(&self, block: usize) -> u64 {
         self.blocks.get(block).map_or(self.bytes, |block| block.position)
     }
 
     /// Returns a cursor at the beginning of the block in which the key belongs.
     pub(super) fn cursor_before(&self, key: &[u8]) -> Cursor<'_> {
-        let start = self.start_of(self.blocks_until(key).saturating_sub(1));
+        let start = self.block_offset(self.blocks_until(key).saturating_sub(1));
         Cursor::new(&self.file, start..self.bytes, FIRST_READ_BYTES)
     }
 
     /// Returns the block in which the key belongs, and then those before it.
-    pub(super) fn blocks_down_from(&self, key: &[u8]) -> impl Iterator<Item = io::Result<Vec<Pair>>> {
+    pub(super) fn blocks_down_from(&self, key: &[u8]) -> impl Iterator<Item = io::Result<Vec<KvPair>>> {
         (0..self.blocks_until(key)).rev().map(|block| {
-            let cursor = Cursor::new(&self.file, self.start_of(block)..self.start_of(block + 1), FIRST_READ_BYTES);
+            let cursor =
+                Cursor::new(&self.file, self.block_offset(block)..self.block_offset(block + 1), FIRST_READ_BYTES);
             Scan { cursor: Some(cursor), prefix: Vec::new() }.collect()
         })
     }
 }
 
-impl Keys for SortedKeys {
-    fn scan(&self, prefix: &[u8]) -> Pairs<'_> {
+impl KvSource for SortedKeys {
+    fn scan(&self, prefix: &[u8]) -> KvIter<'_> {
         Box::new(Scan { cursor: Some(self.cursor_before(prefix)), prefix: prefix.to_vec() })
     }
 }
@@ -108,18 +109,18 @@ struct Scan<'a> {
 }
 
 impl Iterator for Scan<'_> {
-    type Item = io::Result<Pair>;
+    type Item = io::Result<KvPair>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let found = next_with(self.cursor.as_mut()?, &self.prefix).transpose();
-        if !matches!(found, Some(Ok(_))) {
+        let item = next_with_prefix(self.cursor.as_mut()?, &self.prefix).transpose();
+        if !matches!(item, Some(Ok(_))) {
             self.cursor = None;
         }
-        found
+        item
     }
 }
 
-fn next_with(cursor: &mut Cursor<'_>, prefix: &[u8]) -> io::Result<Option<Pair>> {
+fn next_with_prefix(cursor: &mut Cursor<'_>, prefix: &[u8]) -> io::Result<Option<KvPair>> {
     while let Some(Row { key, value }) = cursor.next_row()? {
         if key >= prefix {
             return Ok(key.starts_with(prefix).then(|| (key.to_vec(), value.unwrap_or_default().to_vec())));

@@ -1,4 +1,4 @@
-//! Sorts more keys than fit into memory: it writes sorted runs into a temporary file, and merges them at the end.
+//! An external merge sort: writes sorted runs to a temporary file, and merges them at the end.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -9,46 +9,46 @@ use std::ops::Range;
 use super::sorted::{SortedKeys, SortedWriter};
 use super::spool::{Cursor, Row, Spool};
 
-/// The memory for one run. Even the largest etcd then makes few enough runs to merge them at once.
+/// The memory budget per run. Even the largest etcd then yields few enough runs to merge in one pass.
 const RUN_BYTES: usize = 64 << 20;
 const FIRST_READ_BYTES: usize = 64 << 10;
 
-/// Takes changes in any order of their keys. The last change of a key counts.
-pub struct Sorter {
+/// Accepts puts and deletes in any key order. The last change to a key wins.
+pub struct KeySorter {
     run_bytes: usize,
-    /// The keys and values of the open run.
+    /// The keys and values of the current run.
     bytes: Vec<u8>,
     changes: Vec<Change>,
     spool: Spool,
     runs: Vec<Range<u64>>,
 }
 
-/// Positions in [`Sorter::bytes`].
+/// Positions in [`KeySorter::bytes`].
 struct Change {
     key: Range<usize>,
     value: Option<Range<usize>>,
 }
 
-impl Sorter {
+impl KeySorter {
     pub fn new() -> io::Result<Self> {
-        Sorter::with_runs_of(RUN_BYTES)
+        KeySorter::with_run_bytes(RUN_BYTES)
     }
 
-    pub(super) fn with_runs_of(run_bytes: usize) -> io::Result<Self> {
-        Ok(Sorter { run_bytes, bytes: Vec::new(), changes: Vec::new(), spool: Spool::new()?, runs: Vec::new() })
+    pub(super) fn with_run_bytes(run_bytes: usize) -> io::Result<Self> {
+        Ok(KeySorter { run_bytes, bytes: Vec::new(), changes: Vec::new(), spool: Spool::new()?, runs: Vec::new() })
     }
 
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        let change = Change { key: self.keep(key), value: Some(self.keep(value)) };
+        let change = Change { key: self.buffer(key), value: Some(self.buffer(value)) };
         self.add(change)
     }
 
     pub fn delete(&mut self, key: &[u8]) -> io::Result<()> {
-        let change = Change { key: self.keep(key), value: None };
+        let change = Change { key: self.buffer(key), value: None };
         self.add(change)
     }
 
-    fn keep(&mut self, bytes: &[u8]) -> Range<usize> {
+    fn buffer(&mut self, bytes: &[u8]) -> Range<usize> {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(bytes);
         start..self.bytes.len()
@@ -63,13 +63,13 @@ impl Sorter {
     }
 
     fn write_run(&mut self) -> io::Result<()> {
-        let part = |range: &Range<usize>| self.bytes.get(range.clone()).unwrap_or_default();
+        let slice = |range: &Range<usize>| self.bytes.get(range.clone()).unwrap_or_default();
         // The sort is stable, so the changes of a key stay in their order.
-        self.changes.sort_by(|left, right| part(&left.key).cmp(part(&right.key)));
+        self.changes.sort_by(|left, right| slice(&left.key).cmp(slice(&right.key)));
         let start = self.spool.position();
-        let of_each_key = self.changes.chunk_by(|left, right| part(&left.key) == part(&right.key));
-        for change in of_each_key.filter_map(<[Change]>::last) {
-            self.spool.append(Row { key: part(&change.key), value: change.value.as_ref().map(part) })?;
+        let by_key = self.changes.chunk_by(|left, right| slice(&left.key) == slice(&right.key));
+        for change in by_key.filter_map(<[Change]>::last) {
+            self.spool.append(Row { key: slice(&change.key), value: change.value.as_ref().map(slice) })?;
         }
         self.runs.push(start..self.spool.position());
         self.changes.clear();
@@ -85,7 +85,7 @@ impl Sorter {
     }
 }
 
-/// The next row of a run. Of those with one key, that of the latest run is the smallest.
+/// The next row of a run. For equal keys, the row from the latest run sorts first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Head {
     key: Vec<u8>,

@@ -1,4 +1,4 @@
-//! Compares sorted files with a map, and reads a real snapshot, made-up ones and damaged ones.
+//! Checks sorted files against a map, and tests reading real, synthetic and corrupted etcd snapshots.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -13,13 +13,13 @@ use roost_raft::kv::{Batch, KeyRange, MemTables, Space};
 use roost_raft::snapshot::{SnapshotHeader, write_snapshot};
 
 use super::*;
-use crate::keys::{Keys, Pair};
+use crate::keys::{KvPair, KvSource};
 use crate::testing::recorded;
 
-const PAGE: usize = 4096;
+const PAGE_SIZE: usize = 4096;
 
 /// The file of `etcdctl snapshot save` for the recorded cluster.
-static SAVED: LazyLock<Vec<u8>> = LazyLock::new(|| {
+static SNAPSHOT: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let packed: &[u8] = include_bytes!("../../../tests/takeover/etcd.snapshot.gz");
     let mut bytes = Vec::new();
     flate2::read::GzDecoder::new(packed).read_to_end(&mut bytes).unwrap();
@@ -27,20 +27,20 @@ static SAVED: LazyLock<Vec<u8>> = LazyLock::new(|| {
 });
 
 fn database() -> Vec<u8> {
-    SAVED[..SAVED.len() - 32].to_vec()
+    SNAPSHOT[..SNAPSHOT.len() - 32].to_vec()
 }
 
-fn pairs(keys: &dyn Keys, prefix: &[u8]) -> Vec<Pair> {
+fn pairs(keys: &dyn KvSource, prefix: &[u8]) -> Vec<KvPair> {
     keys.scan(prefix).map(Result::unwrap).collect()
 }
 
-fn read_with(bytes: &[u8], wanted: &mut dyn FnMut(&[u8]) -> bool) -> io::Result<Snapshot> {
+fn read_with(bytes: &[u8], filter: &mut dyn FnMut(&[u8]) -> bool) -> io::Result<EtcdSnapshot> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), bytes).unwrap();
-    Snapshot::read(file.path(), wanted)
+    EtcdSnapshot::read(file.path(), filter)
 }
 
-fn read(bytes: &[u8]) -> io::Result<Snapshot> {
+fn read(bytes: &[u8]) -> io::Result<EtcdSnapshot> {
     read_with(bytes, &mut |_| true)
 }
 
@@ -52,13 +52,13 @@ fn assert_refused(bytes: &[u8], cause: &str) {
 
 #[test]
 fn a_saved_snapshot_and_its_database_give_the_recorded_keys() {
-    for (bytes, has_checksum) in [(SAVED.clone(), true), (database(), false)] {
+    for (bytes, has_checksum) in [(SNAPSHOT.clone(), true), (database(), false)] {
         let snapshot = read(&bytes).unwrap();
         assert_eq!(pairs(&snapshot.keys, b""), pairs(&recorded(), b""));
         assert_eq!(snapshot.has_checksum, has_checksum);
     }
     let prefix = b"by-dev/meta/session/";
-    let sessions = read_with(&SAVED, &mut |key| key.starts_with(prefix)).unwrap();
+    let sessions = read_with(&SNAPSHOT, &mut |key| key.starts_with(prefix)).unwrap();
     assert_eq!(pairs(&sessions.keys, b""), pairs(&recorded(), prefix));
 }
 
@@ -68,23 +68,23 @@ fn other_files_are_refused_with_the_cause() {
     assert_refused(b"{\"key\": 1}", "no snapshot of etcd");
     assert_refused(b"ROOSTSN1 and more", "a snapshot of Roost");
     assert_refused(include_bytes!("../../../tests/takeover/etcd.snapshot.gz"), "gzip");
-    assert_refused(&SAVED[..100], "truncated");
-    assert_refused(&SAVED[..10 * PAGE], "truncated: it has 40960 of");
-    assert_refused(&SAVED[..SAVED.len() - 1], "whole checksum");
-    for (position, cause) in [(40, "meta page"), (PAGE + 40, "meta page"), (5 * PAGE + 999, "SHA-256")] {
-        let mut bytes = SAVED.clone();
+    assert_refused(&SNAPSHOT[..100], "truncated");
+    assert_refused(&SNAPSHOT[..10 * PAGE_SIZE], "truncated: it has 40960 of");
+    assert_refused(&SNAPSHOT[..SNAPSHOT.len() - 1], "whole checksum");
+    for (position, cause) in [(40, "meta page"), (PAGE_SIZE + 40, "meta page"), (5 * PAGE_SIZE + 999, "SHA-256")] {
+        let mut bytes = SNAPSHOT.clone();
         bytes[position] ^= 1;
         assert_refused(&bytes, cause);
     }
-    let folder = Snapshot::read(&std::env::temp_dir(), &mut |_| true).err().unwrap();
-    assert!(folder.to_string().contains("no regular file"), "{folder}");
+    let prefix = EtcdSnapshot::read(&std::env::temp_dir(), &mut |_| true).err().unwrap();
+    assert!(prefix.to_string().contains("no regular file"), "{prefix}");
 }
 
 fn header(id: u64, kind: u16, count: usize) -> Vec<u8> {
     [&id.to_le_bytes()[..], &kind.to_le_bytes(), &(count as u16).to_le_bytes(), &[0; 4]].concat()
 }
 
-fn leaf(id: u64, flags: u32, elements: &[Pair]) -> Vec<u8> {
+fn leaf(id: u64, flags: u32, elements: &[KvPair]) -> Vec<u8> {
     let mut page = header(id, 2, elements.len());
     let mut data = Vec::new();
     for (index, (key, value)) in elements.iter().enumerate() {
@@ -100,18 +100,18 @@ fn branch(id: u64, children: &[u64]) -> Vec<u8> {
     header(id, 1, children.len()).into_iter().chain(elements).collect()
 }
 
-/// Returns a database with one bucket. Further pages have ids from 3.
-fn with_bucket(name: &str, root: u64, inline: &[u8], further: &[Vec<u8>]) -> Vec<u8> {
-    let mut meta = [0xed0c_daed, 2, PAGE as u32, 0].map(u32::to_le_bytes).concat();
-    meta.extend([2, 0, 0, 3 + further.len() as u64, 1].map(u64::to_le_bytes).concat());
+/// Returns a database with one bucket. The ids of the extra pages start at 3.
+fn with_bucket(name: &str, root: u64, inline: &[u8], extra_pages: &[Vec<u8>]) -> Vec<u8> {
+    let mut meta = [0xed0c_daed, 2, PAGE_SIZE as u32, 0].map(u32::to_le_bytes).concat();
+    meta.extend([2, 0, 0, 3 + extra_pages.len() as u64, 1].map(u64::to_le_bytes).concat());
     meta.extend(bolt::fnv1a(&meta).to_le_bytes());
     let bucket = [&root.to_le_bytes()[..], &[0; 8], inline].concat();
     let metas = [0, 1].map(|id| [header(id, 4, 0), meta.clone()].concat());
-    let pages = [&metas[..], &[leaf(2, 1, &[(name.into(), bucket)])], further].concat();
-    pages.into_iter().flat_map(|page| page.into_iter().chain(std::iter::repeat(0)).take(PAGE)).collect()
+    let pages = [&metas[..], &[leaf(2, 1, &[(name.into(), bucket)])], extra_pages].concat();
+    pages.into_iter().flat_map(|page| page.into_iter().chain(std::iter::repeat(0)).take(PAGE_SIZE)).collect()
 }
 
-fn change(revision: i64, key: &str, value: Option<&str>) -> Pair {
+fn change(revision: i64, key: &str, value: Option<&str>) -> KvPair {
     let mark = if value.is_some() { "" } else { "t" };
     let mod_revision = if value.is_some() { revision } else { 0 };
     let row = KeyValue { key: key.into(), value: value.unwrap_or("").into(), mod_revision, ..KeyValue::default() };
@@ -119,7 +119,7 @@ fn change(revision: i64, key: &str, value: Option<&str>) -> Pair {
 }
 
 #[test]
-fn the_last_change_of_a_key_counts() {
+fn the_last_change_to_a_key_wins() {
     let changes = [
         change(2, "again", Some("old")),
         change(3, "gone", Some("old")),
@@ -139,9 +139,9 @@ fn the_last_change_of_a_key_counts() {
 
 #[test]
 fn wrong_trees_are_refused() {
-    let one = leaf(4, 0, &[change(2, "a", Some(""))]);
+    let page = leaf(4, 0, &[change(2, "a", Some(""))]);
     assert_refused(&with_bucket("key", 3, &[], &[branch(3, &[3, 3])]), "cycle");
-    assert_refused(&with_bucket("key", 3, &[], &[branch(3, &[4, 4]), one]), "out of order");
+    assert_refused(&with_bucket("key", 3, &[], &[branch(3, &[4, 4]), page]), "out of order");
     assert_refused(&with_bucket("key", 3, &[], &[branch(3, &[u64::MAX])]), "refers to page");
     assert_refused(&with_bucket("key", 3, &[], &[leaf(9, 0, &[])]), "wrong header");
     assert_refused(&with_bucket("logs", 0, &leaf(0, 0, &[]), &[]), "not one of etcd");
@@ -161,7 +161,7 @@ fn a_writer_refuses_keys_out_of_order() {
 #[test]
 fn values_may_be_larger_than_any_buffer() {
     let expected: BTreeMap<_, _> = (0..4).map(|key| (vec![key], vec![key; usize::from(key % 2) << 20])).collect();
-    let mut sorter = Sorter::new().unwrap();
+    let mut sorter = KeySorter::new().unwrap();
     expected.iter().rev().for_each(|(key, value)| sorter.put(key, value).unwrap());
     assert!(pairs(&sorter.finish().unwrap(), b"") == pairs(&expected, b""));
 }
@@ -172,7 +172,7 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
 
 /// Returns a page, a position in it and a mask. Half of the positions are in the header and the first elements.
 fn flipped_bits() -> impl Strategy<Value = (prop::sample::Index, usize, u8)> {
-    (any::<prop::sample::Index>(), prop_oneof![0..64_usize, 0..PAGE], 1..=255_u8)
+    (any::<prop::sample::Index>(), prop_oneof![0..64_usize, 0..PAGE_SIZE], 1..=255_u8)
 }
 
 fn snapshot_of(rows: BTreeMap<(Space, Vec<u8>), usize>) -> (MemTables, Vec<u8>) {
@@ -193,7 +193,7 @@ fn snapshot_of(rows: BTreeMap<(Space, Vec<u8>), usize>) -> (MemTables, Vec<u8>) 
 }
 
 /// Returns the first rows of a scan.
-fn scanned(read: &dyn roost_raft::kv::Read, range: KeyRange<'_>, reverse: bool, limit: usize) -> Vec<Pair> {
+fn scan_rows(read: &dyn roost_raft::kv::Read, range: KeyRange<'_>, reverse: bool, limit: usize) -> Vec<KvPair> {
     let mut rows = Vec::new();
     read.scan(Space::STATE, range, reverse, &mut |key, value| {
         rows.push((key.to_vec(), value.to_vec()));
@@ -222,13 +222,13 @@ proptest! {
     ) {
         use roost_raft::kv::Read;
         let (tables, snapshot) = snapshot_of(rows);
-        let state = State::read(&mut snapshot.as_slice()).unwrap();
+        let state = SnapshotState::read(&mut snapshot.as_slice()).unwrap();
         prop_assert_eq!(state.get(Space::STATE, &key).unwrap(), tables.get(Space::STATE, &key).unwrap());
         for (from, to, reverse, limit) in scans {
             let range = KeyRange { from: from.as_ref().map(Vec::as_slice), to: to.as_ref().map(Vec::as_slice) };
-            prop_assert_eq!(scanned(&state, range, reverse, limit), scanned(&tables, range, reverse, limit));
+            prop_assert_eq!(scan_rows(&state, range, reverse, limit), scan_rows(&tables, range, reverse, limit));
         }
-        prop_assert!(State::read(&mut &snapshot[..snapshot.len() - 1]).is_err());
+        prop_assert!(SnapshotState::read(&mut &snapshot[..snapshot.len() - 1]).is_err());
     }
 
     #[test]
@@ -238,7 +238,7 @@ proptest! {
         prefixes in prop::collection::vec(key(), 8),
     ) {
         let mut expected = BTreeMap::new();
-        let mut sorter = Sorter::with_runs_of(run_bytes).unwrap();
+        let mut sorter = KeySorter::with_run_bytes(run_bytes).unwrap();
         for (number, (key, bytes)) in changes.into_iter().enumerate() {
             if let Some(value) = bytes.map(|bytes| vec![number as u8; bytes]) {
                 sorter.put(&key, &value).unwrap();
@@ -261,14 +261,14 @@ proptest! {
         prop_assert_eq!(seen, pairs(&expected, b""));
     }
 
-    /// Without a checksum, damage within a value cannot be found. The reader must still end, and not panic.
+    /// Without a checksum, corruption inside a value is undetectable. The reader must still terminate and not panic.
     #[test]
     fn damage_is_refused_or_survived(damage in prop::collection::vec(flipped_bits(), 1..6)) {
-        let mut bytes = SAVED.clone();
+        let mut bytes = SNAPSHOT.clone();
         for (page, offset, mask) in damage {
-            bytes[page.index(SAVED.len() / PAGE) * PAGE + offset] ^= mask;
+            bytes[page.index(SNAPSHOT.len() / PAGE_SIZE) * PAGE_SIZE + offset] ^= mask;
         }
-        prop_assert!(bytes == *SAVED || read(&bytes).is_err());
+        prop_assert!(bytes == *SNAPSHOT || read(&bytes).is_err());
         if let Ok(snapshot) = read(&bytes[..bytes.len() - 32]) {
             prop_assert_eq!(pairs(&snapshot.keys, b"").len() as u64, snapshot.keys.count());
         }

@@ -1,4 +1,4 @@
-//! Writes the keys of Milvus' StreamingCoord, except its broadcasts.
+//! Exports StreamingCoord's keys, except for broadcast tasks.
 
 use std::io;
 
@@ -10,44 +10,44 @@ use roost_core::pb::streaming::{
 use roost_core::state::View;
 use roost_core::state::pchannel::FIRST_TERM;
 
-use super::{CONTROL_CHANNEL, LAST_VERSION, PCHANNELS, REPLICATION, VERSION};
-use crate::{Report, Result, Target};
+use super::{CONTROL_CHANNEL, PCHANNELS, REPLICATION, VERSION, VERSION_2_6_5};
+use crate::{KvSink, MigrationReport, Result};
 
-pub(crate) fn export(view: &View<'_>, target: &mut Target<'_>, report: &mut Report) -> Result<()> {
-    // Without a version, Milvus would open the logs only for reading, as in an upgrade from 2.5.
-    target.put(VERSION, StreamingVersion { version: LAST_VERSION }.encode_to_vec())?;
-    target.put(CONTROL_CHANNEL, CChannelMeta { pchannel: control_pchannel(view)? }.encode_to_vec())?;
-    let common = view.streaming()?;
+pub(crate) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut MigrationReport) -> Result<()> {
+    // Without a streaming version, Milvus would open the WALs read-only, as during an upgrade from 2.5.
+    sink.put(VERSION, StreamingVersion { version: VERSION_2_6_5 }.encode_to_vec())?;
+    sink.put(CONTROL_CHANNEL, CChannelMeta { pchannel: control_pchannel(view)? }.encode_to_vec())?;
+    let streaming = view.streaming()?;
     let names = view.channel_names()?;
-    for name in (0..common.carrying_pchannels()).map(|number| names.of(number)) {
-        let unused = store::PChannel { name: name.clone(), term: FIRST_TERM, ..store::PChannel::default() };
-        let row = view.pchannel(&name)?.unwrap_or(unused);
+    for name in (0..streaming.pchannel_count()).map(|number| names.name(number)) {
+        let initial = store::PChannel { name: name.clone(), term: FIRST_TERM, ..store::PChannel::default() };
+        let row = view.pchannel(&name)?.unwrap_or(initial);
         if row.pinned != 0 {
             report.changed.add(format!("the pchannel {name} is no longer pinned to a node: Milvus has no pins"));
         }
-        target.put(&format!("{PCHANNELS}{name}"), stored(row).encode_to_vec())?;
+        sink.put(&format!("{PCHANNELS}{name}"), to_meta(row).encode_to_vec())?;
         report.count("pchannels");
     }
-    if common.rebalance_off {
+    if streaming.rebalance_off {
         report.changed.add(
             "pchannels are balanced again, unless Milvus' streaming.walBalancer.balancePolicy.allowRebalance is false"
                 .to_owned(),
         );
     }
     match view.broadcasts().replication()? {
-        Some(row) => replication(&row, target, report),
+        Some(row) => put_replication(&row, sink, report),
         None => Ok(()),
     }
 }
 
-/// Returns the pchannel of the control channel, also in a cluster that has not chosen one yet.
+/// Returns the control channel's pchannel, or the first pchannel if none has been chosen yet.
 pub(crate) fn control_pchannel(view: &View<'_>) -> io::Result<String> {
-    let chosen = view.streaming()?.control_channel;
-    Ok(if chosen.is_empty() { view.channel_names()?.of(0) } else { chosen })
+    let name = view.streaming()?.control_channel;
+    Ok(if name.is_empty() { view.channel_names()?.name(0) } else { name })
 }
 
-/// No node holds the pchannel, and only this state of Milvus needs none. Its first assignment raises the term.
-fn stored(row: store::PChannel) -> PChannelMeta {
+/// Exports the pchannel as Uninitialized, the only Milvus state without a node. Its first assignment bumps the term.
+fn to_meta(row: store::PChannel) -> PChannelMeta {
     PChannelMeta {
         channel: Some(PChannelInfo { name: row.name, term: row.term, access_mode: row.access_mode }),
         state: PChannelMetaState::PchannelMetaStateUninitialized.into(),
@@ -56,16 +56,16 @@ fn stored(row: store::PChannel) -> PChannelMeta {
     }
 }
 
-fn replication(row: &store::Replication, target: &mut Target<'_>, report: &mut Report) -> Result<()> {
-    if let Err(why) = row.check_standalone() {
+fn put_replication(row: &store::Replication, sink: &mut KvSink<'_>, report: &mut MigrationReport) -> Result<()> {
+    if let Err(reason) = row.check_standalone() {
         report.refusals.add(format!(
             "the configuration of replication says that {}, but Roost has replicated nothing: remove the topology \
              with UpdateReplicateConfiguration first, by force in a secondary cluster",
-            why.reason()
+            reason.reason()
         ));
         return Ok(());
     }
-    let configuration = row.decoded()?;
+    let configuration = row.decode_config()?;
     if configuration.clusters.len() != 1 {
         report.changed.add(
             "the configuration of replication is left out: without a topology, Milvus starts only if it names one \
@@ -76,5 +76,5 @@ fn replication(row: &store::Replication, target: &mut Target<'_>, report: &mut R
     }
     report.count("configurations of replication");
     let stored = ReplicateConfigurationMeta { replicate_configuration: Some(configuration), ..Default::default() };
-    target.put(REPLICATION, stored.encode_to_vec())
+    sink.put(REPLICATION, stored.encode_to_vec())
 }

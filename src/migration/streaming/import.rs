@@ -1,4 +1,4 @@
-//! Makes the records of the pchannels and of the configuration of replication.
+//! Converts the pchannels and the replication configuration into import records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,19 +11,19 @@ use roost_core::pb::streaming::{CChannelMeta, PChannelMeta, ReplicateConfigurati
 use roost_core::state::pchannel::FIRST_TERM;
 
 use super::{
-    CONTROL_CHANNEL, FIRST_VERSION, OLD_CONTROL_CHANNEL, OLD_VERSION, PCHANNELS, REPLICATION, VERSION, VERSION_OF_3,
+    CONTROL_CHANNEL, OLD_CONTROL_CHANNEL, OLD_VERSION, PCHANNELS, REPLICATION, VERSION, VERSION_2_6_0, VERSION_3_0,
 };
-use crate::catalogue::Catalogue;
-use crate::keys::Entry;
-use crate::{Meta, Records, Report, Result};
+use crate::catalog::Catalog;
+use crate::keys::KvEntry;
+use crate::{MetaKv, MigrationReport, RecordSink, Result};
 
 /// The names of the pchannels that exist after an import.
-pub(crate) struct Names(BTreeSet<String>);
+pub(crate) struct PChannelSet(BTreeSet<String>);
 
-impl Names {
-    /// Refuses collections with a shard in a log that no streaming node would open.
-    pub(crate) fn check(&self, catalogue: &Catalogue, report: &mut Report) {
-        for row in catalogue.collections.values().map(|known| &known.row) {
+impl PChannelSet {
+    /// Refuses collections with a shard on a pchannel that no streaming node would open.
+    pub(crate) fn check(&self, catalog: &Catalog, report: &mut MigrationReport) {
+        for row in catalog.collections.values().map(|collection| &collection.row) {
             if let Some(missing) = row.pchannels.iter().find(|name| !self.0.contains(*name)) {
                 report.refusals.add(format!(
                     "the collection {} uses the pchannel {missing}, which Milvus does not serve: add it to Milvus' \
@@ -35,29 +35,33 @@ impl Names {
     }
 }
 
-pub(crate) fn import(meta: &Meta<'_>, records: &mut dyn Records, report: &mut Report) -> Result<Names> {
+pub(crate) fn import(
+    meta: &MetaKv<'_>,
+    records: &mut dyn RecordSink,
+    report: &mut MigrationReport,
+) -> Result<PChannelSet> {
     check_version(meta, report)?;
-    let record = pchannels(meta, report)?;
-    let names = Names(record.pchannels.iter().map(|pchannel| pchannel.name.clone()).collect());
-    match record.check() {
+    let record = read_pchannels(meta, report)?;
+    let names = PChannelSet(record.pchannels.iter().map(|pchannel| pchannel.name.clone()).collect());
+    match record.validate() {
         Ok(()) => add(records, Kind::Pchannels(record))?,
-        Err(why) => report.refusals.add(format!("Roost cannot use these pchannels: {}", why.reason())),
+        Err(reason) => report.refusals.add(format!("Roost cannot use these pchannels: {}", reason.reason())),
     }
-    if let Some(row) = replication(meta, report)? {
+    if let Some(row) = read_replication(meta, report)? {
         add(records, Kind::Replication(row))?;
     }
     Ok(names)
 }
 
-fn add(records: &mut dyn Records, kind: Kind) -> Result<()> {
+fn add(records: &mut dyn RecordSink, kind: Kind) -> Result<()> {
     records.add(Subject::Streaming(StreamingRecord { kind: Some(kind) }))
 }
 
-fn get_either(meta: &Meta<'_>, path: &str, old_path: &str) -> Result<Option<Entry>> {
+fn get_either(meta: &MetaKv<'_>, path: &str, old_path: &str) -> Result<Option<KvEntry>> {
     Ok(meta.get(path)?.or(meta.get(old_path)?))
 }
 
-fn check_version(meta: &Meta<'_>, report: &mut Report) -> Result<()> {
+fn check_version(meta: &MetaKv<'_>, report: &mut MigrationReport) -> Result<()> {
     let Some(entry) = get_either(meta, VERSION, OLD_VERSION)? else {
         report.refusals.add(
             "the streaming service was never enabled, as in Milvus 2.5 or during the upgrade from it: finish the \
@@ -67,22 +71,22 @@ fn check_version(meta: &Meta<'_>, report: &mut Report) -> Result<()> {
         return Ok(());
     };
     let StreamingVersion { version } = entry.decode()?;
-    if !(FIRST_VERSION..=VERSION_OF_3).contains(&version) {
+    if !(VERSION_2_6_0..=VERSION_3_0).contains(&version) {
         report.refusals.add(format!(
-            "the streaming version is {version}, but Roost serves only the versions {FIRST_VERSION} to \
-             {VERSION_OF_3} of Milvus 2.6 and 3.0"
+            "the streaming version is {version}, but Roost serves only the versions {VERSION_2_6_0} to \
+             {VERSION_3_0} of Milvus 2.6 and 3.0"
         ));
     }
     Ok(())
 }
 
-/// The nodes of the pchannels are left behind, because all of them have stopped.
-fn pchannels(meta: &Meta<'_>, report: &mut Report) -> Result<PChannels> {
+/// Node assignments are not imported, because all nodes have stopped.
+fn read_pchannels(meta: &MetaKv<'_>, report: &mut MigrationReport) -> Result<PChannels> {
     let mut by_name = BTreeMap::new();
     for entry in meta.scan(PCHANNELS) {
         let entry = entry?;
         let stored: PChannelMeta = entry.decode()?;
-        let info = stored.channel.filter(|info| info.name == entry.rest());
+        let info = stored.channel.filter(|info| info.name == entry.suffix());
         let info = info.ok_or_else(|| entry.damaged("it names another pchannel"))?;
         let last_assigned_ms = stored.last_assign_timestamp_seconds.saturating_mul(1000);
         by_name.insert(info.name.clone(), PChannel { name: info.name, term: info.term, last_assigned_ms });
@@ -93,16 +97,16 @@ fn pchannels(meta: &Meta<'_>, report: &mut Report) -> Result<PChannels> {
         Some(entry) => entry.decode::<CChannelMeta>()?.pchannel,
         None => by_name.keys().next().cloned().unwrap_or_default(),
     };
-    // Milvus saves a pchannel with its first assignment.
+    // Milvus persists a pchannel only on its first assignment, so the control pchannel may have no key yet.
     if !control_channel.is_empty() && !by_name.contains_key(&control_channel) {
-        let unused = PChannel { name: control_channel.clone(), term: FIRST_TERM, last_assigned_ms: 0 };
-        by_name.insert(control_channel.clone(), unused);
+        let initial = PChannel { name: control_channel.clone(), term: FIRST_TERM, last_assigned_ms: 0 };
+        by_name.insert(control_channel.clone(), initial);
     }
-    Ok(ordered(by_name, control_channel))
+    Ok(sort_pchannels(by_name, control_channel))
 }
 
-/// Orders the pchannels by their numbers if their names differ only in those, and else by name.
-fn ordered(by_name: BTreeMap<String, PChannel>, control_channel: String) -> PChannels {
+/// Sorts the pchannels by number if they are named `<prefix>_0` to `<prefix>_N`, and otherwise by name.
+fn sort_pchannels(by_name: BTreeMap<String, PChannel>, control_channel: String) -> PChannels {
     let prefix = control_channel.rsplit_once('_').map_or("", |(prefix, _)| prefix).to_owned();
     let numbered: Option<Vec<PChannel>> =
         (0..by_name.len()).map(|number| by_name.get(&format!("{prefix}_{number}")).cloned()).collect();
@@ -112,19 +116,19 @@ fn ordered(by_name: BTreeMap<String, PChannel>, control_channel: String) -> PCha
     }
 }
 
-fn replication(meta: &Meta<'_>, report: &mut Report) -> Result<Option<store::Replication>> {
+fn read_replication(meta: &MetaKv<'_>, report: &mut MigrationReport) -> Result<Option<store::Replication>> {
     let Some(entry) = meta.get(REPLICATION)? else { return Ok(None) };
     let stored: ReplicateConfigurationMeta = entry.decode()?;
     let Some(configuration) = stored.replicate_configuration else {
-        report.leave("configurations of replication that are empty");
+        report.skip("configurations of replication that are empty");
         return Ok(None);
     };
     let row = store::Replication { configuration: configuration.encode_to_vec(), ..store::Replication::default() };
-    if let Err(why) = row.check_standalone() {
+    if let Err(reason) = row.check_standalone() {
         report.refusals.add(format!(
             "Roost does not replicate between clusters (CDC), but {}: remove the topology with \
              UpdateReplicateConfiguration first",
-            why.reason()
+            reason.reason()
         ));
         return Ok(None);
     }

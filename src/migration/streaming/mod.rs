@@ -1,11 +1,11 @@
-//! The physical channels with their terms, the control channel, and the configuration of replication.
+//! Migrates StreamingCoord's metadata: pchannels and their terms, the control channel, and the replication config.
 
 mod export;
 mod import;
 #[cfg(test)]
 mod tests;
 
-use crate::kinds::{Fate, Kind};
+use crate::kinds::{Action, KeyKind};
 
 pub(crate) use export::{control_pchannel, export};
 pub(crate) use import::import;
@@ -18,22 +18,22 @@ const REPLICATION: &str = "streamingcoord-meta/replicate-configuration";
 const OLD_CONTROL_CHANNEL: &str = "streamingcoord-meta/cchannel/";
 const OLD_VERSION: &str = "streamingcoord-meta/version/";
 
-/// The streaming version of Milvus 2.6.0, and the one since 2.6.5, in which all DDL passes through the logs.
-const FIRST_VERSION: i64 = 1;
-const LAST_VERSION: i64 = 2;
-/// That of Milvus 3.0, which sets it by itself. It only tells that fields may be dropped.
-const VERSION_OF_3: i64 = 3;
+/// The streaming versions of Milvus 2.6.0 and of 2.6.5 onward, where all DDL goes through the WAL.
+const VERSION_2_6_0: i64 = 1;
+const VERSION_2_6_5: i64 = 2;
+/// Milvus 3.0 sets this streaming version automatically. It only indicates that fields may be dropped.
+const VERSION_3_0: i64 = 3;
 
-pub(crate) const KINDS: &[Kind] = &[
-    Kind { prefix: PCHANNELS, fate: Fate::Message("milvus.proto.streaming.PChannelMeta") },
-    Kind { prefix: CONTROL_CHANNEL, fate: Fate::Message("milvus.proto.streaming.CChannelMeta") },
-    Kind { prefix: OLD_CONTROL_CHANNEL, fate: Fate::Message("milvus.proto.streaming.CChannelMeta") },
-    Kind { prefix: VERSION, fate: Fate::Message("milvus.proto.streaming.StreamingVersion") },
-    Kind { prefix: OLD_VERSION, fate: Fate::Message("milvus.proto.streaming.StreamingVersion") },
-    Kind { prefix: REPLICATION, fate: Fate::Message("milvus.proto.streaming.ReplicateConfigurationMeta") },
-    Kind {
+pub(crate) const KINDS: &[KeyKind] = &[
+    KeyKind { prefix: PCHANNELS, action: Action::Decode("milvus.proto.streaming.PChannelMeta") },
+    KeyKind { prefix: CONTROL_CHANNEL, action: Action::Decode("milvus.proto.streaming.CChannelMeta") },
+    KeyKind { prefix: OLD_CONTROL_CHANNEL, action: Action::Decode("milvus.proto.streaming.CChannelMeta") },
+    KeyKind { prefix: VERSION, action: Action::Decode("milvus.proto.streaming.StreamingVersion") },
+    KeyKind { prefix: OLD_VERSION, action: Action::Decode("milvus.proto.streaming.StreamingVersion") },
+    KeyKind { prefix: REPLICATION, action: Action::Decode("milvus.proto.streaming.ReplicateConfigurationMeta") },
+    KeyKind {
         prefix: "streamingcoord-meta/replicating-pchannel/",
-        fate: Fate::Refused(
+        action: Action::Refuse(
             "replication to another cluster (CDC): remove the topology with UpdateReplicateConfiguration, and let \
              the CDC process finish",
         ),

@@ -1,4 +1,4 @@
-//! Pchannels, the streaming version and replication, in both directions.
+//! Tests the import and export of pchannels, the streaming version and the replication configuration.
 
 use prost::Message as _;
 use roost_core::pb::common::{ConnectionParam, CrossClusterTopology, MilvusCluster, ReplicateConfiguration};
@@ -13,7 +13,7 @@ use roost_core::state::testing::{self, World, create_collection};
 use roost_core::state::{Command, PChannelCommand, pchannel_name};
 
 use super::*;
-use crate::testing::{KeyMap, ROOT, exported, imported, message, put, recorded, remove, report};
+use crate::testing::{KeyMap, ROOT, message, put, recorded, remove, report, run_export, run_import};
 
 fn path(name: &str) -> String {
     format!("{PCHANNELS}{name}")
@@ -29,7 +29,7 @@ fn cluster_with(names: &[&str]) -> KeyMap {
     for prefix in ["root-coord/database/co", "root-coord/database/al", "datacoord-meta/", "streaming", "querycoord-"] {
         remove(&mut keys, prefix);
     }
-    put(&mut keys, VERSION, StreamingVersion { version: LAST_VERSION }.encode_to_vec());
+    put(&mut keys, VERSION, StreamingVersion { version: VERSION_2_6_5 }.encode_to_vec());
     for name in names {
         let channel = Some(PChannelInfo { name: (*name).to_owned(), term: 7, access_mode: 1 });
         put(&mut keys, &path(name), PChannelMeta { channel, ..PChannelMeta::default() }.encode_to_vec());
@@ -40,7 +40,7 @@ fn cluster_with(names: &[&str]) -> KeyMap {
 
 #[test]
 fn recorded_pchannels_keep_their_terms_and_lose_their_nodes() {
-    let (world, report) = imported(&recorded());
+    let (world, report) = run_import(&recorded());
     assert_eq!(report.moved["pchannels"], 16);
     let common = world.view().streaming().unwrap();
     assert_eq!((common.pchannels, common.control_channel), (16, pchannel_name(0)));
@@ -51,9 +51,9 @@ fn recorded_pchannels_keep_their_terms_and_lose_their_nodes() {
 }
 
 #[test]
-fn the_way_back_differs_only_in_the_nodes() {
+fn a_round_trip_loses_only_node_assignments() {
     let keys = recorded();
-    let (back, _) = exported(&imported(&keys).0);
+    let (back, _) = run_export(&run_import(&keys).0);
     assert_eq!(message::<StreamingVersion>(&back, VERSION), message(&keys, VERSION));
     assert_eq!(message::<CChannelMeta>(&back, CONTROL_CHANNEL), message(&keys, CONTROL_CHANNEL));
     for path in (0..16).map(|number| path(&pchannel_name(number))) {
@@ -65,8 +65,8 @@ fn the_way_back_differs_only_in_the_nodes() {
 #[test]
 fn new_collections_use_the_imported_names() {
     for names in [["p_0", "p_1"], ["p_0", "p_2"], ["one", "two"]] {
-        let (mut world, _) = imported(&cluster_with(&names));
-        // Every leader proposes the names of its configuration.
+        let (mut world, _) = run_import(&cluster_with(&names));
+        // Every leader proposes the pchannel prefix from its configuration.
         world.run(Command::PChannel(PChannelCommand::SetPrefix { prefix: "other".to_owned() }));
         world.run(Command::PChannel(PChannelCommand::SetChannels { count: 16, topics: Vec::new() }));
         let mut create = create_collection("", "new");
@@ -75,7 +75,7 @@ fn new_collections_use_the_imported_names() {
         assert_eq!(world.view().collection(1, "new").unwrap().unwrap().pchannels, names);
         assert_eq!(world.view().streaming().unwrap().control_channel, names[1]);
         assert_eq!(world.view().pchannel(names[0]).unwrap().unwrap().access_mode, 0, "Roost only opens for writing");
-        let (back, report) = exported(&world);
+        let (back, report) = run_export(&world);
         assert_eq!(report.moved["pchannels"], 2);
         assert_eq!(message::<PChannelMeta>(&back, &path(names[1])).channel.unwrap().term, 7);
     }
@@ -83,9 +83,9 @@ fn new_collections_use_the_imported_names() {
 
 #[test]
 fn a_cluster_that_never_had_a_node_exports_its_first_pchannels() {
-    let (keys, _) = exported(&World::default());
+    let (keys, _) = run_export(&World::default());
     assert_eq!(message::<CChannelMeta>(&keys, CONTROL_CHANNEL).pchannel, pchannel_name(0));
-    let rows = imported(&keys).0.view().pchannels().unwrap();
+    let rows = run_import(&keys).0.view().pchannels().unwrap();
     assert_eq!(rows.len(), 16);
     assert!(rows.iter().all(|row| row.term == 1 && row.state() == PChannelState::Uninitialized));
 }
@@ -95,9 +95,9 @@ fn the_keys_of_early_versions_are_read() {
     let mut keys = cluster_with(&["p_0", "p_1"]);
     remove(&mut keys, VERSION);
     remove(&mut keys, CONTROL_CHANNEL);
-    put(&mut keys, OLD_VERSION, StreamingVersion { version: FIRST_VERSION }.encode_to_vec());
+    put(&mut keys, OLD_VERSION, StreamingVersion { version: VERSION_2_6_0 }.encode_to_vec());
     put(&mut keys, OLD_CONTROL_CHANNEL, CChannelMeta { pchannel: "p_1".to_owned() }.encode_to_vec());
-    let (world, report) = imported(&keys);
+    let (world, report) = run_import(&keys);
     assert_eq!(world.view().streaming().unwrap().control_channel, "p_1");
     assert!(report.unknown.is_empty(), "{report:?}");
 }
@@ -126,7 +126,7 @@ fn only_a_configuration_without_a_topology_moves() {
     };
     let mut keys = recorded();
     put(&mut keys, REPLICATION, stored(&configuration).encode_to_vec());
-    let (back, _) = exported(&imported(&keys).0);
+    let (back, _) = run_export(&run_import(&keys).0);
     assert_eq!(message::<ReplicateConfigurationMeta>(&back, REPLICATION), stored(&configuration));
     let edge = CrossClusterTopology { source_cluster_id: "east".into(), target_cluster_id: "west".into() };
     configuration.cross_cluster_topology.push(edge);

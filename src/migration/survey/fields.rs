@@ -1,4 +1,4 @@
-//! Finds the fields of an encoded message that its definition lacks, which decoding would skip in silence.
+//! Finds unknown fields in an encoded protobuf message, which decoding would skip silently.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,64 +9,64 @@ use roost_core::pb::FILE_DESCRIPTOR_SET;
 
 use crate::Result;
 
-/// Decoding refuses deeper messages.
+/// The decoder rejects messages that are nested more deeply.
 const MAX_DEPTH: usize = 100;
 
-/// The fields of one message. This is several times as fast as asking its descriptor.
+/// The cached fields of one message type. A lookup here is several times faster than in the descriptor.
 struct Layout {
     name: String,
-    /// For each number, the place of the layout if the field is a message.
+    /// Maps each field number to the index of its layout, or to `None` if the field is not a message.
     fields: BTreeMap<u32, Option<usize>>,
 }
 
 pub(super) struct Layouts {
     pool: DescriptorPool,
     layouts: Vec<Layout>,
-    places: BTreeMap<String, usize>,
+    by_name: BTreeMap<String, usize>,
 }
 
 impl Layouts {
     pub fn new() -> Result<Self> {
         let pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).map_err(io::Error::other)?;
-        Ok(Layouts { pool, layouts: Vec::new(), places: BTreeMap::new() })
+        Ok(Layouts { pool, layouts: Vec::new(), by_name: BTreeMap::new() })
     }
 
-    /// Returns texts such as `field 31 of milvus.proto.data.SegmentInfo`. A damaged value is left to its subject.
+    /// Returns lines such as `field 31 of milvus.proto.data.SegmentInfo`. Corrupt values are reported when decoded.
     pub fn unknown_fields(&mut self, name: &str, value: &[u8]) -> Result<BTreeSet<String>> {
-        let place = match self.places.get(name) {
-            Some(place) => *place,
+        let index = match self.by_name.get(name) {
+            Some(index) => *index,
             None => {
                 let message = self.pool.get_message_by_name(name);
                 self.add(&message.ok_or_else(|| io::Error::other(format!("the message {name} is not defined")))?)
             }
         };
         let mut unknown = BTreeSet::new();
-        self.walk(place, value, MAX_DEPTH, &mut unknown);
+        self.walk(index, value, MAX_DEPTH, &mut unknown);
         Ok(unknown)
     }
 
-    /// Returns the place of the message's layout.
+    /// Caches the message's layout and returns its index.
     fn add(&mut self, message: &MessageDescriptor) -> usize {
         let name = message.full_name().to_owned();
-        if let Some(place) = self.places.get(&name) {
-            return *place;
+        if let Some(index) = self.by_name.get(&name) {
+            return *index;
         }
-        // A message may contain itself, so it gets its place before its fields do.
-        let place = self.layouts.len();
-        self.places.insert(name.clone(), place);
+        // A message type may be recursive, so register it before its fields.
+        let index = self.layouts.len();
+        self.by_name.insert(name.clone(), index);
         self.layouts.push(Layout { name, fields: BTreeMap::new() });
         for field in message.fields() {
             let inner = field.kind().as_message().map(|inner| self.add(inner));
-            if let Some(layout) = self.layouts.get_mut(place) {
+            if let Some(layout) = self.layouts.get_mut(index) {
                 layout.fields.insert(field.number(), inner);
             }
         }
-        place
+        index
     }
 
-    /// Returns `None` where the value is damaged.
-    fn walk(&self, place: usize, mut value: &[u8], depth: usize, unknown: &mut BTreeSet<String>) -> Option<()> {
-        let layout = self.layouts.get(place)?;
+    /// Returns `None` if the value is corrupt.
+    fn walk(&self, index: usize, mut value: &[u8], depth: usize, unknown: &mut BTreeSet<String>) -> Option<()> {
+        let layout = self.layouts.get(index)?;
         while !value.is_empty() {
             let (number, content) = next_field(&mut value)?;
             match layout.fields.get(&number) {
@@ -79,7 +79,7 @@ impl Layouts {
     }
 }
 
-/// Takes the first field off `value`, and returns its number and its bytes, which are none for a varint.
+/// Consumes the first field of `value`. Returns its number and its payload, which is empty for a varint.
 fn next_field<'v>(value: &mut &'v [u8]) -> Option<(u32, &'v [u8])> {
     let (number, wire_type) = decode_key(value).ok()?;
     let length = match wire_type {

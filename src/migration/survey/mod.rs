@@ -1,4 +1,4 @@
-//! Looks at every key once, and reports the keys and the fields that no subject reads.
+//! Scans every key once before an import, and reports the keys and protobuf fields that no module reads.
 
 mod fields;
 #[cfg(test)]
@@ -7,17 +7,17 @@ mod tests;
 use std::collections::BTreeMap;
 
 use crate::keys::TOMBSTONE;
-use crate::kinds::{Fate, Kinds};
-use crate::{Meta, Report, Result, cluster};
+use crate::kinds::{Action, KeyKinds};
+use crate::{MetaKv, MigrationReport, Result, cluster};
 use fields::Layouts;
 
-/// The keys with one finding.
+/// The first key with a given finding, and the number of such keys.
 struct Sample {
     first: String,
     count: u64,
 }
 
-/// Findings by their texts.
+/// Findings, keyed by their message.
 #[derive(Default)]
 struct Findings(BTreeMap<String, Sample>);
 
@@ -34,29 +34,29 @@ impl Findings {
     }
 }
 
-pub(crate) fn run(meta: &Meta<'_>, logs: &cluster::Logs, report: &mut Report) -> Result<()> {
-    let kinds = Kinds::all();
+pub(crate) fn run(meta: &MetaKv<'_>, wals: &cluster::Wals, report: &mut MigrationReport) -> Result<()> {
+    let kinds = KeyKinds::all();
     let mut layouts = Layouts::new()?;
-    let is_of_cluster = cluster::reads(meta.root_path, logs);
-    let folder = meta.key("");
+    let is_cluster_key = cluster::key_filter(meta.root_path, wals);
+    let prefix = meta.key("");
     let mut fields = Findings::default();
     let mut refusals = Findings::default();
     for pair in meta.keys.scan(format!("{}/", meta.root_path).as_bytes()) {
         let (key, value) = pair?;
-        match key.strip_prefix(folder.as_bytes()).and_then(|path| kinds.fate(path)) {
-            None if is_of_cluster(&key) => {}
+        match key.strip_prefix(prefix.as_bytes()).and_then(|path| kinds.action(path)) {
+            None if is_cluster_key(&key) => {}
             None => report.unknown.add(key.escape_ascii().to_string()),
-            Some(Fate::Left(kind_and_reason)) => report.leave(kind_and_reason),
-            Some(_) if value == TOMBSTONE => report.leave("marks of deleted keys"),
-            Some(Fate::Read) => {}
-            Some(Fate::Refused(reason)) => refusals.add(reason.to_owned(), &key),
-            Some(Fate::Message(name)) => {
+            Some(Action::Skip(kind_and_reason)) => report.skip(kind_and_reason),
+            Some(_) if value == TOMBSTONE => report.skip("marks of deleted keys"),
+            Some(Action::Read) => {}
+            Some(Action::Refuse(reason)) => refusals.add(reason.to_owned(), &key),
+            Some(Action::Decode(name)) => {
                 layouts.unknown_fields(name, &value)?.into_iter().for_each(|field| fields.add(field, &key));
             }
         }
     }
-    // Fields come first, because the list has a limit and they are few.
-    report.unknown.add_first(fields.lines());
+    // Unknown fields are few, so put them first, where the line limit cannot drop them.
+    report.unknown.prepend(fields.lines());
     refusals.lines().for_each(|line| report.refusals.add(line));
     Ok(())
 }

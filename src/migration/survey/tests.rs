@@ -1,23 +1,23 @@
-//! Tests of the kinds of keys, and of the reports about unknown keys and fields.
+//! Tests key classification and the reporting of unknown keys and fields.
 
 use prost::Message;
 use roost_core::pb::query::ResourceGroup;
 
 use super::fields::Layouts;
-use crate::kinds::{Fate, Kinds};
+use crate::kinds::{Action, KeyKinds};
 use crate::serving::GROUPS;
 use crate::testing::{key, message, put, recorded, report};
 
-/// Field 99 with the number 1.
+/// Field 99, encoded with the varint value 1.
 const NEW_FIELD: [u8; 3] = [0x98, 0x06, 0x01];
 
 #[test]
 fn every_kind_is_listed_once_with_a_defined_message() {
-    let kinds = Kinds::all();
-    assert!(kinds.list().is_sorted_by(|one, next| one.prefix < next.prefix), "a prefix is listed twice");
+    let kinds = KeyKinds::all();
+    assert!(kinds.list().is_sorted_by(|prev, next| prev.prefix < next.prefix), "a prefix is listed twice");
     let mut layouts = Layouts::new().unwrap();
     for kind in kinds.list() {
-        if let Fate::Message(name) = kind.fate {
+        if let Action::Decode(name) = kind.action {
             layouts.unknown_fields(name, &[]).unwrap();
         }
     }
@@ -25,10 +25,10 @@ fn every_kind_is_listed_once_with_a_defined_message() {
 
 #[test]
 fn the_longest_prefix_decides() {
-    let kinds = Kinds::all();
-    assert!(matches!(kinds.fate(b"session/id"), Some(Fate::Read)));
-    assert!(matches!(kinds.fate(b"session/idle-1"), Some(Fate::Left(_))));
-    assert!(kinds.fate(b"sessions").is_none());
+    let kinds = KeyKinds::all();
+    assert!(matches!(kinds.action(b"session/id"), Some(Action::Read)));
+    assert!(matches!(kinds.action(b"session/idle-1"), Some(Action::Skip(_))));
+    assert!(kinds.action(b"sessions").is_none());
 }
 
 #[test]
@@ -52,10 +52,10 @@ fn unknown_fields_are_named_once_at_any_depth() {
     for name in ["batch", "__default_resource_group"] {
         keys.get_mut(&key(&format!("{GROUPS}{name}"))).unwrap().extend(NEW_FIELD);
     }
-    let folder = "by-dev/meta/queryCoord-ResourceGroup";
+    let prefix = "by-dev/meta/queryCoord-ResourceGroup";
     let expected = [
-        format!("field 99 of milvus.proto.query.ResourceGroup (2 keys, such as {folder}/__default_resource_group)"),
-        format!("field 99 of milvus.proto.rg.ResourceGroupConfig (key {folder}/batch)"),
+        format!("field 99 of milvus.proto.query.ResourceGroup (2 keys, such as {prefix}/__default_resource_group)"),
+        format!("field 99 of milvus.proto.rg.ResourceGroupConfig (key {prefix}/batch)"),
     ];
     assert_eq!(report(&keys).unknown.lines, expected);
 }

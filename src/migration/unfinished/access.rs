@@ -1,4 +1,4 @@
-//! Finishes changes of users, roles, grants and privilege groups.
+//! Replays unfinished broadcasts that change users, roles, grants and privilege groups.
 
 use prost::Message as _;
 use roost_core::pb::common::ObjectPrivilege;
@@ -15,7 +15,7 @@ use super::{Outcome, Overlay, Task};
 use crate::Result;
 use crate::access::path::{GRANTEES, GROUPS, MEMBERSHIPS, PRIVILEGES, ROLES, USERS, grantee_id};
 
-/// Creates or changes a user. The message leaves out what stays.
+/// Creates or updates a user. The message omits unchanged fields.
 pub(super) fn alter_user(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
     let info = task.required(task.body::<AlterUserMessageBody>()?.credential_info, "user")?;
     let path = format!("{USERS}{}", info.username);
@@ -50,16 +50,16 @@ pub(super) fn drop_role(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> 
     let DropRoleMessageHeader { role_name, .. } = task.header()?;
     keys.remove(&format!("{ROLES}{role_name}"));
     for entry in keys.list(MEMBERSHIPS)? {
-        if entry.rest().split_once('/').is_some_and(|(_, role)| role == role_name) {
-            keys.remove(&format!("{MEMBERSHIPS}{}", entry.rest()));
+        if entry.suffix().split_once('/').is_some_and(|(_, role)| role == role_name) {
+            keys.remove(&format!("{MEMBERSHIPS}{}", entry.suffix()));
         }
     }
-    // Privileges count only through a grantee, and old grantees may share theirs with others.
+    // Keep the privilege keys: they have no effect without a grantee, and legacy grantees may share them.
     keys.remove_all(&format!("{GRANTEES}{role_name}/"))?;
     Ok(Outcome::Finished(format!("the role {role_name}")))
 }
 
-/// The messages that add and remove have the same header, here and for grants and groups.
+/// Handles both add and remove messages, which have the same header layout. The same holds for grants and groups.
 pub(super) fn change_membership(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
     let binding = task.required(task.header::<AlterUserRoleMessageHeader>()?.role_binding, "binding")?;
     let user = task.required(binding.user_entity, "user")?.name;
@@ -83,30 +83,30 @@ pub(super) fn change_grant(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcom
     let old_path = format!("{GRANTEES}{role}/{object_type}/{}", grant.object_name);
     let path = format!("{GRANTEES}{role}/{object_type}/{database}.{}", grant.object_name);
     let old = keys.get(&old_path)?.filter(|_| database == DEFAULT_DATABASE);
-    let present = old.or(keys.get(&path)?).map(|entry| entry.value);
-    if let Some(id) = &present
+    let existing = old.or(keys.get(&path)?).map(|entry| entry.value);
+    if let Some(id) = &existing
         && keys.list(GRANTEES)?.iter().filter(|entry| entry.value == *id).count() > 1
     {
         return Ok(Outcome::Refused("another grant has the same id"));
     }
-    let id = present.as_ref().map_or_else(|| grantee_id(&path), |id| String::from_utf8_lossy(id).into_owned());
-    let leaf = format!("{PRIVILEGES}{id}/{}", stored_privilege(&privilege));
+    let id = existing.as_ref().map_or_else(|| grantee_id(&path), |id| String::from_utf8_lossy(id).into_owned());
+    let leaf_key = format!("{PRIVILEGES}{id}/{}", stored_privilege(&privilege));
     if task.kind() == MessageType::DropPrivilege {
-        keys.remove(&leaf);
+        keys.remove(&leaf_key);
     } else {
-        if present.is_none() {
-            // What an earlier grantee of this name has left must not count again.
+        if existing.is_none() {
+            // Privileges left over from an earlier grantee with this name must not take effect again.
             keys.remove_all(&format!("{PRIVILEGES}{id}/"))?;
             keys.put(&path, id.into_bytes());
         }
-        if keys.get(&leaf)?.is_none() {
-            keys.put(&leaf, task.required(grantor.user, "grantor")?.name.into_bytes());
+        if keys.get(&leaf_key)?.is_none() {
+            keys.put(&leaf_key, task.required(grantor.user, "grantor")?.name.into_bytes());
         }
     }
     Ok(Outcome::Finished(format!("{privilege} on {database}.{} for the role {role}", grant.object_name)))
 }
 
-/// Milvus has checked the name, so one that it does not define is a group's.
+/// Returns the name as stored in etcd. Milvus has validated it, so a name that is not a privilege must be a group.
 fn stored_privilege(name: &str) -> String {
     if name == "*" {
         return name.to_owned();
@@ -115,14 +115,14 @@ fn stored_privilege(name: &str) -> String {
     if ObjectPrivilege::from_str_name(&single).is_some() { single } else { format!("PrivilegeGroup{name}") }
 }
 
-/// Lets the grants on a collection follow it to a new database and name, or removes them.
+/// Moves the grants on a collection to its new `(database, name)`, or removes them if `new` is `None`.
 pub(super) fn move_grants(keys: &mut Overlay<'_>, old: (&str, &str), new: Option<(&str, &str)>) -> Result<()> {
     for entry in keys.list(GRANTEES)? {
-        let Some((role, object)) = entry.rest().split_once("/Collection/") else { continue };
+        let Some((role, object)) = entry.suffix().split_once("/Collection/") else { continue };
         if object.split_once('.').unwrap_or((DEFAULT_DATABASE, object)) != old {
             continue;
         }
-        keys.remove(&format!("{GRANTEES}{}", entry.rest()));
+        keys.remove(&format!("{GRANTEES}{}", entry.suffix()));
         if let Some((database, name)) = new {
             add_privileges(keys, &format!("{GRANTEES}{role}/Collection/{database}.{name}"), &entry.value)?;
         }
@@ -130,18 +130,18 @@ pub(super) fn move_grants(keys: &mut Overlay<'_>, old: (&str, &str), new: Option
     Ok(())
 }
 
-/// Gives a grantee the privileges of another id. It keeps those that were granted before its collection existed.
+/// Copies the privileges of `other_id` to a grantee, which keeps any it was granted before its collection existed.
 fn add_privileges(keys: &mut Overlay<'_>, grantee: &str, other_id: &[u8]) -> Result<()> {
-    let folder = |id: &[u8]| format!("{PRIVILEGES}{}/", String::from_utf8_lossy(id));
-    let mut privileges = keys.list(&folder(other_id))?;
-    if let Some(present) = keys.get(grantee)? {
-        privileges.extend(keys.list(&folder(&present.value))?);
+    let prefix = |id: &[u8]| format!("{PRIVILEGES}{}/", String::from_utf8_lossy(id));
+    let mut privileges = keys.list(&prefix(other_id))?;
+    if let Some(existing) = keys.get(grantee)? {
+        privileges.extend(keys.list(&prefix(&existing.value))?);
     }
-    // The present id may be shared with another grantee, which must not get more.
+    // Use the computed id: the existing id may be shared with another grantee, which must not gain privileges.
     let id = grantee_id(grantee).into_bytes();
-    keys.remove_all(&folder(&id))?;
+    keys.remove_all(&prefix(&id))?;
     for privilege in privileges {
-        keys.put(&format!("{}{}", folder(&id), privilege.rest()), privilege.value.clone());
+        keys.put(&format!("{}{}", prefix(&id), privilege.suffix()), privilege.value.clone());
     }
     keys.put(grantee, id);
     Ok(())
@@ -152,15 +152,15 @@ pub(super) fn change_group(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcom
     let change = task.required(task.header::<AlterPrivilegeGroupMessageHeader>()?.privilege_group_info, "group")?;
     let path = format!("{GROUPS}{}", change.group_name);
     let outcome = Outcome::Finished(format!("the privilege group {}", change.group_name));
-    let adds = task.kind() == MessageType::AlterPrivilegeGroup;
-    if !adds && change.privileges.is_empty() {
+    let is_add = task.kind() == MessageType::AlterPrivilegeGroup;
+    if !is_add && change.privileges.is_empty() {
         keys.remove(&path);
         return Ok(outcome);
     }
-    let present = keys.get(&path)?.map(|entry| entry.decode::<PrivilegeGroupInfo>()).transpose()?;
-    let mut privileges = present.unwrap_or_default().privileges;
+    let existing = keys.get(&path)?.map(|entry| entry.decode::<PrivilegeGroupInfo>()).transpose()?;
+    let mut privileges = existing.unwrap_or_default().privileges;
     privileges.retain(|privilege| !change.privileges.contains(privilege));
-    if adds {
+    if is_add {
         privileges.extend(change.privileges);
     }
     keys.put(&path, PrivilegeGroupInfo { group_name: change.group_name, privileges }.encode_to_vec());

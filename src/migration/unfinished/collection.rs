@@ -1,4 +1,4 @@
-//! Finishes changes of collections and partitions. Their messages go to the collection's vchannels.
+//! Replays unfinished broadcasts that change collections and partitions. These go to the collection's vchannels.
 
 use prost::Message as _;
 use roost_core::pb::common::ConsistencyLevel;
@@ -11,83 +11,83 @@ use roost_core::pb::messages::{
 use roost_core::pb::msg::{CreateCollectionRequest, CreatePartitionRequest, DropPartitionRequest};
 use roost_core::pb::schema::CollectionSchema;
 
-use super::{Outcome, Overlay, Task, access, catalogue, serving};
-use crate::catalogue::path;
-use crate::{Report, Result};
+use super::{Outcome, Overlay, Task, access, catalog, serving};
+use crate::catalog::path;
+use crate::{MigrationReport, Result};
 
-/// The name of the level among the properties of a new schema, and in the mask of an alteration.
+/// The key of the consistency level, both in a new schema's properties and in an AlterCollection update mask.
 const CONSISTENCY: &str = "consistency_level";
-/// The property with which Milvus keeps compactions from a collection during its truncation.
+/// The property that Milvus sets to suspend compaction while a collection is being truncated.
 const TRUNCATING: &str = "collection.on.truncating";
-/// The part of an alteration on which nodes act.
+/// The only path in an AlterCollection update mask that nodes act on.
 pub(super) const MASK_SCHEMA: &str = "schema";
 
 const OLD_LAYOUT: &str = "its collection is stored as in Milvus 2.1";
 
 /// A collection and the path of its key.
-struct Found {
+struct Collection {
     path: String,
     info: CollectionInfo,
 }
 
-impl Found {
-    /// Looks in the given database first. The collection may have moved since the message was made.
-    fn new(keys: &Overlay<'_>, database_id: i64, id: i64) -> Result<Option<Self>> {
-        if let Some(found) = Self::at(keys, path::collection(database_id, id))? {
-            return Ok(Some(found));
+impl Collection {
+    /// Searches the given database first, then the others: the collection may have moved since the message was created.
+    fn find(keys: &Overlay<'_>, database_id: i64, id: i64) -> Result<Option<Self>> {
+        if let Some(stored) = Self::read(keys, path::collection(database_id, id))? {
+            return Ok(Some(stored));
         }
         for database in keys.list(path::DATABASES)? {
             let [database_id] = database.ids()?;
-            if let Some(found) = Self::at(keys, path::collection(database_id, id))? {
-                return Ok(Some(found));
+            if let Some(stored) = Self::read(keys, path::collection(database_id, id))? {
+                return Ok(Some(stored));
             }
         }
-        Self::at(keys, format!("{}{id}", path::OLD_COLLECTIONS))
+        Self::read(keys, format!("{}{id}", path::OLD_COLLECTIONS))
     }
 
-    fn at(keys: &Overlay<'_>, path: String) -> Result<Option<Self>> {
+    fn read(keys: &Overlay<'_>, path: String) -> Result<Option<Self>> {
         let Some(entry) = keys.get(&path)? else { return Ok(None) };
-        Ok(Some(Found { info: entry.decode()?, path }))
+        Ok(Some(Collection { info: entry.decode()?, path }))
     }
 
     fn live(keys: &Overlay<'_>, database_id: i64, id: i64) -> Result<Option<Self>> {
-        let found = Self::new(keys, database_id, id)?;
-        Ok(found.filter(|found| found.info.state() == CollectionState::CollectionCreated))
+        let stored = Self::find(keys, database_id, id)?;
+        Ok(stored.filter(|stored| stored.info.state() == CollectionState::CollectionCreated))
     }
 
     fn name(&self) -> &str {
         self.info.schema.as_ref().map_or("", |schema| &schema.name)
     }
 
-    /// Whether Milvus reads its fields and partitions from its own key.
+    /// Whether the fields and partitions are stored inline in the collection's value.
     fn has_old_layout(&self) -> bool {
-        !self.info.partition_i_ds.is_empty() || self.info.schema.as_ref().is_some_and(|own| !own.fields.is_empty())
+        !self.info.partition_i_ds.is_empty() || self.info.schema.as_ref().is_some_and(|base| !base.fields.is_empty())
     }
 
     fn save(&self, keys: &mut Overlay<'_>) {
         keys.put(&self.path, self.info.encode_to_vec());
     }
 
-    fn owed(&self) -> Outcome {
-        Outcome::Owed(format!("the collection {}", self.name()), self.info.id)
+    fn to_outcome(&self) -> Outcome {
+        Outcome::NeedsAppend(format!("the collection {}", self.name()), self.info.id)
     }
 }
 
-fn gone(id: i64) -> Outcome {
+fn already_dropped(id: i64) -> Outcome {
     Outcome::Finished(format!("the dropped collection {id}"))
 }
 
-/// The start positions are left out: Roost takes them from the acknowledgements.
+/// Omits the start positions, which Roost takes from the acknowledgements.
 pub(super) fn create(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
     let CreateCollectionMessageHeader { collection_id: id, db_id, .. } = task.header()?;
     // Milvus writes the collection's own key last.
-    if let Some(found) = Found::new(keys, db_id, id)? {
-        return Ok(found.owed());
+    if let Some(stored) = Collection::find(keys, db_id, id)? {
+        return Ok(stored.to_outcome());
     }
     let body: CreateCollectionRequest = task.body()?;
     let mut schema = task.required(body.collection_schema, "schema")?;
     let mut properties = std::mem::take(&mut schema.properties);
-    let level = properties.iter().find(|pair| pair.key == CONSISTENCY).and_then(|pair| level(&pair.value));
+    let level = properties.iter().find(|pair| pair.key == CONSISTENCY).and_then(|pair| parse_consistency(&pair.value));
     let level = task.required(level, "consistency level")?;
     properties.retain(|pair| pair.key != CONSISTENCY);
     for (partition_id, name) in body.partition_i_ds.into_iter().zip(body.partition_names) {
@@ -96,9 +96,9 @@ pub(super) fn create(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
     let info = CollectionInfo {
         id,
         db_id,
-        schema: Some(CollectionSchema { db_name: body.db_name, ..put_parts(keys, id, schema)? }),
-        create_time: task.time(),
-        update_timestamp: task.time(),
+        schema: Some(CollectionSchema { db_name: body.db_name, ..put_children(keys, id, schema)? }),
+        create_time: task.timestamp(),
+        update_timestamp: task.timestamp(),
         shards_num: i32::try_from(body.virtual_channel_names.len()).unwrap_or(i32::MAX),
         shard_infos: vec![CollectionShardInfo::default(); body.virtual_channel_names.len()],
         virtual_channel_names: body.virtual_channel_names,
@@ -107,22 +107,22 @@ pub(super) fn create(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
         properties,
         ..CollectionInfo::default()
     };
-    let new = Found { path: path::collection(db_id, id), info };
+    let new = Collection { path: path::collection(db_id, id), info };
     new.save(keys);
-    Ok(new.owed())
+    Ok(new.to_outcome())
 }
 
-fn level(text: &str) -> Option<ConsistencyLevel> {
+fn parse_consistency(text: &str) -> Option<ConsistencyLevel> {
     match text.parse::<i32>() {
         Ok(number) => ConsistencyLevel::try_from(number).ok(),
         Err(_) => ConsistencyLevel::from_str_name(text),
     }
 }
 
-/// Replaces the parts of a schema that have keys of their own. Returns the rest.
-fn put_parts(keys: &mut Overlay<'_>, id: i64, mut schema: CollectionSchema) -> Result<CollectionSchema> {
+/// Rewrites the separate keys of the schema's fields and functions. Returns the remaining schema.
+fn put_children(keys: &mut Overlay<'_>, id: i64, mut schema: CollectionSchema) -> Result<CollectionSchema> {
     for prefix in [path::FIELDS, path::STRUCT_FIELDS, path::FUNCTIONS] {
-        keys.remove_all(&path::parts(prefix, id))?;
+        keys.remove_all(&path::children(prefix, id))?;
     }
     for field in schema.fields.drain(..) {
         keys.put(&path::field(id, field.field_id), field.encode_to_vec());
@@ -140,31 +140,31 @@ fn put_partition(keys: &mut Overlay<'_>, task: &Task, collection_id: i64, id: i6
     let info = PartitionInfo {
         partition_id: id,
         partition_name: name,
-        partition_created_timestamp: task.time(),
+        partition_created_timestamp: task.timestamp(),
         collection_id,
         state: PartitionState::PartitionCreated.into(),
     };
     keys.put(&path::partition(collection_id, id), info.encode_to_vec());
 }
 
-/// The other subjects leave out the indexes, loads and segments of a collection in the state Dropping.
+/// Marks the collection as Dropping, so that the other modules skip its indexes, loads and segments.
 pub(super) fn drop(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
     let DropCollectionMessageHeader { collection_id: id, db_id } = task.header()?;
-    let Some(mut found) = Found::new(keys, db_id, id)? else {
-        return Ok(Outcome::Owed(format!("the collection {id}"), id));
+    let Some(mut stored) = Collection::find(keys, db_id, id)? else {
+        return Ok(Outcome::NeedsAppend(format!("the collection {id}"), id));
     };
-    found.info.set_state(CollectionState::CollectionDropping);
-    found.save(keys);
-    let database = catalogue::database_name(keys, found.info.db_id)?;
-    access::move_grants(keys, (&database, found.name()), None)?;
-    Ok(found.owed())
+    stored.info.set_state(CollectionState::CollectionDropping);
+    stored.save(keys);
+    let database = catalog::database_name(keys, stored.info.db_id)?;
+    access::move_grants(keys, (&database, stored.name()), None)?;
+    Ok(stored.to_outcome())
 }
 
-pub(super) fn alter(keys: &mut Overlay<'_>, task: &Task, report: &mut Report) -> Result<Outcome> {
+pub(super) fn alter(keys: &mut Overlay<'_>, task: &Task, report: &mut MigrationReport) -> Result<Outcome> {
     let header: AlterCollectionMessageHeader = task.header()?;
     let id = header.collection_id;
     let updates = task.required(task.body::<AlterCollectionMessageBody>()?.updates, "updates")?;
-    let Some(old) = Found::live(keys, header.db_id, id)? else { return Ok(gone(id)) };
+    let Some(old) = Collection::live(keys, header.db_id, id)? else { return Ok(already_dropped(id)) };
     let mut info = old.info.clone();
     let mut schema = info.schema.take().unwrap_or_default();
     for part in header.update_mask.unwrap_or_default().paths {
@@ -179,59 +179,59 @@ pub(super) fn alter(keys: &mut Overlay<'_>, task: &Task, report: &mut Report) ->
             CONSISTENCY => info.consistency_level = updates.consistency_level,
             MASK_SCHEMA if old.has_old_layout() => return Ok(Outcome::Refused(OLD_LAYOUT)),
             MASK_SCHEMA => {
-                let new = put_parts(keys, id, task.required(updates.schema.clone(), "schema")?)?;
+                let new = put_children(keys, id, task.required(updates.schema.clone(), "schema")?)?;
                 let CollectionSchema { name, description, db_name, .. } = schema;
                 schema = CollectionSchema { name, description, db_name, ..new };
             }
             _ => return Ok(Outcome::Refused("Roost does not know a part that it changes")),
         }
     }
-    catalogue::drop_indexes(keys, id, |_, field_id| header.dropped_field_ids.contains(&field_id))?;
+    catalog::drop_indexes(keys, id, |_, field_id| header.dropped_field_ids.contains(&field_id))?;
     info.schema = Some(schema);
-    info.update_timestamp = info.update_timestamp.max(task.time());
+    info.update_timestamp = info.update_timestamp.max(task.timestamp());
     let path = if info.db_id == old.info.db_id { old.path.clone() } else { path::collection(info.db_id, id) };
-    let new = Found { path, info };
+    let new = Collection { path, info };
     replace(keys, &old, &new)?;
     if updates.alter_load_config.is_some() {
-        catalogue::note_replicas(&format!("the collection {}", new.name()), report);
+        catalog::warn_stale_replicas(&format!("the collection {}", new.name()), report);
     }
-    Ok(new.owed())
+    Ok(new.to_outcome())
 }
 
-fn replace(keys: &mut Overlay<'_>, old: &Found, new: &Found) -> Result<()> {
+fn replace(keys: &mut Overlay<'_>, old: &Collection, new: &Collection) -> Result<()> {
     keys.remove(&old.path);
     new.save(keys);
     if old.path == new.path && old.name() == new.name() {
         return Ok(());
     }
-    let old_database = catalogue::database_name(keys, old.info.db_id)?;
-    let new_database = catalogue::database_name(keys, new.info.db_id)?;
+    let old_database = catalog::database_name(keys, old.info.db_id)?;
+    let new_database = catalog::database_name(keys, new.info.db_id)?;
     access::move_grants(keys, (&old_database, old.name()), Some((&new_database, new.name())))
 }
 
-/// Roost drops the segments of each vchannel when it has the acknowledgement, as for a truncation of its own.
+/// Roost drops a vchannel's segments once that vchannel has acknowledged, as it does for its own truncations.
 pub(super) fn truncate(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
     let TruncateCollectionMessageHeader { db_id, collection_id: id, .. } = task.header()?;
-    let Some(mut found) = Found::live(keys, db_id, id)? else { return Ok(gone(id)) };
-    let info = &mut found.info;
+    let Some(mut stored) = Collection::live(keys, db_id, id)? else { return Ok(already_dropped(id)) };
+    let info = &mut stored.info;
     info.properties.retain(|pair| pair.key != TRUNCATING);
     info.shard_infos.resize(info.virtual_channel_names.len(), CollectionShardInfo::default());
     for (shard, vchannel) in info.shard_infos.iter_mut().zip(&info.virtual_channel_names) {
-        let time = task.time_in(vchannel).unwrap_or(task.time());
+        let time = task.time_tick_in(vchannel).unwrap_or(task.timestamp());
         shard.last_truncate_time_tick = shard.last_truncate_time_tick.max(time);
     }
-    found.save(keys);
-    Ok(found.owed())
+    stored.save(keys);
+    Ok(stored.to_outcome())
 }
 
 pub(super) fn create_partition(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
     let CreatePartitionMessageHeader { collection_id, partition_id } = task.header()?;
     let CreatePartitionRequest { db_id, partition_name, .. } = task.body()?;
-    let Some(found) = Found::live(keys, db_id, collection_id)? else { return Ok(gone(collection_id)) };
-    if found.has_old_layout() {
+    let Some(stored) = Collection::live(keys, db_id, collection_id)? else { return Ok(already_dropped(collection_id)) };
+    if stored.has_old_layout() {
         return Ok(Outcome::Refused(OLD_LAYOUT));
     }
-    let outcome = partition_owed(&found, &partition_name);
+    let outcome = partition_outcome(&stored, &partition_name);
     if keys.get(&path::partition(collection_id, partition_id))?.is_none() {
         put_partition(keys, task, collection_id, partition_id, partition_name);
     }
@@ -242,8 +242,8 @@ pub(super) fn create_partition(keys: &mut Overlay<'_>, task: &Task) -> Result<Ou
 pub(super) fn drop_partition(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
     let DropPartitionMessageHeader { collection_id, partition_id } = task.header()?;
     let DropPartitionRequest { db_id, partition_name, .. } = task.body()?;
-    let Some(found) = Found::live(keys, db_id, collection_id)? else { return Ok(gone(collection_id)) };
-    if found.has_old_layout() {
+    let Some(stored) = Collection::live(keys, db_id, collection_id)? else { return Ok(already_dropped(collection_id)) };
+    if stored.has_old_layout() {
         return Ok(Outcome::Refused(OLD_LAYOUT));
     }
     let path = path::partition(collection_id, partition_id);
@@ -251,9 +251,9 @@ pub(super) fn drop_partition(keys: &mut Overlay<'_>, task: &Task) -> Result<Outc
         let info = PartitionInfo { state: PartitionState::PartitionDropping.into(), ..entry.decode()? };
         keys.put(&path, info.encode_to_vec());
     }
-    Ok(partition_owed(&found, &partition_name))
+    Ok(partition_outcome(&stored, &partition_name))
 }
 
-fn partition_owed(collection: &Found, name: &str) -> Outcome {
-    Outcome::Owed(format!("the partition {name} in the collection {}", collection.name()), collection.info.id)
+fn partition_outcome(collection: &Collection, name: &str) -> Outcome {
+    Outcome::NeedsAppend(format!("the partition {name} in the collection {}", collection.name()), collection.info.id)
 }

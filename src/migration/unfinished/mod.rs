@@ -1,15 +1,15 @@
-//! Broadcasts that a coordinator has begun and not finished.
+//! Migrates the broadcasts that a coordinator has started but not finished.
 //!
-//! Milvus saves a change as a task, appends its message to the logs, and changes its keys only when all logs have
-//! acknowledged it. Roost changes its rows first, and the message follows. So an import makes the change of the keys
-//! in an overlay, and leaves the rest of the appends to Roost's broadcaster. Each change may be made twice, because the
-//! old coordinator may have made it already, or a part of it.
+//! Milvus saves a change as a task, appends its message to the WALs, and updates its keys only after all WALs have
+//! acknowledged. Roost updates its state first and appends afterwards. An import therefore replays each change on an
+//! overlay of the keys, and leaves the remaining appends to Roost's broadcaster. Replays are idempotent, because the
+//! old coordinator may already have applied all or part of the change.
 //!
-//! Nodes act only on the messages in a collection's vchannels. Those that go only to the control channel are not sent
-//! in either direction. Both coordinators accept the acknowledgement of a broadcast that they do not know.
+//! Nodes act only on messages in a collection's vchannels, so messages for the control channel alone are not resent
+//! after an import or export. Both coordinators accept acknowledgements for unknown broadcasts.
 
 mod access;
-mod catalogue;
+mod catalog;
 mod collection;
 mod export;
 mod overlay;
@@ -24,8 +24,8 @@ use roost_core::pb::migration::streaming_record::Kind as RecordKind;
 use roost_core::pb::migration::{Broadcast, StreamingRecord};
 use roost_core::pb::streaming::{BroadcastTask, BroadcastTaskState};
 
-use crate::kinds::{Fate, Kind};
-use crate::{Meta, Records, Report, Result};
+use crate::kinds::{Action, KeyKind};
+use crate::{MetaKv, MigrationReport, RecordSink, Result};
 
 pub(crate) use export::export;
 use overlay::Overlay;
@@ -33,60 +33,60 @@ use task::Task;
 
 const TASKS: &str = "streamingcoord-meta/broadcast-task/";
 
-pub(crate) const KINDS: &[Kind] =
-    &[Kind { prefix: TASKS, fate: Fate::Message("milvus.proto.streaming.BroadcastTask") }];
+pub(crate) const KINDS: &[KeyKind] =
+    &[KeyKind { prefix: TASKS, action: Action::Decode("milvus.proto.streaming.BroadcastTask") }];
 
-pub(crate) struct Settled<'a> {
+pub(crate) struct ReplayState<'a> {
     /// Milvus' keys as they would be after its coordinator had finished its broadcasts.
     pub keys: Overlay<'a>,
-    /// The messages that logs may still lack.
-    owed: Vec<Broadcast>,
+    /// The broadcasts that may not have reached all their WALs.
+    pending: Vec<Broadcast>,
 }
 
-/// What becomes of a task. The texts name its subject.
+/// The result of replaying a task. Each `String` describes the affected object for the report.
 enum Outcome {
     Finished(String),
-    /// Finished, and the collection with this id needs the message in its logs.
-    Owed(String, i64),
-    /// Neither the keys nor a node have changed, and the caller was never told of a success.
-    NotDone(String),
+    /// The keys are updated, but the message must still reach the WALs of the collection with this id.
+    NeedsAppend(String, i64),
+    /// No key or node was affected, and the client never received a success response.
+    Discarded(String),
     /// The text says why Roost cannot finish the task.
     Refused(&'static str),
 }
 
-/// Milvus' locks keep unfinished tasks from touching the same thing, so their order does not matter.
-pub(crate) fn settle<'a>(meta: &Meta<'a>, report: &mut Report) -> Result<Settled<'a>> {
-    let mut settled = Settled { keys: Overlay::new(*meta), owed: Vec::new() };
+/// Replays all unfinished tasks. Milvus' resource locks keep them from conflicting, so the order does not matter.
+pub(crate) fn replay<'a>(meta: &MetaKv<'a>, report: &mut MigrationReport) -> Result<ReplayState<'a>> {
+    let mut state = ReplayState { keys: Overlay::new(*meta), pending: Vec::new() };
     for entry in meta.scan(TASKS) {
         let entry = entry?;
         let stored: BroadcastTask = entry.decode()?;
         if matches!(stored.state(), BroadcastTaskState::Tombstone | BroadcastTaskState::Done) {
-            report.leave("broadcasts that are finished");
+            report.skip("broadcasts that are finished");
             continue;
         }
         let task = Task::new(&entry, stored)?;
         let name = task.name();
-        match finish(&mut settled.keys, &task, report)? {
+        match replay_task(&mut state.keys, &task, report)? {
             Outcome::Finished(subject) => report.unfinished.add(format!("{name} of {subject} is finished")),
-            Outcome::Owed(subject, collection_id) => {
+            Outcome::NeedsAppend(subject, collection_id) => {
                 report.unfinished.add(format!("{name} of {subject} is finished; Roost sends it to logs that lack it"));
-                settled.owed.push(task.into_record(collection_id));
+                state.pending.push(task.into_record(collection_id));
             }
-            Outcome::NotDone(subject) => {
+            Outcome::Discarded(subject) => {
                 report.unfinished.add(format!("{name} of {subject} is not done: repeat the call if it is needed"));
             }
-            Outcome::Refused(why) => report
-                .refusals
-                .add(format!("{name} is unfinished, and {why}: start Milvus again, let it finish, and stop it then")),
+            Outcome::Refused(reason) => report.refusals.add(format!(
+                "{name} is unfinished, and {reason}: start Milvus again, let it finish, and stop it then"
+            )),
         }
     }
-    Ok(settled)
+    Ok(state)
 }
 
-fn finish(keys: &mut Overlay<'_>, task: &Task, report: &mut Report) -> Result<Outcome> {
+fn replay_task(keys: &mut Overlay<'_>, task: &Task, report: &mut MigrationReport) -> Result<Outcome> {
     use MessageType::*;
-    if let Some(why) = task.obstacle() {
-        return Ok(Outcome::Refused(why));
+    if let Some(reason) = task.blocker() {
+        return Ok(Outcome::Refused(reason));
     }
     match task.kind() {
         CreateCollection => collection::create(keys, task),
@@ -95,14 +95,14 @@ fn finish(keys: &mut Overlay<'_>, task: &Task, report: &mut Report) -> Result<Ou
         TruncateCollection => collection::truncate(keys, task),
         CreatePartition => collection::create_partition(keys, task),
         DropPartition => collection::drop_partition(keys, task),
-        CreateDatabase => catalogue::create_database(keys, task),
-        AlterDatabase => catalogue::alter_database(keys, task, report),
-        DropDatabase => catalogue::drop_database(keys, task),
-        AlterAlias => catalogue::alter_alias(keys, task),
-        DropAlias => catalogue::drop_alias(keys, task),
-        CreateIndex => catalogue::create_index(keys, task),
-        AlterIndex => catalogue::alter_index(keys, task),
-        DropIndex => catalogue::drop_index(keys, task),
+        CreateDatabase => catalog::create_database(keys, task),
+        AlterDatabase => catalog::alter_database(keys, task, report),
+        DropDatabase => catalog::drop_database(keys, task),
+        AlterAlias => catalog::alter_alias(keys, task),
+        DropAlias => catalog::drop_alias(keys, task),
+        CreateIndex => catalog::create_index(keys, task),
+        AlterIndex => catalog::alter_index(keys, task),
+        DropIndex => catalog::drop_index(keys, task),
         AlterUser => access::alter_user(keys, task),
         DropUser => access::drop_user(keys, task),
         AlterRole => access::alter_role(keys, task),
@@ -111,14 +111,14 @@ fn finish(keys: &mut Overlay<'_>, task: &Task, report: &mut Report) -> Result<Ou
         AlterPrivilege | DropPrivilege => access::change_grant(keys, task),
         AlterPrivilegeGroup | DropPrivilegeGroup => access::change_group(keys, task),
         RestoreRbac if task.is_acked() => Ok(Outcome::Refused("a part of the users and roles may be restored")),
-        RestoreRbac => Ok(Outcome::NotDone("users and roles".to_owned())),
+        RestoreRbac => Ok(Outcome::Discarded("users and roles".to_owned())),
         AlterLoadConfig => serving::load(keys, task),
         DropLoadConfig => serving::release(keys, task),
         AlterResourceGroup => serving::alter_groups(keys, task),
         DropResourceGroup => serving::drop_group(keys, task),
-        Import => catalogue::bulk_import(keys, task),
-        // A node that has the message only flushes earlier than it would have.
-        FlushAll => Ok(Outcome::NotDone("all collections".to_owned())),
+        Import => catalog::bulk_import(keys, task),
+        // A node that has received the message merely flushes early.
+        FlushAll => Ok(Outcome::Discarded("all collections".to_owned())),
         CommitImport | RollbackImport => Ok(Outcome::Refused("it decides on a bulk import")),
         AlterWal => Ok(Outcome::Refused("Roost cannot change the kind of the logs")),
         AlterReplicateConfig => Ok(Outcome::Refused("Roost does not replicate between clusters")),
@@ -126,9 +126,9 @@ fn finish(keys: &mut Overlay<'_>, task: &Task, report: &mut Report) -> Result<Ou
     }
 }
 
-/// Hands the messages that logs may still lack to Roost's broadcaster.
-pub(crate) fn import(settled: &Settled<'_>, records: &mut dyn Records) -> Result<()> {
-    for broadcast in &settled.owed {
+/// Passes the broadcasts that may not have reached all their WALs to Roost's broadcaster.
+pub(crate) fn import(state: &ReplayState<'_>, records: &mut dyn RecordSink) -> Result<()> {
+    for broadcast in &state.pending {
         records.add(Subject::Streaming(StreamingRecord { kind: Some(RecordKind::Broadcast(broadcast.clone())) }))?;
     }
     Ok(())

@@ -1,29 +1,29 @@
-//! Changes of Milvus' keys that are kept in memory, because the old etcd is only read.
+//! An in-memory overlay of changes to Milvus' keys, because the source etcd is never written.
 
 use std::collections::BTreeMap;
 use std::iter;
 
-use crate::keys::{Entry, Keys, Pairs};
-use crate::{Meta, Result};
+use crate::keys::{KvEntry, KvIter, KvSource};
+use crate::{MetaKv, Result};
 
-/// Paths begin below `<root path>/meta/`.
+/// Paths are relative to `<root path>/meta/`.
 pub(crate) struct Overlay<'a> {
-    base: Meta<'a>,
-    /// By whole key. `None` hides the key of the base.
+    base: MetaKv<'a>,
+    /// Indexed by full key. `None` marks a deletion.
     changes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
 }
 
 impl<'a> Overlay<'a> {
-    pub(super) fn new(base: Meta<'a>) -> Self {
+    pub(super) fn new(base: MetaKv<'a>) -> Self {
         Overlay { base, changes: BTreeMap::new() }
     }
 
-    pub(super) fn get(&self, path: &str) -> Result<Option<Entry>> {
-        Meta::new(self, self.base.root_path).get(path)
+    pub(super) fn get(&self, path: &str) -> Result<Option<KvEntry>> {
+        MetaKv::new(self, self.base.root_path).get(path)
     }
 
-    pub(super) fn list(&self, prefix: &str) -> Result<Vec<Entry>> {
-        Meta::new(self, self.base.root_path).scan(prefix).collect()
+    pub(super) fn list(&self, prefix: &str) -> Result<Vec<KvEntry>> {
+        MetaKv::new(self, self.base.root_path).scan(prefix).collect()
     }
 
     pub(super) fn put(&mut self, path: &str, value: Vec<u8>) {
@@ -42,8 +42,8 @@ impl<'a> Overlay<'a> {
     }
 }
 
-impl Keys for Overlay<'_> {
-    fn scan(&self, prefix: &[u8]) -> Pairs<'_> {
+impl KvSource for Overlay<'_> {
+    fn scan(&self, prefix: &[u8]) -> KvIter<'_> {
         let base = self.base.keys.scan(prefix);
         let prefix = prefix.to_vec();
         let changes = self.changes.range(prefix.clone()..).take_while(move |(key, _)| key.starts_with(&prefix));
@@ -54,15 +54,15 @@ impl Keys for Overlay<'_> {
         let mut base = base.peekable();
         Box::new(iter::from_fn(move || {
             loop {
-                let is_due = |(changed, _): &(&Vec<u8>, _)| match base.peek() {
-                    Some(Ok((key, _))) => *changed <= key,
+                let is_next = |(change_key, _): &(&Vec<u8>, _)| match base.peek() {
+                    Some(Ok((key, _))) => *change_key <= key,
                     Some(Err(_)) => false,
                     None => true,
                 };
-                let Some((changed, value)) = changes.next_if(is_due) else { return base.next() };
-                base.next_if(|pair| pair.as_ref().is_ok_and(|(key, _)| key == changed));
+                let Some((change_key, value)) = changes.next_if(is_next) else { return base.next() };
+                base.next_if(|pair| pair.as_ref().is_ok_and(|(key, _)| key == change_key));
                 if let Some(value) = value {
-                    return Some(Ok((changed.clone(), value.clone())));
+                    return Some(Ok((change_key.clone(), value.clone())));
                 }
             }
         }))

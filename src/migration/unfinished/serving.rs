@@ -1,4 +1,4 @@
-//! Finishes changes of loads and resource groups.
+//! Replays unfinished broadcasts that change loads and resource groups.
 
 use prost::Message as _;
 use roost_core::pb::messages::{
@@ -11,7 +11,7 @@ use super::{Outcome, Overlay, Task};
 use crate::Result;
 use crate::serving::{GROUPS, LOADED_PARTITIONS, LOADS, REPLICAS};
 
-/// The message has the whole load, which replaces the present one.
+/// The message carries the full load configuration, which replaces the current one.
 pub(super) fn load(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
     let header: AlterLoadConfigMessageHeader = task.header()?;
     let collection_id = header.collection_id;
@@ -40,7 +40,7 @@ pub(super) fn load(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
     Ok(outcome)
 }
 
-/// A new partition of a loaded collection is loaded too. Milvus' proxy asks for that after the broadcast.
+/// A new partition of a loaded collection is loaded too. Milvus' proxy would request that after the broadcast.
 pub(super) fn load_new_partition(keys: &mut Overlay<'_>, collection_id: i64, partition_id: i64) -> Result<()> {
     let Some(entry) = keys.get(&format!("{LOADS}{collection_id}"))? else { return Ok(()) };
     let load: CollectionLoadInfo = entry.decode()?;
@@ -74,7 +74,7 @@ fn remove_load(keys: &mut Overlay<'_>, collection_id: i64) -> Result<Outcome> {
     Ok(Outcome::Finished(format!("the collection {collection_id}")))
 }
 
-/// Creates or changes groups. Their nodes are left out, because all of them have stopped.
+/// Creates or updates resource groups. Their node lists are omitted, because all nodes have stopped.
 pub(super) fn alter_groups(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> {
     let AlterResourceGroupMessageHeader { resource_group_configs } = task.header()?;
     let names: Vec<&str> = resource_group_configs.keys().map(String::as_str).collect();

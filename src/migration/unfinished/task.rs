@@ -8,10 +8,10 @@ use roost_core::pb::streaming::{AckedCheckpoint, BroadcastTask, BroadcastTaskSta
 use roost_core::state::broadcast::message::{self, BROADCAST_HEADER, HEADER, REPLICATE_HEADER, TYPE};
 use roost_core::state::limits::MAX_BROADCAST_BYTES;
 
-use crate::keys::Entry;
-use crate::{Error, Result};
+use crate::keys::KvEntry;
+use crate::{MigrationError, Result};
 
-/// The property of a message whose payload is encrypted.
+/// The property that marks a message with an encrypted payload.
 const CIPHER_HEADER: &str = "_ch";
 
 pub(super) struct Task {
@@ -21,20 +21,20 @@ pub(super) struct Task {
     message_type: i32,
     message: messages::Message,
     broadcast: BroadcastHeader,
-    /// In the order of the header's vchannels. Those without a time have not acknowledged.
+    /// In the order of the header's vchannels. A time tick of 0 means that the vchannel has not acknowledged.
     checkpoints: Vec<AckedCheckpoint>,
 }
 
 impl Task {
-    pub(super) fn new(entry: &Entry, stored: BroadcastTask) -> Result<Self> {
+    pub(super) fn new(entry: &KvEntry, stored: BroadcastTask) -> Result<Self> {
         let state = stored.state();
         let message = stored.message.ok_or_else(|| entry.damaged("it has no message"))?;
         let message_type = message.properties.get(TYPE).and_then(|text| text.parse().ok());
         let message_type = message_type.ok_or_else(|| entry.damaged("its message has no type"))?;
         let [id] = entry.ids()?;
-        let broadcast = message.properties.get(BROADCAST_HEADER).and_then(|text| message::decoded(text));
-        let is_own = |header: &BroadcastHeader| i64::try_from(header.broadcast_id) == Ok(id) && id > 0;
-        let broadcast = broadcast.filter(is_own).ok_or_else(|| entry.damaged("it lacks its broadcast header"))?;
+        let broadcast = message.properties.get(BROADCAST_HEADER).and_then(|text| message::decode_header(text));
+        let id_matches = |header: &BroadcastHeader| i64::try_from(header.broadcast_id) == Ok(id) && id > 0;
+        let broadcast = broadcast.filter(id_matches).ok_or_else(|| entry.damaged("it lacks its broadcast header"))?;
         let mut checkpoints = stored.acked_checkpoints;
         checkpoints.resize(broadcast.vchannels.len(), AckedCheckpoint::default());
         Ok(Task { id, key: entry.key.clone(), state, message_type, message, broadcast, checkpoints })
@@ -44,7 +44,7 @@ impl Task {
         MessageType::try_from(self.message_type).unwrap_or_default()
     }
 
-    /// Returns its name in a report.
+    /// Returns the task's name for the report.
     pub(super) fn name(&self) -> String {
         match self.kind() {
             MessageType::Unknown => format!("broadcast {} (type {})", self.id, self.message_type),
@@ -52,8 +52,8 @@ impl Task {
         }
     }
 
-    /// Says why Roost cannot finish it, whatever its type.
-    pub(super) fn obstacle(&self) -> Option<&'static str> {
+    /// Returns a reason, independent of the message type, why Roost cannot finish the task.
+    pub(super) fn blocker(&self) -> Option<&'static str> {
         let properties = &self.message.properties;
         if self.state == BroadcastTaskState::Replicated || properties.contains_key(REPLICATE_HEADER) {
             return Some("it comes from another cluster");
@@ -68,7 +68,7 @@ impl Task {
     }
 
     pub(super) fn header<H: Message + Default>(&self) -> Result<H> {
-        self.required(self.message.properties.get(HEADER).and_then(|text| message::decoded(text)), "header")
+        self.required(self.message.properties.get(HEADER).and_then(|text| message::decode_header(text)), "header")
     }
 
     pub(super) fn body<B: Message + Default>(&self) -> Result<B> {
@@ -77,30 +77,30 @@ impl Task {
 
     /// Returns a part of the message that Milvus always writes.
     pub(super) fn required<T>(&self, part: Option<T>, name: &str) -> Result<T> {
-        part.ok_or_else(|| self.lacks(name))
+        part.ok_or_else(|| self.missing_error(name))
     }
 
-    fn lacks(&self, name: &str) -> Error {
-        Error::damaged(&self.key, format!("its message has no valid {name}"))
+    fn missing_error(&self, name: &str) -> MigrationError {
+        MigrationError::damaged(&self.key, format!("its message has no valid {name}"))
     }
 
-    /// Whether all logs have acknowledged it. Before that, Milvus does not begin the change of its keys.
+    /// Whether all vchannels have acknowledged. Milvus does not start to update its keys before then.
     pub(super) fn is_acked(&self) -> bool {
         self.checkpoints.iter().all(|checkpoint| checkpoint.time_tick > 0)
     }
 
-    /// Returns the time of the message in this vchannel, if it has acknowledged.
-    pub(super) fn time_in(&self, vchannel: &str) -> Option<u64> {
+    /// Returns the message's time tick in a vchannel, if that vchannel has acknowledged.
+    pub(super) fn time_tick_in(&self, vchannel: &str) -> Option<u64> {
         let (_, checkpoint) =
-            self.broadcast.vchannels.iter().zip(&self.checkpoints).find(|(own, _)| *own == vchannel)?;
+            self.broadcast.vchannels.iter().zip(&self.checkpoints).find(|(name, _)| *name == vchannel)?;
         Some(checkpoint.time_tick).filter(|time| *time > 0)
     }
 
-    /// Returns the time of the change, which Milvus takes from the control channel. Otherwise the id serves: Milvus'
-    /// ids are timestamps of about the time at which they were allocated.
-    pub(super) fn time(&self) -> u64 {
+    /// Returns the change's timestamp, which Milvus takes from the control channel. Falls back to the broadcast id,
+    /// because a Milvus id is roughly the timestamp of its allocation.
+    pub(super) fn timestamp(&self) -> u64 {
         let control = self.broadcast.vchannels.iter().find(|vchannel| message::is_control_channel(vchannel));
-        control.and_then(|control| self.time_in(control)).unwrap_or(self.id.unsigned_abs())
+        control.and_then(|control| self.time_tick_in(control)).unwrap_or(self.id.unsigned_abs())
     }
 
     pub(super) fn into_record(self, collection_id: i64) -> Broadcast {
@@ -111,18 +111,18 @@ impl Task {
             id,
             message_type,
             collection_id,
-            channels: broadcast.vchannels.into_iter().zip(checkpoints).map(channel).collect(),
-            keys: broadcast.resource_keys.into_iter().map(resource_key).collect(),
+            channels: broadcast.vchannels.into_iter().zip(checkpoints).map(to_channel).collect(),
+            keys: broadcast.resource_keys.into_iter().map(to_resource_key).collect(),
             ack_sync_up: broadcast.ack_sync_up,
             message: Some(store::BroadcastMessage { payload: message.payload, properties }),
         }
     }
 }
 
-fn channel((vchannel, checkpoint): (String, AckedCheckpoint)) -> store::BroadcastChannel {
+fn to_channel((vchannel, checkpoint): (String, AckedCheckpoint)) -> store::BroadcastChannel {
     store::BroadcastChannel { vchannel, acked: checkpoint.time_tick > 0, checkpoint: checkpoint.encode_to_vec() }
 }
 
-fn resource_key(key: ResourceKey) -> store::ResourceKey {
+fn to_resource_key(key: ResourceKey) -> store::ResourceKey {
     store::ResourceKey { domain: key.domain.unsigned_abs(), key: key.key, shared: key.shared }
 }

@@ -1,27 +1,28 @@
-//! Query nodes read `mmap` and `warmup` only from fields and indexes. Those without a value of their own inherit one
-//! from their struct field or their collection.
+//! Propagates the `mmap` and `warmup` settings, which query nodes read only from fields and indexes. A field or index
+//! without its own value inherits it from its parent struct field or its collection.
 
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::query::FieldIndexInfo;
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::state::param_key::{MMAP, WARMUP};
-use roost_core::state::switch;
+use roost_core::state::parse_bool;
 use roost_core::state::vector::is_vector_field;
 
-/// Copies the setting `name` to `params` as `key`, unless they have that key.
+/// Copies the setting `name` to `params` as `key`, unless `params` already has that key.
 fn inherit(params: &mut Vec<KeyValuePair>, key: &str, from: &[KeyValuePair], name: &str) {
     if params.iter().all(|param| param.key != key) {
-        let found = from.iter().find(|setting| setting.key == name);
-        params.extend(found.map(|setting| KeyValuePair { key: key.to_owned(), value: spelled(key, &setting.value) }));
+        let setting = from.iter().find(|setting| setting.key == name);
+        params
+            .extend(setting.map(|setting| KeyValuePair { key: key.to_owned(), value: normalize(key, &setting.value) }));
     }
 }
 
-/// Users may write a switch as `1` or `t`, but the engine knows only `true`.
-fn spelled(key: &str, value: &str) -> String {
-    if key == MMAP { (switch(value) == Some(true)).to_string() } else { value.to_owned() }
+/// Users may write a boolean as `1` or `t`, but the search engine only accepts `true`.
+fn normalize(key: &str, value: &str) -> String {
+    if key == MMAP { (parse_bool(value) == Some(true)).to_string() } else { value.to_owned() }
 }
 
-pub fn to_fields(schema: &mut CollectionSchema) {
+pub fn apply_to_fields(schema: &mut CollectionSchema) {
     let CollectionSchema { fields, struct_array_fields, properties, .. } = schema;
     let from_collection = |field: &mut FieldSchema| {
         let warmup = if is_vector_field(field) { "warmup.vectorField" } else { "warmup.scalarField" };
@@ -38,11 +39,10 @@ pub fn to_fields(schema: &mut CollectionSchema) {
     }
 }
 
-pub fn to_index(schema: &CollectionSchema, index: &mut FieldIndexInfo) {
+pub fn apply_to_index(schema: &CollectionSchema, index: &mut FieldIndexInfo) {
     let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
-    let of_vectors =
-        schema.fields.iter().chain(members).any(|one| one.field_id == index.field_id && is_vector_field(one));
-    let warmup = if of_vectors { "warmup.vectorIndex" } else { "warmup.scalarIndex" };
+    let is_vector = schema.fields.iter().chain(members).any(|f| f.field_id == index.field_id && is_vector_field(f));
+    let warmup = if is_vector { "warmup.vectorIndex" } else { "warmup.scalarIndex" };
     inherit(&mut index.index_params, WARMUP, &schema.properties, warmup);
 }
 
@@ -57,7 +57,7 @@ mod tests {
         let mut schema = schema("c");
         schema.fields.push(FieldSchema { field_id: 1, name: "Timestamp".into(), ..FieldSchema::default() });
         schema.properties = vec![KeyValuePair { key: MMAP.into(), value: "1".into() }];
-        to_fields(&mut schema);
+        apply_to_fields(&mut schema);
         let mapped = KeyValuePair { key: MMAP.into(), value: "true".into() };
         assert!(schema.fields.iter().all(|field| field.type_params.contains(&mapped)), "{schema:?}");
     }
@@ -69,12 +69,12 @@ mod tests {
         schema.properties =
             ["scalarField", "vectorField", "vectorIndex"].map(|of| pair(&format!("warmup.{of}"), of)).into();
         schema.fields[0].type_params = vec![pair(WARMUP, "own")];
-        to_fields(&mut schema);
+        apply_to_fields(&mut schema);
         assert_eq!(schema.fields[0].type_params, [pair(WARMUP, "own")]);
         assert_eq!(schema.fields[1].type_params.last(), Some(&pair(WARMUP, "vectorField")));
         for (field_id, params) in [(100, vec![]), (101, vec![pair(WARMUP, "vectorIndex")])] {
             let mut index = FieldIndexInfo { field_id, ..FieldIndexInfo::default() };
-            to_index(&schema, &mut index);
+            apply_to_index(&schema, &mut index);
             assert_eq!(index.index_params, params);
         }
     }

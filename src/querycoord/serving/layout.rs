@@ -1,29 +1,29 @@
 //! The balance policies. They choose a worker for each segment of one replica, as pure functions of the workers' data.
 //!
-//! A policy gives each worker a score, and a segment goes to the worker with the lowest one. A move's *gain* is how
-//! much it narrows the gap between two scores. Its *cost* is half of what the segment adds to a score, because the
-//! segment must be loaded again. Each move that gains lowers the sum of squared loads, so moves always come to an end.
+//! A policy scores each worker, and a segment goes to the worker with the lowest score. A move's *gain* is how much it
+//! narrows the gap between two scores. Its *cost* is half of what the segment adds to a score, because the segment must
+//! be reloaded. Every move with a gain lowers the sum of squared loads, so balancing always terminates.
 
 use std::cmp::Reverse;
 
-use roost_core::config::{Query, SegmentPolicy};
+use roost_core::config::{QueryConfig, SegmentPolicy};
 
-use super::order::Purpose;
-use super::plan::NodeView;
+use super::action::LoadCause;
+use super::plan::QueryNodeView;
 
-/// The policy with several targets counts a segment like this many more rows.
+/// The `MultipleTarget` policy weighs each segment as this many additional rows.
 const ROWS_PER_SEGMENT: f64 = 100_000.0;
 
 /// An amount of sealed data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Share {
+pub struct DataSize {
     pub segments: i64,
     pub rows: i64,
 }
 
-impl Share {
+impl DataSize {
     /// Adds another amount, or subtracts it if `sign` is -1.
-    pub fn add(&mut self, other: Share, sign: i64) {
+    pub fn add(&mut self, other: DataSize, sign: i64) {
         self.segments += sign * other.segments;
         self.rows = self.rows.saturating_add(other.rows.saturating_mul(sign));
     }
@@ -31,42 +31,42 @@ impl Share {
 
 /// A node that holds segments of the replica.
 #[derive(Clone, Debug, Default)]
-pub struct Worker {
+pub struct WorkerLoad {
     pub id: i64,
-    pub view: NodeView,
-    /// Its data of this collection and of all others, including planned loads.
-    pub own: Share,
-    pub others: Share,
+    pub view: QueryNodeView,
+    /// The worker's data of this collection (`own`) and of all other collections, including planned loads.
+    pub own: DataSize,
+    pub others: DataSize,
     /// The loads that this plan adds.
     pub planned: usize,
-    /// The position of the only vchannel whose segments it gets.
+    /// The index of the vchannel to which the worker is dedicated, if any.
     pub channel: Option<usize>,
 }
 
 /// A segment and its worker.
 #[derive(Clone, Copy, Debug)]
-pub struct Placement {
+pub struct Assignment {
     pub segment: i64,
-    /// The position of its vchannel in the target.
+    /// The index of the segment's vchannel in the target.
     pub channel: usize,
     pub rows: i64,
-    /// The node that searches it now.
+    /// The node to which the delegator currently routes the segment.
     pub route: Option<i64>,
-    /// The position of the worker that has it or is to load it.
+    /// The index in `workers` of the worker that holds the segment or will load it.
     pub worker: Option<usize>,
-    pub reason: Reason,
+    pub reason: AssignReason,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Reason {
+pub enum AssignReason {
     Loaded,
     Loading,
     /// The segment needs a worker.
-    Needed(Purpose),
-    /// It moves, because its worker belongs to another vchannel.
+    Needed(LoadCause),
+    /// The segment moves because its worker is dedicated to another vchannel.
     Isolated,
-    /// It moves for balance.
-    Evened {
+    /// The segment moves to balance the load.
+    Balanced {
         gain: f64,
         cost: f64,
     },
@@ -74,9 +74,9 @@ pub enum Reason {
 
 /// The segments of one replica on its workers.
 #[derive(Debug)]
-pub struct Layout {
+pub struct ReplicaLayout {
     policy: SegmentPolicy,
-    /// These three are as in [`Query`].
+    /// This field and the next two are copied from the [`QueryConfig`] settings.
     global_row_factor: f64,
     tolerance: f64,
     nodes_per_channel: usize,
@@ -84,22 +84,22 @@ pub struct Layout {
     /// The memory of the largest worker; 0 unless all have reported theirs.
     memory_mb: u32,
     /// Sorted by id.
-    pub workers: Vec<Worker>,
-    /// The likely position of a worker, by the last byte of its id. A round looks up the worker of every segment.
+    pub workers: Vec<WorkerLoad>,
+    /// The likely index of a worker, by the low byte of its id. It speeds up the lookup done for every segment.
     hints: [u16; 256],
-    pub placements: Vec<Placement>,
+    pub assignments: Vec<Assignment>,
 }
 
-impl Layout {
-    pub fn new(policy: SegmentPolicy, settings: &Query, channels: usize, workers: Vec<Worker>) -> Self {
+impl ReplicaLayout {
+    pub fn new(policy: SegmentPolicy, settings: &QueryConfig, channels: usize, workers: Vec<WorkerLoad>) -> Self {
         let sizes = || workers.iter().map(|worker| worker.view.memory_mb);
         let memory_mb = if sizes().any(|size| size == 0) { 0 } else { sizes().max().unwrap_or(0) };
         let mut hints = [0; 256];
-        for (at, worker) in (0..=u16::MAX).zip(&workers) {
-            hints[usize::from(worker.id as u8)] = at;
+        for (pos, worker) in (0..=u16::MAX).zip(&workers) {
+            hints[usize::from(worker.id as u8)] = pos;
         }
-        let Query { global_row_factor, balance_tolerance: tolerance, nodes_per_channel, .. } = *settings;
-        Layout {
+        let QueryConfig { global_row_factor, balance_tolerance: tolerance, nodes_per_channel, .. } = *settings;
+        ReplicaLayout {
             policy,
             global_row_factor,
             tolerance,
@@ -108,7 +108,7 @@ impl Layout {
             memory_mb,
             workers,
             hints,
-            placements: Vec::new(),
+            assignments: Vec::new(),
         }
     }
 
@@ -120,76 +120,77 @@ impl Layout {
         }
     }
 
-    pub fn push(&mut self, placement: Placement) {
-        self.count(placement.worker, placement.rows, 1);
-        self.placements.push(placement);
+    pub fn push(&mut self, assignment: Assignment) {
+        self.add_usage(assignment.worker, assignment.rows, 1);
+        self.assignments.push(assignment);
     }
 
-    /// Plans a load of the segment at position `at` on a worker.
-    pub fn assign(&mut self, at: usize, worker: usize, reason: Reason) {
-        let old = self.placements[at];
-        self.count(old.worker, old.rows, -1);
-        self.count(Some(worker), old.rows, 1);
+    /// Assigns the segment at index `pos` to a worker, and counts the planned load.
+    pub fn assign(&mut self, pos: usize, worker: usize, reason: AssignReason) {
+        let old = self.assignments[pos];
+        self.add_usage(old.worker, old.rows, -1);
+        self.add_usage(Some(worker), old.rows, 1);
         self.workers[worker].planned += 1;
-        self.placements[at] = Placement { worker: Some(worker), reason, ..old };
+        self.assignments[pos] = Assignment { worker: Some(worker), reason, ..old };
     }
 
-    fn count(&mut self, worker: Option<usize>, rows: i64, sign: i64) {
+    fn add_usage(&mut self, worker: Option<usize>, rows: i64, sign: i64) {
         if let Some(worker) = worker {
-            self.workers[worker].own.add(Share { segments: 1, rows }, sign);
+            self.workers[worker].own.add(DataSize { segments: 1, rows }, sign);
         }
     }
 
-    pub fn score(&self, worker: &Worker) -> f64 {
-        let NodeView { searches, channels, loading, .. } = worker.view;
+    pub fn score(&self, worker: &WorkerLoad) -> f64 {
+        let QueryNodeView { searches, channels, loading, .. } = worker.view;
         match self.policy {
             SegmentPolicy::LeastConnections => searches.unwrap_or(channels + loading) as f64 + worker.planned as f64,
             _ => self.weigh(worker, worker.own, worker.others),
         }
     }
 
-    /// Returns the score that this data causes on a worker.
-    fn weigh(&self, worker: &Worker, own: Share, others: Share) -> f64 {
-        let size = if self.memory_mb == 0 { 1.0 } else { f64::from(worker.view.memory_mb) / f64::from(self.memory_mb) };
-        let of_all = self.global_row_factor;
-        let rows = own.rows as f64 * (1.0 + of_all) + others.rows as f64 * of_all;
+    /// Returns how much this data contributes to a worker's score.
+    fn weigh(&self, worker: &WorkerLoad, own: DataSize, others: DataSize) -> f64 {
+        let capacity =
+            if self.memory_mb == 0 { 1.0 } else { f64::from(worker.view.memory_mb) / f64::from(self.memory_mb) };
+        let factor = self.global_row_factor;
+        let rows = own.rows as f64 * (1.0 + factor) + others.rows as f64 * factor;
         match self.policy {
-            SegmentPolicy::ChannelLevelScore | SegmentPolicy::Score => rows / size,
+            SegmentPolicy::ChannelLevelScore | SegmentPolicy::Score => rows / capacity,
             SegmentPolicy::MultipleTarget => {
-                let segments = own.segments as f64 * (1.0 + of_all) + others.segments as f64 * of_all;
-                (rows + segments * ROWS_PER_SEGMENT) / size
+                let segments = own.segments as f64 * (1.0 + factor) + others.segments as f64 * factor;
+                (rows + segments * ROWS_PER_SEGMENT) / capacity
             }
             SegmentPolicy::RowCount => own.rows as f64,
             SegmentPolicy::RoundRobin => (own.segments + others.segments) as f64,
-            SegmentPolicy::WeightedRoundRobin => (own.segments + others.segments) as f64 / size,
+            SegmentPolicy::WeightedRoundRobin => (own.segments + others.segments) as f64 / capacity,
             // Connections change faster than segments can move, so no move gains anything.
             SegmentPolicy::LeastConnections => 0.0,
         }
     }
 
-    /// Divides the workers evenly among the vchannels, if the policy does that. Each worker goes to the vchannel of
-    /// which it has most rows, so the division needs no memory and moves little.
-    pub fn divide(&mut self) {
-        let (channels, staying) = (self.channels, self.workers.iter().filter(|one| !one.view.leaving).count());
+    /// Divides the workers evenly among the vchannels under the `ChannelLevelScore` policy. Each worker goes to the
+    /// vchannel for which it holds the most rows, so the division is stateless and moves little data.
+    pub fn divide_workers(&mut self) {
+        let (channels, active) = (self.channels, self.workers.iter().filter(|w| !w.view.leaving).count());
         let needed = self.nodes_per_channel.saturating_mul(channels);
-        if self.policy != SegmentPolicy::ChannelLevelScore || channels < 2 || staying < needed {
+        if self.policy != SegmentPolicy::ChannelLevelScore || channels < 2 || active < needed {
             return;
         }
         let mut rows = vec![0_i64; self.workers.len() * channels];
-        for placement in &self.placements {
-            if let Some(sum) = placement.worker.map(|worker| &mut rows[worker * channels + placement.channel]) {
-                *sum = sum.saturating_add(placement.rows);
+        for assignment in &self.assignments {
+            if let Some(sum) = assignment.worker.map(|worker| &mut rows[worker * channels + assignment.channel]) {
+                *sum = sum.saturating_add(assignment.rows);
             }
         }
         let mut claims: Vec<usize> = (0..rows.len()).collect();
-        claims.retain(|at| rows[*at] > 0);
-        claims.sort_by_key(|at| Reverse(rows[*at]));
-        let (least, mut extra, mut sizes) = (staying / channels, staying % channels, vec![0; channels]);
-        for at in claims {
-            let (worker, size) = (&mut self.workers[at / channels], &mut sizes[at % channels]);
-            if worker.channel.is_none() && !worker.view.leaving && (*size < least || (*size == least && extra > 0)) {
-                extra -= usize::from(*size == least);
-                (worker.channel, *size) = (Some(at % channels), *size + 1);
+        claims.retain(|pos| rows[*pos] > 0);
+        claims.sort_by_key(|pos| Reverse(rows[*pos]));
+        let (quota, mut extra, mut sizes) = (active / channels, active % channels, vec![0; channels]);
+        for pos in claims {
+            let (worker, size) = (&mut self.workers[pos / channels], &mut sizes[pos % channels]);
+            if worker.channel.is_none() && !worker.view.leaving && (*size < quota || (*size == quota && extra > 0)) {
+                extra -= usize::from(*size == quota);
+                (worker.channel, *size) = (Some(pos % channels), *size + 1);
             }
         }
         for worker in self.workers.iter_mut().filter(|worker| worker.channel.is_none() && !worker.view.leaving) {
@@ -199,50 +200,56 @@ impl Layout {
         }
     }
 
-    /// Returns the best worker for a segment of this vchannel, among the allowed ones that take new data.
-    pub fn best(&self, channel: usize, is_allowed: impl Fn(i64) -> bool) -> Option<usize> {
-        self.lowest(channel, is_allowed, |at| self.score(&self.workers[at]))
+    /// Returns the best worker for a segment of this vchannel, among the allowed workers that accept new data.
+    pub fn best_worker(&self, channel: usize, is_allowed: impl Fn(i64) -> bool) -> Option<usize> {
+        self.lowest_scoring(channel, is_allowed, |pos| self.score(&self.workers[pos]))
     }
 
-    fn lowest(&self, channel: usize, is_allowed: impl Fn(i64) -> bool, score: impl Fn(usize) -> f64) -> Option<usize> {
-        let open = self.workers.iter().enumerate().filter(|(_, one)| one.view.is_open() && is_allowed(one.id));
-        let rank = |(at, one): (usize, &Worker)| {
-            (one.is_foreign(channel), score(at), one.own.rows.saturating_add(one.others.rows), at)
+    fn lowest_scoring(
+        &self,
+        channel: usize,
+        is_allowed: impl Fn(i64) -> bool,
+        score: impl Fn(usize) -> f64,
+    ) -> Option<usize> {
+        let candidates = self.workers.iter().enumerate().filter(|(_, w)| w.view.accepts_data() && is_allowed(w.id));
+        let rank = |(pos, w): (usize, &WorkerLoad)| {
+            (w.has_other_channel(channel), score(pos), w.own.rows.saturating_add(w.others.rows), pos)
         };
-        open.map(rank).reduce(|best, next| if next < best { next } else { best }).map(|(.., at)| at)
+        candidates.map(rank).reduce(|best, next| if next < best { next } else { best }).map(|(.., pos)| pos)
     }
 
-    /// Returns the position of the segment whose move is worth most, its new worker, and the reason.
-    pub fn best_move(&self) -> Option<(usize, usize, Reason)> {
+    /// Returns the most beneficial move as (segment index, new worker index, reason).
+    pub fn best_move(&self) -> Option<(usize, usize, AssignReason)> {
         let scores: Vec<f64> = self.workers.iter().map(|worker| self.score(worker)).collect();
         let lowest: Vec<Option<usize>> =
-            (0..self.channels).map(|channel| self.lowest(channel, |_| true, |at| scores[at])).collect();
-        let (mut best, mut most) = (None, 0.0);
-        for (at, placement) in self.placements.iter().enumerate().filter(|(_, one)| one.reason == Reason::Loaded) {
-            let (Some(from), Some(to)) = (placement.worker, lowest[placement.channel]) else { continue };
+            (0..self.channels).map(|channel| self.lowest_scoring(channel, |_| true, |pos| scores[pos])).collect();
+        let (mut best, mut best_net) = (None, 0.0);
+        for (pos, assignment) in self.assignments.iter().enumerate().filter(|(_, a)| a.reason == AssignReason::Loaded) {
+            let (Some(from), Some(to)) = (assignment.worker, lowest[assignment.channel]) else { continue };
             let (source, target, gap) = (&self.workers[from], &self.workers[to], scores[from] - scores[to]);
-            if !source.view.is_open() || target.is_foreign(placement.channel) {
+            if !source.view.accepts_data() || target.has_other_channel(assignment.channel) {
                 continue;
             }
-            if source.is_foreign(placement.channel) {
-                return Some((at, to, Reason::Isolated));
+            if source.has_other_channel(assignment.channel) {
+                return Some((pos, to, AssignReason::Isolated));
             }
             if gap <= scores[from] * self.tolerance {
                 continue;
             }
-            let step = |worker| self.weigh(worker, Share { segments: 1, rows: placement.rows }, Share::default());
-            let both = step(source) + step(target);
-            let (gain, cost) = (gap - (gap - both).abs(), both / 4.0);
-            if gain - cost > most {
-                (best, most) = (Some((at, to, Reason::Evened { gain, cost })), gain - cost);
+            let weight =
+                |worker| self.weigh(worker, DataSize { segments: 1, rows: assignment.rows }, DataSize::default());
+            let combined = weight(source) + weight(target);
+            let (gain, cost) = (gap - (gap - combined).abs(), combined / 4.0);
+            if gain - cost > best_net {
+                (best, best_net) = (Some((pos, to, AssignReason::Balanced { gain, cost })), gain - cost);
             }
         }
         best
     }
 }
 
-impl Worker {
-    fn is_foreign(&self, channel: usize) -> bool {
-        self.channel.is_some_and(|own| own != channel)
+impl WorkerLoad {
+    fn has_other_channel(&self, channel: usize) -> bool {
+        self.channel.is_some_and(|assigned| assigned != channel)
     }
 }

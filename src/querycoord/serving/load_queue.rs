@@ -1,43 +1,42 @@
-//! The loads of one query node: which of them runs next. The most urgent one does, but a collection with many or
-//! endless loads cannot take all places.
+//! The priority queue of loads for one query node. The most urgent load runs next, but reserved slots keep a collection
+//! with many or hung loads from starving the others.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
-use super::order::{OrderKey, Purpose};
+use super::action::{ActionKey, LoadCause};
 
 /// The number of segments and vchannels that one query node loads at the same time.
-const PLACES: usize = 32;
-/// Further places, one for each collection that has none.
-const RESERVE: usize = 8;
+const SLOTS: usize = 32;
+/// Extra slots for collections that have no running load, at most one each.
+const RESERVED_SLOTS: usize = 8;
 
-/// A collection, and the subject of its order.
-pub type Key = (i64, OrderKey);
-/// A position in a queue.
-pub type Ticket = (Purpose, u64);
+/// A collection id and an action key.
+pub type TrackerKey = (i64, ActionKey);
+/// A position in the queue: the priority, then a sequence number.
+pub type QueueTicket = (LoadCause, u64);
 
 #[derive(Default)]
 pub struct LoadQueue {
-    waiting: BTreeMap<Ticket, Key>,
+    waiting: BTreeMap<QueueTicket, TrackerKey>,
     running: usize,
-    /// By collection.
-    shares: BTreeMap<i64, Share>,
+    collections: BTreeMap<i64, CollectionLoads>,
     /// The first load of each collection that has none running.
-    unserved: BTreeSet<Ticket>,
-    /// Executed orders that need the node's report, oldest first.
-    pub unconfirmed: VecDeque<(Instant, Key)>,
+    starved: BTreeSet<QueueTicket>,
+    /// Executed actions that the node has not confirmed in a report yet, oldest first.
+    pub unconfirmed: VecDeque<(Instant, TrackerKey)>,
 }
 
 /// The loads of one collection.
 #[derive(Default)]
-struct Share {
-    waiting: BTreeSet<Ticket>,
+struct CollectionLoads {
+    waiting: BTreeSet<QueueTicket>,
     running: usize,
 }
 
-impl Share {
-    fn unserved(&self) -> Option<Ticket> {
-        self.waiting.first().copied().filter(|(purpose, _)| self.running == 0 && *purpose != Purpose::Balance)
+impl CollectionLoads {
+    fn starved(&self) -> Option<QueueTicket> {
+        self.waiting.first().copied().filter(|(cause, _)| self.running == 0 && *cause != LoadCause::Balance)
     }
 }
 
@@ -47,48 +46,48 @@ impl LoadQueue {
         self.running + self.waiting.len()
     }
 
-    pub fn add(&mut self, ticket: Ticket, key: Key) {
-        self.change(key.0, |share| _ = share.waiting.insert(ticket));
+    pub fn add(&mut self, ticket: QueueTicket, key: TrackerKey) {
+        self.update(key.0, |loads| _ = loads.waiting.insert(ticket));
         self.waiting.insert(ticket, key);
     }
 
     /// Returns the load that may start now.
-    pub fn first(&self) -> Option<Ticket> {
+    pub fn peek(&self) -> Option<QueueTicket> {
         match self.running {
-            ..PLACES => self.waiting.keys().next().copied(),
-            running => self.unserved.first().copied().filter(|_| running < PLACES + RESERVE),
+            ..SLOTS => self.waiting.keys().next().copied(),
+            running => self.starved.first().copied().filter(|_| running < SLOTS + RESERVED_SLOTS),
         }
     }
 
-    /// Gives a waiting load a place, until [`Self::end`].
-    pub fn start(&mut self, ticket: Ticket) -> Option<Key> {
+    /// Gives a waiting load a slot, which it holds until [`Self::finish`].
+    pub fn start(&mut self, ticket: QueueTicket) -> Option<TrackerKey> {
         let key = self.remove(ticket)?;
-        self.change(key.0, |share| share.running += 1);
+        self.update(key.0, |loads| loads.running += 1);
         self.running += 1;
         Some(key)
     }
 
     /// Removes a waiting load.
-    pub fn remove(&mut self, ticket: Ticket) -> Option<Key> {
+    pub fn remove(&mut self, ticket: QueueTicket) -> Option<TrackerKey> {
         let key = self.waiting.remove(&ticket)?;
-        self.change(key.0, |share| _ = share.waiting.remove(&ticket));
+        self.update(key.0, |loads| _ = loads.waiting.remove(&ticket));
         Some(key)
     }
 
-    pub fn end(&mut self, collection: i64) {
-        self.change(collection, |share| share.running = share.running.saturating_sub(1));
+    pub fn finish(&mut self, collection: i64) {
+        self.update(collection, |loads| loads.running = loads.running.saturating_sub(1));
         self.running = self.running.saturating_sub(1);
     }
 
-    fn change(&mut self, collection: i64, change: impl FnOnce(&mut Share)) {
-        let share = self.shares.entry(collection).or_default();
-        if let Some(ticket) = share.unserved() {
-            self.unserved.remove(&ticket);
+    fn update(&mut self, collection: i64, change: impl FnOnce(&mut CollectionLoads)) {
+        let loads = self.collections.entry(collection).or_default();
+        if let Some(ticket) = loads.starved() {
+            self.starved.remove(&ticket);
         }
-        change(share);
-        self.unserved.extend(share.unserved());
-        if share.running == 0 && share.waiting.is_empty() {
-            self.shares.remove(&collection);
+        change(loads);
+        self.starved.extend(loads.starved());
+        if loads.running == 0 && loads.waiting.is_empty() {
+            self.collections.remove(&collection);
         }
     }
 }

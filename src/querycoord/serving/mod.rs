@@ -1,19 +1,20 @@
-//! The leader's task for loaded collections. It makes query nodes load and serve the required data, and release
-//! everything else.
+//! The leader task that makes query nodes load and serve the required data, and release everything else. A *delegator*
+//! (shard leader) serves one vchannel, and *routes* each sealed segment to the *worker* that holds it.
 //!
-//! - `report`, `node_data`: the data on the nodes; `target`: the data that they should have;
-//! - `replica_nodes`: each replica's nodes;
-//! - `plan`: derives the next orders from these; `layout`: the balance policies; `explain`: a plan in words;
-//! - `order`, `request`, `inherit`: an order, and its gRPC call; `sources`: reads segments from DataCoord's state;
-//! - `node`: the client of a node; `switch`: its one call that must not come late;
-//! - `runs`: open orders; `load_queue`: the loads of one node; `recovery`: the replacement of nodes;
-//! - `control_loop`: the main loop; `board`: its data for other calls.
+//! - `report`, `node_data`: the data that nodes have; `target`: the data that they should have;
+//! - `replica_nodes`: assigns nodes to replicas;
+//! - `plan`: derives the next actions from these; `layout`: the balance policies; `explain`: describes a plan;
+//! - `action`, `request`, `inherit`: actions and their RPCs; `sources`: reads segments from DataCoord's state;
+//! - `node`: the query node client; `switch`: the fenced RPC that switches a delegator's target;
+//! - `tracker`: pending actions; `load_queue`: the loads of one node; `recovery`: node replacement;
+//! - `control_loop`: the main loop; `cache`: the state that it shares with RPC handlers.
 //!
-//! The data on the nodes is not in the log: each leader requests it again before it decides anything. The delegators of
-//! each vchannel and the searched partitions are committed (`state/serving`). A new leader can therefore answer proxies
-//! at once.
+//! The data distribution is not replicated: each new leader polls it before deciding anything. The delegators of each
+//! vchannel and the served partitions are committed (`state/serving`), so a new leader can respond to proxies
+//! immediately.
 
-mod board;
+mod action;
+mod cache;
 mod control_loop;
 mod explain;
 mod inherit;
@@ -22,19 +23,18 @@ mod load_queue;
 mod metrics;
 mod node;
 mod node_data;
-mod order;
 mod plan;
 mod recovery;
 mod replica_nodes;
 mod report;
 mod request;
-mod runs;
 mod seek;
 pub mod sources;
 mod switch;
 mod target;
 #[cfg(test)]
 mod tests;
+mod tracker;
 
 use std::io;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ use parking_lot::Mutex;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::clock::{Clock, SystemClock};
 use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::cluster::replica::{self, Replica};
+use roost_core::cluster::raft_node::{self, RaftNode};
 use roost_core::config::{LiveConfig, SegmentPolicy};
 use roost_core::nodes::milvus_channel::MilvusCluster;
 use roost_core::nodes::proxy;
@@ -52,77 +52,77 @@ use roost_core::state::View;
 use tokio::sync::{mpsc, oneshot};
 use tonic::async_trait;
 
-use control_loop::{LeaderState, Question};
+use control_loop::{ControlLoop, StateCallback};
 
-pub use board::ServingStatus;
-pub use control_loop::{CollectionHealth, Transfer, live};
+pub use action::Action;
+pub use cache::ServingCache;
+pub use control_loop::{CollectionHealth, DataTransfer, live_nodes};
 pub use metrics::ServingCounts;
-pub use node::{NodeError, connect};
-pub use order::Order;
+pub use node::{QueryNodeError, connect};
 pub use request::index_info;
 
-/// For this time after an election, a load that the previous leader ordered may still reach a delegator.
-const LATE_LOADS_WAIT: Duration = Duration::from_secs(300);
+/// For this long after an election, a load sent by the previous leader may still reach a delegator.
+const LATE_LOAD_WINDOW: Duration = Duration::from_secs(300);
 
 /// The leader task that controls the query nodes, with the state that other calls read.
 pub struct ServingTask {
-    replica: Arc<dyn Replica>,
+    raft: Arc<dyn RaftNode>,
     clock: Arc<dyn Clock>,
-    pub board: Arc<ServingStatus>,
-    place: proxy::SessionFolder,
+    pub cache: Arc<ServingCache>,
+    session_prefix: proxy::SessionPrefix,
     pub cluster: MilvusCluster,
     /// The prefix of all paths in the object store (Milvus: minio.rootPath).
-    files: String,
+    storage_root: String,
     pub(super) config: LiveConfig,
-    late_loads_wait: Duration,
-    /// The way to the loop of the latest term.
-    questions: Mutex<Option<mpsc::Sender<Question>>>,
-    pub(super) metrics: metrics::Metrics,
+    late_load_window: Duration,
+    /// The channel to the control loop of the latest term.
+    callbacks: Mutex<Option<mpsc::Sender<StateCallback>>>,
+    pub(super) metrics: metrics::ServingMetrics,
 }
 
 impl ServingTask {
-    /// `root` is Milvus' etcd.rootPath, and `files` is minio.rootPath.
+    /// `etcd_root` is Milvus' etcd.rootPath, and `storage_root` is minio.rootPath.
     pub fn new(
-        replica: Arc<dyn Replica>,
-        root: &str,
+        raft: Arc<dyn RaftNode>,
+        etcd_root: &str,
         cluster: &MilvusCluster,
-        files: &str,
+        storage_root: &str,
         config: LiveConfig,
     ) -> Arc<Self> {
         Arc::new(ServingTask {
-            replica,
+            raft,
             clock: Arc::new(SystemClock::default()),
-            board: Arc::default(),
-            place: proxy::SessionFolder::under(root),
+            cache: Arc::default(),
+            session_prefix: proxy::SessionPrefix::new(etcd_root),
             cluster: cluster.clone(),
-            files: files.to_owned(),
+            storage_root: storage_root.to_owned(),
             config,
-            late_loads_wait: LATE_LOADS_WAIT,
-            questions: Mutex::default(),
-            metrics: metrics::Metrics::default(),
+            late_load_window: LATE_LOAD_WINDOW,
+            callbacks: Mutex::default(),
+            metrics: metrics::ServingMetrics::default(),
         })
     }
 
-    pub(super) fn leads(&self) -> bool {
-        self.replica.leadership().borrow().is_self
+    pub(super) fn is_leader(&self) -> bool {
+        self.raft.leadership().borrow().is_self
     }
 
-    /// Returns the policy in use, and whether moves for balance are suspended.
-    pub(super) fn balance(&self, view: &View<'_>) -> io::Result<(SegmentPolicy, bool)> {
-        let chosen = view.balance()?;
-        Ok((chosen.policy.parse().unwrap_or(self.config.get().query.balancer), chosen.suspended))
+    /// Returns the policy in use, and whether balancing is suspended.
+    pub(super) fn balance_settings(&self, view: &View<'_>) -> io::Result<(SegmentPolicy, bool)> {
+        let stored = view.balance()?;
+        Ok((stored.policy.parse().unwrap_or(self.config.get().query.balancer), stored.suspended))
     }
 
     /// Runs a short function in the leader's loop, and returns its result.
-    pub(super) async fn ask<T: Send + 'static>(
+    pub(super) async fn with_state<T: Send + 'static>(
         &self,
-        question: impl FnOnce(&mut LeaderState<'_>) -> T + Send + 'static,
+        callback: impl FnOnce(&mut ControlLoop<'_>) -> T + Send + 'static,
     ) -> Result<T, CallError> {
-        let (sender, answer) = oneshot::channel();
-        let questions = self.questions.lock().clone().ok_or(replica::Error::NotLeader)?;
-        let question: Question = Box::new(move |state| _ = sender.send(question(state)));
-        questions.send(question).await.map_err(|_| replica::Error::NotLeader)?;
-        Ok(answer.await.map_err(|_| replica::Error::NotLeader)?)
+        let (sender, receiver) = oneshot::channel();
+        let callbacks = self.callbacks.lock().clone().ok_or(raft_node::RaftNodeError::NotLeader)?;
+        let callback: StateCallback = Box::new(move |state| _ = sender.send(callback(state)));
+        callbacks.send(callback).await.map_err(|_| raft_node::RaftNodeError::NotLeader)?;
+        Ok(receiver.await.map_err(|_| raft_node::RaftNodeError::NotLeader)?)
     }
 }
 
@@ -132,7 +132,7 @@ impl LeaderTask for ServingTask {
         "serving"
     }
 
-    /// Calls wait for the new loop from the election on, instead of being rejected and retried.
+    /// Starting at the election lets calls queue for the new loop instead of being rejected and retried.
     fn starts_at_election(&self) -> bool {
         true
     }

@@ -1,4 +1,4 @@
-//! The data that query nodes have of one collection.
+//! The data distribution of one collection: the segments and delegators that query nodes report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use litemap::LiteMap;
 use smallvec::SmallVec;
 
 /// A short list of ids.
-pub type Ids = SmallVec<[i64; 2]>;
+pub type IdList = SmallVec<[i64; 2]>;
 
 /// An index that a node has loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,16 +16,16 @@ pub struct LoadedIndex {
     pub field: i64,
 }
 
-/// What a node has loaded beside the rows of a segment.
+/// The indexes and statistics that a node has loaded for a segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Parts {
+pub struct LoadedParts {
     /// Ascending.
     pub indexes: SmallVec<[LoadedIndex; 1]>,
     /// The JSON fields that have statistics.
-    pub statistics: Ids,
+    pub statistics: IdList,
 }
 
-impl Parts {
+impl LoadedParts {
     pub fn has_index(&self, id: i64) -> bool {
         self.indexes.iter().any(|index| index.id == id)
     }
@@ -33,35 +33,35 @@ impl Parts {
 
 /// The data on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NodeData {
+pub struct NodeDist {
     /// Sealed segments by id.
-    pub sealed: BTreeMap<i64, Sealed>,
+    pub sealed: BTreeMap<i64, LoadedSegment>,
     /// Vchannels for which the node is a delegator.
-    pub shards: BTreeMap<Arc<str>, Shard>,
+    pub shards: BTreeMap<Arc<str>, ShardView>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sealed {
+pub struct LoadedSegment {
     pub channel: Arc<str>,
-    /// Increases with each load order.
+    /// Increases with each load action.
     pub version: i64,
-    pub parts: Parts,
+    pub parts: LoadedParts,
 }
 
 /// A vchannel as its delegator reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Shard {
-    /// Increases with each watch order: of two delegators the newer one leads.
+pub struct ShardView {
+    /// Increases with each watch action. Of two delegators, the newer one is the shard leader.
     pub version: i64,
     /// The version of the target that the delegator received last.
     pub target: i64,
     pub serviceable: bool,
-    /// Whether the delegator still reads old messages from the log.
+    /// Whether the delegator is still catching up with the WAL.
     pub catching_up: bool,
     /// The node of each sealed segment; -1 if no node has it any more.
     pub routes: LiteMap<i64, i64>,
     pub growing: BTreeSet<i64>,
-    /// The version of each partition's statistics, with which searches skip segments.
+    /// The version of each partition's statistics, which searches use to prune segments.
     pub partition_statistics: BTreeMap<i64, i64>,
 }
 
@@ -70,8 +70,8 @@ pub struct Shard {
 pub struct Distribution {
     /// Sorted by segment and node.
     pub copies: Vec<SegmentCopy>,
-    pub delegators: Vec<Delegator>,
-    /// The names that the copies share.
+    pub delegators: Vec<DelegatorDist>,
+    /// Interned channel names, shared by the copies.
     channels: Vec<Arc<str>>,
 }
 
@@ -82,14 +82,14 @@ pub struct SegmentCopy {
     pub node: i64,
     pub channel: Arc<str>,
     pub version: i64,
-    pub parts: Parts,
+    pub parts: LoadedParts,
 }
 
 #[derive(Clone, Debug)]
-pub struct Delegator {
+pub struct DelegatorDist {
     pub node: i64,
     pub channel: Arc<str>,
-    pub shard: Shard,
+    pub shard: ShardView,
 }
 
 impl Distribution {
@@ -98,25 +98,25 @@ impl Distribution {
     }
 
     /// Replaces the data of one node.
-    pub fn replace(&mut self, node: i64, distribution: NodeData) {
+    pub fn replace(&mut self, node: i64, distribution: NodeDist) {
         self.delegators.retain(|delegator| delegator.node != node);
-        self.delegators.extend(distribution.shards.into_iter().map(|(channel, shard)| Delegator {
+        self.delegators.extend(distribution.shards.into_iter().map(|(channel, shard)| DelegatorDist {
             node,
             channel,
             shard,
         }));
         self.copies.retain(|copy| copy.node != node);
-        for (segment, Sealed { channel, version, parts }) in distribution.sealed {
-            let known = self.channels.iter().find(|known| **known == channel).cloned();
-            self.channels.extend(known.is_none().then(|| channel.clone()));
-            self.copies.push(SegmentCopy { segment, node, channel: known.unwrap_or(channel), version, parts });
+        for (segment, LoadedSegment { channel, version, parts }) in distribution.sealed {
+            let interned = self.channels.iter().find(|interned| **interned == channel).cloned();
+            self.channels.extend(interned.is_none().then(|| channel.clone()));
+            self.copies.push(SegmentCopy { segment, node, channel: interned.unwrap_or(channel), version, parts });
         }
         self.copies.sort_by_key(|copy| (copy.segment, copy.node));
     }
 
-    /// Returns the position of a copy.
-    pub fn find(&self, segment: i64, node: i64) -> Option<usize> {
-        self.copies_of(segment).find(|(_, copy)| copy.node == node).map(|(at, _)| at)
+    /// Returns the index in `copies` of a node's copy of a segment.
+    pub fn position(&self, segment: i64, node: i64) -> Option<usize> {
+        self.copies_of(segment).find(|(_, copy)| copy.node == node).map(|(pos, _)| pos)
     }
 
     /// Returns the copies of a segment with their positions.
@@ -125,17 +125,17 @@ impl Distribution {
         (first..).zip(&self.copies[first..]).take_while(move |(_, copy)| copy.segment == segment)
     }
 
-    pub fn delegators_of<'d>(&'d self, channel: &'d str) -> impl Iterator<Item = &'d Delegator> {
+    pub fn delegators_of<'d>(&'d self, channel: &'d str) -> impl Iterator<Item = &'d DelegatorDist> {
         self.delegators.iter().filter(move |delegator| *delegator.channel == *channel)
     }
 
-    /// Returns the nodes whose copies these delegators use. Each is given as its vchannel and its node.
+    /// Returns the workers whose copies these delegators use. Each delegator is given as (vchannel, node).
     pub fn workers_of<'d>(&'d self, delegators: impl Iterator<Item = (&'d str, i64)>) -> BTreeSet<i64> {
         let mut workers = BTreeSet::new();
         for (channel, node) in delegators {
-            let found = self.delegators_of(channel).filter(|one| one.node == node);
-            for (segment, worker) in found.flat_map(|one| one.shard.routes.iter()) {
-                if !workers.contains(worker) && self.find(*segment, *worker).is_some() {
+            let matching = self.delegators_of(channel).filter(|d| d.node == node);
+            for (segment, worker) in matching.flat_map(|d| d.shard.routes.iter()) {
+                if !workers.contains(worker) && self.position(*segment, *worker).is_some() {
                     workers.insert(*worker);
                 }
             }
@@ -148,6 +148,6 @@ impl Distribution {
     }
 
     pub fn channels_on(&self, node: i64) -> impl Iterator<Item = String> {
-        self.delegators.iter().filter(move |one| one.node == node).map(|one| one.channel.to_string())
+        self.delegators.iter().filter(move |d| d.node == node).map(|d| d.channel.to_string())
     }
 }

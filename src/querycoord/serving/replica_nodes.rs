@@ -5,7 +5,7 @@ use litemap::LiteMap;
 use roost_core::pb::store;
 use roost_core::state::{DEFAULT_GROUP, ServedReplica};
 
-use super::plan::NodeView;
+use super::plan::QueryNodeView;
 use super::seek::seeker;
 
 /// The nodes of a replica, including leaving ones. Each list is in ascending order.
@@ -17,118 +17,126 @@ pub struct ReplicaNodes {
     /// Nodes that may be delegators of the replica.
     pub streamers: Vec<i64>,
     /// Whether the nodes are divided among several replicas, so that both lists must be committed.
-    pub shares: bool,
+    pub is_split: bool,
 }
 
-type Nodes = LiteMap<i64, NodeView>;
+type Nodes = LiteMap<i64, QueryNodeView>;
 
-/// Assigns the nodes to replicas. A node stays with its replica, unless another replica would have two nodes fewer.
-/// `homes` contains the resource group of each node. With `is_strict`, replicas use only the streaming nodes of their
-/// own groups, and those without a label are in the default group.
-pub fn replica_nodes(
+/// Assigns nodes to replicas. A node stays with its replica unless another replica has at least two fewer nodes.
+/// `node_groups` maps each node to its resource group. With `is_strict`, a replica uses only the streaming nodes of its
+/// own group, and unlabeled nodes belong to the default group.
+pub fn assign_nodes(
     load: &store::Load,
     recorded: &store::Serving,
     nodes: &Nodes,
-    homes: &LiteMap<i64, String>,
+    node_groups: &LiteMap<i64, String>,
     is_strict: bool,
 ) -> Vec<ReplicaNodes> {
-    let of = |kind: fn(&NodeView) -> bool| {
+    let select = |kind: fn(&QueryNodeView) -> bool| {
         let mut ids = Vec::with_capacity(nodes.len());
-        ids.extend(nodes.iter().filter(|(_, place)| kind(place)).map(|(id, _)| *id));
+        ids.extend(nodes.iter().filter(|(_, view)| kind(view)).map(|(id, _)| *id));
         ids
     };
-    let (workers, streamers) = (of(|place| place.is_worker), of(|place| place.is_streamer));
-    let group = |at: usize| load.replicas.get(at).map(|replica| replica.resource_group.as_str());
+    let (workers, streamers) = (select(|view| view.is_worker), select(|view| view.is_streamer));
+    let group = |pos: usize| load.replicas.get(pos).map(|replica| replica.resource_group.as_str());
     // A leaving node is in no group, and serves until it is gone.
-    let leaves = |id: i64| nodes.get(&id).is_some_and(|place| place.leaving);
-    let fits =
-        |id: i64, home: Option<&String>, at: usize| home.map_or_else(|| leaves(id), |home| group(at) == Some(home));
-    let holds = |id: i64, at: usize| fits(id, homes.get(&id), at);
+    let is_leaving = |id: i64| nodes.get(&id).is_some_and(|view| view.leaving);
+    let fits = |id: i64, label: Option<&String>, pos: usize| {
+        label.map_or_else(|| is_leaving(id), |label| group(pos) == Some(label))
+    };
+    let can_hold = |id: i64, pos: usize| fits(id, node_groups.get(&id), pos);
     let isolated: Vec<bool> =
-        load.replicas.iter().map(|one| is_isolated(load, &one.resource_group, nodes, homes)).collect();
-    // Streaming nodes need no group. A node with a group serves others only if these have no other node.
-    let own = |id: i64, at: usize| match homes.get(&id) {
-        Some(home) => group(at) == Some(home),
-        None if is_strict => group(at) == Some(DEFAULT_GROUP),
-        None => isolated.get(at) != Some(&true),
+        load.replicas.iter().map(|r| is_isolated(load, &r.resource_group, nodes, node_groups)).collect();
+    // Streaming nodes may be unlabeled. A labeled node serves another group's replica only as a fallback.
+    let is_preferred = |id: i64, pos: usize| match node_groups.get(&id) {
+        Some(label) => group(pos) == Some(label),
+        None if is_strict => group(pos) == Some(DEFAULT_GROUP),
+        None => isolated.get(pos) != Some(&true),
     };
-    let alone: Vec<bool> = (0..load.replicas.len()).map(|at| !streamers.iter().any(|id| own(*id, at))).collect();
-    let answers = |id: i64, at: usize| own(id, at) || (!is_strict && alone.get(at) == Some(&true));
+    let needs_fallback: Vec<bool> =
+        (0..load.replicas.len()).map(|pos| !streamers.iter().any(|id| is_preferred(*id, pos))).collect();
+    let can_delegate =
+        |id: i64, pos: usize| is_preferred(id, pos) || (!is_strict && needs_fallback.get(pos) == Some(&true));
     if let [replica] = load.replicas.as_slice() {
-        let mut home = seeker(homes.iter().map(|(id, home)| (*id, home)));
-        let workers = workers.into_iter().filter(|id| fits(*id, home(*id), 0)).collect();
-        let streamers = streamers.into_iter().filter(|id| answers(*id, 0)).collect();
-        return vec![ReplicaNodes { replica: replica.id, workers, streamers, shares: false }];
+        let mut label = seeker(node_groups.iter().map(|(id, label)| (*id, label)));
+        let workers = workers.into_iter().filter(|id| fits(*id, label(*id), 0)).collect();
+        let streamers = streamers.into_iter().filter(|id| can_delegate(*id, 0)).collect();
+        return vec![ReplicaNodes { replica: replica.id, workers, streamers, is_split: false }];
     }
-    let known = |id: i64| recorded.replicas.iter().find(|replica| replica.id == id);
-    let before = |list: fn(&store::ServingReplica) -> &Vec<i64>| {
-        load.replicas.iter().map(|replica| known(replica.id).map(list).cloned().unwrap_or_default()).collect()
+    let find_recorded = |id: i64| recorded.replicas.iter().find(|replica| replica.id == id);
+    let previous = |list: fn(&store::ServingReplica) -> &Vec<i64>| {
+        load.replicas.iter().map(|replica| find_recorded(replica.id).map(list).cloned().unwrap_or_default()).collect()
     };
-    let workers = shared(&workers, before(|replica| &replica.nodes), &holds, nodes);
-    let mut streamers = shared(&streamers, before(|replica| &replica.streaming_nodes), &answers, nodes);
-    pair_up(&workers, &mut streamers, &answers, nodes);
+    let workers = distribute(&workers, previous(|replica| &replica.nodes), &can_hold, nodes);
+    let mut streamers = distribute(&streamers, previous(|replica| &replica.streaming_nodes), &can_delegate, nodes);
+    pair_up(&workers, &mut streamers, &can_delegate, nodes);
     let lists = workers.into_iter().zip(streamers);
-    let of_replica = |(replica, (workers, streamers)): (&store::Replica, (Vec<i64>, Vec<i64>))| ReplicaNodes {
+    let to_nodes = |(replica, (workers, streamers)): (&store::Replica, (Vec<i64>, Vec<i64>))| ReplicaNodes {
         replica: replica.id,
         workers,
         streamers,
-        shares: true,
+        is_split: true,
     };
-    load.replicas.iter().zip(lists).map(of_replica).collect()
+    load.replicas.iter().zip(lists).map(to_nodes).collect()
 }
 
-/// Whether a group has a streaming node of its own for each of its replicas. Then it uses no other.
-fn is_isolated(load: &store::Load, group: &str, nodes: &Nodes, homes: &LiteMap<i64, String>) -> bool {
-    let is_own = |(id, view): &(&i64, &NodeView)| {
-        view.is_streamer && !view.leaving && homes.get(*id).is_some_and(|home| home == group)
+/// Whether a group has its own streaming node for each of its replicas, in which case it uses no outside nodes.
+fn is_isolated(load: &store::Load, group: &str, nodes: &Nodes, node_groups: &LiteMap<i64, String>) -> bool {
+    let is_member = |(id, view): &(&i64, &QueryNodeView)| {
+        view.is_streamer && !view.leaving && node_groups.get(*id).is_some_and(|label| label == group)
     };
     let replicas = load.replicas.iter().filter(|replica| replica.resource_group == group);
-    group != DEFAULT_GROUP && nodes.iter().filter(is_own).count() >= replicas.count()
+    group != DEFAULT_GROUP && nodes.iter().filter(is_member).count() >= replicas.count()
 }
 
-/// Moves streaming nodes from replicas without workers to those that have only workers. Neither could answer otherwise.
+/// Moves streaming nodes from replicas without workers to replicas with only workers. Otherwise neither could serve.
 fn pair_up(workers: &[Vec<i64>], streamers: &mut [Vec<i64>], fits: &dyn Fn(i64, usize) -> bool, nodes: &Nodes) {
-    let stays = |id: &i64| nodes.get(id).is_some_and(|place| !place.leaving);
-    let (able, idle): (Vec<usize>, Vec<usize>) = (0..workers.len()).partition(|at| workers[*at].iter().any(stays));
-    for to in able {
-        if streamers[to].iter().any(stays) {
+    let is_active = |id: &i64| nodes.get(id).is_some_and(|view| !view.leaving);
+    let (with_workers, idle): (Vec<usize>, Vec<usize>) =
+        (0..workers.len()).partition(|pos| workers[*pos].iter().any(is_active));
+    for to in with_workers {
+        if streamers[to].iter().any(is_active) {
             continue;
         }
-        let spare = |from: &usize| Some((*from, streamers[*from].iter().position(|id| stays(id) && fits(*id, to))?));
-        let Some((from, at)) = idle.iter().find_map(spare) else { continue };
-        let moved = streamers[from].remove(at);
+        let spare =
+            |from: &usize| Some((*from, streamers[*from].iter().position(|id| is_active(id) && fits(*id, to))?));
+        let Some((from, pos)) = idle.iter().find_map(spare) else { continue };
+        let moved = streamers[from].remove(pos);
         streamers[to].push(moved);
         streamers[to].sort_unstable();
     }
 }
 
-/// Returns one list of suitable nodes for each list in `before`.
-fn shared(all: &[i64], before: Vec<Vec<i64>>, fits: &dyn Fn(i64, usize) -> bool, nodes: &Nodes) -> Vec<Vec<i64>> {
-    let stays = |id: &i64| nodes.get(id).is_some_and(|place| !place.leaving);
-    let mut lists: Vec<Vec<i64>> = Vec::with_capacity(before.len());
+/// Distributes `all` evenly among the replicas, keeping the `previous` assignment where possible.
+fn distribute(all: &[i64], previous: Vec<Vec<i64>>, fits: &dyn Fn(i64, usize) -> bool, nodes: &Nodes) -> Vec<Vec<i64>> {
+    let is_active = |id: &i64| nodes.get(id).is_some_and(|view| !view.leaving);
+    let mut lists: Vec<Vec<i64>> = Vec::with_capacity(previous.len());
     let mut free = all.to_vec();
-    for (at, old) in before.into_iter().enumerate() {
-        let kept: Vec<i64> = old.into_iter().filter(|id| free.contains(id) && fits(*id, at)).collect();
-        free.retain(|id| !kept.contains(id));
-        lists.push(kept);
+    for (pos, old) in previous.into_iter().enumerate() {
+        let retained: Vec<i64> = old.into_iter().filter(|id| free.contains(id) && fits(*id, pos)).collect();
+        free.retain(|id| !retained.contains(id));
+        lists.push(retained);
     }
     // Leaving nodes do not count.
-    let size = |list: &Vec<i64>| list.iter().filter(|id| stays(id)).count();
-    for id in free.into_iter().filter(stays) {
-        let open = lists.iter_mut().enumerate().filter(|(at, _)| fits(id, *at));
-        if let Some((_, list)) = open.min_by_key(|(_, list)| size(list)) {
+    let size = |list: &Vec<i64>| list.iter().filter(|id| is_active(id)).count();
+    for id in free.into_iter().filter(is_active) {
+        let candidates = lists.iter_mut().enumerate().filter(|(pos, _)| fits(id, *pos));
+        if let Some((_, list)) = candidates.min_by_key(|(_, list)| size(list)) {
             list.push(id);
         }
     }
-    let uneven = |lists: &[Vec<i64>]| {
-        lists.iter().enumerate().find_map(|(from, many)| {
-            let may = |to: usize| many.iter().rev().find(|id| stays(id) && fits(**id, to)).copied();
-            let small = lists.iter().enumerate().filter(|(_, few)| size(many) >= size(few) + 2);
-            small.filter_map(|(to, few)| Some((size(few), to, may(to)?))).min().map(|(_, to, id)| (from, to, id))
+    let find_move = |lists: &[Vec<i64>]| {
+        lists.iter().enumerate().find_map(|(from, source)| {
+            let movable = |to: usize| source.iter().rev().find(|id| is_active(id) && fits(**id, to)).copied();
+            let smaller = lists.iter().enumerate().filter(|(_, dest)| size(source) >= size(dest) + 2);
+            smaller
+                .filter_map(|(to, dest)| Some((size(dest), to, movable(to)?)))
+                .min()
+                .map(|(_, to, id)| (from, to, id))
         })
     };
     for _ in 0..all.len() {
-        let Some((from, to, moved)) = uneven(&lists) else { break };
+        let Some((from, to, moved)) = find_move(&lists) else { break };
         if let Some(list) = lists.get_mut(from) {
             list.retain(|id| *id != moved);
         }
@@ -141,18 +149,18 @@ fn shared(all: &[i64], before: Vec<Vec<i64>>, fits: &dyn Fn(i64, usize) -> bool,
 }
 
 impl ReplicaNodes {
-    /// Whether it has nodes of both kinds.
+    /// Whether the replica has both a worker and a streaming node.
     pub fn can_serve(&self) -> bool {
         !self.workers.is_empty() && !self.streamers.is_empty()
     }
 
     /// Converts the replica to its committed form.
-    pub fn served(&self, delegators: Vec<(String, i64, bool)>) -> ServedReplica {
-        let remembered = |list: &Vec<i64>| if self.shares { list.clone() } else { Vec::new() };
+    pub fn to_served(&self, delegators: Vec<(String, i64, bool)>) -> ServedReplica {
+        let if_split = |list: &Vec<i64>| if self.is_split { list.clone() } else { Vec::new() };
         ServedReplica {
             id: self.replica,
-            nodes: remembered(&self.workers),
-            streaming_nodes: remembered(&self.streamers),
+            nodes: if_split(&self.workers),
+            streaming_nodes: if_split(&self.streamers),
             delegators,
         }
     }

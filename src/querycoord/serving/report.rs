@@ -1,5 +1,5 @@
-//! Reads a node's answer to GetDataDistribution, and finds the collections that have changed. A node always reports all
-//! of its data, so only the needed fields are decoded.
+//! Decodes a node's GetDataDistribution response (its *report*) and finds the collections that changed. A report always
+//! lists all of the node's data, so only the needed fields are decoded.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
@@ -14,15 +14,15 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::ProstCodec;
 
-use super::node::{NodeError, checked};
-use super::node_data::{LoadedIndex, NodeData, Parts, Sealed, Shard};
+use super::node::{QueryNodeError, check_status};
+use super::node_data::{LoadedIndex, LoadedParts, LoadedSegment, NodeDist, ShardView};
 use super::seek::seeker;
 
 /// What the leader remembers of a node's last complete report.
 #[derive(Debug, Default)]
-pub struct Summary {
-    /// The node's own time of its last change.
-    pub changed: i64,
+pub struct ReportSummary {
+    /// The time of the last change, in the node's own clock.
+    pub modified_ts: i64,
     /// A hash of the data of each collection.
     pub collections: BTreeMap<i64, u64>,
     pub segments: usize,
@@ -30,19 +30,19 @@ pub struct Summary {
     pub memory_mb: u32,
     /// Whether a delegator on the node is not ready yet.
     pub has_unready: bool,
-    /// The greatest version in the report, which later orders must exceed.
+    /// The greatest version in the report, which later actions must exceed.
     pub version: i64,
 }
 
-pub struct Report {
-    pub summary: Summary,
+pub struct NodeReport {
+    pub summary: ReportSummary,
     /// The data of the collections that differ from the previous report.
-    pub changes: BTreeMap<i64, NodeData>,
+    pub changes: BTreeMap<i64, NodeDist>,
 }
 
 /// The needed fields of `GetDataDistributionResponse`.
 #[derive(Message)]
-struct Answer {
+struct Response {
     #[prost(message, optional, tag = "1")]
     status: Option<common::Status>,
     #[prost(message, repeated, tag = "3")]
@@ -52,12 +52,12 @@ struct Answer {
     #[prost(message, repeated, tag = "5")]
     views: Vec<View>,
     #[prost(int64, tag = "6")]
-    changed: i64,
+    modified_ts: i64,
     #[prost(double, tag = "7")]
     memory_mb: f64,
 }
 
-/// Those of `SegmentVersionInfo`.
+/// The needed fields of `SegmentVersionInfo`.
 #[derive(Message)]
 struct Segment {
     #[prost(int64, tag = "1")]
@@ -73,7 +73,7 @@ struct Segment {
     #[prost(int32, tag = "8")]
     level: i32,
     #[prost(message, repeated, tag = "11")]
-    statistics: Vec<Key>,
+    statistics: Vec<MapKey>,
 }
 
 /// An entry of the map `index_info`.
@@ -91,7 +91,7 @@ struct Index {
     id: i64,
 }
 
-/// Those of `LeaderView`, with lists in place of its maps.
+/// The needed fields of `LeaderView`, with maps decoded as entry lists.
 #[derive(Message)]
 struct View {
     #[prost(int64, tag = "1")]
@@ -101,7 +101,7 @@ struct View {
     #[prost(message, repeated, tag = "3")]
     routes: Vec<Route>,
     #[prost(message, repeated, tag = "5")]
-    growing: Vec<Key>,
+    growing: Vec<MapKey>,
     #[prost(int64, tag = "6")]
     target: i64,
     #[prost(btree_map = "int64, int64", tag = "8")]
@@ -115,28 +115,29 @@ struct Route {
     #[prost(int64, tag = "1")]
     segment: i64,
     #[prost(message, required, tag = "2")]
-    place: SegmentDist,
+    dist: SegmentDist,
 }
 
 /// An entry of a map whose values are not needed.
 #[derive(Hash, Message)]
-struct Key {
+struct MapKey {
     #[prost(int64, tag = "1")]
     id: i64,
 }
 
-/// Returns `None` for the short answer that means that nothing has changed after `since`.
-pub fn read(bytes: &[u8], since: i64, previous: &Summary) -> Result<Option<Report>, NodeError> {
-    let answer = Answer::decode(bytes).map_err(|error| NodeError::Unreachable(error.to_string()))?;
-    let Answer { status, mut segments, channels, views, changed, memory_mb } = answer;
-    checked(status.unwrap_or_default())?;
-    if since != 0 && changed == since && segments.is_empty() && channels.is_empty() && views.is_empty() {
+/// Returns `None` for the empty response by which a node signals that nothing changed after `since`.
+pub fn decode(bytes: &[u8], since: i64, previous: &ReportSummary) -> Result<Option<NodeReport>, QueryNodeError> {
+    let response = Response::decode(bytes).map_err(|error| QueryNodeError::Unreachable(error.to_string()))?;
+    let Response { status, mut segments, channels, views, modified_ts, memory_mb } = response;
+    check_status(status.unwrap_or_default())?;
+    if since != 0 && modified_ts == since && segments.is_empty() && channels.is_empty() && views.is_empty() {
         return Ok(None);
     }
-    let mut summary = Summary { changed, channels: views.len(), memory_mb: memory_mb as u32, ..Summary::default() };
+    let mut summary =
+        ReportSummary { modified_ts, channels: views.len(), memory_mb: memory_mb as u32, ..ReportSummary::default() };
     // Level 0 segments contain deletes and belong to their channel.
     segments.retain(|segment| segment.level != i32::from(SegmentLevel::L0));
-    let versions: BTreeMap<String, i64> = channels.into_iter().map(|one| (one.channel, one.version)).collect();
+    let versions: BTreeMap<String, i64> = channels.into_iter().map(|ch| (ch.channel, ch.version)).collect();
     let version_of = |view: &View| versions.get(&view.channel).copied().unwrap_or_default();
     let mut hashes = HashMap::<i64, Wrapping<u64>>::with_capacity(previous.collections.len());
     for segment in &segments {
@@ -145,44 +146,45 @@ pub fn read(bytes: &[u8], since: i64, previous: &Summary) -> Result<Option<Repor
             hash((segment.id, segment.version, hash_all(&segment.indexes), hash_all(&segment.statistics)));
     }
     for view in &views {
-        let used = view.routes.iter().map(|route| route.place.version).chain([version_of(view), view.target]);
-        summary.version = used.fold(summary.version, i64::max);
+        let view_versions = view.routes.iter().map(|route| route.dist.version).chain([version_of(view), view.target]);
+        summary.version = view_versions.fold(summary.version, i64::max);
         summary.has_unready |= !view.status.serviceable || view.status.catching_up_streaming_data;
         let lists = (hash_all(&view.routes), hash_all(&view.growing), &view.partition_statistics);
         *hashes.entry(view.collection).or_default() +=
             hash((&view.channel, version_of(view), view.target, view.status, lists));
     }
     summary.collections = hashes.into_iter().map(|(id, hash)| (id, hash.0)).collect();
-    let (mut before, mut now) = (seeker(&previous.collections), seeker(&summary.collections));
-    let different = summary.collections.iter().filter(move |(id, hash)| before(id) != Some(*hash));
-    let released = previous.collections.iter().filter(move |(id, _)| now(id).is_none());
-    let mut changes: BTreeMap<i64, NodeData> =
-        different.chain(released).map(|(id, _)| (*id, NodeData::default())).collect();
+    let (mut old_hash, mut new_hash) = (seeker(&previous.collections), seeker(&summary.collections));
+    let modified = summary.collections.iter().filter(move |(id, hash)| old_hash(id) != Some(*hash));
+    let released = previous.collections.iter().filter(move |(id, _)| new_hash(id).is_none());
+    let mut changes: BTreeMap<i64, NodeDist> =
+        modified.chain(released).map(|(id, _)| (*id, NodeDist::default())).collect();
     for Segment { id, collection, channel, version, indexes, statistics, .. } in segments {
         let Some(distribution) = changes.get_mut(&collection) else { continue };
         distribution
             .sealed
-            .insert(id, Sealed { channel: channel.into(), version, parts: parts(&indexes, &statistics) });
+            .insert(id, LoadedSegment { channel: channel.into(), version, parts: parts(&indexes, &statistics) });
     }
     for view in views {
         let Some(distribution) = changes.get_mut(&view.collection) else { continue };
-        let shard = Shard {
+        let shard = ShardView {
             version: version_of(&view),
             target: view.target,
             serviceable: view.status.serviceable,
             catching_up: view.status.catching_up_streaming_data,
-            routes: view.routes.iter().map(|route| (route.segment, route.place.node_id)).collect(),
+            routes: view.routes.iter().map(|route| (route.segment, route.dist.node_id)).collect(),
             growing: view.growing.iter().map(|entry| entry.id).collect(),
             partition_statistics: view.partition_statistics,
         };
         distribution.shards.insert(view.channel.into(), shard);
     }
-    Ok(Some(Report { summary, changes }))
+    Ok(Some(NodeReport { summary, changes }))
 }
 
-fn parts(indexes: &[IndexEntry], statistics: &[Key]) -> Parts {
+fn parts(indexes: &[IndexEntry], statistics: &[MapKey]) -> LoadedParts {
     let indexes = indexes.iter().map(|entry| LoadedIndex { id: entry.value.id, field: entry.value.field });
-    let mut parts = Parts { indexes: indexes.collect(), statistics: statistics.iter().map(|field| field.id).collect() };
+    let mut parts =
+        LoadedParts { indexes: indexes.collect(), statistics: statistics.iter().map(|field| field.id).collect() };
     parts.indexes.sort_unstable();
     parts
 }
@@ -191,32 +193,32 @@ fn hash(value: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
-/// Ignores the order, which differs in each report of a node.
+/// An order-independent hash, because the order varies between reports.
 fn hash_all(values: &[impl Hash]) -> u64 {
     values.iter().map(hash).fold(0, u64::wrapping_add)
 }
 
-/// Sends the request, and returns the bytes of the answer.
-pub struct Undecoded;
+/// A gRPC codec that encodes the request normally but returns the response as raw bytes.
+pub struct RawCodec;
 
-type Requests = ProstCodec<GetDataDistributionRequest, ()>;
+type RequestCodec = ProstCodec<GetDataDistributionRequest, ()>;
 
-impl Codec for Undecoded {
+impl Codec for RawCodec {
     type Encode = GetDataDistributionRequest;
     type Decode = Bytes;
-    type Encoder = <Requests as Codec>::Encoder;
-    type Decoder = Undecoded;
+    type Encoder = <RequestCodec as Codec>::Encoder;
+    type Decoder = RawCodec;
 
     fn encoder(&mut self) -> Self::Encoder {
-        Requests::raw_encoder(BufferSettings::default())
+        RequestCodec::raw_encoder(BufferSettings::default())
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        Undecoded
+        RawCodec
     }
 }
 
-impl Decoder for Undecoded {
+impl Decoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -250,26 +252,27 @@ mod tests {
             ..Default::default()
         };
         let segments = [(1, 7), (2, 7), (3, 8)].map(segment).into();
-        let mut answer = GetDataDistributionResponse { segments, leader_views: vec![view], ..Default::default() };
-        let Report { summary, changes } = read(&answer.encode_to_vec(), 0, &Summary::default()).unwrap().unwrap();
-        let shard = Shard {
+        let mut response = GetDataDistributionResponse { segments, leader_views: vec![view], ..Default::default() };
+        let NodeReport { summary, changes } =
+            decode(&response.encode_to_vec(), 0, &ReportSummary::default()).unwrap().unwrap();
+        let shard = ShardView {
             target: 30,
             serviceable: true,
             routes: [(1, 2)].into_iter().collect(),
             growing: [5].into(),
-            ..Shard::default()
+            ..ShardView::default()
         };
         assert_eq!(
             (&changes[&7].shards["v"], changes[&8].sealed[&3].parts.indexes[0].id, summary.version),
             (&shard, 40, 90)
         );
-        answer.segments.pop();
-        answer.segments.reverse();
+        response.segments.pop();
+        response.segments.reverse();
         assert_eq!(
-            read(&answer.encode_to_vec(), 0, &summary).unwrap().unwrap().changes,
-            [(8, NodeData::default())].into()
+            decode(&response.encode_to_vec(), 0, &summary).unwrap().unwrap().changes,
+            [(8, NodeDist::default())].into()
         );
-        answer.leader_views[0].status = None;
-        assert_eq!(read(&answer.encode_to_vec(), 0, &summary).unwrap().unwrap().changes.len(), 2);
+        response.leader_views[0].status = None;
+        assert_eq!(decode(&response.encode_to_vec(), 0, &summary).unwrap().unwrap().changes.len(), 2);
     }
 }

@@ -1,11 +1,11 @@
-//! Switches a delegator to a target, so that a deposed leader cannot switch it back.
+//! Switches a delegator to a new target, with fencing so that a deposed leader cannot switch it back.
 //!
-//! A delegator takes any target, also an older one, and its searches then miss rows. A leader may be paused for any
-//! time after it has confirmed its term, so only the node's own clock can stop a late switch. The leader opens the call
-//! with a deadline, confirms its term once the node has seen that, and only then sends the request. A node drops a
-//! request that comes after its deadline, and the next leader waits for as long.
+//! A delegator accepts any target, even an older one, and its searches then miss rows. A leader can be paused
+//! indefinitely after confirming its term, so only the node's own clock can stop a late switch. The leader opens the
+//! RPC with a deadline, confirms its term once the node has seen the RPC, and only then sends the request body. A node
+//! drops a request that arrives after the deadline, and a new leader waits out that deadline before it switches.
 //!
-//! A busy node needs a longer deadline. The leader commits that for the collection first, so that the next one knows.
+//! A busy node needs a longer deadline. The leader first commits a flag on the collection, so its successor knows.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -22,76 +22,76 @@ use tonic::client::Grpc;
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
-use super::order::{Order, OrderKey};
+use super::action::{Action, ActionKey};
 
-/// How long a node waits for the request of a switch. A leader of another version relies on this value.
+/// How long a node waits for the body of a switch request. Leaders running other Roost versions rely on this value.
 pub const SWITCH_DEADLINE: Duration = Duration::from_secs(3);
-/// The same where switches are slow. It allows for the two calls of a node that is just not silent.
+/// The deadline for collections with slow switches. It allows for two RPCs to a barely responsive node.
 pub const SLOW_SWITCH_DEADLINE: Duration = Duration::from_secs(12);
 
 pub fn deadline(is_slow: bool) -> Duration {
     if is_slow { SLOW_SWITCH_DEADLINE } else { SWITCH_DEADLINE }
 }
 
-/// The time after an election in which a switch of the previous leader may still be executed.
-pub struct LateSwitches {
-    elected: Instant,
-    /// The delegators that this leader has started in that time. The previous one did not know them.
-    own: BTreeSet<(i64, OrderKey)>,
+/// Blocks switches after an election for as long as a switch from the previous leader may still be executed.
+pub struct SwitchFence {
+    elected_at: Instant,
+    /// Delegators that this leader started. The previous leader never knew them, so they need no fencing.
+    exempt: BTreeSet<(i64, ActionKey)>,
 }
 
-impl LateSwitches {
-    pub fn since(elected: Instant) -> Self {
-        LateSwitches { elected, own: BTreeSet::new() }
+impl SwitchFence {
+    pub fn new(elected_at: Instant) -> Self {
+        SwitchFence { elected_at, exempt: BTreeSet::new() }
     }
 
-    /// Notes a planned order, and returns the time before which it must not be given.
-    pub fn holds(&mut self, collection: i64, order: &Order, are_slow: bool) -> Option<Instant> {
-        let until = self.elected + deadline(are_slow);
+    /// Records a planned action. If the action is fenced, returns the earliest time at which it may be sent.
+    pub fn blocked_until(&mut self, collection: i64, action: &Action, are_slow: bool) -> Option<Instant> {
+        let until = self.elected_at + deadline(are_slow);
         if Instant::now() >= until {
             return None;
         }
-        if matches!(order, Order::Watch { .. }) {
-            self.own.insert((collection, order.key()));
+        if matches!(action, Action::Watch { .. }) {
+            self.exempt.insert((collection, action.key()));
         }
-        let is_held = matches!(order, Order::Sync { .. }) && !self.own.contains(&(collection, order.key()));
-        is_held.then_some(until)
+        let is_blocked = matches!(action, Action::Sync { .. }) && !self.exempt.contains(&(collection, action.key()));
+        is_blocked.then_some(until)
     }
 }
 
-/// Sends the request if `confirm` succeeds. It is first polled when the node's deadline runs.
+/// Sends the request if `confirm` succeeds. `confirm` is not polled until the node's deadline timer has started.
 pub async fn send(
     channel: NodeChannel,
     request: SyncDistributionRequest,
     deadline: Duration,
     confirm: impl Future<Output = Result<(), Status>>,
 ) -> Result<Response<common::Status>, Status> {
-    let (opened, is_open) = oneshot::channel();
-    let (release, released) = oneshot::channel();
+    let (opened_tx, opened_rx) = oneshot::channel();
+    let (request_tx, request_rx) = oneshot::channel();
     let mut same_connection = QueryNodeClient::new(channel.clone());
-    let admit = async move {
-        // Otherwise the call has failed, and tells why.
-        if is_open.await.is_ok() {
-            // HTTP/2 opens calls in order, so this answer shows that the node has seen the other call.
+    let confirm_and_send = async move {
+        // If the sender was dropped, the call has failed and returns its own error.
+        if opened_rx.await.is_ok() {
+            // HTTP/2 opens streams in order, so this response proves that the node has seen the switch call.
             same_connection.get_component_states(Request::new(GetComponentStatesRequest::default())).await?;
             confirm.await?;
-            let _ = release.send(request);
+            let _ = request_tx.send(request);
         }
         Ok(())
     };
-    let (answer, ()) = tokio::try_join!(open(channel, deadline, opened, released), admit)?;
-    Ok(answer)
+    let (response, ()) = tokio::try_join!(open_call(channel, deadline, opened_tx, request_rx), confirm_and_send)?;
+    Ok(response)
 }
 
-/// Makes the call before its request is known. Signals `opened` when the connection has taken the call's headers.
-async fn open(
+/// Opens the call before its body is available. Signals `opened_tx` once the connection has accepted the headers.
+async fn open_call(
     channel: NodeChannel,
     deadline: Duration,
-    opened: oneshot::Sender<()>,
+    opened_tx: oneshot::Sender<()>,
     request: oneshot::Receiver<SyncDistributionRequest>,
 ) -> Result<Response<common::Status>, Status> {
     let body = stream::once(async move {
-        let _ = opened.send(());
+        let _ = opened_tx.send(());
         stream::iter(request.await)
     });
     let mut call = Request::new(body.flatten());

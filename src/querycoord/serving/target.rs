@@ -1,5 +1,4 @@
-//! The data of a collection that query nodes should have: its vchannels, and the segments that searches read from
-//! files.
+//! A collection's target: the vchannels and sealed segments that query nodes should have loaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,63 +9,63 @@ use roost_core::pb::common::IndexState;
 use roost_core::pb::data::VchannelInfo;
 use roost_core::pb::store;
 use roost_core::state::segment::is_seekable;
-use roost_datacoord::recovery::Recovery;
+use roost_datacoord::recovery::RecoveryInfo;
 
-use super::node_data::{Ids, LoadedIndex, Parts};
+use super::node_data::{IdList, LoadedIndex, LoadedParts};
 
 /// The target of a collection at one moment.
 #[derive(Clone, Debug)]
-pub struct Target {
+pub struct QueryTarget {
     /// Unix time in nanoseconds. Increases with each target, even after a change of leader.
     pub version: i64,
-    pub channels: BTreeMap<String, Channel>,
+    pub channels: BTreeMap<String, TargetChannel>,
     /// The loaded partitions, ascending.
     pub partitions: Vec<i64>,
     /// The ids of the collection's indexes.
     pub indexes: Vec<i64>,
-    /// The newest index of vectors that was created after the load began.
+    /// The newest vector index that was created after the load began.
     pub late_index: Option<i64>,
     /// The ids of all vector fields.
-    pub vector_fields: Ids,
-    /// When the load was created, in the unit of versions. Its orders have greater versions.
-    pub load_began: i64,
-    pub made: Instant,
+    pub vector_fields: IdList,
+    /// The load's creation time in Unix nanoseconds. All actions of this load have greater versions.
+    pub load_started: i64,
+    pub created_at: Instant,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Channel {
+pub struct TargetChannel {
     /// DataCoord's description of the channel, with all partitions.
     pub info: VchannelInfo,
     /// Segments of loaded partitions, without level 0.
-    pub sealed: LiteMap<i64, Sealed>,
-    /// Segments whose rows are in `sealed` or deleted, so that they must no longer be read from the log.
-    pub over: BTreeSet<i64>,
+    pub sealed: LiteMap<i64, TargetSegment>,
+    /// Flushed or dropped segments, which must no longer be served as growing segments from the WAL.
+    pub retired: BTreeSet<i64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sealed {
+pub struct TargetSegment {
     pub partition: i64,
     pub rows: i64,
-    /// Its indexes that have files, and whether all of its indexes are finished.
-    pub indexes: Ids,
+    /// The segment's indexes that have files. `is_indexed` says whether all of its index builds have finished.
+    pub indexes: IdList,
     pub is_indexed: bool,
     /// The loaded JSON fields that have statistics.
-    pub statistics: Ids,
+    pub statistics: IdList,
 }
 
 /// How a target differs from the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum TargetChange {
     Nothing,
     /// Only checkpoints, indexes or statistics have changed.
     Positions,
     Segments,
 }
 
-/// Returns the first version of a target from `least` on. These are even, because a new delegator is given the version
-/// before its target, and must not be taken for one that has switched.
-pub fn version_from(least: i64) -> i64 {
-    least.saturating_add(least % 2)
+/// Rounds `min` up to a valid target version. Target versions are even: a new delegator starts with its target's
+/// version minus one, and must not be mistaken for a delegator that has switched.
+pub fn round_up_version(min: i64) -> i64 {
+    min.saturating_add(min % 2)
 }
 
 /// Whether a delegator that reports this version has ever switched to a target.
@@ -74,57 +73,61 @@ pub fn is_switched_version(version: i64) -> bool {
     version % 2 == 0
 }
 
-impl Target {
-    /// Returns `None` if the start position of a log is still unknown.
-    pub fn of(recovery: Recovery, partitions: Vec<i64>, version: i64) -> Option<Self> {
+impl QueryTarget {
+    /// Returns `None` if the WAL seek position of any vchannel is still unknown.
+    pub fn from_recovery(recovery: RecoveryInfo, partitions: Vec<i64>, version: i64) -> Option<Self> {
         let mut channels = BTreeMap::new();
         for info in recovery.channels {
             if !info.seek_position.as_ref().is_some_and(is_seekable) {
                 return None;
             }
-            let over = info.dropped_segment_ids.iter().chain(&info.flushed_segment_ids).copied().collect();
-            channels.insert(info.channel_name.clone(), Channel { info, over, ..Channel::default() });
+            let retired = info.dropped_segment_ids.iter().chain(&info.flushed_segment_ids).copied().collect();
+            channels.insert(info.channel_name.clone(), TargetChannel { info, retired, ..TargetChannel::default() });
         }
         for segment in recovery.segments {
-            let wanted = partitions.binary_search(&segment.partition_id).is_ok();
+            let is_loaded = partitions.binary_search(&segment.partition_id).is_ok();
             // A delegator would never become serviceable with an empty segment.
             if let Some(channel) = channels.get_mut(&segment.insert_channel)
-                && wanted
+                && is_loaded
                 && segment.num_of_rows > 0
             {
-                let sealed = Sealed { partition: segment.partition_id, rows: segment.num_of_rows, ..Sealed::default() };
+                let sealed = TargetSegment {
+                    partition: segment.partition_id,
+                    rows: segment.num_of_rows,
+                    ..TargetSegment::default()
+                };
                 channel.sealed.insert(segment.id, sealed);
             }
         }
-        for Channel { sealed, .. } in channels.values_mut() {
+        for TargetChannel { sealed, .. } in channels.values_mut() {
             // Frees the spare capacity.
             *sealed = sealed.clone();
         }
-        (!channels.is_empty()).then(|| Target {
+        (!channels.is_empty()).then(|| QueryTarget {
             version,
             channels,
             partitions,
             indexes: Vec::new(),
             late_index: None,
-            vector_fields: Ids::new(),
-            load_began: 0,
-            made: Instant::now(),
+            vector_fields: IdList::new(),
+            load_started: 0,
+            created_at: Instant::now(),
         })
     }
 
-    /// Adds the finished indexes of each sealed segment. These never change, so they are taken from the `old` target.
+    /// Adds each sealed segment's finished indexes. They never change, so `old` is reused where possible.
     pub fn add_indexes(
         &mut self,
         indexes: Vec<i64>,
-        old: Option<&Target>,
+        old: Option<&QueryTarget>,
         read: impl Fn(i64, i64) -> io::Result<Option<store::SegmentIndex>>,
     ) -> io::Result<()> {
         for (name, channel) in &mut self.channels {
             let old = old.filter(|old| old.indexes == indexes).and_then(|old| old.channels.get(name));
             for (segment, sealed) in &mut channel.sealed {
                 sealed.is_indexed = true;
-                if let Some(known) = old.and_then(|old| old.sealed.get(segment)).filter(|known| known.is_indexed) {
-                    sealed.indexes.clone_from(&known.indexes);
+                if let Some(cached) = old.and_then(|old| old.sealed.get(segment)).filter(|cached| cached.is_indexed) {
+                    sealed.indexes.clone_from(&cached.indexes);
                     continue;
                 }
                 for index in &indexes {
@@ -138,29 +141,29 @@ impl Target {
         Ok(())
     }
 
-    /// Adds the statistics of these JSON fields. Those of a segment that has them all are taken from the `old` target.
+    /// Adds the statistics of these JSON fields. Skips the read for segments that already have all of them in `old`.
     pub fn add_statistics(
         &mut self,
         fields: &[i64],
-        old: Option<&Target>,
+        old: Option<&QueryTarget>,
         read: impl Fn(i64) -> io::Result<store::SegmentFiles>,
     ) -> io::Result<()> {
         for (name, channel) in self.channels.iter_mut().filter(|_| !fields.is_empty()) {
             let old = old.and_then(|old| old.channels.get(name));
             for (segment, sealed) in &mut channel.sealed {
-                if old.and_then(|old| old.sealed.get(segment)).is_some_and(|known| known.statistics[..] == *fields) {
-                    sealed.statistics = Ids::from_slice(fields);
+                if old.and_then(|old| old.sealed.get(segment)).is_some_and(|cached| cached.statistics[..] == *fields) {
+                    sealed.statistics = IdList::from_slice(fields);
                     continue;
                 }
-                let made = read(*segment)?.json_stats;
-                sealed.statistics = fields.iter().copied().filter(|field| made.contains_key(field)).collect();
+                let stats = read(*segment)?.json_stats;
+                sealed.statistics = fields.iter().copied().filter(|field| stats.contains_key(field)).collect();
             }
         }
         Ok(())
     }
 
-    /// Whether searches are to read this segment from files.
-    pub fn has(&self, segment: i64) -> bool {
+    /// Whether the target contains this sealed segment.
+    pub fn has_segment(&self, segment: i64) -> bool {
         self.channels.values().any(|channel| channel.sealed.contains_key(&segment))
     }
 
@@ -168,39 +171,43 @@ impl Target {
         self.partitions.binary_search(&id).is_ok()
     }
 
-    /// Returns the dropped indexes that a node can remove from a copy. The engine refuses that for vectors.
-    pub fn removable(&self, parts: &Parts) -> impl Iterator<Item = LoadedIndex> {
+    /// Returns the dropped indexes that a node can remove from a loaded segment. Vector indexes cannot be removed.
+    pub fn removable_indexes(&self, parts: &LoadedParts) -> impl Iterator<Item = LoadedIndex> {
         let is_dropped = |index: &LoadedIndex| !self.indexes.contains(&index.id);
         parts.indexes.iter().copied().filter(is_dropped).filter(|index| !self.vector_fields.contains(&index.field))
     }
 
-    /// Whether a copy has a dropped index of vectors. An index with a greater id than all may be newer than the target.
-    pub fn has_replaced(&self, parts: &Parts) -> bool {
-        let of_vectors = parts.indexes.iter().filter(|index| self.vector_fields.contains(&index.field));
-        let mut unknown = of_vectors.filter(|index| !self.indexes.contains(&index.id));
+    /// An unknown index with a greater id than all known ones does not count, as it may be newer than the target.
+    pub fn has_dropped_vector_index(&self, parts: &LoadedParts) -> bool {
+        let vector_indexes = parts.indexes.iter().filter(|index| self.vector_fields.contains(&index.field));
+        let mut unknown = vector_indexes.filter(|index| !self.indexes.contains(&index.id));
         unknown.any(|index| self.indexes.iter().any(|id| *id > index.id))
     }
 
-    pub fn change_to(&self, new: &Target) -> Change {
+    pub fn diff(&self, new: &QueryTarget) -> TargetChange {
         if self.channels == new.channels && self.partitions == new.partitions {
-            return Change::Nothing;
+            return TargetChange::Nothing;
         }
-        let same = |(old, new): (&Channel, &Channel)| {
+        let same = |(old, new): (&TargetChannel, &TargetChannel)| {
             let lists = |info: &VchannelInfo| {
                 let VchannelInfo { unflushed_segment_ids, level_zero_segment_ids, .. } = info;
                 (unflushed_segment_ids.clone(), level_zero_segment_ids.clone())
             };
-            old.rows() == new.rows() && old.over == new.over && lists(&old.info) == lists(&new.info)
+            old.row_counts() == new.row_counts() && old.retired == new.retired && lists(&old.info) == lists(&new.info)
         };
         let same_channels =
             self.channels.keys().eq(new.channels.keys()) && self.channels.values().zip(new.channels.values()).all(same);
-        if same_channels && self.partitions == new.partitions { Change::Positions } else { Change::Segments }
+        if same_channels && self.partitions == new.partitions {
+            TargetChange::Positions
+        } else {
+            TargetChange::Segments
+        }
     }
 }
 
-impl Channel {
+impl TargetChannel {
     /// Returns the number of rows of each segment, in the form that delegators need.
-    pub fn rows(&self) -> BTreeMap<i64, i64> {
+    pub fn row_counts(&self) -> BTreeMap<i64, i64> {
         self.sealed.iter().map(|(id, sealed)| (*id, sealed.rows)).collect()
     }
 }

@@ -1,9 +1,9 @@
-//! Backups that the leader writes to `backup.url`. The log records them (`state/backup`), so that garbage collection
-//! keeps their files.
+//! Metadata backups, which the leader writes to `backup.url`. The state machine records each backup (`state/backup`),
+//! so that garbage collection keeps the data files that the backup references.
 //!
-//! - `task`: when a backup is due; `write`: its steps;
-//! - `retention`: which backups stay in the vault (`roost_core::vault`); `owner`: whose they are;
-//! - `service`: the operators' API; `status`: health and metrics.
+//! - `task` decides when a backup is due, and `write` creates it.
+//! - `retention` deletes old backups; `owner` detects other clusters that still use them.
+//! - `service` is the operator API; `status` reports health and metrics.
 
 mod owner;
 mod retention;
@@ -20,124 +20,123 @@ use std::sync::{Arc, OnceLock};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
-use roost_core::admin::Node;
+use roost_core::admin::AdminNode;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::method_table::MethodTable;
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::raft_node::RaftNode;
 use roost_core::config::{BackupLocation, BackupSchedule, Config, LiveConfig, StorageKind};
-use roost_core::objects::Store;
+use roost_core::objects::StorageClient;
 use roost_core::pb::backup::backups_server::BackupsServer;
 use roost_core::process::series::on_scrape;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::rpc::component::{Component, limited};
-use roost_core::services::Services;
-use roost_core::vault::{SCRATCH, Scratch, Vault};
+use roost_core::services::NodeServices;
+use roost_core::vault::{BackupStore, SCRATCH_DIR, ScratchDir};
 use tonic::service::Routes;
 
-pub use status::BackupFinding;
+pub use status::BackupProblem;
 
-/// A node's part in backups. Cheap to clone.
+/// The backup component of a node. Cheap to clone.
 #[derive(Clone)]
-pub struct Backups {
+pub struct BackupService {
     metastore: Metastore,
-    shared: Arc<Shared>,
+    ctx: Arc<BackupContext>,
 }
 
-struct Shared {
-    replica: Arc<dyn Replica>,
+struct BackupContext {
+    raft: Arc<dyn RaftNode>,
     config: Config,
-    /// For the tolerance of garbage collection, which may change.
-    live: LiveConfig,
+    /// The source of the GC drop tolerance, which can change at runtime.
+    live_config: LiveConfig,
     schedule: Option<BackupSchedule>,
-    /// Takes the snapshots.
-    node: OnceLock<Arc<dyn Node>>,
-    /// Guards the scratch folder.
-    scratch: Arc<tokio::sync::Mutex<()>>,
-    /// Of this term. Two writes of the marker in a folder would share their unfinished file.
-    marking: tokio::sync::Mutex<Option<roost_datacoord::TwinWatch>>,
-    findings: Mutex<Findings>,
-    verifications: Mutex<Vec<service::Verifying>>,
+    /// The node whose snapshots become the backups.
+    node: OnceLock<Arc<dyn AdminNode>>,
+    scratch_lock: Arc<tokio::sync::Mutex<()>>,
+    /// Reset in each term. The lock also serializes marker writes, which share one temporary file on a local disk.
+    clone_detector: tokio::sync::Mutex<Option<roost_datacoord::CloneDetector>>,
+    status: Mutex<LeaderStatus>,
+    verifications: Mutex<Vec<service::VerificationJob>>,
 }
 
-/// What this node has found in its term as the leader.
+/// The backup problems that this node has found during its term as leader.
 #[derive(Default)]
-struct Findings {
-    /// Kept backups that are not at the URL.
+struct LeaderStatus {
+    /// Retained backups that are missing from `backup.url`.
     missing: BTreeSet<String>,
     /// Why the files at the URL could not be listed or deleted.
-    trouble: Option<String>,
+    cleanup_error: Option<String>,
     waits_for_upgrade: bool,
 }
 
-impl Backups {
-    pub fn new(services: &Services, config: &Config) -> Self {
-        let shared = Shared {
-            replica: services.replica.clone(),
+impl BackupService {
+    pub fn new(services: &NodeServices, config: &Config) -> Self {
+        let ctx = BackupContext {
+            raft: services.raft.clone(),
             config: config.clone(),
-            live: services.config.clone(),
+            live_config: services.config.clone(),
             // The configuration was checked when it was loaded.
             schedule: config.backup.parsed_schedule().unwrap_or_default(),
             node: OnceLock::new(),
-            scratch: Arc::default(),
-            marking: tokio::sync::Mutex::default(),
-            findings: Mutex::default(),
+            scratch_lock: Arc::default(),
+            clone_detector: tokio::sync::Mutex::default(),
+            status: Mutex::default(),
             verifications: Mutex::default(),
         };
-        Backups { metastore: services.metastore.clone(), shared: Arc::new(shared) }
+        BackupService { metastore: services.metastore.clone(), ctx: Arc::new(ctx) }
     }
 
-    /// Names the node whose snapshots become the backups.
-    pub fn take_from(&self, node: Arc<dyn Node>) {
-        self.shared.node.get_or_init(|| node);
+    pub fn set_node(&self, node: Arc<dyn AdminNode>) {
+        self.ctx.node.get_or_init(|| node);
     }
 }
 
-impl Shared {
-    /// A backup must not create the root of a local store: it may be mistyped or not mounted, and is the nodes' own.
-    async fn vault_for_writes(&self) -> Result<Vault, String> {
+impl BackupContext {
+    /// Fails rather than create the root of local object storage, which belongs to the Milvus nodes. If the root is
+    /// missing, its path may be mistyped or not mounted.
+    async fn writable_store(&self) -> Result<BackupStore, String> {
         let storage = &self.config.object_storage;
-        if let Some(BackupLocation::Folder(folder)) = self.config.backup.location(storage)?
+        if let Some(BackupLocation::Dir(dir)) = self.config.backup.location(storage)?
             && storage.kind == StorageKind::Local
-            && folder.starts_with(&storage.root_path)
+            && dir.starts_with(&storage.root_path)
         {
-            Store::connect(storage).await?;
+            StorageClient::connect(storage).await?;
         }
-        Vault::open(&self.config).await
+        BackupStore::open(&self.config).await
     }
 
-    /// Waits until the scratch folder is free.
-    async fn scratch(&self) -> Result<Scratch, String> {
-        let turn = self.scratch.clone().lock_owned().await;
-        Scratch::new(self.config.node.data_dir.join(SCRATCH), Some(turn))
+    /// Waits for exclusive use of the scratch directory.
+    async fn acquire_scratch_dir(&self) -> Result<ScratchDir, String> {
+        let guard = self.scratch_lock.clone().lock_owned().await;
+        ScratchDir::new(self.config.node.data_dir.join(SCRATCH_DIR), Some(guard))
     }
 }
 
-impl Component for Backups {
+impl Component for BackupService {
     fn methods(&self) -> &'static [MethodTable] {
-        &[Backups::METHODS]
+        &[BackupService::METHODS]
     }
 
-    fn add_to(&self, routes: Routes) -> Routes {
+    fn add_routes(&self, routes: Routes) -> Routes {
         routes.add_service(limited!(BackupsServer<_>, self.clone()))
     }
 
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
-        vec![self.shared.clone()]
+        vec![self.ctx.clone()]
     }
 
     fn serve(&self, shutdown: Shutdown) -> BoxFuture<'static, ()> {
-        let shared = self.shared.clone();
+        let ctx = self.ctx.clone();
         Box::pin(async move {
             tokio::select! {
-                () = shared.follow() => {}
+                () = ctx.run_follower_loop() => {}
                 _ = shutdown.requested() => {}
             }
         })
     }
 
-    fn register(&self, registry: &mut Registry) {
-        let replica = self.shared.replica.clone();
-        on_scrape(registry, move || status::series(replica.as_ref()));
+    fn register_metrics(&self, registry: &mut Registry) {
+        let raft = self.ctx.raft.clone();
+        on_scrape(registry, move || status::metrics(raft.as_ref()));
     }
 }

@@ -1,102 +1,107 @@
-//! Tells the clusters that share a `backup.url` which of them are alive.
+//! Owner markers: heartbeat files that show which of the clusters sharing a `backup.url` are alive.
 //!
-//! A restored cluster may be a copy beside its original, with its own bucket. So the release of its garbage collection
-//! says nothing about the URL. It takes over inherited backups only if no older cluster of its family has shown a sign
-//! of life there since it began its own, and no other restored one is running.
+//! A restored cluster may run beside the original with its own bucket, so releasing its GC hold does not prove that it
+//! owns the URL. It takes over inherited backups only if no older cluster of its family (the clusters related by
+//! restores) has been active there since its own first backup, and no other restored cluster is running.
 
 use std::time::Duration;
 
 use roost_core::cluster::leader::Leader;
 use roost_core::pb::store::{Backup, BackupBook};
 use roost_core::state::backup::{self, parse_name};
-use roost_core::vault::Vault;
+use roost_core::vault::BackupStore;
 use serde::{Deserialize, Serialize};
 
-use super::Shared;
-use super::task::Halt;
-use roost_datacoord::{Heartbeat, TwinWatch};
+use super::BackupContext;
+use super::task::BackupError;
+use roost_datacoord::{CloneDetector, MarkerHeartbeat};
 
-/// A marker is named after the cluster's series. A restored cluster has a second one, named after its epoch, because
-/// it inherits backups before it has a series.
+/// A marker is named after the cluster's series, the random ID in its backup names. A restored cluster inherits backups
+/// before it has a series, so it also writes a marker named after its restore epoch.
 const EXTENSION: &str = roost_core::vault::OWNER_EXTENSION;
 
 /// The content of a marker, as JSON.
 #[derive(Serialize, Deserialize)]
 struct OwnerMarker {
     family: String,
-    /// When the cluster began its first backup. 0 in the marker of an epoch.
+    /// When the cluster began its first backup; 0 in an epoch marker.
     first_ms: u64,
     #[serde(flatten)]
-    heartbeat: Heartbeat,
+    heartbeat: MarkerHeartbeat,
 }
 
-impl Shared {
+impl BackupContext {
     /// Renews the marker of this cluster's series while this node leads.
-    pub(super) async fn keep_marking(&self, leader: &Leader) {
+    pub(super) async fn run_marker_loop(&self, leader: &Leader) {
         loop {
-            if let Err(halt) = self.mark(leader).await {
+            if let Err(halt) = self.write_markers(leader).await {
                 tracing::debug!(%halt, "could not renew the marker at backup.url");
             }
-            tokio::time::sleep(Duration::from_millis(self.live.get().object_storage.gc_heartbeat_ms)).await;
+            tokio::time::sleep(Duration::from_millis(self.live_config.get().object_storage.gc_heartbeat_ms)).await;
         }
     }
 
-    pub(super) async fn mark(&self, leader: &Leader) -> Result<(), Halt> {
-        let BackupBook { series, family, first_ms, .. } = self.read(backup::book)?;
+    pub(super) async fn write_markers(&self, leader: &Leader) -> Result<(), BackupError> {
+        let BackupBook { series, family, first_ms, .. } = self.read(backup::registry)?;
         if family.is_empty() || self.config.backup.url().is_none() {
             return Ok(());
         }
-        let mut marking = self.marking.lock().await;
-        let twins = match &mut *marking {
-            Some(twins) => twins,
-            none => none.insert(TwinWatch::begin(leader).await?),
+        let mut guard = self.clone_detector.lock().await;
+        let detector = match &mut *guard {
+            Some(detector) => detector,
+            none => none.insert(CloneDetector::start(leader).await?),
         };
-        let vault = self.vault_for_writes().await?;
+        let store = self.writable_store().await?;
         if !series.is_empty() {
-            // A twin may have a bucket of its own.
-            twins.notice(leader, &vault.read(&format!("{series}{EXTENSION}")).await?.unwrap_or_default()).await?;
+            // A clone of this cluster may use another bucket, so check for its heartbeat here too.
+            detector.detect(leader, &store.read(&format!("{series}{EXTENSION}")).await?.unwrap_or_default()).await?;
         }
         for (name, first_ms) in [(series, first_ms), (self.epoch_name(), 0)] {
             if name.is_empty() {
                 continue;
             }
-            let mut heartbeat = Heartbeat::now(leader.replica().cluster_id(), &self.live.get().object_storage);
-            heartbeat.writer = twins.writer(leader).await;
+            let mut heartbeat =
+                MarkerHeartbeat::now(leader.raft().cluster_id(), &self.live_config.get().object_storage);
+            heartbeat.writer = detector.writer(leader).await;
             let marker = OwnerMarker { family: family.clone(), first_ms, heartbeat };
-            let content = serde_json::to_vec(&marker).map_err(|why| why.to_string())?;
-            vault.write(&format!("{name}{EXTENSION}"), content).await?;
+            let content = serde_json::to_vec(&marker).map_err(|reason| reason.to_string())?;
+            store.write(&format!("{name}{EXTENSION}"), content).await?;
         }
         Ok(())
     }
 
     /// Empty unless this cluster was restored.
     pub(super) fn epoch_name(&self) -> String {
-        self.replica.restore_epoch().map(|epoch| format!("{epoch:016x}")).unwrap_or_default()
+        self.raft.restore_epoch().map(|epoch| format!("{epoch:016x}")).unwrap_or_default()
     }
 }
 
 /// Whether an older cluster of the family may still use the backups that this one has inherited.
-pub(super) async fn has_living_elder(vault: &Vault, book: &BackupBook, epoch_name: &str) -> Result<bool, String> {
-    if book.ancestors.is_empty() {
+pub(super) async fn has_live_predecessor(
+    store: &BackupStore,
+    state: &BackupBook,
+    epoch_name: &str,
+) -> Result<bool, String> {
+    if state.ancestors.is_empty() {
         return Ok(false);
     }
-    // Before its first backup, a cluster has only the markers' own ends to go by.
-    let since_ms = if book.first_ms == 0 { u64::MAX } else { book.first_ms };
-    for file in vault.files().await? {
-        let is_foreign = |name: &&str| *name != book.series && *name != epoch_name;
+    // Before this cluster's first backup, only a marker's expiry shows whether its writer is alive.
+    let since_ms = if state.first_ms == 0 { u64::MAX } else { state.first_ms };
+    for file in store.files().await? {
+        let is_foreign = |name: &&str| *name != state.series && *name != epoch_name;
         let Some(series) = file.strip_suffix(EXTENSION).filter(is_foreign) else { continue };
-        let Some(content) = vault.read(&file).await? else { continue };
-        let is_living_elder = |marker: OwnerMarker| {
+        let Some(content) = store.read(&file).await? else { continue };
+        let is_live_predecessor = |marker: OwnerMarker| {
             let is_alive =
                 marker.heartbeat.is_fresh() || (marker.first_ms != 0 && marker.heartbeat.written_ms > since_ms);
-            is_alive && marker.family == book.family && marker.first_ms < since_ms
+            is_alive && marker.family == state.family && marker.first_ms < since_ms
         };
-        if serde_json::from_slice(&content).map_or_else(|_| book.ancestors.contains_key(series), is_living_elder) {
+        if serde_json::from_slice(&content).map_or_else(|_| state.ancestors.contains_key(series), is_live_predecessor) {
             return Ok(true);
         }
     }
     // Older versions write no marker.
-    let is_of_ancestor =
-        |found: &Backup| parse_name(&found.name).is_some_and(|(of, _)| book.ancestors.contains_key(of));
-    Ok(vault.backups().await?.0.iter().any(|found| found.begun_ms > since_ms && is_of_ancestor(found)))
+    let is_from_ancestor =
+        |backup: &Backup| parse_name(&backup.name).is_some_and(|(series, _)| state.ancestors.contains_key(series));
+    Ok(store.backups().await?.0.iter().any(|backup| backup.begun_ms > since_ms && is_from_ancestor(backup)))
 }

@@ -1,7 +1,7 @@
-//! Decides which backups stay. The log says which ones are kept, and files at `backup.url` follow it.
+//! Backup retention. The replicated state lists the retained backups, and `backup.url` is cleaned up to match.
 //!
-//! A cluster deletes only files of its own series and of its ancestors'. A restored cluster may be a copy beside
-//! the original. So those of ancestors stay while garbage collection is held back, and while an older one lives.
+//! A cluster deletes only its own backups and those of its ancestors, the clusters it was restored from. The original
+//! may still be running, so inherited backups stay while GC is on hold or an older cluster is alive.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,112 +14,114 @@ use roost_core::error::Rejection;
 use roost_core::pb::store::{Backup, BackupBook};
 use roost_core::state::backup::{self, BackupCommand, parse_name};
 use roost_core::state::garbage::GarbageView;
-use roost_core::vault::{Vault, backup_of, manifest_file};
+use roost_core::vault::{BackupStore, backup_name, manifest_file};
 use roost_raft::kv::Read;
 
-use super::Shared;
-use super::owner::has_living_elder;
-use super::task::Halt;
+use super::BackupContext;
+use super::owner::has_live_predecessor;
+use super::task::BackupError;
 
-/// How long a read may wait for a majority.
-const READ_WAIT: Duration = Duration::from_secs(10);
+const READ_BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What one view says about backups.
+/// A consistent snapshot of the replicated backup state.
 #[derive(Default)]
-pub(super) struct Catalog {
-    pub book: BackupBook,
-    /// The newest first.
-    pub kept: Vec<Backup>,
-    pub is_held: bool,
+pub(super) struct BackupCatalog {
+    pub state: BackupBook,
+    /// Sorted newest first.
+    pub row: Vec<Backup>,
+    pub is_gc_held: bool,
     /// An older cluster may still use the inherited backups.
-    pub has_elder: bool,
-    /// A copy of this cluster writes the same series.
-    pub has_twin: bool,
+    pub has_predecessor: bool,
+    /// A clone of this cluster writes backups under the same series.
+    pub has_clone: bool,
 }
 
-/// Whether the backups of ancestors must stay.
-pub(super) fn is_held(read: &dyn Read) -> io::Result<bool> {
+/// Whether garbage collection is on hold, in which case inherited backups must stay.
+pub(super) fn is_gc_held(read: &dyn Read) -> io::Result<bool> {
     Ok(!GarbageView::new(read).status()?.held.is_empty())
 }
 
-impl Catalog {
+impl BackupCatalog {
     pub(super) fn read(read: &dyn Read) -> io::Result<Self> {
-        let (book, kept, has_twin) = (backup::book(read)?, backup::kept(read)?, GarbageView::new(read).has_twin()?);
-        Ok(Catalog { book, kept, is_held: is_held(read)?, has_elder: false, has_twin })
+        let (state, retained, has_clone) =
+            (backup::registry(read)?, backup::list_retained(read)?, GarbageView::new(read).has_clone()?);
+        Ok(BackupCatalog { state, row: retained, is_gc_held: is_gc_held(read)?, has_predecessor: false, has_clone })
     }
 
     pub(super) fn is_own(&self, name: &str) -> bool {
-        parse_name(name).is_some_and(|(series, _)| series == self.book.series)
+        parse_name(name).is_some_and(|(series, _)| series == self.state.series)
     }
 
     /// Whether this cluster has taken over the inherited backups.
     fn has_taken_over(&self) -> bool {
-        !self.is_held && !self.has_elder
+        !self.is_gc_held && !self.has_predecessor
     }
 
-    /// Returns the backups to remove, the oldest first. Own ones count as the newest, whatever the clocks have done.
-    pub(super) fn surplus(&self, keep: usize) -> Vec<&str> {
-        let names = || self.kept.iter().map(|backup| backup.name.as_str()).filter(|_| !self.has_twin);
-        let inherited = names().filter(|name| !self.is_own(name) && self.has_taken_over() && self.book.success_ms != 0);
-        let mut surplus: Vec<&str> = names().filter(|name| self.is_own(name)).chain(inherited).skip(keep).collect();
-        surplus.reverse();
-        surplus
+    /// Returns the backups to remove, oldest first. Inherited backups count as the oldest, regardless of timestamps.
+    pub(super) fn excess(&self, keep: usize) -> Vec<&str> {
+        let names = || self.row.iter().map(|backup| backup.name.as_str()).filter(|_| !self.has_clone);
+        let inherited =
+            names().filter(|name| !self.is_own(name) && self.has_taken_over() && self.state.success_ms != 0);
+        let mut excess: Vec<&str> = names().filter(|name| self.is_own(name)).chain(inherited).skip(keep).collect();
+        excess.reverse();
+        excess
     }
 
-    /// Returns the files of backups that were removed or given up, manifests first. The files must have been listed
-    /// before this view was taken.
-    pub(super) fn litter<'f>(&self, files: &'f BTreeSet<String>) -> Vec<&'f String> {
-        let mut known: BTreeSet<&str> = self.kept.iter().map(|backup| backup.name.as_str()).collect();
-        known.insert(&self.book.writing);
-        let is_given_up = |name: &str| {
+    /// Returns the files of removed or aborted backups, manifests first. `files` must have been listed before this
+    /// catalog was read.
+    pub(super) fn orphan_files<'f>(&self, files: &'f BTreeSet<String>) -> Vec<&'f String> {
+        let mut live: BTreeSet<&str> = self.row.iter().map(|backup| backup.name.as_str()).collect();
+        live.insert(&self.state.writing);
+        let is_discarded = |name: &str| {
             let Some((series, number)) = parse_name(name) else { return false };
-            let is_over = |removed: &u64| number <= *removed || !files.contains(&manifest_file(name));
-            // A row precedes its files, so a higher number shows that this state is an earlier copy.
-            (series == self.book.series && number <= self.book.number && !self.has_twin)
-                || (self.has_taken_over() && self.book.ancestors.get(series).is_some_and(is_over))
+            let is_obsolete = |max_removed: &u64| number <= *max_removed || !files.contains(&manifest_file(name));
+            // A backup is recorded before its files are written, so a higher number means that our state is outdated.
+            (series == self.state.series && number <= self.state.number && !self.has_clone)
+                || (self.has_taken_over() && self.state.ancestors.get(series).is_some_and(is_obsolete))
         };
-        let is_litter = |file: &&String| backup_of(file).is_some_and(|name| !known.contains(name) && is_given_up(name));
-        let mut litter: Vec<&String> = files.iter().filter(is_litter).collect();
-        litter.sort_by_key(|file| !file.ends_with(".json"));
-        litter
+        let is_orphan =
+            |file: &&String| backup_name(file).is_some_and(|name| !live.contains(name) && is_discarded(name));
+        let mut orphans: Vec<&String> = files.iter().filter(is_orphan).collect();
+        orphans.sort_by_key(|file| !file.ends_with(".json"));
+        orphans
     }
 
     /// Returns the row for a backup of an ancestor that the restored state does not describe.
-    pub(super) fn adopted(&self, found: Backup) -> Option<Backup> {
-        let (series, number) = parse_name(&found.name)?;
-        let Some(removed) = self.book.ancestors.get(series).copied() else {
-            // A restore or a recovery that came after the restored backup has begun a series of its own.
-            let restored_ms = self.kept.iter().filter(|kept| !kept.later).map(|kept| kept.begun_ms).max()?;
-            let is_relative =
-                !found.family.is_empty() && found.family == self.book.family && series != self.book.series;
-            return (is_relative && found.begun_ms > restored_ms).then_some(Backup { later: true, ..found });
+    pub(super) fn row_to_adopt(&self, stored: Backup) -> Option<Backup> {
+        let (series, number) = parse_name(&stored.name)?;
+        let Some(max_removed) = self.state.ancestors.get(series).copied() else {
+            // An unknown series may come from a restore or recovery that happened after our backup was taken.
+            let restored_ms = self.row.iter().filter(|row| !row.later).map(|row| row.begun_ms).max()?;
+            let is_same_family =
+                !stored.family.is_empty() && stored.family == self.state.family && series != self.state.series;
+            return (is_same_family && stored.begun_ms > restored_ms).then_some(Backup { later: true, ..stored });
         };
-        match self.kept.iter().find(|kept| kept.name == found.name) {
-            // The restored backup itself, which was being written.
-            Some(kept) => (kept.pieces == 0).then_some(found),
+        match self.row.iter().find(|row| row.name == stored.name) {
+            // This is the restored backup itself, which its own snapshot records as unfinished.
+            Some(row) => (row.pieces == 0).then_some(stored),
             None => {
-                let numbers = self.kept.iter().filter_map(|kept| parse_name(&kept.name));
+                let numbers = self.row.iter().filter_map(|row| parse_name(&row.name));
                 let last = numbers.filter(|(other, _)| *other == series).map(|(_, number)| number).max();
-                (number > last.unwrap_or(0).max(removed)).then_some(Backup { later: true, ..found })
+                (number > last.unwrap_or(0).max(max_removed)).then_some(Backup { later: true, ..stored })
             }
         }
     }
 }
 
-impl Shared {
+impl BackupContext {
     /// Records the backups that the old cluster made after the restored one, so that their files are kept too.
-    pub(super) async fn adopt(&self, leader: &Leader, vault: &Vault) -> Result<(), Halt> {
-        let catalog = self.read(Catalog::read)?;
-        if catalog.book.ancestors.is_empty() || catalog.book.success_ms != 0 {
+    pub(super) async fn adopt_backups(&self, leader: &Leader, store: &BackupStore) -> Result<(), BackupError> {
+        let catalog = self.read(BackupCatalog::read)?;
+        if catalog.state.ancestors.is_empty() || catalog.state.success_ms != 0 {
             return Ok(());
         }
-        let (found, _) = vault.backups().await?;
-        // The oldest first, because a newer row would hide them from the next leader.
-        for backup in found.into_iter().rev() {
-            if let Some(row) = catalog.adopted(backup) {
+        let (stored, _) = store.backups().await?;
+        // Adopt the oldest first: after a failover, the next leader would skip backups older than an adopted one.
+        for backup in stored.into_iter().rev() {
+            if let Some(row) = catalog.row_to_adopt(backup) {
                 match self.propose(leader, BackupCommand::Keep(row.encode_to_vec())).await {
-                    // Before apply version 11, only the backups of ancestors are taken.
-                    Ok(_) | Err(Halt::Log(CallError::Rejected(Rejection::ParameterInvalid { .. }))) => {}
+                    // Before apply version 11, the state machine accepts only the backups of ancestors.
+                    Ok(_) | Err(BackupError::Raft(CallError::Rejected(Rejection::ParameterInvalid { .. }))) => {}
                     Err(halt) => return Err(halt),
                 }
             }
@@ -128,27 +130,27 @@ impl Shared {
     }
 
     /// Removes the backups beyond `backup.keep`.
-    pub(super) async fn remove_surplus(&self, leader: &Leader, vault: &Vault) -> Result<(), Halt> {
-        let has_elder = has_living_elder(vault, &self.read(backup::book)?, &self.epoch_name()).await?;
-        let catalog = Catalog { has_elder, ..self.read(Catalog::read)? };
-        for name in catalog.surplus(self.config.backup.keep as usize) {
-            // A backup must not be found once garbage collection may delete its files.
-            vault.delete(&manifest_file(name)).await?;
+    pub(super) async fn remove_excess(&self, leader: &Leader, store: &BackupStore) -> Result<(), BackupError> {
+        let has_predecessor = has_live_predecessor(store, &self.read(backup::registry)?, &self.epoch_name()).await?;
+        let catalog = BackupCatalog { has_predecessor, ..self.read(BackupCatalog::read)? };
+        for name in catalog.excess(self.config.backup.keep as usize) {
+            // Delete the manifest first, so that nobody restores a backup whose data files GC may delete.
+            store.delete(&manifest_file(name)).await?;
             self.propose(leader, BackupCommand::Remove { name: name.to_owned() }).await?;
             tracing::info!(name, "a backup is removed");
         }
         Ok(())
     }
 
-    /// Deletes the files of backups that are not kept. Returns the kept backups that this node cannot find.
-    pub(super) async fn sweep(&self, vault: &Vault) -> Result<BTreeSet<String>, Halt> {
-        let expected = self.read(backup::kept)?;
-        let files: BTreeSet<String> = vault.files().await?.into_iter().collect();
-        let has_elder = has_living_elder(vault, &self.read(backup::book)?, &self.epoch_name()).await?;
-        self.replica.read_barrier(Instant::now() + READ_WAIT).await.map_err(CallError::from)?;
-        let catalog = Catalog { has_elder, ..self.read(Catalog::read)? };
-        for file in catalog.litter(&files) {
-            vault.delete(file).await?;
+    /// Deletes orphaned backup files. Returns the retained backups that this node cannot find.
+    pub(super) async fn sweep(&self, store: &BackupStore) -> Result<BTreeSet<String>, BackupError> {
+        let expected = self.read(backup::list_retained)?;
+        let files: BTreeSet<String> = store.files().await?.into_iter().collect();
+        let has_predecessor = has_live_predecessor(store, &self.read(backup::registry)?, &self.epoch_name()).await?;
+        self.raft.read_barrier(Instant::now() + READ_BARRIER_TIMEOUT).await.map_err(CallError::from)?;
+        let catalog = BackupCatalog { has_predecessor, ..self.read(BackupCatalog::read)? };
+        for file in catalog.orphan_files(&files) {
+            store.delete(file).await?;
         }
         let names = expected.into_iter().map(|backup| backup.name);
         Ok(names.filter(|name| !files.contains(&manifest_file(name))).collect())

@@ -1,59 +1,62 @@
 //! The operators' API for backups (`proto/roost/backup.proto`).
 
 use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::{CallError, grpc};
-use roost_core::cluster::method_table::{Api, MethodTable, Row};
+use roost_core::cluster::call_error::{CallError, to_grpc};
+use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_core::error::Rejection;
 use roost_core::pb::backup::*;
 use roost_core::state::backup::{self, BackupCommand, BackupReply};
 use roost_core::state::{Command, Reply};
-use roost_core::vault::{NO_URL, Vault, verify};
+use roost_core::vault::{BackupStore, NO_URL, verify};
 use tonic::{Request, Response, Status};
 
-use super::retention::Catalog;
-use super::{Backups, Shared};
+use super::retention::BackupCatalog;
+use super::{BackupContext, BackupService};
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
-/// Maximum number of verifications that run, wait or are remembered.
+/// Maximum number of running, queued and finished verifications that are tracked.
 const VERIFICATIONS_MAX: usize = 8;
 
-/// A ticket, and the result once there is one.
-pub(super) type Verifying = (u64, Option<Result<Verification, String>>);
+/// The client's ticket and, once the verification has finished, its result.
+pub(super) type VerificationJob = (u64, Option<Result<Verification, String>>);
 
-impl Backups {
+impl BackupService {
     async fn start(&self, call: &Call) -> Result<StartBackupResponse, CallError> {
-        self.shared.config.backup.url().ok_or_else(|| Rejection::invalid(NO_URL))?;
+        self.ctx.config.backup.url().ok_or_else(|| Rejection::invalid(NO_URL))?;
         let number = |reply| match reply {
-            Reply::Backup(BackupReply::Asked { number }) => Ok(StartBackupResponse { number }),
+            Reply::Backup(BackupReply::Requested { number }) => Ok(StartBackupResponse { number }),
             other => Err(other),
         };
-        self.metastore.propose(call, Command::Backup(BackupCommand::Ask), number).await
+        self.metastore.propose(call, Command::Backup(BackupCommand::Request), number).await
     }
 
     async fn list(&self, call: &Call) -> Result<ListBackupsResponse, CallError> {
-        self.metastore.barrier(call).await?;
-        let Catalog { book, kept, .. } = self.shared.read(Catalog::read)?;
-        let missing = self.shared.findings.lock().missing.iter().cloned().collect();
-        Ok(ListBackupsResponse { backups: kept, book: Some(book), missing })
+        self.metastore.read_barrier(call).await?;
+        let BackupCatalog { state: book, row: retained, .. } = self.ctx.read(BackupCatalog::read)?;
+        let missing = self.ctx.status.lock().missing.iter().cloned().collect();
+        Ok(ListBackupsResponse { backups: retained, book: Some(book), missing })
     }
 
-    /// A verification takes longer than a call may, so it runs by itself.
-    fn poll(&self, VerifyBackupRequest { name, ticket }: VerifyBackupRequest) -> Result<Option<Verification>, Status> {
-        let mut all = self.shared.verifications.lock();
-        if let Some((_, result)) = all.iter().find(|(known, _)| *known == ticket) {
+    /// Verification can outlast an RPC, so the first call starts it in the background and later calls poll it.
+    fn poll_verification(
+        &self,
+        VerifyBackupRequest { name, ticket }: VerifyBackupRequest,
+    ) -> Result<Option<Verification>, Status> {
+        let mut jobs = self.ctx.verifications.lock();
+        if let Some((_, result)) = jobs.iter().find(|(id, _)| *id == ticket) {
             return result.clone().transpose().map_err(Status::failed_precondition);
         }
-        if all.len() >= VERIFICATIONS_MAX {
+        if jobs.len() >= VERIFICATIONS_MAX {
             let busy = || Status::resource_exhausted(format!("{VERIFICATIONS_MAX} verifications have not ended yet"));
-            let ended = all.iter().position(|(_, result)| result.is_some()).ok_or_else(busy)?;
-            all.remove(ended);
+            let finished = jobs.iter().position(|(_, result)| result.is_some()).ok_or_else(busy)?;
+            jobs.remove(finished);
         }
-        all.push((ticket, None));
-        let shared = self.shared.clone();
+        jobs.push((ticket, None));
+        let ctx = self.ctx.clone();
         tokio::spawn(async move {
-            let result = shared.verify(name).await;
-            if let Some((_, slot)) = shared.verifications.lock().iter_mut().find(|(known, _)| *known == ticket) {
+            let result = ctx.verify(name).await;
+            if let Some((_, slot)) = ctx.verifications.lock().iter_mut().find(|(id, _)| *id == ticket) {
                 *slot = Some(result);
             }
         });
@@ -61,51 +64,51 @@ impl Backups {
     }
 }
 
-impl Shared {
+impl BackupContext {
     async fn verify(&self, mut name: String) -> Result<Verification, String> {
-        let (vault, scratch) = (Vault::open(&self.config).await?, self.scratch().await?);
+        let (store, scratch) = (BackupStore::open(&self.config).await?, self.acquire_scratch_dir().await?);
         if name.is_empty() {
-            let kept = self.read(backup::kept).map_err(|error| error.to_string())?;
-            name = kept.into_iter().next().ok_or("there is no backup")?.name;
+            let retained = self.read(backup::list_retained).map_err(|error| error.to_string())?;
+            name = retained.into_iter().next().ok_or("there is no backup")?.name;
         }
-        verify(&self.config, &vault, &vault.backup(&name).await?, scratch).await
+        verify(&self.config, &store, &store.backup(&name).await?, scratch).await
     }
 }
 
-impl Backups {
+impl BackupService {
     pub const METHODS: MethodTable = MethodTable {
         service: "roost.backup.v1.Backups",
-        api: Api::Internal,
-        rows: &[
-            // For admins, because new backups push out the kept ones.
-            Row::log("StartBackup"),
-            Row::leader("ListBackups").unaudited().viewer(),
-            Row::leader("VerifyBackup").unaudited().operator(),
-            Row::log("RemoveBackup"),
+        api: ApiKind::Internal,
+        methods: &[
+            // Admin only, because a new backup evicts an older one.
+            MethodSpec::write("StartBackup"),
+            MethodSpec::leader("ListBackups").unaudited().viewer(),
+            MethodSpec::leader("VerifyBackup").unaudited().operator(),
+            MethodSpec::write("RemoveBackup"),
         ],
     };
 }
 
 #[tonic::async_trait]
-impl backups_server::Backups for Backups {
-    async fn start_backup(&self, request: Request<StartBackupRequest>) -> Answer<StartBackupResponse> {
-        grpc(self.start(&Call::of(&request)?).await)
+impl backups_server::Backups for BackupService {
+    async fn start_backup(&self, request: Request<StartBackupRequest>) -> RpcResult<StartBackupResponse> {
+        to_grpc(self.start(&Call::from_request(&request)?).await)
     }
 
-    async fn list_backups(&self, request: Request<ListBackupsRequest>) -> Answer<ListBackupsResponse> {
-        grpc(self.list(&Call::of(&request)?).await)
+    async fn list_backups(&self, request: Request<ListBackupsRequest>) -> RpcResult<ListBackupsResponse> {
+        to_grpc(self.list(&Call::from_request(&request)?).await)
     }
 
-    async fn verify_backup(&self, request: Request<VerifyBackupRequest>) -> Answer<VerifyBackupResponse> {
-        Ok(Response::new(VerifyBackupResponse { verification: self.poll(request.into_inner())? }))
+    async fn verify_backup(&self, request: Request<VerifyBackupRequest>) -> RpcResult<VerifyBackupResponse> {
+        Ok(Response::new(VerifyBackupResponse { verification: self.poll_verification(request.into_inner())? }))
     }
 
-    async fn remove_backup(&self, request: Request<RemoveBackupRequest>) -> Answer<RemoveBackupResponse> {
-        let (call, name) = (Call::of(&request)?, request.into_inner().name);
+    async fn remove_backup(&self, request: Request<RemoveBackupRequest>) -> RpcResult<RemoveBackupResponse> {
+        let (call, name) = (Call::from_request(&request)?, request.into_inner().name);
         let done = |reply| match reply {
             Reply::Backup(BackupReply::Done) => Ok(RemoveBackupResponse {}),
             other => Err(other),
         };
-        grpc(self.metastore.propose(&call, Command::Backup(BackupCommand::Remove { name }), done).await)
+        to_grpc(self.metastore.propose(&call, Command::Backup(BackupCommand::Remove { name }), done).await)
     }
 }

@@ -1,24 +1,24 @@
-//! Tells operators whether backups work: in `roostctl health`, and in metrics.
+//! Reports backup status to `roostctl health` and as metrics.
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::raft_node::RaftNode;
 use roost_core::config::BackupSchedule;
 use roost_core::pb::store::BackupBook;
 use roost_core::process::series::Series;
 use roost_core::state::View;
 use roost_core::state::backup;
 
-use super::Backups;
-use super::retention::Catalog;
+use super::BackupService;
+use super::retention::BackupCatalog;
 
-/// A backup may take until the next one is due, and this time longer.
+/// A backup is overdue once the following one has also been due for this long.
 const GRACE_MS: u64 = 60_000;
-/// For so long a backup on request stands in for a schedule. That leaves room for a weekly job.
-const REQUESTED_COUNTS_MS: u64 = 8 * 24 * 3_600_000;
+/// How long an on-demand backup substitutes for a schedule. Long enough for a weekly external job.
+const ON_DEMAND_MAX_AGE_MS: u64 = 8 * 24 * 3_600_000;
 
-/// Returns for how many minutes a backup has been due, if that is too long.
-pub(super) fn overdue_minutes(book: &BackupBook, schedule: &BackupSchedule, now_ms: u64) -> Option<u64> {
-    let due_ms = match (book.success_ms, book.first_ms) {
+/// Returns how many minutes late the backup is, or `None` if it is not overdue.
+pub(super) fn overdue_minutes(state: &BackupBook, schedule: &BackupSchedule, now_ms: u64) -> Option<u64> {
+    let due_ms = match (state.success_ms, state.first_ms) {
         (0, 0) => return None,
         (0, first_ms) => first_ms,
         (success_ms, _) => schedule.next_ms(success_ms),
@@ -26,9 +26,8 @@ pub(super) fn overdue_minutes(book: &BackupBook, schedule: &BackupSchedule, now_
     (now_ms > schedule.next_ms(due_ms).saturating_add(GRACE_MS)).then(|| (now_ms - due_ms) / 60_000)
 }
 
-/// What is wrong with the backups.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum BackupFinding {
+pub enum BackupProblem {
     #[error("{kept} backups keep files, but backup.url is not set: set it, or use `roostctl backup remove`")]
     NoUrl { kept: usize },
     #[error("the last backup has failed: {0}")]
@@ -45,55 +44,55 @@ pub enum BackupFinding {
     Missing { name: String, node: u64, url: String },
 }
 
-impl Backups {
-    /// Whether nothing saves this cluster's state. Backups on request count, because a job of the operator may ask.
-    pub fn are_lacking(&self) -> Result<bool, CallError> {
-        let shared = &self.shared;
-        let (book, now_ms) = shared.read(|read| Ok((backup::book(read)?, View::new(read).clock_ms()?)))?;
-        let is_recent = book.count > 0 && now_ms.saturating_sub(book.success_ms) < REQUESTED_COUNTS_MS;
-        let are_requested = shared.config.backup.url().is_some() && is_recent;
-        let are_declined = shared.live.get().backup.external || shared.config.dev;
-        Ok(shared.schedule.is_none() && !are_requested && !are_declined)
+impl BackupService {
+    /// Whether the cluster is not being backed up. Recent on-demand backups count, since an external job may run them.
+    pub fn lacks_backups(&self) -> Result<bool, CallError> {
+        let ctx = &self.ctx;
+        let (state, now_ms) = ctx.read(|read| Ok((backup::registry(read)?, View::new(read).clock_ms()?)))?;
+        let is_recent = state.count > 0 && now_ms.saturating_sub(state.success_ms) < ON_DEMAND_MAX_AGE_MS;
+        let has_on_demand = ctx.config.backup.url().is_some() && is_recent;
+        let is_opted_out = ctx.live_config.get().backup.external || ctx.config.dev;
+        Ok(ctx.schedule.is_none() && !has_on_demand && !is_opted_out)
     }
 
-    /// Returns the problems, and what to say if there are none. Returns `None` in a cluster without backups. Must run
-    /// on the leader.
-    pub fn health(&self) -> Result<Option<(Vec<BackupFinding>, String)>, CallError> {
-        let shared = &self.shared;
-        let (catalog, now_ms) = shared.read(|read| Ok((Catalog::read(read)?, View::new(read).clock_ms()?)))?;
-        let Catalog { book, kept, .. } = &catalog;
-        let Some(url) = shared.config.backup.full_url(&shared.config.object_storage) else {
-            let problem = BackupFinding::NoUrl { kept: kept.len() };
-            return Ok((!kept.is_empty()).then(|| (vec![problem], String::new())));
+    /// Returns the problems and a summary to show if there are none, or `None` if the cluster does not use backups.
+    /// Must run on the leader.
+    pub fn health(&self) -> Result<Option<(Vec<BackupProblem>, String)>, CallError> {
+        let ctx = &self.ctx;
+        let (catalog, now_ms) = ctx.read(|read| Ok((BackupCatalog::read(read)?, View::new(read).clock_ms()?)))?;
+        let BackupCatalog { state, row: retained, .. } = &catalog;
+        let Some(url) = ctx.config.backup.full_url(&ctx.config.object_storage) else {
+            let problem = BackupProblem::NoUrl { kept: retained.len() };
+            return Ok((!retained.is_empty()).then(|| (vec![problem], String::new())));
         };
-        let (mut problems, findings) = (Vec::new(), shared.findings.lock());
-        if !book.failure.is_empty() {
-            problems.push(BackupFinding::Failed(book.failure.clone()));
+        let (mut problems, status) = (Vec::new(), ctx.status.lock());
+        if !state.failure.is_empty() {
+            problems.push(BackupProblem::Failed(state.failure.clone()));
         }
-        if let Some(minutes) = shared.schedule.as_ref().and_then(|schedule| overdue_minutes(book, schedule, now_ms)) {
-            problems.push(BackupFinding::Overdue { minutes });
+        if let Some(minutes) = ctx.schedule.as_ref().and_then(|schedule| overdue_minutes(state, schedule, now_ms)) {
+            problems.push(BackupProblem::Overdue { minutes });
         }
-        if findings.waits_for_upgrade && shared.schedule.is_some() {
-            problems.push(BackupFinding::WaitsForUpgrade);
+        if status.waits_for_upgrade && ctx.schedule.is_some() {
+            problems.push(BackupProblem::WaitsForUpgrade);
         }
-        problems.extend(findings.trouble.iter().cloned().map(BackupFinding::NotRemoved));
-        // The old cluster may have removed an inherited one, and one at an earlier URL is not expected here.
-        let mut expected = kept.iter().filter(|backup| catalog.is_own(&backup.name) && backup.url == url);
-        if let Some(lost) = expected.find(|backup| findings.missing.contains(&backup.name)) {
-            problems.push(BackupFinding::Missing { name: lost.name.clone(), node: lost.node_id, url: url.clone() });
+        problems.extend(status.cleanup_error.iter().cloned().map(BackupProblem::NotRemoved));
+        // Skip inherited backups, which the old cluster may have removed, and backups at a previous URL.
+        let mut expected = retained.iter().filter(|backup| catalog.is_own(&backup.name) && backup.url == url);
+        if let Some(lost) = expected.find(|backup| status.missing.contains(&backup.name)) {
+            problems.push(BackupProblem::Missing { name: lost.name.clone(), node: lost.node_id, url: url.clone() });
         }
-        let newest = kept.first().map_or("none", |backup| backup.name.as_str());
-        Ok(Some((problems, format!("{} are kept, the newest is {newest}", kept.len()))))
+        let newest = retained.first().map_or("none", |backup| backup.name.as_str());
+        Ok(Some((problems, format!("{} are kept, the newest is {newest}", retained.len()))))
     }
 }
 
-/// The metrics are read from the state, so all nodes have the same.
-pub(super) fn series(replica: &dyn Replica) -> Vec<Series> {
+/// The metrics come from the replicated state, so all nodes report the same values.
+pub(super) fn metrics(raft: &dyn RaftNode) -> Vec<Series> {
     // A node that cannot read its tables stops, and the other metrics say more about that.
-    let Ok(book) = replica.view().and_then(|view| backup::book(view.as_ref())) else { return Vec::new() };
-    let success = (book.success_ms / 1000) as f64;
+    let Ok(state) = raft.view().and_then(|view| backup::registry(view.as_ref())) else { return Vec::new() };
+    let success = (state.success_ms / 1000) as f64;
     vec![
         Series::gauge("backup_last_success_timestamp_seconds", "When the last kept backup began; 0: never", success),
-        Series::gauge("backup_failures", "Backups of this cluster that have failed", book.failures as f64).counter(),
+        Series::gauge("backup_failures", "Backups of this cluster that have failed", state.failures as f64).counter(),
     ]
 }

@@ -1,14 +1,14 @@
-//! The decisions about backups, and their files in a folder.
+//! Tests of backup scheduling, retention and storage in a local directory.
 
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use roost_core::admin::SnapshotSource;
 use roost_core::pb::store::{Backup, BackupBook};
-use roost_core::testing::SoloReplica;
-use roost_core::vault::{self, Vault, newest, verify};
+use roost_core::testing::SoloRaftNode;
+use roost_core::vault::{self, BackupStore, newest, verify};
 
-use super::retention::Catalog;
+use super::retention::BackupCatalog;
 use super::*;
 
 const OWN: &str = "0000000a";
@@ -21,27 +21,27 @@ fn backup(series: &str, number: u64) -> Backup {
 }
 
 /// A cluster that was restored from backup 3, and has made 5 and 6.
-fn catalog() -> Catalog {
+fn catalog() -> BackupCatalog {
     let ancestors = [(ANCESTOR.to_owned(), 1)].into();
     let book = BackupBook { series: OWN.into(), ancestors, number: 7, success_ms: 6, ..BackupBook::default() };
     let kept = vec![backup(OWN, 6), backup(OWN, 5), backup(ANCESTOR, 3), backup(ANCESTOR, 2)];
-    Catalog { book, kept, is_held: false, ..Catalog::default() }
+    BackupCatalog { state: book, row: kept, is_gc_held: false, ..BackupCatalog::default() }
 }
 
 #[test]
-fn the_oldest_backups_go_but_a_copy_removes_none_of_the_original() {
+fn oldest_backups_are_removed_unless_the_original_cluster_owns_them() {
     let mut catalog = catalog();
     let names = |backups: &[Backup]| backups.iter().map(|backup| backup.name.clone()).collect::<Vec<_>>();
-    assert_eq!(catalog.surplus(1), names(&[backup(ANCESTOR, 2), backup(ANCESTOR, 3), backup(OWN, 5)]));
-    assert!(catalog.surplus(4).is_empty());
-    catalog.is_held = true;
-    assert_eq!(catalog.surplus(1), names(&[backup(OWN, 5)]));
+    assert_eq!(catalog.excess(1), names(&[backup(ANCESTOR, 2), backup(ANCESTOR, 3), backup(OWN, 5)]));
+    assert!(catalog.excess(4).is_empty());
+    catalog.is_gc_held = true;
+    assert_eq!(catalog.excess(1), names(&[backup(OWN, 5)]));
 }
 
 #[test]
-fn litter_is_never_of_another_cluster() {
+fn files_of_other_clusters_are_never_orphans() {
     let mut catalog = catalog();
-    catalog.book.writing = backup(OWN, 7).name;
+    catalog.state.writing = backup(OWN, 7).name;
     let file = |series, number, end| format!("{}.{end}", backup(series, number).name);
     let own = [file(OWN, 4, "json"), file(OWN, 4, "000000.part"), file(OWN, 4, "000001.partial")];
     let inherited = [file(ANCESTOR, 1, "json"), file(ANCESTOR, 9, "000000.part")];
@@ -54,28 +54,28 @@ fn litter_is_never_of_another_cluster() {
         "notes.txt".to_owned(),
     ];
     let files: BTreeSet<String> = [&own[..], &inherited, &needed].concat().into_iter().collect();
-    assert_eq!(catalog.litter(&files), [&inherited[0], &own[0], &own[1], &own[2], &inherited[1]]);
-    catalog.is_held = true;
-    assert_eq!(catalog.litter(&files), Vec::from_iter(&own));
+    assert_eq!(catalog.orphan_files(&files), [&inherited[0], &own[0], &own[1], &own[2], &inherited[1]]);
+    catalog.is_gc_held = true;
+    assert_eq!(catalog.orphan_files(&files), Vec::from_iter(&own));
 }
 
 #[test]
 fn only_later_backups_of_an_ancestor_are_adopted() {
     let mut catalog = catalog();
-    assert_eq!(catalog.adopted(backup(ANCESTOR, 4)), Some(Backup { later: true, ..backup(ANCESTOR, 4) }));
+    assert_eq!(catalog.row_to_adopt(backup(ANCESTOR, 4)), Some(Backup { later: true, ..backup(ANCESTOR, 4) }));
     for known_or_foreign in [backup(ANCESTOR, 1), backup(ANCESTOR, 3), backup(OTHER, 9)] {
-        assert_eq!(catalog.adopted(known_or_foreign), None);
+        assert_eq!(catalog.row_to_adopt(known_or_foreign), None);
     }
-    catalog.book.family = "family".to_owned();
+    catalog.state.family = "family".to_owned();
     let of_recovery = Backup { family: "family".to_owned(), begun_ms: u64::MAX, ..backup(OTHER, 9) };
-    assert_eq!(catalog.adopted(of_recovery.clone()), Some(Backup { later: true, ..of_recovery }));
-    catalog.kept[2].pieces = 0;
-    assert_eq!(catalog.adopted(backup(ANCESTOR, 3)), Some(backup(ANCESTOR, 3)));
+    assert_eq!(catalog.row_to_adopt(of_recovery.clone()), Some(Backup { later: true, ..of_recovery }));
+    catalog.row[2].pieces = 0;
+    assert_eq!(catalog.row_to_adopt(backup(ANCESTOR, 3)), Some(backup(ANCESTOR, 3)));
 }
 
 #[test]
 fn the_newest_backup_is_not_guessed_among_clusters() {
-    assert_eq!(newest(&catalog().kept), Ok(&backup(OWN, 6)));
+    assert_eq!(newest(&catalog().row), Ok(&backup(OWN, 6)));
     let side_by_side = [backup(OWN, 6), backup(ANCESTOR, 5), backup(OWN, 4)];
     let strangers = [backup(OWN, 6), Backup { family: "g".into(), ..backup(OTHER, 1) }];
     let trial_of_an_old_one = [backup(OWN, 2), backup(ANCESTOR, 5), backup(ANCESTOR, 1)];
@@ -108,38 +108,38 @@ async fn pieces_are_joined_and_checked() {
     let home = tempfile::tempdir().unwrap();
     let (folder, mut config) = (home.path().join("new/backups"), Config::default());
     config.backup.url = Some(folder.display().to_string());
-    let vault = Vault::open(&config).await.unwrap();
-    assert_eq!(vault.backups().await.unwrap(), (vec![], vec![]));
+    let store = BackupStore::open(&config).await.unwrap();
+    assert_eq!(store.backups().await.unwrap(), (vec![], vec![]));
     let content = b"seven b".repeat(700_000);
     let written = content.clone();
     let source = SnapshotSource { begin: Default::default(), write: Box::new(move |out| out.write_all(&written)) };
-    let row = write::upload(&vault, Backup { pieces: 0, ..backup(OWN, 1) }, source).await.unwrap();
-    assert!(row.pieces == 2 && vault.backups().await.unwrap().0.is_empty(), "pieces alone are no backup");
-    vault.publish(&row).await.unwrap();
-    assert_eq!(vault.backups().await.unwrap().0, std::slice::from_ref(&row));
-    vault.download(&row, &home.path().join("whole")).await.unwrap();
+    let row = write::upload(&store, Backup { pieces: 0, ..backup(OWN, 1) }, source).await.unwrap();
+    assert!(row.pieces == 2 && store.backups().await.unwrap().0.is_empty(), "pieces alone are no backup");
+    store.publish(&row).await.unwrap();
+    assert_eq!(store.backups().await.unwrap().0, std::slice::from_ref(&row));
+    store.download(&row, &home.path().join("whole")).await.unwrap();
     assert!(std::fs::read(home.path().join("whole")).unwrap() == content);
 
-    let piece = folder.join(vault::piece_file(&row.name, 1));
+    let piece = folder.join(vault::part_file(&row.name, 1));
     assert_eq!(piece.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     std::fs::write(&piece, "other").unwrap();
-    assert!(vault.download(&row, &home.path().join("changed")).await.unwrap_err().contains("damaged"));
+    assert!(store.download(&row, &home.path().join("changed")).await.unwrap_err().contains("damaged"));
     std::fs::remove_file(&piece).unwrap();
-    assert!(vault.download(&row, &home.path().join("short")).await.unwrap_err().contains("missing"));
+    assert!(store.download(&row, &home.path().join("short")).await.unwrap_err().contains("missing"));
     std::fs::write(folder.join(vault::manifest_file(&row.name)), "{").unwrap();
-    assert_eq!(vault.backups().await.unwrap().1.len(), 1);
+    assert_eq!(store.backups().await.unwrap().1.len(), 1);
 
     config.storage.min_free_bytes = u64::MAX;
-    let scratch = Scratch::new(home.path().join(SCRATCH), None).unwrap();
-    assert!(verify(&config, &vault, &row, scratch).await.unwrap_err().contains("free bytes"));
-    assert!(!home.path().join(SCRATCH).exists());
+    let scratch = ScratchDir::new(home.path().join(SCRATCH_DIR), None).unwrap();
+    assert!(verify(&config, &store, &row, scratch).await.unwrap_err().contains("free bytes"));
+    assert!(!home.path().join(SCRATCH_DIR).exists());
 }
 
 #[tokio::test]
 async fn a_node_for_development_lacks_no_backups() {
     let are_lacking = |dev| {
         let config = Config { dev, ..Config::default() };
-        Backups::new(&Services::new(SoloReplica::new(), &config, 1), &config).are_lacking().unwrap()
+        BackupService::new(&NodeServices::new(SoloRaftNode::new(), &config, 1), &config).lacks_backups().unwrap()
     };
     assert_eq!([false, true].map(are_lacking), [true, false]);
 }

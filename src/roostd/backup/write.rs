@@ -1,4 +1,4 @@
-//! Writes one backup: its row, its pieces, its verification, and its manifest.
+//! Creates one backup: records it, uploads a snapshot in parts, verifies the upload and publishes the manifest.
 
 use std::io::{self, Write};
 
@@ -8,61 +8,62 @@ use roost_core::cluster::leader::Leader;
 use roost_core::pb::store::Backup;
 use roost_core::state::View;
 use roost_core::state::backup::{self, BACKUPS, BackupCommand, BackupReply};
-use roost_core::vault::{Vault, blocking, piece_file, restored};
+use roost_core::vault::{BackupStore, part_file, run_blocking, with_restored};
 use tokio::sync::mpsc;
 
-use super::Shared;
-use super::task::Halt;
+use super::BackupContext;
+use super::task::BackupError;
 
-/// A piece is one request, which must fit into object_storage.request_timeout_ms.
-const PIECE_BYTES: usize = 4 << 20;
+/// Each part is uploaded in one request, which must finish within `object_storage.request_timeout_ms`.
+const PART_BYTES: usize = 4 << 20;
 
-impl Shared {
-    /// Writes a backup, and records that it is kept or has failed.
-    pub(super) async fn back_up(&self, leader: &Leader) -> Result<(), Halt> {
+impl BackupContext {
+    /// Writes a backup and records its success or failure.
+    pub(super) async fn back_up(&self, leader: &Leader) -> Result<(), BackupError> {
         match self.write(leader).await {
             Ok(backup) => {
                 self.propose(leader, BackupCommand::Keep(backup.encode_to_vec())).await?;
                 tracing::info!(name = backup.name, bytes = backup.bytes, index = backup.index, "a backup is kept");
                 Ok(())
             }
-            Err(Halt::Failed(reason)) => self.fail(leader, reason).await,
+            Err(BackupError::Failed(reason)) => self.record_failure(leader, reason).await,
             Err(halt) => Err(halt),
         }
     }
 
-    pub(super) async fn fail(&self, leader: &Leader, reason: String) -> Result<(), Halt> {
+    pub(super) async fn record_failure(&self, leader: &Leader, reason: String) -> Result<(), BackupError> {
         tracing::warn!(reason, "a backup has failed");
         self.propose(leader, BackupCommand::Fail { reason }).await.map(drop)
     }
 
-    async fn write(&self, leader: &Leader) -> Result<Backup, Halt> {
-        let vault = self.vault_for_writes().await?;
-        // An inherited backup that is still unknown when this one counts would stay so.
-        self.adopt(leader, &vault).await?;
+    async fn write(&self, leader: &Leader) -> Result<Backup, BackupError> {
+        let store = self.writable_store().await?;
+        // Adopt inherited backups now, because adoption stops after this cluster's first successful backup.
+        self.adopt_backups(leader, &store).await?;
         let row = self.begin(leader).await?;
-        self.mark(leader).await?;
+        self.write_markers(leader).await?;
         let node = self.node.get().ok_or_else(|| "this node cannot take snapshots".to_owned())?;
         let source = node.pin_snapshot().await.map_err(|error| error.to_string())?;
         if source.begin.may_be_stale {
-            return Err(Halt::Failed("no quorum confirmed that the snapshot has all writes".to_owned()));
+            return Err(BackupError::Failed("no quorum confirmed that the snapshot has all writes".to_owned()));
         }
         let (cluster_id, index) = (source.begin.cluster_id.clone(), source.begin.index);
         // Read after the snapshot was taken, so they are upper bounds.
         let (ended_ms, next_id) = self.read(|read| Ok((View::new(read).clock_ms()?, View::new(read).next_id()?)))?;
-        let node_id = self.replica.node_id();
+        let node_id = self.raft.node_id();
         let url = self.config.backup.full_url(&self.config.object_storage).unwrap_or_default();
         let row = Backup { cluster_id, node_id, url, ended_ms, index, next_id, ..row };
-        let row = upload(&vault, row, source).await?;
-        let open_ids = restored(&self.config, &vault, &row, self.scratch().await?, backup::open_ids).await?;
-        vault.publish(&row).await?;
-        if vault.backup(&row.name).await? != row {
-            return Err(Halt::Failed(format!("the manifest of {} differs from what was written", row.name)));
+        let row = upload(&store, row, source).await?;
+        let open_ids =
+            with_restored(&self.config, &store, &row, self.acquire_scratch_dir().await?, backup::open_ids).await?;
+        store.publish(&row).await?;
+        if store.backup(&row.name).await? != row {
+            return Err(BackupError::Failed(format!("the manifest of {} differs from what was written", row.name)));
         }
         Ok(Backup { lists_open_ids: open_ids.is_some(), open_ids: open_ids.unwrap_or_default(), ..row })
     }
 
-    async fn begin(&self, leader: &Leader) -> Result<Backup, Halt> {
+    async fn begin(&self, leader: &Leader) -> Result<Backup, BackupError> {
         let row = match self.propose(leader, BackupCommand::Begin { series: rand::random() }).await? {
             BackupReply::Begun { name } => self.read(|read| BACKUPS.get(read, &name))?,
             _ => None,
@@ -71,50 +72,50 @@ impl Shared {
     }
 }
 
-/// Streams the snapshot into the pieces of a backup. Returns the row with their size and checksum.
-pub(super) async fn upload(vault: &Vault, mut row: Backup, source: SnapshotSource) -> Result<Backup, String> {
-    let (sender, mut pieces) = mpsc::channel(1);
-    let writing = blocking(move || {
-        let mut out = Pieces { sender, piece: Vec::new() };
+/// Uploads the snapshot in parts. Returns `row` with the size and checksum filled in.
+pub(super) async fn upload(store: &BackupStore, mut row: Backup, source: SnapshotSource) -> Result<Backup, String> {
+    let (sender, mut parts) = mpsc::channel(1);
+    let writer = run_blocking(move || {
+        let mut out = PartWriter { sender, part: Vec::new() };
         (source.write)(&mut out)?;
         out.send()
     });
-    let uploading = async move {
+    let uploader = async move {
         let mut hasher = blake3::Hasher::new();
-        while let Some(piece) = pieces.recv().await {
-            hasher.update(&piece);
-            row.bytes += piece.len() as u64;
-            vault.write(&piece_file(&row.name, row.pieces), piece).await?;
+        while let Some(part) = parts.recv().await {
+            hasher.update(&part);
+            row.bytes += part.len() as u64;
+            store.write(&part_file(&row.name, row.pieces), part).await?;
             row.pieces += 1;
         }
         Ok::<_, String>(Backup { blake3: hasher.finalize().to_hex().to_string(), ..row })
     };
-    // A failed upload also ends the writer, whose error then says nothing.
-    let (uploaded, written) = tokio::join!(uploading, writing);
+    // A failed upload also fails the writer with a broken pipe, so report the upload error first.
+    let (uploaded, written) = tokio::join!(uploader, writer);
     let row = uploaded?;
-    written.map(|()| row).map_err(|why| format!("cannot read the snapshot: {why}"))
+    written.map(|()| row).map_err(|reason| format!("cannot read the snapshot: {reason}"))
 }
 
-/// Cuts what is written into pieces.
-struct Pieces {
+/// Splits a byte stream into parts of `PART_BYTES`.
+struct PartWriter {
     sender: mpsc::Sender<Vec<u8>>,
-    piece: Vec<u8>,
+    part: Vec<u8>,
 }
 
-impl Pieces {
+impl PartWriter {
     fn send(&mut self) -> io::Result<()> {
-        self.sender.blocking_send(std::mem::take(&mut self.piece)).map_err(|_| io::ErrorKind::BrokenPipe.into())
+        self.sender.blocking_send(std::mem::take(&mut self.part)).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 }
 
-impl Write for Pieces {
+impl Write for PartWriter {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        if self.piece.len() >= PIECE_BYTES {
+        if self.part.len() >= PART_BYTES {
             self.send()?;
         }
-        let taken = data.get(..PIECE_BYTES - self.piece.len()).unwrap_or(data);
-        self.piece.extend_from_slice(taken);
-        Ok(taken.len())
+        let chunk = data.get(..PART_BYTES - self.part.len()).unwrap_or(data);
+        self.part.extend_from_slice(chunk);
+        Ok(chunk.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

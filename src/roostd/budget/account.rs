@@ -1,4 +1,4 @@
-//! What one connection holds.
+//! Per-connection memory accounting, and the guards that charge memory and in-flight calls to a connection.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -9,183 +9,184 @@ use std::time::Instant;
 use futures::task::AtomicWaker;
 use http::Extensions;
 
-use super::{Budget, Group};
+use super::{CallerGroup, MemoryBudget};
 
-/// The group is above these bits of an account's state, and its bytes are in them.
+/// An account's state packs the group above this bit and the byte count below it.
 const GROUP_SHIFT: u32 = 56;
-/// A buffer of this size is never refused, so that ordinary calls pass while the budget is full.
+/// Buffers up to this size are never rejected, so that ordinary calls succeed while the budget is exhausted.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 const SMALL_REPLY_BYTES_MAX: usize = 256 << 10;
 
-/// One connection's part of the budget. It is an extension of each of its requests.
-pub struct Account {
-    budget: Arc<Budget>,
-    /// One word, so that every byte is counted in the group that the account has at that moment.
+/// One connection's share of the budget. Every request on the connection carries it as an extension.
+pub struct MemoryAccount {
+    budget: Arc<MemoryBudget>,
+    /// The group and the used bytes in one atomic, so that bytes are always charged to the current group.
     state: AtomicU64,
     pub(super) address: Option<IpAddr>,
-    pub(super) opened: Instant,
-    connection: AtomicWaker,
-    /// The numbers of each [`Activity`] and [`OpenChange`].
+    pub(super) opened_at: Instant,
+    waker: AtomicWaker,
+    /// The number of live [`CallGuard`]s and [`WriteGuard`]s.
     calls: AtomicUsize,
-    changes: AtomicUsize,
+    writes: AtomicUsize,
 }
 
-fn split(state: u64) -> (Group, isize) {
-    let group = Group::ALL.get((state >> GROUP_SHIFT) as usize).copied().unwrap_or(Group::Evicted);
+fn unpack_state(state: u64) -> (CallerGroup, isize) {
+    let group = CallerGroup::ALL.get((state >> GROUP_SHIFT) as usize).copied().unwrap_or(CallerGroup::Evicted);
     (group, (state & ((1 << GROUP_SHIFT) - 1)) as isize)
 }
 
-impl Budget {
-    pub fn open(self: &Arc<Self>, group: Group, address: Option<IpAddr>) -> Arc<Account> {
-        let account = Arc::new(Account {
+impl MemoryBudget {
+    pub fn open_account(self: &Arc<Self>, group: CallerGroup, address: Option<IpAddr>) -> Arc<MemoryAccount> {
+        let account = Arc::new(MemoryAccount {
             budget: self.clone(),
             state: AtomicU64::new((group as u64) << GROUP_SHIFT),
             address: address.map(|address| address.to_canonical()),
-            opened: Instant::now(),
-            connection: AtomicWaker::new(),
+            opened_at: Instant::now(),
+            waker: AtomicWaker::new(),
             calls: AtomicUsize::new(0),
-            changes: AtomicUsize::new(0),
+            writes: AtomicUsize::new(0),
         });
         self.accounts.lock().insert(Arc::as_ptr(&account).addr(), Arc::downgrade(&account));
-        self.enter(group, 0, 1);
+        self.add_usage(group, 0, 1);
         account
     }
 }
 
-impl Account {
-    /// Returns the account of a request. A call that the node makes to itself has no connection, and no limit here.
-    pub fn of(extensions: &Extensions) -> &Arc<Account> {
-        static OWN: LazyLock<Arc<Account>> = LazyLock::new(|| Budget::new(0, 0).open(Group::Peers, None));
-        extensions.get::<Arc<Account>>().unwrap_or_else(|| &OWN)
+impl MemoryAccount {
+    /// In-process calls have no connection, so they share one unlimited account.
+    pub fn for_request(extensions: &Extensions) -> &Arc<MemoryAccount> {
+        static IN_PROCESS: LazyLock<Arc<MemoryAccount>> =
+            LazyLock::new(|| MemoryBudget::new(0, 0).open_account(CallerGroup::Peers, None));
+        extensions.get::<Arc<MemoryAccount>>().unwrap_or_else(|| &IN_PROCESS)
     }
 
-    pub fn group(&self) -> Group {
+    pub fn group(&self) -> CallerGroup {
         self.state().0
     }
 
-    pub(super) fn state(&self) -> (Group, isize) {
-        split(self.state.load(Relaxed))
+    pub(super) fn state(&self) -> (CallerGroup, isize) {
+        unpack_state(self.state.load(Relaxed))
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.calls.load(Relaxed) == 0 && !self.has_change()
+        self.calls.load(Relaxed) == 0 && !self.has_open_write()
     }
 
-    pub(super) fn has_change(&self) -> bool {
-        self.changes.load(Relaxed) > 0
+    pub(super) fn has_open_write(&self) -> bool {
+        self.writes.load(Relaxed) > 0
     }
 
     /// Wakes the connection's task when the group changes.
-    pub fn watch(&self, waker: &Waker) {
-        self.connection.register(waker);
+    pub fn register_waker(&self, waker: &Waker) {
+        self.waker.register(waker);
     }
 
-    /// Moves the connection with all that it holds, unless it is in a later group already.
-    pub fn move_to(&self, group: Group) {
-        let moved = |state| {
-            let (from, held) = split(state);
-            (from < group).then_some((group as u64) << GROUP_SHIFT | held as u64)
+    /// Moves the connection and its charged bytes to `group`, unless it is already in a later group.
+    pub fn move_to(&self, group: CallerGroup) {
+        let update = |state| {
+            let (from, used) = unpack_state(state);
+            (from < group).then_some((group as u64) << GROUP_SHIFT | used as u64)
         };
-        let Ok((from, held)) = self.state.try_update(Relaxed, Relaxed, moved).map(split) else { return };
-        self.budget.pool(from).held.fetch_sub(held, Relaxed);
+        let Ok((from, used)) = self.state.try_update(Relaxed, Relaxed, update).map(unpack_state) else { return };
+        self.budget.pool(from).used.fetch_sub(used, Relaxed);
         self.budget.pool(from).connections.fetch_sub(1, Relaxed);
-        self.budget.enter(group, held, 1);
-        self.connection.wake();
+        self.budget.add_usage(group, used, 1);
+        self.waker.wake();
     }
 
-    /// Whether a reply of this size may wait for its reader. Nothing would be gained by refusing a small one.
-    pub fn has_room_for_reply(&self, bytes: usize) -> bool {
-        bytes <= SMALL_REPLY_BYTES_MAX || self.has_room(bytes)
+    /// Whether a reply of this size may be buffered for the caller. Rejecting a small reply would gain nothing.
+    pub fn fits_reply(&self, bytes: usize) -> bool {
+        bytes <= SMALL_REPLY_BYTES_MAX || self.can_grow(bytes)
     }
 
-    /// Whether a buffer may grow by `bytes`. A caller may hold twice of what it leaves free, so a lone one gets two
-    /// thirds of its group's room, and the next one always finds some.
-    fn has_room(&self, bytes: usize) -> bool {
-        let (group, held) = self.state();
+    /// Whether a buffer may grow by `bytes`. A caller may use twice as much as it leaves free, so a single caller gets
+    /// at most two thirds of the group's capacity, and some is always left for the next caller.
+    fn can_grow(&self, bytes: usize) -> bool {
+        let (group, used) = self.state();
         let (budget, bytes) = (&self.budget, bytes.cast_signed());
-        let lacking = |free: isize| (held + bytes) / 2 - (free - bytes);
+        let shortfall = |free: isize| (used + bytes) / 2 - (free - bytes);
         match group {
-            Group::Evicted => false,
-            // Older strangers give way, or they could keep every newcomer out.
-            _ if group.is_strangers() => lacking(budget.capacity(group) - held) <= 0,
-            _ if lacking(budget.free(group)) <= 0 => true,
+            CallerGroup::Evicted => false,
+            // Older anonymous connections get evicted, or else they could lock out all new ones.
+            _ if group.is_anonymous() => shortfall(budget.capacity(group) - used) <= 0,
+            _ if shortfall(budget.free(group)) <= 0 => true,
             _ => {
-                budget.reclaim(self, lacking(budget.free(group)));
-                lacking(budget.free(group)) <= 0
+                budget.reclaim(self, shortfall(budget.free(group)));
+                shortfall(budget.free(group)) <= 0
             }
         }
     }
 
     fn add(&self, bytes: usize) {
-        let (group, _) = split(self.state.fetch_add(bytes as u64, Relaxed));
-        self.budget.enter(group, bytes.cast_signed(), 0);
+        let (group, _) = unpack_state(self.state.fetch_add(bytes as u64, Relaxed));
+        self.budget.add_usage(group, bytes.cast_signed(), 0);
     }
 
     fn subtract(&self, bytes: usize) {
-        let (group, _) = split(self.state.fetch_sub(bytes as u64, Relaxed));
-        self.budget.pool(group).held.fetch_sub(bytes.cast_signed(), Relaxed);
+        let (group, _) = unpack_state(self.state.fetch_sub(bytes as u64, Relaxed));
+        self.budget.pool(group).used.fetch_sub(bytes.cast_signed(), Relaxed);
     }
 }
 
-impl Drop for Account {
+impl Drop for MemoryAccount {
     fn drop(&mut self) {
         self.budget.pool(self.group()).connections.fetch_sub(1, Relaxed);
         self.budget.accounts.lock().remove(&std::ptr::from_ref(self).addr());
     }
 }
 
-/// Work on a connection, until this is dropped. It decides which connections are closed first.
-pub struct Activity(Arc<Account>);
+/// Marks a connection as busy until dropped. Idle connections are evicted first.
+pub struct CallGuard(Arc<MemoryAccount>);
 
-impl Activity {
-    /// An open call, or a piece of a reply that is not sent yet.
-    pub fn call(account: &Arc<Account>) -> Self {
+impl CallGuard {
+    /// Covers an in-flight call or an unsent reply chunk.
+    pub fn new(account: &Arc<MemoryAccount>) -> Self {
         account.calls.fetch_add(1, Relaxed);
-        Activity(account.clone())
+        CallGuard(account.clone())
     }
 }
 
-impl Drop for Activity {
+impl Drop for CallGuard {
     fn drop(&mut self) {
         self.0.calls.fetch_sub(1, Relaxed);
     }
 }
 
-/// A change that a proxy may execute. If its connection ends, an SDK repeats it, and rows are doubled.
-pub struct OpenChange {
-    account: Arc<Account>,
-    promised: isize,
+/// Tracks a write forwarded to a proxy. If its connection is closed, the SDK retries and duplicates the rows.
+pub struct WriteGuard {
+    account: Arc<MemoryAccount>,
+    reserved: isize,
 }
 
-impl OpenChange {
-    /// Refuses a change if all of them could outgrow three quarters of the clients' room, as they do when a proxy is
-    /// slow. The connections of searches would be closed for them, and then their own.
-    pub fn admit(account: &Arc<Account>, bytes_max: usize) -> Option<Self> {
+impl WriteGuard {
+    /// Rejects the write if in-flight writes could exceed three quarters of the clients' capacity, as happens when a
+    /// proxy is slow. They would force the eviction of search connections, and then of their own.
+    pub fn admit(account: &Arc<MemoryAccount>, bytes_max: usize) -> Option<Self> {
         let budget = &account.budget;
-        let promised = if account.group() == Group::Clients { bytes_max.cast_signed() } else { 0 };
-        let others = budget.promised_to_changes.fetch_add(promised, Relaxed);
-        account.changes.fetch_add(1, Relaxed);
-        let change = OpenChange { account: account.clone(), promised };
-        (promised == 0 || others + promised <= budget.capacity(Group::Clients) / 4 * 3).then_some(change)
+        let reserved = if account.group() == CallerGroup::Clients { bytes_max.cast_signed() } else { 0 };
+        let already_reserved = budget.write_reserve.fetch_add(reserved, Relaxed);
+        account.writes.fetch_add(1, Relaxed);
+        let guard = WriteGuard { account: account.clone(), reserved };
+        (reserved == 0 || already_reserved + reserved <= budget.capacity(CallerGroup::Clients) / 4 * 3).then_some(guard)
     }
 }
 
-impl Drop for OpenChange {
+impl Drop for WriteGuard {
     fn drop(&mut self) {
-        self.account.changes.fetch_sub(1, Relaxed);
-        self.account.budget.promised_to_changes.fetch_sub(self.promised, Relaxed);
+        self.account.writes.fetch_sub(1, Relaxed);
+        self.account.budget.write_reserve.fetch_sub(self.reserved, Relaxed);
     }
 }
 
-/// Bytes that count in an account until this is dropped. Only one task at a time may change it.
-pub struct Charge {
-    account: Arc<Account>,
+/// Bytes charged to an account until this guard is dropped. Only one task at a time may resize it.
+pub struct MemoryCharge {
+    account: Arc<MemoryAccount>,
     bytes: AtomicUsize,
 }
 
-impl Charge {
-    pub fn new(account: &Arc<Account>, bytes: usize) -> Self {
-        let charge = Charge { account: account.clone(), bytes: AtomicUsize::new(0) };
+impl MemoryCharge {
+    pub fn new(account: &Arc<MemoryAccount>, bytes: usize) -> Self {
+        let charge = MemoryCharge { account: account.clone(), bytes: AtomicUsize::new(0) };
         charge.set(bytes);
         charge
     }
@@ -194,21 +195,21 @@ impl Charge {
         self.bytes.load(Relaxed)
     }
 
-    /// Counts memory that is in use already. Connections may be closed for it, this one too.
+    /// Charges memory that is already allocated. This may evict connections, including this one.
     pub fn set(&self, bytes: usize) {
         let before = self.bytes();
         self.bytes.store(bytes, Relaxed);
         match bytes.checked_sub(before) {
             Some(0) => {}
-            Some(more) => self.account.add(more),
+            Some(added) => self.account.add(added),
             None => self.account.subtract(before - bytes),
         }
     }
 
-    /// Counts a buffer that its owner can do without. Returns false, and changes nothing, if there is no room.
+    /// Charges an optional buffer. Returns false and changes nothing if the buffer does not fit.
     #[must_use]
     pub fn try_set(&self, bytes: usize) -> bool {
-        let fits = bytes <= self.bytes().max(SMALL_BYTES_MAX) || self.account.has_room(bytes - self.bytes());
+        let fits = bytes <= self.bytes().max(SMALL_BYTES_MAX) || self.account.can_grow(bytes - self.bytes());
         if fits {
             self.set(bytes);
         }
@@ -216,7 +217,7 @@ impl Charge {
     }
 }
 
-impl Drop for Charge {
+impl Drop for MemoryCharge {
     fn drop(&mut self) {
         self.set(0);
     }

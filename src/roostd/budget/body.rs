@@ -1,72 +1,75 @@
-//! Buffers the bodies of requests within the budget.
+//! Buffers request bodies and charges them to the memory budget.
 
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use roost_core::error::Rejection;
-use roost_core::rpc::fields::FRAME_HEADER;
+use roost_core::rpc::fields::FRAME_HEADER_LEN;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::{Account, Charge};
+use super::{MemoryAccount, MemoryCharge};
 use crate::limits;
 
-/// No connection reads this much at once, so such a piece is an inflated message with a buffer of its own.
-const OWN_BUFFER_BYTES: usize = 1 << 20;
+/// No socket read is this large, so a chunk of this size is a decompressed message that owns its buffer.
+const ZERO_COPY_BYTES_MIN: usize = 1 << 20;
 
-/// A request, or its beginning, with its charge.
+/// A request body or its prefix, charged to the budget.
 pub struct BufferedBody {
     pub bytes: Bytes,
-    _charge: Charge,
+    _charge: MemoryCharge,
 }
 
 /// The reason why a body was not read completely.
 #[derive(Debug)]
 pub enum BodyError {
-    NoRoom,
-    Refused(Status),
+    OverBudget,
+    Rejected(Status),
 }
 
-/// Names the setting, because a request can be too large for a small node even when it is alone.
-pub fn no_room() -> Rejection {
+/// The message names the setting, because even a single request can be too large for a small node.
+pub fn over_budget() -> Rejection {
     Rejection::RateLimited { detail: "too many bytes in progress for this node's memory (node.memory_bytes)".into() }
 }
 
-/// Reads a complete request.
-pub async fn keep(body: Body, account: &Arc<Account>) -> Result<BufferedBody, BodyError> {
-    keep_up_to(limits::MESSAGE_BYTES_MAX, body, account).await
+pub async fn read_body(body: Body, account: &Arc<MemoryAccount>) -> Result<BufferedBody, BodyError> {
+    read_body_up_to(limits::MESSAGE_BYTES_MAX, body, account).await
 }
 
-/// Reads a complete request whose message has at most `most` bytes.
-pub async fn keep_up_to(most: usize, body: Body, account: &Arc<Account>) -> Result<BufferedBody, BodyError> {
-    match begin(|read| read.len() > most + FRAME_HEADER, body, account).await? {
-        (kept, None) => Ok(kept),
+/// Reads a complete request whose message has at most `limit` bytes.
+pub async fn read_body_up_to(
+    limit: usize,
+    body: Body,
+    account: &Arc<MemoryAccount>,
+) -> Result<BufferedBody, BodyError> {
+    match read_prefix(|read| read.len() > limit + FRAME_HEADER_LEN, body, account).await? {
+        (buffered, None) => Ok(buffered),
         (_, Some(_)) => {
-            let refusal = format!("the request is larger than {most} bytes");
-            Err(BodyError::Refused(Status::resource_exhausted(refusal)))
+            let reason = format!("the request is larger than {limit} bytes");
+            Err(BodyError::Rejected(Status::resource_exhausted(reason)))
         }
     }
 }
 
-/// Reads a request until the part that has arrived is enough, and returns the unread rest. Every piece is charged
+/// Reads the body until `is_enough` accepts the prefix, and also returns the unread remainder. Each chunk is charged
 /// before the next one is read.
-pub async fn begin(
+pub async fn read_prefix(
     is_enough: impl Fn(&[u8]) -> bool,
     mut body: Body,
-    account: &Arc<Account>,
+    account: &Arc<MemoryAccount>,
 ) -> Result<(BufferedBody, Option<Body>), BodyError> {
-    let (mut bytes, charge) = (BytesMut::new(), Charge::new(account, 0));
+    let (mut bytes, charge) = (BytesMut::new(), MemoryCharge::new(account, 0));
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(unreadable)?;
+        let frame = frame.map_err(to_body_error)?;
         // gRPC does not use trailers in requests.
         let Ok(data) = frame.into_data() else { continue };
         if !charge.try_set(bytes.len() + data.len()) {
-            return Err(BodyError::NoRoom);
+            return Err(BodyError::OverBudget);
         }
-        match bytes.is_empty() && data.len() >= OWN_BUFFER_BYTES {
+        match bytes.is_empty() && data.len() >= ZERO_COPY_BYTES_MIN {
             true => bytes = data.into(),
-            // Copied, because a small piece may keep the whole read buffer of its connection in memory.
+            // Copy, because a small chunk may pin the connection's whole read buffer.
             false => bytes.extend_from_slice(&data),
         }
         if is_enough(&bytes) {
@@ -76,10 +79,10 @@ pub async fn begin(
     Ok((BufferedBody { bytes: bytes.freeze(), _charge: charge }, None))
 }
 
-/// Keeps the verdict of a layer that has looked into the body. Other errors come from the connection.
-fn unreadable(status: Status) -> BodyError {
+/// Preserves the status of a layer that rejected the body. All other errors are transport errors.
+fn to_body_error(status: Status) -> BodyError {
     match status.code() {
-        Code::InvalidArgument | Code::ResourceExhausted => BodyError::Refused(status),
-        _ => BodyError::Refused(Status::invalid_argument("cannot read the request's body")),
+        Code::InvalidArgument | Code::ResourceExhausted => BodyError::Rejected(status),
+        _ => BodyError::Rejected(Status::invalid_argument("cannot read the request's body")),
     }
 }

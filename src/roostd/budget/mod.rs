@@ -1,10 +1,10 @@
-//! The one budget for all the memory that callers can make a node hold.
+//! The node-wide budget for all memory that is allocated on behalf of callers.
 //!
-//! Each connection has an [`Account`], and belongs to a [`Group`] by what its caller has proved. What cannot be
-//! refused, such as a connection's buffers or an unread reply, is counted. If a group then holds too much, its heaviest
-//! connections are closed. Large buffers are refused instead, while there is still room for small calls.
+//! Each connection has a [`MemoryAccount`], and its authentication determines its [`CallerGroup`]. Unavoidable memory,
+//! such as connection buffers and unread replies, is always charged; if a group then exceeds its limit, its largest
+//! connections are evicted. Large buffers are rejected instead, early enough to leave capacity for small calls.
 //!
-//! A call only adds to counters. Locks are taken when a connection opens or ends, and when room must be made.
+//! A call only updates atomic counters. Locks are taken when a connection opens or closes, and for eviction.
 
 mod account;
 pub mod body;
@@ -19,81 +19,81 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use roost_core::config::Config;
-use roost_core::process::host_stats::Machine;
+use roost_core::process::host_stats::HostStats;
 use roost_core::process::series::Series;
 use roost_core::process::supervisor::open_files_limit;
 
-pub use account::{Account, Activity, Charge, OpenChange};
+pub use account::{CallGuard, MemoryAccount, MemoryCharge, WriteGuard};
 
-/// The least fits the largest request of Milvus' processes. More than the most would only serve abuse.
+/// The minimum fits the largest request from a Milvus process. Only abusive callers would need more than the maximum.
 const BYTES_MIN: u64 = 128 << 20;
 const BYTES_MAX: u64 = 2 << 30;
-/// Connections of one group of strangers, and of another group.
-const STRANGERS_MAX: u64 = 4096;
+/// Connection limits of an anonymous group and of an authenticated group.
+const ANON_CONNECTIONS_MAX: u64 = 4096;
 const CONNECTIONS_MAX: u64 = 16_384;
 
 /// Callers that share a part of the budget. A connection only ever moves to a later group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Group {
-    /// Strangers have shown no password. Those of one listener cannot crowd out the newcomers of another.
-    ClientStrangers,
-    InternalStrangers,
-    PeerStrangers,
-    HttpStrangers,
+pub enum CallerGroup {
+    /// Unauthenticated callers. Each listener has its own group, so a flood on one cannot starve another.
+    AnonClient,
+    AnonInternal,
+    AnonPeer,
+    AnonHttp,
     /// Milvus' clients, and operators with a password.
     Clients,
     /// Milvus' processes, and the other callers of the etcd API and of the internal listener.
     Milvus,
-    /// They are never refused. What they pass on is within their own budgets.
+    /// Other Roost nodes. They are unlimited, because the calls they forward are charged to their own budgets.
     Peers,
-    /// Connections that are being closed. Their memory counts as free, or further ones would be closed for it.
+    /// Connections that are being closed. Their memory counts as free, or it would trigger further evictions.
     Evicted,
 }
 
-impl Group {
-    const ALL: [Group; 8] = {
-        use Group::*;
-        [ClientStrangers, InternalStrangers, PeerStrangers, HttpStrangers, Clients, Milvus, Peers, Evicted]
+impl CallerGroup {
+    const ALL: [CallerGroup; 8] = {
+        use CallerGroup::*;
+        [AnonClient, AnonInternal, AnonPeer, AnonHttp, Clients, Milvus, Peers, Evicted]
     };
 
-    pub fn is_strangers(self) -> bool {
-        self < Group::Clients
+    pub fn is_anonymous(self) -> bool {
+        self < CallerGroup::Clients
     }
 
     fn name(self) -> &'static str {
         match self {
-            Group::ClientStrangers => "client_strangers",
-            Group::InternalStrangers => "internal_strangers",
-            Group::PeerStrangers => "peer_strangers",
-            Group::HttpStrangers => "http",
-            Group::Clients => "clients",
-            Group::Milvus => "milvus",
-            Group::Peers => "peers",
-            Group::Evicted => "evicted",
+            CallerGroup::AnonClient => "client_strangers",
+            CallerGroup::AnonInternal => "internal_strangers",
+            CallerGroup::AnonPeer => "peer_strangers",
+            CallerGroup::AnonHttp => "http",
+            CallerGroup::Clients => "clients",
+            CallerGroup::Milvus => "milvus",
+            CallerGroup::Peers => "peers",
+            CallerGroup::Evicted => "evicted",
         }
     }
 }
 
-/// The part of one group. Counters may be below zero for a moment, while a connection changes its group.
+/// One group's share of the budget. Counters may briefly be negative while a connection changes groups.
 #[derive(Default)]
 struct Pool {
     /// No other group can take these bytes.
     reserved: isize,
     connections_max: isize,
-    held: AtomicIsize,
+    used: AtomicIsize,
     connections: AtomicIsize,
     evictions: AtomicU64,
 }
 
-pub struct Budget {
-    pools: [Pool; Group::ALL.len()],
+pub struct MemoryBudget {
+    pools: [Pool; CallerGroup::ALL.len()],
     /// Bytes that clients and Milvus may borrow. Milvus gets them back from clients when it needs them.
-    common: isize,
-    /// The most that the open changes of clients can come to hold.
-    promised_to_changes: AtomicIsize,
-    /// By their place in memory.
-    accounts: Mutex<HashMap<usize, Weak<Account>>>,
-    /// Held while connections are evicted. It has the time of the last search after a refusal.
+    shared: isize,
+    /// The worst-case size of all in-flight client writes, in bytes.
+    write_reserve: AtomicIsize,
+    /// Keyed by the account's pointer address.
+    accounts: Mutex<HashMap<usize, Weak<MemoryAccount>>>,
+    /// Locked during eviction. Holds the time of the last failed reclaim.
     evicting: Mutex<Option<Instant>>,
 }
 
@@ -101,79 +101,79 @@ pub struct Budget {
 /// coordinators, for Raft, and for the copies that handlers make.
 pub fn bytes_for_callers(config: &Config) -> usize {
     let memory = match config.node.memory_bytes {
-        0 => Machine::default().memory_bytes(),
-        set => set,
+        0 => HostStats::default().memory_bytes(),
+        configured => configured,
     };
     let caches = [config.storage.block_cache_bytes, config.storage.write_buffer_bytes, config.cache.capacity_bytes];
     (caches.into_iter().fold(memory, u64::saturating_sub) / 2).clamp(BYTES_MIN, BYTES_MAX) as usize
 }
 
-impl Budget {
-    pub fn of(config: &Config) -> Arc<Self> {
+impl MemoryBudget {
+    pub fn from_config(config: &Config) -> Arc<Self> {
         Self::new(bytes_for_callers(config), open_files_limit())
     }
 
-    /// Strangers and clients get three quarters of the `open_files`, so that the database can open its files.
+    /// Anonymous callers and clients get at most three quarters of `open_files`, so the database can open its files.
     pub fn new(bytes: usize, open_files: u64) -> Arc<Self> {
-        let (part, strangers) = (bytes.cast_signed() / 32, STRANGERS_MAX.min(open_files / 16));
-        let pools = Group::ALL.map(|group| {
+        let (part, anon_max) = (bytes.cast_signed() / 32, ANON_CONNECTIONS_MAX.min(open_files / 16));
+        let pools = CallerGroup::ALL.map(|group| {
             let (reserved, connections_max) = match group {
-                Group::ClientStrangers | Group::HttpStrangers => (3 * part, strangers),
-                Group::InternalStrangers | Group::PeerStrangers => (part, strangers),
-                Group::Clients => (4 * part, CONNECTIONS_MAX.min(open_files / 2)),
-                Group::Milvus => (8 * part, CONNECTIONS_MAX),
-                Group::Peers | Group::Evicted => (isize::MAX / 4, u32::MAX.into()),
+                CallerGroup::AnonClient | CallerGroup::AnonHttp => (3 * part, anon_max),
+                CallerGroup::AnonInternal | CallerGroup::AnonPeer => (part, anon_max),
+                CallerGroup::Clients => (4 * part, CONNECTIONS_MAX.min(open_files / 2)),
+                CallerGroup::Milvus => (8 * part, CONNECTIONS_MAX),
+                CallerGroup::Peers | CallerGroup::Evicted => (isize::MAX / 4, u32::MAX.into()),
             };
             Pool { reserved, connections_max: connections_max as isize, ..Pool::default() }
         });
-        let (promised_to_changes, accounts, evicting) = Default::default();
-        Arc::new(Budget { pools, common: 12 * part, promised_to_changes, accounts, evicting })
+        let (write_reserve, accounts, evicting) = Default::default();
+        Arc::new(MemoryBudget { pools, shared: 12 * part, write_reserve, accounts, evicting })
     }
 
-    fn pool(&self, group: Group) -> &Pool {
+    fn pool(&self, group: CallerGroup) -> &Pool {
         &self.pools[group as usize]
     }
 
-    fn held(&self, group: Group) -> isize {
-        self.pool(group).held.load(Relaxed)
+    fn used(&self, group: CallerGroup) -> isize {
+        self.pool(group).used.load(Relaxed)
     }
 
-    fn borrowed(&self, group: Group) -> isize {
-        (self.held(group) - self.pool(group).reserved).clamp(0, self.common)
+    fn borrowed(&self, group: CallerGroup) -> isize {
+        (self.used(group) - self.pool(group).reserved).clamp(0, self.shared)
     }
 
     /// Returns how much the group may hold now.
-    fn capacity(&self, group: Group) -> isize {
-        let common = match group {
-            Group::Clients => self.common - self.borrowed(Group::Milvus),
-            Group::Milvus => self.common - self.borrowed(Group::Clients),
+    fn capacity(&self, group: CallerGroup) -> isize {
+        let shared = match group {
+            CallerGroup::Clients => self.shared - self.borrowed(CallerGroup::Milvus),
+            CallerGroup::Milvus => self.shared - self.borrowed(CallerGroup::Clients),
             _ => 0,
         };
-        self.pool(group).reserved + common
+        self.pool(group).reserved + shared
     }
 
-    fn free(&self, group: Group) -> isize {
-        self.capacity(group) - self.held(group)
+    fn free(&self, group: CallerGroup) -> isize {
+        self.capacity(group) - self.used(group)
     }
 
-    /// Counts more in a group, and makes room if that is too much.
-    fn enter(&self, group: Group, bytes: isize, connections: isize) {
+    /// Adds usage to a group, and evicts connections if the group then exceeds a limit.
+    fn add_usage(&self, group: CallerGroup, bytes: isize, connections: isize) {
         let pool = self.pool(group);
-        let is_over = pool.held.fetch_add(bytes, Relaxed) + bytes > pool.reserved && self.free(group) < 0;
-        let is_crowded = connections > 0 && pool.connections.fetch_add(connections, Relaxed) >= pool.connections_max;
-        if is_over || is_crowded {
-            self.make_room(group);
+        let is_over = pool.used.fetch_add(bytes, Relaxed) + bytes > pool.reserved && self.free(group) < 0;
+        let has_too_many = connections > 0 && pool.connections.fetch_add(connections, Relaxed) >= pool.connections_max;
+        if is_over || has_too_many {
+            self.enforce_limits(group);
         }
     }
 
     pub fn series(&self) -> Vec<Series> {
-        let by_group = |name, help, value: &dyn Fn(Group) -> f64| {
-            let limited = Group::ALL.into_iter().filter(|group| *group < Group::Peers);
-            Series::by(name, help, "callers", limited.map(|group| (group.name(), value(group))))
+        let by_group = |name, help, value: &dyn Fn(CallerGroup) -> f64| {
+            let limited = CallerGroup::ALL.into_iter().filter(|group| *group < CallerGroup::Peers);
+            Series::by_label(name, help, "callers", limited.map(|group| (group.name(), value(group))))
         };
         let evictions = |group| self.pool(group).evictions.load(Relaxed) as f64;
         vec![
-            by_group("budget_used_bytes", "Memory that callers hold", &|group| self.held(group).max(0) as f64),
+            by_group("budget_used_bytes", "Memory that callers hold", &|group| self.used(group).max(0) as f64),
             by_group("budget_limit_bytes", "Memory that callers may hold now", &|group| self.capacity(group) as f64),
             by_group("budget_evictions", "Connections that were closed to make room", &evictions).counter(),
         ]

@@ -1,112 +1,112 @@
-//! Authentication for the etcd API. The password is the cluster's secret, or that of Milvus, which opens less. Clients
-//! exchange it for a token, as with etcd. The token is derived from the password, so every node can check it without
-//! storing anything. It outlives restarts and fail-over, and ends when its password is removed.
+//! Authentication for the etcd API. The password is `cluster.secret` or the less privileged `milvus.password`. As with
+//! etcd, clients exchange it for a token. The token is derived from the password, so every node can verify it
+//! statelessly. It survives restarts and failover, and becomes invalid when the password is removed.
 
 use std::fmt;
 use std::sync::Arc;
 
 use http::HeaderMap;
-use roost_core::access::Strictness;
+use roost_core::access::StrictMode;
 use roost_core::cluster::keyring::Keyring;
 use roost_core::config::{Config, Secret};
-use roost_core::rpc::Proof;
+use roost_core::rpc::AuthProof;
 use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
-use super::error::{AUTH_FAILED, AUTH_NOT_ENABLED, INVALID_AUTH_TOKEN, Refusal, USER_EMPTY};
+use super::error::{AUTH_FAILED, AUTH_NOT_ENABLED, EtcdError, INVALID_AUTH_TOKEN, USER_EMPTY};
 use super::setting_keys::SettingKeys;
 
 /// Metadata keys in which etcd's clients send their token, by gRPC and by HTTP.
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 
-/// Guards the services of one listener.
+/// Authenticates the etcd requests of one listener.
 #[derive(Clone)]
-pub struct Guard {
-    /// Without one, every caller is accepted.
+pub struct EtcdGuard {
+    /// If `None`, every caller is accepted.
     keyring: Option<Arc<Keyring>>,
     /// Set on loopback, where an upgraded cluster may still accept every caller.
-    strictness: Option<Arc<Strictness>>,
+    strict_mode: Option<Arc<StrictMode>>,
     settings: Option<SettingKeys>,
 }
 
 /// Why a caller is accepted.
 #[derive(Clone, Copy)]
-pub enum Admission<'a> {
-    Token(Proof),
+pub enum EtcdAdmission<'a> {
+    Token(AuthProof),
     /// The API has no secret.
     Open,
-    /// A strict cluster would refuse the caller.
-    Tolerated(&'a Strictness),
+    /// The caller has no valid token and is accepted only because strict mode is off.
+    Tolerated(&'a StrictMode),
 }
 
-impl Guard {
-    /// Creates the guard of a listener on loopback.
+impl EtcdGuard {
+    /// Creates a guard that accepts every caller, for a loopback listener.
     pub fn open() -> Self {
-        Guard { keyring: None, strictness: None, settings: None }
+        EtcdGuard { keyring: None, strict_mode: None, settings: None }
     }
 
-    pub fn of(keyring: Arc<Keyring>) -> Self {
-        Guard { keyring: Some(keyring), ..Guard::open() }
+    pub fn new(keyring: Arc<Keyring>) -> Self {
+        EtcdGuard { keyring: Some(keyring), ..EtcdGuard::open() }
     }
 
     /// Accepts one password, which never changes.
     pub fn with_secret(secret: &str) -> Self {
         let mut config = Config::default();
         config.cluster.secret = Some(Secret::new(secret));
-        Guard::of(Keyring::of(&config))
+        EtcdGuard::new(Keyring::from_config(&config))
     }
 
     /// Requires the token only if the cluster is strict.
-    pub fn on_loopback(self, strictness: Arc<Strictness>) -> Self {
-        Guard { strictness: Some(strictness), ..self }
+    pub fn on_loopback(self, strict_mode: Arc<StrictMode>) -> Self {
+        EtcdGuard { strict_mode: Some(strict_mode), ..self }
     }
 
-    /// Keeps Milvus' password from changing the settings below this root path.
-    pub fn protecting(self, root: &str) -> Self {
-        Guard { settings: Some(SettingKeys::below(root)), ..self }
+    /// Prevents callers that use `milvus.password` from changing the settings under this root path.
+    pub fn protect_settings(self, root: &str) -> Self {
+        EtcdGuard { settings: Some(SettingKeys::new(root)), ..self }
     }
 
-    fn lenient(&self) -> Option<&Strictness> {
-        self.strictness.as_deref().filter(|strictness| !strictness.is_strict())
+    fn lenient_mode(&self) -> Option<&StrictMode> {
+        self.strict_mode.as_deref().filter(|strict_mode| !strict_mode.is_strict())
     }
 
     pub fn is_open(&self) -> bool {
-        self.keyring.is_none() || self.lenient().is_some()
+        self.keyring.is_none() || self.lenient_mode().is_some()
     }
 
     /// Returns the token if the password is right.
-    pub fn authenticate(&self, password: &str) -> Result<String, Refusal> {
+    pub fn authenticate(&self, password: &str) -> Result<String, EtcdError> {
         let keyring = self.keyring.as_deref().ok_or(AUTH_NOT_ENABLED)?;
         // Tokens are compared instead of passwords, because they have equal length whatever was sent.
-        let shown = keyring.etcd_root.token_of(password);
-        match proof_of(keyring, shown.as_bytes()).is_some() {
-            true => Ok(shown),
-            // Clients go on without a token after this answer.
+        let token = keyring.etcd_root.derive_token(password);
+        match verify_token(keyring, token.as_bytes()).is_some() {
+            true => Ok(token),
+            // On this error, etcd clients continue without a token.
             false if self.is_open() => Err(AUTH_NOT_ENABLED),
             false => Err(AUTH_FAILED),
         }
     }
 
-    pub fn check(&self, metadata: &MetadataMap) -> Result<(), Refusal> {
+    pub fn check(&self, metadata: &MetadataMap) -> Result<(), EtcdError> {
         self.admit(metadata.as_ref()).map(drop)
     }
 
-    pub fn admit(&self, headers: &HeaderMap) -> Result<Admission<'_>, Refusal> {
-        let Some(keyring) = &self.keyring else { return Ok(Admission::Open) };
-        let shown = TOKEN_KEYS.iter().find_map(|key| headers.get(*key));
-        let refusal = match shown.map(|token| proof_of(keyring, token.as_bytes())) {
-            Some(Some(proof)) => return Ok(Admission::Token(proof)),
+    pub fn admit(&self, headers: &HeaderMap) -> Result<EtcdAdmission<'_>, EtcdError> {
+        let Some(keyring) = &self.keyring else { return Ok(EtcdAdmission::Open) };
+        let header = TOKEN_KEYS.iter().find_map(|key| headers.get(*key));
+        let error = match header.map(|token| verify_token(keyring, token.as_bytes())) {
+            Some(Some(proof)) => return Ok(EtcdAdmission::Token(proof)),
             Some(None) => INVALID_AUTH_TOKEN,
             None => USER_EMPTY,
         };
-        self.lenient().map(Admission::Tolerated).ok_or(refusal)
+        self.lenient_mode().map(EtcdAdmission::Tolerated).ok_or(error)
     }
 }
 
-impl Interceptor for Guard {
+impl Interceptor for EtcdGuard {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Admission::Token(Proof::Milvus) = self.admit(request.metadata().as_ref())?
+        if let EtcdAdmission::Token(AuthProof::Milvus) = self.admit(request.metadata().as_ref())?
             && let Some(settings) = &self.settings
         {
             request.extensions_mut().insert(settings.clone());
@@ -115,18 +115,18 @@ impl Interceptor for Guard {
     }
 }
 
-impl fmt::Debug for Guard {
+impl fmt::Debug for EtcdGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.is_open() { "Guard(open)" } else { "Guard(secret)" })
     }
 }
 
-/// Returns whose token this is.
-fn proof_of(keyring: &Keyring, token: &[u8]) -> Option<Proof> {
+/// Returns which password the token was derived from, if any.
+fn verify_token(keyring: &Keyring, token: &[u8]) -> Option<AuthProof> {
     if keyring.etcd_root.accepts(token) {
-        return Some(Proof::Secret);
+        return Some(AuthProof::Secret);
     }
-    keyring.etcd_milvus.accepts(token).then_some(Proof::Milvus)
+    keyring.etcd_milvus.accepts(token).then_some(AuthProof::Milvus)
 }
 
 #[cfg(test)]
@@ -137,9 +137,9 @@ mod tests {
 
     #[test]
     fn the_secret_yields_a_token_that_grants_access() {
-        let guard = Guard::with_secret("one for all");
+        let guard = EtcdGuard::with_secret("one for all");
         let token = guard.authenticate("one for all").unwrap();
-        assert_eq!(Guard::with_secret("one for all").authenticate("one for all").unwrap(), token, "on every node");
+        assert_eq!(EtcdGuard::with_secret("one for all").authenticate("one for all").unwrap(), token, "on every node");
         for wrong in ["", "One for all", token.as_str()] {
             assert_eq!(guard.authenticate(wrong), Err(AUTH_FAILED), "{wrong}");
         }
@@ -156,13 +156,13 @@ mod tests {
         for wrong in ["", "one for all", &token[1..]] {
             assert_eq!(guard.check(&with(wrong)), Err(INVALID_AUTH_TOKEN), "{wrong}");
         }
-        assert_eq!(Guard::with_secret("another").check(&with(&token)), Err(INVALID_AUTH_TOKEN));
+        assert_eq!(EtcdGuard::with_secret("another").check(&with(&token)), Err(INVALID_AUTH_TOKEN));
         assert!(!format!("{guard:?}").contains(&token));
     }
 
     #[test]
     fn an_open_guard_accepts_every_caller_and_issues_no_tokens() {
-        assert_eq!(Guard::open().check(&MetadataMap::new()), Ok(()));
-        assert_eq!(Guard::open().authenticate("x"), Err(AUTH_NOT_ENABLED));
+        assert_eq!(EtcdGuard::open().check(&MetadataMap::new()), Ok(()));
+        assert_eq!(EtcdGuard::open().authenticate("x"), Err(AUTH_NOT_ENABLED));
     }
 }

@@ -1,122 +1,120 @@
-//! etcd's errors: gRPC codes and texts, both of which etcd's clients compare. Where etcd 3.4 and 3.5 differ, 3.5
-//! counts.
+//! etcd's errors. Both the gRPC code and the message must match etcd's, because clients compare them. Where etcd 3.4
+//! and 3.5 differ, this module follows 3.5.
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::replica;
+use roost_core::cluster::raft_node;
 use roost_core::error::Rejection;
-use roost_core::state::keyspace::{KeyspaceError, QueryError};
+use roost_core::state::keyspace::{KeyspaceError, MvccError};
 use tonic::{Code, Status};
 
-/// An error in etcd's own words.
+/// A gRPC code and message as etcd returns them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
-pub struct Refusal {
+pub struct EtcdError {
     pub code: Code,
     pub text: &'static str,
 }
 
-const fn refusal(code: Code, text: &'static str) -> Refusal {
-    Refusal { code, text }
+const fn define(code: Code, text: &'static str) -> EtcdError {
+    EtcdError { code, text }
 }
 
-impl Refusal {
+impl EtcdError {
     pub fn status(self) -> Status {
         Status::new(self.code, self.text)
     }
 }
 
-impl From<Refusal> for Status {
-    fn from(refusal: Refusal) -> Status {
-        refusal.status()
+impl From<EtcdError> for Status {
+    fn from(error: EtcdError) -> Status {
+        error.status()
     }
 }
 
-pub const EMPTY_KEY: Refusal = refusal(Code::InvalidArgument, "etcdserver: key is not provided");
+pub const EMPTY_KEY: EtcdError = define(Code::InvalidArgument, "etcdserver: key is not provided");
 /// etcd also returns this error for an empty operation in a transaction.
-pub const KEY_NOT_FOUND: Refusal = refusal(Code::InvalidArgument, "etcdserver: key not found");
-pub const VALUE_PROVIDED: Refusal = refusal(Code::InvalidArgument, "etcdserver: value is provided");
-pub const LEASE_PROVIDED: Refusal = refusal(Code::InvalidArgument, "etcdserver: lease is provided");
-pub const TOO_MANY_OPERATIONS: Refusal =
-    refusal(Code::InvalidArgument, "etcdserver: too many operations in txn request");
-pub const DUPLICATE_KEY: Refusal = refusal(Code::InvalidArgument, "etcdserver: duplicate key given in txn request");
-pub const INVALID_SORT: Refusal = refusal(Code::InvalidArgument, "etcdserver: invalid sort option");
-pub const COMPACTED: Refusal = refusal(Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
-pub const FUTURE_REVISION: Refusal =
-    refusal(Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
-pub const NO_SPACE: Refusal = refusal(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
+pub const KEY_NOT_FOUND: EtcdError = define(Code::InvalidArgument, "etcdserver: key not found");
+pub const VALUE_PROVIDED: EtcdError = define(Code::InvalidArgument, "etcdserver: value is provided");
+pub const LEASE_PROVIDED: EtcdError = define(Code::InvalidArgument, "etcdserver: lease is provided");
+pub const TOO_MANY_OPERATIONS: EtcdError =
+    define(Code::InvalidArgument, "etcdserver: too many operations in txn request");
+pub const DUPLICATE_KEY: EtcdError = define(Code::InvalidArgument, "etcdserver: duplicate key given in txn request");
+pub const INVALID_SORT: EtcdError = define(Code::InvalidArgument, "etcdserver: invalid sort option");
+pub const COMPACTED: EtcdError = define(Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
+pub const FUTURE_REVISION: EtcdError =
+    define(Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
+pub const NO_SPACE: EtcdError = define(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
 
-pub const LEASE_NOT_FOUND: Refusal = refusal(Code::NotFound, "etcdserver: requested lease not found");
-pub const LEASE_EXISTS: Refusal = refusal(Code::FailedPrecondition, "etcdserver: lease already exists");
-pub const LEASE_TTL_TOO_LARGE: Refusal = refusal(Code::OutOfRange, "etcdserver: too large lease TTL");
+pub const LEASE_NOT_FOUND: EtcdError = define(Code::NotFound, "etcdserver: requested lease not found");
+pub const LEASE_EXISTS: EtcdError = define(Code::FailedPrecondition, "etcdserver: lease already exists");
+pub const LEASE_TTL_TOO_LARGE: EtcdError = define(Code::OutOfRange, "etcdserver: too large lease TTL");
 
-pub const MEMBER_NOT_FOUND: Refusal = refusal(Code::NotFound, "etcdserver: member not found");
-pub const MEMBER_EXISTS: Refusal = refusal(Code::FailedPrecondition, "etcdserver: member ID already exist");
-pub const PEER_URL_EXISTS: Refusal = refusal(Code::FailedPrecondition, "etcdserver: Peer URLs already exists");
-pub const MEMBER_BAD_URLS: Refusal = refusal(Code::InvalidArgument, "etcdserver: given member URLs are invalid");
-pub const MEMBER_NOT_LEARNER: Refusal =
-    refusal(Code::FailedPrecondition, "etcdserver: can only promote a learner member");
-pub const LEARNER_NOT_READY: Refusal =
-    refusal(Code::FailedPrecondition, "etcdserver: can only promote a learner member which is in sync with leader");
-pub const UNHEALTHY_CLUSTER: Refusal = refusal(Code::Unavailable, "etcdserver: unhealthy cluster");
+pub const MEMBER_NOT_FOUND: EtcdError = define(Code::NotFound, "etcdserver: member not found");
+pub const MEMBER_EXISTS: EtcdError = define(Code::FailedPrecondition, "etcdserver: member ID already exist");
+pub const PEER_URL_EXISTS: EtcdError = define(Code::FailedPrecondition, "etcdserver: Peer URLs already exists");
+pub const MEMBER_BAD_URLS: EtcdError = define(Code::InvalidArgument, "etcdserver: given member URLs are invalid");
+pub const MEMBER_NOT_LEARNER: EtcdError =
+    define(Code::FailedPrecondition, "etcdserver: can only promote a learner member");
+pub const LEARNER_NOT_READY: EtcdError =
+    define(Code::FailedPrecondition, "etcdserver: can only promote a learner member which is in sync with leader");
+pub const UNHEALTHY_CLUSTER: EtcdError = define(Code::Unavailable, "etcdserver: unhealthy cluster");
 
-pub const REQUEST_TOO_LARGE: Refusal = refusal(Code::InvalidArgument, "etcdserver: request is too large");
-pub const TOO_MANY_REQUESTS: Refusal = refusal(Code::ResourceExhausted, "etcdserver: too many requests");
+pub const REQUEST_TOO_LARGE: EtcdError = define(Code::InvalidArgument, "etcdserver: request is too large");
+pub const TOO_MANY_REQUESTS: EtcdError = define(Code::ResourceExhausted, "etcdserver: too many requests");
 
-pub const NO_LEADER: Refusal = refusal(Code::Unavailable, "etcdserver: no leader");
-pub const NOT_LEADER: Refusal = refusal(Code::FailedPrecondition, "etcdserver: not leader");
-pub const BAD_TRANSFEREE: Refusal = refusal(Code::FailedPrecondition, "etcdserver: bad leader transferee");
-pub const STOPPED: Refusal = refusal(Code::Unavailable, "etcdserver: server stopped");
-pub const TIMEOUT: Refusal = refusal(Code::Unavailable, "etcdserver: request timed out");
-/// The only error after which etcd's client for Go repeats a write, so the call must have had no effect. Unlike
-/// [`NO_LEADER`], it does not end a watch of that client for good.
-pub const NO_CONNECTION: Refusal = refusal(Code::Unavailable, "there is no connection available");
-/// etcd has no such error. Clients repeat the call.
-pub const QUARANTINE: Refusal =
-    refusal(Code::Unavailable, "etcdserver: the cluster was restored, and streaming nodes may not write yet");
+pub const NO_LEADER: EtcdError = define(Code::Unavailable, "etcdserver: no leader");
+pub const NOT_LEADER: EtcdError = define(Code::FailedPrecondition, "etcdserver: not leader");
+pub const BAD_TRANSFEREE: EtcdError = define(Code::FailedPrecondition, "etcdserver: bad leader transferee");
+pub const STOPPED: EtcdError = define(Code::Unavailable, "etcdserver: server stopped");
+pub const TIMEOUT: EtcdError = define(Code::Unavailable, "etcdserver: request timed out");
+/// The only error on which etcd's Go client retries a write, so the call must have had no effect. Unlike [`NO_LEADER`],
+/// it does not permanently end that client's watches.
+pub const NO_CONNECTION: EtcdError = define(Code::Unavailable, "there is no connection available");
+/// etcd has no such error. Clients retry the call.
+pub const QUARANTINE: EtcdError =
+    define(Code::Unavailable, "etcdserver: the cluster was restored, and streaming nodes may not write yet");
 
-pub const USER_EMPTY: Refusal = refusal(Code::InvalidArgument, "etcdserver: user name is empty");
-pub const USER_NOT_FOUND: Refusal = refusal(Code::FailedPrecondition, "etcdserver: user name not found");
-pub const ROLE_NOT_FOUND: Refusal = refusal(Code::FailedPrecondition, "etcdserver: role name not found");
-pub const AUTH_FAILED: Refusal =
-    refusal(Code::InvalidArgument, "etcdserver: authentication failed, invalid user ID or password");
-pub const AUTH_NOT_ENABLED: Refusal = refusal(Code::FailedPrecondition, "etcdserver: authentication is not enabled");
-pub const NOT_FOR_MILVUS: Refusal = refusal(
+pub const USER_EMPTY: EtcdError = define(Code::InvalidArgument, "etcdserver: user name is empty");
+pub const USER_NOT_FOUND: EtcdError = define(Code::FailedPrecondition, "etcdserver: user name not found");
+pub const ROLE_NOT_FOUND: EtcdError = define(Code::FailedPrecondition, "etcdserver: role name not found");
+pub const AUTH_FAILED: EtcdError =
+    define(Code::InvalidArgument, "etcdserver: authentication failed, invalid user ID or password");
+pub const AUTH_NOT_ENABLED: EtcdError = define(Code::FailedPrecondition, "etcdserver: authentication is not enabled");
+pub const NOT_FOR_MILVUS: EtcdError = define(
     Code::PermissionDenied,
     "etcdserver: permission denied: this call needs cluster.secret, not milvus.password",
 );
-pub const INVALID_AUTH_TOKEN: Refusal = refusal(Code::Unauthenticated, "etcdserver: invalid auth token");
+pub const INVALID_AUTH_TOKEN: EtcdError = define(Code::Unauthenticated, "etcdserver: invalid auth token");
 
-/// Converts an error of the key space.
-pub fn refused(error: KeyspaceError) -> Status {
+pub fn keyspace_status(error: KeyspaceError) -> Status {
     match error {
         KeyspaceError::Compacted => COMPACTED.status(),
         KeyspaceError::FutureRevision => FUTURE_REVISION.status(),
         KeyspaceError::KeyNotFound => KEY_NOT_FOUND.status(),
         KeyspaceError::LeaseNotFound => LEASE_NOT_FOUND.status(),
         KeyspaceError::LeaseExists => LEASE_EXISTS.status(),
-        // etcd has no such limit and thus no such error. The request is as large as its effect.
+        // etcd has no limit on affected keys, so use its closest error.
         KeyspaceError::TooManyKeys => REQUEST_TOO_LARGE.status(),
         KeyspaceError::Malformed => Status::invalid_argument(format!("etcdserver: {error}")),
     }
 }
 
-/// Converts the error of a failed read of the key space.
-pub fn unread(error: QueryError) -> Status {
+pub fn query_status(error: MvccError) -> Status {
     match error {
-        QueryError::Refused(error) => refused(error),
-        QueryError::Storage(error) => status(error.into()),
+        MvccError::Rejected(error) => keyspace_status(error),
+        MvccError::Storage(error) => status(error.into()),
     }
 }
 
-/// Converts any other error on the path to the log or to a read.
+/// Converts any other proposal or read error to an etcd status.
 pub fn status(failure: CallError) -> Status {
     match failure {
-        CallError::Rejected(rejection) | CallError::Committed(rejection) => rejected(&rejection),
-        CallError::Retry(error) => again(&error).status(),
+        CallError::Rejected(rejection) | CallError::Committed(rejection) => rejection_status(&rejection),
+        CallError::Retry(error) => from_raft_error(&error).status(),
     }
 }
 
-fn rejected(rejection: &Rejection) -> Status {
+fn rejection_status(rejection: &Rejection) -> Status {
     match rejection {
         Rejection::DiskFull { .. } => NO_SPACE.status(),
         Rejection::RateLimited { .. } | Rejection::TooManyRequests { .. } => TOO_MANY_REQUESTS.status(),
@@ -128,15 +126,15 @@ fn rejected(rejection: &Rejection) -> Status {
 }
 
 /// etcd's clients retry reads on Unavailable by themselves, but never writes. That suits an unknown outcome.
-fn again(error: &replica::Error) -> Refusal {
+fn from_raft_error(error: &raft_node::RaftNodeError) -> EtcdError {
     match error {
-        replica::Error::NotLeader => NO_LEADER,
-        replica::Error::Unknown(_) | replica::Error::NoQuorum(_) => TIMEOUT,
-        replica::Error::Busy => TOO_MANY_REQUESTS,
-        replica::Error::TooLarge(_) => REQUEST_TOO_LARGE,
-        replica::Error::DiskFull(_) => NO_SPACE,
-        replica::Error::Refused(_) => UNHEALTHY_CLUSTER,
-        replica::Error::Stopped(_) => STOPPED,
+        raft_node::RaftNodeError::NotLeader => NO_LEADER,
+        raft_node::RaftNodeError::Unknown(_) | raft_node::RaftNodeError::NoQuorum(_) => TIMEOUT,
+        raft_node::RaftNodeError::Busy => TOO_MANY_REQUESTS,
+        raft_node::RaftNodeError::TooLarge(_) => REQUEST_TOO_LARGE,
+        raft_node::RaftNodeError::DiskFull(_) => NO_SPACE,
+        raft_node::RaftNodeError::Unsupported(_) => UNHEALTHY_CLUSTER,
+        raft_node::RaftNodeError::Stopped(_) => STOPPED,
     }
 }
 
@@ -150,18 +148,21 @@ mod tests {
             let status = status(failure);
             (status.code(), status.message().to_owned())
         };
-        let again = |error: replica::Error| told(CallError::Retry(error));
-        assert_eq!(again(replica::Error::NotLeader), (Code::Unavailable, "etcdserver: no leader".into()));
+        let from_raft_error = |error: raft_node::RaftNodeError| told(CallError::Retry(error));
+        assert_eq!(
+            from_raft_error(raft_node::RaftNodeError::NotLeader),
+            (Code::Unavailable, "etcdserver: no leader".into())
+        );
         let timed_out = (Code::Unavailable, "etcdserver: request timed out".to_owned());
-        assert_eq!(again(replica::Error::Unknown("x".into())), timed_out);
-        assert_eq!(again(replica::Error::NoQuorum("x".into())), timed_out);
+        assert_eq!(from_raft_error(raft_node::RaftNodeError::Unknown("x".into())), timed_out);
+        assert_eq!(from_raft_error(raft_node::RaftNodeError::NoQuorum("x".into())), timed_out);
         assert_eq!(told(CallError::Committed(Rejection::OutcomeUnknown { detail: "x".into() })), timed_out);
         let busy = (Code::ResourceExhausted, "etcdserver: too many requests".to_owned());
-        assert_eq!(told(replica::Error::Busy.into()), busy);
+        assert_eq!(told(raft_node::RaftNodeError::Busy.into()), busy);
         let full = (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded".to_owned());
-        assert_eq!(told(replica::Error::DiskFull("x".into()).into()), full);
+        assert_eq!(told(raft_node::RaftNodeError::DiskFull("x".into()).into()), full);
         let large = (Code::InvalidArgument, "etcdserver: request is too large".to_owned());
-        assert_eq!(told(replica::Error::TooLarge("x".into()).into()), large);
-        assert_eq!(refused(KeyspaceError::Compacted).code(), Code::OutOfRange);
+        assert_eq!(told(raft_node::RaftNodeError::TooLarge("x".into()).into()), large);
+        assert_eq!(keyspace_status(KeyspaceError::Compacted).code(), Code::OutOfRange);
     }
 }

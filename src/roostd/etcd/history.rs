@@ -1,5 +1,5 @@
-//! The leader task that limits the history. It compacts automatically unless that is turned off. Before apply version
-//! 10 it also reclaims the compacted rows, a bounded number with each log entry; then each node sweeps its own.
+//! The leader task that bounds MVCC history by auto-compaction, if enabled. Before apply version 10, it also deletes
+//! compacted rows through Raft, a bounded batch per entry. From version 10 on, each node deletes them locally.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,23 +7,22 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
-use roost_core::cluster::leader::cleanup::Cleanup;
+use roost_core::cluster::leader::cleanup::CleanupTask;
 use roost_core::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, Revisions};
 use roost_core::state::{Command, Reply};
 
-/// Interval between two checks for new compactions. No caller waits for them, because a physical compaction reclaims
-/// its rows itself.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// How often to check for new compactions. Callers never wait for this: a physical compaction deletes its own rows.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between automatic compactions. Each keeps the revision that was current at the previous one, however much
 /// was written since, because a watcher may reconnect that late.
-const COMPACT_EVERY: Duration = Duration::from_secs(60);
+const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Reclaims and compacts the history while this node leads.
-pub struct HistoryTask {
+pub struct HistoryCompactor {
     /// Number of revisions that automatic compaction keeps; 0 turns it off.
     keep_revisions: u64,
-    check_every: Duration,
-    compact_every: Duration,
+    check_period: Duration,
+    compact_period: Duration,
     progress: Mutex<Option<Progress>>,
 }
 
@@ -35,43 +34,42 @@ struct Progress {
     reclaimed: i64,
     compacted_at: Instant,
     /// The revision that was current at the last automatic compaction.
-    current_then: i64,
+    prev_revision: i64,
 }
 
 #[tonic::async_trait]
-impl Cleanup for HistoryTask {
+impl CleanupTask for HistoryCompactor {
     fn name(&self) -> &'static str {
         "history"
     }
 
     fn interval(&self) -> Duration {
-        self.check_every
+        self.check_period
     }
 
     async fn clean(&self, leader: &Leader) -> Result<(), CallError> {
-        // It is unknown what an earlier leader reclaimed. So the first check finds work, unless nothing was ever
-        // compacted.
-        let first = Progress { term: leader.term(), reclaimed: 0, compacted_at: Instant::now(), current_then: 0 };
-        let mut progress = self.progress.lock().filter(|known| known.term == leader.term()).unwrap_or(first);
-        let checked = self.check(leader, &mut progress).await;
+        // A new leader does not know what its predecessor reclaimed, so it starts from revision 0.
+        let initial = Progress { term: leader.term(), reclaimed: 0, compacted_at: Instant::now(), prev_revision: 0 };
+        let mut progress = self.progress.lock().filter(|saved| saved.term == leader.term()).unwrap_or(initial);
+        let result = self.check(leader, &mut progress).await;
         *self.progress.lock() = Some(progress);
-        checked
+        result
     }
 }
 
-impl HistoryTask {
+impl HistoryCompactor {
     pub fn new(keep_revisions: u64) -> Arc<Self> {
-        Self::with_intervals(keep_revisions, CHECK_EVERY, COMPACT_EVERY)
+        Self::with_intervals(keep_revisions, CHECK_INTERVAL, COMPACT_INTERVAL)
     }
 
-    fn with_intervals(keep_revisions: u64, check_every: Duration, compact_every: Duration) -> Arc<Self> {
-        Arc::new(HistoryTask { keep_revisions, check_every, compact_every, progress: Mutex::default() })
+    fn with_intervals(keep_revisions: u64, check_period: Duration, compact_period: Duration) -> Arc<Self> {
+        Arc::new(HistoryCompactor { keep_revisions, check_period, compact_period, progress: Mutex::default() })
     }
 
     async fn check(&self, leader: &Leader, progress: &mut Progress) -> Result<(), CallError> {
-        if self.keep_revisions > 0 && progress.compacted_at.elapsed() >= self.compact_every {
+        if self.keep_revisions > 0 && progress.compacted_at.elapsed() >= self.compact_period {
             progress.compacted_at = Instant::now();
-            self.compact(leader, &mut progress.current_then).await?;
+            self.compact(leader, &mut progress.prev_revision).await?;
         }
         let compacted = keyspace::revisions(leader.view()?.as_ref())?.compacted;
         if progress.reclaimed == compacted {
@@ -84,10 +82,10 @@ impl HistoryTask {
         Ok(())
     }
 
-    async fn compact(&self, leader: &Leader, current_then: &mut i64) -> Result<(), CallError> {
+    async fn compact(&self, leader: &Leader, prev_revision: &mut i64) -> Result<(), CallError> {
         let Revisions { current, compacted } = keyspace::revisions(leader.view()?.as_ref())?;
-        let beyond_kept = current.saturating_sub(i64::try_from(self.keep_revisions).unwrap_or(i64::MAX));
-        let revision = beyond_kept.min(std::mem::replace(current_then, current));
+        let oldest_retained = current.saturating_sub(i64::try_from(self.keep_revisions).unwrap_or(i64::MAX));
+        let revision = oldest_retained.min(std::mem::replace(prev_revision, current));
         if revision > compacted {
             // The command is rejected if a client has compacted further in the meantime.
             leader.propose(Command::Keyspace(KeyspaceCommand::Compact { revision })).await?;
@@ -104,39 +102,39 @@ mod tests {
     use prost::Message;
     use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
     use roost_core::cluster::proposer::Proposer;
-    use roost_core::cluster::replica::Replica;
+    use roost_core::cluster::raft_node::RaftNode;
     use roost_core::pb::etcd::api::PutRequest;
     use roost_core::state::tables::KEY_SPACE;
-    use roost_core::testing::SoloReplica;
+    use roost_core::testing::SoloRaftNode;
 
     use super::*;
 
     const SOON: Duration = Duration::from_millis(1);
 
-    struct Bench {
-        replica: Arc<SoloReplica>,
+    struct Fixture {
+        raft: Arc<SoloRaftNode>,
         proposer: Arc<Proposer>,
         tasks: tokio::task::JoinHandle<()>,
     }
 
-    impl Drop for Bench {
+    impl Drop for Fixture {
         fn drop(&mut self) {
             self.tasks.abort();
         }
     }
 
-    impl Bench {
-        /// Starts a leader that keeps this many revisions, at an apply version whose log deletes the rows.
-        fn keeping(revisions: u64) -> Self {
-            let replica = SoloReplica::new();
-            replica.apply_version_max.store(9, Ordering::Relaxed);
+    impl Fixture {
+        /// Starts a leader that keeps this many revisions, at an apply version that deletes rows through Raft.
+        fn with_retention(revisions: u64) -> Self {
+            let raft = SoloRaftNode::new();
+            raft.apply_version_max.store(9, Ordering::Relaxed);
             let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
-            clock.settled_for(1);
-            let proposer = Proposer::new(replica.clone(), clock);
-            replica.lead(1);
-            let task = HistoryTask::with_intervals(revisions, SOON, SOON);
+            clock.mark_verified(1);
+            let proposer = Proposer::new(raft.clone(), clock);
+            raft.lead(1);
+            let task = HistoryCompactor::with_intervals(revisions, SOON, SOON);
             let tasks = tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![task]));
-            Bench { replica, proposer, tasks }
+            Fixture { raft, proposer, tasks }
         }
 
         async fn execute(&self, command: KeyspaceCommand) {
@@ -152,10 +150,10 @@ mod tests {
         }
 
         /// Waits until the history below `revision` is compacted and its rows are deleted.
-        async fn reclaimed(&self, revision: i64) {
+        async fn wait_reclaimed(&self, revision: i64) {
             let waiting = async {
                 loop {
-                    let view = self.replica.view().unwrap();
+                    let view = self.raft.view().unwrap();
                     let space = KEY_SPACE.get_or_default(view.as_ref(), &()).unwrap();
                     if (space.compacted, space.reclaimed) == (revision, revision) {
                         return;
@@ -169,37 +167,37 @@ mod tests {
 
     #[tokio::test]
     async fn only_compacted_history_is_reclaimed() {
-        let bench = Bench::keeping(0);
+        let bench = Fixture::with_retention(0);
         bench.put(20).await;
         for revision in [5, 21] {
             bench.execute(KeyspaceCommand::Compact { revision }).await;
-            bench.reclaimed(revision).await;
+            bench.wait_reclaimed(revision).await;
         }
-        let before = bench.replica.read_barrier(Instant::now()).await.unwrap();
+        let before = bench.raft.read_barrier(Instant::now()).await.unwrap();
         tokio::time::sleep(20 * SOON).await;
-        assert_eq!(bench.replica.read_barrier(Instant::now()).await.unwrap(), before, "it rests when all is done");
+        assert_eq!(bench.raft.read_barrier(Instant::now()).await.unwrap(), before, "it rests when all is done");
     }
 
     #[tokio::test]
     async fn automatic_compaction_keeps_the_newest_revisions() {
-        let bench = Bench::keeping(10);
+        let bench = Fixture::with_retention(10);
         bench.put(20).await;
-        bench.reclaimed(11).await;
+        bench.wait_reclaimed(11).await;
         bench.put(5).await;
-        bench.reclaimed(16).await;
+        bench.wait_reclaimed(16).await;
     }
 
     #[tokio::test]
     async fn recently_current_revisions_are_kept_despite_later_writes() {
-        let mut bench = Bench::keeping(10);
+        let mut bench = Fixture::with_retention(10);
         bench.tasks.abort();
-        let task = HistoryTask::new(10);
+        let task = HistoryCompactor::new(10);
         let leader = Leader::new(bench.proposer.clone(), 1);
-        let mut current_then = 0;
+        let mut prev_revision = 0;
         let mut compacted = Vec::new();
         for puts in [30, 200, 0] {
             bench.put(puts).await;
-            task.compact(&leader, &mut current_then).await.unwrap();
+            task.compact(&leader, &mut prev_revision).await.unwrap();
             compacted.push(keyspace::revisions(leader.view().unwrap().as_ref()).unwrap().compacted);
         }
         assert_eq!(compacted, [0, 31, 221]);

@@ -1,41 +1,40 @@
-//! Executes requests of the key space, from validation to the complete answer. The KV service uses it, and so do Lock
-//! and Election, which are built from its operations.
+//! Executes key space requests, from validation to response. It backs the KV, Lock and Election services.
 
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use prost::Message;
 use roost_core::cluster::call::Call;
+use roost_core::cluster::raft_node::RaftNode;
 use roost_core::cluster::relay::Relay;
-use roost_core::cluster::replica::Replica;
 use roost_core::pb::etcd::api;
 use roost_core::pb::etcd::api::request_op::Request as Op;
-use roost_core::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, QueryError};
+use roost_core::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, MvccError};
 use roost_core::state::{Command, Reply, quarantine, woodpecker};
 use roost_raft::kv::Read;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-use super::error::{self, QUARANTINE, REQUEST_TOO_LARGE, TIMEOUT, refused, unread};
-use super::{Headers, validate};
+use super::error::{self, QUARANTINE, REQUEST_TOO_LARGE, TIMEOUT, keyspace_status, query_status};
+use super::{HeaderBuilder, validate};
 use crate::limits;
 
-/// Bytes that etcd counts in addition to the request, for its own log entry around it.
+/// The Raft entry overhead that etcd counts toward its request size limit.
 const ETCD_REQUEST_ENVELOPE_BYTES: usize = 18;
 /// Maximum number of concurrent reads of ranges with many keys. Each read uses a blocking thread and up to
-/// [`USUAL_REPLY_BYTES_MAX`]. Further reads wait.
+/// [`NORMAL_REPLY_BYTES_MAX`]. Further reads wait.
 const ETCD_SCANS_MAX: usize = 4;
-/// A read with a larger reply begins again, when no other such read runs.
-const USUAL_REPLY_BYTES_MAX: usize = 8 << 20;
+/// A read whose reply exceeds this size is restarted as a large read. Large reads run one at a time.
+const NORMAL_REPLY_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of concurrent hashes over the whole history. A second one would only be slower.
 const ETCD_HASHES_MAX: usize = 1;
 
 /// The key space as one node serves it. Cheap to clone.
 #[derive(Clone)]
-pub struct Keyspace {
-    replica: Arc<dyn Replica>,
+pub struct EtcdKeyspace {
+    raft: Arc<dyn RaftNode>,
     relay: Arc<Relay>,
-    headers: Headers,
+    headers: HeaderBuilder,
     scans: Arc<Semaphore>,
     hashes: Arc<Semaphore>,
     large_reads: Arc<Semaphore>,
@@ -44,53 +43,61 @@ pub struct Keyspace {
 
 /// How much a read touches. This decides where the read runs, and how many others may run at the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
+pub enum ReadCost {
     /// A bounded number of rows, read on the calling thread.
-    Few,
-    /// Any number of keys, read on a thread that may block, with few such reads at once.
-    Many,
-    /// Keys whose reply takes much of the memory, so that one such read runs at a time.
+    Point,
+    /// Any number of keys, read on a blocking thread with limited concurrency.
+    Scan,
+    /// A scan whose reply needs so much memory that only one runs at a time.
     Large,
     /// All revisions of all keys, which takes seconds. These reads have their own queue, so that they do not delay
     /// ranges.
     History,
 }
 
-impl Reach {
-    fn of_many(many: bool) -> Self {
-        if many { Reach::Many } else { Reach::Few }
+impl ReadCost {
+    fn scan_if(is_scan: bool) -> Self {
+        if is_scan { ReadCost::Scan } else { ReadCost::Point }
     }
 }
 
-/// Woodpecker names a log's folder by its id, and counts from 0 whenever it has no keys. A cluster that has lost its
-/// disks would so overwrite the WAL that its restore needs.
-fn begin_log_ids_at_the_time(request: &mut api::TxnRequest) {
+/// Woodpecker names a WAL's directory after its ID and restarts IDs at 0 when it finds no keys. A cluster that lost its
+/// disks would then overwrite the WAL that its restore needs, so start the IDs at the current time instead.
+fn seed_wal_id_from_clock(request: &mut api::TxnRequest) {
     if let Some(put) = woodpecker::first_log_id(request) {
         put.value = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis().to_string().into_bytes();
     }
 }
 
-impl Keyspace {
+impl EtcdKeyspace {
     /// `budget_bytes` is the size of the [budget](crate::budget), which a reply must fit.
-    pub fn new(replica: Arc<dyn Replica>, relay: Arc<Relay>, headers: Headers, budget_bytes: usize) -> Self {
-        let turns = |most| Arc::new(Semaphore::new(most));
-        let (scans, hashes) = (turns(ETCD_SCANS_MAX), turns(ETCD_HASHES_MAX));
-        Keyspace { replica, relay, headers, scans, hashes, large_reads: turns(1), reply_bytes_max: budget_bytes / 3 }
+    pub fn new(raft: Arc<dyn RaftNode>, relay: Arc<Relay>, headers: HeaderBuilder, budget_bytes: usize) -> Self {
+        let semaphore = |limit| Arc::new(Semaphore::new(limit));
+        let (scans, hashes) = (semaphore(ETCD_SCANS_MAX), semaphore(ETCD_HASHES_MAX));
+        EtcdKeyspace {
+            raft,
+            relay,
+            headers,
+            scans,
+            hashes,
+            large_reads: semaphore(1),
+            reply_bytes_max: budget_bytes / 3,
+        }
     }
 
     pub fn alarms(&self) -> Vec<roost_raft::system::Alarm> {
-        self.replica.etcd_alarms()
+        self.raft.etcd_alarms()
     }
 
-    pub fn headers(&self) -> &Headers {
+    pub fn headers(&self) -> &HeaderBuilder {
         &self.headers
     }
 
     pub async fn range(&self, call: &Call, request: api::RangeRequest) -> Result<api::RangeResponse, Status> {
         validate::range(&request)?;
-        let (barrier, reach) = (!request.serializable, Reach::of_many(!request.range_end.is_empty()));
-        let mut response = self.read_rows(call, barrier, reach, request, keyspace::range_up_to).await?;
-        self.complete(&mut response.header);
+        let (barrier, cost) = (!request.serializable, ReadCost::scan_if(!request.range_end.is_empty()));
+        let mut response = self.read_rows(call, barrier, cost, request, keyspace::range_bounded).await?;
+        self.fill_header(&mut response.header);
         Ok(response)
     }
 
@@ -98,7 +105,7 @@ impl Keyspace {
         validate::put(&request)?;
         self.check_quarantine(&request.key)?;
         let mut response: api::PutResponse = self.write(call, KeyspaceCommand::Put, &request).await?;
-        self.complete(&mut response.header);
+        self.fill_header(&mut response.header);
         Ok(response)
     }
 
@@ -110,23 +117,23 @@ impl Keyspace {
         validate::delete_range(&request)?;
         self.check_quarantine(&request.key)?;
         let mut response: api::DeleteRangeResponse = self.write(call, KeyspaceCommand::DeleteRange, &request).await?;
-        self.complete(&mut response.header);
+        self.fill_header(&mut response.header);
         Ok(response)
     }
 
-    /// Executes a transaction. One that cannot change anything is read here and never reaches the log.
+    /// Executes a transaction. A read-only transaction is served locally and never enters the Raft log.
     pub async fn txn(&self, call: &Call, mut request: api::TxnRequest) -> Result<api::TxnResponse, Status> {
         validate::txn(&request)?;
-        self.check_quarantine_in(&request)?;
-        begin_log_ids_at_the_time(&mut request);
-        let mut response: api::TxnResponse = match keyspace::reads_only(&request) {
+        self.check_txn_quarantine(&request)?;
+        seed_wal_id_from_clock(&mut request);
+        let mut response: api::TxnResponse = match keyspace::is_read_only(&request) {
             true => {
-                let (barrier, reach) = (!all_serializable(&request), Reach::of_many(reads_many(&request)));
-                self.read_rows(call, barrier, reach, request, keyspace::read_txn_up_to).await?
+                let (barrier, cost) = (!all_serializable(&request), ReadCost::scan_if(has_scan(&request)));
+                self.read_rows(call, barrier, cost, request, keyspace::read_txn_bounded).await?
             }
             false => self.write(call, KeyspaceCommand::Txn, &request).await?,
         };
-        self.complete(&mut response.header);
+        self.fill_header(&mut response.header);
         Ok(response)
     }
 
@@ -143,95 +150,96 @@ impl Keyspace {
         if request.physical {
             self.delete_compacted(call).await?;
         }
-        Ok(api::CompactionResponse { header: Some(self.headers.stamp(revision)) })
+        Ok(api::CompactionResponse { header: Some(self.headers.build(revision)) })
     }
 
-    /// The apply version decides whether the log or this node's sweeper deletes the rows. The other has nothing to do.
+    /// Depending on the apply version, either Raft commands or the local sweeper delete the rows, so wait for both.
     async fn delete_compacted(&self, call: &Call) -> Result<(), Status> {
         while let KeyspaceReply::HistoryReclaimed { more: true } =
             self.submit(call, KeyspaceCommand::ReclaimHistory).await?
         {}
-        let applied = self.replica.read_barrier(call.deadline).await.map_err(|failed| error::status(failed.into()))?;
-        tokio::time::timeout_at(call.deadline.into(), self.replica.swept(applied)).await.map_err(|_| TIMEOUT.status())
+        let applied = self.raft.read_barrier(call.deadline).await.map_err(|err| error::status(err.into()))?;
+        tokio::time::timeout_at(call.deadline.into(), self.raft.wait_compacted(applied))
+            .await
+            .map_err(|_| TIMEOUT.status())
     }
 
-    /// Returns the header of an answer that is not read from the key space, with the current revision of this node.
+    /// Returns a header with this node's current revision, for responses that do not read the key space.
     pub fn header(&self) -> Result<api::ResponseHeader, Status> {
-        let view = self.replica.view().map_err(|failed| unread(failed.into()))?;
-        let revisions = keyspace::revisions(view.as_ref()).map_err(|failed| unread(failed.into()))?;
-        Ok(self.headers.stamp(revisions.current))
+        let view = self.raft.view().map_err(|err| query_status(err.into()))?;
+        let revisions = keyspace::revisions(view.as_ref()).map_err(|err| query_status(err.into()))?;
+        Ok(self.headers.build(revisions.current))
     }
 
-    /// Reads a reply whose size is not known before, and so is in no budget while it grows.
+    /// Runs a query with a size limit, because the memory budget does not cover a reply while it is being built.
     async fn read_rows<R: Send + 'static, T: Send + 'static>(
         &self,
         call: &Call,
         barrier: bool,
-        reach: Reach,
+        cost: ReadCost,
         request: R,
-        query: fn(&dyn Read, &R, usize) -> Result<T, QueryError>,
+        query: fn(&dyn Read, &R, usize) -> Result<T, MvccError>,
     ) -> Result<T, Status> {
-        let usual = self.read(call, barrier, reach, move |read| match query(read, &request, USUAL_REPLY_BYTES_MAX) {
-            Err(QueryError::Refused(keyspace::KeyspaceError::TooManyKeys)) => Ok(Err(request)),
+        let attempt = self.read(call, barrier, cost, move |read| match query(read, &request, NORMAL_REPLY_BYTES_MAX) {
+            Err(MvccError::Rejected(keyspace::KeyspaceError::TooManyKeys)) => Ok(Err(request)),
             reply => reply.map(Ok),
         });
-        let most = self.reply_bytes_max;
-        match usual.await? {
+        let limit = self.reply_bytes_max;
+        match attempt.await? {
             Ok(reply) => Ok(reply),
-            Err(request) => self.read(call, false, Reach::Large, move |read| query(read, &request, most)).await,
+            Err(request) => self.read(call, false, ReadCost::Large, move |read| query(read, &request, limit)).await,
         }
     }
 
     /// Reads one view. If `barrier` is set, the view shows everything that was acknowledged before. A read that may
     /// touch many keys does not run on the threads that serve calls.
-    pub async fn read<T, Q>(&self, call: &Call, barrier: bool, reach: Reach, query: Q) -> Result<T, Status>
+    pub async fn read<T, Q>(&self, call: &Call, barrier: bool, cost: ReadCost, query: Q) -> Result<T, Status>
     where
         T: Send + 'static,
-        Q: FnOnce(&dyn Read) -> Result<T, QueryError> + Send + 'static,
+        Q: FnOnce(&dyn Read) -> Result<T, MvccError> + Send + 'static,
     {
         if barrier {
-            let done = self.replica.read_barrier(call.deadline).await;
-            done.map_err(|failed| error::status(failed.into()))?;
+            let result = self.raft.read_barrier(call.deadline).await;
+            result.map_err(|err| error::status(err.into()))?;
         }
-        let turns = match reach {
-            Reach::Few => None,
-            Reach::Many => Some(&self.scans),
-            Reach::Large => Some(&self.large_reads),
-            Reach::History => Some(&self.hashes),
+        let semaphore = match cost {
+            ReadCost::Point => None,
+            ReadCost::Scan => Some(&self.scans),
+            ReadCost::Large => Some(&self.large_reads),
+            ReadCost::History => Some(&self.hashes),
         };
-        let Some(turns) = turns else {
-            let view = self.replica.view().map_err(|failed| unread(failed.into()))?;
-            return query(view.as_ref()).map_err(unread);
+        let Some(semaphore) = semaphore else {
+            let view = self.raft.view().map_err(|err| query_status(err.into()))?;
+            return query(view.as_ref()).map_err(query_status);
         };
-        let turn = tokio::time::timeout_at(call.deadline.into(), turns.clone().acquire_owned()).await;
+        let permit = tokio::time::timeout_at(call.deadline.into(), semaphore.clone().acquire_owned()).await;
         // The semaphore is never closed.
-        let Ok(Ok(turn)) = turn else { return Err(TIMEOUT.status()) };
-        let replica = self.replica.clone();
-        let reading = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
-            query(replica.view()?.as_ref())
+        let Ok(Ok(permit)) = permit else { return Err(TIMEOUT.status()) };
+        let raft = self.raft.clone();
+        let task = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            query(raft.view()?.as_ref())
         });
         // The process is ending, or the read panicked, which was already reported.
-        let read = reading.await.map_err(|cut_off| Status::internal(format!("etcdserver: {cut_off}")))?;
-        read.map_err(unread)
+        let read = task.await.map_err(|err| Status::internal(format!("etcdserver: {err}")))?;
+        read.map_err(query_status)
     }
 
-    /// Rejects a change of the logs' keys while a restored cluster is in quarantine. A node that lags only rejects for
-    /// longer, because the quarantine of a restore is in the first state of the cluster.
+    /// Rejects writes to WAL metadata keys while a restored cluster is in quarantine. A stale read is safe: a restored
+    /// cluster starts in quarantine, so a lagging node only rejects writes for longer.
     fn check_quarantine(&self, key: &[u8]) -> Result<(), Status> {
-        if !quarantine::may_cover(key) {
+        if !quarantine::may_block_write(key) {
             return Ok(());
         }
-        let forbids = self.replica.view().and_then(|view| quarantine::forbids(view.as_ref(), key));
-        if forbids.map_err(|failed| unread(failed.into()))? { Err(QUARANTINE.status()) } else { Ok(()) }
+        let is_forbidden = self.raft.view().and_then(|view| quarantine::blocks_write(view.as_ref(), key));
+        if is_forbidden.map_err(|err| query_status(err.into()))? { Err(QUARANTINE.status()) } else { Ok(()) }
     }
 
-    /// Does the same for each key that the transaction may change.
-    fn check_quarantine_in(&self, request: &api::TxnRequest) -> Result<(), Status> {
+    fn check_txn_quarantine(&self, request: &api::TxnRequest) -> Result<(), Status> {
         request.success.iter().chain(&request.failure).try_for_each(|op| match &op.request {
             Some(Op::RequestPut(put)) => self.check_quarantine(&put.key),
             Some(Op::RequestDeleteRange(delete)) => self.check_quarantine(&delete.key),
-            Some(Op::RequestTxn(nested)) => self.check_quarantine_in(nested),
+            Some(Op::RequestTxn(nested)) => self.check_txn_quarantine(nested),
             Some(Op::RequestRange(_)) | None => Ok(()),
         })
     }
@@ -246,23 +254,22 @@ impl Keyspace {
         }
         match self.submit(call, command(request.encode_to_vec())).await? {
             KeyspaceReply::Done(reply) => R::decode(reply.as_slice()).map_err(|_| unexpected_reply()),
-            // The command was executed, but its answer is lost. To the caller, that is the same as an answer that came
-            // too late.
+            // The command was already applied but its reply is lost, which looks like a timeout to the caller.
             KeyspaceReply::DoneBefore => Err(TIMEOUT.status()),
             _ => Err(unexpected_reply()),
         }
     }
 
-    /// Submits `command` to the log. A rejection becomes an error.
+    /// Proposes `command` through Raft. A rejection becomes an error.
     pub(super) async fn submit(&self, call: &Call, command: KeyspaceCommand) -> Result<KeyspaceReply, Status> {
-        match self.decide(call, command).await? {
-            KeyspaceReply::Refused(why) => Err(refused(why)),
+        match self.submit_raw(call, command).await? {
+            KeyspaceReply::Refused(reason) => Err(keyspace_status(reason)),
             reply => Ok(reply),
         }
     }
 
-    /// Submits `command` to the log and returns the reply, even if it is a rejection.
-    pub(super) async fn decide(&self, call: &Call, command: KeyspaceCommand) -> Result<KeyspaceReply, Status> {
+    /// Proposes `command` through Raft and returns the reply, even if it is a rejection.
+    pub(super) async fn submit_raw(&self, call: &Call, command: KeyspaceCommand) -> Result<KeyspaceReply, Status> {
         match self.relay.submit(call, Command::Keyspace(command)).await.map_err(error::status)? {
             Reply::Keyspace(reply) => Ok(reply),
             _ => Err(unexpected_reply()),
@@ -270,8 +277,8 @@ impl Keyspace {
     }
 
     /// Completes a header. The state machine sets the revision, and this node sets the rest.
-    fn complete(&self, header: &mut Option<api::ResponseHeader>) {
-        *header = Some(self.headers.stamp(header.as_ref().map_or(0, |known| known.revision)));
+    fn fill_header(&self, header: &mut Option<api::ResponseHeader>) {
+        *header = Some(self.headers.build(header.as_ref().map_or(0, |header| header.revision)));
     }
 }
 
@@ -280,21 +287,21 @@ pub(super) fn unexpected_reply() -> Status {
     Status::internal("etcdserver: the log gave an answer that does not fit the request")
 }
 
-/// Returns whether no operation needs the newest state. A transaction without operations only compares, which needs it.
+/// Returns whether all operations are serializable reads. A compare-only transaction must be linearizable.
 fn all_serializable(request: &api::TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure).peekable();
     ops.peek().is_some() && ops.all(|op| matches!(&op.request, Some(Op::RequestRange(range)) if range.serializable))
 }
 
 /// Returns whether the transaction may read more than a bounded number of keys.
-fn reads_many(request: &api::TxnRequest) -> bool {
-    let many = |op: &api::RequestOp| match &op.request {
+fn has_scan(request: &api::TxnRequest) -> bool {
+    let is_scan = |op: &api::RequestOp| match &op.request {
         Some(Op::RequestRange(range)) => !range.range_end.is_empty(),
-        Some(Op::RequestTxn(nested)) => reads_many(nested),
+        Some(Op::RequestTxn(nested)) => has_scan(nested),
         _ => false,
     };
     request.compare.iter().any(|compare| !compare.range_end.is_empty())
-        || request.success.iter().chain(&request.failure).any(many)
+        || request.success.iter().chain(&request.failure).any(is_scan)
 }
 
 #[cfg(test)]
@@ -312,22 +319,22 @@ mod tests {
     async fn hashes_and_scans_do_not_delay_each_other() {
         let (keyspace, _) = testing::keyspace();
         let all = api::RangeRequest { key: b"a".into(), range_end: b"b".into(), ..Default::default() };
-        for (slow, quick) in [(Reach::History, Reach::Many), (Reach::Many, Reach::History)] {
+        for (slow, quick) in [(ReadCost::History, ReadCost::Scan), (ReadCost::Scan, ReadCost::History)] {
             let (ends, end) = mpsc::channel::<()>();
             let end = Arc::new(parking_lot::Mutex::new(end));
-            let (began, mut begun) = tokio::sync::mpsc::unbounded_channel();
+            let (started, mut begun) = tokio::sync::mpsc::unbounded_channel();
             let busy: Vec<_> = (0..ETCD_SCANS_MAX + 1)
                 .map(|_| {
-                    let (keyspace, end, began) = (keyspace.clone(), end.clone(), began.clone());
+                    let (keyspace, end, started) = (keyspace.clone(), end.clone(), started.clone());
                     let wait = move |_: &dyn Read| {
-                        let _ = began.send(());
+                        let _ = started.send(());
                         let _ = end.lock().recv();
                         Ok(())
                     };
                     tokio::spawn(async move { keyspace.read(&call(), false, slow, wait).await })
                 })
                 .collect();
-            let at_once = if slow == Reach::History { ETCD_HASHES_MAX } else { ETCD_SCANS_MAX };
+            let at_once = if slow == ReadCost::History { ETCD_HASHES_MAX } else { ETCD_SCANS_MAX };
             for _ in 0..at_once {
                 begun.recv().await.unwrap();
             }
@@ -335,12 +342,12 @@ mod tests {
             let call = call();
             let other = keyspace.read(&call, false, quick, |read| keyspace::hash(read, 0));
             tokio::time::timeout(within, other).await.expect("it does not wait for the others").unwrap();
-            if slow == Reach::History {
+            if slow == ReadCost::History {
                 tokio::time::timeout(within, keyspace.range(&call, all.clone())).await.unwrap().unwrap();
             }
             assert!(begun.try_recv().is_err(), "{slow:?}: no more than {at_once} at once");
             drop(ends);
-            assert!(join_all(busy).await.into_iter().all(|done| done.unwrap().is_ok()));
+            assert!(join_all(busy).await.into_iter().all(|result| result.unwrap().is_ok()));
         }
     }
 }

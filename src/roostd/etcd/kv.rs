@@ -1,28 +1,28 @@
-//! The KV service.
+//! etcd's KV service: a thin gRPC layer over [`EtcdKeyspace`].
 
 use std::sync::Arc;
 
 use roost_core::cluster::call::Call;
-use roost_core::cluster::method_table::{Api, MethodTable, Row};
+use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_core::nodes::StrayCallers;
 use roost_core::pb::etcd::api::kv_server::Kv;
 use roost_core::pb::etcd::api::*;
 use tonic::{Request, Response, Status};
 
-use super::keyspace::Keyspace;
+use super::keyspace::EtcdKeyspace;
 use super::setting_keys;
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 /// Implements etcd's KV service.
 #[derive(Clone)]
 pub struct KvService {
-    keyspace: Keyspace,
+    keyspace: EtcdKeyspace,
     strays: Arc<StrayCallers>,
 }
 
 impl KvService {
-    pub fn new(keyspace: Keyspace, strays: Arc<StrayCallers>) -> Self {
+    pub fn new(keyspace: EtcdKeyspace, strays: Arc<StrayCallers>) -> Self {
         KvService { keyspace, strays }
     }
 }
@@ -30,47 +30,47 @@ impl KvService {
 impl KvService {
     pub const METHODS: MethodTable = MethodTable {
         service: "etcdserverpb.KV",
-        api: Api::Etcd,
-        rows: &[
-            Row::here("Range").unaudited().for_milvus(),
-            Row::here("Put").unaudited().for_milvus(),
-            Row::here("DeleteRange").unaudited().for_milvus(),
-            Row::here("Txn").unaudited().for_milvus(),
-            Row::here("Compact").unaudited().for_milvus(),
+        api: ApiKind::Etcd,
+        methods: &[
+            MethodSpec::local("Range").unaudited().for_milvus(),
+            MethodSpec::local("Put").unaudited().for_milvus(),
+            MethodSpec::local("DeleteRange").unaudited().for_milvus(),
+            MethodSpec::local("Txn").unaudited().for_milvus(),
+            MethodSpec::local("Compact").unaudited().for_milvus(),
         ],
     };
 }
 
 #[tonic::async_trait]
 impl Kv for KvService {
-    async fn range(&self, request: Request<RangeRequest>) -> Answer<RangeResponse> {
-        let call = Call::of(&request)?;
+    async fn range(&self, request: Request<RangeRequest>) -> RpcResult<RangeResponse> {
+        let call = Call::from_request(&request)?;
         let key = request.get_ref().key.clone();
         let reply = self.keyspace.range(&call, request.into_inner()).await?;
-        self.strays.note_read(&key, reply.count > 0);
+        self.strays.record_read(&key, reply.count > 0);
         Ok(Response::new(reply))
     }
 
-    async fn put(&self, request: Request<PutRequest>) -> Answer<PutResponse> {
+    async fn put(&self, request: Request<PutRequest>) -> RpcResult<PutResponse> {
         setting_keys::check(&request)?;
-        let call = Call::of(&request)?;
+        let call = Call::from_request(&request)?;
         self.keyspace.put(&call, request.into_inner()).await.map(Response::new)
     }
 
-    async fn delete_range(&self, request: Request<DeleteRangeRequest>) -> Answer<DeleteRangeResponse> {
+    async fn delete_range(&self, request: Request<DeleteRangeRequest>) -> RpcResult<DeleteRangeResponse> {
         setting_keys::check(&request)?;
-        let call = Call::of(&request)?;
+        let call = Call::from_request(&request)?;
         self.keyspace.delete_range(&call, request.into_inner()).await.map(Response::new)
     }
 
-    async fn txn(&self, request: Request<TxnRequest>) -> Answer<TxnResponse> {
+    async fn txn(&self, request: Request<TxnRequest>) -> RpcResult<TxnResponse> {
         setting_keys::check(&request)?;
-        let call = Call::of(&request)?;
+        let call = Call::from_request(&request)?;
         self.keyspace.txn(&call, request.into_inner()).await.map(Response::new)
     }
 
-    async fn compact(&self, request: Request<CompactionRequest>) -> Answer<CompactionResponse> {
-        let call = Call::of(&request)?;
+    async fn compact(&self, request: Request<CompactionRequest>) -> RpcResult<CompactionResponse> {
+        let call = Call::from_request(&request)?;
         self.keyspace.compact(&call, request.into_inner()).await.map(Response::new)
     }
 }

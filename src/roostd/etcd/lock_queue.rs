@@ -1,6 +1,6 @@
-//! Keys that queue under a prefix, oldest first. Lock and Election are built on them. A key lives as long as its lease,
-//! and its turn comes once no older key is left. Locks, elections and etcd's own recipes use the same format, so they
-//! may share a prefix.
+//! The FIFO queue of keys behind the Lock and Election services. Each waiter puts a leased key under a prefix and
+//! acquires the lock once no older key is left. The key format is that of etcd's client recipes, so they can share a
+//! prefix with both services.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -20,9 +20,9 @@ use roost_core::state::keyspace::KeyspaceCommand;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Code, Status};
 
-use super::Keyspace;
+use super::EtcdKeyspace;
 use super::error::{STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
-use super::watch::{Hub, Lost, Subscription};
+use super::watch::{KeySubscription, SubscriptionError, WatchHub};
 use crate::limits;
 
 /// Maximum number of waiting Lock and Campaign calls. Half of [`limits::ETCD_CALLS_MAX`] stays free for quick calls.
@@ -34,36 +34,36 @@ const SESSION_TTL_S: i64 = 60;
 /// The queues in one node's key space. Cheap to clone.
 #[derive(Clone)]
 pub struct LockQueue {
-    pub keyspace: Keyspace,
-    hub: Arc<Hub>,
+    pub keyspace: EtcdKeyspace,
+    hub: Arc<WatchHub>,
     waiters: Arc<Semaphore>,
 }
 
-/// A key in the queue, and the header of the answer that queued it.
+/// A key in the queue, and the response header of the transaction that enqueued it.
 pub struct QueuedKey {
     pub key: Vec<u8>,
     /// The revision that created the key.
     pub revision: i64,
     pub header: Option<ResponseHeader>,
-    /// The row of the key, if it was already queued.
-    pub found: Option<kv::KeyValue>,
+    /// The stored key-value pair, if the key was already queued.
+    pub existing: Option<kv::KeyValue>,
 }
 
-/// Why a key does not get its turn.
-pub enum Missed {
+/// Why a waiter did not reach the head of the queue.
+pub enum LockWaitError {
     /// The key is gone: its lease ended, or a client deleted it.
     KeyGone,
     Failed(Status),
 }
 
-impl From<Status> for Missed {
+impl From<Status> for LockWaitError {
     fn from(status: Status) -> Self {
-        Missed::Failed(status)
+        LockWaitError::Failed(status)
     }
 }
 
 impl LockQueue {
-    pub fn new(keyspace: Keyspace, hub: Arc<Hub>) -> Self {
+    pub fn new(keyspace: EtcdKeyspace, hub: Arc<WatchHub>) -> Self {
         LockQueue { keyspace, hub, waiters: Arc::new(Semaphore::new(LOCK_WAITERS_MAX)) }
     }
 
@@ -73,78 +73,83 @@ impl LockQueue {
             return Ok(lease);
         }
         let id = rand::random_range(1..=i64::MAX);
-        self.keyspace.submit(&step(call), KeyspaceCommand::GrantLease { id, ttl_s: SESSION_TTL_S }).await?;
+        self.keyspace.submit(&sub_call(call), KeyspaceCommand::GrantLease { id, ttl_s: SESSION_TTL_S }).await?;
         Ok(id)
     }
 
     /// Adds the lease's key at the end of the queue, unless the key is already queued.
-    pub async fn queue(&self, call: &Call, name: &[u8], lease: i64, value: Vec<u8>) -> Result<QueuedKey, Status> {
-        // Keys name their lease in the protocol's form: unsigned, hexadecimal, not padded.
+    pub async fn enqueue(&self, call: &Call, name: &[u8], lease: i64, value: Vec<u8>) -> Result<QueuedKey, Status> {
+        // As in etcd, the key ends with the lease ID in unsigned, unpadded hexadecimal.
         let key = [prefix(name).as_slice(), format!("{lease:x}").as_bytes()].concat();
         let put = PutRequest { key: key.clone(), value, lease, ..Default::default() };
         let request = TxnRequest {
-            compare: vec![created(&key, 0)],
+            compare: vec![created_at(&key, 0)],
             success: vec![op(Op::RequestPut(put))],
             failure: vec![op(Op::RequestRange(RangeRequest { key: key.clone(), ..Default::default() }))],
         };
-        let mut response = self.keyspace.txn(&step(call), request).await.map_err(as_client)?;
-        let found = ranges(&mut response).pop().and_then(|mut range| range.kvs.pop());
-        let at = response.header.as_ref().map_or(0, |header| header.revision);
-        let revision = found.as_ref().map_or(at, |found| found.create_revision);
-        Ok(QueuedKey { key, revision, header: response.header, found })
+        let mut response = self.keyspace.txn(&sub_call(call), request).await.map_err(strip_code)?;
+        let existing = take_ranges(&mut response).pop().and_then(|mut range| range.kvs.pop());
+        let current = response.header.as_ref().map_or(0, |header| header.revision);
+        let revision = existing.as_ref().map_or(current, |existing| existing.create_revision);
+        Ok(QueuedKey { key, revision, header: response.header, existing })
     }
 
     /// Waits until no older key is left under the prefix. Returns the header of the read that showed this, or `None` if
     /// the call did not have to wait, as etcd does.
-    pub async fn wait(&self, call: &Call, name: &[u8], place: &QueuedKey) -> Result<Option<ResponseHeader>, Missed> {
+    pub async fn wait(
+        &self,
+        call: &Call,
+        name: &[u8],
+        queued: &QueuedKey,
+    ) -> Result<Option<ResponseHeader>, LockWaitError> {
         let mut permit: Option<SemaphorePermit<'_>> = None;
         loop {
-            let before = RangeRequest {
+            let predecessor = RangeRequest {
                 key: prefix(name),
                 range_end: prefix_end(name),
-                max_create_revision: place.revision - 1,
+                max_create_revision: queued.revision - 1,
                 sort_order: SortOrder::Descend.into(),
                 sort_target: SortTarget::Create.into(),
                 limit: 1,
                 ..Default::default()
             };
-            let own = RangeRequest { key: place.key.clone(), ..Default::default() };
-            let success = vec![op(Op::RequestRange(before)), op(Op::RequestRange(own))];
+            let own_key = RangeRequest { key: queued.key.clone(), ..Default::default() };
+            let success = vec![op(Op::RequestRange(predecessor)), op(Op::RequestRange(own_key))];
             let read = TxnRequest { success, ..Default::default() };
-            let mut response = self.keyspace.txn(&step(call), read).await.map_err(as_client)?;
-            let (own, before) = {
-                let mut ranges = ranges(&mut response);
+            let mut response = self.keyspace.txn(&sub_call(call), read).await.map_err(strip_code)?;
+            let (own_key, predecessor) = {
+                let mut ranges = take_ranges(&mut response);
                 (ranges.pop().and_then(|mut range| range.kvs.pop()), ranges.pop())
             };
-            if own.is_none_or(|own| own.create_revision != place.revision) {
-                return Err(Missed::KeyGone);
+            if own_key.is_none_or(|own_key| own_key.create_revision != queued.revision) {
+                return Err(LockWaitError::KeyGone);
             }
-            let Some(before) = before.and_then(|mut range| range.kvs.pop()) else {
+            let Some(predecessor) = predecessor.and_then(|mut range| range.kvs.pop()) else {
                 return Ok(permit.and(response.header));
             };
             if permit.is_none() {
                 permit = Some(self.waiters.try_acquire().map_err(|_| TOO_MANY_REQUESTS.status())?);
             }
-            let seen = response.header.map_or(0, |header| header.revision);
-            let mut theirs = self.watch(&before.key, seen)?;
-            let mut ours = self.watch(&place.key, seen)?;
+            let revision = response.header.map_or(0, |header| header.revision);
+            let mut theirs = self.watch(&predecessor.key, revision)?;
+            let mut ours = self.watch(&queued.key, revision)?;
             // Whichever key is deleted first, the next read of the queue shows the outcome.
             tokio::select! {
-                gone = deleted(&mut theirs) => gone?,
-                gone = deleted(&mut ours) => gone?,
+                result = wait_deleted(&mut theirs) => result?,
+                result = wait_deleted(&mut ours) => result?,
                 () = tokio::time::sleep_until(call.deadline.into()) => return Err(TIMEOUT.status().into()),
             }
         }
     }
 
     /// Subscribes to the changes of one key after a revision.
-    pub fn watch(&self, key: &[u8], after: i64) -> Result<Subscription, Status> {
-        self.hub.subscribe(key, b"", after + 1).map_err(lost)
+    pub fn watch(&self, key: &[u8], after: i64) -> Result<KeySubscription, Status> {
+        self.hub.subscribe(key, b"", after + 1).map_err(subscription_status)
     }
 
     /// Subscribes to the changes under a prefix after a revision.
-    pub fn watch_all(&self, name: &[u8], after: i64) -> Result<Subscription, Status> {
-        self.hub.subscribe(&prefix(name), &prefix_end(name), after + 1).map_err(lost)
+    pub fn watch_prefix(&self, name: &[u8], after: i64) -> Result<KeySubscription, Status> {
+        self.hub.subscribe(&prefix(name), &prefix_end(name), after + 1).map_err(subscription_status)
     }
 
     /// Reads the oldest key under the prefix.
@@ -156,49 +161,53 @@ impl LockQueue {
             limit: 1,
             ..Default::default()
         };
-        self.keyspace.range(&step(call), request).await.map_err(as_client)
+        self.keyspace.range(&sub_call(call), request).await.map_err(strip_code)
     }
 
     /// Executes `then` if the key is still the one that `revision` created.
-    pub async fn if_created(&self, call: &Call, key: &[u8], revision: i64, then: Op) -> Result<TxnResponse, Status> {
+    pub async fn txn_if_created(
+        &self,
+        call: &Call,
+        key: &[u8],
+        revision: i64,
+        then: Op,
+    ) -> Result<TxnResponse, Status> {
         let request =
-            TxnRequest { compare: vec![created(key, revision)], success: vec![op(then)], ..Default::default() };
-        self.keyspace.txn(&step(call), request).await.map_err(as_client)
+            TxnRequest { compare: vec![created_at(key, revision)], success: vec![op(then)], ..Default::default() };
+        self.keyspace.txn(&sub_call(call), request).await.map_err(strip_code)
     }
 
-    /// Returns a guard that deletes the key when dropped, unless the key was kept. The caller may disconnect at any
-    /// time.
-    pub fn hold(&self, call: &Call, place: &QueuedKey) -> LockGuard {
-        let held = (self.clone(), call.clone(), place.key.clone(), place.revision);
-        LockGuard { held: Some(held) }
+    /// Returns a guard that deletes the key on drop unless disarmed, because the caller may disconnect at any time.
+    pub fn guard(&self, call: &Call, queued: &QueuedKey) -> LockGuard {
+        let cleanup = (self.clone(), call.clone(), queued.key.clone(), queued.revision);
+        LockGuard { cleanup: Some(cleanup) }
     }
 }
 
-/// Deletes a queued key when dropped. [`LockQueue::hold`] creates it.
+/// Deletes a queued key when dropped. [`LockQueue::guard`] creates it.
 pub struct LockGuard {
-    held: Option<(LockQueue, Call, Vec<u8>, i64)>,
+    cleanup: Option<(LockQueue, Call, Vec<u8>, i64)>,
 }
 
 impl LockGuard {
-    pub fn keep(mut self) {
-        self.held = None;
+    pub fn disarm(mut self) {
+        self.cleanup = None;
     }
 
-    /// Deletes the key and then returns. So a caller that receives an error and retries does not find the key of the
-    /// failed call.
+    /// Deletes the key before returning, so that a caller that retries does not find the key of its failed call.
     pub async fn withdraw(mut self) {
         if let Some(deletion) = self.deletion() {
-            // The deletion continues if the caller disconnects. It fails only with the runtime.
+            // The spawned deletion survives a client disconnect. Joining fails only if the runtime shuts down.
             let _ = tokio::spawn(deletion).await;
         }
     }
 
     fn deletion(&mut self) -> Option<impl Future<Output = ()> + Send + use<>> {
-        let (locks, mut call, key, revision) = self.held.take()?;
+        let (locks, mut call, key, revision) = self.cleanup.take()?;
         Some(async move {
-            call.deadline = Instant::now() + limits::CALL_TIME_DEFAULT;
+            call.deadline = Instant::now() + limits::CALL_TIMEOUT_DEFAULT;
             let delete = Op::RequestDeleteRange(DeleteRangeRequest { key: key.clone(), ..Default::default() });
-            if let Err(error) = locks.if_created(&call, &key, revision, delete).await {
+            if let Err(error) = locks.txn_if_created(&call, &key, revision, delete).await {
                 tracing::info!(%error, "cannot delete a queued key; it stays until its lease ends");
             }
         })
@@ -215,33 +224,33 @@ impl Drop for LockGuard {
 }
 
 /// Waits until the subscription's key is deleted.
-async fn deleted(subscription: &mut Subscription) -> Result<(), Status> {
+async fn wait_deleted(subscription: &mut KeySubscription) -> Result<(), Status> {
     loop {
         match subscription.next().await {
             Ok((_, events)) if events.iter().any(|event| event.r#type == EventType::Delete as i32) => return Ok(()),
             Ok(_) => {}
             // The deletion may be in compacted history. The next read of the queue shows it.
-            Err(Lost::Compacted) => return Ok(()),
-            Err(error) => return Err(lost(error)),
+            Err(SubscriptionError::Compacted) => return Ok(()),
+            Err(error) => return Err(subscription_status(error)),
         }
     }
 }
 
-pub fn lost(error: Lost) -> Status {
+pub fn subscription_status(error: SubscriptionError) -> Status {
     match error {
-        Lost::Closed => STOPPED.status(),
-        Lost::EmptyRange | Lost::Compacted => Status::unknown(format!("etcdserver: {error}")),
+        SubscriptionError::Closed => STOPPED.status(),
+        SubscriptionError::EmptyRange | SubscriptionError::Compacted => Status::unknown(format!("etcdserver: {error}")),
     }
 }
 
-/// Gives a step the time of an ordinary call, but no more than the whole call has left.
-pub fn step(call: &Call) -> Call {
-    let usual = Instant::now() + limits::CALL_TIME_DEFAULT;
-    Call { deadline: call.deadline.min(usual), ..call.clone() }
+/// Returns the call for one step of a long wait: it has the default timeout, capped by the overall deadline.
+pub fn sub_call(call: &Call) -> Call {
+    let deadline = Instant::now() + limits::CALL_TIMEOUT_DEFAULT;
+    Call { deadline: call.deadline.min(deadline), ..call.clone() }
 }
 
-/// etcd's Lock and Election are clients of its own key space, so rejections reach their callers without a code.
-pub fn as_client(status: Status) -> Status {
+/// etcd's Lock and Election services use an internal KV client, so KV errors reach their callers with code Unknown.
+pub fn strip_code(status: Status) -> Status {
     match status.code() {
         Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition => Status::unknown(status.message()),
         _ => status,
@@ -261,8 +270,8 @@ fn op(request: Op) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-/// Checks that `revision` created the key. For 0, it checks that the key does not exist.
-fn created(key: &[u8], revision: i64) -> Compare {
+/// Builds a compare that succeeds if `revision` created the key or, for 0, if the key does not exist.
+fn created_at(key: &[u8], revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Create.into(),
@@ -272,10 +281,10 @@ fn created(key: &[u8], revision: i64) -> Compare {
     }
 }
 
-fn ranges(response: &mut TxnResponse) -> Vec<RangeResponse> {
-    let range = |answer| match answer {
+fn take_ranges(response: &mut TxnResponse) -> Vec<RangeResponse> {
+    let range = |reply| match reply {
         Some(Answer::ResponseRange(range)) => Some(range),
         _ => None,
     };
-    response.responses.drain(..).filter_map(|answer| range(answer.response)).collect()
+    response.responses.drain(..).filter_map(|reply| range(reply.response)).collect()
 }

@@ -3,17 +3,17 @@
 use roost_core::cluster::lessor::Lessor;
 use roost_core::process::series::Series;
 
-use super::watch::Hub;
+use super::watch::WatchHub;
 
-pub fn key_space_series(hub: &Hub, lessor: &Lessor) -> Vec<Series> {
+pub fn key_space_series(hub: &WatchHub, lessor: &Lessor) -> Vec<Series> {
     // If the tables cannot be read, the node stops.
     let Ok(revisions) = hub.revisions() else { return Vec::new() };
     let gauges = [
         ("key_space_revision", "Newest revision of the key space on this node", revisions.current as f64),
         ("key_space_compacted_revision", "Revision below which history is compacted", revisions.compacted as f64),
-        ("watch_revision", "Revision up to which events were passed to watchers", hub.handed_over() as f64),
+        ("watch_revision", "Revision up to which events were passed to watchers", hub.dispatched_revision() as f64),
         ("watch_queued_bytes", "Events queued for watch streams, counted for each stream", hub.queued_bytes() as f64),
-        ("leases", "Leases whose deadlines this node tracks; 0 unless it leads", lessor.leases() as f64),
+        ("leases", "Leases whose deadlines this node tracks; 0 unless it leads", lessor.lease_count() as f64),
     ];
     gauges.map(|(name, help, value)| Series::gauge(name, help, value)).into()
 }

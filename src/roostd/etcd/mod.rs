@@ -2,6 +2,7 @@
 //! validates as etcd does, reads on this node after a barrier, and writes through the relay to the leader.
 
 pub mod access;
+mod admin_client;
 mod auth;
 mod cluster;
 mod election;
@@ -15,23 +16,22 @@ mod lock;
 mod lock_queue;
 mod maintenance;
 mod metrics;
-mod operator;
 mod setting_keys;
 #[cfg(test)]
 mod testing;
 mod validate;
 pub mod watch;
 
+pub use admin_client::LeaderAdmin;
 pub use auth::AuthService;
 pub use cluster::ClusterService;
 pub use election::ElectionService;
-pub use header::Headers;
-pub use history::HistoryTask;
-pub use keyspace::Keyspace;
+pub use header::HeaderBuilder;
+pub use history::HistoryCompactor;
+pub use keyspace::EtcdKeyspace;
 pub use kv::KvService;
 pub use lease::LeaseService;
 pub use lock::LockService;
 pub use lock_queue::LockQueue;
 pub use maintenance::{CLUSTER_VERSION, MaintenanceService, VERSION};
 pub use metrics::key_space_series;
-pub use operator::Operator;

@@ -1,5 +1,5 @@
-//! Keeps `milvus.password` from writing the keys below `<root>/config/`. Roost follows them, so they would do all that
-//! `config/alter` does: make rows expire, or silence the audit log.
+//! Denies callers that use `milvus.password` writes under `<root>/config/`. Roost applies those keys as settings, so a
+//! write could do anything that `config/alter` can, such as expiring rows or disabling the audit log.
 
 use std::sync::Arc;
 
@@ -9,31 +9,31 @@ use roost_core::pb::etcd::election::{CampaignRequest, ProclaimRequest, ResignReq
 use roost_core::pb::etcd::lock::{LockRequest, UnlockRequest};
 use tonic::Request;
 
-use super::error::{NOT_FOR_MILVUS, Refusal};
+use super::error::{EtcdError, NOT_FOR_MILVUS};
 
-/// Milvus' own coordinator stores this one at its start. Roost takes `streaming.wal` only from a node's files.
+/// Exempt because Milvus' coordinator writes it at startup. Roost reads `streaming.wal` only from a node's files.
 const WRITTEN_BY_MILVUS: &[u8] = b"mqtype";
 
-/// The prefix of the keys. It is an extension of the requests that must not write them.
+/// The protected key prefix, attached as an extension to requests that must not write under it.
 #[derive(Clone)]
 pub(super) struct SettingKeys(Arc<[u8]>);
 
 impl SettingKeys {
-    pub(super) fn below(root: &str) -> Self {
+    pub(super) fn new(root: &str) -> Self {
         SettingKeys(format!("{root}/config/").into_bytes().into())
     }
 
-    fn contain(&self, key: &[u8]) -> bool {
+    fn contains(&self, key: &[u8]) -> bool {
         key.starts_with(&self.0)
     }
 
     /// The keys of a lock or an election are below its name.
-    fn contain_queue(&self, name: &[u8]) -> bool {
-        self.contain(&[name, b"/"].concat())
+    fn contains_queue(&self, name: &[u8]) -> bool {
+        self.contains(&[name, b"/"].concat())
     }
 }
 
-pub(super) fn check(request: &Request<impl Write>) -> Result<(), Refusal> {
+pub(super) fn check(request: &Request<impl WriteRequest>) -> Result<(), EtcdError> {
     match request.extensions().get::<SettingKeys>() {
         Some(keys) if request.get_ref().touches(keys) => Err(NOT_FOR_MILVUS),
         _ => Ok(()),
@@ -41,25 +41,25 @@ pub(super) fn check(request: &Request<impl Write>) -> Result<(), Refusal> {
 }
 
 /// A request that may put or delete keys.
-pub(super) trait Write {
+pub(super) trait WriteRequest {
     fn touches(&self, keys: &SettingKeys) -> bool;
 }
 
-impl Write for PutRequest {
+impl WriteRequest for PutRequest {
     fn touches(&self, keys: &SettingKeys) -> bool {
         self.key.strip_prefix(&*keys.0).is_some_and(|name| name != WRITTEN_BY_MILVUS)
     }
 }
 
-impl Write for DeleteRangeRequest {
+impl WriteRequest for DeleteRangeRequest {
     fn touches(&self, keys: &SettingKeys) -> bool {
         let begins_before = self.key[..] < keys.0[..];
-        let reaches_them = self.range_end == [0] || self.range_end[..] > keys.0[..];
-        keys.contain(&self.key) || begins_before && reaches_them
+        let reaches_prefix = self.range_end == [0] || self.range_end[..] > keys.0[..];
+        keys.contains(&self.key) || begins_before && reaches_prefix
     }
 }
 
-impl Write for TxnRequest {
+impl WriteRequest for TxnRequest {
     fn touches(&self, keys: &SettingKeys) -> bool {
         self.success.iter().chain(&self.failure).any(|operation| match &operation.request {
             Some(Op::RequestPut(put)) => put.touches(keys),
@@ -70,32 +70,32 @@ impl Write for TxnRequest {
     }
 }
 
-impl Write for LockRequest {
+impl WriteRequest for LockRequest {
     fn touches(&self, keys: &SettingKeys) -> bool {
-        keys.contain_queue(&self.name)
+        keys.contains_queue(&self.name)
     }
 }
 
-impl Write for UnlockRequest {
+impl WriteRequest for UnlockRequest {
     fn touches(&self, keys: &SettingKeys) -> bool {
-        keys.contain(&self.key)
+        keys.contains(&self.key)
     }
 }
 
-impl Write for CampaignRequest {
+impl WriteRequest for CampaignRequest {
     fn touches(&self, keys: &SettingKeys) -> bool {
-        keys.contain_queue(&self.name)
+        keys.contains_queue(&self.name)
     }
 }
 
-impl Write for ProclaimRequest {
+impl WriteRequest for ProclaimRequest {
     fn touches(&self, keys: &SettingKeys) -> bool {
-        self.leader.as_ref().is_some_and(|leader| keys.contain(&leader.key))
+        self.leader.as_ref().is_some_and(|leader| keys.contains(&leader.key))
     }
 }
 
-impl Write for ResignRequest {
+impl WriteRequest for ResignRequest {
     fn touches(&self, keys: &SettingKeys) -> bool {
-        self.leader.as_ref().is_some_and(|leader| keys.contain(&leader.key))
+        self.leader.as_ref().is_some_and(|leader| keys.contains(&leader.key))
     }
 }

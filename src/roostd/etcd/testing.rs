@@ -2,28 +2,28 @@
 
 use std::sync::Arc;
 
-use roost_core::cluster::call::Requests;
+use roost_core::cluster::call::RequestTracker;
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
 use roost_core::cluster::lessor::Lessor;
 use roost_core::cluster::peers::Peers;
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::relay::Relay;
 use roost_core::process::metrics::Metrics;
-use roost_core::testing::SoloReplica;
+use roost_core::testing::SoloRaftNode;
 
-use crate::etcd::{Headers, Keyspace};
+use crate::etcd::{EtcdKeyspace, HeaderBuilder};
 
 /// Creates the key space of a leader and its relay. Must be called within a tokio runtime.
-pub fn keyspace() -> (Keyspace, Arc<Relay>) {
-    let replica = SoloReplica::new();
+pub fn keyspace() -> (EtcdKeyspace, Arc<Relay>) {
+    let raft = SoloRaftNode::new();
     let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
-    let proposer = Proposer::new(replica.clone(), clock.clone());
-    let lessor = Lessor::new(replica.clone(), Arc::new(SystemClock::default()));
-    let (peers, requests) = (Arc::new(Peers::new(None)), Requests::new(1, 1));
+    let proposer = Proposer::new(raft.clone(), clock.clone());
+    let lessor = Lessor::new(raft.clone(), Arc::new(SystemClock::default()));
+    let (peers, requests) = (Arc::new(Peers::new(None)), RequestTracker::new(1, 1));
     let (loads, metrics) = (Arc::default(), Arc::new(Metrics::new()));
-    let relay = Relay::new(replica.clone(), proposer.clone(), lessor.clone(), loads, peers, requests, metrics);
-    clock.settled_for(1);
-    replica.lead(1);
+    let relay = Relay::new(raft.clone(), proposer.clone(), lessor.clone(), loads, peers, requests, metrics);
+    clock.mark_verified(1);
+    raft.lead(1);
     tokio::spawn(roost_core::cluster::leader::run(proposer, vec![lessor]));
-    (Keyspace::new(replica.clone(), relay.clone(), Headers::new(replica), usize::MAX), relay)
+    (EtcdKeyspace::new(raft.clone(), relay.clone(), HeaderBuilder::new(raft), usize::MAX), relay)
 }

@@ -1,4 +1,4 @@
-//! etcd's first checks of a request, in etcd's order. So a request with two faults gets the same error as from etcd.
+//! Request validation. The checks run in etcd's order, so a request with several faults gets the same error as there.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -7,52 +7,53 @@ use roost_core::pb::etcd::api::request_op::Request as Op;
 use roost_core::pb::etcd::api::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
 use super::error::{
-    DUPLICATE_KEY, EMPTY_KEY, INVALID_SORT, KEY_NOT_FOUND, LEASE_PROVIDED, Refusal, TOO_MANY_OPERATIONS, VALUE_PROVIDED,
+    DUPLICATE_KEY, EMPTY_KEY, EtcdError, INVALID_SORT, KEY_NOT_FOUND, LEASE_PROVIDED, TOO_MANY_OPERATIONS,
+    VALUE_PROVIDED,
 };
 
 /// Maximum number of compares, or of operations in one branch, of a transaction (etcd's `--max-txn-ops`). A nested
 /// transaction may use the rest.
 const ETCD_TXN_OPERATIONS_MAX: usize = 128;
 
-pub fn range(request: &RangeRequest) -> Result<(), Refusal> {
+pub fn range(request: &RangeRequest) -> Result<(), EtcdError> {
     check(!request.key.is_empty(), EMPTY_KEY)?;
     check(SortOrder::try_from(request.sort_order).is_ok(), INVALID_SORT)?;
     check(SortTarget::try_from(request.sort_target).is_ok(), INVALID_SORT)
 }
 
-pub fn put(request: &PutRequest) -> Result<(), Refusal> {
+pub fn put(request: &PutRequest) -> Result<(), EtcdError> {
     check(!request.key.is_empty(), EMPTY_KEY)?;
     check(!request.ignore_value || request.value.is_empty(), VALUE_PROVIDED)?;
     check(!request.ignore_lease || request.lease == 0, LEASE_PROVIDED)
 }
 
-pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), Refusal> {
+pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), EtcdError> {
     check(!request.key.is_empty(), EMPTY_KEY)
 }
 
-pub fn txn(request: &TxnRequest) -> Result<(), Refusal> {
-    operations(request, ETCD_TXN_OPERATIONS_MAX)?;
-    writes(&request.success)?;
-    writes(&request.failure)?;
+pub fn txn(request: &TxnRequest) -> Result<(), EtcdError> {
+    check_operations(request, ETCD_TXN_OPERATIONS_MAX)?;
+    check_duplicates(&request.success)?;
+    check_duplicates(&request.failure)?;
     Ok(())
 }
 
-fn check(holds: bool, otherwise: Refusal) -> Result<(), Refusal> {
-    if holds { Ok(()) } else { Err(otherwise) }
+fn check(condition: bool, error: EtcdError) -> Result<(), EtcdError> {
+    if condition { Ok(()) } else { Err(error) }
 }
 
-/// Checks every operation by itself. A nested transaction may use what this one leaves of `limit`.
-fn operations(request: &TxnRequest, limit: usize) -> Result<(), Refusal> {
+/// Validates each operation. Nested transactions get the part of `limit` that this level does not use.
+fn check_operations(request: &TxnRequest, limit: usize) -> Result<(), EtcdError> {
     let count = request.compare.len().max(request.success.len()).max(request.failure.len());
-    let left = limit.checked_sub(count).ok_or(TOO_MANY_OPERATIONS)?;
+    let remaining = limit.checked_sub(count).ok_or(TOO_MANY_OPERATIONS)?;
     check(request.compare.iter().all(|compare| !compare.key.is_empty()), EMPTY_KEY)?;
     for op in request.success.iter().chain(&request.failure) {
         match &op.request {
             Some(Op::RequestRange(request)) => range(request)?,
             Some(Op::RequestPut(request)) => put(request)?,
             Some(Op::RequestDeleteRange(request)) => delete_range(request)?,
-            Some(Op::RequestTxn(request)) => operations(request, left)?,
-            // This odd error is etcd's own.
+            Some(Op::RequestTxn(request)) => check_operations(request, remaining)?,
+            // etcd returns this error for an empty operation.
             None => return Err(KEY_NOT_FOUND),
         }
     }
@@ -61,7 +62,7 @@ fn operations(request: &TxnRequest, limit: usize) -> Result<(), Refusal> {
 
 /// The keys that one branch, with everything nested in it, may put and delete.
 #[derive(Default)]
-struct Writes<'a> {
+struct WriteSet<'a> {
     puts: HashSet<&'a [u8]>,
     deleted: Intervals,
 }
@@ -69,35 +70,35 @@ struct Writes<'a> {
 /// Rejects a key that is put twice, or put and deleted, in one execution. The rule and its order are etcd's. This
 /// level's deletes count for every put of the level and of nested transactions. The deletes of a nested transaction
 /// count for everything after it. Its two branches may touch the same keys, because only one is executed.
-fn writes(ops: &[RequestOp]) -> Result<Writes<'_>, Refusal> {
-    let mut all = Writes::default();
+fn check_duplicates(ops: &[RequestOp]) -> Result<WriteSet<'_>, EtcdError> {
+    let mut writes = WriteSet::default();
     for op in ops {
         if let Some(Op::RequestDeleteRange(request)) = &op.request {
-            all.deleted.add(&request.key, &request.range_end);
+            writes.deleted.add(&request.key, &request.range_end);
         }
     }
     for op in ops {
         if let Some(Op::RequestTxn(request)) = &op.request {
-            let (success, failure) = (writes(&request.success)?, writes(&request.failure)?);
+            let (success, failure) = (check_duplicates(&request.success)?, check_duplicates(&request.failure)?);
             for key in success.puts.iter().chain(&failure.puts) {
-                check(!all.puts.contains(key) && !all.deleted.contains(key), DUPLICATE_KEY)?;
+                check(!writes.puts.contains(key) && !writes.deleted.contains(key), DUPLICATE_KEY)?;
             }
-            all.puts.extend(success.puts);
-            all.puts.extend(failure.puts);
-            all.deleted.join(success.deleted);
-            all.deleted.join(failure.deleted);
+            writes.puts.extend(success.puts);
+            writes.puts.extend(failure.puts);
+            writes.deleted.merge(success.deleted);
+            writes.deleted.merge(failure.deleted);
         }
     }
     for op in ops {
         if let Some(Op::RequestPut(request)) = &op.request {
             let key = request.key.as_slice();
-            check(!all.deleted.contains(key) && all.puts.insert(key), DUPLICATE_KEY)?;
+            check(!writes.deleted.contains(key) && writes.puts.insert(key), DUPLICATE_KEY)?;
         }
     }
-    Ok(all)
+    Ok(writes)
 }
 
-/// A set of keys, stored as ranges that do not touch. Each start maps to its end, which is excluded.
+/// A key set stored as disjoint half-open ranges, mapping each start to its end.
 #[derive(Default)]
 struct Intervals {
     ranges: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -115,8 +116,7 @@ impl Intervals {
     }
 
     fn insert(&mut self, mut from: Vec<u8>, mut to: Vec<u8>) {
-        // Every range that begins at or before the new end, and ends at or after the new start, is merged into the new
-        // one.
+        // Merge all overlapping and adjacent ranges into the new range.
         while let Some((start, end)) = self.ranges.range(..=to.clone()).next_back() {
             if *end < from {
                 break;
@@ -130,7 +130,7 @@ impl Intervals {
         self.ranges.insert(from, to);
     }
 
-    fn join(&mut self, other: Intervals) {
+    fn merge(&mut self, other: Intervals) {
         for (from, to) in other.ranges {
             self.insert(from, to);
         }
@@ -152,7 +152,7 @@ mod tests {
         RequestOp { request: Some(request) }
     }
 
-    fn put_of(key: &str) -> RequestOp {
+    fn put_op(key: &str) -> RequestOp {
         op(Op::RequestPut(PutRequest { key: key.into(), ..Default::default() }))
     }
 
@@ -168,15 +168,15 @@ mod tests {
         op(Op::RequestDeleteRange(DeleteRangeRequest { key: key.into(), range_end: end.into(), ..Default::default() }))
     }
 
-    fn both(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> RequestOp {
+    fn txn_op(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> RequestOp {
         op(Op::RequestTxn(TxnRequest { success, failure, ..Default::default() }))
     }
 
     fn nested(success: Vec<RequestOp>) -> RequestOp {
-        both(success, vec![])
+        txn_op(success, vec![])
     }
 
-    fn verdict(success: Vec<RequestOp>) -> Result<(), Refusal> {
+    fn validate(success: Vec<RequestOp>) -> Result<(), EtcdError> {
         txn(&TxnRequest { success, ..Default::default() })
     }
 
@@ -198,12 +198,12 @@ mod tests {
     /// The expected answers are those of a real etcd 3.4.
     #[test]
     fn operations_are_counted_by_level() {
-        assert_eq!(verdict(gets(128)), Ok(()));
-        assert_eq!(verdict(gets(129)), Err(TOO_MANY_OPERATIONS));
+        assert_eq!(validate(gets(128)), Ok(()));
+        assert_eq!(validate(gets(129)), Err(TOO_MANY_OPERATIONS));
         assert_eq!(txn(&TxnRequest { failure: gets(129), ..Default::default() }), Err(TOO_MANY_OPERATIONS));
-        assert_eq!(verdict(vec![nested(gets(127))]), Ok(()));
-        assert_eq!(verdict(vec![nested(gets(128))]), Err(TOO_MANY_OPERATIONS));
-        assert_eq!(verdict(vec![nested(gets(100)), nested(gets(100))]), Ok(()), "siblings do not add up");
+        assert_eq!(validate(vec![nested(gets(127))]), Ok(()));
+        assert_eq!(validate(vec![nested(gets(128))]), Err(TOO_MANY_OPERATIONS));
+        assert_eq!(validate(vec![nested(gets(100)), nested(gets(100))]), Ok(()), "siblings do not add up");
         let compare = |count| TxnRequest {
             compare: vec![Compare { key: b"a".into(), ..Default::default() }; count],
             success: vec![nested(gets(100)); 2],
@@ -214,41 +214,41 @@ mod tests {
         let unnamed = TxnRequest { compare: vec![Compare::default()], success: gets(129), ..Default::default() };
         assert_eq!(txn(&unnamed), Err(TOO_MANY_OPERATIONS));
         assert_eq!(txn(&TxnRequest { success: gets(1), ..unnamed }), Err(EMPTY_KEY));
-        assert_eq!(verdict(vec![RequestOp { request: None }]), Err(KEY_NOT_FOUND));
-        assert_eq!(verdict(vec![nested(vec![]), nested(vec![put_of("")])]), Err(EMPTY_KEY));
+        assert_eq!(validate(vec![RequestOp { request: None }]), Err(KEY_NOT_FOUND));
+        assert_eq!(validate(vec![nested(vec![]), nested(vec![put_op("")])]), Err(EMPTY_KEY));
     }
 
     /// The expected answers are those of a real etcd 3.4.
     #[test]
     fn a_key_is_written_once_in_one_execution() {
         let refused = Err(DUPLICATE_KEY);
-        assert_eq!(verdict(vec![put_of("a"), put_of("a")]), refused);
-        assert_eq!(verdict(vec![put_of("a"), put_of("a"), put_of("")]), Err(EMPTY_KEY), "later checks come later");
-        let branches = TxnRequest { success: vec![put_of("a")], failure: vec![put_of("a")], ..Default::default() };
+        assert_eq!(validate(vec![put_op("a"), put_op("a")]), refused);
+        assert_eq!(validate(vec![put_op("a"), put_op("a"), put_op("")]), Err(EMPTY_KEY), "later checks come later");
+        let branches = TxnRequest { success: vec![put_op("a")], failure: vec![put_op("a")], ..Default::default() };
         assert_eq!(txn(&branches), Ok(()));
-        assert_eq!(txn(&TxnRequest { failure: vec![put_of("a"), put_of("a")], ..branches }), refused);
-        for pair in [[put_of("a"), delete("a", "")], [delete("a", ""), put_of("a")], [delete("a", "c"), put_of("b")]] {
-            assert_eq!(verdict(pair.to_vec()), refused);
+        assert_eq!(txn(&TxnRequest { failure: vec![put_op("a"), put_op("a")], ..branches }), refused);
+        for pair in [[put_op("a"), delete("a", "")], [delete("a", ""), put_op("a")], [delete("a", "c"), put_op("b")]] {
+            assert_eq!(validate(pair.to_vec()), refused);
         }
-        assert_eq!(verdict(vec![delete("a", ""), delete("a", "")]), Ok(()));
-        assert_eq!(verdict(vec![delete("a", "\0"), put_of("zz")]), Ok(()));
-        assert_eq!(verdict(vec![delete("\0", "\0"), put_of("zz")]), Ok(()));
-        assert_eq!(verdict(vec![delete("c", "a"), put_of("b")]), Ok(()));
-        assert_eq!(verdict(vec![delete("a", "b"), put_of("b")]), Ok(()));
+        assert_eq!(validate(vec![delete("a", ""), delete("a", "")]), Ok(()));
+        assert_eq!(validate(vec![delete("a", "\0"), put_op("zz")]), Ok(()));
+        assert_eq!(validate(vec![delete("\0", "\0"), put_op("zz")]), Ok(()));
+        assert_eq!(validate(vec![delete("c", "a"), put_op("b")]), Ok(()));
+        assert_eq!(validate(vec![delete("a", "b"), put_op("b")]), Ok(()));
 
-        let (a, gone) = (|| put_of("a"), || delete("a", ""));
-        assert_eq!(verdict(vec![both(vec![a()], vec![a()])]), Ok(()));
-        assert_eq!(verdict(vec![a(), nested(vec![a()])]), refused);
-        assert_eq!(verdict(vec![a(), both(vec![], vec![a()])]), refused);
-        assert_eq!(verdict(vec![nested(vec![a()]), both(vec![], vec![a()])]), refused);
-        assert_eq!(verdict(vec![a(), both(vec![], vec![gone()])]), refused);
-        assert_eq!(verdict(vec![nested(vec![gone()]), a()]), refused);
-        assert_eq!(verdict(vec![gone(), nested(vec![a()])]), refused);
-        assert_eq!(verdict(vec![nested(vec![gone()]), nested(vec![a()])]), refused);
-        assert_eq!(verdict(vec![nested(vec![a()]), nested(vec![gone()])]), Ok(()), "etcd looks back only");
-        assert_eq!(verdict(vec![both(vec![a()], vec![gone()])]), Ok(()));
-        assert_eq!(verdict(vec![both(vec![gone()], vec![a()])]), Ok(()));
-        assert_eq!(verdict(vec![both(vec![nested(vec![a()])], vec![delete("a", "b")])]), Ok(()));
+        let (a, gone) = (|| put_op("a"), || delete("a", ""));
+        assert_eq!(validate(vec![txn_op(vec![a()], vec![a()])]), Ok(()));
+        assert_eq!(validate(vec![a(), nested(vec![a()])]), refused);
+        assert_eq!(validate(vec![a(), txn_op(vec![], vec![a()])]), refused);
+        assert_eq!(validate(vec![nested(vec![a()]), txn_op(vec![], vec![a()])]), refused);
+        assert_eq!(validate(vec![a(), txn_op(vec![], vec![gone()])]), refused);
+        assert_eq!(validate(vec![nested(vec![gone()]), a()]), refused);
+        assert_eq!(validate(vec![gone(), nested(vec![a()])]), refused);
+        assert_eq!(validate(vec![nested(vec![gone()]), nested(vec![a()])]), refused);
+        assert_eq!(validate(vec![nested(vec![a()]), nested(vec![gone()])]), Ok(()), "etcd looks back only");
+        assert_eq!(validate(vec![txn_op(vec![a()], vec![gone()])]), Ok(()));
+        assert_eq!(validate(vec![txn_op(vec![gone()], vec![a()])]), Ok(()));
+        assert_eq!(validate(vec![txn_op(vec![nested(vec![a()])], vec![delete("a", "b")])]), Ok(()));
     }
 
     #[test]

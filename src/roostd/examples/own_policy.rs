@@ -12,7 +12,7 @@ use roost::server::{self, Extensions};
 use roost::streamingcoord::balancer::{Intended, Interceptor, Outcome};
 use roost::streamingcoord::policy::{ClusterView, Move, Plan, Policy, Settings};
 
-/// Gives each channel that needs a node to the oldest one, so that the others stand by. It moves nothing for balance.
+/// Assigns every channel that needs an owner to the oldest node, leaving the others on standby. Never rebalances.
 struct OldestNode;
 
 impl Policy for OldestNode {
@@ -39,24 +39,24 @@ impl Policy for OldestNode {
     }
 }
 
-/// Rejects all assignments while a file exists, and reports those that have ended.
-struct Hold {
+/// Rejects all assignments while a file exists, and logs the outcome of each finished assignment.
+struct HoldInterceptor {
     file: PathBuf,
 }
 
-impl Interceptor for Hold {
+impl Interceptor for HoldInterceptor {
     fn name(&self) -> &'static str {
         "hold"
     }
 
-    fn before(&self, _intended: &Intended, _dry: bool) -> Result<(), String> {
+    fn before(&self, _assignment: &Intended, _dry_run: bool) -> Result<(), String> {
         if self.file.exists() {
             return Err(format!("{} exists", self.file.display()));
         }
         Ok(())
     }
 
-    fn after(&self, channel: &str, _term: i64, node: i64, outcome: &Outcome, _took: Duration) {
+    fn after(&self, channel: &str, _term: i64, node: i64, outcome: &Outcome, _elapsed: Duration) {
         tracing::info!("{channel} to node {node}: {outcome:?}");
     }
 }
@@ -64,7 +64,7 @@ impl Interceptor for Hold {
 fn main() -> ExitCode {
     let mut extensions = Extensions::default().with_policy(OldestNode);
     if let Some(file) = std::env::var_os("HOLD_FILE") {
-        extensions = extensions.with_interceptor(Hold { file: file.into() });
+        extensions = extensions.with_interceptor(HoldInterceptor { file: file.into() });
     }
     server::main_with(extensions)
 }

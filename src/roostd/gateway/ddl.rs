@@ -1,5 +1,5 @@
-//! The rules of Milvus' proxy for changes of the catalogue. They precede the rules of RootCoord, which the catalogue
-//! applies for clients and for proxies.
+//! The DDL validation that a Milvus proxy performs, for clients that call Roost directly. It runs before RootCoord's
+//! validation, which the catalog applies to both clients and proxies.
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
@@ -13,163 +13,176 @@ use roost_core::pb::milvus::{
 };
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema;
-use roost_rootcoord::Lookup;
+use roost_rootcoord::LookupScope;
 
 use super::Gateway;
 
 impl Gateway {
     pub(super) async fn rename_collection(
         &self,
-        asked: &CallContext<RenameCollectionRequest>,
+        request: &CallContext<RenameCollectionRequest>,
     ) -> Result<(), CallError> {
-        schema::collection_name(&asked.message.new_name)?;
-        self.catalog.rename_collection(asked).await
+        schema::check_collection(&request.message.new_name)?;
+        self.catalog.rename_collection(request).await
     }
 
     pub(super) async fn truncate_collection(
         &self,
-        asked: &CallContext<TruncateCollectionRequest>,
+        request: &CallContext<TruncateCollectionRequest>,
     ) -> Result<TruncateCollectionResponse, CallError> {
-        schema::collection_name(&asked.message.collection_name)?;
-        self.catalog.truncate_collection(asked, &self.querycoord).await
+        schema::check_collection(&request.message.collection_name)?;
+        self.catalog.truncate_collection(request, &self.querycoord).await
     }
 
-    pub(super) async fn alter_collection(&self, asked: &CallContext<AlterCollectionRequest>) -> Result<(), CallError> {
-        self.catalog.judged(&asked.call, self.catalog.check_alteration(asked).await).await?;
-        let groups = self.check_groups(asked, &asked.message.properties, "collection.resource_groups").await;
-        self.catalog.judged(&asked.call, groups).await?;
-        self.catalog.alter_collection(asked).await
+    pub(super) async fn alter_collection(
+        &self,
+        request: &CallContext<AlterCollectionRequest>,
+    ) -> Result<(), CallError> {
+        self.catalog.unless_committed(&request.call, self.catalog.check_alteration(request).await).await?;
+        let group_check = self.check_groups(request, &request.message.properties, "collection.resource_groups").await;
+        self.catalog.unless_committed(&request.call, group_check).await?;
+        self.catalog.alter_collection(request).await
     }
 
     pub(super) async fn alter_collection_field(
         &self,
-        asked: &CallContext<AlterCollectionFieldRequest>,
+        request: &CallContext<AlterCollectionFieldRequest>,
     ) -> Result<(), CallError> {
-        let AlterCollectionFieldRequest { db_name, collection_name, .. } = &asked.message;
-        let found = self.catalog.find(&asked.call, asked.database(db_name), collection_name).await;
-        self.catalog.judged(&asked.call, found.map(|_| ())).await?;
-        self.catalog.alter_collection_field(asked).await
+        let AlterCollectionFieldRequest { db_name, collection_name, .. } = &request.message;
+        let collection = self.catalog.get_collection(&request.call, request.database(db_name), collection_name).await;
+        self.catalog.unless_committed(&request.call, collection.map(|_| ())).await?;
+        self.catalog.alter_collection_field(request).await
     }
 
     pub(super) async fn add_collection_field(
         &self,
-        asked: &CallContext<AddCollectionFieldRequest>,
+        request: &CallContext<AddCollectionFieldRequest>,
     ) -> Result<(), CallError> {
-        schema::collection_name(&asked.message.collection_name)?;
-        self.catalog.add_collection_field(asked).await.map_err(undescribed)
+        schema::check_collection(&request.message.collection_name)?;
+        self.catalog.add_collection_field(request).await.map_err(to_describe_error)
     }
 
     pub(super) async fn add_collection_struct_field(
         &self,
-        asked: &CallContext<AddCollectionStructFieldRequest>,
+        request: &CallContext<AddCollectionStructFieldRequest>,
     ) -> Result<(), CallError> {
-        schema::collection_name(&asked.message.collection_name)?;
-        self.catalog.add_collection_struct_field(asked).await.map_err(undescribed)
+        schema::check_collection(&request.message.collection_name)?;
+        self.catalog.add_collection_struct_field(request).await.map_err(to_describe_error)
     }
 
     pub(super) async fn alter_collection_schema(
         &self,
-        asked: &CallContext<AlterCollectionSchemaRequest>,
+        request: &CallContext<AlterCollectionSchemaRequest>,
     ) -> Result<AlterCollectionSchemaResponse, CallError> {
-        schema::collection_name(&asked.message.collection_name)?;
-        self.catalog.alter_collection_schema(asked).await.map_err(undescribed)
+        schema::check_collection(&request.message.collection_name)?;
+        self.catalog.alter_collection_schema(request).await.map_err(to_describe_error)
     }
 
-    pub(super) async fn create_partition(&self, asked: &CallContext<CreatePartitionRequest>) -> Result<(), CallError> {
-        let CreatePartitionRequest { db_name, collection_name, partition_name, .. } = &asked.message;
-        let names = (asked.database(db_name), collection_name.as_str(), partition_name.as_str());
-        let checked = self.may_change_partition(asked, names, "create").await;
-        self.catalog.judged(&asked.call, checked.clone().map(drop)).await?;
-        let partition_id = self.catalog.create_partition(asked).await?;
-        // An earlier copy of this call succeeded, and the name of its collection is gone since.
-        let Ok(collection_id) = checked else { return Ok(()) };
-        self.querycoord.wait_for_partition(&asked.call, collection_id, partition_id).await
-    }
-
-    pub(super) async fn drop_partition(&self, asked: &CallContext<DropPartitionRequest>) -> Result<(), CallError> {
-        let DropPartitionRequest { db_name, collection_name, partition_name, .. } = &asked.message;
-        let names = (asked.database(db_name), collection_name.as_str(), partition_name.as_str());
-        self.catalog.judged(&asked.call, self.may_change_partition(asked, names, "drop").await.map(drop)).await?;
-        self.catalog.drop_partition(asked).await
-    }
-
-    /// Returns the collection's id. The partitions of a partition key are fixed.
-    async fn may_change_partition<T>(
+    pub(super) async fn create_partition(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<CreatePartitionRequest>,
+    ) -> Result<(), CallError> {
+        let CreatePartitionRequest { db_name, collection_name, partition_name, .. } = &request.message;
+        let names = (request.database(db_name), collection_name.as_str(), partition_name.as_str());
+        let validation = self.check_partition_ddl(request, names, "create").await;
+        self.catalog.unless_committed(&request.call, validation.clone().map(drop)).await?;
+        let partition_id = self.catalog.create_partition(request).await?;
+        // An earlier attempt of this call succeeded, and the collection name has since disappeared.
+        let Ok(collection_id) = validation else { return Ok(()) };
+        self.querycoord.wait_for_partition(&request.call, collection_id, partition_id).await
+    }
+
+    pub(super) async fn drop_partition(&self, request: &CallContext<DropPartitionRequest>) -> Result<(), CallError> {
+        let DropPartitionRequest { db_name, collection_name, partition_name, .. } = &request.message;
+        let names = (request.database(db_name), collection_name.as_str(), partition_name.as_str());
+        self.catalog
+            .unless_committed(&request.call, self.check_partition_ddl(request, names, "drop").await.map(drop))
+            .await?;
+        self.catalog.drop_partition(request).await
+    }
+
+    /// Returns the collection id. Fails in partition key mode, where the partitions are fixed.
+    async fn check_partition_ddl<T>(
+        &self,
+        request: &CallContext<T>,
         (database, collection, partition): (&str, &str, &str),
-        what: &str,
+        action: &str,
     ) -> Result<i64, CallError> {
-        schema::collection_name(collection)?;
-        let row = self.catalog.find(&asked.call, database, collection).await?;
+        schema::check_collection(collection)?;
+        let row = self.catalog.get_collection(&request.call, database, collection).await?;
         if row.decoded_schema()?.fields.iter().any(|field| field.is_partition_key) {
-            let detail = format!("disable {what} partition if partition key mode is used");
+            let detail = format!("disable {action} partition if partition key mode is used");
             return Err(Rejection::invalid(detail).into());
         }
-        schema::partition_name(partition.trim())?;
+        schema::check_partition(partition.trim())?;
         Ok(row.id)
     }
 
-    pub(super) async fn has_partition(&self, asked: &CallContext<HasPartitionRequest>) -> Result<bool, CallError> {
-        schema::collection_name(&asked.message.collection_name)?;
-        schema::partition_name(asked.message.partition_name.trim())?;
-        self.catalog.has_partition(asked).await
+    pub(super) async fn has_partition(&self, request: &CallContext<HasPartitionRequest>) -> Result<bool, CallError> {
+        schema::check_collection(&request.message.collection_name)?;
+        schema::check_partition(request.message.partition_name.trim())?;
+        self.catalog.has_partition(request).await
     }
 
     /// Names are checked only in a request for loaded collections.
-    pub(super) async fn show_valid_collections(
+    pub(super) async fn validate_and_show_collections(
         &self,
-        asked: &CallContext<ShowCollectionsRequest>,
+        request: &CallContext<ShowCollectionsRequest>,
     ) -> Result<ShowCollectionsResponse, CallError> {
-        let ShowCollectionsRequest { r#type, collection_names, .. } = &asked.message;
+        let ShowCollectionsRequest { r#type, collection_names, .. } = &request.message;
         if *r#type == i32::from(ShowType::InMemory) {
-            collection_names.iter().try_for_each(|name| schema::collection_name(name))?;
+            collection_names.iter().try_for_each(|name| schema::check_collection(name))?;
         }
-        self.catalog.show_collections(asked).await
+        self.catalog.show_collections(request).await
     }
 
     pub(super) async fn show_partitions(
         &self,
-        asked: &CallContext<ShowPartitionsRequest>,
+        request: &CallContext<ShowPartitionsRequest>,
     ) -> Result<ShowPartitionsResponse, CallError> {
-        let ShowPartitionsRequest { collection_name, r#type, partition_names, .. } = &asked.message;
-        schema::collection_name(collection_name)?;
+        let ShowPartitionsRequest { collection_name, r#type, partition_names, .. } = &request.message;
+        schema::check_collection(collection_name)?;
         if *r#type == i32::from(ShowType::InMemory) {
-            partition_names.iter().try_for_each(|name| schema::partition_name(name.trim()))?;
+            partition_names.iter().try_for_each(|name| schema::check_partition(name.trim()))?;
         }
-        self.catalog.show_partitions(asked, Lookup::Existing).await
+        self.catalog.show_partitions(request, LookupScope::Existing).await
     }
 
-    pub(super) async fn create_alias(&self, asked: &CallContext<CreateAliasRequest>) -> Result<(), CallError> {
-        let CreateAliasRequest { db_name, collection_name, alias, .. } = &asked.message;
-        let collection_name = self.aliased(asked, db_name, alias, collection_name).await?;
-        let message = CreateAliasRequest { collection_name, ..asked.message.clone() };
-        self.catalog.create_alias(&asked.about(message)).await
+    pub(super) async fn create_alias(&self, request: &CallContext<CreateAliasRequest>) -> Result<(), CallError> {
+        let CreateAliasRequest { db_name, collection_name, alias, .. } = &request.message;
+        let collection_name = self.resolve_alias_target(request, db_name, alias, collection_name).await?;
+        let message = CreateAliasRequest { collection_name, ..request.message.clone() };
+        self.catalog.create_alias(&request.with_message(message)).await
     }
 
-    pub(super) async fn alter_alias(&self, asked: &CallContext<AlterAliasRequest>) -> Result<(), CallError> {
-        let AlterAliasRequest { db_name, collection_name, alias, .. } = &asked.message;
-        let collection_name = self.aliased(asked, db_name, alias, collection_name).await?;
-        let message = AlterAliasRequest { collection_name, ..asked.message.clone() };
-        self.catalog.alter_alias(&asked.about(message)).await
+    pub(super) async fn alter_alias(&self, request: &CallContext<AlterAliasRequest>) -> Result<(), CallError> {
+        let AlterAliasRequest { db_name, collection_name, alias, .. } = &request.message;
+        let collection_name = self.resolve_alias_target(request, db_name, alias, collection_name).await?;
+        let message = AlterAliasRequest { collection_name, ..request.message.clone() };
+        self.catalog.alter_alias(&request.with_message(message)).await
     }
 
-    /// Checks both names, and returns the collection's own name if the request names it by an alias.
-    async fn aliased<T>(
+    /// Validates both names and returns the real collection name, because `collection` may itself be an alias.
+    async fn resolve_alias_target<T>(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<T>,
         database: &str,
         alias: &str,
         collection: &str,
     ) -> Result<String, CallError> {
-        schema::alias_name(alias)?;
-        schema::collection_name(collection)?;
-        self.own_name(asked, database, collection).await
+        schema::check_alias(alias)?;
+        schema::check_collection(collection)?;
+        self.resolve_name(request, database, collection).await
     }
 
-    /// Returns the name itself if there is no such collection, which RootCoord then reports.
-    async fn own_name<T>(&self, asked: &CallContext<T>, database: &str, collection: &str) -> Result<String, CallError> {
-        match self.catalog.find(&asked.call, asked.database(database), collection).await {
+    /// Resolves an alias to its collection name. An unknown name is returned unchanged for RootCoord to report.
+    async fn resolve_name<T>(
+        &self,
+        request: &CallContext<T>,
+        database: &str,
+        collection: &str,
+    ) -> Result<String, CallError> {
+        match self.catalog.get_collection(&request.call, request.database(database), collection).await {
             Ok(row) => Ok(row.name),
             Err(CallError::Retry(error)) => Err(CallError::Retry(error)),
             Err(_) => Ok(collection.to_owned()),
@@ -178,56 +191,56 @@ impl Gateway {
 
     pub(super) async fn describe_alias(
         &self,
-        asked: &CallContext<DescribeAliasRequest>,
+        request: &CallContext<DescribeAliasRequest>,
     ) -> Result<DescribeAliasResponse, CallError> {
-        schema::alias_name(&asked.message.alias)?;
-        self.catalog.describe_alias(asked).await
+        schema::check_alias(&request.message.alias)?;
+        self.catalog.describe_alias(request).await
     }
 
     pub(super) async fn list_aliases(
         &self,
-        asked: &CallContext<ListAliasesRequest>,
+        request: &CallContext<ListAliasesRequest>,
     ) -> Result<ListAliasesResponse, CallError> {
-        let ListAliasesRequest { db_name, collection_name, .. } = &asked.message;
+        let ListAliasesRequest { db_name, collection_name, .. } = &request.message;
         if collection_name.is_empty() {
-            return self.catalog.list_aliases(asked).await;
+            return self.catalog.list_aliases(request).await;
         }
-        schema::collection_name(collection_name)?;
-        let collection_name = self.own_name(asked, db_name, collection_name).await?;
-        let message = ListAliasesRequest { collection_name, ..asked.message.clone() };
-        self.catalog.list_aliases(&asked.about(message)).await
+        schema::check_collection(collection_name)?;
+        let collection_name = self.resolve_name(request, db_name, collection_name).await?;
+        let message = ListAliasesRequest { collection_name, ..request.message.clone() };
+        self.catalog.list_aliases(&request.with_message(message)).await
     }
 
-    pub(super) async fn create_index(&self, asked: &CallContext<CreateIndexRequest>) -> Result<(), CallError> {
-        self.catalog.check_new_name("index", &asked.message.index_name)?;
-        self.datacoord.create_index(asked).await
+    pub(super) async fn create_index(&self, request: &CallContext<CreateIndexRequest>) -> Result<(), CallError> {
+        self.catalog.check_new_name("index", &request.message.index_name)?;
+        self.datacoord.create_index(request).await
     }
 
     pub(super) async fn create_resource_group(
         &self,
-        asked: &CallContext<CreateResourceGroupRequest>,
+        request: &CallContext<CreateResourceGroupRequest>,
     ) -> Result<(), CallError> {
-        self.catalog.check_new_name("resource group", &asked.message.resource_group)?;
-        self.querycoord.create_named_group(asked).await
+        self.catalog.check_new_name("resource group", &request.message.resource_group)?;
+        self.querycoord.create_group_checked(request).await
     }
 
-    pub(super) async fn alter_database(&self, asked: &CallContext<AlterDatabaseRequest>) -> Result<(), CallError> {
-        let AlterDatabaseRequest { db_name, properties, delete_keys, .. } = &asked.message;
+    pub(super) async fn alter_database(&self, request: &CallContext<AlterDatabaseRequest>) -> Result<(), CallError> {
+        let AlterDatabaseRequest { db_name, properties, delete_keys, .. } = &request.message;
         if schema::check_database_alteration(properties)? {
-            self.catalog.require_database(&asked.call, asked.database(db_name)).await?;
-            return Err(schema::database_without_replication().into());
+            self.catalog.require_database(&request.call, request.database(db_name)).await?;
+            return Err(schema::replication_disabled_error().into());
         }
-        let groups = self.check_groups(asked, properties, "database.resource_groups").await;
-        self.catalog.judged(&asked.call, groups).await?;
-        self.catalog.alter_database(&asked.call, db_name, properties, delete_keys).await
+        let group_check = self.check_groups(request, properties, "database.resource_groups").await;
+        self.catalog.unless_committed(&request.call, group_check).await?;
+        self.catalog.alter_database(&request.call, db_name, properties, delete_keys).await
     }
 }
 
-/// Before it changes a schema, a proxy describes the collection, and returns the error of the description.
-fn undescribed(error: CallError) -> CallError {
-    error.map(|refusal| match refusal {
+/// Mimics a Milvus proxy, which calls DescribeCollection before a schema change and returns that call's error.
+fn to_describe_error(error: CallError) -> CallError {
+    error.map(|error| match error {
         Rejection::CollectionNotFound { database, collection } => {
-            Rejection::CollectionNotDescribed { database, collection }
+            Rejection::DescribedCollectionNotFound { database, collection }
         }
         other => other,
     })

@@ -1,4 +1,4 @@
-//! Checks that Milvus 3.0 has added to calls of 2.6. They apply once all nodes run that version.
+//! Validation that Milvus 3.0 adds to calls that exist in 2.6. It applies once all nodes run 3.0.
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
@@ -9,39 +9,39 @@ use roost_core::rpc::handler::CallContext;
 use super::Gateway;
 
 impl Gateway {
-    /// Reads no table: the compiled policy follows the nodes' versions.
-    pub(super) fn runs_3(&self) -> Result<bool, CallError> {
-        Ok(self.policy.current()?.offered.is_3)
+    /// Needs no table read, because the cached access policy tracks the node versions.
+    pub(super) fn is_milvus_3(&self) -> Result<bool, CallError> {
+        Ok(self.policy.current()?.supported.is_milvus_3)
     }
 
     /// Fails if the property `key` names a resource group that does not exist.
     pub(super) async fn check_groups<T>(
         &self,
-        asked: &CallContext<T>,
+        request: &CallContext<T>,
         properties: &[KeyValuePair],
         key: &str,
     ) -> Result<(), CallError> {
-        let Some(named) = properties.iter().find(|pair| pair.key == key) else { return Ok(()) };
-        if named.value.is_empty() || !self.runs_3()? {
+        let Some(property) = properties.iter().find(|pair| pair.key == key) else { return Ok(()) };
+        if property.value.is_empty() || !self.is_milvus_3()? {
             return Ok(());
         }
-        let listing = asked.about(ListResourceGroupsRequest::default());
-        let groups = self.querycoord.list_groups(&listing).await?.resource_groups;
-        match named.value.split(',').map(str::trim).find(|name| !groups.iter().any(|group| group == name)) {
+        let list_request = request.with_message(ListResourceGroupsRequest::default());
+        let groups = self.querycoord.list_groups(&list_request).await?.resource_groups;
+        match property.value.split(',').map(str::trim).find(|name| !groups.iter().any(|group| group == name)) {
             Some(missing) => Err(Rejection::ResourceGroupNotFound { group: missing.to_owned() }.into()),
             None => Ok(()),
         }
     }
 
-    /// In 2.6, an unknown id of a collection has nothing to compact.
+    /// Milvus 3.0 rejects an unknown collection id, whereas 2.6 finds nothing to compact.
     pub(super) async fn compact(
         &self,
-        asked: &CallContext<ManualCompactionRequest>,
+        request: &CallContext<ManualCompactionRequest>,
     ) -> Result<ManualCompactionResponse, CallError> {
-        let ManualCompactionRequest { collection_name, collection_id, .. } = &asked.message;
-        if collection_name.is_empty() && *collection_id > 0 && self.runs_3()? {
-            self.catalog.name_of(&asked.call, *collection_id).await?;
+        let ManualCompactionRequest { collection_name, collection_id, .. } = &request.message;
+        if collection_name.is_empty() && *collection_id > 0 && self.is_milvus_3()? {
+            self.catalog.collection_name(&request.call, *collection_id).await?;
         }
-        self.datacoord.compact_named(asked).await
+        self.datacoord.compact_by_name(request).await
     }
 }

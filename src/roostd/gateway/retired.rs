@@ -1,4 +1,4 @@
-//! Calls that Milvus itself rejects as obsolete, in its own words.
+//! Obsolete calls, which get the same responses as from Milvus.
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
@@ -13,12 +13,13 @@ pub(super) async fn retired<T>(reason: &str) -> Result<T, CallError> {
 }
 
 impl Gateway {
-    /// Old clients tested their connection with this call. Only queries succeed, which need a proxy.
+    /// Old clients use this call as a connection test. It always fails here, because only a query could succeed, and
+    /// queries need a proxy.
     pub(super) fn dummy(_request: &DummyRequest) -> DummyResponse {
         DummyResponse { response: "{\"status\": \"fail\"}".to_owned() }
     }
 
-    /// Accepts a client, as every connection is accepted.
+    /// Always succeeds.
     pub(super) async fn register_link(&self) -> Result<RegisterLinkResponse, CallError> {
         Ok(RegisterLinkResponse { status: Some(common::Status::default()) })
     }

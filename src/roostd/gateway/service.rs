@@ -1,12 +1,12 @@
-//! One handler for each method. Their routes are in `methods`.
+//! The MilvusService handlers. The routing of each method is declared in `methods`.
 
 use std::sync::Arc;
 
-use roost_core::access::{Accounts, PolicyCache, Visibility};
-use roost_core::admin::operations::Operations;
-use roost_core::admin::readiness::Health;
+use roost_core::access::{PolicyCache, RbacManager, Visibility};
+use roost_core::admin::readiness::NodeHealth;
+use roost_core::admin::system_info::SystemInfo;
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::tso::Oracle;
+use roost_core::cluster::leader::tso::TsoAllocator;
 use roost_core::pb::common::{self, ServerInfo};
 use roost_core::pb::milvus::milvus_service_server::MilvusService;
 use roost_core::pb::milvus::{
@@ -49,51 +49,50 @@ use roost_core::pb::milvus::{
     UpdateCredentialRequest, UpdateReplicateConfigurationRequest, UpdateResourceGroupsRequest, UpsertRequest,
 };
 use roost_core::pb::{feder, milvus, store};
-use roost_core::quota::Gate;
+use roost_core::quota::RateLimiter;
 use roost_core::rpc::handler::{CallContext, handlers};
-use roost_core::schema::Origin;
+use roost_core::schema::RequestOrigin;
 use roost_core::{MILVUS_VERSION, VERSION};
 use roost_datacoord::DataCoord;
 use roost_querycoord::QueryCoord;
-use roost_rootcoord::{Catalog, Lister, Listing, RootCoordService};
-use roost_streamingcoord::broadcast::Replication;
+use roost_rootcoord::{Catalog, EncodedListing, ListingSource, RootCoordService};
+use roost_streamingcoord::broadcast::ReplicationApi;
 use tonic::{Request, Response, Status};
 
 use super::retired::retired;
 
-/// The service; cheap to clone.
+/// The client-facing MilvusService. Cheap to clone.
 #[derive(Clone)]
 pub struct Gateway {
     pub catalog: Arc<Catalog>,
     pub datacoord: DataCoord,
     pub querycoord: QueryCoord,
-    pub accounts: Arc<Accounts>,
+    pub accounts: Arc<RbacManager>,
     pub policy: Arc<PolicyCache>,
-    pub oracle: Arc<Oracle>,
-    pub health: Arc<Health>,
-    pub operations: Arc<Operations>,
-    pub replication: Replication,
-    pub gate: Arc<Gate>,
+    pub oracle: Arc<TsoAllocator>,
+    pub health: Arc<NodeHealth>,
+    pub operations: Arc<SystemInfo>,
+    pub replication: ReplicationApi,
+    pub gate: Arc<RateLimiter>,
 }
 
 impl Gateway {
-    pub fn new(rootcoord: &RootCoordService, replication: Replication, gate: Arc<Gate>) -> Self {
+    pub fn new(rootcoord: &RootCoordService, replication: ReplicationApi, gate: Arc<RateLimiter>) -> Self {
         let RootCoordService { catalog, datacoord, querycoord, accounts, policy, oracle, health, operations, .. } =
             rootcoord.clone();
         Gateway { catalog, datacoord, querycoord, accounts, policy, oracle, health, operations, replication, gate }
     }
 
-    /// Must run on the leader, which counts all flushes.
-    async fn counted_flush(&self, asked: &CallContext<FlushRequest>) -> Result<FlushResponse, CallError> {
-        self.gate.admit_flush(asked).await?;
-        self.datacoord.flush(asked).await
+    /// Must run on the leader, which enforces the cluster-wide flush rate.
+    async fn rate_limited_flush(&self, request: &CallContext<FlushRequest>) -> Result<FlushResponse, CallError> {
+        self.gate.admit_flush(request).await?;
+        self.datacoord.flush(request).await
     }
 
-    /// Returns the client's identifier. It is a timestamp, so it is unique forever, on whichever node the client
-    /// connects.
-    async fn identify(&self, asked: &CallContext<ConnectRequest>) -> Result<ConnectResponse, CallError> {
-        let timestamp = self.oracle.allocate(1, asked.call.deadline).await?;
-        self.catalog.require_database(&asked.call, asked.database("")).await?;
+    /// Uses a timestamp as the client identifier, which makes it unique across nodes and restarts.
+    async fn connect_client(&self, request: &CallContext<ConnectRequest>) -> Result<ConnectResponse, CallError> {
+        let timestamp = self.oracle.allocate(1, request.call.deadline).await?;
+        self.catalog.require_database(&request.call, request.database("")).await?;
         let server_info = ServerInfo {
             build_tags: VERSION.replacen(MILVUS_VERSION, &self.catalog.milvus_version()?, 1),
             deploy_mode: "DISTRIBUTED".to_owned(),
@@ -107,54 +106,59 @@ impl Gateway {
         })
     }
 
-    async fn show_collections_seen(
+    async fn show_visible_collections(
         &self,
-        asked: &CallContext<ShowCollectionsRequest>,
+        request: &CallContext<ShowCollectionsRequest>,
     ) -> Result<ShowCollectionsResponse, CallError> {
-        let mut list = self.show_valid_collections(asked).await?;
-        self.accounts.sight(&self.policy, &asked.call)?.filter(asked.database(&asked.message.db_name), &mut list);
+        let mut list = self.validate_and_show_collections(request).await?;
+        self.accounts
+            .visibility(&self.policy, &request.call)?
+            .filter_collections(request.database(&request.message.db_name), &mut list);
         Ok(list)
     }
 
-    async fn list_databases_seen(
+    async fn list_visible_databases(
         &self,
-        asked: &CallContext<ListDatabasesRequest>,
+        request: &CallContext<ListDatabasesRequest>,
     ) -> Result<ListDatabasesResponse, CallError> {
-        let mut list = self.catalog.list_databases(asked).await?;
-        self.accounts.sight(&self.policy, &asked.call)?.filter_databases(&mut list);
+        let mut list = self.catalog.list_databases(request).await?;
+        self.accounts.visibility(&self.policy, &request.call)?.filter_databases(&mut list);
         Ok(list)
     }
 
-    async fn describe_database_seen(
+    async fn describe_visible_database(
         &self,
-        asked: &CallContext<DescribeDatabaseRequest>,
+        request: &CallContext<DescribeDatabaseRequest>,
     ) -> Result<store::Database, CallError> {
-        let row = self.catalog.describe_database(&asked.call, asked.database(&asked.message.db_name)).await?;
-        self.accounts.sight(&self.policy, &asked.call)?.check_database(&row.name)?;
+        let row = self.catalog.describe_database(&request.call, request.database(&request.message.db_name)).await?;
+        self.accounts.visibility(&self.policy, &request.call)?.check_database(&row.name)?;
         Ok(row)
     }
 
     async fn update_replication(
         &self,
-        asked: &CallContext<UpdateReplicateConfigurationRequest>,
+        request: &CallContext<UpdateReplicateConfigurationRequest>,
     ) -> Result<(), CallError> {
-        let UpdateReplicateConfigurationRequest { replicate_configuration, force_promote } = &asked.message;
-        self.replication.update(&asked.call, replicate_configuration.as_ref(), *force_promote).await
+        let UpdateReplicateConfigurationRequest { replicate_configuration, force_promote } = &request.message;
+        self.replication.update(&request.call, replicate_configuration.as_ref(), *force_promote).await
     }
 
-    async fn timestamp(&self, asked: &CallContext<AllocTimestampRequest>) -> Result<AllocTimestampResponse, CallError> {
-        let timestamp = self.oracle.allocate(1, asked.call.deadline).await?;
+    async fn next_timestamp(
+        &self,
+        request: &CallContext<AllocTimestampRequest>,
+    ) -> Result<AllocTimestampResponse, CallError> {
+        let timestamp = self.oracle.allocate(1, request.call.deadline).await?;
         Ok(AllocTimestampResponse { status: Some(common::Status::default()), timestamp })
     }
 }
 
 #[tonic::async_trait]
-impl Lister for Gateway {
+impl ListingSource for Gateway {
     /// Returns the encoded reply if it is in memory and the caller may see all of it.
-    async fn listing(&self, asked: &CallContext<ShowCollectionsRequest>) -> Option<Listing> {
-        match self.accounts.sight(&self.policy, &asked.call) {
-            Ok(Visibility::Everything) => self.catalog.encoded_listing(asked).await,
-            Ok(Visibility::Of(..)) | Err(_) => None,
+    async fn listing(&self, request: &CallContext<ShowCollectionsRequest>) -> Option<EncodedListing> {
+        match self.accounts.visibility(&self.policy, &request.call) {
+            Ok(Visibility::All) => self.catalog.encoded_listing(request).await,
+            Ok(Visibility::User(..)) | Err(_) => None,
         }
     }
 }
@@ -186,193 +190,193 @@ impl MilvusService for Gateway {
     }
 
     handlers! {
-        get_metrics(GetMetricsRequest) -> GetMetricsResponse = |this, asked| this.operations.system_metrics(asked);
-        connect(ConnectRequest) -> ConnectResponse = |this, asked| this.identify(asked);
-        alloc_timestamp(AllocTimestampRequest) -> AllocTimestampResponse = |this, asked| this.timestamp(asked);
+        get_metrics(GetMetricsRequest) -> GetMetricsResponse = |this, request| this.operations.system_metrics(request);
+        connect(ConnectRequest) -> ConnectResponse = |this, request| this.connect_client(request);
+        alloc_timestamp(AllocTimestampRequest) -> AllocTimestampResponse = |this, request| this.next_timestamp(request);
 
         // Collections.
         create_collection(CreateCollectionRequest) -> common::Status =
-            |this, asked| this.catalog.create_collection(asked);
-        drop_collection(DropCollectionRequest) -> common::Status = |this, asked| this.catalog.drop_collection(asked);
-        has_collection(HasCollectionRequest) -> BoolResponse = |this, asked| this.has_collection(asked);
+            |this, request| this.catalog.create_collection(request);
+        drop_collection(DropCollectionRequest) -> common::Status = |this, request| this.catalog.drop_collection(request);
+        has_collection(HasCollectionRequest) -> BoolResponse = |this, request| this.has_collection(request);
         describe_collection(DescribeCollectionRequest) -> DescribeCollectionResponse =
-            |this, asked| this.describe_collection_seen(asked);
+            |this, request| this.describe_if_visible(request);
         show_collections(ShowCollectionsRequest) -> ShowCollectionsResponse =
-            |this, asked| this.show_collections_seen(asked);
+            |this, request| this.show_visible_collections(request);
         batch_describe_collection(BatchDescribeCollectionRequest) -> BatchDescribeCollectionResponse =
-            |this, asked| this.describe_collections_seen(asked);
+            |this, request| this.batch_describe_visible(request);
         get_collection_statistics(GetCollectionStatisticsRequest) -> GetCollectionStatisticsResponse =
-            |this, asked| this.catalog.collection_statistics(asked);
-        alter_collection(AlterCollectionRequest) -> common::Status = |this, asked| this.alter_collection(asked);
+            |this, request| this.catalog.collection_statistics(request);
+        alter_collection(AlterCollectionRequest) -> common::Status = |this, request| this.alter_collection(request);
         alter_collection_field(AlterCollectionFieldRequest) -> common::Status =
-            |this, asked| this.alter_collection_field(asked);
+            |this, request| this.alter_collection_field(request);
         add_collection_field(AddCollectionFieldRequest) -> common::Status =
-            |this, asked| this.add_collection_field(asked);
+            |this, request| this.add_collection_field(request);
         add_collection_struct_field(AddCollectionStructFieldRequest) -> common::Status =
-            |this, asked| this.add_collection_struct_field(asked);
+            |this, request| this.add_collection_struct_field(request);
         alter_collection_schema(AlterCollectionSchemaRequest) -> AlterCollectionSchemaResponse =
-            |this, asked| this.alter_collection_schema(asked);
+            |this, request| this.alter_collection_schema(request);
         add_collection_function(AddCollectionFunctionRequest) -> common::Status =
-            |this, asked| this.catalog.add_collection_function(asked, Origin::Client);
+            |this, request| this.catalog.add_collection_function(request, RequestOrigin::Client);
         alter_collection_function(AlterCollectionFunctionRequest) -> common::Status =
-            |this, asked| this.catalog.alter_collection_function(asked, Origin::Client);
+            |this, request| this.catalog.alter_collection_function(request, RequestOrigin::Client);
         drop_collection_function(DropCollectionFunctionRequest) -> common::Status =
-            |this, asked| this.catalog.drop_collection_function(asked);
+            |this, request| this.catalog.drop_collection_function(request);
         truncate_collection(TruncateCollectionRequest) -> TruncateCollectionResponse =
-            |this, asked| this.truncate_collection(asked);
+            |this, request| this.truncate_collection(request);
         rename_collection(RenameCollectionRequest) -> common::Status =
-            |this, asked| this.rename_collection(asked);
+            |this, request| this.rename_collection(request);
 
         // Partitions.
         create_partition(CreatePartitionRequest) -> common::Status =
-            |this, asked| this.create_partition(asked);
-        drop_partition(DropPartitionRequest) -> common::Status = |this, asked| this.drop_partition(asked);
-        has_partition(HasPartitionRequest) -> BoolResponse = |this, asked| this.has_partition(asked);
+            |this, request| this.create_partition(request);
+        drop_partition(DropPartitionRequest) -> common::Status = |this, request| this.drop_partition(request);
+        has_partition(HasPartitionRequest) -> BoolResponse = |this, request| this.has_partition(request);
         show_partitions(ShowPartitionsRequest) -> ShowPartitionsResponse =
-            |this, asked| this.show_partitions(asked);
+            |this, request| this.show_partitions(request);
         get_partition_statistics(GetPartitionStatisticsRequest) -> GetPartitionStatisticsResponse =
-            |this, asked| this.catalog.partition_statistics(asked);
+            |this, request| this.catalog.partition_statistics(request);
 
         // Aliases.
-        create_alias(CreateAliasRequest) -> common::Status = |this, asked| this.create_alias(asked);
-        drop_alias(DropAliasRequest) -> common::Status = |this, asked| this.catalog.drop_alias(asked);
-        alter_alias(AlterAliasRequest) -> common::Status = |this, asked| this.alter_alias(asked);
+        create_alias(CreateAliasRequest) -> common::Status = |this, request| this.create_alias(request);
+        drop_alias(DropAliasRequest) -> common::Status = |this, request| this.catalog.drop_alias(request);
+        alter_alias(AlterAliasRequest) -> common::Status = |this, request| this.alter_alias(request);
         describe_alias(DescribeAliasRequest) -> DescribeAliasResponse =
-            |this, asked| this.describe_alias(asked);
-        list_aliases(ListAliasesRequest) -> ListAliasesResponse = |this, asked| this.list_aliases(asked);
+            |this, request| this.describe_alias(request);
+        list_aliases(ListAliasesRequest) -> ListAliasesResponse = |this, request| this.list_aliases(request);
 
         // Databases.
-        create_database(CreateDatabaseRequest) -> common::Status = |this, asked| this.catalog.create_database(asked);
-        drop_database(DropDatabaseRequest) -> common::Status = |this, asked| this.catalog.drop_database(asked);
+        create_database(CreateDatabaseRequest) -> common::Status = |this, request| this.catalog.create_database(request);
+        drop_database(DropDatabaseRequest) -> common::Status = |this, request| this.catalog.drop_database(request);
         list_databases(ListDatabasesRequest) -> ListDatabasesResponse =
-            |this, asked| this.list_databases_seen(asked);
+            |this, request| this.list_visible_databases(request);
         describe_database(DescribeDatabaseRequest) -> DescribeDatabaseResponse =
-            |this, asked| this.describe_database_seen(asked);
-        alter_database(AlterDatabaseRequest) -> common::Status = |this, asked| this.alter_database(asked);
+            |this, request| this.describe_visible_database(request);
+        alter_database(AlterDatabaseRequest) -> common::Status = |this, request| this.alter_database(request);
 
-        // Users, roles and grants.
+        // Replication, users, roles and grants.
         update_replicate_configuration(UpdateReplicateConfigurationRequest) -> common::Status =
-            |this, asked| this.update_replication(asked);
+            |this, request| this.update_replication(request);
         get_replicate_configuration(GetReplicateConfigurationRequest) -> GetReplicateConfigurationResponse =
-            |this, asked| this.replication.show(&asked.call);
+            |this, request| this.replication.get(&request.call);
         create_credential(CreateCredentialRequest) -> common::Status =
-            |this, asked| this.accounts.create_credential(asked);
+            |this, request| this.accounts.create_credential(request);
         update_credential(UpdateCredentialRequest) -> common::Status =
-            |this, asked| this.accounts.update_credential(asked);
+            |this, request| this.accounts.update_credential(request);
         delete_credential(DeleteCredentialRequest) -> common::Status =
-            |this, asked| this.accounts.delete_credential(asked);
-        list_cred_users(ListCredUsersRequest) -> ListCredUsersResponse = |this, asked| this.accounts.list_users(asked);
-        create_role(CreateRoleRequest) -> common::Status = |this, asked| this.accounts.create_role(asked);
-        alter_role(AlterRoleRequest) -> common::Status = |this, asked| this.accounts.alter_role(asked);
-        drop_role(DropRoleRequest) -> common::Status = |this, asked| this.accounts.drop_role(asked);
+            |this, request| this.accounts.delete_credential(request);
+        list_cred_users(ListCredUsersRequest) -> ListCredUsersResponse = |this, request| this.accounts.list_users(request);
+        create_role(CreateRoleRequest) -> common::Status = |this, request| this.accounts.create_role(request);
+        alter_role(AlterRoleRequest) -> common::Status = |this, request| this.accounts.alter_role(request);
+        drop_role(DropRoleRequest) -> common::Status = |this, request| this.accounts.drop_role(request);
         operate_user_role(OperateUserRoleRequest) -> common::Status =
-            |this, asked| this.accounts.operate_user_role(asked);
-        select_role(SelectRoleRequest) -> SelectRoleResponse = |this, asked| this.accounts.select_role(asked);
-        select_user(SelectUserRequest) -> SelectUserResponse = |this, asked| this.accounts.select_user(asked);
+            |this, request| this.accounts.operate_user_role(request);
+        select_role(SelectRoleRequest) -> SelectRoleResponse = |this, request| this.accounts.select_role(request);
+        select_user(SelectUserRequest) -> SelectUserResponse = |this, request| this.accounts.select_user(request);
         operate_privilege(OperatePrivilegeRequest) -> common::Status =
-            |this, asked| this.accounts.operate_privilege(asked);
+            |this, request| this.accounts.operate_privilege(request);
         operate_privilege_v2(OperatePrivilegeV2Request) -> common::Status =
-            |this, asked| this.accounts.operate_privilege_v2(asked);
-        select_grant(SelectGrantRequest) -> SelectGrantResponse = |this, asked| this.accounts.select_grant(asked);
-        backup_rbac(BackupRbacMetaRequest) -> BackupRbacMetaResponse = |this, asked| this.accounts.backup(asked);
-        restore_rbac(RestoreRbacMetaRequest) -> common::Status = |this, asked| this.accounts.restore(asked);
+            |this, request| this.accounts.operate_privilege_v2(request);
+        select_grant(SelectGrantRequest) -> SelectGrantResponse = |this, request| this.accounts.select_grant(request);
+        backup_rbac(BackupRbacMetaRequest) -> BackupRbacMetaResponse = |this, request| this.accounts.backup(request);
+        restore_rbac(RestoreRbacMetaRequest) -> common::Status = |this, request| this.accounts.restore(request);
         create_privilege_group(CreatePrivilegeGroupRequest) -> common::Status =
-            |this, asked| this.accounts.create_privilege_group(asked);
+            |this, request| this.accounts.create_privilege_group(request);
         drop_privilege_group(DropPrivilegeGroupRequest) -> common::Status =
-            |this, asked| this.accounts.drop_privilege_group(asked);
+            |this, request| this.accounts.drop_privilege_group(request);
         list_privilege_groups(ListPrivilegeGroupsRequest) -> ListPrivilegeGroupsResponse =
-            |this, asked| this.accounts.list_privilege_groups(asked);
+            |this, request| this.accounts.list_privilege_groups(request);
         operate_privilege_group(OperatePrivilegeGroupRequest) -> common::Status =
-            |this, asked| this.accounts.operate_privilege_group(asked);
+            |this, request| this.accounts.operate_privilege_group(request);
 
         // Indexes.
-        create_index(CreateIndexRequest) -> common::Status = |this, asked| this.create_index(asked);
-        alter_index(AlterIndexRequest) -> common::Status = |this, asked| this.datacoord.alter_index(asked);
-        drop_index(DropIndexRequest) -> common::Status = |this, asked| this.datacoord.drop_index(asked);
+        create_index(CreateIndexRequest) -> common::Status = |this, request| this.create_index(request);
+        alter_index(AlterIndexRequest) -> common::Status = |this, request| this.datacoord.alter_index(request);
+        drop_index(DropIndexRequest) -> common::Status = |this, request| this.datacoord.drop_index(request);
         describe_index(DescribeIndexRequest) -> DescribeIndexResponse =
-            |this, asked| this.datacoord.describe_index(asked);
+            |this, request| this.datacoord.describe_index(request);
         get_index_statistics(GetIndexStatisticsRequest) -> GetIndexStatisticsResponse =
-            |this, asked| this.datacoord.index_statistics(asked);
+            |this, request| this.datacoord.index_statistics(request);
         get_index_state(GetIndexStateRequest) -> GetIndexStateResponse =
-            |this, asked| this.datacoord.index_state(asked);
+            |this, request| this.datacoord.index_state(request);
         get_index_build_progress(GetIndexBuildProgressRequest) -> GetIndexBuildProgressResponse =
-            |this, asked| this.datacoord.index_progress(asked);
+            |this, request| this.datacoord.index_progress(request);
 
         // Load and release.
-        load_collection(LoadCollectionRequest) -> common::Status = |this, asked| this.querycoord.load_collection(asked);
-        load_partitions(LoadPartitionsRequest) -> common::Status = |this, asked| this.querycoord.load_partitions(asked);
+        load_collection(LoadCollectionRequest) -> common::Status = |this, request| this.querycoord.load_collection(request);
+        load_partitions(LoadPartitionsRequest) -> common::Status = |this, request| this.querycoord.load_partitions(request);
         release_collection(ReleaseCollectionRequest) -> common::Status =
-            |this, asked| this.querycoord.release_collection(asked);
+            |this, request| this.querycoord.release_collection(request);
         release_partitions(ReleasePartitionsRequest) -> common::Status =
-            |this, asked| this.querycoord.release_partitions(asked);
+            |this, request| this.querycoord.release_partitions(request);
         get_loading_progress(GetLoadingProgressRequest) -> GetLoadingProgressResponse =
-            |this, asked| this.querycoord.loading_progress(asked);
-        get_load_state(GetLoadStateRequest) -> GetLoadStateResponse = |this, asked| this.querycoord.load_state(asked);
-        get_replicas(GetReplicasRequest) -> GetReplicasResponse = |this, asked| this.querycoord.replicas_named(asked);
-        flush(FlushRequest) -> FlushResponse = |this, asked| this.counted_flush(asked);
+            |this, request| this.querycoord.loading_progress(request);
+        get_load_state(GetLoadStateRequest) -> GetLoadStateResponse = |this, request| this.querycoord.load_state(request);
+        get_replicas(GetReplicasRequest) -> GetReplicasResponse = |this, request| this.querycoord.replicas_by_name(request);
+        flush(FlushRequest) -> FlushResponse = |this, request| this.rate_limited_flush(request);
         get_flush_state(GetFlushStateRequest) -> GetFlushStateResponse =
-            |this, asked| this.datacoord.flush_state(asked);
-        flush_all(FlushAllRequest) -> FlushAllResponse = |this, asked| this.datacoord.flush_all(asked);
+            |this, request| this.datacoord.flush_state(request);
+        flush_all(FlushAllRequest) -> FlushAllResponse = |this, request| this.datacoord.flush_all(request);
         get_flush_all_state(GetFlushAllStateRequest) -> GetFlushAllStateResponse =
-            |this, asked| this.datacoord.flush_all_state(asked);
+            |this, request| this.datacoord.flush_all_state(request);
         get_persistent_segment_info(GetPersistentSegmentInfoRequest) -> GetPersistentSegmentInfoResponse =
-            |this, asked| this.datacoord.persistent_segments(asked);
+            |this, request| this.datacoord.persistent_segments(request);
         get_query_segment_info(GetQuerySegmentInfoRequest) -> GetQuerySegmentInfoResponse =
-            |this, asked| this.querycoord.segments(asked);
+            |this, request| this.querycoord.segments(request);
 
         // The data plane.
-        insert(InsertRequest) -> MutationResult = |this, asked| this.refuse_rows(asked);
-        delete(DeleteRequest) -> MutationResult = |this, asked| this.refuse_rows(asked);
-        upsert(UpsertRequest) -> MutationResult = |this, asked| this.refuse_rows(asked);
-        search(SearchRequest) -> SearchResults = |this, asked| this.refuse_rows(asked);
-        hybrid_search(HybridSearchRequest) -> SearchResults = |this, asked| this.refuse_rows(asked);
-        query(QueryRequest) -> QueryResults = |this, asked| this.refuse_rows(asked);
+        insert(InsertRequest) -> MutationResult = |this, request| this.reject_rows(request);
+        delete(DeleteRequest) -> MutationResult = |this, request| this.reject_rows(request);
+        upsert(UpsertRequest) -> MutationResult = |this, request| this.reject_rows(request);
+        search(SearchRequest) -> SearchResults = |this, request| this.reject_rows(request);
+        hybrid_search(HybridSearchRequest) -> SearchResults = |this, request| this.reject_rows(request);
+        query(QueryRequest) -> QueryResults = |this, request| this.reject_rows(request);
         calc_distance(CalcDistanceRequest) -> CalcDistanceResults = |_, _| retired("CalcDistance deprecated");
-        run_analyzer(RunAnalyzerRequest) -> RunAnalyzerResponse = |this, asked| this.querycoord.analyze(asked);
+        run_analyzer(RunAnalyzerRequest) -> RunAnalyzerResponse = |this, request| this.querycoord.analyze(request);
 
         manual_compaction(ManualCompactionRequest) -> ManualCompactionResponse =
-            |this, asked| this.compact(asked);
+            |this, request| this.compact(request);
         create_snapshot(milvus::CreateSnapshotRequest) -> common::Status =
-            |this, asked| this.datacoord.create_snapshot_named(asked);
+            |this, request| this.datacoord.create_snapshot_by_name(request);
         drop_snapshot(milvus::DropSnapshotRequest) -> common::Status =
-            |this, asked| this.datacoord.drop_snapshot_named(asked);
+            |this, request| this.datacoord.drop_snapshot_by_name(request);
         list_snapshots(milvus::ListSnapshotsRequest) -> milvus::ListSnapshotsResponse =
-            |this, asked| this.datacoord.list_snapshots_named(asked);
+            |this, request| this.datacoord.list_snapshots_by_name(request);
         describe_snapshot(milvus::DescribeSnapshotRequest) -> milvus::DescribeSnapshotResponse =
-            |this, asked| this.datacoord.describe_snapshot_named(asked);
+            |this, request| this.datacoord.describe_snapshot_by_name(request);
         restore_snapshot(milvus::RestoreSnapshotRequest) -> milvus::RestoreSnapshotResponse =
-            |this, asked| this.datacoord.restore_snapshot_named(asked);
+            |this, request| this.datacoord.restore_snapshot_by_name(request);
         get_restore_snapshot_state(milvus::GetRestoreSnapshotStateRequest) -> milvus::GetRestoreSnapshotStateResponse =
-            |this, asked| this.datacoord.restore_state_named(asked);
+            |this, request| this.datacoord.restore_state_by_name(request);
         list_restore_snapshot_jobs(milvus::ListRestoreSnapshotJobsRequest) -> milvus::ListRestoreSnapshotJobsResponse =
-            |this, asked| this.datacoord.restore_jobs_named(asked);
+            |this, request| this.datacoord.restore_jobs_by_name(request);
         pin_snapshot_data(milvus::PinSnapshotDataRequest) -> milvus::PinSnapshotDataResponse =
-            |this, asked| this.datacoord.pin_snapshot_named(asked);
+            |this, request| this.datacoord.pin_snapshot_by_name(request);
         unpin_snapshot_data(milvus::UnpinSnapshotDataRequest) -> common::Status =
-            |this, asked| this.datacoord.unpin_snapshot_named(asked);
+            |this, request| this.datacoord.unpin_snapshot_for_client(request);
         get_compaction_state(GetCompactionStateRequest) -> GetCompactionStateResponse =
-            |this, asked| this.datacoord.compaction_state(asked);
+            |this, request| this.datacoord.compaction_state(request);
         get_compaction_state_with_plans(GetCompactionPlansRequest) -> GetCompactionPlansResponse =
-            |this, asked| this.datacoord.compaction_plans(asked);
-        import(ImportRequest) -> ImportResponse = |this, asked| this.refuse_import(asked);
+            |this, request| this.datacoord.compaction_plans(request);
+        import(ImportRequest) -> ImportResponse = |this, request| this.reject_import(request);
         get_import_state(GetImportStateRequest) -> GetImportStateResponse =
-            |this, asked| this.import_state(asked);
+            |this, request| this.import_state(request);
         list_import_tasks(ListImportTasksRequest) -> ListImportTasksResponse =
-            |this, asked| this.import_tasks(asked);
-        load_balance(LoadBalanceRequest) -> common::Status = |this, asked| this.querycoord.load_balance(asked);
+            |this, request| this.import_tasks(request);
+        load_balance(LoadBalanceRequest) -> common::Status = |this, request| this.querycoord.load_balance(request);
         create_resource_group(CreateResourceGroupRequest) -> common::Status =
-            |this, asked| this.create_resource_group(asked);
+            |this, request| this.create_resource_group(request);
         drop_resource_group(DropResourceGroupRequest) -> common::Status =
-            |this, asked| this.querycoord.drop_group(asked);
+            |this, request| this.querycoord.drop_group(request);
         update_resource_groups(UpdateResourceGroupsRequest) -> common::Status =
-            |this, asked| this.querycoord.update_named_groups(asked);
-        transfer_node(TransferNodeRequest) -> common::Status = |this, asked| this.querycoord.transfer_node_named(asked);
+            |this, request| this.querycoord.update_groups_checked(request);
+        transfer_node(TransferNodeRequest) -> common::Status = |this, request| this.querycoord.transfer_node_checked(request);
         transfer_replica(TransferReplicaRequest) -> common::Status =
-            |this, asked| this.querycoord.transfer_replica(asked);
+            |this, request| this.querycoord.transfer_replica(request);
         list_resource_groups(ListResourceGroupsRequest) -> ListResourceGroupsResponse =
-            |this, asked| this.querycoord.list_groups(asked);
+            |this, request| this.querycoord.list_groups(request);
         describe_resource_group(DescribeResourceGroupRequest) -> DescribeResourceGroupResponse =
-            |this, asked| this.querycoord.describe_group(asked);
+            |this, request| this.querycoord.describe_group(request);
 
         // Calls that Milvus itself rejects.
         register_link(RegisterLinkRequest) -> RegisterLinkResponse = |this, _| this.register_link();
@@ -384,9 +388,9 @@ impl MilvusService for Gateway {
             |_, _| retired("unimp");
 
         // File resources.
-        add_file_resource(AddFileResourceRequest) -> common::Status = |this, asked| this.add_resource(asked);
-        remove_file_resource(RemoveFileResourceRequest) -> common::Status = |this, asked| this.remove_resource(asked);
+        add_file_resource(AddFileResourceRequest) -> common::Status = |this, request| this.add_resource(request);
+        remove_file_resource(RemoveFileResourceRequest) -> common::Status = |this, request| this.remove_resource(request);
         list_file_resources(ListFileResourcesRequest) -> ListFileResourcesResponse =
-            |this, asked| this.list_resources(asked);
+            |this, request| this.list_resources(request);
     }
 }

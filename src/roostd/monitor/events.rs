@@ -1,5 +1,5 @@
-//! Returns events to subscribers. Each subscriber asks for the events after its own revision, so a node keeps nothing
-//! for it, and a slow one delays no other.
+//! Serves the event journal by long polling. Each subscriber requests the events after its own revision, so the node
+//! keeps no subscriber state and a slow subscriber delays no others.
 
 use std::time::{Duration, Instant};
 
@@ -13,60 +13,61 @@ use roost_raft::kv::Read;
 
 use super::Monitor;
 
-/// Maximum number of events in one answer.
-const PAGE: usize = 1000;
+/// Maximum number of events in one response.
+const PAGE_SIZE: usize = 1000;
 /// How long a call waits for an event. A stopping node waits for its calls, so this is short.
-const WAIT: Duration = Duration::from_secs(1);
-/// Changes within this time share one look at the journal.
-const GATHER: Duration = Duration::from_millis(20);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Changes within this window share one journal read.
+const DEBOUNCE: Duration = Duration::from_millis(20);
 
 impl Monitor {
-    pub(super) async fn events(&self, asked: &CallContext<ReadEventsRequest>) -> Result<ReadEventsResponse, CallError> {
-        let mut request = asked.message.clone();
+    pub(super) async fn events(&self, ctx: &CallContext<ReadEventsRequest>) -> Result<ReadEventsResponse, CallError> {
+        let mut request = ctx.message.clone();
         request.kinds.sort_unstable();
         request.kinds.dedup();
         if request.kinds.iter().any(|kind| !KINDS.contains(&kind.as_str())) {
             return Err(Rejection::invalid(format!("the kinds of events are {}", KINDS.join(", "))).into());
         }
-        let crowded = |_| Rejection::RateLimited { detail: "too many calls wait for events on this node".into() };
-        let _place = request.wait.then(|| self.waiting.try_acquire()).transpose().map_err(crowded)?;
-        let until = Instant::now() + WAIT.min(asked.call.deadline.saturating_duration_since(Instant::now()) / 2);
-        let stale = !self.catch_up(&asked.call, request.allow_stale).await?;
+        let busy = |_| Rejection::RateLimited { detail: "too many calls wait for events on this node".into() };
+        let _permit = request.wait.then(|| self.event_waiters.try_acquire()).transpose().map_err(busy)?;
+        let deadline =
+            Instant::now() + POLL_TIMEOUT.min(ctx.call.deadline.saturating_duration_since(Instant::now()) / 2);
+        let stale = !self.catch_up(&ctx.call, request.allow_stale).await?;
         loop {
-            let mut changes = self.replica.changes();
-            let (replica, wanted) = (self.replica.clone(), request.clone());
-            let reading = tokio::task::spawn_blocking(move || read(replica.view()?.as_ref(), &wanted));
-            let found = reading.await.map_err(|error| Rejection::Internal { detail: error.to_string() })??;
-            let is_news = !found.events.is_empty() || found.missed > 0 || found.more;
-            if is_news || !request.wait || Instant::now() >= until {
-                return Ok(ReadEventsResponse { stale, ..found });
+            let mut changes = self.raft.changes();
+            let (raft, query) = (self.raft.clone(), request.clone());
+            let task = tokio::task::spawn_blocking(move || read(raft.view()?.as_ref(), &query));
+            let page = task.await.map_err(|error| Rejection::Internal { detail: error.to_string() })??;
+            let has_updates = !page.events.is_empty() || page.missed > 0 || page.more;
+            if has_updates || !request.wait || Instant::now() >= deadline {
+                return Ok(ReadEventsResponse { stale, ..page });
             }
-            request.after = Some(found.revision);
-            // After the timeout there is one last look.
-            let _ = tokio::time::timeout_at(until.into(), changes.next()).await;
-            tokio::time::sleep(GATHER).await;
+            request.after = Some(page.revision);
+            // After a timeout, the loop reads the journal once more.
+            let _ = tokio::time::timeout_at(deadline.into(), changes.next()).await;
+            tokio::time::sleep(DEBOUNCE).await;
         }
     }
 
-    /// Returns whether this node has all acknowledged events. Unless stale ones are allowed, it has them or fails.
+    /// Returns whether this node has all acknowledged events. Without `allow_stale`, fails rather than return false.
     async fn catch_up(&self, call: &Call, allow_stale: bool) -> Result<bool, CallError> {
         if !allow_stale {
-            return self.metastore.barrier(call).await.map(|()| true);
+            return self.metastore.read_barrier(call).await.map(|()| true);
         }
-        let wait = WAIT.min(call.deadline.saturating_duration_since(Instant::now()) / 4);
-        Ok(!self.readiness.without_quorum() && self.replica.read_barrier(Instant::now() + wait).await.is_ok())
+        let wait = POLL_TIMEOUT.min(call.deadline.saturating_duration_since(Instant::now()) / 4);
+        Ok(!self.readiness.is_quorum_lost() && self.raft.read_barrier(Instant::now() + wait).await.is_ok())
     }
 }
 
 fn read(tables: &dyn Read, request: &ReadEventsRequest) -> Result<ReadEventsResponse, CallError> {
     let head = journal::head(tables)?;
-    let limit = if request.limit == 0 { PAGE } else { PAGE.min(request.limit as usize) };
-    let is_wanted = |event: &Event| request.kinds.is_empty() || request.kinds.contains(&event.kind);
+    let limit = if request.limit == 0 { PAGE_SIZE } else { PAGE_SIZE.min(request.limit as usize) };
+    let matches = |event: &Event| request.kinds.is_empty() || request.kinds.contains(&event.kind);
     let Some(after) = request.after else {
         let (mut events, mut end) = (Vec::new(), head.last);
         while end > head.deleted && events.len() < limit {
-            let start = end.saturating_sub(PAGE as u64).max(head.deleted);
-            events.extend(journal::page(tables, start, (end - start) as usize)?.into_iter().rev().filter(is_wanted));
+            let start = end.saturating_sub(PAGE_SIZE as u64).max(head.deleted);
+            events.extend(journal::page(tables, start, (end - start) as usize)?.into_iter().rev().filter(matches));
             end = start;
         }
         let events = events.into_iter().take(limit).rev().collect();
@@ -76,12 +77,12 @@ fn read(tables: &dyn Read, request: &ReadEventsRequest) -> Result<ReadEventsResp
         return Err(Rejection::invalid(format!("revision {after} is after the last event, {}", head.last)).into());
     }
     let (mut events, mut revision) = (Vec::new(), after.max(head.deleted));
-    for event in journal::page(tables, revision, PAGE)? {
+    for event in journal::page(tables, revision, PAGE_SIZE)? {
         if events.len() == limit {
             break;
         }
         revision = event.id;
-        events.extend(Some(event).filter(is_wanted));
+        events.extend(Some(event).filter(matches));
     }
     let (missed, more) = (head.deleted.saturating_sub(after), revision < head.last);
     Ok(ReadEventsResponse { events, revision, missed, more, stale: false })
@@ -95,10 +96,10 @@ mod tests {
 
     use super::*;
 
-    fn asked(world: &World, after: Option<u64>, kinds: &[&str], limit: u32) -> (Vec<u64>, u64, u64, bool) {
+    fn query(world: &World, after: Option<u64>, kinds: &[&str], limit: u32) -> (Vec<u64>, u64, u64, bool) {
         let kinds = kinds.iter().map(ToString::to_string).collect();
-        let found = read(&world.tables, &ReadEventsRequest { after, kinds, limit, ..Default::default() }).unwrap();
-        (found.events.iter().map(|event| event.id).collect(), found.revision, found.missed, found.more)
+        let page = read(&world.tables, &ReadEventsRequest { after, kinds, limit, ..Default::default() }).unwrap();
+        (page.events.iter().map(|event| event.id).collect(), page.revision, page.missed, page.more)
     }
 
     #[test]
@@ -108,10 +109,10 @@ mod tests {
             world.run(Command::CreateCollection(create_collection("", name)));
             world.run(create_partition(name, "p"));
         }
-        assert_eq!(asked(&world, Some(0), &["partition"], 2), (vec![2, 4], 4, 0, true));
-        assert_eq!(asked(&world, Some(4), &["collection"], 2), (vec![5], 6, 0, false));
-        assert_eq!(asked(&world, None, &["collection"], 2), (vec![3, 5], 6, 0, false));
-        assert_eq!(asked(&world, Some(6), &[], 0), (vec![], 6, 0, false));
+        assert_eq!(query(&world, Some(0), &["partition"], 2), (vec![2, 4], 4, 0, true));
+        assert_eq!(query(&world, Some(4), &["collection"], 2), (vec![5], 6, 0, false));
+        assert_eq!(query(&world, None, &["collection"], 2), (vec![3, 5], 6, 0, false));
+        assert_eq!(query(&world, Some(6), &[], 0), (vec![], 6, 0, false));
         assert!(read(&world.tables, &ReadEventsRequest { after: Some(u64::MAX), ..Default::default() }).is_err());
 
         let mut restore = Txn::new(&world.tables);
@@ -119,6 +120,6 @@ mod tests {
         let rows = restore.into_rows();
         world.tables.commit(rows);
         world.run(create_partition("a", "q"));
-        assert_eq!(asked(&world, Some(6), &[], 0), (vec![107], 107, 100, false));
+        assert_eq!(query(&world, Some(6), &[], 0), (vec![107], 107, 100, false));
     }
 }

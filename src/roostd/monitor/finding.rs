@@ -1,10 +1,10 @@
-//! What the leader's checks find. `roostctl health` shows the messages of the checks, and `roostctl problems` is made
-//! from their findings.
+//! The result types of the leader's health checks. `roostctl health` shows each check's message, and `roostctl
+//! problems` is derived from its findings.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use super::names::NameMismatch;
-use crate::backup::BackupFinding;
+use crate::backup::BackupProblem;
 use roost_core::cluster::call_error::CallError;
 use roost_core::pb::monitor::Check;
 use roost_core::pb::serving::Load;
@@ -14,32 +14,32 @@ use roost_core::quota::Denial;
 use roost_datacoord::RestoreFinding;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum State {
+pub(super) enum HealthState {
     Healthy,
     Degraded,
     Unhealthy,
 }
 
-impl State {
-    pub const ALL: [State; 3] = [State::Healthy, State::Degraded, State::Unhealthy];
+impl HealthState {
+    pub const ALL: [HealthState; 3] = [HealthState::Healthy, HealthState::Degraded, HealthState::Unhealthy];
 
     pub fn name(self) -> &'static str {
         match self {
-            State::Healthy => "Healthy",
-            State::Degraded => "Degraded",
-            State::Unhealthy => "Unhealthy",
+            HealthState::Healthy => "Healthy",
+            HealthState::Degraded => "Degraded",
+            HealthState::Unhealthy => "Unhealthy",
         }
     }
 
-    /// A state of a later version counts as the worst.
-    pub fn named(name: &str) -> State {
-        State::ALL.into_iter().find(|state| state.name() == name).unwrap_or(State::Unhealthy)
+    /// Treats an unknown name, which a newer version may send, as unhealthy.
+    pub fn from_name(name: &str) -> HealthState {
+        HealthState::ALL.into_iter().find(|state| state.name() == name).unwrap_or(HealthState::Unhealthy)
     }
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum Finding {
-    /// A check could not be made.
+    /// The check itself failed to run.
     Failed {
         check: String,
         error: String,
@@ -59,9 +59,9 @@ pub(super) enum Finding {
         reasons: Vec<String>,
     },
     Denied(Denial),
-    /// Of `all` physical channels, `opening` are being given to a node, and `lost` have none.
+    /// Of `total` pchannels, `opening` are being assigned to a node, and `lost` have no node.
     Channels {
-        all: usize,
+        total: usize,
         opening: usize,
         lost: usize,
     },
@@ -70,13 +70,13 @@ pub(super) enum Finding {
         oldest: BroadcastTask,
         pending: u64,
     },
-    LogKinds(String),
+    WalKindMismatch(String),
     Unfenced(String),
     Restore(RestoreFinding),
     Replication,
-    Data(roost_datacoord::Finding),
+    Data(roost_datacoord::DataCoordFinding),
     NoDataNode,
-    /// A process with these roles. The first one names it.
+    /// A faulty Milvus process, with one entry per role. Messages name it after the first role.
     Worker {
         roles: Vec<Worker>,
         fault: WorkerFault,
@@ -90,18 +90,18 @@ pub(super) enum Finding {
     /// A new leader has not checked all collections yet.
     Unchecked,
     OpenAccess(String),
-    Backup(BackupFinding),
+    Backup(BackupProblem),
     NoBackups,
-    /// Of some process that is not known by its id.
-    Misnamed(NameMismatch),
+    /// A configured name differs from Roost's in a Milvus process whose ID is unknown.
+    NameMismatch(NameMismatch),
     IgnoredSetting(Ignored),
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum WorkerFault {
-    Silent { error: String },
-    Unsupported { complaint: String },
-    Misnamed(Vec<NameMismatch>),
+    Unresponsive { error: String },
+    Unsupported { reason: String },
+    NameMismatch(Vec<NameMismatch>),
     Draining,
     Frozen,
     Memory { percent: f64 },
@@ -109,45 +109,45 @@ pub(super) enum WorkerFault {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CollectionFault {
-    /// No replica answers.
+    /// No replica can serve requests.
     Unserved,
-    /// Searches have missed a change of the segments for long.
+    /// Searches have used an outdated segment set for too long.
     Stale,
-    /// Some replica does not answer, or a load fails.
-    Weakened,
+    /// Some replica cannot serve requests, or a load is failing.
+    Degraded,
     Loading,
 }
 
-/// The result of one check.
-pub(super) struct Outcome {
-    pub state: State,
+/// What a check found, before its name and duration are attached.
+pub(super) struct CheckOutcome {
+    pub state: HealthState,
     pub message: String,
     pub findings: Vec<Finding>,
 }
 
-impl Outcome {
-    pub fn new(state: State, message: String, findings: impl IntoIterator<Item = Finding>) -> Self {
-        Outcome { state, message, findings: findings.into_iter().collect() }
+impl CheckOutcome {
+    pub fn new(state: HealthState, message: String, findings: impl IntoIterator<Item = Finding>) -> Self {
+        CheckOutcome { state, message, findings: findings.into_iter().collect() }
     }
 
-    /// Has `state` if there are any sentences.
-    pub fn unless(sentences: &[String], state: State, otherwise: &str, findings: Vec<Finding>) -> Self {
-        match sentences {
-            [] => Outcome::new(State::Healthy, otherwise.to_owned(), findings),
-            _ => Outcome::new(state, sentences.join("; "), findings),
+    /// Returns `state` with the joined issues, or a healthy outcome with `ok_message` if there are none.
+    pub fn from_issues(issues: &[String], state: HealthState, ok_message: &str, findings: Vec<Finding>) -> Self {
+        match issues {
+            [] => CheckOutcome::new(HealthState::Healthy, ok_message.to_owned(), findings),
+            _ => CheckOutcome::new(state, issues.join("; "), findings),
         }
     }
 
-    pub fn of(self, scope: &str, name: &str, took: Duration) -> Checked {
-        let Outcome { state, message, findings } = self;
-        let (scope, name, duration_us) = (scope.to_owned(), name.to_owned(), took.as_micros() as u64);
+    pub fn into_result(self, scope: &str, name: &str, elapsed: Duration) -> CheckResult {
+        let CheckOutcome { state, message, findings } = self;
+        let (scope, name, duration_us) = (scope.to_owned(), name.to_owned(), elapsed.as_micros() as u64);
         let check = Check { scope, name, state: state.name().to_owned(), message, time_ms: now_ms(), duration_us };
-        Checked { state, check, findings }
+        CheckResult { state, check, findings }
     }
 }
 
-pub(super) struct Checked {
-    pub state: State,
+pub(super) struct CheckResult {
+    pub state: HealthState,
     pub check: Check,
     pub findings: Vec<Finding>,
 }
@@ -156,19 +156,26 @@ pub(super) fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
-/// Runs a check. One that cannot be made has failed.
-pub(super) async fn timed(scope: &str, name: &str, check: impl Future<Output = Result<Outcome, CallError>>) -> Checked {
-    let began = Instant::now();
+/// Runs and times a check. An error makes the check unhealthy.
+pub(super) async fn run_check(
+    scope: &str,
+    name: &str,
+    check: impl Future<Output = Result<CheckOutcome, CallError>>,
+) -> CheckResult {
+    let started = Instant::now();
     let outcome = check.await.unwrap_or_else(|error| {
         let failed = Finding::Failed { check: name.to_owned(), error: error.to_string() };
-        Outcome::new(State::Unhealthy, error.to_string(), [failed])
+        CheckOutcome::new(HealthState::Unhealthy, error.to_string(), [failed])
     });
-    outcome.of(scope, name, began.elapsed())
+    outcome.into_result(scope, name, started.elapsed())
 }
 
 /// Returns the worst of these states, and how many are healthy.
-pub(super) fn overall(states: impl ExactSizeIterator<Item = State> + Clone, what: &str) -> (State, String) {
-    let (all, worst) = (states.len(), states.clone().max().unwrap_or(State::Healthy));
-    let healthy = states.filter(|state| *state == State::Healthy).count();
-    (worst, format!("{healthy} of {all} {what} are healthy"))
+pub(super) fn summarize(
+    states: impl ExactSizeIterator<Item = HealthState> + Clone,
+    noun: &str,
+) -> (HealthState, String) {
+    let (total, worst) = (states.len(), states.clone().max().unwrap_or(HealthState::Healthy));
+    let healthy = states.filter(|state| *state == HealthState::Healthy).count();
+    (worst, format!("{healthy} of {total} {noun} are healthy"))
 }

@@ -1,22 +1,22 @@
-//! The metrics `roost_health` and `roost_problems`, from the latest picture. All nodes have them.
+//! Exports the latest health snapshot as the metrics `roost_health` and `roost_problems`, on every node.
 
 use roost_core::process::series::Series;
 
-use super::finding::State;
+use super::finding::HealthState;
+use super::poller::{HealthCache, HealthSnapshot};
 use super::problems::KINDS;
-use super::watch::{Picture, Watch};
 
 const COORDINATORS: [&str; 4] = ["rootcoord", "streamingcoord", "datacoord", "querycoord"];
 
-pub(super) fn series(watch: &Watch) -> Vec<Series> {
-    let Some(picture) = watch.picture.borrow().clone() else { return Vec::new() };
-    let checks = states(&picture).into_iter().map(|(scope, name, state)| {
+pub(super) fn series(cache: &HealthCache) -> Vec<Series> {
+    let Some(snapshot) = cache.snapshot.borrow().clone() else { return Vec::new() };
+    let checks = states(&snapshot).into_iter().map(|(scope, name, state)| {
         (vec![("scope", scope.to_owned()), ("name", name.to_owned())], f64::from(state as u8))
     });
     let mut problems = Vec::new();
     for kind in KINDS {
-        for state in [State::Degraded.name(), State::Unhealthy.name()] {
-            let count = picture.problems.iter().filter(|one| one.kind == kind && one.state == state).count();
+        for state in [HealthState::Degraded.name(), HealthState::Unhealthy.name()] {
+            let count = snapshot.problems.iter().filter(|item| item.kind == kind && item.state == state).count();
             problems.push((vec![("kind", kind.to_owned()), ("state", state.to_owned())], count as f64));
         }
     }
@@ -28,8 +28,11 @@ pub(super) fn series(watch: &Watch) -> Vec<Series> {
 }
 
 /// Returns the scope, name and state of each check. No coordinator works without a leader.
-fn states(picture: &Picture) -> Vec<(&str, &str, State)> {
-    let checked = picture.checks.iter().map(|one| (one.scope.as_str(), one.name.as_str(), State::named(&one.state)));
-    let stopped = COORDINATORS.into_iter().filter(|_| picture.is_leaderless);
-    checked.chain(stopped.map(|name| ("coordinator", name, State::Unhealthy))).collect()
+fn states(snapshot: &HealthSnapshot) -> Vec<(&str, &str, HealthState)> {
+    let reported = snapshot
+        .checks
+        .iter()
+        .map(|item| (item.scope.as_str(), item.name.as_str(), HealthState::from_name(&item.state)));
+    let stopped = COORDINATORS.into_iter().filter(|_| snapshot.is_leaderless);
+    reported.chain(stopped.map(|name| ("coordinator", name, HealthState::Unhealthy))).collect()
 }

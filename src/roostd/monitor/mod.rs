@@ -1,11 +1,11 @@
-//! What operators watch (`proto/roost/monitor.proto`).
+//! Monitoring for operators: health checks, problem reports, events and metrics (`proto/roost/monitor.proto`).
 //!
-//! - `events`: reads the journal that `state` writes; `tables`: checks that the tables agree with each other;
-//! - `health`, `workers`, `names`, `collections`, `unfenced`: the leader's checks; `finding`: what they find;
-//! - `problems`: causes and remedies; `watch`: keeps them up to date; `onsets`: when each began;
-//! - `reports`: the leader's latest results, on every node;
-//! - `metrics`, `health_gauges`: what Prometheus scrapes; `diagnostics`: a member's metrics and log;
-//! - `calls`: counts and times of calls; `inventory`: the sizes of collections.
+//! - `health`, `workers`, `names`, `collections` and `unfenced` are the leader's checks; `finding` has their results.
+//! - `problems` turns findings into causes and remedies; `start_times` tracks when each problem began.
+//! - `poller` refreshes the problems in the background; `reports` caches the leader's results on every node.
+//! - `events` reads the event journal; `tables` checks the state machine's consistency.
+//! - `metrics` and `health_gauges` serve Prometheus; `diagnostics` returns a member's metrics and log lines.
+//! - `calls` records RPC counts and latencies; `inventory` tracks collection sizes.
 
 pub mod calls;
 pub mod inventory;
@@ -18,31 +18,31 @@ mod finding;
 mod health;
 mod health_gauges;
 mod names;
-mod onsets;
+mod poller;
 mod problems;
 mod reports;
 mod rounds;
+mod start_times;
 mod tables;
 mod unfenced;
-mod watch;
 mod workers;
 
 use std::sync::Arc;
 
-use crate::backup::Backups;
+use crate::backup::BackupService;
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
-use roost_core::access::Strictness;
+use roost_core::access::StrictMode;
 use roost_core::admin::AdminService;
-use roost_core::admin::operations::Operations;
-use roost_core::admin::readiness::Health;
+use roost_core::admin::readiness::NodeHealth;
+use roost_core::admin::system_info::SystemInfo;
 use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::grpc;
+use roost_core::cluster::call_error::to_grpc;
 use roost_core::cluster::metastore::Metastore;
-use roost_core::cluster::method_table::{Api, MethodTable, Row};
+use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_core::cluster::peers::Peers;
 use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::raft_node::RaftNode;
 use roost_core::nodes::milvus_channel::MilvusCluster;
 use roost_core::nodes::{StrayCallers, VersionGate};
 use roost_core::pb::monitor::monitor_server::{self, MonitorServer};
@@ -56,7 +56,7 @@ use roost_core::process::series::on_scrape;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::rpc::component::{Component, limited};
 use roost_core::rpc::handler::CallContext;
-use roost_core::services::Services;
+use roost_core::services::NodeServices;
 use roost_datacoord::DataCoord;
 use roost_querycoord::QueryCoord;
 use roost_rootcoord::RootCoordService;
@@ -64,73 +64,73 @@ use tokio::sync::Semaphore;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
-use crate::monitor::metrics::survey::Survey;
+use crate::monitor::metrics::sampler::StatsSampler;
 use crate::settings::SettingsUpdater;
 
 /// Maximum number of calls that wait for events on one node.
-const WAITING_MAX: usize = 256;
+const EVENT_WAITERS_MAX: usize = 256;
 
-/// The service. Cheap to clone.
+/// Implements the Monitor service and runs its background checks. Cheap to clone.
 #[derive(Clone)]
 pub struct Monitor {
-    replica: Arc<dyn Replica>,
+    raft: Arc<dyn RaftNode>,
     metastore: Metastore,
-    readiness: Arc<Health>,
-    operations: Arc<Operations>,
+    readiness: Arc<NodeHealth>,
+    operations: Arc<SystemInfo>,
     peers: Arc<Peers>,
     metrics: Arc<Metrics>,
     datacoord: DataCoord,
     querycoord: QueryCoord,
     proposer: Arc<Proposer>,
-    survey: Arc<Survey>,
-    backups: Backups,
+    sampler: Arc<StatsSampler>,
+    backups: BackupService,
     versions: VersionGate,
     milvus: MilvusCluster,
     strays: Arc<StrayCallers>,
-    strictness: Arc<Strictness>,
+    strict_mode: Arc<StrictMode>,
     /// Milvus' etcd.rootPath.
     root: String,
-    /// Asks the members.
+    /// Queries the status of the Raft members.
     admin: AdminService,
     settings: Arc<SettingsUpdater>,
-    waiting: Arc<Semaphore>,
+    event_waiters: Arc<Semaphore>,
     /// Only one call at a time reads all tables.
-    checking: Arc<Semaphore>,
-    watch: Arc<watch::Watch>,
+    table_check: Arc<Semaphore>,
+    cache: Arc<poller::HealthCache>,
 }
 
 impl Monitor {
     pub(crate) fn new(
-        services: &Services,
+        services: &NodeServices,
         rootcoord: &RootCoordService,
-        backups: Backups,
+        backups: BackupService,
         admin: AdminService,
         settings: Arc<SettingsUpdater>,
-        survey: Arc<Survey>,
+        sampler: Arc<StatsSampler>,
     ) -> Self {
         let config = services.config.get();
         Monitor {
-            replica: services.replica.clone(),
+            raft: services.raft.clone(),
             metastore: services.metastore.clone(),
             datacoord: rootcoord.datacoord.clone(),
             querycoord: rootcoord.querycoord.clone(),
             proposer: services.proposer.clone(),
-            survey,
+            sampler,
             readiness: services.health.clone(),
-            operations: services.operations.clone(),
+            operations: services.system_info.clone(),
             peers: services.peers.clone(),
             metrics: services.metrics.clone(),
             backups,
-            versions: VersionGate::of(&config.milvus),
+            versions: VersionGate::from_config(&config.milvus),
             milvus: services.milvus.clone(),
             strays: services.strays.clone(),
-            strictness: services.strictness.clone(),
+            strict_mode: services.strictness.clone(),
             root: config.etcd.root_path.clone(),
             admin,
             settings,
-            waiting: Arc::new(Semaphore::new(WAITING_MAX)),
-            checking: Arc::new(Semaphore::new(1)),
-            watch: Arc::default(),
+            event_waiters: Arc::new(Semaphore::new(EVENT_WAITERS_MAX)),
+            table_check: Arc::new(Semaphore::new(1)),
+            cache: Arc::default(),
         }
     }
 }
@@ -138,15 +138,15 @@ impl Monitor {
 impl Monitor {
     pub const METHODS: MethodTable = MethodTable {
         service: "roost.monitor.v1.Monitor",
-        api: Api::Internal,
-        rows: &[
-            Row::here("ReadEvents").unaudited().viewer(),
-            Row::leader("CheckHealth").unaudited().viewer(),
-            Row::here("ListProblems").unaudited().viewer(),
-            Row::here("ReadLeaderReport").unaudited().viewer(),
-            // The log has the names and addresses of callers.
-            Row::here("ReadDiagnostics"),
-            Row::here("CheckTables").unaudited().viewer(),
+        api: ApiKind::Internal,
+        methods: &[
+            MethodSpec::local("ReadEvents").unaudited().viewer(),
+            MethodSpec::leader("CheckHealth").unaudited().viewer(),
+            MethodSpec::local("ListProblems").unaudited().viewer(),
+            MethodSpec::local("ReadLeaderReport").unaudited().viewer(),
+            // Admin only, because log lines contain callers' names and addresses.
+            MethodSpec::local("ReadDiagnostics"),
+            MethodSpec::local("CheckTables").unaudited().viewer(),
         ],
     };
 }
@@ -154,28 +154,28 @@ impl Monitor {
 #[tonic::async_trait]
 impl monitor_server::Monitor for Monitor {
     async fn read_events(&self, request: Request<ReadEventsRequest>) -> Result<Response<ReadEventsResponse>, Status> {
-        grpc(self.events(&CallContext::of(request)?).await)
+        to_grpc(self.events(&CallContext::from_request(request)?).await)
     }
 
     async fn check_tables(
         &self,
         request: Request<CheckTablesRequest>,
     ) -> Result<Response<CheckTablesResponse>, Status> {
-        grpc(self.tables(&CallContext::of(request)?.call).await)
+        to_grpc(self.verify_tables(&CallContext::from_request(request)?.call).await)
     }
 
     async fn check_health(
         &self,
         request: Request<CheckHealthRequest>,
     ) -> Result<Response<CheckHealthResponse>, Status> {
-        grpc(self.health(&Call::of(&request)?, request.get_ref().all).await)
+        to_grpc(self.health(&Call::from_request(&request)?, request.get_ref().all).await)
     }
 
     async fn list_problems(
         &self,
         request: Request<ListProblemsRequest>,
     ) -> Result<Response<ListProblemsResponse>, Status> {
-        grpc(self.problems(&Call::of(&request)?, request.get_ref().cached).await)
+        to_grpc(self.problems(&Call::from_request(&request)?, request.get_ref().cached).await)
     }
 
     async fn read_leader_report(
@@ -189,7 +189,7 @@ impl monitor_server::Monitor for Monitor {
         &self,
         request: Request<ReadDiagnosticsRequest>,
     ) -> Result<Response<ReadDiagnosticsResponse>, Status> {
-        self.diagnostics(&Call::of(&request)?, request.get_ref().node).await.map(Response::new)
+        self.diagnostics(&Call::from_request(&request)?, request.get_ref().node).await.map(Response::new)
     }
 }
 
@@ -198,7 +198,7 @@ impl Component for Monitor {
         &[Monitor::METHODS]
     }
 
-    fn add_to(&self, routes: Routes) -> Routes {
+    fn add_routes(&self, routes: Routes) -> Routes {
         routes.add_service(limited!(MonitorServer<_>, self.clone()))
     }
 
@@ -206,15 +206,15 @@ impl Component for Monitor {
         let monitor = self.clone();
         Box::pin(async move {
             tokio::select! {
-                () = monitor.watch_members() => {}
-                () = monitor.watch_as_leader() => {}
+                () = monitor.poll_members() => {}
+                () = monitor.poll_as_leader() => {}
                 _ = shutdown.requested() => {}
             }
         })
     }
 
-    fn register(&self, registry: &mut Registry) {
-        let watch = self.watch.clone();
-        on_scrape(registry, move || health_gauges::series(&watch));
+    fn register_metrics(&self, registry: &mut Registry) {
+        let cache = self.cache.clone();
+        on_scrape(registry, move || health_gauges::series(&cache));
     }
 }

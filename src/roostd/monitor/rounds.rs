@@ -1,4 +1,4 @@
-//! Lets a call wait for a round of a loop that begins after the call, and makes that round begin early.
+//! Lets a caller trigger a background loop early and wait for a round that started after the call.
 
 use std::time::Duration;
 
@@ -6,28 +6,28 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 #[derive(Debug, Default)]
-pub(super) struct Rounds {
-    wanted: Notify,
-    /// When the last round began that has published its result.
+pub(super) struct RoundTrigger {
+    requested: Notify,
+    /// The start time of the last round that published its result.
     published: watch::Sender<Option<Instant>>,
 }
 
-impl Rounds {
-    /// Returns whether such a round has ended in time.
-    pub async fn next(&self, wait: Duration) -> bool {
-        let (called, mut published) = (Instant::now(), self.published.subscribe());
-        self.wanted.notify_one();
-        timeout(wait, published.wait_for(|began| *began >= Some(called))).await.is_ok()
+impl RoundTrigger {
+    /// Requests a new round and returns whether it finished within `max_wait`.
+    pub async fn run_now(&self, max_wait: Duration) -> bool {
+        let (called_at, mut published) = (Instant::now(), self.published.subscribe());
+        self.requested.notify_one();
+        timeout(max_wait, published.wait_for(|started| *started >= Some(called_at))).await.is_ok()
     }
 
-    pub fn note_published(&self, began: Instant) {
-        self.published.send_replace(Some(began));
+    pub fn mark_published(&self, started: Instant) {
+        self.published.send_replace(Some(started));
     }
 
-    /// Ends when a call waits, but not before `least`, so that many callers cannot keep the loop busy.
-    pub async fn wanted_after(&self, least: Duration) {
-        sleep(least).await;
-        self.wanted.notified().await;
+    /// Returns once a round is requested, but not before `min_delay`, so that callers cannot keep the loop busy.
+    pub async fn wait_for_request(&self, min_delay: Duration) {
+        sleep(min_delay).await;
+        self.requested.notified().await;
     }
 }
 
@@ -37,19 +37,19 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_round_that_is_under_way_does_not_count() {
-        let (rounds, second) = (Rounds::default(), Duration::from_secs(1));
-        let began = Instant::now();
+        let (rounds, second) = (RoundTrigger::default(), Duration::from_secs(1));
+        let started = Instant::now();
         let looping = async {
             loop {
-                let began = Instant::now();
+                let started = Instant::now();
                 sleep(2 * second).await;
-                rounds.note_published(began);
-                rounds.wanted_after(second).await;
+                rounds.mark_published(started);
+                rounds.wait_for_request(second).await;
             }
         };
         let calling = async {
             sleep(second).await;
-            (rounds.next(10 * second).await, began.elapsed(), rounds.next(second).await)
+            (rounds.run_now(10 * second).await, started.elapsed(), rounds.run_now(second).await)
         };
         let found = tokio::select! { () = looping => unreachable!(), found = calling => found };
         assert_eq!(found, (true, 5 * second, false));

@@ -1,4 +1,4 @@
-//! Says what the channels of logs that do not fence are waiting for.
+//! Explains why pchannels cannot be reassigned yet when their WAL cannot fence off the previous writer.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,18 +9,18 @@ use roost_core::state::View;
 use roost_core::state::worker::role_name;
 use roost_raft::kv::Read;
 
-/// Returns one sentence for each cause. `has_failed` gets the name of a node's check.
-pub(super) fn waits(read: &dyn Read, root: &str, has_failed: impl Fn(&str) -> bool) -> io::Result<Vec<String>> {
+/// Returns one message per cause. `has_failed` reports whether the node check with the given name has failed.
+pub(super) fn wait_reasons(read: &dyn Read, root: &str, has_failed: impl Fn(&str) -> bool) -> io::Result<Vec<String>> {
     let mut counts = BTreeMap::<String, usize>::new();
     for row in View::new(read).pchannels()? {
         let owner = row.node.map_or(0, |node| node.server_id);
-        let is_silent = has_failed(&format!("{}-{owner}", role_name(WorkerRole::StreamingNode)));
-        if is_silent && !wal_kind::fences(read, root, &row.name)? {
+        let is_unresponsive = has_failed(&format!("{}-{owner}", role_name(WorkerRole::StreamingNode)));
+        if is_unresponsive && !wal_kind::can_fence(read, root, &row.name)? {
             let cause =
                 format!("an answer of node {owner} or the end of its session, as the log is not known to fence");
             *counts.entry(cause).or_default() += 1;
         } else if !row.histories.is_empty()
-            && let Some(cause) = wal_kind::awaited(read, root, &row.name)?
+            && let Some(cause) = wal_kind::pending_release(read, root, &row.name)?
         {
             *counts.entry(cause).or_default() += 1;
         }

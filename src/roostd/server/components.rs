@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use futures::future::{BoxFuture, OptionFuture};
 use prometheus_client::registry::Registry;
-use roost_core::access::{GrantService, GrantSweeper, RootTask};
-use roost_core::admin::readiness::Health;
+use roost_core::access::{GrantService, GrantSweeper, RootUserTask};
+use roost_core::admin::readiness::NodeHealth;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::leader::clock::SystemClock;
-use roost_core::cluster::leader::tso::{Oracle, PeerClocks, TimestampService, WindowExtender};
+use roost_core::cluster::leader::tso::{PeerClocks, TimestampService, TsoAllocator, WindowExtender};
 use roost_core::cluster::method_table::MethodTable;
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::raft_node::RaftNode;
 use roost_core::config::Config;
-use roost_core::nodes::proxy::SessionFolder;
-use roost_core::nodes::{Publish, SessionService, SessionTask, VersionGate, WorkerHub, worker_series};
+use roost_core::nodes::proxy::SessionPrefix;
+use roost_core::nodes::{PublishMode, SessionService, SessionTask, VersionGate, WorkerWatchHub, worker_series};
 use roost_core::pb::access::access_server::AccessServer;
 use roost_core::pb::access::operators_server::OperatorsServer;
 use roost_core::pb::session::session_server::SessionServer;
@@ -21,40 +21,40 @@ use roost_core::pb::tso::timestamp_server::TimestampServer;
 use roost_core::process::series::on_scrape;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::proxies::{self, DroppedNames, ProxyTask};
-use roost_core::quota::IgnoredQuotas;
-use roost_core::quota::load::Collector;
+use roost_core::quota::IgnoredQuotaWarner;
+use roost_core::quota::load::LoadCollector;
 use roost_core::rpc::component::{Component, limited};
-use roost_core::services::Services;
+use roost_core::services::NodeServices;
 use tonic::service::Routes;
 
 use super::etcd::EtcdSettings;
 use super::operator_service::OperatorService;
-use crate::gateway::dataplane::{DataPlane, Proxies};
+use crate::gateway::dataplane::{DataPlane, ProxyPool};
 
 /// The timestamp oracle.
-pub(super) struct Timestamps {
-    oracle: Arc<Oracle>,
-    health: Arc<Health>,
+pub(super) struct TsoComponent {
+    oracle: Arc<TsoAllocator>,
+    health: Arc<NodeHealth>,
     service: TimestampService,
     extender: Arc<WindowExtender>,
 }
 
-impl Timestamps {
-    pub(super) fn new(services: &Services) -> Self {
-        let Services { replica, oracle, .. } = services;
-        let clocks = Arc::new(PeerClocks::new(replica.clone(), services.peers.clone()));
+impl TsoComponent {
+    pub(super) fn new(services: &NodeServices) -> Self {
+        let NodeServices { raft, oracle, .. } = services;
+        let clocks = Arc::new(PeerClocks::new(raft.clone(), services.peers.clone()));
         let extender = Arc::new(WindowExtender::new(oracle.clone(), clocks));
         let service = TimestampService::new(oracle.clone());
-        Timestamps { oracle: oracle.clone(), health: services.health.clone(), service, extender }
+        TsoComponent { oracle: oracle.clone(), health: services.health.clone(), service, extender }
     }
 }
 
-impl Component for Timestamps {
+impl Component for TsoComponent {
     fn methods(&self) -> &'static [MethodTable] {
         &[TimestampService::METHODS]
     }
 
-    fn add_to(&self, routes: Routes) -> Routes {
+    fn add_routes(&self, routes: Routes) -> Routes {
         routes.add_service(limited!(TimestampServer<_>, self.service.clone()))
     }
 
@@ -62,9 +62,9 @@ impl Component for Timestamps {
         vec![self.extender.clone()]
     }
 
-    fn register(&self, registry: &mut Registry) {
+    fn register_metrics(&self, registry: &mut Registry) {
         let (oracle, health) = (self.oracle.clone(), self.health.clone());
-        on_scrape(registry, move || oracle.gauges(!health.without_quorum()));
+        on_scrape(registry, move || oracle.gauges(!health.is_quorum_lost()));
     }
 }
 
@@ -72,21 +72,21 @@ impl Component for Timestamps {
 pub(super) struct AccessControl {
     service: GrantService,
     operators: OperatorService,
-    root: Arc<RootTask>,
+    root: Arc<RootUserTask>,
 }
 
 impl AccessControl {
-    pub(super) fn new(services: &Services) -> Self {
-        let Services { replica, security, .. } = services;
+    pub(super) fn new(services: &NodeServices) -> Self {
+        let NodeServices { raft, security, .. } = services;
         AccessControl {
             service: GrantService {
                 accounts: services.accounts.clone(),
                 policy: services.policy.clone(),
-                replica: replica.clone(),
+                raft: raft.clone(),
                 security: security.clone(),
             },
             operators: OperatorService(services.metastore.clone()),
-            root: RootTask::new(services.hasher.clone(), security.clone()),
+            root: RootUserTask::new(services.hasher.clone(), security.clone()),
         }
     }
 }
@@ -96,7 +96,7 @@ impl Component for AccessControl {
         &[GrantService::METHODS, OperatorService::METHODS]
     }
 
-    fn add_to(&self, routes: Routes) -> Routes {
+    fn add_routes(&self, routes: Routes) -> Routes {
         routes
             .add_service(limited!(AccessServer<_>, self.service.clone()))
             .add_service(limited!(OperatorsServer<_>, self.operators.clone()))
@@ -106,29 +106,29 @@ impl Component for AccessControl {
         vec![Arc::new(GrantSweeper), self.root.clone()]
     }
 
-    /// Calls apply changes of the policy themselves. This task keeps the number of pending changes low.
+    /// Calls refresh the policy cache on demand. This task only keeps their backlog of changes small.
     fn serve(&self, shutdown: Shutdown) -> BoxFuture<'static, ()> {
         if !self.service.security.authorization_enabled {
             return Box::pin(async {});
         }
-        Box::pin(self.service.policy.clone().follow(shutdown))
+        Box::pin(self.service.policy.clone().run(shutdown))
     }
 }
 
 /// The sessions of Milvus' worker processes.
-pub(super) struct Workers {
-    replica: Arc<dyn Replica>,
-    hub: Arc<WorkerHub>,
+pub(super) struct WorkerSessions {
+    raft: Arc<dyn RaftNode>,
+    hub: Arc<WorkerWatchHub>,
     service: SessionService,
     task: Arc<SessionTask>,
 }
 
-impl Workers {
-    /// `calls_stop` ends the streams of the service.
-    pub(super) fn new(services: &Services, config: &Config, publish: Publish, calls_stop: Shutdown) -> Self {
-        let Services { replica, loads, .. } = services;
-        let hub = WorkerHub::new(replica.clone());
-        let versions = VersionGate::of(&config.milvus);
+impl WorkerSessions {
+    /// `call_shutdown` ends the streams of the service.
+    pub(super) fn new(services: &NodeServices, config: &Config, publish: PublishMode, call_shutdown: Shutdown) -> Self {
+        let NodeServices { raft, loads, .. } = services;
+        let hub = WorkerWatchHub::new(raft.clone());
+        let versions = VersionGate::from_config(&config.milvus);
         let (root, ip) = (&config.etcd.root_path, config.advertise.coordinator_ip);
         let task = SessionTask::new(
             services.lessor.clone(),
@@ -145,18 +145,18 @@ impl Workers {
             loads.clone(),
             hub.clone(),
             versions,
-            calls_stop,
+            call_shutdown,
         );
-        Workers { replica: replica.clone(), hub, service, task }
+        WorkerSessions { raft: raft.clone(), hub, service, task }
     }
 }
 
-impl Component for Workers {
+impl Component for WorkerSessions {
     fn methods(&self) -> &'static [MethodTable] {
         &[SessionService::METHODS]
     }
 
-    fn add_to(&self, routes: Routes) -> Routes {
+    fn add_routes(&self, routes: Routes) -> Routes {
         routes.add_service(limited!(SessionServer<_>, self.service.clone()))
     }
 
@@ -168,42 +168,42 @@ impl Component for Workers {
         Box::pin(self.hub.clone().follow(shutdown))
     }
 
-    fn register(&self, registry: &mut Registry) {
-        self.service.counts().register(registry);
-        let (replica, hub) = (self.replica.clone(), self.hub.clone());
-        on_scrape(registry, move || worker_series(replica.as_ref(), &hub));
+    fn register_metrics(&self, registry: &mut Registry) {
+        self.service.metrics().register(registry);
+        let (raft, hub) = (self.raft.clone(), self.hub.clone());
+        on_scrape(registry, move || worker_series(raft.as_ref(), &hub));
     }
 }
 
-/// Milvus' proxies: the calls that are passed to them, their caches and their rates.
+/// Manages Milvus proxies: call forwarding, cache invalidation and rate limits.
 pub(super) struct MilvusProxies {
-    replica: Arc<dyn Replica>,
+    raft: Arc<dyn RaftNode>,
     pub(super) data_plane: Arc<DataPlane>,
     /// `None` if proxies cannot register, because the etcd API is off.
-    departed: Option<Arc<DroppedNames>>,
+    dropped_names: Option<Arc<DroppedNames>>,
     tasks: Vec<Arc<dyn LeaderTask>>,
 }
 
 impl MilvusProxies {
-    pub(super) fn new(services: &Services, config: &Config, etcd: &EtcdSettings) -> Self {
-        let Services { replica, config: live, node_loads, .. } = services;
+    pub(super) fn new(services: &NodeServices, config: &Config, etcd: &EtcdSettings) -> Self {
+        let NodeServices { raft, config: live, node_loads, .. } = services;
         let root = &config.etcd.root_path;
         let cluster = services.milvus.clone();
         let clock = Arc::new(SystemClock::default());
         let mut tasks: Vec<Arc<dyn LeaderTask>> = vec![
-            Collector::new(clock, live.clone(), root, &cluster, node_loads.clone()),
-            Arc::new(IgnoredQuotas { config: live.clone() }),
+            LoadCollector::new(clock, live.clone(), root, &cluster, node_loads.clone()),
+            Arc::new(IgnoredQuotaWarner { config: live.clone() }),
         ];
-        let departed = etcd.guard.is_some().then(Arc::<DroppedNames>::default);
-        if let Some(departed) = departed.clone() {
-            let shared = proxies::Shared { oracle: services.oracle.clone(), departed, cluster };
+        let dropped_names = etcd.guard.is_some().then(Arc::<DroppedNames>::default);
+        if let Some(dropped_names) = dropped_names.clone() {
+            let shared = proxies::ProxyContext { oracle: services.oracle.clone(), dropped_names, cluster };
             tasks.push(ProxyTask::new(shared, root, live.clone(), services.proxies.clone(), node_loads.clone()));
         }
-        let sessions = etcd.guard.is_some().then(|| SessionFolder::under(root));
+        let sessions = etcd.guard.is_some().then(|| SessionPrefix::new(root));
         let tls = &services.tls.proxy;
-        let proxies = Proxies::new(replica.clone(), sessions, etcd.proxies.clone(), tls);
+        let proxies = ProxyPool::new(raft.clone(), sessions, etcd.proxies.clone(), tls);
         let data_plane = DataPlane::new(proxies, tls, config.milvus.proxy_http_port);
-        MilvusProxies { replica: replica.clone(), data_plane, departed, tasks }
+        MilvusProxies { raft: raft.clone(), data_plane, dropped_names, tasks }
     }
 }
 
@@ -212,7 +212,7 @@ impl Component for MilvusProxies {
         &[]
     }
 
-    fn add_to(&self, routes: Routes) -> Routes {
+    fn add_routes(&self, routes: Routes) -> Routes {
         routes
     }
 
@@ -221,10 +221,10 @@ impl Component for MilvusProxies {
     }
 
     fn serve(&self, shutdown: Shutdown) -> BoxFuture<'static, ()> {
-        let departed = self.departed.clone().map(|names| names.follow(self.replica.clone(), shutdown.clone()));
-        let registered = self.data_plane.proxies().clone().follow(shutdown);
+        let dropped_names = self.dropped_names.clone().map(|names| names.run(self.raft.clone(), shutdown.clone()));
+        let discovery = self.data_plane.proxies().clone().watch_sessions(shutdown);
         Box::pin(async move {
-            tokio::join!(OptionFuture::from(departed), registered);
+            tokio::join!(OptionFuture::from(dropped_names), discovery);
         })
     }
 }

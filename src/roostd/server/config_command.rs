@@ -5,14 +5,17 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::process::ExitCode;
 
-use roost_core::config::milvus_keys::{Changed, Outcome};
-use roost_core::config::{Args, ConfigCommand, ConfigError, Origin, Overrides, Problem, Resolved, Sources, is_secret};
-use roost_core::tls::{Links, TlsError};
+use roost_core::config::milvus_keys::{ChangedKey, KeyOutcome};
+use roost_core::config::{
+    ConfigCommand, ConfigError, ConfigOverrides, ConfigProblem, ConfigSources, ResolvedConfig, RoostdArgs, ValueOrigin,
+    is_secret,
+};
+use roost_core::tls::{TlsError, TlsLinks};
 use serde_json::{Map, Value};
 
 use super::Extensions;
 use super::process::EXIT_CONFIG;
-use crate::settings::Base;
+use crate::settings::BaseConfig;
 
 const EXAMPLE: &str = r#"# The file of all three nodes of Roost. Start each with `roostd --config FILE`.
 node:
@@ -29,20 +32,20 @@ milvus:
   config_dir: /etc/milvus/configs # the files of Milvus' nodes; all other settings come from there
 "#;
 
-const WITHOUT_NODE: &str = "No node is configured, so its id, folder and addresses are those of --dev.";
+const NO_NODE_NOTICE: &str = "No node is configured, so its id, folder and addresses are those of --dev.";
 const HEADINGS: [&str; 5] =
     ["Taken by Roost", "Overridden by Roost's own settings", "For Milvus' nodes only", "Without effect", "Refused"];
 
-/// What a command prints, and why it fails.
+/// A command's output and its error, if any.
 struct Report {
     text: String,
     error: Option<ConfigError>,
 }
 
-pub(super) fn run(command: ConfigCommand, args: &Args, extensions: &Extensions) -> ExitCode {
+pub(super) fn run(command: ConfigCommand, args: &RoostdArgs, extensions: &Extensions) -> ExitCode {
     let variables = std::env::vars_os();
     let environment = variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let Report { text, error } = report(command, args, &environment.collect(), extensions);
+    let Report { text, error } = build_report(command, args, &environment.collect(), extensions);
     // A reader such as `head` may close the pipe early.
     let written = std::io::stdout().write_all(text.as_bytes());
     match (error, written) {
@@ -58,78 +61,78 @@ pub(super) fn run(command: ConfigCommand, args: &Args, extensions: &Extensions) 
     }
 }
 
-fn report(
+fn build_report(
     command: ConfigCommand,
-    args: &Args,
+    args: &RoostdArgs,
     environment: &BTreeMap<String, String>,
     extensions: &Extensions,
 ) -> Report {
-    let lists = ["ROOST_CLUSTER_JOIN", "ROOST_CLUSTER_INITIAL_MEMBERS"];
-    let has_node = args.config.is_some() || args.dev || lists.iter().any(|name| environment.contains_key(*name));
-    let read = || Sources::read(&Args { dev: args.dev || !has_node, ..args.clone() }, environment);
+    let member_vars = ["ROOST_CLUSTER_JOIN", "ROOST_CLUSTER_INITIAL_MEMBERS"];
+    let has_node = args.config.is_some() || args.dev || member_vars.iter().any(|name| environment.contains_key(*name));
+    let read = || ConfigSources::read(&RoostdArgs { dev: args.dev || !has_node, ..args.clone() }, environment);
     let report = match command {
         ConfigCommand::Example => return Report { text: EXAMPLE.to_owned(), error: None },
-        ConfigCommand::Check => read().map(|sources| check(&Base { sources, extensions: extensions.clone() })),
+        ConfigCommand::Check => read().map(|sources| check(&BaseConfig { sources, extensions: extensions.clone() })),
         ConfigCommand::Print => read()
-            .and_then(|sources| sources.resolve(&Overrides::default()))
-            .map(|resolved| Report { text: print(&resolved), error: None }),
+            .and_then(|sources| sources.resolve(&ConfigOverrides::default()))
+            .map(|resolved| Report { text: format_config(&resolved), error: None }),
     };
     match report {
         Ok(report) if has_node => report,
-        Ok(report) => Report { text: format!("# {WITHOUT_NODE}\n{}", report.text), ..report },
+        Ok(report) => Report { text: format!("# {NO_NODE_NOTICE}\n{}", report.text), ..report },
         Err(error) => Report { text: String::new(), error: Some(error) },
     }
 }
 
-fn check(base: &Base) -> Report {
+fn check(base: &BaseConfig) -> Report {
     let milvus = base.sources.milvus();
-    let (mut warnings, error) = match base.resolve(&Overrides::default()) {
-        Ok(resolved) => match Links::load(&resolved.config.tls) {
-            Ok(links) => (Vec::from_iter(resolved.warnings.into_iter().chain(refusal_by_peers(&links))), None),
-            Err(error) => (resolved.warnings, Some(unusable_tls(error))),
+    let (mut warnings, error) = match base.resolve(&ConfigOverrides::default()) {
+        Ok(resolved) => match TlsLinks::load(&resolved.config.tls) {
+            Ok(links) => (Vec::from_iter(resolved.warnings.into_iter().chain(peer_tls_warning(&links))), None),
+            Err(error) => (resolved.warnings, Some(tls_config_error(error))),
         },
         Err(error) => (milvus.settings().warnings, Some(error)),
     };
     let mut groups: [Vec<String>; HEADINGS.len()] = Default::default();
-    for changed in milvus.changed() {
+    for changed in milvus.changed_keys() {
         let (group, line) = describe(&changed, &base.sources);
         groups[group].push(line);
     }
     let mut text: String = HEADINGS.iter().zip(&groups).map(|(heading, lines)| section(heading, lines)).collect();
-    let listed = milvus.without_effect();
-    warnings.retain(|warning| !listed.contains(warning));
-    text += &section("Warnings", &warnings.iter().map(Problem::to_string).collect::<Vec<_>>());
+    let ineffective = milvus.no_effect_warnings();
+    warnings.retain(|warning| !ineffective.contains(warning));
+    text += &section("Warnings", &warnings.iter().map(ConfigProblem::to_string).collect::<Vec<_>>());
     if error.is_none() {
         text += "The configuration is valid.\n";
     }
     Report { text, error }
 }
 
-/// It is only a warning, because the others may trust more than this node does.
-fn refusal_by_peers(links: &Links) -> Option<Problem> {
+/// Warns if peers would reject this node's certificate. This is no error, because they may trust more CAs.
+fn peer_tls_warning(links: &TlsLinks) -> Option<ConfigProblem> {
     let reason = format!("the other nodes will refuse this node: {}", links.peer.connector.own_fault()?);
-    Some(Problem { key: "tls.peer".to_owned(), reason })
+    Some(ConfigProblem { key: "tls.peer".to_owned(), reason })
 }
 
-fn unusable_tls(error: TlsError) -> ConfigError {
-    ConfigError::Invalid { problems: vec![Problem { key: "tls".to_owned(), reason: error.to_string() }] }
+fn tls_config_error(error: TlsError) -> ConfigError {
+    ConfigError::Invalid { problems: vec![ConfigProblem { key: "tls".to_owned(), reason: error.to_string() }] }
 }
 
-/// Returns the position of the key's heading, and its line.
-fn describe(changed: &Changed, sources: &Sources) -> (usize, String) {
-    let Changed { name, value, source, outcome } = changed;
+/// Returns the key's index into [`HEADINGS`] and its output line.
+fn describe(changed: &ChangedKey, sources: &ConfigSources) -> (usize, String) {
+    let ChangedKey { name, value, source, outcome } = changed;
     let key = match value {
         Some(value) => format!("{name} = {value} ({source})"),
         None => format!("{name} ({source})"),
     };
     match outcome {
-        Outcome::Taken(setting) => match sources.own_origin(setting) {
+        KeyOutcome::Mapped(setting) => match sources.local_origin(setting) {
             None => (0, format!("{key}: {setting}")),
             Some(origin) => (1, format!("{key}: {setting} comes from {origin}")),
         },
-        Outcome::ForNodes => (2, key),
-        Outcome::WithoutEffect(reason) => (3, format!("{key}: {reason}")),
-        Outcome::Refused => (4, key),
+        KeyOutcome::ForNodes => (2, key),
+        KeyOutcome::NoEffect(reason) => (3, format!("{key}: {reason}")),
+        KeyOutcome::Refused => (4, key),
     }
 }
 
@@ -140,28 +143,33 @@ fn section(heading: &str, lines: &[String]) -> String {
     format!("{heading}:\n  {}\n\n", lines.join("\n  "))
 }
 
-fn print(resolved: &Resolved) -> String {
+fn format_config(resolved: &ResolvedConfig) -> String {
     let mut lines: Vec<String> = resolved.warnings.iter().map(|warning| format!("# Warning: {warning}")).collect();
     // Plain data always converts to JSON.
     if let Ok(Value::Object(sections)) = serde_json::to_value(&resolved.config) {
-        print_keys(&sections, &[], &resolved.origins, &mut lines);
+        format_keys(&sections, &[], &resolved.origins, &mut lines);
     }
     lines.iter().map(|line| line.replace('\n', " ") + "\n").collect()
 }
 
-/// Values are written as JSON, which is YAML too. Secrets are comments, so that their placeholder is never read as one.
-fn print_keys(keys: &Map<String, Value>, above: &[&str], origins: &BTreeMap<String, Origin>, lines: &mut Vec<String>) {
-    let indentation = "  ".repeat(above.len());
+/// Writes values as JSON, which is valid YAML. Secrets are commented out, so a placeholder is never read as a secret.
+fn format_keys(
+    keys: &Map<String, Value>,
+    parents: &[&str],
+    origins: &BTreeMap<String, ValueOrigin>,
+    lines: &mut Vec<String>,
+) {
+    let indentation = "  ".repeat(parents.len());
     for (key, value) in keys {
-        let path = [above, &[key.as_str()]].concat();
+        let path = [parents, &[key.as_str()]].concat();
         let setting = path.join(".");
         let origin = origins.get(&setting).map(|origin| format!("  # {origin}")).unwrap_or_default();
         let is_plain = key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
         let key = if is_plain { key.clone() } else { Value::from(key.as_str()).to_string() };
         match value {
-            Value::Object(below) if !below.is_empty() => {
+            Value::Object(children) if !children.is_empty() => {
                 lines.push(format!("{indentation}{key}:{origin}"));
-                print_keys(below, &path, origins, lines);
+                format_keys(children, &path, origins, lines);
             }
             Value::Null => lines.push(format!("{indentation}# {key}: not set{origin}")),
             _ if is_secret(&setting) => lines.push(format!("{indentation}# {key}: (secret){origin}")),
@@ -176,27 +184,27 @@ mod tests {
     use std::path::Path;
 
     use clap::Parser;
-    use roost_core::config::{Command, Config};
+    use roost_core::config::{Config, RoostdCommand};
 
     use super::*;
 
     /// Runs a command line with this `user.yaml` of Milvus.
-    fn command(folder: &Path, user: &str, words: &[&str]) -> Report {
-        fs::write(folder.join("user.yaml"), user).unwrap();
-        let line = [&["roostd", "config"], words, &["--milvus-config", folder.to_str().unwrap()]].concat();
-        let args = Args::try_parse_from(line).unwrap();
-        let Some(Command::Config(command)) = args.command else { panic!("no command") };
-        report(command, &args, &BTreeMap::new(), &Extensions::default())
+    fn command(dir: &Path, user: &str, args: &[&str]) -> Report {
+        fs::write(dir.join("user.yaml"), user).unwrap();
+        let line = [&["roostd", "config"], args, &["--milvus-config", dir.to_str().unwrap()]].concat();
+        let args = RoostdArgs::try_parse_from(line).unwrap();
+        let Some(RoostdCommand::Config(command)) = args.command else { panic!("no command") };
+        build_report(command, &args, &BTreeMap::new(), &Extensions::default())
     }
 
     #[test]
     fn the_check_sorts_changed_keys_by_their_effect() {
-        let folder = tempfile::tempdir().unwrap();
-        let own = folder.path().join("roost.yaml");
+        let dir = tempfile::tempdir().unwrap();
+        let own = dir.path().join("roost.yaml");
         fs::write(&own, format!("{EXAMPLE}object_storage: {{ region: west }}\n")).unwrap();
         let user = "minio: { bucketName: b, region: east, useSSL: false, secretAccessKey: hidden, bucketNam: c }\n\
                     pulsar: { tenant: t }\n";
-        let Report { text, error } = command(folder.path(), user, &["check", "--config", own.to_str().unwrap()]);
+        let Report { text, error } = command(dir.path(), user, &["check", "--config", own.to_str().unwrap()]);
         assert!(error.is_none(), "{error:?}");
         let under = |heading: &str| text.split("\n\n").find(|part| part.starts_with(heading)).unwrap();
         assert!(under("Taken").contains("minio.bucketName = \"b\""), "{text}");
@@ -209,13 +217,13 @@ mod tests {
 
     #[test]
     fn an_overridden_key_is_never_listed_as_taken() {
-        let folder = tempfile::tempdir().unwrap();
-        let own = folder.path().join("roost.yaml");
-        // An empty text stands for Roost's default.
+        let dir = tempfile::tempdir().unwrap();
+        let own = dir.path().join("roost.yaml");
+        // An empty string selects Roost's default.
         for (lines, fails) in [("{ region: west, regoin: 1 }", true), ("{ region: '' }", false)] {
             fs::write(&own, format!("{EXAMPLE}object_storage: {lines}\n")).unwrap();
-            let words = ["check", "--config", own.to_str().unwrap()];
-            let Report { text, error } = command(folder.path(), "minio: { region: east }", &words);
+            let args = ["check", "--config", own.to_str().unwrap()];
+            let Report { text, error } = command(dir.path(), "minio: { region: east }", &args);
             assert_eq!(error.is_some(), fails, "{error:?}");
             assert!(text.starts_with("Overridden by Roost's own settings:\n  minio.region"), "{text}");
         }
@@ -223,8 +231,8 @@ mod tests {
 
     #[test]
     fn the_check_needs_no_file_of_roost_and_fails_only_for_errors() {
-        let folder = tempfile::tempdir().unwrap();
-        let error = |user: &str| command(folder.path(), user, &["check"]).error.map(|error| error.to_string());
+        let dir = tempfile::tempdir().unwrap();
+        let error = |user: &str| command(dir.path(), user, &["check"]).error.map(|error| error.to_string());
         assert_eq!(error("minio: { bucketName: b, unheardOf: 1 }"), None);
         assert!(error("minio: { useSSL: 'yes' }").unwrap().contains("minio.useSSL"));
         let index = r#"autoIndex.params.build: '{"index_type": "NONE", "metric_type": "L2"}'"#;
@@ -233,14 +241,15 @@ mod tests {
 
     #[test]
     fn printed_settings_have_origins_and_can_be_read_again() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let Report { text, error } =
-            command(folder.path(), "minio: { bucketName: b, secretAccessKey: hidden }", &["print"]);
+            command(dir.path(), "minio: { bucketName: b, secretAccessKey: hidden }", &["print"]);
         assert!(error.is_none() && !text.contains("hidden"), "{error:?} {text}");
         assert!(text.lines().any(|line| line.starts_with("  bucket: \"b\"  # ") && line.contains("minio.bucketName")));
-        let own = folder.path().join("roost.yaml");
+        let own = dir.path().join("roost.yaml");
         fs::write(&own, text).unwrap();
-        let config = Config::resolve(&Args { config: Some(own), ..Args::default() }, &BTreeMap::new()).unwrap();
+        let config =
+            Config::resolve(&RoostdArgs { config: Some(own), ..RoostdArgs::default() }, &BTreeMap::new()).unwrap();
         assert_eq!(config.object_storage.bucket, "b");
     }
 }

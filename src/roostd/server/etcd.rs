@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
-use roost_core::admin::Node as OperatedNode;
+use roost_core::admin::AdminNode as OperatedNode;
 use roost_core::cluster::keyring::Keyring;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::lessor::Lessor;
 use roost_core::cluster::method_table::MethodTable;
 use roost_core::config::Config;
-use roost_core::nodes::Publish;
+use roost_core::nodes::PublishMode;
 use roost_core::pb::etcd::api::auth_server::AuthServer;
 use roost_core::pb::etcd::api::cluster_server::ClusterServer;
 use roost_core::pb::etcd::api::kv_server::KvServer;
@@ -21,15 +21,15 @@ use roost_core::pb::etcd::lock::lock_server::LockServer;
 use roost_core::process::series::on_scrape;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::rpc::component::Component;
-use roost_core::services::Services;
+use roost_core::services::NodeServices;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
-use crate::etcd::access::Guard;
-use crate::etcd::watch::{Hub, WatchService};
+use crate::etcd::access::EtcdGuard;
+use crate::etcd::watch::{WatchHub, WatchService};
 use crate::etcd::{
-    AuthService, ClusterService, ElectionService, Headers, HistoryTask, Keyspace, KvService, LeaseService, LockQueue,
-    LockService, MaintenanceService, Operator, key_space_series,
+    AuthService, ClusterService, ElectionService, EtcdKeyspace, HeaderBuilder, HistoryCompactor, KvService,
+    LeaderAdmin, LeaseService, LockQueue, LockService, MaintenanceService, key_space_series,
 };
 use crate::gateway::dataplane::ProxyAddresses;
 use crate::limits;
@@ -50,28 +50,28 @@ pub(super) const METHODS: &[MethodTable] = &[
 #[derive(Clone, Debug, Default)]
 pub struct EtcdSettings {
     /// `None` turns the API off.
-    pub guard: Option<Guard>,
+    pub guard: Option<EtcdGuard>,
     /// Number of newest revisions that automatic compaction keeps; 0 turns it off.
     pub auto_compaction_revisions: u64,
     /// Whether to publish the coordinator's address under `etcd.root_path`.
-    pub publish: Publish,
+    pub publish: PublishMode,
     /// The addresses at which clients reach the registered proxies.
     pub proxies: ProxyAddresses,
 }
 
 impl EtcdSettings {
-    pub fn of(config: &Config, keyring: &Arc<Keyring>) -> Self {
+    pub fn from_config(config: &Config, keyring: &Arc<Keyring>) -> Self {
         let guard = match config.etcd_needs_secret() {
-            true => Guard::of(keyring.clone()).protecting(&config.etcd.root_path),
-            false => Guard::open(),
+            true => EtcdGuard::new(keyring.clone()).protect_settings(&config.etcd.root_path),
+            false => EtcdGuard::open(),
         };
         EtcdSettings {
             guard: config.etcd.enabled.then_some(guard),
             auto_compaction_revisions: config.etcd.auto_compaction_revisions,
             publish: match config.etcd.publish_coordinators {
-                None if config.etcd.enabled => Publish::UnlessTaken,
-                None | Some(false) => Publish::Never,
-                Some(true) => Publish::Always,
+                None if config.etcd.enabled => PublishMode::UnlessTaken,
+                None | Some(false) => PublishMode::Never,
+                Some(true) => PublishMode::Always,
             },
             proxies: ProxyAddresses {
                 fixed: config.milvus.proxy_addresses.iter().map(|address| address.as_str().to_owned()).collect(),
@@ -82,16 +82,16 @@ impl EtcdSettings {
 }
 
 /// The key space of one node. Leases and history are kept even while the API is off.
-pub(super) struct Etcd {
+pub(super) struct EtcdComponent {
     /// `None` if the API is off.
     pub(super) api: Option<EtcdServices>,
     lessor: Arc<Lessor>,
-    history: Arc<HistoryTask>,
+    history: Arc<HistoryCompactor>,
 }
 
-impl Etcd {
+impl EtcdComponent {
     pub(super) fn new(
-        services: &Services,
+        services: &NodeServices,
         config: &Config,
         settings: EtcdSettings,
         host: Arc<dyn OperatedNode>,
@@ -100,21 +100,21 @@ impl Etcd {
         if config.listen.client.ip().is_loopback() {
             guard = guard.map(|guard| guard.on_loopback(services.strictness.clone()));
         }
-        Etcd {
+        EtcdComponent {
             api: guard.map(|guard| EtcdServices::new(services, guard, host)),
             lessor: services.lessor.clone(),
-            history: HistoryTask::new(settings.auto_compaction_revisions),
+            history: HistoryCompactor::new(settings.auto_compaction_revisions),
         }
     }
 }
 
-impl Component for Etcd {
+impl Component for EtcdComponent {
     fn methods(&self) -> &'static [MethodTable] {
         METHODS
     }
 
     /// Only the client listener has these services.
-    fn add_to(&self, routes: Routes) -> Routes {
+    fn add_routes(&self, routes: Routes) -> Routes {
         routes
     }
 
@@ -128,10 +128,14 @@ impl Component for Etcd {
         Box::pin(api.hub.clone().run(shutdown))
     }
 
-    fn register(&self, registry: &mut Registry) {
+    fn register_metrics(&self, registry: &mut Registry) {
         let Some(api) = &self.api else { return };
-        api.hub.counts().register(registry);
-        registry.register("lease_keep_alives", "Renewals of leases answered by this node", api.lease.renewed().clone());
+        api.hub.metrics().register(registry);
+        registry.register(
+            "lease_keep_alives",
+            "Renewals of leases answered by this node",
+            api.lease.renewals().clone(),
+        );
         let (hub, lessor) = (api.hub.clone(), self.lessor.clone());
         on_scrape(registry, move || key_space_series(&hub, &lessor));
     }
@@ -139,10 +143,10 @@ impl Component for Etcd {
 
 /// The etcd services of one node.
 pub(super) struct EtcdServices {
-    guard: Guard,
+    guard: EtcdGuard,
     kv: KvService,
     watch: WatchService,
-    hub: Arc<Hub>,
+    hub: Arc<WatchHub>,
     lease: LeaseService,
     lock: LockService,
     election: ElectionService,
@@ -161,14 +165,14 @@ macro_rules! limited {
 }
 
 impl EtcdServices {
-    fn new(services: &Services, guard: Guard, host: Arc<dyn OperatedNode>) -> Self {
-        let Services { replica, relay, peers, .. } = services;
-        let headers = Headers::new(replica.clone());
+    fn new(services: &NodeServices, guard: EtcdGuard, host: Arc<dyn OperatedNode>) -> Self {
+        let NodeServices { raft, relay, peers, .. } = services;
+        let headers = HeaderBuilder::new(raft.clone());
         let budget_bytes = crate::budget::bytes_for_callers(&services.config.get());
-        let hub = Hub::new(replica.clone(), budget_bytes);
-        let keyspace = Keyspace::new(replica.clone(), relay.clone(), headers.clone(), budget_bytes);
+        let hub = WatchHub::new(raft.clone(), budget_bytes);
+        let keyspace = EtcdKeyspace::new(raft.clone(), relay.clone(), headers.clone(), budget_bytes);
         let locks = LockQueue::new(keyspace.clone(), hub.clone());
-        let operator = Operator::new(replica.clone(), peers.clone());
+        let operator = LeaderAdmin::new(raft.clone(), peers.clone());
         EtcdServices {
             kv: KvService::new(keyspace.clone(), services.strays.clone()),
             watch: WatchService::new(hub.clone(), headers.clone()),
@@ -178,7 +182,7 @@ impl EtcdServices {
             election: ElectionService::new(locks),
             auth: AuthService::new(keyspace.clone(), guard.clone()),
             cluster: ClusterService::new(
-                replica.clone(),
+                raft.clone(),
                 headers,
                 operator.clone(),
                 peers.clone(),
@@ -189,8 +193,7 @@ impl EtcdServices {
         }
     }
 
-    /// Returns the check that every call passes.
-    pub(super) fn guard(&self) -> &Guard {
+    pub(super) fn guard(&self) -> &EtcdGuard {
         &self.guard
     }
 

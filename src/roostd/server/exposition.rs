@@ -1,5 +1,5 @@
-//! The two text formats of `/metrics`. The library writes only OpenMetrics, from which Prometheus' older format differs
-//! in the lines that describe a metric.
+//! Content negotiation for `/metrics`. The metrics library writes only OpenMetrics; the older Prometheus text format
+//! differs from it in the metadata lines.
 
 use std::collections::HashMap;
 
@@ -8,25 +8,25 @@ const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Returns the content type and the text for a request with this `Accept` header.
 pub(super) fn negotiate(accept: &str, open_metrics: String) -> (&'static str, String) {
-    let wanted = quality(accept, "application/openmetrics-text");
-    if wanted > 0.0 && wanted >= quality(accept, "text/plain") {
+    let preference = quality(accept, "application/openmetrics-text");
+    if preference > 0.0 && preference >= quality(accept, "text/plain") {
         return (OPEN_METRICS, open_metrics);
     }
-    (PROMETHEUS, older_format(&open_metrics))
+    (PROMETHEUS, to_prometheus_text(&open_metrics))
 }
 
-/// Returns 0 for a type that is not named.
+/// Returns the `q` value of a media type in an `Accept` header, or 0 if it is not listed.
 fn quality(accept: &str, media_type: &str) -> f32 {
-    let of_range = |range: &str| {
+    let range_quality = |range: &str| {
         let mut parts = range.split(';').map(str::trim);
         parts.next().filter(|name| name.eq_ignore_ascii_case(media_type))?;
         Some(parts.find_map(|part| part.strip_prefix("q=")?.parse().ok()).unwrap_or(1.0))
     };
-    accept.split(',').filter_map(of_range).fold(0.0, f32::max)
+    accept.split(',').filter_map(range_quality).fold(0.0, f32::max)
 }
 
-/// Describes each counter under the name of its samples. `# UNIT` and `# EOF` are mere comments in this format.
-fn older_format(text: &str) -> String {
+/// Appends `_total` to counter names in metadata lines. `# UNIT` and `# EOF` are plain comments in this format.
+fn to_prometheus_text(text: &str) -> String {
     let types: HashMap<&str, &str> =
         text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')).collect();
     let convert = |line: &str| match line.splitn(4, ' ').collect::<Vec<_>>()[..] {

@@ -1,5 +1,5 @@
-//! A node with a damaged disk replaces itself: it sets its data aside, and starts again as an empty node. It does so
-//! only while the others have a leader with a majority, because that one has all acknowledged writes.
+//! Self-healing after disk corruption: the node moves its data aside and restarts empty. It does so only while the
+//! other nodes have a leader with a quorum, because that leader has all acknowledged writes.
 
 use std::fmt::Display;
 use std::io;
@@ -11,64 +11,66 @@ use roost_core::cluster::data_dir;
 use roost_core::cluster::keyring::Keyring;
 use roost_core::config::Config;
 use roost_core::process::{shutdown, supervisor};
-use roost_core::tls::Links;
-use roost_raft::join::majority_runs;
+use roost_core::tls::TlsLinks;
+use roost_raft::join::has_live_quorum;
 use roost_raft::storage::damage;
 
 const REREAD_ATTEMPTS: u32 = 5;
-const REREAD_PAUSE: Duration = Duration::from_secs(1);
+const REREAD_DELAY: Duration = Duration::from_secs(1);
 
 /// A network disk may fail a read that succeeds a moment later. Then the node needs only a restart.
 pub(super) fn is_readable_again(config: &Config, error: &dyn Display) -> bool {
     let Some(file) = damage::unreadable_file(&error.to_string(), &config.node.data_dir) else { return false };
     tracing::warn!(?file, "reading the file again");
     (0..REREAD_ATTEMPTS).any(|_| {
-        std::thread::sleep(REREAD_PAUSE);
-        damage::read_whole(&file).is_ok()
+        std::thread::sleep(REREAD_DELAY);
+        damage::verify_readable(&file).is_ok()
     })
 }
 
-/// Waits for a majority without this node, whose runtimes have ended. The others may be starting at the same time.
-pub(super) fn may_give_up_disk(config: &Config, damage: &dyn Display) -> bool {
+/// Waits for the other nodes, which may still be starting, to form a quorum. This node's runtimes have shut down.
+pub(super) fn can_discard_data(config: &Config, damage: &dyn Display) -> bool {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.is_ok_and(|runtime| runtime.block_on(await_majority(config, damage)))
 }
 
 async fn await_majority(config: &Config, damage: &dyn Display) -> bool {
-    let list: Vec<String> = config.join_list().iter().map(ToString::to_string).collect();
-    if !config.joins() || list.len() < 2 {
+    let peers: Vec<String> = config.join_list().iter().map(ToString::to_string).collect();
+    if !config.uses_join() || peers.len() < 2 {
         return false;
     }
-    let (Ok(tls), Ok((_trigger, shutdown))) = (Links::load(&config.tls), shutdown::on_signals()) else { return false };
+    let (Ok(tls), Ok((_trigger, shutdown))) = (TlsLinks::load(&config.tls), shutdown::on_signals()) else {
+        return false;
+    };
     tracing::warn!(%damage, "this node's disk is damaged; it replaces itself if the other nodes have a majority");
     // A supervisor must not wait for other nodes.
     supervisor::notify("READY=1");
-    let secret = Keyring::of(config).cluster.clone();
-    let asking = async {
+    let secret = Keyring::from_config(config).cluster.clone();
+    let poll = async {
         loop {
-            // After this time the leader no longer counts an answer of this node.
+            // After one election timeout, the leader no longer counts this node towards its quorum.
             tokio::time::sleep(Duration::from_millis(config.raft.election_max_ms)).await;
-            if majority_runs(&list, tls.peer.connector.dial(), secret.clone()).await {
+            if has_live_quorum(&peers, tls.peer.connector.dial(), secret.clone()).await {
                 return;
             }
         }
     };
-    let patience = Duration::from_millis(config.cluster.replace_after_ms.max(config.raft.election_max_ms * 4));
+    let timeout = Duration::from_millis(config.cluster.replace_after_ms.max(config.raft.election_max_ms * 4));
     tokio::select! {
-        answered = tokio::time::timeout(patience, asking) => answered.is_ok(),
+        result = tokio::time::timeout(timeout, poll) => result.is_ok(),
         _ = shutdown.requested() => false,
     }
 }
 
-/// Sets the data aside, and becomes a new process with the same arguments. Returns only an error.
-pub(super) fn start_empty(config: &Config) -> io::Error {
+/// Moves the data aside and re-executes the process with the same arguments. Returns only on failure.
+pub(super) fn restart_empty(config: &Config) -> io::Error {
     match data_dir::replace(&config.node.data_dir, |empty| std::fs::create_dir(empty)) {
         Ok(replaced) => {
-            tracing::warn!(kept_in = ?replaced.old, "the damaged data is set aside; this node starts empty")
+            tracing::warn!(kept_in = ?replaced.old_dir, "the damaged data is set aside; this node starts empty")
         }
         Err(error) => return error,
     }
-    // The path stays valid when a package has replaced the file.
+    // `/proc/self/exe` stays valid even if a package upgrade has replaced the binary.
     let mut arguments = std::env::args_os();
     Command::new("/proc/self/exe").arg0(arguments.next().unwrap_or_default()).args(arguments).exec()
 }

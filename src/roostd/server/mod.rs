@@ -1,4 +1,4 @@
-//! One node. This module puts the services on their listeners, runs the leader's tasks, and shuts down gracefully.
+//! The Roost server. It mounts the services on their listeners, runs the leader tasks, and shuts down gracefully.
 //!
 //! | listener | who calls               | guard                      | services                                 |
 //! |----------|-------------------------|----------------------------|------------------------------------------|
@@ -13,11 +13,10 @@
 //! | http     | Milvus' tools           | trusted network, or secret | the routes below `/management`           |
 //! | http     | operators' browsers     | secret, or an operator     | the console at `/webui`                  |
 //!
-//! The first two also serve gRPC health and reflection. The secret is required beyond loopback, and with users on
-//! loopback too.
+//! The client and internal listeners also serve gRPC health and reflection. The secret is required on non-loopback
+//! addresses, and also on loopback if user authorization is enabled.
 
 mod admission;
-mod authority;
 mod components;
 mod config_command;
 mod console;
@@ -36,98 +35,108 @@ mod services;
 mod startup;
 #[cfg(test)]
 mod tests;
+mod url_authority;
 mod watchdog;
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use roost_core::config::Listen;
+use roost_core::config::ListenConfig;
 use roost_core::process::metrics::Metrics;
 use roost_core::process::series::on_scrape;
 use roost_core::process::shutdown::{self, Shutdown};
 use roost_core::process::supervisor;
 use roost_core::rpc::{ForwardedCallLayer, Middleware};
-use roost_core::tls::Links;
+use roost_core::tls::TlsLinks;
 use roost_raft::network::AppendService;
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::service::Routes;
 
-use ingress::{IngressLayer, JsonGateway, JsonLayer, PeerGateLayer, PeerTimingLayer, Side};
-use listener::{PeerLayer, Port, TrafficCounters};
+use ingress::{IngressLayer, JsonGateway, JsonLayer, ListenerKind, PeerGateLayer, PeerTimingLayer};
+use listener::{ListenerPort, PeerLayer, TrafficCounters};
 
 pub use etcd::EtcdSettings;
-pub use listener::Listener;
-pub use node::Node;
+pub use listener::PortListener;
+pub use node::ServerNode;
 pub use process::{main, main_with};
 pub use roost_streamingcoord::Extensions;
 
 use std::time::Duration;
 
-use crate::budget::Budget;
-use crate::gateway::management::Internal;
+use crate::budget::MemoryBudget;
+use crate::gateway::management::InternalService;
 use crate::limits;
 
 /// How long a stopping node tries to transfer its leadership.
-const TRANSFER_WAIT: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the node could not continue.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum ServerError {
     #[error("cannot listen on {address} (listen.{key}): {source}")]
     Bind { key: &'static str, address: SocketAddr, source: io::Error },
     #[error("the compiled descriptors cannot be decoded: {0}")]
     Decode(#[from] prost::DecodeError),
     #[error("the compiled descriptors are damaged: {0}")]
     Descriptors(#[from] prost_reflect::DescriptorError),
-    /// The replica cannot continue: its disk failed, or the cluster made this node stop.
+    /// The Raft node cannot continue: its disk failed, or the cluster made this node stop.
     #[error("this node has stopped itself: {0}")]
     Fatal(String),
 }
 
 /// The sockets of a node, which are bound before anything else is started.
 pub struct Listeners {
-    pub client: Listener,
-    pub internal: Listener,
-    pub peer: Listener,
-    pub http: Listener,
+    pub client: PortListener,
+    pub internal: PortListener,
+    pub peer: PortListener,
+    pub http: PortListener,
 }
 
 impl Listeners {
-    pub async fn bind(listen: &Listen, budget: &Arc<Budget>) -> Result<Self, Error> {
+    pub async fn bind(listen: &ListenConfig, budget: &Arc<MemoryBudget>) -> Result<Self, ServerError> {
         Ok(Listeners {
-            client: bind(Port::Client, listen.client, budget).await?,
-            internal: bind(Port::Internal, listen.internal, budget).await?,
-            peer: bind(Port::Peer, listen.peer, budget).await?,
-            http: bind(Port::Http, listen.http, budget).await?,
+            client: bind(ListenerPort::Client, listen.client, budget).await?,
+            internal: bind(ListenerPort::Internal, listen.internal, budget).await?,
+            peer: bind(ListenerPort::Peer, listen.peer, budget).await?,
+            http: bind(ListenerPort::Http, listen.http, budget).await?,
         })
     }
 
-    fn secured(self, tls: &Links) -> Self {
+    fn with_tls(self, tls: &TlsLinks) -> Self {
         Listeners {
-            client: self.client.secured(tls.client.acceptor.clone()),
-            internal: self.internal.secured(tls.internal.acceptor.clone()),
-            peer: self.peer.secured(tls.peer.acceptor.clone()),
-            http: self.http.secured(tls.http.acceptor.clone()),
+            client: self.client.with_tls(tls.client.acceptor.clone()),
+            internal: self.internal.with_tls(tls.internal.acceptor.clone()),
+            peer: self.peer.with_tls(tls.peer.acceptor.clone()),
+            http: self.http.with_tls(tls.http.acceptor.clone()),
         }
     }
 
-    fn counted(self, metrics: &Metrics) -> Self {
+    fn with_metrics(self, metrics: &Metrics) -> Self {
         let budget = self.client.budget.clone();
         metrics.register(|registry| on_scrape(registry, move || budget.series()));
-        let counters = |name| TrafficCounters { received: metrics.received(name), sent: metrics.sent(name) };
+        let counters =
+            |name| TrafficCounters { received: metrics.received_bytes(name), sent: metrics.sent_bytes(name) };
         Listeners {
-            client: self.client.counted(counters("client")),
-            internal: self.internal.counted(counters("internal")),
-            peer: self.peer.counted(counters("peer")),
-            http: self.http.counted(counters("http")),
+            client: self.client.with_counters(counters("client")),
+            internal: self.internal.with_counters(counters("internal")),
+            peer: self.peer.with_counters(counters("peer")),
+            http: self.http.with_counters(counters("http")),
         }
     }
 }
 
-async fn bind(port: Port, address: SocketAddr, budget: &Arc<Budget>) -> Result<Listener, Error> {
-    Listener::bind(port, address, budget).await.map_err(|source| Error::Bind { key: port.name(), address, source })
+async fn bind(
+    port: ListenerPort,
+    address: SocketAddr,
+    budget: &Arc<MemoryBudget>,
+) -> Result<PortListener, ServerError> {
+    PortListener::bind(port, address, budget).await.map_err(|source| ServerError::Bind {
+        key: port.name(),
+        address,
+        source,
+    })
 }
 
 /// Raft's services on the peer listener.
@@ -136,59 +145,61 @@ pub struct RaftServices {
     pub appends: AppendService,
 }
 
-/// Serves until `shutdown` is requested or the replica fails. Peers are served on `raft_runtime`, separate from
+/// Serves until `shutdown` is requested or the Raft node fails. Peers are served on `raft_runtime`, isolated from
 /// client load.
 pub async fn run(
-    node: Node,
+    node: ServerNode,
     listeners: Listeners,
-    raft: RaftServices,
+    raft_services: RaftServices,
     raft_runtime: &Handle,
     shutdown: &Shutdown,
-) -> Result<(), Error> {
-    let listeners = listeners.counted(&node.services.metrics);
-    let replica = node.services.replica.clone();
-    let (stop_calls, calls_stop) = (node.stop_calls.clone(), node.calls_stop.clone());
-    let (stop_peers, peers_stop) = shutdown::channel();
+) -> Result<(), ServerError> {
+    let listeners = listeners.with_metrics(&node.services.metrics);
+    let raft = node.services.raft.clone();
+    let (stop_calls, call_shutdown) = (node.stop_calls.clone(), node.call_shutdown.clone());
+    let (stop_peers, peer_shutdown) = shutdown::channel();
     let ingress = |side| IngressLayer { ingress: node.ingress.clone(), side };
     let (health, health_task) = services::health(&node);
-    let mut components: JoinSet<_> = node.components.iter().map(|part| part.serve(calls_stop.clone())).collect();
+    let mut components: JoinSet<_> =
+        node.components.iter().map(|component| component.serve(call_shutdown.clone())).collect();
 
     let client = services::client(&node, health.clone());
-    // HTTP/1 is for Milvus' REST API, and for what etcd serves by it. The ingress rejects it for everything else.
+    // The ingress allows HTTP/1 only for Milvus' REST API and etcd's HTTP endpoints.
     let json =
         node.etcd.api.as_ref().map(|etcd| JsonGateway::new(node.ingress.clone(), etcd.guard().clone())).transpose()?;
-    let client = JsonLayer(json).around(ingress(Side::Client).around(client.prepare()));
-    let client = tokio::spawn(listeners.client.serve(client, stopped(&calls_stop)));
+    let client = JsonLayer(json).wrap(ingress(ListenerKind::Client).wrap(client.prepare()));
+    let client = tokio::spawn(listeners.client.serve(client, stopped(&call_shutdown)));
 
-    let internal = ingress(Side::Internal).around(services::internal(&node, health).prepare());
-    let in_process = Internal::new(internal.clone());
-    let for_operators = management::router(&node, in_process.clone()).merge(console::router(&node, in_process));
-    let internal = node.internal_secret.clone().around(node.addressee.clone().around(internal));
-    let internal = node.operators.clone().around(internal);
-    let internal = tokio::spawn(listeners.internal.serve(internal, stopped(&calls_stop)));
+    let internal = ingress(ListenerKind::Internal).wrap(services::internal(&node, health).prepare());
+    let in_process = InternalService::new(internal.clone());
+    let operator_routes = management::router(&node, in_process.clone()).merge(console::router(&node, in_process));
+    let internal = node.internal_secret.clone().wrap(node.addressee.clone().wrap(internal));
+    let internal = node.operators.clone().wrap(internal);
+    let internal = tokio::spawn(listeners.internal.serve(internal, stopped(&call_shutdown)));
 
-    let peer = PeerGateLayer(node.ingress.clone()).around(services::peer(&node, raft.calls).prepare());
-    let peer = PeerTimingLayer(node.ingress.clone()).around(peer);
-    let peer = ForwardedCallLayer::new(replica.clone(), Handle::current()).around(peer);
-    let peer = node.peer_secret.clone().around(PeerLayer.around(peer));
-    let peer = tokio::spawn(listeners.peer.for_raft(raft_runtime, raft.appends).serve(peer, stopped(&peers_stop)));
+    let peer = PeerGateLayer(node.ingress.clone()).wrap(services::peer(&node, raft_services.calls).prepare());
+    let peer = PeerTimingLayer(node.ingress.clone()).wrap(peer);
+    let peer = ForwardedCallLayer::new(raft.clone(), Handle::current()).wrap(peer);
+    let peer = node.peer_secret.clone().wrap(PeerLayer.wrap(peer));
+    let peer =
+        tokio::spawn(listeners.peer.for_raft(raft_runtime, raft_services.appends).serve(peer, stopped(&peer_shutdown)));
 
-    let router = http::router(node.services.health.clone(), node.services.metrics.clone()).merge(for_operators);
-    let http = tokio::spawn(listeners.http.serve(Routes::from(router).prepare(), stopped(&peers_stop)));
+    let router = http::router(node.services.health.clone(), node.services.metrics.clone()).merge(operator_routes);
+    let http = tokio::spawn(listeners.http.serve(Routes::from(router).prepare(), stopped(&peer_shutdown)));
     let tasks = tokio::spawn(migration::run_tasks(&node));
 
     let outcome = tokio::select! {
         () = stop_requested(shutdown) => Ok(()),
-        why = replica.failed() => Err(Error::Fatal(why)),
+        reason = raft.wait_failed() => Err(ServerError::Fatal(reason)),
     };
     supervisor::notify("STOPPING=1");
-    node.services.health.stopping();
+    node.services.health.set_stopping();
     if outcome.is_ok() {
         // Leadership is transferred first, so that remaining callers are sent to the next leader.
-        let _ = tokio::time::timeout(TRANSFER_WAIT, replica.hand_over()).await;
+        let _ = tokio::time::timeout(TRANSFER_TIMEOUT, raft.transfer_leadership()).await;
         stop_calls.fire("shutdown");
         tokio::join!(drain("client", client), drain("internal", internal));
-        replica.close().await;
+        raft.close().await;
     }
     // Peers keep their connections open forever, so waiting for them is useless.
     stop_calls.fire("stopped");
@@ -203,7 +214,7 @@ pub async fn run(
 async fn stop_requested(shutdown: &Shutdown) {
     let reason = shutdown.requested().await;
     tracing::info!(reason, "shutting down");
-    roost_core::process::telemetry::stopping();
+    roost_core::process::telemetry::set_stopping();
 }
 
 fn stopped(shutdown: &Shutdown) -> impl Future<Output = ()> + Send + 'static {
@@ -214,14 +225,14 @@ fn stopped(shutdown: &Shutdown) -> impl Future<Output = ()> + Send + 'static {
 }
 
 /// Waits a limited time for open calls to finish.
-async fn drain<E: std::fmt::Display>(listener: &'static str, mut serving: JoinHandle<Result<(), E>>) {
-    match tokio::time::timeout(limits::DRAIN_WAIT, &mut serving).await {
+async fn drain<E: std::fmt::Display>(listener: &'static str, mut task: JoinHandle<Result<(), E>>) {
+    match tokio::time::timeout(limits::DRAIN_TIMEOUT, &mut task).await {
         Ok(Ok(Ok(()))) => {}
         Ok(Ok(Err(error))) => tracing::warn!(listener, %error, "listener failed"),
         Ok(Err(error)) => tracing::error!(listener, %error, "listener task failed"),
         Err(_) => {
             tracing::info!(listener, "some calls did not finish in time");
-            serving.abort();
+            task.abort();
         }
     }
 }

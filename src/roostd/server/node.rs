@@ -2,77 +2,78 @@
 
 use std::sync::Arc;
 
-use crate::backup::Backups;
-use roost_core::access::{Guard, Hasher};
+use crate::backup::BackupService;
+use roost_core::access::{AccessGuard, PasswordHasher};
 use roost_core::admin::{self, AdminService};
 use roost_core::cluster::leader::clock::SystemClock;
-use roost_core::cluster::method_table::{Api, MethodTable};
+use roost_core::cluster::method_table::{ApiKind, MethodTable};
 use roost_core::cluster::relay::RelayService;
 use roost_core::config::Config;
-use roost_core::nodes::AddresseeLayer;
+use roost_core::nodes::TargetCheckLayer;
 use roost_core::process::series::on_scrape;
-use roost_core::process::shutdown::{self, Shutdown, Trigger};
-use roost_core::quota::Gate;
+use roost_core::process::shutdown::{self, Shutdown, ShutdownTrigger};
+use roost_core::quota::RateLimiter;
 use roost_core::rpc::ClusterSecretLayer;
 use roost_core::rpc::component::Component;
-use roost_core::services::Services;
+use roost_core::services::NodeServices;
 use roost_datacoord::DataCoord;
 use roost_querycoord::QueryCoord;
 use roost_rootcoord::RootCoordService;
 use roost_streamingcoord::{Extensions, StreamingCoord};
 
-use super::admission::{InternalExemptions, Logins, NoExemptions, OperatorLayer};
-use super::components::{AccessControl, MilvusProxies, Timestamps, Workers};
-use super::etcd::{Etcd, EtcdSettings};
-use super::ingress::{Denials, ForClients, Ingress, Methods, MethodsError};
+use super::admission::{InternalExemptions, LoginTracker, NoExemptions, OperatorLayer};
+use super::components::{AccessControl, MilvusProxies, TsoComponent, WorkerSessions};
+use super::etcd::{EtcdComponent, EtcdSettings};
+use super::ingress::{ClientListenerDeps, DenialLog, Ingress, MethodRegistry, MethodTableError};
 use super::migration::{ImportTask, LeaderTasks, MigrationService};
 use crate::gateway::Gateway;
 use crate::monitor::Monitor;
 use crate::monitor::calls::CallService;
-use crate::monitor::inventory::Inventory;
-use crate::monitor::metrics::Exporter;
-use crate::monitor::metrics::survey::Survey;
-use crate::settings::{Base, Settings, SettingsUpdater};
+use crate::monitor::inventory::InventoryService;
+use crate::monitor::metrics::MetricsExporter;
+use crate::monitor::metrics::sampler::StatsSampler;
+use crate::settings::{BaseConfig, SettingsService, SettingsUpdater};
 
 /// The parts of a node that serve calls and run tasks.
-pub struct Node {
-    pub(super) services: Arc<Services>,
+pub struct ServerNode {
+    pub(super) services: Arc<NodeServices>,
     pub(super) settings: Arc<SettingsUpdater>,
     pub(super) components: Vec<Arc<dyn Component>>,
-    /// It also runs during an import, because its task checks a new leader's clock.
-    timestamps: Arc<Timestamps>,
+    /// Kept separately because its task, which checks a new leader's clock, also runs during an import.
+    timestamps: Arc<TsoComponent>,
     /// This and `etcd` are the services of the client listener.
     pub(super) gateway: Gateway,
-    pub(super) etcd: Arc<Etcd>,
+    pub(super) etcd: Arc<EtcdComponent>,
     pub(super) ingress: Arc<Ingress>,
     pub(super) operators: OperatorLayer,
     pub(super) internal_secret: ClusterSecretLayer,
     pub(super) peer_secret: ClusterSecretLayer,
     /// Rejects calls of Milvus' processes that are meant for another coordinator.
-    pub(super) addressee: AddresseeLayer,
-    /// Ends the calls of clients: streams at once, and others once they are answered.
-    pub(super) stop_calls: Trigger,
-    pub(super) calls_stop: Shutdown,
+    pub(super) addressee: TargetCheckLayer,
+    /// Stops client calls: streams immediately, and unary calls once they complete.
+    pub(super) stop_calls: ShutdownTrigger,
+    pub(super) call_shutdown: Shutdown,
 }
 
-impl Node {
-    /// `host` gives the operators' APIs what they need beyond the replica.
+impl ServerNode {
+    /// `host` provides the node operations that the admin APIs need beyond the Raft node.
     pub fn new(
-        services: Services,
+        services: NodeServices,
         config: &Config,
         etcd: EtcdSettings,
-        host: Arc<dyn admin::Node>,
-        base: &Base,
-    ) -> Result<Self, MethodsError> {
+        host: Arc<dyn admin::AdminNode>,
+        base: &BaseConfig,
+    ) -> Result<Self, MethodTableError> {
         let settings = SettingsUpdater::new(&services, base.clone());
-        let Services { replica, peers, metrics, .. } = &services;
-        let (stop_calls, calls_stop) = shutdown::channel();
-        let (mut components, gateway) = coordinators(&services, config, host.clone(), &base.extensions, &settings)?;
-        let logins = Logins::new(replica.clone(), peers.clone(), config.cluster.trusted_networks.clone());
+        let NodeServices { raft, peers, metrics, .. } = &services;
+        let (stop_calls, call_shutdown) = shutdown::channel();
+        let (mut components, gateway) =
+            build_coordinators(&services, config, host.clone(), &base.extensions, &settings)?;
+        let logins = LoginTracker::new(raft.clone(), peers.clone(), config.cluster.trusted_networks.clone());
         let proxies = Arc::new(MilvusProxies::new(&services, config, &etcd));
-        let workers = Workers::new(&services, config, etcd.publish, calls_stop.clone());
-        let etcd = Arc::new(Etcd::new(&services, config, etcd, host));
-        let timestamps = Arc::new(Timestamps::new(&services));
+        let workers = WorkerSessions::new(&services, config, etcd.publish, call_shutdown.clone());
+        let etcd = Arc::new(EtcdComponent::new(&services, config, etcd, host));
+        let timestamps = Arc::new(TsoComponent::new(&services));
         let others: [Arc<dyn Component>; 6] = [
             timestamps.clone(),
             Arc::new(AccessControl::new(&services)),
@@ -83,31 +84,33 @@ impl Node {
         ];
         components.extend(others);
         metrics.register(|registry| {
-            let replica = replica.clone();
-            on_scrape(registry, move || admin::invariant_series(replica.as_ref()));
-            components.iter().for_each(|component| component.register(registry));
+            let raft = raft.clone();
+            on_scrape(registry, move || admin::invariant_series(raft.as_ref()));
+            components.iter().for_each(|component| component.register_metrics(registry));
         });
-        let clients = ForClients {
-            guard: guard(&services),
+        let clients = ClientListenerDeps {
+            guard: build_access_guard(&services),
             gate: Some(gateway.gate.clone()),
             data_plane: Some(proxies.data_plane.clone()),
             health: Some(services.health.clone()),
             etcd: etcd.api.as_ref().map(|api| api.guard().clone()),
             logins: Some(logins.clone()),
         };
-        let methods = Methods::new(&[tables(&components), vec![CallService::METHODS]].concat())?;
-        let ingress = Ingress::new(&services, methods, calls_stop.clone(), clients)?;
+        let methods = MethodRegistry::new(&[method_tables(&components), vec![CallService::METHODS]].concat())?;
+        let ingress = Ingress::new(&services, methods, call_shutdown.clone(), clients)?;
         components.push(Arc::new(CallService::new(&services, ingress.recorder.clone())));
         let secret = Some(services.keyring.cluster.clone());
         let exemptions = InternalExemptions::new(config.listen.internal, logins, services.strictness.clone(), metrics);
-        Ok(Node {
-            operators: OperatorLayer::new(replica.clone(), metrics),
-            internal_secret: ClusterSecretLayer::sharing(secret.clone().filter(|_| config.internal_needs_secret()))
-                .except(exemptions),
-            peer_secret: ClusterSecretLayer::sharing(secret)
-                .except(Arc::new(NoExemptions(Denials::new(metrics, "peer")))),
-            addressee: AddresseeLayer::new(
-                replica.clone(),
+        Ok(ServerNode {
+            operators: OperatorLayer::new(raft.clone(), metrics),
+            internal_secret: ClusterSecretLayer::with_shared_secret(
+                secret.clone().filter(|_| config.internal_needs_secret()),
+            )
+            .with_exemptions(exemptions),
+            peer_secret: ClusterSecretLayer::with_shared_secret(secret)
+                .with_exemptions(Arc::new(NoExemptions(DenialLog::new(metrics, "peer")))),
+            addressee: TargetCheckLayer::new(
+                raft.clone(),
                 config.names().cluster,
                 &config.etcd.root_path,
                 services.strays.clone(),
@@ -120,45 +123,45 @@ impl Node {
             etcd,
             ingress,
             stop_calls,
-            calls_stop,
+            call_shutdown,
         })
     }
 
-    /// Returns the full names of the services of these APIs. Those of etcd are left out while its API is off.
-    pub(super) fn service_names(&self, apis: &[Api]) -> Vec<&'static str> {
-        let mut tables = tables(&self.components);
-        tables.retain(|table| apis.contains(&table.api) && (table.api != Api::Etcd || self.etcd.api.is_some()));
+    /// Returns the full service names of these APIs, without the etcd services if the etcd API is disabled.
+    pub(super) fn service_names(&self, apis: &[ApiKind]) -> Vec<&'static str> {
+        let mut tables = method_tables(&self.components);
+        tables.retain(|table| apis.contains(&table.api) && (table.api != ApiKind::Etcd || self.etcd.api.is_some()));
         tables.iter().map(|table| table.service).collect()
     }
 
     pub(super) fn leader_tasks(&self) -> LeaderTasks {
-        let usual = self.components.iter().flat_map(|component| component.leader_tasks()).collect();
+        let normal = self.components.iter().flat_map(|component| component.leader_tasks()).collect();
         let mut importing = self.timestamps.leader_tasks();
         importing.push(Arc::new(ImportTask));
-        LeaderTasks { usual, importing }
+        LeaderTasks { normal, importing }
     }
 }
 
 /// Returns the coordinators with the operators' services, and the gateway through which clients reach them.
-fn coordinators(
-    services: &Services,
+fn build_coordinators(
+    services: &NodeServices,
     config: &Config,
-    host: Arc<dyn admin::Node>,
+    host: Arc<dyn admin::AdminNode>,
     extensions: &Extensions,
     settings: &Arc<SettingsUpdater>,
-) -> Result<(Vec<Arc<dyn Component>>, Gateway), MethodsError> {
+) -> Result<(Vec<Arc<dyn Component>>, Gateway), MethodTableError> {
     let streamingcoord = StreamingCoord::new(services, config, extensions);
     let datacoord = DataCoord::new(services, config, streamingcoord.writer());
     let querycoord = QueryCoord::new(services, config);
     let rootcoord = RootCoordService::new(services, config, datacoord.clone(), querycoord.clone());
-    let backups = Backups::new(services, config);
-    backups.take_from(host.clone());
+    let backups = BackupService::new(services, config);
+    backups.set_node(host.clone());
     let admin = AdminService::new(host, services.peers.clone());
-    let survey = Survey::new(services, datacoord.clone(), querycoord.clone());
+    let survey = StatsSampler::new(services, datacoord.clone(), querycoord.clone());
     let monitor = Monitor::new(services, &rootcoord, backups.clone(), admin.clone(), settings.clone(), survey.clone());
-    let gateway = Gateway::new(&rootcoord, streamingcoord.replication(), gate(services)?);
-    let inventory = Inventory::new(services.metastore.clone());
-    let exporter = Exporter::new(services, inventory.clone(), survey);
+    let gateway = Gateway::new(&rootcoord, streamingcoord.replication(), build_quota_gate(services)?);
+    let inventory = InventoryService::new(services.metastore.clone());
+    let exporter = MetricsExporter::new(services, inventory.clone(), survey);
     let components: Vec<Arc<dyn Component>> = vec![
         Arc::new(streamingcoord),
         Arc::new(datacoord.clone()),
@@ -169,32 +172,32 @@ fn coordinators(
         Arc::new(monitor),
         Arc::new(inventory),
         Arc::new(exporter),
-        Arc::new(Settings::new(services, settings.clone())),
+        Arc::new(SettingsService::new(services, settings.clone())),
         Arc::new(MigrationService::new(services, config, datacoord)),
     ];
     Ok((components, gateway))
 }
 
 /// Returns the methods of all services of a node.
-pub(super) fn tables(components: &[Arc<dyn Component>]) -> Vec<MethodTable> {
+pub(super) fn method_tables(components: &[Arc<dyn Component>]) -> Vec<MethodTable> {
     let mut tables = vec![Gateway::METHODS, RelayService::METHODS];
     tables.extend(components.iter().flat_map(|component| component.methods()));
     tables
 }
 
-fn gate(services: &Services) -> Result<Arc<Gate>, prost::DecodeError> {
-    let Services { replica, config, metrics, .. } = services;
+fn build_quota_gate(services: &NodeServices) -> Result<Arc<RateLimiter>, prost::DecodeError> {
+    let NodeServices { raft, config, metrics, .. } = services;
     let clock = Arc::new(SystemClock::default());
-    Ok(Arc::new(Gate::new(replica.clone(), clock, config.clone(), &Gateway::METHODS, metrics)?))
+    Ok(Arc::new(RateLimiter::new(raft.clone(), clock, config.clone(), &Gateway::METHODS, metrics)?))
 }
 
-/// Returns `None` if every client may do everything.
-fn guard(services: &Services) -> Option<Arc<Guard>> {
-    let Services { replica, policy, security, .. } = services;
+/// Returns `None` if authorization is disabled.
+fn build_access_guard(services: &NodeServices) -> Option<Arc<AccessGuard>> {
+    let NodeServices { raft, policy, security, .. } = services;
     if !security.authorization_enabled {
         return None;
     }
-    // Wrong passwords must not fill the queue in which new ones are hashed.
-    let hasher = Hasher::new(security.bcrypt_cost);
-    Some(Guard::new(replica.clone(), policy.clone(), hasher, security.clone()))
+    // Use a separate hasher, so that failed logins cannot fill the queue that hashes new passwords.
+    let hasher = PasswordHasher::new(security.bcrypt_cost);
+    Some(AccessGuard::new(raft.clone(), policy.clone(), hasher, security.clone()))
 }

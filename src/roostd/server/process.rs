@@ -1,4 +1,4 @@
-//! The whole process, from the configuration to the exit code.
+//! The `roostd` entry point: loads the configuration, runs the node, and maps its errors to exit codes.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -9,18 +9,20 @@ use std::time::Duration;
 use clap::{CommandFactory, FromArgMatches};
 use futures::FutureExt;
 use roost_core::VERSION;
-use roost_core::admin::{HostNode, VitalsSource, moved};
+use roost_core::admin::{HostNode, VitalsSource, address_change};
 use roost_core::cluster::data_dir;
 use roost_core::cluster::keyring::Keyring;
-use roost_core::cluster::replica::{HostReplica, Replica, log_when_removed};
-use roost_core::config::{Args, Command, Config, ConfigError, Listen, Overrides, Resolved, Sources};
+use roost_core::cluster::raft_node::{HostRaftNode, RaftNode, log_when_removed};
+use roost_core::config::{
+    Config, ConfigError, ConfigOverrides, ConfigSources, ListenConfig, ResolvedConfig, RoostdArgs, RoostdCommand,
+};
 use roost_core::pb::admin;
 use roost_core::process::{boot_id, manuals, shutdown, sockets, supervisor, telemetry};
-use roost_core::services::Services;
+use roost_core::services::NodeServices;
 use roost_core::state::{Roost, invariant};
-use roost_core::tls::{Links, TlsError};
+use roost_core::tls::{TlsError, TlsLinks};
 use roost_raft::Host;
-use roost_raft::error::StartError;
+use roost_raft::error::HostStartError;
 use roost_raft::host::{BatchLimits, DiskFault, HostConfig};
 use roost_raft::mutation;
 use roost_raft::storage::disk::DiskGuard;
@@ -30,34 +32,34 @@ use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinSet;
 
-use super::ingress::MethodsError;
+use super::ingress::MethodTableError;
 use super::startup::{Startup, raft_services};
 use super::watchdog::{RAFT_THREADS, SERVER_THREADS, Watchdog};
-use super::{EtcdSettings, Extensions, Listeners, Node, config_command, healing};
-use crate::budget::Budget;
-use crate::settings::{Base, SettingsUpdater, at_start, check_log, one_line};
+use super::{EtcdSettings, Extensions, Listeners, ServerNode, config_command, healing};
+use crate::budget::MemoryBudget;
+use crate::settings::{BaseConfig, SettingsUpdater, check_wal_kind, format_error, startup_config};
 
 /// Exit code for a configuration that cannot be used.
 pub(super) const EXIT_CONFIG: u8 = 2;
-/// Exit code for a disk that cannot be used. A supervisor restarts the node after neither.
+/// Exit code for an unusable disk. A supervisor does not restart the node after this code or [`EXIT_CONFIG`].
 const EXIT_DISK: u8 = 3;
 /// How long the process waits for its last tasks.
-const END_TIMEOUT: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why the node ended.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
+pub(super) enum ProcessError {
     #[error("data directory: {0}")]
     Boot(std::io::Error),
     /// The configuration contradicts what the cluster has stored.
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]
-    Start(#[from] StartError),
+    Start(#[from] HostStartError),
     #[error(transparent)]
-    Server(#[from] super::Error),
+    Server(#[from] super::ServerError),
     #[error(transparent)]
-    Methods(#[from] MethodsError),
+    Methods(#[from] MethodTableError),
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("cannot listen for signals: {0}")]
@@ -66,30 +68,30 @@ pub(super) enum Error {
     Watchdog(std::io::Error),
     /// The running node has found that its disk cannot be used.
     #[error("{1}")]
-    Disk(DiskFault, super::Error),
+    Disk(DiskFault, super::ServerError),
     #[error("stopped before it had joined")]
     Stopped,
 }
 
-impl Error {
-    pub(super) fn of_running(host: &Host<Roost>, error: super::Error) -> Error {
+impl ProcessError {
+    pub(super) fn from_server(host: &Host<Roost>, error: super::ServerError) -> ProcessError {
         match host.disk_fault() {
-            Some(fault) => Error::Disk(fault, error),
-            None => Error::Server(error),
+            Some(fault) => ProcessError::Disk(fault, error),
+            None => ProcessError::Server(error),
         }
     }
 
     fn disk_fault(&self) -> Option<DiskFault> {
         match self {
-            Error::Disk(fault, _) => Some(*fault),
-            Error::Start(error) => error.disk_fault(),
+            ProcessError::Disk(fault, _) => Some(*fault),
+            ProcessError::Start(error) => error.disk_fault(),
             _ => None,
         }
     }
 
     fn exit_code(&self) -> u8 {
         match self {
-            Error::Config(_) | Error::Tls(_) => EXIT_CONFIG,
+            ProcessError::Config(_) | ProcessError::Tls(_) => EXIT_CONFIG,
             _ if self.disk_fault().is_some() => EXIT_DISK,
             _ => 1,
         }
@@ -103,98 +105,99 @@ pub fn main() -> ExitCode {
 
 /// Runs `roostd`, with its flags and its configuration, and with a program's own balancer policies and interceptors.
 pub fn main_with(extensions: Extensions) -> ExitCode {
-    let args = arguments();
-    if let Some(folder) = &args.write_manuals {
-        return manuals::write(Args::command(), folder)
-            .map_or_else(|error| complain(&error, 1), |()| ExitCode::SUCCESS);
+    let args = parse_args();
+    if let Some(dir) = &args.write_manuals {
+        return manuals::write(RoostdArgs::command(), dir).map_or_else(|error| fail(&error, 1), |()| ExitCode::SUCCESS);
     }
-    if let Some(Command::Config(command)) = args.command {
+    if let Some(RoostdCommand::Config(command)) = args.command {
         return config_command::run(command, &args, &extensions);
     }
     let runtime = match Builder::new_multi_thread().thread_name(SERVER_THREADS).enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return complain(&error, 1),
+        Err(error) => return fail(&error, 1),
     };
     // From here on SIGHUP does not end the process, and one that comes during the start is not lost.
     let hangups = match runtime.block_on(async { signal(SignalKind::hangup()) }) {
         Ok(hangups) => hangups,
-        Err(error) => return complain(&Error::Signals(error), 1),
+        Err(error) => return fail(&ProcessError::Signals(error), 1),
     };
-    let (base, Resolved { config, warnings, .. }) = match configuration(&args, extensions) {
+    let (base, ResolvedConfig { config, warnings, .. }) = match load_config(&args, extensions) {
         Ok(read) => read,
-        Err(error) => return complain(&error, EXIT_CONFIG),
+        Err(error) => return fail(&error, EXIT_CONFIG),
     };
     if let Err(error) = telemetry::init(&config.log) {
-        return complain(&error, EXIT_CONFIG);
+        return fail(&error, EXIT_CONFIG);
     }
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-    stop_when_raft_panics();
+    abort_on_raft_panic();
     supervisor::raise_open_files_limit();
-    let outcome = runtime.block_on(serve(&config, &base, Reloads { args, hangups }));
+    let outcome = runtime.block_on(serve(&config, &base, ConfigReloader { args, hangups }));
     let damage = outcome.as_ref().err().filter(|error| error.disk_fault() == Some(DiskFault::Damaged));
-    let replaces_itself = || damage.is_some_and(|error| healing::may_give_up_disk(&config, error));
-    let decided_early = mutation::active("lead-while-damaged").then(replaces_itself);
+    let should_self_heal = || damage.is_some_and(|error| healing::can_discard_data(&config, error));
+    let decided_early = mutation::active("lead-while-damaged").then(should_self_heal);
     // The wait is necessary. Tasks of open connections hold the database, and RocksDB aborts if it is used or closed
     // while the process is exiting.
-    runtime.shutdown_timeout(END_TIMEOUT);
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     sockets::shut_down_all();
-    if decided_early.unwrap_or_else(replaces_itself) {
-        let error = healing::start_empty(&config);
+    if decided_early.unwrap_or_else(should_self_heal) {
+        let error = healing::restart_empty(&config);
         tracing::error!(%error, "this node cannot replace itself");
     }
-    let has_passed = damage.is_some_and(|error| healing::is_readable_again(&config, error));
+    let was_transient = damage.is_some_and(|error| healing::is_readable_again(&config, error));
     if config.ephemeral {
         // The directory was created for this run, and a leftover does no harm.
         let _ = std::fs::remove_dir_all(&config.node.data_dir);
     }
     match outcome {
-        Ok(()) | Err(Error::Stopped) => ExitCode::SUCCESS,
-        Err(_) if has_passed => complain(&"the disk has failed a read that now succeeds; start this node again", 1),
-        Err(error) if config.joins() && error.exit_code() == EXIT_DISK => {
-            complain(&format_args!("{error}. With cluster.join, a start on an empty directory is enough"), EXIT_DISK)
+        Ok(()) | Err(ProcessError::Stopped) => ExitCode::SUCCESS,
+        Err(_) if was_transient => fail(&"the disk has failed a read that now succeeds; start this node again", 1),
+        Err(error) if config.uses_join() && error.exit_code() == EXIT_DISK => {
+            fail(&format_args!("{error}. With cluster.join, a start on an empty directory is enough"), EXIT_DISK)
         }
-        Err(error) => complain(&error, error.exit_code()),
+        Err(error) => fail(&error, error.exit_code()),
     }
 }
 
-fn configuration(args: &Args, extensions: Extensions) -> Result<(Base, Resolved), ConfigError> {
-    let base = Base { sources: Sources::of_process(args)?, extensions };
-    let resolved = base.resolve(&Overrides::default())?;
+fn load_config(args: &RoostdArgs, extensions: Extensions) -> Result<(BaseConfig, ResolvedConfig), ConfigError> {
+    let base = BaseConfig { sources: ConfigSources::from_process(args)?, extensions };
+    let resolved = base.resolve(&ConfigOverrides::default())?;
     Ok((base, resolved))
 }
 
-/// What a node needs to read its files again.
-struct Reloads {
-    args: Args,
+/// Reloads the configuration files on SIGHUP.
+struct ConfigReloader {
+    args: RoostdArgs,
     hangups: Signal,
 }
 
-impl Reloads {
+impl ConfigReloader {
     async fn run(mut self, settings: Arc<SettingsUpdater>) {
         while self.hangups.recv().await.is_some() {
             let args = self.args.clone();
             let settings = settings.clone();
-            let reading = tokio::task::spawn_blocking(move || settings.reload(Sources::of_process(&args)?));
+            let reading = tokio::task::spawn_blocking(move || settings.reload(ConfigSources::from_process(&args)?));
             match reading.await {
                 Ok(Ok(())) => tracing::info!("SIGHUP: the configuration was read again"),
-                Ok(Err(error)) => tracing::error!(error = %one_line(&error), "SIGHUP: the settings stay as they are"),
+                Ok(Err(error)) => {
+                    tracing::error!(error = %format_error(&error), "SIGHUP: the settings stay as they are")
+                }
                 Err(error) => tracing::error!(%error, "SIGHUP: the settings stay as they are"),
             }
         }
     }
 }
 
-fn arguments() -> Args {
-    let matches = Args::command().version(crate::BUILD).get_matches();
-    Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+fn parse_args() -> RoostdArgs {
+    let matches = RoostdArgs::command().version(crate::BUILD).get_matches();
+    RoostdArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
 }
 
-/// Aborts the process if one of Raft's own threads panics. Otherwise the node would seem to run, while its peers can
-/// replace a dead node. The panic of a command only rejects that command.
-fn stop_when_raft_panics() {
-    let report = std::panic::take_hook();
+/// Aborts the process if a Raft thread panics. Peers can replace a dead node, but not one that only appears to run. A
+/// panic while applying a command only rejects that command.
+fn abort_on_raft_panic() {
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        report(panic);
+        default_hook(panic);
         if matches!(std::thread::current().name(), Some(RAFT_THREADS | "wal-sync")) && !invariant::catches_panics() {
             std::process::abort();
         }
@@ -202,37 +205,39 @@ fn stop_when_raft_panics() {
 }
 
 /// Prints the error in one line on stderr, whatever the log settings.
-fn complain(error: &dyn std::fmt::Display, code: u8) -> ExitCode {
+fn fail(error: &dyn std::fmt::Display, code: u8) -> ExitCode {
     eprintln!("roostd: {error}");
     ExitCode::from(code)
 }
 
 /// `config` is the node's own configuration, without the cluster's settings.
-async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Error> {
-    let (_trigger, shutdown) = shutdown::on_signals().map_err(Error::Signals)?;
-    let tls = Links::load(&config.tls)?;
-    tokio::spawn(tls.clone().follow());
-    let listeners = Listeners::bind(&config.listen, &Budget::of(config)).await?.secured(&tls);
-    let (_claimed, boot) = claim_data_dir(config).map_err(Error::Boot)?;
-    let keyring = Keyring::of(config);
-    tokio::spawn(keyring.clone().follow());
+async fn serve(config: &Config, base: &BaseConfig, reloader: ConfigReloader) -> Result<(), ProcessError> {
+    let (_trigger, shutdown) = shutdown::on_signals().map_err(ProcessError::Signals)?;
+    let tls = TlsLinks::load(&config.tls)?;
+    tokio::spawn(tls.clone().watch());
+    let listeners = Listeners::bind(&config.listen, &MemoryBudget::from_config(config)).await?.with_tls(&tls);
+    let (_dir_lock, boot) = claim_data_dir(config).map_err(ProcessError::Boot)?;
+    let keyring = Keyring::from_config(config);
+    tokio::spawn(keyring.clone().watch_files());
     let mut startup = Startup::begin(config, listeners, shutdown.clone());
-    let own = startup.locate(config).await?;
+    let advertised = startup.resolve_addresses(config).await?;
     let mut background = JoinSet::new();
-    background.spawn(tls.clone().warn_of_refusal(own.peer.clone()));
-    let host = startup.start_host(config, &own, host_config(config, &keyring), tls.peer.connector.dial()).await?;
-    let replica = Arc::new(HostReplica::new(host.clone()));
-    start_watchdog(&host, replica.clone(), &config.listen).map_err(Error::Watchdog)?;
-    let config = &at_start(base, config, replica.as_ref());
-    check_log(replica.as_ref(), config)?;
-    let services = Services::secured(replica, config, boot, keyring.clone(), tls.clone());
+    background.spawn(tls.clone().monitor_own_certificate(advertised.peer.clone()));
+    let host =
+        startup.start_host(config, &advertised, host_config(config, &keyring), tls.peer.connector.dial()).await?;
+    let raft = Arc::new(HostRaftNode::new(host.clone()));
+    start_watchdog(&host, raft.clone(), &config.listen).map_err(ProcessError::Watchdog)?;
+    let config = &startup_config(base, config, raft.as_ref());
+    check_wal_kind(raft.as_ref(), config)?;
+    let services = NodeServices::with_tls(raft, config, boot, keyring.clone(), tls.clone());
     let health = services.health.clone();
-    services.metrics.register(|registry| host.register_metrics(registry, move || !health.without_quorum()));
-    services.health.await_probe();
+    services.metrics.register(|registry| host.register_metrics(registry, move || !health.is_quorum_lost()));
+    services.health.require_probe();
     let vitals = VitalsSource { config: services.config.clone(), tls: tls.clone(), health: services.health.clone() };
-    let operated = HostNode::new(host.clone(), services.oracle.clone(), services.proposer.clone(), own.clone(), vitals);
-    let operated = Arc::new(operated);
-    let node = Node::new(services, config, EtcdSettings::of(config, &keyring), operated.clone(), base)?;
+    let host_node =
+        HostNode::new(host.clone(), services.oracle.clone(), services.proposer.clone(), advertised.clone(), vitals);
+    let host_node = Arc::new(host_node);
+    let node = ServerNode::new(services, config, EtcdSettings::from_config(config, &keyring), host_node.clone(), base)?;
     let listeners = startup.finish(&host, &config.listen, &tls).await?;
     tracing::info!(
         node = host.node_id(),
@@ -247,37 +252,37 @@ async fn serve(config: &Config, base: &Base, reloads: Reloads) -> Result<(), Err
         data = %config.node.data_dir.display(),
         "roostd serves"
     );
-    background.spawn(reloads.run(node.settings.clone()));
+    background.spawn(reloader.run(node.settings.clone()));
     background.spawn(log_when_removed(host.clone()));
-    let contacts = background.spawn_on(host.log_contacts(), host.runtime());
-    // The peers may be stopping too, which is no outage.
+    let contacts = background.spawn_on(host.log_reachability(), host.runtime());
+    // Stop logging lost contacts on shutdown: the peers may be stopping too, which is not an outage.
     background.spawn(super::stopped(&shutdown).map(move |()| contacts.abort()));
-    let address = admin::Address { peer: own.peer, client: own.client, internal: own.internal };
+    let address = admin::Address { peer: advertised.peer, client: advertised.client, internal: advertised.internal };
     background.spawn(check_own_addresses(config.listen.clone(), address.clone()));
-    let fixed = config.cluster.initial_members.iter().map(|listed| &listed.peer);
-    let configured = fixed.chain(&config.cluster.join).map(ToString::to_string).collect();
-    background.spawn(moved::tell_cluster(operated, node.services.peers.clone(), address, configured));
+    let initial = config.cluster.initial_members.iter().map(|entry| &entry.peer);
+    let configured = initial.chain(&config.cluster.join).map(ToString::to_string).collect();
+    background.spawn(address_change::publish_addresses(host_node, node.services.peers.clone(), address, configured));
     let outcome = super::run(node, listeners, raft_services(&host), host.runtime(), &shutdown).await;
     let Err(error) = outcome else { return Ok(()) };
-    // A failed node waits for no call: its heartbeats would keep the others from electing a leader.
+    // Stop Raft without draining calls, because a failed node's heartbeats would prevent an election.
     if !mutation::active("lead-while-damaged") {
         host.stop_raft().await;
     }
-    Err(Error::of_running(&host, error))
+    Err(ProcessError::from_server(&host, error))
 }
 
 /// Returns the lock of the directory, and the boot id.
 fn claim_data_dir(config: &Config) -> std::io::Result<(File, u64)> {
     let (dir, storage) = (&config.node.data_dir, &config.storage);
-    let claimed = data_dir::claim(dir)?;
-    DiskGuard::new(dir, storage.min_free_bytes, storage.ballast_bytes).make_room_for_start()?;
-    Ok((claimed, boot_id::next(dir)?))
+    let dir_lock = data_dir::claim(dir)?;
+    DiskGuard::new(dir, storage.min_free_bytes, storage.ballast_bytes).free_space_for_startup()?;
+    Ok((dir_lock, boot_id::next(dir)?))
 }
 
-fn start_watchdog(host: &Host<Roost>, replica: Arc<dyn Replica>, listen: &Listen) -> std::io::Result<()> {
+fn start_watchdog(host: &Host<Roost>, raft: Arc<dyn RaftNode>, listen: &ListenConfig) -> std::io::Result<()> {
     let watchdog = Watchdog {
         progress: host.progress(),
-        replica: Arc::downgrade(&replica),
+        raft: Arc::downgrade(&raft),
         raft_runtime: host.runtime().clone(),
         server_runtime: Handle::current(),
         caller_ports: [listen.client.port(), listen.internal.port()],
@@ -285,13 +290,13 @@ fn start_watchdog(host: &Host<Roost>, replica: Arc<dyn Replica>, listen: &Listen
     watchdog.start()
 }
 
-async fn check_own_addresses(listen: Listen, own: admin::Address) {
-    moved::check_own("client", listen.client, &own.client).await;
-    moved::check_own("internal", listen.internal, &own.internal).await;
-    moved::check_own("peer", listen.peer, &own.peer).await;
+async fn check_own_addresses(listen: ListenConfig, advertised: admin::Address) {
+    address_change::check_advertised("client", listen.client, &advertised.client).await;
+    address_change::check_advertised("internal", listen.internal, &advertised.internal).await;
+    address_change::check_advertised("peer", listen.peer, &advertised.peer).await;
 }
 
-pub(super) fn member(configured: &roost_core::config::Member) -> Member {
+pub(super) fn to_raft_member(configured: &roost_core::config::MemberConfig) -> Member {
     Member {
         peer: configured.peer.as_str().to_owned(),
         client: configured.client.as_str().to_owned(),
@@ -301,7 +306,7 @@ pub(super) fn member(configured: &roost_core::config::Member) -> Member {
 
 fn host_config(config: &Config, keyring: &Keyring) -> HostConfig {
     let initial: BTreeMap<u64, Member> =
-        config.cluster.initial_members.iter().map(|listed| (listed.id, member(listed))).collect();
+        config.cluster.initial_members.iter().map(|entry| (entry.id, to_raft_member(entry))).collect();
     let bytes = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
     let (raft, storage) = (&config.raft, &config.storage);
     HostConfig {

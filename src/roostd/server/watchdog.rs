@@ -1,7 +1,7 @@
 //! A thread that takes the node out of service when one of its parts hangs, usually on the disk. It needs neither of
 //! the runtimes, and never touches the disk.
 //!
-//! Times are counted in its own polls, so a pause of the whole process or machine does not count.
+//! Stalls are measured in watchdog polls, so a pause of the whole process or machine does not count.
 
 use std::fs;
 use std::io;
@@ -9,24 +9,24 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::raft_node::RaftNode;
 use roost_core::process::sockets;
 use roost_raft::host::HostProgress;
 use roost_raft::mutation;
 use tokio::runtime::Handle;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// After this time, Milvus must hear from a blocked server to write again within 3 s of an election.
+/// A blocked server disconnects its callers after this time, so that Milvus can write again within 3 s of an election.
 const SERVER_BLOCKED_MAX: Duration = Duration::from_secs(2);
-/// An entry that takes this long on the leader stops all writes, while the others may have applied it.
+/// A leader that takes this long to apply an entry blocks all writes, although its followers may have applied it.
 const APPLY_STALL_MAX: Duration = Duration::from_secs(5);
-/// The callers have left long before, so this may outlast the short stalls of network disks.
+/// Time until the process aborts. Callers fail over much earlier, so it can outlast brief network disk stalls.
 const HANG_MAX: Duration = Duration::from_secs(30);
 
 pub(super) const SERVER_THREADS: &str = "roost";
 pub(super) const RAFT_THREADS: &str = "raft";
 
-/// How long each part has stood still.
+/// How long each part has been stalled.
 #[derive(Clone, Copy, Debug, Default)]
 struct Stalls {
     sync: Duration,
@@ -40,13 +40,13 @@ enum WatchdogAction {
     /// Transfers the leadership.
     Resign(&'static str),
     /// Also disconnects the callers, whom the server cannot answer.
-    Withdraw(&'static str),
+    ResignAndDisconnect(&'static str),
     Abort(&'static str),
 }
 
 impl Stalls {
     fn action(self) -> Option<WatchdogAction> {
-        // A transfer may fail, and callers may connect again.
+        // Repeat the action periodically, because a leadership transfer may fail and callers may reconnect.
         let is_due =
             |stall: Duration, max: Duration| !stall.is_zero() && stall.as_millis().is_multiple_of(max.as_millis());
         if self.sync >= HANG_MAX {
@@ -56,7 +56,7 @@ impl Stalls {
         } else if self.server >= HANG_MAX {
             Some(WatchdogAction::Abort("the server's threads are blocked"))
         } else if is_due(self.server, SERVER_BLOCKED_MAX) {
-            Some(WatchdogAction::Withdraw("the server's threads are blocked"))
+            Some(WatchdogAction::ResignAndDisconnect("the server's threads are blocked"))
         } else if is_due(self.apply, APPLY_STALL_MAX) {
             Some(WatchdogAction::Resign("an entry of the Raft log is not applied"))
         } else {
@@ -67,10 +67,10 @@ impl Stalls {
 
 pub(super) struct Watchdog {
     pub progress: HostProgress,
-    pub replica: Weak<dyn Replica>,
+    pub raft: Weak<dyn RaftNode>,
     pub raft_runtime: Handle,
     pub server_runtime: Handle,
-    /// Those of the client and the internal listener.
+    /// The ports of the client and internal listeners.
     pub caller_ports: [u16; 2],
 }
 
@@ -91,43 +91,43 @@ impl Watchdog {
             thread::sleep(POLL_INTERVAL);
             let stalls = Stalls {
                 sync: sync.poll(self.progress.sync_in_flight()),
-                apply: apply.poll(self.progress.leader_applying()),
+                apply: apply.poll(self.progress.applied_index_if_behind()),
                 raft: raft.poll(),
                 server: server.poll(),
             };
             match stalls.action() {
-                Some(WatchdogAction::Resign(why)) => self.resign(why),
-                Some(WatchdogAction::Withdraw(why)) => {
+                Some(WatchdogAction::Resign(reason)) => self.resign(reason),
+                Some(WatchdogAction::ResignAndDisconnect(reason)) => {
                     sockets::disconnect_callers(&self.caller_ports);
-                    self.resign(why);
+                    self.resign(reason);
                 }
-                Some(WatchdogAction::Abort(why)) => abort(why),
+                Some(WatchdogAction::Abort(reason)) => abort(reason),
                 None => {}
             }
         }
     }
 
-    fn resign(&self, why: &'static str) {
-        log(move || tracing::error!(why, "this node hangs, and makes way for the others; check its disk"));
-        let replica = self.replica.clone();
+    fn resign(&self, reason: &'static str) {
+        spawn_log(move || tracing::error!(reason, "this node hangs, and makes way for the others; check its disk"));
+        let raft = self.raft.clone();
         self.raft_runtime.spawn(async move {
-            if let Some(replica) = replica.upgrade() {
-                let _ = tokio::time::timeout(super::TRANSFER_WAIT, replica.hand_over()).await;
+            if let Some(raft) = raft.upgrade() {
+                let _ = tokio::time::timeout(super::TRANSFER_TIMEOUT, raft.transfer_leadership()).await;
             }
         });
     }
 }
 
 /// An orderly exit would wait for RocksDB.
-fn abort(why: &'static str) -> ! {
+fn abort(reason: &'static str) -> ! {
     sockets::shut_down_all();
-    log(move || tracing::error!(why, "this node has hung for {HANG_MAX:?}, and stops; check its disk"));
+    spawn_log(move || tracing::error!(reason, "this node has hung for {HANG_MAX:?}, and stops; check its disk"));
     thread::sleep(POLL_INTERVAL);
     std::process::abort()
 }
 
-/// Writing the log may be what hangs, so it gets a thread of its own.
-fn log(write: impl FnOnce() + Send + 'static) {
+/// Logs on a new thread, because logging itself may hang.
+fn spawn_log(write: impl FnOnce() + Send + 'static) {
     let _ = thread::Builder::new().spawn(write);
 }
 
@@ -152,12 +152,12 @@ impl<Work: PartialEq> StallTimer<Work> {
     }
 }
 
-/// Measures how long a runtime has not run a task, although none of its threads wanted the processor. A runtime that is
-/// only busy or starved does not count.
+/// Measures how long a runtime has failed to run a probe task while none of its threads was runnable. A runtime that is
+/// merely busy or starved of CPU does not count as blocked.
 struct RuntimeProbe {
     runtime: Handle,
     thread_name: &'static str,
-    /// The task in flight has a clone.
+    /// The pending probe task holds a clone.
     token: Arc<()>,
     blocked: Duration,
 }
@@ -181,7 +181,7 @@ impl RuntimeProbe {
     }
 }
 
-/// Only Linux tells that.
+/// Reads `/proc`, so it always returns false outside Linux.
 fn all_threads_sleep(name: &str) -> bool {
     let Ok(threads) = fs::read_dir("/proc/self/task") else { return false };
     let runnable = format!("({name}) R");
@@ -212,16 +212,16 @@ mod tests {
     }
 
     #[test]
-    fn a_node_first_makes_way_and_stops_only_much_later() {
+    fn a_node_resigns_first_and_aborts_much_later() {
         let after = |seconds, stalls: fn(Duration) -> Stalls| stalls(Duration::from_secs(seconds)).action();
         let server = |server| Stalls { server, ..Stalls::default() };
         assert_eq!([after(0, server), after(1, server), after(3, server)], [None, None, None]);
-        assert!(matches!(after(2, server), Some(WatchdogAction::Withdraw(_))));
+        assert!(matches!(after(2, server), Some(WatchdogAction::ResignAndDisconnect(_))));
         assert!(matches!(after(30, server), Some(WatchdogAction::Abort(_))));
         let sync = |sync| Stalls { sync, ..Stalls::default() };
         assert_eq!(after(20, sync), None);
         assert!(matches!(after(30, sync), Some(WatchdogAction::Abort(_))));
-        // Every node would meet the same long entry again after a restart.
+        // An apply stall never aborts, because every node would hit the same slow entry again after a restart.
         assert!(matches!(after(60, |apply| Stalls { apply, ..Stalls::default() }), Some(WatchdogAction::Resign(_))));
     }
 

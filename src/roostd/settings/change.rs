@@ -1,47 +1,47 @@
-//! Turns an operator's request into a command, and checks the configuration that would result from it.
+//! Turns a request to change settings into a command, and validates the configuration that would result.
 
 use std::collections::BTreeSet;
 
-use roost_core::config::milvus_keys::{self, Effect, MilvusConfig, normalized};
-use roost_core::config::{Config, Problem, is_within};
+use roost_core::config::milvus_keys::{self, KeyEffect, MilvusConfig, normalize};
+use roost_core::config::{Config, ConfigProblem, is_within};
 use roost_core::pb::settings::{Change, ChangeSettingsRequest, Ignored};
-use roost_core::state::settings::{ChangeSettings, MAX_CHANGES, Stored, Value};
+use roost_core::state::settings::{ChangeSettings, MAX_CHANGES, StoredSetting, StoredSettings};
 
-use super::merge::{Base, LOG_KIND, fixed, is_fixed, label, one_line};
+use super::merge::{BaseConfig, WAL_KIND_KEY, format_error, is_node_local, label, node_local_error};
 
-/// Later than all stored values.
-const NOW: (i64, u64) = (i64::MAX, u64::MAX);
+/// A write position that sorts after those of all stored values.
+const LATEST: (i64, u64) = (i64::MAX, u64::MAX);
 
-/// A change that has passed the checks.
-pub struct Plan {
+/// A validated settings change.
+pub struct SettingsPlan {
     pub command: ChangeSettings,
-    /// The settings of Roost and the labels of Milvus' keys that it concerns.
+    /// The affected Roost settings and the labels of the affected Milvus keys.
     pub keys: BTreeSet<String>,
     pub warnings: Vec<String>,
 }
 
-/// What a change is checked against.
-pub struct Planner<'a> {
-    pub base: &'a Base,
-    pub stored: &'a Stored,
-    /// The stored values that are left out already.
+/// The state against which a change is validated.
+pub struct SettingsPlanner<'a> {
+    pub base: &'a BaseConfig,
+    pub stored: &'a StoredSettings,
+    /// The stored values that are already being ignored.
     pub ignored: &'a [Ignored],
     pub root: &'a str,
 }
 
-impl Planner<'_> {
-    pub fn plan(&self, request: &ChangeSettingsRequest) -> Result<Plan, String> {
+impl SettingsPlanner<'_> {
+    pub fn plan(&self, request: &ChangeSettingsRequest) -> Result<SettingsPlan, String> {
         if !(1..=MAX_CHANGES).contains(&request.changes.len()) {
             return Err(format!("name 1 to {MAX_CHANGES} settings"));
         }
         let revision = self.stored.revision;
         let command = ChangeSettings { revision, root: self.root.to_owned(), own: Vec::new(), milvus: Vec::new() };
-        let mut plan = Plan { command, keys: BTreeSet::new(), warnings: Vec::new() };
-        let own_keys: Vec<String> = Config::default().settings().into_keys().collect();
-        let mut named = BTreeSet::new();
+        let mut plan = SettingsPlan { command, keys: BTreeSet::new(), warnings: Vec::new() };
+        let roost_keys: Vec<String> = Config::default().settings().into_keys().collect();
+        let mut seen = BTreeSet::new();
         for change in &request.changes {
-            let is_milvus = request.milvus_names || self.is_milvus(change, &own_keys)?;
-            if !named.insert((is_milvus, normalized(&change.key))) {
+            let is_milvus = request.milvus_names || self.is_milvus(change, &roost_keys)?;
+            if !seen.insert((is_milvus, normalize(&change.key))) {
                 return Err(format!("{} is named twice", change.key));
             }
             if is_milvus {
@@ -51,73 +51,78 @@ impl Planner<'_> {
                 plan.command.own.push((change.key.clone(), change.value.clone()));
             }
         }
-        let warnings = self.check(&plan.command)?;
-        let concerned = warnings.iter().filter(|warning| plan.keys.contains(&warning.key));
-        plan.warnings.extend(concerned.map(Problem::to_string));
+        let warnings = self.validate(&plan.command)?;
+        let relevant = warnings.iter().filter(|warning| plan.keys.contains(&warning.key));
+        plan.warnings.extend(relevant.map(ConfigProblem::to_string));
         Ok(plan)
     }
 
-    /// A name that both have is Roost's.
-    fn is_milvus(&self, Change { key, value }: &Change, own_keys: &[String]) -> Result<bool, String> {
+    /// Whether the change refers to a Milvus key. If both Roost and Milvus have the name, Roost's setting wins.
+    fn is_milvus(&self, Change { key, value }: &Change, roost_keys: &[String]) -> Result<bool, String> {
         let is_stored = self.stored.values.iter().any(|stored| !stored.is_milvus && stored.name == *key);
-        if own_keys.contains(key) || is_stored {
+        if roost_keys.contains(key) || is_stored {
             return Ok(false);
         }
         let is_removal = value.is_none() && self.spellings(key).next().is_some();
-        if is_removal || normalized(key) == LOG_KIND || milvus_keys::find(key).is_some() {
+        if is_removal || normalize(key) == WAL_KIND_KEY || milvus_keys::find(key).is_some() {
             return Ok(true);
         }
-        if let Some(example) = own_keys.iter().find(|own| is_within(own, key)) {
+        if let Some(example) = roost_keys.iter().find(|name| is_within(name, key)) {
             return Err(format!("{key} is a group of settings: name one, such as {example}"));
         }
         Err(format!("{key} is no setting of Roost, and no known key of Milvus; --milvus sets it for the nodes anyway"))
     }
 
-    /// Returns the stored keys of Milvus that mean this one.
-    fn spellings(&self, key: &str) -> impl Iterator<Item = &Value> {
-        let name = normalized(key);
-        self.stored.values.iter().filter(move |value| value.is_milvus && normalized(&value.name) == name)
+    /// Returns the stored Milvus values whose keys normalize to the same name as `key`.
+    fn spellings(&self, key: &str) -> impl Iterator<Item = &StoredSetting> {
+        let name = normalize(key);
+        self.stored.values.iter().filter(move |value| value.is_milvus && normalize(&value.name) == name)
     }
 
-    fn add_milvus(&self, plan: &mut Plan, Change { key, value }: &Change) -> Result<(), String> {
-        if normalized(key) == LOG_KIND {
+    fn add_milvus(&self, plan: &mut SettingsPlan, Change { key, value }: &Change) -> Result<(), String> {
+        if normalize(key) == WAL_KIND_KEY {
             return Err(format!("{key}: the log of a cluster cannot be changed"));
         }
-        let row = milvus_keys::find(key);
-        // Milvus finds the members of a group by their spelling.
-        let name = if row.is_some_and(|row| row.name.ends_with('*')) { key.clone() } else { normalized(key) };
+        let spec = milvus_keys::find(key);
+        // Milvus looks up the keys of a parameter group by their exact spelling, so do not normalize those.
+        let name = if spec.is_some_and(|spec| spec.name.ends_with('*')) { key.clone() } else { normalize(key) };
         for old in self.spellings(key) {
-            plan.keys.extend(self.base.given_by(old).into_iter().map(|given| given.key));
+            plan.keys.extend(self.base.translate(old).into_iter().map(|setting| setting.key));
             if value.is_none() || old.name != name {
                 plan.command.milvus.push((old.name.clone(), None));
             }
         }
         let Some(text) = value.clone() else { return Ok(()) };
-        let new = Value { name, text, is_milvus: true, written: NOW };
-        plan.keys.extend(self.base.given_by(&new).into_iter().map(|given| given.key));
+        let new = StoredSetting { name, text, is_milvus: true, revisions: LATEST };
+        plan.keys.extend(self.base.translate(&new).into_iter().map(|setting| setting.key));
         plan.keys.insert(label(&new));
-        if let Some(Effect::Unused(reason)) = row.map(|row| row.effect) {
+        if let Some(KeyEffect::Unused(reason)) = spec.map(|spec| spec.effect) {
             plan.warnings.push(format!("{key} has no effect on Roost: {reason}"));
         }
-        plan.warnings.extend(MilvusConfig::warning_about(key, &new.text).as_ref().map(Problem::to_string));
+        plan.warnings.extend(MilvusConfig::lint_override(key, &new.text).as_ref().map(ConfigProblem::to_string));
         plan.command.milvus.push((new.name, Some(new.text)));
         Ok(())
     }
 
-    /// The new values must be valid, and so must all that are in force now. Returns the warnings about the result.
-    fn check(&self, command: &ChangeSettings) -> Result<Vec<Problem>, String> {
+    /// Fails if a new value is invalid or would invalidate an active one. Returns the resulting warnings.
+    fn validate(&self, command: &ChangeSettings) -> Result<Vec<ConfigProblem>, String> {
         let mut values = self.stored.values.clone();
         let mut written = Vec::new();
         for (is_milvus, changes) in [(true, &command.milvus), (false, &command.own)] {
             for (name, text) in changes {
                 values.retain(|value| value.is_milvus != is_milvus || value.name != *name);
-                written.extend(text.clone().map(|text| Value { name: name.clone(), text, is_milvus, written: NOW }));
+                written.extend(text.clone().map(|text| StoredSetting {
+                    name: name.clone(),
+                    text,
+                    is_milvus,
+                    revisions: LATEST,
+                }));
             }
         }
-        self.check_settings_of(&written)?;
+        self.check_settable(&written)?;
         let labels: Vec<String> = written.iter().map(label).collect();
         values.extend(written);
-        let merged = self.base.merge(&values).map_err(|error| one_line(&error))?;
+        let merged = self.base.merge(&values).map_err(|error| format_error(&error))?;
         let is_new = |key: &String| labels.contains(key) || self.ignored.iter().all(|old| old.key != *key);
         let Some(Ignored { key, reason }) = merged.ignored.into_iter().find(|ignored| is_new(&ignored.key)) else {
             return Ok(merged.warnings);
@@ -125,14 +130,14 @@ impl Planner<'_> {
         Err(if reason.starts_with(&key) { reason } else { format!("{key}: {reason}") })
     }
 
-    fn check_settings_of(&self, written: &[Value]) -> Result<(), String> {
+    fn check_settable(&self, written: &[StoredSetting]) -> Result<(), String> {
         for value in written {
-            for given in self.base.given_by(value) {
-                if is_fixed(&given.key) {
-                    return Err(fixed(&given.key));
+            for setting in self.base.translate(value) {
+                if is_node_local(&setting.key) {
+                    return Err(node_local_error(&setting.key));
                 }
-                if value.is_milvus && written.iter().any(|other| !other.is_milvus && other.name == given.key) {
-                    return Err(format!("{} is set twice, also as {}", given.key, value.name));
+                if value.is_milvus && written.iter().any(|other| !other.is_milvus && other.name == setting.key) {
+                    return Err(format!("{} is set twice, also as {}", setting.key, value.name));
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! The filter of the log: `log.level`, and the directives that an operator has added for a while.
+//! The logging filter: `log.level`, plus temporary override directives from an operator.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,10 @@ pub(super) struct LogLevel {
 
 #[derive(Default)]
 struct State {
-    added: String,
-    /// `None`: until the process ends.
-    until: Option<Instant>,
-    /// The directives of the present filter.
+    overrides: String,
+    /// `None` keeps the overrides until the process exits.
+    expiry: Option<Instant>,
+    /// The directives of the active filter.
     applied: String,
 }
 
@@ -27,25 +27,25 @@ impl LogLevel {
         Arc::new(LogLevel { config, state: Mutex::default() })
     }
 
-    pub fn added(&self) -> String {
-        self.state.lock().added.clone()
+    pub fn overrides(&self) -> String {
+        self.state.lock().overrides.clone()
     }
 
-    /// Replaces the added directives, which must be valid.
-    pub fn add(self: &Arc<Self>, directives: String, duration: Option<Duration>) {
-        // Before the change, which may silence the audit log.
+    /// Replaces the override directives, which must be valid.
+    pub fn set_overrides(self: &Arc<Self>, directives: String, duration: Option<Duration>) {
+        // Log first, because the change may silence the audit log.
         tracing::warn!(?directives, ?duration, "an operator changes the log level");
-        let until = duration.and_then(|duration| Instant::now().checked_add(duration));
+        let expiry = duration.and_then(|duration| Instant::now().checked_add(duration));
         {
             let mut state = self.state.lock();
-            state.added = directives;
-            state.until = until;
+            state.overrides = directives;
+            state.expiry = expiry;
         }
         self.apply();
-        if let Some(until) = until {
+        if let Some(expiry) = expiry {
             let this = self.clone();
             tokio::spawn(async move {
-                tokio::time::sleep_until(until).await;
+                tokio::time::sleep_until(expiry).await;
                 this.apply();
             });
         }
@@ -54,13 +54,13 @@ impl LogLevel {
     /// Brings the filter up to date.
     pub fn apply(&self) {
         let mut state = self.state.lock();
-        if state.until.take_if(|until| *until <= Instant::now()).is_some() {
-            state.added.clear();
+        if state.expiry.take_if(|expiry| *expiry <= Instant::now()).is_some() {
+            state.overrides.clear();
         }
         let mut directives = self.config.get().log.level.clone();
-        if !state.added.is_empty() {
-            // Of two directives for one target, the later one counts.
-            directives = format!("{directives},{}", state.added);
+        if !state.overrides.is_empty() {
+            // If two directives have the same target, the later one wins.
+            directives = format!("{directives},{}", state.overrides);
         }
         if directives == state.applied {
             return;
@@ -80,8 +80,8 @@ mod tests {
     async fn added_directives_end_at_the_time_of_the_last_call() {
         let level = LogLevel::new(LiveConfig::default());
         let configured = LiveConfig::default().get().log.level.clone();
-        level.add("debug".into(), Some(Duration::from_secs(10)));
-        level.add("trace".into(), Some(Duration::from_secs(60)));
+        level.set_overrides("debug".into(), Some(Duration::from_secs(10)));
+        level.set_overrides("trace".into(), Some(Duration::from_secs(60)));
         tokio::time::sleep(Duration::from_secs(30)).await;
         assert_eq!(level.state.lock().applied, format!("{configured},trace"));
         tokio::time::sleep(Duration::from_secs(31)).await;

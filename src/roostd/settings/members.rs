@@ -1,66 +1,70 @@
-//! Asks the other members about their settings, on their internal listeners.
+//! Sends settings requests to the other members' internal listeners.
 
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use roost_core::cluster::peers::{MemberAddress, Peers};
-use roost_core::cluster::replica::Peer;
+use roost_core::cluster::raft_node::ClusterMember;
 use roost_core::limits;
 use roost_core::pb::settings::settings_client::SettingsClient;
 use roost_core::pb::settings::{NodeSettings, SetLogLevelRequest, ShowSettingsRequest, Unconfirmed};
 use tonic::Request;
 
-/// How long a member that hangs delays a call.
-const ANSWER_WAIT: Duration = Duration::from_secs(5);
+/// Limits how long an unresponsive member can delay a call.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a member is asked.
 #[derive(Clone)]
-pub(super) enum Question {
+pub(super) enum MemberRequest {
     Settings,
     LogLevel(SetLogLevelRequest),
 }
 
-/// Returns the answers, and the members that gave none. The answer to a log level has only the node's id.
-pub(super) async fn ask(
+/// Returns the responses and the members that failed. A log level response contains only the node ID.
+pub(super) async fn fan_out(
     peers: &Peers,
-    members: &[Peer],
-    question: &Question,
+    members: &[ClusterMember],
+    message: &MemberRequest,
     deadline: Instant,
 ) -> (Vec<NodeSettings>, Vec<Unconfirmed>) {
-    // The caller must still learn who did not answer.
-    let wait = ANSWER_WAIT.min(deadline.saturating_duration_since(Instant::now()) / 4 * 3);
-    let calls = members.iter().map(|member| call(peers, member, question.clone(), wait));
+    // Time out before the caller does, so that it still learns which members did not respond.
+    let timeout = MEMBER_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 4 * 3);
+    let calls = members.iter().map(|member| call(peers, member, message.clone(), timeout));
     let outcomes = join_all(calls.collect::<Vec<_>>()).await;
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     let mut unconfirmed = Vec::new();
     for (member, outcome) in members.iter().zip(outcomes) {
         let reason = match outcome {
-            Ok(answer) if answer.node == member.id => {
-                answers.push(answer);
+            Ok(response) if response.node == member.id => {
+                responses.push(response);
                 continue;
             }
-            Ok(answer) => format!("node {} answers at its address", answer.node),
-            Err(why) => why,
+            Ok(response) => format!("node {} answers at its address", response.node),
+            Err(reason) => reason,
         };
         unconfirmed.push(Unconfirmed { node: member.id, reason: format!("{}: {reason}", member.internal) });
     }
-    (answers, unconfirmed)
+    (responses, unconfirmed)
 }
 
-async fn call(peers: &Peers, member: &Peer, question: Question, wait: Duration) -> Result<NodeSettings, String> {
-    let asking = peers.ask(MemberAddress::Internal(&member.internal), wait, |channel| async move {
+async fn call(
+    peers: &Peers,
+    member: &ClusterMember,
+    message: MemberRequest,
+    timeout: Duration,
+) -> Result<NodeSettings, String> {
+    let rpc = peers.call(MemberAddress::Internal(&member.internal), timeout, |channel| async move {
         let mut client = SettingsClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX);
-        Ok(match question {
-            Question::Settings => {
+        Ok(match message {
+            MemberRequest::Settings => {
                 let mut request = Request::new(ShowSettingsRequest { all_members: false });
-                request.set_timeout(wait);
-                client.show_settings(request).await?.map(|mut shown| shown.nodes.pop().unwrap_or_default())
+                request.set_timeout(timeout);
+                client.show_settings(request).await?.map(|mut reply| reply.nodes.pop().unwrap_or_default())
             }
-            Question::LogLevel(request) => {
+            MemberRequest::LogLevel(request) => {
                 let set = client.set_log_level(SetLogLevelRequest { node: member.id, forwarded: true, ..request });
                 set.await?.map(|_| NodeSettings { node: member.id, ..Default::default() })
             }
         })
     });
-    asking.await
+    rpc.await
 }

@@ -1,8 +1,8 @@
-//! Settings that change while a cluster runs (`proto/roost/settings.proto`).
+//! Dynamic settings, which can be changed while the cluster runs (`proto/roost/settings.proto`).
 //!
-//! - `merge`: puts the cluster's values above a node's own; `updater`: keeps the result in force on this node;
-//! - `change`: checks a change before it is proposed; `members`: asks the other nodes;
-//! - `report`: what operators see; `log_level`: the filter of the log.
+//! - `merge` overlays the cluster's values on a node's configuration; `updater` applies the result to this node.
+//! - `change` validates a change before it is proposed; `members` queries the other nodes.
+//! - `report` formats settings for operators; `log_level` manages the logging filter.
 
 mod change;
 mod log_level;
@@ -18,13 +18,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use roost_core::admin::readiness::Health;
+use roost_core::admin::readiness::NodeHealth;
 use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::{CallError, grpc};
+use roost_core::cluster::call_error::{CallError, to_grpc};
 use roost_core::cluster::metastore::{Metastore, reply};
-use roost_core::cluster::method_table::{Api, MethodTable, Row};
+use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_core::cluster::peers::Peers;
-use roost_core::config::Overrides;
+use roost_core::config::ConfigOverrides;
 use roost_core::error::Rejection;
 use roost_core::pb::settings::settings_server::{self, SettingsServer};
 use roost_core::pb::settings::{
@@ -33,103 +33,104 @@ use roost_core::pb::settings::{
 };
 use roost_core::process::shutdown::Shutdown;
 use roost_core::rpc::component::{Component, limited};
-use roost_core::services::Services;
+use roost_core::services::NodeServices;
 use roost_core::state::settings::MAX_CHANGES;
 use roost_core::state::{Command, Reply};
 use tokio::sync::Mutex;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
-use change::Planner;
-use members::Question;
+use change::SettingsPlanner;
+use members::MemberRequest;
 
-pub use merge::{Base, one_line};
-pub use updater::{SettingsUpdater, at_start, check_log};
+pub use merge::{BaseConfig, format_error};
+pub use updater::{SettingsUpdater, check_wal_kind, startup_config};
 
 const LOG_LEVEL: &str = "log.level";
-/// How long a node waits for a leader before it shows what it has.
-const BARRIER_WAIT: Duration = Duration::from_secs(3);
+/// How long a node waits for the read barrier before it reports possibly stale settings.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Directives that must last longer belong in `log.level`.
 const LOG_LEVEL_TIME_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// The service. Cheap to clone.
+/// Cheap to clone.
 #[derive(Clone)]
-pub struct Settings {
+pub struct SettingsService {
     updater: Arc<SettingsUpdater>,
     metastore: Metastore,
     peers: Arc<Peers>,
-    readiness: Arc<Health>,
-    /// Lets one change at a time be checked and committed, because the log rejects one that another has overtaken.
-    changing: Arc<Mutex<()>>,
+    readiness: Arc<NodeHealth>,
+    /// Serializes changes, because the state machine rejects a change that was validated against an older revision.
+    change_lock: Arc<Mutex<()>>,
 }
 
-impl Settings {
+impl SettingsService {
     pub const METHODS: MethodTable = MethodTable {
         service: "roost.settings.v1.Settings",
-        api: Api::Internal,
-        rows: &[
-            Row::here("ShowSettings").unaudited().viewer(),
-            Row::log("ChangeSettings"),
-            Row::here("GetMilvusValues").unaudited().viewer(),
-            Row::here("SetLogLevel"),
+        api: ApiKind::Internal,
+        methods: &[
+            MethodSpec::local("ShowSettings").unaudited().viewer(),
+            MethodSpec::write("ChangeSettings"),
+            MethodSpec::local("GetMilvusValues").unaudited().viewer(),
+            MethodSpec::local("SetLogLevel"),
         ],
     };
 
-    pub fn new(services: &Services, updater: Arc<SettingsUpdater>) -> Self {
+    pub fn new(services: &NodeServices, updater: Arc<SettingsUpdater>) -> Self {
         let (metastore, readiness) = (services.metastore.clone(), services.health.clone());
-        Settings { updater, metastore, peers: services.peers.clone(), readiness, changing: Arc::default() }
+        SettingsService { updater, metastore, peers: services.peers.clone(), readiness, change_lock: Arc::default() }
     }
 
     fn node_id(&self) -> u64 {
-        self.metastore.replica().node_id()
+        self.metastore.raft().node_id()
     }
 
     /// Returns whether this node has all changes that were acknowledged before the call.
     async fn catch_up(&self, call: &Call) -> bool {
-        if self.readiness.without_quorum() {
+        if self.readiness.is_quorum_lost() {
             return false;
         }
-        let wait = BARRIER_WAIT.min(call.deadline.saturating_duration_since(Instant::now()) / 2);
-        self.metastore.replica().read_barrier(Instant::now() + wait).await.is_ok()
+        let timeout = BARRIER_TIMEOUT.min(call.deadline.saturating_duration_since(Instant::now()) / 2);
+        self.metastore.raft().read_barrier(Instant::now() + timeout).await.is_ok()
     }
 
-    async fn own_settings(&self, call: &Call) -> Result<NodeSettings, CallError> {
+    async fn local_settings(&self, call: &Call) -> Result<NodeSettings, CallError> {
         let current = self.catch_up(call).await;
         let (settings, ignored) = self
             .updater
             .with_state(|state, running| (report::settings(state, running), state.merged.ignored.clone()))
             .await?;
-        let log_directives = self.updater.log_level.added();
+        let log_directives = self.updater.log_level.overrides();
         Ok(NodeSettings { node: self.node_id(), current, settings, ignored, log_directives })
     }
 
     async fn show(&self, call: &Call, all_members: bool) -> Result<ShowSettingsResponse, CallError> {
-        let mut others = self.metastore.replica().members();
+        let mut others = self.metastore.raft().members();
         others.retain(|member| all_members && member.id != self.node_id());
-        let asking = members::ask(&self.peers, &others, &Question::Settings, call.deadline);
-        let (own, (mut nodes, unconfirmed)) = tokio::join!(self.own_settings(call), asking);
-        nodes.insert(0, own?);
+        let remote = members::fan_out(&self.peers, &others, &MemberRequest::Settings, call.deadline);
+        let (local, (mut nodes, unconfirmed)) = tokio::join!(self.local_settings(call), remote);
+        nodes.insert(0, local?);
         Ok(ShowSettingsResponse { nodes, unconfirmed })
     }
 
     async fn change(&self, call: &Call, request: ChangeSettingsRequest) -> Result<ChangeSettingsResponse, CallError> {
-        let turn = self.changing.lock().await;
-        self.metastore.barrier(call).await?;
+        let guard = self.change_lock.lock().await;
+        self.metastore.read_barrier(call).await?;
         let planning = self.updater.with_state(move |state, running| {
             let root = &running.etcd.root_path;
-            Planner { base: &state.base, stored: &state.stored, ignored: &state.merged.ignored, root }.plan(&request)
+            SettingsPlanner { base: &state.base, stored: &state.stored, ignored: &state.merged.ignored, root }
+                .plan(&request)
         });
         let plan = match planning.await? {
             Ok(plan) => plan,
             Err(reason) => {
-                // Succeeds if an earlier copy of this call was committed.
-                self.metastore.refuse(call, Rejection::invalid(reason), reply!(Reply::SettingsChanged => ())).await?;
-                return Ok(report::confirmation(self.show(call, true).await?, &Default::default(), Vec::new()));
+                // This succeeds instead of rejecting if the call is a retry whose earlier attempt was committed.
+                self.metastore.reject(call, Rejection::invalid(reason), reply!(Reply::SettingsChanged => ())).await?;
+                return Ok(report::change_response(self.show(call, true).await?, &Default::default(), Vec::new()));
             }
         };
         self.metastore.propose(call, Command::Settings(plan.command), reply!(Reply::SettingsChanged => ())).await?;
-        drop(turn);
-        Ok(report::confirmation(self.show(call, true).await?, &plan.keys, plan.warnings))
+        drop(guard);
+        Ok(report::change_response(self.show(call, true).await?, &plan.keys, plan.warnings))
     }
 
     async fn milvus_values(&self, call: &Call, keys: Vec<String>) -> Result<GetMilvusValuesResponse, CallError> {
@@ -146,82 +147,83 @@ impl Settings {
         if duration > Some(LOG_LEVEL_TIME_MAX) {
             return Err(Rejection::invalid("for more than 30 days, set log.level").into());
         }
-        let directives = self.checked_directives(request.directives.clone()).await?;
-        let own = self.node_id();
-        let is_meant = |id: u64| request.node == 0 || request.node == id;
-        let mut others = self.metastore.replica().members();
-        others.retain(|member| !request.forwarded && member.id != own && is_meant(member.id));
-        if others.is_empty() && !is_meant(own) {
-            return Err(Rejection::invalid(format!("node {own} knows no member {}", request.node)).into());
+        let directives = self.parse_directives(request.directives.clone()).await?;
+        let local = self.node_id();
+        let is_target = |id: u64| request.node == 0 || request.node == id;
+        let mut others = self.metastore.raft().members();
+        others.retain(|member| !request.forwarded && member.id != local && is_target(member.id));
+        if others.is_empty() && !is_target(local) {
+            return Err(Rejection::invalid(format!("node {local} knows no member {}", request.node)).into());
         }
         let mut confirmed = Vec::new();
-        if is_meant(own) {
-            self.updater.log_level.add(directives, duration);
-            confirmed.push(own);
+        if is_target(local) {
+            self.updater.log_level.set_overrides(directives, duration);
+            confirmed.push(local);
         }
-        let (answers, unconfirmed) =
-            members::ask(&self.peers, &others, &Question::LogLevel(request), call.deadline).await;
-        confirmed.extend(answers.iter().map(|answer| answer.node));
+        let (responses, unconfirmed) =
+            members::fan_out(&self.peers, &others, &MemberRequest::LogLevel(request), call.deadline).await;
+        confirmed.extend(responses.iter().map(|response| response.node));
         confirmed.sort_unstable();
         Ok(SetLogLevelResponse { confirmed, unconfirmed })
     }
 
-    /// Reads directives as the value of `log.level` is read.
-    async fn checked_directives(&self, directives: String) -> Result<String, CallError> {
+    /// Validates `directives` with the parser of `log.level`.
+    async fn parse_directives(&self, directives: String) -> Result<String, CallError> {
         if directives.trim().is_empty() {
             return Ok(String::new());
         }
-        let overrides = Overrides { own: BTreeMap::from([(LOG_LEVEL.to_owned(), directives)]), ..Default::default() };
+        let overrides =
+            ConfigOverrides { roost: BTreeMap::from([(LOG_LEVEL.to_owned(), directives)]), ..Default::default() };
         let resolving = self.updater.with_state(move |state, _| state.base.resolve(&overrides));
-        let resolved = resolving.await?.map_err(|error| Rejection::invalid(merge::one_line(&error)))?;
+        let resolved = resolving.await?.map_err(|error| Rejection::invalid(merge::format_error(&error)))?;
         match resolved.warnings.iter().find(|warning| warning.key == LOG_LEVEL) {
-            Some(doubt) => Err(Rejection::invalid(doubt.to_string()).into()),
+            Some(warning) => Err(Rejection::invalid(warning.to_string()).into()),
             None => Ok(resolved.config.log.level),
         }
     }
 }
 
 #[tonic::async_trait]
-impl settings_server::Settings for Settings {
+impl settings_server::Settings for SettingsService {
     async fn show_settings(
         &self,
         request: Request<ShowSettingsRequest>,
     ) -> Result<Response<ShowSettingsResponse>, Status> {
-        let call = Call::of(&request)?;
-        grpc(self.show(&call, request.into_inner().all_members).await)
+        let call = Call::from_request(&request)?;
+        to_grpc(self.show(&call, request.into_inner().all_members).await)
     }
 
     async fn change_settings(
         &self,
         request: Request<ChangeSettingsRequest>,
     ) -> Result<Response<ChangeSettingsResponse>, Status> {
-        let call = Call::of(&request)?;
-        grpc(self.change(&call, request.into_inner()).await)
+        let call = Call::from_request(&request)?;
+        to_grpc(self.change(&call, request.into_inner()).await)
     }
 
     async fn get_milvus_values(
         &self,
         request: Request<GetMilvusValuesRequest>,
     ) -> Result<Response<GetMilvusValuesResponse>, Status> {
-        let call = Call::of(&request)?;
-        grpc(self.milvus_values(&call, request.into_inner().keys).await)
+        let call = Call::from_request(&request)?;
+        to_grpc(self.milvus_values(&call, request.into_inner().keys).await)
     }
 
     async fn set_log_level(
         &self,
         request: Request<SetLogLevelRequest>,
     ) -> Result<Response<SetLogLevelResponse>, Status> {
-        let call = Call::of(&request)?;
-        grpc(self.log_level(&call, request.into_inner()).await)
+        let call = Call::from_request(&request)?;
+        to_grpc(self.log_level(&call, request.into_inner()).await)
     }
 }
 
-impl Component for Settings {
+impl Component for SettingsService {
     fn methods(&self) -> &'static [MethodTable] {
-        &[Settings::METHODS]
+        &[SettingsService::METHODS]
     }
 
-    fn add_to(&self, routes: Routes) -> Routes {
+    fn add_routes(&self, routes: Routes) -> Routes {
         routes.add_service(limited!(SettingsServer<_>, self.clone()))
     }
 

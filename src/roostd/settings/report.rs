@@ -2,26 +2,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_core::config::milvus_keys::{self, Effect, normalized};
-use roost_core::config::secrecy::{HIDDEN, is_secret_setting, without_logins};
-use roost_core::config::{Config, Origin, Scope, Secret};
+use roost_core::config::milvus_keys::{self, KeyEffect, normalize};
+use roost_core::config::redact::{REDACTED, is_secret_setting, redact_urls};
+use roost_core::config::{Config, Secret, SettingScope, ValueOrigin};
 use roost_core::pb::settings::{ChangeSettingsResponse, MilvusValue, Setting, ShowSettingsResponse, Unconfirmed};
-use roost_core::state::settings::Value;
+use roost_core::state::settings::StoredSetting;
 
 use super::merge::label;
-use super::updater::State;
+use super::updater::SettingsState;
 
-/// Returns the settings that have another value in `next`, with that value.
-pub fn differences(running: &Config, next: &Config) -> BTreeMap<String, String> {
+/// Returns the settings that differ in `next`, with their new values.
+pub fn diff(running: &Config, next: &Config) -> BTreeMap<String, String> {
     let before = running.settings();
     let mut changed = next.settings();
     changed.retain(|key, value| before.get(key) != Some(&*value));
     for ((key, old), (_, new)) in secrets(running).into_iter().zip(secrets(next)) {
         if old != new {
-            changed.insert(key.to_owned(), HIDDEN.to_owned());
+            changed.insert(key.to_owned(), REDACTED.to_owned());
         }
     }
-    // Each reading of `--dev` makes up another directory.
+    // With `--dev`, each configuration load generates a new data directory.
     if running.ephemeral && next.ephemeral {
         changed.remove("node.data_dir");
     }
@@ -42,93 +42,97 @@ fn secrets(config: &Config) -> [(&'static str, Option<&Secret>); 6] {
 }
 
 /// Returns all settings of Roost, and then the stored keys of Milvus.
-pub fn settings(state: &State, running: &Config) -> Vec<Setting> {
+pub fn settings(state: &SettingsState, running: &Config) -> Vec<Setting> {
     let defaults = Config::default().settings();
-    let mut pending = differences(running, &state.merged.config);
+    let mut pending = diff(running, &state.merged.config);
     let fingerprints = running.store_fingerprints();
-    let own = running.settings().into_iter().map(|(key, value)| Setting {
-        value: without_logins(&value),
+    let roost = running.settings().into_iter().map(|(key, value)| Setting {
+        value: redact_urls(&value),
         fingerprint: fingerprints.get(key.as_str()).cloned().unwrap_or_default(),
         default_value: defaults.get(&key).cloned().unwrap_or_default(),
-        origin: state.merged.origins.get(&key).unwrap_or(&Origin::Default).to_string(),
-        scope: Scope::of(&key).unwrap_or(Scope::Node).name().to_owned(),
-        pending: pending.remove(&key).map(|value| without_logins(&value)),
+        origin: state.merged.origins.get(&key).unwrap_or(&ValueOrigin::Default).to_string(),
+        scope: SettingScope::for_key(&key).unwrap_or(SettingScope::Node).name().to_owned(),
+        pending: pending.remove(&key).map(|value| redact_urls(&value)),
         key,
     });
-    own.chain(state.stored.values.iter().filter(|value| value.is_milvus).map(of_milvus)).collect()
+    roost.chain(state.stored.values.iter().filter(|value| value.is_milvus).map(milvus_setting)).collect()
 }
 
-fn of_milvus(value: &Value) -> Setting {
-    let shipped = milvus_keys::find(&value.name).map_or("", |row| row.shipped);
-    let shown = |text: &str| if is_secret_setting(&value.name, text) { HIDDEN.to_owned() } else { text.to_owned() };
+fn milvus_setting(value: &StoredSetting) -> Setting {
+    let default = milvus_keys::find(&value.name).map_or("", |spec| spec.shipped);
+    let redact = |text: &str| if is_secret_setting(&value.name, text) { REDACTED.to_owned() } else { text.to_owned() };
     Setting {
         key: label(value),
-        value: shown(&value.text),
-        default_value: shown(shipped),
-        origin: Origin::Cluster.to_string(),
+        value: redact(&value.text),
+        default_value: redact(default),
+        origin: ValueOrigin::Cluster.to_string(),
         scope: "milvus".to_owned(),
         pending: None,
         fingerprint: String::new(),
     }
 }
 
-/// Returns the answer to a change of these keys, from what the members show after it.
-pub fn confirmation(
-    shown: ShowSettingsResponse,
+/// Builds the response to a change of `keys` from the settings that the members report afterwards.
+pub fn change_response(
+    members: ShowSettingsResponse,
     keys: &BTreeSet<String>,
     warnings: Vec<String>,
 ) -> ChangeSettingsResponse {
-    let mut settings = shown.nodes.first().map(|leader| leader.settings.clone()).unwrap_or_default();
+    let mut settings = members.nodes.first().map(|leader| leader.settings.clone()).unwrap_or_default();
     settings.retain(|setting| keys.contains(&setting.key));
-    let unconfirmed = shown.unconfirmed;
-    let mut answer = ChangeSettingsResponse { settings, confirmed: Vec::new(), unconfirmed, warnings };
-    for member in shown.nodes {
+    let unconfirmed = members.unconfirmed;
+    let mut response = ChangeSettingsResponse { settings, confirmed: Vec::new(), unconfirmed, warnings };
+    for member in members.nodes {
         let node = member.node;
-        // A value may contradict the files of one node.
+        // A value may conflict with one node's local configuration.
         let ignored = member.ignored.into_iter().find(|ignored| keys.contains(&ignored.key));
         match ignored {
-            Some(ignored) => answer.unconfirmed.push(Unconfirmed { node, reason: ignored.reason }),
-            None if member.current => answer.confirmed.push(node),
-            None => answer.unconfirmed.push(Unconfirmed { node, reason: "it has not caught up with the log".into() }),
+            Some(ignored) => response.unconfirmed.push(Unconfirmed { node, reason: ignored.reason }),
+            None if member.current => response.confirmed.push(node),
+            None => response.unconfirmed.push(Unconfirmed { node, reason: "it has not caught up with the log".into() }),
         }
     }
-    answer.confirmed.sort_unstable();
-    answer
+    response.confirmed.sort_unstable();
+    response
 }
 
-/// Returns the values of Milvus' keys, with Milvus' names of their sources and its texts for errors.
-pub fn milvus_values(state: &State, running: &Config, keys: Vec<String>) -> Vec<MilvusValue> {
-    let shown = running.shown();
-    let answer = |key: String| {
-        let found = milvus_value(state, &shown, &key);
-        let exists = found.is_some() || milvus_keys::find(&key).is_some();
-        if exists && is_secret_setting(&key, found.as_ref().map_or("", |(text, _)| text.as_str())) {
+/// Looks up Milvus keys, using Milvus' own source names and error messages.
+pub fn milvus_values(state: &SettingsState, running: &Config, keys: Vec<String>) -> Vec<MilvusValue> {
+    let effective = running.list_settings();
+    let lookup = |key: String| {
+        let entry = milvus_value(state, &effective, &key);
+        let exists = entry.is_some() || milvus_keys::find(&key).is_some();
+        if exists && is_secret_setting(&key, entry.as_ref().map_or("", |(text, _)| text.as_str())) {
             return MilvusValue { key, error: "access to sensitive config key is denied".into(), ..Default::default() };
         }
-        match found {
+        match entry {
             Some((value, source)) => MilvusValue { key, value, source: source.to_owned(), error: String::new() },
             None => MilvusValue { error: format!("{key}: key not found"), key, ..Default::default() },
         }
     };
-    keys.into_iter().map(answer).collect()
+    keys.into_iter().map(lookup).collect()
 }
 
-fn milvus_value(state: &State, shown: &BTreeMap<String, String>, key: &str) -> Option<(String, &'static str)> {
-    let row = milvus_keys::find(key).filter(|row| !row.name.ends_with('*'));
-    if let Some(row) = row
-        && let Effect::Taken { setting, .. } = row.effect
-        && state.merged.origins.get(setting).is_some_and(|origin| !matches!(origin, Origin::Milvus { .. }))
-        && let Some(value) = shown.get(row.name)
+fn milvus_value(
+    state: &SettingsState,
+    effective: &BTreeMap<String, String>,
+    key: &str,
+) -> Option<(String, &'static str)> {
+    let spec = milvus_keys::find(key).filter(|spec| !spec.name.ends_with('*'));
+    if let Some(spec) = spec
+        && let KeyEffect::Mapped { setting, .. } = spec.effect
+        && state.merged.origins.get(setting).is_some_and(|origin| !matches!(origin, ValueOrigin::Milvus { .. }))
+        && let Some(value) = effective.get(spec.name)
     {
         return Some((value.clone(), "RuntimeSource"));
     }
-    let name = normalized(key);
-    if let Some(stored) = state.stored.values.iter().rfind(|one| one.is_milvus && normalized(&one.name) == name) {
+    let name = normalize(key);
+    if let Some(stored) = state.stored.values.iter().rfind(|value| value.is_milvus && normalize(&value.name) == name) {
         return Some((stored.text.clone(), "EtcdSource"));
     }
     match state.base.sources.milvus().value(key) {
         Some((value, source)) if source.starts_with("the variable") => Some((value, "EnvironmentSource")),
         Some((value, _)) => Some((value, "FileSource")),
-        None => row.map(|row| (row.shipped.to_owned(), "FileSource")),
+        None => spec.map(|spec| (spec.shipped.to_owned(), "FileSource")),
     }
 }

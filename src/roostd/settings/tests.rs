@@ -1,38 +1,39 @@
-//! Tests of the merge of stored values, and of the checks before a change.
+//! Tests of merging stored values and of validating changes.
 
-use roost_core::config::{Config, Secret, Sources};
+use roost_core::config::{Config, ConfigSources, Secret};
 use roost_core::pb::settings::{Change, ChangeSettingsRequest};
-use roost_core::state::settings::{Stored, Value};
+use roost_core::state::settings::{StoredSetting, StoredSettings};
 
-use super::change::{Plan, Planner};
-use super::merge::{Base, Merged};
+use super::change::{SettingsPlan, SettingsPlanner};
+use super::merge::{BaseConfig, MergedConfig};
 use super::report;
 
 type Changes<'a> = &'a [(&'a str, Option<&'a str>)];
 
-fn base() -> Base {
-    Base { sources: Sources::of(Config::default()), extensions: Default::default() }
+fn base() -> BaseConfig {
+    BaseConfig { sources: ConfigSources::from_config(Config::default()), extensions: Default::default() }
 }
 
 /// Each value is newer than the one before. Names that begin with `config/` are keys of Milvus.
-fn stored(values: &[(&str, &str)]) -> Stored {
-    let value = |((name, text), revision): (&(&str, &str), i64)| Value {
+fn stored(values: &[(&str, &str)]) -> StoredSettings {
+    let value = |((name, text), revision): (&(&str, &str), i64)| StoredSetting {
         name: name.trim_start_matches("config/").to_owned(),
         text: (*text).to_owned(),
         is_milvus: name.starts_with("config/"),
-        written: (revision, 0),
+        revisions: (revision, 0),
     };
-    Stored { revision: 3, values: values.iter().zip(1..).map(value).collect() }
+    StoredSettings { revision: 3, values: values.iter().zip(1..).map(value).collect() }
 }
 
-fn merged(values: &[(&str, &str)]) -> Merged {
+fn merged(values: &[(&str, &str)]) -> MergedConfig {
     base().merge(&stored(values).values).unwrap()
 }
 
-fn plan(values: &[(&str, &str)], changes: Changes<'_>) -> Result<Plan, String> {
+fn plan(values: &[(&str, &str)], changes: Changes<'_>) -> Result<SettingsPlan, String> {
     let change = |(key, value): &(&str, Option<&str>)| Change { key: (*key).into(), value: value.map(str::to_owned) };
     let request = ChangeSettingsRequest { changes: changes.iter().map(change).collect(), milvus_names: false };
-    Planner { base: &base(), stored: &stored(values), ignored: &merged(values).ignored, root: "by-dev" }.plan(&request)
+    SettingsPlanner { base: &base(), stored: &stored(values), ignored: &merged(values).ignored, root: "by-dev" }
+        .plan(&request)
 }
 
 #[test]
@@ -46,7 +47,7 @@ fn the_newer_of_two_values_wins() {
 
 #[test]
 fn unusable_values_are_named_and_do_not_block_the_others() {
-    let Merged { config, ignored, .. } = merged(&[
+    let MergedConfig { config, ignored, .. } = merged(&[
         ("limits.max_shards", "many"),
         ("config/minio.secretAccessKey", "hunter2"),
         ("config/minio.bucketName", "a-bucket"),
@@ -67,7 +68,7 @@ fn unusable_values_are_named_and_do_not_block_the_others() {
 #[test]
 fn a_later_value_makes_an_earlier_one_valid() {
     let values = [("tso.max_clock_ahead_ms", "1000"), ("limits.max_shards", "x"), ("tso.window_ms", "200")];
-    let Merged { config, ignored, .. } = merged(&values);
+    let MergedConfig { config, ignored, .. } = merged(&values);
     assert_eq!((config.tso.max_clock_ahead_ms, ignored.len()), (1000, 1));
 }
 
@@ -75,7 +76,7 @@ fn a_later_value_makes_an_earlier_one_valid() {
 fn a_change_warns_of_what_milvus_would_misread_or_ignore() {
     let warnings = |key: &str, value: &str| {
         let changes = vec![Change { key: key.to_owned(), value: Some(value.to_owned()) }];
-        let planner = Planner { base: &base(), stored: &stored(&[]), ignored: &[], root: "by-dev" };
+        let planner = SettingsPlanner { base: &base(), stored: &stored(&[]), ignored: &[], root: "by-dev" };
         planner.plan(&ChangeSettingsRequest { changes, milvus_names: true }).unwrap().warnings.join("\n")
     };
     assert!(warnings("proxy.maxTaskNum", "10s").contains("as 0"));
@@ -108,7 +109,7 @@ fn a_change_is_refused_with_its_key() {
 #[test]
 fn a_name_of_milvus_replaces_its_other_spellings_beside_an_ignored_value() {
     let values = [("limits.max_shards", "many"), ("config/rootCoord/maxPartitionNum", "200")];
-    let Plan { command, keys, .. } = plan(&values, &[("rootCoord.maxPartitionNum", Some("300"))]).unwrap();
+    let SettingsPlan { command, keys, .. } = plan(&values, &[("rootCoord.maxPartitionNum", Some("300"))]).unwrap();
     let expected =
         [("rootCoord/maxPartitionNum".into(), None), ("rootcoordmaxpartitionnum".into(), Some("300".into()))];
     assert_eq!((command.revision, command.milvus), (3, Vec::from(expected)));
@@ -119,6 +120,6 @@ fn a_name_of_milvus_replaces_its_other_spellings_beside_an_ignored_value() {
 fn a_changed_secret_is_a_difference_without_its_value() {
     let mut next = Config::default();
     next.object_storage.secret_access_key = Secret::new("hunter2");
-    let differences = Vec::from_iter(report::differences(&Config::default(), &next));
+    let differences = Vec::from_iter(report::diff(&Config::default(), &next));
     assert_eq!(differences, [("object_storage.secret_access_key".to_owned(), "(secret)".to_owned())]);
 }

@@ -1,10 +1,10 @@
-//! An in-memory cache of decoded descriptions of collections and encoded listings of databases. Its size and the age of
-//! its entries are limited, and it is filled when the node starts.
+//! An in-memory cache of decoded collection descriptions and encoded ShowCollections replies (listings). It is bounded
+//! in size and entry age, and is warmed up when the node starts.
 //!
-//! Entries that are read behind a barrier are never older than the barrier. The host sends the events of an entry after
-//! its rows are readable and before it reports the entry as applied. Each reader first applies all pending events, so
-//! stale entries are evicted by then. An entry is added only if no event has arrived since before it was read from the
-//! tables. Adding entries and applying events use the same lock.
+//! A lookup after a read barrier never returns data older than the barrier. The Raft host publishes a log entry's
+//! events after its rows become readable and before reporting it as applied. Each reader first applies all pending
+//! events, which evicts stale entries. A value is inserted only if no invalidation has arrived since its read from the
+//! tables began. Inserts and invalidations take the same lock.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use moka::sync::Cache;
 use parking_lot::Mutex;
 use prost::Message;
-use roost_core::cluster::replica::{Change, ChangeFeed, Replica};
+use roost_core::cluster::raft_node::{ChangeFeed, RaftNode, StateChange};
 use roost_core::pb::milvus::DescribeCollectionResponse;
 use roost_core::pb::store;
 use roost_core::process::shutdown::Shutdown;
@@ -22,65 +22,64 @@ use roost_core::{config, schema};
 
 use super::describe;
 
-mod counts;
 mod listings;
+mod metrics;
 mod warm_up;
 
-use counts::Counts;
-pub use counts::cache_series;
-pub use listings::Listing;
-use listings::Listings;
+pub use listings::EncodedListing;
+use listings::ListingCache;
+use metrics::CacheMetrics;
+pub use metrics::cache_series;
 
 /// The estimated memory of a decoded description, as a multiple of its encoded size.
 const DECODED_FACTOR: usize = 4;
-/// The fraction of the memory that names may use in addition, and the memory of a name besides its own bytes.
-const HINTS_PART: u64 = 16;
-const HINT_BYTES: usize = 64;
-/// The fraction of the memory that listings may use in addition.
-const LISTINGS_PART: u64 = 4;
-/// A year. Nodes are upgraded more often.
-const FOR_EVER: Duration = Duration::from_secs(365 * 86_400);
-/// How long events are gathered before they are applied without readers, so that few events are pending.
+/// Name hints may use this fraction (1/n) of the capacity on top of it. Each hint costs its key plus a fixed overhead.
+const HINT_CAPACITY_DIVISOR: u64 = 16;
+const HINT_OVERHEAD_BYTES: usize = 64;
+/// Listings may use this fraction (1/n) of the capacity on top of it.
+const LISTING_CAPACITY_DIVISOR: u64 = 4;
+/// One year, which is effectively unlimited because nodes are upgraded more often.
+const UNLIMITED_TTL: Duration = Duration::from_secs(365 * 86_400);
+/// How long the background task batches events before applying them, which keeps the backlog small without readers.
 const APPLY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The descriptions of a collection for both kinds of callers.
+/// A collection's description in both forms: for clients and for Milvus components.
 #[derive(Debug)]
-pub(super) struct Described {
+pub(super) struct CachedCollection {
     client: DescribeCollectionResponse,
     internal: DescribeCollectionResponse,
 }
 
-/// Caches the catalogue of this node's tables.
+/// Caches collection metadata read from this node's tables.
 pub struct MetadataCache {
-    replica: Arc<dyn Replica>,
+    raft: Arc<dyn RaftNode>,
     /// Descriptions by collection id, valid as of the applied events.
-    collections: Cache<i64, Arc<Described>>,
-    /// Ids of collections by `database\0name`. A hint may be stale, so the description that it leads to must have the
-    /// name or alias.
+    collections: Cache<i64, Arc<CachedCollection>>,
+    /// Collection ids by `database\0name`. A hint may be stale, so a lookup checks the name against the description.
     hints: Cache<String, i64>,
-    feed: Mutex<Feed>,
-    counts: Counts,
-    settings: config::Cache,
+    state: Mutex<CacheState>,
+    metrics: CacheMetrics,
+    settings: config::CacheConfig,
 }
 
-struct Feed {
+struct CacheState {
     changes: ChangeFeed,
-    seen: Seen,
-    listings: Listings,
+    epochs: Epochs,
+    listings: ListingCache,
 }
 
-/// Numbers of applied events.
+/// Invalidation counters, used to detect a change that raced with a read.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seen {
+struct Epochs {
     /// Events that changed descriptions.
-    changes: u64,
+    descriptions: u64,
     /// Events that changed listings.
-    relisted: u64,
+    listings: u64,
 }
 
-/// Marks the start of a read from the tables.
-pub(super) struct Reading {
-    seen: Seen,
+/// The epochs at the start of a read from the tables.
+pub(super) struct ReadToken {
+    epochs: Epochs,
 }
 
 /// The cache entries that an event makes stale.
@@ -93,134 +92,141 @@ struct Invalidation {
 }
 
 impl MetadataCache {
-    pub fn new(replica: Arc<dyn Replica>, settings: &config::Cache) -> Arc<Self> {
+    pub fn new(raft: Arc<dyn RaftNode>, settings: &config::CacheConfig) -> Arc<Self> {
         let time_to_live = Duration::from_millis(settings.time_to_live_ms);
-        let live = if time_to_live.is_zero() { FOR_EVER } else { time_to_live };
-        let weigh = |_: &i64, described: &Arc<Described>| described.bytes();
-        let collections = Cache::builder().max_capacity(settings.capacity_bytes).weigher(weigh).time_to_live(live);
-        // Names need only a small part of the memory for descriptions.
+        let ttl = if time_to_live.is_zero() { UNLIMITED_TTL } else { time_to_live };
+        let weigh = |_: &i64, entry: &Arc<CachedCollection>| entry.bytes();
+        let collections = Cache::builder().max_capacity(settings.capacity_bytes).weigher(weigh).time_to_live(ttl);
+        // Name hints need only a fraction of the memory that descriptions do.
         let hints = Cache::builder()
-            .max_capacity(settings.capacity_bytes / HINTS_PART)
-            .weigher(|name: &String, _: &i64| u32::try_from(name.len() + HINT_BYTES).unwrap_or(u32::MAX))
-            .time_to_live(live);
+            .max_capacity(settings.capacity_bytes / HINT_CAPACITY_DIVISOR)
+            .weigher(|name: &String, _: &i64| u32::try_from(name.len() + HINT_OVERHEAD_BYTES).unwrap_or(u32::MAX))
+            .time_to_live(ttl);
         Arc::new(MetadataCache {
-            feed: Mutex::new(Feed {
-                changes: replica.changes(),
-                seen: Seen::default(),
-                listings: Listings::new(settings.capacity_bytes / LISTINGS_PART, time_to_live),
+            state: Mutex::new(CacheState {
+                changes: raft.changes(),
+                epochs: Epochs::default(),
+                listings: ListingCache::new(settings.capacity_bytes / LISTING_CAPACITY_DIVISOR, time_to_live),
             }),
-            replica,
+            raft,
             collections: collections.build(),
             hints: hints.build(),
-            counts: Counts::default(),
+            metrics: CacheMetrics::default(),
             settings: settings.clone(),
         })
     }
 
     /// Returns the collection with this name or alias, with all changes that this node has applied, or `None` if it is
     /// not cached.
-    pub(super) fn named(&self, database: &str, name: &str) -> Option<Arc<Described>> {
-        self.apply_events(&mut self.feed.lock());
-        let found = self.hints.get(&hint(database, name)).and_then(|id| self.collections.get(&id));
-        self.count(found.filter(|described| described.is_called(database, name)))
+    pub(super) fn get_by_name(&self, database: &str, name: &str) -> Option<Arc<CachedCollection>> {
+        self.apply_events(&mut self.state.lock());
+        let entry = self.hints.get(&hint_key(database, name)).and_then(|id| self.collections.get(&id));
+        self.record_lookup(entry.filter(|entry| entry.has_name(database, name)))
     }
 
-    /// Like [`MetadataCache::named`], by id.
-    pub(super) fn of_id(&self, id: i64) -> Option<Arc<Described>> {
-        self.apply_events(&mut self.feed.lock());
-        self.count(self.collections.get(&id))
+    /// Like [`MetadataCache::get_by_name`], by id.
+    pub(super) fn get_by_id(&self, id: i64) -> Option<Arc<CachedCollection>> {
+        self.apply_events(&mut self.state.lock());
+        self.record_lookup(self.collections.get(&id))
     }
 
-    fn count(&self, found: Option<Arc<Described>>) -> Option<Arc<Described>> {
-        match found {
-            Some(_) => self.counts.hits.inc(),
-            None => self.counts.misses.inc(),
+    fn record_lookup(&self, entry: Option<Arc<CachedCollection>>) -> Option<Arc<CachedCollection>> {
+        match entry {
+            Some(_) => self.metrics.hits.inc(),
+            None => self.metrics.misses.inc(),
         };
-        found
+        entry
     }
 
     /// Returns the listing of this database, with all changes that this node has applied, or `None` if it is not
     /// cached.
-    pub(super) fn listing(&self, database: &str) -> Option<Listing> {
-        let mut feed = self.feed.lock();
-        self.apply_events(&mut feed);
-        let found = feed.listings.get(database);
-        match found {
-            Some(_) => self.counts.listing_hits.inc(),
-            None => self.counts.listing_misses.inc(),
+    pub(super) fn listing(&self, database: &str) -> Option<EncodedListing> {
+        let mut state = self.state.lock();
+        self.apply_events(&mut state);
+        let entry = state.listings.get(database);
+        match entry {
+            Some(_) => self.metrics.listing_hits.inc(),
+            None => self.metrics.listing_misses.inc(),
         };
-        found
+        entry
     }
 
     /// Caches a listing unless some listing has changed since the read began. Returns whether it is cached.
-    pub(super) fn keep_listing(&self, reading: &Reading, database: &store::Database, listing: Listing) -> bool {
-        let mut feed = self.feed.lock();
-        self.apply_events(&mut feed);
-        feed.seen.relisted == reading.seen.relisted && feed.listings.put(&database.name, database.id, listing)
+    pub(super) fn insert_listing(
+        &self,
+        token: &ReadToken,
+        database: &store::Database,
+        listing: EncodedListing,
+    ) -> bool {
+        let mut state = self.state.lock();
+        self.apply_events(&mut state);
+        state.epochs.listings == token.epochs.listings && state.listings.put(&database.name, database.id, listing)
     }
 
     fn listing_bytes(&self) -> u64 {
-        self.feed.lock().listings.bytes()
+        self.state.lock().listings.bytes()
     }
 
     /// Starts a read. Must be called before the view is opened from which a description or a listing is read.
-    pub(super) fn reading(&self) -> Reading {
-        let mut feed = self.feed.lock();
-        self.apply_events(&mut feed);
-        Reading { seen: feed.seen }
+    pub(super) fn begin_read(&self) -> ReadToken {
+        let mut state = self.state.lock();
+        self.apply_events(&mut state);
+        ReadToken { epochs: state.epochs }
     }
 
     /// Caches a description unless some description has changed since the read began. Returns whether it is cached.
-    pub(super) fn keep(&self, reading: &Reading, asked_name: &str, described: &Arc<Described>) -> bool {
+    pub(super) fn insert(&self, token: &ReadToken, name: &str, entry: &Arc<CachedCollection>) -> bool {
         if self.settings.capacity_bytes == 0 {
             return false;
         }
-        let mut feed = self.feed.lock();
-        self.apply_events(&mut feed);
-        if feed.seen.changes != reading.seen.changes {
+        let mut state = self.state.lock();
+        self.apply_events(&mut state);
+        if state.epochs.descriptions != token.epochs.descriptions {
             return false;
         }
-        let DescribeCollectionResponse { collection_id, db_name, .. } = &described.internal;
-        self.collections.insert(*collection_id, described.clone());
-        self.hints.insert(hint(db_name, asked_name), *collection_id);
-        self.counts.sets.inc();
+        let DescribeCollectionResponse { collection_id, db_name, .. } = &entry.internal;
+        self.collections.insert(*collection_id, entry.clone());
+        self.hints.insert(hint_key(db_name, name), *collection_id);
+        self.metrics.sets.inc();
         true
     }
 
     /// Applies the pending events and evicts the entries that they make stale.
-    fn apply_events(&self, feed: &mut Feed) {
-        while let Some(change) = feed.changes.try_next() {
+    fn apply_events(&self, state: &mut CacheState) {
+        while let Some(change) = state.changes.try_next() {
             match change {
-                Change::Events(events) => events.iter().for_each(|event| self.evict(feed, &Invalidation::by(event))),
-                Change::Reset => self.evict_all(feed),
+                StateChange::Events(events) => {
+                    events.iter().for_each(|event| self.evict(state, &Invalidation::from_event(event)))
+                }
+                StateChange::Reset => self.evict_all(state),
             }
         }
     }
 
-    fn evict(&self, feed: &mut Feed, stale: &Invalidation) {
+    fn evict(&self, state: &mut CacheState, stale: &Invalidation) {
         if let Some(id) = stale.description {
-            feed.seen.changes += 1;
-            self.counts.invalidations.inc();
+            state.epochs.descriptions += 1;
+            self.metrics.invalidations.inc();
             self.collections.invalidate(&id);
         }
         for id in stale.listings.iter().flatten() {
-            feed.seen.relisted += 1;
-            feed.listings.evict(*id);
+            state.epochs.listings += 1;
+            state.listings.evict(*id);
         }
     }
 
-    fn evict_all(&self, feed: &mut Feed) {
-        feed.seen.changes += 1;
-        feed.seen.relisted += 1;
-        feed.listings.clear();
-        self.counts.invalidations.inc();
+    fn evict_all(&self, state: &mut CacheState) {
+        state.epochs.descriptions += 1;
+        state.epochs.listings += 1;
+        state.listings.clear();
+        self.metrics.invalidations.inc();
         // `invalidate_all` compares timestamps and could also evict entries that are added right after it.
-        let held: Vec<i64> = self.collections.iter().map(|(id, _)| *id).collect();
-        held.iter().for_each(|id| self.collections.invalidate(id));
+        let ids: Vec<i64> = self.collections.iter().map(|(id, _)| *id).collect();
+        ids.iter().for_each(|id| self.collections.invalidate(id));
     }
 
     /// Fills the cache, then applies events until the node stops.
-    pub async fn follow(self: Arc<Self>, shutdown: Shutdown) {
+    pub async fn run(self: Arc<Self>, shutdown: Shutdown) {
         if self.settings.capacity_bytes == 0 {
             return;
         }
@@ -236,24 +242,24 @@ impl MetadataCache {
         }
     }
 
-    /// Applies the pending events, and returns when further ones are due.
+    /// Applies the pending events, then waits until the next batch is due.
     async fn apply_and_wait(&self) {
-        // Readers need the cache's own feed meanwhile.
-        let mut arrivals = self.replica.changes();
-        self.apply_events(&mut self.feed.lock());
-        arrivals.next().await;
-        drop(arrivals);
+        // Wait on a separate subscription, because readers need the cache's own feed in the meantime.
+        let mut changes = self.raft.changes();
+        self.apply_events(&mut self.state.lock());
+        changes.next().await;
+        drop(changes);
         tokio::time::sleep(APPLY_INTERVAL).await;
     }
 }
 
-impl Described {
-    /// Reads all data of a collection.
+impl CachedCollection {
+    /// Builds both descriptions from the tables.
     pub(super) fn read(view: &View<'_>, row: store::Collection, database: &store::Database) -> io::Result<Self> {
         let internal = describe::collection(view, row, database)?;
         let schema = internal.schema.as_ref().map(schema::client_schema);
         let client = DescribeCollectionResponse { schema, start_positions: Vec::new(), db_id: 0, ..internal.clone() };
-        Ok(Described { client, internal })
+        Ok(CachedCollection { client, internal })
     }
 
     pub(super) fn client(&self) -> &DescribeCollectionResponse {
@@ -265,25 +271,25 @@ impl Described {
     }
 
     /// Whether the name is the collection's own or one of its aliases, in this database.
-    fn is_called(&self, database: &str, name: &str) -> bool {
-        let own = &self.internal;
-        own.db_name == database && (own.collection_name == name || own.aliases.iter().any(|alias| alias == name))
+    fn has_name(&self, database: &str, name: &str) -> bool {
+        let reply = &self.internal;
+        reply.db_name == database && (reply.collection_name == name || reply.aliases.iter().any(|alias| alias == name))
     }
 
     fn bytes(&self) -> u32 {
         let encoded = self.client.encoded_len().saturating_add(self.internal.encoded_len());
-        // Many short parameters take more than the usual factor.
-        let least = memory::of_description(&self.client) + memory::of_description(&self.internal);
-        u32::try_from(encoded.saturating_mul(DECODED_FACTOR).max(least)).unwrap_or(u32::MAX)
+        // `DECODED_FACTOR` underestimates a schema with many short parameters.
+        let min_bytes = memory::description_size(&self.client) + memory::description_size(&self.internal);
+        u32::try_from(encoded.saturating_mul(DECODED_FACTOR).max(min_bytes)).unwrap_or(u32::MAX)
     }
 }
 
-fn hint(database: &str, name: &str) -> String {
+fn hint_key(database: &str, name: &str) -> String {
     format!("{database}\0{name}")
 }
 
 impl Invalidation {
-    fn by(event: &Event) -> Self {
+    fn from_event(event: &Event) -> Self {
         let description = |id: &i64| Invalidation { description: Some(*id), ..Invalidation::default() };
         match event {
             Event::CollectionCreated { database_id, collection_id, .. }

@@ -3,9 +3,9 @@
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
 
-use roost_core::access::keep_lines;
+use roost_core::access::retain_collections;
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::{existing, named_collection};
+use roost_core::cluster::lookup::{require_collection, require_database};
 use roost_core::error::Rejection;
 use roost_core::pb::milvus::{ShowCollectionsRequest, ShowCollectionsResponse, ShowType};
 use roost_core::pb::{common, store};
@@ -14,124 +14,124 @@ use roost_core::state::View;
 use roost_core::{limits, schema};
 use roost_querycoord::collection_percent;
 
-use super::read::was_there;
-use crate::cache::Listing;
+use super::read::existed_at;
+use crate::cache::EncodedListing;
 use crate::catalog::Catalog;
 use crate::describe;
 
 impl Catalog {
-    /// Returns all collections of a database, or the loaded ones. If the request names collections, only those are
-    /// returned. In a request for loaded ones, all of them must be loaded.
+    /// Lists all collections of a database, or only the loaded ones for type InMemory. If the request names
+    /// collections, only those are returned, and for InMemory each must be loaded.
     pub async fn show_collections(
         &self,
-        asked: &CallContext<ShowCollectionsRequest>,
+        request: &CallContext<ShowCollectionsRequest>,
     ) -> Result<ShowCollectionsResponse, CallError> {
-        let ShowCollectionsRequest { r#type, time_stamp, collection_names: named, .. } = &asked.message;
-        schema::not_too_many(named)?;
+        let ShowCollectionsRequest { r#type, time_stamp, collection_names: names, .. } = &request.message;
+        schema::check_name_count(names)?;
         if *r#type == i32::from(ShowType::InMemory) {
-            return self.show_loaded(asked).await;
+            return self.show_loaded(request).await;
         }
-        let mut list = self.listing(asked).await?.reply()?;
-        let named: BTreeSet<&String> = named.iter().collect();
-        let is_seen = |(name, created): (&String, &u64)| {
-            (named.is_empty() || named.contains(name)) && was_there(*created, *time_stamp)
+        let mut list = self.listing(request).await?.decode()?;
+        let names: BTreeSet<&String> = names.iter().collect();
+        let is_included = |(name, created_ts): (&String, &u64)| {
+            (names.is_empty() || names.contains(name)) && existed_at(*created_ts, *time_stamp)
         };
-        let seen: Vec<bool> = list.collection_names.iter().zip(&list.created_timestamps).map(is_seen).collect();
-        if seen.contains(&false) {
-            keep_lines(&mut list, &seen);
+        let mask: Vec<bool> = list.collection_names.iter().zip(&list.created_timestamps).map(is_included).collect();
+        if mask.contains(&false) {
+            retain_collections(&mut list, &mask);
         }
         Ok(list)
     }
 
     /// Returns the encoded reply to a request for all collections. Returns `None` for other requests and on errors, for
     /// which the caller must use [`Catalog::show_collections`].
-    pub async fn encoded_listing(&self, asked: &CallContext<ShowCollectionsRequest>) -> Option<Listing> {
-        let ShowCollectionsRequest { r#type, time_stamp, collection_names, .. } = &asked.message;
+    pub async fn encoded_listing(&self, request: &CallContext<ShowCollectionsRequest>) -> Option<EncodedListing> {
+        let ShowCollectionsRequest { r#type, time_stamp, collection_names, .. } = &request.message;
         if *r#type == i32::from(ShowType::InMemory) || *time_stamp != 0 || !collection_names.is_empty() {
             return None;
         }
-        self.listing(asked).await.ok()
+        self.listing(request).await.ok()
     }
 
-    async fn listing(&self, asked: &CallContext<ShowCollectionsRequest>) -> Result<Listing, CallError> {
-        let database = asked.database(&asked.message.db_name);
-        self.metastore.barrier(&asked.call).await?;
-        if let Some(known) = self.cache.listing(database) {
-            return Ok(known);
+    async fn listing(&self, request: &CallContext<ShowCollectionsRequest>) -> Result<EncodedListing, CallError> {
+        let database = request.database(&request.message.db_name);
+        self.metastore.read_barrier(&request.call).await?;
+        if let Some(cached) = self.cache.listing(database) {
+            return Ok(cached);
         }
         let (cache, database) = (self.cache.clone(), database.to_owned());
-        let reading = cache.reading();
+        let token = cache.begin_read();
         let read = move |view: &View<'_>| {
-            let database = existing(view, &database)?;
-            let mut list = empty();
-            each_line(view, &database, |line| {
-                describe::list(&mut list, line);
+            let database = require_database(view, &database)?;
+            let mut list = empty_response();
+            for_each_collection(view, &database, |row| {
+                describe::push_collection(&mut list, row);
                 Ok(())
             })?;
-            let listing = Listing::of(&list)?;
-            cache.keep_listing(&reading, &database, listing.clone());
+            let listing = EncodedListing::encode(&list)?;
+            cache.insert_listing(&token, &database, listing.clone());
             Ok(listing)
         };
-        self.metastore.list(&asked.call, read).await
+        self.metastore.list(&request.call, read).await
     }
 
     async fn show_loaded(
         &self,
-        asked: &CallContext<ShowCollectionsRequest>,
+        request: &CallContext<ShowCollectionsRequest>,
     ) -> Result<ShowCollectionsResponse, CallError> {
-        let ShowCollectionsRequest { db_name, time_stamp, collection_names: named, .. } = &asked.message;
-        let (database, time_stamp, named) = (asked.database(db_name).to_owned(), *time_stamp, named.clone());
+        let ShowCollectionsRequest { db_name, time_stamp, collection_names: names, .. } = &request.message;
+        let (database, time_stamp, names) = (request.database(db_name).to_owned(), *time_stamp, names.clone());
         let read = move |view: &View<'_>| {
-            let database = existing(view, &database)?;
-            let mut list = empty();
-            // A name may be repeated, and its row may be large.
-            let mut known = HashMap::new();
-            for name in &named {
-                let (line, percent) = match known.entry(name) {
-                    Entry::Occupied(found) => found.into_mut(),
-                    Entry::Vacant(place) => place.insert(loaded_line(view, &database.name, name)?),
+            let database = require_database(view, &database)?;
+            let mut list = empty_response();
+            // Look up each name only once: names may repeat, and a collection row can be large.
+            let mut cached = HashMap::new();
+            for name in &names {
+                let (row, percent) = match cached.entry(name) {
+                    Entry::Occupied(entry) => entry.into_mut(),
+                    Entry::Vacant(entry) => entry.insert(loaded_summary(view, &database.name, name)?),
                 };
-                describe::list_loaded(&mut list, line.clone(), *percent);
+                describe::push_loaded(&mut list, row.clone(), *percent);
             }
-            if named.is_empty() {
-                each_line(view, &database, |line| {
-                    let percent = match was_there(line.created_ts, time_stamp) {
-                        true => collection_percent(view, line.id)?,
+            if names.is_empty() {
+                for_each_collection(view, &database, |row| {
+                    let percent = match existed_at(row.created_ts, time_stamp) {
+                        true => collection_percent(view, row.id)?,
                         false => None,
                     };
-                    percent.into_iter().for_each(|percent| describe::list_loaded(&mut list, line.clone(), percent));
+                    percent.into_iter().for_each(|percent| describe::push_loaded(&mut list, row.clone(), percent));
                     Ok(())
                 })?;
             }
             Ok(list)
         };
-        self.metastore.list(&asked.call, read).await
+        self.metastore.list(&request.call, read).await
     }
 }
 
-/// Returns a loaded collection and the percentage of its load.
-fn loaded_line(view: &View<'_>, database: &str, name: &str) -> Result<(store::CollectionLine, i64), CallError> {
-    let store::Collection { id, name, shards, created_ts, .. } = named_collection(view, database, name)?;
-    let missing = || Rejection::CollectionNotLoaded { collection: name.clone(), detail: String::new() };
-    let percent = collection_percent(view, id)?.ok_or_else(missing)?;
+/// Returns the summary of a loaded collection and its load percentage.
+fn loaded_summary(view: &View<'_>, database: &str, name: &str) -> Result<(store::CollectionLine, i64), CallError> {
+    let store::Collection { id, name, shards, created_ts, .. } = require_collection(view, database, name)?;
+    let not_loaded = || Rejection::CollectionNotLoaded { collection: name.clone(), detail: String::new() };
+    let percent = collection_percent(view, id)?.ok_or_else(not_loaded)?;
     Ok((store::CollectionLine { id, name, shards, created_ts }, percent))
 }
 
-fn empty() -> ShowCollectionsResponse {
+fn empty_response() -> ShowCollectionsResponse {
     ShowCollectionsResponse { status: Some(common::Status::default()), ..ShowCollectionsResponse::default() }
 }
 
-/// Calls `show` for each collection of a database, ordered by name.
-fn each_line(
+/// Calls `visit` for each collection of a database, in name order.
+fn for_each_collection(
     view: &View<'_>,
     database: &store::Database,
-    mut show: impl FnMut(store::CollectionLine) -> Result<(), CallError>,
+    mut visit: impl FnMut(store::CollectionLine) -> Result<(), CallError>,
 ) -> Result<(), CallError> {
     let mut after: Option<String> = None;
     loop {
-        let page = view.collection_lines(database.id, after.as_deref(), limits::LIST_PAGE)?;
+        let page = view.collection_summaries(database.id, after.as_deref(), limits::LIST_PAGE_SIZE)?;
         let Some(last) = page.last() else { return Ok(()) };
         after = Some(last.name.clone());
-        page.into_iter().try_for_each(&mut show)?;
+        page.into_iter().try_for_each(&mut visit)?;
     }
 }

@@ -1,11 +1,11 @@
-//! The calls for collections, for clients and for Milvus' processes.
+//! Collection RPCs, served to both clients and Milvus components.
 
+mod alter_schema;
 mod ddl;
-mod erase;
-mod evolve;
+mod fields;
+mod gc;
 mod list;
 mod read;
-mod reshape;
 mod truncate;
 
 use std::io;
@@ -13,21 +13,21 @@ use std::io;
 use roost_core::pb::store;
 use roost_core::state::View;
 
-pub use erase::DroppedCollectionGc;
+pub use gc::DroppedCollectionGc;
 
-/// The collections that a request can find by id.
+/// Which collections a lookup by id can find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lookup {
+pub enum LookupScope {
     Existing,
     /// Dropped collections are found until their data is deleted.
     AnyState,
 }
 
-impl Lookup {
+impl LookupScope {
     pub(super) fn by_id(self, view: &View<'_>, id: i64) -> io::Result<Option<store::Collection>> {
         match self {
-            Lookup::Existing => view.collection_by_id(id),
-            Lookup::AnyState => view.collection_in_any_state(id),
+            LookupScope::Existing => view.collection_by_id(id),
+            LookupScope::AnyState => view.collection_in_any_state(id),
         }
     }
 }

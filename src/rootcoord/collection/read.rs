@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::{all_databases, existing, named_collection};
+use roost_core::cluster::lookup::{all_databases, require_collection, require_database};
 use roost_core::error::Rejection;
 use roost_core::limits;
 use roost_core::pb::milvus::{
@@ -18,18 +18,18 @@ use roost_core::rpc::handler::CallContext;
 use roost_core::state::View;
 use roost_datacoord::statistics::row_count;
 
-use crate::Lookup;
-use crate::announced::Reader;
-use crate::cache::Described;
+use crate::LookupScope;
+use crate::cache::CachedCollection;
 use crate::catalog::Catalog;
+use crate::visibility::Reader;
 
 impl Catalog {
     /// Returns false if the database does not exist, as in Milvus.
-    pub async fn has_collection(&self, asked: &CallContext<HasCollectionRequest>) -> Result<bool, CallError> {
-        let HasCollectionRequest { db_name, collection_name, time_stamp, .. } = &asked.message;
-        match self.described(&asked.call, asked.database(db_name), collection_name).await {
-            Ok(found) => Ok(was_there(found.internal().created_timestamp, *time_stamp)),
-            Err(CallError::Rejected(missing)) if is_missing(&missing) => Ok(false),
+    pub async fn has_collection(&self, request: &CallContext<HasCollectionRequest>) -> Result<bool, CallError> {
+        let HasCollectionRequest { db_name, collection_name, time_stamp, .. } = &request.message;
+        match self.load_by_name(&request.call, request.database(db_name), collection_name).await {
+            Ok(entry) => Ok(existed_at(entry.internal().created_timestamp, *time_stamp)),
+            Err(CallError::Rejected(error)) if is_not_found(&error) => Ok(false),
             Err(other) => Err(other),
         }
     }
@@ -38,88 +38,87 @@ impl Catalog {
     /// before the read, so later changes have a higher timestamp and invalidate it.
     pub async fn describe_collection(
         &self,
-        asked: &CallContext<DescribeCollectionRequest>,
-        which: Lookup,
+        request: &CallContext<DescribeCollectionRequest>,
+        lookup: LookupScope,
     ) -> Result<DescribeCollectionResponse, CallError> {
         let DescribeCollectionRequest { db_name, collection_name: name, collection_id: id, time_stamp, .. } =
-            &asked.message;
+            &request.message;
         let request_time = self.metastore.timestamp_floor()?.saturating_sub(1);
-        let database = asked.database(db_name);
-        let (found, missing) = match name.is_empty() {
-            true => (self.described_by_id(&asked.call, *id, which).await?, Rejection::CollectionIdNotFound { id: *id }),
+        let database = request.database(db_name);
+        let (entry, error) = match name.is_empty() {
+            true => (self.load_by_id(&request.call, *id, lookup).await?, Rejection::CollectionIdNotFound { id: *id }),
             false => {
-                let (found, name) = (self.described(&asked.call, database, name).await?, name.clone());
-                (found, Rejection::CollectionNotFound { database: database.to_owned(), collection: name })
+                let (entry, name) = (self.load_by_name(&request.call, database, name).await?, name.clone());
+                (entry, Rejection::CollectionNotFound { database: database.to_owned(), collection: name })
             }
         };
-        let reply = found.internal();
-        match was_there(reply.created_timestamp, *time_stamp) {
+        let reply = entry.internal();
+        match existed_at(reply.created_timestamp, *time_stamp) {
             true => Ok(DescribeCollectionResponse { request_time, ..reply.clone() }),
-            false => Err(missing.into()),
+            false => Err(error.into()),
         }
     }
 
-    /// Returns the description for clients. The caller adds the names with which the client asked.
-    pub async fn describe_to_client(
+    /// Returns the client-facing description. The caller fills in the names that the client used in its request.
+    pub async fn describe_for_client(
         &self,
         call: &Call,
         database: &str,
         name: &str,
-        is_3: bool,
+        is_v3: bool,
     ) -> Result<DescribeCollectionResponse, CallError> {
         let read = || async {
-            let found = self.described(call, database, name).await?;
-            Ok((found.internal().collection_id, found))
+            let entry = self.load_by_name(call, database, name).await?;
+            Ok((entry.internal().collection_id, entry))
         };
-        let found = self.announced(call, Reader::Client, read).await?;
-        let mut reply = found.client().clone();
-        // A proxy of Milvus 2.6 leaves these out.
-        if let (true, Some(shown), Some(stored)) = (is_3, &mut reply.schema, &found.internal().schema) {
-            shown.version = stored.version;
-            reply.db_id = found.internal().db_id;
+        let entry = self.read_after_wal(call, Reader::Client, read).await?;
+        let mut reply = entry.client().clone();
+        // A Milvus 2.6 proxy omits the schema version and the database id.
+        if let (true, Some(public), Some(stored)) = (is_v3, &mut reply.schema, &entry.internal().schema) {
+            public.version = stored.version;
+            reply.db_id = entry.internal().db_id;
         }
         Ok(reply)
     }
 
-    /// Returns the name of the collection with this id.
-    pub async fn name_of(&self, call: &Call, id: i64) -> Result<String, CallError> {
-        Ok(self.described_by_id(call, id, Lookup::Existing).await?.internal().collection_name.clone())
+    pub async fn collection_name(&self, call: &Call, id: i64) -> Result<String, CallError> {
+        Ok(self.load_by_id(call, id, LookupScope::Existing).await?.internal().collection_name.clone())
     }
 
     /// Reads the description of the collection with this name or alias from the cache or from the tables.
-    async fn described(&self, call: &Call, database: &str, name: &str) -> Result<Arc<Described>, CallError> {
-        self.metastore.barrier(call).await?;
-        if let Some(known) = self.cache.named(database, name) {
-            return Ok(known);
+    async fn load_by_name(&self, call: &Call, database: &str, name: &str) -> Result<Arc<CachedCollection>, CallError> {
+        self.metastore.read_barrier(call).await?;
+        if let Some(entry) = self.cache.get_by_name(database, name) {
+            return Ok(entry);
         }
-        let reading = self.cache.reading();
+        let token = self.cache.begin_read();
         let view = self.metastore.local_view()?;
-        let read = Arc::new(described(&view, database, name)?);
-        self.cache.keep(&reading, name, &read);
-        Ok(read)
+        let entry = Arc::new(read_description(&view, database, name)?);
+        self.cache.insert(&token, name, &entry);
+        Ok(entry)
     }
 
-    async fn described_by_id(&self, call: &Call, id: i64, which: Lookup) -> Result<Arc<Described>, CallError> {
-        self.metastore.barrier(call).await?;
-        if let Some(known) = self.cache.of_id(id) {
-            return Ok(known);
+    async fn load_by_id(&self, call: &Call, id: i64, lookup: LookupScope) -> Result<Arc<CachedCollection>, CallError> {
+        self.metastore.read_barrier(call).await?;
+        if let Some(entry) = self.cache.get_by_id(id) {
+            return Ok(entry);
         }
         let view = self.metastore.local_view()?;
-        let row = which.by_id(&view, id)?.ok_or(Rejection::CollectionIdNotFound { id })?;
-        // A database can be dropped while data of its last collections is left.
+        let row = lookup.by_id(&view, id)?.ok_or(Rejection::CollectionIdNotFound { id })?;
+        // The database may already be dropped while its last collections still await garbage collection.
         let database = view.database_by_id(row.database_id)?.unwrap_or_default();
-        Ok(Arc::new(Described::read(&view, row, &database)?))
+        Ok(Arc::new(CachedCollection::read(&view, row, &database)?))
     }
 
-    /// Returns the number of rows in files, including deleted ones.
+    /// Returns the number of persisted rows, including deleted ones.
     pub async fn collection_statistics(
         &self,
-        asked: &CallContext<GetCollectionStatisticsRequest>,
+        request: &CallContext<GetCollectionStatisticsRequest>,
     ) -> Result<GetCollectionStatisticsResponse, CallError> {
-        let GetCollectionStatisticsRequest { db_name, collection_name, .. } = &asked.message;
-        let view = self.metastore.view(&asked.call).await?;
-        let row = named_collection(&view, asked.database(db_name), collection_name)?;
-        let stats = row_count(view.segments().rows(row.id, &[])?);
+        let GetCollectionStatisticsRequest { db_name, collection_name, .. } = &request.message;
+        let view = self.metastore.view(&request.call).await?;
+        let row = require_collection(&view, request.database(db_name), collection_name)?;
+        let stats = row_count(view.segments().row_count(row.id, &[])?);
         Ok(GetCollectionStatisticsResponse { status: Some(common::Status::default()), stats })
     }
 
@@ -127,34 +126,34 @@ impl Catalog {
     /// are included until their data is deleted.
     pub async fn show_collection_ids(
         &self,
-        asked: &CallContext<ShowCollectionIDsRequest>,
+        request: &CallContext<ShowCollectionIDsRequest>,
     ) -> Result<ShowCollectionIDsResponse, CallError> {
-        let (names, dropping) = (asked.message.db_names.clone(), asked.message.allow_unavailable);
+        let (names, with_dropping) = (request.message.db_names.clone(), request.message.allow_unavailable);
         let read = move |view: &View<'_>| {
             let databases = if names.is_empty() {
                 all_databases(view)?
             } else {
-                names.iter().map(|name| existing(view, name)).collect::<Result<_, _>>()?
+                names.iter().map(|name| require_database(view, name)).collect::<Result<_, _>>()?
             };
-            databases.into_iter().map(|database| ids_of(view, database, dropping)).collect()
+            databases.into_iter().map(|database| collection_ids(view, database, with_dropping)).collect()
         };
-        let db_collections = self.metastore.list(&asked.call, read).await?;
+        let db_collections = self.metastore.list(&request.call, read).await?;
         Ok(ShowCollectionIDsResponse { status: Some(common::Status::default()), db_collections })
     }
 }
 
-fn ids_of(view: &View<'_>, database: store::Database, dropping: bool) -> Result<DbCollections, CallError> {
-    let mut ids = all_ids(|after| view.collection_ids(database.id, after, limits::LIST_PAGE))?;
-    if dropping {
-        ids.extend(all_ids(|after| view.dropping_in(database.id, after, limits::LIST_PAGE))?);
+fn collection_ids(view: &View<'_>, database: store::Database, with_dropping: bool) -> Result<DbCollections, CallError> {
+    let mut ids = collect_ids(|after| view.collection_ids(database.id, after, limits::LIST_PAGE_SIZE))?;
+    if with_dropping {
+        ids.extend(collect_ids(|after| view.dropping_in(database.id, after, limits::LIST_PAGE_SIZE))?);
     }
     Ok(DbCollections { db_name: database.name, collection_i_ds: ids })
 }
 
-fn all_ids(next: impl Fn(Option<i64>) -> io::Result<Vec<i64>>) -> io::Result<Vec<i64>> {
+fn collect_ids(next_page: impl Fn(Option<i64>) -> io::Result<Vec<i64>>) -> io::Result<Vec<i64>> {
     let mut ids: Vec<i64> = Vec::new();
     loop {
-        let page = next(ids.last().copied())?;
+        let page = next_page(ids.last().copied())?;
         if page.is_empty() {
             return Ok(ids);
         }
@@ -162,21 +161,21 @@ fn all_ids(next: impl Fn(Option<i64>) -> io::Result<Vec<i64>>) -> io::Result<Vec
     }
 }
 
-/// Whether an object created at one hybrid timestamp existed at another; 0 means now.
-pub(super) fn was_there(created_ts: u64, time_stamp: u64) -> bool {
+/// Whether an object created at `created_ts` existed at the hybrid timestamp `time_stamp`; 0 means now.
+pub(super) fn existed_at(created_ts: u64, time_stamp: u64) -> bool {
     time_stamp == 0 || created_ts <= time_stamp
 }
 
-fn is_missing(refusal: &Rejection) -> bool {
+fn is_not_found(error: &Rejection) -> bool {
     use Rejection::{CollectionIdNotFound, CollectionNotFound, DatabaseNotFound};
-    matches!(refusal, CollectionNotFound { .. } | CollectionIdNotFound { .. } | DatabaseNotFound { .. })
+    matches!(error, CollectionNotFound { .. } | CollectionIdNotFound { .. } | DatabaseNotFound { .. })
 }
 
-fn described(view: &View<'_>, database: &str, name: &str) -> Result<Described, CallError> {
-    let row = named_collection(view, database, name)?;
+fn read_description(view: &View<'_>, database: &str, name: &str) -> Result<CachedCollection, CallError> {
+    let row = require_collection(view, database, name)?;
     let Some(database) = view.database_by_id(row.database_id)? else {
         let detail = format!("collection {} names database {}, which is missing", row.id, row.database_id);
         return Err(Rejection::Internal { detail }.into());
     };
-    Ok(Described::read(view, row, &database)?)
+    Ok(CachedCollection::read(view, row, &database)?)
 }

@@ -15,39 +15,39 @@ use roost_querycoord::QueryCoord;
 
 use crate::catalog::Catalog;
 
-/// Interval between checks whether the rows of a truncated collection are deleted.
-const TRUNCATED_LOOK: Duration = Duration::from_millis(50);
+/// How often to check whether the rows of a truncated collection have been deleted.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Catalog {
     /// Must run on the leader. Deletes all rows that were written so far, and waits until no search finds them.
     pub async fn truncate_collection(
         &self,
-        asked: &CallContext<TruncateCollectionRequest>,
+        request: &CallContext<TruncateCollectionRequest>,
         querycoord: &QueryCoord,
     ) -> Result<TruncateCollectionResponse, CallError> {
-        if let Some(collection_id) = self.delete_rows(asked).await? {
-            querycoord.wait_for_truncation(&asked.call, collection_id).await?;
+        if let Some(collection_id) = self.delete_rows(request).await? {
+            querycoord.wait_for_truncation(&request.call, collection_id).await?;
         }
         Ok(TruncateCollectionResponse { status: Some(common::Status::default()) })
     }
 
-    /// Returns the collection if query nodes may have its rows.
+    /// Commits the truncation and waits for it. Returns the collection id if query nodes may still hold its rows.
     pub(crate) async fn delete_rows(
         &self,
-        asked: &CallContext<TruncateCollectionRequest>,
+        request: &CallContext<TruncateCollectionRequest>,
     ) -> Result<Option<i64>, CallError> {
-        let TruncateCollectionRequest { db_name, collection_name, .. } = &asked.message;
-        let (database, collection) = (asked.database(db_name).to_owned(), collection_name.clone());
-        let ts = self.metastore.timestamp(&asked.call).await?;
+        let TruncateCollectionRequest { db_name, collection_name, .. } = &request.message;
+        let (database, collection) = (request.database(db_name).to_owned(), collection_name.clone());
+        let ts = self.metastore.timestamp(&request.call).await?;
         let command = TruncateCollection { database, collection, ts };
-        let truncated = reply!(Reply::CollectionAltered { collection_id, .. } => collection_id);
+        let extract = reply!(Reply::CollectionAltered { collection_id, .. } => collection_id);
         let command = Command::Collection(CollectionChange::Truncate(command));
-        let collection_id = self.metastore.propose(&asked.call, command, truncated).await?;
-        self.truncated(&asked.call, collection_id).await
+        let collection_id = self.metastore.propose(&request.call, command, extract).await?;
+        self.wait_until_truncated(&request.call, collection_id).await
     }
 
-    /// Blocks until the rows are deleted. That needs streaming nodes, because the logs say which rows came before.
-    async fn truncated(&self, call: &Call, collection_id: i64) -> Result<Option<i64>, CallError> {
+    /// Waits until the rows are deleted. This needs streaming nodes, since WAL order decides which rows are affected.
+    async fn wait_until_truncated(&self, call: &Call, collection_id: i64) -> Result<Option<i64>, CallError> {
         loop {
             {
                 let view = self.metastore.view(call).await?;
@@ -55,21 +55,21 @@ impl Catalog {
                 if !view.streaming()?.ever_enabled {
                     return Ok(None);
                 }
-                let left = unfinished_shards(&view, &row)?;
-                if left == 0 {
+                let remaining = unfinished_shards(&view, &row)?;
+                if remaining == 0 {
                     return Ok(view.load(row.id)?.map(|_| row.id));
                 }
-                if Instant::now() >= call.answer_by() {
+                if Instant::now() >= call.reply_deadline() {
                     let detail = "the rows are deleted when the streaming nodes have read the truncation";
-                    return Err(CallError::unfinished(detail, left));
+                    return Err(CallError::unfinished(detail, remaining));
                 }
             }
-            tokio::time::sleep(TRUNCATED_LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// Counts the shards whose log lacks the truncation, or whose rows are not all deleted.
+/// Counts the shards whose WAL lacks the truncation message, or whose rows are not all deleted yet.
 fn unfinished_shards(view: &View<'_>, row: &store::Collection) -> io::Result<i64> {
     let undelivered = view.broadcasts().undelivered(row.id)?;
     let is_pending = undelivered.iter().any(|task| task.kind() == MessageType::TruncateCollection);

@@ -1,6 +1,6 @@
-//! Business errors, which reject a request. A `Rejection` is a reply and never a failure of the node: apply computes
-//! it, stored replies may contain it, and every API returns the same text. Codes, texts and flags are those of Milvus
-//! 2.6, because clients match on them.
+//! Application errors that reject a request. A `Rejection` is a normal reply, never a node failure: apply computes it,
+//! stored replies may contain it, and every API returns the same message. Codes, messages and flags follow Milvus 2.6,
+//! because clients match on them.
 
 pub mod code;
 mod kind;
@@ -11,9 +11,9 @@ mod tests;
 use serde::{Deserialize, Serialize};
 
 use crate::pb::common::{ErrorCode, Status};
-use kind::Parts;
+use kind::ErrorParts;
 
-/// Maximum bytes of a text that is sent in a gRPC error, which is a header.
+/// Maximum bytes of a gRPC status message, which is sent as an HTTP/2 header.
 const MAX_HEADER_TEXT_BYTES: usize = 2048;
 
 /// The key in `extra_info` that marks errors in the caller's input, as opposed to the server's errors.
@@ -24,25 +24,25 @@ const INPUT_ERROR_KEY: &str = "is_input_error";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{}", self.reason())]
 pub enum Rejection {
-    /// This node cannot serve requests yet or any more. Another node may be able to.
+    /// This node is not ready yet, or has stopped serving. Another node may be able to serve the request.
     NotReady { detail: String },
     /// There is no leader or no quorum, or the request was too slow. Nothing was executed, so it may be sent again.
     Unavailable { detail: String },
     /// A bounded queue is full.
     TooManyRequests { detail: String },
-    /// An error of the server that a retry does not resolve.
+    /// A server error that a retry does not resolve.
     Internal { detail: String },
     /// Too many voters are short of disk space, so requests that need space are rejected.
     DiskFull { detail: String },
-    /// A configured rate is exceeded.
+    /// A configured rate limit is exceeded.
     RateLimited { detail: String },
-    /// A configured amount (users, roles, bytes) is exhausted.
+    /// A configured quota (users, roles, bytes) is exhausted.
     QuotaExceeded { detail: String },
     /// Roost does not serve this request, for example one for the data plane.
     Unimplemented { detail: String },
-    /// The oracle cannot prove that a timestamp would be valid. The request may be sent again.
+    /// The TSO cannot guarantee a valid timestamp right now. The request may be retried.
     TimestampRefused { detail: String },
-    /// The deadline passed after the request was sent to the log. It may or may not take effect.
+    /// The deadline passed after the request was proposed to Raft. The request may or may not take effect.
     OutcomeUnknown { detail: String },
 
     /// The database has no such collection or alias.
@@ -51,13 +51,13 @@ pub enum Rejection {
     CollectionIdNotFound { id: i64 },
     /// The database or the cluster has reached its maximum number of collections.
     CollectionLimit { database: String, limit: u64 },
-    /// The declaration is contradictory.
+    /// The collection schema is inconsistent.
     IllegalSchema { collection: String, detail: String },
     /// Vector fields are not supported as clustering keys.
     VectorClusteringKey { collection: String, detail: String },
     /// An alias already has this name.
     CollectionNameIsAlias { collection: String },
-    /// A collection with this name and a different declaration exists.
+    /// A collection with this name already exists with different parameters.
     CollectionDiffers { collection: String },
     /// DropCollection requires the collection's own name.
     DropViaAlias { alias: String },
@@ -82,7 +82,7 @@ pub enum Rejection {
     ParameterInvalid { detail: String },
     /// A parameter differs from the expected value.
     ParameterUnexpected { expected: String, actual: String, detail: String },
-    /// A parameter is outside its range. The numbers are text, so that any number fits.
+    /// A parameter is out of range. The values are strings, so that any numeric type fits.
     ParameterOutOfRange { value: String, lower: String, upper: String, detail: String },
     /// A parameter is missing.
     ParameterMissing { detail: String },
@@ -129,19 +129,19 @@ pub enum Rejection {
     RateExceeded { rate: String },
     /// Requests of this kind are denied; `reason` is the cause.
     Denied { reason: String },
-    /// An existing index must be dropped first.
-    IndexInTheWay { index: String, detail: String },
+    /// A conflicting index exists and must be dropped first.
+    IndexConflict { index: String, detail: String },
     /// There is no metric with this name.
     MetricNotFound { metric: String },
     /// The worker node does not exist or is dead.
     NodeNotFound { node: i64 },
     /// The collection is not at the revision that the change requires. A missing collection has the revision 0.
     RevisionDiffers { collection: String, expected: u64, actual: u64 },
-    /// This cluster is a replica of another one, and only that one accepts changes.
+    /// This cluster is a replication secondary, and only its primary accepts changes.
     NotPrimary,
-    /// This cluster is not a replica, so it rejects replicated messages.
+    /// This cluster is not a replication secondary, so it rejects replicated messages.
     NotSecondary,
-    /// The caller no longer owns the vchannel's log and must discard the data that it wanted to save.
+    /// The caller no longer owns the vchannel's WAL and must discard the data that it tried to save.
     ChannelNotFound { channel: String },
     /// The vchannel was deleted, and readers must skip it; or no node serves it at the moment.
     ChannelNotAvailable { channel: String },
@@ -167,21 +167,21 @@ pub enum Rejection {
     ChannelLack { channel: String },
     /// A query node lacks a segment that another node has.
     SegmentLack { segment: i64 },
-    /// An error without a code of its own, with the text of Go's library.
+    /// An error without a specific code. `detail` matches the Go library error that Milvus returns.
     Unexpected { detail: String },
-    /// A parameter that cannot be decoded, with the text of Go's library.
+    /// A parameter cannot be decoded. `detail` matches the Go library error that Milvus returns.
     Undecodable { detail: String },
-    /// No collection has this name, in a database that the error does not name.
+    /// Like `CollectionNotFound`, but the message omits the database.
     NamedCollectionNotFound { collection: String },
-    /// The database has no such collection or alias, according to its description.
-    CollectionNotDescribed { database: String, collection: String },
-    /// The context of another error: a text before it, and the code for old clients if it is not 0.
-    Within { context: String, old_code: i32, cause: Box<Rejection> },
+    /// Like `CollectionNotFound`, but in the wording of Milvus' DescribeCollection.
+    DescribedCollectionNotFound { database: String, collection: String },
+    /// Wraps `cause` and prefixes its message with `context`. A non-zero `old_code` overrides the legacy code.
+    WithContext { context: String, legacy_code: i32, cause: Box<Rejection> },
     /// An expression of Milvus' query language is invalid. `cause` is the more specific error, if there is one.
     QueryPlan { detail: String, cause: Option<Box<Rejection>> },
-    /// The named parameter is missing.
+    /// Like `ParameterMissing`, but the message has the parameter's name as a field.
     ParameterAbsent { param: String, detail: String },
-    /// No import has this id.
+    /// No import job has this id.
     ImportNotFound { job: i64 },
     /// Milvus no longer serves this call.
     Retired { reason: String },
@@ -191,54 +191,52 @@ pub enum Rejection {
     ImportInvalid { detail: String },
     /// The maximum number of unfinished imports is reached.
     ImportLimit,
-    /// The node of a transfer is unknown or stopping.
+    /// The node named in a transfer request is unknown or stopping.
     NodeNotAvailable { node: i64 },
-    /// No import has the id that a commit or an abort names.
+    /// Like `ImportNotFound`, but in Milvus' wording for committing or aborting an import job.
     ImportJobMissing { job: i64 },
     /// The collection has no snapshot with this name.
     SnapshotNotFound { snapshot: String, collection: i64 },
-    /// A pin or a running restore keeps the snapshot.
+    /// The snapshot cannot be dropped while it is pinned or being restored.
     SnapshotPinned { snapshot: String },
-    /// No restore of a snapshot has this id.
+    /// No snapshot restore job has this id.
     RestoreNotFound { job: i64 },
-    /// The change is committed, but the call's time ended before it could be used. `step` changes whenever the work
-    /// advances, and the ingress then waits on for a caller that has time.
+    /// The change is committed, but the call timed out before the change became usable. `step` changes whenever the
+    /// work makes progress; the ingress then keeps waiting if the caller's deadline allows.
     Unfinished { detail: String, step: i64 },
 }
 
-/// Ends the reason of [`Rejection::Unfinished`].
-pub const UNFINISHED: &str = "the change is committed, but cannot be used yet";
+/// The suffix of the message of [`Rejection::Unfinished`].
+pub const UNFINISHED_SUFFIX: &str = "the change is committed, but cannot be used yet";
 
 impl Rejection {
-    /// Returns the step of an unfinished change, in any context.
+    /// Returns the `step` of an `Unfinished` rejection, even if it is wrapped in a context.
     pub fn unfinished_step(&self) -> Option<i64> {
         match self {
             Self::Unfinished { step, .. } => Some(*step),
-            Self::Within { cause, .. } => cause.unfinished_step(),
+            Self::WithContext { cause, .. } => cause.unfinished_step(),
             _ => None,
         }
     }
 
-    /// Creates the most frequent rejection.
     pub fn invalid(detail: impl Into<String>) -> Self {
         Self::ParameterInvalid { detail: detail.into() }
     }
 
-    /// Creates the rejection for a missing parameter.
     pub fn missing(detail: impl Into<String>) -> Self {
         Self::ParameterMissing { detail: detail.into() }
     }
 
-    /// Returns the rejection with a text before its own.
+    /// Prefixes the rejection's message with `context`.
     #[must_use]
-    pub fn within(self, context: impl Into<String>) -> Self {
-        Self::Within { context: context.into(), old_code: 0, cause: Box::new(self) }
+    pub fn context(self, context: impl Into<String>) -> Self {
+        Self::WithContext { context: context.into(), legacy_code: 0, cause: Box::new(self) }
     }
 
-    /// Returns the rejection with another code for clients of Milvus 2.2.
+    /// Overrides the legacy error code, which Milvus 2.2 clients read.
     #[must_use]
-    pub fn with_old_code(self, code: ErrorCode) -> Self {
-        Self::Within { context: String::new(), old_code: code.into(), cause: Box::new(self) }
+    pub fn with_legacy_code(self, code: ErrorCode) -> Self {
+        Self::WithContext { context: String::new(), legacy_code: code.into(), cause: Box::new(self) }
     }
 
     /// Returns Milvus' numeric code, which is never 0.
@@ -261,14 +259,14 @@ impl Rejection {
         let parts = self.parts();
         let reason = parts.text();
         let mut status = Status {
-            error_code: parts.old_code,
+            error_code: parts.legacy_code,
             code: parts.kind.code,
             retriable: parts.kind.retriable,
             detail: reason.clone(),
             reason,
             ..Status::default()
         };
-        if parts.kind.input {
+        if parts.kind.is_input_error {
             status.extra_info.insert(INPUT_ERROR_KEY.to_owned(), "true".to_owned());
         }
         status
@@ -277,23 +275,23 @@ impl Rejection {
     /// Converts the rejection for calls without a status in their reply: streams and Roost's own services.
     pub fn to_tonic(&self) -> tonic::Status {
         let parts = self.parts();
-        tonic::Status::new(parts.kind.grpc, kind::clipped(&parts.text(), MAX_HEADER_TEXT_BYTES))
+        tonic::Status::new(parts.kind.grpc_code, kind::truncate(&parts.text(), MAX_HEADER_TEXT_BYTES))
     }
 }
 
-/// Returns a value as Milvus inserts it into the detail of an error: without blanks and line ends behind it.
-pub fn inserted(value: &str) -> &str {
+/// Trims trailing spaces and newlines, as Milvus does when it inserts a value into an error message.
+pub fn trim_for_error(value: &str) -> &str {
     value.trim_end_matches([' ', '\n'])
 }
 
-/// The status of success. All of its fields are zero, which clients check for.
+/// Returns the success status. Clients check that all of its fields are zero.
 pub fn ok_status() -> Status {
     Status::default()
 }
 
-/// The status with which DescribeCollection reports a missing collection. It has only the old code.
-pub fn undescribed_collection(database: &str, collection: &str) -> Status {
+/// Returns the status with which DescribeCollection reports a missing collection. It sets only the legacy code.
+pub fn describe_not_found_status(database: &str, collection: &str) -> Status {
     let (database, collection) = (database.to_owned(), collection.to_owned());
-    let missing = Rejection::CollectionNotDescribed { database, collection };
+    let missing = Rejection::DescribedCollectionNotFound { database, collection };
     Status { code: 0, detail: String::new(), ..missing.to_status() }
 }

@@ -1,11 +1,11 @@
-//! Milvus' error for each rejection.
+//! Maps each `Rejection` to its Milvus error.
 
-use super::{Parts, Rejection, kind};
+use super::{ErrorParts, Rejection, kind};
 
 impl Rejection {
-    /// The table of rejections, with the kind, the fields and the detail of each.
+    /// Returns the error kind, fields and detail of this rejection.
     #[allow(clippy::too_many_lines, reason = "a table, with one row for each rejection")]
-    pub(super) fn parts(&self) -> Parts<'_> {
+    pub(super) fn parts(&self) -> ErrorParts<'_> {
         use Rejection::*;
         match self {
             NotReady { detail } => kind::NOT_READY.detail(detail),
@@ -29,10 +29,10 @@ impl Rejection {
                 kind::COLLECTION_LIMIT.field("dbName", database).field("limit", limit.cast_signed())
             }
             IllegalSchema { collection, detail } => {
-                kind::ILLEGAL_SCHEMA.field("collection", collection).because(detail)
+                kind::ILLEGAL_SCHEMA.field("collection", collection).with_detail(detail)
             }
             VectorClusteringKey { collection, detail } => {
-                kind::VECTOR_CLUSTERING_KEY.field("collection", collection).because(detail)
+                kind::VECTOR_CLUSTERING_KEY.field("collection", collection).with_detail(detail)
             }
             CollectionNameIsAlias { collection } => kind::UNEXPECTED_INPUT.detail(format!(
                 "collection name [{collection}] conflicts with an existing alias, please choose a unique name"
@@ -53,11 +53,11 @@ impl Rejection {
             )),
 
             DatabaseNotFound { database, detail } => {
-                kind::DATABASE_NOT_FOUND.field("database", database).because(detail)
+                kind::DATABASE_NOT_FOUND.field("database", database).with_detail(detail)
             }
             DatabaseLimit { limit } => kind::DATABASE_LIMIT.field("limit", limit),
             DatabaseInvalidName { database, detail } => {
-                kind::DATABASE_INVALID_NAME.field("database", database).because(detail)
+                kind::DATABASE_INVALID_NAME.field("database", database).with_detail(detail)
             }
 
             NodeNotMatch { expected, actual } => {
@@ -66,10 +66,10 @@ impl Rejection {
 
             ParameterInvalid { detail } => kind::PARAMETER_INVALID.detail(detail),
             ParameterUnexpected { expected, actual, detail } => {
-                kind::PARAMETER_INVALID.field("expected", expected).field("actual", actual).because(detail)
+                kind::PARAMETER_INVALID.field("expected", expected).field("actual", actual).with_detail(detail)
             }
             ParameterOutOfRange { value, lower, upper, detail } => {
-                kind::PARAMETER_INVALID.range(value, lower, upper).because(detail)
+                kind::PARAMETER_INVALID.out_of_range(value, lower, upper).with_detail(detail)
             }
             ParameterMissing { detail } => kind::PARAMETER_MISSING.detail(detail),
             ParameterTooLarge { detail } => kind::PARAMETER_TOO_LARGE.detail(detail),
@@ -83,23 +83,23 @@ impl Rejection {
             AliasExists { database, alias, collection } => kind::ALIAS_EXISTS
                 .field("database", database)
                 .field("alias", alias)
-                .because(format!("{alias} is alias to another collection: {collection}")),
+                .with_detail(format!("{alias} is alias to another collection: {collection}")),
 
-            FieldInvalidName { field, detail } => kind::FIELD_INVALID_NAME.field("field", field).because(detail),
+            FieldInvalidName { field, detail } => kind::FIELD_INVALID_NAME.field("field", field).with_detail(detail),
             NotSupported { detail } => kind::NOT_SUPPORTED.detail(detail),
 
             IndexNotFound { index } => kind::INDEX_NOT_FOUND.field("indexName", index),
             CollectionWithoutIndex { collection } => kind::INDEX_NOT_FOUND.field("collection", collection),
             IndexAmbiguous { index } => kind::INDEX_DUPLICATE.field("indexName", index),
-            IndexInTheWay { index, detail } => kind::INDEX_DUPLICATE.field("indexName", index).because(detail),
+            IndexConflict { index, detail } => kind::INDEX_DUPLICATE.field("indexName", index).with_detail(detail),
             CollectionLoaded { collection, detail } => {
-                kind::COLLECTION_LOADED.field("collection", collection).because(detail)
+                kind::COLLECTION_LOADED.field("collection", collection).with_detail(detail)
             }
             CollectionNotLoaded { collection, detail } => {
-                kind::COLLECTION_NOT_LOADED.field("collection", collection).because(detail)
+                kind::COLLECTION_NOT_LOADED.field("collection", collection).with_detail(detail)
             }
             PartitionNotLoaded { partition, detail } => {
-                kind::PARTITION_NOT_LOADED.field("partition", partition).because(detail)
+                kind::PARTITION_NOT_LOADED.field("partition", partition).with_detail(detail)
             }
             FieldNotFound { field } => kind::FIELD_NOT_FOUND.field("field", field),
             ResourceGroupNotFound { group } => kind::RESOURCE_GROUP_NOT_FOUND.field("rg", group),
@@ -113,7 +113,7 @@ impl Rejection {
             PrivilegeGroupInvalidName { detail } => kind::PRIVILEGE_GROUP_INVALID_NAME.field("privilegeGroup", detail),
             RateExceeded { rate } => kind::RATE_LIMIT
                 .field("rate", rate)
-                .because("request is rejected by grpc RateLimiter middleware, please retry later"),
+                .with_detail("request is rejected by grpc RateLimiter middleware, please retry later"),
             Denied { reason } => kind::QUOTA_EXCEEDED.field("reason", reason),
             NotPrimary => kind::NOT_PRIMARY.detail(""),
             NotSecondary => kind::NOT_SECONDARY.detail(""),
@@ -123,7 +123,7 @@ impl Rejection {
             TooFewStreamingNodes { replicas, nodes } => kind::RESOURCE_INSUFFICIENT
                 .field("currentStreamingNode", nodes)
                 .field("expectedStreamingNode", replicas)
-                .because(format!("when load {replicas} replica count")),
+                .with_detail(format!("when load {replicas} replica count")),
             TooFewNodes { group, nodes, wanted } => kind::RESOURCE_GROUP_NODES
                 .field("rg", group)
                 .field("currentNodeNum", nodes)
@@ -136,18 +136,18 @@ impl Rejection {
             ChannelLack { channel } => kind::CHANNEL_LACK.field("channel", channel),
             SegmentLack { segment } => kind::SEGMENT_LACK.field("segment", segment),
             ResourceGroupConfig { group, config, detail } => {
-                kind::RESOURCE_GROUP_CONFIG.field("rg", group).field("config", config).because(detail)
+                kind::RESOURCE_GROUP_CONFIG.field("rg", group).field("config", config).with_detail(detail)
             }
             Unexpected { detail } => kind::UNEXPECTED.detail(detail),
             Undecodable { detail } => kind::PARAMETER_UNDECODABLE.detail(detail),
             NamedCollectionNotFound { collection } => kind::COLLECTION_NOT_FOUND.field("collection", collection),
-            CollectionNotDescribed { database, collection } => {
-                kind::COLLECTION_NOT_DESCRIBED.field("database", database).field("collection", collection)
+            DescribedCollectionNotFound { database, collection } => {
+                kind::CANT_FIND_COLLECTION.field("database", database).field("collection", collection)
             }
-            Within { context, old_code, cause } => cause.parts().within(context, *old_code),
+            WithContext { context, legacy_code: old_code, cause } => cause.parts().with_context(context, *old_code),
             QueryPlan { detail, cause: None } => kind::QUERY_PLAN.detail(detail),
             QueryPlan { detail, cause: Some(cause) } => {
-                kind::QUERY_PLAN_CAUSED.detail(format!("{detail}: {}", cause.reason()))
+                kind::QUERY_PLAN_WITH_CAUSE.detail(format!("{detail}: {}", cause.reason()))
             }
             ImportNotFound { job } => kind::IMPORT_FAILED.detail(format!("import job does not exist, jobID={job}")),
             ImportInvalid { detail } => kind::IMPORT_INVALID.detail(detail),
@@ -157,15 +157,17 @@ impl Rejection {
                  import a single file, please consider importing multiple files in one request for better efficiency.",
             ),
             SnapshotNotFound { snapshot, collection } => {
-                kind::SNAPSHOT_NOT_FOUND.field("snapshot", snapshot).because(format!("collection {collection}"))
+                kind::SNAPSHOT_NOT_FOUND.field("snapshot", snapshot).with_detail(format!("collection {collection}"))
             }
-            SnapshotPinned { snapshot } => {
-                kind::SNAPSHOT_PINNED.field("snapshot", snapshot).because("active pins exist, unpin before dropping")
-            }
+            SnapshotPinned { snapshot } => kind::SNAPSHOT_PINNED
+                .field("snapshot", snapshot)
+                .with_detail("active pins exist, unpin before dropping"),
             RestoreNotFound { job } => kind::IMPORT_FAILED.detail(format!("restore job not found: jobID={job}")),
-            Retired { reason } => kind::UNAVAILABLE.described(reason),
+            Retired { reason } => kind::UNAVAILABLE.with_description(reason),
             NotImplemented { call } => kind::UNEXPECTED.detail(format!("{call} is not implemented")),
-            ParameterAbsent { param, detail } => kind::PARAMETER_MISSING.field("missing_param", param).because(detail),
+            ParameterAbsent { param, detail } => {
+                kind::PARAMETER_MISSING.field("missing_param", param).with_detail(detail)
+            }
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Limits of the relay and the leases behind the etcd v3 API.
+//! Limits for the etcd v3 API: its leases, and the relay that forwards requests to the leader.
 
-/// Requests in flight from one node to the leader, and their total size. More than the open calls and keep-alives of a
-/// busy node, and less than the number of requests whose replies the log keeps for it.
-pub const RELAY_QUESTIONS_MAX: usize = 32_768;
+/// Maximum number and total size of in-flight requests from one node to the leader. The number exceeds a busy node's
+/// open calls and keep-alives, and is below the number of replies stored per node for deduplication.
+pub const RELAY_IN_FLIGHT_MAX: usize = 32_768;
 pub const RELAY_BYTES_MAX: usize = 128 << 20;
-/// Maximum size of a relay message: a full batch and the longest log entry or reply.
+/// Maximum size of a relay message: a full batch plus the largest Raft log entry or reply.
 pub const RELAY_MESSAGE_BYTES_MAX: usize = 16 << 20;
 
-/// Leases or keys that are read from the tables at once.
-pub const LEASE_PAGE: usize = 1024;
+/// Number of leases or keys read from the tables per page.
+pub const LEASE_PAGE_SIZE: usize = 1024;

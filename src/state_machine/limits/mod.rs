@@ -1,6 +1,5 @@
-//! Limits that several modules share, with their reasons. Limits that a single module or a single other crate uses are
-//! defined there. Milvus' own limits have Milvus' defaults and can be configured (`Limits`); limits that protect the
-//! server are constants.
+//! Limits shared by several modules. A limit with a single user is defined in that module or crate. Milvus' own limits
+//! are configurable (`Limits`) and have Milvus' defaults; limits that protect the server are constants.
 
 mod admin;
 mod etcd;
@@ -47,7 +46,7 @@ pub struct Limits {
     pub max_name_bytes: usize,
     /// Bytes of a collection's description (proxy.maxCollectionDescriptionLength).
     pub max_description_bytes: usize,
-    /// Partitions of a collection with a partition key whose request has no number.
+    /// Default number of partitions of a collection with a partition key.
     pub default_key_partitions: u64,
     /// Users, including root (proxy.maxUserNum).
     pub max_users: u64,
@@ -59,43 +58,43 @@ pub struct Limits {
     pub min_password_bytes: usize,
     /// Maximum bytes of a password, at most 72 (proxy.maxPasswordLength).
     pub max_password_bytes: usize,
-    /// The characters of a role's name besides letters, digits and `_` (proxy.roleNameValidation.allowedChars).
+    /// Characters allowed in role names besides letters, digits and `_` (proxy.roleNameValidation.allowedChars).
     pub role_name_chars: String,
-    /// The same for snapshots and the objects of grants (proxy.nameValidation.allowedChars).
+    /// Extra characters allowed in the names of snapshots and grant objects (proxy.nameValidation.allowedChars).
     pub name_chars: String,
     /// Whether a new collection must have a partition key (proxy.mustUsePartitionKey).
     pub require_partition_key: bool,
-    /// No setting: whether the nodes take `like` for a keyword in any case of letters.
+    /// Whether the Milvus nodes treat `like` as a case-insensitive keyword. Not configurable.
     #[serde(skip)]
     pub like_in_any_case: bool,
-    /// No setting: it follows the nodes. See [`Limits::in_dialect`].
+    /// Derived from the Milvus nodes' version, and not configurable. See [`Limits::with_dialect`].
     #[serde(skip)]
-    pub dialect: Dialect,
+    pub dialect: MilvusDialect,
 }
 
-/// The version of Milvus whose rules and error texts apply to declarations.
+/// The Milvus major version whose schema validation rules and error messages apply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Dialect {
+pub enum MilvusDialect {
     #[default]
     Milvus2,
     Milvus3,
 }
 
-impl Dialect {
-    pub fn is_3(self) -> bool {
-        self == Dialect::Milvus3
+impl MilvusDialect {
+    pub fn is_v3(self) -> bool {
+        self == MilvusDialect::Milvus3
     }
 }
 
 /// The default of `max_fields` in Milvus 2.6 and in 3.0.
-const FIELDS_IN_2: usize = 64;
-const FIELDS_IN_3: usize = 256;
+const MAX_FIELDS_V2: usize = 64;
+const MAX_FIELDS_V3: usize = 256;
 
 impl Limits {
-    /// Returns the limits for nodes of this version. The default number of fields follows the version.
-    pub fn in_dialect(&self, dialect: Dialect) -> Limits {
-        let is_raised = dialect.is_3() && self.max_fields == FIELDS_IN_2;
-        Limits { dialect, max_fields: if is_raised { FIELDS_IN_3 } else { self.max_fields }, ..self.clone() }
+    /// Returns the limits for Milvus nodes of this version, on which the default of `max_fields` depends.
+    pub fn with_dialect(&self, dialect: MilvusDialect) -> Limits {
+        let use_v3_default = dialect.is_v3() && self.max_fields == MAX_FIELDS_V2;
+        Limits { dialect, max_fields: if use_v3_default { MAX_FIELDS_V3 } else { self.max_fields }, ..self.clone() }
     }
 }
 
@@ -108,7 +107,7 @@ impl Default for Limits {
             max_partitions: 1024,
             max_general_capacity: 65_536,
             max_shards: 16,
-            max_fields: FIELDS_IN_2,
+            max_fields: MAX_FIELDS_V2,
             max_vector_fields: 10,
             max_dimension: 32_768,
             max_varchar_length: 65_535,
@@ -126,7 +125,7 @@ impl Default for Limits {
             name_chars: "$".to_owned(),
             require_partition_key: false,
             like_in_any_case: false,
-            dialect: Dialect::Milvus2,
+            dialect: MilvusDialect::Milvus2,
         }
     }
 }
@@ -135,17 +134,17 @@ impl Default for Limits {
 /// names.
 pub const MAX_NAME_BYTES: usize = 255;
 
-/// Maximum size of a serialized schema. 64 ordinary fields need about 10 KiB. A larger declaration would fill a message
-/// of the log and of every snapshot chunk.
+/// Maximum size of a serialized schema. 64 ordinary fields need about 10 KiB. A larger schema would fill a whole Raft
+/// message or snapshot chunk.
 pub const MAX_SCHEMA_BYTES: usize = 512 * 1024;
 
-/// Properties of one collection. Milvus defines about 30 keys; others are stored for the programs that use them.
+/// Maximum properties per collection. Milvus defines about 30 keys; other keys are stored for applications.
 pub const MAX_PROPERTIES: usize = 128;
 
 /// Maximum size of a property's key and value together, so that properties do not outgrow the schema.
 pub const MAX_PROPERTY_BYTES: usize = 4096;
 
-/// bcrypt ignores further bytes of a password.
+/// bcrypt ignores password bytes beyond this length.
 pub const BCRYPT_BYTES_MAX: usize = 72;
-/// From bcrypt's minimum up to some seconds per password. With more, a login would block the hashing threads for hours.
-pub const BCRYPT_COST: std::ops::RangeInclusive<u32> = 4..=14;
+/// From bcrypt's minimum to a few seconds per password. Higher costs could block the hashing threads for hours.
+pub const BCRYPT_COST_RANGE: std::ops::RangeInclusive<u32> = 4..=14;

@@ -1,28 +1,28 @@
-//! Limits of the leader's work for Milvus' nodes.
+//! Limits on the leader's calls to Milvus nodes.
 
 use std::time::Duration;
 
-/// Time for the answer of a call that has waited in vain.
+/// A waiting call stops this long before its deadline, to leave time for sending the response.
 pub const CHANGE_BARRIER_MARGIN: Duration = Duration::from_millis(200);
 
-/// Maximum time for a streaming node to connect and to return its status.
-pub const NODE_STATUS_WAIT: Duration = Duration::from_secs(3);
+/// Timeout for connecting to a streaming node and fetching its status.
+pub const NODE_STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Proxies that receive invalidations and rates. Each needs a connection and a task. Milvus clusters have some dozens.
+/// Maximum proxies that receive invalidations and rates. Each needs a connection and a task. A few dozen is typical.
 pub const PROXIES_MAX: usize = 256;
-/// Pending invalidations of a proxy. With more, its whole cache is invalidated.
-pub const PROXY_STALE_MAX: usize = 4096;
+/// Maximum pending cache invalidations per proxy. Beyond this, the proxy's whole cache is invalidated.
+pub const PROXY_INVALIDATIONS_MAX: usize = 4096;
 /// Concurrent calls to one proxy.
-pub const PROXY_CALLS_AT_ONCE: usize = 16;
-/// Collections in a node's metrics. By default, clusters do not have so many.
+pub const PROXY_CONCURRENCY: usize = 16;
+/// Maximum collections in one node's metrics. Exceeds the default cluster-wide limit.
 pub const NODE_COLLECTIONS_MAX: usize = 131_072;
-/// Maximum time for a proxy to connect and to answer. Milvus allows 3 seconds.
-pub const PROXY_CALL_WAIT: Duration = Duration::from_secs(3);
-/// The same for reading all grants again, which takes longer the more there are.
-pub const PROXY_POLICY_WAIT: Duration = Duration::from_secs(12);
-/// Changes do not wait for a proxy that has left an invalidation unconfirmed for this long. It is longer than Milvus'
-/// session of 15 s, so a proxy that hangs is gone by then.
-pub const PROXIES_CONFIRM_WAIT: Duration = Duration::from_secs(20);
-/// Pause after a call to a proxy failed. It doubles from the minimum to the maximum.
-pub const PROXY_RETRY_MIN: Duration = Duration::from_millis(50);
-pub const PROXY_RETRY_MAX: Duration = Duration::from_secs(3);
+/// Timeout for a call to a proxy, including the time to connect. Milvus allows 3 seconds.
+pub const PROXY_CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for a proxy to reload all grants, which takes longer the more grants there are.
+pub const PROXY_POLICY_TIMEOUT: Duration = Duration::from_secs(12);
+/// Changes stop waiting for a proxy that has not acknowledged an invalidation for this long. This exceeds Milvus'
+/// session TTL of 15 s, so a hung proxy has lost its session by then.
+pub const PROXY_ACK_TIMEOUT: Duration = Duration::from_secs(20);
+/// Exponential backoff after a failed call to a proxy.
+pub const PROXY_BACKOFF_MIN: Duration = Duration::from_millis(50);
+pub const PROXY_BACKOFF_MAX: Duration = Duration::from_secs(3);

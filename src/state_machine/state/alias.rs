@@ -1,5 +1,5 @@
-//! Aliases: additional names of a collection. Collections and aliases of a database share one name space, so a name
-//! identifies one collection. The collection's row counts its aliases.
+//! Aliases: additional names for a collection. A database's collections and aliases share one namespace, so a name
+//! identifies one collection. The collection row stores its alias count.
 
 use std::fmt;
 use std::io;
@@ -7,7 +7,7 @@ use std::io;
 use roost_raft::kv::Read;
 use serde::{Deserialize, Serialize};
 
-use super::context::{CommandContext, Outcome, Refusal};
+use super::context::{ApplyError, CommandContext, CommandResult};
 use super::event::Event;
 use super::limits::{MAX_ALIASES, MAX_NAME_BYTES, scaled};
 use super::reply::Reply;
@@ -16,8 +16,8 @@ use super::{collection, database, name};
 use crate::error::Rejection;
 use crate::pb::store;
 
-/// The log stores variants by index: only append variants, never reorder, change or remove them.
-/// An empty database means the default one. `collection` is a collection's own name, never an alias.
+/// The Raft log stores variants by index: only append variants, never reorder, change or remove them. An empty
+/// `database` means the default database. `collection` is always a real name, never an alias.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AliasCommand {
     /// Idempotent: creating an existing alias of the collection succeeds.
@@ -37,7 +37,7 @@ impl AliasCommand {
         }
     }
 
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         match self {
             AliasCommand::Create { database, alias, collection } => create(ctx, database, alias, collection),
             AliasCommand::Drop { database, alias } => drop(ctx, database, alias),
@@ -62,9 +62,9 @@ impl fmt::Display for AliasCommand {
     }
 }
 
-fn create(ctx: &mut CommandContext<'_, '_>, database: &str, alias: &str, collection: &str) -> Outcome {
-    let (database, row) = checked(ctx, database, alias, collection)?;
-    match target(ctx.txn, database.id, alias)? {
+fn create(ctx: &mut CommandContext<'_, '_>, database: &str, alias: &str, collection: &str) -> CommandResult {
+    let (database, row) = validate_target(ctx, database, alias, collection)?;
+    match resolve(ctx.txn, database.id, alias)? {
         None => {
             database::add_alias(ctx.txn, &database)?;
             set(ctx, row, alias)
@@ -78,14 +78,14 @@ fn create(ctx: &mut CommandContext<'_, '_>, database: &str, alias: &str, collect
     }
 }
 
-fn alter(ctx: &mut CommandContext<'_, '_>, database: &str, alias: &str, collection: &str) -> Outcome {
-    let (database, row) = checked(ctx, database, alias, collection)?;
-    match target(ctx.txn, database.id, alias)? {
+fn alter(ctx: &mut CommandContext<'_, '_>, database: &str, alias: &str, collection: &str) -> CommandResult {
+    let (database, row) = validate_target(ctx, database, alias, collection)?;
+    match resolve(ctx.txn, database.id, alias)? {
         None => Err(Rejection::AliasNotFound { database: database.name, alias: alias.to_owned() }.into()),
         Some(id) if id == row.id => Ok(Reply::AliasSet { collection_id: id, changed: false }),
         Some(id) => {
-            take_from(ctx, id, alias)?;
-            // Both collections change.
+            detach(ctx, id, alias)?;
+            // The previous collection changes too, so it needs its own event.
             let name = alias.to_owned();
             ctx.events.push(Event::AliasDropped { database_id: database.id, collection_id: id, name });
             set(ctx, row, alias)
@@ -93,14 +93,14 @@ fn alter(ctx: &mut CommandContext<'_, '_>, database: &str, alias: &str, collecti
     }
 }
 
-fn drop(ctx: &mut CommandContext<'_, '_>, database: &str, alias: &str) -> Outcome {
+fn drop(ctx: &mut CommandContext<'_, '_>, database: &str, alias: &str) -> CommandResult {
     let database = database::find(ctx, database)?;
-    let found = match alias.len() > MAX_NAME_BYTES {
+    let target_id = match alias.len() > MAX_NAME_BYTES {
         true => None,
-        false => target(ctx.txn, database.id, alias)?,
+        false => resolve(ctx.txn, database.id, alias)?,
     };
-    let Some(collection_id) = found else { return Ok(Reply::AliasDropped { collection_id: None }) };
-    take_from(ctx, collection_id, alias)?;
+    let Some(collection_id) = target_id else { return Ok(Reply::AliasDropped { collection_id: None }) };
+    detach(ctx, collection_id, alias)?;
     database::remove_alias(ctx.txn, database.id)?;
     ALIASES.delete(ctx.txn, &(database.id, alias.to_owned()));
     let name = alias.to_owned();
@@ -109,13 +109,13 @@ fn drop(ctx: &mut CommandContext<'_, '_>, database: &str, alias: &str) -> Outcom
 }
 
 /// Returns the database and the collection, and checks that the alias is not the name of a collection.
-fn checked(
+fn validate_target(
     ctx: &CommandContext<'_, '_>,
     database: &str,
     alias: &str,
     collection: &str,
-) -> Result<(store::Database, store::Collection), Refusal> {
-    name::alias_name(alias)?;
+) -> Result<(store::Database, store::Collection), ApplyError> {
+    name::check_alias(alias)?;
     let database = database::find(ctx, database)?;
     if collection::lookup(ctx.txn, database.id, alias)?.is_some() {
         return Err(Rejection::AliasIsCollection { database: database.name, alias: alias.to_owned() }.into());
@@ -123,21 +123,25 @@ fn checked(
     match collection::lookup(ctx.txn, database.id, collection)? {
         Some(row) => Ok((database, row)),
         None => {
-            let collection = ctx.quoted(collection);
+            let collection = ctx.name_for_error(collection);
             Err(Rejection::CollectionNotFound { database: database.name, collection }.into())
         }
     }
 }
 
-fn set(ctx: &mut CommandContext<'_, '_>, mut row: store::Collection, alias: &str) -> Outcome {
+fn set(ctx: &mut CommandContext<'_, '_>, mut row: store::Collection, alias: &str) -> CommandResult {
     put(ctx, &mut row, alias)?;
     let name = alias.to_owned();
     ctx.events.push(Event::AliasSet { database_id: row.database_id, collection_id: row.id, name });
     Ok(Reply::AliasSet { collection_id: row.id, changed: true })
 }
 
-/// Points the alias to the collection and counts it there.
-pub(super) fn put(ctx: &mut CommandContext<'_, '_>, row: &mut store::Collection, alias: &str) -> Result<(), Refusal> {
+/// Points the alias at the collection, and increments the collection's alias count.
+pub(super) fn put(
+    ctx: &mut CommandContext<'_, '_>,
+    row: &mut store::Collection,
+    alias: &str,
+) -> Result<(), ApplyError> {
     if row.aliases >= scaled(MAX_ALIASES) {
         let detail = format!("collection {} has {MAX_ALIASES} aliases, more are not possible", row.name);
         return Err(Rejection::QuotaExceeded { detail }.into());
@@ -150,34 +154,34 @@ pub(super) fn put(ctx: &mut CommandContext<'_, '_>, row: &mut store::Collection,
 }
 
 /// Removes the alias from its collection's list and count.
-fn take_from(ctx: &mut CommandContext<'_, '_>, collection_id: i64, alias: &str) -> io::Result<()> {
+fn detach(ctx: &mut CommandContext<'_, '_>, collection_id: i64, alias: &str) -> io::Result<()> {
     let Some(mut row) = COLLECTIONS.get(ctx.txn, &collection_id)? else {
         return Err(COLLECTIONS.missing(&collection_id));
     };
-    row.aliases = row.aliases.checked_sub(1).ok_or_else(|| uncounted(collection_id))?;
+    row.aliases = row.aliases.checked_sub(1).ok_or_else(|| count_mismatch(collection_id))?;
     collection::revision::save(ctx, &mut row);
     COLLECTION_ALIASES.delete(ctx.txn, &(collection_id, alias.to_owned()));
     Ok(())
 }
 
 /// Returns the id of the collection to which the alias refers.
-pub(super) fn target(read: &dyn Read, database_id: i64, alias: &str) -> io::Result<Option<i64>> {
+pub(super) fn resolve(read: &dyn Read, database_id: i64, alias: &str) -> io::Result<Option<i64>> {
     Ok(ALIASES.get(read, &(database_id, alias.to_owned()))?.map(|reference| reference.id))
 }
 
-/// Returns every alias of a collection, by name.
-pub(super) fn of(read: &dyn Read, row: &store::Collection) -> io::Result<Vec<String>> {
+/// Returns a collection's aliases in name order.
+pub(super) fn list(read: &dyn Read, row: &store::Collection) -> io::Result<Vec<String>> {
     let count = row.aliases.min(scaled(MAX_ALIASES)) as usize;
     if count == 0 {
         return Ok(Vec::new());
     }
     let page = COLLECTION_ALIASES.page(read, &row.id, None, count + 1)?;
     if page.len() != row.aliases as usize {
-        return Err(uncounted(row.id));
+        return Err(count_mismatch(row.id));
     }
     Ok(page.into_iter().map(|((_, alias), _)| alias).collect())
 }
 
-fn uncounted(collection_id: i64) -> io::Error {
+fn count_mismatch(collection_id: i64) -> io::Error {
     COLLECTIONS.corrupt(&COLLECTIONS.key(&collection_id), "the count of aliases is wrong")
 }

@@ -1,4 +1,4 @@
-//! The steps of one log entry. Each runs under a [`Guard`], so that a broken invariant undoes no more than it must.
+//! Applies one Raft log entry. Each step runs under a [`ApplyGuard`], so a broken invariant rolls back only that step.
 
 use std::io;
 
@@ -7,78 +7,79 @@ use roost_raft::machine::ApplyContext;
 
 use super::command::Command;
 use super::context::CommandContext;
-use super::dedup::{self, Admission, KeptReply, Open};
+use super::dedup::{self, Admission, EncodedReply, InFlightRequest};
 use super::entry::Entry;
 use super::event::Event;
-use super::invariant::{self, Guard};
+use super::invariant::{self, ApplyGuard};
 use super::reply::Reply;
 use super::{broadcast, clock, journal, migration, reply_gc, tables};
 use crate::pb::store;
 
-/// The names under which the steps around a command raise their alarms.
+/// Step names, used in the alarm that a failed step raises.
 const DEDUPLICATION: &str = "deduplication";
 const CLOCK: &str = "clock";
 const ELECTION_EVENT: &str = "election_event";
 const REPLY_CLEANUP: &str = "reply_cleanup";
 
 /// Applies an entry and returns its encoded reply. Fails only if the storage has failed.
-pub(super) fn entry(
+pub(super) fn apply_entry(
     context: &ApplyContext,
     entry: &Entry,
     txn: &mut Txn<'_>,
     events: &mut Vec<Event>,
 ) -> io::Result<Vec<u8>> {
-    let guard = &mut Guard { txn, events, index: context.index, apply_version: context.apply_version };
-    let admit = |guard: &mut Guard<'_, '_>| entry.request.map(|request| dedup::admit(guard.txn, request)).transpose();
-    let open = match guard.run(DEDUPLICATION, admit)? {
+    let guard = &mut ApplyGuard { txn, events, index: context.index, apply_version: context.apply_version };
+    let admit =
+        |guard: &mut ApplyGuard<'_, '_>| entry.request.map(|request| dedup::admit(guard.txn, request)).transpose();
+    let pending = match guard.run(DEDUPLICATION, admit)? {
         Ok(None) => None,
-        Ok(Some(Admission::Execute(open))) => Some(open),
-        Ok(Some(Admission::Repeated(reply))) => return Ok(reply),
-        Ok(Some(Admission::Refused(reply))) => return encoded(&reply),
-        Err(rejection) => return encoded(&Reply::Rejected(rejection)),
+        Ok(Some(Admission::Execute(pending))) => Some(pending),
+        Ok(Some(Admission::Duplicate(reply))) => return Ok(reply),
+        Ok(Some(Admission::Rejected(reply))) => return encode_reply(&reply),
+        Err(rejection) => return encode_reply(&Reply::Rejected(rejection)),
     };
-    let advanced = guard.run(CLOCK, |guard| clock::advance(guard.txn, entry.at_ms, context.apply_version))?;
-    let mut clock = advanced.unwrap_or(store::Clock { now_ms: entry.at_ms, ..Default::default() });
-    let answer = guard.run(DEDUPLICATION, |guard| answer(guard, context, entry, open, clock))?;
-    let reply = match answer {
-        Ok((reply, changed)) => {
-            clock = changed;
+    let clock_result = guard.run(CLOCK, |guard| clock::advance(guard.txn, entry.at_ms, context.apply_version))?;
+    let mut clock = clock_result.unwrap_or(store::Clock { now_ms: entry.at_ms, ..Default::default() });
+    let result = guard.run(DEDUPLICATION, |guard| execute_and_record(guard, context, entry, pending, clock))?;
+    let reply = match result {
+        Ok((reply, new_clock)) => {
+            clock = new_clock;
             reply
         }
-        Err(rejection) => encoded(&Reply::Rejected(rejection))?,
+        Err(rejection) => encode_reply(&Reply::Rejected(rejection))?,
     };
-    let cleaned = guard.run(REPLY_CLEANUP, |guard| {
+    let gc_result = guard.run(REPLY_CLEANUP, |guard| {
         let mut clock = clock;
-        reply_gc::proceed(guard.txn, &mut clock).map(|()| clock)
+        reply_gc::step(guard.txn, &mut clock).map(|()| clock)
     })?;
-    tables::CLOCK.put(guard.txn, &(), &cleaned.unwrap_or_else(|_| reply_gc::postponed(clock)));
+    tables::CLOCK.put(guard.txn, &(), &gc_result.unwrap_or_else(|_| reply_gc::postpone(clock)));
     Ok(reply)
 }
 
-/// Executes the command and stores its reply for copies of the request. Returns the reply and the clock's new row.
-fn answer(
-    guard: &mut Guard<'_, '_>,
+/// Executes the command and stores its reply for duplicate requests. Returns the reply and the updated clock row.
+fn execute_and_record(
+    guard: &mut ApplyGuard<'_, '_>,
     context: &ApplyContext,
     entry: &Entry,
-    open: Option<Open>,
+    pending: Option<InFlightRequest>,
     mut clock: store::Clock,
 ) -> io::Result<(Vec<u8>, store::Clock)> {
-    let executed = guard.run(entry.command.name(), |guard| {
-        let reply = match clock.migrating && !migration::admits(&entry.command) {
-            true => Reply::Rejected(migration::import(guard.txn)?.not_ready()),
-            false => execute(entry, &mut context_of(guard, context, entry, clock.now_ms))?,
+    let result = guard.run(entry.command.name(), |guard| {
+        let reply = match clock.migrating && !migration::allows(&entry.command) {
+            true => Reply::Rejected(migration::current(guard.txn)?.not_ready()),
+            false => execute(entry, &mut command_context(guard, context, entry, clock.now_ms))?,
         };
-        Ok((encoded(&reply)?, reply))
+        Ok((encode_reply(&reply)?, reply))
     })?;
-    let (bytes, reply) = match executed {
-        Ok(done) => done,
+    let (bytes, reply) = match result {
+        Ok(output) => output,
         Err(rejection) => {
             let reply = Reply::Rejected(rejection);
-            (encoded(&reply)?, reply)
+            (encode_reply(&reply)?, reply)
         }
     };
-    if matches!(reply, Reply::Migrated) {
-        clock.migrating = migration::import(guard.txn)?.is_closed();
+    if matches!(reply, Reply::MigrationAck) {
+        clock.migrating = migration::current(guard.txn)?.blocks_serving();
     }
     if let Reply::ClockRewound { now_ms } = reply {
         clock = store::Clock {
@@ -89,23 +90,27 @@ fn answer(
             ..clock
         };
     }
-    // Every leader begins with this command. The oracle relies on it without a reply, so no event may undo it.
+    // Every leader's first command. The TSO relies on it even without a reply, so a journal failure must not undo it.
     if matches!(entry.command, Command::ExtendTso(_)) && !matches!(reply, Reply::Rejected(_)) {
         let _ = guard.run(ELECTION_EVENT, |guard| {
-            journal::led(&mut context_of(guard, context, entry, clock.now_ms), context.leader, context.term)
+            journal::record_leader(
+                &mut command_context(guard, context, entry, clock.now_ms),
+                context.leader,
+                context.term,
+            )
         })?;
     }
-    if let Some(open) = open {
-        let shorter = reply.for_copies(&bytes).as_ref().map(encoded).transpose()?;
+    if let Some(pending) = pending {
+        let compact = reply.for_duplicates(&bytes).as_ref().map(encode_reply).transpose()?;
         let code = if let Reply::Rejected(rejection) = &reply { Some(rejection.code()) } else { None };
-        let kept = KeptReply { encoded: shorter.as_ref().unwrap_or(&bytes), code };
-        open.close(guard.txn, &mut clock, context.apply_version, &kept)?;
+        let stored = EncodedReply { encoded: compact.as_ref().unwrap_or(&bytes), code };
+        pending.finish(guard.txn, &mut clock, context.apply_version, &stored)?;
     }
     Ok((bytes, clock))
 }
 
-fn context_of<'s, 't>(
-    guard: &'s mut Guard<'_, 't>,
+fn command_context<'s, 't>(
+    guard: &'s mut ApplyGuard<'_, 't>,
     &ApplyContext { index, apply_version, .. }: &ApplyContext,
     Entry { principal, source, .. }: &'s Entry,
     now_ms: u64,
@@ -115,21 +120,22 @@ fn context_of<'s, 't>(
 
 /// Executes one command. A rejected command leaves neither rows nor events.
 fn execute(Entry { command, .. }: &Entry, ctx: &mut CommandContext<'_, '_>) -> io::Result<Reply> {
-    let (mark, before) = (ctx.txn.mark(), ctx.events.len());
-    let may = match command.is_sent_to_secondaries() {
-        true => broadcast::check_may_change(ctx),
+    let (mark, first_event) = (ctx.txn.savepoint(), ctx.events.len());
+    let allowed = match command.is_sent_to_secondaries() {
+        true => broadcast::check_ddl_allowed(ctx),
         false => Ok(()),
     };
-    let outcome =
-        may.and_then(|()| command.apply(ctx)).and_then(|reply| broadcast::outbox::follow(ctx, before).map(|()| reply));
+    let outcome = allowed
+        .and_then(|()| command.apply(ctx))
+        .and_then(|reply| broadcast::outbox::enqueue_events(ctx, first_event).map(|()| reply));
     let reply = ctx.resolve(mark, outcome)?;
     match reply {
-        Reply::Rejected(_) => ctx.events.truncate(before),
-        _ => journal::follow(ctx, command, before)?,
+        Reply::Rejected(_) => ctx.events.truncate(first_event),
+        _ => journal::record_changes(ctx, command, first_event)?,
     }
     Ok(reply)
 }
 
-fn encoded(reply: &Reply) -> io::Result<Vec<u8>> {
-    reply.encode().map_err(|error| invariant::broken("the reply cannot be encoded".to_owned(), Some(&error)))
+fn encode_reply(reply: &Reply) -> io::Result<Vec<u8>> {
+    reply.encode().map_err(|error| invariant::violation("the reply cannot be encoded".to_owned(), Some(&error)))
 }

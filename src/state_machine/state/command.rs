@@ -1,5 +1,5 @@
-//! All commands of the log. Each command's data, display and execution are in the file of its subject. Its
-//! properties are in `command_properties` and `long`.
+//! The top-level enum of all commands in the Raft log. Each command is defined, formatted and applied in the module of
+//! its domain. Its static properties are in `command_properties` and `long_running`.
 
 use std::fmt;
 
@@ -9,16 +9,16 @@ pub use super::access::AccessCommand;
 pub use super::alias::AliasCommand;
 pub use super::backup::BackupCommand;
 pub use super::broadcast::BroadcastCommand;
-pub use super::collection::{CollectionChange, Conditional, CreateCollection, DropCollection};
+pub use super::collection::{CollectionChange, ConditionalCommand, CreateCollection, DropCollection};
 pub use super::collection_snapshot::SnapshotCommand;
-use super::context::{CommandContext, Outcome};
+use super::context::{CommandContext, CommandResult};
 pub use super::database::{AlterDatabase, CreateDatabase, DropDatabase};
 pub use super::file_resource::FileResourceCommand;
 pub use super::garbage::GarbageCommand;
 pub use super::id::AllocId;
 pub use super::import::ImportCommand;
 pub use super::index::IndexCommand;
-pub use super::invariant::Disarm;
+pub use super::invariant::DisarmAlarm;
 pub use super::keyspace::KeyspaceCommand;
 pub use super::load::LoadCommand;
 pub use super::migration::MigrationCommand;
@@ -34,7 +34,7 @@ pub use super::task::TaskCommand;
 pub use super::tso::ExtendTso;
 pub use super::worker::WorkerCommand;
 
-/// The log stores variants by index: only append variants, never reorder, change or remove them.
+/// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     CreateDatabase(CreateDatabase),
@@ -54,7 +54,7 @@ pub enum Command {
     Load(LoadCommand),
     Access(AccessCommand),
     Worker(WorkerCommand),
-    Conditional(Conditional),
+    Conditional(ConditionalCommand),
     PChannel(PChannelCommand),
     Broadcast(BroadcastCommand),
     Segment(SegmentCommand),
@@ -62,7 +62,7 @@ pub enum Command {
     Serving(ServingCommand),
     Import(ImportCommand),
     Garbage(GarbageCommand),
-    Disarm(Disarm),
+    Disarm(DisarmAlarm),
     Backup(BackupCommand),
     Settings(ChangeSettings),
     Migration(MigrationCommand),
@@ -113,7 +113,7 @@ impl Command {
     }
 
     /// Executes the command. The caller rolls back the writes of a rejected command.
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         match self {
             Command::CreateDatabase(command) => command.apply(ctx),
             Command::DropDatabase(command) => command.apply(ctx),

@@ -1,5 +1,5 @@
-//! The properties of each command, one row for each. No match here has a wildcard, so a new command does not compile
-//! without its row. `long` decides in the same way whether it leaves Raft's thread.
+//! The static properties of each command. No match here has a wildcard, so a new command does not compile until it is
+//! listed. `long_running` decides in the same way which commands are applied off the Raft thread.
 
 use super::collection::ConditionalChange;
 use super::collection_snapshot::{self, SnapshotCommand};
@@ -15,10 +15,10 @@ impl Command {
         properties(self).min_apply_version
     }
 
-    /// Whether the command states facts, so that executing it again changes nothing. Its reply is not stored for copies
-    /// of the request, and one request may propose several such commands.
-    pub fn is_repeatable(&self) -> bool {
-        properties(self).is_repeatable
+    /// Whether applying the command again changes nothing. Its reply is not stored for deduplication, and one request
+    /// may propose several idempotent commands.
+    pub fn is_idempotent(&self) -> bool {
+        properties(self).is_idempotent
     }
 
     /// Whether the command must succeed even while the disks are full, because they would stay full without it.
@@ -26,7 +26,7 @@ impl Command {
         properties(self).frees_space
     }
 
-    /// Whether the command changes data that replicas of this cluster also have: the catalogue and access.
+    /// Whether the command changes data that is replicated to secondary clusters: the catalog and access control.
     pub fn is_sent_to_secondaries(&self) -> bool {
         properties(self).is_sent_to_secondaries
     }
@@ -34,7 +34,7 @@ impl Command {
     /// Whether the command may be a step of a worker's registration, which must succeed even while the disks are full.
     pub fn is_registration(&self) -> bool {
         match self {
-            // A put is one only if it writes a session.
+            // A put counts as a registration only if it writes a session key.
             Command::Keyspace(command) => command.is_registration(),
             other => properties(other).is_registration,
         }
@@ -44,20 +44,20 @@ impl Command {
 #[derive(Clone, Copy, Default)]
 struct Properties {
     min_apply_version: u32,
-    is_repeatable: bool,
+    is_idempotent: bool,
     frees_space: bool,
     is_sent_to_secondaries: bool,
     is_registration: bool,
 }
 
-/// Begins the row of a command that exists since this apply version.
+/// Returns the default properties of a command introduced in this apply version.
 fn since(min_apply_version: u32) -> Properties {
     Properties { min_apply_version, ..Properties::default() }
 }
 
 impl Properties {
-    fn repeatable(self) -> Self {
-        Properties { is_repeatable: true, ..self }
+    fn idempotent(self) -> Self {
+        Properties { is_idempotent: true, ..self }
     }
 
     fn frees_space(self) -> Self {
@@ -85,9 +85,9 @@ fn properties(command: &Command) -> Properties {
         Command::AllocId(_) | Command::ExtendTso(_) => since(1),
         Command::AlterDatabase(_) => since(4).sent_to_secondaries(),
         Command::Disarm(_) => since(10).frees_space(),
-        // A setting may be what lets the disks recover.
+        // A settings change may be needed to recover from full disks.
         Command::Settings(_) => since(super::settings::SINCE).frees_space(),
-        // Full disks must not keep an operator in or out.
+        // Full disks must not prevent granting or revoking an operator's access.
         Command::Operator(_) => since(super::operator::SINCE).frees_space(),
         Command::FileResource(_) => since(super::file_resource::SINCE),
         Command::Keyspace(command) => keyspace(command),
@@ -108,7 +108,7 @@ fn properties(command: &Command) -> Properties {
         Command::CollectionSnapshot(command) => snapshot(command),
         Command::Backup(command) => backup(command),
         Command::Migration(command) => migration(command),
-        Command::RewindClock(_) => since(11).repeatable().frees_space(),
+        Command::RewindClock(_) => since(11).idempotent().frees_space(),
     }
 }
 
@@ -128,7 +128,7 @@ fn collection(command: &CollectionChange) -> Properties {
         AddField(_) | EnableDynamicField(_) | AlterField(_) | Function(_) => since(4).sent_to_secondaries(),
         Erase(_) => since(4).frees_space(),
         Undrop(_) | DropField(_) | AddStructField(_) => since(10).sent_to_secondaries(),
-        TendDropped(_) => since(10).frees_space(),
+        AdvanceDropped(_) => since(10).frees_space(),
     }
 }
 
@@ -161,9 +161,9 @@ fn load(command: &LoadCommand) -> Properties {
     match command {
         Collection(_) | Partitions(_) => since(4).sent_to_secondaries(),
         NumberedCollection(_) | NumberedPartitions(_) => since(10).sent_to_secondaries(),
-        // A loaded partition, or the index of a loaded collection, cannot be dropped.
+        // A loaded partition, or the index of a loaded collection, can only be dropped after a release.
         ReleaseCollection(_) | ReleasePartitions(_) => since(4).sent_to_secondaries().frees_space(),
-        GiveUp(_) => since(super::GIVE_UP_SINCE).sent_to_secondaries().frees_space(),
+        Abort(_) => since(super::LOAD_ABORT_SINCE).sent_to_secondaries().frees_space(),
     }
 }
 
@@ -194,7 +194,7 @@ fn pchannel(command: &PChannelCommand) -> Properties {
     match command {
         Add { .. } | Assign { .. } | AssignDone { .. } | MarkUnavailable { .. } | SetPolicy(_) | Pin { .. } => since(6),
         SetPrefix { .. } => since(9),
-        SetChannels { .. } => since(10).repeatable(),
+        SetChannels { .. } => since(10).idempotent(),
     }
 }
 
@@ -211,18 +211,18 @@ fn broadcast(command: &BroadcastCommand) -> Properties {
 fn segment(command: &SegmentCommand) -> Properties {
     use SegmentCommand::*;
     match command {
-        Alloc(_) => since(9).repeatable(),
-        AllocWithDetails(..) => since(10).repeatable(),
-        // A streaming node that cannot save terminates, and its log keeps growing.
-        Save(_) | Checkpoints(_) | DropChannel { .. } | SetState(_) => since(9).repeatable().frees_space(),
-        SweepPartition { .. } | SweepChannel { .. } => since(9).repeatable().frees_space(),
+        Alloc(_) => since(9).idempotent(),
+        AllocWithDetails(..) => since(10).idempotent(),
+        // A streaming node exits if it cannot save its segments, and its WAL keeps growing.
+        Save(_) | Checkpoints(_) | DropChannel { .. } | SetState(_) => since(9).idempotent().frees_space(),
+        SweepPartition { .. } | SweepChannel { .. } => since(9).idempotent().frees_space(),
     }
 }
 
 fn task(command: &TaskCommand) -> Properties {
     use TaskCommand::*;
     match command {
-        Assign(_) | Finish(_) | Fail { .. } | GiveUp { .. } => since(9),
+        Assign(_) | Finish(_) | Fail { .. } | Abandon { .. } => since(9),
         Start { .. } | Compact(_) | BeginCompaction { .. } => since(9),
         FailAttempt(_) | Statistics { .. } | EndClustering(_) | Configure(_) => since(10),
         UseNewIndexVersion => since(10),
@@ -235,7 +235,7 @@ fn serving(command: &ServingCommand) -> Properties {
     match command {
         CreateGroup { .. } | UpdateGroups { .. } | DropGroup { .. } | TransferNodes { .. } | PlaceNodes => since(9),
         Record(_) | ChangeReplicas(_) | SetBalance { .. } => since(9),
-        ConfigureLoads { .. } => since(9).repeatable(),
+        ConfigureLoads { .. } => since(9).idempotent(),
         SetClusterReplicas(_) => since(10),
         CompleteReplicas { .. } | TransferReplicas(_) => since(11),
         SetSlowSwitches { .. } => since(super::SLOW_SWITCHES_SINCE),
@@ -246,7 +246,7 @@ fn import(command: &ImportCommand) -> Properties {
     use ImportCommand::*;
     match command {
         Submit(_) | Assign(_) | Scan { .. } | Advance { .. } | Write(_) => since(9),
-        Release { .. } | Complete { .. } | Drop { .. } | Forget { .. } => since(9),
+        Release { .. } | Complete { .. } | Drop { .. } | Purge { .. } => since(9),
         Fail { .. } => since(9).frees_space(),
         Size { .. } | Retry { .. } => since(10),
         SubmitInTwoPhases(_) | Commit { .. } => since(10),
@@ -257,39 +257,39 @@ fn import(command: &ImportCommand) -> Properties {
 fn garbage(command: &GarbageCommand) -> Properties {
     use GarbageCommand::*;
     match command {
-        // Garbage collection goes on while the disks are full, so operators must be able to control it.
-        Resume { .. } | Pause { .. } | Ask { .. } | Hold { .. } | Release => since(9).frees_space(),
-        Begin(_) | Step(_) | End { .. } | Discard(_) | Forget(_) => since(9).frees_space(),
-        Found(_) | Adopt => since(10).frees_space(),
+        // Garbage collection keeps running while the disks are full, so operators must be able to control it.
+        Resume { .. } | Pause { .. } | Request { .. } | Hold { .. } | Release => since(9).frees_space(),
+        Begin(_) | Step(_) | End { .. } | Discard(_) | Purge(_) => since(9).frees_space(),
+        RecordFindings(_) | Adopt => since(10).frees_space(),
         Skipped { .. } => since(11).frees_space(),
     }
 }
 
 fn snapshot(command: &SnapshotCommand) -> Properties {
     use SnapshotCommand::*;
-    let row = since(collection_snapshot::SINCE);
+    let base = since(collection_snapshot::SINCE);
     match command {
-        Create(_) | Pin { .. } | Assign(_) | Finish { .. } => row,
-        // It creates a collection.
-        Restore(_) => row.sent_to_secondaries(),
-        Drop { .. } | Unpin { .. } | Tend { .. } | Fail { .. } => row.frees_space(),
+        Create(_) | Pin { .. } | Assign(_) | Finish { .. } => base,
+        // A restore creates a collection.
+        Restore(_) => base.sent_to_secondaries(),
+        Drop { .. } | Unpin { .. } | Advance { .. } | Fail { .. } => base.frees_space(),
     }
 }
 
 fn backup(command: &BackupCommand) -> Properties {
     use BackupCommand::*;
     match command {
-        // A backup at another place is wanted most when the disks are in trouble.
-        Ask | Begin { .. } | Keep(_) | Fail { .. } | Remove { .. } | Configure { .. } => since(10).frees_space(),
+        // A backup to external storage matters most when the local disks are full or failing.
+        Request | Begin { .. } | Keep(_) | Fail { .. } | Remove { .. } | Configure { .. } => since(10).frees_space(),
     }
 }
 
 fn migration(command: &MigrationCommand) -> Properties {
     use MigrationCommand::*;
     match command {
-        Begin(_) | Add(_) | Verify { .. } | Finish { .. } | Fail { .. } => since(10).repeatable(),
-        // The way back to Milvus must stay open when the disks are full.
-        Abort | Clear | PrepareExport => since(10).repeatable().frees_space(),
-        Close | Reopen => since(11).repeatable().frees_space(),
+        Begin(_) | Add(_) | Verify { .. } | Finish { .. } | Fail { .. } => since(10).idempotent(),
+        // A rollback to Milvus must remain possible when the disks are full.
+        Abort | Clear | PrepareExport => since(10).idempotent().frees_space(),
+        CloseForExport | Reopen => since(11).idempotent().frees_space(),
     }
 }

@@ -14,7 +14,7 @@ pub struct CommandContext<'s, 't> {
     pub txn: &'s mut Txn<'t>,
     /// The replicated clock, the only clock available to commands.
     pub now_ms: u64,
-    /// The log index of the entry. Commands in one entry share its index.
+    /// The Raft log index of the entry. Commands in one entry share its index.
     pub index: u64,
     /// The apply version that all members agreed on. Commands whose meaning changed check it.
     pub apply_version: u32,
@@ -26,45 +26,45 @@ pub struct CommandContext<'s, 't> {
 
 /// The reason why a command failed.
 #[derive(Debug)]
-pub enum Refusal {
+pub enum ApplyError {
     /// The command was rejected and changed nothing.
     Rejected(Rejection),
     /// The tables are unreadable, or an invariant is broken. `invariant.rs` tells the two apart.
     Storage(io::Error),
 }
 
-impl From<Rejection> for Refusal {
+impl From<Rejection> for ApplyError {
     fn from(rejection: Rejection) -> Self {
-        Refusal::Rejected(rejection)
+        ApplyError::Rejected(rejection)
     }
 }
 
-impl From<io::Error> for Refusal {
+impl From<io::Error> for ApplyError {
     fn from(error: io::Error) -> Self {
-        Refusal::Storage(error)
+        ApplyError::Storage(error)
     }
 }
 
-pub type Outcome = Result<Reply, Refusal>;
+pub type CommandResult = Result<Reply, ApplyError>;
 
-/// The first apply version whose rejections contain whole names, as Milvus' do.
-const WHOLE_NAMES_SINCE: u32 = 9;
+/// The first apply version whose rejections contain full names, as Milvus' errors do.
+const FULL_NAMES_SINCE: u32 = 9;
 
 impl CommandContext<'_, '_> {
-    /// Returns the name for a rejection.
-    pub fn quoted(&self, text: &str) -> String {
-        if self.apply_version < WHOLE_NAMES_SINCE { name::shown(text) } else { name::quoted(text) }.to_owned()
+    /// Returns a client-supplied name, truncated to the length that a rejection may contain.
+    pub fn name_for_error(&self, text: &str) -> String {
+        if self.apply_version < FULL_NAMES_SINCE { name::truncate(text) } else { name::for_error(text) }.to_owned()
     }
 
-    /// Turns an outcome into the reply. Rolls back the writes of a rejected command to `mark`.
-    pub fn resolve(&mut self, mark: Savepoint, outcome: Outcome) -> io::Result<Reply> {
-        match outcome {
+    /// Converts a command's result into its reply. Rolls back the writes of a rejected command to `savepoint`.
+    pub fn resolve(&mut self, savepoint: Savepoint, result: CommandResult) -> io::Result<Reply> {
+        match result {
             Ok(reply) => Ok(reply),
-            Err(Refusal::Rejected(rejection)) => {
-                self.txn.rollback(mark);
+            Err(ApplyError::Rejected(rejection)) => {
+                self.txn.rollback(savepoint);
                 Ok(Reply::Rejected(rejection))
             }
-            Err(Refusal::Storage(error)) => Err(error),
+            Err(ApplyError::Storage(error)) => Err(error),
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Deduplication of requests. Each node has a window of sequences with their stored replies. A copy of a request gets
-//! the stored reply or is rejected as expired, however late it is. It is never executed again.
+//! Request deduplication. Each node has a session: a window of sequence numbers with their stored replies. A duplicate
+//! request, however late, gets the stored reply or is rejected as expired. It is never executed again.
 //!
-//! Most replies are short, and those of neighbouring sequences share a row. Separate rows would be a third of the rows
-//! that a small command writes. A rejection has its own row, which holds only its code (wording.rs).
+//! Most replies are short, so consecutive sequence numbers share one row (a page). Separate rows would make up a third
+//! of a small command's writes. A rejection has its own row with only its code; [`wording`] stores its message.
 //!
-//! A node's row is never deleted, because only this row shows which requests are too old. Node ids are few and never
-//! reused. Replies are deleted once the node has acknowledged them, has restarted, or has been idle for an hour.
+//! A session is never deleted, because it alone shows which requests have expired. Node ids are few and never reused.
+//! Replies are deleted once the node has acknowledged them, has restarted, or has been idle for an hour.
 
 use std::io;
 
@@ -13,7 +13,9 @@ use roost_raft::kv::{Read, Txn};
 use roost_raft::mutation;
 
 use super::entry::RequestId;
-use super::limits::{FORGET_BATCH, FORGET_STEP, MAX_PAGED_REPLY_BYTES, REPLIES_PER_PAGE, REQUEST_WINDOW, scaled};
+use super::limits::{
+    MAX_PAGED_REPLY_BYTES, REPLIES_PER_PAGE, REPLY_GC_BATCH, REPLY_GC_THRESHOLD, REQUEST_WINDOW, scaled,
+};
 use super::reply::Reply;
 use super::tables::{REPLIES, REPLY_PAGES, SESSIONS};
 use super::{reply_gc, wording};
@@ -25,24 +27,23 @@ const PAGES_SINCE: u32 = 3;
 /// The decision whether to execute a request.
 #[derive(Debug)]
 pub(super) enum Admission {
-    Execute(Open),
-    /// The request is a copy. Contains the reply to the first one.
-    Repeated(Vec<u8>),
+    Execute(InFlightRequest),
+    /// The request was already executed. Contains the original reply.
+    Duplicate(Vec<u8>),
     /// Nothing is executed or written.
-    Refused(Reply),
+    Rejected(Reply),
 }
 
-/// A request that is being executed.
 #[derive(Debug)]
-pub(super) struct Open {
+pub(super) struct InFlightRequest {
     request: RequestId,
     row: store::Session,
     /// The session of the node's previous boot.
-    left: Option<store::Session>,
+    previous: Option<store::Session>,
 }
 
-/// A reply as it is kept for copies of its request.
-pub(super) struct KeptReply<'r> {
+/// A reply in the form in which it is stored for duplicate requests.
+pub(super) struct EncodedReply<'r> {
     pub encoded: &'r [u8],
     /// The code, if the reply is a rejection.
     pub code: Option<i32>,
@@ -51,10 +52,10 @@ pub(super) struct KeptReply<'r> {
 /// Decides whether to execute a request. Writes nothing.
 pub(super) fn admit(txn: &Txn<'_>, request: RequestId) -> io::Result<Admission> {
     let acked = request.acked_below.min(request.sequence);
-    let (row, left) = match SESSIONS.get(txn, &request.node)? {
+    let (row, previous) = match SESSIONS.get(txn, &request.node)? {
         Some(row) if row.boot == request.boot => (row, None),
-        Some(row) if row.boot > request.boot => return Ok(Admission::Refused(Reply::Expired)),
-        left => {
+        Some(row) if row.boot > request.boot => return Ok(Admission::Rejected(Reply::Expired)),
+        previous => {
             let row = store::Session {
                 boot: request.boot,
                 acked_below: acked,
@@ -62,39 +63,39 @@ pub(super) fn admit(txn: &Txn<'_>, request: RequestId) -> io::Result<Admission> 
                 next_sequence: acked,
                 last_active_ms: 0,
             };
-            (row, left)
+            (row, previous)
         }
     };
     if request.sequence < row.acked_below {
-        return Ok(Admission::Refused(Reply::Expired));
+        return Ok(Admission::Rejected(Reply::Expired));
     }
     if request.sequence < row.next_sequence
         && !mutation::active("drop-deduplication")
-        && let Some(reply) = stored(txn, request)?
+        && let Some(reply) = stored_reply(txn, request)?
     {
-        return Ok(Admission::Repeated(reply));
+        return Ok(Admission::Duplicate(reply));
     }
     let row = store::Session { acked_below: row.acked_below.max(acked), ..row };
     if request.sequence.saturating_sub(row.acked_below) >= REQUEST_WINDOW || request.sequence == u64::MAX {
-        return Ok(Admission::Refused(Reply::WindowFull));
+        return Ok(Admission::Rejected(Reply::WindowFull));
     }
-    Ok(Admission::Execute(Open { request, row, left }))
+    Ok(Admission::Execute(InFlightRequest { request, row, previous }))
 }
 
-/// Returns the reply to a request, as long as it is kept.
-pub(super) fn stored(
+/// Returns the reply to a request, unless it has been deleted.
+pub(super) fn stored_reply(
     read: &dyn Read,
     RequestId { node, boot, sequence, .. }: RequestId,
 ) -> io::Result<Option<Vec<u8>>> {
     let page = REPLY_PAGES.get_or_default(read, &(node, boot, sequence / REPLIES_PER_PAGE))?;
-    let place = sequence % REPLIES_PER_PAGE;
-    match page.replies.into_iter().find(|paged| u64::from(paged.place) == place) {
+    let slot = sequence % REPLIES_PER_PAGE;
+    match page.replies.into_iter().find(|paged| u64::from(paged.place) == slot) {
         Some(paged) => Ok(Some(paged.reply)),
-        None => unpaged(read, &(node, boot, sequence)),
+        None => unpaged_reply(read, &(node, boot, sequence)),
     }
 }
 
-fn unpaged(read: &dyn Read, key: &(u64, u64, u64)) -> io::Result<Option<Vec<u8>>> {
+fn unpaged_reply(read: &dyn Read, key: &(u64, u64, u64)) -> io::Result<Option<Vec<u8>>> {
     let Some(row) = REPLIES.get(read, key)? else { return Ok(None) };
     if row.code == 0 {
         return Ok(Some(row.reply));
@@ -103,15 +104,15 @@ fn unpaged(read: &dyn Read, key: &(u64, u64, u64)) -> io::Result<Option<Vec<u8>>
     wording::get(read, &key)?.ok_or_else(|| REPLIES.corrupt(&key, "its wording is missing")).map(Some)
 }
 
-fn store(
+fn store_reply(
     txn: &mut Txn<'_>,
     RequestId { node, boot, sequence, .. }: RequestId,
     apply_version: u32,
-    kept: &KeptReply<'_>,
+    result: &EncodedReply<'_>,
 ) -> io::Result<()> {
     let key = (node, boot, sequence);
-    let reply = kept.encoded.to_vec();
-    if let Some(code) = kept.code.filter(|_| apply_version >= wording::SINCE) {
+    let reply = result.encoded.to_vec();
+    if let Some(code) = result.code.filter(|_| apply_version >= wording::SINCE) {
         REPLIES.put(txn, &key, &store::StoredReply { reply: Vec::new(), code });
         wording::put(txn, &REPLIES.key(&key), reply);
         return Ok(());
@@ -120,30 +121,30 @@ fn store(
         REPLIES.put(txn, &key, &store::StoredReply { reply, code: 0 });
         return Ok(());
     }
-    // The remainder is below the page's length.
-    let place = u32::try_from(sequence % REPLIES_PER_PAGE).unwrap_or(u32::MAX);
-    let more = store::ReplyPage { replies: vec![store::PagedReply { place, reply }] };
-    REPLY_PAGES.merge(txn, &(node, boot, sequence / REPLIES_PER_PAGE), &more)
+    // The remainder is less than the page size, so the conversion cannot fail.
+    let slot = u32::try_from(sequence % REPLIES_PER_PAGE).unwrap_or(u32::MAX);
+    let page = store::ReplyPage { replies: vec![store::PagedReply { place: slot, reply }] };
+    REPLY_PAGES.merge(txn, &(node, boot, sequence / REPLIES_PER_PAGE), &page)
 }
 
-impl Open {
+impl InFlightRequest {
     /// Stores the reply and deletes acknowledged replies.
-    pub(super) fn close(
+    pub(super) fn finish(
         self,
         txn: &mut Txn<'_>,
         clock: &mut store::Clock,
         apply_version: u32,
-        reply: &KeptReply<'_>,
+        reply: &EncodedReply<'_>,
     ) -> io::Result<()> {
         let RequestId { node, boot, sequence, .. } = self.request;
-        let Open { mut row, left, .. } = self;
-        if let Some(left) = left {
-            reply_gc::retire(txn, clock, node, &left)?;
+        let InFlightRequest { mut row, previous, .. } = self;
+        if let Some(previous) = previous {
+            reply_gc::retire(txn, clock, node, &previous)?;
         }
-        store(txn, self.request, apply_version, reply)?;
+        store_reply(txn, self.request, apply_version, reply)?;
         row.next_sequence = row.next_sequence.max(sequence.saturating_add(1));
         row.last_active_ms = clock.now_ms;
-        if row.acked_below.saturating_sub(row.forgotten_below) >= scaled(FORGET_BATCH) {
+        if row.acked_below.saturating_sub(row.forgotten_below) >= scaled(REPLY_GC_THRESHOLD) {
             row.forgotten_below = delete_replies(txn, node, boot, row.forgotten_below, row.acked_below)?;
         }
         SESSIONS.put(txn, &node, &row);
@@ -151,7 +152,7 @@ impl Open {
     }
 }
 
-/// Deletes all replies. Only for restores, because the work of an apply must be bounded.
+/// Deletes all replies. The work is unbounded, so only a restore may call this, never an apply.
 pub fn clear_replies(txn: &mut Txn<'_>) -> io::Result<()> {
     let mut keys = Vec::new();
     REPLIES.for_each(txn, &(), |key, _| keys.push(key))?;
@@ -164,22 +165,22 @@ fn delete_unpaged(txn: &mut Txn<'_>, key: &(u64, u64, u64)) -> io::Result<()> {
     wording::delete(txn, &REPLIES.key(key))
 }
 
-/// Deletes a bounded number of stored replies in `from..to` and returns where to continue. A page is deleted with its
-/// last sequence.
+/// Deletes a bounded number of stored replies in `from..to` and returns where to continue. A page is deleted only once
+/// the range covers its last sequence number.
 pub(super) fn delete_replies(txn: &mut Txn<'_>, node: u64, boot: u64, from: u64, to: u64) -> io::Result<u64> {
     let page = |sequence| (node, boot, sequence / REPLIES_PER_PAGE);
-    let pages = REPLY_PAGES.keys(txn, &page(from), &page(to), scaled(FORGET_STEP))?;
+    let pages = REPLY_PAGES.keys(txn, &page(from), &page(to), scaled(REPLY_GC_BATCH))?;
     pages.iter().for_each(|key| REPLY_PAGES.delete(txn, key));
-    let doomed = REPLIES.keys(txn, &(node, boot, from), &(node, boot, to), scaled(FORGET_STEP))?;
-    doomed.iter().try_for_each(|key| delete_unpaged(txn, key))?;
+    let keys = REPLIES.keys(txn, &(node, boot, from), &(node, boot, to), scaled(REPLY_GC_BATCH))?;
+    keys.iter().try_for_each(|key| delete_unpaged(txn, key))?;
     let next_page = match pages.last() {
-        Some(&(_, _, last)) if pages.len() == scaled(FORGET_STEP) => {
+        Some(&(_, _, last)) if pages.len() == scaled(REPLY_GC_BATCH) => {
             last.saturating_add(1).saturating_mul(REPLIES_PER_PAGE)
         }
         _ => to,
     };
-    let next = match doomed.last() {
-        Some(&(_, _, last)) if doomed.len() == scaled(FORGET_STEP) => last.saturating_add(1),
+    let next = match keys.last() {
+        Some(&(_, _, last)) if keys.len() == scaled(REPLY_GC_BATCH) => last.saturating_add(1),
         _ => to,
     };
     Ok(next_page.min(next).min(to))

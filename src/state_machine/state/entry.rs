@@ -1,5 +1,5 @@
-//! One log entry: the command, its origin, its time and its request id. The proposer sets all fields once and apply
-//! adds none, so every node reads the same entry.
+//! The payload of a Raft log entry: the command, its origin, its time and its request id. The proposer sets all fields
+//! once and apply adds none, so every node reads the same entry.
 
 use std::fmt;
 
@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 use super::codec;
 use super::command::Command;
 
-/// Identifies one request forever. Copies carry the same node, boot and sequence, and get the first reply.
+/// Uniquely identifies a request. Retries carry the same node, boot and sequence, and get the original reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RequestId {
     /// The node that received the call.
     pub node: u64,
-    /// The boot of that node. Boots increase; requests of an older boot have expired.
+    /// The node's boot number, which increases with each start. Requests from an older boot have expired.
     pub boot: u64,
     /// Increases within a boot and is never reused.
     pub sequence: u64,
@@ -22,13 +22,13 @@ pub struct RequestId {
 }
 
 impl RequestId {
-    /// Returns `None` for the id of zeros, which nodes send each other for a call that has none.
-    pub fn given(self) -> Option<Self> {
+    /// Returns `None` for the all-zero id, which stands for "no request id" in calls between nodes.
+    pub fn non_zero(self) -> Option<Self> {
         (self != RequestId::default()).then_some(self)
     }
 }
 
-/// One entry of the log, as [`super::Roost`] applies it.
+/// One entry of the Raft log, as [`super::Roost`] applies it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// The wall clock of the proposing leader, in milliseconds since the Unix epoch.
@@ -44,7 +44,7 @@ pub struct Entry {
 
 /// The fields before the command, borrowed from the encoded entry.
 #[derive(Deserialize)]
-struct Front<'e> {
+struct EntryHeader<'e> {
     _at_ms: u64,
     _request: Option<RequestId>,
     #[serde(borrow)]
@@ -54,19 +54,19 @@ struct Front<'e> {
 }
 
 impl Entry {
-    /// Whether an encoded entry may take long to execute.
-    pub fn is_long(bytes: &[u8]) -> bool {
-        /// The variant indexes of a put. Most entries are puts, and are not worth decoding twice.
+    /// Whether an encoded entry may take a long time to apply.
+    pub fn is_long_running(bytes: &[u8]) -> bool {
+        /// The variant indexes of `Command::Keyspace(Put)`. Most entries are puts, so avoid decoding them twice.
         const PUT: [u8; 2] = [9, 0];
-        let is_put = codec::decode_front::<Front<'_>>(bytes).is_ok_and(|(_, command)| command.starts_with(&PUT));
-        !is_put && Entry::decode(bytes).is_ok_and(|entry| entry.command.is_long())
+        let is_put = codec::decode_prefix::<EntryHeader<'_>>(bytes).is_ok_and(|(_, command)| command.starts_with(&PUT));
+        !is_put && Entry::decode(bytes).is_ok_and(|entry| entry.command.is_long_running())
     }
 
-    pub fn encode(&self) -> Result<Vec<u8>, codec::Error> {
+    pub fn encode(&self) -> Result<Vec<u8>, codec::CodecError> {
         codec::encode(self)
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Entry, codec::Error> {
+    pub fn decode(bytes: &[u8]) -> Result<Entry, codec::CodecError> {
         codec::decode(bytes)
     }
 }

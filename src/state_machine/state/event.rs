@@ -1,4 +1,4 @@
-//! Changes made by apply, for watches, caches and leader tasks. The host adds the log index as the revision.
+//! The events that apply emits for watches, caches and leader tasks. The host adds the Raft log index as the revision.
 
 use std::sync::Arc;
 
@@ -27,13 +27,13 @@ pub enum Event {
         collection_id: i64,
         name: String,
     },
-    /// The collection's name is free. Its parts are deleted with this entry or soon after.
+    /// The collection's name is free again. Its dependent records are deleted by this entry or soon after.
     CollectionDropped {
         database_id: i64,
         collection_id: i64,
         name: String,
     },
-    /// Follows the `CollectionCreated` of a collection that is back after a drop, with the same id and new vchannels.
+    /// Follows the `CollectionCreated` of a collection recovered after a drop, with the same id and new vchannels.
     CollectionUndropped {
         database_id: i64,
         collection_id: i64,
@@ -45,7 +45,7 @@ pub enum Event {
         collection_id: i64,
         name: String,
     },
-    /// The collection's earlier rows no longer count.
+    /// All rows inserted before the truncation are discarded.
     CollectionTruncated {
         database_id: i64,
         collection_id: i64,
@@ -74,7 +74,7 @@ pub enum Event {
         partition_id: i64,
         name: String,
     },
-    /// All logs of the collection have the partition's creation.
+    /// The CreatePartition message has been appended to the WAL of every vchannel of the collection.
     PartitionAnnounced {
         collection_id: i64,
         partition_id: i64,
@@ -114,7 +114,7 @@ pub enum Event {
         collection_id: i64,
         index_id: i64,
     },
-    /// The load of the collection changed: its partitions, its replicas or its fields.
+    /// The collection's load config changed: its partitions, its replicas or its fields.
     LoadChanged {
         collection_id: i64,
     },
@@ -131,25 +131,25 @@ pub enum Event {
     /// The pchannels, their assignments or their balance policy changed. `revision` is the new assignment revision.
     AssignmentsChanged {
         revision: u64,
-        /// A pchannel may need another node.
-        unsettled: bool,
+        /// Whether a pchannel may have to be assigned to another node.
+        needs_balance: bool,
     },
     /// A broadcast was submitted, started, acknowledged, finished or deleted.
     BroadcastChanged {
         id: i64,
     },
-    /// The replication of the logs to or from other clusters was reconfigured.
+    /// WAL replication to or from other clusters was reconfigured.
     ReplicationChanged,
-    /// Segments of the collection changed, so its query nodes may have to load others.
+    /// Segments of the collection changed, so its query nodes may need a new target.
     SegmentsChanged {
         collection_id: i64,
     },
-    /// Replaces `SegmentsChanged` for segments that grow or wait for their sort. They change with every save of a
-    /// streaming node, and cannot be compacted. Dropped ones and those of imports are not meant.
+    /// Emitted instead of `SegmentsChanged` for segments that are growing or waiting to be sorted. They change whenever
+    /// a streaming node saves binlogs, and cannot be compacted. Excludes dropped and importing segments.
     UnsortedSegmentsChanged {
         collection_id: i64,
     },
-    /// A flushed segment waits for a data node that sorts it.
+    /// A flushed segment is waiting to be sorted by a data node.
     SortQueued,
     /// A checkpoint of the collection's vchannels advanced.
     CheckpointsChanged {
@@ -169,27 +169,28 @@ pub enum Event {
     CollectionSnapshotsChanged {
         collection_id: i64,
     },
-    /// Garbage collection was paused, resumed or run, or an operator asks for a run.
+    /// Garbage collection was paused, resumed or run, or an operator requested a run.
     GarbageChanged,
-    /// The target of the collection's query nodes changed. Id 0 means the resource groups or the balance.
+    /// The collection's query target changed. Id 0 means that resource groups or balance settings changed.
     ServingChanged {
         collection_id: i64,
     },
-    /// A setting of the cluster was set or removed, under Roost's name or as a key of Milvus.
+    /// A cluster setting was set or removed. `name` is a Roost setting or a Milvus config key.
     SettingChanged {
         name: String,
         is_set: bool,
     },
-    /// An import from Milvus has begun or ended. Anything may have changed, so subscribers get a reset in its place.
+    /// A migration from Milvus started or ended. Anything may have changed, so subscribers receive a reset instead.
     MigrationChanged,
 }
 
 impl Event {
-    /// Whether the event concerns only keys that cannot be sessions.
-    pub fn is_of_plain_keys(&self) -> bool {
+    /// Whether the event changes only etcd keys that cannot be worker sessions.
+    pub fn is_non_session_key_change(&self) -> bool {
         let Event::KeysChanged(changed) = self else { return false };
-        let plain = |event: &kv::Event| event.kv.as_ref().is_some_and(|row| !worker::is_below_sessions(&row.key));
-        changed.events.as_ref().is_some_and(|events| events.iter().all(plain))
+        let is_plain =
+            |event: &kv::Event| event.kv.as_ref().is_some_and(|row| !worker::is_under_session_prefix(&row.key));
+        changed.events.as_ref().is_some_and(|events| events.iter().all(is_plain))
     }
 }
 
@@ -197,7 +198,7 @@ impl Event {
 mod tests {
     use super::*;
 
-    fn changed(keys: &[&str]) -> Event {
+    fn keys_changed(keys: &[&str]) -> Event {
         let event = |key: &&str| kv::Event {
             kv: Some(kv::KeyValue { key: key.as_bytes().to_vec(), ..Default::default() }),
             ..Default::default()
@@ -207,12 +208,12 @@ mod tests {
 
     #[test]
     fn plain_keys_cannot_be_sessions() {
-        assert!(changed(&["by-dev/meta/x", "x", "", "by-dev/meta/session"]).is_of_plain_keys());
+        assert!(keys_changed(&["by-dev/meta/x", "x", "", "by-dev/meta/session"]).is_non_session_key_change());
         for session in ["by-dev/meta/session/proxy-1", "/meta/session/id", "a/b/meta/session/c/d", "a/meta/session/"] {
-            assert!(!changed(&["x", session]).is_of_plain_keys(), "{session}");
+            assert!(!keys_changed(&["x", session]).is_non_session_key_change(), "{session}");
         }
         let unknown = Event::KeysChanged(Arc::new(KeysChanged { revision: 7, events: None }));
-        assert!(!unknown.is_of_plain_keys(), "unlisted keys may be sessions");
-        assert!(!Event::WorkerChanged { id: 1 }.is_of_plain_keys());
+        assert!(!unknown.is_non_session_key_change(), "unlisted keys may be sessions");
+        assert!(!Event::WorkerChanged { id: 1 }.is_non_session_key_change());
     }
 }

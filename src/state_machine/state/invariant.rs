@@ -1,10 +1,10 @@
-//! What happens when a command meets rows that contradict each other, or a bug. All nodes meet the same, so stopping
-//! would end the cluster for good. The command is rolled back and rejected, and an alarm is raised.
+//! Handles commands that hit inconsistent rows or a bug. Every node hits the same failure, so stopping would take the
+//! cluster down permanently. Instead, the command is rolled back and rejected, and an alarm is raised.
 //!
-//! The transaction knows whether the storage has failed. Only that stops a node, whatever error a command returns.
+//! Only a storage failure stops a node. The transaction tracks that itself, whatever error the command returns.
 //!
-//! Before apply version 11 the texts of alarms and rejections are part of the state hash. So they contain no text of a
-//! library or of a panic, which may differ between binaries. Such texts are only logged.
+//! Before apply version 11, alarm and rejection messages are part of the state hash. They therefore never include
+//! library errors or panic messages, which may differ between binaries and are only logged.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -13,7 +13,7 @@ use std::{fmt, io};
 use roost_raft::kv::{Read, Txn};
 use serde::{Deserialize, Serialize};
 
-use super::context::{CommandContext, Outcome};
+use super::context::{CommandContext, CommandResult};
 use super::event::Event;
 use super::reply::Reply;
 use super::tables::BROKEN_INVARIANTS;
@@ -23,9 +23,9 @@ use crate::pb::store;
 
 /// The kind of the alarm.
 pub const ALARM: &str = "INVARIANT";
-/// The beginning of the rejection's detail. It has no variant of its own, because older members could not decode it.
-const REJECTED: &str = "nothing was changed, because an invariant is broken";
-/// What an alarm says about a panic, and about an error that names no invariant.
+/// The prefix of the rejection's detail. There is no dedicated variant, because older members could not decode it.
+const REJECTION_PREFIX: &str = "nothing was changed, because an invariant is broken";
+/// The alarm messages for a panic, and for an error that does not identify an invariant.
 pub(super) const PANICKED: &str = "the command panicked; the nodes' logs say where";
 const FAILED: &str = "the command failed unexpectedly; the nodes' logs say why";
 
@@ -41,64 +41,64 @@ pub fn catches_panics() -> bool {
 /// Rows that contradict each other or do not decode.
 #[derive(Debug, thiserror::Error)]
 #[error("{invariant}{}", cause.as_ref().map(|cause| format!(": {cause}")).unwrap_or_default())]
-struct Broken {
+struct Violation {
     invariant: String,
     cause: Option<String>,
 }
 
 /// Returns the error for a broken invariant. Its text must depend on the rows alone.
-pub(super) fn broken(invariant: String, cause: Option<&dyn fmt::Display>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, Broken { invariant, cause: cause.map(ToString::to_string) })
+pub(super) fn violation(invariant: String, cause: Option<&dyn fmt::Display>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, Violation { invariant, cause: cause.map(ToString::to_string) })
 }
 
-/// Runs the steps of one log entry, each as a whole or not at all.
-pub(super) struct Guard<'s, 't> {
+/// Runs each step of a Raft log entry atomically.
+pub(super) struct ApplyGuard<'s, 't> {
     pub txn: &'s mut Txn<'t>,
     pub events: &'s mut Vec<Event>,
     pub index: u64,
     pub apply_version: u32,
 }
 
-impl<'t> Guard<'_, 't> {
-    /// Runs a step. If it fails or panics, undoes its rows and events, raises the alarm of `name`, and returns the
-    /// rejection. The outer error is one of the storage.
+impl<'t> ApplyGuard<'_, 't> {
+    /// Runs a step. If it fails or panics, rolls back its writes and events, raises the alarm for `name`, and returns a
+    /// rejection. The outer error is a storage failure.
     pub fn run<T>(
         &mut self,
         name: &'static str,
-        step: impl FnOnce(&mut Guard<'_, 't>) -> io::Result<T>,
+        step: impl FnOnce(&mut ApplyGuard<'_, 't>) -> io::Result<T>,
     ) -> io::Result<Result<T, Rejection>> {
-        let (mark, before) = (self.txn.mark(), self.events.len());
-        let outer = CATCHES_PANICS.replace(true);
-        let ended = catch_unwind(AssertUnwindSafe(|| step(self)));
-        CATCHES_PANICS.set(outer);
+        let (savepoint, event_count) = (self.txn.savepoint(), self.events.len());
+        let was_catching = CATCHES_PANICS.replace(true);
+        let result = catch_unwind(AssertUnwindSafe(|| step(self)));
+        CATCHES_PANICS.set(was_catching);
         self.txn.check_storage()?;
-        let Broken { invariant, cause } = match ended {
-            Ok(Ok(done)) => return Ok(Ok(done)),
+        let Violation { invariant, cause } = match result {
+            Ok(Ok(value)) => return Ok(Ok(value)),
             Ok(Err(error)) => error.downcast().unwrap_or_else(|other| unexpected(&other)),
-            Err(_) => Broken { invariant: PANICKED.to_owned(), cause: None },
+            Err(_) => Violation { invariant: PANICKED.to_owned(), cause: None },
         };
-        self.txn.rollback(mark);
-        self.events.truncate(before);
-        let count = self.raise(name, &invariant)?;
-        // A command that is repeated for ever must not fill the log.
+        self.txn.rollback(savepoint);
+        self.events.truncate(event_count);
+        let count = self.raise_alarm(name, &invariant)?;
+        // Log with exponential backoff, so that an endlessly retried command cannot flood the log output.
         if count.is_power_of_two() {
             tracing::error!(entry = self.index, command = name, invariant, cause, count, "an invariant is broken");
         }
-        let detail = format!("{REJECTED}: {name} in log entry {}: {invariant}", self.index);
+        let detail = format!("{REJECTION_PREFIX}: {name} in log entry {}: {invariant}", self.index);
         Ok(Err(Rejection::Internal { detail }))
     }
 
     /// Raises the alarm and returns how often it was raised. Each name has one row, so their number is bounded.
-    fn raise(&mut self, name: &str, invariant: &str) -> io::Result<u64> {
+    fn raise_alarm(&mut self, name: &str, invariant: &str) -> io::Result<u64> {
         let name = name.to_owned();
         // A row that does not decode is replaced.
-        let known = BROKEN_INVARIANTS.get(self.txn, &name).ok().flatten();
+        let existing = BROKEN_INVARIANTS.get(self.txn, &name).ok().flatten();
         self.txn.check_storage()?;
-        let mut row = known.unwrap_or_else(|| self.first_alarm(&name, invariant));
+        let mut row = existing.unwrap_or_else(|| self.first_alarm(&name, invariant));
         row.last_index = self.index;
         row.count = row.count.saturating_add(1);
         BROKEN_INVARIANTS.put(self.txn, &name, &row);
-        self.txn.doubt();
+        self.txn.mark_suspect();
         Ok(row.count)
     }
 
@@ -112,13 +112,13 @@ impl<'t> Guard<'_, 't> {
     }
 }
 
-fn unexpected(error: &io::Error) -> Broken {
-    Broken { invariant: FAILED.to_owned(), cause: Some(error.to_string()) }
+fn unexpected(error: &io::Error) -> Violation {
+    Violation { invariant: FAILED.to_owned(), cause: Some(error.to_string()) }
 }
 
 /// Whether a command was rejected because of a broken invariant.
-pub fn has_rejected(reply: &Reply) -> bool {
-    matches!(reply, Reply::Rejected(Rejection::Internal { detail }) if detail.starts_with(REJECTED))
+pub fn is_violation(reply: &Reply) -> bool {
+    matches!(reply, Reply::Rejected(Rejection::Internal { detail }) if detail.starts_with(REJECTION_PREFIX))
 }
 
 /// Returns the raised alarms with the names of their commands.
@@ -130,21 +130,21 @@ pub fn alarms(read: &dyn Read) -> io::Result<Vec<(String, store::BrokenInvariant
     Ok(alarms)
 }
 
-/// Clears the alarm of a command. It is raised again when such a command next meets a broken invariant.
+/// Clears the alarm for a command name. The next invariant violation by that command raises it again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Disarm {
+pub struct DisarmAlarm {
     pub command: String,
 }
 
-impl Disarm {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+impl DisarmAlarm {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         BROKEN_INVARIANTS.delete(ctx.txn, &self.command);
         wording::delete(ctx.txn, &BROKEN_INVARIANTS.key(&self.command))?;
         Ok(Reply::Disarmed)
     }
 }
 
-impl fmt::Display for Disarm {
+impl fmt::Display for DisarmAlarm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "disarm {ALARM} of {}", self.command.escape_debug())
     }

@@ -1,5 +1,5 @@
-//! The latest events for operators and their programs. An event is written with its change, so all nodes have the same
-//! events under the same ids, also after a restart.
+//! The event journal: recent cluster events for operators and their tools. An event is written in the same transaction
+//! as its change, so all nodes have the same events with the same ids, even after a restart.
 
 use std::fmt::Display;
 use std::io;
@@ -17,10 +17,9 @@ use crate::pb::{monitor, store};
 const SINCE: u32 = 9;
 /// The first apply version that writes events about settings.
 const SETTINGS_SINCE: u32 = 10;
-/// The first apply version in which a collection does not count as altered when the WAL has taken a message about it.
+/// The first apply version that writes no "altered" event when a collection's broadcast is delivered to the WAL.
 const QUIET_DELIVERIES_SINCE: u32 = 12;
-/// The number of events that are stored.
-pub const KEPT: u64 = 65_536;
+pub const MAX_EVENTS: u64 = 65_536;
 
 pub const DATABASE: &str = "database";
 pub const COLLECTION: &str = "collection";
@@ -63,20 +62,20 @@ pub const KINDS: &[&str] = &[
 
 /// An event that is not written yet.
 #[must_use]
-pub(super) struct Draft(monitor::Event);
+pub(super) struct EventBuilder(monitor::Event);
 
-pub(super) fn event(kind: &str, action: &str, subject: impl Display) -> Draft {
+pub(super) fn event(kind: &str, action: &str, subject: impl Display) -> EventBuilder {
     let (kind, action, subject) = (kind.to_owned(), action.to_owned(), subject.to_string());
-    Draft(monitor::Event { kind, action, subject, ..Default::default() })
+    EventBuilder(monitor::Event { kind, action, subject, ..Default::default() })
 }
 
-impl Draft {
-    pub fn of(self, collection_id: i64) -> Self {
-        Draft(monitor::Event { collection_id, ..self.0 })
+impl EventBuilder {
+    pub fn collection(self, collection_id: i64) -> Self {
+        EventBuilder(monitor::Event { collection_id, ..self.0 })
     }
 
     pub fn detail(self, detail: String) -> Self {
-        Draft(monitor::Event { detail, ..self.0 })
+        EventBuilder(monitor::Event { detail, ..self.0 })
     }
 
     /// Appends the event, and deletes the oldest one if there are too many.
@@ -92,7 +91,7 @@ impl Draft {
             &head.last,
             &monitor::Event { id: head.last, time_ms: ctx.now_ms, source, user, ..self.0 },
         );
-        if head.last.saturating_sub(head.deleted) > scaled(KEPT) {
+        if head.last.saturating_sub(head.deleted) > scaled(MAX_EVENTS) {
             head.deleted += 1;
             JOURNAL.delete(ctx.txn, &head.deleted);
         }
@@ -101,14 +100,14 @@ impl Draft {
     }
 }
 
-/// Returns a detail with the first few of these ids, or nothing if there are none.
-pub(super) fn ids(label: &str, ids: &[i64]) -> String {
-    const SHOWN: usize = 8;
-    let shown: Vec<String> = ids.iter().take(SHOWN).map(i64::to_string).collect();
+/// Formats the first few ids as an event detail. Returns an empty string if there are none.
+pub(super) fn format_ids(label: &str, ids: &[i64]) -> String {
+    const MAX_LISTED: usize = 8;
+    let listed: Vec<String> = ids.iter().take(MAX_LISTED).map(i64::to_string).collect();
     match ids.len() {
         0 => String::new(),
-        1..=SHOWN => format!("{label} {}", shown.join(" ")),
-        count => format!("{label} {} and {} more", shown.join(" "), count - SHOWN),
+        1..=MAX_LISTED => format!("{label} {}", listed.join(" ")),
+        count => format!("{label} {} and {} more", listed.join(" "), count - MAX_LISTED),
     }
 }
 
@@ -122,52 +121,54 @@ pub fn page(read: &dyn Read, after: u64, limit: usize) -> io::Result<Vec<monitor
     Ok(JOURNAL.page(read, &(), Some(&after), limit)?.into_iter().map(|(_, event)| event).collect())
 }
 
-/// Writes the events that follow from a command's changes, which start at index `before`. Commands about segments and
-/// channels write theirs directly, because their changes do not name them.
-pub(super) fn follow(ctx: &mut CommandContext<'_, '_>, command: &Command, before: usize) -> io::Result<()> {
+/// Writes journal events for the changes in `ctx.events[start..]`. Segment and channel commands write their journal
+/// events directly, because their change events do not identify the segment or channel.
+pub(super) fn record_changes(ctx: &mut CommandContext<'_, '_>, command: &Command, start: usize) -> io::Result<()> {
     let is_delivery = matches!(command, Command::Broadcast(_)) && ctx.apply_version >= QUIET_DELIVERIES_SINCE;
-    for at in before..ctx.events.len() {
-        let draft = match &ctx.events[at] {
-            Event::WorkerChanged { id } => Some(of_node(ctx, *id)?),
+    for i in start..ctx.events.len() {
+        let builder = match &ctx.events[i] {
+            Event::WorkerChanged { id } => Some(node_event(ctx, *id)?),
             Event::SettingChanged { name, is_set } if ctx.apply_version >= SETTINGS_SINCE => {
                 Some(event(SETTING, if *is_set { "set" } else { "unset" }, name))
             }
             Event::CollectionAltered { .. } if is_delivery => None,
-            change => of_catalogue(change),
+            change => catalog_event(change),
         };
-        draft.map_or(Ok(()), |draft| draft.write(ctx))?;
+        builder.map_or(Ok(()), |builder| builder.write(ctx))?;
     }
     Ok(())
 }
 
-fn of_catalogue(change: &Event) -> Option<Draft> {
+fn catalog_event(change: &Event) -> Option<EventBuilder> {
     Some(match change {
         Event::DatabaseCreated { name, .. } => event(DATABASE, "created", name),
         Event::DatabaseAltered { name, .. } => event(DATABASE, "altered", name),
         Event::DatabaseDropped { name, .. } => event(DATABASE, "dropped", name),
-        Event::CollectionCreated { collection_id: id, name, .. } => event(COLLECTION, "created", name).of(*id),
-        Event::CollectionAltered { collection_id: id, name, .. } => event(COLLECTION, "altered", name).of(*id),
-        Event::CollectionTruncated { collection_id: id, name, .. } => event(COLLECTION, "truncated", name).of(*id),
-        Event::CollectionDropped { collection_id: id, name, .. } => event(COLLECTION, "dropped", name).of(*id),
+        Event::CollectionCreated { collection_id: id, name, .. } => event(COLLECTION, "created", name).collection(*id),
+        Event::CollectionAltered { collection_id: id, name, .. } => event(COLLECTION, "altered", name).collection(*id),
+        Event::CollectionTruncated { collection_id: id, name, .. } => {
+            event(COLLECTION, "truncated", name).collection(*id)
+        }
+        Event::CollectionDropped { collection_id: id, name, .. } => event(COLLECTION, "dropped", name).collection(*id),
         Event::CollectionUndropped { collection_id: id, name, old_name, .. } => {
-            event(COLLECTION, "undropped", name).of(*id).detail(format!("dropped as {old_name}"))
+            event(COLLECTION, "undropped", name).collection(*id).detail(format!("dropped as {old_name}"))
         }
         Event::CollectionRenamed { collection_id: id, name, old_name, .. } => {
-            event(COLLECTION, "renamed", name).of(*id).detail(format!("from {old_name}"))
+            event(COLLECTION, "renamed", name).collection(*id).detail(format!("from {old_name}"))
         }
-        Event::PartitionCreated { collection_id: id, name, .. } => event(PARTITION, "created", name).of(*id),
-        Event::PartitionDropped { collection_id: id, name, .. } => event(PARTITION, "dropped", name).of(*id),
-        Event::IndexCreated { collection_id: id, index_id } => event(INDEX, "created", index_id).of(*id),
-        Event::IndexAltered { collection_id: id, index_id } => event(INDEX, "altered", index_id).of(*id),
-        Event::IndexDropped { collection_id: id, index_id } => event(INDEX, "dropped", index_id).of(*id),
-        Event::LoadChanged { collection_id: id } => event(LOAD, "requested", id).of(*id),
-        Event::LoadEnded { collection_id: id } => event(LOAD, "released", id).of(*id),
+        Event::PartitionCreated { collection_id: id, name, .. } => event(PARTITION, "created", name).collection(*id),
+        Event::PartitionDropped { collection_id: id, name, .. } => event(PARTITION, "dropped", name).collection(*id),
+        Event::IndexCreated { collection_id: id, index_id } => event(INDEX, "created", index_id).collection(*id),
+        Event::IndexAltered { collection_id: id, index_id } => event(INDEX, "altered", index_id).collection(*id),
+        Event::IndexDropped { collection_id: id, index_id } => event(INDEX, "dropped", index_id).collection(*id),
+        Event::LoadChanged { collection_id: id } => event(LOAD, "requested", id).collection(*id),
+        Event::LoadEnded { collection_id: id } => event(LOAD, "released", id).collection(*id),
         _ => return None,
     })
 }
 
-fn of_node(ctx: &CommandContext<'_, '_>, id: i64) -> io::Result<Draft> {
-    let roles = worker::of_server(ctx.txn, id)?;
+fn node_event(ctx: &CommandContext<'_, '_>, id: i64) -> io::Result<EventBuilder> {
+    let roles = worker::by_server_id(ctx.txn, id)?;
     let Some(node) = roles.iter().max_by_key(|role| role.revision) else { return Ok(event(NODE, "left", id)) };
     let action = match node {
         node if node.draining => "draining",
@@ -178,8 +179,8 @@ fn of_node(ctx: &CommandContext<'_, '_>, id: i64) -> io::Result<Draft> {
     Ok(event(NODE, action, id).detail(format!("{} at {}", worker::role_name(node.role()), node.address)))
 }
 
-/// Writes an event if the term is new.
-pub(super) fn led(ctx: &mut CommandContext<'_, '_>, leader: u64, term: u64) -> io::Result<()> {
+/// Writes a leader election event if the term is new.
+pub(super) fn record_leader(ctx: &mut CommandContext<'_, '_>, leader: u64, term: u64) -> io::Result<()> {
     let head = head(ctx.txn)?;
     if ctx.apply_version < SINCE || head.term == term {
         return Ok(());
@@ -188,7 +189,7 @@ pub(super) fn led(ctx: &mut CommandContext<'_, '_>, leader: u64, term: u64) -> i
     event(LEADER, "elected", leader).detail(format!("term {term}")).write(ctx)
 }
 
-/// For a new cluster from a backup: skips ids, so that subscribers of the old cluster learn that they missed events.
+/// Skips event ids after a restore from backup, so that subscribers of the old cluster notice that they missed events.
 pub fn skip_ids(txn: &mut Txn<'_>, margin: u64) -> io::Result<()> {
     let Some(head) = JOURNAL_HEAD.get(txn, &())? else { return Ok(()) };
     JOURNAL.clear(txn)?;

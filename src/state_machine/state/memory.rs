@@ -1,7 +1,7 @@
-//! What the definitions that users store take in memory once they are decoded.
+//! Estimates and limits the decoded in-memory size of schemas, index definitions and resource groups.
 //!
-//! Many calls decode or copy all of a schema, of a collection's indexes or of the resource groups. An empty item has
-//! two bytes in a row and a hundred in memory, so only a limit on this estimate bounds what those calls take.
+//! Many calls decode or copy a whole schema, all indexes of a collection, or all resource groups. An empty item takes
+//! two bytes encoded but about a hundred decoded, so a limit on the encoded size would not bound their memory use.
 
 use prost::Message;
 
@@ -12,63 +12,63 @@ use crate::pb::store;
 
 #[derive(Clone, Copy)]
 pub struct MemoryLimit {
-    of: &'static str,
-    most: usize,
+    name: &'static str,
+    max_bytes: usize,
 }
 
-/// Enough for 1,024 fields. It is the lowest, because calls hold a schema while they wait.
-pub const SCHEMA: MemoryLimit = MemoryLimit { of: "the schema", most: 3 << 19 };
-pub(super) const INDEXES: MemoryLimit = MemoryLimit { of: "the indexes of the collection", most: 4 << 20 };
-pub(super) const GROUPS: MemoryLimit = MemoryLimit { of: "the resource groups", most: 4 << 20 };
+/// Enough for 1,024 fields. This is the lowest limit, because calls hold a schema while they wait.
+pub const SCHEMA: MemoryLimit = MemoryLimit { name: "the schema", max_bytes: 3 << 19 };
+pub(super) const INDEXES: MemoryLimit = MemoryLimit { name: "the indexes of the collection", max_bytes: 4 << 20 };
+pub(super) const GROUPS: MemoryLimit = MemoryLimit { name: "the resource groups", max_bytes: 4 << 20 };
 
 const LIMITED_SINCE: u32 = 11;
-/// An item of a list of parameters, with the allocations of its texts.
+/// The size of one key-value parameter, including its string allocations.
 const PAIR_BYTES: usize = 112;
-/// A field or a function. It is no `size_of`, because all builds must apply an entry alike.
-const PART_BYTES: usize = 320;
+/// The size of a field or function. Not `size_of`, because all builds must apply an entry identically.
+const FIELD_BYTES: usize = 320;
 
-pub fn of_schema(schema: &CollectionSchema) -> usize {
-    let of_function = |function: &FunctionSchema| {
+pub fn schema_size(schema: &CollectionSchema) -> usize {
+    let function_size = |function: &FunctionSchema| {
         let items = function.params.len() + function.input_field_names.len() + function.output_field_names.len();
-        PART_BYTES + items * PAIR_BYTES
+        FIELD_BYTES + items * PAIR_BYTES
     };
-    let of_struct = |parent: &StructArrayFieldSchema| {
-        PART_BYTES + parent.type_params.len() * PAIR_BYTES + of_fields(&parent.fields)
+    let struct_size = |parent: &StructArrayFieldSchema| {
+        FIELD_BYTES + parent.type_params.len() * PAIR_BYTES + fields_size(&parent.fields)
     };
-    let functions: usize = schema.functions.iter().map(of_function).sum();
-    let structs: usize = schema.struct_array_fields.iter().map(of_struct).sum();
-    schema.encoded_len() + schema.properties.len() * PAIR_BYTES + of_fields(&schema.fields) + functions + structs
+    let functions: usize = schema.functions.iter().map(function_size).sum();
+    let structs: usize = schema.struct_array_fields.iter().map(struct_size).sum();
+    schema.encoded_len() + schema.properties.len() * PAIR_BYTES + fields_size(&schema.fields) + functions + structs
 }
 
-pub fn of_description(description: &DescribeCollectionResponse) -> usize {
-    let decoded = description.schema.as_ref().map_or(0, |schema| of_schema(schema) - schema.encoded_len());
+pub fn description_size(description: &DescribeCollectionResponse) -> usize {
+    let decoded = description.schema.as_ref().map_or(0, |schema| schema_size(schema) - schema.encoded_len());
     description.encoded_len() + decoded + description.properties.len() * PAIR_BYTES
 }
 
-fn of_fields(fields: &[FieldSchema]) -> usize {
+fn fields_size(fields: &[FieldSchema]) -> usize {
     let pairs: usize = fields.iter().map(|field| field.type_params.len() + field.index_params.len()).sum();
-    fields.len() * PART_BYTES + pairs * PAIR_BYTES
+    fields.len() * FIELD_BYTES + pairs * PAIR_BYTES
 }
 
-pub(super) fn of_index(index: &store::Index) -> usize {
+pub(super) fn index_size(index: &store::Index) -> usize {
     index.encoded_len() + (index.type_params.len() + index.index_params.len() + index.user_params.len()) * PAIR_BYTES
 }
 
-pub(super) fn of_group(group: &store::ResourceGroup) -> usize {
+pub(super) fn group_size(group: &store::ResourceGroup) -> usize {
     group.encoded_len() + (group.node_labels.len() + group.transfer_from.len() + group.transfer_to.len()) * PAIR_BYTES
 }
 
 impl MemoryLimit {
     pub fn check(self, bytes: usize) -> Result<(), Rejection> {
-        let MemoryLimit { of, most } = self;
-        if bytes > most {
-            let detail = format!("{of} would take {bytes} bytes of memory, at most {most} are accepted");
+        let MemoryLimit { name, max_bytes } = self;
+        if bytes > max_bytes {
+            let detail = format!("{name} would take {bytes} bytes of memory, at most {max_bytes} are accepted");
             return Err(Rejection::ParameterTooLarge { detail });
         }
         Ok(())
     }
 
-    /// What an earlier version has stored beyond the limit may still shrink.
+    /// Checks the limit only on growth, so that oversized definitions from earlier versions can still shrink.
     pub(super) fn check_growth(self, apply_version: u32, before: usize, after: usize) -> Result<(), Rejection> {
         if apply_version >= LIMITED_SINCE && after > before { self.check(after) } else { Ok(()) }
     }

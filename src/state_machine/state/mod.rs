@@ -1,15 +1,15 @@
-//! The replicated state: everything that the log decided. Apply is pure, synchronous and deterministic. It uses no
-//! clock, no randomness, and no I/O except the tables.
+//! The replicated state machine, built by applying the Raft log. Apply is pure, synchronous and deterministic. It uses
+//! no clock, no randomness, and no I/O except the tables.
 //!
-//! [`Roost`] applies one [`Entry`] at a time. It answers copies of a request from the stored reply (dedup.rs), advances
-//! the replicated clock (clock.rs) and executes the [`Command`]. It then rolls back the writes of a rejected command,
-//! stores the reply, and does a bounded amount of cleanup (reply_gc.rs). Services read through a [`View`].
-//! A command that meets a broken invariant is rejected and raises an alarm (invariant.rs). [`check`] states which
-//! rows must agree.
+//! [`Roost`] applies one [`Entry`] at a time. It answers duplicate requests from the stored reply (`dedup`), advances
+//! the replicated clock (`clock`) and executes the [`Command`]. It then rolls back the writes of a rejected command,
+//! stores the reply, and does a bounded amount of cleanup (`reply_gc`). Services read through a [`View`]. A command
+//! that hits a broken invariant is rejected and raises an alarm (`invariant`). [`check`] defines the consistency rules
+//! between tables.
 //!
-//! Stored replies are part of the state hash. A change of a command's result, or of the code of a rejection, therefore
-//! needs a new apply version. The `*_SINCE` constants keep the old results for old entries. Before version 11 that
-//! holds for the wording of a rejection too (wording.rs).
+//! Stored replies are part of the state hash, so changing a command's result or a rejection's code needs a new apply
+//! version. The `*_SINCE` constants preserve the old results for old entries. Before version 11, the same applies to a
+//! rejection's message (`wording`).
 //!
 //! # Tables
 //! All tables are in `Space::STATE`. A key is the tag followed by its parts. Integers are fixed-width and big-endian;
@@ -140,9 +140,9 @@
 //! | 0xf5 | discarded index       | segment, index i64          | `DiscardedIndex` |
 //! | 0xf6 | garbage ownership     |                             | `GarbageOwnership` |
 //!
-//! `n` marks a name that is not the last part: it is preceded by its length in one byte. A grant is role n, object type
-//! u8 (Milvus' number), database n, object n, privilege. A resource is its domain u8, then its key preceded by two
-//! bytes of length. A subject is a collection or a database.
+//! `n` marks a name that is not the last key part, and so has a one-byte length prefix. A grant is role n, object type
+//! u8 (Milvus' number), database n, object n, privilege. A resource is its domain u8, then its key with a two-byte
+//! length prefix. A subject is a collection or a database. A "book" is a feature's single metadata row.
 //!
 //! The etcd key space has its own spaces, so that a stored key is the user's key and sorts as in etcd. `KEYS` holds the
 //! current values; the other two hold the history of all revisions and are not part of the state hash. Nodes
@@ -159,11 +159,11 @@
 //! same transaction as the rows they count. A missing count row means zero. The very first apply writes the default
 //! database (id 1) before its command, with that entry's time.
 //!
-//! A worker's row holds the contents of its session key and the operators' orders for the worker. Every command that
-//! puts or deletes such a key changes the row in the same transaction (worker/rows.rs).
+//! A worker's row holds the contents of its session key, and whether an operator has drained or frozen it. Every
+//! command that puts or deletes a session key updates the row in the same transaction (worker/rows.rs).
 //!
 //! A collection that is being dropped keeps a row in `collection`, in state Dropping, and one in `dropping collection`,
-//! until all its parts are deleted. Its name, its place in the database and its counts are removed at once.
+//! until all its dependent rows are deleted. Its name, its database entry and its counts are removed immediately.
 
 pub mod access;
 mod alias;
@@ -194,7 +194,7 @@ pub mod journal;
 pub mod keyspace;
 pub mod limits;
 mod load;
-mod long;
+mod long_running;
 pub mod memory;
 pub mod migration;
 pub mod name;
@@ -232,19 +232,19 @@ pub mod worker;
 use std::io;
 
 use roost_raft::kv::{Read, Txn};
-use roost_raft::machine::{ApplyContext, Machine, Sweeper};
+use roost_raft::machine::{ApplyContext, Machine, RowSweeper};
 
 pub use alias::AliasCommand;
 pub use broadcast::{BroadcastCommand, BroadcastReply, PARTITION_ANNOUNCED_SINCE};
 pub use channel::{ChannelNames, PCHANNELS, pchannel_name};
 pub use clock::{LOGICAL_BITS, physical_ms};
-pub use collection::dialect::{check_warmup_policy, dialect, features_of_properties, features_of_schema, has_met_3};
-pub use collection::field_ids::{check_next_is_free, check_unreserved};
+pub use collection::dialect::{check_warmup_policy, dialect, has_seen_milvus3, property_features, schema_features};
+pub use collection::field_ids::{check_next_id_unused, check_not_reserved};
 pub use collection::undrop;
 pub use collection::{
-    AddField, AddStructField, AlterField, AlterSettings, ChangeFunction, Conditional, ConditionalChange, DropField,
-    EnableDynamicField, EraseCollection, FieldLimits, FunctionChange, ParamLimits, RenameCollection, SchemaPart,
-    TruncateCollection, check_added_field, check_expiry, check_free_name, declared_count,
+    AddField, AddStructField, AlterField, AlterSettings, ChangeFunction, ConditionalChange, ConditionalCommand,
+    DropField, EnableDynamicField, EraseCollection, FieldLimits, FunctionChange, ParamLimits, RenameCollection,
+    SchemaPart, TruncateCollection, check_added_field, check_ttl, check_unique_name, user_field_count,
 };
 pub use command::{
     AccessCommand, AllocId, AlterCollectionProperties, AlterDatabase, CollectionChange, Command, CreateCollection,
@@ -258,20 +258,20 @@ pub use file_resource::FileResourceCommand;
 pub use garbage::{GarbageCommand, GarbageReply};
 pub use import::{ImportCommand, ImportReply};
 pub use index::{AlterIndex, CreateIndex, DropIndex, IndexCommand, IndexReply, JSON_PATH};
-pub use limits::Limits;
+pub use limits::DdlLimits;
 pub use load::{
-    ClusterReplicas, GIVE_UP_SINCE, GiveUpLoad, LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings,
-    ReleaseCollection, ReleasePartitions, SKIP_LOAD, usual_fields,
+    AbortLoad, ClusterReplicas, LOAD_ABORT_SINCE, LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings,
+    ReleaseCollection, ReleasePartitions, SKIP_LOAD, default_load_fields,
 };
 pub use migration::MigrationCommand;
-pub use pchannel::{AssignOrder, PChannelCommand, PChannelReply, PolicyChange};
-pub use property::{Properties, pairs, switch};
+pub use pchannel::{AssignPChannel, BalancePolicyChange, PChannelCommand, PChannelReply};
+pub use property::{Properties, parse_bool, to_pairs};
 pub use reply::Reply;
 pub use rewind::RewindClock;
 pub use segment::{SegmentCommand, SegmentReply, SegmentView};
 pub use serving::{
-    ChangeReplicas, DEFAULT_GROUP, GroupConfig, RecordServing, SLOW_SWITCHES_SINCE, ServedReplica, ServedTarget,
-    ServingCommand, ServingReply, TransferReplicas, UNBOUNDED, Waiting, group_label,
+    ChangeReplicas, DEFAULT_GROUP, GroupConfig, PartitionProgress, RecordServing, SLOW_SWITCHES_SINCE, ServedReplica,
+    ServedTarget, ServingCommand, ServingReply, TransferReplicas, UNBOUNDED, group_label,
 };
 pub use table::Table;
 pub use task::{TaskCommand, TaskReply};
@@ -282,9 +282,9 @@ pub use worker::{RegisterWorker, WorkerCommand, WorkerReply};
 pub const DEFAULT_DATABASE: &str = "default";
 /// The id of the default database, as in Milvus.
 pub const DEFAULT_DATABASE_ID: i64 = 1;
-/// The property with the time zone for times that have none. A database's value is the default of its new collections.
+/// The property that sets the time zone for times without one. New collections inherit their database's value.
 pub const TIME_ZONE: &str = "timezone";
-/// The partition of a collection without a partition key, which cannot be dropped, and the prefix of numbered ones.
+/// The undroppable partition of a collection without a partition key. Also the name prefix of partition-key partitions.
 pub const DEFAULT_PARTITION: &str = "_default";
 
 /// The state machine that the Raft host runs.
@@ -304,25 +304,25 @@ impl Machine for Roost {
         txn: &mut Txn<'_>,
         events: &mut Vec<Event>,
     ) -> io::Result<Vec<u8>> {
-        // Other members may know the command, so this one must not skip it.
-        let unknown =
+        // Other members may be able to decode the command, so this member must fail rather than skip it.
+        let undecodable =
             |error| io::Error::new(io::ErrorKind::InvalidData, format!("log entry {}: {error}", context.index));
-        apply::entry(context, &Entry::decode(command).map_err(unknown)?, txn, events)
+        apply::apply_entry(context, &Entry::decode(command).map_err(undecodable)?, txn, events)
     }
 
     fn counted_bytes(&self, apply_version: u32, reply: &[u8]) -> usize {
         if apply_version >= wording::SINCE && Reply::is_rejection(reply) { wording::COUNTED_BYTES } else { reply.len() }
     }
 
-    fn is_long(&self, command: &[u8]) -> bool {
-        Entry::is_long(command)
+    fn is_slow(&self, command: &[u8]) -> bool {
+        Entry::is_long_running(command)
     }
 
-    fn is_common(event: &Event) -> bool {
-        event.is_of_plain_keys()
+    fn is_routine(event: &Event) -> bool {
+        event.is_non_session_key_change()
     }
 
-    fn sweeper(&self) -> Option<Box<dyn Sweeper>> {
+    fn sweeper(&self) -> Option<Box<dyn RowSweeper>> {
         Some(Box::new(keyspace::HistorySweeper::default()))
     }
 
@@ -333,8 +333,8 @@ impl Machine for Roost {
         }
     }
 
-    /// Reads what every request needs, so that a foreign or damaged table set is detected before requests are served.
-    fn restored(&self, view: &dyn Read) -> io::Result<()> {
+    /// Reads the rows that every request needs, to detect foreign or corrupt tables before any request is served.
+    fn on_restore(&self, view: &dyn Read) -> io::Result<()> {
         let view = View::new(view);
         view.clock_ms()?;
         view.next_id()?;

@@ -1,83 +1,87 @@
-//! The rules for names, with Milvus' texts. Apply checks names again, but the services must reject invalid ones before
-//! the log: members of older releases cut long names in the error earlier, so the stored replies would differ.
+//! Name validation, with Milvus' error messages. Apply validates again, but services must reject invalid names before
+//! proposing: older releases truncate long names in errors differently, so the stored replies would diverge.
 
 use super::DEFAULT_DATABASE;
 use super::limits::MAX_NAME_BYTES;
 use crate::error::Rejection;
 
-/// Maximum length of a name in an error. Clients compare errors with the names that they sent, so only nonsense is cut.
-const MAX_QUOTED_BYTES: usize = 4096;
+/// Maximum length of a name in an error. It is generous, because clients compare errors with the names they sent.
+const MAX_ERROR_NAME_BYTES: usize = 4096;
 
 /// Names match `^[A-Za-z_][A-Za-z0-9_]*$` and have at most 255 bytes.
-pub fn collection_name(name: &str) -> Result<(), Rejection> {
-    collections(name, "name")
+pub fn check_collection(name: &str) -> Result<(), Rejection> {
+    check_name_or_alias(name, "name")
 }
 
 /// The same rules as for a collection's name.
-pub fn alias_name(name: &str) -> Result<(), Rejection> {
-    collections(name, "alias")
+pub fn check_alias(name: &str) -> Result<(), Rejection> {
+    check_name_or_alias(name, "alias")
 }
 
 /// Checks a collection's name or alias; `kind` names it in the messages.
-fn collections(name: &str, kind: &str) -> Result<(), Rejection> {
-    let fault = match fault(name) {
+fn check_name_or_alias(name: &str, kind: &str) -> Result<(), Rejection> {
+    let detail = match find_fault(name) {
         None => return Ok(()),
         Some(Fault::Empty) => return Err(Rejection::invalid(format!("collection {kind} should not be empty"))),
-        Some(Fault::Long) => format!("the length of a collection {kind} must be less than {MAX_NAME_BYTES} characters"),
-        Some(Fault::First) => format!("the first character of a collection {kind} must be an underscore or letter"),
-        Some(Fault::Rest) => format!("collection {kind} can only contain numbers, letters and underscores"),
+        Some(Fault::TooLong) => {
+            format!("the length of a collection {kind} must be less than {MAX_NAME_BYTES} characters")
+        }
+        Some(Fault::BadStart) => format!("the first character of a collection {kind} must be an underscore or letter"),
+        Some(Fault::BadChar) => format!("collection {kind} can only contain numbers, letters and underscores"),
     };
-    Err(Rejection::invalid(format!("Invalid collection {kind}: {}. {fault}", quoted(name))))
+    Err(Rejection::invalid(format!("Invalid collection {kind}: {}. {detail}", for_error(name))))
 }
 
 /// The same rules as for a collection's name.
-pub fn database_name(name: &str) -> Result<(), Rejection> {
-    let detail = match fault(name) {
+pub fn check_database(name: &str) -> Result<(), Rejection> {
+    let detail = match find_fault(name) {
         None => return Ok(()),
         Some(Fault::Empty) => "database name couldn't be empty".to_owned(),
-        Some(Fault::Long) => format!("the length of a database name must be less than {MAX_NAME_BYTES} characters"),
-        Some(Fault::First) => "the first character of a database name must be an underscore or letter".to_owned(),
-        Some(Fault::Rest) => "database name can only contain numbers, letters and underscores".to_owned(),
+        Some(Fault::TooLong) => format!("the length of a database name must be less than {MAX_NAME_BYTES} characters"),
+        Some(Fault::BadStart) => "the first character of a database name must be an underscore or letter".to_owned(),
+        Some(Fault::BadChar) => "database name can only contain numbers, letters and underscores".to_owned(),
     };
-    Err(Rejection::DatabaseInvalidName { database: quoted(name).to_owned(), detail })
+    Err(Rejection::DatabaseInvalidName { database: for_error(name).to_owned(), detail })
 }
 
 /// The same rules as for a collection's name.
-pub fn resource_group_name(name: &str) -> Result<(), Rejection> {
-    let fault = match fault(name) {
+pub fn check_resource_group(name: &str) -> Result<(), Rejection> {
+    let detail = match find_fault(name) {
         None => return Ok(()),
         Some(Fault::Empty) => return Err(Rejection::missing("resource group name couldn't be empty")),
-        Some(Fault::Long) => {
+        Some(Fault::TooLong) => {
             format!("the length of a resource group name must be less than {MAX_NAME_BYTES} characters")
         }
-        Some(Fault::First) => "the first character of a resource group name must be an underscore or letter".to_owned(),
-        Some(Fault::Rest) => "resource group name can only contain numbers, letters and underscores".to_owned(),
+        Some(Fault::BadStart) => {
+            "the first character of a resource group name must be an underscore or letter".to_owned()
+        }
+        Some(Fault::BadChar) => "resource group name can only contain numbers, letters and underscores".to_owned(),
     };
-    Err(Rejection::invalid(format!("Invalid resource group name {}. {fault}", quoted(name))))
+    Err(Rejection::invalid(format!("Invalid resource group name {}. {detail}", for_error(name))))
 }
 
-/// Letters, digits and underscores, after the first character also `-`; at most 255 bytes and no surrounding blanks.
-pub fn partition_name(name: &str) -> Result<(), Rejection> {
-    let inner = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
-    let fault = match name.chars().next() {
+/// Allows letters, digits, underscores and a non-leading `-`, up to 255 bytes, without surrounding whitespace.
+pub fn check_partition(name: &str) -> Result<(), Rejection> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
+    let detail = match name.chars().next() {
         None => "Partition name should not be empty.".to_owned(),
         Some(_) if name.len() > MAX_NAME_BYTES => {
             format!("The length of a partition name must be less than {MAX_NAME_BYTES} characters.")
         }
-        Some(first) if !inner(first) || first == '-' => {
+        Some(first) if !is_allowed(first) || first == '-' => {
             "The first character of a partition name must be an underscore or letter.".to_owned()
         }
-        Some(_) if !name.chars().all(inner) => {
+        Some(_) if !name.chars().all(is_allowed) => {
             "Partition name can only contain numbers, letters and underscores.".to_owned()
         }
         Some(_) => return Ok(()),
     };
-    Err(Rejection::invalid(format!("Invalid partition name: {}. {fault}", quoted(name))))
+    Err(Rejection::invalid(format!("Invalid partition name: {}. {detail}", for_error(name))))
 }
 
-/// Like [`partition_name`], but allows surrounding blanks. They are part of the name, and count towards its length.
-pub fn padded_partition_name(name: &str) -> Result<(), Rejection> {
-    partition_name(if name.len() > MAX_NAME_BYTES { name } else { name.trim() })
+/// Like [`check_partition`], but allows surrounding whitespace, which is part of the name and counts toward its length.
+pub fn check_padded_partition(name: &str) -> Result<(), Rejection> {
+    check_partition(if name.len() > MAX_NAME_BYTES { name } else { name.trim() })
 }
 
 /// Returns the default database for an empty name.
@@ -87,42 +91,42 @@ pub fn database_or_default(name: &str) -> &str {
 
 enum Fault {
     Empty,
-    Long,
-    First,
-    Rest,
+    TooLong,
+    BadStart,
+    BadChar,
 }
 
-fn fault(name: &str) -> Option<Fault> {
+fn find_fault(name: &str) -> Option<Fault> {
     let first = name.chars().next();
     match first {
         None => Some(Fault::Empty),
-        Some(_) if name.len() > MAX_NAME_BYTES => Some(Fault::Long),
-        Some(first) if !first.is_ascii_alphabetic() && first != '_' => Some(Fault::First),
-        Some(_) if !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') => Some(Fault::Rest),
+        Some(_) if name.len() > MAX_NAME_BYTES => Some(Fault::TooLong),
+        Some(first) if !first.is_ascii_alphabetic() && first != '_' => Some(Fault::BadStart),
+        Some(_) if !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') => Some(Fault::BadChar),
         Some(_) => None,
     }
 }
 
-/// Truncates the name for errors, so that a megabyte of nonsense does not become a stored reply.
-pub fn quoted(name: &str) -> &str {
-    clipped(name, MAX_QUOTED_BYTES)
+/// Truncates a name for an error message, so that a huge invalid name does not end up in a stored reply.
+pub fn for_error(name: &str) -> &str {
+    truncate_to(name, MAX_ERROR_NAME_BYTES)
 }
 
-/// Truncates the name for lines of a log.
-pub fn shown(name: &str) -> &str {
-    clipped(name, MAX_NAME_BYTES + 1)
+/// Truncates a name to just over the maximum valid length, for log lines and short messages.
+pub fn truncate(name: &str) -> &str {
+    truncate_to(name, MAX_NAME_BYTES + 1)
 }
 
-fn clipped(name: &str, most: usize) -> &str {
-    let mut end = name.len().min(most);
+fn truncate_to(name: &str, max_bytes: usize) -> &str {
+    let mut end = name.len().min(max_bytes);
     while !name.is_char_boundary(end) {
         end -= 1;
     }
     name.get(..end).unwrap_or_default()
 }
 
-/// Returns the name of a struct field's member as clients know it: `member` for `parent[member]`.
-pub fn of_member<'a>(parent: &str, member: &'a str) -> &'a str {
+/// Returns the name of a struct's subfield as clients know it: `member` for `parent[member]`.
+pub fn subfield_name<'a>(parent: &str, member: &'a str) -> &'a str {
     let inner = member.strip_prefix(parent).and_then(|rest| rest.strip_prefix('[')?.strip_suffix(']'));
     inner.unwrap_or(member)
 }

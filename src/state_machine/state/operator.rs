@@ -1,4 +1,4 @@
-//! The accounts of the admin API. They are not Milvus' users, because Milvus' processes can change those.
+//! Operator accounts for the admin API. They are separate from Milvus users, which any Milvus process can modify.
 
 use std::fmt;
 use std::io;
@@ -6,7 +6,7 @@ use std::io;
 use roost_raft::kv::Read;
 use serde::{Deserialize, Serialize};
 
-use super::context::{CommandContext, Outcome};
+use super::context::{CommandContext, CommandResult};
 use super::limits::MAX_HASH_BYTES;
 use super::tables::OPERATORS;
 use super::{Reply, journal};
@@ -16,7 +16,7 @@ pub use crate::pb::store::OperatorRole as Role;
 
 /// The first apply version at which a cluster has operators.
 pub(super) const SINCE: u32 = 10;
-/// All are read at once.
+/// Bounded because all operators are read in a single page.
 const MAX_OPERATORS: usize = 1024;
 const MAX_NAME_BYTES: usize = 64;
 
@@ -31,16 +31,16 @@ impl Role {
     }
 }
 
-/// Changes one operator.
+/// Adds, removes or updates an operator account.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeOperator {
     pub name: String,
-    pub change: Change,
+    pub change: AccountChange,
 }
 
-/// The log stores variants by index, and a role by its number.
+/// The Raft log stores variants by index, and roles by their enum number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Change {
+pub enum AccountChange {
     Add { role: i32, password_hash: String },
     Remove,
     Role(i32),
@@ -53,23 +53,25 @@ pub fn all(read: &dyn Read) -> io::Result<Vec<(String, Operator)>> {
 }
 
 impl ChangeOperator {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         let name = &self.name;
         check_name(name)?;
-        let refuse = |detail: String| Err(Rejection::invalid(detail).into());
+        let reject = |detail: String| Err(Rejection::invalid(detail).into());
         let (action, row) = match (self.change.clone(), OPERATORS.get(ctx.txn, name)?) {
-            (Change::Add { .. }, Some(_)) => return refuse(format!("the operator {name} exists already")),
-            (Change::Add { .. }, None) if all(ctx.txn)?.len() >= MAX_OPERATORS => {
-                return refuse(format!("a cluster has at most {MAX_OPERATORS} operators"));
+            (AccountChange::Add { .. }, Some(_)) => return reject(format!("the operator {name} exists already")),
+            (AccountChange::Add { .. }, None) if all(ctx.txn)?.len() >= MAX_OPERATORS => {
+                return reject(format!("a cluster has at most {MAX_OPERATORS} operators"));
             }
-            (Change::Add { role, password_hash }, None) => ("added", Some(Operator { role, password_hash })),
-            (_, None) => return refuse(format!("there is no operator {name}")),
-            (Change::Remove, Some(_)) => ("removed", None),
-            (Change::Role(role), Some(row)) => ("changed", Some(Operator { role, ..row })),
-            (Change::PasswordHash(password_hash), Some(row)) => ("changed", Some(Operator { password_hash, ..row })),
+            (AccountChange::Add { role, password_hash }, None) => ("added", Some(Operator { role, password_hash })),
+            (_, None) => return reject(format!("there is no operator {name}")),
+            (AccountChange::Remove, Some(_)) => ("removed", None),
+            (AccountChange::Role(role), Some(row)) => ("changed", Some(Operator { role, ..row })),
+            (AccountChange::PasswordHash(password_hash), Some(row)) => {
+                ("changed", Some(Operator { password_hash, ..row }))
+            }
         };
         match &row {
-            Some(row) => OPERATORS.put(ctx.txn, name, checked(row)?),
+            Some(row) => OPERATORS.put(ctx.txn, name, validate(row)?),
             None => OPERATORS.delete(ctx.txn, name),
         }
         journal::event(journal::OPERATOR, action, name).detail(self.change.detail()).write(ctx)?;
@@ -77,27 +79,27 @@ impl ChangeOperator {
     }
 }
 
-impl Change {
+impl AccountChange {
     fn detail(&self) -> String {
         match self {
-            Change::Add { role, .. } | Change::Role(role) => {
+            AccountChange::Add { role, .. } | AccountChange::Role(role) => {
                 format!("role {}", Role::try_from(*role).unwrap_or_default().name())
             }
-            Change::PasswordHash(_) => "password".to_owned(),
-            Change::Remove => String::new(),
+            AccountChange::PasswordHash(_) => "password".to_owned(),
+            AccountChange::Remove => String::new(),
         }
     }
 }
 
 fn check_name(name: &str) -> Result<(), Rejection> {
-    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "._-@".contains(letter);
+    let is_allowed = |ch: char| ch.is_ascii_alphanumeric() || "._-@".contains(ch);
     if (1..=MAX_NAME_BYTES).contains(&name.len()) && name.chars().all(is_allowed) {
         return Ok(());
     }
     Err(Rejection::invalid(format!("an operator's name has 1 to {MAX_NAME_BYTES} ASCII letters, digits and ._-@")))
 }
 
-pub(super) fn checked(row: &Operator) -> Result<&Operator, Rejection> {
+pub(super) fn validate(row: &Operator) -> Result<&Operator, Rejection> {
     if row.role() == Role::Unspecified {
         return Err(Rejection::invalid("the role must be viewer, operator or admin"));
     }
@@ -107,13 +109,13 @@ pub(super) fn checked(row: &Operator) -> Result<&Operator, Rejection> {
     Ok(row)
 }
 
-/// Leaves out the hash.
+/// Omits the password hash.
 impl fmt::Display for ChangeOperator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = self.name.escape_debug();
         match &self.change {
-            Change::Remove => write!(f, "remove operator {name}"),
-            change @ Change::Add { .. } => write!(f, "add operator {name}: {}", change.detail()),
+            AccountChange::Remove => write!(f, "remove operator {name}"),
+            change @ AccountChange::Add { .. } => write!(f, "add operator {name}: {}", change.detail()),
             change => write!(f, "change operator {name}: {}", change.detail()),
         }
     }

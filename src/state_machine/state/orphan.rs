@@ -1,10 +1,11 @@
-//! Orphans: vchannels that the old cluster created after the restored backup. Only the WALs have them.
+//! Tracks orphans: vchannels that the old cluster created after the restored backup. They exist only in the WALs.
 //!
-//! A streaming node gives all writes of a collection to the first of its vchannels on a pchannel, and trims no WAL with
-//! a vchannel that never saves. So an undrop avoids the pchannels of orphans, and the leader drops them in the end.
+//! A streaming node routes all writes of a collection to its first vchannel on a pchannel, and never truncates a WAL
+//! that has a vchannel whose checkpoint is stuck. So undrop avoids pchannels with orphans, and the leader eventually
+//! drops the orphans.
 //!
-//! Nodes acknowledge every replayed creation before Assign returns, so the orphans of an assigned pchannel are known.
-//! Each is a key of the etcd API, like the quarantine.
+//! Nodes acknowledge every replayed CreateCollection before Assign returns, so all orphans of an assigned pchannel are
+//! known. Like the quarantine, each orphan is stored as a key in the etcd key space.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -13,7 +14,7 @@ use prost::Message;
 use roost_raft::kv::{Read, Space};
 use roost_raft::mutation;
 
-use super::broadcast::message::pchannel_of;
+use super::broadcast::message::to_pchannel;
 use super::keyspace::{self, KeyspaceCommand};
 use super::segment::{collection_of, precedes};
 use super::undrop::UndropView;
@@ -21,90 +22,91 @@ use super::{Command, View, pchannel, physical_ms, quarantine};
 use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
 use crate::pb::store::{self, PChannelState};
 
-/// The first apply version in which an undrop allows for orphans.
+/// The first apply version in which undrop takes orphans into account.
 pub(super) const SINCE: u32 = 12;
-/// Followed by the id of the collection, a slash and the vchannel.
-const FOLDER: &str = "roost/orphans/";
+/// An orphan's key is this prefix followed by `<collection id>/<vchannel>`.
+const KEY_PREFIX: &str = "roost/orphans/";
 
 fn key(vchannel: &str) -> Vec<u8> {
-    format!("{FOLDER}{}/{vchannel}", collection_of(vchannel).unwrap_or_default()).into_bytes()
+    format!("{KEY_PREFIX}{}/{vchannel}", collection_of(vchannel).unwrap_or_default()).into_bytes()
 }
 
-/// Returns the vchannel's collection, also if that is dropped and kept.
-fn collection(read: &dyn Read, vchannel: &str) -> io::Result<Option<store::Collection>> {
+/// Returns the vchannel's collection, even if it is dropped and only retained for undrop.
+fn find_collection(read: &dyn Read, vchannel: &str) -> io::Result<Option<store::Collection>> {
     let id = collection_of(vchannel).unwrap_or_default();
     View::new(read).collection_by_id(id)?.map_or_else(|| UndropView::new(read).definition(id), |row| Ok(Some(row)))
 }
 
-/// Returns the command that records an orphan, if this creation in a WAL shows a new one.
-pub fn created(read: &dyn Read, vchannel: &str) -> io::Result<Option<Command>> {
+/// Returns the command that records the vchannel as an orphan, if its creation in a WAL reveals a new orphan.
+pub fn record_command(read: &dyn Read, vchannel: &str) -> io::Result<Option<Command>> {
     if collection_of(vchannel).is_none()
         || !quarantine::is_restored(read)?
         || mutation::active("undrop-on-used-pchannel")
     {
         return Ok(None);
     }
-    let is_own = |row: store::Collection| row.has_retired(vchannel) || row.vchannels.iter().any(|own| own == vchannel);
-    if collection(read, vchannel)?.is_some_and(is_own) || keyspace::get(read, &key(vchannel))?.is_some() {
+    let is_owner =
+        |row: store::Collection| row.has_retired(vchannel) || row.vchannels.iter().any(|name| name == vchannel);
+    if find_collection(read, vchannel)?.is_some_and(is_owner) || keyspace::get(read, &key(vchannel))?.is_some() {
         return Ok(None);
     }
     let put = PutRequest { key: key(vchannel), ..PutRequest::default() };
     Ok(Some(Command::Keyspace(KeyspaceCommand::Put(put.encode_to_vec()))))
 }
 
-/// Returns the command that forgets an orphan, if this drop in a WAL ends one.
-pub fn dropped(read: &dyn Read, vchannel: &str) -> io::Result<Option<Command>> {
+/// Returns the command that removes the orphan record, if any, of a vchannel that was dropped in its WAL.
+pub fn remove_command(read: &dyn Read, vchannel: &str) -> io::Result<Option<Command>> {
     let delete = DeleteRangeRequest { key: key(vchannel), ..DeleteRangeRequest::default() };
     Ok(keyspace::get(read, &delete.key)?
         .map(|_| Command::Keyspace(KeyspaceCommand::DeleteRange(delete.encode_to_vec()))))
 }
 
 pub fn all(read: &dyn Read) -> io::Result<Vec<String>> {
-    below(read, FOLDER)
+    scan_prefix(read, KEY_PREFIX)
 }
 
 /// Returns the pchannels on which the collection has an orphan.
 pub(super) fn pchannels(read: &dyn Read, collection_id: i64) -> io::Result<Vec<String>> {
-    let orphans = below(read, &format!("{FOLDER}{collection_id}/"))?;
-    Ok(orphans.iter().map(|vchannel| pchannel_of(vchannel).to_owned()).collect())
+    let orphans = scan_prefix(read, &format!("{KEY_PREFIX}{collection_id}/"))?;
+    Ok(orphans.iter().map(|vchannel| to_pchannel(vchannel).to_owned()).collect())
 }
 
-fn below(read: &dyn Read, prefix: &str) -> io::Result<Vec<String>> {
-    let mut found = Vec::new();
+fn scan_prefix(read: &dyn Read, prefix: &str) -> io::Result<Vec<String>> {
+    let mut vchannels = Vec::new();
     read.scan_prefix(Space::KEYS, prefix.as_bytes(), &mut |key, _| {
-        let path = str::from_utf8(key).ok().and_then(|key| key.strip_prefix(FOLDER)?.split_once('/'));
-        found.extend(path.map(|(_, vchannel)| vchannel.to_owned()));
+        let path = str::from_utf8(key).ok().and_then(|key| key.strip_prefix(KEY_PREFIX)?.split_once('/'));
+        vchannels.extend(path.map(|(_, vchannel)| vchannel.to_owned()));
         Ok(ControlFlow::Continue(()))
     })?;
-    Ok(found)
+    Ok(vchannels)
 }
 
 /// Whether a WAL may have orphans that are not known yet, because no node has opened it since the restore.
-pub fn may_be_unknown(read: &dyn Read) -> io::Result<bool> {
+pub fn may_have_unknown(read: &dyn Read) -> io::Result<bool> {
     let ended_ms = physical_ms(quarantine::ended_ts(read)?);
-    let is_unread = |row: &store::PChannel| row.state() != PChannelState::Assigned && row.last_assigned_ms < ended_ms;
-    Ok(quarantine::length(read)?.is_some() || (ended_ms > 0 && pchannel::all(read)?.iter().any(is_unread)))
+    let is_unopened = |row: &store::PChannel| row.state() != PChannelState::Assigned && row.last_assigned_ms < ended_ms;
+    Ok(quarantine::duration(read)?.is_some() || (ended_ms > 0 && pchannel::all(read)?.iter().any(is_unopened)))
 }
 
 /// What the leader does about an orphan now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OrphanFate {
+pub enum OrphanAction {
     /// The operator may still restore a later backup, which has this vchannel.
     Keep,
     Drop,
-    /// A drop would end the vchannel that the collection has got on this pchannel since.
-    Forget,
+    /// Only remove the record: a drop would also close the vchannel that the collection has since got on this pchannel.
+    Untrack,
 }
 
-pub fn fate(read: &dyn Read, orphan: &str) -> io::Result<OrphanFate> {
+pub fn decide_action(read: &dyn Read, orphan: &str) -> io::Result<OrphanAction> {
     let view = View::new(read);
-    let own = collection(read, orphan)?.unwrap_or_default();
-    let neighbour = own.vchannels.iter().find(|own| pchannel_of(own) == pchannel_of(orphan));
-    Ok(match neighbour {
-        Some(neighbour) if !precedes(neighbour, orphan) => OrphanFate::Forget,
-        // The node would accept the rows for the older vchannel, which it has closed, and never save them.
-        Some(_) if view.collection_by_id(own.id)?.is_some() => OrphanFate::Drop,
-        _ if view.garbage().status()?.held.is_empty() => OrphanFate::Drop,
-        _ => OrphanFate::Keep,
+    let current = find_collection(read, orphan)?.unwrap_or_default();
+    let sibling = current.vchannels.iter().find(|current| to_pchannel(current) == to_pchannel(orphan));
+    Ok(match sibling {
+        Some(sibling) if !precedes(sibling, orphan) => OrphanAction::Untrack,
+        // Otherwise the node would route rows to the older vchannel, which it has closed, and never flush them.
+        Some(_) if view.collection_by_id(current.id)?.is_some() => OrphanAction::Drop,
+        _ if view.garbage().status()?.held.is_empty() => OrphanAction::Drop,
+        _ => OrphanAction::Keep,
     })
 }

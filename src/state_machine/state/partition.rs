@@ -1,4 +1,4 @@
-//! Partitions of a collection. The collection's row counts them.
+//! Creates and drops partitions, and maintains the partition count in the collection row.
 
 use std::fmt;
 use std::io;
@@ -6,22 +6,21 @@ use std::io;
 use roost_raft::kv::{Read, Txn};
 use serde::{Deserialize, Serialize};
 
-use super::context::{CommandContext, Outcome, Refusal};
+use super::context::{ApplyError, CommandContext, CommandResult};
 use super::event::Event;
-use super::limits::Limits;
+use super::limits::DdlLimits;
 use super::reply::Reply;
 use super::tables::{COLLECTIONS, LOADS, PARTITION_NAMES, PARTITIONS};
 use super::{DEFAULT_PARTITION, collection, id, load, name, schema, segment, totals};
 use crate::error::Rejection;
 use crate::pb::store;
 
-/// The first apply version in which a rejection states the number of existing partitions, as Milvus does, and not one
-/// more.
-const AS_THERE_ARE_SINCE: u32 = 8;
-/// The first apply version in which a name may have surrounding blanks, as in Milvus.
-const PADDED_SINCE: u32 = 9;
-/// The first apply version in which a new partition is loaded also if only some partitions are, as in Milvus.
-const LOADED_SINCE: u32 = 9;
+/// The first apply version whose partition limit error reports the existing count, as Milvus does, not that plus one.
+const EXACT_COUNT_SINCE: u32 = 8;
+/// The first apply version in which a name may have leading or trailing whitespace, as in Milvus.
+const PADDED_NAME_SINCE: u32 = 9;
+/// The first apply version that loads a new partition even if its collection is only partially loaded, as in Milvus.
+const AUTO_LOAD_SINCE: u32 = 9;
 
 /// Idempotent: creating an existing partition succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +30,7 @@ pub struct CreatePartition {
     pub name: String,
     /// Hybrid timestamp of the creation.
     pub ts: u64,
-    pub limits: Limits,
+    pub limits: DdlLimits,
 }
 
 /// Idempotent: dropping a missing partition succeeds. The collection must exist.
@@ -43,10 +42,10 @@ pub struct DropPartition {
 }
 
 impl CreatePartition {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
-        match ctx.apply_version < PADDED_SINCE {
-            true => name::partition_name(&self.name)?,
-            false => name::padded_partition_name(&self.name)?,
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+        match ctx.apply_version < PADDED_NAME_SINCE {
+            true => name::check_partition(&self.name)?,
+            false => name::check_padded_partition(&self.name)?,
         }
         let mut row = collection::find(ctx, &self.database, &self.collection)?;
         if schema::has_partition_key(&row.decoded_schema()?) {
@@ -55,15 +54,15 @@ impl CreatePartition {
         if let Some(partition) = lookup(ctx.txn, row.id, &self.name)? {
             return Ok(Reply::PartitionCreated { partition_id: partition.id, existed: true });
         }
-        let present = u64::from(row.partitions);
+        let old_count = u64::from(row.partitions);
         row.partitions = row.partitions.saturating_add(1);
         if u64::from(row.partitions) > self.limits.max_partitions {
-            let counted = if ctx.apply_version < AS_THERE_ARE_SINCE { row.partitions.into() } else { present };
-            return Err(too_many(counted, &row.name, &self.limits).into());
+            let count = if ctx.apply_version < EXACT_COUNT_SINCE { row.partitions.into() } else { old_count };
+            return Err(limit_error(count, &row.name, &self.limits).into());
         }
         totals::add_capacity(ctx.txn, 1, row.shards, &self.limits)?;
         let partition_id = insert(ctx, row.id, &self.name, self.ts)?;
-        if ctx.apply_version >= LOADED_SINCE {
+        if ctx.apply_version >= AUTO_LOAD_SINCE {
             load::add_partition(ctx.txn, row.id, partition_id)?;
         }
         collection::revision::save(ctx, &mut row);
@@ -73,7 +72,7 @@ impl CreatePartition {
 }
 
 impl DropPartition {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         let mut row = collection::find(ctx, &self.database, &self.collection)?;
         if self.name == DEFAULT_PARTITION {
             return Err(Rejection::invalid("default partition cannot be deleted").into());
@@ -84,7 +83,7 @@ impl DropPartition {
         let Some(partition) = lookup(ctx.txn, row.id, &self.name)? else {
             return Ok(Reply::PartitionDropped { partition_id: None });
         };
-        if LOADS.get(ctx.txn, &row.id)?.is_some_and(|load| load.holds(partition.id)) {
+        if LOADS.get(ctx.txn, &row.id)?.is_some_and(|load| load.includes(partition.id)) {
             let detail = "partition cannot be dropped, partition is loaded, please release it first";
             return Err(Rejection::invalid(detail).into());
         }
@@ -94,7 +93,7 @@ impl DropPartition {
         collection::revision::save(ctx, &mut row);
         load::remove_partition(ctx, &row, partition.id)?;
         if ctx.apply_version >= segment::SINCE {
-            segment::partition_dropped(ctx, row.id, partition.id)?;
+            segment::on_partition_dropped(ctx, row.id, partition.id)?;
         }
         ctx.events.push(Event::PartitionDropped {
             collection_id: row.id,
@@ -107,44 +106,44 @@ impl DropPartition {
 
 impl fmt::Display for CreatePartition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "create partition {}", path(&self.database, &self.collection, &self.name))
+        write!(f, "create partition {}", full_name(&self.database, &self.collection, &self.name))
     }
 }
 
 impl fmt::Display for DropPartition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "drop partition {}", path(&self.database, &self.collection, &self.name))
+        write!(f, "drop partition {}", full_name(&self.database, &self.collection, &self.name))
     }
 }
 
-fn path(database: &str, collection: &str, partition: &str) -> String {
+fn full_name(database: &str, collection: &str, partition: &str) -> String {
     let database = name::database_or_default(database).escape_debug();
     format!("{database}.{}.{}", collection.escape_debug(), partition.escape_debug())
 }
 
-/// Rejects more partitions than one collection may have.
-pub(super) fn check_count(partitions: u64, collection: &str, limits: &Limits) -> Result<(), Rejection> {
+/// Rejects a partition count above the per-collection limit.
+pub(super) fn check_count(partitions: u64, collection: &str, limits: &DdlLimits) -> Result<(), Rejection> {
     if partitions <= limits.max_partitions {
         return Ok(());
     }
-    Err(too_many(partitions, collection, limits))
+    Err(limit_error(partitions, collection, limits))
 }
 
-fn too_many(partitions: u64, collection: &str, limits: &Limits) -> Rejection {
+fn limit_error(partitions: u64, collection: &str, limits: &DdlLimits) -> Rejection {
     let limit = limits.max_partitions;
     let detail =
         format!("partition number ({partitions}) exceeds max configuration ({limit}), collection: {collection}");
     Rejection::invalid(detail)
 }
 
-/// Writes the rows of a new partition. The caller counts it.
+/// Writes the rows of a new partition. The caller updates the partition count.
 pub(super) fn insert(
     ctx: &mut CommandContext<'_, '_>,
     collection_id: i64,
     name: &str,
     ts: u64,
-) -> Result<i64, Refusal> {
-    let id = id::take(ctx, 1)?;
+) -> Result<i64, ApplyError> {
+    let id = id::alloc(ctx, 1)?;
     let row = store::Partition {
         id,
         collection_id,
@@ -156,21 +155,21 @@ pub(super) fn insert(
     Ok(id)
 }
 
-/// Writes a partition and its name.
+/// Writes a partition and its entry in the name index.
 pub(super) fn put(txn: &mut Txn<'_>, row: &store::Partition) {
     PARTITIONS.put(txn, &(row.collection_id, row.id), row);
     PARTITION_NAMES.put(txn, &(row.collection_id, row.name.clone()), &store::Reference { id: row.id });
 }
 
-/// Deletes up to `most` partitions of a collection that is being dropped, and subtracts them from its row's count.
-pub(super) fn remove_some(txn: &mut Txn<'_>, row: &mut store::Collection, most: usize) -> io::Result<()> {
-    let expected = (row.partitions as usize).min(most);
-    let page = PARTITIONS.page(txn, &row.id, None, (row.partitions as usize).saturating_add(1).min(most))?;
+/// Deletes up to `limit` partitions of a collection that is being dropped, and lowers the partition count in `row`.
+pub(super) fn remove_batch(txn: &mut Txn<'_>, row: &mut store::Collection, limit: usize) -> io::Result<()> {
+    let expected = (row.partitions as usize).min(limit);
+    let page = PARTITIONS.page(txn, &row.id, None, (row.partitions as usize).saturating_add(1).min(limit))?;
     if page.len() != expected {
         return Err(COLLECTIONS.corrupt(&COLLECTIONS.key(&row.id), "the count of partitions is wrong"));
     }
     for (_, partition) in &page {
-        collection::undrop::keep_partition(txn, partition)?;
+        collection::undrop::retain_partition(txn, partition)?;
         remove(txn, partition);
     }
     row.partitions = row.partitions.saturating_sub(u32::try_from(page.len()).unwrap_or(u32::MAX));

@@ -1,4 +1,4 @@
-//! Properties: sorted key-value pairs of a database or a collection, and the command that changes a collection's.
+//! Database and collection properties (sorted key-value pairs), and the command that alters collection properties.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::broadcast::outbox;
-use super::context::{CommandContext, Outcome};
+use super::context::{CommandContext, CommandResult};
 use super::event::Event;
 use super::limits::{MAX_PROPERTIES, MAX_PROPERTY_BYTES};
 use super::reply::Reply;
@@ -18,11 +18,11 @@ use crate::pb::store;
 /// The first apply version in which a key may be empty, as in Milvus.
 const EMPTY_KEY_SINCE: u32 = 9;
 
-/// Unsorted pairs. If a key is repeated, the last value counts.
+/// Unsorted pairs. If a key is repeated, the last value wins.
 pub type Properties = Vec<(String, String)>;
 
 /// Converts properties to Milvus' message type.
-pub fn pairs(properties: &[store::Property]) -> Vec<KeyValuePair> {
+pub fn to_pairs(properties: &[store::Property]) -> Vec<KeyValuePair> {
     let pair = |property: &store::Property| KeyValuePair { key: property.key.clone(), value: property.value.clone() };
     properties.iter().map(pair).collect()
 }
@@ -39,7 +39,7 @@ pub struct AlterCollectionProperties {
 }
 
 impl AlterCollectionProperties {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         match (self.set.is_empty(), self.delete.is_empty()) {
             (true, true) => return Err(Rejection::invalid("no properties or delete keys provided").into()),
             (false, false) => {
@@ -50,7 +50,7 @@ impl AlterCollectionProperties {
         }
         let mut row = collection::find(ctx, &self.database, &self.collection)?;
         collection::alterable::check(ctx, &row, &self.set, &self.delete)?;
-        let properties = changed(&row.properties, &self.set, &self.delete, ctx.apply_version)?;
+        let properties = apply_changes(&row.properties, &self.set, &self.delete, ctx.apply_version)?;
         let changed = properties != row.properties;
         if changed {
             row.properties = properties;
@@ -62,7 +62,7 @@ impl AlterCollectionProperties {
                 collection_id: row.id,
                 name: row.name,
             });
-            load::follow(ctx, row.id, &self.set)?;
+            load::on_properties_set(ctx, row.id, &self.set)?;
         }
         Ok(Reply::CollectionAltered { collection_id: row.id, changed })
     }
@@ -89,8 +89,8 @@ pub(super) fn fmt_keys(set: &Properties, delete: &[String], f: &mut fmt::Formatt
     Ok(())
 }
 
-/// Parses a switch like Go's strconv.ParseBool, because Milvus accepts those values.
-pub fn switch(value: &str) -> Option<bool> {
+/// Parses a boolean like Go's strconv.ParseBool, as Milvus does.
+pub fn parse_bool(value: &str) -> Option<bool> {
     match value {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
@@ -99,12 +99,12 @@ pub fn switch(value: &str) -> Option<bool> {
 }
 
 /// Converts new properties to their stored form.
-pub(super) fn stored(properties: &Properties, apply_version: u32) -> Result<Vec<store::Property>, Rejection> {
-    changed(&[], properties, &[], apply_version)
+pub(super) fn to_stored(properties: &Properties, apply_version: u32) -> Result<Vec<store::Property>, Rejection> {
+    apply_changes(&[], properties, &[], apply_version)
 }
 
 /// Returns the stored form of `old` after setting and deleting properties.
-pub(super) fn changed(
+pub(super) fn apply_changes(
     old: &[store::Property],
     set: &Properties,
     delete: &[String],

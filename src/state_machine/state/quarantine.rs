@@ -1,12 +1,12 @@
-//! The quarantine with which a restored cluster begins.
+//! The quarantine that fences off the old cluster's streaming nodes after a restore.
 //!
-//! Streaming nodes of the old cluster end only some time after their sessions. Until then they append to Milvus' logs,
-//! and write their recovery state without a lease, so nothing tells their writes from those of new nodes. A restored
-//! cluster therefore assigns no pchannel and keeps these keys as the backup has them, until no such node can be left.
+//! These nodes exit only some time after their sessions expire. Until then they append to the WALs and write recovery
+//! state without a lease, so their writes look like those of new nodes. A restored cluster therefore assigns no
+//! pchannel and rejects writes to the WAL metadata keys until all old nodes must have exited.
 //!
-//! An import and an undone export begin a short one too, because Milvus may have run since these keys were current.
+//! A migration import and an undone export also start a short quarantine, as Milvus may have made those keys stale.
 //!
-//! The quarantine is a key of the etcd API, so that it needs no command and works at every apply version.
+//! The quarantine is stored as a key in the etcd key space, so it needs no command and works at every apply version.
 
 use std::io;
 use std::time::Duration;
@@ -20,57 +20,57 @@ use super::{Command, pchannel, woodpecker, worker};
 use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
 use crate::pb::store::{self, WorkerRole};
 
-/// The first apply version that allows for what the logs hold beyond a restored backup.
+/// The first apply version that handles WAL messages that are newer than a restored backup.
 const REPLAY_SINCE: u32 = 11;
 /// The first apply version in which imports and undone exports begin a quarantine.
 const HANDOVER_SINCE: u32 = 12;
 /// The prefix of Woodpecker's keys. Milvus 2.6 does not put them below its root path.
-pub const WOODPECKER: &str = woodpecker::USUAL;
-const WOODPECKER_BELOW_ROOT: &[u8] = b"/woodpecker/";
-/// How many beginnings of a key are tried as Woodpecker's folder.
-const FOLDERS_TRIED: usize = 4;
-/// The folder of the streaming nodes' recovery state, below Milvus' root path.
+pub const WOODPECKER_PREFIX: &str = woodpecker::DEFAULT_PREFIX;
+const WOODPECKER_INFIX: &[u8] = b"/woodpecker/";
+/// Maximum number of a key's prefixes that are tested for being Woodpecker's prefix.
+const MAX_PREFIX_CANDIDATES: usize = 4;
+/// The key prefix of the streaming nodes' recovery state, under Milvus' root path.
 const RECOVERY_STATE: &[u8] = b"/streamingnode-meta/";
-/// Its value is the length of the quarantine in seconds.
+/// Exists during the quarantine. The value is the quarantine's duration in seconds.
 const KEY: &[u8] = b"roost/quarantine";
-/// It stays after the quarantine. Its value is then the timestamp of that end.
-const RESTORED: &[u8] = b"roost/restored";
-/// Followed by the name of a vchannel whose log has the drop of its collection, or of one of its partitions.
-pub const CLOSED: &str = "roost/closed/";
-/// Milvus' shipped `common.session.ttl`, for a backup without a session of a streaming node.
-const SHIPPED_TTL_S: i64 = 15;
+/// Marks a restored cluster permanently. Once the quarantine has ended, the value is the timestamp of its end.
+const RESTORED_KEY: &[u8] = b"roost/restored";
+/// Followed by the name of a vchannel whose WAL contains a drop of its collection or of one of its partitions.
+pub const CLOSED_PREFIX: &str = "roost/closed/";
+/// Milvus' default `common.session.ttl`, used if the backup has no streaming node session.
+const DEFAULT_TTL_S: i64 = 15;
 
 /// Returns the prefixes of Woodpecker's keys.
 pub fn woodpecker_prefixes(read: &dyn Read) -> io::Result<Vec<String>> {
     match worker::root(read)? {
-        Some(root) => Ok(woodpecker::folders(read, &root)?.into_iter().collect()),
-        None => Ok(vec![WOODPECKER.to_owned()]),
+        Some(root) => Ok(woodpecker::prefixes(read, &root)?.into_iter().collect()),
+        None => Ok(vec![WOODPECKER_PREFIX.to_owned()]),
     }
 }
 
-fn has_logs(read: &dyn Read) -> io::Result<bool> {
-    let is_below_root = worker::root(read)?.map_or(Ok(false), |root| woodpecker::is_below(read, &root))?;
-    Ok(is_below_root || keyspace::has_below(read, WOODPECKER.as_bytes())?)
+fn has_wals(read: &dyn Read) -> io::Result<bool> {
+    let is_below_root = worker::root(read)?.map_or(Ok(false), |root| woodpecker::is_under_root(read, &root))?;
+    Ok(is_below_root || keyspace::has_prefix(read, WOODPECKER_PREFIX.as_bytes())?)
 }
 
 /// Begins the quarantine if streaming nodes have ever used the cluster. Their sessions must still exist.
 pub fn begin(txn: &mut Txn<'_>) -> io::Result<()> {
-    if pchannel::all(txn)?.is_empty() && !has_logs(txn)? {
+    if pchannel::all(txn)?.is_empty() && !has_wals(txn)? {
         return Ok(());
     }
-    // A node misses its keep-alives for one TTL, and then asks for its lease for another one before it ends.
+    // A node's keep-alives fail for one TTL, and it then queries its lease for another TTL before it exits.
     let seconds = longest_ttl_s(txn)?.saturating_mul(2).saturating_add(1);
     let put = PutRequest { key: KEY.to_vec(), value: seconds.to_string().into_bytes(), ..PutRequest::default() };
-    keyspace::put_all(txn, &mut Vec::new(), 0, vec![put, record_restore()]).map_err(io::Error::other)
+    keyspace::put_all(txn, &mut Vec::new(), 0, vec![put, restore_marker()]).map_err(io::Error::other)
 }
 
-/// Begins a quarantine without a wait, in which the leader compares Woodpecker's keys with its files.
+/// Begins a zero-length quarantine, during which the leader checks Woodpecker's keys against the WAL files.
 pub(super) fn begin_after_handover(ctx: &mut CommandContext<'_, '_>) -> io::Result<()> {
-    if ctx.apply_version < HANDOVER_SINCE || length(ctx.txn)?.is_some() {
+    if ctx.apply_version < HANDOVER_SINCE || duration(ctx.txn)?.is_some() {
         return Ok(());
     }
-    for folder in woodpecker_prefixes(ctx.txn)? {
-        if keyspace::has_below(ctx.txn, format!("{folder}logs/").as_bytes())? {
+    for prefix in woodpecker_prefixes(ctx.txn)? {
+        if keyspace::has_prefix(ctx.txn, format!("{prefix}logs/").as_bytes())? {
             let put = PutRequest { key: KEY.to_vec(), value: b"0".to_vec(), ..PutRequest::default() };
             return keyspace::put_all(ctx.txn, ctx.events, ctx.now_ms, vec![put]).map_err(io::Error::other);
         }
@@ -78,14 +78,14 @@ pub(super) fn begin_after_handover(ctx: &mut CommandContext<'_, '_>) -> io::Resu
     Ok(())
 }
 
-/// Returns the write which says that the WALs have gone on since this state.
-pub fn record_restore() -> PutRequest {
-    PutRequest { key: RESTORED.to_vec(), ..PutRequest::default() }
+/// Returns the put that marks this state as restored, meaning that the WALs may be ahead of it.
+pub fn restore_marker() -> PutRequest {
+    PutRequest { key: RESTORED_KEY.to_vec(), ..PutRequest::default() }
 }
 
-/// Whether that is recorded, and the end is not.
+/// Whether the restore marker is set and the end of the quarantine is not recorded yet.
 pub fn is_restoring(read: &dyn Read) -> io::Result<bool> {
-    Ok(keyspace::get(read, RESTORED)?.is_some_and(|row| row.value.is_empty()))
+    Ok(keyspace::get(read, RESTORED_KEY)?.is_some_and(|row| row.value.is_empty()))
 }
 
 fn longest_ttl_s(read: &dyn Read) -> io::Result<i64> {
@@ -93,34 +93,34 @@ fn longest_ttl_s(read: &dyn Read) -> io::Result<i64> {
     for node in worker::all(read)?.iter().filter(|worker| worker.role() == WorkerRole::StreamingNode) {
         longest = longest.max(keyspace::lease(read, node.lease)?.map(|lease| lease.granted_ttl_s));
     }
-    Ok(longest.unwrap_or(SHIPPED_TTL_S))
+    Ok(longest.unwrap_or(DEFAULT_TTL_S))
 }
 
-/// Returns for how long a leader must wait before it ends the quarantine, or `None` if there is none.
-pub fn length(read: &dyn Read) -> io::Result<Option<Duration>> {
+/// Returns how long a leader must wait before it ends the quarantine, or `None` if there is no quarantine.
+pub fn duration(read: &dyn Read) -> io::Result<Option<Duration>> {
     let seconds = |value: &[u8]| std::str::from_utf8(value).ok()?.parse().ok();
     Ok(keyspace::get(read, KEY)?.map(|row| Duration::from_secs(seconds(&row.value).unwrap_or_default())))
 }
 
-/// Whether the cluster began with a quarantine, so that its logs may hold messages of another one.
+/// Whether the cluster was restored, so that its WALs may contain messages from the old cluster.
 pub fn is_restored(read: &dyn Read) -> io::Result<bool> {
-    Ok(keyspace::get(read, RESTORED)?.is_some())
+    Ok(keyspace::get(read, RESTORED_KEY)?.is_some())
 }
 
-/// Returns a timestamp above those of all messages of the old cluster. It is 0 during the quarantine, and without one.
+/// Returns a timestamp later than every message of the old cluster, or 0 if no quarantine has ended.
 pub fn ended_ts(read: &dyn Read) -> io::Result<u64> {
     let timestamp = |value: &[u8]| std::str::from_utf8(value).ok()?.parse().ok();
-    Ok(keyspace::get(read, RESTORED)?.and_then(|row| timestamp(&row.value)).unwrap_or(0))
+    Ok(keyspace::get(read, RESTORED_KEY)?.and_then(|row| timestamp(&row.value)).unwrap_or(0))
 }
 
-/// Returns the write that records the end.
-pub fn record_end(timestamp: u64) -> PutRequest {
-    PutRequest { key: RESTORED.to_vec(), value: timestamp.to_string().into_bytes(), ..PutRequest::default() }
+/// Returns the put that records when the quarantine ended.
+pub fn end_marker(timestamp: u64) -> PutRequest {
+    PutRequest { key: RESTORED_KEY.to_vec(), value: timestamp.to_string().into_bytes(), ..PutRequest::default() }
 }
 
-/// Whether the vchannel's log has a drop from after the restored backup.
+/// Whether the vchannel's WAL contains a drop that is newer than the restored backup.
 pub(super) fn is_closed(read: &dyn Read, vchannel: &str) -> io::Result<bool> {
-    Ok(allows_for_replay(read)? && keyspace::get(read, format!("{CLOSED}{vchannel}").as_bytes())?.is_some())
+    Ok(expects_replay(read)? && keyspace::get(read, format!("{CLOSED_PREFIX}{vchannel}").as_bytes())?.is_some())
 }
 
 /// Whether streaming nodes may refuse all messages about this collection.
@@ -128,33 +128,32 @@ pub(super) fn has_closed_vchannel(read: &dyn Read, row: &store::Collection) -> i
     row.vchannels.iter().try_fold(false, |found, vchannel| Ok(found || is_closed(read, vchannel)?))
 }
 
-/// Whether commands must expect reports about messages that the tables do not know.
-pub(super) fn allows_for_replay(read: &dyn Read) -> io::Result<bool> {
+/// Whether commands must expect nodes to report replayed WAL messages that are unknown to the restored state.
+pub(super) fn expects_replay(read: &dyn Read) -> io::Result<bool> {
     Ok(is_restored(read)? && roost_raft::system::apply_version(read)? >= REPLAY_SINCE)
 }
 
-/// Whether [`forbids`] can be true for this key. Most writes are spared a look at the state.
-pub fn may_cover(key: &[u8]) -> bool {
-    is_covered_by_name(key) || woodpecker::possible_folders(key).next().is_some()
+/// Whether [`blocks_write`] can be true for this key. This cheap check saves most writes a state lookup.
+pub fn may_block_write(key: &[u8]) -> bool {
+    matches_known_prefix(key) || woodpecker::candidate_prefixes(key).next().is_some()
 }
 
 /// Whether a quarantine keeps clients from changing this key now.
-pub fn forbids(read: &dyn Read, key: &[u8]) -> io::Result<bool> {
-    if length(read)?.is_none() {
+pub fn blocks_write(read: &dyn Read, key: &[u8]) -> io::Result<bool> {
+    if duration(read)?.is_none() {
         return Ok(false);
     }
-    // The entries of Woodpecker have common names, and a key could repeat them without end.
-    let mut folders = woodpecker::possible_folders(key).take(FOLDERS_TRIED);
-    folders.try_fold(is_covered_by_name(key), |found, folder| Ok(found || woodpecker::uses(read, folder)?))
+    // Woodpecker's key names are common words that a key could repeat any number of times, so bound the lookups.
+    let mut prefixes = woodpecker::candidate_prefixes(key).take(MAX_PREFIX_CANDIDATES);
+    prefixes.try_fold(matches_known_prefix(key), |found, prefix| Ok(found || woodpecker::uses_prefix(read, prefix)?))
 }
 
-fn is_covered_by_name(key: &[u8]) -> bool {
-    let has = |folder: &[u8]| key.windows(folder.len()).any(|part| part == folder);
-    key == KEY || key.starts_with(WOODPECKER.as_bytes()) || has(WOODPECKER_BELOW_ROOT) || has(RECOVERY_STATE)
+fn matches_known_prefix(key: &[u8]) -> bool {
+    let has = |prefix: &[u8]| key.windows(prefix.len()).any(|part| part == prefix);
+    key == KEY || key.starts_with(WOODPECKER_PREFIX.as_bytes()) || has(WOODPECKER_INFIX) || has(RECOVERY_STATE)
 }
 
-/// Returns the command that ends the quarantine.
-pub fn end() -> Command {
+pub fn end_command() -> Command {
     let delete = DeleteRangeRequest { key: KEY.to_vec(), ..DeleteRangeRequest::default() };
     Command::Keyspace(KeyspaceCommand::DeleteRange(delete.encode_to_vec()))
 }

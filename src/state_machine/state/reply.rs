@@ -1,4 +1,4 @@
-//! The reply to a command. It is stored for copies of the request, and returned by the node that applied the command.
+//! The reply to a command. The node that applied the command returns it, and it is stored to answer duplicate requests.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use super::garbage::GarbageReply;
 use super::import::ImportReply;
 use super::index::IndexReply;
 use super::keyspace::KeyspaceReply;
-use super::limits::MAX_KEPT_REPLY_BYTES;
+use super::limits::MAX_STORED_REPLY_BYTES;
 use super::load::LoadReply;
 use super::pchannel::PChannelReply;
 use super::segment::SegmentReply;
@@ -24,10 +24,9 @@ use crate::error::Rejection;
 pub enum Reply {
     /// The command was rejected and changed nothing.
     Rejected(Rejection),
-    /// The request is older than the kept replies of its node. It was not executed now, but may have been executed
-    /// before.
+    /// The request is older than its node's stored replies. It was not executed now, but may have been earlier.
     Expired,
-    /// The node has too many unanswered requests. Nothing was executed: retry with the same id.
+    /// The node has too many outstanding requests. Nothing was executed: retry with the same id.
     WindowFull,
     DatabaseCreated {
         database_id: i64,
@@ -68,7 +67,7 @@ pub enum Reply {
     },
     Keyspace(KeyspaceReply),
     CollectionErased {
-        /// True if some parts are left for the next step.
+        /// True if rows remain for another erase command.
         more: bool,
     },
     DatabaseAltered {
@@ -102,27 +101,27 @@ pub enum Reply {
     Disarmed,
     Backup(BackupReply),
     SettingsChanged,
-    /// The row of the import tells the rest.
-    Migrated,
+    /// A migration command succeeded. The details are in the migration's row.
+    MigrationAck,
     OperatorChanged,
     /// The file resource was added or removed.
     FileResourceSet {
-        /// False if it was there already, or missing.
+        /// False if the resource already existed (add) or did not exist (remove).
         changed: bool,
     },
     CollectionSnapshot(SnapshotReply),
-    /// The replicated clock has this time now.
+    /// Carries the new time of the replicated clock.
     ClockRewound {
         now_ms: u64,
     },
 }
 
 impl Reply {
-    pub fn encode(&self) -> Result<Vec<u8>, codec::Error> {
+    pub fn encode(&self) -> Result<Vec<u8>, codec::CodecError> {
         codec::encode(self)
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Reply, codec::Error> {
+    pub fn decode(bytes: &[u8]) -> Result<Reply, codec::CodecError> {
         codec::decode(bytes)
     }
 
@@ -131,21 +130,20 @@ impl Reply {
         encoded.starts_with(&[codec::VERSION, 0])
     }
 
-    /// Returns a shorter reply for copies of the request if `encoded` is too long to be kept.
-    pub(super) fn for_copies(&self, encoded: &[u8]) -> Option<Reply> {
+    /// Returns a shorter reply to store for duplicate requests, if `encoded` is too large to store.
+    pub(super) fn for_duplicates(&self, encoded: &[u8]) -> Option<Reply> {
         match self {
-            Reply::Keyspace(KeyspaceReply::Done(_)) if encoded.len() > MAX_KEPT_REPLY_BYTES => {
+            Reply::Keyspace(KeyspaceReply::Done(_)) if encoded.len() > MAX_STORED_REPLY_BYTES => {
                 Some(Reply::Keyspace(KeyspaceReply::DoneBefore))
             }
             _ => None,
         }
     }
 
-    /// Separates rejections from other replies.
     pub fn into_result(self) -> Result<Reply, Rejection> {
         match self {
             Reply::Rejected(rejection) => Err(rejection),
-            done => Ok(done),
+            reply => Ok(reply),
         }
     }
 }

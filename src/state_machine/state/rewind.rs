@@ -1,25 +1,25 @@
-//! Takes the replicated clock back, after most voters' clocks were far ahead for a while. Otherwise everything that
-//! waits for a time would stand still until the real time has caught up. Timestamps have their own bound, which stays.
+//! Rewinds the replicated clock after a majority of the voters' clocks ran far ahead. Otherwise every timer would stall
+//! until real time catches up. The TSO has its own bound, which is never rewound.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::context::{CommandContext, Outcome};
+use super::context::{CommandContext, CommandResult};
 use super::reply::Reply;
 use super::{backup, clock, garbage};
 use crate::error::Rejection;
 
-/// A majority of the voters has confirmed this time. A second execution is rejected.
+/// Rewinds the clock to a time that a majority of the voters has confirmed. Applying it a second time is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RewindClock {
     pub to_ms: u64,
 }
 
 impl RewindClock {
-    /// Corrects the times on which schedules and the protection of backups depend. The caller sets the clock.
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
-        if !clock::may_go_back(ctx.txn, self.to_ms)? {
+    /// Corrects the stored times that schedules and backup protection depend on. The caller sets the clock itself.
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+        if !clock::can_rewind(ctx.txn, self.to_ms)? {
             return Err(Rejection::invalid("the clock goes back only to undo a leap").into());
         }
         if self.to_ms < ctx.now_ms {

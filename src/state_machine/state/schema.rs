@@ -1,5 +1,5 @@
-//! The schema checks of the state machine itself: a stored schema must be readable and unambiguous on every node. The
-//! services check each field in more detail before they propose.
+//! Validates and compares collection schemas. The state machine only ensures that a stored schema is decodable and
+//! unambiguous on every node. The services validate each field in more detail before they propose.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -38,9 +38,9 @@ fn check_primary_key(schema: &CollectionSchema) -> Result<(), Rejection> {
     match (keys.next(), keys.next()) {
         (None, _) => Err(Rejection::ParameterMissing { detail: "primary key is not specified".to_owned() }),
         (Some(_), None) => Ok(()),
-        (Some(one), Some(other)) => Err(Rejection::invalid(format!(
+        (Some(first), Some(second)) => Err(Rejection::invalid(format!(
             "there are more than one primary key, field name = {}, {}",
-            one.name, other.name
+            first.name, second.name
         ))),
     }
 }
@@ -48,20 +48,20 @@ fn check_primary_key(schema: &CollectionSchema) -> Result<(), Rejection> {
 /// Checks that names are unique within their level, and ids within the whole schema.
 fn check_unique(schema: &CollectionSchema) -> Result<(), Rejection> {
     let structs = &schema.struct_array_fields;
-    unique_names(schema.fields.iter().map(|f| &f.name).chain(structs.iter().map(|f| &f.name)))?;
+    check_unique_names(schema.fields.iter().map(|f| &f.name).chain(structs.iter().map(|f| &f.name)))?;
     for parent in structs {
-        unique_names(parent.fields.iter().map(|field| &field.name))?;
+        check_unique_names(parent.fields.iter().map(|field| &field.name))?;
     }
     let mut ids = BTreeSet::new();
     let members = structs.iter().flat_map(|parent| &parent.fields);
-    let all = schema.fields.iter().chain(members).map(|field| field.field_id);
-    match all.chain(structs.iter().map(|parent| parent.field_id)).find(|id| !ids.insert(*id)) {
+    let field_ids = schema.fields.iter().chain(members).map(|field| field.field_id);
+    match field_ids.chain(structs.iter().map(|parent| parent.field_id)).find(|id| !ids.insert(*id)) {
         None => Ok(()),
         Some(id) => Err(Rejection::invalid(format!("duplicated fieldID: {id}"))),
     }
 }
 
-fn unique_names<'a>(names: impl Iterator<Item = &'a String>) -> Result<(), Rejection> {
+fn check_unique_names<'a>(names: impl Iterator<Item = &'a String>) -> Result<(), Rejection> {
     let mut seen = BTreeSet::new();
     for name in names {
         if !seen.insert(name) {
@@ -72,24 +72,24 @@ fn unique_names<'a>(names: impl Iterator<Item = &'a String>) -> Result<(), Rejec
 }
 
 /// Whether two schemas have the same declaration. Ignores ids and versions, which the server assigns.
-pub(super) fn same(a: &CollectionSchema, b: &CollectionSchema) -> bool {
-    declared(a) == declared(b)
+pub(super) fn is_same(a: &CollectionSchema, b: &CollectionSchema) -> bool {
+    normalize(a) == normalize(b)
 }
 
-/// Like [`same`], but ignores the order of parameters.
-pub(super) fn same_in_any_order(a: &CollectionSchema, b: &CollectionSchema) -> bool {
-    sorted(declared(a)) == sorted(declared(b))
+/// Like [`is_same`], but ignores the order of parameters.
+pub(super) fn is_same_unordered(a: &CollectionSchema, b: &CollectionSchema) -> bool {
+    with_sorted_params(normalize(a)) == with_sorted_params(normalize(b))
 }
 
-fn declared(schema: &CollectionSchema) -> CollectionSchema {
+fn normalize(schema: &CollectionSchema) -> CollectionSchema {
     let mut schema = schema.clone();
     schema.version = 0;
     schema.db_name.clear();
     schema.file_resource_ids.clear();
-    strip(&mut schema.fields);
+    clear_field_ids(&mut schema.fields);
     for parent in &mut schema.struct_array_fields {
         parent.field_id = 0;
-        strip(&mut parent.fields);
+        clear_field_ids(&mut parent.fields);
     }
     for function in &mut schema.functions {
         function.id = 0;
@@ -99,21 +99,21 @@ fn declared(schema: &CollectionSchema) -> CollectionSchema {
     schema
 }
 
-fn strip(fields: &mut [FieldSchema]) {
+fn clear_field_ids(fields: &mut [FieldSchema]) {
     for field in fields {
         field.field_id = 0;
     }
 }
 
 /// Returns the field with this id, which may be a member of a struct field.
-pub(super) fn field(schema: &CollectionSchema, id: i64) -> Option<&FieldSchema> {
+pub(super) fn find_field(schema: &CollectionSchema, id: i64) -> Option<&FieldSchema> {
     let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
     schema.fields.iter().chain(members).find(|field| field.field_id == id)
 }
 
-/// Like [`same_in_any_order`], but ignores the dynamic field's nullability, default value and description.
-pub(super) fn same_but_for_dynamic(a: &CollectionSchema, b: &CollectionSchema) -> bool {
-    let alike = |schema: &CollectionSchema| {
+/// Like [`is_same_unordered`], but ignores the dynamic field's nullability, default value and description.
+pub(super) fn is_same_except_dynamic(a: &CollectionSchema, b: &CollectionSchema) -> bool {
+    let mask_dynamic = |schema: &CollectionSchema| {
         let mut schema = schema.clone();
         for field in schema.fields.iter_mut().filter(|field| field.is_dynamic) {
             (field.nullable, field.default_value) = (false, None);
@@ -121,25 +121,25 @@ pub(super) fn same_but_for_dynamic(a: &CollectionSchema, b: &CollectionSchema) -
         }
         schema
     };
-    same_in_any_order(&alike(a), &alike(b))
+    is_same_unordered(&mask_dynamic(a), &mask_dynamic(b))
 }
 
-fn sorted(mut schema: CollectionSchema) -> CollectionSchema {
+fn with_sorted_params(mut schema: CollectionSchema) -> CollectionSchema {
     for parent in &mut schema.struct_array_fields {
-        sort(&mut parent.type_params);
+        sort_params(&mut parent.type_params);
     }
     for function in &mut schema.functions {
-        sort(&mut function.params);
+        sort_params(&mut function.params);
     }
     let members = schema.struct_array_fields.iter_mut().flat_map(|parent| &mut parent.fields);
     for field in schema.fields.iter_mut().chain(members) {
-        sort(&mut field.type_params);
-        sort(&mut field.index_params);
+        sort_params(&mut field.type_params);
+        sort_params(&mut field.index_params);
     }
     schema
 }
 
-fn sort(params: &mut [KeyValuePair]) {
+fn sort_params(params: &mut [KeyValuePair]) {
     params.sort_by(|a, b| a.key.cmp(&b.key));
 }
 
@@ -155,7 +155,7 @@ impl store::Collection {
             .map_err(|error| COLLECTIONS.undecodable(&COLLECTIONS.key(&self.id), &format!("schema: {error}")))
     }
 
-    /// Older versions of Roost accepted such a field. It stops every streaming node of Milvus 2.6.20 that reads it.
+    /// Older Roost versions accepted Text fields, which crash every Milvus 2.6.20 streaming node that reads them.
     pub fn has_text_field(&self) -> io::Result<bool> {
         Ok(self.decoded_schema()?.fields.iter().any(|field| field.data_type() == DataType::Text))
     }

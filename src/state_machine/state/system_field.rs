@@ -1,6 +1,6 @@
-//! The server's own fields of a schema, and what is reserved for them.
+//! The ids and names reserved for the system fields of a collection schema.
 
-/// Lower ids are reserved for the server's own fields.
+/// Lower ids are reserved for system fields.
 pub const FIRST_USER_ID: i64 = 100;
 pub const ROW_ID: i64 = 0;
 pub const TIMESTAMP: i64 = 1;

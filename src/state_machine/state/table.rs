@@ -49,7 +49,7 @@ impl Key for i64 {
 }
 impl FixedKey for i64 {}
 
-/// A name takes the rest of the key.
+/// A string takes up the rest of the key.
 impl Key for String {
     fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(self.as_bytes());
@@ -69,12 +69,11 @@ impl Key for Vec<u8> {
     }
 }
 
-/// A text of at most 255 bytes that is not the last part of its key. One byte of length precedes the text, so such
-/// parts sort by length first.
+/// A length-prefixed string of at most 255 bytes, which other key parts may follow. It sorts by length first.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Name(String);
+pub struct KeyName(String);
 
-impl Name {
+impl KeyName {
     /// Appends the encoded text. Callers check the length before they store a name; longer text is truncated.
     pub fn write_text(text: &str, out: &mut Vec<u8>) {
         let bytes = text.as_bytes();
@@ -84,19 +83,19 @@ impl Name {
     }
 }
 
-impl From<String> for Name {
+impl From<String> for KeyName {
     fn from(text: String) -> Self {
-        Name(text)
+        KeyName(text)
     }
 }
 
-impl From<Name> for String {
-    fn from(name: Name) -> Self {
+impl From<KeyName> for String {
+    fn from(name: KeyName) -> Self {
         name.0
     }
 }
 
-impl Key for Name {
+impl Key for KeyName {
     fn write(&self, out: &mut Vec<u8>) {
         Self::write_text(&self.0, out);
     }
@@ -106,10 +105,10 @@ impl Key for Name {
             .and_then(|(length, rest)| rest.split_at_checked(usize::from(*length.first()?)))?;
         let name = String::from_utf8(text.to_vec()).ok()?;
         *bytes = rest;
-        Some(Name(name))
+        Some(KeyName(name))
     }
 }
-impl FixedKey for Name {}
+impl FixedKey for KeyName {}
 
 impl<A: FixedKey, B: FixedKey> FixedKey for (A, B) {}
 
@@ -142,7 +141,7 @@ impl<A: FixedKey, B: FixedKey, C: Key> Key for (A, B, C) {
 }
 
 /// Enough for most keys: a tag, three numbers and a short name.
-const KEY_BYTES: usize = 48;
+const KEY_CAPACITY: usize = 48;
 
 /// One table of [`Space::STATE`].
 pub struct Table<K, V> {
@@ -175,7 +174,7 @@ impl<K: Key, V: Message + Default> Table<K, V> {
     }
 
     fn prefix<P: Key>(&self, prefix: &P) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(KEY_BYTES);
+        let mut bytes = Vec::with_capacity(KEY_CAPACITY);
         bytes.push(self.tag);
         prefix.write(&mut bytes);
         bytes
@@ -196,20 +195,19 @@ impl<K: Key, V: Message + Default> Table<K, V> {
         txn.put(Space::STATE, self.key(key), row.encode_to_vec());
     }
 
-    /// Merges `more` into the row, and creates the row if it is missing. Protobuf merges messages that are encoded one
-    /// after the other.
-    pub fn merge(&self, txn: &mut Txn<'_>, key: &K, more: &V) -> io::Result<()> {
+    /// Merges `patch` into the row, creating the row if needed. Relies on protobuf merging concatenated messages.
+    pub fn merge(&self, txn: &mut Txn<'_>, key: &K, patch: &V) -> io::Result<()> {
         let key = self.key(key);
         let mut row = txn.get(Space::STATE, &key)?.unwrap_or_default();
-        row.reserve(more.encoded_len());
-        more.encode(&mut row).map_err(io::Error::other)?;
+        row.reserve(patch.encoded_len());
+        patch.encode(&mut row).map_err(io::Error::other)?;
         txn.put(Space::STATE, key, row);
         Ok(())
     }
 
-    /// Deletes the row only if it exists, for tables that are newer than the command. A deletion always adds to the
-    /// size of a shared log entry, with or without a row.
-    pub fn delete_if_there(&self, txn: &mut Txn<'_>, key: &K) -> io::Result<()> {
+    /// Deletes the row only if it exists. Use this for tables that were added after the command was: even deleting a
+    /// missing row counts toward the size limit of a batched Raft entry.
+    pub fn delete_if_exists(&self, txn: &mut Txn<'_>, key: &K) -> io::Result<()> {
         if txn.get(Space::STATE, &self.key(key))?.is_some() {
             self.delete(txn, key);
         }
@@ -249,16 +247,16 @@ impl<K: Key, V: Message + Default> Table<K, V> {
     /// Returns up to `limit` keys from `from` (inclusive) to `to` (exclusive).
     pub fn keys(&self, read: &dyn Read, from: &K, to: &K, limit: usize) -> io::Result<Vec<K>> {
         let (from, to) = (self.key(from), self.key(to));
-        let found = self.collect(read, KeyRange::new(&from, &to), limit, |_, _| Ok(()))?;
-        Ok(found.into_iter().map(|(key, ())| key).collect())
+        let rows = self.collect(read, KeyRange::new(&from, &to), limit, |_, _| Ok(()))?;
+        Ok(rows.into_iter().map(|(key, ())| key).collect())
     }
 
     /// Deletes every row. Only for restores, because the work of an apply must be bounded.
     pub fn clear(&self, txn: &mut Txn<'_>) -> io::Result<()> {
-        const PAGE: usize = 1024;
+        const PAGE_SIZE: usize = 1024;
         let mut after = None;
         loop {
-            let page = self.page(txn, &(), after.as_ref(), PAGE)?;
+            let page = self.page(txn, &(), after.as_ref(), PAGE_SIZE)?;
             page.iter().for_each(|(key, _)| self.delete(txn, key));
             let Some((last, _)) = page.into_iter().next_back() else { return Ok(()) };
             after = Some(last);
@@ -272,15 +270,15 @@ impl<K: Key, V: Message + Default> Table<K, V> {
         limit: usize,
         value: impl Fn(&[u8], &[u8]) -> io::Result<T>,
     ) -> io::Result<Vec<(K, T)>> {
-        let mut found = Vec::new();
+        let mut rows = Vec::new();
         if limit == 0 {
-            return Ok(found);
+            return Ok(rows);
         }
         read.scan(Space::STATE, range, false, &mut |key, row| {
-            found.push((self.decode_key(key)?, value(key, row)?));
-            Ok(if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+            rows.push((self.decode_key(key)?, value(key, row)?));
+            Ok(if rows.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;
-        Ok(found)
+        Ok(rows)
     }
 
     pub(super) fn decode(&self, key: &[u8], row: &[u8]) -> io::Result<V> {
@@ -296,19 +294,19 @@ impl<K: Key, V: Message + Default> Table<K, V> {
     }
 
     /// Returns the error for rows that contradict each other. It rejects the command and raises an alarm.
-    pub fn corrupt(&self, key: &[u8], why: &'static str) -> io::Error {
-        invariant::broken(self.describe(key, why), None)
+    pub fn corrupt(&self, key: &[u8], reason: &'static str) -> io::Error {
+        invariant::violation(self.describe(key, reason), None)
     }
 
     /// Like [`Table::corrupt`], for a row or a part of it that does not decode.
     pub fn undecodable(&self, key: &[u8], error: &dyn Display) -> io::Error {
-        invariant::broken(self.describe(key, "the row does not decode"), Some(error))
+        invariant::violation(self.describe(key, "the row does not decode"), Some(error))
     }
 
-    fn describe(&self, key: &[u8], why: &str) -> String {
-        const SHOWN_BYTES: usize = 64;
-        let key: String = key.iter().take(SHOWN_BYTES).map(|byte| format!("{byte:02x}")).collect();
-        format!("table {}, key {key}: {why}", self.name)
+    fn describe(&self, key: &[u8], reason: &str) -> String {
+        const MAX_PRINTED_BYTES: usize = 64;
+        let key: String = key.iter().take(MAX_PRINTED_BYTES).map(|byte| format!("{byte:02x}")).collect();
+        format!("table {}, key {key}: {reason}", self.name)
     }
 
     /// Like [`Table::corrupt`], for a missing row to which another row refers.

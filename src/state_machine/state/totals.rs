@@ -4,13 +4,13 @@ use std::io;
 
 use roost_raft::kv::{Read, Txn};
 
-use super::context::Refusal;
-use super::limits::Limits;
+use super::context::ApplyError;
+use super::limits::DdlLimits;
 use super::tables::TOTALS;
 use crate::error::Rejection;
 use crate::pb::store;
 
-pub(super) fn add_database(txn: &mut Txn<'_>, limits: &Limits) -> Result<(), Refusal> {
+pub(super) fn add_database(txn: &mut Txn<'_>, limits: &DdlLimits) -> Result<(), ApplyError> {
     let mut totals = TOTALS.get_or_default(txn, &())?;
     if totals.databases >= limits.max_databases {
         return Err(Rejection::DatabaseLimit { limit: limits.max_databases }.into());
@@ -21,25 +21,25 @@ pub(super) fn add_database(txn: &mut Txn<'_>, limits: &Limits) -> Result<(), Ref
 }
 
 pub(super) fn remove_database(txn: &mut Txn<'_>) -> io::Result<()> {
-    change(txn, |totals| {
+    update(txn, |totals| {
         totals.databases = totals.databases.checked_sub(1)?;
         Some(())
     })
 }
 
-pub(super) fn add_collection(txn: &mut Txn<'_>, database: &str, limits: &Limits) -> Result<(), Refusal> {
-    let mut totals = collections_below_limit(txn, database, limits)?;
+pub(super) fn add_collection(txn: &mut Txn<'_>, database: &str, limits: &DdlLimits) -> Result<(), ApplyError> {
+    let mut totals = check_collection_limit(txn, database, limits)?;
     totals.collections += 1;
     TOTALS.put(txn, &(), &totals);
     Ok(())
 }
 
 /// Returns the totals, unless the cluster has its maximum number of collections.
-pub(super) fn collections_below_limit(
+pub(super) fn check_collection_limit(
     read: &dyn Read,
     database: &str,
-    limits: &Limits,
-) -> Result<store::Totals, Refusal> {
+    limits: &DdlLimits,
+) -> Result<store::Totals, ApplyError> {
     let totals = TOTALS.get_or_default(read, &())?;
     if totals.collections < limits.max_collections {
         return Ok(totals);
@@ -49,46 +49,51 @@ pub(super) fn collections_below_limit(
 }
 
 pub(super) fn remove_collection(txn: &mut Txn<'_>) -> io::Result<()> {
-    change(txn, |totals| {
+    update(txn, |totals| {
         totals.collections = totals.collections.checked_sub(1)?;
         Some(())
     })
 }
 
 /// Adds `partitions` x `shards` to the used general capacity.
-pub(super) fn add_capacity(txn: &mut Txn<'_>, partitions: u64, shards: u32, limits: &Limits) -> Result<(), Refusal> {
-    let totals = capacity_below_limit(txn, partitions, shards, limits)?;
+pub(super) fn add_capacity(
+    txn: &mut Txn<'_>,
+    partitions: u64,
+    shards: u32,
+    limits: &DdlLimits,
+) -> Result<(), ApplyError> {
+    let totals = check_capacity(txn, partitions, shards, limits)?;
     TOTALS.put(txn, &(), &totals);
     Ok(())
 }
 
 /// Returns the totals with `partitions` x `shards` added to the used general capacity, unless it would be exceeded.
-pub(super) fn capacity_below_limit(
+pub(super) fn check_capacity(
     read: &dyn Read,
     partitions: u64,
     shards: u32,
-    limits: &Limits,
-) -> Result<store::Totals, Refusal> {
+    limits: &DdlLimits,
+) -> Result<store::Totals, ApplyError> {
     let totals = TOTALS.get_or_default(read, &())?;
-    let wanted = partitions.saturating_mul(shards.into()).saturating_add(totals.general_capacity);
-    if wanted > limits.max_general_capacity {
+    let capacity = partitions.saturating_mul(shards.into()).saturating_add(totals.general_capacity);
+    if capacity > limits.max_general_capacity {
         return Err(Rejection::CapacityExceeded { limit: limits.max_general_capacity }.into());
     }
-    Ok(store::Totals { general_capacity: wanted, ..totals })
+    Ok(store::Totals { general_capacity: capacity, ..totals })
 }
 
 /// Subtracts `partitions` x `shards` from the used general capacity.
 pub(super) fn remove_capacity(txn: &mut Txn<'_>, partitions: u64, shards: u32) -> io::Result<()> {
-    change(txn, |totals| {
+    update(txn, |totals| {
         let freed = partitions.checked_mul(shards.into())?;
         totals.general_capacity = totals.general_capacity.checked_sub(freed)?;
         Some(())
     })
 }
 
-fn change(txn: &mut Txn<'_>, with: impl FnOnce(&mut store::Totals) -> Option<()>) -> io::Result<()> {
+fn update(txn: &mut Txn<'_>, edit: impl FnOnce(&mut store::Totals) -> Option<()>) -> io::Result<()> {
     let mut totals = TOTALS.get_or_default(txn, &())?;
-    with(&mut totals).ok_or_else(|| TOTALS.corrupt(&TOTALS.key(&()), "a count would fall below zero"))?;
+    edit(&mut totals).ok_or_else(|| TOTALS.corrupt(&TOTALS.key(&()), "a count would fall below zero"))?;
     TOTALS.put(txn, &(), &totals);
     Ok(())
 }

@@ -1,11 +1,11 @@
-//! The upper bound of the served timestamps, the only state of the timestamp oracle in the log. A leader serves only
-//! timestamps below the bound, and the next leader starts at it.
+//! The upper bound on issued timestamps, which is the timestamp oracle's only replicated state. A leader issues only
+//! timestamps below the bound, and the next leader starts from the bound.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::context::{CommandContext, Outcome};
+use super::context::{CommandContext, CommandResult};
 use super::event::Event;
 use super::limits::{MAX_TSO_BOUND_MS, MAX_TSO_STEP_MS};
 use super::reply::Reply;
@@ -13,17 +13,17 @@ use super::tables::TSO_BOUND;
 use crate::error::Rejection;
 use crate::pb::store;
 
-/// Raises the bound. A lower bound changes nothing and returns the current one, so the command may be executed twice.
+/// Raises the bound. Idempotent: a lower bound changes nothing, and the reply has the current bound.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExtendTso {
-    /// Timestamps of this millisecond and later are not served yet.
+    /// Exclusive: no timestamp at or after this millisecond has been issued.
     pub bound_ms: u64,
     /// An operator confirms a jump that is otherwise rejected, for example after a restore.
     pub operator_override: bool,
 }
 
 impl ExtendTso {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         let bound_ms = TSO_BOUND.get_or_default(ctx.txn, &())?.bound_ms;
         if self.bound_ms <= bound_ms {
             return Ok(Reply::TsoExtended { bound_ms });
@@ -34,8 +34,8 @@ impl ExtendTso {
         Ok(Reply::TsoExtended { bound_ms: self.bound_ms })
     }
 
-    /// `from_ms` is the bound, or the replicated clock if that is ahead. The leader checks its own clock against the
-    /// members' clocks.
+    /// Limits the jump from `from_ms`, the later of the current bound and the replicated clock. The leader separately
+    /// checks its own clock against the other members' clocks.
     fn check(&self, from_ms: u64) -> Result<(), Rejection> {
         if self.bound_ms >= MAX_TSO_BOUND_MS {
             let detail = format!("timestamp bound {} ms does not fit in 46 bits", self.bound_ms);
@@ -52,7 +52,7 @@ impl ExtendTso {
 
 impl fmt::Display for ExtendTso {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let by = if self.operator_override { " by the operator" } else { "" };
-        write!(f, "extend tso bound_ms={}{by}", self.bound_ms)
+        let suffix = if self.operator_override { " by the operator" } else { "" };
+        write!(f, "extend tso bound_ms={}{suffix}", self.bound_ms)
     }
 }

@@ -1,4 +1,4 @@
-//! Which types and fields have vectors.
+//! Predicates for vector data types and vector fields.
 
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 

@@ -12,8 +12,8 @@ use super::garbage::GarbageView;
 use super::import::ImportView;
 use super::segment::SegmentView;
 use super::tables::{
-    ALIASES, BALANCE, COLLECTION_LINES, COLLECTION_NAMES, COLLECTIONS, DATABASE_COLLECTIONS, DATABASE_NAMES,
-    DATABASE_USE, DATABASES, DROPPING, LOADS, PARTITIONS, SERVINGS, TOTALS, TSO_BOUND,
+    ALIASES, BALANCE, COLLECTION_NAMES, COLLECTION_SUMMARIES, COLLECTIONS, DATABASE_COLLECTIONS, DATABASE_NAMES,
+    DATABASE_USAGE, DATABASES, DROPPING, LOADS, PARTITIONS, SERVINGS, TOTALS, TSO_BOUND,
 };
 use super::task::TaskView;
 use super::worker::{self, WorkerChanges};
@@ -36,7 +36,7 @@ enum Rows<'a> {
     Pinned(Arc<dyn Read>),
 }
 
-/// The rows themselves, for queries that a subject offers as functions.
+/// Exposes the raw rows, for queries that other modules provide as free functions.
 impl<'a> AsRef<dyn Read + 'a> for View<'a> {
     fn as_ref(&self) -> &(dyn Read + 'a) {
         match &self.rows {
@@ -52,37 +52,33 @@ impl<'a> View<'a> {
         View { rows: Rows::Borrowed(read) }
     }
 
-    /// Returns a view that keeps a replica's rows until it is dropped.
+    /// Returns a view that pins a snapshot of the Raft node's rows until it is dropped.
     pub fn pinned(rows: Arc<dyn Read>) -> Self {
         View { rows: Rows::Pinned(rows) }
     }
 
-    /// Returns the queries about users, roles and grants.
     pub fn access(&self) -> AccessView<'_> {
         AccessView::new(self.as_ref())
     }
 
-    /// Returns the queries about messages that are broadcast to several vchannels.
     pub fn broadcasts(&self) -> BroadcastView<'_> {
         BroadcastView::new(self.as_ref())
     }
 
-    /// Returns the queries about segments, their files, and the checkpoints of vchannels.
     pub fn segments(&self) -> SegmentView<'_> {
         SegmentView::new(self.as_ref())
     }
 
-    /// Returns the queries about the tasks of data nodes on segments.
+    /// Returns the view of data node tasks.
     pub fn tasks(&self) -> TaskView<'_> {
         TaskView::new(self.as_ref())
     }
 
-    /// Returns the queries about bulk imports.
+    /// Returns the view of bulk imports.
     pub fn imports(&self) -> ImportView<'_> {
         ImportView::new(self.as_ref())
     }
 
-    /// Returns the queries about garbage collection.
     pub fn garbage(&self) -> GarbageView<'_> {
         GarbageView::new(self.as_ref())
     }
@@ -96,7 +92,7 @@ impl<'a> View<'a> {
         DATABASES.get(self.as_ref(), &id)
     }
 
-    /// Returns up to `limit` databases by name, after the name `after`.
+    /// Returns up to `limit` databases in name order, starting after `after`.
     pub fn databases(&self, after: Option<&str>, limit: usize) -> io::Result<Vec<store::Database>> {
         let after = after.map(str::to_owned);
         let page = DATABASE_NAMES.page(self.as_ref(), &(), after.as_ref(), limit)?;
@@ -111,19 +107,19 @@ impl<'a> View<'a> {
 
     /// Returns the id of the collection to which an alias refers.
     pub fn alias(&self, database_id: i64, name: &str) -> io::Result<Option<i64>> {
-        alias::target(self.as_ref(), database_id, name)
+        alias::resolve(self.as_ref(), database_id, name)
     }
 
-    /// Returns up to `limit` aliases of a database with their collections' ids, by name, after the name `after`.
+    /// Returns up to `limit` (alias, collection id) pairs of a database in name order, starting after `after`.
     pub fn aliases(&self, database_id: i64, after: Option<&str>, limit: usize) -> io::Result<Vec<(String, i64)>> {
         let after = after.map(|after| (database_id, after.to_owned()));
         let page = ALIASES.page(self.as_ref(), &database_id, after.as_ref(), limit)?;
         Ok(page.into_iter().map(|((_, name), reference)| (name, reference.id)).collect())
     }
 
-    /// Returns all aliases of a collection by name, as many as its row counts.
+    /// Returns all aliases of a collection in name order. The count in `row` bounds the scan.
     pub fn aliases_of(&self, row: &store::Collection) -> io::Result<Vec<String>> {
-        alias::of(self.as_ref(), row)
+        alias::list(self.as_ref(), row)
     }
 
     /// Returns `None` if the collection is being dropped.
@@ -133,14 +129,14 @@ impl<'a> View<'a> {
 
     /// Whether the collection exists, even if it is being dropped. Does not read its schema.
     pub fn has_collection(&self, id: i64) -> io::Result<bool> {
-        Ok(COLLECTION_LINES.get(self.as_ref(), &id)?.is_some())
+        Ok(COLLECTION_SUMMARIES.get(self.as_ref(), &id)?.is_some())
     }
 
     pub fn collection_in_any_state(&self, id: i64) -> io::Result<Option<store::Collection>> {
         COLLECTIONS.get(self.as_ref(), &id)
     }
 
-    /// Returns up to `limit` collections of a database by name, after the name `after`.
+    /// Returns up to `limit` collections of a database in name order, starting after `after`.
     pub fn collections(
         &self,
         database_id: i64,
@@ -153,8 +149,8 @@ impl<'a> View<'a> {
         page.into_iter().map(|(_, reference)| row(reference.id)).collect()
     }
 
-    /// Like [`View::collections`], but reads only what a listing shows.
-    pub fn collection_lines(
+    /// Like [`View::collections`], but decodes only the fields needed for listing.
+    pub fn collection_summaries(
         &self,
         database_id: i64,
         after: Option<&str>,
@@ -162,7 +158,7 @@ impl<'a> View<'a> {
     ) -> io::Result<Vec<store::CollectionLine>> {
         let after = after.map(|after| (database_id, after.to_owned()));
         let page = COLLECTION_NAMES.page(self.as_ref(), &database_id, after.as_ref(), limit)?;
-        let row = |id| COLLECTION_LINES.get(self.as_ref(), &id)?.ok_or_else(|| COLLECTION_LINES.missing(&id));
+        let row = |id| COLLECTION_SUMMARIES.get(self.as_ref(), &id)?.ok_or_else(|| COLLECTION_SUMMARIES.missing(&id));
         page.into_iter().map(|(_, reference)| row(reference.id)).collect()
     }
 
@@ -173,8 +169,7 @@ impl<'a> View<'a> {
         Ok(page.into_iter().map(|((_, id), _)| id).collect())
     }
 
-    /// Returns up to `limit` pairs of database and collection id for collections that are being dropped, after the pair
-    /// `after`.
+    /// Returns up to `limit` (database id, collection id) pairs that are being dropped, starting after `after`.
     pub fn dropping(&self, after: Option<(i64, i64)>, limit: usize) -> io::Result<Vec<(i64, i64)>> {
         let page = DROPPING.page(self.as_ref(), &(), after.as_ref(), limit)?;
         Ok(page.into_iter().map(|(key, _)| key).collect())
@@ -199,7 +194,7 @@ impl<'a> View<'a> {
         Ok(self.partition_by_id(collection_id, partition_id)?.is_some())
     }
 
-    /// Returns all partitions of a collection by id, as many as its row counts.
+    /// Returns all partitions of a collection in id order.
     pub fn partitions(&self, collection_id: i64) -> io::Result<Vec<store::Partition>> {
         match self.collection_by_id(collection_id)? {
             Some(row) => self.partitions_of(&row),
@@ -213,9 +208,9 @@ impl<'a> View<'a> {
         Ok(page.into_iter().map(|(_, partition)| partition).collect())
     }
 
-    /// Returns all indexes of a collection by id.
+    /// Returns all indexes of a collection in id order.
     pub fn indexes(&self, collection_id: i64) -> io::Result<Vec<store::Index>> {
-        index::of_collection(self.as_ref(), collection_id)
+        index::list(self.as_ref(), collection_id)
     }
 
     /// Returns how the collection is loaded, or `None` if it is not loaded.
@@ -223,18 +218,18 @@ impl<'a> View<'a> {
         LOADS.get(self.as_ref(), &collection_id)
     }
 
-    /// Returns up to `limit` loads by collection id, after the id `after`.
+    /// Returns up to `limit` loads in collection id order, starting after `after`.
     pub fn loads(&self, after: Option<i64>, limit: usize) -> io::Result<Vec<store::Load>> {
         let page = LOADS.page(self.as_ref(), &(), after.as_ref(), limit)?;
         Ok(page.into_iter().map(|(_, load)| load).collect())
     }
 
-    /// Returns what query nodes serve of a loaded collection. All fields are zero until the first report.
+    /// Returns the serving state of a loaded collection. All fields are zero until the first report.
     pub fn serving(&self, collection_id: i64) -> io::Result<store::Serving> {
         SERVINGS.get_or_default(self.as_ref(), &collection_id)
     }
 
-    /// Returns the operators' choices for the balance of query nodes.
+    /// Returns the operator's balancing settings for query nodes.
     pub fn balance(&self) -> io::Result<store::Balance> {
         BALANCE.get_or_default(self.as_ref(), &())
     }
@@ -246,7 +241,7 @@ impl<'a> View<'a> {
 
     /// Returns the number of replicas in a resource group, by collection.
     pub fn replicas_in_group(&self, name: &str) -> io::Result<BTreeMap<i64, i32>> {
-        serving::replicas_of(self.as_ref(), name)
+        serving::replica_counts(self.as_ref(), name)
     }
 
     /// Returns the query node with this server id.
@@ -256,28 +251,28 @@ impl<'a> View<'a> {
 
     /// Whether the recorded resource group of any query node is outdated.
     pub fn has_unplaced_nodes(&self) -> io::Result<bool> {
-        serving::is_unplaced(self.as_ref())
+        serving::needs_placement(self.as_ref())
     }
 
     /// Returns the worker with this server id. If the process has several roles, returns the role with the lowest
     /// number.
     pub fn worker(&self, id: i64) -> io::Result<Option<store::Worker>> {
-        Ok(worker::of_server(self.as_ref(), id)?.into_iter().next())
+        Ok(worker::by_server_id(self.as_ref(), id)?.into_iter().next())
     }
 
     /// Returns the worker with this server id and role.
-    pub fn worker_as(&self, id: i64, role: WorkerRole) -> io::Result<Option<store::Worker>> {
+    pub fn worker_with_role(&self, id: i64, role: WorkerRole) -> io::Result<Option<store::Worker>> {
         worker::find(self.as_ref(), id, role)
     }
 
-    /// Returns all workers by server id and role, at most 4,096.
+    /// Returns all workers (at most 4,096), ordered by server id and role.
     pub fn workers(&self) -> io::Result<Vec<store::Worker>> {
         worker::all(self.as_ref())
     }
 
-    /// Returns the session prefix, the revision and the number of the workers.
-    pub fn worker_book(&self) -> io::Result<store::WorkerBook> {
-        worker::book(self.as_ref())
+    /// Returns the worker registry's session prefix, revision and worker count.
+    pub fn worker_meta(&self) -> io::Result<store::WorkerBook> {
+        worker::meta(self.as_ref())
     }
 
     /// Returns the changes of workers after a revision. Revision 0 requests all workers.
@@ -287,7 +282,7 @@ impl<'a> View<'a> {
 
     /// Returns the streaming settings of the whole cluster: assignment revision, control channel, balance policy.
     pub fn streaming(&self) -> io::Result<store::Streaming> {
-        pchannel::streaming(self.as_ref())
+        pchannel::streaming_meta(self.as_ref())
     }
 
     /// Returns how this cluster names its physical channels.
@@ -297,19 +292,19 @@ impl<'a> View<'a> {
 
     /// Whether the number of pchannels can no longer fall, and their names can no longer change.
     pub fn channels_are_fixed(&self) -> io::Result<bool> {
-        channel::are_fixed(self.as_ref())
+        channel::is_layout_fixed(self.as_ref())
     }
 
     pub fn pchannel(&self, name: &str) -> io::Result<Option<store::PChannel>> {
         pchannel::find(self.as_ref(), name)
     }
 
-    /// Returns all pchannels by name.
+    /// Returns all pchannels in name order.
     pub fn pchannels(&self) -> io::Result<Vec<store::PChannel>> {
         pchannel::all(self.as_ref())
     }
 
-    /// Returns the pchannels that are being assigned, by name.
+    /// Returns the pchannels that are being assigned, in name order.
     pub fn pchannels_assigning(&self) -> io::Result<Vec<store::PChannel>> {
         pchannel::assigning(self.as_ref())
     }
@@ -320,23 +315,23 @@ impl<'a> View<'a> {
     }
 
     /// Returns the number of vchannels on a pchannel.
-    pub fn vchannels_on(&self, pchannel: &str) -> io::Result<u64> {
-        channel::vchannels(self.as_ref(), pchannel)
+    pub fn vchannel_count(&self, pchannel: &str) -> io::Result<u64> {
+        channel::vchannel_count(self.as_ref(), pchannel)
     }
 
-    /// Returns the version of the published assignments. It rises with every change and never falls.
+    /// Returns the version of the published assignments, which increases with every change.
     pub fn assignment_version(&self) -> io::Result<u64> {
         pchannel::version(self.as_ref())
     }
 
-    /// Returns the encoded reply to this request, as long as it is kept for copies of the request.
-    pub fn answered(&self, request: Option<RequestId>) -> io::Result<Option<Vec<u8>>> {
-        request.map_or(Ok(None), |request| dedup::stored(self.as_ref(), request))
+    /// Returns the encoded reply to this request, if it is still stored for deduplication.
+    pub fn stored_reply(&self, request: Option<RequestId>) -> io::Result<Option<Vec<u8>>> {
+        request.map_or(Ok(None), |request| dedup::stored_reply(self.as_ref(), request))
     }
 
-    /// Whether the cluster was made by Roost 0.2 or older. Stricter defaults must not lock its users out.
+    /// Whether the cluster was created by Roost 0.2 or older. Stricter defaults must not lock its users out.
     pub fn has_old_defaults(&self) -> io::Result<bool> {
-        Ok(!roost_raft::system::is_founded_since(self.as_ref(), STRICT_DEFAULTS_SINCE)?)
+        Ok(!roost_raft::system::is_created_since(self.as_ref(), STRICT_DEFAULTS_SINCE)?)
     }
 
     /// Returns the apply version that all members support.
@@ -344,7 +339,7 @@ impl<'a> View<'a> {
         roost_raft::system::apply_version(self.as_ref())
     }
 
-    /// Whether such a cluster may still have a node of Roost 0.2 or older, or be downgraded to one.
+    /// Whether the cluster may still have a node of Roost 0.2 or older, or be downgraded to such a version.
     pub fn may_run_old_nodes(&self) -> io::Result<bool> {
         Ok(self.has_old_defaults()? && roost_raft::system::apply_version(self.as_ref())? < STRICT_DEFAULTS_SINCE)
     }
@@ -369,7 +364,7 @@ impl<'a> View<'a> {
     }
 
     /// Returns the number of collections in a database.
-    pub fn collections_in(&self, database_id: i64) -> io::Result<u64> {
-        Ok(DATABASE_USE.get_or_default(self.as_ref(), &database_id)?.collections)
+    pub fn collection_count(&self, database_id: i64) -> io::Result<u64> {
+        Ok(DATABASE_USAGE.get_or_default(self.as_ref(), &database_id)?.collections)
     }
 }

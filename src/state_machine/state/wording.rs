@@ -1,51 +1,51 @@
-//! The wordings of rejections, outside the state hash. Binaries may word a rejection differently: a text is corrected,
-//! a library's error changes, or the compiler quotes by newer tables of Unicode. That must not make their states
-//! differ. So a row holds only the code, and its wording lies beside it. No command may decide anything by a wording.
+//! Stores rejection messages outside the state hash. Binaries may word a rejection differently: a typo is fixed, a
+//! library's error changes, or the compiler has newer Unicode tables. That must not make their states diverge, so a row
+//! holds only the error code and the message is stored separately. No command may depend on a message.
 //!
-//! A wording's key is [`PREFIX`] and the key of its row. It is in the space `VERSIONS`, because older releases neither
-//! open a disk nor check a backup that has another space or another rule of hashing.
+//! A message's key is [`PREFIX`] followed by its row's key. It lives in the `VERSIONS` space, because older releases
+//! can neither open a store nor verify a backup that has an extra space or a different hashing rule.
 
 use std::io;
 
 use roost_raft::kv::{Read, Space, Txn};
 
-/// The first apply version that keeps wordings out of the rows.
+/// The first apply version that keeps rejection messages out of the rows.
 pub(super) const SINCE: u32 = 11;
-/// What a rejection counts in the size of a shared log entry, whatever its length is. Few rejections are longer.
+/// The fixed size charged to a batched Raft entry for each rejection, regardless of its length. Few are longer.
 pub(super) const COUNTED_BYTES: usize = 128 << 10;
 
-/// Sorts before the history of the key space, where a zero is never followed by another.
+/// Sorts before the key space history, whose keys never contain two consecutive zero bytes.
 const PREFIX: [u8; 2] = [0, 0];
 
-fn key(row: &[u8]) -> Vec<u8> {
-    [&PREFIX, row].concat()
+fn key(row_key: &[u8]) -> Vec<u8> {
+    [&PREFIX, row_key].concat()
 }
 
-/// Returns the key of the row, if `key` is that of a wording.
-pub(super) fn row_of(space: Space, key: &[u8]) -> Option<&[u8]> {
+/// Returns the row's key if `key` is the key of a message.
+pub(super) fn to_row_key(space: Space, key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(&PREFIX).filter(|_| space == Space::VERSIONS)
 }
 
-pub(super) fn put(txn: &mut Txn<'_>, row: &[u8], wording: impl Into<Vec<u8>>) {
-    txn.put_uncounted(Space::VERSIONS, key(row), wording.into());
+pub(super) fn put(txn: &mut Txn<'_>, row_key: &[u8], message: impl Into<Vec<u8>>) {
+    txn.put_uncounted(Space::VERSIONS, key(row_key), message.into());
 }
 
-pub(super) fn get(read: &dyn Read, row: &[u8]) -> io::Result<Option<Vec<u8>>> {
-    read.get(Space::VERSIONS, &key(row))
+pub(super) fn get(read: &dyn Read, row_key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+    read.get(Space::VERSIONS, &key(row_key))
 }
 
-/// Replaces a text of the row with the row's wording, if it has one.
-pub(super) fn fill_in(read: &dyn Read, row: &[u8], text: &mut String) -> io::Result<()> {
-    if let Some(wording) = get(read, row)? {
-        *text = String::from_utf8_lossy(&wording).into_owned();
+/// Replaces `text` with the row's stored message, if it has one.
+pub(super) fn fill_in(read: &dyn Read, row_key: &[u8], text: &mut String) -> io::Result<()> {
+    if let Some(message) = get(read, row_key)? {
+        *text = String::from_utf8_lossy(&message).into_owned();
     }
     Ok(())
 }
 
-/// Writes nothing if the row has no wording, so that entries of older versions keep their size.
-pub(super) fn delete(txn: &mut Txn<'_>, row: &[u8]) -> io::Result<()> {
-    if get(txn, row)?.is_some() {
-        txn.delete(Space::VERSIONS, key(row));
+/// Writes nothing if the row has no message, so that entries of older apply versions keep their size.
+pub(super) fn delete(txn: &mut Txn<'_>, row_key: &[u8]) -> io::Result<()> {
+    if get(txn, row_key)?.is_some() {
+        txn.delete(Space::VERSIONS, key(row_key));
     }
     Ok(())
 }

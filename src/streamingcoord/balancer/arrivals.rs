@@ -1,38 +1,38 @@
-//! Nodes that start together register one after the other. Without these rules the first would take all channels, and
-//! the minimum stay would keep them there for minutes.
+//! Balancing rules for newly started nodes. Nodes that start together register one by one. Without these rules the
+//! first would get all channels, and the minimum interval between moves would keep them there for minutes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::policy::{ChannelView, ClusterView};
 
-/// How long after the first node the channels wait for as many nodes as had them.
-const RETURN_WAIT_MAX: Duration = Duration::from_secs(2);
-/// How long after the latest node they wait for another, if no node ever had them.
-const FIRST_START_PAUSE: Duration = Duration::from_millis(250);
-/// Nodes that register within this time have started together.
-const TOGETHER: Duration = Duration::from_secs(10);
-/// How long a node is new. Its moves must wait until the others have recovered their logs.
-const NEW_FOR: Duration = Duration::from_secs(60);
+/// How long after the first node registers to wait for as many nodes as previously owned channels.
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long after the latest registration to wait for another node, if the channels have never been assigned.
+const FIRST_START_DELAY: Duration = Duration::from_millis(250);
+/// Nodes that register within this window count as having started together.
+const SAME_START_WINDOW: Duration = Duration::from_secs(10);
+/// How long a node counts as new. Moves to it must first wait for the other nodes to recover their WALs.
+const NEW_NODE_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// When the live nodes came, and what they have got.
+/// The age and channel count of each live node.
 pub struct NodeArrivals {
-    nodes: BTreeMap<i64, ArrivedNode>,
+    nodes: BTreeMap<i64, NodeInfo>,
 }
 
-struct ArrivedNode {
+struct NodeInfo {
     age: Duration,
-    takes_channels: bool,
+    is_eligible: bool,
     channels: usize,
 }
 
 impl NodeArrivals {
-    /// `registered_ms` returns the time of a node's registration. One that lies ahead of this leader's clock is old.
+    /// `registered_ms` returns a node's registration time. If that is ahead of this leader's clock, the node is old.
     pub fn new(view: &ClusterView, registered_ms: impl Fn(i64) -> u64) -> Self {
         let mut nodes = BTreeMap::new();
         for node in &view.nodes {
             let age = view.now_ms.checked_sub(registered_ms(node.id)).map_or(Duration::MAX, Duration::from_millis);
-            nodes.insert(node.id, ArrivedNode { age, takes_channels: !node.frozen && !node.draining, channels: 0 });
+            nodes.insert(node.id, NodeInfo { age, is_eligible: !node.frozen && !node.draining, channels: 0 });
         }
         for owner in view.channels.iter().filter_map(|channel| channel.owner) {
             nodes.entry(owner).and_modify(|node| node.channels += 1);
@@ -40,29 +40,29 @@ impl NodeArrivals {
         NodeArrivals { nodes }
     }
 
-    /// Returns how long to wait for further nodes before any channel is assigned. `former_owners` is the number of
-    /// nodes that last had the channels. A fail-over to a node that was there before never waits.
-    pub fn wait(&self, former_owners: usize) -> Option<Duration> {
+    /// Returns how long to wait for more nodes before assigning any channel. `former_owners` is the number of nodes
+    /// that last owned the channels. A failover to a long-running node never waits.
+    pub fn assign_delay(&self, former_owners: usize) -> Option<Duration> {
         if self.nodes.values().any(|node| node.channels > 0) {
             return None;
         }
-        let ages = || self.nodes.values().filter(|node| node.takes_channels).map(|node| node.age);
-        let longest = RETURN_WAIT_MAX.saturating_sub(ages().max()?);
-        let wait = match former_owners {
-            0 => FIRST_START_PAUSE.saturating_sub(ages().min()?).min(longest),
-            _ if ages().count() < former_owners => longest,
+        let ages = || self.nodes.values().filter(|node| node.is_eligible).map(|node| node.age);
+        let max_delay = REJOIN_TIMEOUT.saturating_sub(ages().max()?);
+        let delay = match former_owners {
+            0 => FIRST_START_DELAY.saturating_sub(ages().min()?).min(max_delay),
+            _ if ages().count() < former_owners => max_delay,
             _ => Duration::ZERO,
         };
-        Some(wait).filter(|wait| !wait.is_zero())
+        Some(delay).filter(|delay| !delay.is_zero())
     }
 
-    /// Whether a new node lacks channels that this one's owner has in excess, so that it may move before its minimum
-    /// stay is over. A channel with collections may do so only if the two nodes have started together.
-    pub fn is_owed(&self, channel: &ChannelView) -> bool {
+    /// Whether the channel may skip the minimum interval between moves because a new node has at least two channels
+    /// fewer than its owner. A channel with collections may do so only if the two nodes started together.
+    pub fn may_move_early(&self, channel: &ChannelView) -> bool {
         let Some(owner) = channel.owner.and_then(|owner| self.nodes.get(&owner)) else { return false };
-        let is_short = |node: &&ArrivedNode| node.takes_channels && node.channels + 1 < owner.channels;
-        let mut new = self.nodes.values().filter(is_short).filter(|node| node.age < NEW_FOR);
-        new.any(|node| channel.collections.is_empty() || node.age.abs_diff(owner.age) <= TOGETHER)
+        let is_underloaded = |node: &&NodeInfo| node.is_eligible && node.channels + 1 < owner.channels;
+        let mut new_nodes = self.nodes.values().filter(is_underloaded).filter(|node| node.age < NEW_NODE_AGE_MAX);
+        new_nodes.any(|node| channel.collections.is_empty() || node.age.abs_diff(owner.age) <= SAME_START_WINDOW)
     }
 }
 
@@ -97,7 +97,7 @@ mod tests {
     }
 
     fn wait_ms(nodes: &[(i64, usize)], former_owners: usize) -> Option<u128> {
-        arrivals(nodes).wait(former_owners).map(|wait| wait.as_millis())
+        arrivals(nodes).assign_delay(former_owners).map(|wait| wait.as_millis())
     }
 
     #[test]
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn a_channel_with_collections_moves_early_only_between_nodes_that_started_together() {
-        let owed = |nodes| [channel(0, &[]), channel(0, &[7])].map(|channel| arrivals(nodes).is_owed(&channel));
+        let owed = |nodes| [channel(0, &[]), channel(0, &[7])].map(|channel| arrivals(nodes).may_move_early(&channel));
         assert_eq!(owed(&[(9000, 16), (0, 0)]), [true, true]);
         assert_eq!(owed(&[(11_000, 16), (0, 0)]), [true, false]);
         assert_eq!(owed(&[(9000, 6), (0, 5)]), [false, false], "the shares are even");

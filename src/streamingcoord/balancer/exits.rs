@@ -1,13 +1,13 @@
-//! Watches the processes of streaming nodes, so that the channels of one that was killed move before its session ends.
-//! A forwarder that ends looks the same, so this is done only for logs that fence.
+//! Detects when a streaming node's process exits, so that its channels can move before its session expires. A TCP
+//! forwarder that exits looks the same, so channels move early only if their WALs support fencing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost_core::cluster::replica::Replica;
-use roost_core::nodes::exit::exited;
-use roost_core::nodes::streaming::Nodes;
+use roost_core::cluster::raft_node::RaftNode;
+use roost_core::nodes::exit::wait_for_exit;
+use roost_core::nodes::streaming::StreamingNodeClients;
 use roost_core::nodes::wal_kind;
 use roost_core::pb::store::{self, WorkerRole};
 use tokio::sync::Notify;
@@ -15,32 +15,32 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::Balancer;
 
-/// Interval between checks whether a node is back under the same session.
-const BACK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often to check whether a node has come back under the same session.
+const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// One task for each node. They record their findings in [`Nodes`].
+/// Runs one watcher task per node. The tasks record exits in [`StreamingNodeClients`].
 #[derive(Default)]
-pub struct Exits {
+pub struct ExitMonitor {
     tasks: JoinSet<()>,
     watched: BTreeMap<(i64, String), AbortHandle>,
     changed: Arc<Notify>,
 }
 
-impl Exits {
-    /// Watches the streaming nodes among these workers, and no others. A stopping node is left out: it may close its
-    /// listener before its logs.
+impl ExitMonitor {
+    /// Watches exactly the streaming nodes among these workers. A stopping node is skipped, because it may close its
+    /// listener before its WALs.
     pub fn watch(&mut self, balancer: &Balancer, workers: Vec<store::Worker>) {
-        let mut former = std::mem::take(&mut self.watched);
-        for worker in workers.into_iter().filter(|one| one.role() == WorkerRole::StreamingNode && !one.stopping) {
+        let mut previous = std::mem::take(&mut self.watched);
+        for worker in workers.into_iter().filter(|w| w.role() == WorkerRole::StreamingNode && !w.stopping) {
             let key = (worker.id, worker.address.clone());
             let node = store::StreamingNode { server_id: worker.id, address: worker.address };
-            let (nodes, replica, root) = (balancer.nodes.clone(), balancer.replica.clone(), balancer.root.clone());
-            let watcher = Watcher { nodes, replica, root, node, changed: self.changed.clone() };
+            let (nodes, raft, root) = (balancer.nodes.clone(), balancer.raft.clone(), balancer.root.clone());
+            let watcher = Watcher { nodes, raft, root, node, changed: self.changed.clone() };
             let start = || self.tasks.spawn(watcher.run());
-            let task = former.remove(&key).unwrap_or_else(start);
+            let task = previous.remove(&key).unwrap_or_else(start);
             self.watched.insert(key, task);
         }
-        former.values().for_each(AbortHandle::abort);
+        previous.values().for_each(AbortHandle::abort);
         while self.tasks.try_join_next().is_some() {}
     }
 
@@ -50,10 +50,10 @@ impl Exits {
     }
 }
 
-/// Takes the finding back when its task ends.
-struct Exited<'n>(&'n Nodes, i64);
+/// Clears the node's exited flag on drop.
+struct ExitedGuard<'n>(&'n StreamingNodeClients, i64);
 
-impl Drop for Exited<'_> {
+impl Drop for ExitedGuard<'_> {
     fn drop(&mut self) {
         self.0.set_exited(self.1, false);
     }
@@ -61,8 +61,8 @@ impl Drop for Exited<'_> {
 
 /// Watches one node.
 struct Watcher {
-    nodes: Arc<Nodes>,
-    replica: Arc<dyn Replica>,
+    nodes: Arc<StreamingNodeClients>,
+    raft: Arc<dyn RaftNode>,
     root: Arc<str>,
     node: store::StreamingNode,
     changed: Arc<Notify>,
@@ -72,13 +72,13 @@ impl Watcher {
     async fn run(self) {
         let id = self.node.server_id;
         loop {
-            exited(&self.node.address).await;
+            wait_for_exit(&self.node.address).await;
             // A live process may still answer on its established connection.
             if self.nodes.status(&self.node).await.is_ok() {
                 continue;
             }
-            let finding = Exited(&self.nodes, id);
-            if self.is_fenced() {
+            let guard = ExitedGuard(&self.nodes, id);
+            if self.supports_fencing() {
                 tracing::warn!(node = id, "streaming node has exited; moving its channels");
                 self.nodes.set_exited(id, true);
             } else {
@@ -86,16 +86,16 @@ impl Watcher {
             }
             self.changed.notify_one();
             while self.nodes.status(&self.node).await.is_err() {
-                tokio::time::sleep(BACK_INTERVAL).await;
+                tokio::time::sleep(RECOVERY_POLL_INTERVAL).await;
             }
-            drop(finding);
+            drop(guard);
             self.changed.notify_one();
         }
     }
 
-    /// False if the tables cannot be read.
-    fn is_fenced(&self) -> bool {
-        let view = self.replica.view();
-        view.and_then(|view| wal_kind::fences_all_of(view.as_ref(), &self.root, self.node.server_id)).unwrap_or(false)
+    /// Whether all of the node's WALs support fencing. False if the tables cannot be read.
+    fn supports_fencing(&self) -> bool {
+        let view = self.raft.view();
+        view.and_then(|view| wal_kind::can_fence_node(view.as_ref(), &self.root, self.node.server_id)).unwrap_or(false)
     }
 }

@@ -1,41 +1,45 @@
-//! A streaming node ends if it opens a log with a collection whose analyzer lacks a file resource. So it gets the files
-//! before each channel.
+//! Syncs file resources to a streaming node before each assignment. The node crashes if it opens a WAL with a
+//! collection whose analyzer needs a missing file resource.
 
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::nodes::file_resources::send;
+use roost_core::nodes::file_resources::sync_node;
 use roost_core::nodes::streaming::NodeError;
 use roost_core::pb::internal::SyncFileResourceRequest;
 use roost_core::pb::store::{Worker, WorkerRole};
 use roost_core::state::{file_resource, worker};
 
-use super::operation::Operation;
+use super::operation::AssignOperation;
 
-/// For how long a node is asked again. Its query node may start a moment later than itself.
-const START_WAIT: Duration = Duration::from_secs(10);
-const RETRY: Duration = Duration::from_millis(200);
+/// How long to keep retrying. The embedded query node may start slightly later than its streaming node.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-impl Operation {
+impl AssignOperation {
     /// Returns when the node has the files, or at once if no collection needs any.
-    pub(super) async fn supply(&self, node: i64) -> Result<(), NodeError> {
-        let began = Instant::now();
+    pub(super) async fn sync_file_resources(&self, node: i64) -> Result<(), NodeError> {
+        let start = Instant::now();
         loop {
-            let sent = match self.needs(node) {
+            let result = match self.required_resources(node) {
                 Ok(None) => return Ok(()),
-                Ok(Some((list, Some(inner)))) => send(self.nodes.cluster(), &inner, &list, began + self.wait).await,
+                Ok(Some((list, Some(worker)))) => {
+                    sync_node(self.nodes.cluster(), &worker, &list, start + self.timeout).await
+                }
                 Ok(Some((_, None))) => Err("its query node has not registered".to_owned()),
                 Err(error) => Err(error.to_string()),
             };
-            match sent {
-                Err(_) if began.elapsed() < START_WAIT.min(self.wait) => tokio::time::sleep(RETRY).await,
-                sent => return sent.map_err(|why| NodeError::Unreachable(format!("it lacks file resources: {why}"))),
+            match result {
+                Err(_) if start.elapsed() < STARTUP_TIMEOUT.min(self.timeout) => tokio::time::sleep(RETRY_DELAY).await,
+                result => {
+                    return result.map_err(|err| NodeError::Unreachable(format!("it lacks file resources: {err}")));
+                }
             }
         }
     }
 
-    /// Returns the list if a collection needs it, and the query node inside the streaming node.
-    fn needs(&self, node: i64) -> io::Result<Option<(SyncFileResourceRequest, Option<Worker>)>> {
+    /// Returns the sync request and the embedded query node, or `None` if no collection needs file resources.
+    fn required_resources(&self, node: i64) -> io::Result<Option<(SyncFileResourceRequest, Option<Worker>)>> {
         let view = self.leader.view()?;
         let read = view.as_ref();
         if !file_resource::is_any_needed(read)? {

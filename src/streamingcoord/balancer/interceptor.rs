@@ -1,5 +1,5 @@
-//! Interceptors are called before an assignment is ordered, and when it has ended. They can log, delay or reject an
-//! assignment. The first rejection counts.
+//! Hooks that run before a channel assignment is proposed and after it has finished. An interceptor can log, delay or
+//! reject an assignment. The first rejection wins.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,15 +10,15 @@ use roost_core::config::LiveConfig;
 
 use super::operation::Outcome;
 
-/// An assignment that is about to be ordered.
+/// An assignment that is about to be proposed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Intended {
     pub channel: String,
-    /// The live node that has the channel.
+    /// The live node that currently owns the channel.
     pub from: Option<i64>,
     pub to: i64,
     pub reason: String,
-    /// Whether the channel could stay where it is.
+    /// True if the move only improves balance, so the channel could stay where it is.
     pub for_balance: bool,
 }
 
@@ -26,69 +26,69 @@ pub struct Intended {
 pub trait Interceptor: Send + Sync + 'static {
     fn name(&self) -> &'static str;
 
-    /// Called by the leader before an assignment is ordered. `Err` rejects the assignment with a reason, and the
-    /// balancer plans again later. With `dry` the plan is only displayed, so the call must not count against any limit.
-    fn before(&self, intended: &Intended, dry: bool) -> Result<(), String>;
+    /// Called on the leader before an assignment is proposed. `Err` rejects it with a reason, and the balancer plans
+    /// again later. With `dry_run` the plan is only displayed, so the call must not count against any limit.
+    fn before(&self, intended: &Intended, dry_run: bool) -> Result<(), String>;
 
     /// Called when an assignment under this term has ended.
-    fn after(&self, channel: &str, term: i64, node: i64, outcome: &Outcome, took: Duration);
+    fn after(&self, channel: &str, term: i64, node: i64, outcome: &Outcome, elapsed: Duration);
 }
 
-/// All interceptors: the added ones in their order, then the built-in ones. An assignment that an added one rejects
-/// therefore takes no token and is not logged as intended.
+/// Runs the custom interceptors in order, then the built-in ones. An assignment that a custom interceptor rejects
+/// therefore consumes no rate limit token and is not audited as intended.
 #[derive(Default)]
-pub struct Interceptors {
-    added: RwLock<Vec<Arc<dyn Interceptor>>>,
+pub struct InterceptorChain {
+    custom: RwLock<Vec<Arc<dyn Interceptor>>>,
     built_in: Vec<Arc<dyn Interceptor>>,
 }
 
-impl Interceptors {
+impl InterceptorChain {
     pub fn new(built_in: Vec<Arc<dyn Interceptor>>) -> Self {
-        Interceptors { added: RwLock::default(), built_in }
+        InterceptorChain { custom: RwLock::default(), built_in }
     }
 
     pub fn add(&self, interceptor: Arc<dyn Interceptor>) {
-        self.added.write().push(interceptor);
+        self.custom.write().push(interceptor);
     }
 
-    fn row(&self) -> Vec<Arc<dyn Interceptor>> {
-        self.added.read().iter().chain(&self.built_in).cloned().collect()
+    fn hooks(&self) -> Vec<Arc<dyn Interceptor>> {
+        self.custom.read().iter().chain(&self.built_in).cloned().collect()
     }
 
     /// Returns the first rejection: the interceptor's name and its reason.
-    pub fn before(&self, intended: &Intended, dry: bool) -> Result<(), String> {
-        let row = self.row();
-        let mut refusals = row.iter().filter_map(|one| {
-            let refused = one.before(intended, dry).err()?;
-            Some(format!("{}: {refused}", one.name()))
+    pub fn before(&self, intended: &Intended, dry_run: bool) -> Result<(), String> {
+        let hooks = self.hooks();
+        let mut rejections = hooks.iter().filter_map(|hook| {
+            let reason = hook.before(intended, dry_run).err()?;
+            Some(format!("{}: {reason}", hook.name()))
         });
-        refusals.next().map_or(Ok(()), Err)
+        rejections.next().map_or(Ok(()), Err)
     }
 
-    pub fn after(&self, channel: &str, term: i64, node: i64, outcome: &Outcome, took: Duration) {
-        self.row().iter().for_each(|one| one.after(channel, term, node, outcome, took));
+    pub fn after(&self, channel: &str, term: i64, node: i64, outcome: &Outcome, elapsed: Duration) {
+        self.hooks().iter().for_each(|hook| hook.after(channel, term, node, outcome, elapsed));
     }
 }
 
 /// Writes every assignment to the audit log.
 #[derive(Clone, Copy, Debug)]
-pub struct Audit;
+pub struct AuditInterceptor;
 
-impl Interceptor for Audit {
+impl Interceptor for AuditInterceptor {
     fn name(&self) -> &'static str {
         "audit"
     }
 
-    fn before(&self, intended: &Intended, dry: bool) -> Result<(), String> {
-        if !dry {
+    fn before(&self, intended: &Intended, dry_run: bool) -> Result<(), String> {
+        if !dry_run {
             let Intended { channel, from, to, reason, .. } = intended;
             tracing::info!(target: "audit", pchannel = channel, from, to, reason, outcome = "intended");
         }
         Ok(())
     }
 
-    fn after(&self, channel: &str, term: i64, node: i64, outcome: &Outcome, took: Duration) {
-        let took_ms = took.as_millis() as u64;
+    fn after(&self, channel: &str, term: i64, node: i64, outcome: &Outcome, elapsed: Duration) {
+        let took_ms = elapsed.as_millis() as u64;
         match outcome {
             Outcome::Taken => {
                 tracing::info!(target: "audit", pchannel = channel, term, node, took_ms, outcome = "assigned");
@@ -101,39 +101,39 @@ impl Interceptor for Audit {
     }
 }
 
-/// Limits how many channels are moved for balance per second. Channels without a live owner are never delayed.
-pub struct RateLimit {
+/// A token bucket that limits rebalancing moves per second. Channels without a live owner are never delayed.
+pub struct RateLimitInterceptor {
     config: LiveConfig,
     clock: Arc<dyn Clock>,
     bucket: Mutex<(f64, u64)>,
 }
 
-impl RateLimit {
-    /// The bucket begins full, whatever its size is. At least one move is always allowed at once.
+impl RateLimitInterceptor {
+    /// The bucket starts full, whatever its size. It always has capacity for at least one move.
     pub fn new(config: LiveConfig, clock: Arc<dyn Clock>) -> Self {
         let bucket = Mutex::new((f64::INFINITY, clock.monotonic_ms()));
-        RateLimit { config, clock, bucket }
+        RateLimitInterceptor { config, clock, bucket }
     }
 }
 
-impl Interceptor for RateLimit {
+impl Interceptor for RateLimitInterceptor {
     fn name(&self) -> &'static str {
         "rate limit"
     }
 
-    fn before(&self, intended: &Intended, dry: bool) -> Result<(), String> {
-        let per_s = self.config.get().streaming.balancer_moves_per_s;
-        if !intended.for_balance || per_s <= 0.0 {
+    fn before(&self, intended: &Intended, dry_run: bool) -> Result<(), String> {
+        let rate = self.config.get().streaming.balancer_moves_per_s;
+        if !intended.for_balance || rate <= 0.0 {
             return Ok(());
         }
         let mut bucket = self.bucket.lock();
         let now_ms = self.clock.monotonic_ms();
-        let passed_s = now_ms.saturating_sub(bucket.1) as f64 / 1000.0;
-        let tokens = (bucket.0 + passed_s * per_s).min(per_s.max(1.0));
+        let elapsed_s = now_ms.saturating_sub(bucket.1) as f64 / 1000.0;
+        let tokens = (bucket.0 + elapsed_s * rate).min(rate.max(1.0));
         if tokens < 1.0 {
-            return Err(format!("the limit of {per_s} moves for balance per second is reached"));
+            return Err(format!("the limit of {rate} moves for balance per second is reached"));
         }
-        if !dry {
+        if !dry_run {
             *bucket = (tokens - 1.0, now_ms);
         }
         Ok(())
@@ -149,9 +149,9 @@ mod tests {
 
     use super::*;
 
-    struct No;
+    struct Rejecter;
 
-    impl Interceptor for No {
+    impl Interceptor for Rejecter {
         fn name(&self) -> &'static str {
             "no"
         }
@@ -163,9 +163,9 @@ mod tests {
         fn after(&self, _: &str, _: i64, _: i64, _: &Outcome, _: Duration) {}
     }
 
-    fn moving(per_s: f64) -> Config {
+    fn config_with_rate(rate: f64) -> Config {
         let mut config = Config::default();
-        config.streaming.balancer_moves_per_s = per_s;
+        config.streaming.balancer_moves_per_s = rate;
         config
     }
 
@@ -175,18 +175,18 @@ mod tests {
 
     #[test]
     fn the_first_rejection_counts() {
-        let limit = RateLimit::new(LiveConfig::new(moving(1.0)), FakeClock::at(0));
-        let all = Interceptors::new(vec![Arc::new(limit), Arc::new(Audit)]);
-        all.add(Arc::new(No));
+        let limit = RateLimitInterceptor::new(LiveConfig::new(config_with_rate(1.0)), FakeClock::at(0));
+        let all = InterceptorChain::new(vec![Arc::new(limit), Arc::new(AuditInterceptor)]);
+        all.add(Arc::new(Rejecter));
         assert_eq!(all.before(&intended("kept", true), false), Err("no: it stays".into()));
         assert_eq!(all.before(&intended("free", true), false), Ok(()), "the refused one took no token");
-        assert!(all.before(&intended("free", true), false).is_err_and(|why| why.starts_with("rate limit: ")));
+        assert!(all.before(&intended("free", true), false).is_err_and(|reason| reason.starts_with("rate limit: ")));
     }
 
     #[test]
     fn moves_for_balance_are_bounded_and_others_are_not() {
         let clock = FakeClock::at(0);
-        let limit = RateLimit::new(LiveConfig::new(moving(2.0)), clock.clone());
+        let limit = RateLimitInterceptor::new(LiveConfig::new(config_with_rate(2.0)), clock.clone());
         for _ in 0..9 {
             assert_eq!(limit.before(&intended("a", false), false), Ok(()));
             assert_eq!(limit.before(&intended("a", true), true), Ok(()), "a dry run costs nothing");
@@ -194,10 +194,10 @@ mod tests {
         assert!(limit.before(&intended("a", true), false).is_ok());
         assert!(limit.before(&intended("a", true), false).is_ok());
         assert!(limit.before(&intended("a", true), false).is_err());
-        clock.pass(500);
+        clock.advance(500);
         assert!(limit.before(&intended("a", true), false).is_ok());
         assert!(limit.before(&intended("a", true), false).is_err());
-        limit.config.replace(moving(0.0));
+        limit.config.replace(config_with_rate(0.0));
         assert!(limit.before(&intended("a", true), false).is_ok(), "there is no limit any more");
     }
 }

@@ -2,13 +2,12 @@
 //! a channel is lost, on a timer, and when an operator requests it. Each assignment is committed under a new term
 //! before any node is notified.
 //!
-//! - `control_loop`: the main loop; `control_loop/reconcile`: health checks; `control_loop/names`: names of channels;
-//!   `control_loop/returns`: channels that return to a previous owner; `control_loop/events`: reasons to plan;
-//!   `control_loop/settings`: changes of the settings;
-//! - `snapshot`: the policy's input; `planning`: turns its plan into orders; `report`: plans for operators;
-//! - `channel_collections`: the collections of each channel; `previous_owners`; `health`: the state of the nodes;
-//! - `arrivals`: nodes that start together;
-//! - `operation`: one assignment on the nodes; `failures`: recent failures;
+//! - `control_loop`: the main loop, with its triggers, channel setup and pre-assignment checks;
+//! - `snapshot`: the policy's input; `planning`: turns a plan into assignments; `report`: formats it for operators;
+//! - `channel_collections`, `previous_owners`: in-memory indexes by channel;
+//! - `health`, `exits`, `failures`: node health checks, exit detection and backoff;
+//! - `arrivals`: rules for nodes that start together;
+//! - `operation`: executes one assignment; `file_resources`: syncs analyzer files to the new owner first;
 //! - `interceptor`: hooks before and after an assignment; `metrics`.
 
 mod arrivals;
@@ -36,8 +35,8 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use control_loop::{LeaderState, PlanOrder};
-pub use interceptor::{Audit, Intended, Interceptor, Interceptors, RateLimit};
+use control_loop::{ControlLoop, PlanCommand};
+pub use interceptor::{AuditInterceptor, Intended, Interceptor, InterceptorChain, RateLimitInterceptor};
 pub use metrics::{BalancerMetrics, channel_series};
 pub use operation::Outcome;
 
@@ -45,69 +44,69 @@ use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::clock::Clock;
 use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::cluster::loads::Loads;
+use roost_core::cluster::loads::WorkerLoads;
+use roost_core::cluster::raft_node::{self, RaftNode};
 use roost_core::cluster::relay::Relay;
-use roost_core::cluster::replica::{self, Replica};
 use roost_core::config::LiveConfig;
 use roost_core::error::Rejection;
-use roost_core::nodes::streaming::Nodes;
+use roost_core::nodes::streaming::StreamingNodeClients;
 use roost_core::nodes::wal_kind;
 use roost_core::pb::roost_streaming::PlanResponse;
 use roost_core::pb::store::PChannelState;
 use roost_core::pb::streaming::PChannelInfo;
 use roost_core::state::{Command, PChannelCommand};
 
-use super::discovery::{Assignments, Published};
-use super::policy::Registry;
+use super::discovery::{AssignmentPublisher, PublishedAssignments};
+use super::policy::PolicyRegistry;
 use crate::limits;
 
-/// Maximum number of operators' requests that wait for the balancer.
-const BALANCER_QUESTIONS_MAX: usize = 64;
+/// Maximum number of operator requests queued for the balancer.
+const QUEUED_REQUESTS_MAX: usize = 64;
 
-/// The components that the balancer uses.
-pub struct Parts {
-    pub replica: Arc<dyn Replica>,
+pub struct BalancerDeps {
+    pub raft: Arc<dyn RaftNode>,
     pub relay: Arc<Relay>,
     pub clock: Arc<dyn Clock>,
-    pub nodes: Arc<Nodes>,
+    pub nodes: Arc<StreamingNodeClients>,
     /// The load that nodes reported to this leader.
-    pub loads: Arc<Loads>,
-    pub assignments: Arc<Assignments>,
+    pub loads: Arc<WorkerLoads>,
+    pub assignments: Arc<AssignmentPublisher>,
     pub config: LiveConfig,
-    /// The prefix of new channels' names.
+    /// The name prefix for new channels.
     pub channel_prefix: String,
     /// Milvus' etcd.rootPath, below which streaming nodes keep their recovery state.
     pub root: String,
-    pub policies: Registry,
+    pub policies: PolicyRegistry,
 }
 
 /// The balancer's interface on every node, and its leader task.
 pub struct Balancer {
-    replica: Arc<dyn Replica>,
+    raft: Arc<dyn RaftNode>,
     relay: Arc<Relay>,
     clock: Arc<dyn Clock>,
-    nodes: Arc<Nodes>,
-    loads: Arc<Loads>,
-    assignments: Arc<Assignments>,
+    nodes: Arc<StreamingNodeClients>,
+    loads: Arc<WorkerLoads>,
+    assignments: Arc<AssignmentPublisher>,
     config: LiveConfig,
     channel_prefix: String,
     root: Arc<str>,
-    policies: Registry,
-    interceptors: Interceptors,
+    policies: PolicyRegistry,
+    interceptors: InterceptorChain,
     metrics: BalancerMetrics,
-    triggered: Notify,
-    /// Sends operators' requests to the control loop while this node leads.
-    asks: Mutex<Option<mpsc::Sender<PlanOrder>>>,
+    wake: Notify,
+    /// Sends operator requests to the control loop; `None` unless this node is the leader.
+    requests: Mutex<Option<mpsc::Sender<PlanCommand>>>,
     closed: watch::Sender<bool>,
 }
 
 impl Balancer {
-    pub fn new(parts: Parts) -> Arc<Self> {
-        let Parts { replica, relay, clock, nodes, loads, assignments, config, channel_prefix, root, policies } = parts;
-        let rate_limit = RateLimit::new(config.clone(), clock.clone());
-        let interceptors = Interceptors::new(vec![Arc::new(rate_limit), Arc::new(Audit)]);
+    pub fn new(deps: BalancerDeps) -> Arc<Self> {
+        let BalancerDeps { raft, relay, clock, nodes, loads, assignments, config, channel_prefix, root, policies } =
+            deps;
+        let rate_limit = RateLimitInterceptor::new(config.clone(), clock.clone());
+        let interceptors = InterceptorChain::new(vec![Arc::new(rate_limit), Arc::new(AuditInterceptor)]);
         Arc::new(Balancer {
-            replica,
+            raft,
             relay,
             clock,
             nodes,
@@ -119,8 +118,8 @@ impl Balancer {
             policies,
             interceptors,
             metrics: BalancerMetrics::default(),
-            triggered: Notify::new(),
-            asks: Mutex::default(),
+            wake: Notify::new(),
+            requests: Mutex::default(),
             closed: watch::Sender::new(false),
         })
     }
@@ -138,27 +137,27 @@ impl Balancer {
     pub fn register_streaming_enabled_notifier(&self, notifier: impl FnOnce() + Send + 'static) {
         let mut published = self.assignments.watch();
         tokio::spawn(async move {
-            // Without a sender the node has stopped, so the notifier is not called.
+            // A dropped sender means that the node has stopped, so skip the notifier.
             if published.wait_for(|published| published.ever_enabled).await.is_ok() {
                 notifier();
             }
         });
     }
 
-    /// Returns the node that has the channel, and its term, from this node's replicated state.
+    /// Returns the channel's owner and term, according to this node's replicated state.
     pub fn latest_wal_located(&self, pchannel: &str) -> io::Result<Option<(i64, i64)>> {
-        let row = self.replica.view()?.pchannel(pchannel)?;
+        let row = self.raft.view()?.pchannel(pchannel)?;
         let row = row.filter(|row| row.state() == PChannelState::Assigned);
         Ok(row.and_then(|row| Some((row.node?.server_id, row.term))))
     }
 
-    /// Returns what the channel's new node waits for, in words. Empty if there is nothing.
-    pub(crate) fn awaited(&self, pchannel: &str) -> io::Result<String> {
-        Ok(wal_kind::awaited(self.replica.view()?.as_ref(), &self.root, pchannel)?.unwrap_or_default())
+    /// Describes what the channel's new owner is waiting for. Empty if nothing blocks it.
+    pub(crate) fn wait_reason(&self, pchannel: &str) -> io::Result<String> {
+        Ok(wal_kind::pending_release(self.raft.view()?.as_ref(), &self.root, pchannel)?.unwrap_or_default())
     }
 
     /// Returns the assignments that clients receive, and every later change. Slow receivers see only the latest.
-    pub fn watch_channel_assignments(&self) -> watch::Receiver<Arc<Published>> {
+    pub fn watch_channel_assignments(&self) -> watch::Receiver<Arc<PublishedAssignments>> {
         self.assignments.watch()
     }
 
@@ -171,59 +170,59 @@ impl Balancer {
 
     /// Makes the balancer plan at once. Must run on the leader.
     pub fn trigger(&self) -> Result<(), CallError> {
-        if self.asks.lock().is_none() {
-            return Err(replica::Error::NotLeader.into());
+        if self.requests.lock().is_none() {
+            return Err(raft_node::RaftNodeError::NotLeader.into());
         }
-        self.triggered.notify_one();
+        self.wake.notify_one();
         Ok(())
     }
 
-    /// Returns what the balancer would order now. `force` ignores the minimum interval between moves. Must run on the
-    /// leader.
+    /// Returns the plan that the balancer would execute now. `force` ignores the minimum interval between moves. Must
+    /// run on the leader.
     pub async fn plan(&self, call: &Call, force: bool) -> Result<PlanResponse, CallError> {
-        self.ask(call, force, false).await
+        self.request_plan(call, force, false).await
     }
 
     /// Balances now, including channels that were moved recently. Must run on the leader.
     pub async fn balance(&self, call: &Call) -> Result<PlanResponse, CallError> {
-        self.ask(call, true, true).await
+        self.request_plan(call, true, true).await
     }
 
-    async fn ask(&self, call: &Call, force: bool, execute: bool) -> Result<PlanResponse, CallError> {
-        let asks = self.asks.lock().clone().ok_or(replica::Error::NotLeader)?;
-        let (answer, answered) = oneshot::channel();
+    async fn request_plan(&self, call: &Call, force: bool, execute: bool) -> Result<PlanResponse, CallError> {
+        let requests = self.requests.lock().clone().ok_or(raft_node::RaftNodeError::NotLeader)?;
+        let (reply, receiver) = oneshot::channel();
         // A closed queue drops the request, which the receiver below reports.
-        if let Err(TrySendError::Full(_)) = asks.try_send(PlanOrder { execute, force, answer }) {
+        if let Err(TrySendError::Full(_)) = requests.try_send(PlanCommand { execute, force, reply }) {
             return Err(Rejection::TooManyRequests { detail: "too many requests to the balancer".into() }.into());
         }
-        match tokio::time::timeout_at(call.deadline.into(), answered).await {
-            Ok(Ok(planned)) => planned,
+        match tokio::time::timeout_at(call.deadline.into(), receiver).await {
+            Ok(Ok(result)) => result,
             // The leader's term is over, or the balancer is restarting.
-            Ok(Err(_)) => Err(replica::Error::NotLeader.into()),
+            Ok(Err(_)) => Err(raft_node::RaftNodeError::NotLeader.into()),
             Err(_) => Err(Rejection::Unavailable { detail: "the balancer did not answer in time".into() }.into()),
         }
     }
 
-    /// Stops balancing on this node for good.
+    /// Stops balancing on this node permanently.
     pub fn close(&self) {
         self.closed.send_replace(true);
     }
 }
 
-/// Rejects operators' requests once the leader's term has ended, however it ends.
+/// Closes the operator request queue when the leader's term ends, even if the task is cancelled.
 struct CloseOnDrop<'a>(&'a Balancer);
 
 impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
-        *self.0.asks.lock() = None;
-        self.0.metrics.nodes_silent.set(0);
+        *self.0.requests.lock() = None;
+        self.0.metrics.unresponsive_nodes.set(0);
         // Only the leader needs connections to all streaming nodes.
-        self.0.nodes.keep_only(&BTreeSet::new());
+        self.0.nodes.retain(&BTreeSet::new());
     }
 }
 
-async fn is_closed(closed: &mut watch::Receiver<bool>) {
-    // The balancer holds the sender.
+async fn wait_closed(closed: &mut watch::Receiver<bool>) {
+    // This cannot fail, because the balancer holds the sender.
     let _ = closed.wait_for(|closed| *closed).await;
 }
 
@@ -238,28 +237,28 @@ impl LeaderTask for Balancer {
         if *closed.borrow() {
             return std::future::pending().await;
         }
-        let closing = CloseOnDrop(self);
+        let guard = CloseOnDrop(self);
         // The queue outlives a restart of the control loop, so that requests wait for the next run.
-        let (sender, mut asks) = mpsc::channel(BALANCER_QUESTIONS_MAX);
-        *self.asks.lock() = Some(sender);
+        let (sender, mut requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
+        *self.requests.lock() = Some(sender);
         loop {
             // Subscribe before the tables are read, so that no change is missed.
             let changes = leader.changes();
             let running = async {
-                let settings = self.config.changes();
-                let mut state = LeaderState::begin(self, leader).await?;
-                state.run(changes, settings, &mut asks).await
+                let settings = self.config.subscribe();
+                let mut control = ControlLoop::new(self, leader).await?;
+                control.run(changes, settings, &mut requests).await
             };
-            let ended = tokio::select! {
-                () = is_closed(&mut closed) => break,
-                ended = running => ended,
+            let result = tokio::select! {
+                () = wait_closed(&mut closed) => break,
+                result = running => result,
             };
-            if let Err(error) = ended {
+            if let Err(error) = result {
                 tracing::warn!(%error, term = leader.term(), "balancer failed; restarting");
             }
-            tokio::time::sleep(limits::BALANCER_RETRY).await;
+            tokio::time::sleep(limits::BALANCER_RESTART_DELAY).await;
         }
-        drop(closing);
+        drop(guard);
         std::future::pending().await
     }
 }

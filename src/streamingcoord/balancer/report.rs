@@ -1,14 +1,14 @@
-//! Plans in the operators' format.
+//! Converts a plan into the `PlanResponse` shown to operators.
 
 use std::collections::BTreeMap;
 
 use roost_core::pb::roost_streaming::{Move, PlanResponse, PlannedNode};
 
-use super::planning::Planned;
+use super::planning::ReviewedPlan;
 use crate::policy::ChannelView;
 
 /// Counts the channels and vchannels of each node.
-fn counted<'c>(channels: impl Iterator<Item = (Option<i64>, &'c ChannelView)>) -> BTreeMap<i64, (u32, u32)> {
+fn count_by_node<'c>(channels: impl Iterator<Item = (Option<i64>, &'c ChannelView)>) -> BTreeMap<i64, (u32, u32)> {
     let mut counts: BTreeMap<i64, (u32, u32)> = BTreeMap::new();
     for (owner, channel) in channels {
         let Some(owner) = owner else { continue };
@@ -19,19 +19,19 @@ fn counted<'c>(channels: impl Iterator<Item = (Option<i64>, &'c ChannelView)>) -
     counts
 }
 
-pub fn planned(planned: &Planned) -> PlanResponse {
-    let Planned { policy, plan, vetoes, picture } = planned;
-    let channels = &picture.view.channels;
-    let moved: BTreeMap<&str, i64> = plan
+pub fn to_proto(reviewed: &ReviewedPlan) -> PlanResponse {
+    let ReviewedPlan { policy, plan, vetoes, snapshot } = reviewed;
+    let channels = &snapshot.view.channels;
+    let targets: BTreeMap<&str, i64> = plan
         .moves
         .iter()
-        .filter(|one| !vetoes.contains_key(&one.channel))
-        .map(|one| (one.channel.as_str(), one.to))
+        .filter(|mv| !vetoes.contains_key(&mv.channel))
+        .map(|mv| (mv.channel.as_str(), mv.to))
         .collect();
-    let before = counted(channels.iter().map(|channel| (channel.owner, channel)));
-    let after = |channel: &ChannelView| moved.get(channel.name.as_str()).copied().or(channel.owner);
-    let after = counted(channels.iter().map(|channel| (after(channel), channel)));
-    let nodes = picture.view.nodes.iter().map(|node| {
+    let before = count_by_node(channels.iter().map(|channel| (channel.owner, channel)));
+    let after = |channel: &ChannelView| targets.get(channel.name.as_str()).copied().or(channel.owner);
+    let after = count_by_node(channels.iter().map(|channel| (after(channel), channel)));
+    let nodes = snapshot.view.nodes.iter().map(|node| {
         let (channels_before, vchannels_before) = before.get(&node.id).copied().unwrap_or_default();
         let (channels_after, vchannels_after) = after.get(&node.id).copied().unwrap_or_default();
         PlannedNode {
@@ -40,19 +40,19 @@ pub fn planned(planned: &Planned) -> PlanResponse {
             load: node.load,
             frozen: node.frozen,
             draining: node.draining,
-            suspicion: picture.suspicions.get(&node.id).cloned().unwrap_or_default(),
+            suspicion: snapshot.suspects.get(&node.id).cloned().unwrap_or_default(),
             channels_before,
             channels_after,
             vchannels_before,
             vchannels_after,
         }
     });
-    let moves = plan.moves.iter().map(|one| Move {
-        channel: one.channel.clone(),
-        from: one.from.unwrap_or(0),
-        to: one.to,
-        reason: one.reason.clone(),
-        veto: vetoes.get(&one.channel).cloned().unwrap_or_default(),
+    let moves = plan.moves.iter().map(|mv| Move {
+        channel: mv.channel.clone(),
+        from: mv.from.unwrap_or(0),
+        to: mv.to,
+        reason: mv.reason.clone(),
+        veto: vetoes.get(&mv.channel).cloned().unwrap_or_default(),
     });
     PlanResponse {
         policy: (*policy).to_owned(),
@@ -61,7 +61,7 @@ pub fn planned(planned: &Planned) -> PlanResponse {
         cost_after: plan.cost_after,
         unplaced: plan.unplaced.clone(),
         nodes: nodes.collect(),
-        no_rebalance: picture.no_rebalance.clone().unwrap_or_default(),
-        notes: plan.notes.iter().chain(&picture.notes).cloned().collect(),
+        no_rebalance: snapshot.no_rebalance.clone().unwrap_or_default(),
+        notes: plan.notes.iter().chain(&snapshot.notes).cloned().collect(),
     }
 }

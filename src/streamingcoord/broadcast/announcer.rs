@@ -1,6 +1,6 @@
-//! Writes the creation of old collections to the logs, once in a cluster's life. Collections that are older than the
-//! first streaming node have no creation message, so readers would not find where to begin. Nodes that already have the
-//! collection ignore the message.
+//! Backfills CreateCollection messages into the WALs, once per cluster. Collections that predate the first streaming
+//! node have no such message, so consumers would have no start position. Nodes that already know the collection ignore
+//! the message.
 
 use std::time::Duration;
 
@@ -12,17 +12,17 @@ use roost_core::state::{BroadcastCommand, Command, View};
 
 use crate::limits;
 
-/// Collections that are announced in one command when the first streaming node joins.
-const COLLECTIONS_ANNOUNCED_AT_ONCE: usize = 64;
+/// Number of collections announced per command.
+const BATCH_SIZE: usize = 64;
 
 /// How often the announcer checks whether there is work, and whether it can be done now.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Announces old collections while this node leads.
-pub struct Announcer;
+pub struct CollectionAnnouncer;
 
 #[tonic::async_trait]
-impl LeaderTask for Announcer {
+impl LeaderTask for CollectionAnnouncer {
     fn name(&self) -> &'static str {
         "announcer"
     }
@@ -36,27 +36,27 @@ impl LeaderTask for Announcer {
                 Err(CallError::Rejected(Rejection::NotSupported { .. })) => {}
                 Err(error) => tracing::warn!(%error, "could not announce collections to the logs; retrying"),
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-impl Announcer {
+impl CollectionAnnouncer {
     /// Returns true when nothing is left to announce, and false while there is no streaming node.
     async fn announce(&self, leader: &Leader) -> Result<bool, CallError> {
         let streaming = leader.view()?.streaming()?;
         if streaming.announced || !streaming.ever_enabled {
             return Ok(streaming.announced);
         }
-        let ids = leader.read(unannounced).await?;
+        let ids = leader.read(find_unannounced).await?;
         if !ids.is_empty() {
             tracing::info!(
                 collections = ids.len(),
                 "announcing collections that are older than the first streaming node"
             );
         }
-        for ids in ids.chunks(COLLECTIONS_ANNOUNCED_AT_ONCE) {
-            while self.is_crowded(leader)? {
+        for ids in ids.chunks(BATCH_SIZE) {
+            while self.has_backlog(leader)? {
                 tokio::time::sleep(limits::BROADCAST_RETRY_MIN).await;
             }
             self.propose(leader, ids, false).await?;
@@ -65,40 +65,40 @@ impl Announcer {
         Ok(true)
     }
 
-    /// Users' changes must not wait behind all announcements.
-    fn is_crowded(&self, leader: &Leader) -> std::io::Result<bool> {
+    /// Throttles the announcer, so that user DDL does not queue behind all the announcements.
+    fn has_backlog(&self, leader: &Leader) -> std::io::Result<bool> {
         let totals = leader.view()?.broadcasts().totals()?;
-        Ok(totals.pending > COLLECTIONS_ANNOUNCED_AT_ONCE as u64)
+        Ok(totals.pending > BATCH_SIZE as u64)
     }
 
-    async fn propose(&self, leader: &Leader, ids: &[i64], is_all: bool) -> Result<(), CallError> {
-        let command = BroadcastCommand::Announce { ids: ids.to_vec(), is_all };
+    async fn propose(&self, leader: &Leader, ids: &[i64], is_last: bool) -> Result<(), CallError> {
+        let command = BroadcastCommand::Announce { ids: ids.to_vec(), is_all: is_last };
         leader.propose(Command::Broadcast(command)).await?;
         Ok(())
     }
 }
 
-/// Returns all collections that lack a start position in some log. Leaves out those with a Text field.
-fn unannounced(view: &View<'_>) -> std::io::Result<Vec<i64>> {
-    let is_missing = |row: &store::Collection| row.start_positions.len() < row.vchannels.len();
-    let (mut found, mut database) = (Vec::new(), None);
+/// Returns all collections that lack a start position in some WAL, except those with a Text field.
+fn find_unannounced(view: &View<'_>) -> std::io::Result<Vec<i64>> {
+    let lacks_start = |row: &store::Collection| row.start_positions.len() < row.vchannels.len();
+    let (mut ids, mut database) = (Vec::new(), None);
     while let Some(current) = view.databases(database.as_deref(), 1)?.pop() {
         database = Some(current.name);
         let mut after: Option<String> = None;
         loop {
-            let page = view.collections(current.id, after.as_deref(), limits::LIST_PAGE)?;
+            let page = view.collections(current.id, after.as_deref(), limits::LIST_PAGE_SIZE)?;
             let Some(last) = page.last() else { break };
             after = Some(last.name.clone());
-            for row in page.iter().filter(|row| is_missing(row)) {
+            for row in page.iter().filter(|row| lacks_start(row)) {
                 if row.has_text_field()? {
                     tracing::warn!(collection = row.name, "a collection with a Text field cannot store rows; drop it");
                 } else {
-                    found.push(row.id);
+                    ids.push(row.id);
                 }
             }
         }
     }
-    Ok(found)
+    Ok(ids)
 }
 
 #[cfg(test)]
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn collections_with_a_text_field_are_not_announced() {
-        let mut world = World::default();
+        let mut fixture = World::default();
         let [plain, _] = [DataType::VarChar, DataType::Text].map(|data_type| {
             let mut create = create_collection("", data_type.as_str_name());
             let mut schema = CollectionSchema::decode(create.schema.as_slice()).unwrap();
@@ -123,11 +123,11 @@ mod tests {
                 ..Default::default()
             });
             create.schema = schema.encode_to_vec();
-            match world.run(Command::CreateCollection(create)) {
+            match fixture.run(Command::CreateCollection(create)) {
                 Reply::CollectionCreated { collection_id, .. } => collection_id,
                 other => panic!("{other:?}"),
             }
         });
-        assert_eq!(unannounced(&world.view()).unwrap(), [plain]);
+        assert_eq!(find_unannounced(&fixture.view()).unwrap(), [plain]);
     }
 }

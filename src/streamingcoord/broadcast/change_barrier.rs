@@ -1,8 +1,8 @@
-//! Delays the answer to a change of the catalogue until the logs and the proxies have it, as in Milvus. The logs carry
-//! the change to streaming nodes, and the proxies cache the previous state. Otherwise an insert right after the
-//! creation of its partition could be rejected by either of them.
+//! Delays the reply to a catalog change until it has reached the WALs and the proxies, as in Milvus. The WALs carry the
+//! change to streaming nodes, and the proxies must invalidate their caches. Otherwise either could reject an insert
+//! that immediately follows the creation of its partition.
 //!
-//! The change is committed in any case. If the call's time ends first, the caller is told so.
+//! The change is committed regardless. If the call's deadline expires first, the error says so.
 
 use std::io;
 use std::sync::Arc;
@@ -10,73 +10,73 @@ use std::time::{Duration, Instant};
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::change_barrier::{Change, ChangeBarrier};
-use roost_core::cluster::delivery::{Delivery, has_streaming_node, wait_for_logs};
-use roost_core::cluster::replica::{self, Replica};
+use roost_core::cluster::change_barrier::{BarrierScope, ChangeBarrier};
+use roost_core::cluster::delivery::{DeliveryOutcome, has_streaming_node, wait_for_wal};
+use roost_core::cluster::raft_node::{self, RaftNode};
 use roost_core::pb::store::{BroadcastState, BroadcastTask};
-use roost_core::proxies::ProxyStatuses;
+use roost_core::proxies::ProxyRegistry;
 use roost_core::state::View;
-use roost_core::trace::{self, Phase};
+use roost_core::trace::{self, CallPhase};
 
 use crate::broadcast::BroadcastProgress;
 
-/// Callers wait while more notices are queued. A node acknowledges each one with a call, and saves no rows of that log
-/// meanwhile.
+/// Callers are throttled while more notices (control channel messages) than this are queued. A node acknowledges each
+/// notice with an RPC, and flushes no rows of that WAL in the meantime.
 const NOTICES_QUEUED_MAX: usize = 64;
-/// The longest such wait. The change itself can be used, so a control channel without a node only slows callers down.
-const NOTICES_WAIT: Duration = Duration::from_secs(1);
+/// Bounds the throttling. The change is already usable, so an unowned control channel only slows callers down.
+const THROTTLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Interval between checks whether the announcer has done its work.
-const ANNOUNCER_LOOK: Duration = Duration::from_millis(50);
-/// The first apply version that announces the collections that are older than the first assignment of a channel.
+/// How often to check whether the announcer has reached a collection.
+const ANNOUNCER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The first apply version that announces collections created before the first channel assignment.
 const ANNOUNCED_SINCE: u32 = 9;
 
-/// Waits for the logs and the proxies.
+/// Waits until a catalog change has reached the WALs and the proxies.
 pub struct CatalogBarrier {
-    replica: Arc<dyn Replica>,
+    raft: Arc<dyn RaftNode>,
     broadcasts: Arc<BroadcastProgress>,
-    proxies: Arc<ProxyStatuses>,
+    proxies: Arc<ProxyRegistry>,
 }
 
-fn collection_of(change: &Change, view: &View<'_>) -> io::Result<Option<i64>> {
+fn affected_collection(change: &BarrierScope, view: &View<'_>) -> io::Result<Option<i64>> {
     match change {
-        Change::Collection(id) => Ok(Some(*id)),
-        Change::Partition { database, collection, id } => {
-            if let Some(task) = id.map_or(Ok(None), |id| pending_about(view, id))? {
+        BarrierScope::Collection(id) => Ok(Some(*id)),
+        BarrierScope::Partition { database, collection, id } => {
+            if let Some(task) = id.map_or(Ok(None), |id| partition_broadcast(view, id))? {
                 return Ok(Some(task.subject_id));
             }
             let Some(database) = view.database(database)? else { return Ok(None) };
             Ok(view.collection(database.id, collection)?.map(|row| row.id))
         }
-        Change::Cached | Change::Noticed => Ok(None),
+        BarrierScope::ProxyCaches | BarrierScope::ControlChannel => Ok(None),
     }
 }
 
-/// Returns a broadcast about the partition that callers wait for. Few are pending while there are streaming nodes.
-fn pending_about(view: &View<'_>, partition_id: i64) -> io::Result<Option<BroadcastTask>> {
+/// Finds a pending broadcast for the partition. The scan is short, as few are pending while streaming nodes exist.
+fn partition_broadcast(view: &View<'_>, partition_id: i64) -> io::Result<Option<BroadcastTask>> {
     if !has_streaming_node(view)? {
         return Ok(None);
     }
     let broadcasts = view.broadcasts();
     for id in broadcasts.ids(BroadcastState::Pending, None, usize::MAX)? {
         let Some(task) = broadcasts.task(id)? else { continue };
-        if broadcasts.partition_of(&task)? == Some(partition_id) {
+        if broadcasts.partition_id(&task)? == Some(partition_id) {
             return Ok(Some(task));
         }
     }
     Ok(None)
 }
 
-/// Whether a collection has no broadcast yet, because the cluster's first streaming node had no channel.
+/// Whether the collection predates the first channel assignment and has not been announced yet.
 fn awaits_announcer(view: &View<'_>, collection_id: i64) -> io::Result<bool> {
     if view.streaming()?.announced || view.apply_version()? < ANNOUNCED_SINCE || !has_streaming_node(view)? {
         return Ok(false);
     }
-    let is_missing = view.collection_by_id(collection_id)?.is_some_and(|row| row.start_positions.is_empty());
-    Ok(is_missing && view.broadcasts().undelivered(collection_id)?.is_empty())
+    let lacks_start = view.collection_by_id(collection_id)?.is_some_and(|row| row.start_positions.is_empty());
+    Ok(lacks_start && view.broadcasts().undelivered(collection_id)?.is_empty())
 }
 
-fn awaited(view: &View<'_>, collection_id: i64) -> io::Result<Vec<BroadcastTask>> {
+fn blocking_tasks(view: &View<'_>, collection_id: i64) -> io::Result<Vec<BroadcastTask>> {
     if !view.streaming()?.ever_enabled || !has_streaming_node(view)? {
         return Ok(Vec::new());
     }
@@ -84,52 +84,48 @@ fn awaited(view: &View<'_>, collection_id: i64) -> io::Result<Vec<BroadcastTask>
 }
 
 impl CatalogBarrier {
-    pub fn new(
-        replica: Arc<dyn Replica>,
-        broadcasts: Arc<BroadcastProgress>,
-        proxies: Arc<ProxyStatuses>,
-    ) -> Arc<Self> {
-        Arc::new(CatalogBarrier { replica, broadcasts, proxies })
+    pub fn new(raft: Arc<dyn RaftNode>, broadcasts: Arc<BroadcastProgress>, proxies: Arc<ProxyRegistry>) -> Arc<Self> {
+        Arc::new(CatalogBarrier { raft, broadcasts, proxies })
     }
 
-    async fn wait_for_all(&self, change: &Change, until: Instant) -> Result<(), CallError> {
-        let collection = collection_of(change, &self.replica.view()?)?;
+    async fn wait_for_all(&self, change: &BarrierScope, deadline: Instant) -> Result<(), CallError> {
+        let collection = affected_collection(change, &self.raft.view()?)?;
         match collection {
-            Some(collection_id) => self.wait_for_collection(collection_id, until).await?,
-            None => self.wait_for_room(until).await?,
+            Some(collection_id) => self.wait_for_collection(collection_id, deadline).await?,
+            None => self.throttle(deadline).await?,
         }
-        if matches!(change, Change::Noticed) {
+        if matches!(change, BarrierScope::ControlChannel) {
             return Ok(());
         }
-        // After the logs, because their acknowledgements change the collection once more.
-        match self.proxies.wait_processed(until).await {
+        // Wait for the proxies last, because the WAL acks change the collection once more.
+        match self.proxies.wait_processed(deadline).await {
             Some(proxy) => Err(CallError::unfinished(format!("proxy {proxy} has not confirmed it"), proxy)),
             None => Ok(()),
         }
     }
 
-    async fn wait_for_collection(&self, collection_id: i64, until: Instant) -> Result<(), CallError> {
-        while awaits_announcer(&self.replica.view()?, collection_id)? {
-            if Instant::now() >= until {
+    async fn wait_for_collection(&self, collection_id: i64, deadline: Instant) -> Result<(), CallError> {
+        while awaits_announcer(&self.raft.view()?, collection_id)? {
+            if Instant::now() >= deadline {
                 return Err(CallError::unfinished("no streaming node has opened its logs", collection_id));
             }
-            let _phase = trace::enter(Phase::Wal);
-            tokio::time::sleep(ANNOUNCER_LOOK).await;
+            let _phase = trace::enter(CallPhase::Wal);
+            tokio::time::sleep(ANNOUNCER_POLL_INTERVAL).await;
         }
-        match wait_for_logs(self.replica.as_ref(), until, |view| awaited(view, collection_id)).await? {
-            Delivery::HeldUp(task) => Err(CallError::unfinished(task.delay(), task.step())),
-            Delivery::NothingPending | Delivery::Complete => Ok(()),
+        match wait_for_wal(self.raft.as_ref(), deadline, |view| blocking_tasks(view, collection_id)).await? {
+            DeliveryOutcome::Blocked(task) => Err(CallError::unfinished(task.timeout_reason(), task.progress())),
+            DeliveryOutcome::NothingPending | DeliveryOutcome::Complete => Ok(()),
         }
     }
 
     /// Keeps callers from outrunning the control channel.
-    async fn wait_for_room(&self, until: Instant) -> io::Result<()> {
+    async fn throttle(&self, deadline: Instant) -> io::Result<()> {
         let mut queued = self.broadcasts.queued_notices();
-        let is_long = *queued.borrow() > NOTICES_QUEUED_MAX;
-        if is_long && has_streaming_node(&self.replica.view()?)? {
-            let _phase = trace::enter(Phase::Wal);
-            let has_room = queued.wait_for(|count| *count <= NOTICES_QUEUED_MAX);
-            let _ = tokio::time::timeout_at(until.min(Instant::now() + NOTICES_WAIT).into(), has_room).await;
+        let is_full = *queued.borrow() > NOTICES_QUEUED_MAX;
+        if is_full && has_streaming_node(&self.raft.view()?)? {
+            let _phase = trace::enter(CallPhase::Wal);
+            let drained = queued.wait_for(|count| *count <= NOTICES_QUEUED_MAX);
+            let _ = tokio::time::timeout_at(deadline.min(Instant::now() + THROTTLE_TIMEOUT).into(), drained).await;
         }
         Ok(())
     }
@@ -137,17 +133,17 @@ impl CatalogBarrier {
 
 #[tonic::async_trait]
 impl ChangeBarrier for CatalogBarrier {
-    async fn wait(&self, call: &Call, change: &Change) -> Result<(), CallError> {
-        let mut leadership = self.replica.leadership();
-        let seen = *leadership.borrow_and_update();
+    async fn wait(&self, call: &Call, change: &BarrierScope) -> Result<(), CallError> {
+        let mut leadership = self.raft.leadership();
+        let initial = *leadership.borrow_and_update();
         let outcome = tokio::select! {
-            outcome = self.wait_for_all(change, call.answer_by()) => outcome,
-            _ = leadership.wait_for(|now| *now != seen) => Ok(()),
+            outcome = self.wait_for_all(change, call.reply_deadline()) => outcome,
+            _ = leadership.wait_for(|current| *current != initial) => Ok(()),
         };
-        // Only the leader knows what the proxies have. The next one finds the change under the call's request id.
-        let is_deposed = !seen.is_self || *leadership.borrow() != seen;
-        if is_deposed && !matches!(change, Change::Noticed) {
-            return Err(CallError::Retry(replica::Error::Unknown("another node leads now".into())));
+        // Only the leader tracks proxy invalidations. On retry, the next leader finds the change by its request id.
+        let is_deposed = !initial.is_self || *leadership.borrow() != initial;
+        if is_deposed && !matches!(change, BarrierScope::ControlChannel) {
+            return Err(CallError::Retry(raft_node::RaftNodeError::Unknown("another node leads now".into())));
         }
         outcome
     }

@@ -8,27 +8,27 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::raft_node::RaftNode;
 use roost_core::process::metrics::Metrics;
 use roost_core::process::series::{Series, on_scrape};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Outcome {
+struct OutcomeLabels {
     outcome: &'static str,
 }
 
 /// Metrics of the leader's work on broadcasts.
 pub struct BroadcastMetrics {
-    appends: Family<Outcome, Counter>,
+    appends: Family<OutcomeLabels, Counter>,
     append_seconds: Histogram,
     seconds: Histogram,
     waiting: Gauge,
 }
 
 impl BroadcastMetrics {
-    pub fn new(metrics: &Metrics, replica: Arc<dyn Replica>) -> Arc<Self> {
+    pub fn new(metrics: &Metrics, raft: Arc<dyn RaftNode>) -> Arc<Self> {
         let histogram = || Histogram::new(exponential_buckets(1e-3, 2.0, 18));
-        let own = BroadcastMetrics {
+        let this = BroadcastMetrics {
             appends: Family::default(),
             append_seconds: histogram(),
             seconds: histogram(),
@@ -36,40 +36,40 @@ impl BroadcastMetrics {
         };
         metrics.register(|registry| {
             let appends = "Appends of broadcasts to a vchannel, by outcome";
-            registry.register("broadcast_appends", appends, own.appends.clone());
-            let append = "Time of one append of a broadcast";
-            registry.register("broadcast_append_seconds", append, own.append_seconds.clone());
-            let whole = "Time from a broadcast's turn to its end";
-            registry.register("broadcast_seconds", whole, own.seconds.clone());
+            registry.register("broadcast_appends", appends, this.appends.clone());
+            let help = "Time of one append of a broadcast";
+            registry.register("broadcast_append_seconds", help, this.append_seconds.clone());
+            let help = "Time from a broadcast's turn to its end";
+            registry.register("broadcast_seconds", help, this.seconds.clone());
             let waiting = "Broadcasts that wait for an earlier one, on the leader";
-            registry.register("broadcasts_waiting", waiting, own.waiting.clone());
-            on_scrape(registry, move || totals(replica.as_ref()));
+            registry.register("broadcasts_waiting", waiting, this.waiting.clone());
+            on_scrape(registry, move || total_series(raft.as_ref()));
         });
-        Arc::new(own)
+        Arc::new(this)
     }
 
-    pub(super) fn appended(&self, succeeded: bool, took: Duration) {
+    pub(super) fn record_append(&self, succeeded: bool, elapsed: Duration) {
         let outcome = if succeeded { "ok" } else { "failed" };
-        self.appends.get_or_create(&Outcome { outcome }).inc();
-        self.append_seconds.observe(took.as_secs_f64());
+        self.appends.get_or_create(&OutcomeLabels { outcome }).inc();
+        self.append_seconds.observe(elapsed.as_secs_f64());
     }
 
-    pub(super) fn finished(&self, took: Duration) {
-        self.seconds.observe(took.as_secs_f64());
+    pub(super) fn record_finished(&self, elapsed: Duration) {
+        self.seconds.observe(elapsed.as_secs_f64());
     }
 
-    pub(super) fn waiting(&self, count: usize) {
+    pub(super) fn set_waiting(&self, count: usize) {
         self.waiting.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
 }
 
 /// Returns the counts of the replicated state, which are the same on every node.
-fn totals(replica: &dyn Replica) -> Vec<Series> {
-    let Ok(totals) = replica.view().and_then(|view| view.broadcasts().totals()) else { return Vec::new() };
+fn total_series(raft: &dyn RaftNode) -> Vec<Series> {
+    let Ok(total_series) = raft.view().and_then(|view| view.broadcasts().totals()) else { return Vec::new() };
     let counts = [
-        ("broadcasts_pending", "Broadcasts that some vchannel has not acknowledged", totals.pending),
-        ("broadcasts_pending_bytes", "Bytes of the messages of pending broadcasts", totals.pending_bytes),
-        ("broadcasts_finished", "Finished broadcasts that are not deleted yet", totals.tombstones),
+        ("broadcasts_pending", "Broadcasts that some vchannel has not acknowledged", total_series.pending),
+        ("broadcasts_pending_bytes", "Bytes of the messages of pending broadcasts", total_series.pending_bytes),
+        ("broadcasts_finished", "Finished broadcasts that are not deleted yet", total_series.tombstones),
     ];
     counts.map(|(name, help, count)| Series::gauge(name, help, count as f64)).into()
 }

@@ -1,47 +1,47 @@
 //! Broadcasts: the leader appends each message to all of its vchannels, through the nodes that own their pchannels.
 //!
-//! - `request`: requests of callers and nodes; `service`: StreamingCoordBroadcastService;
-//! - `resource_locks`: the order of conflicting broadcasts; `task`: the leader's task; `drive`: executes one broadcast;
+//! - `service`: StreamingCoordBroadcastService; `request`: converts its requests to commands;
+//! - `broadcaster`: the leader task; `resource_locks`: orders conflicting broadcasts; `drive`: executes one broadcast;
 //! - `notices`: sends the messages that go only to the control channel;
-//! - `sweep`: deletes old broadcasts; `announcer`: writes the creation of old collections to the logs;
-//! - `producer`: a stream of appends to one node; `producers`: the streams of all pchannels;
-//! - `writer`: how other coordinators write to the logs; `progress`: read by waiting callers; `operate`: the operators'
-//!   calls; `change_barrier`: delays the answers to changes of the catalogue; `metrics`;
-//! - `orphans`: drops the vchannels that only the WALs have after a restore;
-//! - `replication`: the configuration of replication between clusters.
+//! - `sweep`: deletes old broadcasts; `announcer`: backfills CreateCollection messages for old collections;
+//! - `producer`: an append stream to one node; `producer_pool`: the streams of all pchannels;
+//! - `writer`: WAL access for other coordinators; `progress`: in-memory results for waiting callers;
+//! - `operator`: the operator API; `change_barrier`: delays the replies to catalog changes; `metrics`;
+//! - `orphans`: drops vchannels that exist only in the WALs after a restore;
+//! - `replication`: the cross-cluster replication configuration.
 //!
 //! The replicated state is in `state/broadcast`. A leader that dies leaves tasks that have begun and are not fully
 //! acknowledged. The next leader appends them to the remaining vchannels, as the same messages under the same broadcast
 //! id.
 
 mod announcer;
+mod broadcaster;
 mod change_barrier;
 mod drive;
 mod metrics;
 mod notices;
-pub mod operate;
+pub mod operator;
 mod orphans;
 mod producer;
-mod producers;
+mod producer_pool;
 mod progress;
 mod replication;
 mod request;
 mod resource_locks;
 mod service;
 mod sweep;
-mod task;
 #[cfg(test)]
 mod tests;
 pub mod time_tick;
 mod writer;
 
-pub use announcer::Announcer;
+pub use announcer::CollectionAnnouncer;
+pub use broadcaster::Broadcaster;
 pub use change_barrier::CatalogBarrier;
 pub use metrics::BroadcastMetrics;
-pub use orphans::OrphanedVChannels;
+pub use orphans::OrphanVChannelGc;
 pub use progress::BroadcastProgress;
-pub use replication::Replication;
-pub use service::{BroadcastService, refused};
-pub use sweep::Sweeper;
-pub use task::Broadcaster;
-pub use writer::LogWriter;
+pub use replication::ReplicationApi;
+pub use service::{BroadcastService, to_streaming_status};
+pub use sweep::BroadcastSweeper;
+pub use writer::WalWriter;

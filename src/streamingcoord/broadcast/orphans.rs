@@ -1,4 +1,4 @@
-//! The leader task that drops the vchannels which only the WALs have (`roost_core::state::orphan`).
+//! The leader task that drops vchannels that exist only in the WALs after a restore (`roost_core::state::orphan`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,50 +7,51 @@ use std::time::Duration;
 use prost::Message as _;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
-use roost_core::cluster::leader::cleanup::Cleanup;
+use roost_core::cluster::leader::cleanup::CleanupTask;
 use roost_core::pb::common::{MsgBase, MsgType};
 use roost_core::pb::messages::{DropCollectionMessageHeader, Message, MessageType};
 use roost_core::pb::msg::DropCollectionRequest;
-use roost_core::state::broadcast::message::{self, pchannel_of};
-use roost_core::state::orphan::{self, OrphanFate};
+use roost_core::state::broadcast::message::{self, to_pchannel};
+use roost_core::state::orphan::{self, OrphanAction};
 use roost_core::state::segment::collection_of;
 
-use super::producers::Producers;
-use roost_core::nodes::streaming::Nodes;
+use super::producer_pool::ProducerPool;
+use roost_core::nodes::streaming::StreamingNodeClients;
 
-/// A node that does not answer must not hold up the drops in other WALs.
-const APPEND_WAIT: Duration = Duration::from_secs(10);
+/// Keeps an unresponsive node from blocking the drops in other WALs.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub struct OrphanedVChannels {
-    pub nodes: Arc<Nodes>,
+pub struct OrphanVChannelGc {
+    pub nodes: Arc<StreamingNodeClients>,
 }
 
 #[tonic::async_trait]
-impl Cleanup for OrphanedVChannels {
+impl CleanupTask for OrphanVChannelGc {
     fn name(&self) -> &'static str {
         "orphaned vchannels"
     }
 
     async fn clean(&self, leader: &Leader) -> Result<(), CallError> {
         let orphans = orphan::all(leader.view()?.as_ref())?;
-        // A late drop would end the vchannel of an undrop.
-        let producers = Producers::with_own_connections(leader.clone(), self.nodes.clone());
+        // A drop message that arrived late would close the vchannel of a collection that has since been undropped.
+        let producers = ProducerPool::with_dedicated_connections(leader.clone(), self.nodes.clone());
         let mut failed: BTreeSet<&str> = BTreeSet::new();
         for vchannel in &orphans {
-            let fate = orphan::fate(leader.view()?.as_ref(), vchannel)?;
-            if fate == OrphanFate::Keep || failed.contains(pchannel_of(vchannel)) {
+            let action = orphan::decide_action(leader.view()?.as_ref(), vchannel)?;
+            if action == OrphanAction::Keep || failed.contains(to_pchannel(vchannel)) {
                 continue;
             }
-            if fate == OrphanFate::Drop {
-                let append = tokio::time::timeout(APPEND_WAIT, producers.append(vchannel, drop_of(vchannel)));
+            if action == OrphanAction::Drop {
+                let append =
+                    tokio::time::timeout(APPEND_TIMEOUT, producers.append(vchannel, build_drop_message(vchannel)));
                 if !matches!(append.await, Ok(Ok(_))) {
-                    failed.insert(pchannel_of(vchannel));
+                    failed.insert(to_pchannel(vchannel));
                     continue;
                 }
                 tracing::info!(vchannel, "dropped a vchannel that was created after the restored backup");
             }
-            let forget = orphan::dropped(leader.view()?.as_ref(), vchannel)?;
-            if let Some(command) = forget {
+            let cleanup = orphan::remove_command(leader.view()?.as_ref(), vchannel)?;
+            if let Some(command) = cleanup {
                 leader.propose(command).await?;
             }
         }
@@ -58,10 +59,10 @@ impl Cleanup for OrphanedVChannels {
     }
 }
 
-fn drop_of(vchannel: &str) -> Message {
+fn build_drop_message(vchannel: &str) -> Message {
     let collection_id = collection_of(vchannel).unwrap_or_default();
     let header = DropCollectionMessageHeader { collection_id, ..DropCollectionMessageHeader::default() };
     let base = Some(MsgBase { msg_type: MsgType::DropCollection.into(), ..MsgBase::default() });
     let body = DropCollectionRequest { base, collection_id, ..DropCollectionRequest::default() };
-    message::single(MessageType::DropCollection, vchannel, &header, body.encode_to_vec())
+    message::unicast(MessageType::DropCollection, vchannel, &header, body.encode_to_vec())
 }

@@ -1,5 +1,5 @@
-//! A stream of appends to the node that owns a pchannel under a term. Many appends may be in flight; answers are
-//! matched by number. A broken stream is not used again, and the messages in flight may or may not have been appended.
+//! An append stream to the node that owns a pchannel in one term. Many appends may be in flight; responses are matched
+//! by request id. A broken stream is never reused, and its in-flight messages may or may not have been appended.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,10 +32,10 @@ use std::time::Duration;
 use crate::limits;
 
 /// How long a node may take to open a stream.
-const OPEN_WAIT: Duration = Duration::from_secs(10);
-/// How long a node may leave an append and all earlier ones unanswered. It is longer than Milvus' session of 15 s. So a
-/// node that hangs loses its channel before the message is sent again, and cannot append its copy late.
-const ANSWER_WAIT: Duration = Duration::from_secs(20);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for a response to an append or to any earlier one. This exceeds Milvus' 15 s session TTL, so a hung
+/// node loses its channel before the message is resent, and cannot append a late duplicate.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The metadata key of an encoded [`CreateProducerRequest`].
 const CREATE_PRODUCER: &str = "create-producer";
@@ -51,13 +51,13 @@ pub(super) struct Owner {
 
 /// Why an append failed, as far as the client can tell.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
+pub(super) enum ProduceError {
     #[error("no node owns {0}")]
     NoOwner(String),
     #[error("this node does not lead any more")]
-    Deposed,
+    NotLeader,
     #[error("could not read the tables: {0}")]
-    Tables(#[from] std::io::Error),
+    Storage(#[from] std::io::Error),
     /// The node is unreachable, or the stream broke.
     #[error("{pchannel} at {address}: {reason}")]
     Broken { pchannel: String, address: String, reason: String },
@@ -65,10 +65,10 @@ pub(super) enum Error {
     Refused { pchannel: String, address: String, error: StreamingError },
 }
 
-impl Error {
-    /// Whether every node would refuse the message again. Milvus' proxies give up on the same codes.
-    pub(super) fn is_final(&self) -> bool {
-        let Error::Refused { error, .. } = self else { return false };
+impl ProduceError {
+    /// Whether a retry would fail on any node. Milvus' proxies treat the same codes as non-retriable.
+    pub(super) fn is_permanent(&self) -> bool {
+        let ProduceError::Refused { error, .. } = self else { return false };
         matches!(
             error.code(),
             StreamingCode::Unrecoverable
@@ -78,9 +78,9 @@ impl Error {
         )
     }
 
-    /// Whether the node answered that it does not have the pchannel under this term.
+    /// Whether the node replied that it does not own the pchannel in this term.
     pub(super) fn is_not_owner(&self) -> bool {
-        let Error::Refused { error, .. } = self else { return false };
+        let ProduceError::Refused { error, .. } = self else { return false };
         matches!(
             error.code(),
             StreamingCode::ChannelNotExist
@@ -92,117 +92,127 @@ impl Error {
 }
 
 type AppendOutcome = Result<ProduceMessageResponseResult, StreamingError>;
-type Waiting = Mutex<Option<BTreeMap<i64, oneshot::Sender<AppendOutcome>>>>;
+type Waiters = Mutex<Option<BTreeMap<i64, oneshot::Sender<AppendOutcome>>>>;
 
-/// An append that was sent.
-pub(super) struct SentAppend {
-    number: i64,
-    answer: oneshot::Receiver<AppendOutcome>,
+/// An append that has been sent and awaits its response.
+pub(super) struct PendingAppend {
+    id: i64,
+    response: oneshot::Receiver<AppendOutcome>,
 }
 
 /// An open stream to one owner.
 pub(super) struct Producer {
     pub(super) owner: Owner,
     requests: mpsc::Sender<ProduceRequest>,
-    /// Waiting callers by the number of their append; `None` when the stream is closed.
-    waiting: Arc<Waiting>,
-    next: Mutex<i64>,
+    /// Waiting callers by request id; `None` once the stream is closed.
+    waiters: Arc<Waiters>,
+    last_id: Mutex<i64>,
     is_retired: AtomicBool,
-    pump: AbortHandle,
-    /// A connection of its own is reset when the stream is dropped.
+    recv_task: AbortHandle,
+    /// Held so that a dedicated connection is reset when the stream is dropped.
     _connection: NodeChannel,
 }
 
 impl Producer {
     /// Opens a stream on a connection to the owner.
-    pub(super) async fn open(connection: NodeChannel, owner: Owner) -> Result<Self, Error> {
-        let opening = tokio::time::timeout(OPEN_WAIT, Self::create(connection.clone(), &owner));
-        let created = opening.await.unwrap_or_else(|_| Err(owner.broken("no answer in time")));
-        let created = created.map_err(|error| match error {
-            // A restarted node has its predecessor's address, and answers like this until the old session has ended.
-            Error::Refused { error, .. } if error.code() == StreamingCode::IgnoredOperation => {
-                owner.broken(error.cause)
+    pub(super) async fn open(connection: NodeChannel, owner: Owner) -> Result<Self, ProduceError> {
+        let opening = tokio::time::timeout(OPEN_TIMEOUT, Self::create(connection.clone(), &owner));
+        let result = opening.await.unwrap_or_else(|_| Err(owner.stream_error("no answer in time")));
+        let result = result.map_err(|error| match error {
+            // A restarted node reuses its predecessor's address and returns this code until the old session expires.
+            ProduceError::Refused { error, .. } if error.code() == StreamingCode::IgnoredOperation => {
+                owner.stream_error(error.cause)
             }
             other => other,
         });
-        let (requests, answers) = created?;
-        let waiting = Arc::new(Mutex::new(Some(BTreeMap::new())));
-        let pump = tokio::spawn(pump(answers, waiting.clone())).abort_handle();
+        let (requests, responses) = result?;
+        let waiters = Arc::new(Mutex::new(Some(BTreeMap::new())));
+        let recv_task = tokio::spawn(recv_loop(responses, waiters.clone())).abort_handle();
         let is_retired = AtomicBool::new(false);
-        Ok(Producer { owner, requests, waiting, next: Mutex::new(0), is_retired, pump, _connection: connection })
+        Ok(Producer {
+            owner,
+            requests,
+            waiters,
+            last_id: Mutex::new(0),
+            is_retired,
+            recv_task,
+            _connection: connection,
+        })
     }
 
     async fn create(
         connection: NodeChannel,
         owner: &Owner,
-    ) -> Result<(mpsc::Sender<ProduceRequest>, Streaming<ProduceResponse>), Error> {
-        let (requests, receiver) = mpsc::channel(limits::APPENDS_AT_ONCE);
+    ) -> Result<(mpsc::Sender<ProduceRequest>, Streaming<ProduceResponse>), ProduceError> {
+        let (requests, receiver) = mpsc::channel(limits::APPEND_CONCURRENCY);
         let mut request = Request::new(ReceiverStream::new(receiver));
         let info = PChannelInfo { name: owner.pchannel.clone(), term: owner.term, access_mode: owner.access_mode };
         let create = BASE64_STANDARD.encode(CreateProducerRequest { pchannel: Some(info) }.encode_to_vec());
-        let create: AsciiMetadataValue = create.parse().map_err(|error| owner.broken(error))?;
+        let create: AsciiMetadataValue = create.parse().map_err(|error| owner.stream_error(error))?;
         request.metadata_mut().insert(CREATE_PRODUCER, create);
         let mut client = StreamingNodeHandlerServiceClient::new(connection);
-        let mut answers = client.produce(request).await.map_err(|status| owner.refused(&status))?.into_inner();
-        match answers.message().await.map_err(|status| owner.refused(&status))?.and_then(|answer| answer.response) {
-            Some(Answer::Create(_)) => Ok((requests, answers)),
-            _ => Err(owner.broken("unexpected first reply")),
+        let mut responses = client.produce(request).await.map_err(|status| owner.status_error(&status))?.into_inner();
+        match responses.message().await.map_err(|status| owner.status_error(&status))?.and_then(|frame| frame.response)
+        {
+            Some(Answer::Create(_)) => Ok((requests, responses)),
+            _ => Err(owner.stream_error("unexpected first reply")),
         }
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        self.is_retired.load(Ordering::Relaxed) || self.requests.is_closed() || self.waiting.lock().is_none()
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_retired.load(Ordering::Relaxed) || self.requests.is_closed() || self.waiters.lock().is_none()
     }
 
-    /// Sends a message behind all earlier ones.
-    pub(super) async fn send(&self, message: Message) -> Result<SentAppend, Error> {
-        let over = || self.owner.broken("the stream is over");
-        let place = tokio::time::timeout(ANSWER_WAIT, self.requests.reserve());
-        let place = place.await.map_err(|_| self.owner.broken("too many appends in flight"))?.map_err(|_| over())?;
-        let (sender, answer) = oneshot::channel();
-        let number = {
-            let mut next = self.next.lock();
-            *next = next.wrapping_add(1);
-            *next
+    /// Queues a message after all earlier ones, without waiting for the response.
+    pub(super) async fn send(&self, message: Message) -> Result<PendingAppend, ProduceError> {
+        let closed = || self.owner.stream_error("the stream is over");
+        let permit = tokio::time::timeout(RESPONSE_TIMEOUT, self.requests.reserve());
+        let permit =
+            permit.await.map_err(|_| self.owner.stream_error("too many appends in flight"))?.map_err(|_| closed())?;
+        let (sender, response) = oneshot::channel();
+        let id = {
+            let mut last_id = self.last_id.lock();
+            *last_id = last_id.wrapping_add(1);
+            *last_id
         };
-        self.waiting.lock().as_mut().ok_or_else(over)?.insert(number, sender);
-        let produce = ProduceMessageRequest { request_id: number, message: Some(message) };
-        place.send(ProduceRequest { request: Some(RequestKind::Produce(produce)) });
-        Ok(SentAppend { number, answer })
+        self.waiters.lock().as_mut().ok_or_else(closed)?.insert(id, sender);
+        let produce = ProduceMessageRequest { request_id: id, message: Some(message) };
+        permit.send(ProduceRequest { request: Some(RequestKind::Produce(produce)) });
+        Ok(PendingAppend { id, response })
     }
 
-    /// Waits for the node's answer. Any failure closes the stream, unless the node rejects this message.
-    pub(super) async fn answer(&self, mut sent: SentAppend) -> Result<ProduceMessageResponseResult, Error> {
-        let why = loop {
-            let ahead = self.unanswered_before(sent.number);
-            match tokio::time::timeout(ANSWER_WAIT, &mut sent.answer).await {
-                Ok(Ok(outcome)) => return outcome.map_err(|error| self.rejected(error)),
+    /// Waits for the node's response. Any failure other than a rejection of this message closes the stream.
+    pub(super) async fn recv(&self, mut append: PendingAppend) -> Result<ProduceMessageResponseResult, ProduceError> {
+        let reason = loop {
+            let ahead = self.pending_before(append.id);
+            match tokio::time::timeout(RESPONSE_TIMEOUT, &mut append.response).await {
+                Ok(Ok(outcome)) => return outcome.map_err(|error| self.on_rejection(error)),
                 Ok(Err(_)) => break "the stream broke",
-                Err(_) if self.unanswered_before(sent.number) < ahead => {}
+                Err(_) if self.pending_before(append.id) < ahead => {}
                 Err(_) => break "no answer to an append in time",
             }
         };
-        self.end();
-        Err(self.owner.broken(why))
+        self.close();
+        Err(self.owner.stream_error(reason))
     }
 
-    fn unanswered_before(&self, number: i64) -> usize {
-        self.waiting.lock().as_ref().map_or(0, |waiting| waiting.range(..number).count())
+    fn pending_before(&self, id: i64) -> usize {
+        self.waiters.lock().as_ref().map_or(0, |waiters| waiters.range(..id).count())
     }
 
-    fn rejected(&self, error: StreamingError) -> Error {
-        let refusal = self.owner.refusal(error);
-        if refusal.is_not_owner() {
+    fn on_rejection(&self, error: StreamingError) -> ProduceError {
+        let rejection = self.owner.rejection(error);
+        if rejection.is_not_owner() {
             // The next attempt opens a new stream, which shows why the node refused.
             self.is_retired.store(true, Ordering::Relaxed);
         }
-        refusal
+        rejection
     }
 
     /// Closes the stream. All waiting callers get an error.
-    pub(super) fn end(&self) {
-        *self.waiting.lock() = None;
-        self.pump.abort();
+    pub(super) fn close(&self) {
+        *self.waiters.lock() = None;
+        self.recv_task.abort();
     }
 }
 
@@ -211,36 +221,36 @@ impl Drop for Producer {
         let close = ProduceRequest { request: Some(RequestKind::Close(CloseProducerRequest {})) };
         // A node that is too slow to receive the request sees the stream end.
         let _ = self.requests.try_send(close);
-        self.pump.abort();
+        self.recv_task.abort();
     }
 }
 
 impl Owner {
-    pub(super) fn broken(&self, reason: impl ToString) -> Error {
+    pub(super) fn stream_error(&self, reason: impl ToString) -> ProduceError {
         let (pchannel, address) = (self.pchannel.clone(), self.node.address.clone());
-        Error::Broken { pchannel, address, reason: reason.to_string() }
+        ProduceError::Broken { pchannel, address, reason: reason.to_string() }
     }
 
-    fn refusal(&self, error: StreamingError) -> Error {
-        Error::Refused { pchannel: self.pchannel.clone(), address: self.node.address.clone(), error }
+    fn rejection(&self, error: StreamingError) -> ProduceError {
+        ProduceError::Refused { pchannel: self.pchannel.clone(), address: self.node.address.clone(), error }
     }
 
-    fn refused(&self, status: &Status) -> Error {
-        streaming_error(status).map_or_else(|| self.broken(status), |error| self.refusal(error))
+    fn status_error(&self, status: &Status) -> ProduceError {
+        streaming_error(status).map_or_else(|| self.stream_error(status), |error| self.rejection(error))
     }
 }
 
-/// Passes answers to the callers that wait for them, until the stream ends.
-async fn pump(mut answers: Streaming<ProduceResponse>, waiting: Arc<Waiting>) {
-    while let Ok(Some(frame)) = answers.message().await {
-        let answer = match frame.response {
-            Some(Answer::Produce(answer)) => answer,
+/// Dispatches responses to the waiting callers until the stream ends.
+async fn recv_loop(mut responses: Streaming<ProduceResponse>, waiters: Arc<Waiters>) {
+    while let Ok(Some(frame)) = responses.message().await {
+        let response = match frame.response {
+            Some(Answer::Produce(response)) => response,
             Some(Answer::Close(_)) => break,
             // Rate limits concern only inserts and deletes, and newer nodes may send frames that are unknown here.
             Some(Answer::RateLimit(_) | Answer::Create(_)) | None => continue,
         };
-        let sender = waiting.lock().as_mut().and_then(|waiting| waiting.remove(&answer.request_id));
-        let outcome = match answer.response {
+        let sender = waiters.lock().as_mut().and_then(|waiters| waiters.remove(&response.request_id));
+        let outcome = match response.response {
             Some(Outcome::Result(result)) => Ok(result),
             Some(Outcome::Error(error)) => Err(error),
             None => Err(StreamingError { code: StreamingCode::Unknown.into(), cause: "an empty answer".to_owned() }),
@@ -250,5 +260,5 @@ async fn pump(mut answers: Streaming<ProduceResponse>, waiting: Arc<Waiting>) {
             let _ = sender.send(outcome);
         }
     }
-    *waiting.lock() = None;
+    *waiters.lock() = None;
 }

@@ -1,5 +1,5 @@
-//! The progress of broadcasts in this leader's memory: the nodes' answers to appends, and the last errors. Waiting
-//! callers read it. For broadcasts of an earlier leader they read the replicated state.
+//! Tracks the progress of broadcasts in the leader's memory: append results and last errors. Waiting callers read it,
+//! and fall back to the replicated state for broadcasts that an earlier leader executed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,60 +7,60 @@ use parking_lot::Mutex;
 use roost_core::pb::streaming::ProduceMessageResponseResult;
 use tokio::sync::watch;
 
-/// Finished broadcasts whose results are kept for callers that have not read them yet.
-const BROADCASTS_REMEMBERED: usize = 1024;
+/// Number of finished broadcasts whose results are kept for callers that have not read them yet.
+const FINISHED_MAX: usize = 1024;
 
-/// The nodes' answers, by vchannel.
-pub(super) type Results = BTreeMap<String, ProduceMessageResponseResult>;
+/// Append results by vchannel.
+pub(super) type AppendResults = BTreeMap<String, ProduceMessageResponseResult>;
 
 /// The progress of all broadcasts that this leader has worked on.
 pub struct BroadcastProgress {
     tasks: Mutex<Tasks>,
     /// Incremented with every change that a caller may wait for.
     changes: watch::Sender<u64>,
-    /// The number of notices that the control channel lacks.
+    /// The number of notices not yet appended to the control channel.
     notices: watch::Sender<usize>,
 }
 
 #[derive(Default)]
 struct Tasks {
-    by_id: BTreeMap<i64, Progress>,
+    by_id: BTreeMap<i64, TaskProgress>,
     /// In the order in which they finished; the oldest are dropped first.
-    ended: VecDeque<i64>,
-    /// One id for each attempt to abandon a broadcast whose outcome is not recorded yet.
+    finished: VecDeque<i64>,
+    /// The broadcast id of each in-flight abandon proposal.
     abandoning: Vec<i64>,
 }
 
-/// Ends an attempt to abandon a broadcast, also if its future is dropped.
-struct Abandoning<'b> {
-    board: &'b BroadcastProgress,
+/// Removes an id from `Tasks::abandoning` on drop, so that a cancelled proposal is cleaned up too.
+struct AbandonGuard<'b> {
+    progress: &'b BroadcastProgress,
     id: i64,
 }
 
 /// The progress of one broadcast under this leader.
 #[derive(Default)]
-struct Progress {
-    appended: Results,
+struct TaskProgress {
+    results: AppendResults,
     /// Why the last attempt failed.
     error: Option<String>,
     attempts: u32,
-    over: bool,
+    is_finished: bool,
     /// Why the broadcast was abandoned. An attempt that fails afterwards must not replace this.
-    abandoned: Option<String>,
+    abandon_reason: Option<String>,
 }
 
 /// The state of a broadcast as a caller sees it.
 #[derive(Debug, PartialEq)]
-pub(super) enum Visibility {
+pub(super) enum BroadcastStatus {
     /// All of its vchannels have the message.
-    Complete(Results),
+    Complete(AppendResults),
     /// In progress, with the last error, if any.
-    Going(Option<String>),
+    Running(Option<String>),
     /// This leader has finished its work on the broadcast.
-    Over(Option<String>),
-    /// An attempt to abandon it is in flight; with the last error, if any.
+    Finished(Option<String>),
+    /// An abandon proposal is in flight. Holds the last error, if any.
     Abandoning(Option<String>),
-    /// No vchannel has the message or will get it, for this reason.
+    /// No vchannel has the message or will get it. Holds the reason.
     Abandoned(String),
 }
 
@@ -72,38 +72,38 @@ impl Default for BroadcastProgress {
 
 impl BroadcastProgress {
     /// `channels` is the number of the broadcast's vchannels.
-    pub(super) fn look(&self, id: i64, channels: usize) -> Visibility {
+    pub(super) fn status(&self, id: i64, channels: usize) -> BroadcastStatus {
         let tasks = self.tasks.lock();
-        let progress = tasks.by_id.get(&id);
-        let error = progress.and_then(|progress| progress.error.clone());
-        match progress {
-            Some(progress) if progress.appended.len() == channels => Visibility::Complete(progress.appended.clone()),
-            Some(Progress { abandoned: Some(why), .. }) => Visibility::Abandoned(why.clone()),
-            _ if tasks.abandoning.contains(&id) => Visibility::Abandoning(error),
-            Some(progress) if progress.over => Visibility::Over(error),
-            _ => Visibility::Going(error),
+        let task = tasks.by_id.get(&id);
+        let error = task.and_then(|task| task.error.clone());
+        match task {
+            Some(task) if task.results.len() == channels => BroadcastStatus::Complete(task.results.clone()),
+            Some(TaskProgress { abandon_reason: Some(reason), .. }) => BroadcastStatus::Abandoned(reason.clone()),
+            _ if tasks.abandoning.contains(&id) => BroadcastStatus::Abandoning(error),
+            Some(task) if task.is_finished => BroadcastStatus::Finished(error),
+            _ => BroadcastStatus::Running(error),
         }
     }
 
     /// Returns how often the broadcast has failed, and the last error.
-    pub(super) fn trouble(&self, id: i64) -> (u32, Option<String>) {
+    pub(super) fn failures(&self, id: i64) -> (u32, Option<String>) {
         let tasks = self.tasks.lock();
         tasks.by_id.get(&id).map_or((0, None), |progress| (progress.attempts, progress.error.clone()))
     }
 
-    pub(super) fn has(&self, id: i64, vchannel: &str) -> bool {
-        self.tasks.lock().by_id.get(&id).is_some_and(|progress| progress.appended.contains_key(vchannel))
+    pub(super) fn is_appended(&self, id: i64, vchannel: &str) -> bool {
+        self.tasks.lock().by_id.get(&id).is_some_and(|progress| progress.results.contains_key(vchannel))
     }
 
-    pub(super) fn appended(&self, id: i64, vchannel: &str, result: ProduceMessageResponseResult) {
-        self.with(id, |progress| {
-            progress.appended.insert(vchannel.to_owned(), result);
+    pub(super) fn record_append(&self, id: i64, vchannel: &str, result: ProduceMessageResponseResult) {
+        self.update(id, |progress| {
+            progress.results.insert(vchannel.to_owned(), result);
         });
     }
 
     /// Records a failure and returns how many there have been.
-    pub(super) fn failed(&self, id: i64, error: String) -> u32 {
-        self.with(id, |progress| {
+    pub(super) fn record_failure(&self, id: i64, error: String) -> u32 {
+        self.update(id, |progress| {
             progress.error = Some(error);
             progress.attempts = progress.attempts.saturating_add(1);
             progress.attempts
@@ -115,34 +115,34 @@ impl BroadcastProgress {
     pub(super) async fn abandon<E>(
         &self,
         id: i64,
-        why: &str,
+        reason: &str,
         proposal: impl Future<Output = Result<bool, E>>,
     ) -> Result<bool, E> {
         self.tasks.lock().abandoning.push(id);
-        let _attempt = Abandoning { board: self, id };
+        let _guard = AbandonGuard { progress: self, id };
         let abandoned = proposal.await?;
         if abandoned {
-            self.with(id, |progress| progress.abandoned = Some(why.to_owned()));
-            self.ended(id);
+            self.update(id, |progress| progress.abandon_reason = Some(reason.to_owned()));
+            self.mark_finished(id);
         }
         Ok(abandoned)
     }
 
     /// Records that the broadcast is finished. Its result remains readable for a while.
-    pub(super) fn ended(&self, id: i64) {
-        if self.with(id, |progress| std::mem::replace(&mut progress.over, true)) {
+    pub(super) fn mark_finished(&self, id: i64) {
+        if self.update(id, |progress| std::mem::replace(&mut progress.is_finished, true)) {
             return;
         }
         let mut tasks = self.tasks.lock();
-        tasks.ended.push_back(id);
-        if tasks.ended.len() > BROADCASTS_REMEMBERED
-            && let Some(oldest) = tasks.ended.pop_front()
+        tasks.finished.push_back(id);
+        if tasks.finished.len() > FINISHED_MAX
+            && let Some(oldest) = tasks.finished.pop_front()
         {
             tasks.by_id.remove(&oldest);
         }
     }
 
-    fn with<T>(&self, id: i64, change: impl FnOnce(&mut Progress) -> T) -> T {
+    fn update<T>(&self, id: i64, change: impl FnOnce(&mut TaskProgress) -> T) -> T {
         let value = change(self.tasks.lock().by_id.entry(id).or_default());
         self.notify();
         value
@@ -159,7 +159,7 @@ impl BroadcastProgress {
     }
 
     pub(super) fn set_queued_notices(&self, count: usize) {
-        self.notices.send_if_modified(|known| std::mem::replace(known, count) != count);
+        self.notices.send_if_modified(|current| std::mem::replace(current, count) != count);
     }
 
     pub(super) fn queued_notices(&self) -> watch::Receiver<usize> {
@@ -171,14 +171,14 @@ impl BroadcastProgress {
     }
 }
 
-impl Drop for Abandoning<'_> {
+impl Drop for AbandonGuard<'_> {
     fn drop(&mut self) {
-        let mut tasks = self.board.tasks.lock();
-        if let Some(at) = tasks.abandoning.iter().position(|id| *id == self.id) {
-            tasks.abandoning.swap_remove(at);
+        let mut tasks = self.progress.tasks.lock();
+        if let Some(index) = tasks.abandoning.iter().position(|id| *id == self.id) {
+            tasks.abandoning.swap_remove(index);
         }
         drop(tasks);
-        self.board.notify();
+        self.progress.notify();
     }
 }
 
@@ -188,28 +188,28 @@ mod tests {
 
     #[tokio::test]
     async fn old_results_are_dropped() {
-        let board = BroadcastProgress::default();
-        board.appended(0, "a", ProduceMessageResponseResult::default());
-        assert!(board.has(0, "a") && !board.has(0, "b"));
-        assert_eq!(board.look(0, 2), Visibility::Going(None));
-        assert!(matches!(board.look(0, 1), Visibility::Complete(results) if results.len() == 1));
-        assert_eq!((board.failed(1, "no".into()), board.failed(1, "no".into())), (1, 2));
-        board.ended(0);
-        board.ended(1);
-        assert_eq!(board.look(0, 2), Visibility::Over(None));
-        assert_eq!(board.look(1, 1), Visibility::Over(Some("no".into())));
+        let progress = BroadcastProgress::default();
+        progress.record_append(0, "a", ProduceMessageResponseResult::default());
+        assert!(progress.is_appended(0, "a") && !progress.is_appended(0, "b"));
+        assert_eq!(progress.status(0, 2), BroadcastStatus::Running(None));
+        assert!(matches!(progress.status(0, 1), BroadcastStatus::Complete(results) if results.len() == 1));
+        assert_eq!((progress.record_failure(1, "no".into()), progress.record_failure(1, "no".into())), (1, 2));
+        progress.mark_finished(0);
+        progress.mark_finished(1);
+        assert_eq!(progress.status(0, 2), BroadcastStatus::Finished(None));
+        assert_eq!(progress.status(1, 1), BroadcastStatus::Finished(Some("no".into())));
         let proposal = async {
-            assert_eq!(board.abandon(1, "twice", async { Err(()) }).await, Err(()));
-            assert_eq!(board.look(1, 1), Visibility::Abandoning(Some("no".into())));
+            assert_eq!(progress.abandon(1, "twice", async { Err(()) }).await, Err(()));
+            assert_eq!(progress.status(1, 1), BroadcastStatus::Abandoning(Some("no".into())));
             Ok::<_, ()>(true)
         };
-        assert_eq!(board.abandon(1, "never", proposal).await, Ok(true));
-        board.failed(1, "late".into());
-        assert_eq!(board.look(1, 1), Visibility::Abandoned("never".into()));
-        (2..=BROADCASTS_REMEMBERED as i64).for_each(|id| board.ended(id));
-        assert_eq!(board.look(0, 1), Visibility::Going(None));
-        assert_eq!(board.look(1, 1), Visibility::Abandoned("never".into()));
-        board.clear();
-        assert_eq!(board.look(1, 1), Visibility::Going(None));
+        assert_eq!(progress.abandon(1, "never", proposal).await, Ok(true));
+        progress.record_failure(1, "late".into());
+        assert_eq!(progress.status(1, 1), BroadcastStatus::Abandoned("never".into()));
+        (2..=FINISHED_MAX as i64).for_each(|id| progress.mark_finished(id));
+        assert_eq!(progress.status(0, 1), BroadcastStatus::Running(None));
+        assert_eq!(progress.status(1, 1), BroadcastStatus::Abandoned("never".into()));
+        progress.clear();
+        assert_eq!(progress.status(1, 1), BroadcastStatus::Running(None));
     }
 }

@@ -1,5 +1,5 @@
-//! The configuration of replication between clusters. It serves two calls of Milvus and one of StreamingCoord.
-//! Roost replicates no data. It accepts the configurations by which a cluster leaves a topology, and no others.
+//! The cross-cluster replication configuration, behind two Milvus RPCs and one StreamingCoord RPC. Roost replicates no
+//! data, so it accepts only configurations that remove the cluster from a replication topology.
 
 use std::time::Instant;
 
@@ -16,17 +16,17 @@ use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply};
 use std::time::Duration;
 
 /// How often a secondary cluster checks whether the expected configuration has arrived from its primary.
-const REPLICATION_LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reads and updates the replication configuration. Cheap to clone.
 #[derive(Clone)]
-pub struct Replication {
+pub struct ReplicationApi {
     pub metastore: Metastore,
-    /// The name of this cluster in configurations.
+    /// This cluster's id in replication configurations.
     pub cluster: String,
 }
 
-impl Replication {
+impl ReplicationApi {
     /// Updates the configuration. A secondary cluster waits until its primary has replicated the same configuration,
     /// after all earlier changes. `force_promote` skips the wait. Must run on the leader.
     pub async fn update(
@@ -35,65 +35,65 @@ impl Replication {
         configuration: Option<&ReplicateConfiguration>,
         force_promote: bool,
     ) -> Result<(), CallError> {
-        let nothing = ReplicateConfiguration::default();
-        let asked = configuration.or(force_promote.then_some(&nothing));
-        let asked = asked.ok_or_else(|| Rejection::invalid("config cannot be nil"))?;
-        self.refuse_topology(call, asked).await?;
-        if !force_promote && self.comes_from_elsewhere(call, asked).await? {
+        let empty = ReplicateConfiguration::default();
+        let config = configuration.or(force_promote.then_some(&empty));
+        let config = config.ok_or_else(|| Rejection::invalid("config cannot be nil"))?;
+        self.reject_topology(call, config).await?;
+        if !force_promote && self.wait_for_primary(call, config).await? {
             return Ok(());
         }
-        let (configuration, cluster_id) = (asked.encode_to_vec(), self.cluster.clone());
+        let (configuration, cluster_id) = (config.encode_to_vec(), self.cluster.clone());
         let command = BroadcastCommand::Replicate(UpdateReplication { configuration, cluster_id, force_promote });
-        let done = reply!(Reply::Broadcast(BroadcastReply::Replicated { .. }) => ());
-        self.metastore.propose(call, Command::Broadcast(command), done).await
+        let extract = reply!(Reply::Broadcast(BroadcastReply::Replicated { .. }) => ());
+        self.metastore.propose(call, Command::Broadcast(command), extract).await
     }
 
-    /// An operator who gets a success believes in a standby, but Milvus' CDC would never be given its work.
-    async fn refuse_topology(&self, call: &Call, asked: &ReplicateConfiguration) -> Result<(), CallError> {
-        if asked.cross_cluster_topology.is_empty() {
+    /// Rejects any topology. Success would suggest a working standby, but Milvus' CDC would never be given a task.
+    async fn reject_topology(&self, call: &Call, config: &ReplicateConfiguration) -> Result<(), CallError> {
+        if config.cross_cluster_topology.is_empty() {
             return Ok(());
         }
         let view = self.metastore.view(call).await?;
-        let objection = view.broadcasts().objection(asked, &self.cluster)?;
+        let rejection = view.broadcasts().validate_replicate_config(config, &self.cluster)?;
         let detail = "Roost does not support replication between clusters (CDC), as primary or as secondary".to_owned();
-        Err(objection.unwrap_or(Rejection::Unimplemented { detail }).into())
+        Err(rejection.unwrap_or(Rejection::Unimplemented { detail }).into())
     }
 
-    /// Returns false if this cluster is not a secondary, so that its configuration is set here.
-    async fn comes_from_elsewhere(&self, call: &Call, asked: &ReplicateConfiguration) -> Result<bool, CallError> {
-        let mut was_copy = false;
+    /// Waits until the primary has replicated `config`. Returns false if this cluster is not a secondary.
+    async fn wait_for_primary(&self, call: &Call, config: &ReplicateConfiguration) -> Result<bool, CallError> {
+        let mut was_secondary = false;
         loop {
-            let (row, objection) = {
+            let (row, rejection) = {
                 let view = self.metastore.view(call).await?;
                 let broadcasts = view.broadcasts();
-                (broadcasts.replication()?, broadcasts.objection(asked, &self.cluster)?)
+                (broadcasts.replication()?, broadcasts.validate_replicate_config(config, &self.cluster)?)
             };
             let Some(row) = row else { return Ok(false) };
-            if row.decoded()? == *asked {
-                return Ok(row.secondary || was_copy);
+            if row.decode_config()? == *config {
+                return Ok(row.secondary || was_secondary);
             }
             if !row.secondary {
                 return Ok(false);
             }
-            if let Some(objection) = objection {
-                return Err(objection.into());
+            if let Some(rejection) = rejection {
+                return Err(rejection.into());
             }
-            was_copy = true;
-            if Instant::now() + REPLICATION_LOOK >= call.deadline {
+            was_secondary = true;
+            if Instant::now() + POLL_INTERVAL >= call.deadline {
                 let detail = "the configuration has not come from the primary cluster yet".to_owned();
                 return Err(Rejection::Unavailable { detail }.into());
             }
-            tokio::time::sleep(REPLICATION_LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Reads behind a read barrier. Leaves out the tokens, which grant access to the other clusters.
-    pub async fn show(&self, call: &Call) -> Result<GetReplicateConfigurationResponse, CallError> {
+    /// Returns the configuration after a read barrier, without the tokens that grant access to the other clusters.
+    pub async fn get(&self, call: &Call) -> Result<GetReplicateConfigurationResponse, CallError> {
         let row = {
             let view = self.metastore.view(call).await?;
             view.broadcasts().replication()?
         };
-        let configuration = row.map(|row| row.decoded()).transpose()?.map(without_tokens);
+        let configuration = row.map(|row| row.decode_config()).transpose()?.map(without_tokens);
         Ok(GetReplicateConfigurationResponse { status: Some(common::Status::default()), configuration })
     }
 }

@@ -1,4 +1,4 @@
-//! Converts the requests of callers and nodes to commands for the log.
+//! Converts Broadcast and Ack requests to state machine commands.
 
 use std::collections::BTreeMap;
 
@@ -9,17 +9,17 @@ use roost_core::pb::messages::{
     AlterReplicateConfigMessageHeader, BroadcastHeader, Message, MessageType, ResourceKey as WireKey,
 };
 use roost_core::pb::streaming::{AckedCheckpoint, BroadcastAckRequest};
-use roost_core::state::broadcast::{Acked, ReplicatedUpdate, ResourceKey, Submit, message};
+use roost_core::state::broadcast::{AckBroadcast, ReplicatedUpdate, ResourceKey, SubmitBroadcast, message};
 
-/// Milvus writes numbers in properties in this base.
-const BASE: u32 = 36;
+/// The radix that Milvus uses for numbers in message properties.
+const RADIX: u32 = 36;
 
-/// Converts a message that is to be broadcast. Its header lists the recipients. The log assigns its id.
-pub(super) fn submission(message: Message) -> Result<Submit, Rejection> {
+/// Parses a message to broadcast. Its header lists the target vchannels; the state machine assigns its id.
+pub(super) fn parse_broadcast(message: Message) -> Result<SubmitBroadcast, Rejection> {
     let Message { payload, mut properties } = message;
     let message_type = properties.get(message::TYPE).and_then(|text| text.parse().ok());
     let message_type: i32 = message_type.ok_or_else(|| Rejection::invalid("the message has no type"))?;
-    // Its sender would report a job that does not exist.
+    // If this were accepted, the proxy would report an import job that does not exist.
     if message_type == i32::from(MessageType::Import) {
         let detail = "an import that a proxy starts by a broadcast is not served by Roost: use Milvus 2.6.14 or later";
         return Err(Rejection::invalid(detail));
@@ -27,7 +27,7 @@ pub(super) fn submission(message: Message) -> Result<Submit, Rejection> {
     let encoded = properties.remove(message::BROADCAST_HEADER);
     let encoded = encoded.ok_or_else(|| Rejection::invalid("the message has no broadcast header"))?;
     let header: BroadcastHeader =
-        message::decoded(&encoded).ok_or_else(|| Rejection::invalid("the broadcast header cannot be read"))?;
+        message::decode_header(&encoded).ok_or_else(|| Rejection::invalid("the broadcast header cannot be read"))?;
     if header.broadcast_id != 0 {
         let detail = format!("the message is broadcast {} already", header.broadcast_id);
         return Err(Rejection::invalid(detail));
@@ -39,7 +39,7 @@ pub(super) fn submission(message: Message) -> Result<Submit, Rejection> {
         let domain = domain.map_err(|_| Rejection::invalid("a resource key has an unknown domain"))?;
         Ok(ResourceKey { domain, key, shared })
     };
-    Ok(Submit {
+    Ok(SubmitBroadcast {
         message_type,
         payload,
         properties: properties.into_iter().collect(),
@@ -49,31 +49,31 @@ pub(super) fn submission(message: Message) -> Result<Submit, Rejection> {
     })
 }
 
-/// What a node has consumed.
+/// A node's report that it has consumed a broadcast message.
 #[derive(Debug, PartialEq)]
 pub(super) enum Acknowledgement {
-    /// The node's copy of a broadcast of this cluster.
-    Own(Acked),
-    /// The configuration of the other cluster, which arrived through a log.
+    /// A broadcast that originated in this cluster.
+    Local(AckBroadcast),
+    /// A replication configuration from the primary cluster, which arrived through a WAL.
     Replicated(ReplicatedUpdate),
-    /// Another change of the other cluster, which is ignored; with its type.
+    /// Any other change from the primary cluster, which is ignored. Holds the message type.
     Foreign(String),
 }
 
-/// Nodes of 2.6 send the copy itself; older ones send its id. `cluster` is the name of this cluster in configurations.
-pub(super) fn acknowledgement(request: BroadcastAckRequest, cluster: &str) -> Result<Acknowledgement, Rejection> {
+/// Milvus 2.6 nodes send the consumed message, older nodes only its id. `cluster` is this cluster's replication id.
+pub(super) fn parse_ack(request: BroadcastAckRequest, cluster: &str) -> Result<Acknowledgement, Rejection> {
     let Some(message) = request.message else {
         #[allow(deprecated, reason = "older nodes send nothing else")]
         let (id, vchannel) = (request.broadcast_id, request.vchannel);
         let checkpoints = vec![(vchannel, Vec::new())];
-        return Ok(Acknowledgement::Own(Acked { id: broadcast_id(id)?, checkpoints, finish: true }));
+        return Ok(Acknowledgement::Local(AckBroadcast { id: parse_broadcast_id(id)?, checkpoints, finish: true }));
     };
     let property = |key: &str| message.properties.get(key).map(String::as_str);
-    let header = property(message::BROADCAST_HEADER).and_then(message::decoded::<BroadcastHeader>);
+    let header = property(message::BROADCAST_HEADER).and_then(message::decode_header::<BroadcastHeader>);
     let header = header.ok_or_else(|| Rejection::invalid("the message has no broadcast header"))?;
     let vchannel = property(message::VCHANNEL).unwrap_or_default().to_owned();
     if property(message::REPLICATE_HEADER).is_some() {
-        return replicated(&message, header, vchannel, cluster);
+        return parse_replicated(&message, header, vchannel, cluster);
     }
     let checkpoint = AckedCheckpoint {
         last_confirmed_message_id: last_confirmed(&message),
@@ -81,24 +81,24 @@ pub(super) fn acknowledgement(request: BroadcastAckRequest, cluster: &str) -> Re
         message_id: message.id,
     };
     let checkpoints = vec![(vchannel, checkpoint.encode_to_vec())];
-    Ok(Acknowledgement::Own(Acked { id: broadcast_id(header.broadcast_id)?, checkpoints, finish: true }))
+    Ok(Acknowledgement::Local(AckBroadcast { id: parse_broadcast_id(header.broadcast_id)?, checkpoints, finish: true }))
 }
 
-/// Converts a message of the other cluster. Its broadcast id does not refer to a broadcast of this cluster.
-fn replicated(
+/// Parses a message replicated from another cluster. Its broadcast id does not refer to a local broadcast.
+fn parse_replicated(
     message: &ImmutableMessage,
     header: BroadcastHeader,
     vchannel: String,
     cluster: &str,
 ) -> Result<Acknowledgement, Rejection> {
-    let kind = kind_of(message);
+    let kind = message_type(message);
     if kind != Some(MessageType::AlterReplicateConfig) {
-        // A rejection would stop the node: it repeats an acknowledgement for ever, and reads nothing meanwhile.
+        // A rejection would stall the node, which retries an ack forever and consumes nothing meanwhile.
         return Ok(Acknowledgement::Foreign(kind.map_or("unknown", |kind| kind.as_str_name()).to_owned()));
     }
-    let own = message.properties.get(message::HEADER).map(String::as_str);
-    let own = own.and_then(message::decoded::<AlterReplicateConfigMessageHeader>);
-    let configuration = own.and_then(|own| own.replicate_configuration);
+    let config_header = message.properties.get(message::HEADER).map(String::as_str);
+    let config_header = config_header.and_then(message::decode_header::<AlterReplicateConfigMessageHeader>);
+    let configuration = config_header.and_then(|config_header| config_header.replicate_configuration);
     let configuration = configuration.ok_or_else(|| Rejection::invalid("the message has no configuration"))?;
     Ok(Acknowledgement::Replicated(ReplicatedUpdate {
         broadcast_id: header.broadcast_id,
@@ -109,25 +109,25 @@ fn replicated(
     }))
 }
 
-pub(super) fn kind_of(message: &ImmutableMessage) -> Option<MessageType> {
+pub(super) fn message_type(message: &ImmutableMessage) -> Option<MessageType> {
     MessageType::try_from(message.properties.get(message::TYPE)?.parse::<i32>().ok()?).ok()
 }
 
-fn broadcast_id(id: u64) -> Result<i64, Rejection> {
+fn parse_broadcast_id(id: u64) -> Result<i64, Rejection> {
     i64::try_from(id).map_err(|_| Rejection::invalid(format!("invalid broadcast id: {id}")))
 }
 
 fn last_confirmed(message: &ImmutableMessage) -> Option<MessageId> {
-    if message.properties.contains_key(message::LAST_CONFIRMED_IS_OWN) {
+    if message.properties.contains_key(message::LAST_CONFIRMED_IS_SELF) {
         return message.id.clone();
     }
     let id = message.properties.get(message::LAST_CONFIRMED)?.clone();
-    let wal = message.id.as_ref().map_or(WalName::Unknown.into(), |own| own.wal_name);
+    let wal = message.id.as_ref().map_or(WalName::Unknown.into(), |message_id| message_id.wal_name);
     Some(MessageId { id, wal_name: wal })
 }
 
 fn time_tick(properties: &BTreeMap<String, String>) -> Option<u64> {
-    u64::from_str_radix(properties.get(message::TIME_TICK)?, BASE).ok()
+    u64::from_str_radix(properties.get(message::TIME_TICK)?, RADIX).ok()
 }
 
 #[cfg(test)]
@@ -139,7 +139,7 @@ mod tests {
     fn message(header: &BroadcastHeader) -> Message {
         let properties = [
             (message::TYPE, "5".to_owned()),
-            (message::BROADCAST_HEADER, message::encoded(header)),
+            (message::BROADCAST_HEADER, message::encode_header(header)),
             (message::VCHANNEL, "stale".to_owned()),
             ("own", "kept".to_owned()),
         ];
@@ -156,34 +156,34 @@ mod tests {
             resource_keys: vec![key],
             ack_sync_up: true,
         };
-        let submit = submission(message(&header)).unwrap();
+        let submit = parse_broadcast(message(&header)).unwrap();
         assert_eq!((submit.message_type, submit.vchannels.len(), submit.ack_sync_up), (5, 2, true));
         assert_eq!(submit.keys, [ResourceKey::collection("default", "c")]);
         let kept = [("_t".to_owned(), "5".to_owned()), ("own".to_owned(), "kept".to_owned())];
         assert_eq!(submit.properties, kept);
         let again = BroadcastHeader { broadcast_id: 7, ..header.clone() };
-        assert!(submission(message(&again)).is_err());
+        assert!(parse_broadcast(message(&again)).is_err());
         let mut bare = message(&header);
         bare.properties.remove(message::BROADCAST_HEADER);
-        assert!(submission(bare).is_err());
+        assert!(parse_broadcast(bare).is_err());
         let mut noise = message(&header);
         noise.properties.insert(message::BROADCAST_HEADER.into(), "noise".into());
-        assert!(submission(noise).is_err());
+        assert!(parse_broadcast(noise).is_err());
         let mut untyped = message(&header);
         untyped.properties.insert(message::TYPE.into(), "x".into());
-        assert!(submission(untyped).is_err());
+        assert!(parse_broadcast(untyped).is_err());
     }
 
     #[test]
-    fn an_import_is_no_broadcast_of_a_caller() {
+    fn import_broadcasts_are_rejected() {
         let mut import = message(&BroadcastHeader { vchannels: vec!["a".into()], ..Default::default() });
         import.properties.insert(message::TYPE.into(), i32::from(MessageType::Import).to_string());
-        assert!(submission(import).unwrap_err().reason().contains("2.6.14"));
+        assert!(parse_broadcast(import).unwrap_err().reason().contains("2.6.14"));
     }
 
-    fn acked(request: BroadcastAckRequest) -> Acked {
-        match acknowledgement(request, "own").unwrap() {
-            Acknowledgement::Own(acked) => acked,
+    fn parse_local_ack(request: BroadcastAckRequest) -> AckBroadcast {
+        match parse_ack(request, "own").unwrap() {
+            Acknowledgement::Local(parse_local_ack) => parse_local_ack,
             other => panic!("{other:?}"),
         }
     }
@@ -193,20 +193,20 @@ mod tests {
         let header = BroadcastHeader { broadcast_id: 300, ..Default::default() };
         let Message { payload, mut properties } = message(&header);
         properties.insert(message::TIME_TICK.into(), "zz".into());
-        properties.insert(message::LAST_CONFIRMED_IS_OWN.into(), String::new());
+        properties.insert(message::LAST_CONFIRMED_IS_SELF.into(), String::new());
         let id = Some(MessageId { id: "m".into(), wal_name: 4 });
         let copy = ImmutableMessage { id: id.clone(), payload, properties };
-        let ack = acked(BroadcastAckRequest { message: Some(copy), ..Default::default() });
+        let ack = parse_local_ack(BroadcastAckRequest { message: Some(copy), ..Default::default() });
         let found = AckedCheckpoint::decode(ack.checkpoints[0].1.as_slice()).unwrap();
         assert_eq!((ack.id, ack.checkpoints[0].0.as_str(), ack.finish), (300, "stale", true));
         let expected = AckedCheckpoint { message_id: id.clone(), last_confirmed_message_id: id, time_tick: 35 * 37 };
         assert_eq!(found, expected);
         #[allow(deprecated)]
         let old = BroadcastAckRequest { broadcast_id: 7, vchannel: "v".into(), message: None };
-        assert_eq!(acked(old).checkpoints, [("v".to_owned(), Vec::new())]);
+        assert_eq!(parse_local_ack(old).checkpoints, [("v".to_owned(), Vec::new())]);
         let strange = BroadcastHeader { broadcast_id: u64::MAX, ..Default::default() };
         let copy = ImmutableMessage { id: None, payload: vec![], properties: message(&strange).properties };
-        assert!(acknowledgement(BroadcastAckRequest { message: Some(copy), ..Default::default() }, "own").is_err());
+        assert!(parse_ack(BroadcastAckRequest { message: Some(copy), ..Default::default() }, "own").is_err());
     }
 
     #[test]
@@ -216,7 +216,7 @@ mod tests {
         properties.insert(message::REPLICATE_HEADER.into(), String::new());
         let copy = ImmutableMessage { id: None, payload, properties };
         let asked = |copy: &ImmutableMessage| {
-            acknowledgement(BroadcastAckRequest { message: Some(copy.clone()), ..Default::default() }, "own")
+            parse_ack(BroadcastAckRequest { message: Some(copy.clone()), ..Default::default() }, "own")
         };
         assert_eq!(asked(&copy), Ok(Acknowledgement::Foreign("CreateCollection".into())));
         let mut told = copy;
@@ -227,7 +227,7 @@ mod tests {
             replicate_configuration: Some(configuration.clone()),
             ..Default::default()
         };
-        told.properties.insert(message::HEADER.into(), message::encoded(&own));
+        told.properties.insert(message::HEADER.into(), message::encode_header(&own));
         let expected = ReplicatedUpdate {
             broadcast_id: 300,
             configuration: configuration.encode_to_vec(),

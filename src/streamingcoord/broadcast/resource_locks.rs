@@ -1,29 +1,29 @@
-//! The order of conflicting broadcasts, in memory. It follows the same rule as `state/broadcast/lock.rs`. It is updated
-//! with each task, so that finding the next one does not depend on the number of waiting tasks.
+//! In-memory lock queues that order conflicting broadcasts, by the same rule as `state/broadcast/lock.rs`. They are
+//! updated incrementally, so the cost of finding the next ready task does not grow with the number of waiting tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use roost_core::pb::store;
 
 /// The domain and key of a resource.
-type Name = (u32, String);
+type ResourceId = (u32, String);
 
 /// A queue of broadcasts for each resource.
 #[derive(Debug, Default)]
 pub(super) struct ResourceLocks {
-    queues: BTreeMap<Name, Queue>,
+    queues: BTreeMap<ResourceId, Queue>,
     tasks: BTreeMap<i64, Task>,
     ready: BTreeSet<i64>,
 }
 
 #[derive(Debug)]
 struct Task {
-    keys: Vec<(Name, bool)>,
-    /// The number of resources for which other tasks are ahead.
-    missing: usize,
+    keys: Vec<(ResourceId, bool)>,
+    /// The number of locks that the task has not been granted yet.
+    locks_needed: usize,
 }
 
-/// Task ids, and whether the task shares the resource.
+/// The holders and waiters of one resource. Both map a task id to whether its lock is shared.
 #[derive(Debug, Default)]
 struct Queue {
     holders: BTreeMap<i64, bool>,
@@ -35,9 +35,9 @@ impl Queue {
     fn admit(&mut self) -> Vec<i64> {
         let mut admitted = Vec::new();
         while let Some(first) = self.waiting.first_entry() {
-            let alone = self.holders.is_empty();
-            let shares = *first.get() && self.holders.values().next().is_some_and(|shared| *shared);
-            if !alone && !shares {
+            let is_free = self.holders.is_empty();
+            let can_share = *first.get() && self.holders.values().next().is_some_and(|shared| *shared);
+            if !is_free && !can_share {
                 break;
             }
             let (id, shared) = first.remove_entry();
@@ -51,17 +51,17 @@ impl Queue {
 impl ResourceLocks {
     /// Adds a pending task. Tasks must be added in the order of their ids.
     pub(super) fn insert(&mut self, row: &store::BroadcastTask) {
-        let keys: Vec<(Name, bool)> =
+        let keys: Vec<(ResourceId, bool)> =
             row.locks().iter().map(|key| ((key.domain, key.key.clone()), key.shared)).collect();
-        self.tasks.insert(row.id, Task { missing: keys.len(), keys: keys.clone() });
+        self.tasks.insert(row.id, Task { locks_needed: keys.len(), keys: keys.clone() });
         if keys.is_empty() {
             self.ready.insert(row.id);
         }
-        for (name, shared) in keys {
-            let queue = self.queues.entry(name).or_default();
+        for (resource, shared) in keys {
+            let queue = self.queues.entry(resource).or_default();
             queue.waiting.insert(row.id, shared);
             let admitted = queue.admit();
-            self.granted(admitted);
+            self.record_grants(admitted);
         }
     }
 
@@ -69,23 +69,23 @@ impl ResourceLocks {
     pub(super) fn remove(&mut self, id: i64) {
         self.ready.remove(&id);
         let Some(task) = self.tasks.remove(&id) else { return };
-        for (name, _) in task.keys {
-            let Some(queue) = self.queues.get_mut(&name) else { continue };
+        for (resource, _) in task.keys {
+            let Some(queue) = self.queues.get_mut(&resource) else { continue };
             queue.holders.remove(&id);
             queue.waiting.remove(&id);
             let admitted = queue.admit();
             if queue.holders.is_empty() {
-                self.queues.remove(&name);
+                self.queues.remove(&resource);
             }
-            self.granted(admitted);
+            self.record_grants(admitted);
         }
     }
 
-    fn granted(&mut self, ids: Vec<i64>) {
+    fn record_grants(&mut self, ids: Vec<i64>) {
         for id in ids {
             if let Some(task) = self.tasks.get_mut(&id) {
-                task.missing = task.missing.saturating_sub(1);
-                if task.missing == 0 {
+                task.locks_needed = task.locks_needed.saturating_sub(1);
+                if task.locks_needed == 0 {
                     self.ready.insert(id);
                 }
             }
@@ -131,7 +131,7 @@ mod tests {
     }
 
     proptest! {
-        /// A task is ready if no earlier one conflicts with it, whatever was removed in whatever order.
+        /// A task is ready if no earlier task conflicts with it, regardless of the order of removals.
         #[test]
         fn the_order_matches_the_replicated_state(
             tasks in proptest::collection::vec(proptest::collection::vec((0_u32..3, any::<bool>()), 0..3), 1..12),

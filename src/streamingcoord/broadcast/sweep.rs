@@ -7,22 +7,22 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::config::{self, LiveConfig};
 use roost_core::pb::store::BroadcastState;
-use roost_core::state::limits::MAX_NAMED_BROADCASTS;
+use roost_core::state::limits::MAX_BROADCAST_BATCH;
 use roost_core::state::{BroadcastCommand, Command};
 
 /// Periodically deletes old broadcasts while this node leads.
-pub struct Sweeper {
+pub struct BroadcastSweeper {
     pub config: LiveConfig,
 }
 
 #[tonic::async_trait]
-impl LeaderTask for Sweeper {
+impl LeaderTask for BroadcastSweeper {
     fn name(&self) -> &'static str {
         "broadcast sweeper"
     }
 
     async fn run(&self, leader: &Leader) {
-        let mut changes = self.config.changes();
+        let mut changes = self.config.subscribe();
         loop {
             if let Err(error) = self.clean(leader).await {
                 tracing::warn!(term = leader.term(), %error, "could not delete old broadcasts; retrying");
@@ -33,13 +33,13 @@ impl LeaderTask for Sweeper {
     }
 }
 
-impl Sweeper {
+impl BroadcastSweeper {
     async fn clean(&self, leader: &Leader) -> Result<(), CallError> {
         let mut after = None;
         loop {
-            let (old, last) = self.old(leader, after)?;
-            if !old.is_empty() {
-                let command = Command::Broadcast(BroadcastCommand::Sweep { ids: old });
+            let (expired, last) = self.find_expired(leader, after)?;
+            if !expired.is_empty() {
+                let command = Command::Broadcast(BroadcastCommand::Sweep { ids: expired });
                 leader.propose(command).await?;
             }
             if last.is_none() {
@@ -50,23 +50,23 @@ impl Sweeper {
         }
     }
 
-    /// Returns the old broadcasts of the next page, and the last id on that page.
-    fn old(&self, leader: &Leader, after: Option<i64>) -> io::Result<(Vec<i64>, Option<i64>)> {
+    /// Returns the broadcasts to delete from the next page, and the last id on that page.
+    fn find_expired(&self, leader: &Leader, after: Option<i64>) -> io::Result<(Vec<i64>, Option<i64>)> {
         let view = leader.view()?;
         let (broadcasts, now_ms) = (view.broadcasts(), view.clock_ms()?);
-        let config::Broadcast { tombstone_max_count, tombstone_lifetime_ms, .. } = self.config.get().broadcast;
-        let mut too_many = broadcasts.totals()?.tombstones.saturating_sub(tombstone_max_count);
-        let ids = broadcasts.ids(BroadcastState::Tombstone, after, MAX_NAMED_BROADCASTS)?;
+        let config::BroadcastConfig { tombstone_max_count, tombstone_lifetime_ms, .. } = self.config.get().broadcast;
+        let mut excess = broadcasts.totals()?.tombstones.saturating_sub(tombstone_max_count);
+        let ids = broadcasts.ids(BroadcastState::Tombstone, after, MAX_BROADCAST_BATCH)?;
         let last = ids.last().copied();
-        let mut old = Vec::new();
+        let mut expired = Vec::new();
         for id in ids {
             let Some(row) = broadcasts.task(id)? else { continue };
-            if too_many > 0 || now_ms.saturating_sub(row.tombstone_ms) > tombstone_lifetime_ms {
-                too_many = too_many.saturating_sub(1);
-                old.push(id);
+            if excess > 0 || now_ms.saturating_sub(row.tombstone_ms) > tombstone_lifetime_ms {
+                excess = excess.saturating_sub(1);
+                expired.push(id);
             }
         }
-        Ok((old, last))
+        Ok((expired, last))
     }
 }
 
@@ -76,9 +76,9 @@ mod tests {
 
     use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
     use roost_core::cluster::proposer::Proposer;
-    use roost_core::state::broadcast::{Acked, Submit};
+    use roost_core::state::broadcast::{AckBroadcast, SubmitBroadcast};
     use roost_core::state::{BroadcastReply, Reply};
-    use roost_core::testing::SoloReplica;
+    use roost_core::testing::SoloRaftNode;
 
     use super::*;
 
@@ -93,14 +93,14 @@ mod tests {
 
     /// Returns a leader with six broadcasts, of which 0 to 4 are finished, and their ids.
     async fn six_broadcasts() -> (Leader, Vec<i64>) {
-        let replica = SoloReplica::new();
+        let raft = SoloRaftNode::new();
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
-        clock.settled_for(1);
-        replica.lead(1);
-        let proposer = Proposer::new(replica.clone(), clock);
+        clock.mark_verified(1);
+        raft.lead(1);
+        let proposer = Proposer::new(raft.clone(), clock);
         let mut ids = Vec::new();
         for _ in 0..6 {
-            let submit = Submit {
+            let submit = SubmitBroadcast {
                 message_type: 5,
                 payload: Vec::new(),
                 properties: Vec::new(),
@@ -116,12 +116,12 @@ mod tests {
         for &id in &ids[..5] {
             propose(&proposer, BroadcastCommand::Begin { ids: vec![id] }).await;
             let checkpoints = vec![(VCHANNEL.to_owned(), Vec::new())];
-            propose(&proposer, BroadcastCommand::Acked(Acked { id, checkpoints, finish: true })).await;
+            propose(&proposer, BroadcastCommand::Acked(AckBroadcast { id, checkpoints, finish: true })).await;
         }
         (Leader::new(proposer, 1), ids)
     }
 
-    fn left(leader: &Leader) -> Vec<i64> {
+    fn remaining_ids(leader: &Leader) -> Vec<i64> {
         let rows = leader.view().unwrap().broadcasts().tasks(None, usize::MAX).unwrap();
         rows.into_iter().map(|row| row.id).collect()
     }
@@ -129,14 +129,14 @@ mod tests {
     #[tokio::test]
     async fn excess_broadcasts_are_deleted_when_the_limit_falls_and_pending_ones_stay() {
         let (leader, ids) = six_broadcasts().await;
-        let sweeper = Sweeper { config: LiveConfig::default() };
+        let sweeper = BroadcastSweeper { config: LiveConfig::default() };
         sweeper.clean(&leader).await.unwrap();
-        assert_eq!(left(&leader), ids);
+        assert_eq!(remaining_ids(&leader), ids);
         let lowered = async {
             let mut lower = config::Config::default();
             lower.broadcast.tombstone_max_count = 2;
             sweeper.config.replace(lower);
-            while left(&leader) != ids[3..] {
+            while remaining_ids(&leader) != ids[3..] {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };

@@ -1,13 +1,13 @@
-//! Time ticks in the properties of messages.
+//! Encodes time ticks for WAL message properties.
 
-/// Returns the property that makes a node give the message a tick from this time on. A node's ticks come from
-/// timestamps that it has fetched earlier, so they may be behind the oracle.
+/// Returns the barrier time tick property, which makes a node give the message a tick of at least `ts`. A node draws
+/// its ticks from prefetched timestamps, so they may lag behind the oracle.
 pub fn barrier(ts: u64) -> (String, String) {
-    ("_btt".to_owned(), in_base_36(ts))
+    ("_btt".to_owned(), format_base36(ts))
 }
 
 /// Formats a number as Milvus does in the properties of messages.
-pub fn in_base_36(mut number: u64) -> String {
+pub fn format_base36(mut number: u64) -> String {
     const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
     let mut digits = Vec::new();
     loop {

@@ -1,4 +1,4 @@
-//! Lets the other coordinators write to the logs.
+//! Lets the other coordinators write to the WALs.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,85 +7,84 @@ use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
 use roost_core::cluster::metastore::reply;
-use roost_core::cluster::replica;
+use roost_core::cluster::raft_node;
 use roost_core::error::Rejection;
-use roost_core::nodes::streaming::Nodes;
+use roost_core::nodes::streaming::StreamingNodeClients;
 use roost_core::pb::messages::Message;
 use roost_core::pb::streaming::ProduceMessageResponseResult;
 use roost_core::process::backoff::Backoff;
-use roost_core::state::broadcast::Submit;
+use roost_core::state::broadcast::SubmitBroadcast;
 use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply};
-use roost_core::trace::{self, Phase};
+use roost_core::trace::{self, CallPhase};
 
-use super::producers::Producers;
-use super::progress::Results;
+use super::producer_pool::ProducerPool;
+use super::progress::AppendResults;
 use super::service::BroadcastService;
 
-/// Pauses between the attempts of an append. A planned move takes some milliseconds, and a fail-over seconds.
+/// Backoff between append attempts. A planned channel move takes milliseconds, a failover seconds.
 const APPEND_RETRY_MIN: Duration = Duration::from_millis(5);
 const APPEND_RETRY_MAX: Duration = Duration::from_millis(200);
 
 /// Appends messages to vchannels; cheap to clone.
 #[derive(Clone)]
-pub struct LogWriter {
+pub struct WalWriter {
     pub service: BroadcastService,
-    pub nodes: Arc<Nodes>,
+    pub nodes: Arc<StreamingNodeClients>,
 }
 
-impl LogWriter {
-    /// Sends one message to several vchannels. Returns the nodes' answers when all vchannels have it. Must run on the
-    /// leader.
-    pub async fn broadcast(&self, call: &Call, submit: Submit) -> Result<Results, CallError> {
+impl WalWriter {
+    /// Sends one message to several vchannels and waits for all append results. Must run on the leader.
+    pub async fn broadcast(&self, call: &Call, submit: SubmitBroadcast) -> Result<AppendResults, CallError> {
         let channels = submit.vchannels.len();
         let command = Command::Broadcast(BroadcastCommand::Submit(submit));
-        let submitted = reply!(Reply::Broadcast(BroadcastReply::Submitted { id }) => id);
-        let id = self.service.metastore.propose(call, command, submitted).await?;
-        self.service.results(id, channels, call.answer_by()).await
+        let extract = reply!(Reply::Broadcast(BroadcastReply::Submitted { id }) => id);
+        let id = self.service.metastore.propose(call, command, extract).await?;
+        self.service.wait_for_results(id, channels, call.reply_deadline()).await
     }
 
-    /// Appends a message to one vchannel, and follows the channel to its next owners until the call's time is up. The
-    /// message may reach the log more than once, also after an error. Must run on the leader.
+    /// Appends a message to one vchannel, retrying across owner changes until the call's deadline. The message may
+    /// reach the WAL more than once, even if an error is returned. Must run on the leader.
     pub async fn append(
         &self,
         call: &Call,
         vchannel: &str,
         message: Message,
     ) -> Result<ProduceMessageResponseResult, CallError> {
-        let mut leadership = self.service.replica.leadership();
-        let seen = *leadership.borrow_and_update();
-        if !seen.is_self {
-            return Err(CallError::Retry(replica::Error::NotLeader));
+        let mut leadership = self.service.raft.leadership();
+        let initial = *leadership.borrow_and_update();
+        if !initial.is_self {
+            return Err(CallError::Retry(raft_node::RaftNodeError::NotLeader));
         }
-        let leader = Leader::new(self.service.metastore.proposer().clone(), seen.term);
-        let producers = Producers::new(leader, self.nodes.clone());
+        let leader = Leader::new(self.service.metastore.proposer().clone(), initial.term);
+        let producers = ProducerPool::new(leader, self.nodes.clone());
         tokio::select! {
-            appended = append_until(call.deadline, &producers, vchannel, &message) => Ok(appended?),
-            _ = leadership.wait_for(|now| *now != seen) => Err(CallError::Retry(replica::Error::NotLeader)),
+            result = append_with_retry(call.deadline, &producers, vchannel, &message) => Ok(result?),
+            _ = leadership.wait_for(|current| *current != initial) => Err(CallError::Retry(raft_node::RaftNodeError::NotLeader)),
         }
     }
 }
 
-async fn append_until(
+async fn append_with_retry(
     deadline: Instant,
-    producers: &Producers,
+    producers: &ProducerPool,
     vchannel: &str,
     message: &Message,
 ) -> Result<ProduceMessageResponseResult, Rejection> {
-    let _phase = trace::enter(Phase::Wal);
+    let _phase = trace::enter(CallPhase::Wal);
     let mut backoff = Backoff::new(APPEND_RETRY_MIN, APPEND_RETRY_MAX);
     loop {
         let error = tokio::select! {
             biased;
-            // A node that hangs never says that it has lost the channel.
-            error = producers.moved(vchannel) => error,
-            appended = producers.append(vchannel, message.clone()) => match appended {
+            // A hung node never reports that it has lost the channel.
+            error = producers.wait_for_owner_change(vchannel) => error,
+            result = producers.append(vchannel, message.clone()) => match result {
                 Ok(result) => return Ok(result),
                 Err(error) => error,
             },
         };
-        if error.is_final() || Instant::now() + backoff.peek() >= deadline {
+        if error.is_permanent() || Instant::now() + backoff.peek() >= deadline {
             return Err(Rejection::Unavailable { detail: error.to_string() });
         }
-        tokio::time::sleep(backoff.pause()).await;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Tells clients which node has which channel. Every node answers, from the state that it has applied.
+//! Assignment discovery: tells clients which node owns which channel. Every member serves it from its applied state.
 //!
 //! - `assignments`: the latest assignments, encoded once for all listeners;
 //! - `reports`: unavailable channels that clients report, in flight to the leader;
@@ -12,6 +12,6 @@ mod reports;
 mod service;
 mod stream;
 
-pub use assignments::{Assignments, Published, listener_series};
-pub use reports::Reports;
+pub use assignments::{AssignmentPublisher, PublishedAssignments, listener_series};
+pub use reports::ErrorReportQueue;
 pub use service::DiscoveryService;

@@ -1,5 +1,5 @@
-//! Channels that clients report as unavailable, each with its term. Each term is reported to the leader once, and the
-//! leader assigns the channel to another node. The number of channels bounds the queue of reports.
+//! Forwards clients' reports of unavailable channels to the leader, which then reassigns them. Each channel term is
+//! reported once, so the queue is bounded by the number of channels.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,21 +11,21 @@ use roost_core::limits;
 use roost_core::pb::streaming::{PChannelInfo, ReportAssignmentErrorRequest};
 use roost_core::process::backoff::Backoff;
 use roost_core::process::shutdown::Shutdown;
-use roost_core::state::limits::MAX_PCHANNEL_ORDERS;
+use roost_core::state::limits::MAX_PCHANNEL_BATCH;
 use tokio::sync::Notify;
 
 use crate::balancer::Balancer;
-use crate::service::refused;
+use crate::service::to_status;
 use std::time::Duration;
 
-/// Pause before a report is resent to the leader; doubles from the first to the second.
+/// Exponential backoff before a report is resent to the leader.
 const ASSIGNMENT_REPORT_RETRY_MIN: Duration = Duration::from_millis(50);
 const ASSIGNMENT_REPORT_RETRY_MAX: Duration = Duration::from_secs(3);
 
 /// Queue of reports, deduplicated by channel and term.
-pub struct Reports {
+pub struct ErrorReportQueue {
     balancer: Arc<Balancer>,
-    book: Mutex<ReportedTerms>,
+    terms: Mutex<ReportedTerms>,
     wake: Notify,
 }
 
@@ -33,29 +33,29 @@ pub struct Reports {
 #[derive(Debug, Default)]
 struct ReportedTerms {
     /// The latest term that was reported or is waiting to be reported.
-    known: BTreeMap<String, i64>,
-    waiting: BTreeMap<String, i64>,
+    latest: BTreeMap<String, i64>,
+    queued: BTreeMap<String, i64>,
 }
 
-impl Reports {
+impl ErrorReportQueue {
     pub fn new(balancer: Arc<Balancer>) -> Arc<Self> {
-        Arc::new(Reports { balancer, book: Mutex::default(), wake: Notify::new() })
+        Arc::new(ErrorReportQueue { balancer, terms: Mutex::default(), wake: Notify::new() })
     }
 
     /// Queues a listener's report. Reports on past terms and repeated reports are dropped.
-    pub fn take(&self, report: &ReportAssignmentErrorRequest, source: &str) {
+    pub fn enqueue(&self, report: &ReportAssignmentErrorRequest, source: &str) {
         let Some(channel) = &report.pchannel else { return };
-        // If the tables cannot be read, the host stops the node.
-        let located = self.balancer.latest_wal_located(&channel.name).ok().flatten();
-        if located.is_none_or(|(_, term)| term != channel.term) {
+        // A read error can be ignored here, because the Raft host then stops the node.
+        let location = self.balancer.latest_wal_located(&channel.name).ok().flatten();
+        if location.is_none_or(|(_, term)| term != channel.term) {
             return;
         }
-        let mut book = self.book.lock();
-        if book.known.get(&channel.name).is_some_and(|known| *known >= channel.term) {
+        let mut terms = self.terms.lock();
+        if terms.latest.get(&channel.name).is_some_and(|latest| *latest >= channel.term) {
             return;
         }
-        book.known.insert(channel.name.clone(), channel.term);
-        book.waiting.insert(channel.name.clone(), channel.term);
+        terms.latest.insert(channel.name.clone(), channel.term);
+        terms.queued.insert(channel.name.clone(), channel.term);
         let error = report.err.as_ref();
         tracing::warn!(
             pchannel = channel.name,
@@ -68,23 +68,23 @@ impl Reports {
     }
 
     /// Sends queued reports to the leader until `shutdown` is requested.
-    pub async fn send(self: Arc<Self>, shutdown: Shutdown) {
+    pub async fn run(self: Arc<Self>, shutdown: Shutdown) {
         tokio::select! {
             _ = shutdown.requested() => {}
-            () = self.send_all() => {}
+            () = self.send_loop() => {}
         }
     }
 
-    async fn send_all(&self) {
+    async fn send_loop(&self) {
         let mut backoff = Backoff::new(ASSIGNMENT_REPORT_RETRY_MIN, ASSIGNMENT_REPORT_RETRY_MAX);
         loop {
             self.wake.notified().await;
-            while let Some(lost) = self.next() {
+            while let Some(lost) = self.next_batch() {
                 let call = Call {
                     request: None,
                     principal: String::new(),
                     source: "assignment listeners".to_owned(),
-                    deadline: Instant::now() + limits::CALL_TIME_DEFAULT,
+                    deadline: Instant::now() + limits::CALL_TIMEOUT_DEFAULT,
                 };
                 let info =
                     |(name, term): &(String, i64)| PChannelInfo { name: name.clone(), term: *term, access_mode: 0 };
@@ -92,32 +92,32 @@ impl Reports {
                 match self.balancer.mark_as_unavailable(&call, &channels).await {
                     Ok(()) => backoff.reset(),
                     Err(failure) => {
-                        let (error, channels) = (refused(failure), lost.len());
+                        let (error, channels) = (to_status(failure), lost.len());
                         tracing::warn!(
                             error = error.message(),
                             channels,
                             "could not send reports to the leader; retrying"
                         );
-                        self.again(lost);
-                        tokio::time::sleep(backoff.pause()).await;
+                        self.requeue(lost);
+                        tokio::time::sleep(backoff.next_delay()).await;
                     }
                 }
             }
         }
     }
 
-    fn next(&self) -> Option<Vec<(String, i64)>> {
-        let mut book = self.book.lock();
-        let names: Vec<String> = book.waiting.keys().take(MAX_PCHANNEL_ORDERS).cloned().collect();
-        let lost: Vec<_> = names.into_iter().filter_map(|name| book.waiting.remove_entry(&name)).collect();
+    fn next_batch(&self) -> Option<Vec<(String, i64)>> {
+        let mut terms = self.terms.lock();
+        let names: Vec<String> = terms.queued.keys().take(MAX_PCHANNEL_BATCH).cloned().collect();
+        let lost: Vec<_> = names.into_iter().filter_map(|name| terms.queued.remove_entry(&name)).collect();
         (!lost.is_empty()).then_some(lost)
     }
 
     /// Queues reports again, unless a newer one for the channel has arrived meanwhile.
-    fn again(&self, lost: Vec<(String, i64)>) {
-        let mut book = self.book.lock();
+    fn requeue(&self, lost: Vec<(String, i64)>) {
+        let mut terms = self.terms.lock();
         for (channel, term) in lost {
-            book.waiting.entry(channel).or_insert(term);
+            terms.queued.entry(channel).or_insert(term);
         }
     }
 }

@@ -11,14 +11,14 @@ use futures::Stream;
 use futures::future::BoxFuture;
 use http_body::Body as HttpBody;
 use roost_core::cluster::call::Call;
-use roost_core::cluster::method_table::{Api, MethodTable, Row};
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_core::cluster::raft_node::RaftNode;
 use roost_core::cluster::retry;
 use roost_core::limits;
 use roost_core::pb::streaming::{
     AssignmentDiscoverRequest, UpdateReplicateConfigurationRequest, UpdateReplicateConfigurationResponse,
 };
-use roost_core::rpc::encoded::EncodedCodec;
+use roost_core::rpc::encoded::PassthroughCodec;
 use tonic::body::Body;
 use tonic::codec::Streaming;
 use tonic::codegen::StdError;
@@ -27,12 +27,12 @@ use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 use tower::Service;
 
-use super::assignments::Assignments;
-use super::reports::Reports;
-use super::stream::Listener;
+use super::assignments::AssignmentPublisher;
+use super::reports::ErrorReportQueue;
+use super::stream::AssignmentListener;
 use crate::balancer::Balancer;
-use crate::broadcast::{self, Replication};
-use crate::service::{PolicyApi, refused};
+use crate::broadcast::{self, ReplicationApi};
+use crate::service::{BalancePolicyApi, to_status};
 
 /// Maximum size of a listener's message: a channel's name and why it failed.
 const ASSIGNMENT_REQUEST_BYTES_MAX: usize = 64 << 10;
@@ -41,18 +41,18 @@ const DISCOVER: &str = "/milvus.proto.streaming.StreamingCoordAssignmentService/
 const UPDATE_POLICY: &str = "/milvus.proto.streaming.StreamingCoordAssignmentService/UpdateWALBalancePolicy";
 const UPDATE_REPLICATION: &str = "/milvus.proto.streaming.StreamingCoordAssignmentService/UpdateReplicateConfiguration";
 const BUFFER_BYTES: usize = 1 << 10;
-/// Bytes written to the connection at once: the assignments of some hundred channels.
+/// Bytes per write to the connection, enough for the assignments of a few hundred channels.
 const WRITE_BYTES: usize = 32 << 10;
 
 /// The service; cheap to clone.
 #[derive(Clone)]
 pub struct DiscoveryService {
-    pub replica: Arc<dyn Replica>,
-    pub assignments: Arc<Assignments>,
+    pub raft: Arc<dyn RaftNode>,
+    pub assignments: Arc<AssignmentPublisher>,
     pub balancer: Arc<Balancer>,
-    pub reports: Arc<Reports>,
-    pub policy: PolicyApi,
-    pub replication: Replication,
+    pub reports: Arc<ErrorReportQueue>,
+    pub policy: BalancePolicyApi,
+    pub replication: ReplicationApi,
 }
 
 type Responses = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
@@ -63,16 +63,16 @@ impl DiscoveryService {
         &self,
         request: Request<Streaming<AssignmentDiscoverRequest>>,
     ) -> Result<Response<Responses>, Status> {
-        let call = Call::of(&request)?;
-        let room = self.assignments.listen()?;
-        self.replica.read_barrier(call.deadline).await.map_err(|error| retry::status(&error))?;
-        self.assignments.refresh().map_err(|error| refused(error.into()))?;
-        let listener = Listener {
+        let call = Call::from_request(&request)?;
+        let permit = self.assignments.reserve_listener()?;
+        self.raft.read_barrier(call.deadline).await.map_err(|error| retry::to_status(&error))?;
+        self.assignments.refresh().map_err(|error| to_status(error.into()))?;
+        let listener = AssignmentListener {
             inbound: request.into_inner(),
-            pictures: self.balancer.watch_channel_assignments(),
+            updates: self.balancer.watch_channel_assignments(),
             reports: self.reports.clone(),
             source: call.source,
-            _room: room,
+            _permit: permit,
         };
         Ok(Response::new(Box::pin(listener.responses())))
     }
@@ -92,11 +92,11 @@ impl StreamingService<AssignmentDiscoverRequest> for DiscoveryService {
 impl DiscoveryService {
     pub const METHODS: MethodTable = MethodTable {
         service: "milvus.proto.streaming.StreamingCoordAssignmentService",
-        api: Api::Internal,
-        rows: &[
-            Row::log("UpdateReplicateConfiguration"),
-            Row::log("UpdateWALBalancePolicy").operator(),
-            Row::here("AssignmentDiscover").unaudited(),
+        api: ApiKind::Internal,
+        methods: &[
+            MethodSpec::write("UpdateReplicateConfiguration"),
+            MethodSpec::write("UpdateWALBalancePolicy").operator(),
+            MethodSpec::local("AssignmentDiscover").unaudited(),
         ],
     };
 }
@@ -120,37 +120,38 @@ where
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
         let service = self.clone();
-        let most = Some(ASSIGNMENT_REQUEST_BYTES_MAX);
+        let max_bytes = Some(ASSIGNMENT_REQUEST_BYTES_MAX);
         Box::pin(async move {
             Ok(match request.uri().path() {
                 DISCOVER => {
-                    let mut grpc = Grpc::new(EncodedCodec::new(BUFFER_BYTES, WRITE_BYTES))
-                        .apply_max_message_size_config(most, None);
+                    let mut grpc = Grpc::new(PassthroughCodec::new(BUFFER_BYTES, WRITE_BYTES))
+                        .apply_max_message_size_config(max_bytes, None);
                     grpc.streaming(service, request).await
                 }
                 UPDATE_POLICY => {
-                    let mut grpc = Grpc::new(ProstCodec::default()).apply_max_message_size_config(most, None);
+                    let mut grpc = Grpc::new(ProstCodec::default()).apply_max_message_size_config(max_bytes, None);
                     let policy = service.policy;
                     let update = tower::service_fn(move |request| {
                         let policy = policy.clone();
                         async move {
-                            let call = Call::of(&request)?;
-                            policy.update(&call, request.into_inner()).await.map(Response::new).map_err(refused)
+                            let call = Call::from_request(&request)?;
+                            policy.update(&call, request.into_inner()).await.map(Response::new).map_err(to_status)
                         }
                     });
                     grpc.unary(update, request).await
                 }
                 UPDATE_REPLICATION => {
-                    let most = Some(limits::MESSAGE_BYTES_MAX);
-                    let mut grpc = Grpc::new(ProstCodec::default()).apply_max_message_size_config(most, None);
+                    let max_bytes = Some(limits::MESSAGE_BYTES_MAX);
+                    let mut grpc = Grpc::new(ProstCodec::default()).apply_max_message_size_config(max_bytes, None);
                     let replication = service.replication;
                     let update = tower::service_fn(move |request: Request<UpdateReplicateConfigurationRequest>| {
                         let replication = replication.clone();
                         async move {
-                            let call = Call::of(&request)?;
-                            let asked = request.into_inner();
-                            let done = replication.update(&call, asked.configuration.as_ref(), asked.force_promote);
-                            done.await.map_err(broadcast::refused)?;
+                            let call = Call::from_request(&request)?;
+                            let message = request.into_inner();
+                            let pending =
+                                replication.update(&call, message.configuration.as_ref(), message.force_promote);
+                            pending.await.map_err(broadcast::to_streaming_status)?;
                             Ok::<_, Status>(Response::new(UpdateReplicateConfigurationResponse {}))
                         }
                     });

@@ -1,4 +1,4 @@
-//! One listener: it receives the assignments at once and after each change, and may send reports in between.
+//! One AssignmentDiscover stream: sends the assignments initially and on each change, and receives error reports.
 
 use std::sync::Arc;
 
@@ -13,31 +13,31 @@ use roost_core::pb::streaming::{
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tonic::Status;
 
-use super::assignments::Published;
-use super::reports::Reports;
+use super::assignments::PublishedAssignments;
+use super::reports::ErrorReportQueue;
 
 /// One client's stream of assignments.
-pub struct Listener<S> {
+pub struct AssignmentListener<S> {
     pub inbound: S,
-    pub pictures: watch::Receiver<Arc<Published>>,
-    pub reports: Arc<Reports>,
-    /// `ip:port`.
+    pub updates: watch::Receiver<Arc<PublishedAssignments>>,
+    pub reports: Arc<ErrorReportQueue>,
+    /// The client's address, as `ip:port`.
     pub source: String,
-    pub _room: OwnedSemaphorePermit,
+    pub _permit: OwnedSemaphorePermit,
 }
 
-impl<S> Listener<S>
+impl<S> AssignmentListener<S>
 where
     S: Stream<Item = Result<AssignmentDiscoverRequest, Status>> + Unpin + Send + 'static,
 {
     /// Returns the encoded responses. The stream ends when the client closes it, disconnects or breaks the protocol.
     pub fn responses(mut self) -> impl Stream<Item = Result<Bytes, Status>> + Send + 'static {
-        // The first assignments count as a change as well.
-        self.pictures.mark_changed();
+        // Send the current assignments right away.
+        self.updates.mark_changed();
         futures::stream::unfold(Some(self), |listener: Option<Self>| async move {
             let mut listener = listener?;
-            let (response, goes_on) = listener.next().await?;
-            Some((response, goes_on.then_some(listener)))
+            let (response, has_more) = listener.next().await?;
+            Some((response, has_more.then_some(listener)))
         })
     }
 
@@ -45,14 +45,14 @@ where
     async fn next(&mut self) -> Option<(Result<Bytes, Status>, bool)> {
         loop {
             tokio::select! {
-                changed = self.pictures.changed() => {
-                    // Without a sender the node has stopped.
+                changed = self.updates.changed() => {
+                    // A dropped sender means that the node has stopped.
                     changed.ok()?;
-                    return Some((Ok(self.pictures.borrow_and_update().body.clone()), true));
+                    return Some((Ok(self.updates.borrow_and_update().body.clone()), true));
                 }
                 message = self.inbound.next() => match message?.map(|message| message.command) {
-                    Ok(Some(Command::ReportError(report))) => self.reports.take(&report, &self.source),
-                    Ok(Some(Command::Close(_))) => return Some((Ok(closed()), false)),
+                    Ok(Some(Command::ReportError(report))) => self.reports.enqueue(&report, &self.source),
+                    Ok(Some(Command::Close(_))) => return Some((Ok(close_response()), false)),
                     Ok(None) => return Some((Err(Status::invalid_argument("a request without a command")), false)),
                     Err(status) => return Some((Err(status), false)),
                 },
@@ -61,7 +61,7 @@ where
     }
 }
 
-fn closed() -> Bytes {
+fn close_response() -> Bytes {
     let response = Some(Response::Close(CloseAssignmentDiscoverResponse {}));
     AssignmentDiscoverResponse { response }.encode_to_vec().into()
 }

@@ -1,22 +1,21 @@
-//! An exhaustive search for the best way to move a few channels at once. A search step by step misses gains that need
-//! three channels to change places. Clusters of usual size are small enough to try every combination.
+//! An exhaustive search for the best way to move a few channels at once. A greedy search misses gains that require
+//! three channels to rotate. Typical clusters are small enough to try every combination.
 
-use super::layout::{Hold, Layout};
+use super::layout::{Layout, Mobility};
 
 /// Maximum number of channels that are moved at once.
 const CHANNELS_MAX: usize = 3;
-/// Maximum number of layouts that are tried; 16 channels on 10 nodes are 419,000.
-const LOOKS_MAX: f64 = 500_000.0;
+/// Maximum number of layouts to try; 16 channels on 10 nodes give 419,000.
+const LAYOUTS_MAX: f64 = 500_000.0;
 
-/// A channel, and the node that it was on.
-pub type Undo = (usize, Option<usize>);
+/// A channel's index, and the node it was on before the move.
+pub type UndoMove = (usize, Option<usize>);
 
-struct Exchange<'a> {
+struct ExchangeSearch<'a> {
     layout: &'a mut Layout,
-    /// Channels that may be moved.
-    open: Vec<usize>,
-    /// Channels that are taken off their nodes now, with those nodes.
-    taken: Vec<(usize, usize)>,
+    movable: Vec<usize>,
+    /// Channels currently removed from their nodes, with those nodes.
+    removed: Vec<(usize, usize)>,
     /// Channels that have been placed again, with their new nodes.
     placed: Vec<(usize, usize)>,
     /// The largest reduction of the cost so far, and the placement that achieves it.
@@ -25,70 +24,68 @@ struct Exchange<'a> {
     epsilon: f64,
 }
 
-/// Applies the best exchange of open channels. Returns how to undo it and by how much it lowers the cost, or `None` if
-/// there are too many combinations. Moves at most `length` channels, of which `held` may have a node that they could
-/// stay on.
+/// Applies the best exchange of movable channels. Returns the undo list and the cost reduction, or `None` if there are
+/// too many combinations. Moves at most `max_moves` channels, of which at most `budget` are [`Mobility::Movable`].
 pub fn exchange(
     layout: &mut Layout,
-    open: &[bool],
-    length: usize,
-    held: usize,
+    movable: &[bool],
+    max_moves: usize,
+    budget: usize,
     epsilon: f64,
-) -> Option<(Vec<Undo>, f64)> {
-    let open: Vec<usize> = (0..layout.items.len()).filter(|item| open[*item]).collect();
-    let length = length.min(CHANNELS_MAX);
-    if looks(open.len(), layout.nodes.len(), length) > LOOKS_MAX {
+) -> Option<(Vec<UndoMove>, f64)> {
+    let movable: Vec<usize> = (0..layout.items.len()).filter(|item| movable[*item]).collect();
+    let max_moves = max_moves.min(CHANNELS_MAX);
+    if count_layouts(movable.len(), layout.nodes.len(), max_moves) > LAYOUTS_MAX {
         return None;
     }
-    let (taken, placed, best) = (Vec::new(), Vec::new(), Vec::new());
-    let mut search = Exchange { layout, open, taken, placed, best_gain: 0.0, best, epsilon };
+    let (removed, placed, best) = (Vec::new(), Vec::new(), Vec::new());
+    let mut search = ExchangeSearch { layout, movable, removed, placed, best_gain: 0.0, best, epsilon };
     // Of exchanges with the same gain, the one that moves the fewest channels wins.
-    for size in 1..=length {
-        search.take(0, size, held, 0.0);
+    for size in 1..=max_moves {
+        search.try_removals(0, size, budget, 0.0);
     }
-    let Exchange { layout, best, best_gain, .. } = search;
-    let lay = |(item, to): (usize, usize)| {
+    let ExchangeSearch { layout, best, best_gain, .. } = search;
+    let apply = |(item, to): (usize, usize)| {
         let from = layout.items[item].node;
-        layout.lay(item, Some(to));
+        layout.assign(item, Some(to));
         (item, from)
     };
-    Some((best.into_iter().map(lay).collect(), best_gain))
+    Some((best.into_iter().map(apply).collect(), best_gain))
 }
 
-/// Returns the number of layouts to try.
-fn looks(channels: usize, nodes: usize, length: usize) -> f64 {
-    let (mut ways, mut sum) = (1.0, 0.0);
-    for size in 0..length {
-        ways *= channels.saturating_sub(size) as f64 / (size + 1) as f64 * nodes.saturating_sub(1) as f64;
-        sum += ways;
+fn count_layouts(channels: usize, nodes: usize, max_moves: usize) -> f64 {
+    let (mut combinations, mut sum) = (1.0, 0.0);
+    for size in 0..max_moves {
+        combinations *= channels.saturating_sub(size) as f64 / (size + 1) as f64 * nodes.saturating_sub(1) as f64;
+        sum += combinations;
     }
     sum
 }
 
-impl Exchange<'_> {
-    /// Takes `more` channels off their nodes in every combination, starting at `first`, and tries every new place.
-    fn take(&mut self, first: usize, more: usize, held: usize, cost: f64) {
-        if more == 0 {
-            self.place(cost);
+impl ExchangeSearch<'_> {
+    /// Removes every combination of `remaining` more channels, from index `first` on, and tries all new placements.
+    fn try_removals(&mut self, first: usize, remaining: usize, budget: usize, cost: f64) {
+        if remaining == 0 {
+            self.try_placements(cost);
             return;
         }
-        for index in first..self.open.len() {
-            let item = self.open[index];
-            let holds = usize::from(self.layout.items[item].hold == Hold::Movable);
-            let Some(from) = self.layout.items[item].node.filter(|_| holds <= held) else { continue };
+        for index in first..self.movable.len() {
+            let item = self.movable[index];
+            let charge = usize::from(self.layout.items[item].mobility == Mobility::Movable);
+            let Some(from) = self.layout.items[item].node.filter(|_| charge <= budget) else { continue };
             let vchannels = self.layout.items[item].vchannels;
-            let cheaper = self.layout.change(from, -1.0, -vchannels) - self.layout.nearness_to(item, from);
-            self.layout.lay(item, None);
-            self.taken.push((item, from));
-            self.take(index + 1, more - 1, held - holds, cost + cheaper);
-            self.taken.pop();
-            self.layout.lay(item, Some(from));
+            let delta = self.layout.balance_delta(from, -1.0, -vchannels) - self.layout.preference_cost(item, from);
+            self.layout.assign(item, None);
+            self.removed.push((item, from));
+            self.try_removals(index + 1, remaining - 1, budget - charge, cost + delta);
+            self.removed.pop();
+            self.layout.assign(item, Some(from));
         }
     }
 
     /// Tries the removed channels on every node but their own: a channel that stays belongs to a smaller exchange.
-    fn place(&mut self, cost: f64) {
-        let Some((item, from)) = self.taken.get(self.placed.len()).copied() else {
+    fn try_placements(&mut self, cost: f64) {
+        let Some((item, from)) = self.removed.get(self.placed.len()).copied() else {
             if -cost > self.best_gain + self.epsilon {
                 self.best_gain = -cost;
                 self.best.clone_from(&self.placed);
@@ -96,15 +93,15 @@ impl Exchange<'_> {
             return;
         };
         let vchannels = self.layout.items[item].vchannels;
-        let mut near = Vec::new();
-        self.layout.nearness(item, &mut near);
-        for (node, near) in near.into_iter().enumerate().filter(|(node, _)| *node != from) {
-            let dearer = self.layout.change(node, 1.0, vchannels) + near;
-            self.layout.lay(item, Some(node));
+        let mut extra_cost = Vec::new();
+        self.layout.preference_costs(item, &mut extra_cost);
+        for (node, extra_cost) in extra_cost.into_iter().enumerate().filter(|(node, _)| *node != from) {
+            let delta = self.layout.balance_delta(node, 1.0, vchannels) + extra_cost;
+            self.layout.assign(item, Some(node));
             self.placed.push((item, node));
-            self.place(cost + dearer);
+            self.try_placements(cost + delta);
             self.placed.pop();
-            self.layout.lay(item, None);
+            self.layout.assign(item, None);
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Policies that distribute pchannels over streaming nodes. A policy is a pure function from a view of one moment to a
-//! plan. It uses no clock, no randomness and no I/O, so that every leader plans the same. The balancer executes plans;
-//! operators can also request one without executing it.
+//! Policies that distribute pchannels over streaming nodes. A policy is a pure function from a cluster snapshot to a
+//! plan. It uses no clock, randomness or I/O, so every leader computes the same plan. The balancer executes plans;
+//! operators can also request a dry run.
 
 mod affinity;
 mod exchange;
@@ -14,10 +14,10 @@ mod tests;
 use std::collections::BTreeMap;
 
 pub use fair::{PChannelCountFair, VChannelFair};
-pub use registry::Registry;
+pub use registry::PolicyRegistry;
 pub use roost_core::config::{Settings, Weights};
 
-/// The input of a policy: a consistent view of one moment.
+/// The input of a policy: a consistent snapshot of the cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClusterView {
     /// Live streaming nodes, sorted by id, each once.
@@ -40,7 +40,7 @@ pub struct NodeView {
     pub load: Option<f64>,
     /// The node keeps its channels and takes no new ones.
     pub frozen: bool,
-    /// The node gives all of its channels away.
+    /// All of the node's channels must move to other nodes.
     pub draining: bool,
 }
 
@@ -52,11 +52,11 @@ pub struct ChannelView {
     pub collections: Vec<i64>,
     /// The live node that has the channel or that it is being assigned to. A node outside the view counts as `None`.
     pub owner: Option<i64>,
-    /// Previous owners, the latest first: they may still have parts of the log in their caches. The current owner and
-    /// nodes outside the view do not count.
+    /// Previous owners, newest first. They may still have parts of the WAL cached. The current owner and nodes outside
+    /// the view are ignored.
     pub former: Vec<i64>,
-    /// False if the channel was moved recently or its log lags. It is then not moved for balance, but a draining node
-    /// still gives it away.
+    /// False if the channel was moved recently or its WAL recovery lags. Rebalancing then skips it, but it still moves
+    /// off a draining node.
     pub movable: bool,
     /// The node that an operator chose for the channel. It is ignored while that node is outside the view, drains, or
     /// is frozen without having the channel.
@@ -82,7 +82,7 @@ pub struct Plan {
     /// The cost of the layout now, and after the moves: 0.0 is perfect. Each policy defines its own cost.
     pub cost_before: f64,
     pub cost_after: f64,
-    /// Channels without a node that no node may take, sorted.
+    /// Unowned channels that no node can accept, sorted.
     pub unplaced: Vec<String>,
     /// Explains to operators why the plan moves no more channels.
     pub notes: Vec<String>,
@@ -93,7 +93,7 @@ pub trait Policy: Send + Sync {
     /// Returns the name by which the configuration selects the policy.
     fn name(&self) -> &'static str;
 
-    /// Places every channel without a node and all channels of draining nodes. Moves at most `settings.max_step` others
-    /// for balance.
+    /// Places all unowned channels and all channels of draining nodes. Moves at most `settings.max_step` other channels
+    /// to improve balance.
     fn plan(&self, view: &ClusterView, settings: &Settings) -> Plan;
 }

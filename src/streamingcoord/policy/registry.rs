@@ -7,21 +7,21 @@ use super::{PChannelCountFair, Policy, VChannelFair};
 
 /// Policies by name.
 #[derive(Clone)]
-pub struct Registry {
+pub struct PolicyRegistry {
     by_name: BTreeMap<&'static str, Arc<dyn Policy>>,
 }
 
-impl Default for Registry {
+impl Default for PolicyRegistry {
     /// Contains the built-in policies.
     fn default() -> Self {
-        let mut registry = Registry { by_name: BTreeMap::new() };
+        let mut registry = PolicyRegistry { by_name: BTreeMap::new() };
         registry.register(Arc::new(VChannelFair));
         registry.register(Arc::new(PChannelCountFair));
         registry
     }
 }
 
-impl Registry {
+impl PolicyRegistry {
     /// Adds a policy. Replaces and returns an existing policy of the same name.
     pub fn register(&mut self, policy: Arc<dyn Policy>) -> Option<Arc<dyn Policy>> {
         self.by_name.insert(policy.name(), policy)

@@ -1,80 +1,81 @@
-//! Finds a cheap layout. Channels without a node are placed one by one, the largest first, and then shifted while that
-//! lowers the cost. Channels that have a node are moved or swapped a few at a time, if the gain is worth it.
+//! A local search for a low-cost layout. Unowned channels are placed greedily, largest first, and then refined while
+//! that lowers the cost. Owned channels are moved or swapped a few at a time, if the gain exceeds the tolerance.
 
-use super::exchange::{Undo, exchange};
-use super::layout::{Hold, Layout};
+use super::exchange::{UndoMove, exchange};
+use super::layout::{Layout, Mobility};
 
-/// Costs that differ by less are equal, so that the order of additions does not matter.
+/// Costs closer than this count as equal, so that floating-point rounding does not affect the plan.
 const EPSILON: f64 = 1e-9;
-/// Maximum number of moves that are tried while new channels are shifted. It bounds the time of a plan.
-const SHIFT_LOOKS_MAX: usize = 4_000_000;
-/// Maximum number of placement orders that are tried, and the work that they may take: (channels x nodes) squared.
+/// Maximum number of moves evaluated while refining a placement. It bounds the planning time.
+const REFINE_WORK_MAX: usize = 4_000_000;
+/// Maximum number of placement orders to try, and their work budget. Each order costs (channels x nodes) squared.
 const ORDERS_MAX: usize = 64;
-const ORDER_LOOKS_MAX: usize = 1_000_000;
+const ORDER_WORK_MAX: usize = 1_000_000;
 /// With at most this many nodes, swaps are tried between all pairs. With more, they are tried between the nodes with
 /// the most and the fewest vchannels.
 const SWAP_NODES_MAX: usize = 8;
 /// Channels of one node that are considered for a swap.
 const SWAP_CHANNELS_MAX: usize = 64;
-/// Moves that are simulated to see how far a large cluster is from balance.
-const FAR_LENGTH_MAX: usize = 64;
-/// Series of moves in one plan. Each lowers the cost by more than the tolerance, so more are not expected.
+/// Number of moves simulated to see how far a large cluster is from balance.
+const LOOKAHEAD_MOVES_MAX: usize = 64;
+/// Maximum number of move series per plan. Each gains more than the tolerance, so the limit should not be reached.
 const SERIES_MAX: usize = 256;
 
-/// One channel that moves to another node, or two that change places.
+/// A move of one channel to another node, or a swap of two channels.
 #[derive(Clone, Copy, Debug)]
 struct Step {
     item: usize,
     to: usize,
-    /// The channel that moves in the opposite direction.
-    back: Option<usize>,
-    /// By how much the cost falls.
+    /// In a swap, the channel that moves in the opposite direction.
+    partner: Option<usize>,
+    /// The cost reduction.
     gain: f64,
 }
 
-/// Places the channels without a node, the largest first, each where it costs least, and then shifts them to cheaper
-/// nodes. If time permits, other orders are tried as well, because the first placements matter most.
-pub fn place(layout: &mut Layout) {
-    let mut free: Vec<usize> = (0..layout.items.len()).filter(|item| layout.items[*item].hold == Hold::Free).collect();
+/// Places each unowned channel on its cheapest node, largest first, and then refines the result. If the work budget
+/// allows, shuffled orders are tried as well, because the first placements matter most.
+pub fn place_unowned(layout: &mut Layout) {
+    let mut free: Vec<usize> =
+        (0..layout.items.len()).filter(|item| layout.items[*item].mobility == Mobility::Free).collect();
     if free.is_empty() {
         return;
     }
     free.sort_by(|a, b| layout.items[*b].vchannels.total_cmp(&layout.items[*a].vchannels).then(a.cmp(b)));
     place_in_order(layout, &free);
-    let (mut best, mut cost) = (places(layout, &free), layout.cost());
-    let looks = free.len() * layout.nodes.len();
-    let orders = (ORDER_LOOKS_MAX / (looks * looks)).min(ORDERS_MAX);
+    let (mut best, mut cost) = (current_nodes(layout, &free), layout.cost());
+    let work = free.len() * layout.nodes.len();
+    let attempts = (ORDER_WORK_MAX / (work * work)).min(ORDERS_MAX);
     let mut order = free.clone();
-    let mut numbers = Numbers(1);
-    for _ in 0..orders {
-        numbers.shuffle(&mut order);
-        free.iter().for_each(|item| layout.lay(*item, None));
+    let mut rng = Lcg(1);
+    for _ in 0..attempts {
+        rng.shuffle(&mut order);
+        free.iter().for_each(|item| layout.assign(*item, None));
         place_in_order(layout, &order);
-        let other = layout.cost();
-        if other < cost - EPSILON {
-            (best, cost) = (places(layout, &free), other);
+        let new_cost = layout.cost();
+        if new_cost < cost - EPSILON {
+            (best, cost) = (current_nodes(layout, &free), new_cost);
         }
     }
-    free.iter().zip(best.drain(..)).for_each(|(item, node)| layout.lay(*item, node));
+    free.iter().zip(best.drain(..)).for_each(|(item, node)| layout.assign(*item, node));
 }
 
 fn place_in_order(layout: &mut Layout, order: &[usize]) {
-    let mut near = Vec::new();
+    let mut costs = Vec::new();
     for item in order {
-        let best = best_node(layout, *item, &mut near).map(|(node, _)| node);
-        layout.lay(*item, best);
+        let best = best_node(layout, *item, &mut costs).map(|(node, _)| node);
+        layout.assign(*item, best);
     }
-    shift(layout, order);
+    refine(layout, order);
 }
 
-fn places(layout: &Layout, items: &[usize]) -> Vec<Option<usize>> {
+fn current_nodes(layout: &Layout, items: &[usize]) -> Vec<Option<usize>> {
     items.iter().map(|item| layout.items[*item].node).collect()
 }
 
-/// Pseudo-random numbers that are the same in every run (Knuth's constants for 64 bits).
-struct Numbers(u64);
+/// A deterministic linear congruential generator, with Knuth's 64-bit constants.
+struct Lcg(u64);
 
-impl Numbers {
+impl Lcg {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         self.0 >> 33
@@ -88,50 +89,49 @@ impl Numbers {
 }
 
 /// Moves and swaps newly placed channels until that no longer lowers the cost.
-fn shift(layout: &mut Layout, free: &[usize]) {
-    let (mut near, mut looks) = (Vec::new(), 0);
+fn refine(layout: &mut Layout, free: &[usize]) {
+    let (mut costs, mut work) = (Vec::new(), 0);
     loop {
-        let mut shifted = false;
+        let mut improved = false;
         for item in free {
             let Some(from) = layout.items[*item].node else { continue };
-            layout.lay(*item, None);
-            let best = best_node(layout, *item, &mut near);
-            let stays = layout.change(from, 1.0, layout.items[*item].vchannels) + near[from];
-            let to = best.filter(|(_, cost)| *cost < stays - EPSILON).map_or(from, |(node, _)| node);
-            layout.lay(*item, Some(to));
-            shifted |= to != from;
-            looks += layout.nodes.len() + layout.neighbours(*item);
+            layout.assign(*item, None);
+            let best = best_node(layout, *item, &mut costs);
+            let stay_cost = layout.balance_delta(from, 1.0, layout.items[*item].vchannels) + costs[from];
+            let to = best.filter(|(_, cost)| *cost < stay_cost - EPSILON).map_or(from, |(node, _)| node);
+            layout.assign(*item, Some(to));
+            improved |= to != from;
+            work += layout.nodes.len() + layout.neighbour_count(*item);
         }
-        let open: Vec<bool> = layout.items.iter().map(|item| item.hold == Hold::Free).collect();
-        if !shifted && let Some(swap) = best_swap(layout, &open, usize::MAX).filter(|swap| swap.gain > EPSILON) {
-            take(layout, swap);
-            shifted = true;
-            looks += SWAP_CHANNELS_MAX * SWAP_CHANNELS_MAX * SWAP_NODES_MAX;
+        let movable: Vec<bool> = layout.items.iter().map(|item| item.mobility == Mobility::Free).collect();
+        if !improved && let Some(swap) = best_swap(layout, &movable, usize::MAX).filter(|swap| swap.gain > EPSILON) {
+            apply_step(layout, swap);
+            improved = true;
+            work += SWAP_CHANNELS_MAX * SWAP_CHANNELS_MAX * SWAP_NODES_MAX;
         }
-        if !shifted || looks > SHIFT_LOOKS_MAX {
+        if !improved || work > REFINE_WORK_MAX {
             return;
         }
     }
 }
 
 /// Returns the node where an unplaced channel costs least, and that cost. The lowest index wins a tie.
-fn best_node(layout: &Layout, item: usize, near: &mut Vec<f64>) -> Option<(usize, f64)> {
-    layout.nearness(item, near);
+fn best_node(layout: &Layout, item: usize, costs: &mut Vec<f64>) -> Option<(usize, f64)> {
+    layout.preference_costs(item, costs);
     let vchannels = layout.items[item].vchannels;
     let mut best: Option<(usize, f64)> = None;
-    for (node, near) in near.iter().enumerate() {
-        let cost = layout.change(node, 1.0, vchannels) + near;
-        if best.is_none_or(|(_, least)| cost < least - EPSILON) {
+    for (node, costs) in costs.iter().enumerate() {
+        let cost = layout.balance_delta(node, 1.0, vchannels) + costs;
+        if best.is_none_or(|(_, min_cost)| cost < min_cost - EPSILON) {
             best = Some((node, cost));
         }
     }
     best
 }
 
-/// The result of moving channels for balance.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Halt {
-    /// Channels that were moved for balance.
+pub struct RebalanceOutcome {
+    /// Number of owned channels that were moved.
     pub moved: usize,
     /// How much the next best series would lower the cost; not above the tolerance.
     pub gain: f64,
@@ -139,184 +139,185 @@ pub struct Halt {
 
 /// Moves channels that have a node, at most `max_step` of them, while a series of steps lowers the cost by more than
 /// `tolerance`.
-pub fn rebalance(layout: &mut Layout, tolerance: f64, max_step: usize) -> Halt {
-    let worth = tolerance.max(EPSILON);
-    let away = |layout: &Layout| {
-        layout.items.iter().filter(|item| item.hold == Hold::Movable && item.node != item.home).count()
+pub fn rebalance(layout: &mut Layout, tolerance: f64, max_step: usize) -> RebalanceOutcome {
+    let min_gain = tolerance.max(EPSILON);
+    let count_moved = |layout: &Layout| {
+        layout.items.iter().filter(|item| item.mobility == Mobility::Movable && item.node != item.owner).count()
     };
     for _ in 0..SERIES_MAX {
-        let moved = away(layout);
-        let held = max_step.saturating_sub(moved);
-        let exchanged = exchange(layout, &open_items(layout), max_step, held, EPSILON);
-        let is_large = exchanged.is_none();
-        let exchanged = exchanged.unwrap_or_default();
-        let exchange_gain = exchanged.1;
-        if worth_it(layout, exchanged, worth) {
+        let moved = count_moved(layout);
+        let budget = max_step.saturating_sub(moved);
+        let best_exchange = exchange(layout, &movable_mask(layout), max_step, budget, EPSILON);
+        let is_large = best_exchange.is_none();
+        let best_exchange = best_exchange.unwrap_or_default();
+        let exchange_gain = best_exchange.1;
+        if keep_or_undo(layout, best_exchange, min_gain) {
             continue;
         }
-        let series = best_series(layout, max_step, held);
+        let series = best_series(layout, max_step, budget);
         let gain = exchange_gain.max(series.1);
-        if worth_it(layout, series, worth) || is_large && begin_far(layout, held, worth) {
+        if keep_or_undo(layout, series, min_gain) || is_large && look_ahead(layout, budget, min_gain) {
             continue;
         }
-        return Halt { moved, gain };
+        return RebalanceOutcome { moved, gain };
     }
-    Halt { moved: away(layout), gain: 0.0 }
+    RebalanceOutcome { moved: count_moved(layout), gain: 0.0 }
 }
 
 /// Starts to balance a large cluster, and returns whether any channel was moved. The gain of a few moves falls with the
-/// square of a node's share. In a large cluster it is below any tolerance, however unbalanced the cluster is. This
-/// function therefore simulates many moves, and keeps the first ones if all of them together are worth it.
-fn begin_far(layout: &mut Layout, held: usize, worth: f64) -> bool {
-    if held == 0 {
+/// square of a node's share, so in a large cluster it stays below any tolerance, however unbalanced the cluster is.
+/// This function therefore simulates many moves, and keeps the first few if the total gain exceeds `min_gain`.
+fn look_ahead(layout: &mut Layout, budget: usize, min_gain: f64) -> bool {
+    if budget == 0 {
         return false;
     }
-    let mut open = open_items(layout);
-    let (mut taken, mut gain): (Vec<Undo>, f64) = (Vec::new(), 0.0);
-    while taken.len() < FAR_LENGTH_MAX {
-        let Some(step) = best_relief(layout, &open).filter(|step| step.gain > EPSILON) else { break };
-        open[step.item] = false;
-        taken.extend(take(layout, step));
+    let mut movable = movable_mask(layout);
+    let (mut moves, mut gain): (Vec<UndoMove>, f64) = (Vec::new(), 0.0);
+    while moves.len() < LOOKAHEAD_MOVES_MAX {
+        let Some(step) = best_offload(layout, &movable).filter(|step| step.gain > EPSILON) else { break };
+        movable[step.item] = false;
+        moves.extend(apply_step(layout, step));
         gain += step.gain;
     }
-    let (mut kept, mut left) = (0, held);
-    while kept < taken.len() && gain > worth {
-        let needed = held_by(layout, taken[kept].0);
-        if needed > left {
+    let (mut keep, mut remaining) = (0, budget);
+    while keep < moves.len() && gain > min_gain {
+        let needed = budget_cost(layout, moves[keep].0);
+        if needed > remaining {
             break;
         }
-        left -= needed;
-        kept += 1;
+        remaining -= needed;
+        keep += 1;
     }
-    for (item, from) in taken.drain(kept..).rev() {
-        layout.lay(item, from);
+    for (item, from) in moves.drain(keep..).rev() {
+        layout.assign(item, from);
     }
-    kept > 0
+    keep > 0
 }
 
 /// Returns the best move away from the node that gains most by losing a channel.
-fn best_relief(layout: &Layout, open: &[bool]) -> Option<Step> {
-    let on_node = |node: usize| layout.items.iter().zip(open).map(move |(item, open)| *open && item.node == Some(node));
-    let mut gives = vec![false; layout.nodes.len()];
-    for (item, _) in layout.items.iter().zip(open).filter(|(_, open)| **open) {
-        item.node.into_iter().for_each(|node| gives[node] = true);
+fn best_offload(layout: &Layout, movable: &[bool]) -> Option<Step> {
+    let on_node =
+        |node: usize| layout.items.iter().zip(movable).map(move |(item, movable)| *movable && item.node == Some(node));
+    let mut can_offload = vec![false; layout.nodes.len()];
+    for (item, _) in layout.items.iter().zip(movable).filter(|(_, movable)| **movable) {
+        item.node.into_iter().for_each(|node| can_offload[node] = true);
     }
-    let relieved = |node: &usize| {
+    let offload_delta = |node: &usize| {
         let slot = &layout.nodes[*node];
-        layout.change(*node, -1.0, -slot.vchannels / slot.channels)
+        layout.balance_delta(*node, -1.0, -slot.vchannels / slot.channels)
     };
-    let from = (0..gives.len())
-        .filter(|node| gives[*node])
-        .min_by(|a, b| relieved(a).total_cmp(&relieved(b)).then(a.cmp(b)))?;
+    let from = (0..can_offload.len())
+        .filter(|node| can_offload[*node])
+        .min_by(|a, b| offload_delta(a).total_cmp(&offload_delta(b)).then(a.cmp(b)))?;
     best_move(layout, &on_node(from).collect::<Vec<_>>(), usize::MAX)
 }
 
-/// Undoes the steps if they gain too little.
-fn worth_it(layout: &mut Layout, (steps, gain): (Vec<Undo>, f64), worth: f64) -> bool {
-    if gain <= worth {
-        steps.into_iter().rev().for_each(|(item, from)| layout.lay(item, from));
+/// Undoes the steps unless they gain more than `min_gain`. Returns whether they were kept.
+fn keep_or_undo(layout: &mut Layout, (steps, gain): (Vec<UndoMove>, f64), min_gain: f64) -> bool {
+    if gain <= min_gain {
+        steps.into_iter().rev().for_each(|(item, from)| layout.assign(item, from));
     }
-    gain > worth
+    gain > min_gain
 }
 
-fn open_items(layout: &Layout) -> Vec<bool> {
-    layout.items.iter().map(|item| item.hold != Hold::Fixed).collect()
+fn movable_mask(layout: &Layout) -> Vec<bool> {
+    layout.items.iter().map(|item| item.mobility != Mobility::Fixed).collect()
 }
 
-/// Takes the best steps one after the other and goes back to where the cost was lowest. Expensive steps are taken too,
-/// because a later one may make up for them. Moves at most `length` channels, of which `held` may have a node that they
-/// could stay on. Returns how to undo the steps, and by how much they lower the cost.
-fn best_series(layout: &mut Layout, length: usize, mut held: usize) -> (Vec<Undo>, f64) {
-    let mut open = open_items(layout);
-    let (mut taken, mut gain): (Vec<Undo>, f64) = (Vec::new(), 0.0);
+/// Greedily applies the best steps, then rolls back to the point of lowest cost. Steps that raise the cost are applied
+/// too, because a later step may make up for them. Moves at most `max_moves` channels, of which at most `budget` are
+/// [`Mobility::Movable`]. Returns the undo list and the cost reduction.
+fn best_series(layout: &mut Layout, max_moves: usize, mut budget: usize) -> (Vec<UndoMove>, f64) {
+    let mut movable = movable_mask(layout);
+    let (mut moves, mut gain): (Vec<UndoMove>, f64) = (Vec::new(), 0.0);
     let (mut best_length, mut best_gain) = (0, 0.0);
-    while taken.len() < length {
-        let room = length - taken.len();
-        let (single, swap) = (best_move(layout, &open, held), best_swap(layout, &open, held));
-        let swap = swap.filter(|_| room >= 2);
+    while moves.len() < max_moves {
+        let remaining = max_moves - moves.len();
+        let (single, swap) = (best_move(layout, &movable, budget), best_swap(layout, &movable, budget));
+        let swap = swap.filter(|_| remaining >= 2);
         // Of two steps with the same gain, the one that moves fewer channels wins.
         let Some(step) =
             [single, swap].into_iter().flatten().reduce(|a, b| if b.gain > a.gain + EPSILON { b } else { a })
         else {
             break;
         };
-        let moved = [Some(step.item), step.back];
+        let moved = [Some(step.item), step.partner];
         for item in moved.into_iter().flatten() {
             // A channel that an earlier series already moved counts twice, which errs on the strict side.
-            held -= usize::from(layout.items[item].hold == Hold::Movable);
-            open[item] = false;
+            budget -= usize::from(layout.items[item].mobility == Mobility::Movable);
+            movable[item] = false;
         }
-        taken.extend(take(layout, step));
+        moves.extend(apply_step(layout, step));
         gain += step.gain;
         if gain > best_gain + EPSILON {
-            (best_length, best_gain) = (taken.len(), gain);
+            (best_length, best_gain) = (moves.len(), gain);
         }
     }
-    for (item, from) in taken.drain(best_length..).rev() {
-        layout.lay(item, from);
+    for (item, from) in moves.drain(best_length..).rev() {
+        layout.assign(item, from);
     }
-    (taken, best_gain)
+    (moves, best_gain)
 }
 
-/// Takes a step and returns how to undo it.
-fn take(layout: &mut Layout, step: Step) -> Vec<Undo> {
+/// Applies a step and returns its undo list.
+fn apply_step(layout: &mut Layout, step: Step) -> Vec<UndoMove> {
     let Some(from) = layout.items[step.item].node else { return Vec::new() };
-    layout.lay(step.item, Some(step.to));
+    layout.assign(step.item, Some(step.to));
     let mut undo = vec![(step.item, Some(from))];
-    if let Some(back) = step.back {
-        layout.lay(back, Some(from));
-        undo.push((back, Some(step.to)));
+    if let Some(partner) = step.partner {
+        layout.assign(partner, Some(from));
+        undo.push((partner, Some(step.to)));
     }
     undo
 }
 
-/// Returns 1 if moving this channel counts against `held`, else 0.
-fn held_by(layout: &Layout, item: usize) -> usize {
-    usize::from(layout.items[item].hold == Hold::Movable)
+/// Returns 1 if moving this channel counts against the budget of rebalancing moves, else 0.
+fn budget_cost(layout: &Layout, item: usize) -> usize {
+    usize::from(layout.items[item].mobility == Mobility::Movable)
 }
 
-/// Returns the move of one open channel that leads to the lowest cost, even if that cost is higher than now.
-fn best_move(layout: &Layout, open: &[bool], held: usize) -> Option<Step> {
+/// Returns the single move that leads to the lowest cost, even if that is higher than the current cost.
+fn best_move(layout: &Layout, movable: &[bool], budget: usize) -> Option<Step> {
     let mut best: Option<Step> = None;
-    let mut near = Vec::new();
-    for (item, entry) in layout.items.iter().enumerate().filter(|(item, _)| open[*item]) {
-        let Some(from) = entry.node.filter(|_| held_by(layout, item) <= held) else { continue };
-        layout.nearness(item, &mut near);
-        let left = layout.change(from, -1.0, -entry.vchannels) - near[from];
+    let mut costs = Vec::new();
+    for (item, entry) in layout.items.iter().enumerate().filter(|(item, _)| movable[*item]) {
+        let Some(from) = entry.node.filter(|_| budget_cost(layout, item) <= budget) else { continue };
+        layout.preference_costs(item, &mut costs);
+        let removal_delta = layout.balance_delta(from, -1.0, -entry.vchannels) - costs[from];
         for to in (0..layout.nodes.len()).filter(|to| *to != from) {
-            let gain = -(left + layout.change(to, 1.0, entry.vchannels) + near[to]);
+            let gain = -(removal_delta + layout.balance_delta(to, 1.0, entry.vchannels) + costs[to]);
             if best.is_none_or(|best| gain > best.gain + EPSILON) {
-                best = Some(Step { item, to, back: None, gain });
+                best = Some(Step { item, to, partner: None, gain });
             }
         }
     }
     best
 }
 
-/// Returns the best swap of two open channels, like [`best_move`].
-fn best_swap(layout: &Layout, open: &[bool], held: usize) -> Option<Step> {
+/// Returns the best swap of two movable channels, like [`best_move`].
+fn best_swap(layout: &Layout, movable: &[bool], budget: usize) -> Option<Step> {
     let mut on_node: Vec<Vec<usize>> = vec![Vec::new(); layout.nodes.len()];
-    for (item, entry) in layout.items.iter().enumerate().filter(|(item, _)| open[*item]) {
+    for (item, entry) in layout.items.iter().enumerate().filter(|(item, _)| movable[*item]) {
         if let Some(node) = entry.node {
             on_node[node].push(item);
         }
     }
-    let candidates: Vec<Vec<usize>> = on_node.into_iter().map(|items| spread(layout, items)).collect();
+    let candidates: Vec<Vec<usize>> = on_node.into_iter().map(|items| sample_by_size(layout, items)).collect();
     let mut best: Option<Step> = None;
-    for (a, b) in swap_nodes(layout) {
-        let (ours, theirs) = (with_nearness(layout, &candidates[a], a, b), with_nearness(layout, &candidates[b], b, a));
-        for (item, nearer_there) in &ours {
-            for (back, nearer_here) in &theirs {
-                if held_by(layout, *item) + held_by(layout, *back) > held {
+    for (a, b) in swap_node_pairs(layout) {
+        let (ours, theirs) = (move_deltas(layout, &candidates[a], a, b), move_deltas(layout, &candidates[b], b, a));
+        for (item, item_delta) in &ours {
+            for (partner, partner_delta) in &theirs {
+                if budget_cost(layout, *item) + budget_cost(layout, *partner) > budget {
                     continue;
                 }
-                let more = layout.items[*back].vchannels - layout.items[*item].vchannels;
-                // After the swap the two are still apart, but each was counted as similar to the other one on its old
-                // node.
-                let nearer = nearer_there + nearer_here - 2.0 * layout.pair(*item, *back);
-                let gain = -(layout.change(a, 0.0, more) + layout.change(b, 0.0, -more) + nearer);
+                let diff = layout.items[*partner].vchannels - layout.items[*item].vchannels;
+                // Each delta assumes that the other channel stays put. After a swap the two are still apart, so
+                // subtract their pair cost twice.
+                let delta = item_delta + partner_delta - 2.0 * layout.pair_cost(*item, *partner);
+                let gain = -(layout.balance_delta(a, 0.0, diff) + layout.balance_delta(b, 0.0, -diff) + delta);
                 if best.is_none_or(|best| gain > best.gain + EPSILON) {
-                    best = Some(Step { item: *item, to: b, back: Some(*back), gain });
+                    best = Some(Step { item: *item, to: b, partner: Some(*partner), gain });
                 }
             }
         }
@@ -324,34 +325,34 @@ fn best_swap(layout: &Layout, open: &[bool], held: usize) -> Option<Step> {
     best
 }
 
-/// Returns each channel, and how much its similarity to its neighbours grows if it moves from `here` to `there`.
-fn with_nearness(layout: &Layout, items: &[usize], here: usize, there: usize) -> Vec<(usize, f64)> {
-    let mut near = Vec::new();
-    let grows = |item: &usize| {
-        layout.nearness(*item, &mut near);
-        (*item, near[there] - near[here])
+/// Returns each channel with the change in its preference cost if it moves from node `from` to node `to`.
+fn move_deltas(layout: &Layout, items: &[usize], from: usize, to: usize) -> Vec<(usize, f64)> {
+    let mut costs = Vec::new();
+    let delta = |item: &usize| {
+        layout.preference_costs(*item, &mut costs);
+        (*item, costs[to] - costs[from])
     };
-    items.iter().map(grows).collect()
+    items.iter().map(delta).collect()
 }
 
 /// Returns the pairs of nodes between which a swap may be worth it.
-fn swap_nodes(layout: &Layout) -> Vec<(usize, usize)> {
+fn swap_node_pairs(layout: &Layout) -> Vec<(usize, usize)> {
     let count = layout.nodes.len();
     if count <= SWAP_NODES_MAX {
         return (0..count).flat_map(|a| (a + 1..count).map(move |b| (a, b))).collect();
     }
-    let above = |node: &usize| layout.nodes[*node].vchannels - layout.nodes[*node].vchannel_share;
+    let excess = |node: &usize| layout.nodes[*node].vchannels - layout.nodes[*node].vchannel_share;
     let mut nodes: Vec<usize> = (0..count).collect();
-    nodes.sort_by(|a, b| above(b).total_cmp(&above(a)).then(a.cmp(b)));
-    let (most, fewest) = (&nodes[..SWAP_NODES_MAX / 2], &nodes[count - SWAP_NODES_MAX / 2..]);
-    most.iter().flat_map(|a| fewest.iter().map(move |b| (*a, *b))).collect()
+    nodes.sort_by(|a, b| excess(b).total_cmp(&excess(a)).then(a.cmp(b)));
+    let (heaviest, lightest) = (&nodes[..SWAP_NODES_MAX / 2], &nodes[count - SWAP_NODES_MAX / 2..]);
+    heaviest.iter().flat_map(|a| lightest.iter().map(move |b| (*a, *b))).collect()
 }
 
-/// Returns at most `SWAP_CHANNELS_MAX` of a node's channels, of all sizes.
-fn spread(layout: &Layout, mut items: Vec<usize>) -> Vec<usize> {
+/// Samples at most `SWAP_CHANNELS_MAX` of a node's channels, evenly across their vchannel counts.
+fn sample_by_size(layout: &Layout, mut items: Vec<usize>) -> Vec<usize> {
     if items.len() <= SWAP_CHANNELS_MAX {
         return items;
     }
     items.sort_by(|a, b| layout.items[*a].vchannels.total_cmp(&layout.items[*b].vchannels).then(a.cmp(b)));
-    (0..SWAP_CHANNELS_MAX).map(|part| items[part * items.len() / SWAP_CHANNELS_MAX]).collect()
+    (0..SWAP_CHANNELS_MAX).map(|i| items[i * items.len() / SWAP_CHANNELS_MAX]).collect()
 }

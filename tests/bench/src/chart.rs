@@ -1,5 +1,5 @@
-//! Draws speed and latency against the number of clients as SVG. Each workload that was measured with several numbers
-//! of clients gets a row of two panels.
+//! Plots throughput and latency against the client count as SVG. Each workload that was measured with several client
+//! counts gets a row of two panels.
 
 use std::fmt::Write;
 
@@ -7,19 +7,19 @@ use crate::report::Entry;
 
 const PANEL_WIDTH: f64 = 420.0;
 const PANEL_HEIGHT: f64 = 220.0;
-/// Margin of a panel for the labels of its axes.
+/// The margins around a panel, which hold the axis labels.
 const LEFT: f64 = 80.0;
 const TOP: f64 = 40.0;
 const BOTTOM: f64 = 40.0;
 const RIGHT: f64 = 20.0;
 const LEGEND_HEIGHT: f64 = 30.0;
-const OURS: &str = "#c2410c";
-const THEIRS: &str = "#1d4ed8";
-/// Number of lines in the scale.
-const STEPS: usize = 4;
+const ROOST_COLOR: &str = "#c2410c";
+const PEER_COLOR: &str = "#1d4ed8";
+/// Number of grid intervals on the y-axis.
+const GRID_STEPS: usize = 4;
 
 /// One line in a panel.
-struct Line {
+struct Series {
     name: &'static str,
     color: &'static str,
     dashed: bool,
@@ -27,62 +27,63 @@ struct Line {
     points: Vec<(u64, f64)>,
 }
 
-/// Returns the picture, or `None` if no workload was measured with several numbers of clients. Rows with another
-/// peer are left out.
-pub fn svg(entries: &[Entry], peer: &str) -> Option<String> {
+/// Returns `None` if no workload was measured with several client counts. Omits rows that were compared with a
+/// different peer.
+pub fn render_svg(entries: &[Entry], peer: &str) -> Option<String> {
     let mut names: Vec<&str> = Vec::new();
-    let fits = |entry: &&Entry| entry.peer.as_deref().is_none_or(|own| own == peer);
-    for entry in entries.iter().filter(fits).filter(|entry| entry.ours_figures.p50_ms.is_some()) {
-        let several = entries.iter().any(|other| other.workload == entry.workload && other.clients != entry.clients);
-        if several && !names.contains(&entry.workload) {
+    let has_same_peer = |entry: &&Entry| entry.peer.as_deref().is_none_or(|name| name == peer);
+    for entry in entries.iter().filter(has_same_peer).filter(|entry| entry.ours_figures.p50_ms.is_some()) {
+        let is_plottable =
+            entries.iter().any(|other| other.workload == entry.workload && other.clients != entry.clients);
+        if is_plottable && !names.contains(&entry.workload) {
             names.push(entry.workload);
         }
     }
     if names.is_empty() {
         return None;
     }
-    let (width, row) = (2.0 * (LEFT + PANEL_WIDTH + RIGHT), TOP + PANEL_HEIGHT + BOTTOM);
-    let height = LEGEND_HEIGHT + row * names.len() as f64;
+    let (width, row_height) = (2.0 * (LEFT + PANEL_WIDTH + RIGHT), TOP + PANEL_HEIGHT + BOTTOM);
+    let height = LEGEND_HEIGHT + row_height * names.len() as f64;
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" font-family=\"sans-serif\" \
          font-size=\"12\">\n<rect width=\"{width}\" height=\"{height}\" fill=\"white\"/>\n"
     );
-    for (at, (name, color)) in [("Roost", OURS), (peer, THEIRS)].into_iter().enumerate() {
-        let x = LEFT + 90.0 * at as f64;
+    for (index, (name, color)) in [("Roost", ROOST_COLOR), (peer, PEER_COLOR)].into_iter().enumerate() {
+        let x = LEFT + 90.0 * index as f64;
         out += &format!("<rect x=\"{x}\" y=\"12\" width=\"14\" height=\"4\" fill=\"{color}\"/>");
         out += &format!("<text x=\"{}\" y=\"18\">{name}</text>\n", x + 20.0);
     }
     for (index, name) in names.iter().enumerate() {
-        let of: Vec<&Entry> = entries.iter().filter(|entry| entry.workload == *name).collect();
-        let unit = of.first().map_or("", |entry| entry.unit);
-        let y = LEGEND_HEIGHT + row * index as f64 + TOP;
-        panel(&mut out, LEFT, y, &format!("{name} [{unit}]"), &speeds(&of));
+        let rows: Vec<&Entry> = entries.iter().filter(|entry| entry.workload == *name).collect();
+        let unit = rows.first().map_or("", |entry| entry.unit);
+        let y = LEGEND_HEIGHT + row_height * index as f64 + TOP;
+        draw_panel(&mut out, LEFT, y, &format!("{name} [{unit}]"), &throughputs(&rows));
         let title = format!("{name}: latency [ms], p50 and p99 (dashed)");
-        panel(&mut out, 2.0 * LEFT + PANEL_WIDTH + RIGHT, y, &title, &latencies(&of));
+        draw_panel(&mut out, 2.0 * LEFT + PANEL_WIDTH + RIGHT, y, &title, &latencies(&rows));
     }
     Some(out + "</svg>\n")
 }
 
-fn speeds(entries: &[&Entry]) -> Vec<Line> {
+fn throughputs(entries: &[&Entry]) -> Vec<Series> {
     let points = |value: fn(&Entry) -> Option<f64>| points(entries, value);
     vec![
-        Line { name: "Roost", color: OURS, dashed: false, points: points(|entry| entry.ours) },
-        Line { name: "etcd", color: THEIRS, dashed: false, points: points(|entry| entry.theirs) },
+        Series { name: "Roost", color: ROOST_COLOR, dashed: false, points: points(|entry| entry.ours) },
+        Series { name: "etcd", color: PEER_COLOR, dashed: false, points: points(|entry| entry.theirs) },
     ]
 }
 
-fn latencies(entries: &[&Entry]) -> Vec<Line> {
-    let line = |name, color, dashed, value: fn(&Entry) -> Option<f64>| Line {
+fn latencies(entries: &[&Entry]) -> Vec<Series> {
+    let line = |name, color, dashed, value: fn(&Entry) -> Option<f64>| Series {
         name,
         color,
         dashed,
         points: points(entries, value),
     };
     vec![
-        line("Roost p50", OURS, false, |entry| entry.ours_figures.p50_ms),
-        line("Roost p99", OURS, true, |entry| entry.ours_figures.p99_ms),
-        line("etcd p50", THEIRS, false, |entry| entry.theirs_figures.p50_ms),
-        line("etcd p99", THEIRS, true, |entry| entry.theirs_figures.p99_ms),
+        line("Roost p50", ROOST_COLOR, false, |entry| entry.ours_figures.p50_ms),
+        line("Roost p99", ROOST_COLOR, true, |entry| entry.ours_figures.p99_ms),
+        line("etcd p50", PEER_COLOR, false, |entry| entry.theirs_figures.p50_ms),
+        line("etcd p99", PEER_COLOR, true, |entry| entry.theirs_figures.p99_ms),
     ]
 }
 
@@ -93,31 +94,31 @@ fn points(entries: &[&Entry], value: fn(&Entry) -> Option<f64>) -> Vec<(u64, f64
     points
 }
 
-/// The numbers of clients are spaced evenly, not to scale: 1, 64 and 256 would be too close to read.
-fn panel(out: &mut String, left: f64, top: f64, title: &str, lines: &[Line]) {
+/// Client counts are spaced evenly rather than to scale, because 1, 64 and 256 would be too close to read.
+fn draw_panel(out: &mut String, left: f64, top: f64, title: &str, lines: &[Series]) {
     let mut clients: Vec<u64> = lines.iter().flat_map(|line| &line.points).map(|(clients, _)| *clients).collect();
     clients.sort_unstable();
     clients.dedup();
     let largest = lines.iter().flat_map(|line| &line.points).map(|(_, value)| *value).fold(0.0, f64::max);
-    let scale = round_up(largest / STEPS as f64) * STEPS as f64;
-    let x = |of: u64| {
-        let at = clients.iter().position(|one| *one == of).unwrap_or(0) as f64;
-        left + PANEL_WIDTH * (at + 0.5) / clients.len().max(1) as f64
+    let scale = round_up(largest / GRID_STEPS as f64) * GRID_STEPS as f64;
+    let x = |client_count: u64| {
+        let pos = clients.iter().position(|count| *count == client_count).unwrap_or(0) as f64;
+        left + PANEL_WIDTH * (pos + 0.5) / clients.len().max(1) as f64
     };
     let y = |value: f64| top + PANEL_HEIGHT * (1.0 - value / scale);
     *out += &format!("<text x=\"{left}\" y=\"{}\" font-weight=\"bold\">{title}</text>\n", top - 12.0);
-    for step in 0..=STEPS {
-        let value = scale * step as f64 / STEPS as f64;
-        let (at, right) = (y(value), left + PANEL_WIDTH);
-        *out += &format!("<path d=\"M{left} {at:.1}H{right}\" stroke=\"#d4d4d4\"/>");
-        *out += &format!("<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{value}</text>\n", left - 8.0, at + 4.0);
+    for step in 0..=GRID_STEPS {
+        let value = scale * step as f64 / GRID_STEPS as f64;
+        let (pos, right) = (y(value), left + PANEL_WIDTH);
+        *out += &format!("<path d=\"M{left} {pos:.1}H{right}\" stroke=\"#d4d4d4\"/>");
+        *out += &format!("<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{value}</text>\n", left - 8.0, pos + 4.0);
     }
-    for one in &clients {
-        let label = if *one == 1 { "1 client".to_owned() } else { format!("{one} clients") };
+    for count in &clients {
+        let label = if *count == 1 { "1 client".to_owned() } else { format!("{count} clients") };
         let bottom = top + PANEL_HEIGHT + 18.0;
-        *out += &format!("<text x=\"{:.1}\" y=\"{bottom}\" text-anchor=\"middle\">{label}</text>\n", x(*one));
+        *out += &format!("<text x=\"{:.1}\" y=\"{bottom}\" text-anchor=\"middle\">{label}</text>\n", x(*count));
     }
-    for Line { name, color, dashed, points } in lines.iter().filter(|line| !line.points.is_empty()) {
+    for Series { name, color, dashed, points } in lines.iter().filter(|line| !line.points.is_empty()) {
         let dash = if *dashed { " stroke-dasharray=\"5 4\"" } else { "" };
         let mut path = String::new();
         for (index, (clients, value)) in points.iter().enumerate() {
@@ -131,7 +132,7 @@ fn panel(out: &mut String, left: f64, top: f64, title: &str, lines: &[Line]) {
     }
 }
 
-/// Returns the next of 1, 2, 2.5, 5 and 10 times a power of ten.
+/// Rounds up to 1, 2, 2.5, 5 or 10 times a power of ten.
 fn round_up(value: f64) -> f64 {
     if value <= 0.0 {
         return 1.0;
@@ -154,12 +155,13 @@ mod tests {
     #[test]
     fn a_workload_with_several_numbers_of_clients_is_drawn() {
         let picture =
-            svg(&[entry("puts", 1, 10.0), entry("puts", 256, 90.0), entry("once", 4, 1.0)], "etcd 3.7.1").unwrap();
+            render_svg(&[entry("puts", 1, 10.0), entry("puts", 256, 90.0), entry("once", 4, 1.0)], "etcd 3.7.1")
+                .unwrap();
         assert!(picture.contains(">etcd 3.7.1<"));
         assert!(picture.contains("puts [/s]") && !picture.contains("once"));
         assert!(picture.contains("Roost, 256 clients: 90.00"));
         assert_eq!(picture.matches("<svg").count(), picture.matches("</svg>").count());
-        assert!(svg(&[entry("once", 4, 1.0)], "etcd").is_none());
+        assert!(render_svg(&[entry("once", 4, 1.0)], "etcd").is_none());
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Three nodes of either side, in a separate directory that is removed with them.
+//! A three-node cluster of Roost or etcd, running in its own temporary directory.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,17 +16,17 @@ use roost_raft::types::Member;
 use tempfile::TempDir;
 
 use crate::connect::connect;
-use crate::lab::Lab;
+use crate::env::BenchEnv;
 use crate::ports;
 use crate::process::Server;
 
 const NODES: usize = 3;
 pub const SECRET: &str = "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb";
-/// The key whose write shows that a server is ready.
+/// The key that the readiness check writes.
 pub const READY_KEY: &[u8] = b"bench/ready";
-/// Time limit between the start of the processes and a write through each of them.
-const READY_IN: Duration = Duration::from_secs(60);
-const RETRY_EVERY: Duration = Duration::from_millis(50);
+/// How long a newly started node may take to accept its first write.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Side {
@@ -45,14 +45,14 @@ impl fmt::Display for Side {
     }
 }
 
-/// What differs from the defaults.
+/// Overrides of the default cluster configuration.
 #[derive(Clone, Copy, Default)]
-pub struct Setup<'a> {
-    /// Further sections in Roost's configuration files.
+pub struct ClusterOptions<'a> {
+    /// Extra YAML sections for Roost's configuration files.
     pub settings: &'a str,
-    /// Further variables in the environment of Roost.
-    pub variables: &'a [(String, String)],
-    /// The backup whose state Roost begins with.
+    /// Extra environment variables for Roost.
+    pub env_vars: &'a [(String, String)],
+    /// A backup to restore Roost from before it starts.
     pub backup: Option<&'a Path>,
     pub etcd_flags: &'a [&'a str],
 }
@@ -64,32 +64,33 @@ pub struct Cluster {
     endpoints: Vec<String>,
     internal: Vec<String>,
     http: Vec<String>,
-    home: TempDir,
+    dir: TempDir,
 }
 
 impl Cluster {
     /// Starts three nodes and waits until a write through each of them succeeds.
-    pub async fn start(lab: &Lab, side: Side) -> Result<Self> {
-        Self::start_with(lab, side, "").await
+    pub async fn start(env: &BenchEnv, side: Side) -> Result<Self> {
+        Self::start_with(env, side, "").await
     }
 
-    /// Does the same with further sections in Roost's configuration files.
-    pub async fn start_with(lab: &Lab, side: Side, settings: &str) -> Result<Self> {
-        Self::start_as(lab, side, Setup { settings, ..Setup::default() }).await
+    /// Like [`Self::start`], with extra YAML sections in Roost's configuration files.
+    pub async fn start_with(env: &BenchEnv, side: Side, settings: &str) -> Result<Self> {
+        Self::launch(env, side, ClusterOptions { settings, ..ClusterOptions::default() }).await
     }
 
-    /// Starts three nodes of Roost with exactly the state of a backup.
-    pub async fn restored(lab: &Lab, settings: &str, backup: &Path) -> Result<Self> {
-        Self::start_as(lab, Side::Roost, Setup { settings, backup: Some(backup), ..Setup::default() }).await
+    /// Starts three Roost nodes restored from a backup.
+    pub async fn from_backup(env: &BenchEnv, settings: &str, backup: &Path) -> Result<Self> {
+        Self::launch(env, Side::Roost, ClusterOptions { settings, backup: Some(backup), ..ClusterOptions::default() })
+            .await
     }
 
-    pub async fn start_as(lab: &Lab, side: Side, setup: Setup<'_>) -> Result<Self> {
-        let home = tempfile::Builder::new().prefix("roost-bench-").tempdir_in(&lab.data)?;
-        let Started { servers, endpoints, internal, http } = match side {
-            Side::Roost => start_roost(lab, home.path(), setup)?,
-            Side::Etcd => start_etcd(lab, home.path(), setup.etcd_flags)?,
+    pub async fn launch(env: &BenchEnv, side: Side, options: ClusterOptions<'_>) -> Result<Self> {
+        let dir = tempfile::Builder::new().prefix("roost-bench-").tempdir_in(&env.data_dir)?;
+        let StartedNodes { servers, endpoints, internal, http } = match side {
+            Side::Roost => start_roost(env, dir.path(), options)?,
+            Side::Etcd => start_etcd(env, dir.path(), options.etcd_flags)?,
         };
-        let mut cluster = Cluster { side, servers, endpoints, internal, http, home };
+        let mut cluster = Cluster { side, servers, endpoints, internal, http, dir };
         for node in 0..NODES {
             cluster.wait_ready(node).await?;
         }
@@ -102,17 +103,17 @@ impl Cluster {
         ready.with_context(|| format!("node {} of {}", node + 1, self.side))
     }
 
-    /// Returns `host:port` of each node's etcd API. Milvus' clients use the same addresses of Roost.
+    /// Returns `host:port` of each node's etcd API. Roost serves Milvus clients on the same addresses.
     pub fn endpoints(&self) -> &[String] {
         &self.endpoints
     }
 
-    /// Returns `host:port` of each of Roost's listeners for Milvus' own processes.
+    /// Returns `host:port` of each Roost node's internal listener, which Milvus nodes call. Empty for etcd.
     pub fn internal(&self) -> &[String] {
         &self.internal
     }
 
-    /// Returns `host:port` of each of Roost's listeners for metrics.
+    /// Returns `host:port` of each Roost node's metrics listener. Empty for etcd.
     pub fn http(&self) -> &[String] {
         &self.http
     }
@@ -124,17 +125,17 @@ impl Cluster {
 
     /// Returns the node that reports itself as the leader.
     pub async fn leader(&self) -> Result<usize> {
-        let deadline = Instant::now() + READY_IN;
+        let deadline = Instant::now() + READY_TIMEOUT;
         loop {
             for (node, endpoint) in self.endpoints.iter().enumerate() {
-                if leads(endpoint).await.unwrap_or(false) {
+                if is_leader(endpoint).await.unwrap_or(false) {
                     return Ok(node);
                 }
             }
             if Instant::now() > deadline {
-                bail!("{} has no leader after {READY_IN:?}", self.side);
+                bail!("{} has no leader after {READY_TIMEOUT:?}", self.side);
             }
-            tokio::time::sleep(RETRY_EVERY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -154,58 +155,57 @@ impl Cluster {
     }
 
     /// Returns the directory of the cluster, for data that should be removed with it.
-    pub fn home(&self) -> &Path {
-        self.home.path()
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
     }
 }
 
 /// Waits until a write through a server succeeds.
 pub async fn wait_for_write(server: &mut Server, endpoint: &str) -> Result<()> {
-    let deadline = Instant::now() + READY_IN;
-    while let Err(error) = write_through(endpoint).await {
-        server.check()?;
+    let deadline = Instant::now() + READY_TIMEOUT;
+    while let Err(error) = put_ready_key(endpoint).await {
+        server.ensure_running()?;
         if Instant::now() > deadline {
-            bail!("not ready after {READY_IN:?}: {error:#}\n{}", server.log_tail());
+            bail!("not ready after {READY_TIMEOUT:?}: {error:#}\n{}", server.log_tail());
         }
-        tokio::time::sleep(RETRY_EVERY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     Ok(())
 }
 
-/// Writes a key that no workload counts.
-async fn write_through(endpoint: &str) -> Result<()> {
+async fn put_ready_key(endpoint: &str) -> Result<()> {
     let channel = connect(endpoint).await?;
     let request = PutRequest { key: READY_KEY.to_vec(), value: b"yes".to_vec(), ..Default::default() };
     tokio::time::timeout(Duration::from_secs(5), KvClient::new(channel).put(request)).await??;
     Ok(())
 }
 
-async fn leads(endpoint: &str) -> Result<bool> {
+async fn is_leader(endpoint: &str) -> Result<bool> {
     let mut client = MaintenanceClient::new(connect(endpoint).await?);
     let status = tokio::time::timeout(Duration::from_secs(5), client.status(StatusRequest {})).await??.into_inner();
-    let own = status.header.context("a status without a header")?.member_id;
-    Ok(own != 0 && own == status.leader)
+    let member_id = status.header.context("a status without a header")?.member_id;
+    Ok(member_id != 0 && member_id == status.leader)
 }
 
-/// The result of starting one side.
-struct Started {
+/// The processes and listen addresses of a newly started cluster.
+struct StartedNodes {
     servers: Vec<Server>,
     endpoints: Vec<String>,
     internal: Vec<String>,
     http: Vec<String>,
 }
 
-fn local(port: u16) -> String {
+fn loopback(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
 /// Returns two ports for each node.
 fn port_pairs() -> Result<Vec<(u16, u16)>> {
-    (0..NODES).map(|_| Ok((ports::free()?, ports::free()?))).collect()
+    (0..NODES).map(|_| Ok((ports::allocate()?, ports::allocate()?))).collect()
 }
 
 /// Starts etcd with its defaults, including fsync, and the given flags.
-fn start_etcd(lab: &Lab, home: &Path, flags: &[&str]) -> Result<Started> {
+fn start_etcd(env: &BenchEnv, dir: &Path, flags: &[&str]) -> Result<StartedNodes> {
     let pairs = port_pairs()?;
     let members: Vec<String> =
         pairs.iter().enumerate().map(|(node, (_, peer))| format!("n{node}=http://127.0.0.1:{peer}")).collect();
@@ -215,7 +215,7 @@ fn start_etcd(lab: &Lab, home: &Path, flags: &[&str]) -> Result<Started> {
         let peer = format!("http://127.0.0.1:{peer}");
         let arguments = [
             format!("--name=n{node}"),
-            format!("--data-dir={}", home.join(format!("n{node}")).display()),
+            format!("--data-dir={}", dir.join(format!("n{node}")).display()),
             format!("--listen-client-urls={client}"),
             format!("--advertise-client-urls={client}"),
             format!("--listen-peer-urls={peer}"),
@@ -223,60 +223,62 @@ fn start_etcd(lab: &Lab, home: &Path, flags: &[&str]) -> Result<Started> {
             format!("--initial-cluster={}", members.join(",")),
         ];
         let arguments = arguments.iter().map(String::as_str).chain(flags.iter().copied());
-        servers.push(Server::start(&format!("etcd{}", node + 1), home, &lab.etcd.program, arguments)?);
+        servers.push(Server::start(&format!("etcd{}", node + 1), dir, &env.etcd.program, arguments)?);
     }
-    Ok(Started {
+    Ok(StartedNodes {
         servers,
-        endpoints: pairs.iter().map(|(client, _)| local(*client)).collect(),
+        endpoints: pairs.iter().map(|(client, _)| loopback(*client)).collect(),
         internal: Vec::new(),
         http: Vec::new(),
     })
 }
 
 /// Starts Roost with its defaults, the etcd API and the given settings.
-fn start_roost(lab: &Lab, home: &Path, setup: Setup) -> Result<Started> {
-    let Setup { settings, variables, backup, .. } = setup;
+fn start_roost(env: &BenchEnv, dir: &Path, options: ClusterOptions) -> Result<StartedNodes> {
+    let ClusterOptions { settings, env_vars, backup, .. } = options;
     let clients_and_peers = port_pairs()?;
     let internal_and_http = port_pairs()?;
     let (mut members, mut voters) = (String::new(), BTreeMap::new());
     for (node, ((client, peer), (internal, _))) in clients_and_peers.iter().zip(&internal_and_http).enumerate() {
         members.push_str(&format!("    - {{ id: {}, peer: \"127.0.0.1:{peer}\",", node + 1));
         members.push_str(&format!(" client: \"127.0.0.1:{client}\", internal: \"127.0.0.1:{internal}\" }}\n"));
-        voters
-            .insert(node as u64 + 1, Member { peer: local(*peer), client: local(*client), internal: local(*internal) });
+        voters.insert(
+            node as u64 + 1,
+            Member { peer: loopback(*peer), client: loopback(*client), internal: loopback(*internal) },
+        );
     }
     if let Some(backup) = backup {
-        restore_all(backup, home, &voters)?;
+        restore_all(backup, dir, &voters)?;
     }
     let mut servers = Vec::new();
     for (node, ((client, peer), (internal, http))) in clients_and_peers.iter().zip(&internal_and_http).enumerate() {
         let id = node + 1;
-        let file = home.join(format!("roost{id}.yaml"));
+        let file = dir.join(format!("roost{id}.yaml"));
         let text = format!(
             "node: {{ id: {id}, data_dir: \"{}\" }}\n\
              listen:\n  client: \"127.0.0.1:{client}\"\n  internal: \"127.0.0.1:{internal}\"\n  \
              peer: \"127.0.0.1:{peer}\"\n  http: \"127.0.0.1:{http}\"\n\
              etcd: {{ enabled: true }}\n{settings}\
              cluster:\n  secret: \"{SECRET}\"\n  initial_members:\n{members}",
-            home.join(format!("data{id}")).display(),
+            dir.join(format!("data{id}")).display(),
         );
         fs::write(&file, text).with_context(|| format!("writing {}", file.display()))?;
         let arguments = ["--config".as_ref(), file.as_os_str()];
-        servers.push(Server::start_with(&format!("roost{id}"), home, &lab.roostd, arguments, variables)?);
+        servers.push(Server::start_with(&format!("roost{id}"), dir, &env.roostd, arguments, env_vars)?);
     }
-    Ok(Started {
+    Ok(StartedNodes {
         servers,
-        endpoints: clients_and_peers.iter().map(|(client, _)| local(*client)).collect(),
-        internal: internal_and_http.iter().map(|(internal, _)| local(*internal)).collect(),
-        http: internal_and_http.iter().map(|(_, http)| local(*http)).collect(),
+        endpoints: clients_and_peers.iter().map(|(client, _)| loopback(*client)).collect(),
+        internal: internal_and_http.iter().map(|(internal, _)| loopback(*internal)).collect(),
+        http: internal_and_http.iter().map(|(_, http)| loopback(*http)).collect(),
     })
 }
 
-fn restore_all(backup: &Path, home: &Path, members: &BTreeMap<u64, Member>) -> Result<()> {
+fn restore_all(backup: &Path, dir: &Path, members: &BTreeMap<u64, Member>) -> Result<()> {
     std::thread::scope(|scope| {
-        let one =
-            |&id: &u64| scope.spawn(move || restore(backup, &home.join(format!("data{id}")), id, members, |_| Ok(())));
-        for thread in members.keys().map(one).collect::<Vec<_>>() {
+        let spawn_restore =
+            |&id: &u64| scope.spawn(move || restore(backup, &dir.join(format!("data{id}")), id, members, |_| Ok(())));
+        for thread in members.keys().map(spawn_restore).collect::<Vec<_>>() {
             thread.join().map_err(|_| anyhow!("a restore panicked"))??;
         }
         Ok(())

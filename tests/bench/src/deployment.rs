@@ -1,5 +1,5 @@
-//! A Milvus cluster under either side's coordinators: three nodes of Roost, or mixcoord on three nodes of etcd.
-//! Both sides have the same real nodes. Without `--milvus`, Roost runs alone.
+//! A Milvus cluster coordinated either by three Roost nodes or by mixcoord on a three-node etcd. Both sides use the
+//! same real Milvus nodes. Without `--milvus`, Roost runs alone.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,86 +8,88 @@ use anyhow::{Context, Result};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Setup, Side};
+use crate::cluster::{Cluster, ClusterOptions, Side};
+use crate::env::BenchEnv;
 use crate::full_log;
-use crate::lab::Lab;
-use crate::nodes::Nodes;
+use crate::nodes::MilvusNodes;
 use crate::process::{cpu_of, resident_bytes_of};
 use crate::report::Sample;
 
-/// As the launcher sets them. They are free, because the benchmark has a network of its own.
-const PROXY: &str = "127.0.0.1:19530";
-const MIXCOORD: &str = "127.0.0.1:22125";
-/// As in Milvus' Compose file.
+/// The addresses that the launcher configures. The ports are free because the benchmark runs in an isolated network.
+const PROXY_ADDRESS: &str = "127.0.0.1:19530";
+const MIXCOORD_ADDRESS: &str = "127.0.0.1:22125";
+/// The flags from Milvus' Docker Compose file.
 const ETCD_FLAGS: [&str; 3] =
     ["--auto-compaction-mode=revision", "--auto-compaction-retention=1000", "--quota-backend-bytes=4294967296"];
 
-/// What a cluster consists of.
+/// The components of a deployment.
 #[derive(Clone, Copy)]
-pub struct Plan {
+pub struct Topology {
     /// The value of Milvus' `mq.type`.
-    pub log: &'static str,
+    pub wal: &'static str,
     pub roles: &'static [&'static str],
-    /// Whether a second mixcoord stands by.
+    /// Whether to run a second mixcoord as a standby.
     pub standby: bool,
-    /// Whether Roost begins with a full log.
+    /// Whether to fill Roost's Raft log before the workload starts.
     pub full_log: bool,
 }
 
-impl Plan {
-    pub const ONE_OF_EACH: Plan = Plan {
-        log: "woodpecker",
+impl Topology {
+    pub const ONE_OF_EACH: Topology = Topology {
+        wal: "woodpecker",
         roles: &["streamingnode", "querynode", "datanode", "proxy"],
         standby: false,
         full_log: false,
     };
-    /// For workloads that first create many collections. On Woodpecker, Milvus creates five a second.
-    pub const ON_KAFKA: Plan = Plan { log: "kafka", ..Plan::ONE_OF_EACH };
+    /// For workloads that first create many collections. On Woodpecker, Milvus creates only five per second.
+    pub const ON_KAFKA: Topology = Topology { wal: "kafka", ..Topology::ONE_OF_EACH };
 }
 
 pub struct Deployment {
-    /// Before the cluster, so that the nodes end first.
-    nodes: Option<Nodes>,
+    /// Declared before `cluster` so that the Milvus nodes are stopped first on drop.
+    nodes: Option<MilvusNodes>,
     pub cluster: Cluster,
     side: Side,
-    /// The process of the active mixcoord.
-    mixcoord: Option<u32>,
-    /// The name of Milvus' side.
+    /// The process id of the active mixcoord.
+    mixcoord_pid: Option<u32>,
+    /// How the report names the Milvus side.
     peer: String,
 }
 
 impl Deployment {
-    /// Returns when clients are served.
-    pub async fn start(lab: &Lab, side: Side, plan: Plan) -> Result<Self> {
-        let mut settings = if plan.full_log { full_log::SETTINGS } else { "" }.to_owned();
-        let (mut nodes, mut variables) = (None, BTreeMap::new());
-        if let Some(milvus) = &lab.milvus {
-            let home = tempfile::Builder::new().prefix("roost-bench-").tempdir_in(&lab.data)?;
-            variables =
-                nodes.insert(Nodes::prepare(milvus, home, plan.log, plan.roles)?).call("variables", json!({}))?;
+    /// Starts the deployment and waits until it serves clients.
+    pub async fn start(env: &BenchEnv, side: Side, topology: Topology) -> Result<Self> {
+        let mut settings = if topology.full_log { full_log::SETTINGS } else { "" }.to_owned();
+        let (mut nodes, mut env_vars) = (None, BTreeMap::new());
+        if let Some(milvus) = &env.milvus {
+            let dir = tempfile::Builder::new().prefix("roost-bench-").tempdir_in(&env.data_dir)?;
+            env_vars = nodes
+                .insert(MilvusNodes::prepare(milvus, dir, topology.wal, topology.roles)?)
+                .call("variables", json!({}))?;
             settings += &format!("milvus: {{ config_dir: {:?} }}\n", milvus.configs);
         }
-        let variables: Vec<(String, String)> = variables.into_iter().collect();
-        let setup = Setup { settings: &settings, variables: &variables, etcd_flags: &ETCD_FLAGS, backup: None };
-        let cluster = Cluster::start_as(lab, side, setup).await?;
-        if plan.full_log {
+        let env_vars: Vec<(String, String)> = env_vars.into_iter().collect();
+        let options =
+            ClusterOptions { settings: &settings, env_vars: &env_vars, etcd_flags: &ETCD_FLAGS, backup: None };
+        let cluster = Cluster::launch(env, side, options).await?;
+        if topology.full_log {
             full_log::fill(&cluster).await?;
         }
-        let mut deployment = Deployment { nodes, cluster, side, mixcoord: None, peer: String::new() };
+        let mut deployment = Deployment { nodes, cluster, side, mixcoord_pid: None, peer: String::new() };
         if deployment.nodes.is_some() {
-            deployment.start_nodes(lab, plan)?;
+            deployment.start_nodes(env, topology)?;
         }
         Ok(deployment)
     }
 
-    fn start_nodes(&mut self, lab: &Lab, plan: Plan) -> Result<()> {
-        let mixcoords = if self.side == Side::Roost { 0 } else { 1 + usize::from(plan.standby) };
+    fn start_nodes(&mut self, env: &BenchEnv, topology: Topology) -> Result<()> {
+        let mixcoords = if self.side == Side::Roost { 0 } else { 1 + usize::from(topology.standby) };
         let etcd = self.cluster.endpoints().join(",");
-        let arguments = json!({ "etcd": etcd, "mixcoords": mixcoords, "entries": self.entries() });
+        let arguments = json!({ "etcd": etcd, "mixcoords": mixcoords, "entries": self.endpoints() });
         let version: String = self.call("start", arguments)?;
-        self.peer = format!("the coordinators of Milvus {version} on three nodes of {}", lab.etcd);
+        self.peer = format!("the coordinators of Milvus {version} on three nodes of {}", env.etcd);
         if mixcoords > 0 {
-            self.mixcoord = Some(self.call("mixcoord", json!({}))?);
+            self.mixcoord_pid = Some(self.call("mixcoord", json!({}))?);
         }
         Ok(())
     }
@@ -98,54 +100,54 @@ impl Deployment {
     }
 
     /// Returns the addresses that clients call: Roost's nodes, or the proxy.
-    pub fn entries(&self) -> Vec<String> {
+    pub fn endpoints(&self) -> Vec<String> {
         match self.side {
             Side::Roost => self.cluster.endpoints().to_vec(),
-            Side::Etcd => vec![PROXY.to_owned()],
+            Side::Etcd => vec![PROXY_ADDRESS.to_owned()],
         }
     }
 
-    /// Returns an address for clients that is not the active coordinator's, as for most clients.
-    pub async fn entry(&self) -> Result<String> {
-        let mut entries = self.entries();
+    /// Returns a client address other than the active coordinator's, since most clients connect to another node.
+    pub async fn endpoint(&self) -> Result<String> {
+        let mut endpoints = self.endpoints();
         let after_leader = self.cluster.leader().await? + 1;
-        Ok(entries.swap_remove(after_leader % entries.len()))
+        Ok(endpoints.swap_remove(after_leader % endpoints.len()))
     }
 
     /// Returns the address at which Milvus' nodes call the active coordinator.
     pub async fn coordinator(&self) -> Result<String> {
         Ok(match self.side {
             Side::Roost => self.cluster.internal()[self.cluster.leader().await?].clone(),
-            Side::Etcd => MIXCOORD.to_owned(),
+            Side::Etcd => MIXCOORD_ADDRESS.to_owned(),
         })
     }
 
-    /// Returns the process of the active coordinator.
-    pub async fn coordinator_process(&mut self) -> Result<u32> {
+    /// Returns the process id of the active coordinator.
+    pub async fn coordinator_pid(&mut self) -> Result<u32> {
         let leader = self.cluster.leader().await?;
-        Ok(self.mixcoord.unwrap_or(self.cluster.server(leader).id()))
+        Ok(self.mixcoord_pid.unwrap_or(self.cluster.server(leader).pid()))
     }
 
     /// Returns the CPU time of Roost, or that of mixcoord and etcd.
     pub fn cpu(&self) -> Result<Duration> {
-        Ok(self.cluster.cpu()? + self.mixcoord.map_or(Ok(Duration::ZERO), cpu_of)?)
+        Ok(self.cluster.cpu()? + self.mixcoord_pid.map_or(Ok(Duration::ZERO), cpu_of)?)
     }
 
     /// Returns the memory of Roost, or that of mixcoord and etcd.
     pub fn resident_bytes(&self) -> Result<u64> {
-        Ok(self.cluster.resident_bytes()? + self.mixcoord.map_or(Ok(0), resident_bytes_of)?)
+        Ok(self.cluster.resident_bytes()? + self.mixcoord_pid.map_or(Ok(0), resident_bytes_of)?)
     }
 
-    /// Returns the samples with the name of Milvus' side. Fails if a process of Milvus has ended.
+    /// Fails if a Milvus process has exited, and otherwise returns the labeled samples.
     pub fn finish(mut self, samples: Vec<Sample>) -> Result<Vec<Sample>> {
         if self.nodes.is_some() {
             self.call::<()>("check", json!({}))?;
         }
-        Ok(self.attribute(samples))
+        Ok(self.label_samples(samples))
     }
 
-    /// Returns the samples with the name of Milvus' side.
-    pub fn attribute(&self, samples: Vec<Sample>) -> Vec<Sample> {
+    /// Labels the samples with the name of the Milvus side.
+    pub fn label_samples(&self, samples: Vec<Sample>) -> Vec<Sample> {
         samples.into_iter().map(|sample| sample.with_peer(&self.peer)).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! The etcd on the other side of the comparison.
+//! Locates the etcd binary that Roost is compared with.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -11,29 +11,29 @@ pub struct Etcd {
     pub program: PathBuf,
     version: String,
     /// Whether the user chose the program. A distribution's etcd may be years old.
-    named: bool,
+    is_explicit: bool,
 }
 
 impl Etcd {
-    /// Asks the named program for its version, or else the one in PATH.
-    pub fn find(named: Option<&Path>) -> Result<Self> {
-        // Servers run in directories of their own, where a relative path means something else.
-        let program = named.map_or(Ok(PathBuf::from("etcd")), std::path::absolute)?;
+    /// Reads the version of the binary at `path`, or of the etcd in PATH if no path is given.
+    pub fn find(path: Option<&Path>) -> Result<Self> {
+        // Each server runs in its own working directory, so the path must be absolute.
+        let program = path.map_or(Ok(PathBuf::from("etcd")), std::path::absolute)?;
         let output = Command::new(&program).arg("--version").output();
         let output = output.with_context(|| format!("starting {}", program.display()))?;
-        let version = version_in(&String::from_utf8_lossy(&output.stdout));
+        let version = parse_version(&String::from_utf8_lossy(&output.stdout));
         let version = version.with_context(|| format!("{} --version names no version of etcd", program.display()))?;
-        Ok(Etcd { program, version, named: named.is_some() })
+        Ok(Etcd { program, version, is_explicit: path.is_some() })
     }
 }
 
 impl fmt::Display for Etcd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "etcd {}{}", self.version, if self.named { "" } else { " of this system" })
+        write!(f, "etcd {}{}", self.version, if self.is_explicit { "" } else { " of this system" })
     }
 }
 
-fn version_in(output: &str) -> Option<String> {
+fn parse_version(output: &str) -> Option<String> {
     output.lines().find_map(|line| line.strip_prefix("etcd Version: ")).map(str::to_owned)
 }
 
@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn the_version_is_that_of_etcd_not_that_of_go() {
-        assert_eq!(version_in("Go Version: go1.19.8\netcd Version: 3.4.23\n").unwrap(), "3.4.23");
+        assert_eq!(parse_version("Go Version: go1.19.8\netcd Version: 3.4.23\n").unwrap(), "3.4.23");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A closed loop: each client makes its next call when the previous one was answered. Every latency is recorded.
+//! A closed-loop load generator: each client sends a request once its previous one completes. Records every latency.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -9,45 +9,45 @@ use anyhow::{Result, bail};
 use tokio::task::JoinSet;
 use tonic::Status;
 
-use crate::process::own_cpu;
+use crate::process::self_cpu;
 
-/// Pause after an error. Without it, a client whose calls are refused at once would become the load.
-const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
+/// Without a backoff, a client whose calls fail immediately would spin and dominate the load.
+const ERROR_BACKOFF: Duration = Duration::from_millis(10);
 
-/// One client of the load.
+/// One client of the load generator.
 pub trait Client: Send + 'static {
     /// Makes one call.
     fn call(&mut self) -> impl Future<Output = Result<(), Status>> + Send;
 }
 
-/// The counted part of a load.
+/// How long a run lasts, and which of its calls are measured.
 #[derive(Clone, Copy, Debug)]
-pub enum Amount {
-    /// The calls that end within `measured`, after the warm-up.
-    For { warm_up: Duration, measured: Duration },
-    /// This many calls in total, all of which count.
+pub enum RunLength {
+    /// Measures the calls that complete within `duration` after the warm-up.
+    Timed { warm_up: Duration, duration: Duration },
+    /// Makes this many calls in total and measures all of them.
     Calls(u64),
 }
 
-/// The result of a load.
-pub struct Outcome {
+/// The measurements of one run.
+pub struct LoadStats {
     pub elapsed: Duration,
-    /// The latency of each answered call, in ascending order: 4 bytes per call, some megabytes after a minute.
+    /// The latency of each successful call, sorted ascending. At 4 bytes per call, a minute takes a few megabytes.
     latencies_us: Vec<u32>,
     /// CPU time of the servers during the load.
     pub cpu: Duration,
-    /// CPU time of the load itself.
+    /// CPU time of the load generator.
     pub load_cpu: Duration,
-    /// Whether the log was purged throughout, if that was checked.
+    /// Whether every node purged its Raft log during the run, or `None` if that was not tracked.
     pub purged: Option<bool>,
 }
 
-impl Outcome {
-    /// Returns the result of calls that were made without this module's loop.
-    pub fn of(latencies: impl IntoIterator<Item = Duration>, elapsed: Duration) -> Self {
+impl LoadStats {
+    /// Builds the statistics from latencies that were measured outside [`run`].
+    pub fn new(latencies: impl IntoIterator<Item = Duration>, elapsed: Duration) -> Self {
         let mut latencies_us: Vec<u32> = latencies.into_iter().map(micros).collect();
         latencies_us.sort_unstable();
-        Outcome { elapsed, latencies_us, cpu: Duration::ZERO, load_cpu: Duration::ZERO, purged: None }
+        LoadStats { elapsed, latencies_us, cpu: Duration::ZERO, load_cpu: Duration::ZERO, purged: None }
     }
 
     pub fn per_second(&self) -> f64 {
@@ -59,7 +59,7 @@ impl Outcome {
         self.per_call(self.cpu)
     }
 
-    /// Returns the load's own CPU time per call, in microseconds.
+    /// Returns the load generator's CPU time per call, in microseconds.
     pub fn load_cpu_us_per_call(&self) -> f64 {
         self.per_call(self.load_cpu)
     }
@@ -68,106 +68,108 @@ impl Outcome {
         cpu.as_secs_f64() * 1e6 / self.latencies_us.len().max(1) as f64
     }
 
-    /// Returns the latency in milliseconds that this share of the calls did not exceed.
     pub fn latency_ms(&self, quantile: f64) -> f64 {
-        let at = (self.latencies_us.len().saturating_sub(1) as f64 * quantile).ceil() as usize;
-        self.latencies_us.get(at).map_or(0.0, |us| f64::from(*us) / 1000.0)
+        let index = (self.latencies_us.len().saturating_sub(1) as f64 * quantile).ceil() as usize;
+        self.latencies_us.get(index).map_or(0.0, |us| f64::from(*us) / 1000.0)
     }
 }
 
-/// The measurements of one client.
 #[derive(Default)]
-struct Seen {
+struct ClientStats {
     latencies_us: Vec<u32>,
     errors: usize,
     last_error: Option<Status>,
 }
 
-/// The state that all clients check.
-struct Course {
-    counting: AtomicBool,
-    ended: AtomicBool,
+/// Shared state that tells the clients when to measure and when to stop.
+struct RunControl {
+    measuring: AtomicBool,
+    stopped: AtomicBool,
     calls_left: AtomicU64,
 }
 
-/// Runs all clients until the amount is reached. `cpu` returns the servers' CPU time so far. Any error fails the load,
-/// because a side that refuses calls would look fast.
-pub async fn run<C: Client>(clients: Vec<C>, amount: Amount, cpu: impl Fn() -> Result<Duration>) -> Result<Outcome> {
-    let calls = match amount {
-        Amount::For { .. } => u64::MAX,
-        Amount::Calls(calls) => calls,
+/// Runs all clients for `length`. `cpu` returns the servers' CPU time so far. Any error fails the run, because a server
+/// that rejects calls would look fast.
+pub async fn run<C: Client>(
+    clients: Vec<C>,
+    length: RunLength,
+    cpu: impl Fn() -> Result<Duration>,
+) -> Result<LoadStats> {
+    let calls = match length {
+        RunLength::Timed { .. } => u64::MAX,
+        RunLength::Calls(calls) => calls,
     };
-    let course = Arc::new(Course {
-        counting: AtomicBool::new(matches!(amount, Amount::Calls(_))),
-        ended: AtomicBool::new(false),
+    let control = Arc::new(RunControl {
+        measuring: AtomicBool::new(matches!(length, RunLength::Calls(_))),
+        stopped: AtomicBool::new(false),
         calls_left: AtomicU64::new(calls),
     });
-    let cpus = || Ok::<_, anyhow::Error>((cpu()?, own_cpu()?));
-    let mut cpu_before = cpus()?;
+    let cpu_times = || Ok::<_, anyhow::Error>((cpu()?, self_cpu()?));
+    let mut cpu_before = cpu_times()?;
     let mut started = Instant::now();
     let mut tasks = JoinSet::new();
     for client in clients {
-        tasks.spawn(caller(client, course.clone()));
+        tasks.spawn(run_client(client, control.clone()));
     }
-    if let Amount::For { warm_up, measured } = amount {
+    if let RunLength::Timed { warm_up, duration } = length {
         tokio::time::sleep(warm_up).await;
-        cpu_before = cpus()?;
+        cpu_before = cpu_times()?;
         started = Instant::now();
-        course.counting.store(true, Ordering::Relaxed);
-        tokio::time::sleep(measured).await;
-        course.counting.store(false, Ordering::Relaxed);
+        control.measuring.store(true, Ordering::Relaxed);
+        tokio::time::sleep(duration).await;
+        control.measuring.store(false, Ordering::Relaxed);
     }
     let mut elapsed = started.elapsed();
-    let mut cpu_after = cpus()?;
-    course.ended.store(matches!(amount, Amount::For { .. }), Ordering::Relaxed);
+    let mut cpu_after = cpu_times()?;
+    control.stopped.store(matches!(length, RunLength::Timed { .. }), Ordering::Relaxed);
 
-    let mut all = Seen::default();
-    while let Some(seen) = tasks.join_next().await {
-        all.add(seen?);
+    let mut total = ClientStats::default();
+    while let Some(stats) = tasks.join_next().await {
+        total.merge(stats?);
     }
-    if matches!(amount, Amount::Calls(_)) {
+    if matches!(length, RunLength::Calls(_)) {
         elapsed = started.elapsed();
-        cpu_after = cpus()?;
+        cpu_after = cpu_times()?;
     }
-    if let Some(error) = all.last_error {
-        bail!("{} of {} calls failed; last error: {error}", all.errors, all.errors + all.latencies_us.len());
+    if let Some(error) = total.last_error {
+        bail!("{} of {} calls failed; last error: {error}", total.errors, total.errors + total.latencies_us.len());
     }
-    all.latencies_us.sort_unstable();
-    if all.latencies_us.is_empty() {
+    total.latencies_us.sort_unstable();
+    if total.latencies_us.is_empty() {
         bail!("no call was answered within {elapsed:?}");
     }
     let (cpu, load_cpu) = (cpu_after.0.saturating_sub(cpu_before.0), cpu_after.1.saturating_sub(cpu_before.1));
-    Ok(Outcome { elapsed, latencies_us: all.latencies_us, cpu, load_cpu, purged: None })
+    Ok(LoadStats { elapsed, latencies_us: total.latencies_us, cpu, load_cpu, purged: None })
 }
 
-async fn caller<C: Client>(mut client: C, course: Arc<Course>) -> Seen {
-    let mut seen = Seen::default();
-    let take = |left: u64| left.checked_sub(1);
-    while !course.ended.load(Ordering::Relaxed)
-        && course.calls_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+async fn run_client<C: Client>(mut client: C, control: Arc<RunControl>) -> ClientStats {
+    let mut stats = ClientStats::default();
+    let decrement = |left: u64| left.checked_sub(1);
+    while !control.stopped.load(Ordering::Relaxed)
+        && control.calls_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
     {
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         match client.call().await {
-            Ok(()) if course.counting.load(Ordering::Relaxed) => {
-                seen.latencies_us.push(micros(asked.elapsed()));
+            Ok(()) if control.measuring.load(Ordering::Relaxed) => {
+                stats.latencies_us.push(micros(sent_at.elapsed()));
             }
             Ok(()) => {}
             Err(error) => {
-                seen.errors += 1;
-                seen.last_error = Some(error);
-                tokio::time::sleep(PAUSE_AFTER_ERROR).await;
+                stats.errors += 1;
+                stats.last_error = Some(error);
+                tokio::time::sleep(ERROR_BACKOFF).await;
             }
         }
     }
-    seen
+    stats
 }
 
 fn micros(time: Duration) -> u32 {
     u32::try_from(time.as_micros()).unwrap_or(u32::MAX)
 }
 
-impl Seen {
-    fn add(&mut self, other: Seen) {
+impl ClientStats {
+    fn merge(&mut self, other: ClientStats) {
         self.latencies_us.extend(other.latencies_us);
         self.errors += other.errors;
         self.last_error = other.last_error.or(self.last_error.take());

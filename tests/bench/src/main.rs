@@ -1,27 +1,27 @@
-//! `roost-bench`: the same load on three nodes of Roost and three of etcd, on the same disk, in alternating rounds.
+//! `roost-bench` runs the same load on two sides, three Roost nodes and three etcd nodes, in turns on the same disk.
 //!
-//! [`cluster`] starts either side, [`full_log`] fills its log, and [`deployment`] adds the real [`nodes`] of Milvus.
-//! [`load`] is the closed loop that makes calls through the connections of [`connect`]. Each file of [`workload`]
-//! measures one thing on one side. [`report`] compares the sides, and [`chart`] draws the results. scripts/bench
+//! [`cluster`] starts either side, [`full_log`] fills its Raft log, and [`deployment`] adds real Milvus [`nodes`].
+//! [`load`] is the closed-loop load generator, which uses the connections of [`connect`]. Each module of [`workload`]
+//! measures one thing on one side. [`report`] compares the sides, and [`chart`] plots the results. scripts/bench
 //! installs and builds everything that this program needs.
 
-mod bare;
 mod chart;
 mod cluster;
 mod connect;
 mod deployment;
+mod env;
 mod etcd;
 mod full_log;
-mod lab;
 mod load;
 mod metrics;
 mod milvus;
 mod nodes;
+mod noop_server;
 mod offline;
 mod ports;
 mod process;
 mod report;
-mod stand_in;
+mod stub_server;
 mod workload;
 
 use roost_test_support as support;
@@ -32,9 +32,9 @@ use anyhow::{Context, Result, bail};
 use clap::Parser;
 
 use crate::cluster::Side;
+use crate::env::{BenchEnv, Size};
 use crate::etcd::Etcd;
-use crate::lab::{Lab, Size};
-use crate::nodes::Milvus;
+use crate::nodes::MilvusInstall;
 use crate::report::Report;
 use crate::workload::Workload;
 
@@ -93,8 +93,8 @@ struct Options {
 }
 
 impl Options {
-    fn milvus(&self) -> Option<Milvus> {
-        Some(Milvus {
+    fn milvus(&self) -> Option<MilvusInstall> {
+        Some(MilvusInstall {
             program: self.milvus.clone()?,
             configs: self.milvus_configs.clone()?,
             libraries: self.milvus_libraries.clone(),
@@ -104,23 +104,23 @@ impl Options {
     }
 
     fn workloads(&self) -> Result<Vec<Workload>> {
-        let possible = |workload: &Workload| self.milvus.is_some() || !workload.needs_milvus();
-        if let Some(workload) = self.workloads.iter().find(|workload| !possible(workload)) {
+        let can_run = |workload: &Workload| self.milvus.is_some() || !workload.needs_milvus();
+        if let Some(workload) = self.workloads.iter().find(|workload| !can_run(workload)) {
             bail!("the workload {workload} needs --milvus PROGRAM");
         }
         if !self.workloads.is_empty() {
             return Ok(self.workloads.clone());
         }
-        Ok(Workload::ALL.into_iter().filter(possible).filter(|workload| !(self.quick && workload.is_long())).collect())
+        Ok(Workload::ALL.into_iter().filter(can_run).filter(|workload| !(self.quick && workload.is_long())).collect())
     }
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> Result<()> {
     let options = Options::parse();
-    let lab = Lab {
+    let env = BenchEnv {
         size: if options.quick { Size::Quick } else { Size::Full },
-        data: std::path::absolute(&options.data)?,
+        data_dir: std::path::absolute(&options.data)?,
         etcd: Etcd::find(options.etcd.as_deref())?,
         roostd: options.roostd.clone(),
         roost_sim: options.roost_sim.clone(),
@@ -129,11 +129,11 @@ async fn main() -> Result<()> {
     let rounds = options.rounds.unwrap_or(if options.quick { 1 } else { 3 });
     let workloads = options.workloads()?;
 
-    let mut report = Report::beside(lab.etcd.to_string(), rounds);
+    let mut report = Report::new(env.etcd.to_string(), rounds);
     let mut failures = Vec::new();
     for workload in workloads {
         for round in 1..=rounds {
-            if let Err(error) = one_round(&lab, workload, round, options.only, &mut report).await {
+            if let Err(error) = run_round(&env, workload, round, options.only, &mut report).await {
                 let failure = format!("{workload}, round {round} of {rounds}: {error:#}");
                 eprintln!("==> FAILED: {failure}");
                 failures.push(failure);
@@ -141,16 +141,16 @@ async fn main() -> Result<()> {
         }
     }
     println!("{}", report.table());
-    if lab.milvus.is_none() {
+    if env.milvus.is_none() {
         println!("Without --milvus, nothing is compared with Milvus' coordinators.");
     }
     if let Some(file) = &options.json {
         std::fs::write(file, report.json()?).with_context(|| format!("writing {}", file.display()))?;
     }
     if let Some(file) = &options.chart {
-        let picture = chart::svg(&report.entries(), &lab.etcd.to_string())
+        let svg = chart::render_svg(&report.entries(), &env.etcd.to_string())
             .context("--chart: nothing was measured with several clients")?;
-        std::fs::write(file, picture).with_context(|| format!("writing {}", file.display()))?;
+        std::fs::write(file, svg).with_context(|| format!("writing {}", file.display()))?;
     }
     if !failures.is_empty() {
         // The other results are worth keeping, but the run has failed.
@@ -160,15 +160,21 @@ async fn main() -> Result<()> {
 }
 
 /// Measures the machine and both sides once.
-async fn one_round(lab: &Lab, workload: Workload, round: usize, only: Option<Side>, report: &mut Report) -> Result<()> {
-    let limits = workload.limits(lab).await?;
-    limits.iter().for_each(|sample| eprintln!("    {sample}"));
-    report.add_limits(limits);
+async fn run_round(
+    env: &BenchEnv,
+    workload: Workload,
+    round: usize,
+    only: Option<Side>,
+    report: &mut Report,
+) -> Result<()> {
+    let baselines = workload.baselines(env).await?;
+    baselines.iter().for_each(|sample| eprintln!("    {sample}"));
+    report.add_baselines(baselines);
     // The order alternates, because each side inherits the state of disk and machine from the previous one.
     let sides = if round % 2 == 1 { [Side::Etcd, Side::Roost] } else { [Side::Roost, Side::Etcd] };
     for side in sides.into_iter().filter(|side| only.is_none_or(|only| only == *side)) {
         eprintln!("==> {workload}, round {round}: {side}");
-        let samples = workload.run(lab, side).await.with_context(|| side.to_string())?;
+        let samples = workload.run(env, side).await.with_context(|| side.to_string())?;
         samples.iter().for_each(|sample| eprintln!("    {sample}"));
         report.add(round, side, samples);
     }

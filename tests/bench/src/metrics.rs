@@ -1,4 +1,4 @@
-//! Reads the metrics of a node of Roost.
+//! Scrapes the Prometheus metrics of a Roost node.
 
 use anyhow::{Context, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -1,4 +1,4 @@
-//! Calls of Milvus' clients that several workloads make.
+//! Milvus client requests that several workloads share.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +12,7 @@ use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::connect::{Share, connect_all};
+use crate::connect::{ClientPool, connect_all};
 use crate::load::Client;
 
 /// Returns clients that create collections with two fields and one shard, each under a new name.
@@ -20,7 +20,7 @@ pub async fn creators(endpoints: &[String], count: usize, prefix: &str) -> Resul
     let next = Arc::new(AtomicU64::new(0));
     let channels = connect_all(endpoints, endpoints.len()).await?;
     let creator = |index| Creator {
-        clients: Share::of(&channels, index, count, MilvusServiceClient::new),
+        clients: ClientPool::new(&channels, index, count, MilvusServiceClient::new),
         prefix: prefix.to_owned(),
         next: next.clone(),
     };
@@ -28,7 +28,7 @@ pub async fn creators(endpoints: &[String], count: usize, prefix: &str) -> Resul
 }
 
 pub struct Creator {
-    clients: Share<MilvusServiceClient<Channel>>,
+    clients: ClientPool<MilvusServiceClient<Channel>>,
     prefix: String,
     next: Arc<AtomicU64>,
 }
@@ -42,19 +42,19 @@ impl Client for Creator {
             shards_num: 1,
             ..Default::default()
         };
-        accepted(&self.clients.next().create_collection(request).await?.into_inner())
+        check_status(&self.clients.next().create_collection(request).await?.into_inner())
     }
 }
 
 /// Returns an error unless the status of Milvus or Roost is a success.
-pub fn accepted(status: &common::Status) -> Result<(), Status> {
+pub fn check_status(status: &common::Status) -> Result<(), Status> {
     if status.code != 0 || !status.reason.is_empty() {
         return Err(Status::unknown(format!("code {}: {}", status.code, status.reason)));
     }
     Ok(())
 }
 
-/// Returns a schema with a key and a vector.
+/// Returns a schema with a primary key and a vector field.
 pub fn schema(name: &str) -> CollectionSchema {
     let id = FieldSchema {
         name: "id".to_owned(),

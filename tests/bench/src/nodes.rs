@@ -1,5 +1,5 @@
-//! Real nodes of Milvus with their object store and log. `tests/bench/nodes/main.py` runs them, with the code that
-//! starts them for the tests. It also makes all calls about rows, whose fields Roost's messages do not declare.
+//! Real Milvus nodes with their object storage and WAL. The launcher, `tests/bench/nodes/main.py`, starts them with the
+//! same code as the tests. It also sends all requests with row data, whose fields Roost's protobuf messages omit.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
@@ -10,9 +10,9 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// An installation of Milvus, and what runs it.
+/// The paths of a Milvus installation and of its launcher.
 #[derive(Clone, Debug)]
-pub struct Milvus {
+pub struct MilvusInstall {
     pub program: PathBuf,
     pub configs: PathBuf,
     pub libraries: String,
@@ -20,31 +20,31 @@ pub struct Milvus {
     pub launcher: PathBuf,
 }
 
-/// The running launcher. Dropping it ends all its processes, then removes their data.
-pub struct Nodes {
+/// The running launcher. Dropping it stops all its processes, then removes their data.
+pub struct MilvusNodes {
     launcher: Child,
     results: BufReader<ChildStdout>,
-    _home: TempDir,
+    _dir: TempDir,
 }
 
-impl Nodes {
-    /// Starts the object store and the log. The nodes follow with the call `start`.
-    pub fn prepare(milvus: &Milvus, home: TempDir, log: &str, roles: &[&str]) -> Result<Self> {
+impl MilvusNodes {
+    /// Starts the object storage and the WAL. Call the launcher's `start` method to start the nodes.
+    pub fn prepare(milvus: &MilvusInstall, dir: TempDir, wal: &str, roles: &[&str]) -> Result<Self> {
         let mut launcher = Command::new(&milvus.python)
             .arg("-B")
             .arg(&milvus.launcher)
             .arg(format!("--program={}", milvus.program.display()))
             .arg(format!("--configs={}", milvus.configs.display()))
             .arg(format!("--libraries={}", milvus.libraries))
-            .arg(format!("--home={}", home.path().display()))
-            .arg(format!("--log={log}"))
+            .arg(format!("--home={}", dir.path().display()))
+            .arg(format!("--log={wal}"))
             .args(roles)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .with_context(|| format!("starting {}", milvus.python.display()))?;
         let results = BufReader::new(launcher.stdout.take().context("the launcher has no output")?);
-        Ok(Nodes { launcher, results, _home: home })
+        Ok(MilvusNodes { launcher, results, _dir: dir })
     }
 
     /// Calls a method of the launcher's class `Bench`. It blocks, so no load may run in the caller's task meanwhile.
@@ -57,9 +57,9 @@ impl Nodes {
     }
 }
 
-impl Drop for Nodes {
+impl Drop for MilvusNodes {
     fn drop(&mut self) {
-        // Waiting closes the launcher's input first. An error means that it has already ended.
+        // `wait` closes the launcher's stdin first. An error means that the launcher has already exited.
         drop(self.launcher.wait());
     }
 }

@@ -1,4 +1,4 @@
-//! Roost's state machine in memory, without a cluster. A large state is prepared here much faster than through a log.
+//! Roost's state machine in memory, without a cluster. Building a large state here is much faster than through Raft.
 
 use std::fs::File;
 use std::io;
@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use prost::Message;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use roost_core::state::{Command, CreateCollection, DEFAULT_PARTITION, Entry, Limits, Reply, Roost, View};
+use roost_core::state::{Command, CreateCollection, DEFAULT_PARTITION, DdlLimits, Entry, Reply, Roost, View};
 use roost_raft::apply::StateHash;
 use roost_raft::kv::{KeyRange, MemTables, Read, Space, Txn};
 use roost_raft::machine::{ApplyContext, Machine};
@@ -16,20 +16,20 @@ use roost_raft::snapshot::{SnapshotHeader, write_snapshot};
 use roost_raft::system::{self, SystemCommand};
 use roost_raft::types::{CommittedLeaderId, LogId};
 
-/// The time of all commands.
+/// The wall-clock time stamped on every command.
 pub const NOW_MS: u64 = 1_732_245_423_000;
 /// The vector field of [`collection`].
 pub const VECTOR_FIELD: i64 = 101;
 
-pub struct State {
+pub struct OfflineState {
     tables: MemTables,
     index: u64,
     apply_version: u32,
 }
 
-impl State {
+impl OfflineState {
     pub fn new(apply_version: u32) -> Self {
-        State { tables: MemTables::default(), index: 0, apply_version }
+        OfflineState { tables: MemTables::default(), index: 0, apply_version }
     }
 
     pub fn view(&self) -> View<'_> {
@@ -74,7 +74,7 @@ impl State {
     }
 }
 
-/// Returns the creation of a collection with a key, a vector and two shards.
+/// Returns a command that creates a collection with a primary key, a vector field and two shards.
 pub fn collection(name: &str) -> CreateCollection {
     let field = |field_id: i64, name: &str, data_type: DataType| FieldSchema {
         field_id,
@@ -94,6 +94,6 @@ pub fn collection(name: &str) -> CreateCollection {
         properties: Vec::new(),
         partitions: vec![DEFAULT_PARTITION.to_owned()],
         ts: 1 << 40,
-        limits: Limits::default(),
+        limits: DdlLimits::default(),
     }
 }

@@ -1,4 +1,4 @@
-//! Free ports of 127.0.0.1.
+//! Allocates free local TCP ports.
 
 use std::net::TcpListener;
 use std::sync::LazyLock;
@@ -6,23 +6,23 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Result, bail};
 
-/// Above the ports of a Roost or a Milvus that may run on this machine, and below those that systems use for outgoing
-/// connections. One of the load's own connections could otherwise take a port before its server does.
+/// The range lies above the ports of any Roost or Milvus on this machine, and below the ephemeral ports. Otherwise an
+/// outgoing connection of the load generator could take a port before its server binds it.
 const FIRST: u16 = 24_000;
 const LAST: u16 = 26_900;
 
 const COUNT: u16 = LAST - FIRST + 1;
 
 /// Random, because another benchmark may be running, or its clients may still try to reach its servers.
-static BEGIN: LazyLock<u32> = LazyLock::new(|| rand::random_range(0..COUNT.into()));
-static GIVEN: AtomicU32 = AtomicU32::new(0);
+static START_OFFSET: LazyLock<u32> = LazyLock::new(|| rand::random_range(0..COUNT.into()));
+static NEXT_OFFSET: AtomicU32 = AtomicU32::new(0);
 
-/// Returns a port that was free a moment ago, and returns it again only after all others.
-pub fn free() -> Result<u16> {
+/// Returns a port that was free a moment ago. A port is reused only after the whole range has been tried.
+pub fn allocate() -> Result<u16> {
     for _ in 0..COUNT {
-        let turn = *BEGIN + GIVEN.fetch_add(1, Ordering::Relaxed);
-        let port = FIRST + (turn % u32::from(COUNT)) as u16;
-        // On every interface, like Milvus.
+        let offset = *START_OFFSET + NEXT_OFFSET.fetch_add(1, Ordering::Relaxed);
+        let port = FIRST + (offset % u32::from(COUNT)) as u16;
+        // Probe all interfaces, because Milvus listens on all of them.
         if TcpListener::bind(("0.0.0.0", port)).is_ok() {
             return Ok(port);
         }

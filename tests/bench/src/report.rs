@@ -1,4 +1,5 @@
-//! Compares the sides: every round, the median of the rounds, and whether the target is met.
+//! The benchmark report, which compares Roost ("ours") with its peer, etcd or Milvus ("theirs"). It shows each round,
+//! the median of the rounds, and whether the target is met.
 
 mod cells;
 
@@ -11,8 +12,8 @@ use serde::Serialize;
 
 use crate::cluster::Side;
 use crate::full_log;
-use crate::load::Outcome;
-use cells::{both, number, shown};
+use crate::load::LoadStats;
+use cells::{format_number, format_optional, format_pairs};
 
 /// The target of a metric, which the medians must meet.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -22,19 +23,19 @@ pub enum Goal {
     RatioAtMost(f64),
     OursAtLeast(f64),
     OursAtMost(f64),
-    /// Ours must be 0 in every round, because a median would hide a rare error.
-    Never,
+    /// Roost's value must be 0 in every round, because a median would hide a rare error.
+    AlwaysZero,
 }
 
 impl fmt::Display for Goal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Goal::None => Ok(()),
-            Goal::RatioAtLeast(least) => write!(f, "ratio >= {least}"),
-            Goal::RatioAtMost(most) => write!(f, "ratio <= {most}"),
-            Goal::OursAtLeast(least) => write!(f, "ours >= {least}"),
-            Goal::OursAtMost(most) => write!(f, "ours <= {most}"),
-            Goal::Never => write!(f, "ours 0 in every round"),
+            Goal::RatioAtLeast(min) => write!(f, "ratio >= {min}"),
+            Goal::RatioAtMost(max) => write!(f, "ratio <= {max}"),
+            Goal::OursAtLeast(min) => write!(f, "ours >= {min}"),
+            Goal::OursAtMost(max) => write!(f, "ours <= {max}"),
+            Goal::AlwaysZero => write!(f, "ours 0 in every round"),
         }
     }
 }
@@ -48,7 +49,7 @@ pub struct Metric {
     pub goal: Goal,
 }
 
-/// The figures of a load besides its speed. CPU times are in microseconds per operation.
+/// The latency and CPU figures of a run. CPU times are in microseconds per operation.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Figures {
     pub p50_ms: Option<f64>,
@@ -58,23 +59,23 @@ pub struct Figures {
 }
 
 impl Figures {
-    fn of(outcome: &Outcome) -> Self {
+    fn from_stats(stats: &LoadStats) -> Self {
         Figures {
-            p50_ms: Some(outcome.latency_ms(0.5)),
-            p99_ms: Some(outcome.latency_ms(0.99)),
-            server_cpu_us: Some(outcome.cpu_us_per_call()).filter(|us| *us > 0.0),
-            load_cpu_us: Some(outcome.load_cpu_us_per_call()).filter(|us| *us > 0.0),
+            p50_ms: Some(stats.latency_ms(0.5)),
+            p99_ms: Some(stats.latency_ms(0.99)),
+            server_cpu_us: Some(stats.cpu_us_per_call()).filter(|us| *us > 0.0),
+            load_cpu_us: Some(stats.load_cpu_us_per_call()).filter(|us| *us > 0.0),
         }
     }
 
     /// Returns the median of each figure.
     fn medians(all: &[Figures]) -> Self {
-        let of = |figure: fn(&Figures) -> Option<f64>| median(all.iter().filter_map(figure));
+        let median_of = |figure: fn(&Figures) -> Option<f64>| median(all.iter().filter_map(figure));
         Figures {
-            p50_ms: of(|figures| figures.p50_ms),
-            p99_ms: of(|figures| figures.p99_ms),
-            server_cpu_us: of(|figures| figures.server_cpu_us),
-            load_cpu_us: of(|figures| figures.load_cpu_us),
+            p50_ms: median_of(|figures| figures.p50_ms),
+            p99_ms: median_of(|figures| figures.p99_ms),
+            server_cpu_us: median_of(|figures| figures.server_cpu_us),
+            load_cpu_us: median_of(|figures| figures.load_cpu_us),
         }
     }
 }
@@ -86,9 +87,9 @@ pub struct Sample {
     value: f64,
     figures: Figures,
     note: String,
-    /// The other side, if it is not etcd alone.
+    /// The name of the system that Roost is compared with, unless that is plain etcd.
     peer: Option<String>,
-    /// Whether the log was full and was purged throughout, if that was checked.
+    /// Whether every node purged its Raft log during the run, or `None` if that was not tracked.
     purged: Option<bool>,
 }
 
@@ -97,15 +98,15 @@ impl Sample {
         Sample { metric, value, figures: Figures::default(), note: String::new(), peer: None, purged: None }
     }
 
-    /// Returns the speed of a load together with its other figures.
-    pub fn speed(metric: Metric, outcome: &Outcome) -> Self {
-        Sample { figures: Figures::of(outcome), purged: outcome.purged, ..Sample::new(metric, outcome.per_second()) }
+    /// Returns the throughput of a run, together with its latency and CPU figures.
+    pub fn throughput(metric: Metric, stats: &LoadStats) -> Self {
+        Sample { figures: Figures::from_stats(stats), purged: stats.purged, ..Sample::new(metric, stats.per_second()) }
     }
 
-    /// Returns the servers' CPU time per call of the load whose speed is `of`, as a row with a target.
-    pub fn cpu(workload: &'static str, of: Metric, outcome: &Outcome) -> Self {
-        let metric = Metric { workload, unit: "us", goal: Goal::RatioAtMost(0.6), ..of };
-        Sample::new(metric, outcome.cpu_us_per_call())
+    /// Returns the servers' CPU time per call as a row with its own target. `base` is the run's throughput metric.
+    pub fn cpu(workload: &'static str, base: Metric, stats: &LoadStats) -> Self {
+        let metric = Metric { workload, unit: "us", goal: Goal::RatioAtMost(0.6), ..base };
+        Sample::new(metric, stats.cpu_us_per_call())
     }
 
     /// Adds the servers' CPU time per operation, in microseconds.
@@ -114,7 +115,7 @@ impl Sample {
         self
     }
 
-    /// Adds the load's own CPU time per operation, in microseconds.
+    /// Adds the load generator's CPU time per operation, in microseconds.
     pub fn with_load_cpu(mut self, cpu_us: f64) -> Self {
         self.figures.load_cpu_us = Some(cpu_us);
         self
@@ -139,16 +140,16 @@ impl Sample {
 impl fmt::Display for Sample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Metric { workload, clients, unit, .. } = self.metric;
-        write!(f, "{workload}, {clients} clients: {} {unit}", number(self.value))?;
+        write!(f, "{workload}, {clients} clients: {} {unit}", format_number(self.value))?;
         let Figures { p50_ms, p99_ms, server_cpu_us, load_cpu_us } = self.figures;
-        for (figure, what) in [
+        for (figure, label) in [
             (p50_ms, "ms p50"),
             (p99_ms, "ms p99"),
             (server_cpu_us, "us of the servers' CPU each"),
             (load_cpu_us, "us of the load's"),
         ] {
             if let Some(figure) = figure {
-                write!(f, ", {} {what}", number(figure))?;
+                write!(f, ", {} {label}", format_number(figure))?;
             }
         }
         if !self.note.is_empty() {
@@ -169,16 +170,16 @@ struct Row {
 
 #[derive(Default)]
 pub struct Report {
-    /// The other side, with its version.
+    /// The name and version of the system that Roost is compared with.
     peer: String,
     /// The number of rounds that each row should have.
     rounds: usize,
     rows: Vec<Row>,
-    /// The limits of the machine, with a sample for each time that they were measured.
-    limits: Vec<(Metric, Vec<Sample>)>,
+    /// The machine's own performance limits, with one sample per measurement.
+    baselines: Vec<(Metric, Vec<Sample>)>,
 }
 
-/// A row in the form for other programs.
+/// A row of the JSON report.
 #[derive(Debug, Default, Serialize)]
 pub struct Entry {
     pub workload: &'static str,
@@ -190,7 +191,7 @@ pub struct Entry {
     pub ratio: Option<f64>,
     /// The program and version behind `theirs`.
     pub peer: Option<String>,
-    /// The result of the machine itself, which belongs to neither side.
+    /// The value of a machine baseline, which belongs to neither side.
     pub machine: Option<f64>,
     pub target: String,
     pub met: Option<bool>,
@@ -208,7 +209,7 @@ pub struct Round {
     theirs_figures: Figures,
     ours_note: String,
     theirs_note: String,
-    /// Whether Roost's log was full and was purged throughout; absent if that does not matter.
+    /// Whether every Roost node purged its Raft log during the run, or `None` if that was not tracked.
     purged: Option<bool>,
 }
 
@@ -227,116 +228,119 @@ const LEGEND: &str = "\n\np50, p99, CPU, LOAD: Roost's/the peer's. CPU: of all i
                       of the load's own process, which shares the cores with them.";
 
 impl Report {
-    pub fn beside(peer: String, rounds: usize) -> Self {
+    pub fn new(peer: String, rounds: usize) -> Self {
         Report { peer, rounds, ..Report::default() }
     }
 
     pub fn add(&mut self, round: usize, side: Side, samples: Vec<Sample>) {
         for sample in samples {
-            let at = self.rows.iter().position(|row| row.metric == sample.metric).unwrap_or_else(|| {
+            let index = self.rows.iter().position(|row| row.metric == sample.metric).unwrap_or_else(|| {
                 self.rows.push(Row { metric: sample.metric, rounds: BTreeMap::new() });
                 self.rows.len() - 1
             });
-            self.rows[at].rounds.entry(round).or_default().insert(side, sample);
+            self.rows[index].rounds.entry(round).or_default().insert(side, sample);
         }
     }
 
-    /// Adds the limits of the machine itself.
-    pub fn add_limits(&mut self, samples: Vec<Sample>) {
+    /// Adds measurements of the machine's own performance limits.
+    pub fn add_baselines(&mut self, samples: Vec<Sample>) {
         for sample in samples {
-            match self.limits.iter_mut().find(|(metric, _)| *metric == sample.metric) {
-                Some((_, seen)) => seen.push(sample),
-                None => self.limits.push((sample.metric, vec![sample])),
+            match self.baselines.iter_mut().find(|(metric, _)| *metric == sample.metric) {
+                Some((_, existing)) => existing.push(sample),
+                None => self.baselines.push((sample.metric, vec![sample])),
             }
         }
     }
 
-    /// Returns the report for people.
+    /// Formats the report as a human-readable table.
     pub fn table(&self) -> String {
         let mut table = Table::new();
         table.load_preset(presets::NOTHING);
         table.set_header(HEADER);
-        let mut limits = String::new();
+        let mut baselines = String::new();
         for entry in self.entries() {
             if let Some(value) = entry.machine {
                 let Entry { workload, clients, unit, .. } = entry;
-                limits += &format!("{workload}, {clients} clients: {} {unit}\n", number(value));
+                baselines += &format!("{workload}, {clients} clients: {} {unit}\n", format_number(value));
                 continue;
             }
-            let name = format!("{} [{}]{}", entry.workload, entry.unit, self.mark(entry.peer.as_deref()));
+            let name = format!("{} [{}]{}", entry.workload, entry.unit, self.footnote_mark(entry.peer.as_deref()));
             // A single round equals its median.
             if entry.rounds.len() > 1 {
                 for (index, round) in entry.rounds.iter().enumerate() {
                     let Round { ours, theirs, ratio, ours_figures, theirs_figures, .. } = round;
-                    let start = [name.clone(), entry.clients.to_string(), (index + 1).to_string()];
-                    let values = [*ours, *theirs, *ratio].map(shown);
-                    let figures = both(ours_figures, theirs_figures);
-                    table.add_row(start.into_iter().chain(values).chain(figures).chain([round.notes()]));
+                    let labels = [name.clone(), entry.clients.to_string(), (index + 1).to_string()];
+                    let values = [*ours, *theirs, *ratio].map(format_optional);
+                    let figures = format_pairs(ours_figures, theirs_figures);
+                    table.add_row(labels.into_iter().chain(values).chain(figures).chain([round.notes()]));
                 }
             }
-            let start = [name, entry.clients.to_string(), "median".to_owned()];
-            let values = [entry.ours, entry.theirs, entry.ratio].map(shown);
-            let figures = both(&entry.ours_figures, &entry.theirs_figures);
+            let labels = [name, entry.clients.to_string(), "median".to_owned()];
+            let values = [entry.ours, entry.theirs, entry.ratio].map(format_optional);
+            let figures = format_pairs(&entry.ours_figures, &entry.theirs_figures);
             let met = entry.met.map_or("", |met| if met { "met" } else { "MISSED" }).to_owned();
             let notes = if let [only] = &entry.rounds[..] { only.notes() } else { String::new() };
-            table.add_row(start.into_iter().chain(values).chain(figures).chain([entry.target.clone(), met, notes]));
+            table.add_row(labels.into_iter().chain(values).chain(figures).chain([entry.target.clone(), met, notes]));
         }
         for column in 1..=9 {
             if let Some(column) = table.column_mut(column) {
                 column.set_cell_alignment(CellAlignment::Right);
             }
         }
-        format!("{limits}{table}{LEGEND}{}{}", self.about_the_peers(), self.about_the_log())
+        format!("{baselines}{table}{LEGEND}{}{}", self.peer_footnotes(), self.raft_log_footnote())
     }
 
-    fn about_the_peers(&self) -> String {
+    fn peer_footnotes(&self) -> String {
         let peers: BTreeSet<String> = self.entries().into_iter().filter_map(|entry| entry.peer).collect();
-        peers.iter().map(|peer| format!("\nCompared{} with {peer}.", self.mark(Some(peer)))).collect()
+        peers.iter().map(|peer| format!("\nCompared{} with {peer}.", self.footnote_mark(Some(peer)))).collect()
     }
 
-    /// Returns the mark of rows whose other side is not etcd alone.
-    fn mark(&self, peer: Option<&str>) -> &'static str {
+    /// Returns the asterisk for rows whose peer is not plain etcd.
+    fn footnote_mark(&self, peer: Option<&str>) -> &'static str {
         if peer.is_some_and(|peer| peer != self.peer) { " *" } else { "" }
     }
 
-    /// Describes the initial state of the log for writes, and lists the rows in which the log was not purged.
-    fn about_the_log(&self) -> String {
-        let mut seen = Vec::new();
+    /// States that write workloads start with a full Raft log, and lists the rounds in which no purge happened.
+    fn raft_log_footnote(&self) -> String {
+        let mut checks = Vec::new();
         for row in &self.rows {
             for (round, sides) in &row.rounds {
                 let purged = sides.get(&Side::Roost).and_then(|sample| sample.purged);
-                seen.extend(purged.map(|purged| (row.metric, round, purged)));
+                checks.extend(purged.map(|purged| (row.metric, round, purged)));
             }
         }
-        if seen.is_empty() {
+        if checks.is_empty() {
             return String::new();
         }
-        let mut about = format!("\n\nRoost's writes begin with a full log, which keeps {}.", full_log::KEPT);
-        for (Metric { workload, clients, .. }, round, _) in seen.into_iter().filter(|(_, _, purged)| !purged) {
-            about += &format!("\nNOT PURGED during the measurement: {workload}, {clients} clients, round {round}");
+        let mut text = format!("\n\nRoost's writes begin with a full log, which keeps {}.", full_log::RETENTION_NOTE);
+        for (Metric { workload, clients, .. }, round, _) in checks.into_iter().filter(|(_, _, purged)| !purged) {
+            text += &format!("\nNOT PURGED during the measurement: {workload}, {clients} clients, round {round}");
         }
-        about
+        text
     }
 
-    /// Returns the report for programs.
     pub fn json(&self) -> Result<String> {
         Ok(serde_json::to_string_pretty(&self.entries())? + "\n")
     }
 
     pub fn entries(&self) -> Vec<Entry> {
-        let limit = |(metric, samples): &(Metric, Vec<Sample>)| Entry {
+        let baseline = |(metric, samples): &(Metric, Vec<Sample>)| Entry {
             workload: metric.workload,
             clients: metric.clients,
             unit: metric.unit,
             machine: median(samples.iter().map(|sample| sample.value)),
             ..Entry::default()
         };
-        self.limits.iter().map(limit).chain(self.rows.iter().map(|row| row.entry(&self.peer, self.rounds))).collect()
+        self.baselines
+            .iter()
+            .map(baseline)
+            .chain(self.rows.iter().map(|row| row.entry(&self.peer, self.rounds)))
+            .collect()
     }
 }
 
 impl Row {
-    fn entry(&self, peer: &str, wanted_rounds: usize) -> Entry {
+    fn entry(&self, peer: &str, expected_rounds: usize) -> Entry {
         let round = |sides: &BTreeMap<Side, Sample>| {
             let value = |side| sides.get(&side).map(|sample| sample.value);
             let note = |side| sides.get(&side).map(|sample| sample.note.clone()).unwrap_or_default();
@@ -355,12 +359,12 @@ impl Row {
         };
         let rounds: Vec<Round> = self.rounds.values().map(round).collect();
         let ours = median(rounds.iter().filter_map(|round| round.ours));
-        let own_peer = self.rounds.values().find_map(|sides| sides.get(&Side::Etcd)?.peer.as_deref());
+        let row_peer = self.rounds.values().find_map(|sides| sides.get(&Side::Etcd)?.peer.as_deref());
         let theirs = median(rounds.iter().filter_map(|round| round.theirs));
         let ratio = median(rounds.iter().filter_map(|round| round.ratio));
-        let figures = |of: fn(&Round) -> Figures| Figures::medians(&rounds.iter().map(of).collect::<Vec<_>>());
-        // A round in which Roost failed has no value, and must not count as a good one.
-        let is_complete = rounds.iter().filter(|round| round.ours.is_some()).count() >= wanted_rounds;
+        let figures = |select: fn(&Round) -> Figures| Figures::medians(&rounds.iter().map(select).collect::<Vec<_>>());
+        // A round in which Roost failed has no value, and must not count as meeting the target.
+        let is_complete = rounds.iter().filter(|round| round.ours.is_some()).count() >= expected_rounds;
         Entry {
             workload: self.metric.workload,
             clients: self.metric.clients,
@@ -368,10 +372,10 @@ impl Row {
             ours,
             theirs,
             ratio,
-            peer: theirs.map(|_| own_peer.unwrap_or(peer).to_owned()),
+            peer: theirs.map(|_| row_peer.unwrap_or(peer).to_owned()),
             machine: None,
             target: self.metric.goal.to_string(),
-            met: self.metric.goal.met(ours, ratio, &rounds).map(|met| met && is_complete),
+            met: self.metric.goal.is_met(ours, ratio, &rounds).map(|met| met && is_complete),
             ours_figures: figures(|round| round.ours_figures),
             theirs_figures: figures(|round| round.theirs_figures),
             rounds,
@@ -381,14 +385,14 @@ impl Row {
 
 impl Goal {
     /// Returns `None` if there is no target, or no value to compare with it.
-    fn met(self, ours: Option<f64>, ratio: Option<f64>, rounds: &[Round]) -> Option<bool> {
+    fn is_met(self, ours: Option<f64>, ratio: Option<f64>, rounds: &[Round]) -> Option<bool> {
         match self {
             Goal::None => None,
-            Goal::RatioAtLeast(least) => ratio.map(|ratio| ratio >= least),
-            Goal::RatioAtMost(most) => ratio.map(|ratio| ratio <= most),
-            Goal::OursAtLeast(least) => ours.map(|ours| ours >= least),
-            Goal::OursAtMost(most) => ours.map(|ours| ours <= most),
-            Goal::Never => ours.map(|_| rounds.iter().filter_map(|round| round.ours).all(|ours| ours == 0.0)),
+            Goal::RatioAtLeast(min) => ratio.map(|ratio| ratio >= min),
+            Goal::RatioAtMost(max) => ratio.map(|ratio| ratio <= max),
+            Goal::OursAtLeast(min) => ours.map(|ours| ours >= min),
+            Goal::OursAtMost(max) => ours.map(|ours| ours <= max),
+            Goal::AlwaysZero => ours.map(|_| rounds.iter().filter_map(|round| round.ours).all(|ours| ours == 0.0)),
         }
     }
 }

@@ -1,21 +1,21 @@
 //! The workloads. Each measures one side at a time, on servers that it starts and stops.
 
-mod catalogue;
-mod changes;
+mod catalog;
 mod check_perf;
 mod collections;
 mod create_collection;
 mod data_coord;
 mod data_plane;
 mod ddl;
-mod fail_over;
+mod failover;
 mod footprint;
 mod full_log;
 mod growth;
 mod idle;
-mod life;
+mod lifecycle;
 mod machine;
 mod migration;
+mod mixed_ddl;
 mod pauses;
 mod puts;
 mod query_coord;
@@ -23,7 +23,7 @@ mod reads;
 mod recovery;
 mod restart;
 mod root_coord;
-mod saves;
+mod save_binlog_paths;
 mod steady;
 mod streaming;
 mod timestamps;
@@ -37,9 +37,9 @@ use anyhow::Result;
 use clap::ValueEnum;
 
 use crate::cluster::Side;
-use crate::lab::Lab;
+use crate::env::BenchEnv;
 use crate::report::Sample;
-use pauses::Log;
+use pauses::Wal;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
@@ -139,7 +139,7 @@ impl Workload {
         Workload::Tls,
     ];
 
-    /// Returns whether the duration does not decrease with the size.
+    /// Returns whether the workload takes long even with `--quick`.
     pub fn is_long(self) -> bool {
         matches!(
             self,
@@ -153,7 +153,7 @@ impl Workload {
         ) || self.needs_milvus()
     }
 
-    /// Returns whether even Roost's side needs real nodes.
+    /// Returns whether the workload needs real Milvus nodes even when only Roost is measured.
     pub fn needs_milvus(self) -> bool {
         matches!(
             self,
@@ -167,55 +167,55 @@ impl Workload {
         )
     }
 
-    /// Returns the limits that apply to both sides: those of the machine, or those of the client.
-    pub async fn limits(self, lab: &Lab) -> Result<Vec<Sample>> {
+    /// Measures the upper bounds that the machine or the client imposes on both sides.
+    pub async fn baselines(self, env: &BenchEnv) -> Result<Vec<Sample>> {
         match self {
-            Workload::Machine => machine::run(lab).await,
-            Workload::CheckPerf => check_perf::limit().await,
+            Workload::Machine => machine::run(env).await,
+            Workload::CheckPerf => check_perf::baseline().await,
             _ => Ok(Vec::new()),
         }
     }
 
-    /// Returns the results of one side, or nothing if the workload does not concern it.
-    pub async fn run(self, lab: &Lab, side: Side) -> Result<Vec<Sample>> {
+    /// Measures one side. Returns no samples if the workload does not apply to that side.
+    pub async fn run(self, env: &BenchEnv, side: Side) -> Result<Vec<Sample>> {
         match self {
             Workload::Machine => Ok(Vec::new()),
-            Workload::Writes => writes::run(lab, side).await,
-            Workload::Steady => steady::run(lab, side).await,
-            Workload::SteadyFew => steady::run_with_few(lab, side).await,
-            Workload::FullLog => full_log::run(lab, side).await,
-            Workload::Reads => reads::run(lab, side).await,
-            Workload::Ddl => ddl::run(lab, side).await,
-            Workload::Timestamps if side == Side::Roost => timestamps::run(lab).await,
+            Workload::Writes => writes::run(env, side).await,
+            Workload::Steady => steady::run(env, side).await,
+            Workload::SteadyFew => steady::run_with_few(env, side).await,
+            Workload::FullLog => full_log::run(env, side).await,
+            Workload::Reads => reads::run(env, side).await,
+            Workload::Ddl => ddl::run(env, side).await,
+            Workload::Timestamps if side == Side::Roost => timestamps::run(env).await,
             Workload::Timestamps => Ok(Vec::new()),
-            Workload::FailOver => fail_over::run(lab, side).await,
-            Workload::Restart => restart::run(lab, side).await,
-            Workload::Watch => watch::run(lab, side).await,
-            Workload::Growth => growth::run(lab, side).await,
-            Workload::CheckPerf => check_perf::run(lab, side).await,
-            Workload::CreateCollection | Workload::RootCoord if side == Side::Etcd && lab.milvus.is_none() => {
+            Workload::FailOver => failover::run(env, side).await,
+            Workload::Restart => restart::run(env, side).await,
+            Workload::Watch => watch::run(env, side).await,
+            Workload::Growth => growth::run(env, side).await,
+            Workload::CheckPerf => check_perf::run(env, side).await,
+            Workload::CreateCollection | Workload::RootCoord if side == Side::Etcd && env.milvus.is_none() => {
                 Ok(Vec::new())
             }
-            Workload::CreateCollection => create_collection::run(lab, side).await,
-            Workload::RootCoord => root_coord::run(lab, side).await,
-            Workload::Saves => saves::run(lab, side).await,
-            Workload::Changes => changes::run(lab, side).await,
-            Workload::Life => life::run(lab, side).await,
-            Workload::Recovery => recovery::run(lab, side).await,
-            Workload::Footprint => footprint::run(lab, side).await,
-            Workload::Pauses => pauses::run(lab, side, Log::Woodpecker).await,
-            Workload::PausesKafka => pauses::run(lab, side, Log::Kafka).await,
-            Workload::Catalogue if side == Side::Roost => catalogue::run(lab).await,
+            Workload::CreateCollection => create_collection::run(env, side).await,
+            Workload::RootCoord => root_coord::run(env, side).await,
+            Workload::Saves => save_binlog_paths::run(env, side).await,
+            Workload::Changes => mixed_ddl::run(env, side).await,
+            Workload::Life => lifecycle::run(env, side).await,
+            Workload::Recovery => recovery::run(env, side).await,
+            Workload::Footprint => footprint::run(env, side).await,
+            Workload::Pauses => pauses::run(env, side, Wal::Woodpecker).await,
+            Workload::PausesKafka => pauses::run(env, side, Wal::Kafka).await,
+            Workload::Catalogue if side == Side::Roost => catalog::run(env).await,
             Workload::Catalogue => Ok(Vec::new()),
-            Workload::Idle => idle::run(lab, side).await,
-            Workload::Streaming if side == Side::Roost => streaming::run(lab).await,
+            Workload::Idle => idle::run(env, side).await,
+            Workload::Streaming if side == Side::Roost => streaming::run(env).await,
             Workload::Streaming => Ok(Vec::new()),
-            Workload::DataPlane if side == Side::Roost => data_plane::run(lab).await,
+            Workload::DataPlane if side == Side::Roost => data_plane::run(env).await,
             Workload::DataPlane => Ok(Vec::new()),
-            Workload::DataCoord if side == Side::Roost => data_coord::run(lab).await,
-            Workload::QueryCoord if side == Side::Roost => query_coord::run(lab).await,
-            Workload::Migration if side == Side::Roost => migration::run(lab).await,
-            Workload::Tls if side == Side::Roost => tls::run(lab).await,
+            Workload::DataCoord if side == Side::Roost => data_coord::run(env).await,
+            Workload::QueryCoord if side == Side::Roost => query_coord::run(env).await,
+            Workload::Migration if side == Side::Roost => migration::run(env).await,
+            Workload::Tls if side == Side::Roost => tls::run(env).await,
             Workload::DataCoord | Workload::QueryCoord | Workload::Migration | Workload::Tls => Ok(Vec::new()),
         }
     }

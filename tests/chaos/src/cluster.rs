@@ -1,7 +1,7 @@
-//! The cluster under test: three nodes at four places, so that one can be replaced, and the links between them. Clients
-//! connect to the nodes directly.
+//! The cluster under test: three nodes and the network links between them. Each node occupies a slot (ports and a
+//! directory); a fourth slot is spare, so that a node can be replaced. Clients connect to the nodes directly.
 
-mod simulated;
+mod workers;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -18,8 +18,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 
 use crate::ctl::Roostctl;
-use crate::fault::Means;
-use crate::node::{Node, Program, data_dir};
+use crate::fault::Capabilities;
+use crate::node::{LaunchConfig, Node, data_dir};
 use crate::proxy::Links;
 use crate::support::client::channel;
 use crate::support::config;
@@ -27,186 +27,181 @@ use crate::support::forwarder::Forwarder;
 use crate::support::ports::{Addresses, Ports};
 use crate::support::sim::Sim;
 
-pub use simulated::{FORWARDED, SESSION, STREAMING, WORKERS, Wal};
+pub use workers::{FORWARDED_COUNT, SESSION_TTL, STREAMING_COUNT, WORKER_COUNT, WalKind};
 
-/// Voters of the cluster.
 pub const VOTERS: usize = 3;
-/// Places for nodes: one more than voters, for the node that replaces another one.
-pub const PLACES: usize = VOTERS + 1;
-/// The place with a small disk, if one could be mounted.
-pub const SMALL_DISK: usize = 0;
-/// Room for the state twice, the received snapshot file, and the write-ahead logs of all this.
+/// One more than the voters, for a replacement node.
+pub const SLOTS: usize = VOTERS + 1;
+/// The slot that gets the small disk, if it could be mounted.
+pub const SMALL_DISK_SLOT: usize = 0;
+/// Enough for two copies of the state, a received snapshot file, and the RocksDB WALs for all of these.
 const SMALL_DISK_BYTES: u64 = 256 << 20;
-/// Timeout of an admin call.
-const ADMIN_CALL: Duration = Duration::from_secs(2);
-pub const ASK_EVERY: Duration = Duration::from_millis(30);
-/// The place whose machine has a clock that hides pauses.
-pub const HIDES_PAUSES: usize = 2;
-/// Small logs, so that a node needs a snapshot after an absence of seconds. History is compacted while it is written.
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(2);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(30);
+/// The slot whose clocks all stand still while its machine is suspended.
+pub const HIDDEN_PAUSE_SLOT: usize = 2;
+/// A short Raft log makes a node need a snapshot after seconds of downtime. etcd history is compacted under load.
 const TUNING: &str = "etcd: { enabled: true, auto_compaction_revisions: 20000 }\n\
                       streaming: { balancer_check_interval_ms: 500, balancer_min_interval_ms: 0, \
                       balancer_operation_timeout_ms: 1500 }\n\
                       raft: { snapshot_log_bytes: 262144, keep_log_bytes: 524288";
 
-/// The folders of the object store and of the backups.
-const STORE: &str = "store";
-const BACKUPS: &str = "backups";
+const STORE_DIR: &str = "store";
+const BACKUP_DIR: &str = "backups";
 
 pub struct Cluster {
-    // Declared before the directory, so that the processes have ended when it is removed.
+    // Declared before `home`, so that the processes exit before the directory is removed.
     nodes: Vec<Option<Node>>,
     workers: Option<Sim>,
     forwarders: Vec<Forwarder>,
-    /// `roost-sim`, until the simulated nodes are started.
-    awaited: Option<PathBuf>,
-    pub wal: Wal,
+    /// The path of `roost-sim`, until the simulated nodes are started.
+    pending_sim: Option<PathBuf>,
+    pub wal: WalKind,
     pub links: Links,
     ports: Ports,
     home: TempDir,
-    program: Program,
-    /// The program of a released version, while the run upgrades from it.
+    program: LaunchConfig,
+    /// The released roostd binary, until the upgrade from it has finished.
     pub released: Option<PathBuf>,
-    newest_id: u64,
+    last_node_id: u64,
     has_small_disk: bool,
 }
 
 impl Cluster {
-    /// Prepares disks, links and processes, and starts the first members, with the program `released` if there is one.
+    /// Sets up disks and links, and starts the initial members, using the `released` binary if given.
     pub async fn start(
-        mut program: Program,
+        mut program: LaunchConfig,
         released: Option<PathBuf>,
         workers: Option<PathBuf>,
-        wal: Wal,
+        wal: WalKind,
         data: &Path,
     ) -> Result<Self> {
         let home = tempfile::Builder::new().prefix("roost-chaos-").tempdir_in(data)?;
         program.settings = storage_settings(home.path())?;
         let ports = Ports::claim();
         let peers: Vec<SocketAddr> =
-            (0..PLACES).map(|place| Ok(at(&ports, place).peer.parse()?)).collect::<Result<_>>()?;
+            (0..SLOTS).map(|slot| Ok(slot_addresses(&ports, slot).peer.parse()?)).collect::<Result<_>>()?;
         let links = Links::start(&peers).await?;
-        let has_small_disk = mount_small_disk(&data_dir(&home.path().join(format!("place{SMALL_DISK}"))));
+        let has_small_disk = mount_small_disk(&data_dir(&home.path().join(format!("place{SMALL_DISK_SLOT}"))));
         let mut cluster = Cluster {
-            nodes: (0..PLACES).map(|_| None).collect(),
+            nodes: (0..SLOTS).map(|_| None).collect(),
             workers: None,
             forwarders: Vec::new(),
-            awaited: workers,
+            pending_sim: workers,
             wal,
             links,
             ports,
             home,
             program,
             released,
-            newest_id: VOTERS as u64,
+            last_node_id: VOTERS as u64,
             has_small_disk,
         };
         let members: Vec<(u64, Addresses)> =
-            (0..VOTERS).map(|place| (place as u64 + 1, cluster.addresses(place))).collect();
-        let first = cluster.released.clone().unwrap_or_else(|| cluster.program.roostd.clone());
-        for place in 0..VOTERS {
-            cluster.put(place, place as u64 + 1, &members, first.clone())?;
+            (0..VOTERS).map(|slot| (slot as u64 + 1, cluster.addresses(slot))).collect();
+        let roostd = cluster.released.clone().unwrap_or_else(|| cluster.program.roostd.clone());
+        for slot in 0..VOTERS {
+            cluster.create_node(slot, slot as u64 + 1, &members, roostd.clone())?;
         }
-        for place in 0..VOTERS {
-            cluster.node(place)?.start()?;
+        for slot in 0..VOTERS {
+            cluster.node(slot)?.start()?;
         }
         Ok(cluster)
     }
 
     /// Returns which faults are possible at the moment.
-    pub fn means(&self) -> Means {
-        Means {
-            small_disk: self.can_fill(),
+    pub fn capabilities(&self) -> Capabilities {
+        Capabilities {
+            small_disk: self.can_fill_disk(),
             workers: self.workers.is_some(),
-            hides_pauses: self.nodes[HIDES_PAUSES].is_some(),
-            newest: self.released.is_none(),
+            hides_pauses: self.nodes[HIDDEN_PAUSE_SLOT].is_some(),
+            is_upgraded: self.released.is_none(),
         }
     }
 
-    /// Returns which faults will be possible once no node runs a released program.
-    pub fn means_in_time(&self) -> Means {
-        let workers = self.workers.is_some() || self.awaited.is_some();
-        Means { workers, hides_pauses: true, newest: true, ..self.means() }
+    /// Returns which faults will be possible once all nodes are upgraded.
+    pub fn eventual_capabilities(&self) -> Capabilities {
+        let workers = self.workers.is_some() || self.pending_sim.is_some();
+        Capabilities { workers, hides_pauses: true, is_upgraded: true, ..self.capabilities() }
     }
 
-    /// Creates a new node with an empty disk at a free place, without starting it.
-    fn put(&mut self, place: usize, id: u64, members: &[(u64, Addresses)], roostd: PathBuf) -> Result<()> {
-        let home = self.home.path().join(format!("place{place}"));
+    /// Creates a node with an empty disk in a free slot, without starting it.
+    fn create_node(&mut self, slot: usize, id: u64, members: &[(u64, Addresses)], roostd: PathBuf) -> Result<()> {
+        let home = self.home.path().join(format!("place{slot}"));
         std::fs::create_dir_all(&home)?;
-        let others = (0..PLACES).filter(|other| *other != place);
+        let others = (0..SLOTS).filter(|other| *other != slot);
         let route = |other| {
             let port = self.addresses(other).peer.rsplit_once(':').map(|(_, port)| port.to_owned());
-            format!("{}={}", port.unwrap_or_default(), self.links.port(place, other))
+            format!("{}={}", port.unwrap_or_default(), self.links.port(slot, other))
         };
         let routes = others.map(route).collect::<Vec<_>>().join(",");
-        let text = config::yaml(id, &data_dir(&home), &self.addresses(place), members) + TUNING;
-        // Released programs do not support the setting.
+        let text = config::yaml(id, &data_dir(&home), &self.addresses(slot), members) + TUNING;
+        // Released binaries do not support this setting.
         let text = text + if self.program.trust_clock { ", trust_clock: true }\n" } else { " }\n" };
-        let mut node = Node::new(id, &home, self.program.clone(), routes, &text, place == HIDES_PAUSES)?;
+        let mut node = Node::new(id, &home, self.program.clone(), routes, &text, slot == HIDDEN_PAUSE_SLOT)?;
         node.roostd = roostd;
-        self.nodes[place] = Some(node);
+        self.nodes[slot] = Some(node);
         Ok(())
     }
 
-    /// Creates a new node at the free place, with the program of the node at `like`, without starting it. Returns its
-    /// place.
-    pub fn newcomer(&mut self, like: usize) -> Result<usize> {
-        let free = self.free_place().context("no free place")?;
-        self.newest_id += 1;
-        let roostd = self.node(like)?.roostd.clone();
-        self.put(free, self.newest_id, &[], roostd)?;
+    /// Creates a stopped node in the free slot, with the same binary as the node in `template`. Returns its slot.
+    pub fn create_spare_node(&mut self, template: usize) -> Result<usize> {
+        let free = self.free_slot().context("no free place")?;
+        self.last_node_id += 1;
+        let roostd = self.node(template)?.roostd.clone();
+        self.create_node(free, self.last_node_id, &[], roostd)?;
         Ok(free)
     }
 
-    /// Returns the folder that is the object store.
-    pub fn store(&self) -> PathBuf {
-        self.home.path().join(STORE)
+    /// Returns the directory that serves as the object store.
+    pub fn store_dir(&self) -> PathBuf {
+        self.home.path().join(STORE_DIR)
     }
 
     pub fn roostctl(&self) -> Roostctl {
-        Roostctl::beside(&self.program.roostd, (0..PLACES).map(|place| self.addresses(place).internal).collect())
+        Roostctl::next_to(&self.program.roostd, (0..SLOTS).map(|slot| self.addresses(slot).internal).collect())
     }
 
-    /// Returns the program under test.
-    pub fn newest(&self) -> PathBuf {
+    pub fn roostd_under_test(&self) -> PathBuf {
         self.program.roostd.clone()
     }
 
-    /// Removes the node at `place`, which is no longer a member.
-    pub fn clear(&mut self, place: usize) -> Result<()> {
+    /// Removes the node at `slot`, which is no longer a member.
+    pub fn remove_node(&mut self, slot: usize) -> Result<()> {
         // Its process may still be running.
-        self.node(place)?.kill()?;
-        self.nodes[place] = None;
+        self.node(slot)?.kill()?;
+        self.nodes[slot] = None;
         Ok(())
     }
 
-    pub fn address(&self, place: usize) -> Address {
-        let at = self.addresses(place);
-        Address { peer: at.peer, client: at.client, internal: at.internal }
+    pub fn address(&self, slot: usize) -> Address {
+        let addrs = self.addresses(slot);
+        Address { peer: addrs.peer, client: addrs.client, internal: addrs.internal }
     }
 
-    pub fn addresses(&self, place: usize) -> Addresses {
-        at(&self.ports, place)
+    pub fn addresses(&self, slot: usize) -> Addresses {
+        slot_addresses(&self.ports, slot)
     }
 
-    pub fn node(&mut self, place: usize) -> Result<&mut Node> {
-        self.nodes.get_mut(place).and_then(Option::as_mut).with_context(|| format!("no node at place {place}"))
+    pub fn node(&mut self, slot: usize) -> Result<&mut Node> {
+        self.nodes.get_mut(slot).and_then(Option::as_mut).with_context(|| format!("no node at place {slot}"))
     }
 
-    /// Returns the places that have a node, running or not.
-    pub fn places(&self) -> Vec<usize> {
-        (0..PLACES).filter(|place| self.nodes[*place].is_some()).collect()
+    /// Returns the occupied slots, whether or not their nodes are running.
+    pub fn slots(&self) -> Vec<usize> {
+        (0..SLOTS).filter(|slot| self.nodes[*slot].is_some()).collect()
     }
 
-    fn free_place(&self) -> Option<usize> {
-        (0..PLACES).find(|place| self.nodes[*place].is_none())
+    fn free_slot(&self) -> Option<usize> {
+        (0..SLOTS).find(|slot| self.nodes[*slot].is_none())
     }
 
     /// Keeps the directory for diagnosis.
-    pub fn keep(mut self) -> PathBuf {
+    pub fn keep_dir(mut self) -> PathBuf {
         self.nodes.clear();
         self.home.disable_cleanup(true);
         if self.has_small_disk {
-            // The small disk disappears with the run's mounts. If it cannot be copied, there is nothing to inspect.
+            // The small disk is unmounted when the run ends, so copy it on a best-effort basis.
             let disk = self.small_disk();
             let _ = Command::new("cp").arg("-a").arg(&disk).arg(disk.with_extension("kept")).status();
         }
@@ -226,67 +221,67 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the nodes that ended unexpectedly, with the end of their logs.
-    pub fn fallen(&mut self) -> Result<Vec<String>> {
-        self.nodes.iter_mut().flatten().filter_map(|node| node.ended().transpose()).collect()
+    /// Returns the exit status and log tail of each node that exited on its own.
+    pub fn unexpected_exits(&mut self) -> Result<Vec<String>> {
+        self.nodes.iter_mut().flatten().filter_map(|node| node.exit_report().transpose()).collect()
     }
 
-    pub fn admin(&self, place: usize) -> AdminClient<Channel> {
-        AdminClient::new(channel(&self.addresses(place).internal))
+    pub fn admin(&self, slot: usize) -> AdminClient<Channel> {
+        AdminClient::new(channel(&self.addresses(slot).internal))
     }
 
-    /// Returns the leader and its term, according to the node with the newest term.
-    pub async fn leader_now(&self) -> Option<(usize, u64)> {
+    /// Returns the leader's slot and term, according to the node with the highest term.
+    pub async fn current_leader(&self) -> Option<(usize, u64)> {
         let mut newest: Option<(u64, u64)> = None;
-        for place in self.places() {
-            let mut admin = self.admin(place);
-            let asked = timeout(Duration::from_millis(500), admin.leader_show(LeaderShowRequest {})).await;
-            if let Ok(Ok(answer)) = asked
-                && let answer = answer.into_inner()
-                && let Some(leader) = answer.leader
+        for slot in self.slots() {
+            let mut admin = self.admin(slot);
+            let result = timeout(Duration::from_millis(500), admin.leader_show(LeaderShowRequest {})).await;
+            if let Ok(Ok(response)) = result
+                && let response = response.into_inner()
+                && let Some(leader) = response.leader
             {
-                newest = newest.max(Some((answer.term, leader)));
+                newest = newest.max(Some((response.term, leader)));
             }
         }
         let (term, leader) = newest?;
-        let place = self.nodes.iter().position(|node| node.as_ref().is_some_and(|node| node.id == leader))?;
-        Some((place, term))
+        let slot = self.nodes.iter().position(|node| node.as_ref().is_some_and(|node| node.id == leader))?;
+        Some((slot, term))
     }
 
-    /// Waits for a leader.
-    pub async fn leader(&self, within: Duration) -> Result<usize> {
-        let deadline = Instant::now() + within;
+    /// Returns the leader's slot.
+    pub async fn wait_for_leader(&self, limit: Duration) -> Result<usize> {
+        let deadline = Instant::now() + limit;
         loop {
-            if let Some((place, _)) = self.leader_now().await {
-                return Ok(place);
+            if let Some((slot, _)) = self.current_leader().await {
+                return Ok(slot);
             }
             if Instant::now() > deadline {
-                bail!("no leader within {within:?}");
+                bail!("no leader within {limit:?}");
             }
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Returns the status of a node, if it answers.
-    pub async fn status(&self, place: usize) -> Option<NodeStatus> {
-        let mut admin = self.admin(place);
-        Some(timeout(ADMIN_CALL, admin.status(StatusRequest {})).await.ok()?.ok()?.into_inner())
+    /// Returns `None` if the node does not respond.
+    pub async fn status(&self, slot: usize) -> Option<NodeStatus> {
+        let mut admin = self.admin(slot);
+        Some(timeout(ADMIN_TIMEOUT, admin.status(StatusRequest {})).await.ok()?.ok()?.into_inner())
     }
 
-    /// Returns the recent state hashes of a node, if it answers.
-    pub async fn hashes(&self, place: usize, min_index: u64) -> Option<StateHashResponse> {
-        let mut admin = self.admin(place);
-        Some(timeout(ADMIN_CALL, admin.state_hash(StateHashRequest { min_index })).await.ok()?.ok()?.into_inner())
+    /// Returns the recent state hashes of a node, if it responds.
+    pub async fn hashes(&self, slot: usize, min_index: u64) -> Option<StateHashResponse> {
+        let mut admin = self.admin(slot);
+        Some(timeout(ADMIN_TIMEOUT, admin.state_hash(StateHashRequest { min_index })).await.ok()?.ok()?.into_inner())
     }
 
     /// Returns whether there is a disk that can be filled, with a node on it.
-    pub fn can_fill(&self) -> bool {
-        self.has_small_disk && self.nodes[SMALL_DISK].is_some()
+    pub fn can_fill_disk(&self) -> bool {
+        self.has_small_disk && self.nodes[SMALL_DISK_SLOT].is_some()
     }
 
     /// Returns the directory on the small disk.
     pub fn small_disk(&self) -> PathBuf {
-        data_dir(&self.home.path().join(format!("place{SMALL_DISK}")))
+        data_dir(&self.home.path().join(format!("place{SMALL_DISK_SLOT}")))
     }
 }
 
@@ -300,12 +295,12 @@ impl Drop for Cluster {
     }
 }
 
-/// Creates the folders for files and backups, and returns the settings that name them.
+/// Creates the object store and backup directories, and returns the settings that point to them.
 ///
-/// Files without a record keep their tolerance of a day. Nothing else protects a file that a node has not reported yet,
-/// and faults move the clocks by hours.
+/// The GC tolerance for unreferenced files stays at one day. Nothing else protects a file that a worker has not
+/// reported yet, and faults move the clocks by hours.
 fn storage_settings(home: &Path) -> Result<config::Settings> {
-    let (store, backups) = (home.join(STORE), home.join(BACKUPS));
+    let (store, backups) = (home.join(STORE_DIR), home.join(BACKUP_DIR));
     std::fs::create_dir(&store)?;
     std::fs::create_dir(&backups)?;
     Ok(vec![
@@ -320,15 +315,15 @@ fn storage_settings(home: &Path) -> Result<config::Settings> {
     ])
 }
 
-fn at(ports: &Ports, place: usize) -> Addresses {
-    ports.of(place as u64 + 1)
+fn slot_addresses(ports: &Ports, slot: usize) -> Addresses {
+    ports.addrs(slot as u64 + 1)
 }
 
 /// Needs permission to mount. scripts/chaos provides it where possible, in a namespace that ends with the run.
 pub fn mount_small_disk(directory: &Path) -> bool {
-    let made = std::fs::create_dir_all(directory).is_ok();
+    let has_dir = std::fs::create_dir_all(directory).is_ok();
     let size = format!("size={SMALL_DISK_BYTES}");
     let allowed = std::env::var_os("ROOST_CHAOS_MAY_MOUNT").is_some();
     let mount = || Command::new("mount").args(["-t", "tmpfs", "-o", &size, "roost-chaos"]).arg(directory).output();
-    made && allowed && mount().is_ok_and(|done| done.status.success())
+    has_dir && allowed && mount().is_ok_and(|output| output.status.success())
 }

@@ -1,6 +1,6 @@
-//! The faults, and how they are drawn from the run's random numbers.
+//! The faults that a chaos run can inject, and their seeded random selection.
 
-mod describe;
+mod display;
 
 use std::time::Duration;
 
@@ -9,58 +9,58 @@ use rand::rngs::StdRng;
 
 /// The target of a fault. The leader is determined when the fault happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum Target {
     Leader,
     Follower,
     /// The leader and a follower, so that no majority is left.
-    Two,
+    Majority,
     All,
 }
 
-impl Who {
-    fn any(random: &mut StdRng) -> Self {
-        [Who::Leader, Who::Follower, Who::Two, Who::All][random.random_range(0..4)]
+impl Target {
+    fn random(rng: &mut StdRng) -> Self {
+        [Target::Leader, Target::Follower, Target::Majority, Target::All][rng.random_range(0..4)]
     }
 
-    fn one(random: &mut StdRng) -> Self {
-        [Who::Leader, Who::Follower][random.random_range(0..2)]
+    fn random_single(rng: &mut StdRng) -> Self {
+        [Target::Leader, Target::Follower][rng.random_range(0..2)]
     }
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Fault {
     /// kill -9.
-    Kill(Who),
-    /// kill -9, and files end where they were last synced, or at a random later point if `torn`.
+    Kill(Target),
+    /// kill -9, then files are truncated to their last synced length, or to a random greater length if `torn`.
     PowerLoss {
-        who: Who,
+        target: Target,
         torn: bool,
     },
     /// The leader is isolated, and a voter is killed and restarted within the lease that it granted.
     RestartWithinLease,
     /// SIGSTOP and SIGCONT.
-    Pause(Who, Duration),
-    /// The leader's machine is paused. `hidden`: none of its clocks shows the pause.
+    Pause(Target, Duration),
+    /// The leader's machine is suspended. If `hidden`, none of its clocks advances during the pause.
     Suspend {
         hidden: bool,
-        lasting: Duration,
+        duration: Duration,
     },
     /// One node is separated from the others. `refused`: connections fail at once, not by timeout.
     Partition {
-        who: Who,
+        target: Target,
         refused: bool,
     },
-    /// Messages from the node are lost (`mute`), or messages to it (`deaf`).
+    /// Drops the messages from the node if `outbound`, and otherwise the messages to it.
     OneWay {
-        who: Who,
-        mute: bool,
+        target: Target,
+        outbound: bool,
     },
     /// Two nodes cannot reach each other, but the third reaches both.
     Bridge,
     /// Every message takes longer.
     Delay(Duration),
-    /// This many of 1,000 chunks are lost and sent again later.
-    Loss(u32),
+    /// This many chunks per 1,000 are lost and retransmitted.
+    PacketLoss(u32),
     /// Bytes per second on every link.
     SlowLinks(u32),
     /// Connections between the nodes are reset repeatedly.
@@ -70,52 +70,51 @@ pub enum Fault {
         entirely: bool,
     },
     /// Each sync takes longer.
-    SlowSync(Who, Duration),
+    SlowSync(Target, Duration),
     /// The wall clock is wrong by this many milliseconds, then corrected.
-    Clock(Who, i64),
+    ClockStep(Target, i64),
     /// The wall clock drifts by this many microseconds per second, then is corrected.
-    Drift(Who, i64),
-    Transfer,
+    ClockDrift(Target, i64),
+    TransferLeader,
     /// A new node replaces another one, which may be dead.
     Replace {
-        who: Who,
+        target: Target,
         killed: bool,
     },
     /// All nodes restart gracefully, one after the other.
     RollingRestart,
-    /// A node receives a snapshot after an absence, and is killed during the installation.
-    SnapshotMidway,
-    /// A node receives a snapshot after an isolation, while clients use it.
-    SnapshotInUse,
+    /// A lagging node receives a snapshot, and is killed while installing it.
+    KillDuringSnapshot,
+    /// A previously isolated node installs a snapshot while clients use it.
+    SnapshotUnderLoad,
     /// While a node is down, an operator removes and adds members, or replaces another one.
-    Members {
+    MembershipChange {
         replace: bool,
     },
-    /// Nodes change from the released version to the program under test, or back.
-    Upgrade(Stage),
-    /// A fault of simulated nodes.
-    Worker(Trouble),
-    /// A fault of simulated nodes, followed by a fault of the coordinator before the first one is handled.
-    Meanwhile(Trouble, Outage),
+    /// Nodes switch from the released binary to the binary under test, or back.
+    Upgrade(UpgradeStage),
+    Worker(WorkerFault),
+    /// A worker fault, followed by a coordinator outage before the worker fault has been handled.
+    Combined(WorkerFault, Outage),
 }
 
 /// The stages of a rolling upgrade, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub enum UpgradeStage {
     /// One node is upgraded.
     First,
-    /// This node is downgraded again.
-    Back,
-    /// All nodes but one are upgraded.
-    Most,
+    /// The upgraded node is downgraded again.
+    Rollback,
+    AllButOne,
     Last,
 }
 
-impl Stage {
-    pub const ALL: [Stage; 4] = [Stage::First, Stage::Back, Stage::Most, Stage::Last];
+impl UpgradeStage {
+    pub const ALL: [UpgradeStage; 4] =
+        [UpgradeStage::First, UpgradeStage::Rollback, UpgradeStage::AllButOne, UpgradeStage::Last];
 }
 
-/// The coordinator's fault during a fault of nodes.
+/// The coordinator outage that overlaps a worker fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outage {
     /// The leader is killed.
@@ -124,9 +123,9 @@ pub enum Outage {
     All,
 }
 
-/// The fault of a simulated node. Only streaming nodes can refuse anything.
+/// A fault of a simulated Milvus node. Only streaming nodes can reject requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum WorkerFault {
     Crash,
     /// The node is paused for longer than its session's TTL.
     Pause,
@@ -134,179 +133,180 @@ pub enum Trouble {
     Isolate,
     /// Each assignment and each append takes this many milliseconds longer.
     Slow(u32),
-    /// The node accepts no channel.
+    /// The node rejects every channel assignment.
     Reject,
     /// An operator drains the node.
     Drain,
     /// The node shuts down gracefully.
     Leave,
-    /// The TCP forwarder in front of a streaming node dies. The node keeps its session and its logs.
-    Forwarder,
+    /// The TCP forwarder in front of a streaming node dies. The node keeps its session and its WALs.
+    KillForwarder,
 }
 
-/// The faults that are possible in this environment.
+/// What the test environment provides, which determines the possible faults.
 #[derive(Clone, Copy, Debug)]
-pub struct Means {
+pub struct Capabilities {
     /// A disk that can be filled.
     pub small_disk: bool,
     /// Simulated nodes.
     pub workers: bool,
     /// A node on a machine whose clocks hide pauses.
     pub hides_pauses: bool,
-    /// All nodes run the program under test. A released one may not support what a fault needs.
-    pub newest: bool,
+    /// All nodes run the binary under test. A released binary may lack what a fault needs.
+    pub is_upgraded: bool,
 }
 
-impl Means {
-    pub fn allow(self, fault: &Fault) -> bool {
+impl Capabilities {
+    pub fn allows(self, fault: &Fault) -> bool {
         match fault {
             Fault::FullDisk { .. } => self.small_disk,
-            Fault::Worker(_) | Fault::Meanwhile(..) => self.workers,
-            Fault::Suspend { hidden, .. } => self.newest && (self.hides_pauses || !hidden),
-            Fault::Members { .. } => self.newest,
+            Fault::Worker(_) | Fault::Combined(..) => self.workers,
+            Fault::Suspend { hidden, .. } => self.is_upgraded && (self.hides_pauses || !hidden),
+            Fault::MembershipChange { .. } => self.is_upgraded,
             _ => true,
         }
     }
 }
 
-impl Trouble {
-    fn any(random: &mut StdRng) -> Self {
-        match random.random_range(0..10) {
-            0 | 1 => Trouble::Crash,
-            2 => Trouble::Pause,
-            3 => Trouble::Isolate,
-            4 => Trouble::Slow(random.random_range(10..400)),
-            5 => Trouble::Drain,
-            6 => Trouble::Leave,
-            7 | 8 => Trouble::Forwarder,
-            _ => Trouble::Reject,
+impl WorkerFault {
+    fn random(rng: &mut StdRng) -> Self {
+        match rng.random_range(0..10) {
+            0 | 1 => WorkerFault::Crash,
+            2 => WorkerFault::Pause,
+            3 => WorkerFault::Isolate,
+            4 => WorkerFault::Slow(rng.random_range(10..400)),
+            5 => WorkerFault::Drain,
+            6 => WorkerFault::Leave,
+            7 | 8 => WorkerFault::KillForwarder,
+            _ => WorkerFault::Reject,
         }
     }
 }
 
 impl Fault {
-    /// Draws a fault that is possible.
-    pub fn draw(random: &mut StdRng, means: Means) -> Self {
+    /// Picks a random fault that `caps` allows.
+    pub fn random(rng: &mut StdRng, caps: Capabilities) -> Self {
         loop {
-            let fault = match random.random_range(0..39) {
-                0..3 => Fault::Kill(Who::any(random)),
-                3..6 => Fault::PowerLoss { who: Who::any(random), torn: random.random() },
+            let fault = match rng.random_range(0..39) {
+                0..3 => Fault::Kill(Target::random(rng)),
+                3..6 => Fault::PowerLoss { target: Target::random(rng), torn: rng.random() },
                 6 => Fault::RestartWithinLease,
-                7..9 => Fault::Pause(Who::one(random), Duration::from_millis(random.random_range(700..2500))),
-                9..11 => Fault::Partition { who: Who::one(random), refused: random.random() },
-                11..13 => Fault::OneWay { who: Who::one(random), mute: random.random() },
+                7..9 => Fault::Pause(Target::random_single(rng), Duration::from_millis(rng.random_range(700..2500))),
+                9..11 => Fault::Partition { target: Target::random_single(rng), refused: rng.random() },
+                11..13 => Fault::OneWay { target: Target::random_single(rng), outbound: rng.random() },
                 13 => Fault::Bridge,
-                14 => Fault::Delay(Duration::from_millis(random.random_range(20..300))),
-                15 => Fault::Loss(random.random_range(5..80)),
-                16 => Fault::SlowLinks(random.random_range(20_000..400_000)),
+                14 => Fault::Delay(Duration::from_millis(rng.random_range(20..300))),
+                15 => Fault::PacketLoss(rng.random_range(5..80)),
+                16 => Fault::SlowLinks(rng.random_range(20_000..400_000)),
                 17 => Fault::Resets,
-                18 => Fault::FullDisk { entirely: random.random() },
-                19 => Fault::SlowSync(Who::any(random), Duration::from_millis(random.random_range(5..150))),
-                20..22 => Fault::Clock(Who::any(random), clock_step(random)),
-                22 => Fault::Transfer,
-                23 => Fault::Replace { who: Who::one(random), killed: random.random() },
+                18 => Fault::FullDisk { entirely: rng.random() },
+                19 => Fault::SlowSync(Target::random(rng), Duration::from_millis(rng.random_range(5..150))),
+                20..22 => Fault::ClockStep(Target::random(rng), random_clock_step(rng)),
+                22 => Fault::TransferLeader,
+                23 => Fault::Replace { target: Target::random_single(rng), killed: rng.random() },
                 24 => Fault::RollingRestart,
-                25 => Fault::Drift(Who::any(random), random.random_range(-500_000..500_000)),
-                26 => Fault::SnapshotMidway,
-                27..33 => Fault::Worker(Trouble::any(random)),
-                33 => Fault::Meanwhile(Trouble::any(random), Outage::All),
+                25 => Fault::ClockDrift(Target::random(rng), rng.random_range(-500_000..500_000)),
+                26 => Fault::KillDuringSnapshot,
+                27..33 => Fault::Worker(WorkerFault::random(rng)),
+                33 => Fault::Combined(WorkerFault::random(rng), Outage::All),
                 36 => {
-                    let lasting = Duration::from_millis(random.random_range(1500..4000));
-                    Fault::Suspend { hidden: random.random(), lasting }
+                    let duration = Duration::from_millis(rng.random_range(1500..4000));
+                    Fault::Suspend { hidden: rng.random(), duration }
                 }
-                37 => Fault::SnapshotInUse,
-                38 => Fault::Members { replace: random.random() },
-                _ => Fault::Meanwhile(Trouble::any(random), Outage::Leader),
+                37 => Fault::SnapshotUnderLoad,
+                38 => Fault::MembershipChange { replace: rng.random() },
+                _ => Fault::Combined(WorkerFault::random(rng), Outage::Leader),
             };
-            if means.allow(&fault) {
+            if caps.allows(&fault) {
                 return fault;
             }
         }
     }
 
-    /// Sometimes returns a second fault for the same time. It is mild enough for elections to succeed.
-    pub fn backdrop(random: &mut StdRng, means: Means) -> Option<Self> {
-        match random.random_range(0..18) {
-            0 => Some(Fault::Delay(Duration::from_millis(random.random_range(5..40)))),
-            1 => Some(Fault::Loss(random.random_range(1..20))),
-            2 => Some(Fault::SlowSync(Who::All, Duration::from_millis(random.random_range(2..25)))),
-            3 | 4 => Some(Fault::Clock(Who::any(random), clock_step(random))),
-            5 | 6 if means.workers => Some(Fault::Worker(Trouble::any(random))),
+    /// Sometimes returns a second fault to run concurrently. It is mild enough for elections to succeed.
+    pub fn random_background(rng: &mut StdRng, caps: Capabilities) -> Option<Self> {
+        match rng.random_range(0..18) {
+            0 => Some(Fault::Delay(Duration::from_millis(rng.random_range(5..40)))),
+            1 => Some(Fault::PacketLoss(rng.random_range(1..20))),
+            2 => Some(Fault::SlowSync(Target::All, Duration::from_millis(rng.random_range(2..25)))),
+            3 | 4 => Some(Fault::ClockStep(Target::random(rng), random_clock_step(rng))),
+            5 | 6 if caps.workers => Some(Fault::Worker(WorkerFault::random(rng))),
             _ => None,
         }
     }
 
-    /// Returns how long a fault lasts before it is healed, if it lasts at all.
-    pub fn lasts(random: &mut StdRng) -> Duration {
-        Duration::from_millis(random.random_range(400..2800))
+    /// Returns how long a fault lasts before it is healed. One-shot faults ignore this.
+    pub fn random_duration(rng: &mut StdRng) -> Duration {
+        Duration::from_millis(rng.random_range(400..2800))
     }
 
     /// Returns one fault of each kind. Rare events come first.
-    pub fn tour(means: Means) -> Vec<Self> {
+    pub fn faults(caps: Capabilities) -> Vec<Self> {
         let second = Duration::from_secs(1);
-        let mut tour = vec![
-            Fault::Kill(Who::Leader),
-            Fault::Suspend { hidden: true, lasting: second * 5 / 2 },
-            Fault::Suspend { hidden: false, lasting: second * 5 / 2 },
-            Fault::SnapshotInUse,
-            Fault::Members { replace: false },
-            Fault::Members { replace: true },
-            Fault::PowerLoss { who: Who::All, torn: false },
-            Fault::Pause(Who::Leader, second * 3 / 2),
-            Fault::Partition { who: Who::Leader, refused: false },
+        let mut faults = vec![
+            Fault::Kill(Target::Leader),
+            Fault::Suspend { hidden: true, duration: second * 5 / 2 },
+            Fault::Suspend { hidden: false, duration: second * 5 / 2 },
+            Fault::SnapshotUnderLoad,
+            Fault::MembershipChange { replace: false },
+            Fault::MembershipChange { replace: true },
+            Fault::PowerLoss { target: Target::All, torn: false },
+            Fault::Pause(Target::Leader, second * 3 / 2),
+            Fault::Partition { target: Target::Leader, refused: false },
             Fault::RestartWithinLease,
-            Fault::SnapshotMidway,
-            Fault::OneWay { who: Who::Leader, mute: false },
-            Fault::PowerLoss { who: Who::Two, torn: true },
-            Fault::OneWay { who: Who::Leader, mute: true },
+            Fault::KillDuringSnapshot,
+            Fault::OneWay { target: Target::Leader, outbound: false },
+            Fault::PowerLoss { target: Target::Majority, torn: true },
+            Fault::OneWay { target: Target::Leader, outbound: true },
             Fault::Bridge,
-            Fault::Clock(Who::Leader, 20_000),
-            Fault::Drift(Who::Leader, 200_000),
-            Fault::Kill(Who::All),
+            Fault::ClockStep(Target::Leader, 20_000),
+            Fault::ClockDrift(Target::Leader, 200_000),
+            Fault::Kill(Target::All),
             Fault::Resets,
-            Fault::Replace { who: Who::Follower, killed: true },
-            Fault::Transfer,
+            Fault::Replace { target: Target::Follower, killed: true },
+            Fault::TransferLeader,
             Fault::Delay(second / 10),
-            Fault::Loss(50),
-            Fault::SlowSync(Who::All, second / 20),
+            Fault::PacketLoss(50),
+            Fault::SlowSync(Target::All, second / 20),
             Fault::SlowLinks(100_000),
             Fault::RollingRestart,
             Fault::FullDisk { entirely: true },
             Fault::FullDisk { entirely: false },
-            Fault::Worker(Trouble::Crash),
-            Fault::Worker(Trouble::Pause),
-            Fault::Worker(Trouble::Isolate),
-            Fault::Worker(Trouble::Slow(200)),
-            Fault::Worker(Trouble::Reject),
-            Fault::Worker(Trouble::Drain),
-            Fault::Worker(Trouble::Leave),
-            Fault::Worker(Trouble::Forwarder),
-            Fault::Meanwhile(Trouble::Forwarder, Outage::Leader),
-            Fault::Meanwhile(Trouble::Crash, Outage::Leader),
-            Fault::Meanwhile(Trouble::Pause, Outage::Leader),
-            Fault::Meanwhile(Trouble::Drain, Outage::Leader),
-            Fault::Meanwhile(Trouble::Isolate, Outage::All),
+            Fault::Worker(WorkerFault::Crash),
+            Fault::Worker(WorkerFault::Pause),
+            Fault::Worker(WorkerFault::Isolate),
+            Fault::Worker(WorkerFault::Slow(200)),
+            Fault::Worker(WorkerFault::Reject),
+            Fault::Worker(WorkerFault::Drain),
+            Fault::Worker(WorkerFault::Leave),
+            Fault::Worker(WorkerFault::KillForwarder),
+            Fault::Combined(WorkerFault::KillForwarder, Outage::Leader),
+            Fault::Combined(WorkerFault::Crash, Outage::Leader),
+            Fault::Combined(WorkerFault::Pause, Outage::Leader),
+            Fault::Combined(WorkerFault::Drain, Outage::Leader),
+            Fault::Combined(WorkerFault::Isolate, Outage::All),
         ];
-        tour.retain(|fault| means.allow(fault));
-        tour
+        faults.retain(|fault| caps.allows(fault));
+        faults
     }
 
-    /// Returns the faults of the tour whose description contains `text`.
-    pub fn described(text: &str) -> Vec<Self> {
-        let mut found = Fault::tour(Means { small_disk: true, workers: true, hides_pauses: true, newest: true });
-        found.retain(|fault| fault.to_string().contains(text));
-        found
+    /// Returns one fault of each kind whose description contains `text`.
+    pub fn matching(text: &str) -> Vec<Self> {
+        let mut faults =
+            Fault::faults(Capabilities { small_disk: true, workers: true, hides_pauses: true, is_upgraded: true });
+        faults.retain(|fault| fault.to_string().contains(text));
+        faults
     }
 }
 
-/// Returns a small or large step, forward or back. The oracle must not follow a step of more than a minute.
-fn clock_step(random: &mut StdRng) -> i64 {
-    let size = match random.random_range(0..3) {
-        0 => random.random_range(100..3_000),
-        1 => random.random_range(3_000..50_000),
-        _ => random.random_range(50_000..7_200_000),
+/// Returns a step in milliseconds, forward or back. The TSO must not follow a step of more than a minute.
+fn random_clock_step(rng: &mut StdRng) -> i64 {
+    let size = match rng.random_range(0..3) {
+        0 => rng.random_range(100..3_000),
+        1 => rng.random_range(3_000..50_000),
+        _ => rng.random_range(50_000..7_200_000),
     };
-    if random.random() { size } else { -size }
+    if rng.random() { size } else { -size }
 }
 
 #[cfg(test)]
@@ -317,14 +317,14 @@ mod tests {
 
     #[test]
     fn a_seed_repeats_its_faults_and_a_missing_disk_is_not_filled() {
-        let draw = |seed, small_disk| {
-            let means = Means { small_disk, workers: small_disk, hides_pauses: true, newest: true };
-            let mut random = StdRng::seed_from_u64(seed);
-            (0..200).map(|_| Fault::draw(&mut random, means)).collect::<Vec<_>>()
+        let random = |seed, small_disk| {
+            let caps = Capabilities { small_disk, workers: small_disk, hides_pauses: true, is_upgraded: true };
+            let mut rng = StdRng::seed_from_u64(seed);
+            (0..200).map(|_| Fault::random(&mut rng, caps)).collect::<Vec<_>>()
         };
-        assert_eq!(draw(1, true), draw(1, true));
-        assert_ne!(draw(1, true), draw(2, true));
-        let full = |fault: &Fault| matches!(fault, Fault::FullDisk { .. } | Fault::Worker(_) | Fault::Meanwhile(..));
-        assert!(draw(1, true).iter().any(full) && !draw(1, false).iter().any(full));
+        assert_eq!(random(1, true), random(1, true));
+        assert_ne!(random(1, true), random(2, true));
+        let full = |fault: &Fault| matches!(fault, Fault::FullDisk { .. } | Fault::Worker(_) | Fault::Combined(..));
+        assert!(random(1, true).iter().any(full) && !random(1, false).iter().any(full));
     }
 }

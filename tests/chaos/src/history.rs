@@ -1,12 +1,12 @@
-//! The observations of clients: every call with the times at which it was sent and answered. A call with an unknown
-//! outcome stays open: it may have taken effect at any later time, or never.
+//! The history that clients record: every call with its start and completion time. A call with an unknown outcome is
+//! called open: it may have taken effect at any later time, or never.
 
 use std::time::Instant;
 
 /// Nanoseconds since the run began.
 pub type Nanos = u64;
 
-/// The only clock of a run.
+/// The single clock that timestamps all calls of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock(Instant);
 
@@ -24,7 +24,7 @@ impl Clock {
 #[derive(Clone, Debug)]
 pub struct Call<I, O> {
     pub called: Nanos,
-    /// The answer and its time, or nothing while the outcome is unknown.
+    /// The completion time and the output, or `None` for an open call.
     pub answer: Option<(Nanos, O)>,
     pub input: I,
     /// The caller, for messages.
@@ -32,7 +32,7 @@ pub struct Call<I, O> {
 }
 
 impl<I, O> Call<I, O> {
-    /// Returns when the call ended, which for an open call is never.
+    /// Returns the completion time, or `Nanos::MAX` for an open call.
     pub fn returned(&self) -> Nanos {
         self.answer.as_ref().map_or(Nanos::MAX, |(returned, _)| *returned)
     }
@@ -46,10 +46,10 @@ impl<I, O> Call<I, O> {
 #[derive(Clone, Debug)]
 pub struct Violation {
     pub checker: Checker,
-    pub what: String,
+    pub message: String,
 }
 
-/// The checks, by the names under which they are reported.
+/// Identifies the property that a violation breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Checker {
     Keys,
@@ -59,13 +59,13 @@ pub enum Checker {
     Timestamps,
     Ids,
     Watch,
-    Once,
+    ExactlyOnce,
     Lease,
     Channels,
-    Committed,
+    CommittedTerms,
     Broadcasts,
     Sessions,
-    Writers,
+    SingleWriter,
     Rows,
     Files,
     Backups,
@@ -76,8 +76,8 @@ pub enum Checker {
 }
 
 impl Checker {
-    pub fn found(self, what: impl Into<String>) -> Violation {
-        Violation { checker: self, what: what.into() }
+    pub fn violation(self, message: impl Into<String>) -> Violation {
+        Violation { checker: self, message: message.into() }
     }
 }
 
@@ -91,14 +91,14 @@ impl std::fmt::Display for Checker {
             Checker::Timestamps => "timestamps unique and in real-time order",
             Checker::Ids => "ids unique",
             Checker::Watch => "watch in order, without gap or repetition",
-            Checker::Once => "each write once",
+            Checker::ExactlyOnce => "each write once",
             Checker::Lease => "leases not expired early",
             Checker::Channels => "one owner per term, no append under an older term",
-            Checker::Committed => "no node receives a term that is not committed",
+            Checker::CommittedTerms => "no node receives a term that is not committed",
             Checker::Broadcasts => "broadcasts everywhere or not acknowledged, in one order per resource",
             Checker::Sessions => "no node declared dead before its time",
             Checker::Rows => "a loaded collection answers exactly its rows",
-            Checker::Writers => "no channel open on two live nodes of a log that does not fence",
+            Checker::SingleWriter => "no channel open on two live nodes of a log that does not fence",
             Checker::Files => "every file of a live record exists",
             Checker::Backups => "a kept backup verifies",
             Checker::Invariants => "the tables agree with each other",
@@ -111,6 +111,6 @@ impl std::fmt::Display for Checker {
 
 impl std::fmt::Display for Violation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "VIOLATION of `{}`: {}", self.checker, self.what)
+        write!(f, "VIOLATION of `{}`: {}", self.checker, self.message)
     }
 }

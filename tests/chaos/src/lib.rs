@@ -1,5 +1,5 @@
-//! The parts shared by `main.rs` (real processes) and the simulation: the record of clients' observations, its
-//! checkers, some requests, and the compilation of preloaded libraries.
+//! Code shared by the chaos test (`main.rs`, real processes) and the simulation: the client history, its checkers,
+//! request builders, and the compilation of `LD_PRELOAD` shims.
 
 pub mod check;
 pub mod history;

@@ -1,17 +1,17 @@
-//! `roost-chaos`: three real roostd processes, a load that records its observations, one fault after the other, and
-//! checkers for the record. scripts/chaos builds everything that this program needs.
+//! `roost-chaos`: a Jepsen-style test. It runs three real roostd processes under a workload, injects one fault after
+//! another, and checks the recorded history. scripts/chaos builds everything that this program needs.
 //!
-//! [`fault`] defines the faults and draws them from the seed. [`strike`] applies them to the [`cluster`]: with signals
-//! and disks ([`node`]), the network between the processes ([`proxy`]) and commands of an [`operator`]. [`load`]
-//! contains the clients. [`verify`] and [`workers`] check what must hold after the healing, with the pure functions of
-//! [`check`] over the [`history`]. Those two modules are this package's library, because the simulation uses them too.
-//! [`stored`] checks tables, files and backups, and [`work`] counts what was done with rows and files.
-//! [`mutation`] lists the deliberate errors that test the checkers.
+//! [`fault`] defines the faults and picks them from the seed. [`nemesis`] injects them into the [`cluster`] through
+//! signals and disks ([`node`]), the network between the processes ([`proxy`]) and [`operator`] commands. [`workload`]
+//! contains the clients. [`verify`] and [`workers`] check what must hold after healing, by running the pure functions
+//! of [`check`] over the [`history`]. The last two are in this package's library, because the simulation uses them too.
+//! [`storage`] checks tables, files and backups, and [`work`] counts successful flushes, imports and similar jobs.
+//! [`mutation`] lists the deliberate bugs that test the checkers.
 //!
-//! [`lifecycle`] is a second test with the same nodes, whose steps are those of an operator's years with a cluster.
-//! [`calls`] is a third, which sends random requests.
+//! [`lifecycle`] is a second test on the same nodes, which simulates years of operating a cluster. [`calls`] is a
+//! third, which sends random requests.
 //!
-//! A seed repeats the faults and their order, but not the timing of threads and packets.
+//! A seed reproduces the faults and their order, but not the timing of threads and packets.
 //!
 //! Not covered: torn or reordered writes within synced data, a disk that ignores syncs except in the mutation, and
 //! packet loss below TCP (a lost chunk is delivered late, as TCP would deliver it).
@@ -24,17 +24,17 @@ mod fault;
 #[path = "../../../raft/tests/it/crash/journal.rs"]
 mod journal;
 mod lifecycle;
-mod load;
 mod mutation;
+mod nemesis;
 mod node;
 mod operator;
 mod proxy;
 mod run;
-mod stored;
-mod strike;
+mod storage;
 mod verify;
 mod work;
 mod workers;
+mod workload;
 
 use roost_test_support as support;
 
@@ -47,11 +47,11 @@ use clap::Parser;
 // Re-exported under the names that this program's modules use.
 use roost_chaos::{check, history, request, shim};
 
-use crate::cluster::Wal;
+use crate::cluster::WalKind;
 use crate::fault::Fault;
 use crate::mutation::Mutation;
-use crate::node::Program;
-use crate::run::{Outcome, Plan, run};
+use crate::node::LaunchConfig;
+use crate::run::{ChaosOutcome, RunPlan, run};
 
 /// Injects every possible fault into a cluster, and checks what clients observed.
 #[derive(Debug, Parser)]
@@ -68,7 +68,7 @@ struct Options {
     only: Option<String>,
     /// The kind of log. By default each kind gets a cluster, and half of the time and of the faults.
     #[arg(long, value_enum)]
-    wal: Option<Wal>,
+    wal: Option<WalKind>,
     /// Repeat the faults of another run.
     #[arg(long)]
     seed: Option<u64>,
@@ -82,7 +82,7 @@ struct Options {
     #[arg(long)]
     calls: bool,
     #[command(flatten)]
-    lifecycle: lifecycle::Options,
+    lifecycle: lifecycle::LifecycleOptions,
     /// Data directory of the nodes.
     #[arg(long, value_name = "DIRECTORY", default_value_os_t = std::env::temp_dir())]
     data: PathBuf,
@@ -112,71 +112,71 @@ async fn main() -> Result<ExitCode> {
     let shim = options.shim.clone().map_or_else(compile, Ok)?;
     let seed = options.seed.unwrap_or_else(|| rand::random_range(0..1_000_000_000));
     let roostd = options.roostd.clone();
-    let program = Program { roostd, shim, mutation: None, trust_clock: false, settings: Vec::new() };
+    let program = LaunchConfig { roostd, shim, mutation: None, trust_clock: false, settings: Vec::new() };
     if options.calls {
         calls::run(program, &options.data, seed, Duration::from_secs(options.seconds)).await?;
         return Ok(ExitCode::SUCCESS);
     }
-    if options.lifecycle.is_chosen() {
+    if options.lifecycle.is_enabled() {
         let Some(sim) = options.roost_sim else { bail!("--lifecycle needs --roost-sim") };
         let settings = Vec::from_iter(std::env::var("CHAOS_LOG").map(|filter| ("ROOST_LOG_LEVEL", filter)));
-        let program = Program { mutation: options.lifecycle.fault.clone(), settings, ..program };
+        let program = LaunchConfig { mutation: options.lifecycle.fault.clone(), settings, ..program };
         let has_real_nodes = options.lifecycle.real_nodes;
-        let tools = lifecycle::Tools { program, released, sim, has_real_nodes, data: options.data };
+        let tools = lifecycle::TestEnv { program, released, sim, has_real_nodes, data: options.data };
         return lifecycle::run(&options.lifecycle, &tools, seed, Duration::from_secs(options.seconds)).await;
     }
     eprintln!("==> chaos with seed {seed}");
-    let plan = |mutation: Option<Mutation>| Plan {
-        program: Program {
+    let plan = |mutation: Option<Mutation>| RunPlan {
+        program: LaunchConfig {
             mutation: mutation.map(|mutation| mutation.name().to_owned()),
             trust_clock: mutation == Some(Mutation::TrustClock),
             ..program.clone()
         },
         released: released.clone().filter(|_| mutation.is_none() && options.only.is_none()),
         workers: options.roost_sim.clone(),
-        wal: mutation.map_or(Wal::Woodpecker, Mutation::wal),
+        wal: mutation.map_or(WalKind::Woodpecker, Mutation::wal),
         data: options.data.clone(),
         seed,
-        lasting: Duration::from_secs(options.seconds),
+        duration: Duration::from_secs(options.seconds),
         faults_max: options.faults,
-        faults: mutation.map(Mutation::faults).or_else(|| options.only.as_deref().map(Fault::described)),
+        faults: mutation.map(Mutation::faults).or_else(|| options.only.as_deref().map(Fault::matching)),
     };
-    let chosen = if options.mutations { Mutation::ALL.to_vec() } else { options.mutation.clone() };
-    if chosen.is_empty() {
+    let mutations = if options.mutations { Mutation::ALL.to_vec() } else { options.mutation.clone() };
+    if mutations.is_empty() {
         let wals = match (options.wal, &options.roost_sim) {
-            (None, Some(_)) => vec![Wal::Woodpecker, Wal::Pulsar],
-            (wal, _) => vec![wal.unwrap_or(Wal::Woodpecker)],
+            (None, Some(_)) => vec![WalKind::Woodpecker, WalKind::Pulsar],
+            (wal, _) => vec![wal.unwrap_or(WalKind::Woodpecker)],
         };
-        return run_each(&wals, || plan(None)).await;
+        return run_per_wal(&wals, || plan(None)).await;
     }
-    let mut unseen = 0;
+    let mut missed = 0;
     let mut lines = Vec::new();
-    for mutation in chosen {
+    for mutation in mutations {
         eprintln!("==> {mutation}");
         let outcome = run(plan(Some(mutation))).await?;
-        if let Some(kept) = &outcome.kept {
-            std::fs::remove_dir_all(kept)?;
+        if let Some(dir) = &outcome.kept_dir {
+            std::fs::remove_dir_all(dir)?;
         }
-        let (seen, line) = verdict(mutation, &outcome);
-        unseen += usize::from(!seen);
+        let (is_detected, line) = evaluate(mutation, &outcome);
+        missed += usize::from(!is_detected);
         lines.push(line);
     }
     lines.iter().for_each(|line| println!("{line}"));
-    println!("chaos: {} of {} mutations detected by their checker — seed {seed}", lines.len() - unseen, lines.len());
-    Ok(if unseen == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    println!("chaos: {} of {} mutations detected by their checker — seed {seed}", lines.len() - missed, lines.len());
+    Ok(if missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Divides a plan among these kinds of log. Only the first part begins with an upgrade.
-async fn run_each(wals: &[Wal], plan: impl Fn() -> Plan) -> Result<ExitCode> {
+/// Splits the plan's time and faults evenly among the WAL kinds. Only the first run includes the upgrade.
+async fn run_per_wal(wals: &[WalKind], plan: impl Fn() -> RunPlan) -> Result<ExitCode> {
     let parts = u32::try_from(wals.len())?;
     for (part, wal) in wals.iter().copied().enumerate() {
         eprintln!("==> {wal}");
-        let whole = plan();
-        let (lasting, faults_max, seed) = (whole.lasting / parts, whole.faults_max.div_ceil(parts.into()), whole.seed);
-        let released = whole.released.filter(|_| part == 0);
-        let outcome = run(Plan { wal, lasting, faults_max, released, ..whole }).await?;
-        if let Some(kept) = &outcome.kept {
-            eprintln!("    disks and logs are kept in {}", kept.display());
+        let full = plan();
+        let (duration, faults_max, seed) = (full.duration / parts, full.faults_max.div_ceil(parts.into()), full.seed);
+        let released = full.released.filter(|_| part == 0);
+        let outcome = run(RunPlan { wal, duration, faults_max, released, ..full }).await?;
+        if let Some(dir) = &outcome.kept_dir {
+            eprintln!("    disks and logs are kept in {}", dir.display());
         }
         println!("{}", outcome.summary(seed));
         if !outcome.violations.is_empty() {
@@ -187,12 +187,12 @@ async fn run_each(wals: &[Wal], plan: impl Fn() -> Plan) -> Result<ExitCode> {
 }
 
 /// Returns whether one of its checkers detected the mutation, and a line for the report.
-fn verdict(mutation: Mutation, outcome: &Outcome) -> (bool, String) {
-    let by = outcome.violations.iter().find(|violation| mutation.seen_by().contains(&violation.checker));
-    let line = match (by, outcome.violations.first()) {
+fn evaluate(mutation: Mutation, outcome: &ChaosOutcome) -> (bool, String) {
+    let detection = outcome.violations.iter().find(|violation| mutation.detected_by().contains(&violation.checker));
+    let line = match (detection, outcome.violations.first()) {
         (Some(violation), _) => format!("detected by `{}`", violation.checker),
         (None, Some(other)) => format!("NOT detected by its checker, but by `{}`", other.checker),
         (None, None) => "NOT DETECTED".to_owned(),
     };
-    (by.is_some(), format!("{mutation:24} {line}, after {} faults", outcome.faults))
+    (detection.is_some(), format!("{mutation:24} {line}, after {} faults", outcome.faults))
 }

@@ -1,13 +1,13 @@
-//! Deliberate errors that a build with the feature `mutations` makes on request, with the faults that reveal each one
-//! and the checkers that must detect it.
+//! Mutation testing: deliberate bugs that can be enabled in a build with the `mutations` feature, with the faults that
+//! expose each bug and the checkers that must detect it.
 
 use std::fmt;
 use std::time::Duration;
 
 use clap::ValueEnum;
 
-use crate::cluster::Wal;
-use crate::fault::{Fault, Outage, Trouble, Who};
+use crate::cluster::WalKind;
+use crate::fault::{Fault, Outage, Target, WorkerFault};
 use crate::history::Checker;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -100,62 +100,67 @@ impl Mutation {
         }
     }
 
-    /// Returns the kind of log on which the error shows.
-    pub fn wal(self) -> Wal {
+    /// Returns the WAL kind that exposes the bug.
+    pub fn wal(self) -> WalKind {
         match self {
-            Mutation::AppendWithoutFence => Wal::BrokenFence,
-            Mutation::BypassUnfencedOwner => Wal::Pulsar,
-            _ => Wal::Woodpecker,
+            Mutation::AppendWithoutFence => WalKind::BrokenFence,
+            Mutation::BypassUnfencedOwner => WalKind::Pulsar,
+            _ => WalKind::Woodpecker,
         }
     }
 
-    /// Returns the faults to repeat until the error is detected.
+    /// Returns the faults to repeat until the bug is detected.
     pub fn faults(self) -> Vec<Fault> {
         let second = Duration::from_secs(1);
         match self {
-            Mutation::SkipWalSync => vec![Fault::PowerLoss { who: Who::All, torn: false }],
+            Mutation::SkipWalSync => vec![Fault::PowerLoss { target: Target::All, torn: false }],
             Mutation::ReadWithoutBarrier => {
-                vec![Fault::Delay(second / 5), Fault::Partition { who: Who::Follower, refused: false }]
+                vec![Fault::Delay(second / 5), Fault::Partition { target: Target::Follower, refused: false }]
             }
             Mutation::TsoWithoutLeaseCheck => {
-                let lasting = second * 5 / 2;
-                vec![Fault::Suspend { hidden: true, lasting }, Fault::Partition { who: Who::Leader, refused: false }]
+                let duration = second * 5 / 2;
+                vec![
+                    Fault::Suspend { hidden: true, duration },
+                    Fault::Partition { target: Target::Leader, refused: false },
+                ]
             }
             // The clock must not catch up before the leader is killed.
-            Mutation::ReuseTsoWindow => vec![Fault::Clock(Who::Leader, 55_000), Fault::Kill(Who::Leader)],
-            Mutation::DropDeduplication => vec![Fault::Resets, Fault::OneWay { who: Who::Leader, mute: true }],
-            Mutation::SnapshotLateMetadata => vec![Fault::SnapshotMidway],
-            Mutation::WatchTwice | Mutation::LeaseEarly | Mutation::ReuseIds => vec![Fault::Kill(Who::Follower)],
+            Mutation::ReuseTsoWindow => vec![Fault::ClockStep(Target::Leader, 55_000), Fault::Kill(Target::Leader)],
+            Mutation::DropDeduplication => {
+                vec![Fault::Resets, Fault::OneWay { target: Target::Leader, outbound: true }]
+            }
+            Mutation::SnapshotLateMetadata => vec![Fault::KillDuringSnapshot],
+            Mutation::WatchTwice | Mutation::LeaseEarly | Mutation::ReuseIds => vec![Fault::Kill(Target::Follower)],
             Mutation::KeepBrokenLink => vec![Fault::Resets],
-            Mutation::AppendWithoutFence => vec![Fault::Worker(Trouble::Pause)],
-            Mutation::AssignBeforeCommit => vec![Fault::Meanwhile(Trouble::Crash, Outage::Leader)],
-            Mutation::AcknowledgeUnreached | Mutation::SyncBeforeLoad => vec![Fault::Worker(Trouble::Crash)],
-            Mutation::BypassUnfencedOwner => vec![Fault::Worker(Trouble::Forwarder)],
-            Mutation::CollectLiveFiles | Mutation::CollectBackedUpFiles => vec![Fault::Kill(Who::Follower)],
-            Mutation::LeaseNotExtended => vec![Fault::Kill(Who::Leader)],
-            Mutation::TrustClock => vec![Fault::Suspend { hidden: true, lasting: second * 5 / 2 }],
+            Mutation::AppendWithoutFence => vec![Fault::Worker(WorkerFault::Pause)],
+            Mutation::AssignBeforeCommit => vec![Fault::Combined(WorkerFault::Crash, Outage::Leader)],
+            Mutation::AcknowledgeUnreached | Mutation::SyncBeforeLoad => vec![Fault::Worker(WorkerFault::Crash)],
+            Mutation::BypassUnfencedOwner => vec![Fault::Worker(WorkerFault::KillForwarder)],
+            Mutation::CollectLiveFiles | Mutation::CollectBackedUpFiles => vec![Fault::Kill(Target::Follower)],
+            Mutation::LeaseNotExtended => vec![Fault::Kill(Target::Leader)],
+            Mutation::TrustClock => vec![Fault::Suspend { hidden: true, duration: second * 5 / 2 }],
         }
     }
 
-    /// Returns the checkers that must detect this error.
-    pub fn seen_by(self) -> &'static [Checker] {
+    /// Returns the checkers of which at least one must detect the bug.
+    pub fn detected_by(self) -> &'static [Checker] {
         match self {
             Mutation::SkipWalSync => {
                 &[Checker::Keys, Checker::Revisions, Checker::Ddl, Checker::Watch, Checker::Ids, Checker::Collections]
             }
             Mutation::ReadWithoutBarrier => &[Checker::Keys, Checker::Revisions, Checker::Collections],
             Mutation::TsoWithoutLeaseCheck | Mutation::ReuseTsoWindow => &[Checker::Timestamps],
-            Mutation::DropDeduplication => &[Checker::Once, Checker::Keys],
+            Mutation::DropDeduplication => &[Checker::ExactlyOnce, Checker::Keys],
             Mutation::SnapshotLateMetadata => &[Checker::Hash],
             Mutation::WatchTwice => &[Checker::Watch],
             Mutation::LeaseEarly => &[Checker::Lease],
             Mutation::ReuseIds => &[Checker::Ids],
             Mutation::KeepBrokenLink => &[Checker::Liveness],
             Mutation::AppendWithoutFence => &[Checker::Channels],
-            Mutation::AssignBeforeCommit => &[Checker::Committed, Checker::Channels],
+            Mutation::AssignBeforeCommit => &[Checker::CommittedTerms, Checker::Channels],
             Mutation::AcknowledgeUnreached => &[Checker::Broadcasts],
             Mutation::LeaseNotExtended => &[Checker::Sessions, Checker::Lease],
-            Mutation::BypassUnfencedOwner => &[Checker::Writers],
+            Mutation::BypassUnfencedOwner => &[Checker::SingleWriter],
             Mutation::CollectLiveFiles => &[Checker::Files],
             Mutation::CollectBackedUpFiles => &[Checker::Backups],
             Mutation::SyncBeforeLoad => &[Checker::Rows],

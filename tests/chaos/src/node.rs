@@ -1,4 +1,4 @@
-//! One roostd process with its disk, its journal of synced data, and the control file of its shim.
+//! One roostd process, with its disk, its journal of synced data, and the control file of its fault injection shim.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufRead, BufReader};
@@ -14,56 +14,54 @@ use crate::support::config::Settings;
 
 /// Number of log lines shown when a node fails.
 const LOG_LINES_SHOWN: usize = 12;
-/// Size of the control file: eleven numbers.
+/// The control file holds eleven `i64` values.
 const CONTROL_BYTES: usize = 88;
 /// The file from which a node installs a snapshot.
-const INSTALLED_FROM: &str = "installing.snapshot";
+const SNAPSHOT_FILE: &str = "installing.snapshot";
 /// The kernel's clock source: one that shows a hypervisor's pauses, and one that hides them.
 const CLOCK_SOURCES: [&str; 2] = ["tsc\n", "kvm-clock\n"];
 
 /// The configuration with which every node is started.
 #[derive(Clone, Debug)]
-pub struct Program {
+pub struct LaunchConfig {
     pub roostd: PathBuf,
     pub shim: PathBuf,
     /// The mutation to enable, in a build that has them.
     pub mutation: Option<String>,
     /// Whether nodes are configured to trust their clocks, even if those hide pauses.
     pub trust_clock: bool,
-    /// Settings that a released program does not get, because it may not know them.
+    /// Settings that are not passed to a released binary, which may not know them.
     pub settings: Settings,
 }
 
 pub struct Node {
     pub id: u64,
     home: PathBuf,
-    program: Program,
-    /// The program of this node: the one under test, or a released one.
+    program: LaunchConfig,
+    /// This node's binary: either the one under test or a released one.
     pub roostd: PathBuf,
-    /// Variables for the next start.
+    /// Environment variables for the next start.
     pub variables: Settings,
-    /// Whether other programs change the disk of the stopped node. All of it then counts as synced at a start.
+    /// Whether other programs modify the disk while the node is stopped. If so, all data counts as synced at startup.
     pub has_shared_disk: bool,
     /// `PORT=PORT,...`: the proxy's port for each peer's port.
     routes: String,
     control: File,
     child: Option<Child>,
     pub paused: bool,
-    /// Whether all clocks of its machine hide pauses. Otherwise the wall clock shows them.
+    /// Whether the wall clock stops too while the machine is suspended. The monotonic clock always stops.
     hides_pauses: bool,
-    /// When its machine was paused.
-    suspended: Option<Instant>,
+    suspended_at: Option<Instant>,
     /// Total duration of earlier pauses.
     paused_for: Duration,
 }
 
 impl Node {
-    /// Creates a node that is not running yet, on an empty disk below `home`. `hides_pauses` selects the clock of its
-    /// machine.
+    /// Creates a stopped node with an empty disk under `home`. `hides_pauses` selects its clock source.
     pub fn new(
         id: u64,
         home: &Path,
-        program: Program,
+        program: LaunchConfig,
         routes: String,
         config: &str,
         hides_pauses: bool,
@@ -93,7 +91,7 @@ impl Node {
             child: None,
             paused: false,
             hides_pauses,
-            suspended: None,
+            suspended_at: None,
             paused_for: Duration::ZERO,
         };
         if node.journal().exists() {
@@ -119,7 +117,7 @@ impl Node {
     }
 
     pub fn start(&mut self) -> Result<()> {
-        if self.runs()? {
+        if self.is_running()? {
             return Ok(());
         }
         if self.has_shared_disk {
@@ -128,7 +126,7 @@ impl Node {
             Journal::read(&self.journal())?.write(&self.journal())?;
         }
         let log = OpenOptions::new().create(true).append(true).open(self.log())?;
-        // util-linux' setpriv becomes the program itself, and ends it if this run is killed.
+        // setpriv (util-linux) execs roostd with a parent death signal, so the node dies if this test is killed.
         let mut command = Command::new("setpriv");
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("ROOST") {
@@ -157,25 +155,24 @@ impl Node {
             command.env("ROOST_MUTATION", mutation);
         }
         self.child = Some(command.spawn().context("starting roostd by util-linux' setpriv")?);
-        (self.paused, self.suspended) = (false, None);
+        (self.paused, self.suspended_at) = (false, None);
         Ok(())
     }
 
     /// Returns whether the process exists, which includes a paused one.
-    pub fn runs(&mut self) -> Result<bool> {
+    pub fn is_running(&mut self) -> Result<bool> {
         match &mut self.child {
             Some(child) => Ok(child.try_wait()?.is_none()),
             None => Ok(false),
         }
     }
 
-    /// Returns how the process ended, if it did so by itself.
-    pub fn ended(&mut self) -> Result<Option<String>> {
+    /// Returns the exit status and log tail, if the process exited on its own.
+    pub fn exit_report(&mut self) -> Result<Option<String>> {
         let Some(child) = &mut self.child else { return Ok(None) };
         Ok(child.try_wait()?.map(|status| format!("node {} ended with {status}:\n{}", self.id, self.log_tail())))
     }
 
-    /// Returns whether the process has ended by itself with this code.
     pub fn has_exited_with(&mut self, code: i32) -> Result<bool> {
         let Some(child) = &mut self.child else { return Ok(false) };
         Ok(child.try_wait()?.is_some_and(|status| status.code() == Some(code)))
@@ -191,13 +188,13 @@ impl Node {
         Ok(())
     }
 
-    /// kill -9, and every file ends where it was last synced. If `tear`, it ends at some later point, because the
-    /// kernel may have written more.
-    pub fn lose_power(&mut self, tear: bool) -> Result<()> {
+    /// Kills the node and truncates every file to its last synced length. If `torn`, a random part of the unsynced data
+    /// survives, as if the kernel had already written it.
+    pub fn lose_power(&mut self, torn: bool) -> Result<()> {
         self.kill()?;
         let data = self.data_dir();
-        let cut = |_: &Path, synced: u64, whole: u64| {
-            Some(if tear && whole > synced { rand::random_range(synced..=whole) } else { synced })
+        let cut = |_: &Path, synced: u64, len: u64| {
+            Some(if torn && len > synced { rand::random_range(synced..=len) } else { synced })
         };
         Journal::read(&self.journal())?.lose_power(&data, &data, cut)?;
         Journal::of_disk(&data)?.write(&self.journal())?;
@@ -219,25 +216,24 @@ impl Node {
     pub fn suspend(&mut self) -> Result<()> {
         self.pause()?;
         // A thread that is still running would see time go backwards.
-        let patience = Instant::now() + Duration::from_secs(5);
-        while self.moves()? {
-            if Instant::now() > patience {
+        let deadline = Instant::now() + Duration::from_secs(5);
+        while self.has_running_thread()? {
+            if Instant::now() > deadline {
                 bail!("node {} does not stop", self.id);
             }
             std::thread::sleep(Duration::from_millis(1));
         }
-        self.suspended = Some(Instant::now());
+        self.suspended_at = Some(Instant::now());
         Ok(())
     }
 
-    /// Returns whether any of its threads may still read a clock. A thread that waits for a disk stops before it reads
-    /// one.
-    fn moves(&self) -> Result<bool> {
+    /// Returns whether any thread may still read a clock. A thread blocked on disk I/O stops before it can.
+    fn has_running_thread(&self) -> Result<bool> {
         let Some(child) = &self.child else { return Ok(false) };
         for thread in fs::read_dir(format!("/proc/{}/task", child.id()))? {
             // A thread that is gone has stopped.
             let stat = fs::read_to_string(thread?.path().join("stat")).unwrap_or_default();
-            // The thread's name is in brackets and may contain anything.
+            // The thread's name is in parentheses and may contain anything.
             let state = stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next());
             if matches!(state, Some('R' | 'S')) {
                 return Ok(true);
@@ -247,10 +243,10 @@ impl Node {
     }
 
     pub fn resume(&mut self) -> Result<()> {
-        if let Some(since) = self.suspended.take() {
+        if let Some(since) = self.suspended_at.take() {
             self.paused_for += since.elapsed();
-            self.control(3, i64::try_from(self.paused_for.as_nanos())?)?;
-            self.control(4, self.hidden_ns()?)?;
+            self.set_control(3, i64::try_from(self.paused_for.as_nanos())?)?;
+            self.set_control(4, self.hidden_ns()?)?;
         }
         if self.paused {
             self.paused = false;
@@ -261,14 +257,13 @@ impl Node {
 
     fn signal(&self, name: &str) -> Result<()> {
         let Some(child) = &self.child else { bail!("node {} does not run", self.id) };
-        let done = Command::new("kill").args([&format!("-{name}"), &child.id().to_string()]).status()?;
-        if done.success() { Ok(()) } else { bail!("kill -{name} of node {} failed", self.id) }
+        let status = Command::new("kill").args([&format!("-{name}"), &child.id().to_string()]).status()?;
+        if status.success() { Ok(()) } else { bail!("kill -{name} of node {} failed", self.id) }
     }
 
-    /// Sets the error of the node's wall clock in milliseconds. The clock is corrected after a pause that it did not
-    /// show.
-    pub fn step_clock(&self, by_ms: i64) -> Result<()> {
-        self.control(0, by_ms * 1_000_000 + self.hidden_ns()?)
+    /// Sets the offset of the node's wall clock from real time. This also makes up for any hidden pauses.
+    pub fn step_clock(&self, offset_ms: i64) -> Result<()> {
+        self.set_control(0, offset_ms * 1_000_000 + self.hidden_ns()?)
     }
 
     /// Returns how long the wall clock stood still.
@@ -277,49 +272,49 @@ impl Node {
     }
 
     /// Sets the additional duration of every sync, in microseconds.
-    pub fn slow_sync(&self, by_us: i64) -> Result<()> {
-        self.control(1, by_us)
+    pub fn slow_sync(&self, delay_us: i64) -> Result<()> {
+        self.set_control(1, delay_us)
     }
 
     /// Sets the drift of the wall clock from now on, in microseconds per second.
-    pub fn drift_clock(&self, by_ppm: i64) -> Result<()> {
-        self.control(2, by_ppm)
+    pub fn drift_clock(&self, ppm: i64) -> Result<()> {
+        self.set_control(2, ppm)
     }
 
-    /// Makes Raft's thread sleep for this many microseconds after some of the times at which it wakes another.
-    pub fn stall(&self, for_us: i64) -> Result<()> {
-        self.control(5, for_us)
+    /// Makes the Raft thread occasionally sleep for `delay_us` right after it wakes another thread.
+    pub fn stall_raft(&self, delay_us: i64) -> Result<()> {
+        self.set_control(5, delay_us)
     }
 
-    /// Delays each access to the folders `store` and `backups`, and lets some of them fail.
-    pub fn slow_store(&self, by_us: i64, refused_percent: i64) -> Result<()> {
-        self.control(6, by_us)?;
-        self.control(7, refused_percent)
+    /// Delays each access to the `store` and `backups` directories, and fails `error_percent` of them.
+    pub fn slow_store(&self, delay_us: i64, error_percent: i64) -> Result<()> {
+        self.set_control(6, delay_us)?;
+        self.set_control(7, error_percent)
     }
 
     pub fn hang_disk(&self, hangs: bool) -> Result<()> {
-        self.control(8, hangs.into())
+        self.set_control(8, hangs.into())
     }
 
-    /// Reads of RocksDB's tables fail, or return a flipped bit, until the program starts again.
-    pub fn spoil_reads(&self, flips: bool) -> Result<()> {
-        self.control(10, if flips { 2 } else { 1 })
+    /// Makes reads of RocksDB's SST files fail, or return a flipped bit, until the process restarts.
+    pub fn corrupt_reads(&self, flip_bits: bool) -> Result<()> {
+        self.set_control(10, if flip_bits { 2 } else { 1 })
     }
 
-    /// Sets one of the numbers that control the shim.
-    fn control(&self, number: u64, value: i64) -> Result<()> {
-        Ok(self.control.write_all_at(&value.to_ne_bytes(), number * 8)?)
+    /// Writes one value of the shim's control file.
+    fn set_control(&self, index: u64, value: i64) -> Result<()> {
+        Ok(self.control.write_all_at(&value.to_ne_bytes(), index * 8)?)
     }
 
     /// Returns the number of snapshots installed since the node's start.
-    pub fn installed(&self) -> Result<usize> {
+    pub fn snapshots_installed(&self) -> Result<usize> {
         let journal = fs::read(self.journal())?;
         // The file is removed once its rows are installed.
-        let over = |line: &&str| line.starts_with("U\t") && line.ends_with(INSTALLED_FROM);
-        Ok(String::from_utf8_lossy(&journal).lines().filter(over).count())
+        let is_unlink = |line: &&str| line.starts_with("U\t") && line.ends_with(SNAPSHOT_FILE);
+        Ok(String::from_utf8_lossy(&journal).lines().filter(is_unlink).count())
     }
 
-    /// Returns the most memory that the running process has had.
+    /// Returns the peak RSS of the running process.
     pub fn peak_kib(&self) -> Result<u64> {
         let Some(child) = &self.child else { bail!("node {} does not run", self.id) };
         let status = fs::read_to_string(format!("/proc/{}/status", child.id()))?;
@@ -328,7 +323,7 @@ impl Node {
         peak.context("the process has no VmHWM")
     }
 
-    pub fn log_line_with(&self, text: &str) -> Result<Option<String>> {
+    pub fn find_log_line(&self, text: &str) -> Result<Option<String>> {
         let lines = BufReader::new(File::open(self.log())?).lines();
         Ok(lines.map_while(Result::ok).find(|line| line.contains(text)))
     }
@@ -343,12 +338,11 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // There is no caller left for an error.
+        // `drop` cannot report an error.
         let _ = self.kill();
     }
 }
 
-/// Returns the data directory of a node.
 pub fn data_dir(home: &Path) -> PathBuf {
     home.join("data")
 }

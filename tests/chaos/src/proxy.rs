@@ -16,41 +16,40 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// Bytes of one read, and number of chunks in flight in one direction of one connection.
 const CHUNK_BYTES: usize = 16 << 10;
-const CHUNKS: usize = 256;
-/// How long a lost segment is missing: from a first to a late retransmission of TCP.
+const CHUNKS_IN_FLIGHT: usize = 256;
+/// Range of the delay of a lost chunk, from TCP's first retransmission to a late one.
 const RETRANSMISSION_MS: (u64, u64) = (200, 1200);
 
-/// The rule for bytes from one node to another.
+/// The faults applied to traffic from one node to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Rule {
+pub struct LinkRule {
     /// Nothing passes.
     pub cut: bool,
     /// New connections are refused instead of left hanging.
     pub refuse: bool,
-    /// Each chunk is delayed by a duration in this range, evenly distributed.
+    /// Each chunk is delayed by a uniformly random duration in this range.
     pub delay: (Duration, Duration),
     /// Number of chunks out of 1,000 that are lost and sent again.
-    pub lost_in_1000: u32,
+    pub loss_per_mille: u32,
     pub bytes_per_second: Option<u32>,
 }
 
 /// One directed link: its rule, and the number of resets of its connections.
 struct Link {
-    rule: watch::Sender<Rule>,
+    rule: watch::Sender<LinkRule>,
     resets: watch::Sender<u64>,
-    /// The port at which the calling node reaches the called one.
+    /// The proxy port that the source node dials to reach the destination node.
     port: u16,
 }
 
-/// All links, by the places of the calling and the called node.
+/// All links, indexed by source slot and destination slot.
 pub struct Links {
     links: Vec<Vec<Link>>,
 }
 
 impl Links {
-    /// Listens for every link between `peers`, the addresses at which the nodes themselves listen.
+    /// Starts a proxy for every pair of `peers`, which are the nodes' real listen addresses.
     pub async fn start(peers: &[SocketAddr]) -> Result<Self> {
         let mut links = Vec::new();
         let mut listeners = Vec::new();
@@ -66,14 +65,14 @@ impl Links {
         }
         let links = Links { links };
         for (from, to, listener) in listeners {
-            let (there, back) = (links.link(from, to), links.link(to, from));
-            let line = Arc::new(Line {
+            let (outbound, inbound) = (links.link(from, to), links.link(to, from));
+            let route = Arc::new(Route {
                 target: peers[to],
-                there: there.rule.subscribe(),
-                back: back.rule.subscribe(),
-                resets: there.resets.subscribe(),
+                outbound: outbound.rule.subscribe(),
+                inbound: inbound.rule.subscribe(),
+                resets: outbound.resets.subscribe(),
             });
-            tokio::spawn(accept(listener, line));
+            tokio::spawn(accept(listener, route));
         }
         Ok(links)
     }
@@ -86,14 +85,14 @@ impl Links {
         self.link(from, to).port
     }
 
-    /// Sets the rule for the bytes from one place to another.
-    pub fn set(&self, from: usize, to: usize, rule: Rule) {
+    /// Sets the rule for traffic from one slot to another.
+    pub fn set(&self, from: usize, to: usize, rule: LinkRule) {
         self.link(from, to).rule.send_replace(rule);
     }
 
-    pub fn set_both(&self, one: usize, other: usize, rule: Rule) {
-        self.set(one, other, rule);
-        self.set(other, one, rule);
+    pub fn set_both(&self, a: usize, b: usize, rule: LinkRule) {
+        self.set(a, b, rule);
+        self.set(b, a, rule);
     }
 
     /// Resets the connections that `from` opened to `to`; new ones are accepted.
@@ -104,60 +103,60 @@ impl Links {
     /// Removes all rules.
     pub fn heal(&self) {
         for link in self.links.iter().flatten() {
-            link.rule.send_replace(Rule::default());
+            link.rule.send_replace(LinkRule::default());
         }
     }
 }
 
-/// The link's state that a connection needs.
-struct Line {
+/// The destination and the current rules for the connections of one link.
+struct Route {
     target: SocketAddr,
-    there: watch::Receiver<Rule>,
-    back: watch::Receiver<Rule>,
+    outbound: watch::Receiver<LinkRule>,
+    inbound: watch::Receiver<LinkRule>,
     resets: watch::Receiver<u64>,
 }
 
-async fn accept(listener: TcpListener, line: Arc<Line>) {
+async fn accept(listener: TcpListener, route: Arc<Route>) {
     loop {
-        let Ok((caller, _)) = listener.accept().await else {
+        let Ok((client, _)) = listener.accept().await else {
             sleep(Duration::from_millis(10)).await;
             continue;
         };
-        let refused = line.there.borrow().refuse || line.back.borrow().refuse;
+        let refused = route.outbound.borrow().refuse || route.inbound.borrow().refuse;
         if !refused {
-            tokio::spawn(carry(caller, line.clone()));
+            tokio::spawn(proxy_connection(client, route.clone()));
         }
     }
 }
 
 /// Forwards one connection until either side closes it or it is reset.
-async fn carry(caller: TcpStream, line: Arc<Line>) {
-    let mut resets = line.resets.clone();
+async fn proxy_connection(client: TcpStream, route: Arc<Route>) {
+    let mut resets = route.resets.clone();
     resets.mark_unchanged();
-    let Ok(called) = TcpStream::connect(line.target).await else { return };
+    let Ok(server) = TcpStream::connect(route.target).await else { return };
     // Affects only latency.
-    let _ = (caller.set_nodelay(true), called.set_nodelay(true));
-    let ((caller_out, caller_in), (called_out, called_in)) = (caller.into_split(), called.into_split());
+    let _ = (client.set_nodelay(true), server.set_nodelay(true));
+    let ((client_rx, client_tx), (server_rx, server_tx)) = (client.into_split(), server.into_split());
     tokio::select! {
-        () = pump(caller_out, called_in, line.there.clone()) => {}
-        () = pump(called_out, caller_in, line.back.clone()) => {}
+        () = pump(client_rx, server_tx, route.outbound.clone()) => {}
+        () = pump(server_rx, client_tx, route.inbound.clone()) => {}
         _ = resets.changed() => {}
     }
 }
 
 /// Moves bytes in one direction, according to the rule.
-async fn pump(from: OwnedReadHalf, to: OwnedWriteHalf, rule: watch::Receiver<Rule>) {
-    let (sender, receiver) = mpsc::channel(CHUNKS);
-    let reading = read(from, sender, rule.clone());
-    let writing = write(to, receiver, rule);
+async fn pump(from: OwnedReadHalf, to: OwnedWriteHalf, rule: watch::Receiver<LinkRule>) {
+    let (sender, receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
+    let reader = read(from, sender, rule.clone());
+    let writer = write(to, receiver, rule);
     // If either end closes, close both: a connection is never half open.
     tokio::select! {
-        _ = reading => {}
-        _ = writing => {}
+        _ = reader => {}
+        _ = writer => {}
     }
 }
 
-async fn read(mut from: OwnedReadHalf, chunks: mpsc::Sender<(Instant, Vec<u8>)>, rule: watch::Receiver<Rule>) {
+async fn read(mut from: OwnedReadHalf, chunks: mpsc::Sender<(Instant, Vec<u8>)>, rule: watch::Receiver<LinkRule>) {
     let mut due = Instant::now();
     loop {
         let mut bytes = vec![0; CHUNK_BYTES];
@@ -165,13 +164,13 @@ async fn read(mut from: OwnedReadHalf, chunks: mpsc::Sender<(Instant, Vec<u8>)>,
             Ok(0) | Err(_) => return,
             Ok(count) => bytes.truncate(count),
         }
-        let now = *rule.borrow();
-        let (least, most) = now.delay;
-        let mut wait = least + most.saturating_sub(least).mul_f64(rand::random());
-        if rand::random_range(0..1000) < now.lost_in_1000 {
+        let current = *rule.borrow();
+        let (min, max) = current.delay;
+        let mut wait = min + max.saturating_sub(min).mul_f64(rand::random());
+        if rand::random_range(0..1000) < current.loss_per_mille {
             wait += Duration::from_millis(rand::random_range(RETRANSMISSION_MS.0..RETRANSMISSION_MS.1));
         }
-        // Later data waits for missing data.
+        // TCP delivers in order, so later chunks wait for a delayed chunk.
         due = due.max(Instant::now() + wait);
         if chunks.send((due, bytes)).await.is_err() {
             return;
@@ -182,14 +181,14 @@ async fn read(mut from: OwnedReadHalf, chunks: mpsc::Sender<(Instant, Vec<u8>)>,
 async fn write(
     mut to: OwnedWriteHalf,
     mut chunks: mpsc::Receiver<(Instant, Vec<u8>)>,
-    mut rule: watch::Receiver<Rule>,
+    mut rule: watch::Receiver<LinkRule>,
 ) -> io::Result<()> {
     while let Some((due, bytes)) = chunks.recv().await {
         sleep_until(due).await;
         // The sender lives as long as the run.
-        let open = rule.wait_for(|rule| !rule.cut).await.map(|rule| *rule);
+        let current = rule.wait_for(|rule| !rule.cut).await.map(|rule| *rule);
         to.write_all(&bytes).await?;
-        if let Ok(Rule { bytes_per_second: Some(rate), .. }) = open {
+        if let Ok(LinkRule { bytes_per_second: Some(rate), .. }) = current {
             sleep(Duration::from_secs_f64(bytes.len() as f64 / f64::from(rate.max(1)))).await;
         }
     }
@@ -200,7 +199,7 @@ async fn write(
 mod tests {
     use super::*;
 
-    /// A server that answers every byte with the next one.
+    /// A server that replies to each byte with that byte plus one.
     async fn echo() -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -216,7 +215,7 @@ mod tests {
         address
     }
 
-    async fn ask(stream: &mut TcpStream, byte: u8) -> Option<u8> {
+    async fn round_trip(stream: &mut TcpStream, byte: u8) -> Option<u8> {
         stream.write_u8(byte).await.unwrap();
         tokio::time::timeout(Duration::from_millis(300), stream.read_u8()).await.ok()?.ok()
     }
@@ -225,15 +224,15 @@ mod tests {
     async fn a_cut_holds_one_direction_back_and_healing_delivers_it() {
         let links = Links::start(&[echo().await, echo().await]).await.unwrap();
         let mut stream = TcpStream::connect(("127.0.0.1", links.port(0, 1))).await.unwrap();
-        assert_eq!(ask(&mut stream, 1).await, Some(2));
-        let cut = Rule { cut: true, ..Rule::default() };
-        // The request arrives, but the answer does not.
+        assert_eq!(round_trip(&mut stream, 1).await, Some(2));
+        let cut = LinkRule { cut: true, ..LinkRule::default() };
+        // The request arrives, but the response does not.
         links.set(1, 0, cut);
-        assert_eq!(ask(&mut stream, 5).await, None);
-        links.set(1, 0, Rule::default());
+        assert_eq!(round_trip(&mut stream, 5).await, None);
+        links.set(1, 0, LinkRule::default());
         assert_eq!(stream.read_u8().await.unwrap(), 6);
         links.set(0, 1, cut);
-        assert_eq!(ask(&mut stream, 7).await, None);
+        assert_eq!(round_trip(&mut stream, 7).await, None);
         links.heal();
         assert_eq!(stream.read_u8().await.unwrap(), 8);
     }
@@ -243,11 +242,11 @@ mod tests {
         let links = Links::start(&[echo().await, echo().await]).await.unwrap();
         let connect = || TcpStream::connect(("127.0.0.1", links.port(0, 1)));
         let mut stream = connect().await.unwrap();
-        assert_eq!(ask(&mut stream, 1).await, Some(2));
+        assert_eq!(round_trip(&mut stream, 1).await, Some(2));
         links.reset(0, 1);
         assert!(stream.read_u8().await.is_err(), "broken");
-        assert_eq!(ask(&mut connect().await.unwrap(), 3).await, Some(4));
-        links.set(0, 1, Rule { refuse: true, ..Rule::default() });
+        assert_eq!(round_trip(&mut connect().await.unwrap(), 3).await, Some(4));
+        links.set(0, 1, LinkRule { refuse: true, ..LinkRule::default() });
         assert!(connect().await.unwrap().read_u8().await.is_err(), "refused");
     }
 
@@ -255,10 +254,10 @@ mod tests {
     async fn a_slow_link_takes_its_time() {
         let links = Links::start(&[echo().await, echo().await]).await.unwrap();
         let delay = Duration::from_millis(80);
-        links.set_both(0, 1, Rule { delay: (delay, delay), ..Rule::default() });
+        links.set_both(0, 1, LinkRule { delay: (delay, delay), ..LinkRule::default() });
         let mut stream = TcpStream::connect(("127.0.0.1", links.port(0, 1))).await.unwrap();
-        let began = Instant::now();
-        assert_eq!(ask(&mut stream, 1).await, Some(2));
-        assert!(began.elapsed() >= delay * 2);
+        let started = Instant::now();
+        assert_eq!(round_trip(&mut stream, 1).await, Some(2));
+        assert!(started.elapsed() >= delay * 2);
     }
 }

@@ -1,4 +1,4 @@
-//! Requests of the etcd API with numbers as values, as the load of keys sends them.
+//! Builds and decodes the etcd requests of the key-value workload, whose values are decimal numbers.
 
 use roost_core::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
 use roost_core::pb::etcd::api::{
@@ -7,9 +7,9 @@ use roost_core::pb::etcd::api::{
 use roost_core::pb::etcd::kv::KeyValue;
 
 /// Writes `new` if the value equals `expected`, which may be absent. Otherwise reads the value.
-pub fn swap(key: &str, expected: Option<u64>, new: u64) -> TxnRequest {
+pub fn swap_txn(key: &str, expected: Option<u64>, new: u64) -> TxnRequest {
     let (target, union) = match expected {
-        Some(value) => (CompareTarget::Value, TargetUnion::Value(text(value))),
+        Some(value) => (CompareTarget::Value, TargetUnion::Value(encode_value(value))),
         None => (CompareTarget::Create, TargetUnion::CreateRevision(0)),
     };
     let compare = Compare {
@@ -19,7 +19,7 @@ pub fn swap(key: &str, expected: Option<u64>, new: u64) -> TxnRequest {
         target_union: Some(union),
         ..Compare::default()
     };
-    let put = PutRequest { key: key.into(), value: text(new), ..PutRequest::default() };
+    let put = PutRequest { key: key.into(), value: encode_value(new), ..PutRequest::default() };
     let get = RangeRequest { key: key.into(), ..RangeRequest::default() };
     TxnRequest {
         compare: vec![compare],
@@ -29,23 +29,21 @@ pub fn swap(key: &str, expected: Option<u64>, new: u64) -> TxnRequest {
 }
 
 /// Returns the value that an unsuccessful swap found.
-pub fn found_by(answer: &TxnResponse) -> Option<u64> {
-    match answer.responses.first()?.response.as_ref()? {
-        response_op::Response::ResponseRange(range) => range.kvs.first().and_then(number),
+pub fn failed_swap_value(response: &TxnResponse) -> Option<u64> {
+    match response.responses.first()?.response.as_ref()? {
+        response_op::Response::ResponseRange(range) => range.kvs.first().and_then(kv_value),
         _ => None,
     }
 }
 
-/// Returns a value as it is stored.
-pub fn text(value: u64) -> Vec<u8> {
+pub fn encode_value(value: u64) -> Vec<u8> {
     value.to_string().into_bytes()
 }
 
-/// Returns the number in a stored value.
-pub fn number(row: &KeyValue) -> Option<u64> {
-    parse(&row.value)
+pub fn kv_value(kv: &KeyValue) -> Option<u64> {
+    parse_value(&kv.value)
 }
 
-pub fn parse(value: &[u8]) -> Option<u64> {
+pub fn parse_value(value: &[u8]) -> Option<u64> {
     std::str::from_utf8(value).ok()?.parse().ok()
 }

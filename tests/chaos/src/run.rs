@@ -1,4 +1,4 @@
-//! One run: one fault after the other, each followed by healing and checks.
+//! The main loop of a chaos run: inject a fault, heal the cluster, run the checks, and repeat.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,62 +12,59 @@ use rand::seq::SliceRandom;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::cluster::{Cluster, PLACES, Wal};
-use crate::fault::{Fault, Means, Stage, Trouble};
+use crate::cluster::{Cluster, SLOTS, WalKind};
+use crate::fault::{Capabilities, Fault, UpgradeStage, WorkerFault};
 use crate::history::{Checker, Clock, Violation};
-use crate::load::{Load, closed, lock};
-use crate::node::Program;
-use crate::strike::Strike;
-use crate::verify::{self, Memory};
-use crate::work::{self, Done, Work};
-use crate::{stored, workers};
+use crate::nemesis::Nemesis;
+use crate::node::LaunchConfig;
+use crate::verify::{self, VerifyState};
+use crate::work::{self, WorkKind, WorkStats};
+use crate::workload::{Workload, lock, wait_closed};
+use crate::{storage, workers};
 
-/// Duration of the load before each fault.
-const CALM: Duration = Duration::from_millis(400);
+/// How long the workload runs undisturbed before each fault.
+const QUIET_PERIOD: Duration = Duration::from_millis(400);
 /// Number of faults before each stage of an upgrade.
-const BEFORE_STAGE: usize = 4;
-/// Interval of the check whether this program still gets CPU time.
+const FAULTS_PER_STAGE: usize = 4;
+/// How often timer lag is sampled, to detect CPU starvation.
 const TICK: Duration = Duration::from_millis(20);
 /// Number of violations shown for one round.
-const SHOWN: usize = 6;
+const VIOLATIONS_SHOWN: usize = 6;
 
-/// The configuration of a run.
-pub struct Plan {
-    pub program: Program,
+pub struct RunPlan {
+    pub program: LaunchConfig,
     /// The roostd of a released version, from which the run upgrades.
     pub released: Option<PathBuf>,
     /// `roost-sim`, if streaming nodes are used.
     pub workers: Option<PathBuf>,
-    pub wal: Wal,
+    pub wal: WalKind,
     /// Data directory of the nodes.
     pub data: PathBuf,
     pub seed: u64,
     /// The run ends with the first round that finishes after this time.
-    pub lasting: Duration,
+    pub duration: Duration,
     /// The run ends after this many faults.
     pub faults_max: u64,
     /// Repeat these faults instead of random ones.
     pub faults: Option<Vec<Fault>>,
 }
 
-/// The result of a run.
-pub struct Outcome {
+pub struct ChaosOutcome {
     pub faults: u64,
     pub violations: Vec<Violation>,
-    pub memory: Memory,
-    pub wal: Wal,
-    pub done: Done,
-    pub took: Duration,
+    pub state: VerifyState,
+    pub wal: WalKind,
+    pub work_stats: WorkStats,
+    pub elapsed: Duration,
     /// The largest delay of a timer in this program. A machine that is too busy misses every time limit.
-    pub late: Duration,
+    pub timer_lag: Duration,
     /// The directory that is kept after a violation.
-    pub kept: Option<PathBuf>,
+    pub kept_dir: Option<PathBuf>,
 }
 
-impl Outcome {
-    /// Returns one line.
+impl ChaosOutcome {
     pub fn summary(&self, seed: u64) -> String {
-        let memory = &self.memory;
+        let state = &self.state;
         format!(
             "chaos: {} — seed {seed}, {}, {} faults in {} s, {} operations answered, {} left open, \
              {} watch events, {} appends, {} broadcasts, {} searches, {}, {} histories undecided, \
@@ -79,178 +76,187 @@ impl Outcome {
             },
             self.wal,
             self.faults,
-            self.took.as_secs(),
-            memory.operations,
-            memory.open,
-            memory.events,
-            memory.appends,
-            memory.broadcasts,
-            memory.searches,
-            self.done,
-            memory.undecided,
-            memory.slowest.as_secs_f64(),
-            self.late.as_secs_f64(),
+            self.elapsed.as_secs(),
+            state.operations,
+            state.open,
+            state.events,
+            state.appends,
+            state.broadcasts,
+            state.searches,
+            self.work_stats,
+            state.undecided,
+            state.slowest_recovery.as_secs_f64(),
+            self.timer_lag.as_secs_f64(),
         )
     }
 }
 
-pub async fn run(plan: Plan) -> Result<Outcome> {
-    let began = Instant::now();
-    let late = Arc::new(AtomicU64::new(0));
-    let mut watching = JoinSet::new();
-    watching.spawn(watch_timers(late.clone()));
-    let mut random = StdRng::seed_from_u64(plan.seed);
+pub async fn run(plan: RunPlan) -> Result<ChaosOutcome> {
+    let started = Instant::now();
+    let timer_lag = Arc::new(AtomicU64::new(0));
+    let mut monitor = JoinSet::new();
+    monitor.spawn(measure_timer_lag(timer_lag.clone()));
+    let mut rng = StdRng::seed_from_u64(plan.seed);
     let mut cluster = Cluster::start(plan.program, plan.released, plan.workers, plan.wal, &plan.data).await?;
-    if !cluster.can_fill() {
+    if !cluster.can_fill_disk() {
         eprintln!("    no small disk could be mounted: skipping faults of full disks");
     }
     let upgrades = cluster.released.is_some();
-    let mut stages = Stage::ALL.into_iter().filter(move |_| upgrades);
+    let mut stages = UpgradeStage::ALL.into_iter().filter(move |_| upgrades);
     if !upgrades && plan.faults.is_none() {
         eprintln!("    no released roostd was given (ROOST_RELEASED_PROGRAMS): skipping the rolling upgrade");
     }
-    let addresses: Vec<_> = (0..PLACES).map(|place| cluster.addresses(place)).collect();
-    let mut load = Load::start(Clock::start(), &addresses, cluster.places());
-    load.use_workers(cluster.admit_workers().await?, &cluster);
-    let mut memory = Memory::default();
-    let mut violations = verify::alive(&mut cluster, &load, &mut memory).await?;
-    violations.extend(workers::spread(&cluster).await);
-    memory.slowest = Duration::ZERO;
-    let mut waiting = tour(&cluster, &mut random);
+    let addresses: Vec<_> = (0..SLOTS).map(|slot| cluster.addresses(slot)).collect();
+    let mut workload = Workload::start(Clock::start(), &addresses, cluster.slots());
+    workload.start_worker_clients(cluster.maybe_start_workers().await?, &cluster);
+    let mut state = VerifyState::default();
+    let mut violations = verify::check_liveness(&mut cluster, &workload, &mut state).await?;
+    violations.extend(workers::wait_for_channels(&cluster).await);
+    state.slowest_recovery = Duration::ZERO;
+    let mut pending = initial_faults(&cluster, &mut rng);
     let (mut faults, mut rounds) = (0, 0);
-    while violations.is_empty() && began.elapsed() < plan.lasting && faults < plan.faults_max {
+    while violations.is_empty() && started.elapsed() < plan.duration && faults < plan.faults_max {
         rounds += 1;
-        let stage = if rounds % (BEFORE_STAGE + 1) == 0 { stages.next() } else { None };
+        let stage = if rounds % (FAULTS_PER_STAGE + 1) == 0 { stages.next() } else { None };
         let fault = match (&plan.faults, stage) {
-            (Some(listed), _) => {
-                let mut from_next = listed.iter().cycle().skip(rounds - 1).take(listed.len());
-                let possible = from_next.find(|fault| cluster.means().allow(fault));
+            (Some(fixed), _) => {
+                let mut rotation = fixed.iter().cycle().skip(rounds - 1).take(fixed.len());
+                let possible = rotation.find(|fault| cluster.capabilities().allows(fault));
                 possible.cloned().context("none of these faults is possible")?
             }
             (None, Some(stage)) => Fault::Upgrade(stage),
-            (None, None) => next(&mut waiting, &mut random, cluster.means()),
+            (None, None) => next_fault(&mut pending, &mut rng, cluster.capabilities()),
         };
-        // No second fault during the tour or with listed faults. Faults of full disks may still wait for their node.
-        let drawn = plan.faults.is_none() && waiting.len() < 2;
-        let backdrop = if drawn { Fault::backdrop(&mut random, cluster.means()) } else { None };
-        faults += 1 + u64::from(backdrop.is_some());
-        let meanwhile = backdrop.as_ref().map(|backdrop| format!("; meanwhile: {backdrop}")).unwrap_or_default();
-        eprintln!("[{:6.1} s] {faults:3}: {fault}{meanwhile}", began.elapsed().as_secs_f64());
-        violations = round(&fault, backdrop.as_ref(), &mut cluster, &load, &mut random, &mut memory).await?;
-        load.use_workers(cluster.admit_workers().await?, &cluster);
-        for violation in violations.iter().take(SHOWN) {
+        // Add background faults only in the random phase. A full-disk fault may still be pending for lack of its node.
+        let is_random = plan.faults.is_none() && pending.len() < 2;
+        let background = if is_random { Fault::random_background(&mut rng, cluster.capabilities()) } else { None };
+        faults += 1 + u64::from(background.is_some());
+        let suffix = background.as_ref().map(|background| format!("; meanwhile: {background}")).unwrap_or_default();
+        eprintln!("[{:6.1} s] {faults:3}: {fault}{suffix}", started.elapsed().as_secs_f64());
+        violations = run_round(&fault, background.as_ref(), &mut cluster, &workload, &mut rng, &mut state).await?;
+        workload.start_worker_clients(cluster.maybe_start_workers().await?, &cluster);
+        for violation in violations.iter().take(VIOLATIONS_SHOWN) {
             eprintln!("{violation}");
         }
     }
     if violations.is_empty() {
         if cluster.workers().is_some() && plan.faults.is_none() {
-            violations.extend(all_work(&cluster, &load, upgrades).await);
+            violations.extend(check_work(&cluster, &workload, upgrades).await);
         }
-        violations.extend(verify::all_keys(&cluster, &load, &memory).await);
-        violations.extend(load.take_found());
-        violations.iter().take(SHOWN).for_each(|violation| eprintln!("{violation}"));
+        violations.extend(verify::check_final_values(&cluster, &workload, &state).await);
+        violations.extend(workload.take_violations());
+        violations.iter().take(VIOLATIONS_SHOWN).for_each(|violation| eprintln!("{violation}"));
     }
-    let done = lock(&load.shared.done).clone();
-    load.stop().await;
-    let kept = if violations.is_empty() { None } else { Some(cluster.keep()) };
-    let late = Duration::from_millis(late.load(Ordering::Relaxed));
-    Ok(Outcome { faults, violations, memory, wal: plan.wal, done, took: began.elapsed(), late, kept })
+    let work_stats = lock(&workload.ctx.work_stats).clone();
+    workload.stop().await;
+    let kept_dir = if violations.is_empty() { None } else { Some(cluster.keep_dir()) };
+    let timer_lag = Duration::from_millis(timer_lag.load(Ordering::Relaxed));
+    Ok(ChaosOutcome {
+        faults,
+        violations,
+        state,
+        wal: plan.wal,
+        work_stats,
+        elapsed: started.elapsed(),
+        timer_lag,
+        kept_dir,
+    })
 }
 
-/// Returns one fault of each kind, the first one last. The two kinds of log take them from opposite ends, so that short
-/// runs cover most of them together. Both begin with the fault that tells them apart.
-fn tour(cluster: &Cluster, random: &mut StdRng) -> Vec<Fault> {
-    let mut tour = Fault::tour(cluster.means_in_time());
-    tour.shuffle(random);
-    if !cluster.wal.fences() {
-        tour.reverse();
+/// Returns one fault of each kind, to be popped from the end. The two WAL kinds use opposite orders, so that two short
+/// runs together cover most faults. Both start with the forwarder fault, where their behavior differs.
+fn initial_faults(cluster: &Cluster, rng: &mut StdRng) -> Vec<Fault> {
+    let mut faults = Fault::faults(cluster.eventual_capabilities());
+    faults.shuffle(rng);
+    if !cluster.wal.has_fencing() {
+        faults.reverse();
     }
-    tour.sort_by_key(|fault| *fault == Fault::Worker(Trouble::Forwarder));
-    tour
+    faults.sort_by_key(|fault| *fault == Fault::Worker(WorkerFault::KillForwarder));
+    faults
 }
 
 /// Checks that each kind of work has succeeded. An upgraded cluster deletes no file until its operator allows that.
-async fn all_work(cluster: &Cluster, load: &Load, is_upgraded: bool) -> Vec<Violation> {
-    let mut required = vec![Work::Flushes, Work::Imports, Work::Compactions, Work::Backups];
-    required.extend((!is_upgraded).then_some(Work::DeletedFiles));
-    let mut found = work::succeeded(load, &required).await;
-    found.extend(stored::check(cluster, load).await);
-    found.extend(lock(&load.shared.done).lacking(&[Work::VerifiedBackups]));
-    found
+async fn check_work(cluster: &Cluster, workload: &Workload, is_upgraded: bool) -> Vec<Violation> {
+    let mut required = vec![WorkKind::Flushes, WorkKind::Imports, WorkKind::Compactions, WorkKind::Backups];
+    required.extend((!is_upgraded).then_some(WorkKind::DeletedFiles));
+    let mut violations = work::wait_for_success(workload, &required).await;
+    violations.extend(storage::check(cluster, workload).await);
+    violations.extend(lock(&workload.ctx.work_stats).check_required(&[WorkKind::VerifiedBackups]));
+    violations
 }
 
 /// Records the largest delay of a timer in milliseconds.
-async fn watch_timers(late: Arc<AtomicU64>) {
+async fn measure_timer_lag(timer_lag: Arc<AtomicU64>) {
     loop {
         let due = Instant::now() + TICK;
         sleep_until(due).await;
-        late.fetch_max(u64::try_from(due.elapsed().as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        timer_lag.fetch_max(u64::try_from(due.elapsed().as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 }
 
-/// Returns the next waiting fault, or a random one. The node on the small disk may have been replaced.
-fn next(waiting: &mut Vec<Fault>, random: &mut StdRng, means: Means) -> Fault {
-    let place = waiting.iter().rposition(|fault| means.allow(fault));
-    place.map_or_else(|| Fault::draw(random, means), |place| waiting.remove(place))
+/// Returns the next pending fault that is possible, or else a random one. The small disk's node may have been replaced.
+fn next_fault(pending: &mut Vec<Fault>, rng: &mut StdRng, caps: Capabilities) -> Fault {
+    let index = pending.iter().rposition(|fault| caps.allows(fault));
+    index.map_or_else(|| Fault::random(rng, caps), |index| pending.remove(index))
 }
 
 /// Injects one fault, heals it, and checks what was observed.
-async fn round(
+async fn run_round(
     fault: &Fault,
-    backdrop: Option<&Fault>,
+    background: Option<&Fault>,
     cluster: &mut Cluster,
-    load: &Load,
-    random: &mut StdRng,
-    memory: &mut Memory,
+    workload: &Workload,
+    rng: &mut StdRng,
+    state: &mut VerifyState,
 ) -> Result<Vec<Violation>> {
-    sleep(CALM).await;
-    let mut strike = Strike { cluster, load, random, may_fall: false };
-    let struck = match backdrop {
-        Some(backdrop) => match strike.begin(backdrop).await {
-            Ok(()) => strike.run(fault).await,
-            failed => failed,
+    sleep(QUIET_PERIOD).await;
+    let mut nemesis = Nemesis { cluster, workload, rng, may_exit: false };
+    let result = match background {
+        Some(background) => match nemesis.start(background).await {
+            Ok(()) => nemesis.run(fault).await,
+            err => err,
         },
-        None => strike.run(fault).await,
+        None => nemesis.run(fault).await,
     };
-    let may_fall = strike.may_fall;
-    let mut found = Vec::new();
-    if let Err(error) = struck {
-        // A fault needs a leader, or the success of an operator's command.
-        found.push(Checker::Liveness.found(format!("while injecting `{fault}`: {error:#}")));
+    let may_exit = nemesis.may_exit;
+    let mut violations = Vec::new();
+    if let Err(error) = result {
+        // Injection fails if there is no leader or an operator command fails, which is a liveness violation.
+        violations.push(Checker::Liveness.violation(format!("while injecting `{fault}`: {error:#}")));
     }
-    let fallen = cluster.fallen()?;
-    if !may_fall {
-        found.extend(fallen.into_iter().map(|last_words| Checker::Liveness.found(last_words)));
+    let exits = cluster.unexpected_exits()?;
+    if !may_exit {
+        violations.extend(exits.into_iter().map(|exit| Checker::Liveness.violation(exit)));
     }
-    if !found.is_empty() {
-        return Ok(found);
+    if !violations.is_empty() {
+        return Ok(violations);
     }
     cluster.heal()?;
     cluster.heal_workers().await?;
-    found.extend(workers::stop_draining(cluster).await);
-    found.extend(verify::alive(cluster, load, memory).await?);
-    found.extend(cluster.fallen()?.into_iter().map(|last_words| Checker::Liveness.found(last_words)));
-    if !found.is_empty() {
-        return Ok(found);
+    violations.extend(workers::stop_draining(cluster).await);
+    violations.extend(verify::check_liveness(cluster, workload, state).await?);
+    violations.extend(cluster.unexpected_exits()?.into_iter().map(|exit| Checker::Liveness.violation(exit)));
+    if !violations.is_empty() {
+        return Ok(violations);
     }
-    found.extend(verify::equal_hashes(cluster).await?);
-    let (stored, observed) = tokio::join!(stored::check(cluster, load), observed(cluster, load, memory));
-    found.extend(stored.into_iter().chain(observed));
-    found.extend(verify::no_alarm(cluster).await);
-    Ok(found)
+    violations.extend(verify::check_hashes(cluster).await?);
+    let (storage, history) = tokio::join!(storage::check(cluster, workload), check_epoch(cluster, workload, state));
+    violations.extend(storage.into_iter().chain(history));
+    violations.extend(verify::check_alarms(cluster).await);
+    Ok(violations)
 }
 
 /// Ends the epoch, and checks what its clients observed.
-async fn observed(cluster: &Cluster, load: &Load, memory: &mut Memory) -> Vec<Violation> {
-    let epoch = Arc::new(closed(load.next_epoch()).await);
-    let mut found = workers::settled(cluster, &epoch, memory).await;
-    found.extend(workers::searched(cluster, load, memory).await);
-    verify::last_reads(cluster, load, &epoch).await;
-    let (upto, late) = verify::watchers_arrive(cluster, load, epoch.number).await;
-    found.extend(late);
-    let watched: Vec<_> = load.watchers.iter().map(|watcher| (watcher.number, watcher.take(upto))).collect();
-    found.extend(verify::names(cluster, load, &epoch, memory).await);
-    found.extend(tokio::task::block_in_place(|| verify::history(&epoch, watched, upto, memory)));
-    found.extend(load.take_found());
-    found
+async fn check_epoch(cluster: &Cluster, workload: &Workload, state: &mut VerifyState) -> Vec<Violation> {
+    let epoch = Arc::new(wait_closed(workload.next_epoch()).await);
+    let mut violations = workers::check_settled(cluster, &epoch, state).await;
+    violations.extend(workers::check_search(cluster, workload, state).await);
+    verify::read_final_values(cluster, workload, &epoch).await;
+    let (up_to, lagging) = verify::wait_for_watchers(cluster, workload, epoch.number).await;
+    violations.extend(lagging);
+    let events: Vec<_> = workload.watchers.iter().map(|watcher| (watcher.number, watcher.take_events(up_to))).collect();
+    violations.extend(verify::check_collections(cluster, workload, &epoch, state).await);
+    violations.extend(tokio::task::block_in_place(|| verify::check_history(&epoch, events, up_to, state)));
+    violations.extend(workload.take_violations());
+    violations
 }

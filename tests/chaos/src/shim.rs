@@ -10,6 +10,6 @@ pub fn compile(source: &Path, directory: &Path) -> Result<PathBuf> {
     let library = directory.join("shim.so");
     let mut compiler = Command::new("cc");
     compiler.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(source).arg("-ldl");
-    let done = compiler.status().context("a C compiler named cc is needed")?;
-    if done.success() { Ok(library) } else { bail!("cc could not compile {}", source.display()) }
+    let status = compiler.status().context("a C compiler named cc is needed")?;
+    if status.success() { Ok(library) } else { bail!("cc could not compile {}", source.display()) }
 }

@@ -1,5 +1,5 @@
-//! The checks after the healing: the cluster is available and consistent, and there is an explanation for everything
-//! that clients observed in an epoch.
+//! The checks that run after healing: the cluster is available, its nodes agree, and the history that clients recorded
+//! during the epoch is valid.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -11,35 +11,35 @@ use roost_core::pb::etcd::api::RangeRequest;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::check::order::Given;
-use crate::check::{ddl, hash, key, name, order, watch};
+use crate::check::order::Allocation;
+use crate::check::{collection, ddl, hash, key, order, watch};
 use crate::cluster::Cluster;
 use crate::history::{Checker, Violation};
-use crate::load::{Epoch, Load, Through, WATCHED, lock, read, write};
+use crate::workload::{Epoch, NodeConn, WATCH_PREFIX, Workload, lock, read_key, write_key};
 
-/// Time limit between the healing and a write through each node. A fail-over takes a second; the machine has two cores
-/// for six programs.
-pub const ALIVE_IN: Duration = Duration::from_secs(30);
-pub const ASK_EVERY: Duration = Duration::from_millis(40);
-/// Number of earlier numbers that are compared with those of each new epoch.
-const KEPT_NUMBERS: usize = 200_000;
-/// Number of names of each epoch that are kept until the end of the run.
-const KEPT_NAMES: usize = 3;
+/// Time limit from healing until a write succeeds through each node. A failover takes only a second, but six programs
+/// share the test machine's two cores.
+pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(40);
+/// Number of earlier allocations that each new epoch's allocations are checked against.
+const ALLOCATIONS_KEPT: usize = 200_000;
+/// Number of collections per epoch that are kept until the end of the run.
+const COLLECTIONS_KEPT: usize = 3;
 
-/// Each removal waits for nodes, and clients continue to create names in the meantime.
-const REMOVED_AT_ONCE: usize = 12;
-const REMOVAL: Duration = Duration::from_secs(8);
+/// Drops run concurrently, because each waits for workers while clients keep creating collections.
+const CONCURRENT_DROPS: usize = 12;
+const DROP_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The state that is kept from epoch to epoch.
+/// The checker state and the statistics that carry over between epochs.
 #[derive(Default)]
-pub struct Memory {
+pub struct VerifyState {
     /// The possible values of each key of earlier epochs.
-    ends: BTreeMap<String, HashSet<Option<u64>>>,
-    names: ddl::Names,
-    timestamps: Vec<Given>,
-    ids: Vec<Given>,
-    /// The events of each watcher up to the mark of the previous epoch. A new epoch begins a little before that mark.
-    watched: HashMap<usize, Vec<watch::Event>>,
+    final_values: BTreeMap<String, HashSet<Option<u64>>>,
+    names: ddl::CreateOutcomes,
+    timestamps: Vec<Allocation>,
+    ids: Vec<Allocation>,
+    /// Each watcher's events up to the previous epoch's end marker. A new epoch starts slightly before that marker.
+    watch_events: HashMap<usize, Vec<watch::Event>>,
     pub operations: u64,
     pub open: u64,
     pub undecided: u64,
@@ -50,35 +50,42 @@ pub struct Memory {
     pub broadcasts: u64,
     pub checked_broadcast: u64,
     pub searches: u64,
-    pub slowest: Duration,
+    pub slowest_recovery: Duration,
 }
 
 /// Waits until a write through every node succeeds, and records how long that took.
-pub async fn alive(cluster: &mut Cluster, load: &Load, memory: &mut Memory) -> anyhow::Result<Vec<Violation>> {
-    let began = Instant::now();
-    for place in cluster.places() {
+pub async fn check_liveness(
+    cluster: &mut Cluster,
+    workload: &Workload,
+    state: &mut VerifyState,
+) -> anyhow::Result<Vec<Violation>> {
+    let started = Instant::now();
+    for slot in cluster.slots() {
         loop {
-            disarm(cluster).await;
-            if write(&load.through(place), "alive", b"yes".to_vec()).await.is_some() {
+            disarm_nospace(cluster).await;
+            if write_key(&workload.conn(slot), "alive", b"yes".to_vec()).await.is_some() {
                 break;
             }
-            if began.elapsed() > ALIVE_IN {
-                let node = cluster.node(place)?;
-                let what =
-                    format!("node {} accepts no write {ALIVE_IN:?} after healing:\n{}", node.id, node.log_tail());
-                return Ok(vec![Checker::Liveness.found(what)]);
+            if started.elapsed() > RECOVERY_TIMEOUT {
+                let node = cluster.node(slot)?;
+                let message = format!(
+                    "node {} accepts no write {RECOVERY_TIMEOUT:?} after healing:\n{}",
+                    node.id,
+                    node.log_tail()
+                );
+                return Ok(vec![Checker::Liveness.violation(message)]);
             }
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
-    memory.slowest = memory.slowest.max(began.elapsed());
+    state.slowest_recovery = state.slowest_recovery.max(started.elapsed());
     Ok(Vec::new())
 }
 
 /// Clears the alarm of a disk that was full.
-async fn disarm(cluster: &Cluster) {
-    for place in cluster.places() {
-        let mut admin = cluster.admin(place);
+async fn disarm_nospace(cluster: &Cluster) {
+    for slot in cluster.slots() {
+        let mut admin = cluster.admin(slot);
         let Ok(Ok(list)) = timeout(Duration::from_secs(1), admin.alarm_list(AlarmListRequest {})).await else {
             continue;
         };
@@ -91,45 +98,46 @@ async fn disarm(cluster: &Cluster) {
     }
 }
 
-/// Compares the state hashes of all nodes at their common indexes. One of these must not be older than any node's
-/// applied index at the beginning of the comparison.
-pub async fn equal_hashes(cluster: &mut Cluster) -> anyhow::Result<Vec<Violation>> {
-    let places = cluster.places();
-    let began = Instant::now();
-    let mut least = 0;
+/// Compares the state hashes of all nodes at their common indexes. Retries until a common index is at least as high as
+/// every node's applied index at the start of the check.
+pub async fn check_hashes(cluster: &mut Cluster) -> anyhow::Result<Vec<Violation>> {
+    let slots = cluster.slots();
+    let started = Instant::now();
+    let mut min_index = 0;
     loop {
-        let mut nodes: Vec<(String, hash::Hashes)> = Vec::new();
-        for place in &places {
-            let Some(answer) = cluster.hashes(*place, least).await else { continue };
-            let points = answer.now.into_iter().chain(answer.recent).map(|point| (point.index, point.hash));
-            nodes.push((format!("place {place}"), points.collect()));
+        let mut nodes: Vec<(String, hash::StateHashes)> = Vec::new();
+        for slot in &slots {
+            let Some(response) = cluster.hashes(*slot, min_index).await else { continue };
+            let points = response.now.into_iter().chain(response.recent).map(|point| (point.index, point.hash));
+            nodes.push((format!("place {slot}"), points.collect()));
         }
-        let found = hash::equal(&nodes);
-        let common = if nodes.len() == places.len() { hash::common(&nodes) } else { None };
-        if !found.is_empty() || least > 0 && common.is_some_and(|common| common >= least) {
-            return Ok(found);
+        let violations = hash::check_equal(&nodes);
+        let common = if nodes.len() == slots.len() { hash::last_common_index(&nodes) } else { None };
+        if !violations.is_empty() || min_index > 0 && common.is_some_and(|common| common >= min_index) {
+            return Ok(violations);
         }
-        if least == 0 {
-            least = nodes.iter().filter_map(|(_, hashes)| hashes.keys().next_back().copied()).max().unwrap_or(0);
+        if min_index == 0 {
+            min_index = nodes.iter().filter_map(|(_, hashes)| hashes.keys().next_back().copied()).max().unwrap_or(0);
         }
-        if began.elapsed() > ALIVE_IN {
+        if started.elapsed() > RECOVERY_TIMEOUT {
             let newest: Vec<_> = nodes.iter().map(|(node, hashes)| (node, hashes.keys().next_back())).collect();
             let mut logs = String::new();
-            for place in places {
-                logs.push_str(&format!("\n{}", cluster.node(place)?.log_tail()));
+            for slot in slots {
+                logs.push_str(&format!("\n{}", cluster.node(slot)?.log_tail()));
             }
-            let what = format!("no common index from {least} on within {ALIVE_IN:?}; newest: {newest:?}{logs}");
-            return Ok(vec![Checker::Hash.found(what)]);
+            let message =
+                format!("no common index from {min_index} on within {RECOVERY_TIMEOUT:?}; newest: {newest:?}{logs}");
+            return Ok(vec![Checker::Hash.violation(message)]);
         }
-        sleep(ASK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Checks that no node has detected a difference between its state and the leader's, or a broken invariant.
-pub async fn no_alarm(cluster: &Cluster) -> Vec<Violation> {
-    let mut found = Vec::new();
-    for place in cluster.places() {
-        let mut admin = cluster.admin(place);
+pub async fn check_alarms(cluster: &Cluster) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    for slot in cluster.slots() {
+        let mut admin = cluster.admin(slot);
         if let Ok(Ok(list)) = timeout(Duration::from_secs(2), admin.alarm_list(AlarmListRequest {})).await {
             for alarm in list.into_inner().alarms {
                 let checker = match alarm.kind.as_str() {
@@ -137,204 +145,212 @@ pub async fn no_alarm(cluster: &Cluster) -> Vec<Violation> {
                     "INVARIANT" => Checker::Invariants,
                     _ => continue,
                 };
-                found.push(checker.found(format!("place {place} raised {alarm:?}")));
+                violations.push(checker.violation(format!("place {slot} raised {alarm:?}")));
             }
         }
     }
-    found
+    violations
 }
 
-/// Reads every key of an epoch that has just ended, while its record is still open.
-pub async fn last_reads(cluster: &Cluster, load: &Load, epoch: &Arc<Epoch>) {
+/// Reads every key of the epoch that just ended through every node, and adds the reads to its history.
+pub async fn read_final_values(cluster: &Cluster, workload: &Workload, epoch: &Arc<Epoch>) {
     let keys: Vec<String> = lock(&epoch.keys).keys().cloned().collect();
     for key in keys {
-        for place in cluster.places() {
-            read(&load.shared, epoch, &load.through(place), &key).await;
+        for slot in cluster.slots() {
+            read_key(&workload.ctx, epoch, &workload.conn(slot), &key).await;
         }
     }
 }
 
-/// Waits until every watcher has received a write that follows everything in the epoch. Returns the revision of that
-/// write.
-pub async fn watchers_arrive(cluster: &Cluster, load: &Load, epoch: u64) -> (i64, Vec<Violation>) {
-    let began = Instant::now();
+/// Writes an end marker for the epoch, and waits until every watcher has received it. Returns its revision.
+pub async fn wait_for_watchers(cluster: &Cluster, workload: &Workload, epoch: u64) -> (i64, Vec<Violation>) {
+    let started = Instant::now();
     let mut marker = None;
     loop {
         if marker.is_none() {
-            for place in cluster.places() {
-                marker = write(&load.through(place), &format!("{WATCHED}{epoch}/end"), b"end".to_vec()).await;
+            for slot in cluster.slots() {
+                marker = write_key(&workload.conn(slot), &format!("{WATCH_PREFIX}{epoch}/end"), b"end".to_vec()).await;
                 if marker.is_some() {
                     break;
                 }
             }
         }
         let Some(revision) = marker else {
-            if began.elapsed() > ALIVE_IN {
-                return (0, vec![Checker::Liveness.found("could not write the watchers' mark")]);
+            if started.elapsed() > RECOVERY_TIMEOUT {
+                return (0, vec![Checker::Liveness.violation("could not write the watchers' mark")]);
             }
             continue;
         };
-        let behind: Vec<String> = load
+        let lagging: Vec<String> = workload
             .watchers
             .iter()
-            .filter(|watcher| watcher.seen() < revision)
-            .map(|watcher| format!("watcher {} at {}", watcher.number, watcher.seen()))
+            .filter(|watcher| watcher.last_revision() < revision)
+            .map(|watcher| format!("watcher {} at {}", watcher.number, watcher.last_revision()))
             .collect();
-        if behind.is_empty() {
+        if lagging.is_empty() {
             return (revision, Vec::new());
         }
-        if began.elapsed() > ALIVE_IN {
-            let what = format!("not at revision {revision} within {ALIVE_IN:?} after healing: {behind:?}");
-            return (revision, vec![Checker::Watch.found(what)]);
+        if started.elapsed() > RECOVERY_TIMEOUT {
+            let message = format!("not at revision {revision} within {RECOVERY_TIMEOUT:?} after healing: {lagging:?}");
+            return (revision, vec![Checker::Watch.violation(message)]);
         }
-        sleep(ASK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Returns the collections in a node's list that are created only once.
-async fn listed(cluster: &Cluster, load: &Load) -> Vec<(usize, BTreeSet<String>)> {
+/// Returns, for each slot, the create-once collections (prefix `d`) that its node lists.
+async fn list_collections(cluster: &Cluster, workload: &Workload) -> Vec<(usize, BTreeSet<String>)> {
     let mut all = Vec::new();
-    for place in cluster.places() {
+    for slot in cluster.slots() {
         for _ in 0..100 {
-            if let Ok(names) = load.through(place).milvus.names().await {
-                all.push((place, names.into_iter().filter(|name| name.starts_with('d')).collect()));
+            if let Ok(names) = workload.conn(slot).milvus.names().await {
+                all.push((slot, names.into_iter().filter(|name| name.starts_with('d')).collect()));
                 break;
             }
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
     all
 }
 
-/// Checks the names of this epoch and of earlier ones on every node, then drops most names of this epoch.
-pub async fn names(cluster: &Cluster, load: &Load, epoch: &Epoch, memory: &mut Memory) -> Vec<Violation> {
+/// Checks the collections of this and earlier epochs on every node, then drops most of this epoch's collections.
+pub async fn check_collections(
+    cluster: &Cluster,
+    workload: &Workload,
+    epoch: &Epoch,
+    state: &mut VerifyState,
+) -> Vec<Violation> {
     let names = std::mem::take(&mut *lock(&epoch.ddl));
-    memory.names.requested.extend(names.requested);
-    memory.names.rejected.extend(names.rejected);
-    memory.names.acknowledged.extend(names.acknowledged.iter().cloned());
-    let mut found = Vec::new();
-    let newer = format!("d{}_", epoch.number + 1);
-    for (place, mut shown) in listed(cluster, load).await {
-        // The next epoch has begun.
-        shown.retain(|name| !name.starts_with(&newer));
-        found.extend(ddl::listed(&memory.names, &shown, &format!("place {place}")));
+    state.names.requested.extend(names.requested);
+    state.names.rejected.extend(names.rejected);
+    state.names.acknowledged.extend(names.acknowledged.iter().cloned());
+    let mut violations = Vec::new();
+    let next_prefix = format!("d{}_", epoch.number + 1);
+    for (slot, mut listed) in list_collections(cluster, workload).await {
+        // Ignore the collections of the next epoch, which has already started.
+        listed.retain(|name| !name.starts_with(&next_prefix));
+        violations.extend(ddl::check_listing(&state.names, &listed, &format!("place {slot}")));
     }
-    let through = load.through(cluster.places()[0]);
-    let dropped: Vec<String> = names.acknowledged.iter().skip(KEPT_NAMES).cloned().collect();
-    memory.names.acknowledged.retain(|name| !dropped.contains(name));
-    memory.names.rejected.extend(remove(&through, dropped).await);
-    // This only tidies up: their histories have ended.
-    let over: Vec<String> = lock(&epoch.names).keys().cloned().collect();
-    remove(&through, over).await;
-    found
+    let conn = workload.conn(cluster.slots()[0]);
+    let dropped: Vec<String> = names.acknowledged.iter().skip(COLLECTIONS_KEPT).cloned().collect();
+    state.names.acknowledged.retain(|name| !dropped.contains(name));
+    state.names.rejected.extend(drop_collections(&conn, dropped).await);
+    // This is only cleanup: the histories of these collections are complete.
+    let finished: Vec<String> = lock(&epoch.collections).keys().cloned().collect();
+    drop_collections(&conn, finished).await;
+    violations
 }
 
 /// Drops collections, several concurrently. Returns those whose removal was acknowledged.
-async fn remove(through: &Through, names: Vec<String>) -> Vec<String> {
-    let (mut removing, mut gone) = (JoinSet::new(), Vec::new());
+async fn drop_collections(conn: &NodeConn, names: Vec<String>) -> Vec<String> {
+    let (mut tasks, mut dropped) = (JoinSet::new(), Vec::new());
     for name in names {
-        if removing.len() == REMOVED_AT_ONCE {
-            gone.extend(removing.join_next().await.and_then(Result::ok).flatten());
+        if tasks.len() == CONCURRENT_DROPS {
+            dropped.extend(tasks.join_next().await.and_then(Result::ok).flatten());
         }
-        let client = through.milvus.clone();
-        removing.spawn(async move {
-            let removed = timeout(REMOVAL, client.remove(&name)).await;
-            matches!(removed, Ok(Ok(()))).then_some(name)
+        let client = conn.milvus.clone();
+        tasks.spawn(async move {
+            let result = timeout(DROP_TIMEOUT, client.remove(&name)).await;
+            matches!(result, Ok(Ok(()))).then_some(name)
         });
     }
-    gone.extend(removing.join_all().await.into_iter().flatten());
-    gone
+    dropped.extend(tasks.join_all().await.into_iter().flatten());
+    dropped
 }
 
-/// Runs all checks that need only the record of one epoch.
-pub fn history(
+/// Runs all checks that need only the epoch's recorded history.
+pub fn check_history(
     epoch: &Epoch,
-    watched: Vec<(usize, Vec<watch::Event>)>,
-    upto: i64,
-    memory: &mut Memory,
+    watch_events: Vec<(usize, Vec<watch::Event>)>,
+    up_to: i64,
+    state: &mut VerifyState,
 ) -> Vec<Violation> {
-    memory.operations += epoch.answered.load(Ordering::Relaxed);
-    memory.open += epoch.open.load(Ordering::Relaxed);
-    let mut found = Vec::new();
+    state.operations += epoch.completed.load(Ordering::Relaxed);
+    state.open += epoch.open.load(Ordering::Relaxed);
+    let mut violations = Vec::new();
     for (key, calls) in lock(&epoch.keys).iter() {
-        let (wrong, decided) = key::linearizable(key, calls);
-        found.extend(wrong);
-        memory.undecided += u64::from(!decided);
+        let (errors, decided) = key::check_linearizable(key, calls);
+        violations.extend(errors);
+        state.undecided += u64::from(!decided);
         let last = calls.iter().filter(|call| call.answer.is_some()).max_by_key(|call| call.called);
         if let Some(key::Output::Got(value)) = last.and_then(|call| call.output()) {
-            memory.ends.insert(key.clone(), key::possible_ends(calls, *value));
+            state.final_values.insert(key.clone(), key::possible_final_values(calls, *value));
         }
     }
-    for (name, calls) in lock(&epoch.names).iter() {
-        let (wrong, decided) = name::linearizable(name, calls);
-        found.extend(wrong);
-        memory.undecided += u64::from(!decided);
+    for (name, calls) in lock(&epoch.collections).iter() {
+        let (errors, decided) = collection::check_linearizable(name, calls);
+        violations.extend(errors);
+        state.undecided += u64::from(!decided);
     }
     let revisions = lock(&epoch.revisions);
-    found.extend(order::ascending(Checker::Revisions, &revisions));
-    let writes: Vec<Given> = revisions.iter().filter(|given| given.count > 0).cloned().collect();
-    found.extend(order::unique(Checker::Revisions, &writes));
-    found.extend(numbers(Checker::Timestamps, &mut memory.timestamps, &mut lock(&epoch.timestamps)));
-    found.extend(numbers(Checker::Ids, &mut memory.ids, &mut lock(&epoch.ids)));
-    let written = lock(&epoch.written);
-    let watched: Vec<(String, Vec<watch::Event>)> = watched
+    violations.extend(order::check_ascending(Checker::Revisions, &revisions));
+    let writes: Vec<Allocation> = revisions.iter().filter(|alloc| alloc.count > 0).cloned().collect();
+    violations.extend(order::check_unique(Checker::Revisions, &writes));
+    violations.extend(check_allocations(Checker::Timestamps, &mut state.timestamps, &mut lock(&epoch.timestamps)));
+    violations.extend(check_allocations(Checker::Ids, &mut state.ids, &mut lock(&epoch.ids)));
+    let acked = lock(&epoch.writes);
+    let watch_events: Vec<(String, Vec<watch::Event>)> = watch_events
         .into_iter()
         .map(|(number, events)| {
-            memory.events += events.len() as u64;
-            let mut all = memory.watched.insert(number, events.clone()).unwrap_or_default();
+            state.events += events.len() as u64;
+            let mut all = state.watch_events.insert(number, events.clone()).unwrap_or_default();
             all.extend(events);
             (number.to_string(), all)
         })
         .collect();
-    for (by, events) in &watched {
-        found.extend(watch::ordered(by, events));
-        found.extend(watch::complete(by, events, &written, upto));
-        found.extend(watch::once(by, events));
+    for (watcher, events) in &watch_events {
+        violations.extend(watch::check_ordered(watcher, events));
+        violations.extend(watch::check_complete(watcher, events, &acked, up_to));
+        violations.extend(watch::check_exactly_once(watcher, events));
     }
-    if let Some((first, others)) = watched.split_first() {
+    if let Some((first, others)) = watch_events.split_first() {
         for other in others {
-            found.extend(watch::same((&first.0, &first.1), (&other.0, &other.1), upto));
+            violations.extend(watch::check_same((&first.0, &first.1), (&other.0, &other.1), up_to));
         }
     }
-    found
+    violations
 }
 
-/// Compares new numbers with one another and with earlier ones.
-fn numbers(checker: Checker, before: &mut Vec<Given>, new: &mut Vec<Given>) -> Vec<Violation> {
+/// Checks new allocations against each other and against earlier ones.
+fn check_allocations(checker: Checker, before: &mut Vec<Allocation>, new: &mut Vec<Allocation>) -> Vec<Violation> {
     before.append(new);
-    let mut found = order::unique(checker, before);
+    let mut violations = order::check_unique(checker, before);
     if checker == Checker::Timestamps {
-        found.extend(order::ascending(checker, before));
+        violations.extend(order::check_ascending(checker, before));
     }
-    before.drain(..before.len().saturating_sub(KEPT_NUMBERS));
-    found
+    before.drain(..before.len().saturating_sub(ALLOCATIONS_KEPT));
+    violations
 }
 
 /// Checks at the end that every key of every epoch still has a possible value.
-pub async fn all_keys(cluster: &Cluster, load: &Load, memory: &Memory) -> Vec<Violation> {
-    let mut found = Vec::new();
-    for place in cluster.places() {
-        let request =
-            RangeRequest { key: WATCHED.into(), range_end: vec![WATCHED.as_bytes()[0] + 1], ..RangeRequest::default() };
-        let Ok(Ok(answer)) = timeout(ALIVE_IN, load.through(place).kv.range(request)).await else {
-            found.push(Checker::Liveness.found(format!("place {place} did not answer at the end")));
+pub async fn check_final_values(cluster: &Cluster, workload: &Workload, state: &VerifyState) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    for slot in cluster.slots() {
+        let request = RangeRequest {
+            key: WATCH_PREFIX.into(),
+            range_end: vec![WATCH_PREFIX.as_bytes()[0] + 1],
+            ..RangeRequest::default()
+        };
+        let Ok(Ok(response)) = timeout(RECOVERY_TIMEOUT, workload.conn(slot).kv.range(request)).await else {
+            violations.push(Checker::Liveness.violation(format!("place {slot} did not answer at the end")));
             continue;
         };
-        let number = |value: &[u8]| std::str::from_utf8(value).ok().and_then(|text| text.parse::<u64>().ok());
-        let there: HashMap<String, Option<u64>> = answer
+        let parse = |value: &[u8]| std::str::from_utf8(value).ok().and_then(|text| text.parse::<u64>().ok());
+        let values: HashMap<String, Option<u64>> = response
             .into_inner()
             .kvs
             .into_iter()
-            .map(|row| (String::from_utf8_lossy(&row.key).into_owned(), number(&row.value)))
+            .map(|row| (String::from_utf8_lossy(&row.key).into_owned(), parse(&row.value)))
             .collect();
-        for (key, may) in &memory.ends {
-            let holds = there.get(key).copied().flatten();
-            if !may.contains(&holds) {
-                let what =
-                    format!("key {key} holds {holds:?} at the end at place {place}, but should hold one of {may:?}");
-                found.push(Checker::Keys.found(what));
+        for (key, allowed) in &state.final_values {
+            let actual = values.get(key).copied().flatten();
+            if !allowed.contains(&actual) {
+                let message = format!(
+                    "key {key} holds {actual:?} at the end at place {slot}, but should hold one of {allowed:?}"
+                );
+                violations.push(Checker::Keys.violation(message));
             }
         }
     }
-    found
+    violations
 }

@@ -1,4 +1,4 @@
-//! Counts the work on rows and files. A run without one kind of it says nothing about that kind.
+//! Counts successful flushes, imports, compactions, GC deletions and backups, so that a run cannot pass vacuously.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,14 +7,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::history::{Checker, Violation};
-use crate::load::{Load, lock};
-use crate::verify::ASK_EVERY;
+use crate::verify::POLL_INTERVAL;
+use crate::workload::{Workload, lock};
 
-/// How long a run goes on without faults for a kind of work that has never succeeded.
-const SUCCEEDS_IN: Duration = Duration::from_secs(180);
+/// How long a run continues without faults, waiting for a kind of work that has not succeeded yet.
+const SUCCESS_TIMEOUT: Duration = Duration::from_secs(180);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Work {
+pub enum WorkKind {
     Flushes,
     Imports,
     Compactions,
@@ -23,63 +23,73 @@ pub enum Work {
     VerifiedBackups,
 }
 
-impl Work {
-    pub const ALL: [Work; 6] =
-        [Work::Flushes, Work::Imports, Work::Compactions, Work::DeletedFiles, Work::Backups, Work::VerifiedBackups];
+impl WorkKind {
+    pub const ALL: [WorkKind; 6] = [
+        WorkKind::Flushes,
+        WorkKind::Imports,
+        WorkKind::Compactions,
+        WorkKind::DeletedFiles,
+        WorkKind::Backups,
+        WorkKind::VerifiedBackups,
+    ];
 
     fn name(self) -> &'static str {
         match self {
-            Work::Flushes => "flushes",
-            Work::Imports => "imports",
-            Work::Compactions => "compactions",
-            Work::DeletedFiles => "files collected",
-            Work::Backups => "backups requested",
-            Work::VerifiedBackups => "backups verified",
+            WorkKind::Flushes => "flushes",
+            WorkKind::Imports => "imports",
+            WorkKind::Compactions => "compactions",
+            WorkKind::DeletedFiles => "files collected",
+            WorkKind::Backups => "backups requested",
+            WorkKind::VerifiedBackups => "backups verified",
         }
     }
 }
 
-/// The successes of each kind, and its last failure.
+/// The success count and the last failure of each kind of work.
 #[derive(Clone, Debug, Default)]
-pub struct Done {
-    counts: BTreeMap<Work, u64>,
-    failures: BTreeMap<Work, String>,
+pub struct WorkStats {
+    counts: BTreeMap<WorkKind, u64>,
+    failures: BTreeMap<WorkKind, String>,
 }
 
-impl Done {
-    pub fn record(&mut self, work: Work, outcome: Result<u64, String>) {
+impl WorkStats {
+    pub fn record(&mut self, work: WorkKind, outcome: Result<u64, String>) {
         match outcome {
             Ok(count) => *self.counts.entry(work).or_default() += count,
-            Err(why) => _ = self.failures.insert(work, why),
+            Err(reason) => _ = self.failures.insert(work, reason),
         }
     }
 
-    fn count(&self, work: Work) -> u64 {
+    fn count(&self, work: WorkKind) -> u64 {
         self.counts.get(&work).copied().unwrap_or(0)
     }
 
     /// Returns a violation for each of these kinds that has never succeeded.
-    pub fn lacking(&self, required: &[Work]) -> Vec<Violation> {
-        let text = |work: &Work| format!("0 {}; the last failure: {:?}", work.name(), self.failures.get(work));
-        required.iter().filter(|work| self.count(**work) == 0).map(|work| Checker::Work.found(text(work))).collect()
+    pub fn check_required(&self, required: &[WorkKind]) -> Vec<Violation> {
+        let describe = |work: &WorkKind| format!("0 {}; the last failure: {:?}", work.name(), self.failures.get(work));
+        required
+            .iter()
+            .filter(|work| self.count(**work) == 0)
+            .map(|work| Checker::Work.violation(describe(work)))
+            .collect()
     }
 }
 
-impl fmt::Display for Done {
+impl fmt::Display for WorkStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&Work::ALL.map(|work| format!("{} {}", self.count(work), work.name())).join(", "))
+        f.write_str(&WorkKind::ALL.map(|work| format!("{} {}", self.count(work), work.name())).join(", "))
     }
 }
 
 /// Waits until each of these kinds has succeeded.
-pub async fn succeeded(load: &Load, required: &[Work]) -> Vec<Violation> {
-    let began = Instant::now();
+pub async fn wait_for_success(workload: &Workload, required: &[WorkKind]) -> Vec<Violation> {
+    let started = Instant::now();
     loop {
-        let lacking = lock(&load.shared.done).lacking(required);
-        if lacking.is_empty() || began.elapsed() > SUCCEEDS_IN {
-            return lacking;
+        let violations = lock(&workload.ctx.work_stats).check_required(required);
+        if violations.is_empty() || started.elapsed() > SUCCESS_TIMEOUT {
+            return violations;
         }
-        sleep(ASK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -89,12 +99,12 @@ mod tests {
 
     #[test]
     fn work_that_never_succeeded_is_a_violation_with_its_last_failure() {
-        let mut done = Done::default();
-        done.record(Work::Flushes, Ok(2));
-        done.record(Work::Imports, Err("no data node".into()));
-        done.record(Work::Compactions, Ok(0));
-        let lacking = done.lacking(&[Work::Flushes, Work::Imports, Work::Compactions]);
-        assert!(lacking.len() == 2 && lacking[0].what.contains("no data node"), "{lacking:?}");
+        let mut done = WorkStats::default();
+        done.record(WorkKind::Flushes, Ok(2));
+        done.record(WorkKind::Imports, Err("no data node".into()));
+        done.record(WorkKind::Compactions, Ok(0));
+        let check_required = done.check_required(&[WorkKind::Flushes, WorkKind::Imports, WorkKind::Compactions]);
+        assert!(check_required.len() == 2 && check_required[0].message.contains("no data node"), "{check_required:?}");
         assert!(done.to_string().starts_with("2 flushes, 0 imports"));
     }
 }

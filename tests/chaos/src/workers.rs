@@ -1,5 +1,5 @@
-//! The checks of workers after the healing: nodes and channels settle, and the simulated logs contain everything that
-//! clients received about channels and broadcasts.
+//! The worker checks that run after healing: sessions and channel assignments converge, and the simulated WALs contain
+//! every acknowledged append and broadcast.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,153 +9,167 @@ use roost_core::pb::session::Worker;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::check::{append, broadcast};
-use crate::cluster::{Cluster, STREAMING};
+use crate::cluster::{Cluster, STREAMING_COUNT};
 use crate::history::{Checker, Violation};
-use crate::load::{Epoch, Load, lock};
 use crate::support::client::channel;
 use crate::support::sim::Sim;
 use crate::support::streaming::{Discovery, Owner};
-use crate::verify::{ALIVE_IN, ASK_EVERY, Memory};
+use crate::verify::{POLL_INTERVAL, RECOVERY_TIMEOUT, VerifyState};
+use crate::workload::{Epoch, Workload, lock};
 
-/// Waits until all nodes return the same workers, which must be the live ones, and the same assignment, which must
-/// match the streaming nodes. Then checks their logs.
-pub async fn settled(cluster: &Cluster, epoch: &Epoch, memory: &mut Memory) -> Vec<Violation> {
+/// Waits until all Roost nodes report exactly the live workers, and an assignment that matches what the streaming nodes
+/// hold. Then checks the WALs.
+pub async fn check_settled(cluster: &Cluster, epoch: &Epoch, state: &mut VerifyState) -> Vec<Violation> {
     let Some(sim) = cluster.workers() else { return Vec::new() };
-    let began = Instant::now();
-    let mut seen = String::new();
-    while let Err(why) = converged(cluster, sim).await {
-        seen = why;
-        if began.elapsed() > ALIVE_IN {
-            return vec![Checker::Liveness.found(format!("channels {ALIVE_IN:?} after healing: {seen}"))];
+    let started = Instant::now();
+    let mut last_error = String::new();
+    while let Err(reason) = check_converged(cluster, sim).await {
+        last_error = reason;
+        if started.elapsed() > RECOVERY_TIMEOUT {
+            return vec![
+                Checker::Liveness.violation(format!("channels {RECOVERY_TIMEOUT:?} after healing: {last_error}")),
+            ];
         }
-        sleep(ASK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
-    memory.slowest = memory.slowest.max(began.elapsed());
-    match logs(cluster, sim, epoch, memory).await {
-        Ok(found) => found,
-        Err(why) => vec![Checker::Liveness.found(format!("after {seen}: {why}"))],
+    state.slowest_recovery = state.slowest_recovery.max(started.elapsed());
+    match check_wals(cluster, sim, epoch, state).await {
+        Ok(violations) => violations,
+        Err(reason) => vec![Checker::Liveness.violation(format!("after {last_error}: {reason}"))],
     }
 }
 
-/// Waits until every streaming node has a channel, so that the first fault meets some.
-pub async fn spread(cluster: &Cluster) -> Option<Violation> {
-    let (sim, began) = (cluster.workers()?, Instant::now());
+/// Waits until every streaming node has a channel, so that the first fault affects some channels.
+pub async fn wait_for_channels(cluster: &Cluster) -> Option<Violation> {
+    let (sim, started) = (cluster.workers()?, Instant::now());
     loop {
         let nodes = sim.nodes().await.unwrap_or_default();
-        if nodes.iter().filter(|node| !node.channels.is_empty()).count() == STREAMING as usize {
+        if nodes.iter().filter(|node| !node.channels.is_empty()).count() == STREAMING_COUNT as usize {
             return None;
         }
-        if began.elapsed() > ALIVE_IN * 2 {
-            return Some(Checker::Liveness.found(format!("a streaming node gets no channel: {nodes:?}")));
+        if started.elapsed() > RECOVERY_TIMEOUT * 2 {
+            return Some(Checker::Liveness.violation(format!("a streaming node gets no channel: {nodes:?}")));
         }
-        sleep(ASK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Waits until the loaded collection answers a further search, and has the rows of the imports that are completed.
-pub async fn searched(cluster: &Cluster, load: &Load, memory: &mut Memory) -> Option<Violation> {
+/// Waits until another search succeeds, and the rows of all completed imports are visible.
+pub async fn check_search(cluster: &Cluster, workload: &Workload, state: &mut VerifyState) -> Option<Violation> {
     cluster.workers()?;
-    let (began, searches) = (Instant::now(), || lock(&load.shared.searches));
-    memory.searches = searches().answered;
-    while searches().answered == memory.searches {
-        if began.elapsed() > ALIVE_IN {
-            let why = &searches().failure;
-            return Some(Checker::Liveness.found(format!("no search is answered {ALIVE_IN:?} after healing: {why}")));
+    let (started, searches) = (Instant::now(), || lock(&workload.ctx.searches));
+    state.searches = searches().completed;
+    while searches().completed == state.searches {
+        if started.elapsed() > RECOVERY_TIMEOUT {
+            let reason = &searches().last_error;
+            return Some(
+                Checker::Liveness
+                    .violation(format!("no search is answered {RECOVERY_TIMEOUT:?} after healing: {reason}")),
+            );
         }
-        sleep(ASK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
-    memory.slowest = memory.slowest.max(began.elapsed());
-    let unseen = || lock(&load.shared.rows).imported().clone();
-    let due = unseen();
-    while let Some(key) = unseen().intersection(&due).next().copied() {
-        if began.elapsed() > ALIVE_IN * 2 {
-            return Some(Checker::Rows.found(format!("key {key} of a completed import is never found")));
+    state.slowest_recovery = state.slowest_recovery.max(started.elapsed());
+    let unseen = || lock(&workload.ctx.rows).imported().clone();
+    let expected = unseen();
+    while let Some(key) = unseen().intersection(&expected).next().copied() {
+        if started.elapsed() > RECOVERY_TIMEOUT * 2 {
+            return Some(Checker::Rows.violation(format!("key {key} of a completed import is never found")));
         }
-        sleep(ASK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     None
 }
 
-/// Compares the answers to clients with the logs, and the broadcasts in the logs with one another.
-async fn logs(cluster: &Cluster, sim: &Sim, epoch: &Epoch, memory: &mut Memory) -> Result<Vec<Violation>, String> {
-    let text = |status: tonic::Status| format!("roost-sim: {status}");
-    let after = memory.checked_broadcast;
-    let seen = sim.wals_after(after).await.map_err(text)?;
-    let ids = seen.wals.iter().flat_map(|wal| &wal.broadcasts).map(|part| part.broadcast_id);
-    let upto = ids.max().unwrap_or(after);
-    let began = Instant::now();
-    while let Some(id) = pending(cluster).await?.filter(|id| *id <= upto) {
-        if began.elapsed() > ALIVE_IN {
+/// Checks the acknowledged appends and broadcasts against the WALs, and the WALs against each other.
+async fn check_wals(
+    cluster: &Cluster,
+    sim: &Sim,
+    epoch: &Epoch,
+    state: &mut VerifyState,
+) -> Result<Vec<Violation>, String> {
+    let format_error = |status: tonic::Status| format!("roost-sim: {status}");
+    let after = state.checked_broadcast;
+    let initial = sim.wals_after(after).await.map_err(format_error)?;
+    let ids = initial.wals.iter().flat_map(|wal| &wal.broadcasts).map(|part| part.broadcast_id);
+    let up_to = ids.max().unwrap_or(after);
+    let started = Instant::now();
+    while let Some(id) = first_pending_broadcast(cluster).await?.filter(|id| *id <= up_to) {
+        if started.elapsed() > RECOVERY_TIMEOUT {
             return Ok(vec![
-                Checker::Liveness.found(format!("broadcast {id} is not finished {ALIVE_IN:?} after healing")),
+                Checker::Liveness
+                    .violation(format!("broadcast {id} is not finished {RECOVERY_TIMEOUT:?} after healing")),
             ]);
         }
-        sleep(ASK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
-    // All broadcasts are finished, so each part is in its log.
-    let wals = sim.wals_after(after).await.map_err(text)?;
+    // All broadcasts are finished, so each part is in its WAL.
+    let wals = sim.wals_after(after).await.map_err(format_error)?;
     let appends = std::mem::take(&mut *lock(&epoch.appends));
     let acknowledged = std::mem::take(&mut *lock(&epoch.broadcasts));
-    memory.appends += appends.len() as u64;
-    memory.broadcasts += acknowledged.len() as u64;
-    memory.checked_broadcast = upto;
-    let mut found = append::explained(&appends, &wals.wals, cluster.wal.fences());
-    found.extend(wals.violations.into_iter().map(|what| Checker::Channels.found(what)));
-    found.extend(broadcast::explained(&acknowledged, &wals.wals, after, upto));
-    let early = sim.early_deaths().await.map_err(text)?;
-    found.extend(early.into_iter().map(|what| Checker::Sessions.found(what)));
-    Ok(found)
+    state.appends += appends.len() as u64;
+    state.broadcasts += acknowledged.len() as u64;
+    state.checked_broadcast = up_to;
+    let mut violations = append::check(&appends, &wals.wals, cluster.wal.has_fencing());
+    violations.extend(wals.violations.into_iter().map(|message| Checker::Channels.violation(message)));
+    violations.extend(broadcast::check(&acknowledged, &wals.wals, after, up_to));
+    let early_deaths = sim.violations().await.map_err(format_error)?;
+    violations.extend(early_deaths.into_iter().map(|message| Checker::Sessions.violation(message)));
+    Ok(violations)
 }
 
 /// Returns the id of the first pending broadcast according to any node.
-async fn pending(cluster: &Cluster) -> Result<Option<u64>, String> {
-    let mut why = String::new();
-    for place in cluster.places() {
-        let mut operator = StreamingClient::new(channel(&cluster.addresses(place).internal));
-        match timeout(ALIVE_IN, operator.list_broadcasts(ListBroadcastsRequest::default())).await {
-            Ok(Ok(answer)) => return Ok(answer.into_inner().broadcasts.first().map(|first| first.id.unsigned_abs())),
-            Ok(Err(status)) => why = format!("place {place}: {status}"),
-            Err(_) => why = format!("place {place} does not answer"),
+async fn first_pending_broadcast(cluster: &Cluster) -> Result<Option<u64>, String> {
+    let mut last_error = String::new();
+    for slot in cluster.slots() {
+        let mut operator = StreamingClient::new(channel(&cluster.addresses(slot).internal));
+        match timeout(RECOVERY_TIMEOUT, operator.list_broadcasts(ListBroadcastsRequest::default())).await {
+            Ok(Ok(response)) => {
+                return Ok(response.into_inner().broadcasts.first().map(|first| first.id.unsigned_abs()));
+            }
+            Ok(Err(status)) => last_error = format!("place {slot}: {status}"),
+            Err(_) => last_error = format!("place {slot} does not answer"),
         }
     }
-    Err(why)
+    Err(last_error)
 }
 
-/// Revokes the operator's orders to drain workers.
+/// Cancels the worker drains that the operator requested.
 pub async fn stop_draining(cluster: &Cluster) -> Vec<Violation> {
-    let began = Instant::now();
+    let started = Instant::now();
     while cluster.workers().is_some() {
-        let mut known = None;
-        for place in cluster.places() {
-            if let Ok(workers) = cluster.sessions(place).await {
-                known = Some(workers);
+        let mut sessions = None;
+        for slot in cluster.slots() {
+            if let Ok(workers) = cluster.sessions(slot).await {
+                sessions = Some(workers);
                 break;
             }
         }
         // A node that shuts down by itself continues to drain.
         let drained = |worker: &&Worker| worker.draining;
-        let drained = known.as_ref().map(|workers| workers.iter().filter(drained).map(|worker| worker.server_id));
+        let drained = sessions.as_ref().map(|workers| workers.iter().filter(drained).map(|worker| worker.server_id));
         match drained.map(Iterator::collect::<Vec<i64>>) {
             Some(ids) if ids.is_empty() => break,
             Some(ids) => {
                 for id in ids {
-                    cluster.drain(id, false).await;
+                    cluster.set_draining(id, false).await;
                 }
             }
             None => {}
         }
-        if began.elapsed() > ALIVE_IN {
+        if started.elapsed() > RECOVERY_TIMEOUT {
             return vec![
-                Checker::Liveness.found(format!("workers are still draining {ALIVE_IN:?} after healing: {known:?}")),
+                Checker::Liveness
+                    .violation(format!("workers are still draining {RECOVERY_TIMEOUT:?} after healing: {sessions:?}")),
             ];
         }
-        sleep(ASK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     Vec::new()
 }
 
 /// Returns the reason if the cluster has not converged.
-async fn converged(cluster: &Cluster, sim: &Sim) -> Result<(), String> {
+async fn check_converged(cluster: &Cluster, sim: &Sim) -> Result<(), String> {
     let mut nodes = sim.nodes().await.map_err(|status| status.to_string())?;
     nodes.iter_mut().for_each(|node| node.address = cluster.registered_address(node));
     let live: BTreeSet<(i64, String)> = nodes.iter().map(|node| (node.server_id, node.address.clone())).collect();
@@ -168,17 +182,17 @@ async fn converged(cluster: &Cluster, sim: &Sim) -> Result<(), String> {
             }
         }
     }
-    for place in cluster.places() {
-        let assignment = Discovery::once(&cluster.addresses(place).internal).await;
-        let assignment = assignment.map_err(|status| format!("place {place}: {status}"))?;
+    for slot in cluster.slots() {
+        let assignment = Discovery::fetch(&cluster.addresses(slot).internal).await;
+        let assignment = assignment.map_err(|status| format!("place {slot}: {status}"))?;
         if assignment.owners.is_empty() || assignment.owners != held {
-            return Err(format!("place {place} returns {assignment:?}, but the nodes have {held:?}"));
+            return Err(format!("place {slot} returns {assignment:?}, but the nodes have {held:?}"));
         }
-        let workers = cluster.sessions(place).await.map_err(|status| format!("place {place}: {status}"))?;
+        let workers = cluster.sessions(slot).await.map_err(|status| format!("place {slot}: {status}"))?;
         let workers: BTreeSet<(i64, String)> =
             workers.into_iter().map(|worker| (worker.server_id, worker.address)).collect();
         if workers != live {
-            return Err(format!("place {place} returns the workers {workers:?}, but these are live: {live:?}"));
+            return Err(format!("place {slot} returns the workers {workers:?}, but these are live: {live:?}"));
         }
     }
     Ok(())

@@ -1,5 +1,5 @@
-//! Acknowledges the broadcasts that a node reads in a WAL. As in Milvus, the node repeats the call after any error, and
-//! reads no further meanwhile.
+//! Acknowledges the broadcasts that a node reads from a WAL. As in Milvus, the node retries after any error, and stops
+//! reading until the acknowledgement succeeds.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -10,30 +10,29 @@ use roost_core::pb::streaming::BroadcastAckRequest;
 use roost_core::pb::streaming::streaming_coord_broadcast_service_client::StreamingCoordBroadcastServiceClient;
 use roost_core::process::backoff::Backoff;
 
-/// The client for acknowledgements.
-pub struct Acks {
+pub struct BroadcastAcker {
     endpoints: Vec<String>,
     peers: Peers,
-    /// The endpoint that answered last.
-    asked: AtomicUsize,
+    /// The endpoint that responded last.
+    endpoint_index: AtomicUsize,
 }
 
-impl Acks {
-    /// `endpoints` are internal listeners of the coordinator's nodes.
+impl BroadcastAcker {
+    /// `endpoints` are the internal addresses of the Roost nodes.
     pub fn new(endpoints: Vec<String>, secret: Option<&str>) -> Self {
-        Acks { endpoints, peers: Peers::new(secret), asked: AtomicUsize::new(0) }
+        BroadcastAcker { endpoints, peers: Peers::new(secret), endpoint_index: AtomicUsize::new(0) }
     }
 
-    /// Returns when the coordinator has accepted it.
+    /// Retries until the coordinator accepts the acknowledgement.
     pub async fn acknowledge(&self, message: &ImmutableMessage) {
         let mut backoff = Backoff::new(limits::RETRY_MIN, limits::RETRY_MAX);
         loop {
-            let turn = self.asked.load(Ordering::Relaxed);
-            let Some(endpoint) = self.endpoints.get(turn % self.endpoints.len().max(1)) else { return };
-            let Err(why) = acknowledge(&self.peers, endpoint, message).await else { return };
-            tracing::debug!(endpoint, why, "cannot acknowledge a part of a broadcast");
-            self.asked.store(turn.wrapping_add(1), Ordering::Relaxed);
-            tokio::time::sleep(backoff.pause()).await;
+            let index = self.endpoint_index.load(Ordering::Relaxed);
+            let Some(endpoint) = self.endpoints.get(index % self.endpoints.len().max(1)) else { return };
+            let Err(reason) = acknowledge(&self.peers, endpoint, message).await else { return };
+            tracing::debug!(endpoint, reason, "cannot acknowledge a part of a broadcast");
+            self.endpoint_index.store(index.wrapping_add(1), Ordering::Relaxed);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 }
@@ -42,7 +41,7 @@ async fn acknowledge(peers: &Peers, endpoint: &str, message: &ImmutableMessage) 
     let channel = peers.channel(endpoint).map_err(|error| error.to_string())?;
     let mut client = StreamingCoordBroadcastServiceClient::new(peers.authenticated(channel));
     let request = BroadcastAckRequest { message: Some(message.clone()), ..BroadcastAckRequest::default() };
-    match tokio::time::timeout(limits::CALL_WAIT, client.ack(request)).await {
+    match tokio::time::timeout(limits::CALL_TIMEOUT, client.ack(request)).await {
         Err(_) => Err("no answer in time".to_owned()),
         Ok(Ok(_)) => Ok(()),
         Ok(Err(status)) => Err(status.to_string()),

@@ -1,15 +1,15 @@
-//! The analyzers that a node of Milvus 2.6.20 can create, as far as their names decide. Roost's own list is not used,
-//! so that tests notice an error in it.
+//! Validates analyzers as a Milvus 2.6.20 node does, but only by the names of their parts. Roost's own list of names is
+//! deliberately not used, so that tests catch errors in that list.
 
 use roost_core::pb::query::AnalyzerInfo;
 use serde_json::Value;
 
-/// Returns the reason with which a node refuses the first invalid analyzer.
-pub fn refusal(infos: &[AnalyzerInfo]) -> Option<String> {
+/// Returns the error message for the first invalid analyzer.
+pub fn first_error(infos: &[AnalyzerInfo]) -> Option<String> {
     infos.iter().find_map(|info| {
-        let why = check(&info.params).err()?;
+        let reason = check(&info.params).err()?;
         let name = if info.name.is_empty() { String::new() } else { format!(", name: {}", info.name) };
-        Some(format!("validate analyzer failed for field: {}{name}, error: {why}", info.field))
+        Some(format!("validate analyzer failed for field: {}{name}, error: {reason}", info.field))
     })
 }
 
@@ -50,10 +50,10 @@ fn check_tokenizer(tokenizer: &Value) -> Result<(), String> {
 
 fn check_filter(filter: &Value) -> Result<(), String> {
     if let Some(name) = filter.as_str() {
-        let known = ["lowercase", "asciifolding", "alphanumonly", "cncharonly", "cnalphanumonly", "removepunct"];
-        return if known.contains(&name) { Ok(()) } else { Err(format!("filter not found :{name}")) };
+        let built_in = ["lowercase", "asciifolding", "alphanumonly", "cncharonly", "cnalphanumonly", "removepunct"];
+        return if built_in.contains(&name) { Ok(()) } else { Err(format!("filter not found :{name}")) };
     }
-    let (name, needed) = match filter["type"].as_str().ok_or("no type field in filter params")? {
+    let (name, required) = match filter["type"].as_str().ok_or("no type field in filter params")? {
         name @ "length" => (name, "max"),
         name @ "stop" => (name, "stop_words"),
         name @ "decompounder" => (name, "word_list"),
@@ -62,8 +62,8 @@ fn check_filter(filter: &Value) -> Result<(), String> {
         name => return Err(format!("unsupport filter type: {name}")),
     };
     filter
-        .get(needed)
-        .or(filter.get(format!("{needed}_file")))
+        .get(required)
+        .or(filter.get(format!("{required}_file")))
         .map(drop)
-        .ok_or_else(|| format!("the filter {name} needs {needed}"))
+        .ok_or_else(|| format!("the filter {name} needs {required}"))
 }

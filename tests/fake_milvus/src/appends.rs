@@ -1,5 +1,5 @@
-//! The appends that a slow log has not finished. A node of Milvus makes those of a stream at the same time, so they
-//! share a sync of the log. Only a message that changes a shard locks its vchannel until the log has it.
+//! Simulates the append latency of a slow WAL. A Milvus node runs the appends of a stream concurrently, so they share
+//! one WAL sync. Only a message that changes a shard locks its vchannel until the message is written.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use super::message;
 /// The unfinished appends of one stream.
 #[derive(Default)]
 pub struct PendingAppends {
-    /// By their end, then in the order of their arrival.
+    /// Ordered by completion time, then by arrival.
     queue: BTreeMap<(Instant, u64), ProduceMessageRequest>,
-    arrived: u64,
-    /// The end of the last append to each vchannel.
+    sequence: u64,
+    /// The completion time of the last append to each vchannel.
     busy_until: BTreeMap<String, Instant>,
 }
 
@@ -29,26 +29,26 @@ fn locks_vchannel(kind: MessageType) -> bool {
 }
 
 impl PendingAppends {
-    pub fn push(&mut self, request: ProduceMessageRequest, takes: Duration) {
+    pub fn push(&mut self, request: ProduceMessageRequest, latency: Duration) {
         let now = Instant::now();
         let properties = request.message.as_ref().map(|message| &message.properties);
         let vchannel = properties.and_then(message::vchannel).unwrap_or_default();
         let busy_until = self.busy_until.entry(vchannel.to_owned()).or_insert(now);
         *busy_until = match properties.and_then(message::kind).is_some_and(locks_vchannel) {
-            true => now.max(*busy_until) + takes,
-            false => (now + takes).max(*busy_until),
+            true => now.max(*busy_until) + latency,
+            false => (now + latency).max(*busy_until),
         };
-        self.arrived += 1;
-        self.queue.insert((*busy_until, self.arrived), request);
+        self.sequence += 1;
+        self.queue.insert((*busy_until, self.sequence), request);
     }
 
-    /// Waits for the next append that ends. Returns `None` if there is none.
+    /// Waits for the next append to complete. Returns `None` if no append is pending.
     pub async fn next(&mut self) -> Option<ProduceMessageRequest> {
         let Some(((end, _), _)) = self.queue.first_key_value() else {
             self.busy_until.clear();
             return None;
         };
-        // The timer would add a millisecond to a log that is not slow.
+        // Skip the timer if there is no latency to simulate, because it would add a millisecond.
         if *end > Instant::now() {
             tokio::time::sleep_until(*end).await;
         }

@@ -10,7 +10,7 @@ use crate::limits;
 use roost_core::pb::sim;
 
 /// How many nodes of one kind one process may simulate.
-const NODES: RangeInclusive<i64> = 0..=limits::NODES_MAX as i64;
+const NODE_COUNT_RANGE: RangeInclusive<i64> = 0..=limits::NODES_MAX as i64;
 
 /// Simulates Milvus' nodes for a Roost cluster, and breaks them.
 #[derive(Debug, Parser)]
@@ -23,16 +23,16 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Simulates nodes until SIGTERM or SIGINT
-    Run(Box<Run>),
+    Run(Box<RunArgs>),
     /// Lists the nodes and what they serve
     Nodes {
         #[command(flatten)]
-        control: At,
+        control: ControlArgs,
     },
     /// Lists the logs: who appended how much under which term
     Wals {
         #[command(flatten)]
-        control: At,
+        control: ControlArgs,
         /// Only this pchannel
         #[arg(default_value = "")]
         pchannel: String,
@@ -40,7 +40,7 @@ pub enum Command {
     /// Switches one node
     Switch {
         #[command(flatten)]
-        control: At,
+        control: ControlArgs,
         /// Its number, from 1
         number: u32,
         power: Option<Power>,
@@ -50,13 +50,13 @@ pub enum Command {
         #[command(flatten)]
         knobs: Knobs,
         #[command(flatten)]
-        reports: Reports,
+        reports: MetricsArgs,
     },
 }
 
 /// Where the simulation is controlled.
 #[derive(Clone, Debug, Args)]
-pub struct At {
+pub struct ControlArgs {
     #[arg(long, value_name = "HOST:PORT", env = "ROOST_SIM_CONTROL", default_value = "127.0.0.1:22199")]
     pub control: String,
 }
@@ -131,7 +131,7 @@ impl From<Knobs> for sim::Knobs {
 
 /// What the node answers to GetMetrics; whatever is not named is nothing again.
 #[derive(Clone, Debug, Default, Args)]
-pub struct Reports {
+pub struct MetricsArgs {
     /// How much of its memory is used
     #[arg(long, value_name = "PERCENT", default_value_t, value_parser = clap::value_parser!(u32).range(..=100))]
     pub memory: u32,
@@ -149,15 +149,15 @@ pub struct Reports {
     pub error: String,
 }
 
-impl From<Reports> for sim::Metrics {
-    fn from(reports: Reports) -> Self {
-        let Reports { memory, growing, late, collections, error } = reports;
+impl From<MetricsArgs> for sim::Metrics {
+    fn from(args: MetricsArgs) -> Self {
+        let MetricsArgs { memory, growing, late, collections, error } = args;
         sim::Metrics { memory_percent: memory, growing_percent: growing, late_ms: late, collections, error }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Register {
+pub enum RegisterMode {
     /// By Roost's session API
     Session,
     /// In Milvus' own way, by the etcd API
@@ -167,18 +167,18 @@ pub enum Register {
 }
 
 #[derive(Debug, Args)]
-pub struct Run {
+pub struct RunArgs {
     /// How many streaming nodes; their numbers come first
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(NODES))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(NODE_COUNT_RANGE))]
     pub nodes: u32,
     /// How many query nodes; their numbers come next
-    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(NODES))]
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(NODE_COUNT_RANGE))]
     pub query_nodes: u32,
     /// How many data nodes; their numbers come after those
-    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(NODES))]
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(NODE_COUNT_RANGE))]
     pub data_nodes: u32,
     /// How many proxies; they serve clients' calls about rows
-    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(NODES))]
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(NODE_COUNT_RANGE))]
     pub proxies: u32,
     /// The port of the first proxy, the others follow; 0 assigns ports as for other nodes
     #[arg(long, value_name = "PORT", default_value_t)]
@@ -191,7 +191,7 @@ pub struct Run {
     pub secret: Option<String>,
     /// How the nodes register
     #[arg(long, default_value = "session")]
-    pub register: Register,
+    pub register: RegisterMode,
     /// A client address of the coordinator, for nodes that register by the etcd API; repeatable
     #[arg(long = "etcd-endpoint", value_name = "HOST:PORT", default_value = "127.0.0.1:19530")]
     pub etcd_endpoints: Vec<String>,
@@ -225,10 +225,10 @@ pub struct Run {
     #[arg(long, value_name = "VERSION", default_value = roost_core::MILVUS_VERSION)]
     pub milvus_version: String,
     /// Another version for the node with this number; repeatable
-    #[arg(long = "node-version", value_name = "NUMBER=VERSION", value_parser = node_version)]
+    #[arg(long = "node-version", value_name = "NUMBER=VERSION", value_parser = parse_node_version)]
     pub node_versions: Vec<(u32, String)>,
     /// KEY=VALUE, of all nodes; repeatable
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
     pub labels: Vec<(String, String)>,
     /// Of each node, in thousandths
     #[arg(long, default_value_t = 4000)]
@@ -250,12 +250,12 @@ pub struct Run {
     pub log_level: String,
 }
 
-fn label(text: &str) -> Result<(String, String), String> {
+fn parse_label(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("a label is KEY=VALUE")?;
     Ok((key.to_owned(), value.to_owned()))
 }
 
-fn node_version(text: &str) -> Result<(u32, String), String> {
+fn parse_node_version(text: &str) -> Result<(u32, String), String> {
     let parsed = text.split_once('=').and_then(|(number, version)| Some((number.parse().ok()?, version.to_owned())));
     parsed.ok_or_else(|| "a node's version is NUMBER=VERSION".to_owned())
 }

@@ -1,5 +1,5 @@
-//! The pchannels of one life of a node, each with the term under which it has it. Milvus' rules: a higher term wins,
-//! within a term what was taken away does not come back, and whatever is older than that is ignored.
+//! Tracks the pchannels assigned to one incarnation of a streaming node. Milvus' rules apply: a higher term wins, a
+//! removed pchannel cannot be reassigned in the same term, and requests with older terms are ignored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,45 +7,45 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::wal::{Refused, Wal, Wals};
+use super::wal::{Wal, WalError, Wals};
 use crate::limits;
 use roost_core::pb::streaming::{PChannelAccessMode, PChannelInfo, StreamingCode};
 
 /// The pchannels that a streaming node serves or has served under one server id.
 #[derive(Debug)]
-pub struct Channels {
+pub struct ChannelManager {
     server_id: i64,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// The node crashed, or knows that it was declared dead: nothing is done for it any more.
-    ended: bool,
-    by_name: BTreeMap<String, Lifetime>,
+    /// Set once the node crashes or learns that its session expired. All later requests fail.
+    closed: bool,
+    by_name: BTreeMap<String, Assignment>,
 }
 
 #[derive(Debug)]
-struct Lifetime {
+struct Assignment {
     term: i64,
-    /// Present while it is served.
-    open: Option<Arc<Open>>,
+    /// `None` once the pchannel is removed.
+    open: Option<Arc<OpenChannel>>,
 }
 
-/// A pchannel that is served.
+/// A pchannel that a node has opened under one term.
 #[derive(Debug)]
-pub struct Open {
+pub struct OpenChannel {
     pub info: PChannelInfo,
     pub server_id: i64,
     pub wal: Arc<Wal>,
-    served: watch::Sender<bool>,
+    serving: watch::Sender<bool>,
 }
 
-impl Open {
-    /// Ends when the node does not have it any more.
+impl OpenChannel {
+    /// Waits until the node stops serving the pchannel.
     pub async fn closed(&self) {
         // The sender lives as long as `self`.
-        let _ = self.served.subscribe().wait_for(|served| !*served).await;
+        let _ = self.serving.subscribe().wait_for(|serving| !*serving).await;
     }
 
     pub fn is_read_only(&self) -> bool {
@@ -53,49 +53,50 @@ impl Open {
     }
 
     fn close(&self) {
-        self.served.send_replace(false);
+        self.serving.send_replace(false);
     }
 }
 
-impl Channels {
+impl ChannelManager {
     pub fn new(server_id: i64) -> Self {
-        Channels { server_id, state: Mutex::default() }
+        ChannelManager { server_id, state: Mutex::default() }
     }
 
     pub fn server_id(&self) -> i64 {
         self.server_id
     }
 
-    /// Takes the pchannel over.
-    pub fn assign(&self, wals: &Wals, info: &PChannelInfo) -> Result<(), Refused> {
-        check(info)?;
-        let mut state = self.running()?;
+    /// Opens the pchannel under a new term, and closes it under the previous term.
+    pub fn assign(&self, wals: &Wals, info: &PChannelInfo) -> Result<(), WalError> {
+        validate(info)?;
+        let mut state = self.lock_if_open()?;
         if let Some(last) = state.by_name.get(&info.name)
             && last.term >= info.term
         {
-            return Err(ignored(info, last));
+            return Err(stale_term_error(info, last));
         }
         if state.by_name.len() >= limits::WALS_MAX && !state.by_name.contains_key(&info.name) {
-            return Err(Refused::new(StreamingCode::ResourceAcquired, "the simulated node has too many pchannels"));
+            return Err(WalError::new(StreamingCode::ResourceAcquired, "the simulated node has too many pchannels"));
         }
         let read_only = info.access_mode == PChannelAccessMode::PchannelAccessReadonly as i32;
         let wal = if read_only { wals.get(&info.name) } else { wals.open(&info.name, info.term, self.server_id) }?;
-        let open = Open { info: info.clone(), server_id: self.server_id, wal, served: watch::Sender::new(true) };
-        let lifetime = Lifetime { term: info.term, open: Some(Arc::new(open)) };
-        if let Some(Lifetime { open: Some(before), .. }) = state.by_name.insert(info.name.clone(), lifetime) {
-            before.close();
+        let open =
+            OpenChannel { info: info.clone(), server_id: self.server_id, wal, serving: watch::Sender::new(true) };
+        let assignment = Assignment { term: info.term, open: Some(Arc::new(open)) };
+        if let Some(Assignment { open: Some(previous), .. }) = state.by_name.insert(info.name.clone(), assignment) {
+            previous.close();
         }
         Ok(())
     }
 
-    /// Gives the pchannel up.
-    pub fn remove(&self, info: &PChannelInfo) -> Result<(), Refused> {
-        check(info)?;
-        let mut state = self.running()?;
-        let known = state.by_name.len();
+    /// Closes the pchannel, and remembers the term so that a late assignment is ignored.
+    pub fn remove(&self, info: &PChannelInfo) -> Result<(), WalError> {
+        validate(info)?;
+        let mut state = self.lock_if_open()?;
+        let count = state.by_name.len();
         match state.by_name.get_mut(&info.name) {
             Some(last) if last.term > info.term || last.term == info.term && last.open.is_none() => {
-                return Err(ignored(info, last));
+                return Err(stale_term_error(info, last));
             }
             Some(last) => {
                 last.term = info.term;
@@ -103,66 +104,66 @@ impl Channels {
                     open.close();
                 }
             }
-            None if known < limits::WALS_MAX => {
-                state.by_name.insert(info.name.clone(), Lifetime { term: info.term, open: None });
+            None if count < limits::WALS_MAX => {
+                state.by_name.insert(info.name.clone(), Assignment { term: info.term, open: None });
             }
-            // It would only keep a late assignment of this very term away.
+            // The map is full. The entry would only guard against a late assignment in the same term.
             None => {}
         }
         Ok(())
     }
 
-    /// The pchannel, if it is served under this very term.
-    pub fn get(&self, info: &PChannelInfo) -> Result<Arc<Open>, Refused> {
-        let state = self.running()?;
-        let open = state.by_name.get(&info.name).and_then(|lifetime| lifetime.open.clone());
+    /// Returns the pchannel if it is open under exactly this term.
+    pub fn get(&self, info: &PChannelInfo) -> Result<Arc<OpenChannel>, WalError> {
+        let state = self.lock_if_open()?;
+        let open = state.by_name.get(&info.name).and_then(|assignment| assignment.open.clone());
         let name = &info.name;
         match open {
-            None => Err(Refused::new(StreamingCode::ChannelNotExist, format!("{name} is not here"))),
+            None => Err(WalError::new(StreamingCode::ChannelNotExist, format!("{name} is not here"))),
             Some(open) if open.info.term != info.term => {
                 let cause = format!("{name} is here under term {} and not {}", open.info.term, info.term);
-                Err(Refused::new(StreamingCode::UnmatchedChannelTerm, cause))
+                Err(WalError::new(StreamingCode::UnmatchedChannelTerm, cause))
             }
             Some(open) => Ok(open),
         }
     }
 
-    /// What is served, sorted by name.
+    /// Returns the open pchannels, sorted by name.
     pub fn served(&self) -> Vec<PChannelInfo> {
         let state = self.state.lock();
-        state.by_name.values().filter_map(|lifetime| Some(lifetime.open.as_ref()?.info.clone())).collect()
+        state.by_name.values().filter_map(|assignment| Some(assignment.open.as_ref()?.info.clone())).collect()
     }
 
-    /// Forgets everything, for good.
-    pub fn end(&self) {
+    /// Closes all pchannels and rejects all later requests.
+    pub fn close(&self) {
         let mut state = self.state.lock();
-        state.ended = true;
+        state.closed = true;
         std::mem::take(&mut state.by_name)
             .into_values()
-            .filter_map(|lifetime| lifetime.open)
+            .filter_map(|assignment| assignment.open)
             .for_each(|open| open.close());
     }
 
-    fn running(&self) -> Result<parking_lot::MutexGuard<'_, State>, Refused> {
+    fn lock_if_open(&self) -> Result<parking_lot::MutexGuard<'_, State>, WalError> {
         let state = self.state.lock();
-        if state.ended {
-            return Err(Refused::new(StreamingCode::OnShutdown, "this life of the node is over"));
+        if state.closed {
+            return Err(WalError::new(StreamingCode::OnShutdown, "this life of the node is over"));
         }
         Ok(state)
     }
 }
 
-fn check(info: &PChannelInfo) -> Result<(), Refused> {
+fn validate(info: &PChannelInfo) -> Result<(), WalError> {
     if info.name.is_empty() || info.name.len() > limits::NAME_BYTES_MAX || info.term <= 0 {
-        return Err(Refused::new(StreamingCode::InvaildArgument, "a pchannel has a name, and a term above 0"));
+        return Err(WalError::new(StreamingCode::InvaildArgument, "a pchannel has a name, and a term above 0"));
     }
     Ok(())
 }
 
-fn ignored(info: &PChannelInfo, last: &Lifetime) -> Refused {
-    let now = if last.open.is_some() { "here" } else { "gone" };
-    let cause = format!("{} is {now} since term {}: term {} is too late", info.name, last.term, info.term);
-    Refused::new(StreamingCode::IgnoredOperation, cause)
+fn stale_term_error(info: &PChannelInfo, last: &Assignment) -> WalError {
+    let presence = if last.open.is_some() { "here" } else { "gone" };
+    let cause = format!("{} is {presence} since term {}: term {} is too late", info.name, last.term, info.term);
+    WalError::new(StreamingCode::IgnoredOperation, cause)
 }
 
 #[cfg(test)]
@@ -174,8 +175,8 @@ mod tests {
     }
 
     #[test]
-    fn a_higher_term_wins_and_what_is_older_is_ignored() {
-        let (wals, channels) = (Wals::new(true), Channels::new(7));
+    fn higher_term_wins_and_older_terms_are_ignored() {
+        let (wals, channels) = (Wals::new(true), ChannelManager::new(7));
         channels.assign(&wals, &info(2)).unwrap();
         assert_eq!(channels.assign(&wals, &info(2)).unwrap_err().code, StreamingCode::IgnoredOperation);
         assert_eq!(channels.assign(&wals, &info(1)).unwrap_err().code, StreamingCode::IgnoredOperation);
@@ -187,36 +188,36 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_away_does_not_come_back_under_the_same_term() {
-        let (wals, channels) = (Wals::new(true), Channels::new(7));
+    fn removed_channel_is_not_reassigned_in_the_same_term() {
+        let (wals, channels) = (Wals::new(true), ChannelManager::new(7));
         channels.assign(&wals, &info(2)).unwrap();
         channels.remove(&info(2)).unwrap();
         assert_eq!(channels.remove(&info(2)).unwrap_err().code, StreamingCode::IgnoredOperation);
         assert_eq!(channels.assign(&wals, &info(2)).unwrap_err().code, StreamingCode::IgnoredOperation);
         assert_eq!(channels.get(&info(2)).unwrap_err().code, StreamingCode::ChannelNotExist);
         channels.assign(&wals, &info(3)).unwrap();
-        // Of one that never came.
+        // Remove a pchannel that was never assigned.
         let other = PChannelInfo { name: "dml_1".into(), ..info(4) };
         channels.remove(&other).unwrap();
         assert_eq!(channels.assign(&wals, &other).unwrap_err().code, StreamingCode::IgnoredOperation);
     }
 
     #[tokio::test]
-    async fn whoever_uses_a_channel_hears_that_it_is_gone() {
-        let (wals, channels) = (Wals::new(true), Channels::new(7));
+    async fn closing_a_channel_notifies_its_users() {
+        let (wals, channels) = (Wals::new(true), ChannelManager::new(7));
         channels.assign(&wals, &info(2)).unwrap();
         let first = channels.get(&info(2)).unwrap();
         channels.assign(&wals, &info(3)).unwrap();
         first.closed().await;
         let second = channels.get(&info(3)).unwrap();
-        channels.end();
+        channels.close();
         second.closed().await;
         assert_eq!(channels.assign(&wals, &info(4)).unwrap_err().code, StreamingCode::OnShutdown);
     }
 
     #[test]
-    fn a_reader_fences_nobody() {
-        let (wals, reader, writer) = (Wals::new(true), Channels::new(7), Channels::new(8));
+    fn read_only_assignment_does_not_fence() {
+        let (wals, reader, writer) = (Wals::new(true), ChannelManager::new(7), ChannelManager::new(8));
         writer.assign(&wals, &info(2)).unwrap();
         let mode = PChannelAccessMode::PchannelAccessReadonly as i32;
         reader.assign(&wals, &PChannelInfo { access_mode: mode, ..info(3) }).unwrap();
@@ -225,8 +226,8 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
-        let (wals, channels) = (Wals::new(true), Channels::new(7));
+    fn invalid_requests_are_rejected() {
+        let (wals, channels) = (Wals::new(true), ChannelManager::new(7));
         for wrong in [info(0), info(-1), PChannelInfo { name: String::new(), ..info(1) }] {
             assert_eq!(channels.assign(&wals, &wrong).unwrap_err().code, StreamingCode::InvaildArgument);
             assert_eq!(channels.remove(&wrong).unwrap_err().code, StreamingCode::InvaildArgument);

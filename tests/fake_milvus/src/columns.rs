@@ -10,7 +10,7 @@ use roost_core::pb::schema::vector_field::Data as Vectors;
 use roost_core::pb::schema::{ArrayArray, DataType, FieldData, FieldSchema, ScalarField, ValueField, VectorField};
 
 /// Creates an empty column for a field; `None` if its type is not supported.
-pub fn empty(schema: &FieldSchema) -> Option<FieldData> {
+pub fn empty_column(schema: &FieldSchema) -> Option<FieldData> {
     let dim = parameter(&schema.type_params, "dim").and_then(|dim| dim.parse().ok()).unwrap_or_default();
     let scalars = |data| Some(Field::Scalars(ScalarField { data: Some(data) }));
     let vectors = |data| Some(Field::Vectors(VectorField { dim, data: Some(data) }));
@@ -43,14 +43,13 @@ pub fn empty(schema: &FieldSchema) -> Option<FieldData> {
     })
 }
 
-/// Returns the value of a parameter.
 pub fn parameter<'p>(parameters: &'p [KeyValuePair], key: &str) -> Option<&'p str> {
     parameters.iter().find(|pair| pair.key == key).map(|pair| pair.value.as_str())
 }
 
 /// Appends the value at `index`. Returns false if the types differ or there is no such value.
 #[must_use]
-pub fn copy(to: &mut FieldData, from: &FieldData, index: usize) -> bool {
+pub fn copy_value(to: &mut FieldData, from: &FieldData, index: usize) -> bool {
     match (&mut to.field, &from.field) {
         (Some(Field::Scalars(to)), Some(Field::Scalars(from))) => copy_scalar(to, from, index),
         (Some(Field::Vectors(to)), Some(Field::Vectors(from))) => copy_vector(to, from, index),
@@ -60,14 +59,18 @@ pub fn copy(to: &mut FieldData, from: &FieldData, index: usize) -> bool {
 
 fn copy_scalar(to: &mut ScalarField, from: &ScalarField, index: usize) -> bool {
     match (&mut to.data, &from.data) {
-        (Some(Scalars::BoolData(to)), Some(Scalars::BoolData(from))) => part(&mut to.data, &from.data, index, 1),
-        (Some(Scalars::IntData(to)), Some(Scalars::IntData(from))) => part(&mut to.data, &from.data, index, 1),
-        (Some(Scalars::LongData(to)), Some(Scalars::LongData(from))) => part(&mut to.data, &from.data, index, 1),
-        (Some(Scalars::FloatData(to)), Some(Scalars::FloatData(from))) => part(&mut to.data, &from.data, index, 1),
-        (Some(Scalars::DoubleData(to)), Some(Scalars::DoubleData(from))) => part(&mut to.data, &from.data, index, 1),
-        (Some(Scalars::StringData(to)), Some(Scalars::StringData(from))) => part(&mut to.data, &from.data, index, 1),
-        (Some(Scalars::JsonData(to)), Some(Scalars::JsonData(from))) => part(&mut to.data, &from.data, index, 1),
-        (Some(Scalars::ArrayData(to)), Some(Scalars::ArrayData(from))) => part(&mut to.data, &from.data, index, 1),
+        (Some(Scalars::BoolData(to)), Some(Scalars::BoolData(from))) => copy_cell(&mut to.data, &from.data, index, 1),
+        (Some(Scalars::IntData(to)), Some(Scalars::IntData(from))) => copy_cell(&mut to.data, &from.data, index, 1),
+        (Some(Scalars::LongData(to)), Some(Scalars::LongData(from))) => copy_cell(&mut to.data, &from.data, index, 1),
+        (Some(Scalars::FloatData(to)), Some(Scalars::FloatData(from))) => copy_cell(&mut to.data, &from.data, index, 1),
+        (Some(Scalars::DoubleData(to)), Some(Scalars::DoubleData(from))) => {
+            copy_cell(&mut to.data, &from.data, index, 1)
+        }
+        (Some(Scalars::StringData(to)), Some(Scalars::StringData(from))) => {
+            copy_cell(&mut to.data, &from.data, index, 1)
+        }
+        (Some(Scalars::JsonData(to)), Some(Scalars::JsonData(from))) => copy_cell(&mut to.data, &from.data, index, 1),
+        (Some(Scalars::ArrayData(to)), Some(Scalars::ArrayData(from))) => copy_cell(&mut to.data, &from.data, index, 1),
         _ => false,
     }
 }
@@ -75,32 +78,32 @@ fn copy_scalar(to: &mut ScalarField, from: &ScalarField, index: usize) -> bool {
 fn copy_vector(to: &mut VectorField, from: &VectorField, index: usize) -> bool {
     if let (Some(Vectors::SparseFloatVector(to)), Some(Vectors::SparseFloatVector(from))) = (&mut to.data, &from.data) {
         to.dim = to.dim.max(from.dim);
-        return part(&mut to.contents, &from.contents, index, 1);
+        return copy_cell(&mut to.contents, &from.contents, index, 1);
     }
     let dim = usize::try_from(from.dim).unwrap_or_default();
     to.dim == from.dim
         && match (&mut to.data, &from.data) {
             (Some(Vectors::FloatVector(to)), Some(Vectors::FloatVector(from))) => {
-                part(&mut to.data, &from.data, index, dim)
+                copy_cell(&mut to.data, &from.data, index, dim)
             }
-            (Some(Vectors::BinaryVector(to)), Some(Vectors::BinaryVector(from))) => part(to, from, index, dim / 8),
+            (Some(Vectors::BinaryVector(to)), Some(Vectors::BinaryVector(from))) => copy_cell(to, from, index, dim / 8),
             (Some(Vectors::Float16Vector(to)), Some(Vectors::Float16Vector(from)))
             | (Some(Vectors::Bfloat16Vector(to)), Some(Vectors::Bfloat16Vector(from))) => {
-                part(to, from, index, dim * 2)
+                copy_cell(to, from, index, dim * 2)
             }
-            (Some(Vectors::Int8Vector(to)), Some(Vectors::Int8Vector(from))) => part(to, from, index, dim),
+            (Some(Vectors::Int8Vector(to)), Some(Vectors::Int8Vector(from))) => copy_cell(to, from, index, dim),
             _ => false,
         }
 }
 
-fn part<T: Clone>(to: &mut Vec<T>, from: &[T], index: usize, width: usize) -> bool {
+fn copy_cell<T: Clone>(to: &mut Vec<T>, from: &[T], index: usize, width: usize) -> bool {
     let cell = from.get(index * width..(index + 1) * width).filter(|cell| !cell.is_empty());
     cell.inspect(|cell| to.extend_from_slice(cell)).is_some()
 }
 
 /// Appends the placeholder of a null. Returns false for vectors, which cannot be null here.
 #[must_use]
-pub fn fill(to: &mut FieldData) -> bool {
+pub fn push_null(to: &mut FieldData) -> bool {
     let Some(Field::Scalars(ScalarField { data: Some(data) })) = &mut to.field else { return false };
     match data {
         Scalars::BoolData(to) => to.data.push(false),
@@ -118,7 +121,7 @@ pub fn fill(to: &mut FieldData) -> bool {
 
 /// Appends a default value. Returns false if the types differ.
 #[must_use]
-pub fn add(to: &mut FieldData, value: &ValueField) -> bool {
+pub fn push_default(to: &mut FieldData, value: &ValueField) -> bool {
     let Some(Field::Scalars(ScalarField { data: Some(data) })) = &mut to.field else { return false };
     match (data, &value.data) {
         (Scalars::BoolData(to), Some(Value::BoolData(value))) => to.data.push(*value),
@@ -133,35 +136,35 @@ pub fn add(to: &mut FieldData, value: &ValueField) -> bool {
     true
 }
 
-/// Returns the value at `index` as JSON, which has a form for all scalars. A vector counts as null.
-pub fn value(column: &FieldData, index: usize) -> Json {
+/// Returns the value at `index` as JSON, which can represent every scalar type. Returns null for a vector.
+pub fn value_at(column: &FieldData, index: usize) -> Json {
     match &column.field {
         Some(Field::Scalars(scalars)) if column.valid_data.get(index) != Some(&false) => {
-            item(scalars, index).unwrap_or_default()
+            scalar_at(scalars, index).unwrap_or_default()
         }
         _ => Json::Null,
     }
 }
 
-fn item(scalars: &ScalarField, index: usize) -> Option<Json> {
+fn scalar_at(scalars: &ScalarField, index: usize) -> Option<Json> {
     Some(match scalars.data.as_ref()? {
-        Scalars::BoolData(all) => (*all.data.get(index)?).into(),
-        Scalars::IntData(all) => (*all.data.get(index)?).into(),
-        Scalars::LongData(all) => (*all.data.get(index)?).into(),
-        Scalars::FloatData(all) => f64::from(*all.data.get(index)?).into(),
-        Scalars::DoubleData(all) => (*all.data.get(index)?).into(),
-        Scalars::StringData(all) => all.data.get(index)?.as_str().into(),
-        Scalars::JsonData(all) => serde_json::from_slice(all.data.get(index)?).ok()?,
-        Scalars::ArrayData(all) => {
-            let array = all.data.get(index)?;
-            (0..).map_while(|index| item(array, index)).collect()
+        Scalars::BoolData(values) => (*values.data.get(index)?).into(),
+        Scalars::IntData(values) => (*values.data.get(index)?).into(),
+        Scalars::LongData(values) => (*values.data.get(index)?).into(),
+        Scalars::FloatData(values) => f64::from(*values.data.get(index)?).into(),
+        Scalars::DoubleData(values) => (*values.data.get(index)?).into(),
+        Scalars::StringData(values) => values.data.get(index)?.as_str().into(),
+        Scalars::JsonData(values) => serde_json::from_slice(values.data.get(index)?).ok()?,
+        Scalars::ArrayData(values) => {
+            let array = values.data.get(index)?;
+            (0..).map_while(|index| scalar_at(array, index)).collect()
         }
         _ => return None,
     })
 }
 
 /// Returns the vector at `index`; `None` unless it consists of floats.
-pub fn vector(column: &FieldData, index: usize) -> Option<&[f32]> {
+pub fn vector_at(column: &FieldData, index: usize) -> Option<&[f32]> {
     let Some(Field::Vectors(VectorField { dim, data: Some(Vectors::FloatVector(floats)) })) = &column.field else {
         return None;
     };

@@ -1,14 +1,14 @@
-//! What the coordinator asks of any node, as Milvus' nodes answer it: how it is, its metrics and settings.
+//! The RPCs that all node roles share: GetComponentStates, ShowConfigurations and GetMetrics.
 
 use std::sync::Arc;
 
 use serde_json::{Value, json};
 use tonic::{Request, Response, Status};
 
+use super::manager::check_target;
 use super::node::Node;
-use super::orders::meant;
 use super::wal::LOGICAL_BITS;
-use roost_core::admin::operations::check_metric;
+use roost_core::admin::system_info::check_metric;
 use roost_core::error::ok_status;
 use roost_core::pb::common::StateCode;
 use roost_core::pb::internal::{ShowConfigurationsRequest, ShowConfigurationsResponse};
@@ -18,21 +18,21 @@ use roost_core::pb::milvus::{
 use roost_core::pb::sim::Metrics;
 use roost_core::pb::streaming::streaming_node_state_service_server::StreamingNodeStateService;
 
-pub(super) type Answer<T> = Result<Response<T>, Status>;
+pub(super) type RpcResult<T> = Result<Response<T>, Status>;
 
 /// The gRPC services of one node.
 #[derive(Clone)]
-pub struct Component {
+pub struct NodeService {
     pub(super) node: Arc<Node>,
 }
 
-impl Component {
+impl NodeService {
     pub fn new(node: Arc<Node>) -> Self {
-        Component { node }
+        NodeService { node }
     }
 
-    pub(super) async fn states(&self) -> Answer<ComponentStates> {
-        self.node.awake().await;
+    pub(super) async fn states(&self) -> RpcResult<ComponentStates> {
+        self.node.inject_delay().await;
         let id = self.node.channels().map(|channels| channels.server_id());
         let code = if id.is_some() { StateCode::Healthy } else { StateCode::Initializing };
         let state = ComponentInfo {
@@ -48,41 +48,42 @@ impl Component {
     pub(super) async fn configurations(
         &self,
         request: Request<ShowConfigurationsRequest>,
-    ) -> Answer<ShowConfigurationsResponse> {
-        self.node.reachable().await;
-        self.node.awake().await;
-        meant(&self.node, request.metadata())?;
-        let shown = self.node.names.shown(&request.get_ref().pattern);
-        let mut configuations = shown.ok_or_else(|| Status::unimplemented("without --store-root, any store fits"))?;
-        // Milvus masks the place of a remote store from this version on.
+    ) -> RpcResult<ShowConfigurationsResponse> {
+        self.node.wait_reachable().await;
+        self.node.inject_delay().await;
+        check_target(&self.node, request.metadata())?;
+        let settings = self.node.names.configurations(&request.get_ref().pattern);
+        let mut configuations =
+            settings.ok_or_else(|| Status::unimplemented("without --store-root, any store fits"))?;
+        // Milvus masks the location of a remote object store from this version on.
         if roost_core::state::worker::parse_version(&self.node.version()) >= Some([3, 0, 3]) {
-            let of_store = configuations.iter_mut().filter(|pair| pair.key.starts_with("minio"));
-            of_store.for_each(|pair| "*****".clone_into(&mut pair.value));
+            let store_settings = configuations.iter_mut().filter(|pair| pair.key.starts_with("minio"));
+            store_settings.for_each(|pair| "*****".clone_into(&mut pair.value));
         }
         Ok(Response::new(ShowConfigurationsResponse { status: Some(ok_status()), configuations }))
     }
 
-    pub(super) async fn metrics(&self, request: Request<GetMetricsRequest>) -> Answer<GetMetricsResponse> {
-        self.node.reachable().await;
-        self.node.awake().await;
-        let server_id = meant(&self.node, request.metadata())?.server_id();
+    pub(super) async fn metrics(&self, request: Request<GetMetricsRequest>) -> RpcResult<GetMetricsResponse> {
+        self.node.wait_reachable().await;
+        self.node.inject_delay().await;
+        let server_id = check_target(&self.node, request.metadata())?.server_id();
         let component_name = format!("{}{server_id}", self.node.role_name());
         let (status, response) = match check_metric(&request.get_ref().request) {
-            Ok(()) => (ok_status(), report(&self.node, server_id).to_string()),
+            Ok(()) => (ok_status(), system_info(&self.node, server_id).to_string()),
             Err(rejection) => (rejection.to_status(), String::new()),
         };
         Ok(Response::new(GetMetricsResponse { status: Some(status), response, component_name }))
     }
 }
 
-/// Of the metric type `system_info`; `quota_metrics` has Go's own names.
-fn report(node: &Node, server_id: i64) -> Value {
+/// Builds the response for the metric type `system_info`. The keys in `quota_metrics` are Go field names.
+fn system_info(node: &Node, server_id: i64) -> Value {
     let Metrics { memory_percent, growing_percent, late_ms, collections, error } = node.metrics();
     let (role, memory) = (node.role_name(), node.memory_bytes());
-    let part = |percent: u32| memory / 100 * u64::from(percent.min(100));
+    let memory_share = |percent: u32| memory / 100 * u64::from(percent.min(100));
     let address = node.address().to_string();
-    let hardware = json!({ "ip": address, "memory": memory, "memory_usage": part(memory_percent) });
-    // Without a channel the least time tick is Go's largest number.
+    let hardware = json!({ "ip": address, "memory": memory, "memory_usage": memory_share(memory_percent) });
+    // A node without channels reports the largest uint64 as its minimum time tick.
     let time_tick = match collections.is_empty() {
         true => u64::MAX,
         false => node.wals.tick().saturating_sub(u64::from(late_ms) << LOGICAL_BITS),
@@ -97,15 +98,15 @@ fn report(node: &Node, server_id: i64) -> Value {
         "quota_metrics": {
             "Hms": hardware,
             "Fgm": { "MinFlowGraphChannel": "", "MinFlowGraphTt": time_tick, "NumFlowGraph": collections.len() },
-            "GrowingSegmentsSize": part(growing_percent),
+            "GrowingSegmentsSize": memory_share(growing_percent),
             "Effect": { "NodeID": server_id, "CollectionIDs": collections },
         },
     })
 }
 
 #[tonic::async_trait]
-impl StreamingNodeStateService for Component {
-    async fn get_component_states(&self, _: Request<GetComponentStatesRequest>) -> Answer<ComponentStates> {
+impl StreamingNodeStateService for NodeService {
+    async fn get_component_states(&self, _: Request<GetComponentStatesRequest>) -> RpcResult<ComponentStates> {
         self.states().await
     }
 }

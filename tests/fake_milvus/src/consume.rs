@@ -1,16 +1,16 @@
-//! One stream that reads: any number of virtual channels of one pchannel, each from its own place on and by its own
-//! filters. What the log has forgotten by then is left out.
+//! Serves a Consume stream, which reads any number of vchannels of one pchannel, each with its own start position and
+//! filters. Messages that the WAL has already evicted are skipped.
 
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
-use super::channels::Open;
-use super::handler::gone;
+use super::channels::OpenChannel;
+use super::handler::fenced_error;
 use super::message;
 use super::node::Node;
-use super::wal::{Record, Refused};
+use super::wal::{WalError, WalRecord};
 use roost_core::pb::streaming::consume_request::Request;
 use roost_core::pb::streaming::consume_response::Response;
 use roost_core::pb::streaming::create_v_channel_consumer_response::Response as Created;
@@ -22,17 +22,17 @@ use roost_core::pb::streaming::{
     StreamingCode, StreamingError,
 };
 
-/// Virtual channels that one stream consumes.
+/// The maximum number of vchannel consumers on one stream.
 const CONSUMERS_MAX: usize = 1024;
 
-/// Messages that are read for one consumer before the others get their turn.
-const TURN: usize = 64;
+/// The number of messages read for one consumer before moving on to the next consumer.
+const READ_BATCH_SIZE: usize = 64;
 
 /// The readers that share one stream of a pchannel.
-pub struct Consumers {
+pub struct ConsumeSession {
     node: Arc<Node>,
-    open: Arc<Open>,
-    answers: mpsc::Sender<Result<ConsumeResponse, Status>>,
+    pchannel: Arc<OpenChannel>,
+    responses: mpsc::Sender<Result<ConsumeResponse, Status>>,
     consumers: Vec<Consumer>,
     last_id: i64,
 }
@@ -40,28 +40,31 @@ pub struct Consumers {
 struct Consumer {
     id: i64,
     vchannel: String,
-    /// The next offset to look at.
-    next: u64,
+    next_offset: u64,
     filters: Vec<DeliverFilter>,
 }
 
-impl Consumers {
-    pub fn new(node: Arc<Node>, open: Arc<Open>, answers: mpsc::Sender<Result<ConsumeResponse, Status>>) -> Self {
-        Consumers { node, open, answers, consumers: Vec::new(), last_id: 0 }
+impl ConsumeSession {
+    pub fn new(
+        node: Arc<Node>,
+        pchannel: Arc<OpenChannel>,
+        responses: mpsc::Sender<Result<ConsumeResponse, Status>>,
+    ) -> Self {
+        ConsumeSession { node, pchannel, responses, consumers: Vec::new(), last_id: 0 }
     }
 
     pub async fn run(mut self, mut requests: Streaming<ConsumeRequest>) {
-        let mut end = self.open.wal.end();
+        let mut end = self.pchannel.wal.end_offset();
         loop {
             end.mark_unchanged();
             while self.deliver().await {}
-            if self.answers.is_closed() {
+            if self.responses.is_closed() {
                 return;
             }
             let request = tokio::select! {
-                () = self.open.closed() => {
+                () = self.pchannel.closed() => {
                     // The receiver may be gone.
-                    let _ = self.answers.send(Err(gone(&self.open))).await;
+                    let _ = self.responses.send(Err(fenced_error(&self.pchannel))).await;
                     return;
                 }
                 _ = end.changed() => continue,
@@ -70,26 +73,26 @@ impl Consumers {
                     Ok(Some(ConsumeRequest { request: None }) | None) | Err(_) => return,
                 },
             };
-            let (response, last) = self.answer(request);
-            if !self.send(response).await || last {
+            let (response, is_last) = self.handle(request);
+            if !self.send(response).await || is_last {
                 return;
             }
         }
     }
 
-    /// Sends what each consumer has to get next; whether there may be more.
+    /// Sends each consumer its next batch. Returns whether more messages may be available.
     async fn deliver(&mut self) -> bool {
-        let mut more = false;
+        let mut has_more = false;
         for index in 0..self.consumers.len() {
-            self.node.awake().await;
+            self.node.inject_delay().await;
             let Some(consumer) = self.consumers.get_mut(index) else { continue };
-            let read = self.open.wal.read(consumer.next, TURN);
-            more |= read.len() == TURN;
-            let Some(last) = read.last() else { continue };
-            consumer.next = last.offset + 1;
-            let (consumer_id, mut wanted) = (consumer.id, read);
-            wanted.retain(|record| consumer.wants(record));
-            for record in wanted {
+            let batch = self.pchannel.wal.records(consumer.next_offset, READ_BATCH_SIZE);
+            has_more |= batch.len() == READ_BATCH_SIZE;
+            let Some(last) = batch.last() else { continue };
+            consumer.next_offset = last.offset + 1;
+            let (consumer_id, mut records) = (consumer.id, batch);
+            records.retain(|record| consumer.matches(record));
+            for record in records {
                 let message = Some(record.message.as_ref().clone());
                 let response = Response::Consume(ConsumeMessageReponse { consumer_id, message });
                 if !self.send(response).await {
@@ -97,19 +100,19 @@ impl Consumers {
                 }
             }
         }
-        more
+        has_more
     }
 
     async fn send(&self, response: Response) -> bool {
-        self.answers.send(Ok(ConsumeResponse { response: Some(response) })).await.is_ok()
+        self.responses.send(Ok(ConsumeResponse { response: Some(response) })).await.is_ok()
     }
 
-    /// The answer, and whether it is the last one.
-    fn answer(&mut self, request: Request) -> (Response, bool) {
+    /// Returns the response, and whether the stream ends after it.
+    fn handle(&mut self, request: Request) -> (Response, bool) {
         match request {
             Request::CreateVchannelConsumer(create) => (Response::CreateVchannel(self.create(create)), false),
-            Request::CreateVchannelConsumers(all) => {
-                let create_vchannels = all.create_vchannels.into_iter().map(|create| self.create(create)).collect();
+            Request::CreateVchannelConsumers(batch) => {
+                let create_vchannels = batch.create_vchannels.into_iter().map(|create| self.create(create)).collect();
                 (Response::CreateVchannels(CreateVChannelConsumersResponse { create_vchannels }), false)
             }
             Request::CloseVchannel(close) => {
@@ -124,36 +127,37 @@ impl Consumers {
     fn create(&mut self, create: CreateVChannelConsumerRequest) -> CreateVChannelConsumerResponse {
         let response = match self.add(create) {
             Ok(id) => Created::ConsumerId(id),
-            Err(Refused { code, cause }) => Created::Error(StreamingError { code: code.into(), cause }),
+            Err(WalError { code, cause }) => Created::Error(StreamingError { code: code.into(), cause }),
         };
         CreateVChannelConsumerResponse { response: Some(response) }
     }
 
-    fn add(&mut self, create: CreateVChannelConsumerRequest) -> Result<i64, Refused> {
-        let wrong = |cause: &str| Err(Refused::new(StreamingCode::InvaildArgument, cause));
-        if !message::is_on(&create.vchannel, self.open.wal.name()) {
-            return wrong("not a vchannel of this pchannel");
+    fn add(&mut self, create: CreateVChannelConsumerRequest) -> Result<i64, WalError> {
+        let invalid = |cause: &str| Err(WalError::new(StreamingCode::InvaildArgument, cause));
+        if !message::belongs_to(&create.vchannel, self.pchannel.wal.name()) {
+            return invalid("not a vchannel of this pchannel");
         }
         if self.consumers.len() >= CONSUMERS_MAX {
-            return wrong("too many consumers on one stream");
+            return invalid("too many consumers on one stream");
         }
-        let after = |id| message::offset(id).ok_or_else(|| Refused::new(StreamingCode::InvaildArgument, "not an id"));
-        let next = match create.deliver_policy.and_then(|policy| policy.policy) {
+        let parse_offset =
+            |id| message::offset(id).ok_or_else(|| WalError::new(StreamingCode::InvaildArgument, "not an id"));
+        let next_offset = match create.deliver_policy.and_then(|policy| policy.policy) {
             Some(Policy::All(())) => 0,
-            Some(Policy::Latest(())) => *self.open.wal.end().borrow(),
-            Some(Policy::StartFrom(id)) => after(&id)?,
-            Some(Policy::StartAfter(id)) => after(&id)?.saturating_add(1),
-            None => return wrong("no place to start from"),
+            Some(Policy::Latest(())) => *self.pchannel.wal.end_offset().borrow(),
+            Some(Policy::StartFrom(id)) => parse_offset(&id)?,
+            Some(Policy::StartAfter(id)) => parse_offset(&id)?.saturating_add(1),
+            None => return invalid("no place to start from"),
         };
         self.last_id += 1;
         let (id, vchannel, filters) = (self.last_id, create.vchannel, create.deliver_filters);
-        self.consumers.push(Consumer { id, vchannel, next, filters });
+        self.consumers.push(Consumer { id, vchannel, next_offset, filters });
         Ok(id)
     }
 }
 
 impl Consumer {
-    fn wants(&self, record: &Record) -> bool {
+    fn matches(&self, record: &WalRecord) -> bool {
         let properties = &record.message.properties;
         message::vchannel(properties).is_none_or(|vchannel| vchannel == self.vchannel)
             && self.filters.iter().all(|filter| match &filter.filter {

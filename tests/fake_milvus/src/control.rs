@@ -13,19 +13,18 @@ use roost_core::pb::sim::{
     RowsResponse, SwitchRequest, SwitchResponse, WalsRequest, WalsResponse, WriteRequest, WriteResponse,
 };
 
-/// Collections that a node may be told to report.
+/// The maximum number of collections in a node's injected metrics.
 const COLLECTIONS_MAX: usize = 65_536;
 
-/// The server of the control API.
-pub struct Control {
-    /// By number, from 1.
+pub struct ControlService {
+    /// Ordered by node number, which starts at 1.
     pub nodes: Vec<Arc<Node>>,
     pub wals: Arc<Wals>,
     pub proxy: Proxy,
 }
 
 #[tonic::async_trait]
-impl Sim for Control {
+impl Sim for ControlService {
     async fn nodes(&self, _: Request<NodesRequest>) -> Result<Response<NodesResponse>, Status> {
         let nodes = self.nodes.iter().map(|node| node.describe()).collect();
         let violations = self.nodes.iter().flat_map(|node| node.violations()).collect();
@@ -41,15 +40,15 @@ impl Sim for Control {
             if metrics.collections.len() > COLLECTIONS_MAX {
                 return Err(Status::invalid_argument("too many collections"));
             }
-            node.report(metrics);
+            node.set_metrics(metrics);
         }
         if let Some(knobs) = request.knobs {
-            node.turn(knobs);
+            node.set_knobs(knobs);
         }
         match (request.milvus_version, power) {
-            (version, _) if version.is_empty() => node.power(power).await,
-            (version, Power::Crashed) => node.replace(Power::Crashed, version).await,
-            (version, _) => node.replace(Power::Stopped, version).await,
+            (version, _) if version.is_empty() => node.set_power(power).await,
+            (version, Power::Crashed) => node.restart_with_version(Power::Crashed, version).await,
+            (version, _) => node.restart_with_version(Power::Stopped, version).await,
         }
         tracing::info!(node = node.number(), ?power, knobs = ?request.knobs, "switched");
         Ok(Response::new(SwitchResponse {}))

@@ -1,5 +1,5 @@
-//! The coordinator as Milvus' own client has it: a failed call is repeated, and goes to another node only if
-//! [`crate::reactions`] says so.
+//! A coordinator client that behaves like the one in Milvus: it retries a failed call, and switches to another Roost
+//! node only if [`crate::reactions`] requires a reconnect.
 
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
@@ -9,75 +9,75 @@ use tonic::{Code, Response, Status};
 
 use crate::limits;
 use crate::reactions::{CallOutcome, MISSED_DEADLINES_MAX, Reaction, reaction_to};
-use roost_core::cluster::peers::{Authenticate, Peers};
+use roost_core::cluster::peers::{AuthInterceptor, Peers};
 use roost_core::pb::common;
 use roost_core::process::backoff::Backoff;
 
-/// What generated clients are made of.
-pub type Link = InterceptedService<Channel, Authenticate>;
+/// The transport of the generated gRPC clients.
+pub type AuthChannel = InterceptedService<Channel, AuthInterceptor>;
 
-/// A client of all Roost nodes, which takes the next node where Milvus looks up its coordinator again.
-pub struct Coordinator {
+/// A client of all Roost nodes. It moves to the next endpoint whenever Milvus would look up its coordinator again.
+pub struct CoordinatorClient {
     endpoints: Vec<String>,
     peers: Peers,
-    asked: AtomicUsize,
+    index: AtomicUsize,
     missed_deadlines: AtomicU32,
 }
 
-/// `ask!(coordinator, Client, method, request)`: the answer, once there is one.
-macro_rules! ask {
+/// `call!(coordinator, Client, method, request)` sends a request with retries and returns the response.
+macro_rules! call {
     ($coordinator:expr, $client:ident, $method:ident, $request:expr) => {{
         let request = $request;
-        $coordinator.ask(move |link| {
+        $coordinator.call(move |link| {
             let request = request.clone();
             async move { $client::new(link).$method(request).await }
         })
     }};
 }
-pub(super) use ask;
+pub(super) use call;
 
-impl Coordinator {
+impl CoordinatorClient {
     pub fn new(endpoints: Vec<String>, secret: Option<&str>) -> Self {
-        Coordinator {
+        CoordinatorClient {
             endpoints,
             peers: Peers::new(secret),
-            asked: AtomicUsize::new(0),
+            index: AtomicUsize::new(0),
             missed_deadlines: AtomicU32::new(0),
         }
     }
 
-    /// Until somebody answers, however long that takes; an answer may be a refusal.
-    pub async fn ask<R, F>(&self, call: impl Fn(Link) -> F) -> Result<R, Status>
+    /// Retries without a time limit until a node responds. The response may carry an error status.
+    pub async fn call<R, F>(&self, send: impl Fn(AuthChannel) -> F) -> Result<R, Status>
     where
         F: Future<Output = Result<Response<R>, Status>>,
     {
         let mut backoff = Backoff::new(limits::RETRY_MIN, limits::RETRY_MAX);
         loop {
-            let asked = self.asked.load(Ordering::Relaxed);
-            let endpoint = self.endpoints.get(asked % self.endpoints.len().max(1));
+            let index = self.index.load(Ordering::Relaxed);
+            let endpoint = self.endpoints.get(index % self.endpoints.len().max(1));
             let endpoint = endpoint.ok_or_else(|| Status::failed_precondition("there is no coordinator"))?;
             let channel = self.peers.channel(endpoint).map_err(|error| Status::internal(error.to_string()))?;
-            let answer = tokio::time::timeout(limits::CALL_WAIT, call(self.peers.authenticated(channel))).await;
-            let status = match answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) {
-                Ok(answer) => {
+            let response = tokio::time::timeout(limits::CALL_TIMEOUT, send(self.peers.authenticated(channel))).await;
+            let status = match response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) {
+                Ok(response) => {
                     self.missed_deadlines.store(0, Ordering::Relaxed);
-                    return Ok(answer.into_inner());
+                    return Ok(response.into_inner());
                 }
-                Err(status) if is_final(status.code()) => return Err(status),
+                Err(status) if is_permanent(status.code()) => return Err(status),
                 Err(status) => status,
             };
             tracing::debug!(endpoint, %status, "the coordinator is asked again");
             if self.must_reconnect(&status) {
                 self.missed_deadlines.store(0, Ordering::Relaxed);
-                self.asked.store(asked.wrapping_add(1), Ordering::Relaxed);
+                self.index.store(index.wrapping_add(1), Ordering::Relaxed);
             }
-            tokio::time::sleep(backoff.pause()).await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
     fn must_reconnect(&self, status: &Status) -> bool {
         match reaction_to(CallOutcome::GrpcError(status)) {
-            Reaction::RepeatAfterDeadline => {
+            Reaction::RetryAfterDeadline => {
                 self.missed_deadlines.fetch_add(1, Ordering::Relaxed) >= MISSED_DEADLINES_MAX
             }
             reaction => reaction == Reaction::Reconnect,
@@ -85,24 +85,23 @@ impl Coordinator {
     }
 }
 
-/// Every node would give these errors, so Milvus returns them after its last attempt.
-fn is_final(code: Code) -> bool {
+/// Every node would return the same error, so Milvus passes it to the caller after its last attempt.
+fn is_permanent(code: Code) -> bool {
     !matches!(code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown)
 }
 
-/// What the status of an answer says to a node.
+/// How a node interprets the status in a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Said {
-    Yes,
-    /// Ask again.
-    NotNow,
-    No(i32),
+pub enum StatusClass {
+    Success,
+    Retriable,
+    Failure(i32),
 }
 
-pub fn said(status: Option<&common::Status>) -> Said {
+pub fn classify_status(status: Option<&common::Status>) -> StatusClass {
     match reaction_to(CallOutcome::Reply(status)) {
-        Reaction::Succeed => Said::Yes,
-        Reaction::Fail(code) => Said::No(code),
-        Reaction::Repeat | Reaction::RepeatAfterDeadline | Reaction::Reconnect => Said::NotNow,
+        Reaction::Succeed => StatusClass::Success,
+        Reaction::Fail(code) => StatusClass::Failure(code),
+        Reaction::Retry | Reaction::RetryAfterDeadline | Reaction::Reconnect => StatusClass::Retriable,
     }
 }

@@ -1,5 +1,5 @@
-//! Registers a node in Milvus' own way, by the etcd API: an id from the counter `<root>/meta/session/id`, a lease, and
-//! the session's key with Milvus' JSON under that lease.
+//! Registers a node through the etcd API, as Milvus does: allocates a server id from the counter
+//! `<root>/meta/session/id`, grants a lease, and writes the session JSON under that lease.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,26 +24,26 @@ use roost_core::pb::etcd::api::{
     RangeRequest, RequestOp, TxnRequest, request_op,
 };
 use roost_core::pb::session::Role;
-use roost_core::state::worker::is_3;
+use roost_core::state::worker::is_milvus3;
 
-/// Attempts to move the counter on before others are let through.
+/// The maximum number of compare-and-swap attempts to increment the id counter.
 const COUNTER_ATTEMPTS: usize = 64;
 /// The label of a query node that is part of a streaming node.
-const EMBEDDED: &str = "STREAMING-EMBEDDED";
+const EMBEDDED_LABEL: &str = "STREAMING-EMBEDDED";
 
 /// A client of the etcd API that creates and renews sessions.
-pub struct Etcd {
-    /// Client listeners.
+pub struct EtcdSessionClient {
+    /// The client addresses of the Roost nodes.
     endpoints: Vec<String>,
-    /// The endpoint that answered last.
-    asked: AtomicUsize,
+    /// The endpoint that responded last.
+    index: AtomicUsize,
     channels: Peers,
     secret: Option<String>,
     token: Mutex<Option<AsciiMetadataValue>>,
     root: String,
 }
 
-/// As Milvus writes it.
+/// The session JSON in Milvus' format.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Session<'a> {
@@ -72,21 +72,22 @@ struct EngineVersion {
     maximum_index_version: i32,
 }
 
-impl Etcd {
+impl EtcdSessionClient {
     pub fn new(endpoints: Vec<String>, secret: Option<String>, root: String) -> Self {
-        let (asked, channels, token) = (AtomicUsize::new(0), Peers::new(None), Mutex::default());
-        Etcd { endpoints, asked, channels, secret, token, root }
+        let (endpoint_index, channels, token) = (AtomicUsize::new(0), Peers::new(None), Mutex::default());
+        EtcdSessionClient { endpoints, index: endpoint_index, channels, secret, token, root }
     }
 
     pub async fn register(&self, registration: &Registration) -> Result<Membership, Status> {
         self.log_in().await?;
         let server_id = self.next_id().await?;
         let grant = LeaseGrantRequest { ttl: registration.ttl_s.into(), id: 0 };
-        let lease =
-            self.ask(|channel, grant| async move { LeaseClient::new(channel).lease_grant(grant).await }, grant).await?;
+        let lease = self
+            .call(|channel, grant| async move { LeaseClient::new(channel).lease_grant(grant).await }, grant)
+            .await?;
         let ttl = Duration::from_secs(lease.ttl.max(1).unsigned_abs());
         let membership = Membership { server_id, lease_id: lease.id, ttl };
-        let puts = self.sessions(registration, &membership, false)?;
+        let puts = self.session_puts(registration, &membership, false)?;
         let absent = puts.iter().map(|put| compare(put.key.clone(), CompareTarget::Version, TargetUnion::Version(0)));
         if !self.put_if(absent.collect(), puts).await? {
             return Err(Status::already_exists(format!("a node {server_id} is registered already")));
@@ -95,30 +96,31 @@ impl Etcd {
     }
 
     /// Marks the node as stopping in its session's key.
-    pub async fn stopping(&self, registration: &Registration, membership: &Membership) -> Result<(), Status> {
-        let puts = self.sessions(registration, membership, true)?;
+    pub async fn mark_stopping(&self, registration: &Registration, membership: &Membership) -> Result<(), Status> {
+        let puts = self.session_puts(registration, membership, true)?;
         let lease = membership.lease_id;
-        let there = puts.iter().map(|put| compare(put.key.clone(), CompareTarget::Lease, TargetUnion::Lease(lease)));
-        self.put_if(there.collect(), puts).await.map(drop)
+        let has_lease =
+            puts.iter().map(|put| compare(put.key.clone(), CompareTarget::Lease, TargetUnion::Lease(lease)));
+        self.put_if(has_lease.collect(), puts).await.map(drop)
     }
 
-    /// A streaming node is a query node too, under the same id, which answers for its channels.
-    fn sessions(
+    /// A streaming node also registers an embedded query node under the same id, which hosts its delegators.
+    fn session_puts(
         &self,
         registration: &Registration,
         membership: &Membership,
         stopping: bool,
     ) -> Result<Vec<PutRequest>, Status> {
-        let mut puts = vec![self.session(registration, membership, stopping)?];
+        let mut puts = vec![self.session_put(registration, membership, stopping)?];
         if registration.role == Role::StreamingNode {
             let mut embedded = Registration { role: Role::QueryNode, ..registration.clone() };
-            embedded.labels.insert(EMBEDDED.to_owned(), "1".to_owned());
-            puts.push(self.session(&embedded, membership, stopping)?);
+            embedded.labels.insert(EMBEDDED_LABEL.to_owned(), "1".to_owned());
+            puts.push(self.session_put(&embedded, membership, stopping)?);
         }
         Ok(puts)
     }
 
-    fn session(
+    fn session_put(
         &self,
         registration: &Registration,
         membership: &Membership,
@@ -126,8 +128,8 @@ impl Etcd {
     ) -> Result<PutRequest, Status> {
         let role = role_name(registration.role);
         let Membership { server_id, lease_id, .. } = *membership;
-        // Those of Milvus 3.0.0, and of 2.6.20.
-        let (vector_most, scalar_most) = if is_3(&registration.version) { (11, 4) } else { (10, 3) };
+        // The maximum index versions of Milvus 3.0.0 and 2.6.20.
+        let (vector_max, scalar_max) = if is_milvus3(&registration.version) { (11, 4) } else { (10, 3) };
         let session = Session {
             server_id,
             server_name: role,
@@ -139,8 +141,8 @@ impl Etcd {
             lease_id,
             host_name: &registration.hostname,
             server_labels: &registration.labels,
-            index_engine_version: EngineVersion { current_index_version: 8, maximum_index_version: vector_most },
-            scalar_index_engine_version: EngineVersion { current_index_version: 3, maximum_index_version: scalar_most },
+            index_engine_version: EngineVersion { current_index_version: 8, maximum_index_version: vector_max },
+            scalar_index_engine_version: EngineVersion { current_index_version: 3, maximum_index_version: scalar_max },
             index_non_encoding: true,
         };
         let value = serde_json::to_vec(&session).map_err(|error| Status::internal(error.to_string()))?;
@@ -148,33 +150,34 @@ impl Etcd {
         Ok(PutRequest { key, value, lease: lease_id, ..PutRequest::default() })
     }
 
-    /// False: the lease is over.
+    /// Renews the lease. Returns false if it has expired.
     pub async fn keep_alive(&self, membership: &Membership) -> Result<bool, Status> {
         let renewal = LeaseKeepAliveRequest { id: membership.lease_id };
-        let renewed = |channel, renewal: Request<LeaseKeepAliveRequest>| async move {
+        let renew = |channel, renewal: Request<LeaseKeepAliveRequest>| async move {
             let (metadata, extensions, renewal) = renewal.into_parts();
             let requests = Request::from_parts(metadata, extensions, futures::stream::iter([renewal]));
-            let answers = LeaseClient::new(channel).lease_keep_alive(requests).await?;
-            let answer = answers.into_inner().message().await?;
-            answer.map(Response::new).ok_or_else(|| Status::unavailable("the stream ended"))
+            let responses = LeaseClient::new(channel).lease_keep_alive(requests).await?;
+            let response = responses.into_inner().message().await?;
+            response.map(Response::new).ok_or_else(|| Status::unavailable("the stream ended"))
         };
-        Ok(self.ask(renewed, renewal).await?.ttl > 0)
+        Ok(self.call(renew, renewal).await?.ttl > 0)
     }
 
     pub async fn leave(&self, membership: &Membership) -> Result<(), Status> {
         let revoke = LeaseRevokeRequest { id: membership.lease_id };
-        self.ask(|channel, revoke| async move { LeaseClient::new(channel).lease_revoke(revoke).await }, revoke).await?;
+        self.call(|channel, revoke| async move { LeaseClient::new(channel).lease_revoke(revoke).await }, revoke)
+            .await?;
         Ok(())
     }
 
-    /// Takes the counter's value and moves it on.
+    /// Allocates a server id by incrementing the counter.
     async fn next_id(&self) -> Result<i64, Status> {
         let key = format!("{}/meta/session/id", self.root).into_bytes();
         for _ in 0..COUNTER_ATTEMPTS {
             let range = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-            let found =
-                self.ask(|channel, range| async move { KvClient::new(channel).range(range).await }, range).await?;
-            let (id, unchanged) = match found.kvs.into_iter().next() {
+            let response =
+                self.call(|channel, range| async move { KvClient::new(channel).range(range).await }, range).await?;
+            let (id, unchanged) = match response.kvs.into_iter().next() {
                 None => (1, compare(key.clone(), CompareTarget::Version, TargetUnion::Version(0))),
                 Some(row) => {
                     let id = std::str::from_utf8(&row.value).ok().and_then(|text| text.parse::<i64>().ok());
@@ -194,17 +197,17 @@ impl Etcd {
     async fn put_if(&self, compare: Vec<Compare>, puts: Vec<PutRequest>) -> Result<bool, Status> {
         let put = |put| RequestOp { request: Some(request_op::Request::RequestPut(put)) };
         let txn = TxnRequest { compare, success: puts.into_iter().map(put).collect(), failure: Vec::new() };
-        let done = self.ask(|channel, txn| async move { KvClient::new(channel).txn(txn).await }, txn).await?;
-        Ok(done.succeeded)
+        let response = self.call(|channel, txn| async move { KvClient::new(channel).txn(txn).await }, txn).await?;
+        Ok(response.succeeded)
     }
 
-    /// Gets a token, where the API wants one.
+    /// Obtains an auth token if the API requires one.
     async fn log_in(&self) -> Result<(), Status> {
         let Some(secret) = &self.secret else { return Ok(()) };
         let request = AuthenticateRequest { name: "root".to_owned(), password: secret.clone() };
-        let asked = |channel, request| async move { AuthClient::new(channel).authenticate(request).await };
-        match self.ask(asked, request).await {
-            Ok(answer) => *self.token.lock() = answer.token.parse().ok(),
+        let login = |channel, request| async move { AuthClient::new(channel).authenticate(request).await };
+        match self.call(login, request).await {
+            Ok(response) => *self.token.lock() = response.token.parse().ok(),
             // No token is required on loopback.
             Err(status) if status.code() == Code::FailedPrecondition => {}
             Err(status) => return Err(status),
@@ -212,34 +215,34 @@ impl Etcd {
         Ok(())
     }
 
-    /// One call at the endpoint that answered last; after an error the next one is asked the next time.
-    async fn ask<T, R, F>(&self, call: impl FnOnce(Channel, Request<T>) -> F, message: T) -> Result<R, Status>
+    /// Sends one request to the current endpoint. After an error, the next request goes to the next endpoint.
+    async fn call<T, R, F>(&self, send: impl FnOnce(Channel, Request<T>) -> F, message: T) -> Result<R, Status>
     where
         F: Future<Output = Result<Response<R>, Status>>,
     {
-        let asked = self.asked.load(Ordering::Relaxed);
-        let endpoint = self.endpoints.get(asked % self.endpoints.len().max(1));
+        let index = self.index.load(Ordering::Relaxed);
+        let endpoint = self.endpoints.get(index % self.endpoints.len().max(1));
         let endpoint = endpoint.ok_or_else(|| Status::invalid_argument("no endpoints"))?;
         let channel = self.channels.channel(endpoint).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let mut request = Request::new(message);
         if let Some(token) = self.token.lock().clone() {
             request.metadata_mut().insert("token", token);
         }
-        let answer = tokio::time::timeout(limits::CALL_WAIT, call(channel, request)).await;
-        let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
-        if answer.is_err() {
-            self.asked.store(asked.wrapping_add(1), Ordering::Relaxed);
+        let response = tokio::time::timeout(limits::CALL_TIMEOUT, send(channel, request)).await;
+        let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
+        if response.is_err() {
+            self.index.store(index.wrapping_add(1), Ordering::Relaxed);
         }
-        answer.map(Response::into_inner)
+        response.map(Response::into_inner)
     }
 }
 
-fn compare(key: Vec<u8>, target: CompareTarget, is: TargetUnion) -> Compare {
+fn compare(key: Vec<u8>, target: CompareTarget, expected: TargetUnion) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),
         target: target.into(),
         key,
-        target_union: Some(is),
+        target_union: Some(expected),
         ..Compare::default()
     }
 }

@@ -1,6 +1,6 @@
-//! Stores all fields of rows. The simulated logs, files and nodes contain only keys, times and row ids, which is enough
-//! to detect errors of the coordinator. The fields are stored once. Those of a dropped collection stay until
-//! their room is needed, because it may be brought back.
+//! Stores the field values of all rows, once per process. The simulated WALs, files and nodes hold only keys, time
+//! ticks and row ids, which is enough to detect coordinator bugs. The values of a dropped collection are kept until the
+//! memory is needed, because the collection may be undropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -10,22 +10,22 @@ use parking_lot::Mutex;
 use prost::Message;
 use serde_json::Value;
 
-use super::columns::{add, empty, value};
+use super::columns::{empty_column, push_default, value_at};
 use roost_core::pb::schema::{FieldData, FieldSchema};
 
 /// The maximum size of all fields in the process.
 const FIELD_BYTES_MAX: usize = 256 << 20;
 
-/// The values of all rows, which are found by row id.
+/// The field values of all rows, indexed by row id.
 #[derive(Default)]
-pub struct Fields {
+pub struct FieldStore {
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
     /// The key is the first row id of the batch.
-    batches: BTreeMap<i64, Arc<Batch>>,
+    batches: BTreeMap<i64, Arc<RowBatch>>,
     bytes: usize,
     dropped: BTreeSet<i64>,
 }
@@ -39,7 +39,7 @@ impl State {
 }
 
 /// Rows that were written together.
-pub struct Batch {
+pub struct RowBatch {
     collection_id: i64,
     ids: Range<i64>,
     columns: Vec<FieldData>,
@@ -48,12 +48,12 @@ pub struct Batch {
 
 /// The position of one row in its batch.
 #[derive(Clone)]
-pub struct Place {
-    batch: Arc<Batch>,
+pub struct RowRef {
+    batch: Arc<RowBatch>,
     pub index: usize,
 }
 
-impl Place {
+impl RowRef {
     /// Returns the column of a field; `None` if the field was added after the row.
     pub fn column(&self, field_id: i64) -> Option<&FieldData> {
         self.batch.columns.iter().find(|column| column.field_id == field_id)
@@ -62,14 +62,14 @@ impl Place {
     /// Returns the value of a scalar field. A row that is older than the field has its default value, or null.
     pub fn value(&self, field: &FieldSchema) -> Value {
         if let Some(column) = self.column(field.field_id) {
-            return value(column, self.index);
+            return value_at(column, self.index);
         }
-        let (Some(mut column), Some(default)) = (empty(field), &field.default_value) else { return Value::Null };
-        if add(&mut column, default) { value(&column, 0) } else { Value::Null }
+        let (Some(mut column), Some(default)) = (empty_column(field), &field.default_value) else { return Value::Null };
+        if push_default(&mut column, default) { value_at(&column, 0) } else { Value::Null }
     }
 }
 
-impl Fields {
+impl FieldStore {
     /// Stores the columns of rows with these ids. Returns false if they would exceed the maximum size.
     #[must_use]
     pub fn put(&self, collection_id: i64, ids: Range<i64>, columns: Vec<FieldData>) -> bool {
@@ -82,24 +82,24 @@ impl Fields {
             return false;
         }
         state.bytes += bytes;
-        state.batches.insert(ids.start, Arc::new(Batch { collection_id, ids, columns, bytes }));
+        state.batches.insert(ids.start, Arc::new(RowBatch { collection_id, ids, columns, bytes }));
         true
     }
 
-    pub fn find(&self, row_id: i64) -> Option<Place> {
+    pub fn find(&self, row_id: i64) -> Option<RowRef> {
         let state = self.state.lock();
         let (first, batch) = state.batches.range(..=row_id).next_back()?;
         let index = usize::try_from(row_id - first).ok()?;
-        batch.ids.contains(&row_id).then(|| Place { batch: batch.clone(), index })
+        batch.ids.contains(&row_id).then(|| RowRef { batch: batch.clone(), index })
     }
 
     /// Allows the deletion of a dropped collection's fields.
-    pub fn forget(&self, collection_id: i64) {
+    pub fn mark_dropped(&self, collection_id: i64) {
         self.state.lock().dropped.insert(collection_id);
     }
 
-    /// Keeps the fields of a collection that is back.
-    pub fn keep(&self, collection_id: i64) {
+    /// Keeps the fields of a collection that was undropped.
+    pub fn unmark_dropped(&self, collection_id: i64) {
         self.state.lock().dropped.remove(&collection_id);
     }
 }
@@ -114,24 +114,24 @@ mod tests {
 
     #[test]
     fn a_row_is_found_by_its_id_also_after_a_drop() {
-        let fields = Fields::default();
+        let fields = FieldStore::default();
         assert!(fields.put(1, 10..13, column(1)) && fields.put(2, 20..21, column(1)));
         assert_eq!(fields.find(12).unwrap().index, 2);
         assert!(fields.find(12).unwrap().column(101).is_some() && fields.find(12).unwrap().column(102).is_none());
         assert!(fields.find(9).is_none() && fields.find(13).is_none() && fields.find(0).is_none());
-        fields.forget(1);
+        fields.mark_dropped(1);
         assert!(fields.find(12).is_some() && fields.find(20).is_some());
     }
 
     #[test]
-    fn there_is_room_again_after_a_drop() {
-        let fields = Fields::default();
+    fn drop_frees_capacity() {
+        let fields = FieldStore::default();
         assert!(fields.put(1, 0..1, column(FIELD_BYTES_MAX - 100)));
         assert!(!fields.put(2, 1..2, column(100)) && fields.find(1).is_none());
-        fields.forget(1);
-        fields.keep(1);
+        fields.mark_dropped(1);
+        fields.unmark_dropped(1);
         assert!(!fields.put(2, 1..2, column(100)));
-        fields.forget(1);
+        fields.mark_dropped(1);
         assert!(fields.put(2, 1..2, column(100)) && fields.find(0).is_none());
     }
 }

@@ -1,5 +1,5 @@
-//! The file resources of a node of Milvus 3.0. It keeps only their names, and looks for their files if the store is a
-//! folder.
+//! The file resources of a Milvus 3.0 node. The simulated node keeps only their names, and checks that their files
+//! exist if the object store is a local directory.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,30 +12,30 @@ use roost_core::pb::schema::CollectionSchema;
 use serde_json::Value;
 use tonic::{Response, Status};
 
-use super::component::{Answer, Component};
-use super::reads::{Refusal, code, status};
+use super::component::{NodeService, RpcResult};
+use super::query_state::{MilvusError, code, to_status};
 
-/// The list that a node has got in this life.
+/// The latest resource list that the node has received since it started.
 #[derive(Default)]
 pub struct FileResources(Mutex<SyncFileResourceRequest>);
 
 impl FileResources {
-    fn sync(&self, list: SyncFileResourceRequest) -> Result<(), Refusal> {
-        let mut own = self.0.lock();
-        if list.version <= own.version {
+    fn sync(&self, list: SyncFileResourceRequest) -> Result<(), MilvusError> {
+        let mut current = self.0.lock();
+        if list.version <= current.version {
             return Ok(());
         }
-        for new in list.resources.iter().filter(|new| !own.resources.contains(new)) {
+        for new in list.resources.iter().filter(|new| !current.resources.contains(new)) {
             let file = Path::new(&new.path);
             if file.is_absolute() && !file.is_file() {
-                return Err(Refusal(code::OTHER, format!("key not found[key={}]", new.path)));
+                return Err(MilvusError(code::INTERNAL, format!("key not found[key={}]", new.path)));
             }
         }
-        *own = list;
+        *current = list;
         Ok(())
     }
 
-    /// Returns the ids of the resources that analyzers read, or why one cannot be created.
+    /// Returns the ids of the resources that the analyzers use. Fails if a resource is missing.
     pub fn resolve(&self, infos: &[AnalyzerInfo]) -> Result<Vec<i64>, String> {
         let mut ids = BTreeSet::new();
         for info in infos {
@@ -43,32 +43,34 @@ impl FileResources {
             let parts = analyzer["filter"].as_array().into_iter().flatten().chain([&analyzer["tokenizer"]]);
             let files = parts.filter_map(Value::as_object).flatten().filter(|(key, _)| key.ends_with("_file"));
             for (_, file) in files.filter(|(_, file)| file["type"] == "remote") {
-                let own = self.0.lock();
+                let current = self.0.lock();
                 let (field, name) = (&info.field, file["resource_name"].as_str().unwrap_or_default());
-                let why =
+                let reason =
                     || format!("validate analyzer failed for field: {field}, error: file resource: {name} not found");
-                ids.insert(own.resources.iter().find(|resource| resource.name == name).ok_or_else(why)?.id);
+                ids.insert(current.resources.iter().find(|resource| resource.name == name).ok_or_else(reason)?.id);
             }
         }
         Ok(ids.into_iter().collect())
     }
 
     /// Fails unless the node can create the analyzers of a collection.
-    pub fn check(&self, schema: Option<&CollectionSchema>) -> Result<(), Refusal> {
-        let own = self.0.lock();
-        let mut needed = schema.into_iter().flat_map(|schema| &schema.file_resource_ids);
-        match needed.find(|id| own.resources.iter().all(|resource| resource.id != **id)) {
-            Some(id) => Err(Refusal(code::OTHER, format!("file resource {id} not found in local resource list"))),
+    pub fn check(&self, schema: Option<&CollectionSchema>) -> Result<(), MilvusError> {
+        let current = self.0.lock();
+        let mut required = schema.into_iter().flat_map(|schema| &schema.file_resource_ids);
+        match required.find(|id| current.resources.iter().all(|resource| resource.id != **id)) {
+            Some(id) => {
+                Err(MilvusError(code::INTERNAL, format!("file resource {id} not found in local resource list")))
+            }
             None => Ok(()),
         }
     }
 }
 
-impl Component {
-    pub fn sync_resources(&self, list: SyncFileResourceRequest) -> Answer<common::Status> {
-        if !self.node.is_3() {
+impl NodeService {
+    pub fn sync_resources(&self, list: SyncFileResourceRequest) -> RpcResult<common::Status> {
+        if !self.node.is_v3() {
             return Err(Status::unimplemented("unknown method SyncFileResource"));
         }
-        Ok(Response::new(status(self.node.reads().file_resources.sync(list))))
+        Ok(Response::new(to_status(self.node.query_state().file_resources.sync(list))))
     }
 }

@@ -1,4 +1,4 @@
-//! Repeats a streaming node's calls to DataCoord as [`crate::reactions`] says.
+//! Retries a streaming node's calls to DataCoord according to [`crate::reactions`].
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use tonic::Status;
 
 use super::node::Node;
 use crate::limits;
-use crate::reactions::{FlusherCall, FlusherReaction, REFUSALS_MAX};
+use crate::reactions::{FAILURES_MAX, FlusherCall, FlusherReaction};
 use roost_core::pb::{common, data};
 
-/// The mean of Milvus' pauses between two of the refusals that it counts.
-const REFUSAL_PAUSE: Duration = Duration::from_secs(2);
+/// Milvus' mean backoff after an error that counts towards its retry limit.
+const ERROR_BACKOFF: Duration = Duration::from_secs(2);
 
 pub trait DataCoordReply {
     fn status(&self) -> Option<&common::Status>;
@@ -33,43 +33,43 @@ macro_rules! replies {
 }
 replies!(GetChannelRecoveryInfoResponse, GetSegmentInfoResponse, AllocSegmentResponse, DropVirtualChannelResponse);
 
-/// `call_datacoord!(node, FlusherCall, method, request)`: the reply, or `None` if the node skips what it has reported.
+/// `call_datacoord!(node, FlusherCall, method, request)` returns the reply, or `None` if the flusher skips the call.
 macro_rules! call_datacoord {
     ($node:expr, $call:ident, $method:ident, $request:expr) => {{
         use roost_core::pb::data::data_coord_client::DataCoordClient;
         let (node, request): (&$crate::node::Node, _) = ($node, $request);
         let attempt =
-            move || $crate::coordinator::ask!(node.world.coordinator, DataCoordClient, $method, request.clone());
-        $crate::flusher_calls::repeat(node, $crate::reactions::FlusherCall::$call, attempt)
+            move || $crate::coordinator::call!(node.world.coordinator, DataCoordClient, $method, request.clone());
+        $crate::flusher_calls::retry(node, $crate::reactions::FlusherCall::$call, attempt)
     }};
 }
 pub(super) use call_datacoord;
 
-pub async fn repeat<R, F>(node: &Node, call: FlusherCall, attempt: impl Fn() -> F) -> Result<Option<R>, Status>
+pub async fn retry<R, F>(node: &Node, call: FlusherCall, attempt: impl Fn() -> F) -> Result<Option<R>, Status>
 where
     R: DataCoordReply,
     F: Future<Output = Result<R, Status>>,
 {
-    let mut refusals = 0;
+    let mut failures = 0;
     loop {
         let reply = attempt().await?;
         let reaction = call.reaction_to(reply.status());
         if reaction != FlusherReaction::Proceed {
             tracing::info!(?call, ?reaction, status = ?reply.status(), "a call was refused");
         }
-        refusals += u32::from(reaction != FlusherReaction::RepeatForEver);
-        let pause = match reaction {
+        failures += u32::from(reaction != FlusherReaction::RepeatForEver);
+        let delay = match reaction {
             FlusherReaction::Proceed => return Ok(Some(reply)),
             FlusherReaction::Skip => return Ok(None),
             FlusherReaction::RepeatForEver => limits::RETRY_MIN,
-            _ if refusals < REFUSALS_MAX => REFUSAL_PAUSE,
+            _ if failures < FAILURES_MAX => ERROR_BACKOFF,
             FlusherReaction::RepeatThenSkip => return Ok(None),
             FlusherReaction::RepeatThenPanic => {
-                let why = format!("{call:?} was refused too often: {:?}", reply.status());
-                node.dies(&why);
-                return Err(Status::aborted(why));
+                let reason = format!("{call:?} was refused too often: {:?}", reply.status());
+                node.crash(&reason);
+                return Err(Status::aborted(reason));
             }
         };
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(delay).await;
     }
 }

@@ -1,5 +1,5 @@
-//! Appending to a pchannel of a simulated node and reading from it. The request that creates a producer or a consumer
-//! travels in metadata, as Milvus sends it; the first answer on the stream confirms it.
+//! The Produce and Consume RPCs of a simulated streaming node. As in Milvus, the request that creates a producer or a
+//! consumer is sent in gRPC metadata, and the first response on the stream confirms it.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,15 +15,15 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::appends::PendingAppends;
-use super::channels::Open;
-use super::consume::Consumers;
+use super::channels::OpenChannel;
+use super::consume::ConsumeSession;
+use super::manager::{check_injected_error, check_target};
 use super::message;
 use super::node::Node;
-use super::orders::{meant, rejected};
-use super::shards::Owner;
-use super::wal::Refused;
+use super::shards::WalOwner;
+use super::wal::WalError;
 use crate::limits;
-use roost_core::nodes::streaming_error::refusal;
+use roost_core::nodes::streaming_error::streaming_status;
 use roost_core::pb::messages::{self, ManualFlushExtraResponse, MessageType};
 use roost_core::pb::streaming::streaming_node_handler_service_server::StreamingNodeHandlerService;
 use roost_core::pb::streaming::{
@@ -35,60 +35,60 @@ use roost_core::pb::streaming::{
     produce_response,
 };
 
-/// Metadata with a CreateProducerRequest, or a CreateConsumerRequest, in base64.
+/// The metadata keys of a base64-encoded CreateProducerRequest and CreateConsumerRequest.
 pub const CREATE_PRODUCER: &str = "create-producer";
 pub const CREATE_CONSUMER: &str = "create-consumer";
-/// The type of what the answer to a manual flush has beside its place.
-const EXTRA: &str = "type.googleapis.com/milvus.proto.messages.ManualFlushExtraResponse";
+/// The type URL of the `extra` field in the response to a manual flush.
+const FLUSH_EXTRA_TYPE: &str = "type.googleapis.com/milvus.proto.messages.ManualFlushExtraResponse";
 
-/// The metadata of a stream that appends to a pchannel, for clients.
-pub fn producer_of(info: PChannelInfo) -> String {
+/// Encodes the [`CREATE_PRODUCER`] value with which a client opens a Produce stream.
+pub fn producer_metadata(info: PChannelInfo) -> String {
     BASE64_STANDARD.encode(CreateProducerRequest { pchannel: Some(info) }.encode_to_vec())
 }
 
 /// The service of a streaming node for producers and consumers.
-pub struct Handler {
+pub struct HandlerService {
     node: Arc<Node>,
 }
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-impl Handler {
+impl HandlerService {
     pub fn new(node: Arc<Node>) -> Self {
-        Handler { node }
+        HandlerService { node }
     }
 
-    /// The pchannel that a stream is to be about.
-    async fn open(&self, metadata: &MetadataMap, info: Option<PChannelInfo>) -> Result<Arc<Open>, Status> {
-        self.node.awake().await;
-        rejected(&self.node)?;
-        let info = info.ok_or_else(|| refusal(StreamingCode::InvaildArgument, "no pchannel"))?;
-        Ok(meant(&self.node, metadata)?.get(&info)?)
+    /// Returns the open pchannel that a new stream refers to.
+    async fn pchannel(&self, metadata: &MetadataMap, info: Option<PChannelInfo>) -> Result<Arc<OpenChannel>, Status> {
+        self.node.inject_delay().await;
+        check_injected_error(&self.node)?;
+        let info = info.ok_or_else(|| streaming_status(StreamingCode::InvaildArgument, "no pchannel"))?;
+        Ok(check_target(&self.node, metadata)?.get(&info)?)
     }
 }
 
-fn created<T: Message + Default>(metadata: &MetadataMap, key: &'static str) -> Result<T, Status> {
+fn decode_metadata<T: Message + Default>(metadata: &MetadataMap, key: &'static str) -> Result<T, Status> {
     let bytes = metadata.get(key).and_then(|value| BASE64_STANDARD.decode(value.as_bytes()).ok());
     let decoded = bytes.and_then(|bytes| T::decode(bytes.as_slice()).ok());
-    decoded.ok_or_else(|| refusal(StreamingCode::InvaildArgument, format!("no {key} in the metadata")))
+    decoded.ok_or_else(|| streaming_status(StreamingCode::InvaildArgument, format!("no {key} in the metadata")))
 }
 
-/// What a stream ends with when its pchannel went away.
-pub fn gone(open: &Open) -> Status {
-    let PChannelInfo { name, term, .. } = &open.info;
-    refusal(StreamingCode::ChannelFenced, format!("{name} is not here any more under term {term}"))
+/// The error that ends a stream when its pchannel is closed.
+pub fn fenced_error(pchannel: &OpenChannel) -> Status {
+    let PChannelInfo { name, term, .. } = &pchannel.info;
+    streaming_status(StreamingCode::ChannelFenced, format!("{name} is not here any more under term {term}"))
 }
 
 #[tonic::async_trait]
-impl StreamingNodeHandlerService for Handler {
-    type ProduceStream = Answers<ProduceResponse>;
-    type ConsumeStream = Answers<ConsumeResponse>;
+impl StreamingNodeHandlerService for HandlerService {
+    type ProduceStream = ResponseStream<ProduceResponse>;
+    type ConsumeStream = ResponseStream<ConsumeResponse>;
 
     async fn get_replicate_checkpoint(
         &self,
         _: Request<GetReplicateCheckpointRequest>,
     ) -> Result<Response<GetReplicateCheckpointResponse>, Status> {
-        Err(refusal(StreamingCode::ReplicateViolation, "this cluster is no replica"))
+        Err(streaming_status(StreamingCode::ReplicateViolation, "this cluster is no replica"))
     }
 
     async fn get_salvage_checkpoint(
@@ -102,124 +102,127 @@ impl StreamingNodeHandlerService for Handler {
         &self,
         request: Request<Streaming<ProduceRequest>>,
     ) -> Result<Response<Self::ProduceStream>, Status> {
-        let create: CreateProducerRequest = created(request.metadata(), CREATE_PRODUCER)?;
-        let open = self.open(request.metadata(), create.pchannel).await?;
-        if open.is_read_only() {
-            return Err(refusal(StreamingCode::InvaildArgument, "the pchannel is here for reading only"));
+        let create: CreateProducerRequest = decode_metadata(request.metadata(), CREATE_PRODUCER)?;
+        let pchannel = self.pchannel(request.metadata(), create.pchannel).await?;
+        if pchannel.is_read_only() {
+            return Err(streaming_status(StreamingCode::InvaildArgument, "the pchannel is here for reading only"));
         }
-        let (answers, sent) = mpsc::channel(limits::STREAM_QUEUE);
-        let producer = Producer { node: self.node.clone(), open, answers };
+        let (responses, rx) = mpsc::channel(limits::STREAM_QUEUE_LEN);
+        let producer = Producer { node: self.node.clone(), pchannel, responses };
         tokio::spawn(producer.run(request.into_inner()));
-        Ok(Response::new(Box::pin(ReceiverStream::new(sent))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(rx))))
     }
 
     async fn consume(
         &self,
         request: Request<Streaming<ConsumeRequest>>,
     ) -> Result<Response<Self::ConsumeStream>, Status> {
-        let create: CreateConsumerRequest = created(request.metadata(), CREATE_CONSUMER)?;
-        let open = self.open(request.metadata(), create.pchannel).await?;
-        let (answers, sent) = mpsc::channel(limits::STREAM_QUEUE);
-        let consumer_server_id = open.server_id;
+        let create: CreateConsumerRequest = decode_metadata(request.metadata(), CREATE_CONSUMER)?;
+        let pchannel = self.pchannel(request.metadata(), create.pchannel).await?;
+        let (responses, rx) = mpsc::channel(limits::STREAM_QUEUE_LEN);
+        let consumer_server_id = pchannel.server_id;
         let first = CreateConsumerResponse { consumer_server_id, ..CreateConsumerResponse::default() };
         let first = ConsumeResponse { response: Some(consume_response::Response::Create(first)) };
-        // The queue is empty.
-        let _ = answers.try_send(Ok(first));
-        tokio::spawn(Consumers::new(self.node.clone(), open, answers).run(request.into_inner()));
-        Ok(Response::new(Box::pin(ReceiverStream::new(sent))))
+        // This cannot fail, because the queue is empty.
+        let _ = responses.try_send(Ok(first));
+        tokio::spawn(ConsumeSession::new(self.node.clone(), pchannel, responses).run(request.into_inner()));
+        Ok(Response::new(Box::pin(ReceiverStream::new(rx))))
     }
 }
 
-/// One stream that appends.
+/// Serves one Produce stream.
 struct Producer {
     node: Arc<Node>,
-    open: Arc<Open>,
-    answers: mpsc::Sender<Result<ProduceResponse, Status>>,
+    pchannel: Arc<OpenChannel>,
+    responses: mpsc::Sender<Result<ProduceResponse, Status>>,
 }
 
 impl Producer {
     async fn run(self, mut requests: Streaming<ProduceRequest>) {
-        let producer_server_id = self.open.server_id;
+        let producer_server_id = self.pchannel.server_id;
         let create = CreateProducerResponse { producer_server_id, ..CreateProducerResponse::default() };
-        self.answer(produce_response::Response::Create(create)).await;
+        self.respond(produce_response::Response::Create(create)).await;
         let mut pending = PendingAppends::default();
         let last = loop {
             let request = tokio::select! {
                 biased;
-                () = self.open.closed() => break Err(gone(&self.open)),
+                () = self.pchannel.closed() => break Err(fenced_error(&self.pchannel)),
                 Some(produce) = pending.next() => {
-                    self.finish(produce).await;
+                    self.complete_append(produce).await;
                     continue;
                 }
                 request = requests.message() => request,
             };
             match request.map(|request| request.map(|request| request.request)) {
                 Ok(Some(Some(produce_request::Request::Produce(produce)))) => {
-                    pending.push(produce, self.node.slowness())
+                    pending.push(produce, self.node.latency())
                 }
-                Ok(Some(None)) => break Err(refusal(StreamingCode::InvaildArgument, "an empty request")),
+                Ok(Some(None)) => break Err(streaming_status(StreamingCode::InvaildArgument, "an empty request")),
                 Ok(_) | Err(_) => break Ok(produce_response::Response::Close(CloseProducerResponse {})),
             }
         };
-        // As in Milvus, an append goes on when its client has gone.
+        // As in Milvus, pending appends complete even after the client disconnects.
         while let Some(produce) = pending.next().await {
-            self.finish(produce).await;
+            self.complete_append(produce).await;
         }
-        let _ = self.answers.send(last.map(|response| ProduceResponse { response: Some(response) })).await;
+        let _ = self.responses.send(last.map(|response| ProduceResponse { response: Some(response) })).await;
     }
 
-    async fn finish(&self, produce: ProduceMessageRequest) {
-        self.node.unpaused().await;
+    async fn complete_append(&self, produce: ProduceMessageRequest) {
+        self.node.wait_unpaused().await;
         let response = Some(self.append(produce.message));
         if !self.node.knobs().mute {
-            let answer = ProduceMessageResponse { request_id: produce.request_id, response };
-            self.answer(produce_response::Response::Produce(answer)).await;
+            let reply = ProduceMessageResponse { request_id: produce.request_id, response };
+            self.respond(produce_response::Response::Produce(reply)).await;
         }
     }
 
-    async fn answer(&self, response: produce_response::Response) {
-        // If the client has gone, its requests end too.
-        let _ = self.answers.send(Ok(ProduceResponse { response: Some(response) })).await;
-        if self.node.is_3() {
-            self.tell_rate().await;
+    async fn respond(&self, response: produce_response::Response) {
+        // If the client has disconnected, the request stream ends too.
+        let _ = self.responses.send(Ok(ProduceResponse { response: Some(response) })).await;
+        if self.node.is_v3() {
+            self.send_rate_limit().await;
         }
     }
 
-    /// Milvus 3.0 tells its rate limit after the first answer, and between any two when the limit changes.
-    async fn tell_rate(&self) {
+    /// Milvus 3.0 sends its rate limit after the first response, and again whenever the limit changes.
+    async fn send_rate_limit(&self) {
         let limit = ProduceRateLimitResponse { state: WalRateLimitState::Normal.into(), rate: 0 };
         let frame = ProduceResponse { response: Some(produce_response::Response::RateLimit(limit)) };
-        // If the client has gone, its requests end too.
-        let _ = self.answers.send(Ok(frame)).await;
+        // If the client has disconnected, the request stream ends too.
+        let _ = self.responses.send(Ok(frame)).await;
     }
 
     fn append(&self, message: Option<messages::Message>) -> produce_message_response::Response {
-        let PChannelInfo { name, term, .. } = &self.open.info;
-        let strays = |message: &messages::Message| {
-            message::vchannel(&message.properties).is_some_and(|vchannel| !message::is_on(vchannel, name))
+        let PChannelInfo { name, term, .. } = &self.pchannel.info;
+        let is_misrouted = |message: &messages::Message| {
+            message::vchannel(&message.properties).is_some_and(|vchannel| !message::belongs_to(vchannel, name))
         };
         let appended = match message {
-            None => Err(Refused::new(StreamingCode::InvaildArgument, "no message")),
-            Some(message) if strays(&message) => {
-                Err(Refused::new(StreamingCode::InvaildArgument, format!("its vchannel is not one of {name}")))
+            None => Err(WalError::new(StreamingCode::InvaildArgument, "no message")),
+            Some(message) if is_misrouted(&message) => {
+                Err(WalError::new(StreamingCode::InvaildArgument, format!("its vchannel is not one of {name}")))
             }
-            Some(message) => self.open.wal.take(Owner { term: *term, server_id: self.open.server_id }, message),
+            Some(message) => {
+                self.pchannel.wal.produce(WalOwner { term: *term, server_id: self.pchannel.server_id }, message)
+            }
         };
         match appended {
             Ok((record, segment_ids)) => {
                 let extra = ManualFlushExtraResponse { segment_ids };
-                let manual = message::kind(&record.message.properties) == Some(MessageType::ManualFlush);
+                let is_manual_flush = message::kind(&record.message.properties) == Some(MessageType::ManualFlush);
                 let id = Some(message::id(record.offset));
                 let result = ProduceMessageResponseResult {
                     last_confirmed_id: id.clone(),
                     id,
                     timetick: record.time_tick,
-                    extra: manual.then(|| Any { type_url: EXTRA.to_owned(), value: extra.encode_to_vec() }),
+                    extra: is_manual_flush
+                        .then(|| Any { type_url: FLUSH_EXTRA_TYPE.to_owned(), value: extra.encode_to_vec() }),
                     ..ProduceMessageResponseResult::default()
                 };
                 produce_message_response::Response::Result(result)
             }
-            Err(Refused { code, cause }) => {
+            Err(WalError { code, cause }) => {
                 produce_message_response::Response::Error(StreamingError { code: code.into(), cause })
             }
         }

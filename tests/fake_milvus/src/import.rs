@@ -1,17 +1,17 @@
-//! What simulated data nodes do with files that users import. A path like `/import/1-500.json` stands for a file with
-//! one row for each of these keys. All other paths name files that do not exist. Rows below `/backup/` are old.
+//! The import tasks of simulated data nodes. A path like `/import/1-500.json` stands for a file with one row for each
+//! key in that range; no other file exists. Rows under `/backup/` have old timestamps.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use prost::Message;
 
-use super::data_node::Outcome;
-use super::reads::{Refusal, code};
-use super::refusals::with_advice;
-use super::store::{Row, Store};
+use super::advice::with_advice;
+use super::data_node::TaskResult;
+use super::query_state::{MilvusError, code};
+use super::store::{Row, SimStore};
 use roost_core::error::ok_status;
-use roost_core::objects::files::Place;
+use roost_core::objects::files::SegmentPath;
 use roost_core::pb::data::{
     FieldBinlog, ImportFileStats, ImportRequest, ImportSegmentInfo, ImportTaskStateV2, PartitionImportStats,
     PreImportRequest, QueryImportResponse, QueryPreImportResponse,
@@ -23,13 +23,13 @@ use roost_core::pb::schema::CollectionSchema;
 const FINISHED: &str = "JobStateFinished";
 const FAILED: &str = "JobStateFailed";
 const ROW_BYTES: i64 = 48;
-/// The rows of a backup keep their times. These are an hour old.
+/// Rows imported from a backup keep their timestamps, which are one hour old here.
 const BACKUP_AGE: u64 = 3_600_000 << 18;
 
 /// Keys by vchannel and partition.
-type Shares = BTreeMap<(String, i64), Vec<i64>>;
+type KeysByShard = BTreeMap<(String, i64), Vec<i64>>;
 
-/// The common part of both requests.
+/// The fields that `PreImportRequest` and `ImportRequest` share.
 struct Task<'r> {
     ids: [i64; 3],
     partitions: &'r [i64],
@@ -41,59 +41,59 @@ struct Task<'r> {
 }
 
 impl Task<'_> {
-    /// Returns what is missing, without which a real node fails.
-    fn check(&self) -> Result<(), Refusal> {
+    /// Fails if the request lacks a field that a real node requires.
+    fn check(&self) -> Result<(), MilvusError> {
         let has_key = |schema: &CollectionSchema| schema.fields.iter().any(|field| field.is_primary_key);
-        let has_root = |storage: &StorageConfig| !storage.storage_type.is_empty();
-        let faults = [
+        let has_type = |storage: &StorageConfig| !storage.storage_type.is_empty();
+        let checks = [
             (self.ids.contains(&0), "an id of the job, the task or the collection"),
             (self.partitions.is_empty(), "partitions"),
             (self.vchannels.is_empty(), "vchannels"),
             (!self.schema.is_some_and(has_key), "a schema with a primary key"),
             (self.files.is_empty() || self.files.iter().any(|file| file.id == 0 || file.paths.is_empty()), "files"),
-            (!self.storage.is_some_and(has_root), "the object store"),
+            (!self.storage.is_some_and(has_type), "the object store"),
             (self.slot <= 0, "slots"),
         ];
-        match faults.into_iter().find(|(is_missing, _)| *is_missing) {
-            Some((_, what)) => Err(Refusal(code::OTHER, format!("the import lacks {what}"))),
+        match checks.into_iter().find(|(is_missing, _)| *is_missing) {
+            Some((_, what)) => Err(MilvusError(code::INTERNAL, format!("the import lacks {what}"))),
             None => Ok(()),
         }
     }
 
-    /// Distributes the rows of a file. Keys belong to vchannels as in the simulated proxy.
-    fn shares(&self, file: &ImportFile) -> Result<Shares, String> {
-        let mut shares = Shares::new();
+    /// Assigns the keys of a file to vchannels, as the simulated proxy does, and to partitions.
+    fn shard_keys(&self, file: &ImportFile) -> Result<KeysByShard, String> {
+        let mut sharded = KeysByShard::new();
         for path in &file.paths {
-            for key in keys(path).ok_or_else(|| with_advice(&format!("there is no file {path}")))? {
+            for key in parse_key_range(path).ok_or_else(|| with_advice(&format!("there is no file {path}")))? {
                 let shards = i64::try_from(self.vchannels.len()).unwrap_or(1);
-                let vchannel = usize::try_from(key.rem_euclid(shards)).ok().and_then(|at| self.vchannels.get(at));
-                let rest = usize::try_from(key.div_euclid(shards)).unwrap_or_default();
-                let partition = self.partitions.get(rest % self.partitions.len().max(1));
+                let vchannel = usize::try_from(key.rem_euclid(shards)).ok().and_then(|index| self.vchannels.get(index));
+                let quotient = usize::try_from(key.div_euclid(shards)).unwrap_or_default();
+                let partition = self.partitions.get(quotient % self.partitions.len().max(1));
                 let (Some(vchannel), Some(partition)) = (vchannel, partition) else { continue };
-                shares.entry((vchannel.clone(), *partition)).or_default().push(key);
+                sharded.entry((vchannel.clone(), *partition)).or_default().push(key);
             }
         }
-        Ok(shares)
+        Ok(sharded)
     }
 }
 
 /// Returns the keys that a path stands for.
-fn keys(path: &str) -> Option<RangeInclusive<i64>> {
+fn parse_key_range(path: &str) -> Option<RangeInclusive<i64>> {
     let (first, last) = path.rsplit('/').next()?.strip_suffix(".json")?.split_once('-')?;
     Some(first.parse().ok()?..=last.parse().ok()?)
 }
 
-fn number(count: usize) -> i64 {
+fn to_i64(count: usize) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 
-fn unreadable(error: prost::DecodeError) -> Refusal {
-    Refusal(code::OTHER, error.to_string())
+fn decode_error(error: prost::DecodeError) -> MilvusError {
+    MilvusError(code::INTERNAL, error.to_string())
 }
 
 /// Counts the rows of files, by vchannel and partition. `payload` is a `PreImportRequest`.
-pub fn scan(_store: &Store, payload: &[u8]) -> Result<Outcome, Refusal> {
-    let request = PreImportRequest::decode(payload).map_err(unreadable)?;
+pub fn pre_import(_store: &SimStore, payload: &[u8]) -> Result<TaskResult, MilvusError> {
+    let request = PreImportRequest::decode(payload).map_err(decode_error)?;
     let task = Task {
         ids: [request.job_id, request.task_id, request.collection_id],
         partitions: &request.partition_i_ds,
@@ -104,8 +104,8 @@ pub fn scan(_store: &Store, payload: &[u8]) -> Result<Outcome, Refusal> {
         slot: request.task_slot,
     };
     task.check()?;
-    let counted = task.files.iter().map(|file| Ok(statistics(file, &task.shares(file)?))).collect();
-    let (state, reason, file_stats) = ended(counted);
+    let stats = task.files.iter().map(|file| Ok(build_file_stats(file, &task.shard_keys(file)?))).collect();
+    let (state, reason, file_stats) = split_result(stats);
     let payload = QueryPreImportResponse {
         status: Some(ok_status()),
         task_id: request.task_id,
@@ -114,17 +114,17 @@ pub fn scan(_store: &Store, payload: &[u8]) -> Result<Outcome, Refusal> {
         file_stats,
         ..QueryPreImportResponse::default()
     };
-    Ok(Outcome { state: job_state(state), reason, payload: payload.encode_to_vec() })
+    Ok(TaskResult { state: job_state(state), reason, payload: payload.encode_to_vec() })
 }
 
-fn statistics(file: &ImportFile, shares: &Shares) -> ImportFileStats {
+fn build_file_stats(file: &ImportFile, sharded: &KeysByShard) -> ImportFileStats {
     let mut hashed_stats: BTreeMap<String, PartitionImportStats> = BTreeMap::new();
-    for ((vchannel, partition), keys) in shares {
-        let of_vchannel = hashed_stats.entry(vchannel.clone()).or_default();
-        of_vchannel.partition_rows.insert(*partition, number(keys.len()));
-        of_vchannel.partition_data_size.insert(*partition, number(keys.len()) * ROW_BYTES);
+    for ((vchannel, partition), keys) in sharded {
+        let stats = hashed_stats.entry(vchannel.clone()).or_default();
+        stats.partition_rows.insert(*partition, to_i64(keys.len()));
+        stats.partition_data_size.insert(*partition, to_i64(keys.len()) * ROW_BYTES);
     }
-    let rows = number(shares.values().map(Vec::len).sum());
+    let rows = to_i64(sharded.values().map(Vec::len).sum());
     ImportFileStats {
         import_file: Some(file.clone()),
         file_size: rows * 4 * ROW_BYTES,
@@ -135,8 +135,8 @@ fn statistics(file: &ImportFile, shares: &Shares) -> ImportFileStats {
 }
 
 /// Writes the rows of files into segments. `payload` is an `ImportRequest`.
-pub fn import(store: &Store, payload: &[u8]) -> Result<Outcome, Refusal> {
-    let request = ImportRequest::decode(payload).map_err(unreadable)?;
+pub fn import(store: &SimStore, payload: &[u8]) -> Result<TaskResult, MilvusError> {
+    let request = ImportRequest::decode(payload).map_err(decode_error)?;
     let task = Task {
         ids: [request.job_id, request.task_id, request.collection_id],
         partitions: &request.partition_i_ds,
@@ -149,9 +149,9 @@ pub fn import(store: &Store, payload: &[u8]) -> Result<Outcome, Refusal> {
     task.check()?;
     if request.cluster_id.is_empty() || request.ts == 0 || request.storage_version != 2 {
         let detail = "the import lacks the cluster, the time of the rows or the format of segments".to_owned();
-        return Err(Refusal(code::OTHER, detail));
+        return Err(MilvusError(code::INTERNAL, detail));
     }
-    let (state, reason, import_segments_info) = ended(write(store, &request, &task));
+    let (state, reason, import_segments_info) = split_result(write(store, &request, &task));
     let payload = QueryImportResponse {
         status: Some(ok_status()),
         task_id: request.task_id,
@@ -160,62 +160,66 @@ pub fn import(store: &Store, payload: &[u8]) -> Result<Outcome, Refusal> {
         import_segments_info,
         ..QueryImportResponse::default()
     };
-    Ok(Outcome { state: job_state(state), reason, payload: payload.encode_to_vec() })
+    Ok(TaskResult { state: job_state(state), reason, payload: payload.encode_to_vec() })
 }
 
-fn write(store: &Store, request: &ImportRequest, task: &Task<'_>) -> Result<Vec<ImportSegmentInfo>, String> {
-    let mut shares = Shares::new();
+fn write(store: &SimStore, request: &ImportRequest, task: &Task<'_>) -> Result<Vec<ImportSegmentInfo>, String> {
+    let mut sharded = KeysByShard::new();
     for file in task.files {
-        for (place, keys) in task.shares(file)? {
-            shares.entry(place).or_default().extend(keys);
+        for (location, keys) in task.shard_keys(file)? {
+            sharded.entry(location).or_default().extend(keys);
         }
     }
     let schema = request.schema.clone().unwrap_or_default();
     let range = request.id_range.as_ref().ok_or("there are no ids")?;
     let mut ids = range.begin..range.end;
     // Every row gets an id, whether or not it is also the key.
-    let rows: usize = shares.values().map(Vec::len).sum();
+    let rows: usize = sharded.values().map(Vec::len).sum();
     ids.nth(rows).ok_or_else(|| format!("{} ids do not suffice for {rows} rows", range.end - range.begin))?;
     let is_backup = task.files.iter().flat_map(|file| &file.paths).any(|path| path.starts_with("/backup/"));
     let time_tick = if is_backup { request.ts.saturating_sub(BACKUP_AGE) } else { request.ts };
     let mut written = Vec::new();
-    for ((vchannel, partition), keys) in shares {
-        let fits = |segment: &&roost_core::pb::data::ImportRequestSegment| {
+    for ((vchannel, partition), keys) in sharded {
+        let is_target = |segment: &&roost_core::pb::data::ImportRequestSegment| {
             segment.vchannel == vchannel && segment.partition_id == partition
         };
-        let segment = request.request_segments.iter().find(fits);
+        let segment = request.request_segments.iter().find(is_target);
         let segment = segment.ok_or_else(|| format!("no segment for partition {partition} in {vchannel}"))?;
         let row = |&key: &i64| Row { time_tick, key, id: 0 };
         let rows: Vec<Row> = keys.iter().map(row).collect();
-        let place =
-            Place { collection_id: request.collection_id, partition_id: partition, segment_id: segment.segment_id };
-        let files = store.write(place, &schema, &rows, || ids.next().unwrap_or_default());
+        let location = SegmentPath {
+            collection_id: request.collection_id,
+            partition_id: partition,
+            segment_id: segment.segment_id,
+        };
+        let files = store.write(location, &schema, &rows, || ids.next().unwrap_or_default());
         if ids.is_empty() {
             return Err("the ids do not suffice for the files".to_owned());
         }
         written.push(ImportSegmentInfo {
             segment_id: segment.segment_id,
-            imported_rows: number(rows.len()),
-            binlogs: named("insert_log", place, files.inserts),
-            statslogs: named("stats_log", place, files.stats),
+            imported_rows: to_i64(rows.len()),
+            binlogs: with_paths("insert_log", location, files.inserts),
+            statslogs: with_paths("stats_log", location, files.stats),
             ..ImportSegmentInfo::default()
         });
     }
     Ok(written)
 }
 
-/// Replaces the numbers of files by their names, as real nodes report them.
-fn named(kind: &str, place: Place, mut groups: Vec<FieldBinlog>) -> Vec<FieldBinlog> {
+/// Replaces binlog ids with paths, which is what real nodes report.
+fn with_paths(kind: &str, location: SegmentPath, mut groups: Vec<FieldBinlog>) -> Vec<FieldBinlog> {
     for group in &mut groups {
-        for log in &mut group.binlogs {
-            log.log_path = format!("files/{kind}/{place}/{}/{}", group.field_id, std::mem::take(&mut log.log_id));
+        for binlog in &mut group.binlogs {
+            binlog.log_path =
+                format!("files/{kind}/{location}/{}/{}", group.field_id, std::mem::take(&mut binlog.log_id));
         }
     }
     groups
 }
 
-/// Returns the state, the reason and the results of a task that was executed at once.
-fn ended<T>(result: Result<Vec<T>, String>) -> (ImportTaskStateV2, String, Vec<T>) {
+/// Converts the result of a task into its state, failure reason and output.
+fn split_result<T>(result: Result<Vec<T>, String>) -> (ImportTaskStateV2, String, Vec<T>) {
     match result {
         Ok(results) => (ImportTaskStateV2::Completed, String::new(), results),
         Err(reason) => (ImportTaskStateV2::Failed, reason, Vec::new()),
@@ -265,7 +269,7 @@ mod tests {
 
     #[test]
     fn the_keys_of_a_path_are_written_to_their_segments() {
-        let store = Store::default();
+        let store = SimStore::default();
         let outcome = import(&store, &request(&["/import/1-4.json", "/import/10-10.json"], 100).encode_to_vec());
         let response = QueryImportResponse::decode(outcome.unwrap().payload.as_slice()).unwrap();
         let keys = |info: &ImportSegmentInfo| -> Vec<i64> {
@@ -278,7 +282,7 @@ mod tests {
 
     #[test]
     fn wrong_requests_and_missing_files_fail() {
-        let store = Store::default();
+        let store = SimStore::default();
         let outcome = |request: ImportRequest| import(&store, &request.encode_to_vec());
         assert_eq!(
             outcome(request(&["/import/rows.json"], 100)).ok().unwrap().reason,

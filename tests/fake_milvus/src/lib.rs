@@ -1,30 +1,34 @@
-//! `roost-sim`: one process that simulates any number of Milvus' streaming, query and data nodes and proxies. They
-//! speak the real wire of such nodes, as far as the coordinator speaks to them, and register as such nodes do. The
-//! streaming nodes share one in-memory log for each pchannel, which is fenced by term.
+//! `roost-sim`: one process that simulates any number of Milvus streaming nodes, query nodes, data nodes and proxies.
+//! They implement the parts of the real wire protocol that the coordinator uses, and register like real nodes. The
+//! streaming nodes share one in-memory WAL per pchannel, which is fenced by term.
 //!
-//! Each node can be crashed, paused, isolated, slowed down, told to reject and told what to report. What the logs
-//! accepted from whom is written down, so that tests can check that a term had one owner, that no append came under an
-//! older term and that broadcasts arrived everywhere in one order; and a node that was declared dead before its time.
+//! Each node can be crashed, paused, isolated, slowed down, or made to reject requests or report chosen metrics. The
+//! WALs record who appended what, so tests can check that each term had one owner, that no append used a stale term,
+//! and that broadcasts arrived everywhere in the same order. Nodes also record a session that expired early.
 //!
-//! They hold rows too: written to a log, saved to an object store, sorted, loaded and found through shard
-//! leaders, by the rules of Milvus' nodes. An answer of the coordinator that would make those lose, double or undelete
-//! rows does so here. Tests write rows that consist of keys. Milvus' clients write and search complete rows through a
-//! simulated proxy, to which Roost's client port forwards their calls.
+//! The nodes hold rows too. Rows are written to a WAL, flushed to an object store, sorted, loaded and read through
+//! shard leaders by Milvus' rules, so a coordinator bug that would lose, duplicate or resurrect rows in Milvus does so
+//! here. Tests write rows that have only a key. Milvus clients write and search complete rows through a simulated
+//! proxy, to which Roost's client port forwards their calls.
 
 mod acks;
+mod advice;
 mod analyzer;
 mod appends;
 mod args;
+mod broadcast_history;
 mod channels;
 mod columns;
 mod component;
 mod consume;
 mod control;
+mod control_client;
 mod coordinator;
 mod data_node;
 mod engine;
 mod etcd;
 mod expiry;
+mod fault_watcher;
 mod fields;
 mod file_resources;
 mod flusher;
@@ -32,26 +36,22 @@ mod flusher_calls;
 mod handler;
 mod import;
 pub mod invariant;
+mod legacy_code;
 mod limits;
+mod manager;
 mod manifest;
 mod message;
 mod names;
 mod node;
-mod old_code;
-mod orders;
-mod parts;
 mod proxy;
 mod query_node;
+mod query_state;
 pub mod reactions;
-mod reads;
-mod refusals;
 mod register;
 mod replay;
-mod saved;
+mod segment_writer;
 mod shards;
-mod shown;
 mod store;
-mod switched;
 #[cfg(test)]
 mod tests;
 mod wal;
@@ -69,23 +69,23 @@ use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 
-use args::{Cli, Command, Register, Run};
-use control::Control;
-use etcd::Etcd;
+use args::{Cli, Command, RegisterMode, RunArgs};
+use control::ControlService;
+use etcd::EtcdSessionClient;
 use node::Node;
 use proxy::Proxy;
-use register::{Registrar, Way};
-use store::Store;
+use register::{Registrar, SessionApi};
+use store::SimStore;
 use wal::Wals;
 use world::World;
 
 use roost_core::client::{Coordinators, Registration};
-use roost_core::config::{Log, LogFormat};
+use roost_core::config::{LogConfig, LogFormat};
 use roost_core::pb::session::{Resources, Role};
 use roost_core::pb::sim::sim_server::SimServer;
 use roost_core::process::{shutdown, telemetry};
 
-pub use handler::{CREATE_CONSUMER, CREATE_PRODUCER, producer_of};
+pub use handler::{CREATE_CONSUMER, CREATE_PRODUCER, producer_metadata};
 pub use message::offset as message_offset;
 
 /// Runs the command line of this process.
@@ -93,70 +93,70 @@ pub fn main() -> ExitCode {
     let cli = Cli::parse();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return failed(&error),
+        Err(error) => return report_error(&error),
     };
     let outcome = runtime.block_on(async {
         match cli.command {
-            Command::Run(run) => simulate(*run).await,
-            asked => shown::ask(asked).await,
+            Command::Run(args) => simulate(*args).await,
+            command => control_client::execute(command).await,
         }
     });
-    // Nothing that is left over has anything to finish.
+    // The remaining tasks have no work that must finish.
     runtime.shutdown_background();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => failed(&error),
+        Err(error) => report_error(&error),
     }
 }
 
-fn failed(error: &io::Error) -> ExitCode {
+fn report_error(error: &io::Error) -> ExitCode {
     // A closed stderr is ignored.
     let _ = writeln!(io::stderr(), "roost-sim: {error}");
     ExitCode::FAILURE
 }
 
-/// Simulates until the process is told to stop.
-async fn simulate(run: Run) -> io::Result<()> {
-    telemetry::init(&Log { level: run.log_level.clone(), format: LogFormat::Text, ..Log::default() })
+/// Runs the simulation until a shutdown signal arrives.
+async fn simulate(args: RunArgs) -> io::Result<()> {
+    telemetry::init(&LogConfig { level: args.log_level.clone(), format: LogFormat::Text, ..LogConfig::default() })
         .map_err(io::Error::other)?;
     let (_trigger, shutdown) = shutdown::on_signals()?;
-    if run.unfenced {
+    if args.unfenced {
         message::use_pulsar();
     }
-    let wals = Arc::new(Wals::new(!run.unfenced && !run.broken_fence));
-    let store = Store::new(run.names.store_root.clone(), run.store.clone());
-    let world = World::new(wals.clone(), store, run.endpoints.clone(), run.secret.as_deref());
-    let ways = Ways::of(&run);
-    let tls = run.tls.as_deref().map_or(Ok(None), wire::acceptor)?;
+    let wals = Arc::new(Wals::new(!args.unfenced && !args.broken_fence));
+    let store = SimStore::new(args.names.store_root.clone(), args.store.clone());
+    let world = World::new(wals.clone(), store, args.endpoints.clone(), args.secret.as_deref());
+    let clients = SessionClients::new(&args);
+    let tls = args.tls.as_deref().map_or(Ok(None), wire::acceptor)?;
     let mut nodes = Vec::new();
-    for (role, number) in roles(&run)?.into_iter().zip(1..) {
-        let port = port(&run, role, number).ok_or_else(|| io::Error::other("there are not so many ports"))?;
-        let listener = TcpListener::bind(SocketAddr::new(run.listen, port)).await?;
+    for (role, number) in roles(&args)?.into_iter().zip(1..) {
+        let port = port(&args, role, number).ok_or_else(|| io::Error::other("there are not so many ports"))?;
+        let listener = TcpListener::bind(SocketAddr::new(args.listen, port)).await?;
         let registrar =
-            Registrar { registration: registration(&run, role, number), way: ways.take(run.register, number) };
+            Registrar { registration: registration(&args, role, number), api: clients.select(args.register, number) };
         let mut node = Node::new(number, listener.local_addr()?, world.clone(), registrar);
-        node.recording.clone_from(&run.record);
-        node.names.clone_from(&run.names);
+        node.record_dir.clone_from(&args.record);
+        node.names.clone_from(&args.names);
         node.tls.clone_from(&tls);
-        node.advertised = run.advertised.get(nodes.len()).copied();
+        node.advertised = args.advertised.get(nodes.len()).copied();
         let node = Arc::new(node);
         tokio::spawn(node.clone().run(listener));
         nodes.push(node);
     }
-    world.populate(nodes.clone());
-    let proxy = Proxy::new(world);
-    let control = TcpListener::bind(run.control).await?;
-    // For programs that let the system choose a port.
+    world.set_nodes(nodes.clone());
+    let proxy = Proxy::batch(world);
+    let control = TcpListener::bind(args.control).await?;
+    // Print the address for callers that passed port 0.
     writeln!(io::stdout(), "control {}", control.local_addr()?)?;
     io::stdout().flush()?;
     let serving = Server::builder()
         .add_service(
-            SimServer::new(Control { nodes, wals, proxy })
+            SimServer::new(ControlService { nodes, wals, proxy })
                 .max_encoding_message_size(roost_core::limits::REPLY_BYTES_MAX),
         )
         .serve_with_incoming(TcpListenerStream::new(control));
     tokio::select! {
-        served = serving => served.map_err(io::Error::other),
+        result = serving => result.map_err(io::Error::other),
         reason = shutdown.requested() => {
             tracing::info!(reason, "shutting down");
             Ok(())
@@ -165,23 +165,23 @@ async fn simulate(run: Run) -> io::Result<()> {
 }
 
 /// Returns the port of a node; 0 stands for any free port.
-fn port(run: &Run, role: Role, number: u32) -> Option<u16> {
+fn port(args: &RunArgs, role: Role, number: u32) -> Option<u16> {
     let (first, index) = match role {
-        Role::Proxy if run.proxy_port != 0 => {
-            (run.proxy_port, number - 1 - run.nodes - run.query_nodes - run.data_nodes)
+        Role::Proxy if args.proxy_port != 0 => {
+            (args.proxy_port, number - 1 - args.nodes - args.query_nodes - args.data_nodes)
         }
-        _ => (run.port, number - 1),
+        _ => (args.port, number - 1),
     };
     if first == 0 { Some(0) } else { first.checked_add(u16::try_from(index).ok()?) }
 }
 
-/// Of each node, in the order of their numbers.
-fn roles(run: &Run) -> io::Result<Vec<Role>> {
+/// Returns the role of each node, in node number order.
+fn roles(args: &RunArgs) -> io::Result<Vec<Role>> {
     let counts = [
-        (Role::StreamingNode, run.nodes),
-        (Role::QueryNode, run.query_nodes),
-        (Role::DataNode, run.data_nodes),
-        (Role::Proxy, run.proxies),
+        (Role::StreamingNode, args.nodes),
+        (Role::QueryNode, args.query_nodes),
+        (Role::DataNode, args.data_nodes),
+        (Role::Proxy, args.proxies),
     ];
     let roles: Vec<Role> = counts.into_iter().flat_map(|(role, count)| (0..count).map(move |_| role)).collect();
     match roles.len() {
@@ -192,40 +192,40 @@ fn roles(run: &Run) -> io::Result<Vec<Role>> {
     }
 }
 
-fn registration(run: &Run, role: Role, number: u32) -> Registration {
-    let own = run.node_versions.iter().rfind(|(of, _)| *of == number);
+fn registration(args: &RunArgs, role: Role, number: u32) -> Registration {
+    let version_override = args.node_versions.iter().rfind(|(node, _)| *node == number);
     Registration {
         role,
-        version: own.map_or(&run.milvus_version, |(_, version)| version).clone(),
+        version: version_override.map_or(&args.milvus_version, |(_, version)| version).clone(),
         hostname: "roost-sim".to_owned(),
-        labels: run.labels.iter().cloned().collect(),
+        labels: args.labels.iter().cloned().collect(),
         capacity: Some(Resources {
-            cpu_millis: run.cpu_millis,
-            memory_bytes: run.memory_bytes,
+            cpu_millis: args.cpu_millis,
+            memory_bytes: args.memory_bytes,
             ..Resources::default()
         }),
-        ttl_s: run.ttl,
+        ttl_s: args.ttl,
         ..Registration::default()
     }
 }
 
-/// Both ways to register; nodes of one kind share their connections.
-struct Ways {
+/// The clients of both registration APIs. Nodes that use the same API share its connections.
+struct SessionClients {
     sessions: Coordinators,
-    etcd: Arc<Etcd>,
+    etcd: Arc<EtcdSessionClient>,
 }
 
-impl Ways {
-    fn of(run: &Run) -> Self {
-        let (endpoints, secret) = (run.etcd_endpoints.clone(), run.secret.clone());
-        Ways {
-            sessions: Coordinators::new(run.endpoints.clone(), run.secret.as_deref()),
-            etcd: Arc::new(Etcd::new(endpoints, secret, run.root_path.clone())),
+impl SessionClients {
+    fn new(args: &RunArgs) -> Self {
+        let (endpoints, secret) = (args.etcd_endpoints.clone(), args.secret.clone());
+        SessionClients {
+            sessions: Coordinators::new(args.endpoints.clone(), args.secret.as_deref()),
+            etcd: Arc::new(EtcdSessionClient::new(endpoints, secret, args.root_path.clone())),
         }
     }
 
-    fn take(&self, register: Register, number: u32) -> Way {
-        let by_session = register == Register::Session || register == Register::Both && number % 2 == 1;
-        if by_session { Way::Sessions(self.sessions.clone()) } else { Way::Etcd(self.etcd.clone()) }
+    fn select(&self, register: RegisterMode, number: u32) -> SessionApi {
+        let by_session = register == RegisterMode::Session || register == RegisterMode::Both && number % 2 == 1;
+        if by_session { SessionApi::Sessions(self.sessions.clone()) } else { SessionApi::Etcd(self.etcd.clone()) }
     }
 }

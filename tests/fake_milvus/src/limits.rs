@@ -1,26 +1,26 @@
-//! Bounds of `roost-sim`. It is a tool for tests, but a long run of faults must not fill the machine.
+//! Limits and timeouts of `roost-sim`. It is only a test tool, but a long chaos run must not exhaust memory.
 
 use std::time::Duration;
 
-/// Nodes of one process.
+/// The maximum number of nodes per process.
 pub const NODES_MAX: u32 = 256;
-/// Logs of one process.
+/// The maximum number of WALs per process.
 pub const WALS_MAX: usize = 16_384;
-/// Bytes of a pchannel's name.
+/// The maximum length of a pchannel name.
 pub const NAME_BYTES_MAX: usize = 512;
-/// Violations that are kept in words, of all logs and of each node.
+/// The maximum number of violations recorded per node, and for all WALs together.
 pub const VIOLATIONS_MAX: usize = 64;
-/// Answers that wait on one stream to be sent.
-pub const STREAM_QUEUE: usize = 64;
-/// How long a node waits for the coordinator's answer.
-pub const CALL_WAIT: Duration = Duration::from_secs(2);
-/// How long a node that leaves waits until its channels were taken from it.
-pub const DRAIN_WAIT: Duration = Duration::from_secs(3);
-/// How often it looks.
-pub const DRAIN_LOOK: Duration = Duration::from_millis(20);
-/// Pause after the coordinator could not be reached; doubles from the first to the second.
+/// The capacity of a stream's response queue.
+pub const STREAM_QUEUE_LEN: usize = 64;
+/// How long a node waits for a response from the coordinator.
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a stopping node waits for its pchannels to be moved away.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval at which a stopping node or a retrying proxy checks again.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The bounds of the exponential backoff after a failed call to the coordinator.
 pub const RETRY_MIN: Duration = Duration::from_millis(50);
 pub const RETRY_MAX: Duration = Duration::from_secs(1);
-/// Rows after which a growing segment is saved, and after which it is sealed.
+/// The row counts at which a growing segment is saved and sealed, respectively.
 pub const BUFFER_ROWS: usize = 200;
 pub const SEGMENT_ROWS: usize = 1200;

@@ -1,4 +1,4 @@
-//! The names in a node's configuration that must be the coordinator's too, and how Milvus' nodes reveal them.
+//! The node settings that must match the coordinator's: object store root, bucket and cluster name.
 
 use roost_core::pb::common::KeyValuePair;
 use tonic::Status;
@@ -20,15 +20,15 @@ pub struct ConfiguredNames {
 impl ConfiguredNames {
     pub fn check_cluster(&self, metadata: &MetadataMap) -> Result<(), Status> {
         match (&self.cluster_name, metadata.get("cluster").and_then(|value| value.to_str().ok())) {
-            (Some(own), Some(named)) if own != named => {
-                Err(Status::unknown(format!("cross cluster routing[expectedCluster={own}][actualCluster={named}]")))
-            }
+            (Some(expected), Some(actual)) if expected != actual => Err(Status::unknown(format!(
+                "cross cluster routing[expectedCluster={expected}][actualCluster={actual}]"
+            ))),
             _ => Ok(()),
         }
     }
 
-    /// Milvus shows each key of a file in lower case, with and without its dots.
-    pub fn shown(&self, pattern: &str) -> Option<Vec<KeyValuePair>> {
+    /// Serves ShowConfigurations. Milvus returns each configuration key in lower case, with and without its dots.
+    pub fn configurations(&self, pattern: &str) -> Option<Vec<KeyValuePair>> {
         let root = self.store_root.as_deref()?;
         let is_local = root.starts_with('/');
         let settings = [
@@ -37,9 +37,15 @@ impl ConfiguredNames {
             ("minio.rootpath", if is_local { "files" } else { root }),
             ("minio.bucketname", self.bucket.as_str()),
         ];
-        let spelled = |(key, value): (&str, &str)| {
+        let spellings = |(key, value): (&str, &str)| {
             [key.to_owned(), key.replace('.', "")].map(|key| KeyValuePair { key, value: value.to_owned() })
         };
-        Some(settings.into_iter().flat_map(spelled).filter(|pair| pair.key.contains(&pattern.to_lowercase())).collect())
+        Some(
+            settings
+                .into_iter()
+                .flat_map(spellings)
+                .filter(|pair| pair.key.contains(&pattern.to_lowercase()))
+                .collect(),
+        )
     }
 }

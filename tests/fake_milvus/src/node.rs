@@ -1,5 +1,5 @@
-//! One simulated node: its switches, its current life, and the loop that serves its sockets and keeps it registered for
-//! as long as it is switched on.
+//! One simulated node: its power state, its injected faults, and the loop that serves RPCs and keeps it registered
+//! while it is on. An incarnation is the period during which the node is registered under one server id.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -11,18 +11,18 @@ use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 use tonic::transport::Server;
 
-use super::channels::Channels;
-use super::component::Component;
-use super::data_node::Tasks;
-use super::handler::Handler;
+use super::channels::ChannelManager;
+use super::component::NodeService;
+use super::data_node::TaskResults;
+use super::fault_watcher::FaultWatcher;
+use super::handler::HandlerService;
+use super::manager::ManagerService;
 use super::names::ConfiguredNames;
-use super::orders::Orders;
 use super::proxy;
-use super::reads::Reads;
+use super::query_state::QueryState;
 use super::register::{Registrar, role_name};
-use super::switched::Switched;
 use super::wal::Wals;
-use super::wire::{self, Current};
+use super::wire::{self, PowerState};
 use super::world::World;
 use crate::limits;
 use roost_core::pb::data::data_node_server::DataNodeServer;
@@ -33,13 +33,13 @@ use roost_core::pb::sim::{self, Knobs, Metrics, Power};
 use roost_core::pb::streaming::streaming_node_handler_service_server::StreamingNodeHandlerServiceServer;
 use roost_core::pb::streaming::streaming_node_manager_service_server::StreamingNodeManagerServiceServer;
 use roost_core::pb::streaming::streaming_node_state_service_server::StreamingNodeStateServiceServer;
-use roost_core::state::worker::is_3;
-use roost_core::tls::Acceptor;
+use roost_core::state::worker::is_milvus3;
+use roost_core::tls::MaybeTlsAcceptor;
 
-/// Bytes of a message on the wire, and of a reply.
+/// The maximum size of a Produce or Consume request.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
-/// A session that ends by so much before its time may be a matter of rounding.
-const EARLY_LEAST: Duration = Duration::from_millis(20);
+/// A session that expires less than this early is put down to rounding.
+const EARLY_EXPIRY_TOLERANCE: Duration = Duration::from_millis(20);
 
 /// A Milvus process of any role. It keeps its number and address when it restarts.
 pub struct Node {
@@ -48,32 +48,32 @@ pub struct Node {
     pub world: Arc<World>,
     pub wals: Arc<Wals>,
     registrar: Registrar,
-    /// Its version of Milvus, which changes only while it is off.
+    /// The Milvus version, which changes only while the node is off.
     version: Mutex<String>,
-    current: watch::Sender<Current>,
+    state: watch::Sender<PowerState>,
     knobs: watch::Sender<Knobs>,
     metrics: Mutex<Metrics>,
-    /// The pchannels of this life, of streaming nodes only; none before it is registered.
-    life: watch::Sender<Option<Arc<Channels>>>,
-    /// What it holds for readers in this life, and its tasks.
-    held: Mutex<(Arc<Reads>, Arc<Tasks>)>,
+    /// The current incarnation's server id and, on a streaming node, its pchannels. `None` until registered.
+    incarnation: watch::Sender<Option<Arc<ChannelManager>>>,
+    /// The query node state and data node tasks of the current incarnation.
+    role_state: Mutex<(Arc<QueryState>, Arc<TaskResults>)>,
     pub caches: Arc<proxy::ProxyCaches>,
-    leave: Notify,
+    stop_signal: Notify,
     violations: Mutex<Vec<String>>,
-    /// The folder for copies of what its connections receive.
-    pub recording: Option<PathBuf>,
+    /// The directory in which the bytes received on each connection are recorded.
+    pub record_dir: Option<PathBuf>,
     pub names: ConfiguredNames,
-    pub tls: Option<Arc<Acceptor>>,
-    /// The address that it registers, if that is not its own.
+    pub tls: Option<Arc<MaybeTlsAcceptor>>,
+    /// The address to register, if it differs from the listen address.
     pub advertised: Option<SocketAddr>,
 }
 
 impl Node {
     pub fn new(number: u32, address: SocketAddr, world: Arc<World>, registrar: Registrar) -> Self {
         let wals = world.wals.clone();
-        let current = watch::Sender::new(Current { life: 0, on: true, paused: false });
-        let (knobs, life, leave) = (watch::Sender::default(), watch::Sender::default(), Notify::new());
-        let (metrics, violations, held) = (Mutex::default(), Mutex::default(), Mutex::default());
+        let power_state = watch::Sender::new(PowerState { generation: 0, on: true, paused: false });
+        let (knobs, incarnation, stop_signal) = (watch::Sender::default(), watch::Sender::default(), Notify::new());
+        let (metrics, violations, role_state) = (Mutex::default(), Mutex::default(), Mutex::default());
         Node {
             number,
             address,
@@ -81,15 +81,15 @@ impl Node {
             wals,
             version: Mutex::new(registrar.registration.version.clone()),
             registrar,
-            current,
+            state: power_state,
             knobs,
             metrics,
-            life,
-            held,
+            incarnation,
+            role_state,
             caches: Arc::default(),
-            leave,
+            stop_signal,
             violations,
-            recording: None,
+            record_dir: None,
             names: ConfiguredNames::default(),
             tls: None,
             advertised: None,
@@ -108,7 +108,6 @@ impl Node {
         self.registrar.registration.role
     }
 
-    /// Milvus' name of its role.
     pub fn role_name(&self) -> &'static str {
         role_name(self.role())
     }
@@ -117,186 +116,185 @@ impl Node {
         self.version.lock().clone()
     }
 
-    /// Whether it behaves like Milvus 3.0.
-    pub fn is_3(&self) -> bool {
-        is_3(&self.version.lock())
+    /// Whether the node behaves like Milvus 3.0.
+    pub fn is_v3(&self) -> bool {
+        is_milvus3(&self.version.lock())
     }
 
-    /// Ends it in this way, and starts it again with another version.
-    pub async fn replace(&self, end: Power, version: String) {
-        self.power(end).await;
+    /// Stops or crashes the node, and starts it again with another Milvus version.
+    pub async fn restart_with_version(&self, stop_mode: Power, version: String) {
+        self.set_power(stop_mode).await;
         *self.version.lock() = version;
-        self.power(Power::Running).await;
+        self.set_power(Power::Running).await;
     }
 
-    /// As it registers.
+    /// The memory capacity that the node registers.
     pub fn memory_bytes(&self) -> u64 {
         self.registrar.registration.capacity.map_or(0, |capacity| capacity.memory_bytes)
     }
 
-    /// What it answers to GetMetrics.
+    /// The values that GetMetrics reports.
     pub fn metrics(&self) -> Metrics {
         self.metrics.lock().clone()
     }
 
-    pub fn report(&self, metrics: Metrics) {
+    pub fn set_metrics(&self, metrics: Metrics) {
         *self.metrics.lock() = metrics;
     }
 
-    /// What was done to it that no coordinator may do.
+    /// The invariant violations by the coordinator that this node has observed.
     pub fn violations(&self) -> Vec<String> {
         self.violations.lock().clone()
     }
 
-    /// It was told that it is dead, so much before its time was over.
-    pub fn told_dead(&self, server_id: i64, early: Duration) {
-        if early < EARLY_LEAST {
+    /// Records a violation if the session expired before its TTL elapsed. `early` is the time that was left.
+    pub fn record_expiry(&self, server_id: i64, early: Duration) {
+        if early < EARLY_EXPIRY_TOLERANCE {
             return;
         }
-        self.violated(format!("node {server_id} was declared dead {early:?} before its time"));
+        self.record_violation(format!("node {server_id} was declared dead {early:?} before its time"));
     }
 
-    fn violated(&self, what: String) {
-        tracing::error!(what, "an invariant was violated");
+    fn record_violation(&self, violation: String) {
+        tracing::error!(violation, "an invariant was violated");
         let mut violations = self.violations.lock();
         if violations.len() < limits::VIOLATIONS_MAX {
-            violations.push(what);
+            violations.push(violation);
         }
     }
 
-    /// The coordinator sent what ends Milvus' own process.
-    pub fn dies(&self, why: &str) {
-        self.violated(format!("{} {} ended: {why}", self.role_name(), self.number));
-        self.current.send_modify(|current| {
-            current.life += u64::from(current.on);
-            (current.on, current.paused) = (false, false);
+    /// Crashes the node and records a violation: the coordinator sent something that crashes a real Milvus node.
+    pub fn crash(&self, reason: &str) {
+        self.record_violation(format!("{} {} ended: {reason}", self.role_name(), self.number));
+        self.state.send_modify(|state| {
+            state.generation += u64::from(state.on);
+            (state.on, state.paused) = (false, false);
         });
-        self.end_life();
+        self.end_incarnation();
     }
 
-    /// What it holds for readers.
-    pub fn reads(&self) -> Arc<Reads> {
-        self.held.lock().0.clone()
+    pub fn query_state(&self) -> Arc<QueryState> {
+        self.role_state.lock().0.clone()
     }
 
-    pub fn tasks(&self) -> Arc<Tasks> {
-        self.held.lock().1.clone()
+    pub fn tasks(&self) -> Arc<TaskResults> {
+        self.role_state.lock().1.clone()
     }
 
-    /// Its id, while it is registered.
+    /// `None` unless the node is registered.
     pub fn server_id(&self) -> Option<i64> {
         self.channels().map(|channels| channels.server_id())
     }
 
-    /// Whether other nodes reach it.
+    /// Whether other simulated nodes can reach this node.
     pub fn is_running(&self) -> bool {
-        let current = self.current.borrow();
-        current.on && !current.paused
+        let state = self.state.borrow();
+        state.on && !state.paused
     }
 
-    /// What is wrong with it.
+    /// The injected faults.
     pub fn knobs(&self) -> Knobs {
         *self.knobs.borrow()
     }
 
-    pub fn turn(&self, knobs: Knobs) {
+    pub fn set_knobs(&self, knobs: Knobs) {
         self.knobs.send_replace(knobs);
     }
 
-    pub fn switched(&self) -> Switched {
-        Switched { current: self.current.subscribe(), knobs: self.knobs.subscribe() }
+    pub fn watcher(&self) -> FaultWatcher {
+        FaultWatcher { power_state: self.state.subscribe(), knobs: self.knobs.subscribe() }
     }
 
-    /// The load that it reports, 0.0 to 1.0.
+    /// The load that the node reports, from 0.0 to 1.0.
     pub fn load(&self) -> f64 {
         f64::from(self.knobs().load_percent.min(100)) / 100.0
     }
 
-    /// The pchannels of this life, if it is registered.
-    pub fn channels(&self) -> Option<Arc<Channels>> {
-        self.life.borrow().clone()
+    /// The pchannels of the current incarnation. `None` unless the node is registered.
+    pub fn channels(&self) -> Option<Arc<ChannelManager>> {
+        self.incarnation.borrow().clone()
     }
 
-    /// Waits while it is paused, and for as long as it is slow.
-    pub async fn awake(&self) {
-        self.unpaused().await;
-        if !self.slowness().is_zero() {
-            tokio::time::sleep(self.slowness()).await;
+    /// Waits while the node is paused, then sleeps for the injected latency.
+    pub async fn inject_delay(&self) {
+        self.wait_unpaused().await;
+        if !self.latency().is_zero() {
+            tokio::time::sleep(self.latency()).await;
         }
     }
 
-    pub async fn unpaused(&self) {
-        let _ = self.current.subscribe().wait_for(|current| !current.paused).await;
+    pub async fn wait_unpaused(&self) {
+        let _ = self.state.subscribe().wait_for(|state| !state.paused).await;
     }
 
-    pub async fn unmuted(&self) {
+    pub async fn wait_unmuted(&self) {
         let _ = self.knobs.subscribe().wait_for(|knobs| !knobs.mute).await;
     }
 
-    pub fn slowness(&self) -> Duration {
+    pub fn latency(&self) -> Duration {
         Duration::from_millis(self.knobs().slow_ms.into())
     }
 
-    /// Whether the coordinator can reach it, and it the coordinator.
+    /// Whether the node and the coordinator can reach each other.
     pub fn is_reachable(&self) -> bool {
-        !self.current.borrow().paused && !self.knobs().isolated
+        !self.state.borrow().paused && !self.knobs().isolated
     }
 
-    pub async fn reachable(&self) {
-        let mut switched = self.switched();
+    pub async fn wait_reachable(&self) {
+        let mut watcher = self.watcher();
         while !self.is_reachable() {
-            switched.changed().await;
+            watcher.changed().await;
         }
     }
 
-    /// Waits until it is to leave in good order.
-    pub async fn leaving(&self) {
-        self.leave.notified().await;
+    /// Waits until a graceful stop is requested.
+    pub async fn stop_requested(&self) {
+        self.stop_signal.notified().await;
     }
 
-    /// Waits until its channels were taken from it, though not for long.
-    pub async fn emptied(&self) {
-        let emptied = async {
+    /// Waits, with a timeout, until the coordinator has moved all pchannels away.
+    pub async fn wait_drained(&self) {
+        let drained = async {
             while self.channels().is_some_and(|channels| !channels.served().is_empty()) {
-                tokio::time::sleep(limits::DRAIN_LOOK).await;
+                tokio::time::sleep(limits::POLL_INTERVAL).await;
             }
         };
-        if tokio::time::timeout(limits::DRAIN_WAIT, emptied).await.is_err() {
+        if tokio::time::timeout(limits::DRAIN_TIMEOUT, drained).await.is_err() {
             tracing::warn!(node = self.number, "leaves with channels");
         }
     }
 
-    pub async fn power(&self, power: Power) {
+    pub async fn set_power(&self, power: Power) {
         if power == Power::Stopped && self.channels().is_some() {
-            self.leave.notify_one();
-            let mut life = self.life.subscribe();
-            let left = life.wait_for(Option::is_none);
-            // A node that cannot leave in good order leaves in bad order.
-            let _ = tokio::time::timeout(limits::DRAIN_WAIT + limits::CALL_WAIT * 2, left).await;
+            self.stop_signal.notify_one();
+            let mut incarnation = self.incarnation.subscribe();
+            let stopped = incarnation.wait_for(Option::is_none);
+            // If the graceful stop times out, the node stops as in a crash.
+            let _ = tokio::time::timeout(limits::DRAIN_TIMEOUT + limits::CALL_TIMEOUT * 2, stopped).await;
         }
-        self.current.send_if_modified(|current| {
-            let before = *current;
+        self.state.send_if_modified(|state| {
+            let before = *state;
             match power {
                 Power::Unspecified => {}
-                Power::Running => (current.on, current.paused) = (true, false),
-                Power::Paused => current.paused = current.on,
+                Power::Running => (state.on, state.paused) = (true, false),
+                Power::Paused => state.paused = state.on,
                 Power::Crashed | Power::Stopped => {
-                    current.life += u64::from(current.on);
-                    (current.on, current.paused) = (false, false);
+                    state.generation += u64::from(state.on);
+                    (state.on, state.paused) = (false, false);
                 }
             }
-            *current != before
+            *state != before
         });
         if matches!(power, Power::Crashed | Power::Stopped) {
-            self.end_life();
+            self.end_incarnation();
         }
     }
 
     pub fn describe(&self) -> sim::Node {
-        let (current, channels) = (*self.current.borrow(), self.channels());
-        let power = match current {
-            Current { on: false, .. } => Power::Crashed,
-            Current { paused: true, .. } => Power::Paused,
+        let (state, channels) = (*self.state.borrow(), self.channels());
+        let power = match state {
+            PowerState { on: false, .. } => Power::Crashed,
+            PowerState { paused: true, .. } => Power::Paused,
             _ => Power::Running,
         };
         sim::Node {
@@ -312,13 +310,13 @@ impl Node {
         }
     }
 
-    /// Serves `listener` and what takes its place after a crash, without end.
+    /// Runs the node forever. After a crash and restart, it binds the same address again.
     pub async fn run(self: Arc<Self>, listener: TcpListener) {
         let mut listener = Some(listener);
-        let mut current = self.current.subscribe();
+        let mut state = self.state.subscribe();
         loop {
-            let life = match current.wait_for(|current| current.on).await {
-                Ok(current) => current.life,
+            let generation = match state.wait_for(|state| state.on).await {
+                Ok(state) => state.generation,
                 // The sender lives as long as the node.
                 Err(_) => return,
             };
@@ -327,7 +325,7 @@ impl Node {
                 None => TcpListener::bind(self.address).await,
             };
             match bound {
-                Ok(bound) => self.clone().live(bound, &mut current, life).await,
+                Ok(bound) => self.clone().run_until_off(bound, &mut state, generation).await,
                 Err(error) => {
                     tracing::warn!(node = self.number, address = %self.address, %error, "cannot listen");
                     tokio::time::sleep(limits::RETRY_MIN).await;
@@ -336,62 +334,66 @@ impl Node {
         }
     }
 
-    /// Until it crashes.
-    async fn live(self: Arc<Self>, listener: TcpListener, current: &mut watch::Receiver<Current>, life: u64) {
-        // Of an earlier life that was not there to hear it.
-        let _ = tokio::time::timeout(Duration::ZERO, self.leave.notified()).await;
+    async fn run_until_off(
+        self: Arc<Self>,
+        listener: TcpListener,
+        state: &mut watch::Receiver<PowerState>,
+        generation: u64,
+    ) {
+        // Discard a stop request that the previous run did not consume.
+        let _ = tokio::time::timeout(Duration::ZERO, self.stop_signal.notified()).await;
         tokio::select! {
-            served = self.clone().serve(listener) => {
-                tracing::warn!(node = self.number, ?served, "a simulated node's server ended");
+            result = self.clone().serve(listener) => {
+                tracing::warn!(node = self.number, ?result, "a simulated node's server ended");
             }
-            () = self.registrar.keep(&self) => {}
-            _ = current.wait_for(|current| !current.on || current.life != life) => {}
+            () = self.registrar.keep_registered(&self) => {}
+            _ = state.wait_for(|state| !state.on || state.generation != generation) => {}
         }
-        self.end_life();
+        self.end_incarnation();
     }
 
-    /// Answers calls; whether they are answered with anything depends on its life.
+    /// Serves the gRPC services of the node's role. Most calls fail until the node is registered.
     pub async fn serve(self: Arc<Self>, listener: TcpListener) -> Result<(), tonic::transport::Error> {
-        let component = Component::new(self.clone());
+        let component = NodeService::new(self.clone());
         let mut server = Server::builder();
         let serving = match self.role() {
             Role::DataNode => {
                 server.add_service(IndexNodeServer::new(component.clone())).add_service(DataNodeServer::new(component))
             }
             Role::StreamingNode => {
-                let handler = StreamingNodeHandlerServiceServer::new(Handler::new(self.clone()));
+                let handler = StreamingNodeHandlerServiceServer::new(HandlerService::new(self.clone()));
                 server
-                    .add_service(StreamingNodeManagerServiceServer::new(Orders::new(self.clone())))
+                    .add_service(StreamingNodeManagerServiceServer::new(ManagerService::new(self.clone())))
                     .add_service(StreamingNodeStateServiceServer::new(component.clone()))
                     .add_service(handler.max_decoding_message_size(MESSAGE_BYTES_MAX))
-                    // It serves reads too, and reports as a query node.
+                    // A streaming node has an embedded query node.
                     .add_service(QueryNodeServer::new(component))
             }
-            // Milvus' REST API comes to proxies too.
+            // Proxies also receive requests for Milvus' REST API.
             Role::Proxy => server.accept_http1(true).add_routes(proxy::routes(&self)),
             _ => server.add_service(QueryNodeServer::new(component)),
         };
-        let connections = wire::incoming(listener, self.current.subscribe(), self.recording.clone(), self.tls.clone());
+        let connections = wire::incoming(listener, self.state.subscribe(), self.record_dir.clone(), self.tls.clone());
         serving.serve_with_incoming(connections).await
     }
 
-    /// It is known to the coordinator under this id.
-    pub fn begin_life(&self, server_id: i64) {
+    /// Called when the node has registered under `server_id`.
+    pub fn begin_incarnation(&self, server_id: i64) {
         if self.channels().is_some_and(|channels| channels.server_id() == server_id) {
             return;
         }
-        self.end_life();
+        self.end_incarnation();
         tracing::info!(node = self.number, server_id, address = %self.address, "registered");
-        self.life.send_replace(Some(Arc::new(Channels::new(server_id))));
+        self.incarnation.send_replace(Some(Arc::new(ChannelManager::new(server_id))));
     }
 
-    /// It crashed, left, or knows that it was declared dead: whatever it had is others'.
-    pub fn end_life(&self) {
-        if let Some(channels) = self.life.send_replace(None) {
-            channels.end();
+    /// Discards all in-memory state after the node crashed, stopped, or learned that its session expired.
+    pub fn end_incarnation(&self) {
+        if let Some(channels) = self.incarnation.send_replace(None) {
+            channels.close();
         }
-        let (reads, _) = std::mem::take(&mut *self.held.lock());
-        reads.end();
+        let (query_state, _) = std::mem::take(&mut *self.role_state.lock());
+        query_state.clear();
         self.caches.clear();
     }
 }

@@ -1,6 +1,7 @@
-//! What Milvus' processes do when a call to their coordinator fails. The simulated nodes follow this table, and the
-//! cluster tests hold Roost to it. It has two levels: the client that all processes share, and a streaming node's
-//! flusher above it. The sources are `grpcclient`, `flusherimpl`, `syncmgr` and `writebuffer` of Milvus 2.6.22.
+//! How Milvus processes react when a call to their coordinator fails. The simulated nodes follow these rules, and the
+//! cluster tests check Roost's errors against them. There are two layers: the gRPC client of every process, and a
+//! streaming node's flusher above it. Sources: `grpcclient`, `flusherimpl`, `syncmgr` and `writebuffer` in Milvus
+//! 2.6.22.
 
 use std::error::Error;
 
@@ -21,17 +22,17 @@ pub enum CallOutcome<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reaction {
     Succeed,
-    /// Returns this code of Milvus to the caller.
+    /// Returns this Milvus error code to the caller.
     Fail(i32),
-    /// Repeats the call on the same connection.
-    Repeat,
-    /// Also repeats it there, and counts towards [`MISSED_DEADLINES_MAX`].
-    RepeatAfterDeadline,
-    /// Looks up the coordinator again, and repeats the call there.
+    /// Retries on the same connection.
+    Retry,
+    /// Retries on the same connection, and counts towards [`MISSED_DEADLINES_MAX`].
+    RetryAfterDeadline,
+    /// Looks up the coordinator again, and retries there.
     Reconnect,
 }
 
-/// Milvus' codes.
+/// Milvus error codes.
 const UNIMPLEMENTED: i32 = 10;
 const COLLECTION_NOT_FOUND: i32 = 100;
 const CHANNEL_NOT_FOUND: i32 = 500;
@@ -42,29 +43,29 @@ pub fn reaction_to(outcome: CallOutcome<'_>) -> Reaction {
     match outcome {
         CallOutcome::Reply(None) => Reaction::Succeed,
         CallOutcome::Reply(Some(status)) if status.code == 0 && status.error_code == 0 => Reaction::Succeed,
-        CallOutcome::Reply(Some(status)) if status.retriable => Reaction::Repeat,
+        CallOutcome::Reply(Some(status)) if status.retriable => Reaction::Retry,
         CallOutcome::Reply(Some(status)) => Reaction::Fail(status.code),
-        // Go calls a broken connection UNAVAILABLE, whereas tonic has several codes for it.
+        // Go reports a broken connection as UNAVAILABLE, whereas tonic has several codes for it.
         CallOutcome::GrpcError(status) if status.source().is_some() => Reaction::Reconnect,
         CallOutcome::GrpcError(status) => match status.code() {
-            Code::Cancelled | Code::DeadlineExceeded => Reaction::RepeatAfterDeadline,
+            Code::Cancelled | Code::DeadlineExceeded => Reaction::RetryAfterDeadline,
             Code::Unimplemented => Reaction::Fail(UNIMPLEMENTED),
             _ => Reaction::Reconnect,
         },
     }
 }
 
-/// How many refusals of one call a flusher takes, where it does not repeat it for ever.
-pub const REFUSALS_MAX: u32 = 10;
+/// The number of failed attempts after which a flusher stops retrying, unless it retries the call forever.
+pub const FAILURES_MAX: u32 = 10;
 
-/// The calls for which a streaming node's flusher waits. Meanwhile it saves nothing more of that WAL.
+/// The calls that block a streaming node's flusher. Nothing more is flushed from that WAL until they return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlusherCall {
     GetChannelRecoveryInfo,
     GetSegmentInfo,
     SaveBinlogPaths,
     AllocSegment,
-    /// Only Milvus 3.0 makes it.
+    /// Only Milvus 3.0 makes this call.
     HandleCommitVchannel,
     DropVirtualChannel,
 }
@@ -72,11 +73,11 @@ pub enum FlusherCall {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlusherReaction {
     Proceed,
-    /// Gives up the vchannel, or counts the rows as saved.
+    /// Abandons the vchannel, or treats the rows as saved.
     Skip,
-    /// Does that after [`REFUSALS_MAX`] refusals.
+    /// Retries, and skips after [`FAILURES_MAX`] failures.
     RepeatThenSkip,
-    /// Ends the process after [`REFUSALS_MAX`] refusals.
+    /// Retries, and crashes after [`FAILURES_MAX`] failures.
     RepeatThenPanic,
     RepeatForEver,
 }
@@ -95,7 +96,7 @@ impl FlusherCall {
         let code = match reaction_to(CallOutcome::Reply(status)) {
             Reaction::Succeed => return FlusherReaction::Proceed,
             Reaction::Fail(code) => code,
-            // Real nodes count these too, but only after all attempts of the client, which adds up to minutes.
+            // Real nodes count retriable errors too, but only once the client's own retries end, which takes minutes.
             _ => return FlusherReaction::RepeatForEver,
         };
         match (self, code) {

@@ -1,5 +1,5 @@
-//! How a simulated node becomes known to the coordinator and stays it: by Roost's own session API, or in Milvus' own
-//! way. A node that was declared dead begins a new life under a new server id.
+//! Registers a simulated node and keeps its session alive, through Roost's session API or, like Milvus, through the
+//! etcd API. A node whose session expires registers again under a new server id.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::etcd::Etcd;
+use super::etcd::EtcdSessionClient;
 use super::node::Node;
 use crate::limits;
 use roost_core::client::{Coordinators, Membership, Registration, Standing, WorkerSession};
@@ -18,16 +18,16 @@ use roost_core::state::worker;
 
 #[derive(Clone)]
 pub struct Registrar {
-    /// What every node says of itself but for its address. The version is that of its first life.
+    /// The registration without its address. The version is the one that the node first started with.
     pub registration: Registration,
-    pub way: Way,
+    pub api: SessionApi,
 }
 
 /// The API by which a node registers.
 #[derive(Clone)]
-pub enum Way {
+pub enum SessionApi {
     Sessions(Coordinators),
-    Etcd(Arc<Etcd>),
+    Etcd(Arc<EtcdSessionClient>),
 }
 
 /// Milvus' name of a role.
@@ -36,43 +36,43 @@ pub fn role_name(role: Role) -> &'static str {
 }
 
 impl Registrar {
-    /// Keeps a node registered until it leaves, and then does nothing, without end.
-    pub async fn keep(&self, node: &Node) {
+    /// Keeps a node registered until it stops gracefully. Never returns.
+    pub async fn keep_registered(&self, node: &Node) {
         let address = node.advertised.unwrap_or(node.address()).to_string();
         let registration = Registration { address, version: node.version(), ..self.registration.clone() };
-        match &self.way {
-            Way::Sessions(coordinators) => by_sessions(coordinators, registration, node).await,
-            Way::Etcd(etcd) => by_etcd(etcd, &registration, node).await,
+        match &self.api {
+            SessionApi::Sessions(coordinators) => run_roost_session(coordinators, registration, node).await,
+            SessionApi::Etcd(etcd) => run_etcd_session(etcd, &registration, node).await,
         }
-        node.end_life();
+        node.end_incarnation();
         std::future::pending().await
     }
 }
 
-async fn by_sessions(coordinators: &Coordinators, registration: Registration, node: &Node) {
+async fn run_roost_session(coordinators: &Coordinators, registration: Registration, node: &Node) {
     let session = WorkerSession::start(coordinators, registration);
-    let mut standing = session.watch();
-    let mut switched = node.switched();
+    let mut status = session.watch();
+    let mut faults = node.watcher();
     loop {
-        match &*standing.borrow_and_update() {
-            Standing::Live(membership) => node.begin_life(membership.server_id),
-            // The node has not been notified of its death.
+        match &*status.borrow_and_update() {
+            Standing::Live(membership) => node.begin_incarnation(membership.server_id),
+            // The coordinator has not told the node that its session expired.
             Standing::Lost(_) => {}
-            Standing::Joining { .. } | Standing::Left => node.end_life(),
+            Standing::Joining { .. } | Standing::Left => node.end_incarnation(),
         }
         if let Some(death) = session.take_death() {
-            node.told_dead(death.server_id, death.early);
+            node.record_expiry(death.server_id, death.early);
         }
         session.pause(!node.is_reachable());
         session.report(LoadReport { used: None, load: Some(node.load()) });
         tokio::select! {
-            _ = standing.changed() => {}
-            () = switched.changed() => {}
-            () = node.leaving() => {
+            _ = status.changed() => {}
+            () = faults.changed() => {}
+            () = node.stop_requested() => {
                 // If the call fails, the session expires later.
-                let drained = session.drain(limits::CALL_WAIT).await;
-                node.emptied().await;
-                let left = session.leave(limits::CALL_WAIT).await;
+                let drained = session.drain(limits::CALL_TIMEOUT).await;
+                node.wait_drained().await;
+                let left = session.leave(limits::CALL_TIMEOUT).await;
                 tracing::debug!(node = node.number(), ?drained, ?left, "left");
                 return;
             }
@@ -80,56 +80,56 @@ async fn by_sessions(coordinators: &Coordinators, registration: Registration, no
     }
 }
 
-async fn by_etcd(etcd: &Etcd, registration: &Registration, node: &Node) {
+async fn run_etcd_session(etcd: &EtcdSessionClient, registration: &Registration, node: &Node) {
     let mut backoff = Backoff::new(limits::RETRY_MIN, limits::RETRY_MAX);
     loop {
-        node.reachable().await;
-        let began = Instant::now();
+        node.wait_reachable().await;
+        let start = Instant::now();
         match etcd.register(registration).await {
             Ok(membership) => {
                 backoff.reset();
-                node.begin_life(membership.server_id);
+                node.begin_incarnation(membership.server_id);
                 let revoked = AtomicBool::new(false);
-                let leaving = async {
-                    node.leaving().await;
-                    let said = etcd.stopping(registration, &membership).await;
-                    node.emptied().await;
+                let stop = async {
+                    node.stop_requested().await;
+                    let marked = etcd.mark_stopping(registration, &membership).await;
+                    node.wait_drained().await;
                     revoked.store(true, Ordering::Relaxed);
                     let left = etcd.leave(&membership).await;
-                    tracing::debug!(node = node.number(), ?said, ?left, "left");
+                    tracing::debug!(node = node.number(), ?marked, ?left, "left");
                 };
                 tokio::select! {
-                    // A renewal may be answered after the lease was given up, and before that is.
-                    early = keep_alive(etcd, &membership, began, node) => match revoked.load(Ordering::Relaxed) {
+                    // A renewal may see the revoked lease before the revoke call returns.
+                    early = keep_alive(etcd, &membership, start, node) => match revoked.load(Ordering::Relaxed) {
                         true => return,
-                        false => node.told_dead(membership.server_id, early),
+                        false => node.record_expiry(membership.server_id, early),
                     },
-                    () = leaving => return,
+                    () = stop => return,
                 }
-                node.end_life();
+                node.end_incarnation();
             }
             Err(error) => {
                 tracing::debug!(node = node.number(), %error, "cannot register");
-                tokio::time::sleep(backoff.pause()).await;
+                tokio::time::sleep(backoff.next_delay()).await;
             }
         }
     }
 }
 
-/// Returns when the node was told that it is dead, and how much before its time.
-async fn keep_alive(etcd: &Etcd, membership: &Membership, began: Instant, node: &Node) -> Duration {
-    let (mut wait, mut renewed) = (membership.ttl / 3, began);
+/// Renews the lease until it is reported as expired. Returns how much of the TTL should have been left.
+async fn keep_alive(etcd: &EtcdSessionClient, membership: &Membership, start: Instant, node: &Node) -> Duration {
+    let (mut delay, mut renewed_at) = (membership.ttl / 3, start);
     loop {
-        tokio::time::sleep(wait).await;
-        node.reachable().await;
-        let asked = Instant::now();
-        wait = match etcd.keep_alive(membership).await {
+        tokio::time::sleep(delay).await;
+        node.wait_reachable().await;
+        let sent_at = Instant::now();
+        delay = match etcd.keep_alive(membership).await {
             Ok(true) => {
-                renewed = asked;
+                renewed_at = sent_at;
                 membership.ttl / 3
             }
             Ok(false) => {
-                return (renewed + membership.ttl).saturating_duration_since(Instant::now());
+                return (renewed_at + membership.ttl).saturating_duration_since(Instant::now());
             }
             Err(error) => {
                 tracing::debug!(node = node.number(), %error, "cannot show that it lives");

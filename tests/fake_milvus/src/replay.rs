@@ -1,5 +1,5 @@
-//! What a streaming node does inside Assign: it reads the WAL from its recovery checkpoint to the end, acknowledges
-//! each broadcast, and reports each drop. Assign does not return before the coordinator has accepted all of that.
+//! WAL recovery during Assign: the streaming node reads the WAL from its recovery checkpoint to the end, acknowledges
+//! each broadcast, and reports each dropped vchannel. Assign returns only after the coordinator has accepted them all.
 
 use tonic::Status;
 
@@ -11,11 +11,11 @@ use roost_core::pb::common::MsgBase;
 use roost_core::pb::data::DropVirtualChannelRequest;
 use roost_core::pb::messages::MessageType;
 
-/// Only a restore skips so many terms.
-const RESTORE_TERMS: i64 = 1 << 19;
+/// A larger jump in the term can only come from a restore.
+const RESTORE_TERM_GAP: i64 = 1 << 19;
 
-/// How far the owners of a WAL have read it. Real nodes keep that in etcd, so a restore takes it back. This one goes
-/// back to the beginning then.
+/// How far the owners of a WAL have read it. Real nodes store this in etcd, so a restore rewinds it. The simulation
+/// rewinds it to the start of the WAL.
 #[derive(Debug, Default)]
 pub struct RecoveryCheckpoint {
     term: i64,
@@ -28,12 +28,12 @@ impl RecoveryCheckpoint {
         self.offset
     }
 
-    pub fn pass(&mut self, offset: u64) {
+    pub fn advance_past(&mut self, offset: u64) {
         self.offset = self.offset.max(offset + 1);
     }
 
     fn open(&mut self, term: i64) -> u64 {
-        if term.saturating_sub(self.term) > RESTORE_TERMS {
+        if term.saturating_sub(self.term) > RESTORE_TERM_GAP {
             self.offset = 0;
         }
         self.term = self.term.max(term);
@@ -41,14 +41,14 @@ impl RecoveryCheckpoint {
     }
 }
 
-/// A call that is cancelled leaves the rest to the next one.
+/// Replays the WAL from the checkpoint. If the call is cancelled, the next call resumes where it stopped.
 pub async fn replay(node: &Node, wal: &Wal, term: i64) -> Result<(), Status> {
     let from = wal.checkpoint().open(term);
     // The flusher of a mute node catches up later.
     if node.knobs().mute {
         return Ok(());
     }
-    for record in wal.read(from, usize::MAX) {
+    for record in wal.records(from, usize::MAX) {
         let properties = &record.message.properties;
         if message::broadcast(properties).is_some() {
             node.world.acks.acknowledge(&record.message).await;
@@ -56,12 +56,12 @@ pub async fn replay(node: &Node, wal: &Wal, term: i64) -> Result<(), Status> {
         if message::kind(properties) == Some(MessageType::DropCollection) && !message::is_control(properties) {
             report_drop(node, wal, message::vchannel(properties).unwrap_or_default()).await?;
         }
-        wal.checkpoint().pass(record.offset);
+        wal.checkpoint().advance_past(record.offset);
     }
     Ok(())
 }
 
-/// Forgets the vchannel once the coordinator has accepted its drop.
+/// Calls DropVirtualChannel, and removes the vchannel once the coordinator has accepted the call.
 pub async fn report_drop(node: &Node, wal: &Wal, vchannel: &str) -> Result<(), Status> {
     let request = DropVirtualChannelRequest {
         base: Some(MsgBase { source_id: node.server_id().unwrap_or_default(), ..MsgBase::default() }),
@@ -69,6 +69,6 @@ pub async fn report_drop(node: &Node, wal: &Wal, vchannel: &str) -> Result<(), S
         ..DropVirtualChannelRequest::default()
     };
     call_datacoord!(node, DropVirtualChannel, drop_virtual_channel, request).await?;
-    wal.shards().forget(vchannel);
+    wal.shards().remove(vchannel);
     Ok(())
 }

@@ -1,13 +1,13 @@
-//! What a streaming node does before the log has a message: it knows the collections and partitions of its pchannel,
-//! finds the segment for each row, and seals segments. It is kept beside the log, as Milvus' nodes keep it in etcd, so
-//! the next owner goes on with it.
+//! The shard management that a streaming node performs on append: it tracks the collections and partitions of a
+//! pchannel, assigns rows to segments, and seals segments. Milvus keeps this state in etcd; here it is stored with the
+//! WAL, so that the next owner inherits it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
 
-use super::message::{self, own};
-use super::wal::{Record, Refused, Wal};
+use super::message::{self, new_message};
+use super::wal::{Wal, WalError, WalRecord};
 use crate::limits;
 use roost_core::pb::messages::{
     AlterCollectionMessageBody, AlterCollectionMessageHeader, CreatePartitionMessageHeader, DeleteMessageHeader,
@@ -20,11 +20,11 @@ use roost_core::pb::sim::Rows;
 use roost_core::pb::streaming::StreamingCode;
 use roost_core::state::segment::collection_of;
 
-/// Of one pchannel. As in Milvus, the recovery state goes by vchannel, and writes go by the id of the collection.
+/// The shards of one pchannel. As in Milvus, recovery state is keyed by vchannel, and writes by collection id.
 #[derive(Debug, Default)]
 pub struct Shards {
     by_vchannel: BTreeMap<String, Shard>,
-    /// The vchannel in which the segments of each collection begin. A second creation does not change it.
+    /// The vchannel in which each collection's segments are created. A second CreateCollection does not change it.
     by_collection: BTreeMap<i64, String>,
     /// A node never opens a dropped vchannel again.
     dropped: BTreeSet<String>,
@@ -34,13 +34,13 @@ pub struct Shards {
 #[derive(Clone, Debug)]
 pub struct Shard {
     pub collection_id: i64,
-    /// The time tick of its creation, and all vchannels that this names.
+    /// The time tick of the CreateCollection message, and all vchannels that it lists.
     pub created: (u64, Vec<String>),
-    /// The first schema, and the later ones by the time tick of their change.
+    /// The initial schema. `changes` holds the later schemas by time tick.
     schema: CollectionSchema,
     changes: BTreeMap<u64, CollectionSchema>,
     pub partitions: BTreeSet<i64>,
-    /// By partition: the segment that grows, and its rows so far.
+    /// By partition: the id and row count of the growing segment.
     growing: BTreeMap<i64, (i64, usize)>,
 }
 
@@ -58,22 +58,22 @@ pub struct NewRows {
     pub partition_id: i64,
     pub rows: Rows,
     /// Whether older rows with the same keys are deleted at the same time.
-    pub replacing: bool,
+    pub is_upsert: bool,
 }
 
-/// Who appends: the term and the node.
+/// The node that appends to a WAL, and its term.
 #[derive(Clone, Copy, Debug)]
-pub struct Owner {
+pub struct WalOwner {
     pub term: i64,
     pub server_id: i64,
 }
 
 impl Shards {
-    pub fn all(&self) -> impl Iterator<Item = (&String, &Shard)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&String, &Shard)> {
         self.by_vchannel.iter()
     }
 
-    /// A dropped one stays in [`Shards::all`] until its drop was reported.
+    /// A dropped vchannel stays in [`Shards::iter`] until its drop is reported.
     pub fn is_dropped(&self, vchannel: &str) -> bool {
         self.dropped.contains(vchannel)
     }
@@ -82,24 +82,23 @@ impl Shards {
         self.by_vchannel.get(vchannel)
     }
 
-    /// Rows of a dropped collection are discarded.
-    pub fn forget(&mut self, vchannel: &str) {
+    pub fn remove(&mut self, vchannel: &str) {
         self.by_vchannel.remove(vchannel);
     }
 
-    /// Returns the vchannel that takes the writes which are sent to this one.
-    fn taker(&self, vchannel: &str) -> Result<String, Refused> {
-        let taker = collection_of(vchannel).and_then(|id| self.by_collection.get(&id));
-        taker.cloned().ok_or_else(|| unknown(vchannel))
+    /// Returns the vchannel whose segments receive the writes sent to `vchannel`.
+    fn write_target(&self, vchannel: &str) -> Result<String, WalError> {
+        let target = collection_of(vchannel).and_then(|id| self.by_collection.get(&id));
+        target.cloned().ok_or_else(|| unknown_vchannel(vchannel))
     }
 
-    /// What a message changes here.
-    fn note(&mut self, kind: MessageType, vchannel: &str, record: &Record) {
+    /// Updates the shards for an appended message.
+    fn apply(&mut self, kind: MessageType, vchannel: &str, record: &WalRecord) {
         let properties = &record.message.properties;
         match kind {
             MessageType::DropCollection => {
                 let header: DropCollectionMessageHeader = message::header(properties);
-                // A node knows a collection by its id, so a late drop also ends the writes to a newer vchannel.
+                // A node tracks collections by id, so a late drop also stops the writes to a newer vchannel.
                 self.by_collection.remove(&header.collection_id);
                 self.dropped.insert(vchannel.to_owned());
             }
@@ -113,7 +112,7 @@ impl Shards {
                     partitions: body.partition_i_ds.into_iter().collect(),
                     growing: BTreeMap::new(),
                 };
-                // Sent again, it changes nothing.
+                // A duplicate message changes nothing.
                 self.by_collection.entry(shard.collection_id).or_insert_with(|| vchannel.to_owned());
                 self.by_vchannel.entry(vchannel.to_owned()).or_insert(shard);
             }
@@ -142,29 +141,30 @@ impl Shards {
         }
     }
 
-    /// Takes the growing segments of one virtual channel, or of all.
+    /// Removes the growing segments of one vchannel, or of all. Returns (vchannel, collection, partition, segment).
     fn take_growing(&mut self, vchannel: Option<&str>) -> Vec<(String, i64, i64, i64)> {
-        let wanted = self.by_vchannel.iter_mut().filter(|(name, _)| vchannel.is_none_or(|vchannel| vchannel == **name));
-        let taken = wanted.flat_map(|(name, shard)| {
+        let selected =
+            self.by_vchannel.iter_mut().filter(|(name, _)| vchannel.is_none_or(|vchannel| vchannel == **name));
+        let segments = selected.flat_map(|(name, shard)| {
             let growing = std::mem::take(&mut shard.growing).into_iter();
             growing.map(|(partition, (segment, _))| (name.clone(), shard.collection_id, partition, segment))
         });
-        taken.collect()
+        segments.collect()
     }
 }
 
-fn unknown(vchannel: &str) -> Refused {
+fn unknown_vchannel(vchannel: &str) -> WalError {
     let cause = format!("the log does not know {vchannel}: a collection's simulated logs end with their process");
-    Refused::new(StreamingCode::Unrecoverable, cause)
+    WalError::new(StreamingCode::Unrecoverable, cause)
 }
 
-fn deletion(collection_id: i64, vchannel: &str, keys: Vec<i64>) -> Message {
+fn delete_message(collection_id: i64, vchannel: &str, keys: Vec<i64>) -> Message {
     let header = DeleteMessageHeader { collection_id, rows: u64::try_from(keys.len()).unwrap_or(u64::MAX) };
-    own(MessageType::Delete, vchannel, &header, Rows { keys, row_ids: Vec::new() }.encode_to_vec())
+    new_message(MessageType::Delete, vchannel, &header, Rows { keys, row_ids: Vec::new() }.encode_to_vec())
 }
 
-/// Whether a message fences what grows: what comes after it belongs to other segments.
-fn fences(kind: MessageType) -> bool {
+/// Whether a message seals the growing segments, so that later rows go into new segments.
+fn seals_segments(kind: MessageType) -> bool {
     matches!(
         kind,
         MessageType::ManualFlush
@@ -180,99 +180,103 @@ fn changes_schema(header: AlterCollectionMessageHeader) -> bool {
 }
 
 /// Whether a node refuses the message if it does not have the collection.
-fn needs_collection(kind: MessageType, sent: &Message) -> bool {
+fn needs_collection(kind: MessageType, message: &Message) -> bool {
     kind == MessageType::TruncateCollection
-        || (kind == MessageType::AlterCollection && changes_schema(message::header(&sent.properties)))
+        || (kind == MessageType::AlterCollection && changes_schema(message::header(&message.properties)))
 }
 
 impl Wal {
-    /// Appends what others send, after the ends of the segments that it seals.
-    pub fn take(&self, by: Owner, sent: Message) -> Result<(Record, Vec<i64>), Refused> {
-        let kind = message::kind(&sent.properties).filter(|_| !message::is_control(&sent.properties));
-        let Some(kind) = kind else { return Ok((self.append(by.term, by.server_id, sent)?, Vec::new())) };
-        let vchannel = message::vchannel(&sent.properties).unwrap_or(self.name()).to_owned();
+    /// Appends a producer's message, after a Flush message for each segment that it seals. Also returns their ids.
+    pub fn produce(&self, owner: WalOwner, message: Message) -> Result<(WalRecord, Vec<i64>), WalError> {
+        let kind = message::kind(&message.properties).filter(|_| !message::is_control(&message.properties));
+        let Some(kind) = kind else { return Ok((self.append(owner.term, owner.server_id, message)?, Vec::new())) };
+        let vchannel = message::vchannel(&message.properties).unwrap_or(self.name()).to_owned();
         let mut shards = self.shards();
-        if shards.dropped.contains(&vchannel) && needs_collection(kind, &sent) {
-            return Err(Refused::new(StreamingCode::Unrecoverable, format!("the collection of {vchannel} is dropped")));
+        if shards.dropped.contains(&vchannel) && needs_collection(kind, &message) {
+            return Err(WalError::new(
+                StreamingCode::Unrecoverable,
+                format!("the collection of {vchannel} is dropped"),
+            ));
         }
         let mut sealed = Vec::new();
-        if fences(kind) {
-            let whole = kind == MessageType::FlushAll;
-            let taker = shards.taker(&vchannel).unwrap_or_else(|_| vchannel.clone());
+        if seals_segments(kind) {
+            let is_flush_all = kind == MessageType::FlushAll;
+            let target = shards.write_target(&vchannel).unwrap_or_else(|_| vchannel.clone());
             for (vchannel, collection_id, partition_id, segment_id) in
-                shards.take_growing((!whole).then_some(taker.as_str()))
+                shards.take_growing((!is_flush_all).then_some(target.as_str()))
             {
-                self.end_segment(by, &vchannel, collection_id, partition_id, segment_id)?;
+                self.seal_segment(owner, &vchannel, collection_id, partition_id, segment_id)?;
                 sealed.push(segment_id);
             }
         }
-        let record = self.append(by.term, by.server_id, sent)?;
-        shards.note(kind, &vchannel, &record);
+        let record = self.append(owner.term, owner.server_id, message)?;
+        shards.apply(kind, &vchannel, &record);
         Ok((record, sealed))
     }
 
-    /// Appends rows, and returns their time. `fresh` is the id of a new segment, for the case that one is needed.
-    pub fn insert(&self, by: Owner, vchannel: &str, new: &NewRows, fresh: i64) -> Result<u64, Refused> {
-        let NewRows { partition_id, rows: new, replacing } = new;
+    /// Appends rows and returns their time tick. `new_id` is used if a segment must be created.
+    pub fn insert(&self, owner: WalOwner, vchannel: &str, batch: &NewRows, new_id: i64) -> Result<u64, WalError> {
+        let NewRows { partition_id, rows: batch, is_upsert } = batch;
         let mut shards = self.shards();
-        let taker = shards.taker(vchannel)?;
-        let shard = shards.by_vchannel.get_mut(&taker).ok_or_else(|| unknown(vchannel))?;
+        let target = shards.write_target(vchannel)?;
+        let shard = shards.by_vchannel.get_mut(&target).ok_or_else(|| unknown_vchannel(vchannel))?;
         let first = shard.partitions.first().copied().unwrap_or_default();
         let partition_id = if *partition_id == 0 { first } else { *partition_id };
         if !shard.partitions.contains(&partition_id) {
             let cause = format!("no partition {partition_id} on {vchannel}");
-            return Err(Refused::new(StreamingCode::Unrecoverable, cause));
+            return Err(WalError::new(StreamingCode::Unrecoverable, cause));
         }
-        let (collection_id, count) = (shard.collection_id, new.keys.len());
+        let (collection_id, count) = (shard.collection_id, batch.keys.len());
         let (segment_id, rows) = match shard.growing.get(&partition_id) {
             Some(growing) => *growing,
             None => {
-                let header = FlushMessageHeader { collection_id, partition_id, segment_id: fresh };
-                let begun = own(MessageType::CreateSegment, &taker, &header, Vec::new());
-                self.append(by.term, by.server_id, begun)?;
-                (fresh, 0)
+                let header = FlushMessageHeader { collection_id, partition_id, segment_id: new_id };
+                let create = new_message(MessageType::CreateSegment, &target, &header, Vec::new());
+                self.append(owner.term, owner.server_id, create)?;
+                (new_id, 0)
             }
         };
         shard.growing.insert(partition_id, (segment_id, rows + count));
         let segment_assignment = Some(SegmentAssignment { segment_id });
-        let rows_in = u64::try_from(count).unwrap_or(u64::MAX);
+        let num_rows = u64::try_from(count).unwrap_or(u64::MAX);
         let partition =
-            PartitionSegmentAssignment { partition_id, rows: rows_in, binary_size: rows_in * 16, segment_assignment };
+            PartitionSegmentAssignment { partition_id, rows: num_rows, binary_size: num_rows * 16, segment_assignment };
         let header = InsertMessageHeader { collection_id, partitions: vec![partition] };
-        let insert = own(MessageType::Insert, vchannel, &header, new.encode_to_vec());
-        let record = match replacing {
+        let insert = new_message(MessageType::Insert, vchannel, &header, batch.encode_to_vec());
+        let record = match is_upsert {
             true => {
-                let deleted = deletion(collection_id, vchannel, new.keys.clone());
-                self.append_both(by.term, by.server_id, [deleted, insert])?
+                let delete = delete_message(collection_id, vchannel, batch.keys.clone());
+                self.append_pair(owner.term, owner.server_id, [delete, insert])?
             }
-            false => self.append(by.term, by.server_id, insert)?,
+            false => self.append(owner.term, owner.server_id, insert)?,
         };
         // The rows are written already. If the segment cannot be sealed now, it continues to grow.
         if rows + count >= limits::SEGMENT_ROWS
-            && self.end_segment(by, &taker, collection_id, partition_id, segment_id).is_ok()
+            && self.seal_segment(owner, &target, collection_id, partition_id, segment_id).is_ok()
         {
             shard.growing.remove(&partition_id);
         }
         Ok(record.time_tick)
     }
 
-    /// Appends deletes, and returns their time.
-    pub fn delete(&self, by: Owner, vchannel: &str, keys: Vec<i64>) -> Result<u64, Refused> {
+    /// Appends deletes and returns their time tick.
+    pub fn delete(&self, owner: WalOwner, vchannel: &str, keys: Vec<i64>) -> Result<u64, WalError> {
         let shards = self.shards();
-        let shard = shards.get(&shards.taker(vchannel)?).ok_or_else(|| unknown(vchannel))?;
-        let message = deletion(shard.collection_id, vchannel, keys);
-        self.append(by.term, by.server_id, message).map(|record| record.time_tick)
+        let shard = shards.get(&shards.write_target(vchannel)?).ok_or_else(|| unknown_vchannel(vchannel))?;
+        let message = delete_message(shard.collection_id, vchannel, keys);
+        self.append(owner.term, owner.server_id, message).map(|record| record.time_tick)
     }
 
-    fn end_segment(
+    fn seal_segment(
         &self,
-        by: Owner,
+        owner: WalOwner,
         vchannel: &str,
         collection_id: i64,
         partition_id: i64,
         segment_id: i64,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), WalError> {
         let header = FlushMessageHeader { collection_id, partition_id, segment_id };
-        self.append(by.term, by.server_id, own(MessageType::Flush, vchannel, &header, Vec::new())).map(drop)
+        self.append(owner.term, owner.server_id, new_message(MessageType::Flush, vchannel, &header, Vec::new()))
+            .map(drop)
     }
 }

@@ -1,5 +1,5 @@
-//! The object store of the simulated nodes. Files have Milvus' names, but contain only the keys and times of rows.
-//! They are in memory, or in a folder from which the coordinator's garbage collection can delete them.
+//! The object store of the simulated nodes. Files have Milvus' paths, but contain only row keys, ids and time ticks.
+//! They are kept in memory, or in a directory from which the coordinator's garbage collection can delete them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
-use roost_core::objects::files::{Kind, Place};
+use roost_core::objects::files::{BinlogKind, SegmentPath};
 use roost_core::pb::data::{Binlog, FieldBinlog};
 use roost_core::pb::schema::{CollectionSchema, DataType};
 
-/// A row is a key and when it was written; a delete the same.
+/// An inserted row or a delete: a primary key and the time tick of the write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Row {
     pub time_tick: u64,
     pub key: i64,
-    /// Milvus' RowID, which identifies the other fields of the row; 0: the row has none.
+    /// Milvus' RowID, by which the other fields are looked up; 0 if the row has no other fields.
     pub id: i64,
 }
 
@@ -32,147 +32,157 @@ impl Row {
     }
 }
 
-/// Gives rows the time at which their import was committed, if they have one.
-pub fn committed(mut rows: Vec<Row>, commit_ts: u64) -> Vec<Row> {
+/// Raises the time ticks of imported rows to the commit timestamp of their import, if there is one.
+pub fn with_commit_ts(mut rows: Vec<Row>, commit_ts: u64) -> Vec<Row> {
     rows.iter_mut().for_each(|row| row.time_tick = row.time_tick.max(commit_ts));
     rows
 }
 
-/// Milvus' fields for the row's number and time.
+/// The ids of Milvus' RowID and Timestamp fields.
 const SYSTEM_FIELDS: [i64; 2] = [0, 1];
-/// The column group of all scalars but those of the first.
-const SCALARS: i64 = 1;
-/// The folders below the root path in which simulated nodes have files.
-const FOLDERS: [&str; 7] =
+/// The column group of the scalar fields other than the primary key and the system fields.
+const SCALAR_GROUP: i64 = 1;
+/// The prefixes under the root path in which simulated nodes store files.
+const PREFIXES: [&str; 7] =
     ["insert_log/", "stats_log/", "delta_log/", "index_files/", "text_log/", "json_stats/", "part_stats/"];
 
 #[derive(Default)]
-pub struct Store {
-    /// The nodes' own root path. Without it, every root path in a name is taken for theirs.
+pub struct SimStore {
+    /// The nodes' configured root path. If `None`, any root path is accepted.
     root: Option<String>,
-    /// The files are here, or else in memory.
-    folder: Option<PathBuf>,
-    /// Files by their names below the root path.
+    /// The directory that holds the files. If `None`, they are kept in memory.
+    dir: Option<PathBuf>,
+    /// Files by their path relative to the root.
     memory: Mutex<BTreeMap<String, Vec<Row>>>,
 }
 
 /// The new files of a segment.
-pub struct Written {
+pub struct SegmentFiles {
     pub inserts: Vec<FieldBinlog>,
     pub stats: Vec<FieldBinlog>,
 }
 
-impl Store {
-    pub fn new(root: Option<String>, folder: Option<PathBuf>) -> Self {
-        Store { root, folder, memory: Mutex::default() }
+impl SimStore {
+    pub fn new(root: Option<String>, dir: Option<PathBuf>) -> Self {
+        SimStore { root, dir, memory: Mutex::default() }
     }
 
-    /// Writes a file by its full name. One outside the root path is lost for the nodes.
+    /// Writes a file by its full path. A file outside the root path is discarded.
     pub fn put(&self, path: &str, rows: &[Row]) {
-        match self.below_root(path) {
-            Some(name) => self.put_below(name, rows),
+        match self.strip_root(path) {
+            Some(name) => self.put_relative(name, rows),
             None => tracing::error!(path, "a file is outside the root path, so its readers will fail"),
         }
     }
 
-    /// Writes a file that Roost reads itself, by its name below the root path. In memory it stays empty.
+    /// Writes a file that Roost itself reads, by its relative path. The in-memory store keeps only an empty file.
     pub fn put_text(&self, name: &str, text: &str) {
-        self.put_below(name, &[]);
-        if let Some(Err(error)) = self.folder.as_ref().map(|folder| fs::write(folder.join(name), text)) {
+        self.put_relative(name, &[]);
+        if let Some(Err(error)) = self.dir.as_ref().map(|dir| fs::write(dir.join(name), text)) {
             tracing::error!(name, %error, "a file was not written, so its readers will fail");
         }
     }
 
-    /// Reads a file by its full name.
+    /// Reads a file by its full path.
     pub fn open(&self, path: &str) -> Option<Vec<Row>> {
-        self.open_below(self.below_root(path)?)
+        self.open_relative(self.strip_root(path)?)
     }
 
-    /// Whether a file exists, by its name below the root path.
-    pub fn has(&self, name: &str) -> bool {
-        match &self.folder {
-            Some(folder) => folder.join(name).is_file(),
+    /// `name` is relative to the root path.
+    pub fn exists(&self, name: &str) -> bool {
+        match &self.dir {
+            Some(dir) => dir.join(name).is_file(),
             None => self.memory.lock().contains_key(name),
         }
     }
 
     /// Whether a task with this root path finds the files of the other nodes.
     pub fn has_root(&self, root: &str) -> bool {
-        self.root.as_ref().is_none_or(|own| own == root.trim_end_matches('/'))
+        self.root.as_ref().is_none_or(|expected| expected == root.trim_end_matches('/'))
     }
 
-    fn put_below(&self, name: &str, rows: &[Row]) {
-        let Some(folder) = &self.folder else {
+    fn put_relative(&self, name: &str, rows: &[Row]) {
+        let Some(dir) = &self.dir else {
             self.memory.lock().insert(name.to_owned(), rows.to_vec());
             return;
         };
-        if let Err(error) = write_file(&folder.join(name), rows) {
+        if let Err(error) = write_file(&dir.join(name), rows) {
             tracing::error!(name, %error, "a file was not written, so its readers will fail");
         }
     }
 
-    fn open_below(&self, name: &str) -> Option<Vec<Row>> {
-        match &self.folder {
-            Some(folder) => fs::read_to_string(folder.join(name)).ok()?.lines().map(Row::from_line).collect(),
+    fn open_relative(&self, name: &str) -> Option<Vec<Row>> {
+        match &self.dir {
+            Some(dir) => fs::read_to_string(dir.join(name)).ok()?.lines().map(Row::from_line).collect(),
             None => self.memory.lock().get(name).cloned(),
         }
     }
 
-    /// Removes the root path. Returns `None` for a path outside it, or outside the known folders.
-    fn below_root<'p>(&self, path: &'p str) -> Option<&'p str> {
-        let start = FOLDERS.iter().filter_map(|folder| path.rfind(folder)).max()?;
+    /// Returns `None` for a path outside the root path or the known prefixes.
+    fn strip_root<'p>(&self, path: &'p str) -> Option<&'p str> {
+        let start = PREFIXES.iter().filter_map(|prefix| path.rfind(prefix)).max()?;
         let (root, name) = path.split_at_checked(start)?;
-        let is_own = match self.root.as_deref() {
+        let root_matches = match self.root.as_deref() {
             None => true,
             Some("") => root.is_empty(),
-            Some(own) => root.strip_suffix('/') == Some(own),
+            Some(expected) => root.strip_suffix('/') == Some(expected),
         };
-        is_own.then_some(name)
+        root_matches.then_some(name)
     }
 
-    /// Reads logs of a segment by their numbers. The error names a missing file.
-    pub fn read(&self, kind: Kind, place: Place, groups: &[FieldBinlog]) -> Result<Vec<Row>, String> {
+    /// Reads a segment's binlogs by log id. The error names the missing file.
+    pub fn read(&self, kind: BinlogKind, location: SegmentPath, groups: &[FieldBinlog]) -> Result<Vec<Row>, String> {
         let mut rows = Vec::new();
         for group in groups {
-            for log in &group.binlogs {
-                let name = name(kind, place, group.field_id, log.log_id);
-                rows.extend(self.open_below(&name).ok_or_else(|| format!("there is no file {name}"))?);
+            for binlog in &group.binlogs {
+                let name = binlog_path(kind, location, group.field_id, binlog.log_id);
+                rows.extend(self.open_relative(&name).ok_or_else(|| format!("there is no file {name}"))?);
             }
         }
         Ok(rows)
     }
 
-    /// Writes rows as Milvus' nodes do: the statistics of their keys, and one log for each group of columns.
+    /// Writes rows as Milvus does: a statslog for the primary keys, and one binlog per column group.
     pub fn write(
         &self,
-        place: Place,
+        location: SegmentPath,
         schema: &CollectionSchema,
         rows: &[Row],
         mut log_id: impl FnMut() -> i64,
-    ) -> Written {
-        let stats = vec![self.write_log(Kind::Stats, place, primary_key(schema), log_id(), rows)];
+    ) -> SegmentFiles {
+        let stats = vec![self.write_binlog(BinlogKind::Stats, location, primary_field_id(schema), log_id(), rows)];
         let mut inserts = Vec::new();
         for (group, child_fields) in column_groups(schema) {
-            inserts.push(FieldBinlog { child_fields, ..self.write_log(Kind::Insert, place, group, log_id(), rows) });
+            inserts.push(FieldBinlog {
+                child_fields,
+                ..self.write_binlog(BinlogKind::Insert, location, group, log_id(), rows)
+            });
         }
-        Written { inserts, stats }
+        SegmentFiles { inserts, stats }
     }
 
-    /// Writes one log, and returns its entry for the coordinator.
-    pub fn write_log(&self, kind: Kind, place: Place, field_id: i64, log_id: i64, rows: &[Row]) -> FieldBinlog {
-        self.put_below(&name(kind, place, field_id, log_id), rows);
+    /// Writes one binlog, and returns the entry to report to the coordinator.
+    pub fn write_binlog(
+        &self,
+        kind: BinlogKind,
+        location: SegmentPath,
+        field_id: i64,
+        log_id: i64,
+        rows: &[Row],
+    ) -> FieldBinlog {
+        self.put_relative(&binlog_path(kind, location, field_id, log_id), rows);
         FieldBinlog { field_id, binlogs: vec![binlog(log_id, rows)], ..FieldBinlog::default() }
     }
 }
 
-/// Returns Milvus' name of a log. Roost's function is not used, so that tests notice an error in it.
-fn name(kind: Kind, place: Place, field_id: i64, log_id: i64) -> String {
-    let segment = format!("{}/{}/{}", place.collection_id, place.partition_id, place.segment_id);
+/// Returns Milvus' path of a binlog. Roost's function is deliberately not used, so that tests catch errors in it.
+fn binlog_path(kind: BinlogKind, location: SegmentPath, field_id: i64, log_id: i64) -> String {
+    let segment = format!("{}/{}/{}", location.collection_id, location.partition_id, location.segment_id);
     match kind {
-        Kind::Insert => format!("insert_log/{segment}/{field_id}/{log_id}"),
-        Kind::Stats => format!("stats_log/{segment}/{field_id}/{log_id}"),
-        Kind::Bm25 => format!("bm25_stats/{segment}/{field_id}/{log_id}"),
-        Kind::Deltas => format!("delta_log/{segment}/{log_id}"),
+        BinlogKind::Insert => format!("insert_log/{segment}/{field_id}/{log_id}"),
+        BinlogKind::Stats => format!("stats_log/{segment}/{field_id}/{log_id}"),
+        BinlogKind::Bm25 => format!("bm25_stats/{segment}/{field_id}/{log_id}"),
+        BinlogKind::Deltas => format!("delta_log/{segment}/{log_id}"),
     }
 }
 
@@ -181,7 +191,6 @@ fn write_file(file: &Path, rows: &[Row]) -> std::io::Result<()> {
     fs::write(file, rows.iter().copied().map(Row::to_line).collect::<String>())
 }
 
-/// The entry of a log in a list.
 fn binlog(log_id: i64, rows: &[Row]) -> Binlog {
     let count = i64::try_from(rows.len()).unwrap_or(i64::MAX);
     let ticks = || rows.iter().map(|row| row.time_tick);
@@ -196,18 +205,17 @@ fn binlog(log_id: i64, rows: &[Row]) -> Binlog {
     }
 }
 
-/// The primary key's field.
-fn primary_key(schema: &CollectionSchema) -> i64 {
+fn primary_field_id(schema: &CollectionSchema) -> i64 {
     schema.fields.iter().find(|field| field.is_primary_key).map_or(100, |field| field.field_id)
 }
 
 fn column_groups(schema: &CollectionSchema) -> Vec<(i64, Vec<i64>)> {
-    let key = primary_key(schema);
+    let key = primary_field_id(schema);
     let mut groups = vec![(0, [&[key], SYSTEM_FIELDS.as_slice()].concat())];
-    let own = schema.fields.iter().filter(|field| field.field_id != key && !SYSTEM_FIELDS.contains(&field.field_id));
-    let (vectors, scalars): (Vec<_>, Vec<_>) = own.partition(|field| is_vector(field.data_type()));
+    let others = schema.fields.iter().filter(|field| field.field_id != key && !SYSTEM_FIELDS.contains(&field.field_id));
+    let (vectors, scalars): (Vec<_>, Vec<_>) = others.partition(|field| is_vector(field.data_type()));
     if !scalars.is_empty() {
-        groups.push((SCALARS, scalars.iter().map(|field| field.field_id).collect()));
+        groups.push((SCALAR_GROUP, scalars.iter().map(|field| field.field_id).collect()));
     }
     groups.extend(vectors.iter().map(|field| (field.field_id, vec![field.field_id])));
     groups

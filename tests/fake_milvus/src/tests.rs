@@ -1,4 +1,4 @@
-//! A simulated node on its wire, without a coordinator: the test gives it its id.
+//! Tests a simulated streaming node over gRPC, without a coordinator: each test assigns the server id itself.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
 
 use super::node::Node;
-use super::register::{Registrar, Way};
+use super::register::{Registrar, SessionApi};
 use super::wal::Wals;
 use super::world::World;
 use super::{CREATE_CONSUMER, CREATE_PRODUCER};
@@ -37,42 +37,42 @@ use roost_core::pb::streaming::{
     consume_request, produce_request,
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-struct Lab {
+struct Fixture {
     wals: Arc<Wals>,
 }
 
-impl Lab {
+impl Fixture {
     fn new() -> Self {
-        Lab { wals: Arc::new(Wals::new(true)) }
+        Fixture { wals: Arc::new(Wals::new(true)) }
     }
 
-    /// A node that is registered under this id.
-    async fn node(&self, server_id: i64) -> (Arc<Node>, Wire) {
+    /// Starts a node that acts as if registered under `server_id`.
+    async fn node(&self, server_id: i64) -> (Arc<Node>, NodeClient) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let way = Way::Sessions(Coordinators::new(Vec::new(), None));
+        let api = SessionApi::Sessions(Coordinators::new(Vec::new(), None));
         let registration = Registration { role: Role::StreamingNode, ..Registration::default() };
-        let registrar = Registrar { registration, way };
-        let world = World::new(self.wals.clone(), crate::store::Store::default(), Vec::new(), None);
+        let registrar = Registrar { registration, api };
+        let world = World::new(self.wals.clone(), crate::store::SimStore::default(), Vec::new(), None);
         let node = Arc::new(Node::new(1, address, world, registrar));
         tokio::spawn(node.clone().serve(listener));
-        node.begin_life(server_id);
-        (node, Wire::to(address, server_id))
+        node.begin_incarnation(server_id);
+        (node, NodeClient::connect(address, server_id))
     }
 }
 
-/// The coordinator's and the producers' side.
+/// Calls a node as the coordinator and producers do.
 #[derive(Clone)]
-struct Wire {
+struct NodeClient {
     channel: Channel,
     server_id: i64,
 }
 
 struct Producer {
     requests: mpsc::Sender<ProduceRequest>,
-    answers: Streaming<ProduceResponse>,
+    responses: Streaming<ProduceResponse>,
 }
 
 fn info(term: i64) -> PChannelInfo {
@@ -84,14 +84,14 @@ fn message(vchannel: &str) -> Message {
     Message { payload: b"row".to_vec(), properties: properties.into() }
 }
 
-async fn within<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, what).await.expect("it does not take so long")
+async fn timed<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TIMEOUT, future).await.expect("it does not take so long")
 }
 
-impl Wire {
-    fn to(address: SocketAddr, server_id: i64) -> Self {
+impl NodeClient {
+    fn connect(address: SocketAddr, server_id: i64) -> Self {
         let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
-        Wire { channel, server_id }
+        NodeClient { channel, server_id }
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
@@ -100,7 +100,7 @@ impl Wire {
         request
     }
 
-    fn creating<T>(&self, key: &'static str, create: &impl prost::Message, stream: T) -> Request<T> {
+    fn stream_request<T>(&self, key: &'static str, create: &impl prost::Message, stream: T) -> Request<T> {
         let mut request = self.request(stream);
         let text: AsciiMetadataValue = BASE64_STANDARD.encode(create.encode_to_vec()).parse().unwrap();
         request.metadata_mut().insert(key, text);
@@ -113,50 +113,50 @@ impl Wire {
 
     async fn assign(&self, term: i64) -> Result<(), Status> {
         let request = self.request(StreamingNodeManagerAssignRequest { pchannel: Some(info(term)) });
-        within(self.manager().assign(request)).await.map(drop)
+        timed(self.manager().assign(request)).await.map(drop)
     }
 
     async fn remove(&self, term: i64) -> Result<(), Status> {
         let request = self.request(StreamingNodeManagerRemoveRequest { pchannel: Some(info(term)) });
-        within(self.manager().remove(request)).await.map(drop)
+        timed(self.manager().remove(request)).await.map(drop)
     }
 
     async fn produce(&self, term: i64) -> Result<Producer, Status> {
-        let (requests, sent) = mpsc::channel(8);
+        let (requests, rx) = mpsc::channel(8);
         let create = CreateProducerRequest { pchannel: Some(info(term)) };
-        let request = self.creating(CREATE_PRODUCER, &create, ReceiverStream::new(sent));
+        let request = self.stream_request(CREATE_PRODUCER, &create, ReceiverStream::new(rx));
         let mut client = StreamingNodeHandlerServiceClient::new(self.channel.clone());
-        let mut answers = within(client.produce(request)).await?.into_inner();
-        let first = within(answers.message()).await?.unwrap();
+        let mut responses = timed(client.produce(request)).await?.into_inner();
+        let first = timed(responses.message()).await?.unwrap();
         assert!(
             matches!(first.response, Some(Produced::Create(create)) if create.producer_server_id == self.server_id)
         );
-        Ok(Producer { requests, answers })
+        Ok(Producer { requests, responses })
     }
 
     async fn consume(&self, term: i64) -> (mpsc::Sender<ConsumeRequest>, Streaming<ConsumeResponse>) {
-        let (requests, sent) = mpsc::channel(8);
+        let (requests, rx) = mpsc::channel(8);
         let create = CreateConsumerRequest { pchannel: Some(info(term)) };
-        let request = self.creating(CREATE_CONSUMER, &create, ReceiverStream::new(sent));
+        let request = self.stream_request(CREATE_CONSUMER, &create, ReceiverStream::new(rx));
         let mut client = StreamingNodeHandlerServiceClient::new(self.channel.clone());
-        let mut answers = within(client.consume(request)).await.unwrap().into_inner();
-        let first = within(answers.message()).await.unwrap().unwrap();
+        let mut responses = timed(client.consume(request)).await.unwrap().into_inner();
+        let first = timed(responses.message()).await.unwrap().unwrap();
         assert!(matches!(first.response, Some(Consumed::Create(_))));
-        (requests, answers)
+        (requests, responses)
     }
 }
 
 impl Producer {
-    /// The offset, or why it was not accepted: a code in the answer, or the stream's end.
+    /// Returns the message id, or the error code from the response or from the end of the stream.
     async fn append(&mut self, vchannel: &str) -> Result<String, StreamingCode> {
         let produce = ProduceMessageRequest { request_id: 9, message: Some(message(vchannel)) };
         let request = ProduceRequest { request: Some(produce_request::Request::Produce(produce)) };
-        // Of a stream that has ended the answer tells.
+        // If the stream has ended, reading the response reports why.
         let _ = self.requests.send(request).await;
-        match within(self.answers.message()).await {
-            Ok(Some(ProduceResponse { response: Some(Produced::Produce(answer)) })) => {
-                assert_eq!(answer.request_id, 9);
-                match answer.response.unwrap() {
+        match timed(self.responses.message()).await {
+            Ok(Some(ProduceResponse { response: Some(Produced::Produce(reply)) })) => {
+                assert_eq!(reply.request_id, 9);
+                match reply.response.unwrap() {
                     Appended::Result(result) => Ok(result.id.unwrap().id),
                     Appended::Error(error) => Err(error.code()),
                 }
@@ -168,22 +168,22 @@ impl Producer {
 }
 
 #[test]
-fn appends_at_once_take_an_offset_each() {
-    const EACH: u64 = 2_000;
+fn concurrent_appends_get_distinct_offsets() {
+    const PER_THREAD: u64 = 2_000;
     let wal = Wals::new(true).open("dml_0", 1, 7).unwrap();
-    let many = || (0..EACH).map(|_| wal.append(1, 7, message("v")).unwrap().offset).collect::<Vec<u64>>();
+    let append_all = || (0..PER_THREAD).map(|_| wal.append(1, 7, message("v")).unwrap().offset).collect::<Vec<u64>>();
     let mut offsets: Vec<u64> = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..4).map(|_| scope.spawn(many)).collect();
+        let threads: Vec<_> = (0..4).map(|_| scope.spawn(append_all)).collect();
         threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     });
     offsets.sort_unstable();
-    assert!(offsets.into_iter().eq(0..4 * EACH));
+    assert!(offsets.into_iter().eq(0..4 * PER_THREAD));
 }
 
 #[tokio::test]
-async fn a_channel_moves_and_its_log_stays() {
-    let lab = Lab::new();
-    let ((_one, first), (_two, second)) = (lab.node(7).await, lab.node(8).await);
+async fn wal_survives_a_channel_move() {
+    let fixture = Fixture::new();
+    let ((_one, first), (_two, second)) = (fixture.node(7).await, fixture.node(8).await);
     first.assign(2).await.unwrap();
     let mut producer = first.produce(2).await.unwrap();
     assert_eq!(producer.append("dml_0_449v0").await.unwrap(), crate::message::id(0).id);
@@ -195,106 +195,103 @@ async fn a_channel_moves_and_its_log_stays() {
     assert_eq!(streaming_code(&first.assign(2).await.unwrap_err()), Some(StreamingCode::IgnoredOperation));
     assert_eq!(streaming_code(&second.produce(2).await.err().unwrap()), Some(StreamingCode::UnmatchedChannelTerm));
 
-    // Read through the new owner: all of one vchannel, written by both.
-    let (requests, mut answers) = second.consume(3).await;
+    // The new owner serves a vchannel's messages regardless of which owner wrote them.
+    let (requests, mut responses) = second.consume(3).await;
     let all = Some(DeliverPolicy { policy: Some(Policy::All(())) });
     let vchannel = "dml_0_449v0".to_owned();
     let create = CreateVChannelConsumerRequest { vchannel, deliver_policy: all, ..Default::default() };
     let request = Some(consume_request::Request::CreateVchannelConsumer(create));
     requests.send(ConsumeRequest { request }).await.unwrap();
-    let created = within(answers.message()).await.unwrap().unwrap().response;
+    let created = timed(responses.message()).await.unwrap().unwrap().response;
     let Some(Consumed::CreateVchannel(created)) = created else { panic!("{created:?}") };
     assert_eq!(created.response, Some(Created::ConsumerId(1)));
-    let consumed = within(answers.message()).await.unwrap().unwrap().response;
+    let consumed = timed(responses.message()).await.unwrap().unwrap().response;
     let Some(Consumed::Consume(consumed)) = consumed else { panic!("{consumed:?}") };
     let read = consumed.message.unwrap();
     assert_eq!((read.id.unwrap().id.as_str(), read.payload.as_slice()), ("", b"row".as_slice()));
     assert!(u64::from_str_radix(&read.properties["_tt"], 36).unwrap() > 0);
     second.produce(3).await.unwrap().append("dml_0_449v0").await.unwrap();
-    let consumed = within(answers.message()).await.unwrap().unwrap().response;
+    let consumed = timed(responses.message()).await.unwrap().unwrap().response;
     assert!(matches!(consumed, Some(Consumed::Consume(_))), "what is written later comes as well: {consumed:?}");
 }
 
 #[tokio::test]
 async fn a_paused_owner_that_comes_back_appends_nothing() {
-    let lab = Lab::new();
-    let ((old, first), (_new, second)) = (lab.node(7).await, lab.node(8).await);
+    let fixture = Fixture::new();
+    let ((old, first), (_new, second)) = (fixture.node(7).await, fixture.node(8).await);
     first.assign(2).await.unwrap();
     let mut producer = first.produce(2).await.unwrap();
     producer.append("dml_0").await.unwrap();
-    old.power(Power::Paused).await;
+    old.set_power(Power::Paused).await;
     let hanging = tokio::spawn(async move { producer.append("dml_0").await });
     second.assign(3).await.unwrap();
     assert_eq!(second.produce(3).await.unwrap().append("dml_0").await.unwrap(), crate::message::id(1).id);
     assert!(!hanging.is_finished(), "a paused node answers nothing");
-    old.power(Power::Running).await;
-    assert_eq!(within(hanging).await.unwrap(), Err(StreamingCode::ChannelFenced));
-    let accepted: Vec<u64> = lab.wals.describe("dml_0", 0)[0].epochs.iter().map(|epoch| epoch.accepted).collect();
+    old.set_power(Power::Running).await;
+    assert_eq!(timed(hanging).await.unwrap(), Err(StreamingCode::ChannelFenced));
+    let accepted: Vec<u64> = fixture.wals.describe("dml_0", 0)[0].epochs.iter().map(|epoch| epoch.accepted).collect();
     assert_eq!(accepted, [1, 1]);
 }
 
 #[tokio::test]
-async fn a_crash_cuts_connections_and_forgets() {
-    let lab = Lab::new();
-    let (node, wire) = lab.node(7).await;
-    wire.assign(2).await.unwrap();
-    let mut producer = wire.produce(2).await.unwrap();
-    node.power(Power::Crashed).await;
+async fn crash_drops_connections_and_state() {
+    let fixture = Fixture::new();
+    let (node, node_client) = fixture.node(7).await;
+    node_client.assign(2).await.unwrap();
+    let mut producer = node_client.produce(2).await.unwrap();
+    node.set_power(Power::Crashed).await;
     assert!(producer.append("dml_0").await.is_err());
     assert!(node.describe().channels.is_empty());
     assert_eq!(node.describe().power(), Power::Crashed);
-    node.power(Power::Running).await;
-    node.begin_life(9);
-    let refused = wire.assign(3).await.unwrap_err();
-    assert_eq!(
-        (refused.code(), refused.message()),
-        (Code::Unknown, "node not match[expectedNodeID=7][actualNodeID=9]")
-    );
+    node.set_power(Power::Running).await;
+    node.begin_incarnation(9);
+    let error = node_client.assign(3).await.unwrap_err();
+    assert_eq!((error.code(), error.message()), (Code::Unknown, "node not match[expectedNodeID=7][actualNodeID=9]"));
 }
 
 #[tokio::test]
-async fn switches_reject_isolate_and_lag() {
-    let lab = Lab::new();
-    let (node, wire) = lab.node(7).await;
-    node.turn(Knobs { reject: StreamingCode::Inner.into(), lag_ms: 5_000, ..Knobs::default() });
-    assert_eq!(streaming_code(&wire.assign(2).await.unwrap_err()), Some(StreamingCode::Inner));
-    node.turn(Knobs { lag_ms: 5_000, ..Knobs::default() });
-    wire.assign(2).await.unwrap();
-    let mut manager = wire.manager();
-    let status = manager.collect_status(wire.request(StreamingNodeManagerCollectStatusRequest {}));
-    let wals = within(status).await.unwrap().into_inner().metrics.unwrap().wals;
+async fn knobs_reject_isolate_and_lag() {
+    let fixture = Fixture::new();
+    let (node, node_client) = fixture.node(7).await;
+    node.set_knobs(Knobs { reject: StreamingCode::Inner.into(), lag_ms: 5_000, ..Knobs::default() });
+    assert_eq!(streaming_code(&node_client.assign(2).await.unwrap_err()), Some(StreamingCode::Inner));
+    node.set_knobs(Knobs { lag_ms: 5_000, ..Knobs::default() });
+    node_client.assign(2).await.unwrap();
+    let mut manager = node_client.manager();
+    let status = manager.collect_status(node_client.request(StreamingNodeManagerCollectStatusRequest {}));
+    let wals = timed(status).await.unwrap().into_inner().metrics.unwrap().wals;
     let Some(roost_core::pb::streaming::streaming_node_wal_metrics::Metrics::Rw(rw)) = wals[0].metrics else {
         panic!()
     };
     assert_eq!((wals[0].info.clone(), (rw.mvcc_time_tick - rw.recovery_time_tick) >> 18), (Some(info(2)), 5_000));
 
-    node.turn(Knobs { isolated: true, ..Knobs::default() });
-    let asked = {
-        let wire = wire.clone();
-        tokio::spawn(async move { wire.remove(2).await })
+    node.set_knobs(Knobs { isolated: true, ..Knobs::default() });
+    let removal = {
+        let node_client = node_client.clone();
+        tokio::spawn(async move { node_client.remove(2).await })
     };
-    wire.produce(2).await.unwrap().append("dml_0").await.unwrap();
-    assert!(!asked.is_finished(), "the coordinator is not answered, producers are");
-    node.turn(Knobs::default());
-    within(asked).await.unwrap().unwrap();
+    node_client.produce(2).await.unwrap().append("dml_0").await.unwrap();
+    assert!(!removal.is_finished(), "the coordinator is not answered, producers are");
+    node.set_knobs(Knobs::default());
+    timed(removal).await.unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn nonsense_is_refused() {
-    let lab = Lab::new();
-    let (_node, wire) = lab.node(7).await;
-    wire.assign(2).await.unwrap();
-    let mut client = StreamingNodeHandlerServiceClient::new(wire.channel.clone());
+async fn invalid_requests_are_rejected() {
+    let fixture = Fixture::new();
+    let (_node, node_client) = fixture.node(7).await;
+    node_client.assign(2).await.unwrap();
+    let mut client = StreamingNodeHandlerServiceClient::new(node_client.channel.clone());
     let empty = tokio_stream::empty::<ProduceRequest>();
-    let refused = client.produce(wire.request(empty)).await.unwrap_err();
-    assert_eq!(streaming_code(&refused), Some(StreamingCode::InvaildArgument), "no create-producer");
-    let mut noise = wire.request(tokio_stream::empty::<ProduceRequest>());
-    noise.metadata_mut().insert(CREATE_PRODUCER, "/////".parse().unwrap());
-    assert_eq!(streaming_code(&client.produce(noise).await.unwrap_err()), Some(StreamingCode::InvaildArgument));
-    let nothing = wire.request(StreamingNodeManagerAssignRequest { pchannel: None });
-    let refused = wire.manager().assign(nothing).await.unwrap_err();
-    assert_eq!(streaming_code(&refused), Some(StreamingCode::InvaildArgument));
-    let mut producer = wire.produce(2).await.unwrap();
+    let error = client.produce(node_client.request(empty)).await.unwrap_err();
+    assert_eq!(streaming_code(&error), Some(StreamingCode::InvaildArgument), "no create-producer");
+    let mut malformed = node_client.request(tokio_stream::empty::<ProduceRequest>());
+    malformed.metadata_mut().insert(CREATE_PRODUCER, "/////".parse().unwrap());
+    assert_eq!(streaming_code(&client.produce(malformed).await.unwrap_err()), Some(StreamingCode::InvaildArgument));
+    let no_pchannel = node_client.request(StreamingNodeManagerAssignRequest { pchannel: None });
+    let error = node_client.manager().assign(no_pchannel).await.unwrap_err();
+    assert_eq!(streaming_code(&error), Some(StreamingCode::InvaildArgument));
+    let mut producer = node_client.produce(2).await.unwrap();
     producer.requests.send(ProduceRequest { request: None }).await.unwrap();
-    assert!(within(producer.answers.message()).await.is_err());
+    assert!(timed(producer.responses.message()).await.is_err());
 }

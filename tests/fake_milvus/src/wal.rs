@@ -1,6 +1,6 @@
-//! The write-ahead logs that the simulated nodes share, one for each pchannel, as Milvus' nodes share a message queue.
-//! A log is fenced by its term: once a node has opened it under a term, nothing is accepted under an older one. What
-//! was accepted is written down by epoch (term and node), so that checkers need not believe the fence.
+//! The WALs that the simulated nodes share, one per pchannel, as Milvus nodes share a message queue. A WAL is fenced by
+//! term: once a node has opened it under a term, appends under older terms fail. Appends are counted per epoch (term
+//! and node), so that checkers can verify the fencing independently.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
+use super::broadcast_history::BroadcastHistory;
 use super::message;
-use super::parts::Parts;
 use super::replay::RecoveryCheckpoint;
 use super::shards::Shards;
 use crate::limits;
@@ -19,73 +19,73 @@ use roost_core::pb::messages::{Message, MessageType};
 use roost_core::pb::sim;
 use roost_core::pb::streaming::StreamingCode;
 
-/// What a log keeps for consumers: so many messages, and so many bytes unless a single one is larger.
+/// The number of messages that a WAL without rows retains, within `WAL_BYTES_MAX`. The last is always retained.
 const WAL_MESSAGES_MAX: usize = 1024;
-/// The same of a log with rows: nodes read from their last place on.
+/// The number of messages that a WAL with rows retains. It is larger because nodes replay from their checkpoints.
 const WAL_ROWS_MAX: usize = 262_144;
 const WAL_BYTES_MAX: usize = 1 << 20;
-/// Changes of owner that a log remembers.
+/// The maximum number of epochs recorded per WAL.
 const EPOCHS_MAX: usize = 4096;
 
 pub use roost_core::cluster::leader::tso::LOGICAL_BITS;
 
-/// Why a log was not opened or a message not accepted.
+/// A failure to open or append to a WAL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{cause}")]
-pub struct Refused {
+pub struct WalError {
     pub code: StreamingCode,
     pub cause: String,
 }
 
-impl Refused {
+impl WalError {
     pub fn new(code: StreamingCode, cause: impl Into<String>) -> Self {
-        Refused { code, cause: cause.into() }
+        WalError { code, cause: cause.into() }
     }
 }
 
-/// All logs of the process, and the clock of their messages.
+/// All WALs of the process, and the clock that assigns their time ticks.
 #[derive(Debug)]
 pub struct Wals {
     by_name: Mutex<BTreeMap<String, Arc<Wal>>>,
-    journal: Arc<Journal>,
+    shared: Arc<Shared>,
 }
 
-/// What all logs have in common.
+/// The state that all WALs share.
 #[derive(Debug)]
-struct Journal {
+struct Shared {
     last_tick: Mutex<u64>,
     violations: Mutex<Vec<String>>,
-    /// False: appends under old terms are accepted, as by Kafka and Pulsar.
+    /// If false, appends under stale terms are accepted, as in Kafka and Pulsar.
     fenced: bool,
 }
 
-/// One log.
+/// The WAL of one pchannel.
 #[derive(Debug)]
 pub struct Wal {
     name: String,
-    /// Locked before the state.
+    /// Lock order: `shards` before `state`.
     shards: Mutex<Shards>,
     state: Mutex<State>,
     checkpoint: Mutex<RecoveryCheckpoint>,
     /// The offset after the last message.
-    end: watch::Sender<u64>,
-    journal: Arc<Journal>,
+    end_offset: watch::Sender<u64>,
+    shared: Arc<Shared>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     epochs: VecDeque<sim::Epoch>,
-    epochs_forgotten: u64,
-    kept: VecDeque<Record>,
-    kept_bytes: usize,
-    /// Nodes recover from it.
+    epochs_evicted: u64,
+    records: VecDeque<WalRecord>,
+    bytes: usize,
+    /// Whether a segment was ever created, in which case nodes need the WAL for recovery.
     has_rows: bool,
-    parts: Parts,
+    broadcasts: BroadcastHistory,
 }
 
-/// A message that was accepted.
+/// An appended message.
 #[derive(Clone, Debug)]
-pub struct Record {
+pub struct WalRecord {
     pub offset: u64,
     pub time_tick: u64,
     pub message: Arc<ImmutableMessage>,
@@ -93,73 +93,74 @@ pub struct Record {
 
 impl Wals {
     pub fn new(fenced: bool) -> Self {
-        let journal = Journal { last_tick: Mutex::default(), violations: Mutex::default(), fenced };
-        Wals { by_name: Mutex::default(), journal: Arc::new(journal) }
+        let shared = Shared { last_tick: Mutex::default(), violations: Mutex::default(), fenced };
+        Wals { by_name: Mutex::default(), shared: Arc::new(shared) }
     }
 
-    /// The log, for a reader.
-    pub fn get(&self, name: &str) -> Result<Arc<Wal>, Refused> {
+    /// Returns a WAL without fencing any writer. Creates it if necessary.
+    pub fn get(&self, name: &str) -> Result<Arc<Wal>, WalError> {
         let mut by_name = self.by_name.lock();
         if let Some(wal) = by_name.get(name) {
             return Ok(wal.clone());
         }
         if name.is_empty() || name.len() > limits::NAME_BYTES_MAX {
-            return Err(Refused::new(StreamingCode::InvaildArgument, "not a pchannel's name"));
+            return Err(WalError::new(StreamingCode::InvaildArgument, "not a pchannel's name"));
         }
         if by_name.len() >= limits::WALS_MAX {
-            return Err(Refused::new(StreamingCode::ResourceAcquired, "the simulation has too many pchannels"));
+            return Err(WalError::new(StreamingCode::ResourceAcquired, "the simulation has too many pchannels"));
         }
-        let (shards, state, end) = (Mutex::default(), Mutex::default(), watch::Sender::new(0));
-        let (checkpoint, journal) = (Mutex::default(), self.journal.clone());
-        let wal = Arc::new(Wal { name: name.to_owned(), shards, state, checkpoint, end, journal });
+        let (shards, state, end_offset) = (Mutex::default(), Mutex::default(), watch::Sender::new(0));
+        let (checkpoint, shared) = (Mutex::default(), self.shared.clone());
+        let wal = Arc::new(Wal { name: name.to_owned(), shards, state, checkpoint, end_offset, shared });
         by_name.insert(name.to_owned(), wal.clone());
         Ok(wal)
     }
 
-    /// Opens the log for appends of `server_id` under `term`, which ends every older term.
-    pub fn open(&self, name: &str, term: i64, server_id: i64) -> Result<Arc<Wal>, Refused> {
+    /// Opens the WAL for appends by `server_id` under `term`, which fences all older terms.
+    pub fn open(&self, name: &str, term: i64, server_id: i64) -> Result<Arc<Wal>, WalError> {
         let wal = self.get(name)?;
         let mut state = wal.state.lock();
-        if let Some(last) = state.epochs.back().filter(|_| self.journal.fenced) {
+        if let Some(last) = state.epochs.back().filter(|_| self.shared.fenced) {
             if last.term > term {
-                return Err(wal.fenced(last, term));
+                return Err(wal.fenced_error(last, term));
             }
             if last.term == term && last.server_id != server_id {
                 let other = last.server_id;
-                self.journal
-                    .violated(format!("{name}: term {term} was given to node {server_id}, node {other} has it"));
-                return Err(wal.fenced(last, term));
+                self.shared.record_violation(format!(
+                    "{name}: term {term} was given to node {server_id}, node {other} has it"
+                ));
+                return Err(wal.fenced_error(last, term));
             }
         }
-        wal.begin(&mut state, term, server_id);
+        wal.begin_epoch(&mut state, term, server_id);
         drop(state);
         Ok(wal)
     }
 
-    /// Of all logs, sorted.
+    /// Returns the sorted names of all WALs.
     pub fn names(&self) -> Vec<String> {
         self.by_name.lock().keys().cloned().collect()
     }
 
-    /// Of one pchannel or of all, sorted, with the broadcasts of greater ids.
+    /// Describes one WAL, or all by name if `pchannel` is empty. Lists only the broadcasts after `after_broadcast`.
     pub fn describe(&self, pchannel: &str, after_broadcast: u64) -> Vec<sim::Wal> {
         let by_name = self.by_name.lock();
-        let wanted = by_name.values().filter(|wal| pchannel.is_empty() || wal.name == pchannel);
-        wanted.map(|wal| wal.describe(after_broadcast)).collect()
+        let selected = by_name.values().filter(|wal| pchannel.is_empty() || wal.name == pchannel);
+        selected.map(|wal| wal.describe(after_broadcast)).collect()
     }
 
     pub fn violations(&self) -> Vec<String> {
-        self.journal.violations.lock().clone()
+        self.shared.violations.lock().clone()
     }
 
-    /// A time tick that was not given before.
+    /// Allocates a new time tick.
     pub fn tick(&self) -> u64 {
-        self.journal.tick(0)
+        self.shared.tick(0)
     }
 }
 
-impl Journal {
-    /// A real node takes its ticks from the oracle, which may be ahead of the clock. So it can reach any barrier.
+impl Shared {
+    /// Jumps ahead to `barrier` if necessary: a real node gets its ticks from the TSO, which may be ahead of the clock.
     fn tick(&self, barrier: u64) -> u64 {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
         let now = u64::try_from(now).unwrap_or(0) << LOGICAL_BITS;
@@ -168,11 +169,11 @@ impl Journal {
         *last
     }
 
-    fn violated(&self, what: String) {
-        tracing::error!(what, "an invariant was violated");
+    fn record_violation(&self, violation: String) {
+        tracing::error!(violation, "an invariant was violated");
         let mut violations = self.violations.lock();
         if violations.len() < limits::VIOLATIONS_MAX {
-            violations.push(what);
+            violations.push(violation);
         }
     }
 }
@@ -182,7 +183,6 @@ impl Wal {
         &self.name
     }
 
-    /// The collections whose rows it has.
     pub fn shards(&self) -> MutexGuard<'_, Shards> {
         self.shards.lock()
     }
@@ -191,93 +191,100 @@ impl Wal {
         self.checkpoint.lock()
     }
 
-    /// Appends under a term that is open; the record as consumers see it.
-    pub fn append(&self, term: i64, server_id: i64, appended: Message) -> Result<Record, Refused> {
-        if let Some(why) = message::broadcast(&appended.properties).and_then(|_| message::poison(&appended.properties))
+    /// Appends a message under an open term, and returns the record that consumers will see.
+    pub fn append(&self, term: i64, server_id: i64, message: Message) -> Result<WalRecord, WalError> {
+        if let Some(reason) =
+            message::broadcast(&message.properties).and_then(|_| message::version_mismatch(&message.properties))
         {
-            self.journal.violated(format!("{}: {why}", self.name));
+            self.shared.record_violation(format!("{}: {reason}", self.name));
         }
-        self.accept(&mut self.state.lock(), term, server_id, appended)
+        self.append_locked(&mut self.state.lock(), term, server_id, message)
     }
 
     /// Appends two messages which readers see at the same time. Returns the record of the second one.
-    pub fn append_both(&self, term: i64, server_id: i64, both: [Message; 2]) -> Result<Record, Refused> {
+    pub fn append_pair(&self, term: i64, server_id: i64, pair: [Message; 2]) -> Result<WalRecord, WalError> {
         let mut state = self.state.lock();
-        let [first, second] = both;
-        self.accept(&mut state, term, server_id, first)?;
-        self.accept(&mut state, term, server_id, second)
+        let [first, second] = pair;
+        self.append_locked(&mut state, term, server_id, first)?;
+        self.append_locked(&mut state, term, server_id, second)
     }
 
-    fn accept(&self, state: &mut State, term: i64, server_id: i64, appended: Message) -> Result<Record, Refused> {
+    fn append_locked(
+        &self,
+        state: &mut State,
+        term: i64,
+        server_id: i64,
+        message: Message,
+    ) -> Result<WalRecord, WalError> {
         let current = state.epochs.back();
         if current.is_none_or(|last| last.term != term || last.server_id != server_id) {
-            if let Some(last) = current.filter(|_| self.journal.fenced) {
-                return Err(self.fenced(last, term));
+            if let Some(last) = current.filter(|_| self.shared.fenced) {
+                return Err(self.fenced_error(last, term));
             }
-            self.begin(state, term, server_id);
+            self.begin_epoch(state, term, server_id);
         }
-        // Under the lock, so that ticks are in the order of offsets.
-        let (offset, time_tick) = (*self.end.borrow(), self.journal.tick(message::barrier(&appended.properties)));
-        let message = Arc::new(message::accepted(appended, offset, time_tick, term));
-        let record = Record { offset, time_tick, message };
+        // Allocate the tick under the lock, so that ticks are in offset order.
+        let (offset, time_tick) = (*self.end_offset.borrow(), self.shared.tick(message::barrier(&message.properties)));
+        let message = Arc::new(message::into_immutable(message, offset, time_tick, term));
+        let record = WalRecord { offset, time_tick, message };
         if let Some(epoch) = state.epochs.back_mut() {
             epoch.accepted += 1;
         }
-        state.parts.note(&self.name, &record);
+        state.broadcasts.record(&self.name, &record);
         state.has_rows |= message::kind(&record.message.properties) == Some(MessageType::CreateSegment);
-        state.kept_bytes += record.bytes();
-        state.kept.push_back(record.clone());
+        state.bytes += record.bytes();
+        state.records.push_back(record.clone());
         let too_many = |state: &State| match state.has_rows {
-            true => state.kept.len() > WAL_ROWS_MAX,
-            false => state.kept.len() > WAL_MESSAGES_MAX || state.kept_bytes > WAL_BYTES_MAX,
+            true => state.records.len() > WAL_ROWS_MAX,
+            false => state.records.len() > WAL_MESSAGES_MAX || state.bytes > WAL_BYTES_MAX,
         };
-        while state.kept.len() > 1 && too_many(state) {
-            let bytes = state.kept.pop_front().map_or(0, |record| record.bytes());
-            state.kept_bytes -= bytes;
+        while state.records.len() > 1 && too_many(state) {
+            let bytes = state.records.pop_front().map_or(0, |record| record.bytes());
+            state.bytes -= bytes;
         }
-        // Under the lock too, or the next append would take the same offset.
-        self.end.send_replace(offset + 1);
+        // Publish the offset under the lock too, or the next append could reuse it.
+        self.end_offset.send_replace(offset + 1);
         Ok(record)
     }
 
-    /// At most `count` messages from an offset on; those that were forgotten are left out.
-    pub fn read(&self, from: u64, count: usize) -> Vec<Record> {
+    /// Returns at most `count` messages, starting at offset `from`. Evicted messages are skipped.
+    pub fn records(&self, from: u64, count: usize) -> Vec<WalRecord> {
         let state = self.state.lock();
-        let start = state.kept.partition_point(|record| record.offset < from);
-        state.kept.range(start..).take(count).cloned().collect()
+        let start = state.records.partition_point(|record| record.offset < from);
+        state.records.range(start..).take(count).cloned().collect()
     }
 
     /// Returns the latest broadcast in a vchannel.
     pub fn latest_broadcast(&self, vchannel: &str) -> Option<Message> {
         let state = self.state.lock();
-        let is_it = |message: &&ImmutableMessage| {
+        let is_match = |message: &&ImmutableMessage| {
             message::vchannel(&message.properties) == Some(vchannel)
                 && message::broadcast(&message.properties).is_some()
         };
-        let found = state.kept.iter().rev().map(|record| record.message.as_ref()).find(is_it)?;
-        Some(Message { payload: found.payload.clone(), properties: found.properties.clone() })
+        let latest = state.records.iter().rev().map(|record| record.message.as_ref()).find(is_match)?;
+        Some(Message { payload: latest.payload.clone(), properties: latest.properties.clone() })
     }
 
-    /// The offset after the last message, and its changes.
-    pub fn end(&self) -> watch::Receiver<u64> {
-        self.end.subscribe()
+    /// Subscribes to the offset after the last message.
+    pub fn end_offset(&self) -> watch::Receiver<u64> {
+        self.end_offset.subscribe()
     }
 
-    fn begin(&self, state: &mut State, term: i64, server_id: i64) {
+    fn begin_epoch(&self, state: &mut State, term: i64, server_id: i64) {
         if state.epochs.back().is_some_and(|last| last.term == term && last.server_id == server_id) {
             return;
         }
         if state.epochs.len() >= EPOCHS_MAX {
             state.epochs.pop_front();
-            state.epochs_forgotten += 1;
+            state.epochs_evicted += 1;
         }
-        state.epochs.push_back(sim::Epoch { term, server_id, first_offset: *self.end.borrow(), accepted: 0 });
+        state.epochs.push_back(sim::Epoch { term, server_id, first_offset: *self.end_offset.borrow(), accepted: 0 });
     }
 
-    fn fenced(&self, last: &sim::Epoch, term: i64) -> Refused {
+    fn fenced_error(&self, last: &sim::Epoch, term: i64) -> WalError {
         let cause =
             format!("{}: term {term} is over, node {} has it under term {}", self.name, last.server_id, last.term);
-        Refused::new(StreamingCode::ChannelFenced, cause)
+        WalError::new(StreamingCode::ChannelFenced, cause)
     }
 
     fn describe(&self, after_broadcast: u64) -> sim::Wal {
@@ -285,14 +292,14 @@ impl Wal {
         sim::Wal {
             pchannel: self.name.clone(),
             epochs: state.epochs.iter().copied().collect(),
-            epochs_forgotten: state.epochs_forgotten,
-            broadcasts: state.parts.after(after_broadcast),
-            broadcasts_repeated: state.parts.repeated,
+            epochs_forgotten: state.epochs_evicted,
+            broadcasts: state.broadcasts.after(after_broadcast),
+            broadcasts_repeated: state.broadcasts.duplicates,
         }
     }
 }
 
-impl Record {
+impl WalRecord {
     fn bytes(&self) -> usize {
         let properties = self.message.properties.iter().map(|(key, value)| key.len() + value.len());
         self.message.payload.len() + properties.sum::<usize>()
@@ -345,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn without_the_fence_old_terms_are_accepted_and_written_down() {
+    fn unfenced_wal_accepts_and_records_stale_terms() {
         let wals = Wals::new(false);
         let wal = wals.open("dml_0", 3, 8).unwrap();
         wal.append(3, 8, message()).unwrap();
@@ -354,18 +361,18 @@ mod tests {
     }
 
     #[test]
-    fn time_ticks_rise_and_old_messages_are_forgotten() {
+    fn time_ticks_increase_and_old_messages_are_evicted() {
         let wals = Wals::new(true);
         let wal = wals.open("dml_0", 1, 7).unwrap();
         let count = WAL_MESSAGES_MAX + 10;
         let ticks: Vec<u64> = (0..count).map(|_| wal.append(1, 7, message()).unwrap().time_tick).collect();
         assert!(ticks.is_sorted_by(|a, b| a < b));
-        let read = wal.read(0, usize::MAX);
+        let read = wal.records(0, usize::MAX);
         assert_eq!((read.len(), read[0].offset), (WAL_MESSAGES_MAX, 10));
         let large = Message { payload: vec![0; WAL_BYTES_MAX + 1], ..Message::default() };
         wal.append(1, 7, large).unwrap();
-        assert_eq!(wal.read(0, usize::MAX).len(), 1, "the last one is always kept");
-        assert_eq!(wal.read(count as u64 + 1, 5).len(), 0);
+        assert_eq!(wal.records(0, usize::MAX).len(), 1, "the last one is always kept");
+        assert_eq!(wal.records(count as u64 + 1, 5).len(), 0);
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! The sockets of a simulated node, which can be cut off (as by kill -9) or stand still (as by SIGSTOP): what was sent
-//! to a paused node waits in the kernel, and connections of a crashed one are reset.
+//! The connections of a simulated node, which follow its power state. While the node is paused (as by SIGSTOP),
+//! incoming bytes wait in the kernel. When it crashes (as by kill -9), its connections are reset.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -9,113 +9,113 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
-use roost_core::config::{Tls, TlsMode};
-use roost_core::tls::{self, Acceptor, Links};
+use roost_core::config::{TlsConfig, TlsMode};
+use roost_core::tls::{self, MaybeTlsAcceptor, TlsLinks};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
-/// Connections of one node.
+/// The maximum number of connections per node.
 const CONNECTIONS_MAX: usize = 4096;
 
-/// What a node's sockets do.
+/// Whether a node is running, paused or off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Current {
-    /// How often it crashed. A connection lives no longer than the life in which it was made.
-    pub life: u64,
+pub struct PowerState {
+    /// Incremented on each crash or stop. Connections from an earlier generation are reset.
+    pub generation: u64,
     pub on: bool,
     pub paused: bool,
 }
 
-/// Connections as they come, without end. With a `recording` folder, each copies what it receives into a file there.
+/// Accepts connections forever. With `record_dir`, each connection copies the bytes it receives to a file there.
 pub fn incoming(
     listener: TcpListener,
-    current: watch::Receiver<Current>,
-    recording: Option<PathBuf>,
-    acceptor: Option<Arc<Acceptor>>,
-) -> impl Stream<Item = io::Result<Wire>> {
+    power: watch::Receiver<PowerState>,
+    record_dir: Option<PathBuf>,
+    acceptor: Option<Arc<MaybeTlsAcceptor>>,
+) -> impl Stream<Item = io::Result<Connection>> {
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let accepted = futures::stream::unfold((listener, slots), |(listener, slots)| async move {
-        // The semaphore is never closed; an error of accept ends the node's server, which is then started again.
+        // The semaphore is never closed. An accept error stops the node's server, which then restarts.
         let slot = slots.clone().acquire_owned().await.ok()?;
         Some((listener.accept().await.map(|(socket, _)| (socket, slot)), (listener, slots)))
     });
     let secured = accepted.map_ok(move |(socket, slot)| {
-        secure(socket, acceptor.clone()).map(|stream| Ok(stream.ok().map(|stream| (stream, slot))))
+        handshake(socket, acceptor.clone()).map(|stream| Ok(stream.ok().map(|stream| (stream, slot))))
     });
     secured.try_buffer_unordered(CONNECTIONS_MAX).try_filter_map(futures::future::ok).map(move |secured| {
         let (stream, slot) = secured?;
-        let copy = recording.as_ref().map(|folder| File::create(folder.join(ports(stream.socket())))).transpose()?;
-        Ok(Wire { copy, ..Wire::new(stream, current.clone(), slot) })
+        let recording =
+            record_dir.as_ref().map(|dir| File::create(dir.join(recording_name(stream.socket())))).transpose()?;
+        Ok(Connection { recording, ..Connection::new(stream, power.clone(), slot) })
     })
 }
 
-fn ports(socket: &TcpStream) -> String {
-    [socket.local_addr(), socket.peer_addr()].map(|end| end.map_or(0, |end| end.port()).to_string()).join("-")
+fn recording_name(socket: &TcpStream) -> String {
+    [socket.local_addr(), socket.peer_addr()].map(|addr| addr.map_or(0, |addr| addr.port()).to_string()).join("-")
 }
 
-async fn secure(socket: TcpStream, acceptor: Option<Arc<Acceptor>>) -> io::Result<tls::Stream> {
-    // A latency matter only.
+async fn handshake(socket: TcpStream, acceptor: Option<Arc<MaybeTlsAcceptor>>) -> io::Result<tls::MaybeTlsStream> {
+    // A failure only affects latency.
     let _ = socket.set_nodelay(true);
     match acceptor {
         Some(acceptor) => acceptor.accept(socket).await,
-        None => Ok(tls::Stream::Plain(socket)),
+        None => Ok(tls::MaybeTlsStream::Plain(socket)),
     }
 }
 
-/// Like Milvus' own, it takes no plain connection.
-pub fn acceptor(folder: &Path) -> io::Result<Option<Arc<Acceptor>>> {
-    let [certificate, key, authority] = ["milvus.crt", "milvus.key", "ca.crt"].map(|name| Some(folder.join(name)));
-    let settings = Tls { mode: Some(TlsMode::Require), certificate, key, authority, ..Tls::default() };
-    Ok(Links::load(&settings).map_err(io::Error::other)?.internal.acceptor)
+/// Loads the TLS certificates from `dir`. As in Milvus, plaintext connections are rejected.
+pub fn acceptor(dir: &Path) -> io::Result<Option<Arc<MaybeTlsAcceptor>>> {
+    let [certificate, key, ca] = ["milvus.crt", "milvus.key", "ca.crt"].map(|name| Some(dir.join(name)));
+    let settings = TlsConfig { mode: Some(TlsMode::Require), certificate, key, authority: ca, ..TlsConfig::default() };
+    Ok(TlsLinks::load(&settings).map_err(io::Error::other)?.internal.acceptor)
 }
 
-/// One connection.
-pub struct Wire {
-    stream: tls::Stream,
-    life: u64,
-    current: watch::Receiver<Current>,
-    /// Ends with the next change.
+pub struct Connection {
+    stream: tls::MaybeTlsStream,
+    generation: u64,
+    power: watch::Receiver<PowerState>,
+    /// Completes on the next change of the power state.
     change: Pin<Box<dyn Future<Output = ()> + Send>>,
-    /// Gets all bytes that are read.
-    copy: Option<File>,
+    /// Receives a copy of all bytes read.
+    recording: Option<File>,
     _slot: OwnedSemaphorePermit,
 }
 
-impl Wire {
-    fn new(stream: tls::Stream, current: watch::Receiver<Current>, slot: OwnedSemaphorePermit) -> Self {
-        let life = current.borrow().life;
-        let change = changed(current.clone());
-        Wire { stream, life, current, change, copy: None, _slot: slot }
+impl Connection {
+    fn new(stream: tls::MaybeTlsStream, power: watch::Receiver<PowerState>, slot: OwnedSemaphorePermit) -> Self {
+        let generation = power.borrow().generation;
+        let change = changed(power.clone());
+        Connection { stream, generation, power, change, recording: None, _slot: slot }
     }
 
-    /// Ready while the node runs; a waiting task is woken when it is resumed or cut off.
-    fn poll_current(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    /// Pending while the node is paused. The task is woken when the node resumes or crashes.
+    fn poll_running(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
-            let current = *self.current.borrow_and_update();
+            let power = *self.power.borrow_and_update();
             if self.change.as_mut().poll(context).is_ready() {
-                self.change = changed(self.current.clone());
+                self.change = changed(self.power.clone());
                 continue;
             }
-            if !current.on || current.life != self.life {
+            if !power.on || power.generation != self.generation {
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionReset, "the node crashed")));
             }
-            return if current.paused { Poll::Pending } else { Poll::Ready(Ok(())) };
+            return if power.paused { Poll::Pending } else { Poll::Ready(Ok(())) };
         }
     }
 }
 
-/// Ends when the value differs from the one that `current` has seen, and never if its sender is gone.
-fn changed(mut current: watch::Receiver<Current>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+/// Completes when the power state changes. Never completes if the sender is dropped.
+fn changed(mut power: watch::Receiver<PowerState>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
     Box::pin(async move {
-        if current.changed().await.is_err() {
+        if power.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
     })
 }
 
-impl Connected for Wire {
+impl Connected for Connection {
     type ConnectInfo = TcpConnectInfo;
 
     fn connect_info(&self) -> TcpConnectInfo {
@@ -123,28 +123,28 @@ impl Connected for Wire {
     }
 }
 
-impl AsyncRead for Wire {
+impl AsyncRead for Connection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        ready!(self.poll_current(context))?;
+        ready!(self.poll_running(context))?;
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
         let read = buffer.filled().get(before..).unwrap_or_default();
-        Poll::Ready(self.copy.as_mut().map_or(Ok(()), |copy| copy.write_all(read)))
+        Poll::Ready(self.recording.as_mut().map_or(Ok(()), |recording| recording.write_all(read)))
     }
 }
 
-impl AsyncWrite for Wire {
+impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_current(context))?;
+        ready!(self.poll_running(context))?;
         Pin::new(&mut self.stream).poll_write(context, buffer)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_current(context))?;
+        ready!(self.poll_running(context))?;
         Pin::new(&mut self.stream).poll_flush(context)
     }
 

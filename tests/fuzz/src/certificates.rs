@@ -1,4 +1,4 @@
-//! The reader of the certificates in a handshake. An input is a chain, with a separator between its certificates.
+//! Fuzzes the parsing of TLS handshake certificates. The input is a chain of certificates joined by `SEPARATOR`.
 
 use roost_core::tls::testing::{genuine_chain, is_trusted};
 

@@ -1,10 +1,10 @@
-//! The reader of snappy and s2. An input is a stream.
+//! Fuzzes the Snappy and S2 decompressor. The input is a compressed stream.
 
 use std::io::{Read, Write};
 
 use crate::s2::S2Reader;
 
-/// The input is also a text that must come back from its own stream.
+/// Also treats the input as plain data, which must survive a compression round trip.
 pub fn check(input: &[u8]) -> bool {
     assert!(input.is_empty() || read(&compress(input)).unwrap() == input);
     read(input).is_ok()

@@ -1,29 +1,29 @@
-//! The rewriter of `:authority`. An input is the size of pieces, the reader's room, and the bytes of a connection.
+//! Fuzzes the HTTP/2 `:authority` rewriter. The input is a chunk size, a read buffer size, and the connection's bytes.
 
 use std::future::poll_fn;
 
 use futures::executor::block_on;
 use tokio::io::ReadBuf;
 
-use crate::authority::Authorities;
-use crate::pieces::Pieces;
+use crate::authority::AuthorityRewriter;
+use crate::chunked::ChunkedStream;
 
-/// The length stays, and the result does not depend on how the bytes arrive.
+/// Rewriting must preserve the length, and must not depend on how the bytes are chunked.
 pub fn check(input: &[u8]) -> bool {
-    let [size, room, sent @ ..] = input else { return false };
-    let at_once = read(sent, sent.len(), sent.len() + 1);
-    assert_eq!(at_once.len(), sent.len());
-    assert_eq!(read(sent, usize::from(*size), usize::from(*room) + 1), at_once);
-    at_once != sent
+    let [chunk_size, capacity, bytes @ ..] = input else { return false };
+    let unchunked = read(bytes, bytes.len(), bytes.len() + 1);
+    assert_eq!(unchunked.len(), bytes.len());
+    assert_eq!(read(bytes, usize::from(*chunk_size), usize::from(*capacity) + 1), unchunked);
+    unchunked != bytes
 }
 
-fn read(sent: &[u8], size: usize, room: usize) -> Vec<u8> {
-    let mut connection = Pieces::new(sent, size);
-    let mut authorities = Authorities::default();
-    let mut space = vec![0; room];
+fn read(bytes: &[u8], chunk_size: usize, capacity: usize) -> Vec<u8> {
+    let mut connection = ChunkedStream::new(bytes, chunk_size);
+    let mut authorities = AuthorityRewriter::default();
+    let mut storage = vec![0; capacity];
     let mut received = Vec::new();
     loop {
-        let mut buffer = ReadBuf::new(&mut space);
+        let mut buffer = ReadBuf::new(&mut storage);
         block_on(poll_fn(|context| authorities.poll_read(&mut connection, context, &mut buffer))).unwrap();
         if buffer.filled().is_empty() {
             return received;

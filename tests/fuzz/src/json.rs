@@ -1,14 +1,14 @@
-//! etcd's JSON. An input is the number of a method, the size of pieces, and the body of a request.
+//! Fuzzes the etcd JSON gateway. The input is a method index, a chunk size, and the request body.
 
 use std::sync::LazyLock;
 
 use bytes::Bytes;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use roost_core::pb::FILE_DESCRIPTOR_SET;
-use roost_core::rpc::fields::FRAME_HEADER;
-use roost_core::rpc::json::{JsonMethod, JsonObjects};
+use roost_core::rpc::fields::FRAME_HEADER_LEN;
+use roost_core::rpc::json::{JsonMethod, JsonSplitter};
 
-/// Each method of etcd, with its request.
+/// Every etcd method, with the descriptor of its request.
 static METHODS: LazyLock<Vec<(JsonMethod, MessageDescriptor)>> = LazyLock::new(|| {
     let pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap();
     let packages = ["etcdserverpb", "v3lockpb", "v3electionpb"];
@@ -21,29 +21,29 @@ static METHODS: LazyLock<Vec<(JsonMethod, MessageDescriptor)>> = LazyLock::new(|
     methods
 });
 
-/// An accepted request becomes a valid message, and the objects of a stream do not depend on how its bytes arrive.
+/// An accepted request must yield valid protobuf, and splitting a stream into objects must not depend on chunking.
 pub fn check(input: &[u8]) -> bool {
-    let [method, size, text @ ..] = input else { return false };
-    assert_eq!(objects(text, usize::from(*size)), objects(text, text.len()));
+    let [method, chunk_size, text @ ..] = input else { return false };
+    assert_eq!(split_objects(text, usize::from(*chunk_size)), split_objects(text, text.len()));
     let (method, request) = &METHODS[usize::from(*method) % METHODS.len()];
-    let Ok(framed) = method.request(text) else { return false };
-    DynamicMessage::decode(request.clone(), framed.slice(FRAME_HEADER..)).unwrap();
+    let Ok(framed) = method.request_from_json(text) else { return false };
+    DynamicMessage::decode(request.clone(), framed.slice(FRAME_HEADER_LEN..)).unwrap();
     true
 }
 
-fn objects(text: &[u8], size: usize) -> Vec<Result<Bytes, String>> {
-    let mut splitter = JsonObjects::default();
-    let mut found = Vec::new();
-    for piece in text.chunks(size.max(1)) {
-        splitter.push(piece);
+fn split_objects(text: &[u8], chunk_size: usize) -> Vec<Result<Bytes, String>> {
+    let mut splitter = JsonSplitter::default();
+    let mut objects = Vec::new();
+    for chunk in text.chunks(chunk_size.max(1)) {
+        splitter.push(chunk);
         while let Some(next) = splitter.take_next().transpose() {
-            found.push(next);
-            if found.last().is_some_and(Result::is_err) {
-                return found;
+            objects.push(next);
+            if objects.last().is_some_and(Result::is_err) {
+                return objects;
             }
         }
     }
-    found
+    objects
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {
@@ -55,8 +55,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
         ("Auth/Authenticate", r#"{"name": "r\u00f6\"}", "password": "\ud83d\ude00"}"#),
     ];
     let seed = |(name, text): (&str, &str)| {
-        let number = METHODS.iter().position(|(method, _)| method.path().ends_with(name)).unwrap();
-        [&[u8::try_from(number).unwrap(), 5], text.as_bytes()].concat()
+        let index = METHODS.iter().position(|(method, _)| method.path().ends_with(name)).unwrap();
+        [&[u8::try_from(index).unwrap(), 5], text.as_bytes()].concat()
     };
     requests.map(seed).to_vec()
 }

@@ -6,20 +6,20 @@
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
-use roost_fuzz::{PARSERS, Parser};
+use roost_fuzz::{FuzzTarget, TARGETS};
 
-static PARSER: LazyLock<&Parser> = LazyLock::new(|| {
+static TARGET: LazyLock<&FuzzTarget> = LazyLock::new(|| {
     let name = std::env::var("ROOST_FUZZ_PARSER").expect("ROOST_FUZZ_PARSER");
-    PARSERS.iter().find(|parser| parser.name == name).expect("a known parser")
+    TARGETS.iter().find(|target| target.name == name).expect("a known parser")
 });
 
 fn write_seeds() {
     let corpus = PathBuf::from(std::env::var_os("ROOST_FUZZ_CORPUS").expect("ROOST_FUZZ_CORPUS"));
-    for (number, seed) in (PARSER.seeds)().into_iter().enumerate() {
+    for (number, seed) in (TARGET.seeds)().into_iter().enumerate() {
         std::fs::write(corpus.join(format!("seed-{number}")), seed).expect("a writable corpus");
     }
 }
 
 libfuzzer_sys::fuzz_target!(init: write_seeds(), |input: &[u8]| {
-    (PARSER.check)(input);
+    (TARGET.check)(input);
 });

@@ -1,4 +1,4 @@
-//! Names of files in the object store, as garbage collection finds them and as nodes report them. An input is a name.
+//! Fuzzes the parsing of object store paths, as listed by GC and as reported by workers. The input is a path.
 
 use std::sync::LazyLock;
 
@@ -10,23 +10,23 @@ use roost_core::state::testing::segments::{flushed, write};
 use roost_datacoord::is_orphan;
 use roost_raft::kv::{MemTables, Txn};
 
-/// The only segment that has a record.
-const LIVE: i64 = 333;
+/// The only segment that exists in the metadata.
+const LIVE_SEGMENT: i64 = 333;
 
 static STATE: LazyLock<MemTables> = LazyLock::new(|| {
     let mut tables = MemTables::default();
     let mut txn = Txn::new(&tables);
     ID_COUNTER.put(&mut txn, &(), &IdCounter { next: 1000, backup_ms: 0 });
     let collection = Collection { id: 111, vchannels: vec!["log_111v0".into()], ..Collection::default() };
-    let (segment, files) = flushed(LIVE, &collection, 10);
+    let (segment, files) = flushed(LIVE_SEGMENT, &collection, 10);
     write(&mut txn, &segment, &files);
     let rows = txn.into_rows();
     tables.commit(rows);
     tables
 });
 
-/// No file with rows of the live segment is garbage, and neither is a name that no node of Milvus writes. A reported
-/// file keeps its number.
+/// GC must never treat an insert binlog of the live segment as an orphan, nor a path that Milvus would not write. A
+/// reported binlog must keep its log id.
 pub fn check(input: &[u8]) -> bool {
     let Ok(name) = std::str::from_utf8(input) else { return false };
     check_reported(name);
@@ -37,7 +37,7 @@ pub fn check(input: &[u8]) -> bool {
     if parts[0] == "insert_log" {
         let ids: Vec<i64> = parts[1..4].iter().map(|part| part.parse().unwrap()).collect();
         assert!(name.starts_with(&format!("insert_log/{}/{}/{}/", ids[0], ids[1], ids[2])), "{name}");
-        assert_ne!(ids[2], LIVE);
+        assert_ne!(ids[2], LIVE_SEGMENT);
     }
     true
 }
@@ -45,7 +45,7 @@ pub fn check(input: &[u8]) -> bool {
 fn check_reported(name: &str) {
     let binlogs = vec![Binlog { log_path: name.to_owned(), ..Binlog::default() }];
     let Ok(stored) = files::without_paths(&[FieldBinlog { binlogs, ..FieldBinlog::default() }]) else { return };
-    assert_eq!(stored[0].binlogs[0].log_id, files::log_id(name).unwrap_or_default());
+    assert_eq!(stored[0].binlogs[0].log_id, files::parse_log_id(name).unwrap_or_default());
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {

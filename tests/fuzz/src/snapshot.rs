@@ -1,5 +1,5 @@
-//! Snapshot files. Random bytes never get past a checksum, so an input is also tried as the header and as a chunk of a
-//! file whose checksums are right.
+//! Fuzzes the snapshot file reader. Random bytes never pass a checksum, so the input is also tried as the header and as
+//! a chunk of a file with valid checksums.
 
 use std::io;
 
@@ -9,18 +9,19 @@ use roost_raft::kv::{MemTables, Space, Txn};
 use roost_raft::snapshot::{SnapshotHeader, SnapshotReader, write_snapshot};
 
 const MAGIC: &[u8] = b"ROOSTSN1";
-const CHUNK: &[u8] = &[1];
+const CHUNK_TAG: &[u8] = &[1];
 
-/// Rows are never larger than the file, and a file with one changed bit is rejected.
+/// Decoded rows must never be larger than the file, and a file with one flipped bit must be rejected.
 pub fn check(input: &[u8]) -> bool {
-    let is_file = is_whole(input);
+    let is_file = is_valid_file(input);
     if is_file {
         let mut damaged = input.to_vec();
         damaged[crc32fast::hash(input) as usize % input.len()] ^= 1;
-        assert!(!is_whole(&damaged));
+        assert!(!is_valid_file(&damaged));
     }
     let is_header = SnapshotReader::open(with_header(input).as_slice()).is_ok();
-    let file = [&with_header(&codec::encode(&header(StateHash::default())).unwrap()), CHUNK, &length(input)].concat();
+    let file =
+        [&with_header(&codec::encode(&header(StateHash::default())).unwrap()), CHUNK_TAG, &length(input)].concat();
     let file = [&file, &checksum(input)[..], input].concat();
     let rows = SnapshotReader::open(file.as_slice()).unwrap().next_chunk();
     let bytes = rows.iter().flatten().flatten().map(|(_, key, value)| 9 + key.len() + value.len());
@@ -28,7 +29,7 @@ pub fn check(input: &[u8]) -> bool {
     is_file || is_header || rows.is_ok()
 }
 
-fn is_whole(file: &[u8]) -> bool {
+fn is_valid_file(file: &[u8]) -> bool {
     let read = || -> io::Result<()> {
         let mut reader = SnapshotReader::open(file)?;
         while reader.next_chunk()?.is_some() {}

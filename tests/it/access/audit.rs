@@ -1,4 +1,4 @@
-//! Each way into the cluster leaves its line in the audit log.
+//! Tests that calls through every API are recorded in the audit log.
 
 use roost::pb::milvus::{CreateCredentialRequest, CreateRoleRequest, RoleEntity};
 
@@ -8,7 +8,7 @@ use crate::support::ctl;
 const PASSWORD: &str = "hunter2hunter2";
 
 /// Returns the audit lines of all nodes that contain every one of these texts.
-fn lines(cluster: &Cluster, texts: &[&str]) -> Vec<String> {
+fn audit_lines(cluster: &Cluster, texts: &[&str]) -> Vec<String> {
     let log: String = cluster.ids().into_iter().map(|id| cluster.log_of(id)).collect();
     let matches = |line: &&str| line.contains(" audit: ") && texts.iter().all(|text| line.contains(text));
     log.lines().filter(matches).map(str::to_owned).collect()
@@ -16,9 +16,10 @@ fn lines(cluster: &Cluster, texts: &[&str]) -> Vec<String> {
 
 async fn assert_one_line(cluster: &Cluster, method: &str, texts: &[&str]) {
     let method = format!("method=\"{method}\"");
-    // During an election roostctl repeats a call that was unavailable.
-    let answered = || Vec::from_iter(lines(cluster, &[&method]).into_iter().filter(|line| !line.contains("code=-14")));
-    let found = soon(&method, async || Some(answered()).filter(|found| !found.is_empty())).await;
+    // Skip attempts that failed as unavailable, which roostctl retries during an election.
+    let completed =
+        || Vec::from_iter(audit_lines(cluster, &[&method]).into_iter().filter(|line| !line.contains("code=-14")));
+    let found = soon(&method, async || Some(completed()).filter(|found| !found.is_empty())).await;
     assert!(found.len() == 1 && found[0].contains("source=127.0.0.1:"), "{found:?}");
     assert!(texts.iter().all(|text| found[0].contains(text)), "{texts:?}: {found:?}");
 }
@@ -29,14 +30,14 @@ async fn changes_and_commands_leave_one_line_with_their_arguments() {
     let (root, done) = (r#"user="root" proof="password""#, r#"outcome="done""#);
     // At least one of these two nodes forwards its call.
     let role = CreateRoleRequest { entity: Some(RoleEntity { name: "r".into(), ..Default::default() }), base: None };
-    cluster.client(1).milvus.create_role(by_root(role)).await.unwrap();
+    cluster.client(1).milvus.create_role(as_root(role)).await.unwrap();
     assert_one_line(&cluster, "CreateRole", &[root, done, r#""name":"r""#]).await;
     let password = BASE64_STANDARD.encode(PASSWORD);
     let user = CreateCredentialRequest { username: "alice".into(), password: password.clone(), ..Default::default() };
-    cluster.client(2).milvus.create_credential(by_root(user)).await.unwrap();
+    cluster.client(2).milvus.create_credential(as_root(user)).await.unwrap();
     assert_one_line(&cluster, "CreateCredential", &[root, done, r#""username":"alice""#]).await;
 
-    let (address, create) = (cluster.at(1).client, "/v2/vectordb/users/create");
+    let (address, create) = (cluster.addrs(1).client, "/v2/vectordb/users/create");
     post(&address, create, ROOT, &json!({ "userName": "bob", "password": PASSWORD }).to_string()).await;
     assert_one_line(&cluster, create, &[root, done, r#""userName":"bob""#]).await;
     let token = log_in(&address, SECRET).await.unwrap();
@@ -63,22 +64,22 @@ async fn changes_and_commands_leave_one_line_with_their_arguments() {
         assert_one_line(&cluster, method, &[&[r#"user="olga" proof="secret""#], texts].concat()).await;
     }
     for secret in [PASSWORD, &*password, &*token, SECRET, "$2b$"] {
-        assert_eq!(lines(&cluster, &[secret]), [""; 0]);
+        assert_eq!(audit_lines(&cluster, &[secret]), [""; 0]);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_secrets_leave_lines_at_a_limited_rate() {
-    let cluster = start(1, secured()).await;
-    let (at, denied) = (cluster.at(1), r#"outcome="denied""#);
+    let cluster = start(1, auth_settings()).await;
+    let (at, denied) = (cluster.addrs(1), r#"outcome="denied""#);
     for address in [at.internal, at.peer] {
-        let before = lines(&cluster, &[denied, "shared secret"]).len();
+        let before = audit_lines(&cluster, &[denied, "shared secret"]).len();
         ctl::run(&[address], &["--secret", "a guess, and a long one", "member", "list"]).await;
-        assert!(lines(&cluster, &[denied, "shared secret"]).len() > before);
+        assert!(audit_lines(&cluster, &[denied, "shared secret"]).len() > before);
     }
     for _ in 0..200 {
         assert_eq!(log_in(&at.client, "a guess").await, None);
     }
-    let count = lines(&cluster, &[denied, r#"method="Authenticate""#, "source=127.0.0.1:"]).len();
+    let count = audit_lines(&cluster, &[denied, r#"method="Authenticate""#, "source=127.0.0.1:"]).len();
     assert!((1..=100).contains(&count) && !cluster.log_of(1).contains("a guess"), "{count}");
 }

@@ -1,4 +1,4 @@
-//! Callers without a password take nothing that callers with one need.
+//! Tests that unauthenticated callers cannot exhaust the resources that authenticated callers need.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use tower::ServiceExt;
 use super::*;
 use crate::support::client::channel;
 
-/// Less than the time for which a node waits for a body.
-const AT_ONCE: Duration = Duration::from_secs(8);
+/// Shorter than a node's timeout for reading a request body.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
 const PUT: &str = r#"{"key":"YQ==","value":"YQ=="}"#;
 
-/// Begins uploads that lack their last byte.
-async fn unfinished(address: &str, path: &str, authorization: &str, count: usize, bytes: usize) -> Vec<TcpStream> {
+/// Starts uploads and withholds their last byte.
+async fn stall_uploads(address: &str, path: &str, authorization: &str, count: usize, bytes: usize) -> Vec<TcpStream> {
     let (body, mut streams) = (vec![b' '; bytes], Vec::new());
     for _ in 0..count {
         streams.push(upload(address, path, authorization, bytes + 1, &body).await);
@@ -26,18 +26,18 @@ async fn unfinished(address: &str, path: &str, authorization: &str, count: usize
 }
 
 async fn assert_refused(uploads: Vec<TcpStream>, code: u16, text: &str) {
-    let answers = tokio::time::timeout(AT_ONCE, join_all(uploads.into_iter().map(answer))).await;
-    for answer in answers.expect("the node does not wait for the rest") {
-        assert!(answer.0 == code && answer.1.contains(text), "{answer:?}");
+    let responses = tokio::time::timeout(REPLY_TIMEOUT, join_all(uploads.into_iter().map(read_response))).await;
+    for response in responses.expect("the node does not wait for the rest") {
+        assert!(response.0 == code && response.1.contains(text), "{response:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unfinished_uploads_do_not_fill_the_budget_of_the_etcd_api() {
-    let cluster = start(1, secured()).await;
-    let address = cluster.at(1).client;
-    let puts = unfinished(&address, "/v3/kv/put", "", 128, 2 << 20).await;
-    let logins = unfinished(&address, "/v3/auth/authenticate", "", 16, 64 << 10).await;
+    let cluster = start(1, auth_settings()).await;
+    let address = cluster.addrs(1).client;
+    let puts = stall_uploads(&address, "/v3/kv/put", "", 128, 2 << 20).await;
+    let logins = stall_uploads(&address, "/v3/auth/authenticate", "", 16, 64 << 10).await;
     let token = log_in(&address, SECRET).await.unwrap();
     assert_eq!(post(&address, "/v3/kv/put", &token, PUT).await.0, 200);
     assert_refused(puts, 400, "user name is empty").await;
@@ -46,35 +46,35 @@ async fn unfinished_uploads_do_not_fill_the_budget_of_the_etcd_api() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn json_is_converted_only_for_a_caller_with_a_token() {
-    let cluster = start(1, secured()).await;
-    let address = cluster.at(1).client;
+    let cluster = start(1, auth_settings()).await;
+    let address = cluster.addrs(1).client;
     let token = log_in(&address, SECRET).await.unwrap();
-    // Only a conversion finds the error at the end.
+    // The invalid key at the end is detected only if the node converts the JSON.
     let long = |key: &str| format!(r#"{{"unknown":[{}0],"key":"{key}"}}"#, "0,".repeat(100_000));
     for (authorization, key, code, text) in
         [("wrong", "!", 401, "invalid auth token"), (&*token, "!", 400, "not base64"), (&*token, "YQ==", 200, "header")]
     {
-        let answer = post(&address, "/v3/kv/put", authorization, &long(key)).await;
-        assert!(answer.0 == code && answer.1.contains(text), "{answer:?}");
+        let response = post(&address, "/v3/kv/put", authorization, &long(key)).await;
+        assert!(response.0 == code && response.1.contains(text), "{response:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unfinished_uploads_to_the_rest_api_do_not_fill_the_budget_of_reads() {
     let cluster = start_with_proxy(1).await;
-    let (address, search) = (cluster.at(1).client, "/v2/vectordb/entities/search");
-    let mut uploads = unfinished(&address, search, "", 512, 1 << 20).await;
-    uploads.extend(unfinished(&address, search, "Bearer root:wrong", 4, 1024).await);
-    // Only a proxy can judge API keys, so they are passed on within a budget of their own.
+    let (address, search) = (cluster.addrs(1).client, "/v2/vectordb/entities/search");
+    let mut uploads = stall_uploads(&address, search, "", 512, 1 << 20).await;
+    uploads.extend(stall_uploads(&address, search, "Bearer root:wrong", 4, 1024).await);
+    // Only a proxy can verify API keys, so these requests are forwarded under a separate budget.
     assert_eq!(post(&address, search, "Bearer key", "{}").await.0, 200);
     let mut with_keys = Vec::new();
     soon("that budget is full", async || {
-        with_keys.extend(unfinished(&address, search, "Bearer key", 8, 1024).await);
+        with_keys.extend(stall_uploads(&address, search, "Bearer key", 8, 1024).await);
         (post(&address, search, "Bearer key", "{}").await.0 == 503).then_some(())
     })
     .await;
     let query = QueryRequest { collection_name: "books".into(), ..QueryRequest::default() };
-    let queried = cluster.client(1).milvus.query(by_root(query)).await.unwrap().into_inner();
+    let queried = cluster.client(1).milvus.query(as_root(query)).await.unwrap().into_inner();
     assert_eq!(queried.status, None, "the proxy has answered");
     assert_eq!(post(&address, search, ROOT, "{}").await.0, 200);
     assert_refused(uploads, 401, "1800").await;
@@ -83,7 +83,7 @@ async fn unfinished_uploads_to_the_rest_api_do_not_fill_the_budget_of_reads() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_method_of_any_listener_waits_for_the_body_of_a_caller_without_a_password() {
     let cluster = start_with_proxy(1).await;
-    let (at, pool) = (cluster.at(1), DescriptorPool::decode(roost::pb::FILE_DESCRIPTOR_SET).unwrap());
+    let (at, pool) = (cluster.addrs(1), DescriptorPool::decode(roost::pb::FILE_DESCRIPTOR_SET).unwrap());
     for address in [at.client, at.internal, at.peer] {
         let channel = channel(&address);
         for method in pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()) {
@@ -94,7 +94,8 @@ async fn no_method_of_any_listener_waits_for_the_body_of_a_caller_without_a_pass
             let endless = StreamBody::new(futures::stream::pending::<Result<http_body::Frame<Bytes>, Status>>());
             let request = http::Request::post(&path).header("content-type", "application/grpc");
             let request = request.header("grpc-encoding", "gzip").body(Body::new(endless)).unwrap();
-            let response = tokio::time::timeout(AT_ONCE, channel.clone().oneshot(request)).await.expect(&path).unwrap();
+            let response =
+                tokio::time::timeout(REPLY_TIMEOUT, channel.clone().oneshot(request)).await.expect(&path).unwrap();
             let status = Status::from_header_map(response.headers()).expect(&path);
             let is_refusal = matches!(status.code(), tonic::Code::Unauthenticated | tonic::Code::Unimplemented);
             assert!(is_refusal || status.message().contains("user name is empty"), "{address}{path}: {status}");
@@ -104,8 +105,8 @@ async fn no_method_of_any_listener_waits_for_the_body_of_a_caller_without_a_pass
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn open_streams_of_reflection_are_limited() {
-    let cluster = start(1, secured()).await;
-    let channel = channel(&cluster.at(1).client);
+    let cluster = start(1, auth_settings()).await;
+    let channel = channel(&cluster.addrs(1).client);
     let open = async || {
         let never = StreamBody::new(futures::stream::pending::<Result<http_body::Frame<bytes::Bytes>, Status>>());
         let request = http::Request::post("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo");

@@ -1,4 +1,4 @@
-//! Loopback and trusted networks do not replace the secret, except in an upgraded cluster that has not switched yet.
+//! Tests that loopback and trusted networks still need the secret, except in an upgraded cluster not yet made strict.
 
 use roost::pb::etcd::api::AuthenticateRequest;
 use roost::pb::etcd::api::auth_client::AuthClient;
@@ -15,8 +15,8 @@ const NEIGHBOUR: &str = "127.0.1.3";
 const OUTSIDER: &str = "127.0.2.2";
 const RANGE: &str = r#"{"key":"YQ=="}"#;
 
-fn trusting() -> Settings {
-    let mut settings = secured();
+fn trusted_network() -> Settings {
+    let mut settings = auth_settings();
     settings.push(("ROOST_CLUSTER_TRUSTED_NETWORKS", "[127.0.1.0/24]".into()));
     settings
 }
@@ -32,16 +32,16 @@ async fn log_in_from(caller: &str, address: &str, password: &str) -> bool {
 }
 
 /// Whether a caller without the secret gets the hash of root's password.
-async fn gets_hash(caller: &str, address: &str) -> bool {
+async fn can_read_hash(caller: &str, address: &str) -> bool {
     let request = GetCredentialRequest { username: "root".into(), ..Default::default() };
     match RootCoordClient::new(channel_from(caller, address)).get_credential(request).await {
-        Ok(answer) => answer.into_inner().password.starts_with("$2"),
+        Ok(response) => response.into_inner().password.starts_with("$2"),
         Err(status) if status.code() == Code::Unauthenticated => false,
         Err(status) => panic!("{status}"),
     }
 }
 
-async fn warning(cluster: &Cluster) -> Option<String> {
+async fn access_warning(cluster: &Cluster) -> Option<String> {
     let health: Value = serde_json::from_str(&ctl(cluster, &["-o", "json", "health"]).await.stdout).unwrap();
     let check = health["checks"].as_array().unwrap().iter().find(|check| check["name"] == "access")?;
     assert_eq!(check["state"], "Degraded");
@@ -58,54 +58,54 @@ async fn wait_for_apply_version(cluster: &Cluster, is_wanted: impl Fn(u64) -> bo
 }
 
 async fn assert_strict(cluster: &Cluster) {
-    let at = cluster.at(1);
+    let at = cluster.addrs(1);
     assert!(cluster.ctl(&["member", "list"]).await.stderr.contains("secret"));
     assert_eq!(post(&at.client, "/v3/kv/range", "", RANGE).await.0, 400);
     assert_eq!(post(&at.client, "/v3/maintenance/snapshot", "", "{}").await.0, 400);
-    assert!(!gets_hash(NEIGHBOUR, &at.internal).await && !gets_hash(OUTSIDER, &at.internal).await);
-    assert_eq!(warning(cluster).await, None);
+    assert!(!can_read_hash(NEIGHBOUR, &at.internal).await && !can_read_hash(OUTSIDER, &at.internal).await);
+    assert_eq!(access_warning(cluster).await, None);
 }
 
 async fn assert_lenient(cluster: &Cluster) {
-    let at = cluster.at(1);
+    let at = cluster.addrs(1);
     cluster.ctl(&["member", "list"]).await.ok();
     assert_eq!(post(&at.client, "/v3/kv/range", "", RANGE).await.0, 200);
-    assert!(gets_hash(NEIGHBOUR, &at.internal).await);
-    assert!(warning(cluster).await.unwrap().contains("security.strict"));
-    cluster.shows_problem("open_access").await;
+    assert!(can_read_hash(NEIGHBOUR, &at.internal).await);
+    assert!(access_warning(cluster).await.unwrap().contains("security.strict"));
+    cluster.wait_for_problem("open_access").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_cluster_trusts_only_addresses_that_have_logged_in_at_some_node() {
-    let cluster = start(3, trusting()).await;
+    let cluster = start(3, trusted_network()).await;
     assert_strict(&cluster).await;
-    assert!(!gets_hash(MILVUS, &cluster.at(2).internal).await);
+    assert!(!can_read_hash(MILVUS, &cluster.addrs(2).internal).await);
     for (caller, password) in [(MILVUS, SECRET), (OUTSIDER, SECRET), (NEIGHBOUR, "a guess")] {
-        assert_eq!(log_in_from(caller, &cluster.at(1).client, password).await, password == SECRET);
+        assert_eq!(log_in_from(caller, &cluster.addrs(1).client, password).await, password == SECRET);
     }
     for id in cluster.ids() {
-        let address = cluster.at(id).internal;
-        soon("the node knows the login", async || gets_hash(MILVUS, &address).await.then_some(())).await;
-        assert!(!gets_hash(NEIGHBOUR, &address).await && !gets_hash(OUTSIDER, &address).await, "node {id}");
+        let address = cluster.addrs(id).internal;
+        soon("the node knows the login", async || can_read_hash(MILVUS, &address).await.then_some(())).await;
+        assert!(!can_read_hash(NEIGHBOUR, &address).await && !can_read_hash(OUTSIDER, &address).await, "node {id}");
     }
-    let mut admin = roost::pb::admin::admin_client::AdminClient::new(channel_from(MILVUS, &cluster.at(1).internal));
-    let refused = admin.member_list(roost::pb::admin::MemberListRequest::default()).await.unwrap_err();
-    assert!(refused.code() == Code::Unauthenticated && refused.message().contains(MILVUS), "{refused}");
+    let mut admin = roost::pb::admin::admin_client::AdminClient::new(channel_from(MILVUS, &cluster.addrs(1).internal));
+    let error = admin.member_list(roost::pb::admin::MemberListRequest::default()).await.unwrap_err();
+    assert!(error.code() == Code::Unauthenticated && error.message().contains(MILVUS), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgraded_cluster_and_its_restored_backup_warn_until_the_operator_switches() {
     const OLD: (&str, &str) = ("ROOST_RAFT_APPLY_VERSION_MAX", "9");
-    let mut cluster = start(1, [trusting(), vec![(OLD.0, OLD.1.into())]].concat()).await;
+    let mut cluster = start(1, [trusted_network(), vec![(OLD.0, OLD.1.into())]].concat()).await;
     wait_for_apply_version(&cluster, |version| version == 9).await;
-    cluster.node(1).settings = trusting();
+    cluster.node(1).settings = trusted_network();
     cluster.restart(1);
-    ready(&cluster).await;
+    wait_ready(&cluster).await;
     wait_for_apply_version(&cluster, |version| version > 9).await;
-    let at = cluster.at(1);
-    assert!(log_in_from(MILVUS, &at.client, SECRET).await && gets_hash(MILVUS, &at.internal).await);
+    let at = cluster.addrs(1);
+    assert!(log_in_from(MILVUS, &at.client, SECRET).await && can_read_hash(MILVUS, &at.internal).await);
     assert_lenient(&cluster).await;
-    assert!(gets_hash(NEIGHBOUR, &at.internal).await);
+    assert!(can_read_hash(NEIGHBOUR, &at.internal).await);
     let warnings = |caller: &str| {
         let (log, caller) = (cluster.log_of(1), format!("caller={caller} "));
         log.lines().filter(|line| line.contains("security.strict") && line.contains(&caller)).count()
@@ -118,23 +118,23 @@ async fn an_upgraded_cluster_and_its_restored_backup_warn_until_the_operator_swi
     cluster.node(1).kill();
     std::fs::remove_dir_all(&data).unwrap();
     let member = format!("id=1,peer={},client={},internal={}", at.peer, at.client, at.internal);
-    let place = ["--data-dir", data.to_str().unwrap(), "--node-id", "1", "--member", &member];
-    ctl(&cluster, &[&["snapshot", "restore", file.to_str().unwrap()][..], &place].concat()).await.ok();
+    let flags = ["--data-dir", data.to_str().unwrap(), "--node-id", "1", "--member", &member];
+    ctl(&cluster, &[&["snapshot", "restore", file.to_str().unwrap()][..], &flags].concat()).await.ok();
     cluster.node(1).start();
-    ready(&cluster).await;
+    wait_ready(&cluster).await;
     assert_lenient(&cluster).await;
 
     cluster.node(1).settings.push(("ROOST_SECURITY_STRICT", "true".into()));
     cluster.restart(1);
-    ready(&cluster).await;
+    wait_ready(&cluster).await;
     assert_strict(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_password_of_milvus_opens_only_what_milvus_needs() {
     const PASSWORD: &str = "the password of Milvus alone";
-    let cluster = start(1, [trusting(), vec![("ROOST_MILVUS_PASSWORD", PASSWORD.into())]].concat()).await;
-    let at = cluster.at(1);
+    let cluster = start(1, [trusted_network(), vec![("ROOST_MILVUS_PASSWORD", PASSWORD.into())]].concat()).await;
+    let at = cluster.addrs(1);
     let token = log_in(&at.client, PASSWORD).await.unwrap();
     for (path, body, expected) in [
         ("kv/put", RANGE, 200),
@@ -149,15 +149,15 @@ async fn the_password_of_milvus_opens_only_what_milvus_needs() {
         ("maintenance/transfer-leadership", "{}", 403),
         ("cluster/member/remove", "{}", 403),
     ] {
-        let (status, answer) = post(&at.client, &format!("/v3/{path}"), &token, body).await;
-        assert_eq!(status, expected, "{path}: {answer}");
+        let (status, response) = post(&at.client, &format!("/v3/{path}"), &token, body).await;
+        assert_eq!(status, expected, "{path}: {response}");
     }
-    assert!(log_in_from(MILVUS, &at.client, PASSWORD).await && gets_hash(MILVUS, &at.internal).await);
+    assert!(log_in_from(MILVUS, &at.client, PASSWORD).await && can_read_hash(MILVUS, &at.internal).await);
     for address in [&at.internal, &at.peer] {
         let channel = roost::cluster::peers::Peers::new(Some(PASSWORD)).authenticated(channel_from(MILVUS, address));
         let mut admin = roost::pb::admin::admin_client::AdminClient::new(channel);
-        let refused = admin.member_list(roost::pb::admin::MemberListRequest::default()).await.unwrap_err();
-        assert_eq!(refused.code(), Code::Unauthenticated, "{address}");
+        let error = admin.member_list(roost::pb::admin::MemberListRequest::default()).await.unwrap_err();
+        assert_eq!(error.code(), Code::Unauthenticated, "{address}");
     }
     assert_eq!(post(&at.http, "/management/config/alter", &format!("Bearer {PASSWORD}"), "{}").await.0, 401);
 }
@@ -165,8 +165,8 @@ async fn the_password_of_milvus_opens_only_what_milvus_needs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_password_of_milvus_changes_no_setting_through_its_key() {
     const PASSWORD: &str = "the password of Milvus alone";
-    let cluster = start(1, [secured(), vec![("ROOST_MILVUS_PASSWORD", PASSWORD.into())]].concat()).await;
-    let address = cluster.at(1).client;
+    let cluster = start(1, [auth_settings(), vec![("ROOST_MILVUS_PASSWORD", PASSWORD.into())]].concat()).await;
+    let address = cluster.addrs(1).client;
     let token = log_in(&address, PASSWORD).await.unwrap();
     let key = |key: &str| BASE64_STANDARD.encode(key);
     let range = |from: &str, to: &str| json!({ "key": key(from), "range_end": key(to) });
@@ -188,8 +188,8 @@ async fn the_password_of_milvus_changes_no_setting_through_its_key() {
         ("election/proclaim", json!({ "leader": only_key }), 403),
         ("election/resign", json!({ "leader": only_key }), 403),
     ] {
-        let (status, answer) = post(&address, &format!("/v3/{path}"), &token, &body.to_string()).await;
-        assert_eq!(status, expected, "{path} {body}: {answer}");
+        let (status, response) = post(&address, &format!("/v3/{path}"), &token, &body.to_string()).await;
+        assert_eq!(status, expected, "{path} {body}: {response}");
     }
     let token = log_in(&address, SECRET).await.unwrap();
     assert_eq!(post(&address, "/v3/kv/put", &token, &setting.to_string()).await.0, 200);
@@ -197,13 +197,13 @@ async fn the_password_of_milvus_changes_no_setting_through_its_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_is_not_enough_to_change_settings() {
-    let mut settings = secured();
+    let mut settings = auth_settings();
     settings.push(("ROOST_CLUSTER_TRUSTED_NETWORKS", "[127.0.0.1]".into()));
     let cluster = start(1, settings).await;
-    let http = cluster.at(1).http;
+    let http = cluster.addrs(1).http;
     let change = r#"{"key":"common.entityExpiration","value":"1"}"#;
-    let (status, answer) = post(&http, "/management/config/alter", "", change).await;
-    assert!(status == 401 && answer.contains("a change of settings requires"), "{status} {answer}");
+    let (status, response) = post(&http, "/management/config/alter", "", change).await;
+    assert!(status == 401 && response.contains("a change of settings requires"), "{status} {response}");
     let secret = format!("Bearer {SECRET}");
     let is_accepted = async || post(&http, "/management/config/alter", &secret, change).await.0 == 200;
     soon("the secret is enough", async || is_accepted().await.then_some(())).await;

@@ -1,4 +1,4 @@
-//! Clusters with users and a secret: what callers without them can do, and what the audit log says.
+//! Tests of clusters with users and a secret: what callers without credentials can do, and what the audit log records.
 
 mod audit;
 mod budgets;
@@ -23,11 +23,11 @@ use tonic::transport::server::TcpIncoming;
 
 use crate::http::get;
 use crate::support::config::{SECRET, Settings};
-use crate::support::{Cluster, Ran, etcd, soon};
+use crate::support::{Cluster, CmdOutput, etcd, soon};
 
 const ROOT: &str = "Bearer root:Milvus";
 
-fn secured() -> Settings {
+fn auth_settings() -> Settings {
     let mut settings = etcd::enabled();
     settings.push(("ROOST_SECURITY_AUTHORIZATION_ENABLED", "true".into()));
     settings.push(("ROOST_SECURITY_BCRYPT_COST", "4".into()));
@@ -37,13 +37,14 @@ fn secured() -> Settings {
 async fn start(size: u64, settings: Settings) -> Cluster {
     let mut cluster = Cluster::prepare(size, settings);
     cluster.start_all();
-    ready(&cluster).await;
+    wait_ready(&cluster).await;
     cluster
 }
 
-async fn ready(cluster: &Cluster) {
+async fn wait_ready(cluster: &Cluster) {
     for id in cluster.ids() {
-        soon("the node is ready", async || (get(&cluster.at(id).http, "/readyz").await.0 == 200).then_some(())).await;
+        soon("the node is ready", async || (get(&cluster.addrs(id).http, "/readyz").await.0 == 200).then_some(()))
+            .await;
     }
 }
 
@@ -54,7 +55,7 @@ async fn start_with_proxy(size: u64) -> Cluster {
 
 async fn start_with_proxy_and(size: u64, mut settings: Settings) -> Cluster {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    settings.extend(secured());
+    settings.extend(auth_settings());
     settings.push(("ROOST_MILVUS_PROXY_ADDRESSES", format!("[\"{}\"]", listener.local_addr().unwrap())));
     let proxy = tower::service_fn(|request: http::Request<Body>| async move {
         let status = if request.headers().contains_key("authorization") { "0" } else { "16" };
@@ -65,23 +66,23 @@ async fn start_with_proxy_and(size: u64, mut settings: Settings) -> Cluster {
     });
     tokio::spawn(Server::builder().accept_http1(true).serve_with_incoming(proxy, TcpIncoming::from(listener)));
     let cluster = start(size, settings).await;
-    let address = cluster.at(1).client;
+    let address = cluster.addrs(1).client;
     let finds_proxy = async || post(&address, "/v2/vectordb/entities/search", ROOT, "{}").await.0 == 200;
     soon("node 1 finds the proxy", async || finds_proxy().await.then_some(())).await;
     cluster
 }
 
-async fn ctl(cluster: &Cluster, args: &[&str]) -> Ran {
+async fn ctl(cluster: &Cluster, args: &[&str]) -> CmdOutput {
     cluster.ctl(&[&["--secret", SECRET, "--yes", "--timeout", "30s"], args].concat()).await
 }
 
-fn by_root<T>(message: T) -> tonic::Request<T> {
+fn as_root<T>(message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.metadata_mut().insert("authorization", BASE64_STANDARD.encode("root:Milvus").parse().unwrap());
     request
 }
 
-/// Sends a request that announces `length` bytes. The node may answer and hang up before it has them all.
+/// Sends a request that declares `length` bytes. The node may respond and disconnect before it has read them all.
 async fn upload(address: &str, path: &str, authorization: &str, length: usize, body: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let token = if authorization.is_empty() { String::new() } else { format!("Authorization: {authorization}\r\n") };
@@ -92,9 +93,9 @@ async fn upload(address: &str, path: &str, authorization: &str, length: usize, b
 }
 
 /// Returns the status code and the body.
-async fn answer(mut stream: TcpStream) -> (u16, String) {
+async fn read_response(mut stream: TcpStream) -> (u16, String) {
     let mut bytes = Vec::new();
-    // A reset may follow the answer.
+    // A connection reset may follow the response.
     let _ = stream.read_to_end(&mut bytes).await;
     let text = String::from_utf8_lossy(&bytes);
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or_default();
@@ -102,7 +103,7 @@ async fn answer(mut stream: TcpStream) -> (u16, String) {
 }
 
 async fn post(address: &str, path: &str, authorization: &str, body: &str) -> (u16, String) {
-    answer(upload(address, path, authorization, body.len(), body.as_bytes()).await).await
+    read_response(upload(address, path, authorization, body.len(), body.as_bytes()).await).await
 }
 
 async fn log_in(address: &str, password: &str) -> Option<String> {

@@ -1,4 +1,4 @@
-//! One request to send, with revisions relative to the start of its sequence, and strategies that generate sequences.
+//! The steps of a test sequence, with revisions relative to its start, and the proptest strategies that generate them.
 //!
 //! The alphabet of keys is small, so that requests touch the same keys. It has at most twelve keys: Go sorts up to
 //! twelve rows stably, and beyond that the order of rows with equal sort keys is undefined.
@@ -15,16 +15,16 @@ use roost::pb::etcd::api::{
 /// A revision field that contains this value plus n refers to n revisions after the start of the sequence.
 pub const BASE: i64 = 1 << 40;
 /// Fields within this distance of [`BASE`] are relative to the start.
-pub const BASE_REACH: i64 = 1 << 20;
-/// The first id that stands for a lease whose id the server chose. Such leases are numbered in the order of the grants.
-pub const CHOSEN: i64 = 7000;
+pub const BASE_RANGE: i64 = 1 << 20;
+/// The first placeholder for a server-assigned lease id. Placeholders are numbered in the order of the grants.
+pub const FIRST_AUTO_LEASE: i64 = 7000;
 /// The size of a value that no server accepts in one request.
-const HUGE: usize = 1_600_000;
+const OVERSIZED_BYTES: usize = 1_600_000;
 /// The maximum number of operations that etcd accepts in one transaction.
 const OPS_MAX: usize = 128;
 
 #[derive(Clone, Debug)]
-pub enum Ask {
+pub enum Step {
     Range(RangeRequest),
     Put(PutRequest),
     DeleteRange(DeleteRangeRequest),
@@ -102,21 +102,21 @@ fn value() -> impl Strategy<Value = Vec<u8>> {
 }
 
 /// A revision since the start of the sequence, sometimes slightly before the start or beyond the end.
-fn since() -> impl Strategy<Value = i64> {
+fn relative_revision() -> impl Strategy<Value = i64> {
     prop_oneof![12 => 0..30_i64, 1 => -3..0_i64, 1 => 200..1000_i64].prop_map(|since| BASE + since)
 }
 
 /// The revision of a read: mostly the current one.
 fn read_revision() -> impl Strategy<Value = i64> {
-    prop_oneof![6 => Just(0), 6 => since(), 1 => prop_oneof![Just(-1), Just(i64::MAX), Just(i64::MIN), Just(1)]]
+    prop_oneof![6 => Just(0), 6 => relative_revision(), 1 => prop_oneof![Just(-1), Just(i64::MAX), Just(i64::MIN), Just(1)]]
 }
 
-fn bound() -> impl Strategy<Value = i64> {
-    prop_oneof![12 => Just(0), 2 => since(), 1 => Just(-1)]
+fn revision_bound() -> impl Strategy<Value = i64> {
+    prop_oneof![12 => Just(0), 2 => relative_revision(), 1 => Just(-1)]
 }
 
 fn lease() -> impl Strategy<Value = i64> {
-    prop_oneof![6 => 1..4_i64, 1 => Just(CHOSEN), 1 => Just(i64::MAX), 1 => Just(-2), 1 => Just(99)]
+    prop_oneof![6 => 1..4_i64, 1 => Just(FIRST_AUTO_LEASE), 1 => Just(i64::MAX), 1 => Just(-2), 1 => Just(99)]
 }
 
 prop_compose! {
@@ -128,8 +128,8 @@ prop_compose! {
         sort_order in prop_oneof![2 => Just(0), 5 => 0..3_i32],
         sort_target in prop_oneof![3 => Just(0), 9 => 0..5_i32],
         (serializable, keys_only, count_only) in (any::<bool>(), prop::bool::weighted(0.2), prop::bool::weighted(0.15)),
-        (min_mod_revision, max_mod_revision) in (bound(), bound()),
-        (min_create_revision, max_create_revision) in (bound(), bound()),
+        (min_mod_revision, max_mod_revision) in (revision_bound(), revision_bound()),
+        (min_create_revision, max_create_revision) in (revision_bound(), revision_bound()),
     ) -> RangeRequest {
         RangeRequest {
             key: Vec::new(), range_end: Vec::new(), limit, revision, sort_order, sort_target, serializable, keys_only,
@@ -174,9 +174,9 @@ fn delete_range() -> impl Strategy<Value = DeleteRangeRequest> {
 fn compare() -> impl Strategy<Value = Compare> {
     let union = prop_oneof![
         3 => (0..4_i64).prop_map(|version| (CompareTarget::Version, TargetUnion::Version(version))),
-        2 => prop_oneof![Just(0), since()]
+        2 => prop_oneof![Just(0), relative_revision()]
             .prop_map(|revision| (CompareTarget::Create, TargetUnion::CreateRevision(revision))),
-        2 => prop_oneof![Just(0), since()]
+        2 => prop_oneof![Just(0), relative_revision()]
             .prop_map(|since| (CompareTarget::Mod, TargetUnion::ModRevision(since))),
         3 => value().prop_map(|value| (CompareTarget::Value, TargetUnion::Value(value))),
         2 => prop_oneof![Just(0), lease()].prop_map(|lease| (CompareTarget::Lease, TargetUnion::Lease(lease))),
@@ -222,26 +222,26 @@ fn txn() -> impl Strategy<Value = TxnRequest> {
 
 /// Removes `ignore_value` and `ignore_lease` from transactions that also delete keys. If an earlier part of the
 /// transaction deleted the key, etcd 3.4 panics, and panics again at every restart.
-fn tamed(mut txn: TxnRequest) -> TxnRequest {
-    if deletes(&txn) {
-        stop_ignoring(&mut txn);
+fn sanitize(mut txn: TxnRequest) -> TxnRequest {
+    if has_deletes(&txn) {
+        clear_ignore_flags(&mut txn);
     }
     txn
 }
 
-fn deletes(txn: &TxnRequest) -> bool {
+fn has_deletes(txn: &TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
         Some(Request::RequestDeleteRange(_)) => true,
-        Some(Request::RequestTxn(txn)) => deletes(txn),
+        Some(Request::RequestTxn(txn)) => has_deletes(txn),
         _ => false,
     })
 }
 
-fn stop_ignoring(txn: &mut TxnRequest) {
+fn clear_ignore_flags(txn: &mut TxnRequest) {
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         match &mut op.request {
             Some(Request::RequestPut(put)) => (put.ignore_value, put.ignore_lease) = (false, false),
-            Some(Request::RequestTxn(txn)) => stop_ignoring(txn),
+            Some(Request::RequestTxn(txn)) => clear_ignore_flags(txn),
             _ => {}
         }
     }
@@ -272,16 +272,17 @@ fn wide_txn() -> impl Strategy<Value = TxnRequest> {
 }
 
 fn watch() -> impl Strategy<Value = WatchCreateRequest> {
-    // Chosen ids are above those that the server assigns. Only watchers that no compaction can end have one, because
-    // etcd never frees the id of a watcher that a compaction ended.
+    // Client-chosen watch ids are above those that the server assigns. Only watchers that a compaction cannot cancel
+    // get one, because etcd never frees the id of a watcher that a compaction cancelled.
     let start_and_id = prop_oneof![
         5 => Just((0, 0)),
         2 => (101..104_i64).prop_map(|id| (0, id)),
-        5 => since().prop_map(|start| (start, 0)),
+        5 => relative_revision().prop_map(|start| (start, 0)),
         1 => Just((-1, 0)),
     ];
     // Never both filters: the test could not detect when such a watcher has caught up.
-    let filters = prop_oneof![5 => Just(Vec::new()), 3 => (0..2_i32, 1..3_usize).prop_map(|(one, n)| vec![one; n])];
+    let filters =
+        prop_oneof![5 => Just(Vec::new()), 3 => (0..2_i32, 1..3_usize).prop_map(|(filter, n)| vec![filter; n])];
     (any_span(), start_and_id, filters, any::<[bool; 3]>()).prop_map(
         |((key, range_end), (start_revision, watch_id), filters, [progress_notify, prev_kv, fragment])| {
             WatchCreateRequest { key, range_end, start_revision, progress_notify, filters, prev_kv, watch_id, fragment }
@@ -289,52 +290,54 @@ fn watch() -> impl Strategy<Value = WatchCreateRequest> {
     )
 }
 
-fn leases() -> impl Strategy<Value = Ask> {
+fn leases() -> impl Strategy<Value = Step> {
     // Long enough that no lease expires within a sequence, even on a machine that hangs for a while.
     let ttl = prop_oneof![8 => 5000..5003_i64, 1 => Just(9_000_000_000), 1 => Just(9_000_000_001), 1 => Just(i64::MAX)];
     let brief = prop_oneof![Just(0), Just(1), Just(2), Just(3), Just(-1), Just(i64::MIN)];
     let id = prop_oneof![10 => lease(), 2 => Just(0)];
     prop_oneof![
-        8 => (id, ttl).prop_map(|(id, ttl)| Ask::Grant { id, ttl }),
-        1 => (4..6_i64, brief).prop_map(|(id, ttl)| Ask::GrantBriefly { id, ttl }),
-        3 => prop_oneof![lease(), lease(), lease(), Just(0)].prop_map(|id| Ask::Revoke { id }),
-        2 => prop_oneof![lease(), lease(), Just(0)].prop_map(|id| Ask::KeepAlive { id }),
+        8 => (id, ttl).prop_map(|(id, ttl)| Step::Grant { id, ttl }),
+        1 => (4..6_i64, brief).prop_map(|(id, ttl)| Step::GrantBriefly { id, ttl }),
+        3 => prop_oneof![lease(), lease(), lease(), Just(0)].prop_map(|id| Step::Revoke { id }),
+        2 => prop_oneof![lease(), lease(), Just(0)].prop_map(|id| Step::KeepAlive { id }),
         4 => (prop_oneof![2 => lease(), 1 => Just(0)], any::<bool>())
-            .prop_map(|(id, keys)| Ask::TimeToLive { id, keys }),
-        1 => Just(Ask::Leases),
+            .prop_map(|(id, keys)| Step::TimeToLive { id, keys }),
+        1 => Just(Step::Leases),
     ]
 }
 
-fn ask() -> impl Strategy<Value = Ask> {
-    let revision = || prop_oneof![12 => since(), 1 => prop_oneof![Just(0), Just(-1), Just(1), Just(i64::MAX)]];
-    let huge = key().prop_map(|key| Ask::Put(PutRequest { key, value: vec![b'h'; HUGE], ..PutRequest::default() }));
+fn step() -> impl Strategy<Value = Step> {
+    let revision =
+        || prop_oneof![12 => relative_revision(), 1 => prop_oneof![Just(0), Just(-1), Just(1), Just(i64::MAX)]];
+    let huge = key()
+        .prop_map(|key| Step::Put(PutRequest { key, value: vec![b'h'; OVERSIZED_BYTES], ..PutRequest::default() }));
     prop_oneof![
-        120 => put().prop_map(Ask::Put),
-        80 => range().prop_map(Ask::Range),
-        30 => delete_range().prop_map(Ask::DeleteRange),
-        80 => txn().prop_map(tamed).prop_map(Ask::Txn),
-        4 => wide_txn().prop_map(Ask::Txn),
+        120 => put().prop_map(Step::Put),
+        80 => range().prop_map(Step::Range),
+        30 => delete_range().prop_map(Step::DeleteRange),
+        80 => txn().prop_map(sanitize).prop_map(Step::Txn),
+        4 => wide_txn().prop_map(Step::Txn),
         1 => huge,
-        12 => (revision(), any::<bool>()).prop_map(|(revision, physical)| Ask::Compact { revision, physical }),
+        12 => (revision(), any::<bool>()).prop_map(|(revision, physical)| Step::Compact { revision, physical }),
         60 => leases(),
-        10 => prop_oneof![Just(0), read_revision()].prop_map(|revision| Ask::HashKv { revision }),
+        10 => prop_oneof![Just(0), read_revision()].prop_map(|revision| Step::HashKv { revision }),
     ]
 }
 
-fn ask_or_watch() -> impl Strategy<Value = Ask> {
+fn step_or_watch() -> impl Strategy<Value = Step> {
     prop_oneof![
-        380 => ask(),
-        25 => watch().prop_map(Ask::Watch),
-        5 => any::<usize>().prop_map(|nth| Ask::Cancel { nth }),
-        5 => Just(Ask::Progress),
+        380 => step(),
+        25 => watch().prop_map(Step::Watch),
+        5 => any::<usize>().prop_map(|nth| Step::Cancel { nth }),
+        5 => Just(Step::Progress),
     ]
 }
 
 /// Returns a sequence of requests. One sequence in four has watchers, which take time: etcd checks watchers that start
 /// in the past only ten times a second.
-pub fn sequence(asks_max: usize) -> impl Strategy<Value = Vec<Ask>> {
+pub fn sequence(steps_max: usize) -> impl Strategy<Value = Vec<Step>> {
     prop_oneof![
-        3 => vec(ask(), 1..asks_max),
-        1 => vec(ask_or_watch(), 1..asks_max),
+        3 => vec(step(), 1..steps_max),
+        1 => vec(step_or_watch(), 1..steps_max),
     ]
 }

@@ -1,5 +1,5 @@
-//! Removes the parts of answers that may differ: cluster and member ids, raft terms, and the revision at which a
-//! sequence began.
+//! Normalizes the parts of responses that may legitimately differ: cluster and member ids, Raft terms, and the revision
+//! at which a sequence began.
 
 use std::collections::BTreeMap;
 
@@ -11,44 +11,44 @@ use roost::pb::etcd::api::{
 };
 use roost::pb::etcd::kv::{Event, KeyValue};
 
-use super::ask::{BASE, BASE_REACH, CHOSEN};
+use super::ask::{BASE, BASE_RANGE, FIRST_AUTO_LEASE};
 
-/// The absolute values of one side: the revision at which the sequence began, and the leases whose ids the server
-/// chose.
+/// Translates between a sequence's relative values and one server's absolute values. It holds the revision at which the
+/// sequence began and the lease ids that the server assigned.
 #[derive(Debug, Default)]
-pub struct Origin {
+pub struct Normalizer {
     pub revision: i64,
-    chosen: BTreeMap<i64, i64>,
+    auto_leases: BTreeMap<i64, i64>,
 }
 
-impl Origin {
-    pub fn at(revision: i64) -> Self {
-        Origin { revision, chosen: BTreeMap::new() }
+impl Normalizer {
+    pub fn new(revision: i64) -> Self {
+        Normalizer { revision, auto_leases: BTreeMap::new() }
     }
 
-    /// Records an id that the server chose, and returns the id that stands for the lease in the sequence.
-    pub fn name_lease(&mut self, id: i64) -> i64 {
-        let name = CHOSEN + i64::try_from(self.chosen.len()).unwrap();
-        self.chosen.insert(name, id);
+    /// Records a server-assigned lease id, and returns its placeholder in the sequence.
+    pub fn record_lease(&mut self, id: i64) -> i64 {
+        let name = FIRST_AUTO_LEASE + i64::try_from(self.auto_leases.len()).unwrap();
+        self.auto_leases.insert(name, id);
         name
     }
 
     /// Returns whether the server has chosen a lease id since the sequence began.
-    pub fn has_chosen(&self) -> bool {
-        !self.chosen.is_empty()
+    pub fn has_auto_leases(&self) -> bool {
+        !self.auto_leases.is_empty()
     }
 
-    /// Converts a revision of the sequence to one of the server.
-    pub fn revision_out(&self, revision: i64) -> i64 {
+    /// Converts a sequence-relative revision to the server's absolute revision.
+    pub fn resolve_revision(&self, revision: i64) -> i64 {
         let since = revision.saturating_sub(BASE);
-        if since.unsigned_abs() < BASE_REACH.unsigned_abs() { self.revision + since } else { revision }
+        if since.unsigned_abs() < BASE_RANGE.unsigned_abs() { self.revision + since } else { revision }
     }
 
-    pub fn lease_out(&self, id: i64) -> i64 {
-        self.chosen.get(&id).copied().unwrap_or(id)
+    pub fn resolve_lease(&self, id: i64) -> i64 {
+        self.auto_leases.get(&id).copied().unwrap_or(id)
     }
 
-    pub fn range_out(&self, range: &mut RangeRequest) {
+    pub fn resolve_range(&self, range: &mut RangeRequest) {
         for revision in [
             &mut range.revision,
             &mut range.min_mod_revision,
@@ -56,83 +56,83 @@ impl Origin {
             &mut range.min_create_revision,
             &mut range.max_create_revision,
         ] {
-            *revision = self.revision_out(*revision);
+            *revision = self.resolve_revision(*revision);
         }
     }
 
-    pub fn txn_out(&self, txn: &mut TxnRequest) {
+    pub fn resolve_txn(&self, txn: &mut TxnRequest) {
         for compare in &mut txn.compare {
             match &mut compare.target_union {
                 Some(TargetUnion::CreateRevision(revision) | TargetUnion::ModRevision(revision)) => {
-                    *revision = self.revision_out(*revision);
+                    *revision = self.resolve_revision(*revision);
                 }
-                Some(TargetUnion::Lease(lease)) => *lease = self.lease_out(*lease),
+                Some(TargetUnion::Lease(lease)) => *lease = self.resolve_lease(*lease),
                 _ => {}
             }
         }
         for op in txn.success.iter_mut().chain(&mut txn.failure) {
             match &mut op.request {
-                Some(Request::RequestRange(range)) => self.range_out(range),
-                Some(Request::RequestPut(put)) => put.lease = self.lease_out(put.lease),
-                Some(Request::RequestTxn(txn)) => self.txn_out(txn),
+                Some(Request::RequestRange(range)) => self.resolve_range(range),
+                Some(Request::RequestPut(put)) => put.lease = self.resolve_lease(put.lease),
+                Some(Request::RequestTxn(txn)) => self.resolve_txn(txn),
                 Some(Request::RequestDeleteRange(_)) | None => {}
             }
         }
     }
 
-    /// Converts a revision of the server to one of the sequence. 0 means none and stays 0.
-    pub fn revision_in(&self, revision: &mut i64) {
+    /// Converts the server's absolute revision to a sequence-relative one. 0 means none and stays 0.
+    pub fn normalize_revision(&self, revision: &mut i64) {
         if *revision != 0 {
             *revision = *revision - self.revision + BASE;
         }
     }
 
-    pub fn lease_in(&self, id: &mut i64) {
-        if let Some((name, _)) = self.chosen.iter().find(|(_, chosen)| **chosen == *id) {
+    pub fn normalize_lease(&self, id: &mut i64) {
+        if let Some((name, _)) = self.auto_leases.iter().find(|(_, auto_leases)| **auto_leases == *id) {
             *id = *name;
         }
     }
 
-    pub fn header_in(&self, header: &mut Option<ResponseHeader>) {
+    pub fn normalize_header(&self, header: &mut Option<ResponseHeader>) {
         if let Some(header) = header {
             (header.cluster_id, header.member_id, header.raft_term) = (0, 0, 0);
-            self.revision_in(&mut header.revision);
+            self.normalize_revision(&mut header.revision);
         }
     }
 
-    pub fn key_value_in(&self, kv: &mut KeyValue) {
-        self.revision_in(&mut kv.create_revision);
-        self.revision_in(&mut kv.mod_revision);
-        self.lease_in(&mut kv.lease);
+    pub fn normalize_kv(&self, kv: &mut KeyValue) {
+        self.normalize_revision(&mut kv.create_revision);
+        self.normalize_revision(&mut kv.mod_revision);
+        self.normalize_lease(&mut kv.lease);
     }
 
-    pub fn event_in(&self, event: &mut Event) {
-        event.kv.iter_mut().chain(&mut event.prev_kv).for_each(|kv| self.key_value_in(kv));
+    pub fn normalize_event(&self, event: &mut Event) {
+        event.kv.iter_mut().chain(&mut event.prev_kv).for_each(|kv| self.normalize_kv(kv));
     }
 
-    pub fn range_in(&self, answer: &mut RangeResponse) {
-        self.header_in(&mut answer.header);
-        answer.kvs.iter_mut().for_each(|kv| self.key_value_in(kv));
+    pub fn normalize_range(&self, response: &mut RangeResponse) {
+        self.normalize_header(&mut response.header);
+        response.kvs.iter_mut().for_each(|kv| self.normalize_kv(kv));
     }
 
-    pub fn put_in(&self, answer: &mut PutResponse) {
-        self.header_in(&mut answer.header);
-        answer.prev_kv.iter_mut().for_each(|kv| self.key_value_in(kv));
+    pub fn normalize_put(&self, response: &mut PutResponse) {
+        self.normalize_header(&mut response.header);
+        response.prev_kv.iter_mut().for_each(|kv| self.normalize_kv(kv));
     }
 
-    pub fn delete_in(&self, answer: &mut DeleteRangeResponse) {
-        self.header_in(&mut answer.header);
-        answer.prev_kvs.iter_mut().for_each(|kv| self.key_value_in(kv));
+    pub fn normalize_delete(&self, response: &mut DeleteRangeResponse) {
+        self.normalize_header(&mut response.header);
+        response.prev_kvs.iter_mut().for_each(|kv| self.normalize_kv(kv));
     }
 
-    pub fn txn_in(&self, answer: &mut TxnResponse) {
-        self.header_in(&mut answer.header);
-        for response in &mut answer.responses {
+    pub fn normalize_txn(&self, txn: &mut TxnResponse) {
+        self.normalize_header(&mut txn.header);
+        for response in &mut txn.responses {
             match &mut response.response {
-                Some(Response::ResponseRange(range)) => self.range_in(range),
-                Some(Response::ResponsePut(put)) => self.put_in(put),
-                Some(Response::ResponseDeleteRange(delete)) => self.delete_in(delete),
-                Some(Response::ResponseTxn(txn)) => self.txn_in(txn),
+                Some(Response::ResponseRange(range)) => self.normalize_range(range),
+                Some(Response::ResponsePut(put)) => self.normalize_put(put),
+                Some(Response::ResponseDeleteRange(delete)) => self.normalize_delete(delete),
+                Some(Response::ResponseTxn(txn)) => self.normalize_txn(txn),
                 None => {}
             }
         }
@@ -140,7 +140,7 @@ impl Origin {
 }
 
 /// Makes lists of bytes readable: `[97, 0]` becomes `b"a\0"`.
-pub fn readable(debug: &str) -> String {
+pub fn prettify_bytes(debug: &str) -> String {
     let mut text = String::new();
     let mut rest = debug;
     while let Some(open) = rest.find('[') {
@@ -154,8 +154,8 @@ pub fn readable(debug: &str) -> String {
         match bytes {
             Some((close, bytes)) => {
                 let long = bytes.len() > 100;
-                let shown = if long { format!("{} bytes", bytes.len()) } else { bytes.escape_ascii().to_string() };
-                text.push_str(&format!("b\"{shown}\""));
+                let escaped = if long { format!("{} bytes", bytes.len()) } else { bytes.escape_ascii().to_string() };
+                text.push_str(&format!("b\"{escaped}\""));
                 rest = &rest[close + 1..];
             }
             None => {
@@ -170,7 +170,7 @@ pub fn readable(debug: &str) -> String {
 #[test]
 fn bytes_are_printed_as_text() {
     assert_eq!(
-        readable("P { key: [97, 0], kvs: [], filters: [K { v: [255] }] }"),
+        prettify_bytes("P { key: [97, 0], kvs: [], filters: [K { v: [255] }] }"),
         r#"P { key: b"a\x00", kvs: [], filters: [K { v: b"\xff" }] }"#
     );
 }

@@ -1,4 +1,4 @@
-//! Clusters with `cluster.join`. A node's number in a test is that of its name and ports, and its id may differ.
+//! Tests of `cluster.join`. A node's number in a test determines its name and ports, and may differ from its member id.
 
 mod healing;
 mod operator;
@@ -13,16 +13,16 @@ use crate::support::{Cluster, ctl, soon};
 
 const ALL: [u64; 3] = [1, 2, 3];
 
-fn prepared() -> Cluster {
+fn prepare_cluster() -> Cluster {
     let mut cluster = Cluster::prepare(0, Vec::new());
     ALL.into_iter().for_each(|node| cluster.configure_join(node, &ALL));
     cluster
 }
 
-async fn founded() -> Cluster {
-    let mut cluster = prepared();
+async fn bootstrap_cluster() -> Cluster {
+    let mut cluster = prepare_cluster();
     cluster.start_all();
-    assert_eq!(voters(&cluster, &ALL).await, ALL);
+    assert_eq!(wait_for_voters(&cluster, &ALL).await, ALL);
     cluster
 }
 
@@ -31,18 +31,18 @@ fn wipe(cluster: &mut Cluster, node: u64) {
     fs::remove_dir_all(cluster.node(node).data_dir()).unwrap();
 }
 
-/// Waits until exactly these nodes are members, and all are ready and vote under their names. Returns their ids.
-async fn voters(cluster: &Cluster, nodes: &[u64]) -> Vec<u64> {
+/// Waits until exactly these nodes are members, and each is a ready voter with the right name. Returns their ids.
+async fn wait_for_voters(cluster: &Cluster, nodes: &[u64]) -> Vec<u64> {
     for node in nodes {
-        soon("the node is ready", async || (get(&cluster.at(*node).http, "/readyz").await.0 == 200).then_some(()))
+        soon("the node is ready", async || (get(&cluster.addrs(*node).http, "/readyz").await.0 == 200).then_some(()))
             .await;
     }
     soon("the nodes vote", async || {
-        let list = ctl::run(&[cluster.at(nodes[0]).internal], &["-o", "json", "member", "list"]).await.json();
+        let list = ctl::run(&[cluster.addrs(nodes[0]).internal], &["-o", "json", "member", "list"]).await.json();
         let members = list["members"].as_array().filter(|members| members.len() == nodes.len())?;
         let id = |node: &u64| {
             let member = members.iter().find(|member| member["name"] == format!("roost-{node}"))?;
-            let is_placed = member["address"]["internal"] == cluster.at(*node).internal;
+            let is_placed = member["address"]["internal"] == cluster.addrs(*node).internal;
             member["id"].as_u64().filter(|_| member["role"] == "voter" && is_placed)
         };
         nodes.iter().map(id).collect()
@@ -51,8 +51,8 @@ async fn voters(cluster: &Cluster, nodes: &[u64]) -> Vec<u64> {
 }
 
 /// Waits until the node gives this reason for not serving.
-async fn waits(cluster: &Cluster, node: u64, reason: &str) {
-    let at = cluster.at(node);
+async fn wait_until_blocked(cluster: &Cluster, node: u64, reason: &str) {
+    let at = cluster.addrs(node);
     soon(reason, async || {
         let (code, text) = get(&at.http, "/readyz").await;
         (code == 503 && text.contains(reason)).then_some(())
@@ -65,14 +65,14 @@ async fn waits(cluster: &Cluster, node: u64, reason: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_is_founded_only_by_all_listed_nodes() {
-    let mut cluster = prepared();
+    let mut cluster = prepare_cluster();
     cluster.configure_join(3, &[3, 1, 2]);
     let socket = cluster.home().join("notify");
     let supervisor = UnixDatagram::bind(&socket).unwrap();
     cluster.node(3).settings.push(("NOTIFY_SOCKET", socket.display().to_string()));
     for node in [3, 1] {
         cluster.node(node).start();
-        waits(&cluster, node, "a new one needs all").await;
+        wait_until_blocked(&cluster, node, "a new one needs all").await;
     }
     cluster.stop(3).await;
     for expected in ["READY=1", "STOPPING=1"] {
@@ -84,7 +84,7 @@ async fn a_cluster_is_founded_only_by_all_listed_nodes() {
     assert_eq!(cluster.node(3).data_dir().metadata().unwrap().permissions().mode() & 0o777, 0o700);
     cluster.node(2).start();
     cluster.node(3).start();
-    assert_eq!(voters(&cluster, &ALL).await, ALL);
+    assert_eq!(wait_for_voters(&cluster, &ALL).await, ALL);
     cluster.hash().await;
 }
 
@@ -95,12 +95,12 @@ async fn a_single_node_grows_and_all_nodes_move() {
         cluster.configure_join(node, &[1]);
         cluster.node(node).start();
     }
-    assert_eq!(voters(&cluster, &[1, 2]).await, [1, 2]);
+    assert_eq!(wait_for_voters(&cluster, &[1, 2]).await, [1, 2]);
     cluster.kill_all();
     for (from, to) in [(1, 4), (2, 3)] {
         cluster.configure_join(to, &[3, 4]);
         fs::rename(cluster.node(from).data_dir(), cluster.node(to).data_dir()).unwrap();
         cluster.node(to).start();
     }
-    assert_eq!(voters(&cluster, &[3, 4]).await, [2, 1]);
+    assert_eq!(wait_for_voters(&cluster, &[3, 4]).await, [2, 1]);
 }

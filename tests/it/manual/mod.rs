@@ -1,5 +1,5 @@
-//! Compares the manual with the program: scripts and their options, settings and their defaults, ports, links, files
-//! and figures. `src/ctl/tests.rs` parses the command lines, and `rows/manual.rs` runs those of the page of commands.
+//! Checks the manual against the program: scripts and their options, settings and their defaults, ports, links, files
+//! and figures. `src/ctl/tests.rs` parses the command lines, and `rows/manual.rs` runs those in the command reference.
 
 #[allow(dead_code, reason = "the tests of the two programs use the rest")]
 pub mod page;
@@ -9,17 +9,18 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use roost::config::milvus_keys::{self, Effect, Key};
-use roost::config::{Args, Config, ConfigError, Scope};
+use roost::config::milvus_keys::{self, Key, KeyEffect};
+use roost::config::{Config, ConfigError, RoostdArgs, SettingScope};
 use serde_json::Value;
 
 use page::{Page, assert_generated, assert_true_to_the_program, is_placeholder, pages, root, words};
 
 const SETTINGS: &str = "docs/reference/settings.md";
-/// Settings of Milvus, and its settings file, whose names resemble those of Roost.
-const OF_MILVUS: [&str; 5] = ["etcd.auth", "etcd.auth.enabled", "etcd.auth.password", "etcd.endpoints", "milvus.yaml"];
-/// The folders of the repository. A word that begins with one of them is a path.
-const FOLDERS: [&str; 7] = [".cargo/", "docs/", "proto/", "raft/", "scripts/", "src/", "tests/"];
+/// Milvus settings, and Milvus' configuration file, whose names look like Roost settings.
+const MILVUS_NAMES: [&str; 5] =
+    ["etcd.auth", "etcd.auth.enabled", "etcd.auth.password", "etcd.endpoints", "milvus.yaml"];
+/// The repository's top-level directories. A word that begins with one of them is a path.
+const TOP_DIRS: [&str; 7] = [".cargo/", "docs/", "proto/", "raft/", "scripts/", "src/", "tests/"];
 
 #[test]
 fn command_lines_are_split_as_a_shell_does() {
@@ -40,9 +41,9 @@ fn scripts_have_the_options_that_are_named() {
                 continue;
             }
             let usage = usages.entry(script.clone()).or_insert_with(|| usage(script));
-            let named = words.iter().skip(1).take_while(|word| *word != "ctl");
+            let args = words.iter().skip(1).take_while(|word| *word != "ctl");
             let is_number = |word: &str| word.split('.').all(|part| part.parse::<u64>().is_ok());
-            for word in named.filter(|word| !is_placeholder(word) && !is_number(word)) {
+            for word in args.filter(|word| !is_placeholder(word) && !is_number(word)) {
                 if !usage.contains(word.split_once('=').map_or(word.as_str(), |(option, _)| option)) {
                     wrong.push(format!("{}: {line}: no `{word}` in its usage", page.name()));
                 }
@@ -93,8 +94,8 @@ fn defaults() -> BTreeMap<String, Value> {
 }
 
 /// Returns whether the text from the manual means this value. Examples are `256 MiB`, `none` and a text in backticks.
-fn means(written: &str, value: &Value) -> bool {
-    let plain = written.trim_matches('`');
+fn denotes(documented: &str, value: &Value) -> bool {
+    let plain = documented.trim_matches('`');
     match value {
         Value::Null => plain == "none",
         Value::String(text) if text.is_empty() => plain == "none",
@@ -105,7 +106,7 @@ fn means(written: &str, value: &Value) -> bool {
             let bytes = unit.and_then(|power| Some(digits.parse::<f64>().ok()? * 1024_f64.powi(power as i32)));
             bytes == number.as_f64()
         }
-        other => serde_json::from_str::<Value>(plain).is_ok_and(|written| written == *other),
+        other => serde_json::from_str::<Value>(plain).is_ok_and(|documented| documented == *other),
     }
 }
 
@@ -113,8 +114,8 @@ fn means(written: &str, value: &Value) -> bool {
 fn keys(cell: &str) -> Vec<String> {
     let mut keys: Vec<String> = Vec::new();
     for span in cell.split('`').skip(1).step_by(2) {
-        let folder = keys.first().and_then(|first| first.rsplit_once('.')).map_or("", |(folder, _)| folder);
-        keys.push(if span.starts_with('.') { format!("{folder}{span}") } else { span.to_owned() });
+        let dir = keys.first().and_then(|first| first.rsplit_once('.')).map_or("", |(dir, _)| dir);
+        keys.push(if span.starts_with('.') { format!("{dir}{span}") } else { span.to_owned() });
     }
     keys
 }
@@ -127,10 +128,11 @@ fn every_setting_is_listed_with_its_default() {
         let (keys, values) = (keys(row[0]), row[1].split(", ").collect::<Vec<_>>());
         for (position, key) in keys.into_iter().enumerate() {
             // The cell has one value for all keys, or one value for each.
-            let written = if values.len() == 1 { values[0] } else { values.get(position).copied().unwrap_or_default() };
+            let documented =
+                if values.len() == 1 { values[0] } else { values.get(position).copied().unwrap_or_default() };
             match defaults.get(&key) {
                 None => wrong.push(format!("{key} does not exist")),
-                Some(value) if !means(written, value) => wrong.push(format!("{key} is {value}, not {written}")),
+                Some(value) if !denotes(documented, value) => wrong.push(format!("{key} is {value}, not {documented}")),
                 Some(_) => {}
             }
             listed.insert(key);
@@ -140,25 +142,25 @@ fn every_setting_is_listed_with_its_default() {
     assert_true_to_the_program(wrong);
 }
 
-/// Returns a row of settings with its scopes and Milvus' keys from the code. Other lines stay as they are.
-fn completed(line: &str) -> String {
+/// Fills in a settings row's scopes and Milvus keys from the code. Other lines are returned unchanged.
+fn regenerate_row(line: &str) -> String {
     let cells: Vec<&str> = line.split('|').map(str::trim).collect();
     let ["", names, default, _, meaning, _, ""] = cells[..] else { return line.to_owned() };
-    let own = keys(names);
-    if own.is_empty() {
+    let row_keys = keys(names);
+    if row_keys.is_empty() {
         return line.to_owned();
     }
-    let mut scopes: Vec<&str> = own.iter().map(|key| Scope::of(key).unwrap().name()).collect();
+    let mut scopes: Vec<&str> = row_keys.iter().map(|key| SettingScope::for_key(key).unwrap().name()).collect();
     scopes.dedup();
-    let sets = |key: &Key, name: &str| matches!(key.effect, Effect::Taken { setting, .. } if setting == name);
-    let of_milvus = own.iter().flat_map(|name| milvus_keys::all().filter(move |key| sets(key, name)));
-    let of_milvus: Vec<String> = of_milvus.map(|key| key.name.replace('*', "\\*")).collect();
-    format!("| {names} | {default} | {} | {meaning} | {} |", scopes.join(", "), of_milvus.join(", "))
+    let sets = |key: &Key, name: &str| matches!(key.effect, KeyEffect::Mapped { setting, .. } if setting == name);
+    let milvus_keys = row_keys.iter().flat_map(|name| milvus_keys::all().filter(move |key| sets(key, name)));
+    let milvus_keys: Vec<String> = milvus_keys.map(|key| key.name.replace('*', "\\*")).collect();
+    format!("| {names} | {default} | {} | {meaning} | {} |", scopes.join(", "), milvus_keys.join(", "))
 }
 
 #[test]
 fn the_manual_has_the_scopes_of_settings_and_their_keys_in_milvus() {
-    assert_generated(SETTINGS, |page| page.lines().map(|line| completed(line) + "\n").collect());
+    assert_generated(SETTINGS, |page| page.lines().map(|line| regenerate_row(line) + "\n").collect());
     let page = Page::read(Path::new(SETTINGS));
     let incomplete = page.tables().into_iter().filter(|(head, row)| head[0] == "Key" && row.len() != 5);
     assert_true_to_the_program(incomplete.map(|(_, row)| format!("{} needs five cells", row[0])).collect());
@@ -174,7 +176,7 @@ fn settings_exist_wherever_they_are_named() {
         for span in page.spans() {
             let name = span.split(':').next().unwrap_or_default();
             let is_setting = name.split_once('.').is_some_and(|(section, _)| sections.contains(section));
-            if is_setting && is_name(name) && !OF_MILVUS.contains(&name) && !exists(name) {
+            if is_setting && is_name(name) && !MILVUS_NAMES.contains(&name) && !exists(name) {
                 wrong.push(format!("{}: {name}", page.name()));
             }
         }
@@ -193,10 +195,10 @@ fn examples_of_configurations_are_valid() {
     };
     for page in pages() {
         // An example for another program begins with a comment that names its file.
-        let own = |(language, text): &&(String, String)| language == "yaml" && !text.starts_with('#');
-        for (_, text) in page.blocks.iter().filter(own) {
+        let is_roost_config = |(language, text): &&(String, String)| language == "yaml" && !text.starts_with('#');
+        for (_, text) in page.blocks.iter().filter(is_roost_config) {
             fs::write(&file, text).unwrap();
-            let args = Args { config: Some(file.clone()), ..Args::default() };
+            let args = RoostdArgs { config: Some(file.clone()), ..RoostdArgs::default() };
             if let Err(error) = Config::resolve(&args, &BTreeMap::new())
                 && !is_local(&error)
             {
@@ -216,14 +218,14 @@ fn ports_are_the_default_ones() {
     for page in pages() {
         for (_, row) in page.tables().into_iter().filter(|(head, _)| head[0] == "Port") {
             // A row without a listener may contain the port of any listener.
-            let right = match row.get(1).and_then(|cell| port(cell.trim_matches('`'))) {
+            let is_valid = match row.get(1).and_then(|cell| port(cell.trim_matches('`'))) {
                 Some(port) => vec![port],
                 None => ["client", "internal", "peer", "http"]
                     .iter()
                     .filter_map(|name| port(&format!("listen.{name}")))
                     .collect(),
             };
-            if !right.iter().any(|port| port == row[0]) {
+            if !is_valid.iter().any(|port| port == row[0]) {
                 wrong.push(format!("{}: {}", page.name(), row.join(" | ")));
             }
             seen += 1;
@@ -237,20 +239,20 @@ fn ports_are_the_default_ones() {
 fn links_and_files_exist() {
     let mut wrong = Vec::new();
     for page in pages() {
-        let folder = page.path.parent().unwrap_or(Path::new(""));
+        let dir = page.path.parent().unwrap_or(Path::new(""));
         let links = page.prose.iter().flat_map(|line| line.split("](").skip(1));
         let targets = links.filter_map(|link| link.split(')').next());
         for target in targets.filter(|target| !target.contains("://")) {
             let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
-            let path = if file.is_empty() { page.path.clone() } else { folder.join(file) };
-            let there = root().join(&path).exists();
-            if !there || !anchor.is_empty() && !Page::read(&path).anchors().contains(anchor) {
+            let path = if file.is_empty() { page.path.clone() } else { dir.join(file) };
+            let exists = root().join(&path).exists();
+            if !exists || !anchor.is_empty() && !Page::read(&path).anchors().contains(anchor) {
                 wrong.push(format!("{}: no {target}", page.name()));
             }
         }
         let paths = page.spans().filter_map(|span| span.split(' ').next());
-        for path in paths.filter(|path| FOLDERS.iter().any(|folder| path.starts_with(folder))) {
-            if !root().join(path).exists() && !root().join(folder).join(path).exists() {
+        for path in paths.filter(|path| TOP_DIRS.iter().any(|dir| path.starts_with(dir))) {
+            if !root().join(path).exists() && !root().join(dir).join(path).exists() {
                 wrong.push(format!("{}: no {path}", page.name()));
             }
         }

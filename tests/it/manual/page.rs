@@ -70,27 +70,27 @@ impl Page {
 
     /// Returns the anchors of the headings, as links refer to them.
     pub fn anchors(&self) -> BTreeSet<String> {
-        let kept = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
+        let is_allowed = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
         let headings = self.prose.iter().filter(|line| line.starts_with('#'));
         let texts = headings.map(|line| line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-"));
-        texts.map(|text| text.chars().filter(kept).collect()).collect()
+        texts.map(|text| text.chars().filter(is_allowed).collect()).collect()
     }
 }
 
 /// Returns the root of the checkout, from any package in it.
 pub fn root() -> &'static Path {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
-    package.ancestors().find(|folder| folder.join("Cargo.lock").exists()).unwrap()
+    package.ancestors().find(|dir| dir.join("Cargo.lock").exists()).unwrap()
 }
 
 pub fn pages() -> Vec<Page> {
     let mut paths = vec![PathBuf::from("README.md"), PathBuf::from("raft/OVERVIEW.md")];
-    let mut folders = vec![PathBuf::from("docs")];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(root().join(&folder)).unwrap() {
-            let path = folder.join(entry.unwrap().file_name());
+    let mut dirs = vec![PathBuf::from("docs")];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(root().join(&dir)).unwrap() {
+            let path = dir.join(entry.unwrap().file_name());
             if root().join(&path).is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else if path.extension().is_some_and(|extension| extension == "md") {
                 paths.push(path);
             }
@@ -101,26 +101,26 @@ pub fn pages() -> Vec<Page> {
 }
 
 #[track_caller]
-pub fn assert_true_to_the_program(wrong: Vec<String>) {
-    assert!(wrong.is_empty(), "the manual differs from the program:\n  {}", wrong.join("\n  "));
+pub fn assert_true_to_the_program(mismatches: Vec<String>) {
+    assert!(mismatches.is_empty(), "the manual differs from the program:\n  {}", mismatches.join("\n  "));
 }
 
-/// Compares a page with what `wanted` makes of its text. With `UPDATE_MANUAL` it rewrites the page instead.
+/// Asserts that a page equals the result of `expected` on its text. With `UPDATE_MANUAL`, rewrites the page instead.
 #[track_caller]
-pub fn assert_generated(path: &str, wanted: impl FnOnce(&str) -> String) {
+pub fn assert_generated(path: &str, expected: impl FnOnce(&str) -> String) {
     let text = fs::read_to_string(root().join(path)).unwrap();
-    let wanted = wanted(&text);
+    let expected = expected(&text);
     if std::env::var_os("UPDATE_MANUAL").is_some() {
-        return fs::write(root().join(path), wanted).unwrap();
+        return fs::write(root().join(path), expected).unwrap();
     }
-    let first = text.lines().zip(wanted.lines()).find(|(has, needs)| has != needs);
-    assert!(text == wanted, "run this test with UPDATE_MANUAL=1 to rewrite {path}; first difference: {first:#?}");
+    let first = text.lines().zip(expected.lines()).find(|(has, needs)| has != needs);
+    assert!(text == expected, "run this test with UPDATE_MANUAL=1 to rewrite {path}; first difference: {first:#?}");
 }
 
-/// Returns a page with a new generated end.
+/// Replaces the generated section at the end of a page.
 pub fn with_end(page: &str, end: &str) -> String {
-    const MARK: &str = "<!-- A test generates the rest of this page from the code. -->\n";
-    format!("{}{MARK}{end}", page.split_once(MARK).unwrap().0)
+    const MARKER: &str = "<!-- A test generates the rest of this page from the code. -->\n";
+    format!("{}{MARKER}{end}", page.split_once(MARKER).unwrap().0)
 }
 
 /// Splits a command line into words like a shell, up to a comment, a pipe or a redirection. Leading variable

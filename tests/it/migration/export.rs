@@ -1,4 +1,4 @@
-//! The way back: an export with a break, its refusals, and an import of what it wrote.
+//! Tests the rollback to Milvus: an interrupted export, rejected exports, and re-importing the exported keys.
 
 use super::valve::Valve;
 use super::*;
@@ -14,23 +14,27 @@ async fn an_export_goes_on_after_a_break_and_can_be_imported() {
     run(&cluster, "db create early").await.ok();
 
     let original = all_keys(&old.client()).await;
-    refusal(run(&cluster, &format!("export milvus --etcd {}", old.endpoint())).await, 1, "has keys of this cluster");
+    failure_report(
+        run(&cluster, &format!("export milvus --etcd {}", old.endpoint())).await,
+        1,
+        "has keys of this cluster",
+    );
     assert!(all_keys(&old.client()).await == original);
-    run(&cluster, &format!("export milvus --etcd {}", cluster.at(1).client)).await.refused(2, "itself");
+    run(&cluster, &format!("export milvus --etcd {}", cluster.addrs(1).client)).await.fails_with(2, "itself");
     let export = format!("export milvus --etcd {}", new.endpoint());
     assert_eq!(run(&cluster, &format!("{export} --dry-run")).await.json()["outcome"], "checked");
     assert!(all_keys(&new.client()).await.is_empty());
 
-    let valve = Valve::to(new.endpoint(), 1500 << 10).await;
-    let mut killed = start(&cluster.endpoints(), &format!("export milvus --etcd {}", valve.address));
-    valve.closed().await;
+    let valve = Valve::start(new.endpoint(), 1500 << 10).await;
+    let mut killed = spawn_ctl(&cluster.endpoints(), &format!("export milvus --etcd {}", valve.address));
+    valve.wait_closed().await;
     killed.kill().await.unwrap();
-    let guard = String::from_utf8(new.client().get(COUNTER).await.unwrap().unwrap().value).unwrap();
+    let guard = String::from_utf8(new.client().get(SESSION_ID_KEY).await.unwrap().unwrap().value).unwrap();
     assert!(guard.parse::<i64>().is_err(), "Milvus could start with {guard}");
-    run(&second, &format!("import milvus --etcd {}", new.endpoint())).await.code_is(1);
-    refusal(run(&second, &export).await, 1, "another Roost cluster");
+    run(&second, &format!("import milvus --etcd {}", new.endpoint())).await.assert_code(1);
+    failure_report(run(&second, &export).await, 1, "another Roost cluster");
     assert!(!run(&second, "gc list").await.ok().stdout.contains("exported"), "a refused export holds nothing back");
-    run(&cluster, "db drop early --yes").await.code_is(1);
+    run(&cluster, "db drop early --yes").await.assert_code(1);
     run(&cluster, "export undo --yes").await.ok();
     assert!(run(&cluster, "gc list").await.ok().stdout.contains("exported"));
 
@@ -50,10 +54,10 @@ async fn an_export_goes_on_after_a_break_and_can_be_imported() {
     );
     run(&cluster, "export undo --yes").await.ok();
     assert_eq!(run(&cluster, &export).await.json()["outcome"], "done_before");
-    cluster.shows_problem("exported").await;
+    cluster.wait_for_problem("exported").await;
     run(&cluster, "export undo --yes").await.ok();
     run(&cluster, "db create late").await.ok();
-    refusal(run(&cluster, &export).await, 1, "has keys of this cluster");
+    failure_report(run(&cluster, &export).await, 1, "has keys of this cluster");
 
     let again = run(&second, &format!("import milvus --etcd {}", new.endpoint())).await.json();
     for kind in ["databases", "collections", "segments", "users"] {

@@ -22,18 +22,18 @@ use tokio::net::TcpSocket;
 use tokio::process::Child;
 
 use crate::support::config::Settings;
-use crate::support::ctl::{self, PATIENCE};
+use crate::support::ctl::{self, COMMAND_TIMEOUT};
 use crate::support::etcd::{EtcdClient, RealEtcd};
-use crate::support::{Cluster, Ran};
+use crate::support::{Cluster, CmdOutput};
 
-const COUNTER: &str = "by-dev/meta/session/id";
+const SESSION_ID_KEY: &str = "by-dev/meta/session/id";
 
-/// Writes the recorded snapshot into a folder, and returns its path.
-fn snapshot_in(folder: &Path) -> String {
+/// Writes the recorded etcd snapshot into a directory, and returns its path.
+fn write_snapshot(dir: &Path) -> String {
     let packed: &[u8] = include_bytes!("../../takeover/etcd.snapshot.gz");
     let mut bytes = Vec::new();
     flate2::read::GzDecoder::new(packed).read_to_end(&mut bytes).unwrap();
-    let path = folder.join("etcd.db");
+    let path = dir.join("etcd.db");
     std::fs::write(&path, bytes).unwrap();
     path.display().to_string()
 }
@@ -47,13 +47,13 @@ async fn fill(etcd: &RealEtcd) {
         let value = row["text"].as_str().map_or_else(decoded, Vec::from);
         let key = row["key"].as_str().unwrap();
         if !key.contains("/session/") || !value.starts_with(b"{") {
-            client.put(key, on_kafka(key, value), 0).await.unwrap();
+            client.put(key, rewrite_for_kafka(key, value), 0).await.unwrap();
         }
     });
     futures::future::join_all(puts).await;
 }
 
-fn on_kafka(key: &str, value: Vec<u8>) -> Vec<u8> {
+fn rewrite_for_kafka(key: &str, value: Vec<u8>) -> Vec<u8> {
     let message_id = Some(MessageId { id: "1".into(), wal_name: WalName::Kafka.into() });
     match key.rsplit('/').next().unwrap() {
         "mqtype" => b"kafka".to_vec(),
@@ -62,7 +62,7 @@ fn on_kafka(key: &str, value: Vec<u8>) -> Vec<u8> {
     }
 }
 
-fn on(store: &Path) -> Settings {
+fn store_settings(store: &Path) -> Settings {
     vec![
         ("ROOST_OBJECT_STORAGE_KIND", "local".to_owned()),
         ("ROOST_OBJECT_STORAGE_ROOT_PATH", store.display().to_string()),
@@ -72,19 +72,19 @@ fn on(store: &Path) -> Settings {
 /// Returns an empty store, and a cluster that uses it.
 async fn start_on_store(size: u64, settings: Settings) -> (TempDir, Cluster) {
     let store = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start_with(size, [on(store.path()), settings].concat()).await;
+    let cluster = Cluster::start_with(size, [store_settings(store.path()), settings].concat()).await;
     (store, cluster)
 }
 
-/// Returns a cluster whose store has the files of the recorded one, without their contents.
+/// Returns a cluster whose object store has empty placeholders for the recorded cluster's files.
 async fn start_with_files(size: u64, settings: Settings) -> (TempDir, Cluster) {
     let (store, cluster) = start_on_store(size, settings).await;
-    let dry_run = format!("import milvus --dry-run --snapshot {}", snapshot_in(cluster.home()));
-    put_missing(store.path(), &refusal(run(&cluster, &dry_run).await, 1, "refused"));
+    let dry_run = format!("import milvus --dry-run --snapshot {}", write_snapshot(cluster.home()));
+    create_missing_files(store.path(), &failure_report(run(&cluster, &dry_run).await, 1, "refused"));
     (store, cluster)
 }
 
-fn put_missing(store: &Path, report: &Value) {
+fn create_missing_files(store: &Path, report: &Value) {
     for name in report["files"]["missing"].as_array().unwrap() {
         let file = store.join(name.as_str().unwrap());
         std::fs::create_dir_all(file.parent().unwrap()).unwrap();
@@ -92,7 +92,7 @@ fn put_missing(store: &Path, report: &Value) {
     }
 }
 
-/// Adds keys that move as they are, and make several batches and transactions.
+/// Adds enough keys to need several batches and transactions. These keys are migrated unchanged.
 async fn pad(etcd: &RealEtcd, mebibytes: u8) {
     let client = etcd.client();
     for number in 0..mebibytes * 2 {
@@ -108,38 +108,38 @@ async fn all_keys(client: &EtcdClient) -> BTreeMap<String, Vec<u8>> {
     rows.into_iter().map(|row| (String::from_utf8(row.key).unwrap(), row.value)).collect()
 }
 
-/// Starts roostctl with the words of a line.
-fn start(endpoints: &[String], line: &str) -> Child {
+/// Starts roostctl with the arguments in `line`.
+fn spawn_ctl(endpoints: &[String], line: &str) -> Child {
     let words: Vec<&str> = line.split(' ').chain(["-o", "json"]).collect();
     let mut command = ctl::command(endpoints, &words);
     command.env_remove("ROOSTCTL_ETCD_PASSWORD").stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
-async fn ended(child: Child) -> Ran {
-    Ran::new(tokio::time::timeout(PATIENCE, child.wait_with_output()).await.unwrap().unwrap())
+async fn wait_for_exit(child: Child) -> CmdOutput {
+    CmdOutput::new(tokio::time::timeout(COMMAND_TIMEOUT, child.wait_with_output()).await.unwrap().unwrap())
 }
 
-async fn run(cluster: &Cluster, line: &str) -> Ran {
-    ended(start(&cluster.endpoints(), line)).await
+async fn run(cluster: &Cluster, line: &str) -> CmdOutput {
+    wait_for_exit(spawn_ctl(&cluster.endpoints(), line)).await
 }
 
 /// Runs roostctl with an endpoint that refuses connections.
-async fn run_alone(line: &str) -> Ran {
+async fn run_offline(line: &str) -> CmdOutput {
     let reserved = TcpSocket::new_v4().unwrap();
     reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    ended(start(&[reserved.local_addr().unwrap().to_string()], line)).await
+    wait_for_exit(spawn_ctl(&[reserved.local_addr().unwrap().to_string()], line)).await
 }
 
 /// Returns the report of a command that was refused with this code and this text.
 #[track_caller]
-fn refusal(ran: Ran, code: i32, text: &str) -> Value {
-    assert!(ran.code == code && ran.stderr.contains(text), "{ran:?}");
-    let report: Value = serde_json::from_str(&ran.stdout).unwrap();
+fn failure_report(output: CmdOutput, code: i32, text: &str) -> Value {
+    assert!(output.code == code && output.stderr.contains(text), "{output:?}");
+    let report: Value = serde_json::from_str(&output.stdout).unwrap();
     assert_eq!(report["outcome"], "refused");
     report
 }
 
-/// Asserts that the cluster has the collections that clients of the recorded one saw.
+/// Asserts that the cluster has the same collections as the recorded Milvus cluster.
 async fn assert_recorded(cluster: &Cluster) {
     let expected: Value = serde_json::from_str(include_str!("../../takeover/expected.json")).unwrap();
     for database in ["default", "shop"] {

@@ -1,4 +1,4 @@
-//! An import whose nodes are all killed between its steps.
+//! Tests an import during which all nodes are killed between the steps.
 
 use prost::Message;
 use roost_core::pb::migration::migration_client::MigrationClient;
@@ -6,7 +6,7 @@ use roost_core::pb::migration::record::Subject;
 use roost_core::pb::migration::{
     AddBatchRequest, Batch, BeginImportRequest, Counters, FinishImportRequest, Key, Phase, Record,
 };
-use roost_core::state::migration::Digest;
+use roost_core::state::migration::BatchDigest;
 use roost_core::state::physical_ms;
 
 use super::*;
@@ -29,9 +29,9 @@ async fn an_import_outlasts_a_restart_of_all_nodes() {
         Subject::Counters(Counters { next_id: NEXT_ID, tso_bound_ms }),
         Subject::Key(Key { key: "woodpecker/version".into(), value: "1".into() }),
     ];
-    let batches = subjects.map(|one| Batch { records: vec![Record { subject: Some(one) }] }.encode_to_vec());
-    let digest = batches.iter().fold(Digest::default(), |digest, batch| digest.with(batch)).to_vec();
-    let address = cluster.at(1).internal;
+    let batches = subjects.map(|subject| Batch { records: vec![Record { subject: Some(subject) }] }.encode_to_vec());
+    let digest = batches.iter().fold(BatchDigest::default(), |digest, batch| digest.chain(batch)).to_vec();
+    let address = cluster.addrs(1).internal;
     let operator = || MigrationClient::new(channel(&address));
 
     let root_path = "by-dev".to_owned();
@@ -45,8 +45,8 @@ async fn an_import_outlasts_a_restart_of_all_nodes() {
         for id in cluster.ids() {
             let client = cluster.client(id);
             let is_closed = async || {
-                let refusal = client.names().await.expect_err("an open import is served");
-                format!("{refusal:?}").contains(&progress).then_some(())
+                let error = client.names().await.expect_err("an open import is served");
+                format!("{error:?}").contains(&progress).then_some(())
             };
             soon("the node names the import", is_closed).await;
         }

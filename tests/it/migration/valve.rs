@@ -1,4 +1,4 @@
-//! A TCP forwarder that passes only a number of bytes to the server, so that a command stops in the middle.
+//! A TCP forwarder that passes only a limited number of bytes to the server, to stall a command midway.
 
 use std::io;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub struct Valve {
 }
 
 impl Valve {
-    pub async fn to(server: String, bytes: usize) -> Self {
+    pub async fn start(server: String, bytes: usize) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let bytes = Arc::new(Semaphore::new(bytes));
@@ -27,7 +27,7 @@ impl Valve {
     }
 
     /// Waits until the allowed bytes have passed.
-    pub async fn closed(&self) {
+    pub async fn wait_closed(&self) {
         soon("the valve closes", async || (self.bytes.available_permits() == 0).then_some(())).await;
     }
 
@@ -44,11 +44,11 @@ async fn serve(listener: TcpListener, server: String, bytes: Arc<Semaphore>) {
 }
 
 async fn relay(mut caller: TcpStream, server: String, bytes: Arc<Semaphore>) -> io::Result<()> {
-    let mut called = TcpStream::connect(server).await?;
+    let mut upstream = TcpStream::connect(server).await?;
     caller.set_nodelay(true)?;
-    called.set_nodelay(true)?;
+    upstream.set_nodelay(true)?;
     let (mut from_caller, mut to_caller) = caller.split();
-    let (mut from_server, mut to_server) = called.split();
+    let (mut from_server, mut to_server) = upstream.split();
     let requests = async {
         let mut buffer = vec![0; 1 << 16];
         while let read @ 1.. = from_caller.read(&mut buffer).await? {

@@ -10,7 +10,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub async fn visit(endpoints: Vec<String>, secret: Option<&str>, address: String) -> Result<(i64, u64), Error> {
     let coordinators = Coordinators::new(endpoints.clone(), secret);
     let registration = Registration { role: Role::DataNode, address, ..Registration::default() };
-    // A task keeps the session alive, also through a change of the leader.
+    // A background task keeps the session alive, even across leader changes.
     let session = WorkerSession::start(&coordinators, registration);
     let membership = session.live(TIMEOUT).await?;
 

@@ -1,4 +1,4 @@
-//! What Roost promises to Rust programs: the paths in `paths`, and the example in the rustdoc of `roost::client`.
+//! Tests Roost's stable Rust API: the paths in `paths`, and the example in the rustdoc of `roost::client`.
 
 mod client_example;
 mod paths;
@@ -11,7 +11,7 @@ use crate::manual::page::root;
 use crate::support::Cluster;
 
 /// Returns the paths in the table that follows the header `| Module | Promised items |`.
-fn listed(file: &str) -> BTreeSet<String> {
+fn documented_paths(file: &str) -> BTreeSet<String> {
     let text = fs::read_to_string(root().join(file)).unwrap();
     let lines = text.lines().map(|line| line.trim_start_matches("//! "));
     let rows = lines.skip_while(|line| *line != "| Module | Promised items |").take_while(|line| line.starts_with('|'));
@@ -32,8 +32,8 @@ fn manual_and_rustdoc_promise_the_paths_that_are_compiled() {
         let items = items.trim_matches(['{', '}', ';']).split(", ");
         compiled.extend(items.map(|item| format!("{module}::{item}")));
     }
-    assert_eq!(listed("docs/reference/rust.md"), compiled);
-    assert_eq!(listed("src/roostd/lib.rs"), compiled);
+    assert_eq!(documented_paths("docs/reference/rust.md"), compiled);
+    assert_eq!(documented_paths("src/roostd/lib.rs"), compiled);
 }
 
 #[tokio::test(flavor = "multi_thread")]

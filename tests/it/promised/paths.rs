@@ -1,4 +1,4 @@
-//! The Rust paths that every version keeps. This file does not compile if one of them is gone.
+//! The Rust paths of the stable API. This file fails to compile if one of them is removed.
 #![allow(unused_imports, reason = "naming a path is the check")]
 
 use roost::client::data::data_client::DataClient;

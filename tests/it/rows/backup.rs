@@ -1,4 +1,4 @@
-//! A backup outlasts compactions and garbage collection.
+//! Tests that a backup's files survive compaction and garbage collection.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,18 +7,18 @@ use std::process::Command;
 
 use roost::pb::sim::Power;
 
-use super::RECOVERY;
+use super::TIMEOUT;
 use super::leader::ask;
-use super::life::{Life, NAME};
+use super::life::{NAME, TestEnv};
 use super::slow_logs::new_field;
 use super::upgrade::{DATA, STREAMING};
-use crate::backup::{offline, settings};
+use crate::backup::{run_offline, settings};
 use crate::support::{Cluster, eventually};
 
-impl Life {
-    /// Compacts until no record names one of these files, and returns the files of the results.
-    async fn replace(&mut self, files: &BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
-        eventually("the segments are replaced", RECOVERY, async || {
+impl TestEnv {
+    /// Compacts until no metadata references any of these files, and returns the files of the resulting segments.
+    async fn compact_away(&mut self, files: &BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
+        eventually("the segments are replaced", TIMEOUT, async || {
             let named = self.records().await.files;
             if !named.is_disjoint(files) {
                 self.cluster.ctl(&["compaction", "run", NAME]).await;
@@ -30,29 +30,29 @@ impl Life {
     }
 
     async fn collect_until_gone(&mut self, files: &BTreeSet<PathBuf>) {
-        eventually("garbage is collected", RECOVERY, async || {
+        eventually("garbage is collected", TIMEOUT, async || {
             self.cluster.ctl(&["gc", "run", "--wait"]).await;
             files.iter().all(|file| !file.exists()).then_some(())
         })
         .await;
     }
 
-    /// Without a name, restores the newest. Leaves Milvus' nodes crashed.
+    /// Restores the named backup, or the newest if `name` is empty. Leaves the Milvus nodes crashed.
     pub(super) async fn restore_backup(&mut self, name: &[&str]) {
         self.power_all(Power::Crashed).await;
         self.cluster.kill_all();
         for id in 1..=3 {
-            offline(&mut self.cluster, id, &[&["backup", "restore"], name].concat()).await.json();
+            run_offline(&mut self.cluster, id, &[&["backup", "restore"], name].concat()).await.json();
         }
         self.cluster.start_all();
         self.cluster.ready().await;
     }
 
     /// Gives the collection new channels, as the manual advises after a restore.
-    async fn mend(&mut self) {
+    async fn renew_channels(&mut self) {
         for verb in ["drop", "undrop"] {
             self.ctl(&format!("--timeout 60 collection {verb} {NAME}")).await;
-            self.cluster.broadcasts_finished().await;
+            self.cluster.wait_for_broadcasts().await;
         }
     }
 
@@ -65,142 +65,142 @@ impl Life {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_keeps_its_files_until_it_is_removed() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut settings = settings(folder.path(), 2);
+    let dir = tempfile::tempdir().unwrap();
+    let mut settings = settings(dir.path(), 2);
     settings.push(("ROOST_OBJECT_STORAGE_GC_DROP_TOLERANCE_MS", "0".to_owned()));
     settings.push(("ROOST_OBJECT_STORAGE_GC_MISSING_TOLERANCE_MS", "0".to_owned()));
-    // The marker of the original must be stale before the restored cluster may delete files.
+    // The original cluster's marker must be stale before the restored cluster may delete files.
     settings.push(("ROOST_OBJECT_STORAGE_GC_HEARTBEAT_MS", "100".to_owned()));
     settings.push(("ROOST_OBJECT_STORAGE_GC_HEARTBEAT_MS", "250".to_owned()));
-    let mut life = Life::begin_with(settings, 2).await;
-    life.index().await;
-    life.insert(0..3000, 0).await;
-    life.flush().await;
-    life.indexed(3000).await;
-    let first = life.ctl("backup now").await["name"].as_str().unwrap().to_owned();
-    let of_first = life.check_files("at the backup").await;
-    assert!(of_first.iter().any(|file| file.starts_with(life.store.path().join("index_files"))), "{of_first:?}");
+    let mut env = TestEnv::start_with(settings, 2).await;
+    env.create_index().await;
+    env.insert(0..3000, 0).await;
+    env.flush().await;
+    env.wait_indexed(3000).await;
+    let first = env.ctl("backup now").await["name"].as_str().unwrap().to_owned();
+    let first_files = env.check_files("at the backup").await;
+    assert!(first_files.iter().any(|file| file.starts_with(env.store.path().join("index_files"))), "{first_files:?}");
 
-    // No backup names the results of the first compaction.
-    let passing = life.replace(&of_first).await;
-    life.replace(&passing).await;
-    life.indexed(3000).await;
-    life.collect_until_gone(&passing).await;
-    let verified = life.ctl("backup verify").await;
-    assert!(verified["files"].as_u64() >= Some(of_first.len() as u64), "{verified}");
-    let second = life.ctl("backup now").await["name"].as_str().unwrap().to_owned();
+    // No backup references the results of the first compaction.
+    let intermediate = env.compact_away(&first_files).await;
+    env.compact_away(&intermediate).await;
+    env.wait_indexed(3000).await;
+    env.collect_until_gone(&intermediate).await;
+    let verified = env.ctl("backup verify").await;
+    assert!(verified["files"].as_u64() >= Some(first_files.len() as u64), "{verified}");
+    let second = env.ctl("backup now").await["name"].as_str().unwrap().to_owned();
 
-    life.restore_backup(&[&first]).await;
-    life.power_all(Power::Running).await;
-    life.load().await;
-    assert_eq!(life.check("restored").await.len(), 3000);
+    env.restore_backup(&[&first]).await;
+    env.power_all(Power::Running).await;
+    env.load().await;
+    assert_eq!(env.check_rows("restored").await.len(), 3000);
 
-    // The restored cluster keeps the files of its own backup, and of the later one that it has no records for.
-    life.release().await;
-    let passing = life.replace(&of_first).await;
-    life.replace(&passing).await;
-    eventually("the old cluster's marker is stale", RECOVERY, async || {
-        life.cluster.ctl(&["gc", "run", "--dry-run", "--wait"]).await;
-        (life.cluster.ctl(&["--yes", "gc", "release", "--adopt"]).await.code == 0).then_some(())
+    // The restored cluster keeps the files of its own backup, and those of the later backup that it knows nothing of.
+    env.release().await;
+    let intermediate = env.compact_away(&first_files).await;
+    env.compact_away(&intermediate).await;
+    eventually("the old cluster's marker is stale", TIMEOUT, async || {
+        env.cluster.ctl(&["gc", "run", "--dry-run", "--wait"]).await;
+        (env.cluster.ctl(&["--yes", "gc", "release", "--adopt"]).await.code == 0).then_some(())
     })
     .await;
-    life.collect_until_gone(&passing).await;
+    env.collect_until_gone(&intermediate).await;
     for name in [&first, &second] {
-        assert_eq!(life.ctl(&format!("backup verify {name}")).await["missing_files"], 0);
+        assert_eq!(env.ctl(&format!("backup verify {name}")).await["missing_files"], 0);
     }
 
-    let lost = of_first.first().unwrap();
+    let lost = first_files.first().unwrap();
     fs::remove_file(lost).unwrap();
-    let found = life.cluster.ctl(&["backup", "verify", &first]).await.code_is(1);
-    assert!(found.stdout.contains(lost.strip_prefix(life.store.path()).unwrap().to_str().unwrap()), "{found:?}");
+    let found = env.cluster.ctl(&["backup", "verify", &first]).await.assert_code(1);
+    assert!(found.stdout.contains(lost.strip_prefix(env.store.path()).unwrap().to_str().unwrap()), "{found:?}");
     for _ in 0..2 {
-        life.ctl("backup now").await;
+        env.ctl("backup now").await;
     }
-    life.collect_until_gone(&of_first).await;
-    assert_eq!(life.ctl("backup verify").await["missing_files"], 0);
+    env.collect_until_gone(&first_files).await;
+    assert_eq!(env.ctl("backup verify").await["missing_files"], 0);
 
-    // Only its name restores a backup that lacks files.
-    let newest = life.ctl("backup now").await["name"].as_str().unwrap().to_owned();
-    life.cluster.kill_all();
-    fs::remove_dir_all(life.store.path().join("insert_log")).unwrap();
-    offline(&mut life.cluster, 1, &["backup", "restore"]).await.refused(1, "files of the newest backup");
-    let named = offline(&mut life.cluster, 1, &["backup", "restore", &newest]).await.ok();
+    // A backup with missing files is restored only if it is named explicitly.
+    let newest = env.ctl("backup now").await["name"].as_str().unwrap().to_owned();
+    env.cluster.kill_all();
+    fs::remove_dir_all(env.store.path().join("insert_log")).unwrap();
+    run_offline(&mut env.cluster, 1, &["backup", "restore"]).await.fails_with(1, "files of the newest backup");
+    let named = run_offline(&mut env.cluster, 1, &["backup", "restore", &newest]).await.ok();
     assert!(named.stderr.contains("the object store lacks"), "{named:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_field_does_not_get_the_column_of_one_that_a_restore_has_undone() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut life = Life::begin_with(settings(folder.path(), 2), 2).await;
-    life.insert(0..10, 0).await;
-    life.ctl("backup now").await;
+    let dir = tempfile::tempdir().unwrap();
+    let mut env = TestEnv::start_with(settings(dir.path(), 2), 2).await;
+    env.insert(0..10, 0).await;
+    env.ctl("backup now").await;
     let undone = new_field("undone");
-    ask!(life, milvus.add_collection_field(undone));
-    life.insert(10..20, 0).await;
+    ask!(env, milvus.add_collection_field(undone));
+    env.insert(10..20, 0).await;
 
-    life.restore_backup(&[]).await;
+    env.restore_backup(&[]).await;
     for number in STREAMING {
-        life.sim.power(number, Power::Running).await.unwrap();
+        env.sim.power(number, Power::Running).await.unwrap();
     }
-    let early = life.client().milvus.add_collection_field(new_field("other")).await.unwrap().into_inner();
+    let early = env.client().milvus.add_collection_field(new_field("other")).await.unwrap().into_inner();
     assert!(early.reason.contains("may not be saved yet"), "{early:?}");
-    eventually("the replayed rows are flushed", RECOVERY, async || life.sim.flush(life.collection_id).await.ok()).await;
-    let refused = life.client().milvus.add_collection_field(new_field("other")).await.unwrap().into_inner();
-    assert!(refused.reason.contains("after the restored backup"), "{refused:?}");
+    eventually("the replayed rows are flushed", TIMEOUT, async || env.sim.flush(env.collection_id).await.ok()).await;
+    let status = env.client().milvus.add_collection_field(new_field("other")).await.unwrap().into_inner();
+    assert!(status.reason.contains("after the restored backup"), "{status:?}");
 
-    life.sim.power(DATA[0], Power::Running).await.unwrap();
+    env.sim.power(DATA[0], Power::Running).await.unwrap();
     let other = new_field("other");
-    ask!(life, milvus.add_collection_field(other));
+    ask!(env, milvus.add_collection_field(other));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_undrop_after_a_restore_takes_channels_that_the_logs_do_not_have() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut life = Life::begin_with(settings(folder.path(), 2), 2).await;
-    life.index().await;
-    life.insert(0..10, 0).await;
-    life.flush().await;
-    life.ctl("backup now").await;
+    let dir = tempfile::tempdir().unwrap();
+    let mut env = TestEnv::start_with(settings(dir.path(), 2), 2).await;
+    env.create_index().await;
+    env.insert(0..10, 0).await;
+    env.flush().await;
+    env.ctl("backup now").await;
     for verb in ["drop", "undrop", "drop"] {
-        life.ctl(&format!("collection {verb} {NAME}")).await;
-        life.cluster.broadcasts_finished().await;
+        env.ctl(&format!("collection {verb} {NAME}")).await;
+        env.cluster.wait_for_broadcasts().await;
     }
 
-    life.restore_backup(&[]).await;
-    life.power_all(Power::Running).await;
-    life.mend().await;
-    life.load().await;
-    life.insert(10..20, 0).await;
-    life.flush().await;
-    assert_eq!(life.check("undropped").await.len(), 20);
+    env.restore_backup(&[]).await;
+    env.power_all(Power::Running).await;
+    env.renew_channels().await;
+    env.load().await;
+    env.insert(10..20, 0).await;
+    env.flush().await;
+    assert_eq!(env.check_rows("undropped").await.len(), 20);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_undoes_the_drop_of_a_partition_and_a_new_field() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut life = Life::begin_with(settings(folder.path(), 2), 2).await;
-    life.index().await;
-    let partition = life.partition("old").await;
-    life.insert(0..100, partition).await;
-    life.insert(100..110, 0).await;
-    life.flush().await;
-    life.ctl("backup now").await;
-    life.drop_partition("old").await;
+    let dir = tempfile::tempdir().unwrap();
+    let mut env = TestEnv::start_with(settings(dir.path(), 2), 2).await;
+    env.create_index().await;
+    let partition = env.ensure_partition("old").await;
+    env.insert(0..100, partition).await;
+    env.insert(100..110, 0).await;
+    env.flush().await;
+    env.ctl("backup now").await;
+    env.drop_partition("old").await;
     let undone = new_field("undone");
-    ask!(life, milvus.add_collection_field(undone));
+    ask!(env, milvus.add_collection_field(undone));
 
-    life.restore_backup(&[]).await;
-    life.power_all(Power::Running).await;
-    life.load().await;
-    let is_named = async || life.cluster.ctl(&["problems"]).await.stdout.contains("take no writes").then_some(());
-    eventually("the drop is replayed", RECOVERY, is_named).await;
-    assert_eq!(life.check("restored").await.len(), 110);
-    life.cluster.ctl(&["collection", "alter", NAME, "--set", "a=b"]).await.refused(1, "drop and undrop it");
+    env.restore_backup(&[]).await;
+    env.power_all(Power::Running).await;
+    env.load().await;
+    let is_referenced = async || env.cluster.ctl(&["problems"]).await.stdout.contains("take no writes").then_some(());
+    eventually("the drop is replayed", TIMEOUT, is_referenced).await;
+    assert_eq!(env.check_rows("restored").await.len(), 110);
+    env.cluster.ctl(&["collection", "alter", NAME, "--set", "a=b"]).await.fails_with(1, "drop and undrop it");
 
-    life.mend().await;
-    life.load().await;
-    life.insert(110..120, partition).await;
-    assert_eq!(life.check("mended").await.len(), 120);
+    env.renew_channels().await;
+    env.load().await;
+    env.insert(110..120, partition).await;
+    assert_eq!(env.check_rows("mended").await.len(), 120);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -208,10 +208,10 @@ async fn a_cluster_on_earlier_disks_deletes_neither_files_nor_later_backups() {
     tokio::join!(run_on_earlier_disks(false), run_on_earlier_disks(true));
 }
 
-/// Without its marker in the store, the cluster has only that at the backups' URL to go by.
+/// Without a marker in the object store, the cluster can rely only on the marker at the backup URL.
 async fn run_on_earlier_disks(has_own_bucket: bool) {
-    let (folder, store) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let mut settings = settings(folder.path(), 2);
+    let (dir, store) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let mut settings = settings(dir.path(), 2);
     settings.push(("ROOST_OBJECT_STORAGE_KIND", "local".to_owned()));
     settings.push(("ROOST_OBJECT_STORAGE_ROOT_PATH", store.path().display().to_string()));
     settings.push(("ROOST_OBJECT_STORAGE_GC_HEARTBEAT_MS", "100".to_owned()));
@@ -234,9 +234,9 @@ async fn run_on_earlier_disks(has_own_bucket: bool) {
         fs::remove_dir_all(store.path().join("roost_clusters")).unwrap();
     }
     cluster.node(1).start();
-    cluster.shows_problem("gc_held").await;
+    cluster.wait_for_problem("gc_held").await;
     cluster.ctl(&["backup", "now"]).await.ok();
-    assert!(folder.path().join(format!("{later}.json")).exists());
+    assert!(dir.path().join(format!("{later}.json")).exists());
     cluster.stop(1).await;
-    offline(&mut cluster, 1, &["backup", "restore"]).await.refused(1, "name the one you mean");
+    run_offline(&mut cluster, 1, &["backup", "restore"]).await.fails_with(1, "name the one you mean");
 }

@@ -1,4 +1,4 @@
-//! A proxy with warm caches: the test uses an object, takes it away, and uses it again.
+//! Tests proxy cache invalidation: each case uses an object, drops or releases it, and uses it again.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use tonic::client::Grpc;
 use tonic_prost::ProstCodec;
 
 use super::leader::ask;
-use super::life::{Life, NAME};
+use super::life::{NAME, TestEnv};
 use super::operator::SESSION_S;
 use crate::support::client::{channel, new_collection};
 use crate::support::config::Settings;
@@ -22,12 +22,12 @@ const NOT_FOUND: i32 = 100;
 const NOT_LOADED: i32 = 101;
 const PARTITION_NOT_LOADED: i32 = 201;
 const INVALID: i32 = 1100;
-/// A proxy with stale shard leaders tries them for longer than this.
-const AT_ONCE: Duration = Duration::from_secs(10);
+/// A proxy with stale shard leaders would keep retrying for longer than this.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The fields of Milvus' QueryRequest that a count needs. Roost forwards it unread, and so does not declare them.
 #[derive(Clone, PartialEq, Message)]
-struct Count {
+struct CountRequest {
     #[prost(string, tag = "3")]
     collection_name: String,
     #[prost(string, repeated, tag = "5")]
@@ -37,78 +37,79 @@ struct Count {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Counted {
+struct CountResponse {
     #[prost(message, optional, tag = "1")]
     status: Option<Status>,
 }
 
-/// Returns the code of a count at the proxy, which must come at once.
+/// Sends a count query to the proxy and returns its status code. The proxy must respond promptly.
 async fn count(proxy: &str, collection: &str, partitions: &[&str]) -> i32 {
-    let request = Count {
+    let request = CountRequest {
         collection_name: collection.into(),
         output_fields: vec!["count(*)".into()],
         partition_names: partitions.iter().map(ToString::to_string).collect(),
     };
     let mut client = Grpc::new(channel(proxy));
     client.ready().await.unwrap();
-    let began = Instant::now();
+    let started = Instant::now();
     let path = "/milvus.proto.milvus.MilvusService/Query".parse().unwrap();
-    let answer: Counted = client.unary(Request::new(request), path, ProstCodec::default()).await.unwrap().into_inner();
-    let status = answer.status.unwrap();
-    assert!(began.elapsed() < AT_ONCE, "{status:?}");
+    let response: CountResponse =
+        client.unary(Request::new(request), path, ProstCodec::default()).await.unwrap().into_inner();
+    let status = response.status.unwrap();
+    assert!(started.elapsed() < REPLY_TIMEOUT, "{status:?}");
     status.code
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proxy_forgets_what_is_taken_away_before_that_is_answered() {
-    let mut life = Life::begin_with_flags(Settings::new(), SESSION_S, None, &["--proxies=1".to_owned()]).await;
+    let mut env = TestEnv::start_with_flags(Settings::new(), SESSION_S, None, &["--proxies=1".to_owned()]).await;
     let proxy = &soon("the proxy is registered", async || {
-        let nodes = life.sim.nodes().await.ok()?;
+        let nodes = env.sim.nodes().await.ok()?;
         nodes.into_iter().find(|node| node.role == "proxy" && node.server_id != 0).map(|node| node.address)
     })
     .await;
-    life.index().await;
-    life.load().await;
+    env.create_index().await;
+    env.load().await;
     assert_eq!(count(proxy, NAME, &[]).await, 0);
-    life.release().await;
+    env.release().await;
     assert_eq!(count(proxy, NAME, &[]).await, NOT_LOADED);
-    life.load().await;
+    env.load().await;
     assert_eq!(count(proxy, NAME, &["part"]).await, INVALID);
 
-    life.partition("part").await;
+    env.ensure_partition("part").await;
     assert_eq!(count(proxy, NAME, &["part"]).await, 0);
     let release = |partition: &str| ReleasePartitionsRequest {
         collection_name: NAME.into(),
         partition_names: vec![partition.into()],
         ..Default::default()
     };
-    ask!(life, milvus.release_partitions(release("part")));
+    ask!(env, milvus.release_partitions(release("part")));
     assert_eq!(count(proxy, NAME, &["part"]).await, PARTITION_NOT_LOADED);
-    life.drop_partition("part").await;
+    env.drop_partition("part").await;
     assert_eq!(count(proxy, NAME, &["part"]).await, INVALID);
 
     let alias = CreateAliasRequest { alias: "alias".into(), collection_name: NAME.into(), ..Default::default() };
-    ask!(life, milvus.create_alias(alias));
+    ask!(env, milvus.create_alias(alias));
     assert_eq!(count(proxy, "alias", &[]).await, 0);
-    ask!(life, milvus.create_collection(new_collection("other").into_inner()));
+    ask!(env, milvus.create_collection(new_collection("other").into_inner()));
     let alias = AlterAliasRequest { alias: "alias".into(), collection_name: "other".into(), ..Default::default() };
-    ask!(life, milvus.alter_alias(alias));
+    ask!(env, milvus.alter_alias(alias));
     assert_eq!(count(proxy, "alias", &[]).await, NOT_LOADED);
-    ask!(life, milvus.drop_alias(DropAliasRequest { alias: "alias".into(), ..Default::default() }));
+    ask!(env, milvus.drop_alias(DropAliasRequest { alias: "alias".into(), ..Default::default() }));
     assert_eq!(count(proxy, "alias", &[]).await, NOT_FOUND);
 
     assert_eq!(count(proxy, NAME, &[]).await, 0);
-    ask!(life, milvus.release_partitions(release("_default")));
+    ask!(env, milvus.release_partitions(release("_default")));
     assert_eq!(count(proxy, NAME, &[]).await, NOT_LOADED, "the last partition releases the collection");
-    life.load().await;
+    env.load().await;
     assert_eq!(count(proxy, NAME, &[]).await, 0);
     let rename = RenameCollectionRequest { old_name: NAME.into(), new_name: "new".into(), ..Default::default() };
-    ask!(life, milvus.rename_collection(rename));
+    ask!(env, milvus.rename_collection(rename));
     assert_eq!(count(proxy, NAME, &[]).await, NOT_FOUND);
     assert_eq!(count(proxy, "new", &[]).await, 0);
-    life.client().remove("new").await.unwrap();
+    env.client().remove("new").await.unwrap();
     assert_eq!(count(proxy, "new", &[]).await, NOT_FOUND);
-    ask!(life, milvus.create_collection(new_collection("new").into_inner()));
+    ask!(env, milvus.create_collection(new_collection("new").into_inner()));
     assert_eq!(count(proxy, "new", &[]).await, NOT_LOADED);
-    life.end().await;
+    env.finish().await;
 }

@@ -1,4 +1,4 @@
-//! Compares the files in the object store with those that Roost's records name.
+//! Compares the files in the object store with those that Roost's metadata references.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,11 +9,11 @@ use roost::pb::common::SegmentState;
 use roost::pb::data::{GetSegmentInfoRequest, SegmentInfo};
 use roost::pb::index::GetIndexInfoRequest;
 
-use super::leader::{Answer, Leader};
-use super::life::Life;
-use crate::support::client::{Refusal, answered};
+use super::leader::{HasStatus, Leader};
+use super::life::TestEnv;
+use crate::support::client::{ClientError, with_timeout};
 
-/// The segments that are not dropped, and the files of them and their indexes.
+/// The live segments, with their binlogs and index files.
 #[derive(Default)]
 pub struct Records {
     pub segments: Vec<SegmentInfo>,
@@ -22,18 +22,18 @@ pub struct Records {
 
 impl Records {
     /// Fails if garbage collection removes a record between the calls.
-    async fn read(mut leader: Leader, root: &Path, collection_id: i64) -> Result<Self, Refusal> {
-        let page = answered(leader.operator.list_segments(Filter { limit: 1000, ..Filter::default() })).await?;
+    async fn read(mut leader: Leader, root: &Path, collection_id: i64) -> Result<Self, ClientError> {
+        let page = with_timeout(leader.operator.list_segments(Filter { limit: 1000, ..Filter::default() })).await?;
         assert_eq!(page.next, "", "one page has all segments");
         let ids: Vec<i64> = page.segments.iter().filter(|row| row.state != "dropped").map(|row| row.id).collect();
         if ids.is_empty() {
             return Ok(Records::default());
         }
         let request = GetSegmentInfoRequest { base: None, segment_i_ds: ids.clone(), include_un_healthy: false };
-        let segments = answered(leader.datacoord.get_segment_info(request)).await?.successful()?.infos;
-        let mut files: BTreeSet<PathBuf> = segments.iter().flat_map(logs).map(|name| root.join(name)).collect();
+        let segments = with_timeout(leader.datacoord.get_segment_info(request)).await?.into_result()?.infos;
+        let mut files: BTreeSet<PathBuf> = segments.iter().flat_map(binlog_paths).map(|name| root.join(name)).collect();
         let request = GetIndexInfoRequest { collection_id, segment_i_ds: ids, index_name: String::new() };
-        let indexed = answered(leader.datacoord.get_index_infos(request)).await?.successful()?.segment_info;
+        let indexed = with_timeout(leader.datacoord.get_index_infos(request)).await?.into_result()?.segment_info;
         let indexes = indexed.into_values().flat_map(|segment| segment.index_infos);
         files.extend(indexes.flat_map(|index| index.index_file_paths).map(PathBuf::from));
         Ok(Records { segments, files })
@@ -44,58 +44,58 @@ impl Records {
     }
 }
 
-fn place(segment: &SegmentInfo) -> String {
+fn segment_dir(segment: &SegmentInfo) -> String {
     format!("{}/{}/{}", segment.collection_id, segment.partition_id, segment.id)
 }
 
-/// Returns the names of a segment's logs below the root path.
-fn logs(segment: &SegmentInfo) -> Vec<String> {
-    let (place, mut names) = (place(segment), Vec::new());
-    for (folder, groups) in [("insert_log", &segment.binlogs), ("stats_log", &segment.statslogs)] {
+/// Returns the paths of a segment's binlogs, relative to the root path.
+fn binlog_paths(segment: &SegmentInfo) -> Vec<String> {
+    let (prefix, mut names) = (segment_dir(segment), Vec::new());
+    for (dir, groups) in [("insert_log", &segment.binlogs), ("stats_log", &segment.statslogs)] {
         for group in groups {
-            names.extend(group.binlogs.iter().map(|log| format!("{folder}/{place}/{}/{}", group.field_id, log.log_id)));
+            names.extend(group.binlogs.iter().map(|log| format!("{dir}/{prefix}/{}/{}", group.field_id, log.log_id)));
         }
     }
     let deletes = segment.deltalogs.iter().flat_map(|group| &group.binlogs);
-    names.extend(deletes.map(|log| format!("delta_log/{place}/{}", log.log_id)));
+    names.extend(deletes.map(|log| format!("delta_log/{prefix}/{}", log.log_id)));
     names
 }
 
-/// Returns all files in a folder and its subfolders, except the markers of clusters.
-pub fn files_in(folder: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+/// Returns all files under a directory, except cluster markers.
+pub fn files_in(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let paths = paths.filter(|path| !path.ends_with("roost_clusters"));
     paths.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }).collect()
 }
 
-impl Life {
+impl TestEnv {
     pub async fn records(&mut self) -> Records {
         let (root, collection_id) = (self.store.path(), self.collection_id);
         let read = async |leader| Records::read(leader, root, collection_id).await;
-        self.leader.insist(&mut self.cluster, "the records are read", read).await
+        self.leader.retry(&mut self.cluster, "the records are read", read).await
     }
 
     /// Asserts that every file of a live record exists, and returns these files.
     pub async fn check_files(&mut self, when: &str) -> BTreeSet<PathBuf> {
-        let named = self.records().await.files;
-        let mut missing: Vec<&PathBuf> = named.iter().filter(|file| !file.exists()).collect();
+        let referenced = self.records().await.files;
+        let mut missing: Vec<&PathBuf> = referenced.iter().filter(|file| !file.exists()).collect();
         if !missing.is_empty() {
             // A segment may have been replaced and collected since its record was read.
-            let still_named = self.records().await.files;
-            missing.retain(|file| still_named.contains(*file));
+            let still_referenced = self.records().await.files;
+            missing.retain(|file| still_referenced.contains(*file));
         }
         assert!(missing.is_empty(), "{when}: records name files that do not exist: {missing:?}");
-        named
+        referenced
     }
 
-    /// Returns the files that no live record needs. As in Milvus, insert logs that a lost worker wrote into the folder
-    /// of a segment stay as long as the segment.
+    /// Returns the files that no live record needs. As in Milvus, insert logs that a lost worker wrote into a segment's
+    /// directory are kept as long as the segment exists.
     pub async fn garbage(&mut self) -> Vec<PathBuf> {
         let mut files = files_in(self.store.path());
         let records = self.records().await;
         let inserts = self.store.path().join("insert_log");
-        let folders: Vec<PathBuf> = records.segments.iter().map(|segment| inserts.join(place(segment))).collect();
-        files.retain(|file| !records.files.contains(file) && !folders.iter().any(|folder| file.starts_with(folder)));
+        let dirs: Vec<PathBuf> = records.segments.iter().map(|segment| inserts.join(segment_dir(segment))).collect();
+        files.retain(|file| !records.files.contains(file) && !dirs.iter().any(|dir| file.starts_with(dir)));
         files
     }
 }

@@ -1,27 +1,27 @@
-//! Flushes by clients of Roost's own port, which write to the logs without a proxy.
+//! Tests flushes sent to Roost's client port, for which Roost writes to the WALs without a proxy.
 
 use roost::pb::common::SegmentState;
 use roost::pb::milvus::{FlushAllRequest, FlushRequest, GetFlushAllStateRequest, GetPersistentSegmentInfoRequest};
 use roost::pb::sim::Power;
 
-use super::RECOVERY;
+use super::TIMEOUT;
 use super::leader::ask;
-use super::life::{Life, NAME};
-use crate::support::client::{Refusal, accepted};
+use super::life::{NAME, TestEnv};
+use crate::support::client::{ClientError, check_status};
 use crate::support::config::Settings;
 use crate::support::{eventually, soon};
 
 /// Turns off the limit of one flush in ten seconds.
-pub fn unlimited() -> Settings {
+pub fn no_flush_limit() -> Settings {
     vec![("ROOST_QUOTA_FLUSH", "{enabled: false}".to_owned())]
 }
 
-impl Life {
-    /// Asks for a flush once, like pymilvus, which does not repeat the call.
-    pub async fn flush_as_client(&mut self) -> Result<(), Refusal> {
+impl TestEnv {
+    /// Requests a flush once without retrying, like pymilvus.
+    pub async fn flush_as_client(&mut self) -> Result<(), ClientError> {
         let request = FlushRequest { collection_names: vec![NAME.into()], ..FlushRequest::default() };
-        let answer = self.client().milvus.flush(request).await.map_err(Refusal::Grpc)?;
-        accepted(answer.into_inner().status)
+        let response = self.client().milvus.flush(request).await.map_err(ClientError::Grpc)?;
+        check_status(response.into_inner().status)
     }
 
     async fn flushed_rows(&mut self) -> i64 {
@@ -33,44 +33,44 @@ impl Life {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_flush_all_flushes_the_rows_before_it() {
-    let mut life = Life::begin().await;
+    let mut env = TestEnv::start().await;
     let mut before = 0;
     for round in 1..=3 {
-        life.insert(round * 10..round * 10 + 10, 0).await;
-        let flush_all_ts = ask!(life, milvus.flush_all(FlushAllRequest::default())).flush_all_ts;
+        env.insert(round * 10..round * 10 + 10, 0).await;
+        let flush_all_ts = ask!(env, milvus.flush_all(FlushAllRequest::default())).flush_all_ts;
         assert!(flush_all_ts > before, "round {round} got the answer of an earlier one");
         before = flush_all_ts;
         let request = GetFlushAllStateRequest { flush_all_ts, ..GetFlushAllStateRequest::default() };
-        eventually("all is flushed", RECOVERY, async || {
-            ask!(life, milvus.get_flush_all_state(request)).flushed.then_some(())
+        eventually("all is flushed", TIMEOUT, async || {
+            ask!(env, milvus.get_flush_all_state(request)).flushed.then_some(())
         })
         .await;
-        assert_eq!(life.flushed_rows().await, round * 10);
+        assert_eq!(env.flushed_rows().await, round * 10);
     }
-    life.end().await;
+    env.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flush_follows_its_channel_to_the_next_node() {
-    let mut settings = unlimited();
+    let mut settings = no_flush_limit();
     settings.push(("ROOST_STREAMING_BALANCER_MIN_INTERVAL_MS", "0".to_owned()));
-    let mut life = Life::begin_with(settings, 3).await;
-    let described = life.client().describe(NAME).await.unwrap();
+    let mut env = TestEnv::start_with(settings, 3).await;
+    let described = env.client().describe(NAME).await.unwrap();
     let pchannel = &described.physical_channel_names[0];
     for (round, fault) in (1..).zip([Power::Crashed, Power::Paused, Power::Stopped]) {
-        life.insert(round * 10..round * 10 + 10, 0).await;
+        env.insert(round * 10..round * 10 + 10, 0).await;
         let owner = soon("both streaming nodes have channels", async || {
-            let mut nodes = life.sim.nodes().await.ok()?;
+            let mut nodes = env.sim.nodes().await.ok()?;
             nodes.retain(|node| node.server_id != 0 && !node.channels.is_empty());
             let owner = nodes.iter().find(|node| node.channels.iter().any(|channel| channel.name == *pchannel))?;
             (nodes.len() == 2).then_some(owner.number)
         })
         .await;
-        life.sim.power(owner, fault).await.unwrap();
-        life.flush_as_client().await.unwrap_or_else(|refusal| panic!("the owner is {fault:?}: {refusal:?}"));
-        eventually("the rows are flushed", RECOVERY, async || (life.flushed_rows().await == round * 10).then_some(()))
+        env.sim.power(owner, fault).await.unwrap();
+        env.flush_as_client().await.unwrap_or_else(|error| panic!("the owner is {fault:?}: {error:?}"));
+        eventually("the rows are flushed", TIMEOUT, async || (env.flushed_rows().await == round * 10).then_some(()))
             .await;
-        life.sim.power(owner, Power::Running).await.unwrap();
+        env.sim.power(owner, Power::Running).await.unwrap();
     }
-    life.end().await;
+    env.finish().await;
 }

@@ -1,4 +1,4 @@
-//! Calls to the leader that are repeated until they succeed. On a busy machine an election can interrupt any call.
+//! Calls to the leader that are retried until they succeed. On a busy machine an election can interrupt any call.
 
 use std::time::{Duration, Instant};
 
@@ -10,13 +10,13 @@ use roost::pb::rootcoord::root_coord_client::RootCoordClient;
 use roost::pb::{common, data, index, milvus};
 use tonic::transport::Channel;
 
-use super::RECOVERY;
+use super::TIMEOUT;
 use crate::support::Cluster;
-use crate::support::client::{Refusal, accepted, channel};
+use crate::support::client::{ClientError, channel, check_status};
 
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Clients of the node that led when it was last looked for.
+/// gRPC clients connected to the last known leader.
 #[derive(Clone)]
 pub struct Leader {
     pub milvus: MilvusServiceClient<Channel>,
@@ -27,9 +27,9 @@ pub struct Leader {
 }
 
 impl Leader {
-    pub async fn of(cluster: &mut Cluster) -> Self {
+    pub async fn connect(cluster: &mut Cluster) -> Self {
         let id = cluster.leader().await;
-        let (client, internal) = (channel(&cluster.at(id).client), channel(&cluster.at(id).internal));
+        let (client, internal) = (channel(&cluster.addrs(id).client), channel(&cluster.addrs(id).internal));
         Leader {
             milvus: MilvusServiceClient::new(client),
             rootcoord: RootCoordClient::new(internal.clone()),
@@ -39,67 +39,67 @@ impl Leader {
         }
     }
 
-    /// Repeats calls until they succeed, and looks for the leader after each failure.
-    pub async fn insist<T>(
+    /// Retries `calls` until it succeeds, and rediscovers the leader after each failure.
+    pub async fn retry<T>(
         &mut self,
         cluster: &mut Cluster,
         what: &str,
-        calls: impl AsyncFn(Leader) -> Result<T, Refusal>,
+        calls: impl AsyncFn(Leader) -> Result<T, ClientError>,
     ) -> T {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
             match calls(self.clone()).await {
-                Ok(answer) => return answer,
-                Err(refusal) => assert!(began.elapsed() < RECOVERY, "{what}: {refusal:?}"),
+                Ok(response) => return response,
+                Err(error) => assert!(started.elapsed() < TIMEOUT, "{what}: {error:?}"),
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
-            *self = Leader::of(cluster).await;
+            tokio::time::sleep(RETRY_DELAY).await;
+            *self = Leader::connect(cluster).await;
         }
     }
 }
 
-/// `ask!(life, client.method(request))` returns the first successful answer. The call must be safe to repeat.
+/// `ask!(env, client.method(request))` returns the first successful response. The call must be safe to retry.
 macro_rules! ask {
-    // The operators' API reports errors by gRPC alone.
+    // The operator API reports errors only through the gRPC status.
     ($life:expr, operator.$method:ident($request:expr)) => {
         ask!($life, operator.$method($request), Ok)
     };
     ($life:expr, $client:ident.$method:ident($request:expr)) => {
-        ask!($life, $client.$method($request), $crate::rows::leader::Answer::successful)
+        ask!($life, $client.$method($request), $crate::rows::leader::HasStatus::into_result)
     };
     ($life:expr, $client:ident.$method:ident($request:expr), $check:path) => {{
         let request = &$request;
         let call = async |mut leader: $crate::rows::leader::Leader| {
-            let answer = $crate::support::client::answered(leader.$client.$method(Clone::clone(request))).await?;
+            let answer = $crate::support::client::with_timeout(leader.$client.$method(Clone::clone(request))).await?;
             $check(answer)
         };
-        $life.leader.insist(&mut $life.cluster, stringify!($method), call).await
+        $life.leader.retry(&mut $life.cluster, stringify!($method), call).await
     }};
 }
 pub(super) use ask;
 
-/// A reply with a status of Milvus.
-pub trait Answer: Sized {
-    fn successful(self) -> Result<Self, Refusal>;
+/// A response that carries a Milvus status.
+pub trait HasStatus: Sized {
+    fn into_result(self) -> Result<Self, ClientError>;
 }
 
-impl Answer for common::Status {
-    fn successful(self) -> Result<Self, Refusal> {
-        accepted(Some(self.clone())).map(|()| self)
+impl HasStatus for common::Status {
+    fn into_result(self) -> Result<Self, ClientError> {
+        check_status(Some(self.clone())).map(|()| self)
     }
 }
 
-macro_rules! answers {
+macro_rules! responses {
     ($($reply:ty),*) => {
-        $(impl Answer for $reply {
-            fn successful(self) -> Result<Self, Refusal> {
-                accepted(self.status.clone()).map(|()| self)
+        $(impl HasStatus for $reply {
+            fn into_result(self) -> Result<Self, ClientError> {
+                check_status(self.status.clone()).map(|()| self)
             }
         })*
     };
 }
-answers!(data::GcConfirmResponse, data::GetRecoveryInfoResponseV2, data::GetSegmentInfoResponse);
-answers!(milvus::GetCompactionStateResponse, milvus::GetLoadStateResponse, milvus::ManualCompactionResponse);
-answers!(milvus::FlushAllResponse, milvus::GetFlushAllStateResponse, milvus::GetPersistentSegmentInfoResponse);
-answers!(index::GetIndexInfoResponse, milvus::DescribeCollectionResponse, milvus::ShowPartitionsResponse);
-answers!(milvus::AlterCollectionSchemaResponse, milvus::DescribeIndexResponse, milvus::TruncateCollectionResponse);
+responses!(data::GcConfirmResponse, data::GetRecoveryInfoResponseV2, data::GetSegmentInfoResponse);
+responses!(milvus::GetCompactionStateResponse, milvus::GetLoadStateResponse, milvus::ManualCompactionResponse);
+responses!(milvus::FlushAllResponse, milvus::GetFlushAllStateResponse, milvus::GetPersistentSegmentInfoResponse);
+responses!(index::GetIndexInfoResponse, milvus::DescribeCollectionResponse, milvus::ShowPartitionsResponse);
+responses!(milvus::AlterCollectionSchemaResponse, milvus::DescribeIndexResponse, milvus::TruncateCollectionResponse);

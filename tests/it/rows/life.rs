@@ -1,4 +1,4 @@
-//! A cluster with simulated nodes and one collection, and the keys that its searches must return.
+//! The test environment: a cluster with simulated nodes and one collection, and the keys that searches must return.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -13,9 +13,9 @@ use roost::pb::schema::CollectionSchema;
 use roost::pb::sim::{Node, Power, WriteRequest};
 use tempfile::TempDir;
 
-use super::RECOVERY;
+use super::TIMEOUT;
 use super::leader::{Leader, ask};
-use crate::support::client::{answered, new_collection, new_index};
+use crate::support::client::{new_collection, new_index, with_timeout};
 use crate::support::config::{Settings, slow_elections};
 use crate::support::etcd::enabled;
 use crate::support::sim::Sim;
@@ -24,7 +24,7 @@ use crate::support::{Client, Cluster, eventually, program, soon};
 pub const NAME: &str = "rows";
 
 /// Three Roost nodes, two Milvus nodes of each kind, and one collection.
-pub struct Life {
+pub struct TestEnv {
     pub cluster: Cluster,
     pub sim: Sim,
     /// The object store of Roost and the simulated nodes.
@@ -38,22 +38,22 @@ pub struct Life {
     pub unknown: BTreeSet<i64>,
 }
 
-impl Life {
-    pub async fn begin() -> Self {
-        Self::begin_with(Settings::new(), 3).await
+impl TestEnv {
+    pub async fn start() -> Self {
+        Self::start_with(Settings::new(), 3).await
     }
 
-    pub async fn begin_with(settings: Settings, session_s: u32) -> Self {
-        Self::begin_in_bucket(settings, session_s, None).await
+    pub async fn start_with(settings: Settings, session_s: u32) -> Self {
+        Self::start_in_bucket(settings, session_s, None).await
     }
 
-    /// `nodes_root` is the nodes' root path in the bucket that the settings name. Without it, the store is local.
-    pub async fn begin_in_bucket(settings: Settings, session_s: u32, nodes_root: Option<&str>) -> Self {
-        Self::begin_with_flags(settings, session_s, nodes_root, &[]).await
+    /// `nodes_root` is the nodes' root path in the configured bucket. If it is `None`, the object store is local.
+    pub async fn start_in_bucket(settings: Settings, session_s: u32, nodes_root: Option<&str>) -> Self {
+        Self::start_with_flags(settings, session_s, nodes_root, &[]).await
     }
 
     /// The flags are for the simulated nodes.
-    pub async fn begin_with_flags(
+    pub async fn start_with_flags(
         mut settings: Settings,
         session_s: u32,
         nodes_root: Option<&str>,
@@ -72,7 +72,7 @@ impl Life {
         let mut arguments: Vec<String> =
             ["--nodes=2", "--query-nodes=2", "--data-nodes=2", "--register=etcd"].map(Into::into).into();
         arguments.extend(cluster.endpoints().iter().map(|endpoint| format!("--endpoint={endpoint}")));
-        arguments.extend(cluster.ids().iter().map(|id| format!("--etcd-endpoint={}", cluster.at(*id).client)));
+        arguments.extend(cluster.ids().iter().map(|id| format!("--etcd-endpoint={}", cluster.addrs(*id).client)));
         arguments.extend([
             format!("--store={root}"),
             format!("--store-root={nodes_root}"),
@@ -80,26 +80,26 @@ impl Life {
         ]);
         arguments.extend_from_slice(flags);
         let program = &program("roost-sim");
-        let sim = Sim::start(program, cluster.home(), &cluster.at(9).client, &arguments).unwrap();
+        let sim = Sim::start(program, cluster.home(), &cluster.addrs(9).client, &arguments).unwrap();
         soon("the streaming nodes have all channels", async || {
             let nodes = sim.nodes().await.ok()?;
             (nodes.iter().map(|node| node.channels.len()).sum::<usize>() == 16).then_some(())
         })
         .await;
-        let leader = Leader::of(&mut cluster).await;
+        let leader = Leader::connect(&mut cluster).await;
         let (schema, keys, unknown) = Default::default();
-        let mut life = Life { cluster, sim, store, leader, collection_id: 0, schema, keys, unknown };
+        let mut env = TestEnv { cluster, sim, store, leader, collection_id: 0, schema, keys, unknown };
         let mut request = new_collection(NAME).into_inner();
         request.shards_num = 2;
-        ask!(life, milvus.create_collection(request));
+        ask!(env, milvus.create_collection(request));
         let request = DescribeCollectionRequest { collection_name: NAME.into(), ..Default::default() };
-        let described = ask!(life, milvus.describe_collection(request));
-        Life { collection_id: described.collection_id, schema: described.schema.unwrap(), ..life }
+        let described = ask!(env, milvus.describe_collection(request));
+        TestEnv { collection_id: described.collection_id, schema: described.schema.unwrap(), ..env }
     }
 
     /// Returns a client of a running node.
     pub fn client(&mut self) -> Client {
-        let id = self.cluster.answering().into_iter().next_back().unwrap();
+        let id = self.cluster.live_nodes().into_iter().next_back().unwrap();
         self.cluster.client(id)
     }
 
@@ -124,7 +124,7 @@ impl Life {
     }
 
     /// Creates a partition unless it exists, and returns its id.
-    pub async fn partition(&mut self, name: &str) -> i64 {
+    pub async fn ensure_partition(&mut self, name: &str) -> i64 {
         let request =
             CreatePartitionRequest { collection_name: NAME.into(), partition_name: name.into(), ..Default::default() };
         ask!(self, milvus.create_partition(request));
@@ -148,18 +148,18 @@ impl Life {
         ask!(self, milvus.release_collection(request));
     }
 
-    pub async fn index(&mut self) {
+    pub async fn create_index(&mut self) {
         let request = new_index(NAME);
         ask!(self, milvus.create_index(request));
     }
 
     /// Waits until the index covers all flushed rows.
-    pub async fn indexed(&mut self, rows: i64) {
+    pub async fn wait_indexed(&mut self, rows: i64) {
         let client = self.client();
-        eventually("the index is built", RECOVERY, async || {
+        eventually("the index is built", TIMEOUT, async || {
             let request = DescribeIndexRequest { collection_name: NAME.into(), ..DescribeIndexRequest::default() };
-            let answer = answered(client.milvus.clone().describe_index(request)).await.ok()?;
-            let index = answer.index_descriptions.first()?;
+            let response = with_timeout(client.milvus.clone().describe_index(request)).await.ok()?;
+            let index = response.index_descriptions.first()?;
             assert_ne!(index.state(), IndexState::Failed, "{index:?}");
             (index.state() == IndexState::Finished && index.indexed_rows == rows).then_some(())
         })
@@ -169,44 +169,44 @@ impl Life {
     pub async fn load(&mut self) {
         let request = LoadCollectionRequest { collection_name: NAME.into(), ..LoadCollectionRequest::default() };
         ask!(self, milvus.load_collection(request));
-        self.loaded().await;
+        self.wait_loaded().await;
     }
 
-    pub async fn loaded(&mut self) {
+    pub async fn wait_loaded(&mut self) {
         let client = self.client();
-        eventually("the collection is loaded", RECOVERY, async || {
+        eventually("the collection is loaded", TIMEOUT, async || {
             let request = GetLoadStateRequest { collection_name: NAME.into(), ..GetLoadStateRequest::default() };
-            let answer = answered(client.milvus.clone().get_load_state(request)).await.ok()?;
-            (answer.state() == LoadState::Loaded).then_some(())
+            let response = with_timeout(client.milvus.clone().get_load_state(request)).await.ok()?;
+            (response.state() == LoadState::Loaded).then_some(())
         })
         .await;
     }
 
-    /// Searches until a search succeeds, and asserts that its answer is correct. Returns the keys that it found.
-    pub async fn check(&mut self, when: &str) -> BTreeSet<i64> {
-        let began = Instant::now();
+    /// Retries a search until it succeeds, and asserts that the result is correct. Returns the keys that it found.
+    pub async fn check_rows(&mut self, when: &str) -> BTreeSet<i64> {
+        let started = Instant::now();
         loop {
-            let refused = match self.sim.keys(self.collection_id).await {
+            let error = match self.sim.keys(self.collection_id).await {
                 Ok(found) => {
                     let twice: Vec<_> = found.windows(2).filter(|pair| pair[0] == pair[1]).take(5).collect();
                     let found: BTreeSet<i64> = found.iter().copied().collect();
                     let (lost, undead) = (self.keys.difference(&found), found.difference(&self.keys));
-                    let known = |key: &&i64| !self.unknown.contains(*key);
-                    let lost: Vec<_> = lost.filter(known).take(5).collect();
-                    let undead: Vec<_> = undead.filter(known).take(5).collect();
+                    let is_known = |key: &&i64| !self.unknown.contains(*key);
+                    let lost: Vec<_> = lost.filter(is_known).take(5).collect();
+                    let undead: Vec<_> = undead.filter(is_known).take(5).collect();
                     let nothing = twice.is_empty() && lost.is_empty() && undead.is_empty();
                     assert!(nothing, "{when}: twice {twice:?}, lost {lost:?}, deleted and found {undead:?}");
                     return found;
                 }
                 Err(status) => status,
             };
-            assert!(began.elapsed() < RECOVERY, "{when}: no search is answered: {refused}");
+            assert!(started.elapsed() < TIMEOUT, "{when}: no search is answered: {error}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
     /// Returns the number of a running node with this role. A streaming node must have channels.
-    pub async fn one(&self, role: &str) -> u32 {
+    pub async fn pick_node(&self, role: &str) -> u32 {
         let fits = |node: &&Node| {
             node.role == role
                 && node.power() == Power::Running
@@ -215,8 +215,8 @@ impl Life {
         soon("such a node runs", async || Some(self.sim.nodes().await.ok()?.iter().find(fits)?.number)).await
     }
 
-    pub async fn end(self) {
-        assert_eq!(self.sim.early_deaths().await.unwrap(), [""; 0]);
+    pub async fn finish(self) {
+        assert_eq!(self.sim.violations().await.unwrap(), [""; 0]);
         assert_eq!(self.sim.wals().await.unwrap().violations, [""; 0]);
     }
 }

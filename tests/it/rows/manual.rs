@@ -7,22 +7,22 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
-use super::RECOVERY;
-use super::life::{Life, NAME};
+use super::TIMEOUT;
+use super::life::{NAME, TestEnv};
 use super::operator::items;
 use crate::manual::page::{Page, words};
-use crate::support::ctl::PATIENCE;
+use crate::support::ctl::COMMAND_TIMEOUT;
 use crate::support::etcd::EtcdClient;
-use crate::support::{Ran, program};
+use crate::support::{CmdOutput, program};
 
-/// The page's ids of a compaction, an import and a broadcast. This cluster has none of them, and must say so.
-const ABSENT: [&str; 3] = ["462", "463", "449"];
+/// The compaction, import and broadcast ids used in the examples. They do not exist here, so an error is expected.
+const MISSING_IDS: [&str; 3] = ["462", "463", "449"];
 /// Examples with this host need an etcd. `etcd_copy` runs these commands.
 const OTHER_HOST: &str = "etcd-1";
 
-impl Life {
+impl TestEnv {
     /// Returns the names and ids of the examples, each with its counterpart in this cluster.
-    async fn counterparts(&mut self) -> Vec<(&'static str, String)> {
+    async fn substitutions(&mut self) -> Vec<(&'static str, String)> {
         let index = self.ctl(&format!("index list --collection {NAME}")).await["indexes"][0]["name"].clone();
         let segment = self.ctl(&format!("segment list --collection {NAME}")).await["segments"][0]["id"].clone();
         let revision = self.ctl(&format!("collection describe {NAME}")).await["revision"].clone();
@@ -47,27 +47,29 @@ impl Life {
         command
     }
 
-    /// Repeats the command until it succeeds, or fails with the absent id. The cluster may still act on earlier ones.
-    async fn runs(&self, line: &str, absent: Option<&str>) {
-        let began = Instant::now();
+    /// Retries until the command succeeds or reports `missing_id`, because earlier commands may still be in progress.
+    async fn run_example(&self, line: &str, missing_id: Option<&str>) {
+        let started = Instant::now();
         loop {
-            let ran = Ran::new(tokio::time::timeout(PATIENCE, self.shell(line).output()).await.unwrap().unwrap());
-            if absent.map_or(ran.code == 0, |id| ran.code == 1 && ran.stderr.contains(id)) {
+            let output = CmdOutput::new(
+                tokio::time::timeout(COMMAND_TIMEOUT, self.shell(line).output()).await.unwrap().unwrap(),
+            );
+            if missing_id.map_or(output.code == 0, |id| output.code == 1 && output.stderr.contains(id)) {
                 return;
             }
-            assert!(began.elapsed() < RECOVERY, "{line}: {ran:?}");
-            // The last attempt alone does not show what has used up the time.
-            eprintln!("repeating {line}: {ran:?}");
-            if ran.stdout.contains("syncs its log in") || ran.stdout.contains("[slow_disk]") {
+            assert!(started.elapsed() < TIMEOUT, "{line}: {output:?}");
+            // Print every attempt, because the last one alone would not explain a timeout.
+            eprintln!("repeating {line}: {output:?}");
+            if output.stdout.contains("syncs its log in") || output.stdout.contains("[slow_disk]") {
                 self.sync_more().await;
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 
-    /// Health judges the latest syncs, so quick ones shorten the wait after a slow one on the tests' shared disk.
+    /// The health check uses the latest fsyncs, so extra fast ones speed up recovery from a slow one on a shared disk.
     async fn sync_more(&self) {
-        let client = EtcdClient::new(&self.cluster.at(1).client);
+        let client = EtcdClient::new(&self.cluster.addrs(1).client);
         for _ in 0..100 {
             if client.put("sync", "", 0).await.is_err() {
                 return;
@@ -75,10 +77,10 @@ impl Life {
         }
     }
 
-    async fn prints_a_line(&self, line: &str) {
+    async fn assert_prints_line(&self, line: &str) {
         let mut child = self.shell(line).stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let first = tokio::time::timeout(PATIENCE, lines.next_line()).await;
+        let first = tokio::time::timeout(COMMAND_TIMEOUT, lines.next_line()).await;
         assert!(matches!(first, Ok(Ok(Some(_)))), "{line}: {first:?}");
     }
 }
@@ -87,11 +89,11 @@ impl Life {
 async fn the_examples_of_roostctl_work() {
     let backups = tempfile::tempdir().unwrap();
     let url = ("ROOST_BACKUP_URL", backups.path().display().to_string());
-    // The examples make the backups, so the lack of a schedule is no problem.
-    let mut life = Life::on_two_nodes_with(vec![url, ("ROOST_BACKUP_EXTERNAL", "true".to_owned())]).await;
-    std::fs::write(life.cluster.home().join("alice.txt"), "a long password\n").unwrap();
-    let counterparts = life.counterparts().await;
-    let here = |word: &str| counterparts.iter().find(|(example, _)| *example == word).map(|(_, real)| real.as_str());
+    // The examples take the backups themselves, so the missing schedule must not be reported as a problem.
+    let mut env = TestEnv::on_two_nodes_with(vec![url, ("ROOST_BACKUP_EXTERNAL", "true".to_owned())]).await;
+    std::fs::write(env.cluster.home().join("alice.txt"), "a long password\n").unwrap();
+    let substitutions = env.substitutions().await;
+    let here = |word: &str| substitutions.iter().find(|(example, _)| *example == word).map(|(_, real)| real.as_str());
     let examples = Page::read(Path::new("docs/reference/commands.md")).commands();
     let examples: Vec<_> = examples.iter().filter(|(whole, line)| *whole && !line.contains(OTHER_HOST)).collect();
     assert!(examples.len() > 60, "{examples:?}");
@@ -99,10 +101,10 @@ async fn the_examples_of_roostctl_work() {
         let line = example.split(' ').map(|word| here(word).unwrap_or(word)).collect::<Vec<_>>().join(" ");
         let has = |wanted: &str| words(example).iter().any(|word| word == wanted);
         if has("--follow") {
-            life.prints_a_line(&line).await;
+            env.assert_prints_line(&line).await;
         } else {
-            life.runs(&line, ABSENT.into_iter().find(|id| has(id))).await;
+            env.run_example(&line, MISSING_IDS.into_iter().find(|id| has(id))).await;
         }
     }
-    life.end().await;
+    env.finish().await;
 }

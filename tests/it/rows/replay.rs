@@ -1,36 +1,36 @@
-//! Streaming nodes replay WALs that have changes of the catalogue from after the restored backup.
+//! Tests streaming nodes that replay WALs with catalog changes newer than the restored backup.
 
 use roost::pb::milvus::CreatePartitionRequest;
 use roost::pb::sim::{Knobs, Power, WriteRequest};
 use tempfile::TempDir;
 
-use super::RECOVERY;
+use super::TIMEOUT;
 use super::leader::ask;
-use super::life::{Life, NAME};
+use super::life::{NAME, TestEnv};
 use crate::backup::settings;
 use crate::support::client::new_collection;
 use crate::support::{eventually, soon};
 
-impl Life {
-    /// Begins with ten flushed rows, and returns the folder of the backups too.
+impl TestEnv {
+    /// Starts with ten flushed rows. Also returns the backup directory.
     async fn with_backups() -> (Self, TempDir) {
-        let folder = tempfile::tempdir().unwrap();
-        let mut settings = settings(folder.path(), 2);
+        let dir = tempfile::tempdir().unwrap();
+        let mut settings = settings(dir.path(), 2);
         settings.push(("ROOST_OBJECT_STORAGE_GC_HEARTBEAT_MS", "250".to_owned()));
-        let mut life = Life::begin_with(settings, 2).await;
-        life.index().await;
-        life.insert(0..10, 0).await;
-        life.flush().await;
-        (life, folder)
+        let mut env = TestEnv::start_with(settings, 2).await;
+        env.create_index().await;
+        env.insert(0..10, 0).await;
+        env.flush().await;
+        (env, dir)
     }
 
-    async fn change(&mut self, verb: &str, collection: &str) {
+    async fn collection_ctl(&mut self, verb: &str, collection: &str) {
         let words = ["--yes", "collection", verb, collection];
-        eventually(verb, RECOVERY, async || (self.cluster.ctl(&words).await.code == 0).then_some(())).await;
-        self.cluster.broadcasts_finished().await;
+        eventually(verb, TIMEOUT, async || (self.cluster.ctl(&words).await.code == 0).then_some(())).await;
+        self.cluster.wait_for_broadcasts().await;
     }
 
-    /// Returns the id.
+    /// Creates a collection and returns its id.
     async fn create(&mut self, name: &str, shards: i32) -> i64 {
         let mut request = new_collection(name).into_inner();
         request.shards_num = shards;
@@ -38,73 +38,75 @@ impl Life {
         self.client().describe(name).await.unwrap().collection_id
     }
 
-    /// Whether any WAL accepts writes of the collection.
-    async fn wal_has(&self, collection_id: i64) -> bool {
+    /// Returns whether any WAL accepts writes to the collection.
+    async fn wal_accepts(&self, collection_id: i64) -> bool {
         self.sim.write(WriteRequest { collection_id, ..WriteRequest::default() }).await.is_ok()
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_undrop_avoids_the_vchannels_of_an_undone_one_and_a_release_drops_them() {
-    let (mut life, _backups) = Life::with_backups().await;
-    life.change("drop", NAME).await;
-    life.ctl("backup now").await;
-    life.change("undrop", NAME).await;
-    let later = life.create("later", 1).await;
+    let (mut env, _backups) = TestEnv::with_backups().await;
+    env.collection_ctl("drop", NAME).await;
+    env.ctl("backup now").await;
+    env.collection_ctl("undrop", NAME).await;
+    let later = env.create("later", 1).await;
 
-    life.restore_backup(&[]).await;
-    life.power_all(Power::Running).await;
-    life.change("undrop", NAME).await;
-    life.insert(10..20, 0).await;
-    life.flush().await;
-    life.load().await;
-    assert_eq!(life.check("undropped").await.len(), 20);
+    env.restore_backup(&[]).await;
+    env.power_all(Power::Running).await;
+    env.collection_ctl("undrop", NAME).await;
+    env.insert(10..20, 0).await;
+    env.flush().await;
+    env.load().await;
+    assert_eq!(env.check_rows("undropped").await.len(), 20);
 
-    assert!(life.wal_has(later).await, "a later backup may still be restored");
-    eventually("garbage collection is released", RECOVERY, async || {
-        life.cluster.ctl(&["gc", "run", "--dry-run", "--wait"]).await;
-        (life.cluster.ctl(&["--yes", "gc", "release", "--adopt"]).await.code == 0).then_some(())
+    assert!(env.wal_accepts(later).await, "a later backup may still be restored");
+    eventually("garbage collection is released", TIMEOUT, async || {
+        env.cluster.ctl(&["gc", "run", "--dry-run", "--wait"]).await;
+        (env.cluster.ctl(&["--yes", "gc", "release", "--adopt"]).await.code == 0).then_some(())
     })
     .await;
-    eventually("the later collection is dropped", RECOVERY, async || (!life.wal_has(later).await).then_some(())).await;
-    life.insert(20..30, 0).await;
-    life.flush().await;
-    assert_eq!(life.check("released").await.len(), 30);
+    eventually("the later collection is dropped", TIMEOUT, async || (!env.wal_accepts(later).await).then_some(()))
+        .await;
+    env.insert(20..30, 0).await;
+    env.flush().await;
+    assert_eq!(env.check_rows("released").await.len(), 30);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wals_open_and_are_saved_with_changes_that_the_backup_has_not_sent_or_does_not_know() {
-    let (mut life, _backups) = Life::with_backups().await;
-    // It shares every WAL.
-    let wide = life.create("wide", 16).await;
-    life.turn_logs(Knobs { mute: true, ..Knobs::default() }).await;
+    let (mut env, _backups) = TestEnv::with_backups().await;
+    // With 16 shards, this collection has a vchannel on every WAL.
+    let wide = env.create("wide", 16).await;
+    env.set_wal_knobs(Knobs { mute: true, ..Knobs::default() }).await;
     let creations = ["first", "second"].map(|name| {
-        let mut client = life.client();
+        let mut client = env.client();
         let request =
             CreatePartitionRequest { collection_name: NAME.into(), partition_name: name.into(), ..Default::default() };
         tokio::spawn(async move { client.milvus.create_partition(request).await })
     });
     soon("one creation waits for the other", async || {
-        let listed = life.ctl("broadcast list").await;
+        let listed = env.ctl("broadcast list").await;
         listed["broadcasts"].as_array()?.iter().any(|task| task["waits_for"].is_i64()).then_some(())
     })
     .await;
-    life.ctl("backup now").await;
-    life.turn_logs(Knobs::default()).await;
+    env.ctl("backup now").await;
+    env.set_wal_knobs(Knobs::default()).await;
     futures::future::join_all(creations).await;
-    life.cluster.broadcasts_finished().await;
+    env.cluster.wait_for_broadcasts().await;
     for (name, keys) in [("first", 10..20), ("second", 20..30)] {
-        let partition = life.partition_id(name).await;
-        life.insert(keys, partition).await;
+        let partition = env.partition_id(name).await;
+        env.insert(keys, partition).await;
     }
-    life.change("drop", "wide").await;
-    life.change("undrop", "wide").await;
+    env.collection_ctl("drop", "wide").await;
+    env.collection_ctl("undrop", "wide").await;
 
-    life.restore_backup(&[]).await;
-    life.power_all(Power::Running).await;
-    eventually("the replayed rows are flushed", RECOVERY, async || life.sim.flush(life.collection_id).await.ok()).await;
-    life.load().await;
-    assert_eq!(life.check("restored").await.len(), 30);
-    // The nodes would accept rows for its closed vchannels, and give them to those of the undone undrop.
-    eventually("its writes are refused", RECOVERY, async || (!life.wal_has(wide).await).then_some(())).await;
+    env.restore_backup(&[]).await;
+    env.power_all(Power::Running).await;
+    eventually("the replayed rows are flushed", TIMEOUT, async || env.sim.flush(env.collection_id).await.ok()).await;
+    env.load().await;
+    assert_eq!(env.check_rows("restored").await.len(), 30);
+    // Otherwise the nodes would accept rows for its closed vchannels, and route them to the vchannels of the undrop
+    // that the restore reverted.
+    eventually("its writes are refused", TIMEOUT, async || (!env.wal_accepts(wide).await).then_some(())).await;
 }

@@ -1,5 +1,5 @@
-//! Logs that are as slow as Woodpecker on S3, lose answers, or get a message twice. An acknowledged change can be used
-//! at once, and no row suffers.
+//! Tests WALs that are as slow as Woodpecker on S3, lose responses, or receive a message twice. An acknowledged change
+//! must be usable immediately, and no row may be affected.
 
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use serde_json::Value;
 use tonic::Request;
 
 use super::leader::ask;
-use super::life::{Life, NAME};
+use super::life::{NAME, TestEnv};
 use super::operator::items;
-use crate::support::client::{accepted, answered};
+use crate::support::client::{check_status, with_timeout};
 use crate::support::soon;
 
 /// Woodpecker's interval between syncs on an object store.
@@ -30,11 +30,11 @@ pub(super) fn new_field(name: &str) -> AddCollectionFieldRequest {
     AddCollectionFieldRequest { collection_name: NAME.into(), schema: field.encode_to_vec(), ..Default::default() }
 }
 
-fn truncation() -> TruncateCollectionRequest {
+fn truncate_request() -> TruncateCollectionRequest {
     TruncateCollectionRequest { collection_name: NAME.into(), ..Default::default() }
 }
 
-fn within_a_second<T>(message: T) -> Request<T> {
+fn with_deadline<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(Duration::from_secs(1));
     request
@@ -45,14 +45,14 @@ fn assert_unfinished(status: &common::Status) {
     assert!(status.code == 2 && !status.retriable && status.reason.contains("is committed"), "{status:?}");
 }
 
-impl Life {
-    pub(super) async fn turn_logs(&self, knobs: Knobs) {
+impl TestEnv {
+    pub(super) async fn set_wal_knobs(&self, knobs: Knobs) {
         for number in STREAMING_NODES {
-            self.sim.turn(number, knobs).await.unwrap();
+            self.sim.set_knobs(number, knobs).await.unwrap();
         }
     }
 
-    async fn power_logs(&self, power: Power) {
+    async fn set_wal_power(&self, power: Power) {
         for number in STREAMING_NODES {
             self.sim.power(number, power).await.unwrap();
         }
@@ -64,8 +64,8 @@ impl Life {
         items(&listed["broadcasts"]).iter().map(|broadcast| broadcast["type"].clone()).collect()
     }
 
-    /// By then, a call that waits for it is in its second round.
-    async fn until_a_broadcast_is_late(&self) {
+    /// Waits until a broadcast is reported as late. By then, a call that waits for it has begun its second wait.
+    async fn wait_for_late_broadcast(&self) {
         let is_late = |problem: &Value| problem["kind"] == "broadcast_late";
         soon("the broadcast is a problem", async || {
             let problems = self.cluster.ctl(&["-o", "json", "problems"]).await.stdout;
@@ -75,29 +75,29 @@ impl Life {
         .await;
     }
 
-    /// Writes rows, lets the logs get their latest broadcast again, and writes more.
-    async fn write_around_a_second_copy(&mut self, partition_id: i64, when: &str) {
+    /// Writes rows, appends the latest broadcast to the WALs again, and writes more rows.
+    async fn write_around_duplicate(&mut self, partition_id: i64, when: &str) {
         let first = self.keys.last().map_or(0, |last| last + 1000);
         self.insert(first..first + 20, partition_id).await;
-        self.sim.repeat(self.collection_id).await.unwrap();
+        self.sim.repeat_broadcast(self.collection_id).await.unwrap();
         self.insert(first + 20..first + 40, partition_id).await;
-        self.check(when).await;
+        self.check_rows(when).await;
         self.flush().await;
-        self.check(&format!("{when}, flushed")).await;
+        self.check_rows(&format!("{when}, flushed")).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_behind_many_aliases_are_in_the_logs_when_they_are_answered() {
-    let mut life = Life::begin().await;
-    life.insert(0..100, 0).await;
-    life.index().await;
-    life.load().await;
-    life.turn_logs(Knobs { slow_ms: SYNC_MS, ..Knobs::default() }).await;
+    let mut env = TestEnv::start().await;
+    env.insert(0..100, 0).await;
+    env.create_index().await;
+    env.load().await;
+    env.set_wal_knobs(Knobs { slow_ms: SYNC_MS, ..Knobs::default() }).await;
     for number in 0..200 {
         let alias = format!("alias_{number}");
         ask!(
-            life,
+            env,
             milvus.create_alias(CreateAliasRequest {
                 alias: alias.clone(),
                 collection_name: NAME.into(),
@@ -105,129 +105,129 @@ async fn changes_behind_many_aliases_are_in_the_logs_when_they_are_answered() {
             })
         );
     }
-    ask!(life, milvus.truncate_collection(truncation()));
-    life.keys.clear();
-    life.check("truncated").await;
-    life.insert(1000..1050, 0).await;
+    ask!(env, milvus.truncate_collection(truncate_request()));
+    env.keys.clear();
+    env.check_rows("truncated").await;
+    env.insert(1000..1050, 0).await;
 
-    let status = answered(life.client().milvus.add_collection_field(new_field("added"))).await;
-    accepted(status.ok()).unwrap();
-    // One by one, the aliases would take 40 s.
-    assert_eq!(life.pending_broadcasts().await, [""; 0]);
-    life.check("written to after the truncation").await;
-    life.end().await;
+    let status = with_timeout(env.client().milvus.add_collection_field(new_field("added"))).await;
+    check_status(status.ok()).unwrap();
+    // Broadcasting the aliases one at a time would take 40 s.
+    assert_eq!(env.pending_broadcasts().await, [""; 0]);
+    env.check_rows("written to after the truncation").await;
+    env.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_that_the_logs_lack_is_neither_a_success_nor_unknown() {
-    let mut life = Life::begin().await;
-    life.index().await;
-    life.load().await;
-    life.insert(0..100, 0).await;
-    life.turn_logs(Knobs { mute: true, ..Knobs::default() }).await;
-    let mut client = life.client();
-    let answer = client.milvus.truncate_collection(within_a_second(truncation())).await.unwrap();
-    assert_unfinished(&answer.into_inner().status.unwrap());
-    life.keys.clear();
-    let described = DescribeCollectionRequest { collection_id: life.collection_id, ..Default::default() };
-    let answer = client.rootcoord.describe_collection(within_a_second(described)).await.unwrap();
+    let mut env = TestEnv::start().await;
+    env.create_index().await;
+    env.load().await;
+    env.insert(0..100, 0).await;
+    env.set_wal_knobs(Knobs { mute: true, ..Knobs::default() }).await;
+    let mut client = env.client();
+    let response = client.milvus.truncate_collection(with_deadline(truncate_request())).await.unwrap();
+    assert_unfinished(&response.into_inner().status.unwrap());
+    env.keys.clear();
+    let described = DescribeCollectionRequest { collection_id: env.collection_id, ..Default::default() };
+    let response = client.rootcoord.describe_collection(with_deadline(described)).await.unwrap();
     // A proxy that could describe the collection would write rows that the truncation deletes.
-    let status = answer.into_inner().status.unwrap();
+    let status = response.into_inner().status.unwrap();
     assert!(status.code == 2 && status.retriable, "{status:?}");
 
-    // A call without a deadline outlasts the time after which the broadcast is a problem.
+    // A call without a deadline keeps waiting even after the broadcast is reported as late.
     let adding = tokio::spawn(async move { client.milvus.add_collection_field(new_field("added")).await });
-    life.until_a_broadcast_is_late().await;
+    env.wait_for_late_broadcast().await;
     assert!(!adding.is_finished());
-    life.turn_logs(Knobs::default()).await;
-    accepted(Some(adding.await.unwrap().unwrap().into_inner())).unwrap();
-    life.insert(1000..1050, 0).await;
-    soon("the old rows are gone", async || (life.sim.keys(life.collection_id).await.ok()?.len() == 50).then_some(()))
+    env.set_wal_knobs(Knobs::default()).await;
+    check_status(Some(adding.await.unwrap().unwrap().into_inner())).unwrap();
+    env.insert(1000..1050, 0).await;
+    soon("the old rows are gone", async || (env.sim.keys(env.collection_id).await.ok()?.len() == 50).then_some(()))
         .await;
-    life.check("written to after the truncation").await;
-    life.end().await;
+    env.check_rows("written to after the truncation").await;
+    env.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partition_that_the_logs_lack_is_hidden_from_proxies_and_awaited_under_any_name() {
-    let mut life = Life::begin().await;
+    let mut env = TestEnv::start().await;
     let alias = CreateAliasRequest { alias: "other".into(), collection_name: NAME.into(), ..Default::default() };
-    ask!(life, milvus.create_alias(alias.clone()));
-    life.cluster.broadcasts_finished().await;
-    life.turn_logs(Knobs { mute: true, ..Knobs::default() }).await;
-    let mut client = life.client();
+    ask!(env, milvus.create_alias(alias.clone()));
+    env.cluster.wait_for_broadcasts().await;
+    env.set_wal_knobs(Knobs { mute: true, ..Knobs::default() }).await;
+    let mut client = env.client();
     let partition =
         CreatePartitionRequest { collection_name: "other".into(), partition_name: "new".into(), ..Default::default() };
     let creating = tokio::spawn(async move { client.milvus.create_partition(partition).await });
-    soon("it is committed", async || (!life.pending_broadcasts().await.is_empty()).then_some(())).await;
-    ask!(life, milvus.drop_alias(DropAliasRequest { alias: "other".into(), ..Default::default() }));
-    let shown = async |life: &mut Life| {
-        let request = ShowPartitionsRequest { collection_id: life.collection_id, ..Default::default() };
-        life.client().rootcoord.show_partitions(request).await.unwrap().into_inner()
+    soon("it is committed", async || (!env.pending_broadcasts().await.is_empty()).then_some(())).await;
+    ask!(env, milvus.drop_alias(DropAliasRequest { alias: "other".into(), ..Default::default() }));
+    let shown = async |env: &mut TestEnv| {
+        let request = ShowPartitionsRequest { collection_id: env.collection_id, ..Default::default() };
+        env.client().rootcoord.show_partitions(request).await.unwrap().into_inner()
     };
-    assert_eq!(shown(&mut life).await.partition_names, ["_default"]);
-    life.until_a_broadcast_is_late().await;
+    assert_eq!(shown(&mut env).await.partition_names, ["_default"]);
+    env.wait_for_late_broadcast().await;
     assert!(!creating.is_finished());
-    life.turn_logs(Knobs::default()).await;
-    accepted(Some(creating.await.unwrap().unwrap().into_inner())).unwrap();
-    let partition_id = shown(&mut life).await.partition_i_ds[1];
-    life.insert(0..10, partition_id).await;
-    life.index().await;
-    life.load().await;
-    life.check("written to the new partition").await;
-    life.end().await;
+    env.set_wal_knobs(Knobs::default()).await;
+    check_status(Some(creating.await.unwrap().unwrap().into_inner())).unwrap();
+    let partition_id = shown(&mut env).await.partition_i_ds[1];
+    env.insert(0..10, partition_id).await;
+    env.create_index().await;
+    env.load().await;
+    env.check_rows("written to the new partition").await;
+    env.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rows_between_two_copies_of_a_creation_are_kept() {
-    let mut life = Life::begin().await;
-    let client = life.client();
+    let mut env = TestEnv::start().await;
+    let client = env.client();
     client.remove(NAME).await.unwrap();
-    life.cluster.broadcasts_finished().await;
+    env.cluster.wait_for_broadcasts().await;
     let count_broadcasts =
-        async |life: &Life| life.sim.wals().await.unwrap().wals.iter().map(|wal| wal.broadcasts.len()).sum::<usize>();
-    let before = count_broadcasts(&life).await;
-    life.turn_logs(Knobs { mute: true, ..Knobs::default() }).await;
+        async |env: &TestEnv| env.sim.wals().await.unwrap().wals.iter().map(|wal| wal.broadcasts.len()).sum::<usize>();
+    let before = count_broadcasts(&env).await;
+    env.set_wal_knobs(Knobs { mute: true, ..Knobs::default() }).await;
     let creator = client.clone();
     let creating = tokio::spawn(async move { creator.create(NAME).await });
-    soon("the log has the creation", async || (count_broadcasts(&life).await > before).then_some(())).await;
-    life.power_logs(Power::Crashed).await;
+    soon("the log has the creation", async || (count_broadcasts(&env).await > before).then_some(())).await;
+    env.set_wal_power(Power::Crashed).await;
     creating.await.unwrap().expect("DDL works without streaming nodes");
-    life.collection_id = client.describe(NAME).await.unwrap().collection_id;
+    env.collection_id = client.describe(NAME).await.unwrap().collection_id;
 
-    // The proxy's rows overtake the second copy.
-    life.turn_logs(Knobs { slow_ms: SYNC_MS, ..Knobs::default() }).await;
-    life.power_logs(Power::Running).await;
-    life.insert(0..150, 0).await;
-    life.turn_logs(Knobs::default()).await;
-    life.index().await;
-    life.load().await;
-    life.check("growing").await;
-    life.flush().await;
-    life.release().await;
-    life.load().await;
-    life.check("flushed").await;
-    life.end().await;
+    // The proxy's rows reach the WAL before the duplicate message does.
+    env.set_wal_knobs(Knobs { slow_ms: SYNC_MS, ..Knobs::default() }).await;
+    env.set_wal_power(Power::Running).await;
+    env.insert(0..150, 0).await;
+    env.set_wal_knobs(Knobs::default()).await;
+    env.create_index().await;
+    env.load().await;
+    env.check_rows("growing").await;
+    env.flush().await;
+    env.release().await;
+    env.load().await;
+    env.check_rows("flushed").await;
+    env.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_copy_of_any_message_costs_no_row() {
-    let mut life = Life::begin().await;
-    life.index().await;
-    life.load().await;
-    life.write_around_a_second_copy(0, "created").await;
-    let partition_id = life.partition("part").await;
-    let before = life.keys.clone();
-    life.write_around_a_second_copy(partition_id, "a new partition").await;
-    life.release().await;
-    life.drop_partition("part").await;
-    life.keys = before;
-    life.load().await;
-    life.write_around_a_second_copy(0, "a dropped partition").await;
-    ask!(life, milvus.add_collection_field(new_field("added")));
-    life.write_around_a_second_copy(0, "a new field").await;
-    ask!(life, milvus.truncate_collection(truncation()));
-    life.keys.clear();
-    life.write_around_a_second_copy(0, "truncated").await;
-    life.end().await;
+    let mut env = TestEnv::start().await;
+    env.create_index().await;
+    env.load().await;
+    env.write_around_duplicate(0, "created").await;
+    let partition_id = env.ensure_partition("part").await;
+    let before = env.keys.clone();
+    env.write_around_duplicate(partition_id, "a new partition").await;
+    env.release().await;
+    env.drop_partition("part").await;
+    env.keys = before;
+    env.load().await;
+    env.write_around_duplicate(0, "a dropped partition").await;
+    ask!(env, milvus.add_collection_field(new_field("added")));
+    env.write_around_duplicate(0, "a new field").await;
+    ask!(env, milvus.truncate_collection(truncate_request()));
+    env.keys.clear();
+    env.write_around_duplicate(0, "truncated").await;
+    env.finish().await;
 }

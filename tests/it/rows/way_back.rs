@@ -1,4 +1,4 @@
-//! Indexes and segments that only Milvus 3.0 can read wait for all nodes, and then end the way back to 2.6.
+//! Tests that 3.0-only index and segment formats are used only once all nodes run 3.0, and then prevent a rollback.
 
 use std::collections::BTreeSet;
 
@@ -8,21 +8,21 @@ use roost::pb::index::{self, ListIndexesRequest};
 use roost::pb::milvus::CreateIndexRequest;
 use roost::pb::sim::{Knobs, Power};
 
-use super::RECOVERY;
+use super::TIMEOUT;
 use super::files::files_in;
 use super::leader::ask;
-use super::life::{Life, NAME};
-use super::loaded::{copies, create_index, drop_index, have_indexes, with_scalars};
+use super::life::{NAME, TestEnv};
+use super::loaded::{create_index, drop_index, loaded_segments, recreate_with_scalars, wait_for_indexes};
 use super::operator::items;
 use super::upgrade::{DATA, NEW, OLD, STREAMING};
-use crate::support::client::answered;
+use crate::support::client::with_timeout;
 use crate::support::config::Settings;
 use crate::support::eventually;
 
-/// Returns the id of the JSON field of `with_scalars`.
-async fn json_field(life: &mut Life) -> i64 {
+/// Returns the id of the JSON field that `recreate_with_scalars` adds.
+async fn json_field(env: &mut TestEnv) -> i64 {
     let request = roost::pb::milvus::DescribeCollectionRequest { collection_name: NAME.into(), ..Default::default() };
-    let fields = ask!(life, milvus.describe_collection(request)).schema.unwrap().fields;
+    let fields = ask!(env, milvus.describe_collection(request)).schema.unwrap().fields;
     fields.iter().find(|field| field.name == "notes").unwrap().field_id
 }
 
@@ -32,34 +32,34 @@ fn json_params(index_type: &str, key: &str) -> Vec<KeyValuePair> {
     params.map(|(key, value)| KeyValuePair { key: key.into(), value: value.into() }).into()
 }
 
-/// Asks for AUTOINDEX on a JSON path as a proxy of 3.0 does, and returns the type that is built.
-async fn automatic_json_index(life: &mut Life, key: &str) -> String {
+/// Requests AUTOINDEX on a JSON path as a 3.0 proxy does, and returns the index type that is built.
+async fn automatic_json_index(env: &mut TestEnv, key: &str) -> String {
     let mut index_params = json_params("HYBRID", key);
     index_params.push(KeyValuePair { key: "bitmap_cardinality_limit".into(), value: "100".into() });
     let request = index::CreateIndexRequest {
-        collection_id: life.collection_id,
-        field_id: json_field(life).await,
+        collection_id: env.collection_id,
+        field_id: json_field(env).await,
         index_name: key.into(),
         index_params,
         is_auto_index: true,
         ..Default::default()
     };
-    ask!(life, datacoord.create_index(request));
-    let request = ListIndexesRequest { collection_id: life.collection_id };
-    let all = answered(life.leader.datacoord.list_indexes(request)).await.unwrap().index_infos;
+    ask!(env, datacoord.create_index(request));
+    let request = ListIndexesRequest { collection_id: env.collection_id };
+    let all = with_timeout(env.leader.datacoord.list_indexes(request)).await.unwrap().index_infos;
     let params = all.into_iter().find(|info| info.index_name == key).unwrap().index_params;
     params.into_iter().find(|param| param.key == "index_type").unwrap().value
 }
 
 /// Returns the scalar versions of the loaded indexes of this type.
-async fn scalar_versions(life: &Life, index_type: &str) -> BTreeSet<i32> {
-    let indexes = copies(life).await.unwrap().into_iter().flat_map(|copy| copy.index_info.into_values());
+async fn scalar_versions(env: &TestEnv, index_type: &str) -> BTreeSet<i32> {
+    let indexes = loaded_segments(env).await.unwrap().into_iter().flat_map(|copy| copy.index_info.into_values());
     indexes.filter(|index| index.index_name == index_type).map(|index| index.current_scalar_index_version).collect()
 }
 
-async fn used_features(life: &Life) -> Vec<String> {
-    let shown = life.ctl("node features").await;
-    let used = items(&shown["features"]).iter().filter(|feature| feature["first_used_ms"] != 0);
+async fn used_features(env: &TestEnv) -> Vec<String> {
+    let output = env.ctl("node features").await;
+    let used = items(&output["features"]).iter().filter(|feature| feature["first_used_ms"] != 0);
     used.map(|feature| feature["name"].as_str().unwrap().to_owned()).collect()
 }
 
@@ -67,17 +67,17 @@ async fn used_features(life: &Life) -> Vec<String> {
 async fn new_index_versions_and_kinds_wait_for_the_last_node() {
     let settings: Settings = [("ROOST_INDEX_SCALAR_VERSION", "4".to_owned())].into_iter().collect();
     let flags = [format!("--milvus-version={NEW}"), format!("--node-version={}={OLD}", STREAMING[0])];
-    let mut life = Life::begin_with_flags(settings, 10, None, &flags).await;
-    life.all_registered().await;
-    with_scalars(&mut life).await;
-    life.index().await;
-    life.insert(0..3000, 0).await;
-    life.flush().await;
-    life.load().await;
-    create_index(&mut life, "year", "BITMAP").await;
-    assert_eq!(automatic_json_index(&mut life, "early").await, "INVERTED");
-    have_indexes(&life, &["IVF_FLAT", "BITMAP", "INVERTED"]).await;
-    assert_eq!(scalar_versions(&life, "BITMAP").await, [3].into());
+    let mut env = TestEnv::start_with_flags(settings, 10, None, &flags).await;
+    env.wait_all_registered().await;
+    recreate_with_scalars(&mut env).await;
+    env.create_index().await;
+    env.insert(0..3000, 0).await;
+    env.flush().await;
+    env.load().await;
+    create_index(&mut env, "year", "BITMAP").await;
+    assert_eq!(automatic_json_index(&mut env, "early").await, "INVERTED");
+    wait_for_indexes(&env, &["IVF_FLAT", "BITMAP", "INVERTED"]).await;
+    assert_eq!(scalar_versions(&env, "BITMAP").await, [3].into());
     let sorted = CreateIndexRequest {
         collection_name: NAME.into(),
         field_name: "notes".into(),
@@ -85,74 +85,74 @@ async fn new_index_versions_and_kinds_wait_for_the_last_node() {
         extra_params: json_params("STL_SORT", "sorted"),
         ..Default::default()
     };
-    let refusal = answered(life.leader.milvus.create_index(sorted.clone())).await.unwrap();
-    assert!(refusal.code == 10 && refusal.reason.contains("runs 2.6.20"), "{refusal:?}");
-    assert!(life.has_way_back().await);
+    let error = with_timeout(env.leader.milvus.create_index(sorted.clone())).await.unwrap();
+    assert!(error.code == 10 && error.reason.contains("runs 2.6.20"), "{error:?}");
+    assert!(env.can_roll_back().await);
 
-    life.replace_nodes(&STREAMING[..1], NEW).await;
-    drop_index(&mut life, "year").await;
-    have_indexes(&life, &["IVF_FLAT", "INVERTED"]).await;
-    create_index(&mut life, "year", "BITMAP").await;
-    have_indexes(&life, &["IVF_FLAT", "BITMAP", "INVERTED"]).await;
-    assert_eq!(scalar_versions(&life, "BITMAP").await, [4].into());
-    assert_eq!(used_features(&life).await, ["a newer index version"]);
+    env.replace_nodes(&STREAMING[..1], NEW).await;
+    drop_index(&mut env, "year").await;
+    wait_for_indexes(&env, &["IVF_FLAT", "INVERTED"]).await;
+    create_index(&mut env, "year", "BITMAP").await;
+    wait_for_indexes(&env, &["IVF_FLAT", "BITMAP", "INVERTED"]).await;
+    assert_eq!(scalar_versions(&env, "BITMAP").await, [4].into());
+    assert_eq!(used_features(&env).await, ["a newer index version"]);
 
-    ask!(life, milvus.create_index(sorted));
-    assert_eq!(automatic_json_index(&mut life, "late").await, "HYBRID");
-    have_indexes(&life, &["IVF_FLAT", "BITMAP", "INVERTED", "STL_SORT", "HYBRID"]).await;
-    assert_eq!(used_features(&life).await.len(), 2);
-    life.end().await;
+    ask!(env, milvus.create_index(sorted));
+    assert_eq!(automatic_json_index(&mut env, "late").await, "HYBRID");
+    wait_for_indexes(&env, &["IVF_FLAT", "BITMAP", "INVERTED", "STL_SORT", "HYBRID"]).await;
+    assert_eq!(used_features(&env).await.len(), 2);
+    env.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn segments_of_storage_v3_keep_their_deletes_and_files_until_they_are_sorted() {
     let eager = ["ROOST_OBJECT_STORAGE_GC_DROP_TOLERANCE_MS", "ROOST_OBJECT_STORAGE_GC_MISSING_TOLERANCE_MS"];
     let settings: Settings = eager.into_iter().map(|name| (name, "0".to_owned())).collect();
-    let mut life = Life::begin_with_flags(settings, 10, None, &[format!("--milvus-version={NEW}")]).await;
-    life.index().await;
-    life.load().await;
+    let mut env = TestEnv::start_with_flags(settings, 10, None, &[format!("--milvus-version={NEW}")]).await;
+    env.create_index().await;
+    env.load().await;
     for number in DATA {
-        life.sim.power(number, Power::Stopped).await.unwrap();
+        env.sim.power(number, Power::Stopped).await.unwrap();
     }
     for number in STREAMING {
-        life.sim.turn(number, Knobs { storage_v3: true, ..Knobs::default() }).await.unwrap();
+        env.sim.set_knobs(number, Knobs { storage_v3: true, ..Knobs::default() }).await.unwrap();
     }
-    life.insert(0..3000, 0).await;
-    life.flush().await;
-    life.delete(0..100).await;
-    life.flush().await;
-    life.insert(3000..6000, 0).await;
-    life.check("in storage V3").await;
-    life.cluster.shows_problem("storage_format").await;
-    eventually("the setting is named", RECOVERY, async || {
-        life.cluster.ctl(&["problems"]).await.stdout.contains("common.storage.useLoonFFI").then_some(())
+    env.insert(0..3000, 0).await;
+    env.flush().await;
+    env.delete(0..100).await;
+    env.flush().await;
+    env.insert(3000..6000, 0).await;
+    env.check_rows("in storage V3").await;
+    env.cluster.wait_for_problem("storage_format").await;
+    eventually("the setting is named", TIMEOUT, async || {
+        env.cluster.ctl(&["problems"]).await.stdout.contains("common.storage.useLoonFFI").then_some(())
     })
     .await;
-    assert!(!life.has_way_back().await);
+    assert!(!env.can_roll_back().await);
 
-    let root = life.store.path().to_owned();
+    let root = env.store.path().to_owned();
     let manifests = || files_in(&root).into_iter().filter(|file| file.extension().is_some_and(|end| end == "avro"));
     let written: Vec<_> = manifests().collect();
-    life.ctl("--timeout 60s gc run --wait").await;
+    env.ctl("--timeout 60s gc run --wait").await;
     assert!(!written.is_empty() && written.iter().all(|file| file.exists()));
-    assert!(life.records().await.segments.iter().any(|segment| segment.level() == SegmentLevel::L0));
+    assert!(env.records().await.segments.iter().any(|segment| segment.level() == SegmentLevel::L0));
 
-    // The cure. Each streaming node takes over growing segments in that format.
+    // Now fix the streaming nodes. Each replacement takes over growing segments that are in storage v3.
     for number in STREAMING {
-        life.sim.turn(number, Knobs::default()).await.unwrap();
-        life.sim.replace(number, NEW).await.unwrap();
+        env.sim.set_knobs(number, Knobs::default()).await.unwrap();
+        env.sim.set_version(number, NEW).await.unwrap();
     }
     for number in DATA {
-        life.sim.power(number, Power::Running).await.unwrap();
+        env.sim.power(number, Power::Running).await.unwrap();
     }
-    life.all_registered().await;
-    life.flush().await;
-    eventually("the problem is gone", RECOVERY, async || {
-        let shown = life.cluster.ctl(&["problems"]).await.stdout;
-        (!shown.contains("useLoonFFI")).then_some(())
+    env.wait_all_registered().await;
+    env.flush().await;
+    eventually("the problem is gone", TIMEOUT, async || {
+        let output = env.cluster.ctl(&["problems"]).await.stdout;
+        (!output.contains("useLoonFFI")).then_some(())
     })
     .await;
-    have_indexes(&life, &["IVF_FLAT"]).await;
-    life.check("sorted into V2").await;
-    life.end().await;
+    wait_for_indexes(&env, &["IVF_FLAT"]).await;
+    env.check_rows("sorted into V2").await;
+    env.finish().await;
 }

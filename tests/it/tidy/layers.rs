@@ -1,4 +1,4 @@
-//! Rules about what belongs into which crate and module, and what it may use.
+//! Layering rules: what belongs in each crate and module, and what each may depend on.
 
 use super::*;
 
@@ -20,7 +20,7 @@ fn the_state_machine_is_deterministic() {
 #[test]
 fn core_gets_no_new_service() {
     let sources = sources();
-    let in_core = |source: &Source| source.is_product() && source.owner() == Some("core");
+    let in_core = |source: &Source| source.is_product() && source.crate_name() == Some("core");
     let found = search(&sources, in_core, |_, _, line| {
         // A client or a route may need the name of any service.
         if line.contains("SERVICE_NAME") {
@@ -40,11 +40,11 @@ fn core_has_no_limit_of_a_single_other_crate() {
     );
 }
 
-/// Returns the constants of `state_machine/limits` that neither the two lowest crates nor two other crates use.
+/// Returns the constants of `state_machine/limits` that are used neither by the two lowest crates nor by two others.
 fn misplaced_limits(sources: &[Source]) -> Vec<String> {
     let defines = |source: &Source| source.path.starts_with("src/state_machine/limits/");
     let others = sources.iter().filter(|source| source.is_product() && !defines(source));
-    let used: Vec<_> = others.filter_map(|source| Some((source.owner()?, source.names()))).collect();
+    let used: Vec<_> = others.filter_map(|source| Some((source.crate_name()?, source.names()))).collect();
     search(sources, defines, |_, _, line| {
         let (name, _) = line.strip_prefix("pub const ")?.split_once(':')?;
         let users: BTreeSet<&str> = used.iter().filter(|(_, all)| all.contains(name)).map(|(user, _)| *user).collect();
@@ -70,11 +70,11 @@ fn a_limit_of_a_single_other_crate_is_found() {
 #[test]
 fn the_other_programs_do_not_wait_for_the_server() {
     let mut found = Vec::new();
-    for folder in ["src/ctl", "tests/fake_milvus"] {
-        let manifest = fs::read_to_string(checkout().join(folder).join("Cargo.toml")).unwrap();
+    for dir in ["src/ctl", "tests/fake_milvus"] {
+        let manifest = fs::read_to_string(repo_root().join(dir).join("Cargo.toml")).unwrap();
         let upper = CRATES[2..].iter().map(|name| format!("roost-{name}")).chain(["roostd".to_owned()]);
         let used = upper.filter(|name| manifest.lines().any(|line| line.starts_with(name.as_str())));
-        found.extend(used.map(|name| format!("{folder} uses {name}")));
+        found.extend(used.map(|name| format!("{dir} uses {name}")));
     }
     assert_none(found, "roostctl and roost-sim use only core, so that they are compiled beside the coordinators");
 }
@@ -82,36 +82,35 @@ fn the_other_programs_do_not_wait_for_the_server() {
 #[test]
 fn modules_use_only_those_above_them() {
     let sources = sources();
-    let found = ["src/state_machine/", "src/core/", "src/roostd/"]
-        .map(|folder| uses_of_later_modules(&sources, folder))
-        .concat();
+    let found =
+        ["src/state_machine/", "src/core/", "src/roostd/"].map(|dir| uses_of_later_modules(&sources, dir)).concat();
     assert_none(found, "lib.rs lists the modules so that each uses only those above it");
 }
 
 #[test]
 fn crates_use_only_those_above_them() {
     let mut found = Vec::new();
-    for (place, name) in CRATES.iter().enumerate() {
-        let manifest = fs::read_to_string(checkout().join(format!("src/{name}/Cargo.toml"))).unwrap();
-        let used = CRATES[place + 1..].iter().filter(|later| manifest.contains(&format!("roost-{later}")));
+    for (rank, name) in CRATES.iter().enumerate() {
+        let manifest = fs::read_to_string(repo_root().join(format!("src/{name}/Cargo.toml"))).unwrap();
+        let used = CRATES[rank + 1..].iter().filter(|later| manifest.contains(&format!("roost-{later}")));
         found.extend(used.map(|later| format!("{name} uses {later}")));
     }
     assert_none(found, "docs/internals/architecture.md lists the crates so that each uses only those above it");
 }
 
-fn uses_of_later_modules(sources: &[Source], folder: &str) -> Vec<String> {
-    let map = sources.iter().find(|source| source.path == format!("{folder}lib.rs")).unwrap();
+fn uses_of_later_modules(sources: &[Source], dir: &str) -> Vec<String> {
+    let map = sources.iter().find(|source| source.path == format!("{dir}lib.rs")).unwrap();
     let order: Vec<&str> = map.lines().filter_map(|(_, line)| declared_module(line)).collect();
-    let place = |name: &str| order.iter().position(|module| *module == name);
+    let rank = |name: &str| order.iter().position(|module| *module == name);
     let mut found = Vec::new();
     for source in sources.iter().filter(|source| source.is_product()) {
-        let Some(path) = source.path.strip_prefix(folder) else { continue };
-        let Some(own) = place(path.split(['/', '.']).next().unwrap_or_default()) else { continue };
+        let Some(path) = source.path.strip_prefix(dir) else { continue };
+        let Some(own) = rank(path.split(['/', '.']).next().unwrap_or_default()) else { continue };
         let text: String = source.lines_before_tests().map(|(_, line)| code(line) + "\n").collect();
-        // As many steps up as the module is deep lead to the root too.
+        // A path with one `super` for each level of nesting also reaches the crate root.
         let depth = path.trim_end_matches("/mod.rs").split('/').count();
         for used in modules_used(&text.replace(&"super::".repeat(depth), "crate::")) {
-            if place(used).is_some_and(|used| used > own) {
+            if rank(used).is_some_and(|used| used > own) {
                 found.push(format!("{}: {} uses {used}", source.path, order[own]));
             }
         }
@@ -133,7 +132,7 @@ fn a_use_of_a_later_module_is_found_by_either_path() {
     assert_eq!(found, ["src/low/mod.rs: low uses high", "src/low/far.rs: low uses high"]);
 }
 
-/// Returns the first names of all paths that begin with `crate::`.
+/// Returns the first segment of every path that begins with `crate::`.
 fn modules_used(text: &str) -> Vec<&str> {
     let mut used = Vec::new();
     for rest in text.split("crate::").skip(1) {

@@ -1,5 +1,5 @@
-//! epoll as tokio uses it: edge-triggered, and with each descriptor in one instance. Pipes and the exits of children
-//! stay with the real instance, which is asked whenever one of them may have changed.
+//! Simulates epoll as tokio uses it: edge-triggered, with each descriptor in at most one instance. Pipes and child
+//! exits stay with the real epoll instance, which is polled whenever one of them may have changed.
 
 use std::cell::Cell;
 
@@ -11,7 +11,7 @@ use crate::scheduler::{self, WaitKey};
 use crate::world::{now, world};
 use crate::{MILLISECOND, NEVER};
 
-/// The entry of a description in an instance.
+/// The registration of a description with an epoll instance.
 pub struct Interest {
     epoll: Cell<usize>,
     token: Cell<u64>,
@@ -20,32 +20,32 @@ pub struct Interest {
     next_listed: Cell<usize>,
 }
 
-/// The descriptions of an instance that have an event, now or later.
+/// A linked list of the descriptions in an epoll instance that have an event due now or later.
 pub struct ReadyList {
     first: Cell<usize>,
     kernel_events_seen: Cell<u64>,
 }
 
 impl ReadyList {
-    fn retain(&self, mut keeps: impl FnMut(&Description) -> bool) {
+    fn retain(&self, mut keep: impl FnMut(&Description) -> bool) {
         let mut link = &self.first;
-        while let Some(listed) = Description::at(link.get()) {
-            if keeps(listed) {
-                link = &listed.interest.next_listed;
+        while let Some(entry) = Description::by_id(link.get()) {
+            if keep(entry) {
+                link = &entry.interest.next_listed;
             } else {
-                listed.interest.is_listed.set(false);
-                link.set(listed.interest.next_listed.get());
+                entry.interest.is_listed.set(false);
+                link.set(entry.interest.next_listed.get());
             }
         }
     }
 
     fn iter(&self) -> impl Iterator<Item = &'static Description> {
-        let next = |listed: &&Description| Description::at(listed.interest.next_listed.get());
-        std::iter::successors(Description::at(self.first.get()), next)
+        let next = |entry: &&Description| Description::by_id(entry.interest.next_listed.get());
+        std::iter::successors(Description::by_id(self.first.get()), next)
     }
 }
 
-pub fn note_kernel_event() {
+pub fn notify_kernel_event() {
     world().kernel_events.update(|count| count + 1);
     scheduler::wake_at(now(), |key| matches!(key, WaitKey::Description(_)));
 }
@@ -54,34 +54,34 @@ pub fn await_kernel_event(deadline: u64) {
     scheduler::wait(WaitKey::Description(0), deadline);
 }
 
-/// Makes the owner of a description look at it at `time`.
+/// Schedules a readiness check of the description at `time`, and wakes the thread that waits for it.
 pub fn notify(description: &Description, time: u64) {
     let interest = &description.interest;
-    let epoll = Description::at(interest.epoll.get());
+    let epoll = Description::by_id(interest.epoll.get());
     if let Some(epoll) = epoll.filter(|_| !interest.is_listed.replace(true)) {
         interest.due.set(time);
         interest.next_listed.set(epoll.ready.first.replace(description.id.get()));
     }
     interest.due.update(|due| due.min(time));
-    let awaited = WaitKey::Description(epoll.unwrap_or(description).id.get());
-    scheduler::wake_at(time, |key| key == awaited);
+    let wait_key = WaitKey::Description(epoll.unwrap_or(description).id.get());
+    scheduler::wake_at(time, |key| key == wait_key);
 }
 
-pub fn forget(description: &Description) {
-    if let Some(epoll) = Description::at(description.interest.epoll.take()) {
-        epoll.ready.retain(|listed| listed.id != description.id);
+pub fn deregister(description: &Description) {
+    if let Some(epoll) = Description::by_id(description.interest.epoll.take()) {
+        epoll.ready.retain(|entry| entry.id != description.id);
     }
     if description.kind.get() == DescriptionKind::Epoll {
-        Description::all().filter(|member| member.interest.epoll == description.id).for_each(forget);
+        Description::all().filter(|member| member.interest.epoll == description.id).for_each(deregister);
     }
 }
 
 pub unsafe fn control(epoll_fd: c_int, operation: c_int, fd: c_int, event: *mut epoll_event) -> c_int {
-    let (Some(epoll), Some(description)) = (Description::of(epoll_fd), Description::of(fd)) else {
-        note_kernel_event();
+    let (Some(epoll), Some(description)) = (Description::from_fd(epoll_fd), Description::from_fd(fd)) else {
+        notify_kernel_event();
         return real::epoll_ctl(epoll_fd, operation, fd, event);
     };
-    forget(description);
+    deregister(description);
     if operation != libc::EPOLL_CTL_DEL {
         description.interest.epoll.set(epoll.id.get());
         description.interest.token.set((*event).u64);
@@ -95,54 +95,54 @@ fn deadline(timeout_ms: c_int) -> u64 {
 }
 
 pub unsafe fn wait(fd: c_int, events: &mut [epoll_event], timeout_ms: c_int) -> c_int {
-    let Some(epoll) = Description::of(fd) else { return -1 };
+    let Some(epoll) = Description::from_fd(fd) else { return -1 };
     let deadline = deadline(timeout_ms);
     // A runtime that always has work must not stop the clock.
     if timeout_ms == 0 {
-        scheduler::yield_turn();
+        scheduler::yield_now();
     }
     loop {
         let (mut count, kernel_events) = (0, world().kernel_events.get());
         if epoll.ready.kernel_events_seen.replace(kernel_events) != kernel_events {
             count = real::epoll_wait(fd, events.as_mut_ptr(), events.len() as c_int, 0).max(0) as usize;
-            // The kernel closes the files of an ending process in its own time.
+            // Sort for determinism: the kernel closes the files of an exiting process with unpredictable timing.
             events[..count].sort_unstable_by_key(|event| event.u64);
         }
         count += collect(&epoll.ready, &mut events[count..]);
         if count > 0 || now() >= deadline {
             return count as c_int;
         }
-        let due = epoll.ready.iter().map(|listed| listed.interest.due.get()).fold(deadline, u64::min);
+        let due = epoll.ready.iter().map(|entry| entry.interest.due.get()).fold(deadline, u64::min);
         scheduler::wait(WaitKey::Description(epoll.id.get()), due);
     }
 }
 
 fn collect(ready: &ReadyList, events: &mut [epoll_event]) -> usize {
     let mut count = 0;
-    for listed in ready.iter().filter(|listed| listed.interest.due.get() <= now()).take(events.len()) {
-        let (flags, next) = match listed.kind.get() {
-            DescriptionKind::Socket => (listed.readiness(), listed.next_change()),
+    for entry in ready.iter().filter(|entry| entry.interest.due.get() <= now()).take(events.len()) {
+        let (flags, next) = match entry.kind.get() {
+            DescriptionKind::Socket => (entry.readiness(), entry.next_change()),
             _ => (libc::EPOLLIN, NEVER),
         };
-        listed.interest.due.set(next);
-        events[count] = epoll_event { events: flags as u32, u64: listed.interest.token.get() };
+        entry.interest.due.set(next);
+        events[count] = epoll_event { events: flags as u32, u64: entry.interest.token.get() };
         count += usize::from(flags != 0);
     }
-    ready.retain(|listed| listed.interest.due.get() != NEVER);
+    ready.retain(|entry| entry.interest.due.get() != NEVER);
     count
 }
 
-/// Takes one socket, or any descriptors of the real kernel.
-pub unsafe fn poll(wanted: &mut [libc::pollfd], timeout_ms: c_int) -> c_int {
+/// Supports either one simulated socket, or any number of real descriptors.
+pub unsafe fn poll(fds: &mut [libc::pollfd], timeout_ms: c_int) -> c_int {
     let deadline = deadline(timeout_ms);
-    let socket = wanted.first().and_then(|first| descriptors::socket(first.fd));
+    let socket = fds.first().and_then(|first| descriptors::socket(first.fd));
     loop {
         let count = match socket {
             Some(socket) => {
-                wanted[0].revents = socket.readiness() as i16 & (wanted[0].events | libc::POLLERR | libc::POLLHUP);
-                c_int::from(wanted[0].revents != 0)
+                fds[0].revents = socket.readiness() as i16 & (fds[0].events | libc::POLLERR | libc::POLLHUP);
+                c_int::from(fds[0].revents != 0)
             }
-            None => real::poll(wanted.as_mut_ptr(), wanted.len() as libc::nfds_t, 0),
+            None => real::poll(fds.as_mut_ptr(), fds.len() as libc::nfds_t, 0),
         };
         if count != 0 || now() >= deadline {
             return count;

@@ -1,4 +1,4 @@
-//! Keeps the real machine out of what a program learns from files: times, the order in folders, free space, `/proc`.
+//! Makes the file system deterministic by simulating file times, directory order, free space and `/proc`.
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, OsStr};
@@ -9,16 +9,16 @@ use std::sync::{Mutex, PoisonError};
 use libc::{DIR, c_char, c_int, dirent64, mode_t, off_t};
 
 use crate::descriptors::{self, DescriptionKind};
-use crate::libc_calls::{real, returned};
+use crate::libc_calls::{libc_result, real};
 use crate::world::{random_in, read_clock};
 use crate::{MICROSECOND, MILLISECOND, scheduler};
 
-const SYNC_TIME: Range<u64> = 300 * MICROSECOND..2 * MILLISECOND;
+const SYNC_LATENCY: Range<u64> = 300 * MICROSECOND..2 * MILLISECOND;
 const DISK_BYTES: u64 = 64 << 30;
 const BLOCK_BYTES: u64 = 4096;
 const MEMINFO: &str = "MemTotal: 8388608 kB\n";
 
-/// The entries of each open folder, and how many were read.
+/// The sorted entries of each open directory, and the number already read.
 static LISTINGS: Mutex<BTreeMap<usize, (Vec<dirent64>, usize)>> = Mutex::new(BTreeMap::new());
 
 pub unsafe fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
@@ -28,13 +28,13 @@ pub unsafe fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
             libc::pwrite(fd, MEMINFO.as_ptr().cast(), MEMINFO.len(), 0);
             fd
         }
-        name if name.starts_with(b"/proc/") || name.starts_with(b"/sys/") => returned(Err(libc::ENOENT)),
+        name if name.starts_with(b"/proc/") || name.starts_with(b"/sys/") => libc_result(Err(libc::ENOENT)),
         _ if flags & libc::O_CREAT == 0 => real::open(path, flags, mode),
         _ => descriptors::simulate(DescriptionKind::WritableFile, touch(real::open(path, flags, mode))),
     }
 }
 
-/// Garbage collection goes by the times of files.
+/// Sets a file's times from the simulated clock, because garbage collection depends on them.
 pub unsafe fn touch(fd: c_int) -> c_int {
     if fd >= 0 {
         libc::futimens(fd, [read_clock(libc::CLOCK_REALTIME); 2].as_ptr());
@@ -42,21 +42,21 @@ pub unsafe fn touch(fd: c_int) -> c_int {
     fd
 }
 
-/// The real machine does not lose power. The library of `scripts/chaos` records what a simulated one would keep.
+/// Only simulates the latency of fsync. The shim of `scripts/chaos` records what would survive a power loss.
 pub unsafe fn sync(fd: c_int) -> c_int {
     touch(fd);
-    scheduler::sleep(random_in(SYNC_TIME));
+    scheduler::sleep(random_in(SYNC_LATENCY));
     0
 }
 
-/// Reserves no real space.
+/// Simulates fallocate without reserving real space.
 pub unsafe fn allocate(fd: c_int, mode: c_int, end: off_t) -> c_int {
-    let mut status: libc::stat = std::mem::zeroed();
-    libc::fstat(fd, &raw mut status);
-    if mode == 0 && end > status.st_size { libc::ftruncate(fd, end) } else { 0 }
+    let mut stat: libc::stat = std::mem::zeroed();
+    libc::fstat(fd, &raw mut stat);
+    if mode == 0 && end > stat.st_size { libc::ftruncate(fd, end) } else { 0 }
 }
 
-/// Each folder is a disk that only its own files fill, also sparse ones.
+/// Simulates statvfs. Each directory is its own disk, filled only by its files; sparse files count in full.
 pub unsafe fn measure_disk(path: *const c_char, disk: *mut libc::statvfs) -> c_int {
     if real::statvfs(path, disk) != 0 {
         return -1;
@@ -70,26 +70,26 @@ pub unsafe fn measure_disk(path: *const c_char, disk: *mut libc::statvfs) -> c_i
     0
 }
 
-pub unsafe fn next_entry(folder: *mut DIR) -> *mut dirent64 {
+pub unsafe fn next_entry(dir: *mut DIR) -> *mut dirent64 {
     let mut listings = LISTINGS.lock().unwrap_or_else(PoisonError::into_inner);
-    let (entries, count) = listings.entry(folder.addr()).or_insert_with(|| (sorted_entries(folder), 0));
+    let (entries, count) = listings.entry(dir.addr()).or_insert_with(|| (sorted_entries(dir), 0));
     *count += 1;
     entries.get_mut(*count - 1).map_or(std::ptr::null_mut(), std::ptr::from_mut)
 }
 
-unsafe fn sorted_entries(folder: *mut DIR) -> Vec<dirent64> {
+unsafe fn sorted_entries(dir: *mut DIR) -> Vec<dirent64> {
     let mut entries = Vec::new();
-    while let Some(entry) = std::ptr::NonNull::new(real::readdir64(folder)) {
-        // An entry ends with its name, before the end of the structure.
+    while let Some(entry) = std::ptr::NonNull::new(real::readdir64(dir)) {
+        // A real entry ends after its name and may be shorter than the struct, so copy only `d_reclen` bytes.
         let mut copy: dirent64 = std::mem::zeroed();
         (&raw mut copy).cast::<u8>().copy_from(entry.as_ptr().cast(), (*entry.as_ptr()).d_reclen.into());
         entries.push(copy);
     }
-    entries.sort_by(|one, other| CStr::from_ptr(one.d_name.as_ptr()).cmp(CStr::from_ptr(other.d_name.as_ptr())));
+    entries.sort_by(|a, b| CStr::from_ptr(a.d_name.as_ptr()).cmp(CStr::from_ptr(b.d_name.as_ptr())));
     entries
 }
 
-pub unsafe fn close_folder(folder: *mut DIR) -> c_int {
-    LISTINGS.lock().unwrap_or_else(PoisonError::into_inner).remove(&folder.addr());
-    real::closedir(folder)
+pub unsafe fn close_dir(dir: *mut DIR) -> c_int {
+    LISTINGS.lock().unwrap_or_else(PoisonError::into_inner).remove(&dir.addr());
+    real::closedir(dir)
 }

@@ -1,15 +1,15 @@
-//! A library that is preloaded into unchanged programs, and takes the place of the kernel wherever that would make two
-//! runs differ. The program `lockstep` starts a run.
+//! Deterministic simulation of unmodified programs. This library is preloaded into them, and replaces the kernel
+//! wherever it could make two runs differ. The `lockstep` program starts a run.
 //!
-//! Of all threads in all processes, one runs at a time. When it waits, the clock jumps to the thread that is due next.
-//! So a seed determines the whole run, waiting costs nothing, and a busy machine changes no result.
+//! Across all processes, only one thread runs at a time. Its turn lasts until it blocks; the clock then jumps to the
+//! thread that is due next. So a seed determines the whole run, waiting is free, and machine load affects no result.
 //!
-//! - [`libc_calls`] lists the replaced functions, and [`world`] has the memory that all processes share;
-//! - [`scheduler`] passes the turn on, for [`threads`] and [`processes`];
-//! - [`descriptors`], [`epoll`] and [`tcp`] are the network, which no packet leaves;
-//! - [`files`] are real, but their times, their order and their syncs are simulated.
+//! - [`libc_calls`] lists the interposed functions, and [`world`] holds the memory that all processes share;
+//! - [`scheduler`] chooses the next thread to run, on behalf of [`threads`] and [`processes`];
+//! - [`descriptors`], [`epoll`] and [`tcp`] simulate the network, so no real packet is sent;
+//! - [`files`] are real, but their times, directory order and syncs are simulated.
 //!
-//! A thread is only interrupted in a call to libc, so races between two atomic operations are not explored.
+//! A thread is preempted only in a libc call, so races between two atomic operations are not explored.
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
 #![allow(unsafe_code, unsafe_op_in_unsafe_fn, reason = "it implements functions of libc, on their callers' pointers")]
 

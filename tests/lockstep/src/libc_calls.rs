@@ -1,4 +1,4 @@
-//! The functions of libc that a simulated thread finds here. Linux passes variadic integers as it does fixed ones.
+//! The interposed libc functions. Variadic ones have fixed parameters here, as Linux passes integers the same way.
 
 use std::ffi::CStr;
 use std::net::SocketAddrV4;
@@ -16,9 +16,9 @@ use crate::{MICROSECOND, MILLISECOND, NEVER, SysResult, epoll, files, processes,
 
 const CORES: usize = 2;
 
-type Strings = *const *const c_char;
+type CStrings = *const *const c_char;
 
-/// Exports each function, and puts the one that it hides into `real`.
+/// Exports each function, and makes the original that it shadows available in `real`.
 macro_rules! interpose {
     ($(fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty $body:block)*) => {
         $(#[unsafe(no_mangle)]
@@ -46,7 +46,7 @@ macro_rules! interpose {
 
 interpose! {
     fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_int {
-        // The other clocks are those of logs and of jemalloc, which must not change a run.
+        // Only logging and jemalloc read the other clocks, and they must not affect a run.
         if clock == libc::CLOCK_MONOTONIC {
             scheduler::count_clock_read();
         }
@@ -61,15 +61,15 @@ interpose! {
         read_clock(CLOCK_REALTIME).tv_sec
     }
     fn usleep(duration: c_uint) -> c_int { sleep(u64::from(duration) * MICROSECOND) }
-    fn nanosleep(duration: *const timespec, left: *mut timespec) -> c_int { sleep(nanoseconds(&*duration)) }
-    fn clock_nanosleep(clock: clockid_t, flags: c_int, time: *const timespec, left: *mut timespec) -> c_int {
+    fn nanosleep(duration: *const timespec, remaining: *mut timespec) -> c_int { sleep(nanoseconds(&*duration)) }
+    fn clock_nanosleep(clock: clockid_t, flags: c_int, time: *const timespec, remaining: *mut timespec) -> c_int {
         sleep(if flags == 0 { nanoseconds(&*time) } else { deadline(clock, time).saturating_sub(now()) })
     }
 
     fn getrandom(buffer: *mut u8, length: usize, flags: c_uint) -> isize { fill_randomly(buffer, length) }
     // std::random_device::_M_getval, from which RocksDB takes the ids of its files.
     fn _ZNSt13random_device9_M_getvalEv(device: *mut c_void) -> c_uint { random() as c_uint }
-    fn getpid() -> pid_t { pid_t::MAX - pid_t::from(scheduler::own_process()) }
+    fn getpid() -> pid_t { pid_t::MAX - pid_t::from(scheduler::current_process()) }
     fn sched_getcpu() -> c_int { 0 }
     fn sched_getaffinity(pid: pid_t, length: usize, cores: *mut u8) -> c_int {
         cores.write_bytes(0, length);
@@ -79,15 +79,15 @@ interpose! {
 
     fn syscall(number: c_long, a: c_long, b: c_long, c: c_long, d: c_long, e: c_long, f: c_long) -> c_long {
         match number {
-            libc::SYS_futex => returned(threads::futex(a as _, b as _, c as _, d as _)),
+            libc::SYS_futex => libc_result(threads::futex(a as _, b as _, c as _, d as _)),
             libc::SYS_getrandom => fill_randomly(a as _, b as _) as c_long,
             libc::SYS_write => descriptors::write(a as _, b as _, c as _) as c_long,
             _ => real::syscall(number, a, b, c, d, e, f),
         }
     }
     fn sched_yield() -> c_int { sleep(20 * MICROSECOND) }
-    fn pthread_create(id: *mut pthread_t, how: *const libc::pthread_attr_t, run: StartRoutine, with: *mut c_void)
-        -> c_int { threads::create(id, how, run, with) }
+    fn pthread_create(id: *mut pthread_t, attr: *const libc::pthread_attr_t, run: StartRoutine, arg: *mut c_void)
+        -> c_int { threads::create(id, attr, run, arg) }
     fn pthread_join(id: pthread_t, result: *mut *mut c_void) -> c_int {
         retry_while_busy(|| libc::pthread_tryjoin_np(id, result))
     }
@@ -100,23 +100,23 @@ interpose! {
     fn pthread_rwlock_wrlock(lock: *mut pthread_rwlock_t) -> c_int {
         retry_while_busy(|| libc::pthread_rwlock_trywrlock(lock))
     }
-    fn pthread_cond_wait(on: *mut pthread_cond_t, lock: *mut pthread_mutex_t) -> c_int {
-        await_condition(on, lock, NEVER)
+    fn pthread_cond_wait(cond: *mut pthread_cond_t, lock: *mut pthread_mutex_t) -> c_int {
+        await_condition(cond, lock, NEVER)
     }
-    fn pthread_cond_timedwait(on: *mut pthread_cond_t, lock: *mut pthread_mutex_t, until: *const timespec) -> c_int {
-        await_condition(on, lock, deadline(CLOCK_REALTIME, until))
+    fn pthread_cond_timedwait(cond: *mut pthread_cond_t, lock: *mut pthread_mutex_t, until: *const timespec) -> c_int {
+        await_condition(cond, lock, deadline(CLOCK_REALTIME, until))
     }
-    fn pthread_cond_signal(on: *mut pthread_cond_t) -> c_int { signal_condition(on, 1) }
-    fn pthread_cond_broadcast(on: *mut pthread_cond_t) -> c_int { signal_condition(on, usize::MAX) }
+    fn pthread_cond_signal(cond: *mut pthread_cond_t) -> c_int { signal_condition(cond, 1) }
+    fn pthread_cond_broadcast(cond: *mut pthread_cond_t) -> c_int { signal_condition(cond, usize::MAX) }
 
     fn posix_spawnp(
-        pid: *mut pid_t, program: *const c_char, files: *const c_void, how: *const c_void, words: Strings, env: Strings
+        pid: *mut pid_t, program: *const c_char, files: *const c_void, attr: *const c_void, argv: CStrings, env: CStrings
     ) -> c_int {
-        let start = |env| real::posix_spawnp(pid, program, files, how, words, env);
+        let start = |env| real::posix_spawnp(pid, program, files, attr, argv, env);
         processes::spawn(pid, CStr::from_ptr(program), env, start)
     }
     fn fork() -> pid_t { processes::abort_run("fork is not simulated") }
-    fn execvp(program: *const c_char, words: Strings) -> c_int { processes::exec(program, words) }
+    fn execvp(program: *const c_char, argv: CStrings) -> c_int { processes::exec(program, argv) }
     fn kill(pid: pid_t, signal: c_int) -> c_int { processes::kill(pid, signal) }
     fn waitpid(pid: pid_t, status: *mut c_int, options: c_int) -> pid_t { processes::waitpid(pid, status, options) }
     fn _exit(code: c_int) -> ! {
@@ -132,16 +132,16 @@ interpose! {
     fn fallocate64(fd: c_int, mode: c_int, at: off_t, length: off_t) -> c_int { files::allocate(fd, mode, at + length) }
     fn statvfs(path: *const c_char, disk: *mut libc::statvfs) -> c_int { files::measure_disk(path, disk) }
     fn statvfs64(path: *const c_char, disk: *mut libc::statvfs) -> c_int { files::measure_disk(path, disk) }
-    fn readdir(folder: *mut DIR) -> *mut dirent64 { files::next_entry(folder) }
-    fn readdir64(folder: *mut DIR) -> *mut dirent64 { files::next_entry(folder) }
-    fn closedir(folder: *mut DIR) -> c_int { files::close_folder(folder) }
+    fn readdir(dir: *mut DIR) -> *mut dirent64 { files::next_entry(dir) }
+    fn readdir64(dir: *mut DIR) -> *mut dirent64 { files::next_entry(dir) }
+    fn closedir(dir: *mut DIR) -> c_int { files::close_dir(dir) }
 
     fn close(fd: c_int) -> c_int {
-        descriptors::forget(fd);
+        descriptors::before_close(fd);
         real::close(fd)
     }
     fn fclose(file: *mut libc::FILE) -> c_int {
-        descriptors::forget(libc::fileno(file));
+        descriptors::before_close(libc::fileno(file));
         real::fclose(file)
     }
     fn read(fd: c_int, buffer: *mut c_void, length: usize) -> isize { descriptors::read(fd, buffer, length, 0) }
@@ -153,7 +153,7 @@ interpose! {
         descriptors::write(fd, bytes, length)
     }
     fn writev(fd: c_int, parts: *const libc::iovec, count: c_int) -> isize {
-        descriptors::write_parts(fd, from_raw_parts(parts, count as usize))
+        descriptors::write_vectored(fd, from_raw_parts(parts, count as usize))
     }
     fn fcntl(fd: c_int, command: c_int, value: c_long) -> c_int {
         if command == libc::F_SETFL {
@@ -177,20 +177,20 @@ interpose! {
     fn epoll_wait(instance: c_int, events: *mut epoll_event, count: c_int, timeout_ms: c_int) -> c_int {
         epoll::wait(instance, from_raw_parts_mut(events, count as usize), timeout_ms)
     }
-    fn poll(wanted: *mut libc::pollfd, count: libc::nfds_t, timeout_ms: c_int) -> c_int {
-        epoll::poll(from_raw_parts_mut(wanted, count as usize), timeout_ms)
+    fn poll(fds: *mut libc::pollfd, count: libc::nfds_t, timeout_ms: c_int) -> c_int {
+        epoll::poll(from_raw_parts_mut(fds, count as usize), timeout_ms)
     }
 
     fn socket(family: c_int, kind: c_int, protocol: c_int) -> c_int {
         match family {
             libc::AF_INET => install_socket(Description::create(DescriptionKind::Socket), kind),
-            _ => returned(Err(libc::EAFNOSUPPORT)),
+            _ => libc_result(Err(libc::EAFNOSUPPORT)),
         }
     }
-    fn bind(fd: c_int, to: *const sockaddr_in, length: socklen_t) -> c_int { on_socket(fd, |it| it.bind(address(to))) }
+    fn bind(fd: c_int, to: *const sockaddr_in, length: socklen_t) -> c_int { on_socket(fd, |sock| sock.bind(address(to))) }
     fn listen(fd: c_int, backlog: c_int) -> c_int { on_socket(fd, Description::listen) }
     fn connect(fd: c_int, to: *const sockaddr_in, length: socklen_t) -> c_int {
-        on_socket(fd, |it| it.connect(address(to)))
+        on_socket(fd, |sock| sock.connect(address(to)))
     }
     fn accept4(fd: c_int, from: *mut sockaddr_in, length: *mut socklen_t, flags: c_int) -> c_int {
         on_socket(fd, |listener| {
@@ -199,23 +199,23 @@ interpose! {
             Ok(install_socket(accepted, libc::SOCK_STREAM | flags))
         })
     }
-    fn shutdown(fd: c_int, how: c_int) -> c_int { on_socket(fd, |it| it.shutdown(how)) }
+    fn shutdown(fd: c_int, how: c_int) -> c_int { on_socket(fd, |sock| sock.shutdown(how)) }
     fn getsockname(fd: c_int, name: *mut sockaddr_in, length: *mut socklen_t) -> c_int {
-        on_socket(fd, |it| Ok(store_address(name, length, it.socket.local.get())))
+        on_socket(fd, |sock| Ok(store_address(name, length, sock.socket.local.get())))
     }
     fn getpeername(fd: c_int, name: *mut sockaddr_in, length: *mut socklen_t) -> c_int {
-        on_socket(fd, |it| Ok(store_address(name, length, it.socket.peer_address()?)))
+        on_socket(fd, |sock| Ok(store_address(name, length, sock.socket.peer_address()?)))
     }
     fn getsockopt(fd: c_int, level: c_int, name: c_int, value: *mut c_int, length: *mut socklen_t) -> c_int {
         match (descriptors::socket(fd), level, name) {
-            (Some(it), libc::SOL_SOCKET, libc::SO_ERROR) => store(value, it.socket.error.take()),
+            (Some(sock), libc::SOL_SOCKET, libc::SO_ERROR) => store(value, sock.socket.error.take()),
             _ => real::getsockopt(fd, level, name, value, length),
         }
     }
     fn setsockopt(fd: c_int, level: c_int, name: c_int, value: *const c_int, length: socklen_t) -> c_int {
-        match (descriptors::socket(fd).map(|it| &it.socket), level, name) {
-            (Some(it), libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT) => it.user_timeout.set(*value as u64 * MILLISECOND),
-            (Some(it), libc::SOL_SOCKET, libc::SO_LINGER) => it.resets_on_close.set(from_raw_parts(value, 2) == [1, 0]),
+        match (descriptors::socket(fd).map(|sock| &sock.socket), level, name) {
+            (Some(sock), libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT) => sock.user_timeout.set(*value as u64 * MILLISECOND),
+            (Some(sock), libc::SOL_SOCKET, libc::SO_LINGER) => sock.resets_on_close.set(from_raw_parts(value, 2) == [1, 0]),
             _ => {}
         }
         real::setsockopt(fd, level, name, value, length)
@@ -223,16 +223,16 @@ interpose! {
 }
 
 /// Converts a result to libc's convention.
-pub fn returned<T: From<i8>>(result: SysResult<T>) -> T {
+pub fn libc_result<T: From<i8>>(result: SysResult<T>) -> T {
     result.unwrap_or_else(|errno| {
         unsafe { *libc::__errno_location() = errno };
         T::from(-1)
     })
 }
 
-unsafe fn store<T>(place: *mut T, value: T) -> c_int {
-    if !place.is_null() {
-        place.write_unaligned(value);
+unsafe fn store<T>(ptr: *mut T, value: T) -> c_int {
+    if !ptr.is_null() {
+        ptr.write_unaligned(value);
     }
     0
 }
@@ -243,7 +243,7 @@ fn sleep(duration: u64) -> c_int {
 }
 
 fn signal_condition(condition: *mut pthread_cond_t, count_max: usize) -> c_int {
-    threads::wake_at(condition.addr(), count_max);
+    threads::wake_waiters(condition.addr(), count_max);
     0
 }
 
@@ -253,11 +253,11 @@ unsafe fn fill_randomly(buffer: *mut u8, length: usize) -> isize {
 }
 
 fn on_socket(fd: c_int, call: impl FnOnce(&'static Description) -> SysResult<c_int>) -> c_int {
-    returned(descriptors::socket(fd).ok_or(libc::ENOTSOCK).and_then(call))
+    libc_result(descriptors::socket(fd).ok_or(libc::ENOTSOCK).and_then(call))
 }
 
 fn set_nonblocking(fd: c_int, is_nonblocking: bool) {
-    descriptors::socket(fd).inspect(|it| it.socket.is_nonblocking.set(is_nonblocking));
+    descriptors::socket(fd).inspect(|sock| sock.socket.is_nonblocking.set(is_nonblocking));
 }
 
 unsafe fn install_socket(description: &Description, kind: c_int) -> c_int {

@@ -1,4 +1,4 @@
-//! Processes: how they join the run, start others, signal them, and end.
+//! The life cycle of simulated processes: joining the run, spawning children, signals and exit.
 
 use std::cell::Cell;
 use std::ffi::{CStr, CString};
@@ -10,15 +10,15 @@ use libc::{c_char, c_int, pid_t};
 
 use crate::descriptors::{self, DescriptorTable};
 use crate::libc_calls::real;
-use crate::scheduler::{self, own_process};
+use crate::scheduler::{self, current_process};
 use crate::world::{self, now, world};
 use crate::{MICROSECOND, MILLISECOND, NEVER, epoll};
 
-/// The programs whose names begin so join the run. Any other, such as `cp`, runs to its end while the clock stands.
+/// Name prefixes of the programs that join the run. Any other, such as `cp`, runs to completion with the clock stopped.
 const SIMULATED_PROGRAMS: [&str; 3] = ["roost", "setpriv", "kill"];
 const START_TIME_MIN: u64 = 30 * MILLISECOND;
 const TURNS_PER_START: u64 = 750;
-/// About what a thread of an unoptimised node computes between two waits.
+/// Roughly how long a thread of an unoptimized node computes between two waits.
 const DEFAULT_TURN_COST: u64 = 200 * MICROSECOND;
 const FIRST_PROCESS: u8 = 0;
 
@@ -33,19 +33,19 @@ pub struct Process {
     /// 0 in a free slot.
     pub pid: Cell<pid_t>,
     pub first_thread: Cell<usize>,
-    /// The machine, for cuts of the network.
+    /// The simulated host, for network partitions.
     pub host: Cell<u8>,
     pending_signals: Cell<u64>,
     pub descriptors: DescriptorTable,
 }
 
 impl Process {
-    pub fn at(slot: u8) -> &'static Process {
+    pub fn by_slot(slot: u8) -> &'static Process {
         &world().processes[usize::from(slot)]
     }
 
-    pub fn own() -> &'static Process {
-        Process::at(own_process())
+    pub fn current() -> &'static Process {
+        Process::by_slot(current_process())
     }
 }
 
@@ -53,63 +53,63 @@ fn slot_of(pid: pid_t) -> Option<u8> {
     world().processes.iter().position(|process| process.pid.get() == pid).map(|slot| slot as u8)
 }
 
-fn variable<T: FromStr>(name: &str) -> Option<T> {
+fn env_var<T: FromStr>(name: &str) -> Option<T> {
     std::env::var(name).ok()?.parse().ok()
 }
 
 extern "C" fn join() {
-    let Some(path) = variable::<String>("LOCKSTEP_WORLD") else { return };
+    let Some(path) = env_var::<String>("LOCKSTEP_WORLD") else { return };
     if let Err(error) = world::map(Path::new(&path)) {
         eprintln!("lockstep: {path}: {error}");
         std::process::abort();
     }
-    let process = Process::at(variable("LOCKSTEP_PROCESS").unwrap_or_else(begin_run));
+    let process = Process::by_slot(env_var("LOCKSTEP_PROCESS").unwrap_or_else(begin_run));
     scheduler::enter(process.first_thread.get());
-    process.host.set(variable("LOCKSTEP_HOST").unwrap_or(0));
+    process.host.set(env_var("LOCKSTEP_HOST").unwrap_or(0));
     unsafe { libc::signal(libc::SIGABRT, leave as *const () as libc::sighandler_t) };
 }
 
 fn begin_run() -> u8 {
-    world().random_state.set(variable("LOCKSTEP_SEED").unwrap_or(0));
-    world().scheduler.turn_cost.set(variable("LOCKSTEP_TURN_NS").unwrap_or(DEFAULT_TURN_COST));
+    world().random_state.set(env_var("LOCKSTEP_SEED").unwrap_or(0));
+    world().scheduler.turn_cost.set(env_var("LOCKSTEP_TURN_NS").unwrap_or(DEFAULT_TURN_COST));
     world().output_inodes.set([libc::STDOUT_FILENO, libc::STDERR_FILENO].map(descriptors::inode));
     world().launcher.set(unsafe { libc::getppid() });
-    Process::at(FIRST_PROCESS).pid.set(unsafe { real::getpid() });
-    scheduler::give_turn(scheduler::add_thread(FIRST_PROCESS, 0));
+    Process::by_slot(FIRST_PROCESS).pid.set(unsafe { real::getpid() });
+    scheduler::switch_to(scheduler::add_thread(FIRST_PROCESS, 0));
     FIRST_PROCESS
 }
 
-/// The run ends with its first process.
+/// Removes an exiting process from the simulation. The exit of the first process ends the run.
 pub extern "C" fn leave() {
     if !scheduler::is_simulated() {
         return;
     }
-    if own_process() == FIRST_PROCESS {
+    if current_process() == FIRST_PROCESS {
         let (seconds, turns) = (now() as f64 / 1e9, world().scheduler.turns.get());
         eprintln!("lockstep: trace {:016x} after {seconds:.3} s and {turns} turns", world().trace.get());
         return kill_others();
     }
-    remove(own_process());
+    remove(current_process());
     scheduler::leave([unsafe { real::getpid() }, 0]);
 }
 
 fn remove(slot: u8) {
     scheduler::remove_threads(slot);
-    descriptors::close_all(Process::at(slot));
-    Process::at(slot).pid.set(0);
-    Process::at(slot).pending_signals.set(0);
-    epoll::note_kernel_event();
+    descriptors::close_all(Process::by_slot(slot));
+    Process::by_slot(slot).pid.set(0);
+    Process::by_slot(slot).pending_signals.set(0);
+    epoll::notify_kernel_event();
 }
 
 fn kill_others() {
-    let own = unsafe { real::getpid() };
-    for pid in world().processes.iter().map(|process| process.pid.get()).filter(|pid| ![0, own].contains(pid)) {
+    let own_pid = unsafe { real::getpid() };
+    for pid in world().processes.iter().map(|process| process.pid.get()).filter(|pid| ![0, own_pid].contains(pid)) {
         unsafe { real::kill(pid, libc::SIGKILL) };
     }
 }
 
-pub fn abort_run(why: &str) -> ! {
-    let line = format!("lockstep: {why}\n");
+pub fn abort_run(reason: &str) -> ! {
+    let line = format!("lockstep: {reason}\n");
     let stderr = format!("/proc/{}/fd/2\0", world().launcher.get());
     let stderr = unsafe { real::open(stderr.as_ptr().cast(), libc::O_WRONLY | libc::O_APPEND, 0) };
     unsafe { real::write(stderr.max(libc::STDERR_FILENO), line.as_ptr().cast(), line.len()) };
@@ -118,7 +118,7 @@ pub fn abort_run(why: &str) -> ! {
 }
 
 /// Waits in real time until the kernel has closed the files of a process.
-pub fn await_death(pid: pid_t) {
+pub fn await_exit(pid: pid_t) {
     unsafe {
         let fd = real::syscall(libc::SYS_pidfd_open, pid.into(), 0, 0, 0, 0, 0) as c_int;
         if fd < 0 && real::kill(pid, 0) == 0 {
@@ -143,41 +143,44 @@ pub unsafe fn spawn(
     let slot = joins.then(|| slot_of(0).unwrap_or_else(|| abort_run("too many processes")));
     if let Some(slot) = slot {
         let start_time = START_TIME_MIN.max(world().scheduler.turn_cost.get() * TURNS_PER_START);
-        Process::at(slot).first_thread.set(scheduler::add_thread(slot, start_time));
+        Process::by_slot(slot).first_thread.set(scheduler::add_thread(slot, start_time));
     }
     let variables = child_environment(environment, slot);
     let pointers: Vec<_> = variables.iter().map(|variable| variable.as_ptr()).chain([null()]).collect();
     let error = start(pointers.as_ptr());
     match (slot, error) {
-        (Some(slot), 0) => Process::at(slot).pid.set(*pid),
+        (Some(slot), 0) => Process::by_slot(slot).pid.set(*pid),
         (Some(slot), _) => scheduler::remove_threads(slot),
-        (None, 0) => await_death(*pid),
+        (None, 0) => await_exit(*pid),
         (None, _) => {}
     }
     error
 }
 
-/// A library that the parent preloads into its child comes first, and reaches this one in place of libc.
-unsafe fn child_environment(given: *const *const c_char, slot: Option<u8>) -> Vec<CString> {
-    let pointers = (0..).map(|index| *given.add(index)).take_while(|pointer| !pointer.is_null());
-    let mut all: Vec<String> = pointers.map(|pointer| CStr::from_ptr(pointer).to_string_lossy().into_owned()).collect();
-    let preloaded = all.iter().find_map(|one| one.strip_prefix("LD_PRELOAD=")).unwrap_or_default().to_owned();
-    all.retain(|one| !["LD_PRELOAD=", "LOCKSTEP_WORLD=", "LOCKSTEP_PROCESS="].iter().any(|name| one.starts_with(name)));
+/// A library that the parent preloads into its child goes first, so that its libc calls reach this library.
+unsafe fn child_environment(envp: *const *const c_char, slot: Option<u8>) -> Vec<CString> {
+    let pointers = (0..).map(|index| *envp.add(index)).take_while(|pointer| !pointer.is_null());
+    let mut vars: Vec<String> =
+        pointers.map(|pointer| CStr::from_ptr(pointer).to_string_lossy().into_owned()).collect();
+    let preloaded = vars.iter().find_map(|var| var.strip_prefix("LD_PRELOAD=")).unwrap_or_default().to_owned();
+    vars.retain(|var| {
+        !["LD_PRELOAD=", "LOCKSTEP_WORLD=", "LOCKSTEP_PROCESS="].iter().any(|name| var.starts_with(name))
+    });
     if let Some(slot) = slot {
-        let own = |name| variable::<String>(name).unwrap_or_default();
-        all.push(format!("LD_PRELOAD={preloaded} {}", own("LD_PRELOAD")));
-        all.push(format!("LOCKSTEP_WORLD={}", own("LOCKSTEP_WORLD")));
-        all.push(format!("LOCKSTEP_PROCESS={slot}"));
+        let inherited = |name| env_var::<String>(name).unwrap_or_default();
+        vars.push(format!("LD_PRELOAD={preloaded} {}", inherited("LD_PRELOAD")));
+        vars.push(format!("LOCKSTEP_WORLD={}", inherited("LOCKSTEP_WORLD")));
+        vars.push(format!("LOCKSTEP_PROCESS={slot}"));
     }
-    all.into_iter().filter_map(|one| CString::new(one).ok()).collect()
+    vars.into_iter().filter_map(|var| CString::new(var).ok()).collect()
 }
 
-/// The new program keeps the turn.
+/// The new program continues the current turn.
 pub unsafe fn exec(program: *const c_char, arguments: *const *const c_char) -> ! {
-    let process = Process::own();
+    let process = Process::current();
     descriptors::close_all(process);
     process.first_thread.set(scheduler::remove_sibling_threads());
-    scheduler::give_turn(process.first_thread.get());
+    scheduler::switch_to(process.first_thread.get());
     real::execvp(program, arguments);
     abort_run(&format!("cannot execute {:?}", CStr::from_ptr(program)))
 }
@@ -187,21 +190,21 @@ pub unsafe fn kill(pid: pid_t, signal: c_int) -> c_int {
     match signal {
         libc::SIGKILL => {
             real::kill(pid, signal);
-            await_death(pid);
+            await_exit(pid);
             remove(slot);
         }
         libc::SIGSTOP | libc::SIGCONT => scheduler::set_stopped(slot, signal == libc::SIGSTOP),
         _ => {
-            Process::at(slot).pending_signals.update(|pending| pending | 1 << signal);
+            Process::by_slot(slot).pending_signals.update(|pending| pending | 1 << signal);
             scheduler::interrupt(slot);
         }
     }
     0
 }
 
-/// A process sends itself the signals of others, so that their handlers run in its turn.
+/// Raises the signals that other processes have sent, so that the handlers run during this process's own turn.
 pub fn raise_pending_signals() {
-    let pending = &Process::own().pending_signals;
+    let pending = &Process::current().pending_signals;
     while pending.get() != 0 {
         let signal = pending.get().trailing_zeros() as c_int;
         pending.update(|pending| pending & (pending - 1));

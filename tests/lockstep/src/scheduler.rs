@@ -1,4 +1,5 @@
-//! Passes the turn from thread to thread, and moves the clock. All other threads sleep in the real kernel.
+//! Runs one thread at a time and advances the simulated clock. A thread's turn lasts until it blocks; meanwhile all
+//! other threads sleep on a real futex.
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -12,18 +13,18 @@ use crate::world::{now, one_in, random_in, trace, world};
 use crate::{MICROSECOND, MILLISECOND, NEVER};
 
 const THREADS_MAX: usize = 2048;
-/// From a thread's wake-up to its turn. Now and then the machine is busy.
+/// The delay from a thread's wake-up until it runs. The occasional long delay simulates a busy machine.
 const WAKE_LATENCY: Range<u64> = MICROSECOND..50 * MICROSECOND;
 const LONG_WAKE_LATENCY: Range<u64> = MILLISECOND..10 * MILLISECOND;
 const WAKES_PER_LONG_LATENCY: u64 = 500;
 const WAKES_PER_PREEMPTION: u64 = 32;
-/// A thread that never waits must not stop the others.
+/// A thread is preempted after this many clock reads, so that a busy loop cannot starve the others.
 const CLOCK_READS_PER_TIME_SLICE: u32 = 1000;
-/// In real time. Then the thread has crashed, spins, or waits in a call that is not simulated.
+/// In real time. A longer turn means that the thread crashed, is spinning, or blocks in an unsimulated call.
 const TURN_SECONDS_MAX: u32 = 120;
 
 thread_local! {
-    static OWN_THREAD: Cell<Option<usize>> = const { Cell::new(None) };
+    static THREAD_SLOT: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
 pub struct Scheduler {
@@ -33,21 +34,21 @@ pub struct Scheduler {
     current: Cell<usize>,
     clock_reads: Cell<u32>,
     slots_used: Cell<usize>,
-    /// The process and the thread that have passed the turn on for good, and still run. Thread 0 means all.
+    /// The pid and tid of a thread that has left the simulation but not yet exited. Tid 0 means the whole process.
     exiting: Cell<[pid_t; 2]>,
     threads: [Thread; THREADS_MAX],
 }
 
 pub struct Thread {
     due: Cell<u64>,
-    awaited: Cell<WaitKey>,
+    wait_key: Cell<WaitKey>,
     has_turn: AtomicU32,
     process: Cell<u8>,
     is_alive: Cell<bool>,
     is_stopped: Cell<bool>,
 }
 
-/// What ends a wait before its deadline.
+/// The event that ends a wait before its deadline.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum WaitKey {
@@ -71,17 +72,17 @@ fn threads_of(process: u8) -> impl Iterator<Item = &'static Thread> {
     threads().map(|(_, thread)| thread).filter(move |thread| thread.process.get() == process)
 }
 
-/// False before a process has joined, after a thread has left, and in the handler of a signal from outside.
+/// False before the process joins the run, after the thread leaves it, and in the handler of an external signal.
 pub fn is_simulated() -> bool {
-    OWN_THREAD.get().is_some_and(|own| own == scheduler().current.get())
+    THREAD_SLOT.get().is_some_and(|slot| slot == scheduler().current.get())
 }
 
-fn own_thread() -> &'static Thread {
+fn current_thread() -> &'static Thread {
     &scheduler().threads[scheduler().current.get()]
 }
 
-pub fn own_process() -> u8 {
-    own_thread().process.get()
+pub fn current_process() -> u8 {
+    current_thread().process.get()
 }
 
 /// Returns the slot of a new thread, which must then call [`enter`].
@@ -92,32 +93,32 @@ pub fn add_thread(process: u8, delay: u64) -> usize {
     thread.is_alive.set(true);
     thread.is_stopped.set(false);
     thread.process.set(process);
-    thread.awaited.set(WaitKey::Nothing);
+    thread.wait_key.set(WaitKey::Nothing);
     thread.due.set(now() + delay + wake_latency());
     slot
 }
 
 pub fn enter(slot: usize) {
     await_turn(slot);
-    OWN_THREAD.set(Some(slot));
+    THREAD_SLOT.set(Some(slot));
 }
 
-/// Passes the turn on for good. The next thread waits until the kernel has ended `exiting`.
+/// Leaves the simulation permanently. The next thread waits until `exiting` has really exited.
 pub fn leave(exiting: [pid_t; 2]) {
-    own_thread().is_alive.set(false);
+    current_thread().is_alive.set(false);
     scheduler().exiting.set(exiting);
-    OWN_THREAD.set(None);
-    give_turn(choose_next());
+    THREAD_SLOT.set(None);
+    switch_to(choose_next());
 }
 
 pub fn remove_threads(process: u8) {
     threads_of(process).for_each(|thread| thread.is_alive.set(false));
 }
 
-/// Returns the slot of the caller, who remains.
+/// Removes the other threads of the current process. Returns the caller's slot.
 pub fn remove_sibling_threads() -> usize {
-    remove_threads(own_process());
-    own_thread().is_alive.set(true);
+    remove_threads(current_process());
+    current_thread().is_alive.set(true);
     scheduler().current.get()
 }
 
@@ -125,23 +126,23 @@ pub fn set_stopped(process: u8, is_stopped: bool) {
     threads_of(process).for_each(|thread| thread.is_stopped.set(is_stopped));
 }
 
-/// Gives one thread of the process a turn, in which it finds a signal.
+/// Schedules one thread of the process, so that it handles the pending signals.
 pub fn interrupt(process: u8) {
     threads_of(process).take(1).for_each(|thread| thread.due.set(now()));
 }
 
-/// May return early, as the kernel's waits do. Returns whether [`wake`] was the reason.
+/// Blocks until woken or until `deadline`, and may wake spuriously. Returns whether [`wake`] ended the wait.
 pub fn wait(key: WaitKey, deadline: u64) -> bool {
-    let (own, thread) = (scheduler().current.get(), own_thread());
+    let (slot, thread) = (scheduler().current.get(), current_thread());
     let errno = unsafe { *libc::__errno_location() };
-    thread.awaited.set(key);
+    thread.wait_key.set(key);
     thread.due.set(deadline.max(now()));
     let next = choose_next();
-    if next != own {
-        give_turn(next);
-        await_turn(own);
+    if next != slot {
+        switch_to(next);
+        await_turn(slot);
     }
-    let was_woken = thread.awaited.replace(WaitKey::Nothing) != key;
+    let was_woken = thread.wait_key.replace(WaitKey::Nothing) != key;
     processes::raise_pending_signals();
     unsafe { *libc::__errno_location() = errno };
     was_woken
@@ -154,7 +155,7 @@ pub fn sleep(duration: u64) {
     }
 }
 
-pub fn yield_turn() {
+pub fn yield_now() {
     sleep(wake_latency());
 }
 
@@ -168,24 +169,24 @@ pub fn count_clock_read() {
 /// Sometimes lets a thread that was just woken run first.
 pub fn maybe_preempt() {
     if one_in(WAKES_PER_PREEMPTION) {
-        yield_turn();
+        yield_now();
     }
 }
 
-/// Returns the number of threads that it has woken.
+/// Returns the number of threads woken.
 pub fn wake(key: WaitKey, count_max: usize) -> usize {
     let mut count = 0;
-    for (_, thread) in threads().filter(|(_, thread)| thread.awaited.get() == key).take(count_max) {
-        thread.awaited.set(WaitKey::Nothing);
+    for (_, thread) in threads().filter(|(_, thread)| thread.wait_key.get() == key).take(count_max) {
+        thread.wait_key.set(WaitKey::Nothing);
         thread.due.update(|due| due.min(now() + wake_latency()));
         count += 1;
     }
     count
 }
 
-/// Ends the chosen waits soon after `time`, unless something else does so earlier.
-pub fn wake_at(time: u64, is_chosen: impl Fn(WaitKey) -> bool) {
-    for (_, thread) in threads().filter(|(_, thread)| is_chosen(thread.awaited.get())) {
+/// Wakes the threads with a matching key shortly after `time`, unless they are woken earlier.
+pub fn wake_at(time: u64, matches: impl Fn(WaitKey) -> bool) {
+    for (_, thread) in threads().filter(|(_, thread)| matches(thread.wait_key.get())) {
         thread.due.update(|due| due.min(time + wake_latency()));
     }
 }
@@ -205,18 +206,18 @@ fn choose_next() -> usize {
     slot
 }
 
-pub fn give_turn(slot: usize) {
+pub fn switch_to(slot: usize) {
     scheduler().current.set(slot);
     let word = &scheduler().threads[slot].has_turn;
     word.store(1, Ordering::Release);
     unsafe { real::syscall(SYS_futex, word.as_ptr() as c_long, FUTEX_WAKE.into(), 1, 0, 0, 0) };
 }
 
-/// The first thread of each process also looks each second whether the run goes on.
+/// While it waits, the first thread of each process also checks every second that the run is making progress.
 fn await_turn(slot: usize) {
     let thread = &scheduler().threads[slot];
     let second = libc::timespec { tv_sec: 1, tv_nsec: 0 };
-    let is_first = Process::at(thread.process.get()).first_thread.get() == slot;
+    let is_first = Process::by_slot(thread.process.get()).first_thread.get() == slot;
     let timeout = if is_first { &raw const second as c_long } else { 0 };
     let (mut last_turn, mut seconds) = (0, 0);
     while thread.has_turn.swap(0, Ordering::Acquire) == 0 {
@@ -229,17 +230,17 @@ fn await_turn(slot: usize) {
     }
     match scheduler().exiting.take() {
         [0, _] => {}
-        [pid, 0] => processes::await_death(pid),
+        [pid, 0] => processes::await_exit(pid),
         [pid, tid] => await_thread_exit(pid, tid),
     }
 }
 
-fn check_progress(seconds_of_turn: u32) {
+fn check_progress(turn_seconds: u32) {
     if unsafe { real::kill(world().launcher.get(), 0) } != 0 {
         unsafe { real::_exit(1) };
     }
-    if seconds_of_turn > TURN_SECONDS_MAX {
-        abort_run(&format!("process {} has crashed, or waits outside the simulation", Process::own().pid.get()));
+    if turn_seconds > TURN_SECONDS_MAX {
+        abort_run(&format!("process {} has crashed, or waits outside the simulation", Process::current().pid.get()));
     }
 }
 

@@ -1,5 +1,5 @@
-//! TCP over IPv4 between the processes of the run. Bytes arrive late and in order. A cut holds them back until it
-//! heals, as retransmissions would, or until the socket's `TCP_USER_TIMEOUT` ends the connection.
+//! Simulates TCP over IPv4 between the processes of a run. Bytes arrive in order, after a random latency. A network
+//! partition (a cut) holds them back until it heals, as retransmission would, or until `TCP_USER_TIMEOUT` expires.
 
 use std::cell::{Cell, UnsafeCell};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -19,10 +19,10 @@ const LATENCY: Range<u64> = 50 * MICROSECOND..400 * MICROSECOND;
 const EPHEMERAL_PORTS: Range<u16> = 32_768..61_000;
 
 pub struct Network {
-    ports_taken: Cell<u16>,
-    /// By sending and receiving host.
+    port_counter: Cell<u16>,
+    /// Whether packets are blocked, indexed by source host and destination host.
     cuts: [[Cell<bool>; 256]; 256],
-    /// What each socket has not read yet, whether it has arrived or not.
+    /// The receive buffer of each socket: its unread bytes, including those still in flight.
     windows: [UnsafeCell<[u8; WINDOW_BYTES]>; DESCRIPTIONS_MAX],
 }
 
@@ -36,7 +36,7 @@ enum SocketState {
     Established,
 }
 
-/// How much of a connection's incoming half there is.
+/// The end of a socket's incoming stream: its byte offset, and whether a FIN or RST follows.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct StreamEnd {
     offset: usize,
@@ -46,7 +46,7 @@ struct StreamEnd {
 
 pub struct Socket {
     pub is_nonblocking: Cell<bool>,
-    /// Such a socket can only be bound.
+    /// A UDP socket supports only `bind`.
     pub is_udp: Cell<bool>,
     pub user_timeout: Cell<u64>,
     pub resets_on_close: Cell<bool>,
@@ -54,10 +54,10 @@ pub struct Socket {
     pub local: Cell<SocketAddrV4>,
     remote: Cell<SocketAddrV4>,
     state: Cell<SocketState>,
-    /// The own host, and that of the peer.
+    /// The local host and the remote host.
     hosts: Cell<[u8; 2]>,
     peer: Cell<usize>,
-    /// A listener and the connections that it has not accepted form a chain.
+    /// A listener and its unaccepted connections form a linked list.
     next_in_backlog: Cell<usize>,
     has_sent_fin: Cell<bool>,
     read_offset: Cell<usize>,
@@ -72,50 +72,50 @@ fn is_cut(from: u8, to: u8) -> bool {
 }
 
 fn sockets() -> impl Iterator<Item = &'static Description> {
-    Description::all().filter(|one| one.kind.get() == DescriptionKind::Socket)
+    Description::all().filter(|entry| entry.kind.get() == DescriptionKind::Socket)
 }
 
-/// For the program that leads the run: stops all packets from one `LOCKSTEP_HOST` to another, or lets them pass again.
+/// Blocks or unblocks all packets from one `LOCKSTEP_HOST` to another. Called by the program that drives the run.
 #[unsafe(no_mangle)]
 extern "C" fn lockstep_cut(from: u8, to: u8, is_cut: bool) {
-    for one in sockets().filter(|one| [[from, to], [to, from]].contains(&one.socket.hosts.get())) {
-        one.advance();
-        one.socket.cut_since.set(now());
-        notify(one, now());
+    for entry in sockets().filter(|entry| [[from, to], [to, from]].contains(&entry.socket.hosts.get())) {
+        entry.advance();
+        entry.socket.cut_since.set(now());
+        notify(entry, now());
     }
     world().network.cuts[usize::from(from)][usize::from(to)].set(is_cut);
 }
 
 /// As with `SO_REUSEADDR`, a TCP socket holds its port only once it listens.
 fn bound_to(address: SocketAddrV4, is_udp: bool) -> Option<&'static Description> {
-    sockets().find(|one| {
-        let local = one.socket.local.get();
-        one.socket.state.get() == if is_udp { SocketState::Bound } else { SocketState::Listening }
-            && (local.port(), one.socket.is_udp.get()) == (address.port(), is_udp)
+    sockets().find(|entry| {
+        let local = entry.socket.local.get();
+        entry.socket.state.get() == if is_udp { SocketState::Bound } else { SocketState::Listening }
+            && (local.port(), entry.socket.is_udp.get()) == (address.port(), is_udp)
             && (local.ip() == address.ip() || local.ip().is_unspecified() || address.ip().is_unspecified())
     })
 }
 
 fn ephemeral_port() -> u16 {
-    let taken = &world().network.ports_taken;
-    taken.update(|count| (count + 1) % (EPHEMERAL_PORTS.end - EPHEMERAL_PORTS.start));
-    EPHEMERAL_PORTS.start + taken.get()
+    let counter = &world().network.port_counter;
+    counter.update(|count| (count + 1) % (EPHEMERAL_PORTS.end - EPHEMERAL_PORTS.start));
+    EPHEMERAL_PORTS.start + counter.get()
 }
 
 impl Socket {
     fn is_cut_either_way(&self) -> bool {
-        let [own, other] = self.hosts.get();
-        is_cut(own, other) || is_cut(other, own)
+        let [local, remote] = self.hosts.get();
+        is_cut(local, remote) || is_cut(remote, local)
     }
 
     fn next_arrival(&self) -> u64 {
-        let [own, other] = self.hosts.get();
-        if self.in_flight == self.arrived || is_cut(other, own) { NEVER } else { self.arrival_time.get() }
+        let [local, remote] = self.hosts.get();
+        if self.in_flight == self.arrived || is_cut(remote, local) { NEVER } else { self.arrival_time.get() }
     }
 
     fn timeout(&self) -> u64 {
-        let runs = self.user_timeout.get() > 0 && self.is_cut_either_way() && !self.arrived.get().has_reset;
-        if runs { self.cut_since.get() + self.user_timeout.get() } else { NEVER }
+        let is_armed = self.user_timeout.get() > 0 && self.is_cut_either_way() && !self.arrived.get().has_reset;
+        if is_armed { self.cut_since.get() + self.user_timeout.get() } else { NEVER }
     }
 
     pub fn peer_address(&self) -> SysResult<SocketAddrV4> {
@@ -134,7 +134,7 @@ impl Description {
             return Err(libc::EADDRINUSE);
         }
         self.socket.local.set(address);
-        self.socket.hosts.set([Process::own().host.get(); 2]);
+        self.socket.hosts.set([Process::current().host.get(); 2]);
         self.socket.state.set(SocketState::Bound);
         Ok(0)
     }
@@ -159,26 +159,27 @@ impl Description {
         socket.peer_address().map(|_| 0).map_err(|_| socket.error.take())
     }
 
-    fn shake_hands(&self) {
+    fn handshake(&self) {
         let socket = &self.socket;
         let Some(listener) = bound_to(socket.remote.get(), false) else {
             socket.error.set(libc::ECONNREFUSED);
             return socket.state.set(SocketState::Closed);
         };
-        let [own, other] = [socket.hosts.get()[0], listener.socket.hosts.get()[0]];
-        socket.hosts.set([own, other]);
+        let [local, remote] = [socket.hosts.get()[0], listener.socket.hosts.get()[0]];
+        socket.hosts.set([local, remote]);
         if socket.is_cut_either_way() {
             return;
         }
         let accepted = Description::create(DescriptionKind::Socket);
-        accepted.socket.hosts.set([other, own]);
+        accepted.socket.hosts.set([remote, local]);
         accepted.socket.local.set(socket.remote.get());
         accepted.socket.remote.set(socket.local.get());
         for (end, peer) in [(self, accepted), (accepted, self)] {
             end.socket.peer.set(peer.id.get());
             end.socket.state.set(SocketState::Established);
         }
-        let backlog = std::iter::successors(Some(listener), |one| Description::at(one.socket.next_in_backlog.get()));
+        let backlog =
+            std::iter::successors(Some(listener), |entry| Description::by_id(entry.socket.next_in_backlog.get()));
         backlog.last().unwrap_or(listener).socket.next_in_backlog.set(accepted.id.get());
         notify(listener, now());
     }
@@ -187,24 +188,24 @@ impl Description {
         if self.socket.state.get() != SocketState::Listening {
             return Err(libc::EINVAL);
         }
-        let first = Description::at(self.socket.next_in_backlog.get()).ok_or(libc::EAGAIN)?;
+        let first = Description::by_id(self.socket.next_in_backlog.get()).ok_or(libc::EAGAIN)?;
         self.socket.next_in_backlog.set(first.socket.next_in_backlog.take());
         Ok(first)
     }
 
     fn peer(&self) -> Option<&'static Description> {
-        Description::at(self.socket.peer.get())
+        Description::by_id(self.socket.peer.get())
     }
 
     fn window(&self) -> *mut u8 {
         world().network.windows[self.id.get()].get().cast()
     }
 
-    fn room(&self) -> usize {
+    fn free_space(&self) -> usize {
         WINDOW_BYTES - self.socket.in_flight.get().offset
     }
 
-    /// Sends something to this socket. It joins what is in flight already.
+    /// Sends bytes, a FIN or an RST to this socket. They arrive together with anything already in flight.
     fn deliver(&self, change: impl FnOnce(&mut StreamEnd)) {
         let mut end = self.socket.in_flight.get();
         if end == self.socket.arrived.get() {
@@ -215,11 +216,11 @@ impl Description {
         self.socket.in_flight.set(end);
     }
 
-    /// Catches up with the clock.
+    /// Applies the handshake, arrival and timeout events that are due by now.
     fn advance(&self) {
         let socket = &self.socket;
         if socket.state.get() == SocketState::Connecting && socket.arrival_time.get() <= now() {
-            self.shake_hands();
+            self.handshake();
         }
         if socket.next_arrival() <= now() {
             socket.arrived.set(socket.in_flight.get());
@@ -248,7 +249,7 @@ impl Description {
             SocketState::Established if !arrived.has_reset => {
                 flag(arrived.offset > socket.read_offset.get(), EPOLLIN)
                     | flag(arrived.has_fin, EPOLLIN | EPOLLRDHUP)
-                    | flag(socket.has_sent_fin.get() || self.peer().is_none_or(|peer| peer.room() > 0), EPOLLOUT)
+                    | flag(socket.has_sent_fin.get() || self.peer().is_none_or(|peer| peer.free_space() > 0), EPOLLOUT)
             }
             _ => EPOLLIN | EPOLLOUT | EPOLLRDHUP | EPOLLHUP | EPOLLERR,
         }
@@ -277,17 +278,17 @@ impl Description {
             self.deliver(|end| end.has_reset = true);
             return Ok(bytes.len() as isize);
         };
-        if peer.room() == 0 {
+        if peer.free_space() == 0 {
             return Err(libc::EAGAIN);
         }
-        let bytes = &bytes[..bytes.len().min(peer.room())];
+        let bytes = &bytes[..bytes.len().min(peer.free_space())];
         trace_bytes(bytes);
         unsafe { peer.window().add(peer.socket.in_flight.get().offset).copy_from(bytes.as_ptr(), bytes.len()) };
         peer.deliver(|end| end.offset += bytes.len());
         Ok(bytes.len() as isize)
     }
 
-    pub fn receive(&self, buffer: &mut [u8], peeks: bool) -> SysResult<isize> {
+    pub fn receive(&self, buffer: &mut [u8], peek: bool) -> SysResult<isize> {
         let socket = &self.socket;
         socket.peer_address()?;
         let (offset, arrived) = (socket.read_offset.get(), socket.arrived.get());
@@ -296,7 +297,7 @@ impl Description {
         }
         let count = buffer.len().min(arrived.offset - offset);
         unsafe { self.window().add(offset).copy_to(buffer.as_mut_ptr(), count) };
-        if !peeks {
+        if !peek {
             socket.read_offset.set(offset + count);
             self.reopen_window();
         }
@@ -306,7 +307,7 @@ impl Description {
     fn reopen_window(&self) {
         let socket = &self.socket;
         if socket.read_offset.get() == socket.in_flight.get().offset {
-            if let Some(peer) = self.peer().filter(|_| self.room() == 0) {
+            if let Some(peer) = self.peer().filter(|_| self.free_space() == 0) {
                 notify(peer, now());
             }
             socket.read_offset.set(0);
@@ -342,13 +343,13 @@ impl Description {
         self.socket.state.set(SocketState::Closed);
     }
 
-    fn disconnect(&self, resets: bool) {
-        let Some(peer) = Description::at(self.socket.peer.take()) else { return };
+    fn disconnect(&self, reset: bool) {
+        let Some(peer) = Description::by_id(self.socket.peer.take()) else { return };
         peer.socket.peer.set(0);
-        // What a cut has held back is never sent again.
-        if resets && peer.socket.next_arrival() == NEVER {
+        // After a reset, bytes that a partition held back are never retransmitted.
+        if reset && peer.socket.next_arrival() == NEVER {
             peer.socket.in_flight.set(peer.socket.arrived.get());
         }
-        peer.deliver(|end| if resets { end.has_reset = true } else { end.has_fin = true });
+        peer.deliver(|end| if reset { end.has_reset = true } else { end.has_fin = true });
     }
 }

@@ -1,5 +1,5 @@
-//! The state of a run, in a file that all its processes map. Only the thread whose turn it is uses it, so cells are
-//! enough. Zero bytes are a valid value of every field.
+//! The state of a run, in a file that all its processes map into memory. Only the running thread accesses it, so `Cell`
+//! is sufficient. All zeros is a valid value for every field.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -18,9 +18,9 @@ use crate::tcp::Network;
 
 pub const DESCRIPTIONS_MAX: usize = 8192;
 const PROCESSES_MAX: usize = 128;
-/// The first of January 2030, which is later than the data of all releases.
+/// 2030-01-01, which is later than any timestamp in the data written by released versions.
 const EPOCH: u64 = 1_893_456_000 * SECOND;
-/// Programs subtract hours from the monotonic clock.
+/// The initial monotonic time. It is large because programs subtract hours from it.
 const UPTIME: u64 = 1_000_000 * SECOND;
 
 static WORLD: AtomicPtr<World> = AtomicPtr::new(null_mut());
@@ -33,7 +33,7 @@ pub struct World {
     pub trace: Cell<u64>,
     pub launcher: Cell<libc::pid_t>,
     pub output_inodes: Cell<[libc::ino_t; 2]>,
-    /// Rises whenever a descriptor of the real kernel may have become ready.
+    /// Incremented whenever a real descriptor may have become ready.
     pub kernel_events: Cell<u64>,
     pub scheduler: Scheduler,
     pub processes: [Process; PROCESSES_MAX],
@@ -53,7 +53,7 @@ pub fn map(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Only for simulated threads, which exist after [`map`].
+/// Must only be called by simulated threads, which exist only after [`map`].
 pub fn world() -> &'static World {
     unsafe { &*WORLD.load(Ordering::Relaxed) }
 }

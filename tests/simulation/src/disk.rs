@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::SmallRng;
-use roost_raft::kv::{Batch, KeyRange, Read, Space, Visit};
+use roost_raft::kv::{Batch, KeyRange, Read, Space, Visitor};
 use roost_raft::storage::engine::Engine;
 use roost_raft::storage::mem::MemEngine;
 
@@ -17,7 +17,7 @@ use crate::trace::Trace;
 enum Power {
     On,
     /// The power fails after this many further writes and syncs.
-    Failing(u64),
+    FailsAfter(u64),
     Off,
 }
 
@@ -33,9 +33,9 @@ impl Disk {
         Disk { engine: MemEngine::default(), power: Mutex::new(Power::On), name: name.to_owned(), trace }
     }
 
-    /// Makes the power fail at the write or sync after this many more.
+    /// Lets this many more writes and syncs succeed, and cuts the power at the next.
     pub fn fail_after(&self, operations: u64) {
-        *self.power.lock() = Power::Failing(operations);
+        *self.power.lock() = Power::FailsAfter(operations);
     }
 
     pub fn has_power(&self) -> bool {
@@ -46,7 +46,7 @@ impl Disk {
     pub fn lose_power(&self, rng: &mut SmallRng) {
         let unsynced = self.engine.unsynced();
         let kept = rng.random_range(0..=unsynced);
-        self.trace.note(format_args!("{} keeps {kept} of {unsynced} unsynced batches", self.name));
+        self.trace.record(format_args!("{} keeps {kept} of {unsynced} unsynced batches", self.name));
         self.engine.lose_after(kept);
     }
 
@@ -54,14 +54,14 @@ impl Disk {
         *self.power.lock() = Power::On;
     }
 
-    /// Counts one write or sync.
-    fn operate(&self) -> io::Result<()> {
+    /// Counts one write or sync, and fails if the power is off.
+    fn count_operation(&self) -> io::Result<()> {
         let mut power = self.power.lock();
         *power = match *power {
             Power::On => return Ok(()),
-            Power::Failing(0) | Power::Off => Power::Off,
-            Power::Failing(left) => {
-                *power = Power::Failing(left - 1);
+            Power::FailsAfter(0) | Power::Off => Power::Off,
+            Power::FailsAfter(remaining) => {
+                *power = Power::FailsAfter(remaining - 1);
                 return Ok(());
             }
         };
@@ -74,26 +74,26 @@ impl Read for Disk {
         self.engine.get(space, key)
     }
 
-    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
+    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()> {
         self.engine.scan(space, range, reverse, visit)
     }
 }
 
 impl Engine for Disk {
     fn write(&self, batch: Batch) -> io::Result<()> {
-        self.operate()?;
+        self.count_operation()?;
         let mut hasher = blake3::Hasher::new();
         for (space, key, value) in &batch.ops {
             hasher.update(&[space.0]).update(key).update(value.as_deref().unwrap_or_default());
         }
         let (count, hash) = (batch.ops.len(), hasher.finalize().to_hex());
-        self.trace.note(format_args!("{} writes {count} rows, {}", self.name, hash.get(..16).unwrap_or_default()));
+        self.trace.record(format_args!("{} writes {count} rows, {}", self.name, hash.get(..16).unwrap_or_default()));
         self.engine.write(batch)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.operate()?;
-        self.trace.note(format_args!("{} syncs {} batches", self.name, self.engine.unsynced()));
+        self.count_operation()?;
+        self.trace.record(format_args!("{} syncs {} batches", self.name, self.engine.unsynced()));
         self.engine.sync()
     }
 
@@ -109,7 +109,7 @@ impl Engine for Disk {
         self.engine.size(space)
     }
 
-    fn stalled(&self) -> bool {
-        self.engine.stalled()
+    fn is_stalled(&self) -> bool {
+        self.engine.is_stalled()
     }
 }

@@ -1,20 +1,19 @@
-//! The faults of the cluster, drawn from the seed.
+//! The faults that the simulation injects, and their seeded random selection.
 
 use std::fmt;
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-/// A place in the cluster, counted from 0, or the leader, which is determined when the fault begins.
+/// A node by its zero-based slot, or whichever node is the leader when the fault starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     Leader,
     Place(usize),
 }
 
-/// How a node ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum CrashKind {
     /// The process dies. The machine continues, writes its buffers, and closes the connections.
     Kill,
     /// The machine dies. Unsynced data is lost from some point on, and its peers are not notified.
@@ -23,9 +22,9 @@ pub enum End {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    One(End, Target),
-    Two(End, Target),
-    All(End),
+    One(CrashKind, Target),
+    Two(CrashKind, Target),
+    All(CrashKind),
     /// The power fails at the n-th write or sync from now on, in the middle of any operation.
     PowerFailsAt(u64, Target),
     /// The node is isolated from all other hosts.
@@ -50,16 +49,16 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub fn draw(rng: &mut SmallRng, places: usize) -> Self {
+    pub fn random(rng: &mut SmallRng, node_count: usize) -> Self {
         let target = |rng: &mut SmallRng| match rng.random_bool(0.4) {
             true => Target::Leader,
-            false => Target::Place(rng.random_range(0..places)),
+            false => Target::Place(rng.random_range(0..node_count)),
         };
-        let end = |rng: &mut SmallRng| if rng.random_bool(0.7) { End::PowerLoss } else { End::Kill };
+        let kind = |rng: &mut SmallRng| if rng.random_bool(0.7) { CrashKind::PowerLoss } else { CrashKind::Kill };
         match rng.random_range(0..22) {
-            0..3 => Fault::One(end(rng), target(rng)),
-            3 => Fault::Two(end(rng), target(rng)),
-            4 => Fault::All(end(rng)),
+            0..3 => Fault::One(kind(rng), target(rng)),
+            3 => Fault::Two(kind(rng), target(rng)),
+            4 => Fault::All(kind(rng)),
             5..8 => Fault::PowerFailsAt(rng.random_range(0..60), target(rng)),
             8 => Fault::Isolated(target(rng)),
             9 => Fault::CutFromNodes(target(rng)),

@@ -1,25 +1,25 @@
-//! `roost-simulation`: three nodes and their clients in one thread. Disk, network and clocks follow from a seed, so
-//! that another run with the same seed shows the same. `scripts/chaos --simulate` builds and runs it.
+//! `roost-simulation`: a deterministic simulation of three nodes and their clients in one thread. A seed determines the
+//! disks, network and clocks, so it reproduces a run exactly. `scripts/chaos --simulate` builds and runs it.
 //!
-//! [`node`] is the production host, state machine, peer protocol, proposer and oracle, on an in-memory [`disk`] and on
-//! turmoil's network and time. [`client`] and [`load`] are the clients, which speak its [`protocol`]. [`fault`] draws
-//! the faults and [`mod@run`] applies them. [`verify`] applies the checkers of roost-chaos to the clients' record.
-//! [`farm`] executes each run in a separate process. [`mutation`] lists the deliberate errors that must be detected.
+//! [`node`] runs the production Raft host, state machine, peer protocol, proposer and TSO on an in-memory [`disk`] and
+//! on turmoil's network and time. [`client`] and [`workload`] are the clients, which speak [`protocol`]. [`fault`]
+//! picks the faults and [`mod@run`] injects them. [`verify`] runs the checkers of roost-chaos on the client history.
+//! [`launcher`] executes each run in a separate process. [`mutation`] lists the deliberate bugs that must be detected.
 //!
-//! Not covered: RocksDB and files (a snapshot in transfer and the mark of synced data are real files, which survive a
-//! crash), the listeners of roostd with their forwarding, threads, suspended machines, full or faulty disks.
+//! Not covered: RocksDB and files (a snapshot in transfer and the sync marker are real files, which survive a crash),
+//! roostd's listeners and request forwarding, threads, suspended machines, and full or faulty disks.
 
 mod client;
 mod disk;
-mod farm;
 mod fault;
-mod load;
+mod launcher;
 mod mutation;
 mod node;
 mod protocol;
 mod run;
 mod trace;
 mod verify;
+mod workload;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -27,9 +27,9 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::Parser;
 
-use crate::farm::{Farm, Report, Settings};
+use crate::launcher::{Launcher, RunReport, RunSettings};
 use crate::mutation::Mutation;
-use crate::run::{Plan, run};
+use crate::run::{RunPlan, run};
 use crate::trace::Trace;
 
 /// Number of seeds after which an undetected mutation is abandoned.
@@ -75,23 +75,23 @@ fn main() -> Result<ExitCode> {
     let options = Options::parse();
     let seed = options.seed.unwrap_or_else(|| rand::random_range(0..1_000_000_000));
     if let Some(dir) = &options.run_in {
-        println!("{}", serde_json::to_string(&run_here(seed, dir, &options)?)?);
+        println!("{}", serde_json::to_string(&run_in_process(seed, dir, &options)?)?);
         return Ok(ExitCode::SUCCESS);
     }
     let settings =
-        Settings { faults: options.faults, mutation: None, log: options.log.clone(), trace: options.trace.clone() };
-    let farm = Farm::new(options.jobs)?;
-    let chosen = if options.mutations { Mutation::ALL.to_vec() } else { options.mutation.clone() };
-    if !chosen.is_empty() {
-        return mutated(&farm, seed, &settings, &chosen);
+        RunSettings { faults: options.faults, mutation: None, log: options.log.clone(), trace: options.trace.clone() };
+    let launcher = Launcher::new(options.jobs)?;
+    let mutations = if options.mutations { Mutation::ALL.to_vec() } else { options.mutation.clone() };
+    if !mutations.is_empty() {
+        return run_mutations(&launcher, seed, &settings, &mutations);
     }
     let run = |seed| {
-        let report = if options.twice { farm.run_twice(seed, &settings) } else { farm.run(seed, &settings) };
-        report.inspect(print)
+        let report = if options.twice { launcher.run_twice(seed, &settings) } else { launcher.run(seed, &settings) };
+        report.inspect(print_report)
     };
-    let reports = farm.run_all(seed..seed.saturating_add(options.seeds), run, |_| false)?;
-    let sum = |of: fn(&Report) -> u64| reports.iter().map(of).sum::<u64>();
-    let violated: Vec<u64> =
+    let reports = launcher.run_all(seed..seed.saturating_add(options.seeds), run, |_| false)?;
+    let sum = |field: fn(&RunReport) -> u64| reports.iter().map(field).sum::<u64>();
+    let failed_seeds: Vec<u64> =
         reports.iter().filter(|report| !report.violations.is_empty()).map(|report| report.seed).collect();
     println!(
         "simulation: {} seeds from {seed}, {} faults, {} calls answered, {} left open, {} snapshots installed, slowest \
@@ -104,56 +104,61 @@ fn main() -> Result<ExitCode> {
         reports.iter().map(|report| report.slowest_ms).max().unwrap_or(0),
         sum(|report| report.lasted_ms) / 1000,
         sum(|report| report.undecided),
-        if violated.is_empty() { "no violation".to_owned() } else { format!("VIOLATIONS with seeds {violated:?}") }
+        if failed_seeds.is_empty() {
+            "no violation".to_owned()
+        } else {
+            format!("VIOLATIONS with seeds {failed_seeds:?}")
+        }
     );
-    Ok(if violated.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if failed_seeds.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Executes a run in the process that was started for it.
-fn run_here(seed: u64, dir: &Path, options: &Options) -> Result<Report> {
+fn run_in_process(seed: u64, dir: &Path, options: &Options) -> Result<RunReport> {
     if let Some(filter) = &options.log {
-        trace::log(filter)?;
+        trace::init_logging(filter)?;
     }
-    let trace = if options.trace.is_some() { Trace::keeping_lines() } else { Trace::default() };
-    let plan = Plan { seed, faults: options.faults, trace: trace.clone(), dir: dir.to_path_buf() };
+    let trace = if options.trace.is_some() { Trace::with_lines() } else { Trace::default() };
+    let plan = RunPlan { seed, faults: options.faults, trace: trace.clone(), dir: dir.to_path_buf() };
     let outcome = run(&plan);
     if let Some(file) = &options.trace {
         std::fs::write(file, trace.lines().join("\n"))?;
     }
-    Ok(Report::of(seed, outcome?))
+    Ok(RunReport::new(seed, outcome?))
 }
 
 /// Prints the result of a run on stderr.
-fn print(report: &Report) {
-    let Report { seed, answered, open, snapshots, slowest_ms, lasted_ms, .. } = report;
+fn print_report(report: &RunReport) {
+    let RunReport { seed, answered, open, snapshots, slowest_ms, lasted_ms, .. } = report;
     eprintln!(
         "    seed {seed}: {} faults, {answered} calls answered, {open} open, {snapshots} snapshots, slowest recovery \
          {slowest_ms} ms, {lasted_ms} ms",
         report.faults.len()
     );
-    for (checker, what) in &report.violations {
-        eprintln!("VIOLATION of `{checker}`, seed {seed}, after {:?}: {what}", report.faults);
+    for (checker, message) in &report.violations {
+        eprintln!("VIOLATION of `{checker}`, seed {seed}, after {:?}: {message}", report.faults);
         eprintln!("    repeat: scripts/chaos --simulate --seed {seed}");
     }
 }
 
-/// Runs seeds with each deliberate error until one of its checkers detects it.
-fn mutated(farm: &Farm, seed: u64, settings: &Settings, chosen: &[Mutation]) -> Result<ExitCode> {
+/// For each mutation, runs seeds until one of its checkers detects it.
+fn run_mutations(launcher: &Launcher, seed: u64, settings: &RunSettings, mutations: &[Mutation]) -> Result<ExitCode> {
     if !cfg!(feature = "mutations") {
         anyhow::bail!("this build has no deliberate errors; build it with the feature `mutations`");
     }
     let mut missed = 0;
-    for mutation in chosen {
-        let settings = Settings { mutation: Some(*mutation), ..settings.clone() };
-        let checkers = mutation.seen_by();
-        let finding = |report: &Report| report.violations.iter().find(|(by, _)| checkers.contains(by)).cloned();
-        let run = |seed| farm.run(seed, &settings);
-        let reports = farm.run_all(seed..seed + MUTATION_SEEDS, run, |report| finding(report).is_some())?;
-        let seen = reports.iter().find_map(|report| Some((report.seed, finding(report)?)));
-        missed += usize::from(seen.is_none());
-        match seen {
-            Some((seed, (checker, what))) => {
-                eprintln!("    {}, seed {seed}: {what}", mutation.name());
+    for mutation in mutations {
+        let settings = RunSettings { mutation: Some(*mutation), ..settings.clone() };
+        let checkers = mutation.detected_by();
+        let find_violation =
+            |report: &RunReport| report.violations.iter().find(|(checker, _)| checkers.contains(checker)).cloned();
+        let run = |seed| launcher.run(seed, &settings);
+        let reports = launcher.run_all(seed..seed + MUTATION_SEEDS, run, |report| find_violation(report).is_some())?;
+        let detection = reports.iter().find_map(|report| Some((report.seed, find_violation(report)?)));
+        missed += usize::from(detection.is_none());
+        match detection {
+            Some((seed, (checker, message))) => {
+                eprintln!("    {}, seed {seed}: {message}", mutation.name());
                 println!(
                     "{:24} detected by `{checker}` with seed {seed}, after {} seeds",
                     mutation.name(),
@@ -166,6 +171,6 @@ fn mutated(farm: &Farm, seed: u64, settings: &Settings, chosen: &[Mutation]) -> 
             }
         }
     }
-    println!("simulation: {} of {} mutations detected", chosen.len() - missed, chosen.len());
+    println!("simulation: {} of {} mutations detected", mutations.len() - missed, mutations.len());
     Ok(if missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -1,4 +1,4 @@
-//! The deliberate errors that the simulation can detect, and their checkers.
+//! The deliberate bugs (mutations) that the simulation can detect, and their checkers.
 
 use roost_chaos::history::Checker;
 
@@ -36,9 +36,9 @@ impl Mutation {
     }
 
     /// Returns the checkers that may detect the error; one of them is sufficient.
-    pub fn seen_by(self) -> Vec<String> {
+    pub fn detected_by(self) -> Vec<String> {
         let checkers: &[Checker] = match self {
-            // A key, a name or an id is lost. Or a leader detects that a follower's log became shorter, and ends.
+            // A key, collection or id is lost. Or the leader detects that a follower's Raft log has shrunk, and exits.
             Mutation::SkipWalSync => &[Checker::Keys, Checker::Collections, Checker::Ids, Checker::Liveness],
             Mutation::ReadWithoutBarrier => &[Checker::Keys, Checker::Collections],
             Mutation::DropDeduplication => &[Checker::Keys, Checker::Collections],

@@ -1,6 +1,5 @@
-//! One node: the production host on a simulated disk, network and clock, together with parts of roostd. These are the
-//! extension of the timestamp window, the reclaiming of history, the removal of dropped collections, and a [`Handler`]
-//! for clients.
+//! One simulated node: the production Raft host on a simulated disk, network and clock. It also runs roostd's TSO
+//! window extension, etcd history compaction and dropped collection GC, and a [`Handler`] for clients.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,16 +14,16 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use roost::cluster::leader;
 use roost::cluster::leader::clock::{Clock, GuardedClock};
-use roost::cluster::leader::tso::{Oracle, VoterClocks, WindowExtender};
+use roost::cluster::leader::tso::{TsoAllocator, VoterClocks, WindowExtender};
 use roost::cluster::proposer::Proposer;
-use roost::cluster::replica::{HostReplica, Replica};
-use roost::etcd::HistoryTask;
+use roost::cluster::raft_node::{HostRaftNode, RaftNode};
+use roost::etcd::HistoryCompactor;
 use roost::rootcoord::DroppedCollectionGc;
 use roost::state::Roost;
 use roost_raft::Host;
-use roost_raft::host::{Environment, HostConfig};
-use roost_raft::network::{Dial, Wire, demux};
-use roost_raft::storage::wal::Syncing;
+use roost_raft::host::{HostConfig, HostEnvironment};
+use roost_raft::network::{BoxedIo, Dialer, demux};
+use roost_raft::storage::wal::SyncMode;
 use roost_raft::types::{Member, NodeId};
 use tokio::sync::{broadcast, mpsc};
 use tonic::transport::Server;
@@ -45,27 +44,27 @@ const MAX_CLOCK_AHEAD_MS: u64 = 60_000;
 /// The time of all clocks at the beginning of the simulation, in milliseconds since 1970.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;
 
-/// An order to a running node.
+/// A command from the test runner to a running node.
 #[derive(Clone, Copy, Debug)]
-pub enum Order {
+pub enum AdminCommand {
     TransferLeadership,
     BuildSnapshot,
 }
 
-/// A node's place in the cluster: the parts that survive its crashes.
-pub struct Place {
+/// The parts of a node that survive its crashes.
+pub struct NodeSlot {
     pub id: NodeId,
     pub name: String,
     pub disk: Arc<Disk>,
     /// The difference between the node's wall clock and the simulation's, in milliseconds.
     pub skew_ms: AtomicI64,
     /// Number of snapshots that the node has received and installed, over all restarts.
-    pub installed: AtomicU64,
+    pub snapshots_installed: AtomicU64,
     /// Maximum duration of a sync, in microseconds.
     pub sync_us: AtomicU64,
     pub host: Mutex<Weak<Host<Roost>>>,
-    orders: Mutex<Option<mpsc::UnboundedSender<Order>>>,
-    /// The reason why the node ended by itself.
+    commands: Mutex<Option<mpsc::UnboundedSender<AdminCommand>>>,
+    /// Why the node exited on its own, if it did.
     failure: Mutex<Option<String>>,
     dir: PathBuf,
     members: BTreeMap<NodeId, Member>,
@@ -74,23 +73,23 @@ pub struct Place {
 }
 
 /// Returns the nodes `1..=count`, with their files in `dir`.
-pub fn places(count: u64, dir: &std::path::Path, seed: u64, trace: &Trace) -> Vec<Arc<Place>> {
+pub fn create_slots(count: u64, dir: &std::path::Path, seed: u64, trace: &Trace) -> Vec<Arc<NodeSlot>> {
     let name = |id| format!("node{id}");
     let member = |id| {
-        let at = |port| format!("{}:{port}", name(id));
-        Member { peer: at(PEER_PORT), client: at(protocol::PORT), internal: String::new() }
+        let address = |port| format!("{}:{port}", name(id));
+        Member { peer: address(PEER_PORT), client: address(protocol::PORT), internal: String::new() }
     };
     let members: BTreeMap<NodeId, Member> = (1..=count).map(|id| (id, member(id))).collect();
-    let place = |id| {
-        Arc::new(Place {
+    let slot = |id| {
+        Arc::new(NodeSlot {
             id,
             name: name(id),
             disk: Arc::new(Disk::new(&name(id), trace.clone())),
             skew_ms: AtomicI64::new(0),
-            installed: AtomicU64::new(0),
+            snapshots_installed: AtomicU64::new(0),
             sync_us: AtomicU64::new(crate::run::SYNC_US),
             host: Mutex::new(Weak::new()),
-            orders: Mutex::new(None),
+            commands: Mutex::new(None),
             failure: Mutex::new(None),
             dir: dir.join(name(id)),
             members: members.clone(),
@@ -98,19 +97,18 @@ pub fn places(count: u64, dir: &std::path::Path, seed: u64, trace: &Trace) -> Ve
             trace: trace.clone(),
         })
     };
-    (1..=count).map(place).collect()
+    (1..=count).map(slot).collect()
 }
 
-impl Place {
-    /// Takes the reason why the node ended by itself.
-    pub fn failure(&self) -> Option<String> {
+impl NodeSlot {
+    pub fn take_failure(&self) -> Option<String> {
         self.failure.lock().take()
     }
 
-    pub fn order(&self, order: Order) {
-        if let Some(orders) = self.orders.lock().as_ref() {
-            // A node that has just ended accepts no orders.
-            let _ = orders.send(order);
+    pub fn send_command(&self, command: AdminCommand) {
+        if let Some(commands) = self.commands.lock().as_ref() {
+            // The send fails if the node has just exited.
+            let _ = commands.send(command);
         }
     }
 
@@ -119,24 +117,24 @@ impl Place {
         self.host.lock().upgrade()
     }
 
-    fn fail(&self, why: &str) {
-        // Without power, a node may end in any way.
+    fn fail(&self, reason: &str) {
+        // Any failure is expected once the disk has lost power.
         if self.disk.has_power() {
-            self.trace.note(format_args!("{} ended: {why}", self.name));
-            self.failure.lock().get_or_insert_with(|| why.to_owned());
+            self.trace.record(format_args!("{} ended: {reason}", self.name));
+            self.failure.lock().get_or_insert_with(|| reason.to_owned());
         }
     }
 
-    fn environment(self: &Arc<Self>) -> Environment {
-        let place = self.clone();
+    fn environment(self: &Arc<Self>) -> HostEnvironment {
+        let slot = self.clone();
         let delay =
-            move || Duration::from_micros(place.rng.lock().random_range(0..=place.sync_us.load(Ordering::Relaxed)));
-        Environment {
+            move || Duration::from_micros(slot.rng.lock().random_range(0..=slot.sync_us.load(Ordering::Relaxed)));
+        HostEnvironment {
             engine: self.disk.clone(),
-            syncing: Syncing::Task(Arc::new(delay)),
+            sync_mode: SyncMode::Task(Arc::new(delay)),
             dial: dial(),
-            // There are no suspensions.
-            gaps: Some(|| [0, 0]),
+            // Simulated machines are never suspended.
+            offsets: Some(|| [0, 0]),
         }
     }
 
@@ -152,19 +150,19 @@ impl Place {
     }
 }
 
-/// The software of a node from start to crash. `all` contains the places of the cluster.
-pub async fn run(place: Arc<Place>, all: Vec<Weak<Place>>) -> turmoil::Result {
-    place.trace.note(format_args!("{} starts", place.name));
-    if let Err(error) = start(&place, all).await {
-        place.fail(&format!("it did not start: {error}"));
+/// Runs a node from its start until it crashes. `slots` contains all nodes of the cluster.
+pub async fn run(slot: Arc<NodeSlot>, slots: Vec<Weak<NodeSlot>>) -> turmoil::Result {
+    slot.trace.record(format_args!("{} starts", slot.name));
+    if let Err(error) = start(&slot, slots).await {
+        slot.fail(&format!("it did not start: {error}"));
     }
     std::future::pending().await
 }
 
-async fn start(place: &Arc<Place>, all: Vec<Weak<Place>>) -> anyhow::Result<()> {
-    let host = Host::start_in(place.environment(), place.config(), Roost).await?;
-    *place.host.lock() = Arc::downgrade(&host);
-    watch(place, &host);
+async fn start(slot: &Arc<NodeSlot>, slots: Vec<Weak<NodeSlot>>) -> anyhow::Result<()> {
+    let host = Host::start_in(slot.environment(), slot.config(), Roost).await?;
+    *slot.host.lock() = Arc::downgrade(&host);
+    spawn_monitors(slot, &host);
 
     let peers = TcpListener::bind(("0.0.0.0", PEER_PORT)).await?;
     let incoming = stream::unfold(peers, |peers| async {
@@ -174,89 +172,89 @@ async fn start(place: &Arc<Place>, all: Vec<Weak<Place>>) -> anyhow::Result<()> 
     let calls = demux(incoming, host.append_service());
     tokio::spawn(Server::builder().add_service(host.peer_service()).serve_with_incoming(calls));
 
-    let replica: Arc<dyn Replica> = Arc::new(HostReplica::new(host.clone()));
-    let clock = Arc::new(GuardedClock::new(Arc::new(WallClock(place.clone())), MAX_CLOCK_AHEAD_MS));
-    let oracle = Oracle::new(replica.clone(), clock.clone(), WINDOW_MS);
-    let proposer = Proposer::new(replica.clone(), clock);
-    let clocks = Arc::new(OtherClocks { own: place.id, all });
-    let keeper = Arc::new(WindowExtender::new(oracle.clone(), clocks));
-    let history = HistoryTask::new(0);
-    let eraser = DroppedCollectionGc::new();
-    tokio::spawn(leader::run(proposer.clone(), vec![keeper, history, eraser]));
+    let raft: Arc<dyn RaftNode> = Arc::new(HostRaftNode::new(host.clone()));
+    let clock = Arc::new(GuardedClock::new(Arc::new(WallClock(slot.clone())), MAX_CLOCK_AHEAD_MS));
+    let oracle = TsoAllocator::new(raft.clone(), clock.clone(), WINDOW_MS);
+    let proposer = Proposer::new(raft.clone(), clock);
+    let clocks = Arc::new(PeerClocks { self_id: slot.id, slots });
+    let extender = Arc::new(WindowExtender::new(oracle.clone(), clocks));
+    let history = HistoryCompactor::new(0);
+    let collection_gc = DroppedCollectionGc::new();
+    tokio::spawn(leader::run(proposer.clone(), vec![extender, history, collection_gc]));
 
-    let handler = Arc::new(Handler { replica, proposer, oracle });
+    let handler = Arc::new(Handler { raft, proposer, oracle });
     let clients = TcpListener::bind(("0.0.0.0", protocol::PORT)).await?;
     tokio::spawn(async move {
         while let Ok((stream, _)) = clients.accept().await {
             tokio::spawn(handler.clone().serve(stream));
         }
     });
-    obey(place, host);
+    spawn_command_loop(slot, host);
     Ok(())
 }
 
-/// Records the leader, installed snapshots, and whether the node ends by itself.
-fn watch(place: &Arc<Place>, host: &Arc<Host<Roost>>) {
+/// Traces leader changes, snapshot installs and fatal errors.
+fn spawn_monitors(slot: &Arc<NodeSlot>, host: &Arc<Host<Roost>>) {
     let (mut failure, mut leadership) = (host.failure(), host.leadership());
-    let watching = place.clone();
+    let node = slot.clone();
     tokio::spawn(async move {
-        if let Ok(why) = failure.wait_for(Option::is_some).await {
-            watching.fail(why.as_deref().unwrap_or_default());
+        if let Ok(reason) = failure.wait_for(Option::is_some).await {
+            node.fail(reason.as_deref().unwrap_or_default());
         }
     });
-    let (watching, mut events) = (place.clone(), host.events());
+    let (node, mut events) = (slot.clone(), host.events());
     tokio::spawn(async move {
         loop {
             match events.recv().await {
                 // An empty list of events means that the state was replaced.
                 Ok(applied) if applied.events.is_empty() => {
-                    watching.trace.note(format_args!("{} installed a snapshot of {}", watching.name, applied.index));
-                    watching.installed.fetch_add(1, Ordering::Relaxed);
+                    node.trace.record(format_args!("{} installed a snapshot of {}", node.name, applied.index));
+                    node.snapshots_installed.fetch_add(1, Ordering::Relaxed);
                 }
                 Ok(_) | Err(broadcast::error::RecvError::Lagged(_)) => {}
                 Err(broadcast::error::RecvError::Closed) => return,
             }
         }
     });
-    let watching = place.clone();
+    let node = slot.clone();
     tokio::spawn(async move {
         while leadership.changed().await.is_ok() {
-            let seen = *leadership.borrow_and_update();
-            watching.trace.note(format_args!("{} sees {:?} lead term {}", watching.name, seen.leader, seen.term));
+            let current = *leadership.borrow_and_update();
+            node.trace.record(format_args!("{} sees {:?} lead term {}", node.name, current.leader, current.term));
         }
     });
 }
 
-fn obey(place: &Arc<Place>, host: Arc<Host<Roost>>) {
-    let (orders, mut queue) = mpsc::unbounded_channel();
-    *place.orders.lock() = Some(orders);
-    let place = place.clone();
+fn spawn_command_loop(slot: &Arc<NodeSlot>, host: Arc<Host<Roost>>) {
+    let (commands, mut queue) = mpsc::unbounded_channel();
+    *slot.commands.lock() = Some(commands);
+    let slot = slot.clone();
     tokio::spawn(async move {
-        while let Some(order) = queue.recv().await {
-            let done = match order {
-                Order::TransferLeadership => host.start_transfer(None).await,
-                Order::BuildSnapshot => host.build_snapshot().await,
+        while let Some(command) = queue.recv().await {
+            let result = match command {
+                AdminCommand::TransferLeadership => host.start_transfer(None).await,
+                AdminCommand::BuildSnapshot => host.build_snapshot().await,
             };
-            place.trace.note(format_args!("{} executed {order:?}: {done:?}", place.name));
+            slot.trace.record(format_args!("{} executed {command:?}: {result:?}", slot.name));
         }
     });
 }
 
 /// Connects through the simulated network.
-fn dial() -> Dial {
+fn dial() -> Dialer {
     Arc::new(|address| {
         Box::pin(async move {
-            let connecting = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address));
-            let stream = connecting.await.map_err(io::Error::other)??;
-            Ok(Box::new(stream) as Wire)
+            let connect = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address));
+            let stream = connect.await.map_err(io::Error::other)??;
+            Ok(Box::new(stream) as BoxedIo)
         })
     })
 }
 
-/// A node's wall clock, which may be changed.
-struct WallClock(Arc<Place>);
+/// A node's wall clock, including its injected skew.
+struct WallClock(Arc<NodeSlot>);
 
-impl Place {
+impl NodeSlot {
     fn wall_ms(&self) -> u64 {
         let elapsed = EPOCH_MS + u64::try_from(self.trace.now().as_millis()).unwrap_or(u64::MAX);
         elapsed.saturating_add_signed(self.skew_ms.load(Ordering::Relaxed))
@@ -274,15 +272,15 @@ impl Clock for WallClock {
 }
 
 /// The clocks of the other voters, read without delay.
-struct OtherClocks {
-    own: NodeId,
-    all: Vec<Weak<Place>>,
+struct PeerClocks {
+    self_id: NodeId,
+    slots: Vec<Weak<NodeSlot>>,
 }
 
 #[tonic::async_trait]
-impl VoterClocks for OtherClocks {
-    async fn others_ms(&self) -> Option<Vec<u64>> {
-        let others = self.all.iter().filter_map(Weak::upgrade).filter(|place| place.id != self.own);
-        Some(others.map(|place| place.wall_ms()).collect())
+impl VoterClocks for PeerClocks {
+    async fn peer_times_ms(&self) -> Option<Vec<u64>> {
+        let others = self.slots.iter().filter_map(Weak::upgrade).filter(|slot| slot.id != self.self_id);
+        Some(others.map(|slot| slot.wall_ms()).collect())
     }
 }

@@ -1,6 +1,5 @@
-//! The protocol between the simulation's clients and a node: one question at a time per connection, each preceded by
-//! its length. It replaces the listeners of roostd. Behind it, calls take the same path: proposer, read barrier,
-//! oracle.
+//! The protocol between simulated clients and a node: length-prefixed messages, one request at a time per connection.
+//! It replaces roostd's listeners. Behind it, calls take the production path: proposer, read barrier and TSO.
 
 use std::io;
 use std::sync::Arc;
@@ -8,10 +7,10 @@ use std::time::Duration;
 
 use roost::cluster::call::Call;
 use roost::cluster::call_error::CallError;
-use roost::cluster::leader::tso::Oracle;
+use roost::cluster::leader::tso::TsoAllocator;
 use roost::cluster::proposer::Proposer;
-use roost::cluster::replica;
-use roost::cluster::replica::Replica;
+use roost::cluster::raft_node;
+use roost::cluster::raft_node::RaftNode;
 use roost::pb::etcd::api::RangeRequest;
 use roost::state::{Command, DEFAULT_DATABASE_ID, RequestId, View, keyspace};
 use roost_raft::codec;
@@ -22,13 +21,12 @@ use tokio::time::Instant;
 use turmoil::net::TcpStream;
 
 pub const PORT: u16 = 19530;
-/// Timeout for a question.
-const PATIENCE: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The property of a collection that clients change and read.
 pub const PROPERTY: &str = "simulation";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Question {
+pub enum Request {
     Propose { request: RequestId, command: Command },
     Get { key: Vec<u8> },
     Look { name: String },
@@ -36,14 +34,14 @@ pub enum Question {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum Response {
     /// An encoded `Reply` of the state machine.
     Reply(Vec<u8>),
     Value(Option<Vec<u8>>),
     /// The outer `None` means that the collection does not exist. The inner value is its property.
     Collection(Option<Option<u64>>),
     Timestamp(u64),
-    /// Not executed here: try that node.
+    /// The request was not executed. Contains the leader's id, if known.
     NotLeader(Option<u64>),
     /// Not executed, but may succeed in a moment.
     NotNow,
@@ -62,77 +60,81 @@ pub async fn receive<T: DeserializeOwned>(stream: &mut TcpStream) -> io::Result<
     codec::decode(&bytes)
 }
 
-/// One node's side of the protocol.
+/// The server side of the protocol.
 pub struct Handler {
-    pub replica: Arc<dyn Replica>,
+    pub raft: Arc<dyn RaftNode>,
     pub proposer: Arc<Proposer>,
-    pub oracle: Arc<Oracle>,
+    pub oracle: Arc<TsoAllocator>,
 }
 
 impl Handler {
-    /// Answers questions on one connection until it breaks.
+    /// Serves requests on one connection until it breaks.
     pub async fn serve(self: Arc<Self>, mut stream: TcpStream) {
-        while let Ok(question) = receive(&mut stream).await {
-            let answer = self.answer(question).await;
-            if send(&mut stream, &answer).await.is_err() {
+        while let Ok(request) = receive(&mut stream).await {
+            let response = self.handle(request).await;
+            if send(&mut stream, &response).await.is_err() {
                 return;
             }
         }
     }
 
-    async fn answer(&self, question: Question) -> Answer {
-        // Based on the simulated clock: the process' own clock has not reached this time.
-        let deadline = (Instant::now() + PATIENCE).into_std();
-        match question {
-            Question::Propose { request, command } => {
+    async fn handle(&self, message: Request) -> Response {
+        // Use the simulated clock, which runs ahead of the process's real clock.
+        let deadline = (Instant::now() + REQUEST_TIMEOUT).into_std();
+        match message {
+            Request::Propose { request, command } => {
                 let (principal, source) = (String::new(), "simulation".to_owned());
                 let call = Call { request: Some(request), principal, source, deadline };
-                self.replied(self.proposer.execute(&call, command).await)
+                self.to_response(self.proposer.execute(&call, command).await)
             }
-            Question::Timestamps { count } => match self.oracle.allocate(count, deadline).await {
-                Ok(first) => Answer::Timestamp(first),
+            Request::Timestamps { count } => match self.oracle.allocate(count, deadline).await {
+                Ok(first) => Response::Timestamp(first),
                 Err(_) => self.not_leader(),
             },
-            Question::Get { key } => {
+            Request::Get { key } => {
                 self.read(deadline, |view| {
                     let range = keyspace::range(view.as_ref(), &RangeRequest { key, ..RangeRequest::default() });
-                    range.ok().map(|found| Answer::Value(found.kvs.into_iter().next().map(|row| row.value)))
+                    range.ok().map(|found| Response::Value(found.kvs.into_iter().next().map(|row| row.value)))
                 })
                 .await
             }
-            Question::Look { name } => {
+            Request::Look { name } => {
                 self.read(deadline, |view| {
                     let found = view.collection(DEFAULT_DATABASE_ID, &name).ok()?;
                     let property = |row: roost::pb::store::Collection| {
                         let property = row.properties.into_iter().find(|property| property.key == PROPERTY);
                         property.and_then(|property| property.value.parse().ok())
                     };
-                    Some(Answer::Collection(found.map(property)))
+                    Some(Response::Collection(found.map(property)))
                 })
                 .await
             }
         }
     }
 
-    /// Makes a linearizable read of one view.
-    async fn read(&self, deadline: std::time::Instant, with: impl FnOnce(View<'_>) -> Option<Answer> + Send) -> Answer {
-        if self.replica.read_barrier(deadline).await.is_err() {
-            return Answer::Unknown;
+    /// Runs `query` as a linearizable read.
+    async fn read(
+        &self,
+        deadline: std::time::Instant,
+        query: impl FnOnce(View<'_>) -> Option<Response> + Send,
+    ) -> Response {
+        if self.raft.read_barrier(deadline).await.is_err() {
+            return Response::Unknown;
         }
-        self.replica.view().ok().and_then(with).unwrap_or(Answer::Unknown)
+        self.raft.view().ok().and_then(query).unwrap_or(Response::Unknown)
     }
 
-    fn replied(&self, reply: Result<Vec<u8>, CallError>) -> Answer {
+    fn to_response(&self, reply: Result<Vec<u8>, CallError>) -> Response {
         match reply {
-            Ok(reply) => Answer::Reply(reply),
-            Err(CallError::Retry(replica::Error::NotLeader)) => self.not_leader(),
-            // Rejected before the log.
-            Err(CallError::Rejected(_)) => Answer::NotNow,
-            Err(CallError::Retry(_) | CallError::Committed(_)) => Answer::Unknown,
+            Ok(reply) => Response::Reply(reply),
+            Err(CallError::Retry(raft_node::RaftNodeError::NotLeader)) => self.not_leader(),
+            // Rejected before it reached the Raft log.
+            Err(CallError::Rejected(_)) => Response::NotNow,
+            Err(CallError::Retry(_) | CallError::Committed(_)) => Response::Unknown,
         }
     }
 
-    fn not_leader(&self) -> Answer {
-        Answer::NotLeader(self.replica.leadership().borrow().leader)
+    fn not_leader(&self) -> Response {
+        Response::NotLeader(self.raft.leadership().borrow().leader)
     }
 }

@@ -1,5 +1,5 @@
-//! One run: a cluster, its clients, one fault after the other, and the checks after each healing and at the end.
-//! Everything follows from the seed.
+//! One simulation run: starts a cluster and its clients, injects faults one after another, and runs the checks after
+//! each healing and at the end. The seed determines everything.
 //!
 //! turmoil does not retransmit lost segments. A connection across a healed partition therefore stays dead until its
 //! keep-alive fails. The faults that hold messages back simulate late delivery.
@@ -13,35 +13,34 @@ use std::time::{Duration, UNIX_EPOCH};
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
-use roost_chaos::check::hash::{self, Hashes};
+use roost_chaos::check::hash::{self, StateHashes};
 use roost_chaos::history::{Checker, Violation};
 use turmoil::Sim;
 
-use crate::fault::{End, Fault, Target};
-use crate::load::{self, Shared};
-use crate::node::{self, EPOCH_MS, Order, Place};
+use crate::fault::{CrashKind, Fault, Target};
+use crate::node::{self, AdminCommand, EPOCH_MS, NodeSlot};
 use crate::trace::Trace;
 use crate::verify;
+use crate::workload::{self, LoadContext};
 
 /// The longest sync of a disk that is not slow, in microseconds.
 pub const SYNC_US: u64 = 3_000;
 const SLOW_SYNC_US: u64 = 400_000;
-const PLACES: u64 = 3;
+const SLOTS: u64 = 3;
 /// Number of hosts for the clients.
 const CLIENT_HOSTS: usize = 2;
 const TICK: Duration = Duration::from_millis(1);
-/// Time limit between the healing and a write that every node can read.
-const ALIVE_IN: Duration = Duration::from_secs(20);
-/// Time limit between the end of the load and equal states on all nodes.
-const EQUAL_IN: Duration = Duration::from_secs(10);
+/// Time limit from healing until a new write is readable on every node.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time limit from the end of the workload until all nodes have the same state.
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(10);
 const FAULT_MS: (u64, u64) = (50, 3000);
-const CALM_MS: (u64, u64) = (50, 1200);
-/// Long enough for a megabyte of log, which is the amount that is purged at once.
-const LAGGING: Duration = Duration::from_millis(3000);
+const QUIET_MS: (u64, u64) = (50, 1200);
+/// Long enough to write a megabyte of Raft log, which is one purge batch.
+const LAG_DURATION: Duration = Duration::from_millis(3000);
 
-/// The configuration of a run.
 #[derive(Clone)]
-pub struct Plan {
+pub struct RunPlan {
     pub seed: u64,
     pub faults: u64,
     pub trace: Trace,
@@ -49,8 +48,7 @@ pub struct Plan {
     pub dir: PathBuf,
 }
 
-/// The result of a run.
-pub struct Outcome {
+pub struct RunOutcome {
     pub violations: Vec<Violation>,
     pub faults: Vec<String>,
     pub answered: u64,
@@ -58,31 +56,31 @@ pub struct Outcome {
     pub undecided: u64,
     /// Number of installed snapshots.
     pub snapshots: u64,
-    pub slowest: Duration,
+    pub slowest_recovery: Duration,
     /// In virtual time.
-    pub lasted: Duration,
+    pub elapsed: Duration,
     pub trace: blake3::Hash,
 }
 
 struct Run {
     sim: Sim<'static>,
-    places: Vec<Arc<Place>>,
-    shared: Arc<Shared>,
+    slots: Vec<Arc<NodeSlot>>,
+    ctx: Arc<LoadContext>,
     trace: Trace,
     rng: SmallRng,
-    down: BTreeMap<usize, End>,
+    down: BTreeMap<usize, CrashKind>,
     faults: Vec<String>,
     /// The state hashes of each node by index, over all restarts.
-    hashes: BTreeMap<String, Hashes>,
+    hashes: BTreeMap<String, StateHashes>,
     violations: Vec<Violation>,
-    slowest: Duration,
+    slowest_recovery: Duration,
     /// The longest delivery time of a message while links are not slow.
     latency: Duration,
 }
 
 /// Runs a plan on the current thread.
-pub fn run(plan: &Plan) -> anyhow::Result<Outcome> {
-    let Plan { seed, faults, trace, dir } = plan.clone();
+pub fn run(plan: &RunPlan) -> anyhow::Result<RunOutcome> {
+    let RunPlan { seed, faults, trace, dir } = plan.clone();
     roost_raft::random::seed(seed);
     let mut rng = SmallRng::seed_from_u64(seed);
     let latency = Duration::from_millis(rng.random_range(2..=20));
@@ -96,280 +94,280 @@ pub fn run(plan: &Plan) -> anyhow::Result<Outcome> {
         .tcp_capacity(4096)
         .enable_random_order()
         .build();
-    let places = node::places(PLACES, &dir, seed, &trace);
-    let shared = Shared::new(seed, places.iter().map(|place| place.name.clone()).collect(), trace.clone());
+    let slots = node::create_slots(SLOTS, &dir, seed, &trace);
+    let ctx = LoadContext::new(seed, slots.iter().map(|slot| slot.name.clone()).collect(), trace.clone());
     let mut run = Run {
         sim,
-        places,
-        shared,
+        slots,
+        ctx,
         trace,
         rng,
         down: BTreeMap::new(),
         faults: Vec::new(),
         hashes: BTreeMap::new(),
         violations: Vec::new(),
-        slowest: Duration::ZERO,
+        slowest_recovery: Duration::ZERO,
         latency,
     };
-    run.populate();
-    run.through(faults)?;
-    Ok(run.outcome())
+    run.add_hosts();
+    run.run_faults(faults)?;
+    Ok(run.into_outcome())
 }
 
 impl Run {
-    fn populate(&mut self) {
-        let all: Vec<_> = self.places.iter().map(Arc::downgrade).collect();
-        for place in &self.places {
-            let (place, all) = (place.clone(), all.clone());
-            self.sim.host(place.name.clone(), move || node::run(place.clone(), all.clone()));
+    fn add_hosts(&mut self) {
+        let all: Vec<_> = self.slots.iter().map(Arc::downgrade).collect();
+        for slot in &self.slots {
+            let (slot, all) = (slot.clone(), all.clone());
+            self.sim.host(slot.name.clone(), move || node::run(slot.clone(), all.clone()));
         }
-        let mut hosts: Vec<Vec<load::Work>> = (0..CLIENT_HOSTS).map(|_| Vec::new()).collect();
-        for (number, work) in load::clients(&self.shared).into_iter().enumerate() {
-            hosts[number % CLIENT_HOSTS].push(work);
+        let mut hosts: Vec<Vec<workload::ClientTask>> = (0..CLIENT_HOSTS).map(|_| Vec::new()).collect();
+        for (number, task) in workload::clients(&self.ctx).into_iter().enumerate() {
+            hosts[number % CLIENT_HOSTS].push(task);
         }
-        for (number, works) in hosts.into_iter().enumerate() {
+        for (number, tasks) in hosts.into_iter().enumerate() {
             self.sim.client(format!("clients{number}"), async move {
-                futures::future::join_all(works).await;
+                futures::future::join_all(tasks).await;
                 Ok(())
             });
         }
     }
 
-    fn through(&mut self, faults: u64) -> anyhow::Result<()> {
-        self.recover("the start")?;
+    fn run_faults(&mut self, faults: u64) -> anyhow::Result<()> {
+        self.check_recovery("the start")?;
         for _ in 0..faults {
             if !self.violations.is_empty() {
                 return Ok(());
             }
-            self.pass_between(CALM_MS)?;
+            self.advance_random(QUIET_MS)?;
             // Sometimes two faults at once.
-            let together = if self.rng.random_bool(0.3) { 2 } else { 1 };
-            for _ in 0..together {
-                let fault = Fault::draw(&mut self.rng, self.places.len());
-                self.strike(fault)?;
+            let count = if self.rng.random_bool(0.3) { 2 } else { 1 };
+            for _ in 0..count {
+                let fault = Fault::random(&mut self.rng, self.slots.len());
+                self.inject(fault)?;
             }
-            let names = self.faults.split_off(self.faults.len() - together).join(" and ");
+            let names = self.faults.split_off(self.faults.len() - count).join(" and ");
             self.faults.push(names.clone());
             self.heal();
-            self.recover(&names)?;
+            self.check_recovery(&names)?;
         }
-        self.shared.stop.store(true, Ordering::Relaxed);
-        self.settle()
+        self.ctx.stop.store(true, Ordering::Relaxed);
+        self.check_convergence()
     }
 
-    fn note(&self, what: &str) {
+    fn trace_event(&self, message: &str) {
         self.trace.set_now(self.sim.elapsed());
-        self.trace.note(format_args!("{what}"));
+        self.trace.record(format_args!("{message}"));
     }
 
     /// Advances everything by one tick. Returns whether all clients have ended.
     fn step(&mut self) -> anyhow::Result<bool> {
         self.trace.set_now(self.sim.elapsed());
-        let ended = self.sim.step().map_err(|error| anyhow::anyhow!("the simulation broke: {error}"))?;
-        for place in &self.places {
-            if let Some(why) = place.failure() {
-                let what = format!("{} ended by itself: {why}", place.name);
-                self.violations.push(Checker::Liveness.found(what));
+        let is_finished = self.sim.step().map_err(|error| anyhow::anyhow!("the simulation broke: {error}"))?;
+        for slot in &self.slots {
+            if let Some(reason) = slot.take_failure() {
+                let message = format!("{} ended by itself: {reason}", slot.name);
+                self.violations.push(Checker::Liveness.violation(message));
             }
         }
-        Ok(ended)
+        Ok(is_finished)
     }
 
-    fn pass(&mut self, time: Duration) -> anyhow::Result<()> {
-        let until = self.sim.elapsed() + time;
-        while self.sim.elapsed() < until {
+    fn advance(&mut self, time: Duration) -> anyhow::Result<()> {
+        let deadline = self.sim.elapsed() + time;
+        while self.sim.elapsed() < deadline {
             self.step()?;
         }
         Ok(())
     }
 
-    fn pass_between(&mut self, (least, most): (u64, u64)) -> anyhow::Result<()> {
-        let time = Duration::from_millis(self.rng.random_range(least..=most));
-        self.pass(time)
+    fn advance_random(&mut self, (min, max): (u64, u64)) -> anyhow::Result<()> {
+        let time = Duration::from_millis(self.rng.random_range(min..=max));
+        self.advance(time)
     }
 
-    /// Returns the place of the leader, preferring the newest term. If there is no leader, returns any place.
-    fn place_of(&mut self, target: Target) -> usize {
-        let place = match target {
-            Target::Place(place) => Some(place),
+    /// Returns the target's slot. `Leader` means the leader with the highest term, or a random node if there is none.
+    fn resolve(&mut self, target: Target) -> usize {
+        let slot = match target {
+            Target::Place(slot) => Some(slot),
             Target::Leader => {
-                let leads = |(number, place): (usize, &Arc<Place>)| {
-                    let leadership = *place.host()?.leadership().borrow();
+                let leader_term = |(number, slot): (usize, &Arc<NodeSlot>)| {
+                    let leadership = *slot.host()?.leadership().borrow();
                     leadership.is_self.then_some((leadership.term, number))
                 };
-                self.places.iter().enumerate().filter_map(leads).max().map(|(_, number)| number)
+                self.slots.iter().enumerate().filter_map(leader_term).max().map(|(_, number)| number)
             }
         };
-        place.unwrap_or_else(|| self.rng.random_range(0..self.places.len()))
+        slot.unwrap_or_else(|| self.rng.random_range(0..self.slots.len()))
     }
 
-    fn others(&self, place: usize) -> Vec<usize> {
-        (0..self.places.len()).filter(|other| *other != place).collect()
+    fn others(&self, slot: usize) -> Vec<usize> {
+        (0..self.slots.len()).filter(|other| *other != slot).collect()
     }
 
-    fn name(&self, place: usize) -> String {
-        self.places[place].name.clone()
+    fn name(&self, slot: usize) -> String {
+        self.slots[slot].name.clone()
     }
 
-    fn all_except(&self, place: usize) -> Vec<String> {
+    fn other_hosts(&self, slot: usize) -> Vec<String> {
         let clients = (0..CLIENT_HOSTS).map(|number| format!("clients{number}"));
-        self.others(place).into_iter().map(|other| self.name(other)).chain(clients).collect()
+        self.others(slot).into_iter().map(|other| self.name(other)).chain(clients).collect()
     }
 
-    fn strike(&mut self, fault: Fault) -> anyhow::Result<()> {
+    fn inject(&mut self, fault: Fault) -> anyhow::Result<()> {
         self.faults.push(fault.to_string());
-        self.note(&format!("fault: {fault}"));
+        self.trace_event(&format!("fault: {fault}"));
         match fault {
-            Fault::One(end, target) => {
-                let place = self.place_of(target);
-                self.end(place, end);
+            Fault::One(kind, target) => {
+                let slot = self.resolve(target);
+                self.crash(slot, kind);
             }
-            Fault::Two(end, target) => {
-                let first = self.place_of(target);
+            Fault::Two(kind, target) => {
+                let first = self.resolve(target);
                 let others = self.others(first);
                 let second = others.into_iter().choose(&mut self.rng).unwrap_or(first);
-                self.end(first, end);
-                self.pass_between((0, 200))?;
-                self.end(second, end);
+                self.crash(first, kind);
+                self.advance_random((0, 200))?;
+                self.crash(second, kind);
             }
-            Fault::All(end) => (0..self.places.len()).for_each(|place| self.end(place, end)),
+            Fault::All(kind) => (0..self.slots.len()).for_each(|slot| self.crash(slot, kind)),
             Fault::PowerFailsAt(operations, target) => {
-                let place = self.place_of(target);
-                self.places[place].disk.fail_after(operations);
-                let until = self.sim.elapsed() + Duration::from_secs(2);
-                while self.places[place].disk.has_power() && self.sim.elapsed() < until {
+                let slot = self.resolve(target);
+                self.slots[slot].disk.fail_after(operations);
+                let deadline = self.sim.elapsed() + Duration::from_secs(2);
+                while self.slots[slot].disk.has_power() && self.sim.elapsed() < deadline {
                     self.step()?;
                 }
-                self.end(place, End::PowerLoss);
+                self.crash(slot, CrashKind::PowerLoss);
             }
             Fault::Isolated(target) => {
-                let place = self.place_of(target);
-                for other in self.all_except(place) {
-                    self.sim.partition(self.name(place), other);
+                let slot = self.resolve(target);
+                for other in self.other_hosts(slot) {
+                    self.sim.partition(self.name(slot), other);
                 }
             }
             Fault::CutFromNodes(target) => {
-                let place = self.place_of(target);
-                for other in self.others(place) {
-                    self.sim.partition(self.name(place), self.name(other));
+                let slot = self.resolve(target);
+                for other in self.others(slot) {
+                    self.sim.partition(self.name(slot), self.name(other));
                 }
             }
             Fault::Mute(target) | Fault::Deaf(target) => {
-                let place = self.place_of(target);
-                for other in self.others(place) {
-                    let (one, other) = (self.name(place), self.name(other));
-                    let mute = matches!(fault, Fault::Mute(_));
-                    let (from, to) = if mute { (one, other) } else { (other, one) };
+                let slot = self.resolve(target);
+                for other in self.others(slot) {
+                    let (host, other) = (self.name(slot), self.name(other));
+                    let outbound = matches!(fault, Fault::Mute(_));
+                    let (from, to) = if outbound { (host, other) } else { (other, host) };
                     self.sim.partition_oneway(from, to);
                 }
             }
             Fault::Bridge(target) => {
-                let place = self.place_of(target);
-                let others = self.others(place);
+                let slot = self.resolve(target);
+                let others = self.others(slot);
                 self.sim.partition(self.name(others[0]), self.name(others[1]));
             }
             Fault::Held(target) => {
-                let place = self.place_of(target);
-                for other in self.others(place) {
-                    self.sim.hold(self.name(place), self.name(other));
+                let slot = self.resolve(target);
+                for other in self.others(slot) {
+                    self.sim.hold(self.name(slot), self.name(other));
                 }
             }
             Fault::SlowLinks => {
                 let latency = Duration::from_millis(self.rng.random_range(50..400));
-                for (one, other) in self.links() {
-                    self.sim.set_link_max_message_latency(one, other, latency);
+                for (host, other) in self.links() {
+                    self.sim.set_link_max_message_latency(host, other, latency);
                 }
             }
             Fault::SlowDisk(target) => {
-                let place = self.place_of(target);
-                self.places[place].sync_us.store(SLOW_SYNC_US, Ordering::Relaxed);
+                let slot = self.resolve(target);
+                self.slots[slot].sync_us.store(SLOW_SYNC_US, Ordering::Relaxed);
             }
             Fault::ClockStep(target, ms) => {
-                let place = self.place_of(target);
-                self.places[place].skew_ms.fetch_add(ms, Ordering::Relaxed);
+                let slot = self.resolve(target);
+                self.slots[slot].skew_ms.fetch_add(ms, Ordering::Relaxed);
             }
             Fault::Transfer => {
-                let place = self.place_of(Target::Leader);
-                self.places[place].order(Order::TransferLeadership);
+                let slot = self.resolve(Target::Leader);
+                self.slots[slot].send_command(AdminCommand::TransferLeadership);
             }
             Fault::VoterRestarted => self.restart_voter_of_cut_leader()?,
-            Fault::Lagging(target) => self.lag(target)?,
+            Fault::Lagging(target) => self.force_snapshot(target)?,
         }
-        self.pass_between(FAULT_MS)
+        self.advance_random(FAULT_MS)
     }
 
     fn restart_voter_of_cut_leader(&mut self) -> anyhow::Result<()> {
-        let leader = self.place_of(Target::Leader);
+        let leader = self.resolve(Target::Leader);
         let others = self.others(leader);
         for other in &others {
             self.sim.partition(self.name(leader), self.name(*other));
         }
         if let Some(voter) = others.into_iter().choose(&mut self.rng) {
-            self.end(voter, End::PowerLoss);
-            self.pass_between((1, 100))?;
+            self.crash(voter, CrashKind::PowerLoss);
+            self.advance_random((1, 100))?;
             self.start(voter);
         }
         Ok(())
     }
 
-    fn lag(&mut self, target: Target) -> anyhow::Result<()> {
-        let place = self.place_of(target);
-        self.shared.bulk.store(true, Ordering::Relaxed);
-        for other in self.others(place) {
-            self.sim.partition(self.name(place), self.name(other));
+    fn force_snapshot(&mut self, target: Target) -> anyhow::Result<()> {
+        let slot = self.resolve(target);
+        self.ctx.bulk.store(true, Ordering::Relaxed);
+        for other in self.others(slot) {
+            self.sim.partition(self.name(slot), self.name(other));
         }
-        self.pass(LAGGING)?;
-        for other in self.others(place) {
-            self.places[other].order(Order::BuildSnapshot);
+        self.advance(LAG_DURATION)?;
+        for other in self.others(slot) {
+            self.slots[other].send_command(AdminCommand::BuildSnapshot);
         }
-        // The log is purged by housekeeping, every second.
-        self.pass(Duration::from_millis(1500))?;
-        for other in self.others(place) {
-            self.sim.release(self.name(place), self.name(other));
+        // Housekeeping purges the Raft log every second.
+        self.advance(Duration::from_millis(1500))?;
+        for other in self.others(slot) {
+            self.sim.release(self.name(slot), self.name(other));
         }
-        self.shared.bulk.store(false, Ordering::Relaxed);
+        self.ctx.bulk.store(false, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Ends a node in the given way, if it is running.
-    fn end(&mut self, place: usize, end: End) {
-        if self.down.contains_key(&place) {
+    /// Does nothing if the node is already down.
+    fn crash(&mut self, slot: usize, kind: CrashKind) {
+        if self.down.contains_key(&slot) {
             return;
         }
-        self.remember_hashes();
-        self.note(&format!("{} ends: {end:?}", self.name(place)));
-        if end == End::PowerLoss {
+        self.record_hashes();
+        self.trace_event(&format!("{} ends: {kind:?}", self.name(slot)));
+        if kind == CrashKind::PowerLoss {
             // Its peers are not notified.
-            for other in self.all_except(place) {
-                self.sim.partition(self.name(place), other);
+            for other in self.other_hosts(slot) {
+                self.sim.partition(self.name(slot), other);
             }
         }
-        self.sim.crash(self.name(place));
-        if end == End::PowerLoss {
-            self.places[place].disk.lose_power(&mut self.rng);
+        self.sim.crash(self.name(slot));
+        if kind == CrashKind::PowerLoss {
+            self.slots[slot].disk.lose_power(&mut self.rng);
         }
-        self.down.insert(place, end);
+        self.down.insert(slot, kind);
     }
 
-    fn start(&mut self, place: usize) {
-        let Some(end) = self.down.remove(&place) else { return };
-        if end == End::PowerLoss {
-            for other in self.all_except(place) {
-                self.sim.release(self.name(place), other);
+    fn start(&mut self, slot: usize) {
+        let Some(kind) = self.down.remove(&slot) else { return };
+        if kind == CrashKind::PowerLoss {
+            for other in self.other_hosts(slot) {
+                self.sim.release(self.name(slot), other);
             }
         }
-        self.places[place].disk.restore_power();
+        self.slots[slot].disk.restore_power();
         self.trace.set_now(self.sim.elapsed());
-        self.sim.bounce(self.name(place));
+        self.sim.bounce(self.name(slot));
     }
 
     /// Returns every link between two hosts.
     fn links(&self) -> Vec<(String, String)> {
         let mut links = BTreeSet::new();
-        for place in 0..self.places.len() {
-            for other in self.all_except(place) {
-                let (one, other) = (self.name(place), other);
-                links.insert(if one < other { (one, other) } else { (other, one) });
+        for slot in 0..self.slots.len() {
+            for other in self.other_hosts(slot) {
+                let (host, other) = (self.name(slot), other);
+                links.insert(if host < other { (host, other) } else { (other, host) });
             }
         }
         links.into_iter().collect()
@@ -377,101 +375,101 @@ impl Run {
 
     fn heal(&mut self) {
         let down: Vec<usize> = self.down.keys().copied().collect();
-        for place in down {
-            self.start(place);
+        for slot in down {
+            self.start(slot);
         }
-        for (one, other) in self.links() {
+        for (host, other) in self.links() {
             // Held messages are delivered now.
-            self.sim.release(one.clone(), other.clone());
-            self.sim.set_link_max_message_latency(one, other, self.latency);
+            self.sim.release(host.clone(), other.clone());
+            self.sim.set_link_max_message_latency(host, other, self.latency);
         }
-        for place in &self.places {
-            place.sync_us.store(SYNC_US, Ordering::Relaxed);
+        for slot in &self.slots {
+            slot.sync_us.store(SYNC_US, Ordering::Relaxed);
         }
-        self.note("healed");
+        self.trace_event("healed");
     }
 
-    /// Checks that the cluster accepts a write after a healing and that every node serves it. States must be equal
-    /// where they can be compared.
-    fn recover(&mut self, after: &str) -> anyhow::Result<()> {
-        let began = self.sim.elapsed();
-        let wanted = self.shared.wanted.fetch_add(1, Ordering::Relaxed) + 1;
-        while self.shared.alive.load(Ordering::Relaxed) < wanted && self.violations.is_empty() {
+    /// Checks that the healed cluster accepts a write, that every node serves it, and that the state hashes match at
+    /// common indexes.
+    fn check_recovery(&mut self, after: &str) -> anyhow::Result<()> {
+        let started = self.sim.elapsed();
+        let probe_id = self.ctx.probes_requested.fetch_add(1, Ordering::Relaxed) + 1;
+        while self.ctx.probes_passed.load(Ordering::Relaxed) < probe_id && self.violations.is_empty() {
             self.step()?;
-            if self.sim.elapsed() - began > ALIVE_IN {
+            if self.sim.elapsed() - started > RECOVERY_TIMEOUT {
                 let states: Vec<_> =
-                    self.places.iter().filter_map(|place| place.host()).map(|host| describe(&host)).collect();
-                let what = format!("not alive {ALIVE_IN:?} after {after}; nodes: {states:?}");
-                self.violations.push(Checker::Liveness.found(what));
+                    self.slots.iter().filter_map(|slot| slot.host()).map(|host| format_status(&host)).collect();
+                let message = format!("not alive {RECOVERY_TIMEOUT:?} after {after}; nodes: {states:?}");
+                self.violations.push(Checker::Liveness.violation(message));
             }
         }
-        self.slowest = self.slowest.max(self.sim.elapsed() - began);
-        self.compare();
+        self.slowest_recovery = self.slowest_recovery.max(self.sim.elapsed() - started);
+        self.check_hashes();
         Ok(())
     }
 
-    /// Keeps the recent state hashes of the running nodes.
-    fn remember_hashes(&mut self) {
-        for place in &self.places {
-            let Some(host) = place.host() else { continue };
-            let kept = self.hashes.entry(place.name.clone()).or_default();
-            kept.extend(host.recent_hashes().into_iter().map(|(index, hash)| (index, hash.to_string().into_bytes())));
+    fn record_hashes(&mut self) {
+        for slot in &self.slots {
+            let Some(host) = slot.host() else { continue };
+            let hashes = self.hashes.entry(slot.name.clone()).or_default();
+            hashes.extend(host.recent_hashes().into_iter().map(|(index, hash)| (index, hash.to_string().into_bytes())));
         }
     }
 
-    fn compare(&mut self) {
-        self.remember_hashes();
+    fn check_hashes(&mut self) {
+        self.record_hashes();
         let nodes: Vec<_> = self.hashes.iter().map(|(name, hashes)| (name.clone(), hashes.clone())).collect();
-        self.violations.extend(hash::equal(&nodes));
+        self.violations.extend(hash::check_equal(&nodes));
     }
 
     /// Waits, without load, until all nodes have the same index and the same state.
-    fn settle(&mut self) -> anyhow::Result<()> {
+    fn check_convergence(&mut self) -> anyhow::Result<()> {
         while !self.step()? {}
-        let until = self.sim.elapsed() + EQUAL_IN;
+        let deadline = self.sim.elapsed() + CONVERGE_TIMEOUT;
         loop {
-            let ends: BTreeSet<_> = self
-                .places
+            let states: BTreeSet<_> = self
+                .slots
                 .iter()
-                .filter_map(|place| {
-                    let status = place.host()?.status().ok()?;
+                .filter_map(|slot| {
+                    let status = slot.host()?.status().ok()?;
                     Some((status.applied_index, status.state_hash.to_string()))
                 })
                 .collect();
-            if ends.len() == 1 {
-                self.note(&format!("all at {ends:?}"));
+            if states.len() == 1 {
+                self.trace_event(&format!("all at {states:?}"));
                 break;
             }
-            if self.sim.elapsed() > until {
-                self.violations
-                    .push(Checker::Hash.found(format!("not the same {EQUAL_IN:?} after the load: {ends:?}")));
+            if self.sim.elapsed() > deadline {
+                self.violations.push(
+                    Checker::Hash.violation(format!("not the same {CONVERGE_TIMEOUT:?} after the load: {states:?}")),
+                );
                 break;
             }
-            self.pass(Duration::from_millis(50))?;
+            self.advance(Duration::from_millis(50))?;
         }
-        self.compare();
+        self.check_hashes();
         Ok(())
     }
 
-    fn outcome(mut self) -> Outcome {
-        let record = std::mem::take(&mut *self.shared.record.lock());
-        let (found, undecided) = verify::history(&record);
-        self.violations.extend(found);
-        Outcome {
+    fn into_outcome(mut self) -> RunOutcome {
+        let history = std::mem::take(&mut *self.ctx.history.lock());
+        let (violations, undecided) = verify::check_history(&history);
+        self.violations.extend(violations);
+        RunOutcome {
             violations: self.violations,
             faults: self.faults,
-            answered: record.answered,
-            open: record.open,
+            answered: history.answered,
+            open: history.open,
             undecided,
-            snapshots: self.places.iter().map(|place| place.installed.load(Ordering::Relaxed)).sum(),
-            slowest: self.slowest,
-            lasted: self.sim.elapsed(),
+            snapshots: self.slots.iter().map(|slot| slot.snapshots_installed.load(Ordering::Relaxed)).sum(),
+            slowest_recovery: self.slowest_recovery,
+            elapsed: self.sim.elapsed(),
             trace: self.trace.hash(),
         }
     }
 }
 
-fn describe(host: &roost_raft::Host<roost::state::Roost>) -> String {
+fn format_status(host: &roost_raft::Host<roost::state::Roost>) -> String {
     let Ok(status) = host.status() else { return "unreadable".to_owned() };
     format!(
         "node {} {:?} term {} leader {:?} log {}..{} committed {} applied {}",

@@ -1,5 +1,5 @@
-//! The sequence of everything that happened, condensed to a hash: equal runs have equal hashes. If two runs should have
-//! been equal, they can be compared line by line.
+//! The event trace of a run, condensed to a hash: identical runs have equal hashes. If two runs differ unexpectedly,
+//! their traces can be compared line by line.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
 /// Writes the nodes' own log to stderr with virtual times, as selected by the filter.
-pub fn log(filter: &str) -> anyhow::Result<()> {
-    let filter = roost::process::telemetry::filter(filter)?;
+pub fn init_logging(filter: &str) -> anyhow::Result<()> {
+    let filter = roost::process::telemetry::parse_filter(filter)?;
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false);
     log.with_timer(VirtualTime).init();
     Ok(())
@@ -41,7 +41,7 @@ struct Inner {
 }
 
 impl Trace {
-    pub fn keeping_lines() -> Self {
+    pub fn with_lines() -> Self {
         Trace(Arc::new(Mutex::new(Inner { lines: Some(Vec::new()), ..Inner::default() })))
     }
 
@@ -55,10 +55,10 @@ impl Trace {
         turmoil::sim_elapsed().unwrap_or_else(|| self.0.lock().now)
     }
 
-    pub fn note(&self, what: fmt::Arguments<'_>) {
+    pub fn record(&self, event: fmt::Arguments<'_>) {
         let now = self.now();
         let mut inner = self.0.lock();
-        let line = format!("{:>12} {what}", now.as_micros());
+        let line = format!("{:>12} {event}", now.as_micros());
         inner.hasher.update(line.as_bytes());
         if let Some(lines) = &mut inner.lines {
             lines.push(line);

@@ -1,22 +1,22 @@
-//! Checks the record of one run with the checkers of scripts/chaos.
+//! Checks the history of one run with the checkers of roost-chaos.
 
-use roost_chaos::check::{key, name, order};
+use roost_chaos::check::{collection, key, order};
 use roost_chaos::history::{Checker, Violation};
 
-use crate::load::Record;
+use crate::workload::History;
 
 /// Returns the violations, and the number of histories that were too long to decide.
-pub fn history(record: &Record) -> (Vec<Violation>, u64) {
-    let (mut found, mut undecided) = (Vec::new(), 0);
-    let keys = record.keys.iter().map(|(key, calls)| key::linearizable(key, calls));
-    let names = record.names.iter().map(|(name, calls)| name::linearizable(name, calls));
+pub fn check_history(history: &History) -> (Vec<Violation>, u64) {
+    let (mut all_violations, mut undecided) = (Vec::new(), 0);
+    let keys = history.keys.iter().map(|(key, calls)| key::check_linearizable(key, calls));
+    let names = history.collections.iter().map(|(name, calls)| collection::check_linearizable(name, calls));
     for (violations, decided) in keys.chain(names) {
-        found.extend(violations);
+        all_violations.extend(violations);
         undecided += u64::from(!decided);
     }
-    found.extend(order::unique(Checker::Timestamps, &record.timestamps));
-    found.extend(order::ascending(Checker::Timestamps, &record.timestamps));
-    found.extend(order::unique(Checker::Ids, &record.ids));
-    found.extend(order::ascending(Checker::Ids, &record.ids));
-    (found, undecided)
+    all_violations.extend(order::check_unique(Checker::Timestamps, &history.timestamps));
+    all_violations.extend(order::check_ascending(Checker::Timestamps, &history.timestamps));
+    all_violations.extend(order::check_unique(Checker::Ids, &history.ids));
+    all_violations.extend(order::check_ascending(Checker::Ids, &history.ids));
+    (all_violations, undecided)
 }

@@ -13,150 +13,148 @@ use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::raft::StreamAppendResult;
 use tokio::time::{Instant, Sleep};
 
-use super::{Answer, Request, put_request};
-use crate::network::frames::Frames;
+use super::{AppendReply, Request, put_request};
+use crate::network::frames::FramedIo;
 use crate::record;
 use crate::types::TypeConfig;
 
-type Failure = RPCError<TypeConfig>;
-type Answered = Result<StreamAppendResult<TypeConfig>, Failure>;
-pub type Opening = BoxFuture<'static, Result<Frames, Failure>>;
-/// The disk that the cluster has on record for the peer, if any.
-type Disk = Option<u64>;
+type RpcError = RPCError<TypeConfig>;
+type AppendOutcome = Result<StreamAppendResult<TypeConfig>, RpcError>;
+pub type ConnectFuture = BoxFuture<'static, Result<FramedIo, RpcError>>;
+/// The disk incarnation that the cluster has recorded for the peer, if any.
+type Incarnation = Option<u64>;
 
 /// The connection to one peer. Successive streams of requests reuse it, because every heartbeat is a stream.
 #[derive(Default)]
-pub enum Line {
+pub enum AppendConnection {
     #[default]
     Closed,
-    /// The opening continues even if its caller gives up.
-    Opening(Disk, Opening),
-    Open(Open),
+    /// The connection attempt is kept for the next stream if its caller is cancelled.
+    Connecting(Incarnation, ConnectFuture),
+    Open(OpenConnection),
 }
 
-impl Line {
-    /// Opens the line with `connect`, unless it is open. An open line is replaced if the peer has answered nothing for
-    /// `no_progress`. It is also replaced if the cluster now has another `disk` on record, because the peer must then
-    /// prove its identity again.
+impl AppendConnection {
+    /// Connects with `connect`, unless already connected. Reconnects if the peer has not replied for `stall_timeout`,
+    /// or if the cluster has since recorded a different `disk`, because the peer must then prove its identity again.
     pub async fn open(
         &mut self,
-        disk: Disk,
-        no_progress: Duration,
-        connect: impl FnOnce() -> Opening,
-    ) -> Result<(), Failure> {
-        if let Line::Open(open) = self
-            && (open.disk != disk || !poll_fn(|context| Poll::Ready(open.is_usable(context, no_progress))).await)
+        disk: Incarnation,
+        stall_timeout: Duration,
+        connect: impl FnOnce() -> ConnectFuture,
+    ) -> Result<(), RpcError> {
+        if let AppendConnection::Open(open) = self
+            && (open.disk != disk || !poll_fn(|context| Poll::Ready(open.is_usable(context, stall_timeout))).await)
         {
-            *self = Line::Closed;
+            *self = AppendConnection::Closed;
         }
-        if let Line::Closed = self {
-            *self = Line::Opening(disk, connect());
+        if let AppendConnection::Closed = self {
+            *self = AppendConnection::Connecting(disk, connect());
         }
-        if let Line::Opening(disk, opening) = self {
-            let (disk, opened) = (*disk, opening.await);
-            *self = Line::Closed;
-            *self = Line::Open(Open::new(disk, opened?, no_progress));
+        if let AppendConnection::Connecting(disk, future) = self {
+            let (disk, result) = (*disk, future.await);
+            *self = AppendConnection::Closed;
+            *self = AppendConnection::Open(OpenConnection::new(disk, result?, stall_timeout));
         }
         Ok(())
     }
 }
 
-/// An open connection.
-pub struct Open {
+pub struct OpenConnection {
     /// The disk on record when the connection was opened.
-    disk: Disk,
-    frames: Frames,
-    /// Requests without an answer, including those of earlier streams.
-    unanswered: u64,
-    /// When the last answer arrived, or when a request was sent after all others had been answered.
-    heard: Instant,
-    /// When to check next whether the peer has been silent for too long. Reset when it fires, not for each answer.
-    alarm: Pin<Box<Sleep>>,
+    disk: Incarnation,
+    frames: FramedIo,
+    /// The number of requests that await a reply, including those of earlier streams.
+    in_flight: u64,
+    /// When the last reply arrived, or when a request was sent on an idle connection.
+    last_progress: Instant,
+    /// Triggers the next timeout check. It is reset only when it fires, not on every reply.
+    timer: Pin<Box<Sleep>>,
 }
 
-impl Open {
-    fn new(disk: Disk, frames: Frames, no_progress: Duration) -> Self {
-        let (heard, alarm) = (Instant::now(), Box::pin(tokio::time::sleep(no_progress)));
-        Open { disk, frames, unanswered: 0, heard, alarm }
+impl OpenConnection {
+    fn new(disk: Incarnation, frames: FramedIo, stall_timeout: Duration) -> Self {
+        let (last_progress, timer) = (Instant::now(), Box::pin(tokio::time::sleep(stall_timeout)));
+        OpenConnection { disk, frames, in_flight: 0, last_progress, timer }
     }
 
-    /// Processes the answers that arrived since the last stream. Returns whether the connection can still be used.
-    fn is_usable(&mut self, context: &mut Context<'_>, no_progress: Duration) -> bool {
-        while let Poll::Ready(answer) = self.frames.poll_frame(context) {
-            if self.answered(answer).is_err() {
+    /// Drains the replies that arrived since the last stream. Returns whether the connection can still be used.
+    fn is_usable(&mut self, context: &mut Context<'_>, stall_timeout: Duration) -> bool {
+        while let Poll::Ready(reply) = self.frames.poll_frame(context) {
+            if self.on_reply(reply).is_err() {
                 return false;
             }
         }
-        self.unanswered == 0 || self.heard.elapsed() < no_progress
+        self.in_flight == 0 || self.last_progress.elapsed() < stall_timeout
     }
 
-    /// Decodes and counts an answer.
-    fn answered(&mut self, frame: io::Result<Option<Bytes>>) -> Result<Answer, Failure> {
-        let frame = frame.map_err(broken)?.ok_or_else(|| failure("the peer closed the connection"))?;
-        let answer = record::decode(&frame).map_err(broken)?;
-        let unanswered = self.unanswered.checked_sub(1);
-        self.unanswered = unanswered.ok_or_else(|| failure("the peer sent an answer without a request"))?;
-        self.heard = Instant::now();
-        Ok(answer)
+    /// Decodes a reply and marks its request as complete.
+    fn on_reply(&mut self, frame: io::Result<Option<Bytes>>) -> Result<AppendReply, RpcError> {
+        let frame = frame.map_err(io_error)?.ok_or_else(|| network_error("the peer closed the connection"))?;
+        let reply = record::decode(&frame).map_err(io_error)?;
+        let in_flight = self.in_flight.checked_sub(1);
+        self.in_flight = in_flight.ok_or_else(|| network_error("the peer sent an answer without a request"))?;
+        self.last_progress = Instant::now();
+        Ok(reply)
     }
 
-    fn put(&mut self, request: &Request) -> Result<(), Failure> {
-        put_request(&mut self.frames, request).map_err(broken)?;
-        if self.unanswered == 0 {
-            self.heard = Instant::now();
+    fn enqueue(&mut self, request: &Request) -> Result<(), RpcError> {
+        put_request(&mut self.frames, request).map_err(io_error)?;
+        if self.in_flight == 0 {
+            self.last_progress = Instant::now();
         }
-        self.unanswered += 1;
+        self.in_flight += 1;
         Ok(())
     }
 
-    /// Fails if a request is unanswered and no answer at all arrived for `no_progress`.
-    fn watch(&mut self, context: &mut Context<'_>, no_progress: Duration) -> Result<(), Failure> {
-        if self.unanswered == 0 {
+    /// Fails if a request is in flight and no reply has arrived for `stall_timeout`.
+    fn check_timeout(&mut self, context: &mut Context<'_>, stall_timeout: Duration) -> Result<(), RpcError> {
+        if self.in_flight == 0 {
             return Ok(());
         }
-        while self.alarm.as_mut().poll(context).is_ready() {
-            let due = self.heard + no_progress;
-            if Instant::now() >= due {
-                return Err(failure("the peer did not answer an append in time"));
+        while self.timer.as_mut().poll(context).is_ready() {
+            let deadline = self.last_progress + stall_timeout;
+            if Instant::now() >= deadline {
+                return Err(network_error("the peer did not answer an append in time"));
             }
-            self.alarm.as_mut().reset(due);
+            self.timer.as_mut().reset(deadline);
         }
         Ok(())
     }
 }
 
-/// Sends `requests` and yields Raft's answers. The stream ends after its last request, or after the first answer that
-/// is not a success. The line then stays open; an error closes it.
+/// Sends `requests` and yields Raft's replies. The stream ends after its last request or after the first rejection.
+/// Both leave the connection open; only an error closes it.
 ///
-/// A request is created only after the previous one was answered. openraft takes an answer for all requests up to its
-/// log id. This includes a request that only announces a commit for the same entry, even if the peer has not seen it.
-/// The time at which *that* request was created would then count for the lease.
+/// A request is created only after the previous reply has arrived. openraft treats a reply as acknowledging all
+/// requests up to its log id, including a later commit-only request that the peer may not have seen. The lease would
+/// then wrongly be counted from the creation of that later request.
 pub struct AppendStream<'l, S> {
-    line: &'l mut Line,
+    conn: &'l mut AppendConnection,
     /// `None` after the last request.
     requests: Option<S>,
-    /// Outstanding answers to requests of earlier streams. They arrive before ours.
+    /// The number of outstanding replies to earlier streams. They arrive before this stream's replies.
     stale: u64,
-    /// Set after an answer that is not a success.
+    /// Set after a rejection.
     finished: bool,
-    no_progress: Duration,
+    stall_timeout: Duration,
 }
 
 impl<'l, S: Stream<Item = Request> + Unpin> AppendStream<'l, S> {
-    /// Must be called with an open line.
-    pub fn new(line: &'l mut Line, requests: S, no_progress: Duration) -> Self {
-        let stale = if let Line::Open(open) = line { open.unanswered } else { 0 };
-        AppendStream { line, requests: Some(requests), stale, finished: false, no_progress }
+    /// The connection must be open.
+    pub fn new(conn: &'l mut AppendConnection, requests: S, stall_timeout: Duration) -> Self {
+        let stale = if let AppendConnection::Open(open) = conn { open.in_flight } else { 0 };
+        AppendStream { conn, requests: Some(requests), stale, finished: false, stall_timeout }
     }
 
-    fn poll_answer(&mut self, context: &mut Context<'_>) -> Poll<Option<Answered>> {
-        let Line::Open(open) = &mut *self.line else { return Poll::Ready(None) };
-        if let Some(answer) = receive(open, context, &mut self.stale)? {
-            return Poll::Ready(Some(Ok(answer)));
+    fn poll_reply(&mut self, context: &mut Context<'_>) -> Poll<Option<AppendOutcome>> {
+        let AppendConnection::Open(open) = &mut *self.conn else { return Poll::Ready(None) };
+        if let Some(reply) = receive(open, context, &mut self.stale)? {
+            return Poll::Ready(Some(Ok(reply)));
         }
         send(open, context, &mut self.requests, self.stale)?;
-        open.watch(context, self.no_progress)?;
-        match self.requests.is_none() && open.unanswered <= self.stale {
+        open.check_timeout(context, self.stall_timeout)?;
+        match self.requests.is_none() && open.in_flight <= self.stale {
             true => Poll::Ready(None),
             false => Poll::Pending,
         }
@@ -164,43 +162,42 @@ impl<'l, S: Stream<Item = Request> + Unpin> AppendStream<'l, S> {
 }
 
 impl<S: Stream<Item = Request> + Unpin> Stream for AppendStream<'_, S> {
-    type Item = Answered;
+    type Item = AppendOutcome;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Answered>> {
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<AppendOutcome>> {
         let this = &mut *self;
         if this.finished {
             return Poll::Ready(None);
         }
-        let answer = this.poll_answer(context);
-        match &answer {
-            Poll::Ready(Some(Err(_))) => *this.line = Line::Closed,
+        let reply = this.poll_reply(context);
+        match &reply {
+            Poll::Ready(Some(Err(_))) => *this.conn = AppendConnection::Closed,
             Poll::Ready(Some(Ok(Err(_)))) => this.finished = true,
             _ => {}
         }
-        answer
+        reply
     }
 }
 
-/// Processes the answers that have arrived. A success covers all requests before it, so only the last answer is
-/// returned.
+/// Drains the replies that have arrived. A success covers all earlier requests, so only the last reply is returned.
 fn receive(
-    open: &mut Open,
+    open: &mut OpenConnection,
     context: &mut Context<'_>,
     stale: &mut u64,
-) -> Result<Option<StreamAppendResult<TypeConfig>>, Failure> {
+) -> Result<Option<StreamAppendResult<TypeConfig>>, RpcError> {
     let mut last = None;
     while let Poll::Ready(frame) = open.frames.poll_frame(context) {
         if last.is_some() && !matches!(frame, Ok(Some(_))) {
-            // The next call gets the same result.
+            // Return the reply first. The next call sees the same error or EOF again.
             break;
         }
-        let answer = open.answered(frame)?.map_err(Unreachable::from_string)?;
+        let reply = open.on_reply(frame)?.map_err(Unreachable::from_string)?;
         if *stale > 0 {
             *stale -= 1;
             continue;
         }
-        let failed = answer.is_err();
-        last = Some(answer);
+        let failed = reply.is_err();
+        last = Some(reply);
         if failed {
             break;
         }
@@ -208,32 +205,32 @@ fn receive(
     Ok(last)
 }
 
-/// Creates the next request if none is unanswered, and sends as much as the connection accepts.
+/// Creates the next request if none is in flight, and sends as much as the connection accepts.
 fn send<S: Stream<Item = Request> + Unpin>(
-    open: &mut Open,
+    open: &mut OpenConnection,
     context: &mut Context<'_>,
     requests: &mut Option<S>,
     stale: u64,
-) -> Result<(), Failure> {
-    if let Some(more) = requests
-        && open.unanswered <= stale
+) -> Result<(), RpcError> {
+    if let Some(stream) = requests
+        && open.in_flight <= stale
     {
-        match Pin::new(more).poll_next(context) {
-            Poll::Ready(Some(request)) => open.put(&request)?,
+        match Pin::new(stream).poll_next(context) {
+            Poll::Ready(Some(request)) => open.enqueue(&request)?,
             Poll::Ready(None) => *requests = None,
             Poll::Pending => {}
         }
     }
     match open.frames.poll_send(context) {
-        Poll::Ready(sent) => sent.map_err(broken),
+        Poll::Ready(sent) => sent.map_err(io_error),
         Poll::Pending => Ok(()),
     }
 }
 
-fn broken(error: io::Error) -> Failure {
+fn io_error(error: io::Error) -> RpcError {
     NetworkError::new(&error).into()
 }
 
-fn failure(why: &str) -> Failure {
-    NetworkError::from_string(why).into()
+fn network_error(reason: &str) -> RpcError {
+    NetworkError::from_string(reason).into()
 }

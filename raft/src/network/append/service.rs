@@ -1,4 +1,4 @@
-//! The peer's side of an append connection: passes requests to Raft as they arrive, and answers them in order.
+//! The follower's side of an append connection: passes requests to Raft as they arrive, and replies in order.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -11,34 +11,33 @@ use std::time::Duration;
 use futures::future::{BoxFuture, MaybeDone, maybe_done};
 use tokio::task::unconstrained;
 
-use super::{Answer, Request, request};
+use super::{AppendReply, Request, decode_request};
 use crate::codec;
 use crate::host::HostCore;
 use crate::machine::Machine;
-use crate::network::demux::Accepted;
-use crate::network::frames::Frames;
-use crate::network::handshake::{GREETING_BYTES_MAX, be_greeted};
-use crate::network::service::admit;
-use crate::record::Recorded;
+use crate::network::demux::PeerConnection;
+use crate::network::frames::FramedIo;
+use crate::network::handshake::{HANDSHAKE_BYTES_MAX, accept_handshake};
+use crate::network::service::authenticate;
+use crate::record::StableFormat;
 
-/// How long a new connection may take for its handshake.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
-/// The delay of a refusal, because the leader sends the same entries again at once. It waits at least a second.
-const REFUSAL_PAUSE: Duration = Duration::from_millis(800);
-/// Requests of one connection that Raft has not answered. At this limit no more are read.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delays a rejection, because the leader resends the entries immediately. The leader's timeout is at least a second.
+const REJECT_DELAY: Duration = Duration::from_millis(800);
+/// Maximum number of pending requests per connection. Reading stops at this limit.
 const REQUESTS_MAX: usize = 64;
-/// Bytes of answers that the leader has not read. At this limit no more requests are read.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+/// Maximum size of the unsent replies. Reading stops at this limit.
+const REPLY_BYTES_MAX: usize = 64 << 10;
 
 /// Serves one append connection until it ends.
-pub type AppendService = Arc<dyn Fn(Accepted) -> BoxFuture<'static, ()> + Send + Sync>;
+pub type AppendService = Arc<dyn Fn(PeerConnection) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Returns the service for leaders that append to `host`.
 pub fn append_service<M: Machine>(host: Arc<HostCore<M>>) -> AppendService {
-    Arc::new(move |arrival| {
+    Arc::new(move |conn| {
         let host = host.clone();
         Box::pin(async move {
-            match serve(host, arrival).await {
+            match serve(host, conn).await {
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                     tracing::warn!(%error, "invalid data from a peer; closing its connection");
                 }
@@ -49,59 +48,59 @@ pub fn append_service<M: Machine>(host: Arc<HostCore<M>>) -> AppendService {
     })
 }
 
-async fn serve<M: Machine>(host: Arc<HostCore<M>>, mut arrival: Accepted) -> io::Result<()> {
-    let on_admission = arrival.on_admission.take();
-    let mut frames = arrival.frames(GREETING_BYTES_MAX);
-    let greeted = be_greeted(&mut frames, |claims| admit(&host, claims, true).map(|_| ()));
-    if tokio::time::timeout(GREETING_TIMEOUT, greeted).await?? {
-        if let Some(notify) = on_admission {
+async fn serve<M: Machine>(host: Arc<HostCore<M>>, mut conn: PeerConnection) -> io::Result<()> {
+    let on_authenticated = conn.on_authenticated.take();
+    let mut frames = conn.into_frames(HANDSHAKE_BYTES_MAX);
+    let handshake = accept_handshake(&mut frames, |claims| authenticate(&host, claims, true).map(|_| ()));
+    if tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await?? {
+        if let Some(notify) = on_authenticated {
             notify();
         }
-        answer(frames, |request| append(host.clone(), request)).await?;
+        serve_requests(frames, |request| append(host.clone(), request)).await?;
     }
     Ok(())
 }
 
-async fn append<M: Machine>(host: Arc<HostCore<M>>, request: Request) -> Answer {
+async fn append<M: Machine>(host: Arc<HostCore<M>>, request: Request) -> AppendReply {
     // Heartbeats have no entries, so a paused node still knows its leader and grants the lease.
     if !request.entries.is_empty() && host.is_paused() {
-        tokio::time::sleep(REFUSAL_PAUSE).await;
+        tokio::time::sleep(REJECT_DELAY).await;
         return Err("this node is short of disk space and appends no entries".to_owned());
     }
     let prev = request.prev_log_id;
     host.check_history(&request.vote, prev.into_iter().chain(request.entries.iter().map(|entry| entry.log_id)))?;
     let result = host.raft.append_entries(request).await.map_err(|fatal| fatal.to_string())?;
-    // The protocol has no place for the hint of a conflict.
+    // The wire format has no field for the conflict hint.
     Ok(result.map_err(Into::into))
 }
 
 /// Answers requests with the results of `append` until the other side closes the connection. Returns an error if the
 /// connection fails or contains an invalid request.
-pub async fn answer<F>(frames: Frames, append: impl Fn(Request) -> F) -> io::Result<()>
+pub async fn serve_requests<F>(frames: FramedIo, append: impl Fn(Request) -> F) -> io::Result<()>
 where
-    F: Future<Output = Answer>,
+    F: Future<Output = AppendReply>,
 {
-    let mut serving = Serving { frames, append, requested: VecDeque::new() };
-    poll_fn(|context| serving.poll(context)).await
+    let mut server = AppendServer { frames, append, pending: VecDeque::new() };
+    poll_fn(|context| server.poll(context)).await
 }
 
-type Requested<F> = Pin<Box<MaybeDone<tokio::task::Unconstrained<F>>>>;
+type PendingAppend<F> = Pin<Box<MaybeDone<tokio::task::Unconstrained<F>>>>;
 
-struct Serving<A, F: Future> {
-    frames: Frames,
+struct AppendServer<A, F: Future> {
+    frames: FramedIo,
     append: A,
-    /// The requests that Raft has not answered, in order.
-    requested: VecDeque<Requested<F>>,
+    /// The requests that Raft has not completed yet, in order.
+    pending: VecDeque<PendingAppend<F>>,
 }
 
-impl<A: Fn(Request) -> F, F: Future<Output = Answer>> Serving<A, F> {
+impl<A: Fn(Request) -> F, F: Future<Output = AppendReply>> AppendServer<A, F> {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
-            self.put_answers(context)?;
+            self.queue_replies(context)?;
             let sent = self.frames.is_flushed() || self.frames.poll_send(context)?.is_ready();
-            if self.requested.len() >= REQUESTS_MAX || self.frames.unsent() >= ANSWER_BYTES_MAX {
-                // An answer of Raft, or room for answers, wakes this task.
-                if !sent || !self.next_is_answered(context) {
+            if self.pending.len() >= REQUESTS_MAX || self.frames.unsent_bytes() >= REPLY_BYTES_MAX {
+                // This task is woken when Raft completes a request or the socket becomes writable.
+                if !sent || !self.is_next_ready(context) {
                     return Poll::Pending;
                 }
                 continue;
@@ -111,22 +110,22 @@ impl<A: Fn(Request) -> F, F: Future<Output = Answer>> Serving<A, F> {
             // room for 65,536 messages; beyond that Raft may report a conflict, and the leader resends. The future must
             // be unconstrained: without any of tokio's budget left, it would do nothing yet, and the next request could
             // overtake it.
-            let mut asking = Box::pin(maybe_done(unconstrained((self.append)(request(frame)?))));
-            let _ = asking.as_mut().poll(context);
-            self.requested.push_back(asking);
+            let mut future = Box::pin(maybe_done(unconstrained((self.append)(decode_request(frame)?))));
+            let _ = future.as_mut().poll(context);
+            self.pending.push_back(future);
         }
     }
 
-    fn next_is_answered(&mut self, context: &mut Context<'_>) -> bool {
-        self.requested.front_mut().is_some_and(|requested| requested.as_mut().poll(context).is_ready())
+    fn is_next_ready(&mut self, context: &mut Context<'_>) -> bool {
+        self.pending.front_mut().is_some_and(|pending| pending.as_mut().poll(context).is_ready())
     }
 
-    /// Queues Raft's answers for sending, in order, as long as the leader reads them.
-    fn put_answers(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        while self.frames.unsent() < ANSWER_BYTES_MAX && self.next_is_answered(context) {
-            let answer = self.requested.pop_front().and_then(|mut requested| requested.as_mut().take_output());
-            let Some(answer) = answer else { continue };
-            self.frames.put(|out| codec::encode_into(&answer.to_record(), out))?;
+    /// Queues Raft's replies for sending, in order, until the send buffer is full.
+    fn queue_replies(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        while self.frames.unsent_bytes() < REPLY_BYTES_MAX && self.is_next_ready(context) {
+            let reply = self.pending.pop_front().and_then(|mut pending| pending.as_mut().take_output());
+            let Some(reply) = reply else { continue };
+            self.frames.put(|out| codec::encode_into(&reply.to_record(), out))?;
         }
         Ok(())
     }

@@ -14,13 +14,13 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-use super::service::answer;
+use super::service::serve_requests;
 use super::*;
 use crate::network::MESSAGE_BYTES_MAX;
 use crate::record;
-use crate::types::{Command, CommandKind, CommittedLeaderId, Entry, LogId, Payload, Vote};
+use crate::types::{CommandKind, CommittedLeaderId, LogCommand, LogEntry, LogId, Payload, Vote};
 
-const NO_PROGRESS: Duration = Duration::from_secs(1);
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn log_id(index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(7), index)
@@ -28,22 +28,22 @@ fn log_id(index: u64) -> LogId {
 
 /// Returns an append of the entry at `index`, with a command of `bytes` bytes.
 fn append(index: u64, bytes: usize) -> Request {
-    let command = Command { kind: CommandKind::App, term: 7, proposer: 2, data: vec![b'x'; bytes].into() };
+    let command = LogCommand { kind: CommandKind::App, term: 7, proposer: 2, data: vec![b'x'; bytes].into() };
     Request {
         vote: Vote::new_committed(7, 2),
         prev_log_id: (index > 1).then(|| log_id(index - 1)),
-        entries: vec![Entry { log_id: log_id(index), payload: Payload::Normal(command) }],
+        entries: vec![LogEntry { log_id: log_id(index), payload: Payload::Normal(command) }],
         leader_commit: None,
     }
 }
 
-fn frames(wire: DuplexStream) -> Frames {
-    Frames::new(Box::new(wire), BytesMut::new(), MESSAGE_BYTES_MAX)
+fn frames(socket: DuplexStream) -> FramedIo {
+    FramedIo::new(Box::new(socket), BytesMut::new(), MESSAGE_BYTES_MAX)
 }
 
-fn bytes_of(put: impl FnOnce(&mut Frames)) -> Vec<u8> {
-    let (mut other, wire) = duplex(1 << 20);
-    let mut ours = frames(wire);
+fn bytes_of(put: impl FnOnce(&mut FramedIo)) -> Vec<u8> {
+    let (mut other, socket) = duplex(1 << 20);
+    let mut ours = frames(socket);
     put(&mut ours);
     ours.send().now_or_never().unwrap().unwrap();
     drop(ours);
@@ -53,24 +53,24 @@ fn bytes_of(put: impl FnOnce(&mut Frames)) -> Vec<u8> {
 }
 
 /// The answer of a peer that has everything up to the last entry.
-async fn accept(request: Request) -> Answer {
+async fn accept(request: Request) -> AppendReply {
     Ok(Ok(request.entries.last().map(|entry| entry.log_id)))
 }
 
-fn opening(wire: DuplexStream) -> Opening {
-    async { Ok(frames(wire)) }.boxed()
+fn connect_future(socket: DuplexStream) -> ConnectFuture {
+    async { Ok(frames(socket)) }.boxed()
 }
 
-/// Returns a line to a peer that executes `peer` for each request.
-async fn line_to<F>(peer: impl Fn(Request) -> F + Send + 'static) -> Line
+/// Returns a connection to a peer that runs `peer` for each request.
+async fn connect_to<F>(peer: impl Fn(Request) -> F + Send + 'static) -> AppendConnection
 where
-    F: Future<Output = Answer> + Send + 'static,
+    F: Future<Output = AppendReply> + Send + 'static,
 {
     let (ours, theirs) = duplex(1 << 16);
-    tokio::spawn(answer(frames(theirs), peer));
-    let mut line = Line::default();
-    line.open(None, NO_PROGRESS, || opening(ours)).await.unwrap();
-    line
+    tokio::spawn(serve_requests(frames(theirs), peer));
+    let mut conn = AppendConnection::default();
+    conn.open(None, STALL_TIMEOUT, || connect_future(ours)).await.unwrap();
+    conn
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -83,37 +83,37 @@ fn golden_bytes_of_requests_and_answers() {
     let head = "01070102010107fb2b0100";
     let entry = "010000000000000007000000000000012c01000000000000000700000000000000027878";
     assert_eq!(hex(&sent), format!("000000370000000b{head}00000024{entry}"));
-    let answer: Answer = Ok(Ok(Some(log_id(300))));
+    let answer: AppendReply = Ok(Ok(Some(log_id(300))));
     assert_eq!(hex(&record::encode(&answer).unwrap()), "0100000107fb2c01");
 }
 
 #[tokio::test]
-async fn every_append_is_answered_for_and_the_line_stays() {
-    let mut line = line_to(accept).await;
+async fn every_append_is_acknowledged_and_the_connection_stays_open() {
+    let mut conn = connect_to(accept).await;
     for first in [1, 101] {
         let requests = stream::iter((first..first + 100).map(|index| append(index, 1000)));
-        let answers: Vec<_> = AppendStream::new(&mut line, requests, NO_PROGRESS).collect().await;
+        let answers: Vec<_> = AppendStream::new(&mut conn, requests, STALL_TIMEOUT).collect().await;
         assert!(answers.len() <= 100);
         assert_eq!(answers.last().unwrap().as_ref().unwrap(), &Ok(Some(log_id(first + 99))));
-        line.open(None, NO_PROGRESS, || panic!("it is open")).await.unwrap();
+        conn.open(None, STALL_TIMEOUT, || panic!("it is open")).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn an_answer_other_than_success_ends_the_stream_but_not_the_line() {
-    async fn conflict_at_two(request: Request) -> Answer {
+async fn a_rejection_ends_the_stream_but_not_the_connection() {
+    async fn conflict_at_two(request: Request) -> AppendReply {
         match request.prev_log_id {
             Some(id) if id.index() == 1 => Ok(Err(StreamAppendError::Conflict(id))),
             _ => accept(request).await,
         }
     }
-    let mut line = line_to(conflict_at_two).await;
+    let mut conn = connect_to(conflict_at_two).await;
     let requests = stream::iter((1..5).map(|index| append(index, 1)));
-    let answers: Vec<_> = AppendStream::new(&mut line, requests, NO_PROGRESS).collect().await;
+    let answers: Vec<_> = AppendStream::new(&mut conn, requests, STALL_TIMEOUT).collect().await;
     assert_eq!(answers.last().unwrap().as_ref().unwrap(), &Err(StreamAppendError::Conflict(log_id(1))));
     // Answers to later requests of that stream are ignored.
-    line.open(None, NO_PROGRESS, || panic!("it is open")).await.unwrap();
-    let mut answers = AppendStream::new(&mut line, stream::iter([append(9, 1)]), NO_PROGRESS);
+    conn.open(None, STALL_TIMEOUT, || panic!("it is open")).await.unwrap();
+    let mut answers = AppendStream::new(&mut conn, stream::iter([append(9, 1)]), STALL_TIMEOUT);
     assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(log_id(9))));
     assert!(answers.next().await.is_none());
 }
@@ -121,28 +121,28 @@ async fn an_answer_other_than_success_ends_the_stream_but_not_the_line() {
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_does_not_answer_is_cut_off_and_connected_to_again() {
     let (ours, theirs) = duplex(1 << 16);
-    let mut line = Line::default();
-    line.open(None, NO_PROGRESS, || opening(ours)).await.unwrap();
+    let mut conn = AppendConnection::default();
+    conn.open(None, STALL_TIMEOUT, || connect_future(ours)).await.unwrap();
     let begin = Instant::now();
     let requests = stream::iter([append(1, 1)]).chain(stream::pending());
-    let answers: Vec<_> = AppendStream::new(&mut line, requests.boxed(), NO_PROGRESS).collect().await;
+    let answers: Vec<_> = AppendStream::new(&mut conn, requests.boxed(), STALL_TIMEOUT).collect().await;
     assert!(answers.len() == 1 && answers[0].is_err(), "{answers:?}");
     let waited = begin.elapsed();
-    assert!((NO_PROGRESS..NO_PROGRESS * 2).contains(&waited), "{waited:?}");
-    assert!(matches!(line, Line::Closed));
+    assert!((STALL_TIMEOUT..STALL_TIMEOUT * 2).contains(&waited), "{waited:?}");
+    assert!(matches!(conn, AppendConnection::Closed));
     let (ours, _peer) = duplex(1 << 16);
-    line.open(None, NO_PROGRESS, || opening(ours)).await.unwrap();
-    assert!(matches!(line, Line::Open(_)));
+    conn.open(None, STALL_TIMEOUT, || connect_future(ours)).await.unwrap();
+    assert!(matches!(conn, AppendConnection::Open(_)));
     drop(theirs);
 }
 
 #[tokio::test(start_paused = true)]
 async fn silence_without_requests_is_not_an_error() {
-    let mut line = line_to(accept).await;
+    let mut conn = connect_to(accept).await;
     let (requests, queue) = mpsc::unbounded_channel();
-    let mut answers = AppendStream::new(&mut line, UnboundedReceiverStream::new(queue), NO_PROGRESS);
+    let mut answers = AppendStream::new(&mut conn, UnboundedReceiverStream::new(queue), STALL_TIMEOUT);
     for index in 1..4 {
-        assert!(tokio::time::timeout(NO_PROGRESS * 5, answers.next()).await.is_err());
+        assert!(tokio::time::timeout(STALL_TIMEOUT * 5, answers.next()).await.is_err());
         requests.send(append(index, 1)).unwrap();
         assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(log_id(index))));
     }
@@ -151,15 +151,15 @@ async fn silence_without_requests_is_not_an_error() {
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_stops_reading_gets_no_more_requests() {
     let (ours, _theirs) = duplex(1 << 16);
-    let mut line = Line::default();
-    line.open(None, NO_PROGRESS, || opening(ours)).await.unwrap();
+    let mut conn = AppendConnection::default();
+    conn.open(None, STALL_TIMEOUT, || connect_future(ours)).await.unwrap();
     let made = Arc::new(AtomicUsize::new(0));
     let count = made.clone();
     let requests = stream::iter(1..10_000).map(move |index| {
         count.fetch_add(1, Ordering::Relaxed);
         append(index, 1 << 10)
     });
-    let mut answers = AppendStream::new(&mut line, requests, NO_PROGRESS);
+    let mut answers = AppendStream::new(&mut conn, requests, STALL_TIMEOUT);
     assert!(answers.next().await.unwrap().is_err());
     assert_eq!(made.load(Ordering::Relaxed), 1);
 }
@@ -168,7 +168,7 @@ async fn a_peer_that_stops_reading_gets_no_more_requests() {
 #[tokio::test]
 async fn a_request_is_created_only_after_the_previous_answer() {
     let (release, held) = tokio::sync::watch::channel(0);
-    let mut line = line_to(move |request| {
+    let mut conn = connect_to(move |request| {
         let mut held = held.clone();
         async move {
             let index = request.entries.last().map_or(0, |entry| entry.log_id.index());
@@ -183,7 +183,7 @@ async fn a_request_is_created_only_after_the_previous_answer() {
         count.fetch_add(1, Ordering::Relaxed);
         append(index, 1)
     });
-    let mut answers = AppendStream::new(&mut line, requests, NO_PROGRESS);
+    let mut answers = AppendStream::new(&mut conn, requests, STALL_TIMEOUT);
     for index in 1..4 {
         assert!(tokio::time::timeout(Duration::from_millis(20), answers.next()).await.is_err());
         assert_eq!(made.load(Ordering::Relaxed) as u64, index);
@@ -194,14 +194,14 @@ async fn a_request_is_created_only_after_the_previous_answer() {
 
 #[tokio::test]
 async fn a_peer_with_another_disk_on_record_is_connected_to_again() {
-    let (mut line, mut peers) = (Line::default(), Vec::new());
+    let (mut conn, mut peers) = (AppendConnection::default(), Vec::new());
     for (disk, opened) in [(None, true), (None, false), (Some(7), true), (Some(7), false), (Some(8), true)] {
         let (ours, theirs) = duplex(100);
         peers.push(theirs);
         let called = RefCell::new(false);
-        line.open(disk, NO_PROGRESS, || {
+        conn.open(disk, STALL_TIMEOUT, || {
             called.replace(true);
-            opening(ours)
+            connect_future(ours)
         })
         .await
         .unwrap();
@@ -212,30 +212,30 @@ async fn a_peer_with_another_disk_on_record_is_connected_to_again() {
 #[tokio::test]
 async fn a_broken_connection_fails_its_stream_and_is_opened_again() {
     let (ours, theirs) = duplex(1 << 16);
-    let mut line = Line::default();
-    line.open(None, NO_PROGRESS, || opening(ours)).await.unwrap();
+    let mut conn = AppendConnection::default();
+    conn.open(None, STALL_TIMEOUT, || connect_future(ours)).await.unwrap();
     let (requests, queue) = mpsc::unbounded_channel();
     requests.send(append(1, 1)).unwrap();
-    let mut answers = AppendStream::new(&mut line, UnboundedReceiverStream::new(queue), NO_PROGRESS);
+    let mut answers = AppendStream::new(&mut conn, UnboundedReceiverStream::new(queue), STALL_TIMEOUT);
     assert!(answers.next().now_or_never().is_none());
     drop(theirs);
     assert!(answers.next().await.unwrap().is_err());
     assert!(answers.next().await.is_none());
     let (ours, theirs) = duplex(1 << 16);
-    line.open(None, NO_PROGRESS, || opening(ours)).await.unwrap();
+    conn.open(None, STALL_TIMEOUT, || connect_future(ours)).await.unwrap();
     // A connection that ends between two streams is detected before it is used.
     drop(theirs);
     let (ours, theirs) = duplex(1 << 16);
-    tokio::spawn(answer(frames(theirs), accept));
-    line.open(None, NO_PROGRESS, || opening(ours)).await.unwrap();
-    let mut answers = AppendStream::new(&mut line, stream::iter([append(1, 1)]), NO_PROGRESS);
+    tokio::spawn(serve_requests(frames(theirs), accept));
+    conn.open(None, STALL_TIMEOUT, || connect_future(ours)).await.unwrap();
+    let mut answers = AppendStream::new(&mut conn, stream::iter([append(1, 1)]), STALL_TIMEOUT);
     assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(log_id(1))));
 }
 
 #[tokio::test(start_paused = true)]
 async fn answers_to_an_abandoned_stream_are_ignored() {
     let (release, held) = tokio::sync::watch::channel(false);
-    let mut line = line_to(move |request| {
+    let mut conn = connect_to(move |request| {
         let mut held = held.clone();
         async move {
             let _ = held.wait_for(|released| *released).await;
@@ -243,24 +243,24 @@ async fn answers_to_an_abandoned_stream_are_ignored() {
         }
     })
     .await;
-    let mut answers = AppendStream::new(&mut line, stream::iter([append(1, 1)]), NO_PROGRESS);
-    assert!(tokio::time::timeout(NO_PROGRESS / 4, answers.next()).await.is_err());
-    line.open(None, NO_PROGRESS, || panic!("it is open")).await.unwrap();
-    let mut answers = AppendStream::new(&mut line, stream::iter([append(2, 1)]), NO_PROGRESS);
+    let mut answers = AppendStream::new(&mut conn, stream::iter([append(1, 1)]), STALL_TIMEOUT);
+    assert!(tokio::time::timeout(STALL_TIMEOUT / 4, answers.next()).await.is_err());
+    conn.open(None, STALL_TIMEOUT, || panic!("it is open")).await.unwrap();
+    let mut answers = AppendStream::new(&mut conn, stream::iter([append(2, 1)]), STALL_TIMEOUT);
     assert!(answers.next().now_or_never().is_none());
     release.send_replace(true);
     assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(log_id(2))));
     assert!(answers.next().await.is_none());
     // But the peer must answer in time.
     release.send_replace(false);
-    let mut answers = AppendStream::new(&mut line, stream::iter([append(3, 1)]), NO_PROGRESS);
+    let mut answers = AppendStream::new(&mut conn, stream::iter([append(3, 1)]), STALL_TIMEOUT);
     assert!(answers.next().now_or_never().is_none());
-    tokio::time::sleep(NO_PROGRESS).await;
+    tokio::time::sleep(STALL_TIMEOUT).await;
     let (ours, _theirs) = duplex(100);
     let opened = RefCell::new(false);
-    line.open(None, NO_PROGRESS, || {
+    conn.open(None, STALL_TIMEOUT, || {
         opened.replace(true);
-        opening(ours)
+        connect_future(ours)
     })
     .await
     .unwrap();
@@ -268,34 +268,34 @@ async fn answers_to_an_abandoned_stream_are_ignored() {
 }
 
 #[tokio::test]
-async fn an_abandoned_opening_continues_with_the_next_stream() {
+async fn a_cancelled_connect_continues_with_the_next_stream() {
     let (connected, connecting) = tokio::sync::oneshot::channel();
-    let connecting = connecting.map(|wire| Ok(frames(wire.unwrap()))).boxed();
-    let mut line = Line::default();
-    assert!(line.open(None, NO_PROGRESS, || connecting).now_or_never().is_none());
+    let connecting = connecting.map(|socket| Ok(frames(socket.unwrap()))).boxed();
+    let mut conn = AppendConnection::default();
+    assert!(conn.open(None, STALL_TIMEOUT, || connecting).now_or_never().is_none());
     let (ours, _theirs) = duplex(100);
     connected.send(ours).unwrap();
-    line.open(None, NO_PROGRESS, || panic!("it is being opened")).await.unwrap();
-    assert!(matches!(line, Line::Open(_)));
+    conn.open(None, STALL_TIMEOUT, || panic!("it is being opened")).await.unwrap();
+    assert!(matches!(conn, AppendConnection::Open(_)));
 }
 
 #[tokio::test]
 async fn answers_without_a_request_are_an_error() {
     let (ours, theirs) = duplex(1 << 16);
-    let mut line = Line::default();
-    line.open(None, NO_PROGRESS, || opening(ours)).await.unwrap();
+    let mut conn = AppendConnection::default();
+    conn.open(None, STALL_TIMEOUT, || connect_future(ours)).await.unwrap();
     let mut peer = frames(theirs);
-    let unexpected: Answer = Ok(Ok(None));
+    let unexpected: AppendReply = Ok(Ok(None));
     peer.put(|out| codec::encode_into(&unexpected.to_record(), out)).unwrap();
     peer.send().await.unwrap();
-    let mut answers = AppendStream::new(&mut line, stream::pending(), NO_PROGRESS);
+    let mut answers = AppendStream::new(&mut conn, stream::pending(), STALL_TIMEOUT);
     assert!(answers.next().await.unwrap().is_err());
 }
 
 #[tokio::test]
 async fn a_peer_whose_raft_has_stopped_is_unreachable() {
-    let mut line = line_to(async |_| Err("it has stopped".to_owned())).await;
-    let mut answers = AppendStream::new(&mut line, stream::iter([append(1, 1)]), NO_PROGRESS);
+    let mut conn = connect_to(async |_| Err("it has stopped".to_owned())).await;
+    let mut answers = AppendStream::new(&mut conn, stream::iter([append(1, 1)]), STALL_TIMEOUT);
     let failed = answers.next().await.unwrap().unwrap_err();
     assert!(matches!(failed, openraft::errors::RPCError::Unreachable(_)), "{failed}");
 }
@@ -305,7 +305,7 @@ async fn no_more_requests_are_read_than_raft_accepts() {
     let (ours, theirs) = duplex(1 << 20);
     let requested = Arc::new(AtomicUsize::new(0));
     let count = requested.clone();
-    tokio::spawn(answer(frames(theirs), move |_| {
+    tokio::spawn(serve_requests(frames(theirs), move |_| {
         count.fetch_add(1, Ordering::Relaxed);
         std::future::pending()
     }));
@@ -332,7 +332,7 @@ async fn an_invalid_request_ends_the_connection() {
         ours.write_all(&bytes_of(|frames| put_request(frames, &append(1, 9)).unwrap())).await.unwrap();
         ours.write_all(bytes).await.unwrap();
         ours.shutdown().await.unwrap();
-        assert_eq!(answer(frames(theirs), accept).await.unwrap_err().kind(), kind, "{bytes:?}");
+        assert_eq!(serve_requests(frames(theirs), accept).await.unwrap_err().kind(), kind, "{bytes:?}");
     }
 }
 
@@ -342,7 +342,7 @@ proptest! {
         let mut sent = append(1, 0);
         sent.entries = entries.iter().zip(1..).flat_map(|(bytes, index)| append(index, *bytes).entries).collect();
         let bytes = bytes_of(|frames| put_request(frames, &sent).unwrap());
-        let read = request(Bytes::from(bytes).slice(4..)).unwrap();
+        let read = decode_request(Bytes::from(bytes).slice(4..)).unwrap();
         prop_assert_eq!(read.entries, sent.entries);
         prop_assert_eq!((read.vote, read.prev_log_id, read.leader_commit), (sent.vote, sent.prev_log_id, None));
     }
@@ -353,24 +353,24 @@ proptest! {
         flip in (any::<prop::sample::Index>(), 1..=255u8),
         cut in any::<prop::sample::Index>(),
     ) {
-        let _ = request(bytes.clone().into());
-        let _ = record::decode::<Answer>(&bytes);
+        let _ = decode_request(bytes.clone().into());
+        let _ = record::decode::<AppendReply>(&bytes);
         let mut damaged = bytes_of(|frames| put_request(frames, &append(3, 20)).unwrap())[4..].to_vec();
         let at = flip.0.index(damaged.len());
         damaged[at] ^= flip.1;
-        let _ = request(damaged.clone().into());
+        let _ = decode_request(damaged.clone().into());
         damaged.truncate(cut.index(damaged.len()));
-        let _ = request(damaged.into());
+        let _ = decode_request(damaged.into());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_leaves_a_wire_that_buffers_as_tls_does() {
+async fn replies_are_flushed_through_a_buffering_stream() {
     let (leader, follower) = duplex(1);
-    let buffered = Frames::new(Box::new(tokio::io::BufWriter::new(follower)), BytesMut::new(), MESSAGE_BYTES_MAX);
-    tokio::spawn(answer(buffered, accept));
+    let buffered = FramedIo::new(Box::new(tokio::io::BufWriter::new(follower)), BytesMut::new(), MESSAGE_BYTES_MAX);
+    tokio::spawn(serve_requests(buffered, accept));
     let mut leader = frames(leader);
     put_request(&mut leader, &append(1, 1)).unwrap();
     leader.send().await.unwrap();
-    assert!(tokio::time::timeout(NO_PROGRESS, leader.frame()).await.unwrap().unwrap().is_some());
+    assert!(tokio::time::timeout(STALL_TIMEOUT, leader.next_frame()).await.unwrap().unwrap().is_some());
 }

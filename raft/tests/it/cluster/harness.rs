@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use roost_raft::Host;
-use roost_raft::error::{ProposeError, StartError};
-use roost_raft::host::{Applied, HostConfig, HostStatus, Proposal};
+use roost_raft::error::{HostStartError, ProposeError};
+use roost_raft::host::{AppliedCommand, HostConfig, HostStatus, Proposal};
 use roost_raft::kv::{Read, Space};
 use roost_raft::network::demux;
 use roost_raft::types::{Member, NodeId};
@@ -23,11 +23,11 @@ pub type TestHost = Arc<Host<TestMachine>>;
 
 pub const SECRET: &str = "test secret";
 /// Long enough for two busy cores.
-const PATIENCE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Only one cluster at a time: several on two cores would constantly disturb one another's elections.
-static ONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+static CLUSTER_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Several hosts and their disks.
 pub struct Cluster {
@@ -38,18 +38,18 @@ pub struct Cluster {
     first: BTreeMap<NodeId, Member>,
     /// Adjusts the configuration of every node that is started from now on.
     pub tune: fn(&mut HostConfig),
-    _one: tokio::sync::MutexGuard<'static, ()>,
+    _guard: tokio::sync::MutexGuard<'static, ()>,
 }
 
-/// Polls until `look` returns a value.
-pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let give_up = Instant::now() + PATIENCE;
+/// Calls `poll` until it returns a value.
+pub async fn eventually<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
+    let give_up = Instant::now() + TIMEOUT;
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = poll().await {
             return found;
         }
         assert!(Instant::now() < give_up, "not in time: {what}");
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -72,12 +72,12 @@ impl Cluster {
     }
 
     pub async fn start_tuned(size: u64, tune: fn(&mut HostConfig)) -> Self {
-        let one = ONE.lock().await;
+        let one = CLUSTER_LOCK.lock().await;
         let ports = Ports::claim();
-        let first: BTreeMap<NodeId, Member> = (1..=size).map(|id| (id, member(ports.of(id).peer))).collect();
+        let first: BTreeMap<NodeId, Member> = (1..=size).map(|id| (id, member(ports.addrs(id).peer))).collect();
         let root = tempfile::tempdir().unwrap();
         let members = first.clone();
-        let mut cluster = Cluster { root, ports, hosts: BTreeMap::new(), members, first, tune, _one: one };
+        let mut cluster = Cluster { root, ports, hosts: BTreeMap::new(), members, first, tune, _guard: one };
         for id in 1..=size {
             cluster.launch(id).await;
         }
@@ -89,8 +89,8 @@ impl Cluster {
     }
 
     /// Starts a node that does not belong to a cluster yet.
-    pub async fn launch_stranger(&mut self, id: NodeId) -> Member {
-        self.members.insert(id, member(self.ports.of(id).peer));
+    pub async fn launch_non_member(&mut self, id: NodeId) -> Member {
+        self.members.insert(id, member(self.ports.addrs(id).peer));
         self.launch(id).await;
         self.members[&id].clone()
     }
@@ -105,7 +105,7 @@ impl Cluster {
         let host = eventually("the old owner releases the disk", async || {
             match Host::start(config.clone(), TestMachine).await {
                 Ok(host) => Some(host),
-                Err(StartError::Io(error)) if error.to_string().contains("/LOCK") => None,
+                Err(HostStartError::Io(error)) if error.to_string().contains("/LOCK") => None,
                 Err(error) => panic!("node {id} does not start: {error}"),
             }
         })
@@ -142,8 +142,8 @@ impl Cluster {
         *self.hosts.keys().find(|id| **id != leader).unwrap()
     }
 
-    /// Has the current leader execute `op`. Repeats the proposal if its outcome is unknown.
-    pub async fn propose(&self, op: &Op) -> Applied {
+    /// Proposes `op` on the current leader, and retries if the outcome is unknown.
+    pub async fn propose(&self, op: &Op) -> AppliedCommand {
         eventually("a proposal is executed", async || match self.leader().await.propose(proposal(op)).await {
             Ok(applied) => Some(applied),
             Err(ProposeError::NotLeader { .. } | ProposeError::Unknown | ProposeError::Busy) => None,
@@ -163,7 +163,7 @@ impl Cluster {
     }
 
     /// Waits until the given nodes have applied the same index, and compares their hashes there.
-    pub async fn agree(&self, ids: impl IntoIterator<Item = NodeId>) -> u64 {
+    pub async fn assert_converged(&self, ids: impl IntoIterator<Item = NodeId>) -> u64 {
         let hosts: Vec<TestHost> = ids.into_iter().map(|id| self.host(id)).collect();
         eventually("all nodes applied the same", async || {
             let all: Vec<HostStatus> = hosts.iter().map(|host| host.status().unwrap()).collect();
@@ -178,7 +178,7 @@ impl Cluster {
     }
 
     /// Waits until every running member has the disks of all members on record.
-    pub async fn announced(&self) {
+    pub async fn wait_for_announcements(&self) {
         eventually("all disks are on record", async || {
             let status = self.leader().await.status().unwrap();
             let knows = |status: &HostStatus| status.members.iter().all(|member| member.incarnation.is_some());

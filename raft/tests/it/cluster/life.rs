@@ -23,11 +23,11 @@ async fn every_node_reads_what_was_written() {
     assert_eq!(cluster.propose(&Op::Reject(b"key".to_vec())).await.reply, b"value19");
     cluster.propose(&Op::Delete(b"key".to_vec())).await;
     assert_eq!(cluster.read(2, "key").await, None);
-    cluster.agree([1, 2, 3]).await;
+    cluster.assert_converged([1, 2, 3]).await;
 }
 
 /// Returns the count that a linearizable read on one node shows.
-async fn counted(host: &TestHost) -> u64 {
+async fn read_count(host: &TestHost) -> u64 {
     eventually("a linearizable read", async || {
         host.read_barrier(Instant::now() + Duration::from_secs(3)).await.ok()?;
         let count = host.view().unwrap().get(Space::STATE, b"count").unwrap().unwrap();
@@ -36,7 +36,7 @@ async fn counted(host: &TestHost) -> u64 {
     .await
 }
 
-/// A node may show an entry before another one does, and the leader serves reads by its lease without a call to Raft.
+/// Nodes apply an entry at different times, and the leader serves lease reads without a call to Raft.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_node_shows_everything_that_another_has_shown() {
     const READS: usize = 2_000;
@@ -55,7 +55,7 @@ async fn each_node_shows_everything_that_another_has_shown() {
     let mut shown = 0;
     for _ in 0..READS {
         for (host, which) in [(&follower, "a follower"), (&leader, "the leader")] {
-            let now = counted(host).await;
+            let now = read_count(host).await;
             assert!(now >= shown, "{which} shows {now} after another node showed {shown}");
             shown = now;
         }
@@ -65,14 +65,14 @@ async fn each_node_shows_everything_that_another_has_shown() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_proposals_at_once_share_entries_and_each_gets_its_own_reply() {
-    const MANY: usize = 500;
+    const PROPOSALS: usize = 500;
     let cluster = Cluster::start_steady().await;
     let puts = |round: &'static str| {
         let cluster = &cluster;
         let one = move |number| async move {
             cluster.propose(&Op::put(format!("key{number}"), format!("{round}{number}"))).await
         };
-        futures::future::join_all((0..MANY).map(one))
+        futures::future::join_all((0..PROPOSALS).map(one))
     };
     puts("first").await;
     let leader = cluster.leader().await;
@@ -83,17 +83,17 @@ async fn many_proposals_at_once_share_entries_and_each_gets_its_own_reply() {
     }
     let mut indexes: Vec<u64> = second.iter().map(|applied| applied.index).collect();
     indexes.sort_unstable();
-    let newest = indexes[MANY - 1];
+    let newest = indexes[PROPOSALS - 1];
     indexes.dedup();
-    assert!(indexes.len() < MANY / 2, "{} entries for {MANY} proposals", indexes.len());
+    assert!(indexes.len() < PROPOSALS / 2, "{} entries for {PROPOSALS} proposals", indexes.len());
     let (mut last, mut seen) = (0, 0);
     while last < newest && leader.node_id() == cluster.leader().await.node_id() {
         let event = tokio::time::timeout(Duration::from_secs(30), events.recv()).await.unwrap().unwrap();
         assert!(event.index > last, "events come in the order of the log");
         (last, seen) = (event.index, seen + event.events.len());
     }
-    assert!(last < newest || seen == MANY, "an event for each command");
-    cluster.agree([1, 2, 3]).await;
+    assert!(last < newest || seen == PROPOSALS, "an event for each command");
+    cluster.assert_converged([1, 2, 3]).await;
     let lines = leader.log_lines(indexes[0], indexes.len()).unwrap();
     let batch = lines.iter().find(|line| line.kind == "batch").unwrap();
     assert!(batch.text.matches("Put").count() > 1, "{batch:?}");
@@ -121,7 +121,7 @@ async fn a_commit_does_not_wait_for_running_executions() {
     waiting.await.unwrap().unwrap();
     let executed = async || (cluster.read(1, "key").await? == b"second").then_some(());
     eventually("what was committed is executed", executed).await;
-    cluster.agree([1, 2, 3]).await;
+    cluster.assert_converged([1, 2, 3]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -140,7 +140,7 @@ async fn commands_beyond_the_write_limit_of_an_entry_continue_in_the_next_one() 
             assert_eq!(cluster.read(id, &format!("copy{number}")).await.map(|value| value.len()), Some(3 << 20));
         }
     }
-    cluster.agree([1, 2, 3]).await;
+    cluster.assert_converged([1, 2, 3]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -152,10 +152,10 @@ async fn leadership_is_transferred_on_request() {
         let term = old.leadership().borrow().term;
         let target = cluster.follower().await;
         // On a busy machine, the leader may lose its role by itself, and then there is nothing to transfer.
-        let asked = old.start_transfer(Some(target)).await;
+        let result = old.start_transfer(Some(target)).await;
         eventually("another leader", async || {
             let leader = cluster.leader().await;
-            (leader.leadership().borrow().term > term || asked.is_err()).then_some(())
+            (leader.leadership().borrow().term > term || result.is_err()).then_some(())
         })
         .await;
         assert_ne!(old.confirm_leader(term).await, Ok(()), "the old term is over");
@@ -163,7 +163,7 @@ async fn leadership_is_transferred_on_request() {
     }
     let invalid = cluster.leader().await.start_transfer(Some(99)).await;
     assert!(invalid.is_err());
-    cluster.agree([1, 2, 3]).await;
+    cluster.assert_converged([1, 2, 3]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -180,7 +180,7 @@ async fn a_killed_leader_is_replaced_and_catches_up_when_it_returns() {
         })
         .await;
         assert_eq!(cluster.read(victim, &format!("before{round}")).await.as_deref(), Some(&b"1"[..]));
-        cluster.agree([1, 2, 3]).await;
+        cluster.assert_converged([1, 2, 3]).await;
     }
 }
 
@@ -202,7 +202,7 @@ async fn a_whole_cluster_restarts_with_everything_it_acknowledged() {
     for number in 0..50 {
         assert_eq!(cluster.read(1 + number % 3, &format!("key{number}")).await, Some(number.to_string().into_bytes()));
     }
-    cluster.agree([1, 2, 3]).await;
+    cluster.assert_converged([1, 2, 3]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

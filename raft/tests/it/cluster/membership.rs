@@ -1,6 +1,6 @@
 //! Adding, promoting, swapping and removing members, and catching up by snapshot.
 
-use roost_raft::error::ChangeError;
+use roost_raft::error::MembershipError;
 use roost_raft::host::{HostConfig, NodeState};
 use roost_raft::types::NodeId;
 
@@ -14,7 +14,7 @@ macro_rules! change {
             let $leader = $cluster.leader().await;
             match $call.await {
                 Ok(index) => Some(index),
-                Err(ChangeError::Invalid(why)) => panic!("{why}"),
+                Err(MembershipError::Invalid(why)) => panic!("{why}"),
                 Err(_) => None,
             }
         })
@@ -22,7 +22,7 @@ macro_rules! change {
     };
 }
 
-async fn caught_up(cluster: &Cluster, id: NodeId, index: u64) {
+async fn wait_for_catch_up(cluster: &Cluster, id: NodeId, index: u64) {
     eventually("the node catches up", async || {
         (cluster.host(id).status().unwrap().applied_index >= index).then_some(())
     })
@@ -33,12 +33,12 @@ async fn caught_up(cluster: &Cluster, id: NodeId, index: u64) {
 async fn a_member_is_added_promoted_swapped_in_and_removed() {
     let mut cluster = Cluster::start(3).await;
     cluster.propose(&Op::put("key", "v")).await;
-    cluster.announced().await;
-    let four = cluster.launch_stranger(4).await;
+    cluster.wait_for_announcements().await;
+    let four = cluster.launch_non_member(4).await;
     assert_eq!(cluster.host(4).status().unwrap().state, NodeState::Uninitialized);
     let added = change!(cluster, leader => leader.add_learner(4, four.clone()));
     change!(cluster, leader => leader.add_learner(4, four.clone()));
-    caught_up(&cluster, 4, added).await;
+    wait_for_catch_up(&cluster, 4, added).await;
     assert_eq!(cluster.read(4, "key").await.as_deref(), Some(&b"v"[..]), "a learner serves linearizable reads");
 
     let old = cluster.follower().await;
@@ -48,27 +48,27 @@ async fn a_member_is_added_promoted_swapped_in_and_removed() {
     assert!(voters.contains(&4) && !voters.contains(&old), "{voters:?}");
     change!(cluster, leader => leader.remove(old, false));
     cluster.kill(old);
-    cluster.announced().await;
+    cluster.wait_for_announcements().await;
     let last = cluster.propose(&Op::put("key", "w")).await.index;
-    caught_up(&cluster, 4, last).await;
+    wait_for_catch_up(&cluster, 4, last).await;
 
     // The id is retired, and the cluster continues.
     let leader = cluster.leader().await;
     let again = leader.add_learner(old, cluster.members[&old].clone()).await;
-    assert!(matches!(&again, Err(ChangeError::Invalid(why)) if why.contains("never reused")), "{again:?}");
-    let five = cluster.launch_stranger(5).await;
+    assert!(matches!(&again, Err(MembershipError::Invalid(reason)) if reason.contains("never reused")), "{again:?}");
+    let five = cluster.launch_non_member(5).await;
     let added = change!(cluster, leader => leader.add_learner(5, five.clone()));
-    caught_up(&cluster, 5, added).await;
+    wait_for_catch_up(&cluster, 5, added).await;
     change!(cluster, leader => leader.promote(5, false));
     assert_eq!(cluster.leader().await.voters().len(), 4);
     let all: Vec<NodeId> = cluster.hosts.keys().copied().collect();
-    cluster.agree(all).await;
+    cluster.assert_converged(all).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_member_is_replaced_by_a_new_node_at_its_address_while_writes_go_on() {
     let mut cluster = Cluster::start(3).await;
-    cluster.announced().await;
+    cluster.wait_for_announcements().await;
     let old = cluster.follower().await;
     cluster.kill(old);
     let address = cluster.members[&old].clone();
@@ -76,18 +76,18 @@ async fn a_dead_member_is_replaced_by_a_new_node_at_its_address_while_writes_go_
     cluster.launch(4).await;
     let added = change!(cluster, leader => leader.add_learner(4, address.clone()));
     cluster.propose(&Op::put("during", "1")).await;
-    caught_up(&cluster, 4, added).await;
+    wait_for_catch_up(&cluster, 4, added).await;
     change!(cluster, leader => leader.swap(old, 4, false));
     cluster.propose(&Op::put("during", "2")).await;
     change!(cluster, leader => leader.remove(old, false));
     let voters = cluster.leader().await.voters();
     assert!(voters.len() == 3 && voters.contains(&4), "{voters:?}");
-    cluster.announced().await;
+    cluster.wait_for_announcements().await;
     assert_eq!(cluster.read(4, "during").await.as_deref(), Some(&b"2"[..]));
     let all: Vec<NodeId> = cluster.hosts.keys().copied().collect();
-    cluster.agree(all).await;
+    cluster.assert_converged(all).await;
     // The replaced node may return at another address, but no member accepts its calls.
-    let elsewhere = cluster.ports.of(9).peer;
+    let elsewhere = cluster.ports.addrs(9).peer;
     cluster.members.insert(old, super::harness::member(elsewhere));
     let term = cluster.leader().await.leadership().borrow().term;
     let ghost = cluster.launch(old).await;
@@ -101,7 +101,7 @@ async fn a_dead_member_is_replaced_by_a_new_node_at_its_address_while_writes_go_
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_changes_are_refused() {
     let mut cluster = Cluster::start(3).await;
-    cluster.announced().await;
+    cluster.wait_for_announcements().await;
     let leader = cluster.leader().await;
     let id = leader.node_id();
     let mut refused = Vec::new();
@@ -112,25 +112,25 @@ async fn invalid_changes_are_refused() {
     // Adding a member again does not change its address.
     refused.push(leader.add_learner(id, super::harness::member("127.0.0.1:1".into())).await);
     for result in refused {
-        assert!(matches!(result, Err(ChangeError::Invalid(_) | ChangeError::NotLeader { .. })), "{result:?}");
+        assert!(matches!(result, Err(MembershipError::Invalid(_) | MembershipError::NotLeader { .. })), "{result:?}");
     }
     let follower = cluster.follower().await;
     let asked = cluster.host(follower).promote(1, false).await;
-    assert!(matches!(asked, Err(ChangeError::NotLeader { .. })), "{asked:?}");
+    assert!(matches!(asked, Err(MembershipError::NotLeader { .. })), "{asked:?}");
     cluster.kill(follower);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_that_leaves_a_minority_is_refused_and_writes_go_on() {
     let mut cluster = Cluster::start(3).await;
-    cluster.announced().await;
+    cluster.wait_for_announcements().await;
     let dead = cluster.follower().await;
     cluster.kill(dead);
     let leader = cluster.leader().await;
     let id = leader.node_id();
     let other = leader.voters().into_iter().find(|voter| ![id, dead].contains(voter)).unwrap();
-    let minority = |refused: &Result<u64, ChangeError>, without: NodeId| {
-        let Err(ChangeError::NoQuorum { voters, answering }) = refused else { return false };
+    let minority = |refused: &Result<u64, MembershipError>, without: NodeId| {
+        let Err(MembershipError::NoQuorum { voters, responsive: answering }) = refused else { return false };
         voters.len() == 2 && voters.contains(&without) && *answering == [id]
     };
     let refused = leader.remove(other, false).await;
@@ -141,9 +141,9 @@ async fn a_change_that_leaves_a_minority_is_refused_and_writes_go_on() {
     change!(cluster, leader => leader.remove(dead, false));
     change!(cluster, leader => leader.remove(other, false));
     cluster.kill(other);
-    let four = cluster.launch_stranger(4).await;
+    let four = cluster.launch_non_member(4).await;
     let added = change!(cluster, leader => leader.add_learner(4, four.clone()));
-    caught_up(&cluster, 4, added).await;
+    wait_for_catch_up(&cluster, 4, added).await;
     cluster.kill(4);
     let refused = leader.promote(4, false).await;
     assert!(minority(&refused, 4), "{refused:?}");
@@ -158,7 +158,7 @@ async fn a_change_that_leaves_a_minority_is_refused_and_writes_go_on() {
     cluster.launch(4).await;
     forced.await.unwrap().unwrap();
     cluster.propose(&Op::put("key", "3")).await;
-    cluster.agree([id, 4]).await;
+    cluster.assert_converged([id, 4]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -183,17 +183,17 @@ async fn an_empty_node_catches_up_by_snapshot_after_a_purge() {
     drop(leader);
     cluster.kill(1);
     cluster.launch(1).await;
-    let two = cluster.launch_stranger(2).await;
+    let two = cluster.launch_non_member(2).await;
     let added = change!(cluster, leader => leader.add_learner(2, two.clone()));
-    caught_up(&cluster, 2, added).await;
+    wait_for_catch_up(&cluster, 2, added).await;
     let status = cluster.host(2).status().unwrap();
     assert!(status.first_log_index > 1, "it got a snapshot: {status:?}");
-    cluster.agree([1, 2]).await;
+    cluster.assert_converged([1, 2]).await;
     change!(cluster, leader => leader.promote(2, false));
     // Data from a snapshot survives a restart.
     cluster.kill(2);
     cluster.launch(2).await;
     cluster.propose(&Op::put("after", "1")).await;
     assert_eq!(cluster.read(2, "key0").await, Some(vec![b'x'; 300]));
-    cluster.agree([1, 2]).await;
+    cluster.assert_converged([1, 2]).await;
 }

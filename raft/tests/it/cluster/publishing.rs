@@ -1,4 +1,4 @@
-//! The moment between the write of an entry's rows and the sending of its events.
+//! Tests the window between writing an entry's rows and publishing its events.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +16,7 @@ use super::harness::{eventually, member, proposal};
 use crate::support::{Op, TestMachine};
 
 /// While it is locked, no event is sent.
-static SENDING: Mutex<()> = Mutex::new(());
+static PUBLISH_GATE: Mutex<()> = Mutex::new(());
 
 struct SlowSender;
 
@@ -24,17 +24,23 @@ impl Machine for SlowSender {
     type Event = ();
     const APPLY_VERSION: u32 = 1;
 
-    fn apply(&self, at: &ApplyContext, command: &[u8], txn: &mut Txn<'_>, events: &mut Vec<()>) -> io::Result<Vec<u8>> {
-        TestMachine.apply(at, command, txn, events)
+    fn apply(
+        &self,
+        context: &ApplyContext,
+        command: &[u8],
+        txn: &mut Txn<'_>,
+        events: &mut Vec<()>,
+    ) -> io::Result<Vec<u8>> {
+        TestMachine.apply(context, command, txn, events)
     }
 
-    /// Raft's other tasks go on meanwhile.
-    fn is_long(&self, _command: &[u8]) -> bool {
+    /// Marks every command as slow, so that Raft's other tasks keep running during apply.
+    fn is_slow(&self, _command: &[u8]) -> bool {
         true
     }
 
-    fn is_common((): &()) -> bool {
-        drop(SENDING.lock());
+    fn is_routine((): &()) -> bool {
+        drop(PUBLISH_GATE.lock());
         false
     }
 
@@ -42,7 +48,7 @@ impl Machine for SlowSender {
         TestMachine.describe(command)
     }
 
-    fn restored(&self, _view: &dyn Read) -> io::Result<()> {
+    fn on_restore(&self, _view: &dyn Read) -> io::Result<()> {
         Ok(())
     }
 }
@@ -58,7 +64,7 @@ async fn a_barrier_waits_for_the_events_of_rows_that_can_be_seen() {
     let host = Host::start(config, SlowSender).await.unwrap();
     eventually("a leader", async || host.propose(proposal(&Op::put("first", "1"))).await.ok()).await;
 
-    let held = SENDING.lock().unwrap();
+    let held = PUBLISH_GATE.lock().unwrap();
     let proposer = host.clone();
     let proposing = tokio::spawn(async move { proposer.propose(proposal(&Op::put("second", "2"))).await });
     eventually("the row", async || host.view().unwrap().get(Space::STATE, b"second").unwrap()).await;

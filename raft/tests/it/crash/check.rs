@@ -1,4 +1,4 @@
-//! The checks of a disk after a crash, based on the output of the process that used it.
+//! Checks a disk after a crash against the output of the process that wrote it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,15 +6,15 @@ use std::sync::Arc;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 use roost_raft::apply::StateHash;
 use roost_raft::storage::mem::MemEngine;
-use roost_raft::types::Entry;
+use roost_raft::types::LogEntry;
 
-use super::child::{BEFORE, SNAPSHOT, scripted, snapshot_entries};
-use super::harness::Crashed;
+use super::child::{INDEX_BEFORE_INSTALL, SNAPSHOT, snapshot_entries, test_entry};
+use super::harness::CrashedRun;
 use crate::support::{Stores, apply, block_on, full_hash, log_id, position};
 
 /// The parsed output of the child.
 #[derive(Default, Debug)]
-struct Account {
+struct History {
     vote: u64,
     /// The terms in which an entry was attempted, by index.
     attempted: BTreeMap<u64, BTreeSet<u64>>,
@@ -27,70 +27,70 @@ struct Account {
     installed: bool,
 }
 
-impl Account {
-    fn of(output: &[String]) -> Self {
-        let mut account = Account::default();
+impl History {
+    fn parse(output: &[String]) -> Self {
+        let mut history = History::default();
         let mut last_acked = 0;
         for line in output {
             let words: Vec<&str> = line.split(' ').collect();
             let numbers: Vec<u64> = words[1..].iter().map(|word| word.parse().unwrap()).collect();
             match (words[0], numbers.as_slice()) {
-                ("vote", [term]) => account.vote = *term,
+                ("vote", [term]) => history.vote = *term,
                 ("append", [term, first, last]) => {
                     for index in *first..=*last {
-                        account.attempted.entry(index).or_default().insert(*term);
+                        history.attempted.entry(index).or_default().insert(*term);
                     }
                     last_acked = first - 1;
                 }
                 ("ack", [term, index]) => {
-                    account.acked.extend((last_acked + 1..=*index).map(|index| (index, *term)));
+                    history.acked.extend((last_acked + 1..=*index).map(|index| (index, *term)));
                     last_acked = *index;
                 }
                 ("apply", [term, first, last]) => {
-                    account.applied.extend((*first..=*last).map(|index| (index, *term)));
+                    history.applied.extend((*first..=*last).map(|index| (index, *term)));
                 }
-                ("truncate", [keep]) => drop(account.acked.split_off(&(keep + 1))),
-                ("purge", [upto]) => account.purged = *upto,
-                ("install", []) => account.installing = true,
-                ("installed", []) => account.installed = true,
+                ("truncate", [keep]) => drop(history.acked.split_off(&(keep + 1))),
+                ("purge", [upto]) => history.purged = *upto,
+                ("install", []) => history.installing = true,
+                ("installed", []) => history.installed = true,
                 ("truncated", _) | ("done", []) => {}
                 other => panic!("unexpected output of the child: {other:?}"),
             }
         }
-        account
+        history
     }
 }
 
-fn ensure(holds: bool, what: impl FnOnce() -> String) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(what()) }
+fn ensure(condition: bool, message: impl FnOnce() -> String) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(message()) }
 }
 
 /// Returns the hash of the state after these entries.
-fn replayed(entries: Vec<Entry>) -> StateHash {
+fn expected_hash(entries: Vec<LogEntry>) -> StateHash {
     let dir = tempfile::tempdir().unwrap();
-    let mut stores = Stores::on(Arc::new(MemEngine::default()), dir.path()).unwrap();
+    let mut stores = Stores::open(Arc::new(MemEngine::default()), dir.path()).unwrap();
     block_on(stores.apply(entries)).unwrap();
     position(stores.engine.as_ref()).hash
 }
 
 /// Checks vote and log. Returns the last index.
-fn check_entries(stores: &mut Stores, account: &Account) -> Result<u64, String> {
+fn check_entries(stores: &mut Stores, history: &History) -> Result<u64, String> {
     let vote = block_on(stores.log.read_vote()).unwrap().map_or(0, |vote| vote.leader_id.term);
-    ensure(vote >= account.vote, || format!("the acknowledged vote of term {} is lost: {vote}", account.vote))?;
+    ensure(vote >= history.vote, || format!("the acknowledged vote of term {} is lost: {vote}", history.vote))?;
     let found = block_on(stores.log.get_log_state()).unwrap();
     let last = found.last_log_id.map_or(0, |id| id.index);
     let purged = found.last_purged_log_id.map_or(0, |id| id.index);
-    ensure(purged <= account.purged, || format!("purged to {purged}, asked for {}", account.purged))?;
+    ensure(purged <= history.purged, || format!("purged to {purged}, asked for {}", history.purged))?;
     let entries = block_on(stores.log.try_get_log_entries(purged + 1..last + 1)).map_err(|e| e.to_string())?;
     ensure(entries.len() as u64 == last - purged, || format!("{} entries in {purged}..{last}", entries.len()))?;
     for (entry, index) in entries.iter().zip(purged + 1..) {
         let term = *entry.log_id.leader_id;
-        ensure(account.attempted.get(&index).is_some_and(|terms| terms.contains(&term)), || {
+        ensure(history.attempted.get(&index).is_some_and(|terms| terms.contains(&term)), || {
             format!("{} was never appended", entry.log_id)
         })?;
-        ensure(*entry == scripted(term, index), || format!("entry {} is not what was appended", entry.log_id))?;
+        ensure(*entry == test_entry(term, index), || format!("entry {} is not what was appended", entry.log_id))?;
     }
-    for (index, term) in account.acked.range(purged + 1..) {
+    for (index, term) in history.acked.range(purged + 1..) {
         let entry = entries.get((index - purged - 1) as usize);
         let found = entry.map(|entry| *entry.log_id.leader_id);
         ensure(found == Some(*term), || format!("acknowledged entry {index} of term {term} is now {found:?}"))?;
@@ -99,48 +99,50 @@ fn check_entries(stores: &mut Stores, account: &Account) -> Result<u64, String> 
 }
 
 /// The log scenario: the state must be a prefix of the applied entries, and the log must contain the rest.
-pub fn check_log(crashed: &Crashed) -> Result<(), String> {
-    let account = Account::of(&crashed.output);
+pub fn check_log(crashed: &CrashedRun) -> Result<(), String> {
+    let history = History::parse(&crashed.output);
     let mut stores = Stores::rocks(&crashed.data())?;
-    let last = check_entries(&mut stores, &account)?;
+    let last = check_entries(&mut stores, &history)?;
     let found = block_on(stores.log.get_log_state()).unwrap();
     let applied = position(stores.engine.as_ref()).applied.map_or(0, |id| id.index);
     let purged = found.last_purged_log_id.map_or(0, |id| id.index);
     ensure(applied >= purged, || format!("the log is purged to {purged}, the state only at {applied}"))?;
     ensure(applied <= last, || format!("the state at {applied} is ahead of the log at {last}"))?;
-    check_state(&stores, &account, applied)?;
+    check_state(&stores, &history, applied)?;
     // Committed entries that are not applied yet come from the log.
-    let committed = account.applied.keys().next_back().copied().unwrap_or(0).max(applied);
+    let committed = history.applied.keys().next_back().copied().unwrap_or(0).max(applied);
     let rest = block_on(stores.log.try_get_log_entries(applied + 1..committed + 1)).map_err(|e| e.to_string())?;
     block_on(apply(&mut stores.state, rest)).map_err(|e| e.to_string())?;
-    check_state(&stores, &account, committed)
+    check_state(&stores, &history, committed)
 }
 
-fn check_state(stores: &Stores, account: &Account, upto: u64) -> Result<(), String> {
+fn check_state(stores: &Stores, history: &History, upto: u64) -> Result<(), String> {
     let hash = full_hash(stores.engine.as_ref());
     let position = position(stores.engine.as_ref());
     ensure(position.hash == hash, || format!("the hash kept at {upto} is not the rows' hash"))?;
-    let script: Vec<Entry> = account.applied.range(..=upto).map(|(index, term)| scripted(*term, *index)).collect();
+    let script: Vec<LogEntry> = history.applied.range(..=upto).map(|(index, term)| test_entry(*term, *index)).collect();
     ensure(script.len() as u64 == upto, || format!("the state claims {upto}, which was never applied"))?;
-    ensure(replayed(script) == hash, || format!("the state at {upto} differs from a replay of the log"))
+    ensure(expected_hash(script) == hash, || format!("the state at {upto} differs from a replay of the log"))
 }
 
 /// The install scenario: the state must be the old one, the snapshot, or the snapshot with later entries.
-pub fn check_install(crashed: &Crashed) -> Result<(), String> {
-    let account = Account::of(&crashed.output);
+pub fn check_install(crashed: &CrashedRun) -> Result<(), String> {
+    let history = History::parse(&crashed.output);
     let mut stores = Stores::rocks(&crashed.data())?;
-    check_entries(&mut stores, &account)?;
+    check_entries(&mut stores, &history)?;
     let position = position(stores.engine.as_ref());
     ensure(full_hash(stores.engine.as_ref()) == position.hash, || "the kept hash is not the rows' hash".into())?;
     let applied = position.applied.map_or(0, |id| id.index);
     let (term, index) = SNAPSHOT;
-    if applied <= BEFORE {
-        ensure(!account.installed, || format!("the installed snapshot is lost; the state is at {applied}"))?;
-        let script: Vec<Entry> = (1..=applied).map(|index| scripted(1, index)).collect();
-        return ensure(replayed(script) == position.hash, || "the old state is damaged".into());
+    if applied <= INDEX_BEFORE_INSTALL {
+        ensure(!history.installed, || format!("the installed snapshot is lost; the state is at {applied}"))?;
+        let script: Vec<LogEntry> = (1..=applied).map(|index| test_entry(1, index)).collect();
+        return ensure(expected_hash(script) == position.hash, || "the old state is damaged".into());
     }
-    ensure(account.installing && applied >= index, || format!("no state at {applied} can exist"))?;
-    let after = (index + 1..=applied).map(|index| scripted(term, index));
+    ensure(history.installing && applied >= index, || format!("no state at {applied} can exist"))?;
+    let after = (index + 1..=applied).map(|index| test_entry(term, index));
     ensure(position.applied == Some(log_id(term, applied)), || format!("the position is {:?}", position.applied))?;
-    ensure(replayed(snapshot_entries().into_iter().chain(after).collect()) == position.hash, || "a mixed state".into())
+    ensure(expected_hash(snapshot_entries().into_iter().chain(after).collect()) == position.hash, || {
+        "a mixed state".into()
+    })
 }

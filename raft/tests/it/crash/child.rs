@@ -1,5 +1,5 @@
-//! The work of the child process until it dies. The child prints every attempt before it and every acknowledgement
-//! after it.
+//! The scenarios that the child process runs until it crashes. It prints each operation before attempting it, and again
+//! once it is acknowledged.
 
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
@@ -8,22 +8,22 @@ use std::sync::Arc;
 
 use openraft::storage::{IOFlushed, RaftLogStorage, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::TypeConfigExt;
-use roost_raft::kv::{Batch, KeyRange, Read, Space, Visit};
+use roost_raft::kv::{Batch, KeyRange, Read, Space, Visitor};
 use roost_raft::snapshot::{SnapshotData, SnapshotFile};
 use roost_raft::storage::engine::Engine;
-use roost_raft::storage::marker::Marker;
+use roost_raft::storage::marker::DiskMarker;
 use roost_raft::storage::rocks::RocksBudget;
-use roost_raft::types::{Entry, TypeConfig, Vote};
+use roost_raft::types::{LogEntry, TypeConfig, Vote};
 
-use crate::support::{Op, Stores, block_on, entry, log_id, rocks, rocks_within, small_budget};
+use crate::support::{Op, Stores, block_on, entry, log_id, rocks, rocks_with_budget, small_budget};
 
 /// The snapshot that the `install` scenario receives: its term and its last index.
 pub const SNAPSHOT: (u64, u64) = (2, 100);
 /// The last index of that scenario's state before the installation.
-pub const BEFORE: u64 = 30;
+pub const INDEX_BEFORE_INSTALL: u64 = 30;
 
-/// Returns the entry that belongs at `index` in `term`, which never changes.
-pub fn scripted(term: u64, index: u64) -> Entry {
+/// Returns the deterministic entry for `term` and `index`.
+pub fn test_entry(term: u64, index: u64) -> LogEntry {
     let key = format!("key{}", index % 17);
     let op = match index % 9 {
         4 => Op::Delete(key.into_bytes()),
@@ -34,7 +34,7 @@ pub fn scripted(term: u64, index: u64) -> Entry {
 }
 
 /// Returns the entries of the installed snapshot. Their rows are large, so that the snapshot has several chunks.
-pub fn snapshot_entries() -> Vec<Entry> {
+pub fn snapshot_entries() -> Vec<LogEntry> {
     let row = |index: u64| entry(SNAPSHOT.0, index, &Op::put(format!("row{index}"), vec![index as u8; 12_000]));
     (1..=SNAPSHOT.1).map(row).collect()
 }
@@ -46,12 +46,12 @@ fn scenario() {
     let data = PathBuf::from(std::env::var("ROOST_CRASH_DATA").unwrap());
     // Tiny tables in the `flush` scenario, so that RocksDB constantly flushes, compacts and drops log files.
     let budget = RocksBudget { write_buffer_bytes: 256 << 10, ..small_budget() };
-    let mut engine = if scenario == "flush" { rocks_within(&data, budget) } else { rocks(&data) }.unwrap();
+    let mut engine = if scenario == "flush" { rocks_with_budget(&data, budget) } else { rocks(&data) }.unwrap();
     if std::env::var("ROOST_CRASH_LIE").is_ok() {
-        engine = Arc::new(Liar(engine));
+        engine = Arc::new(NoSyncEngine(engine));
     }
-    Marker::open(engine.as_ref(), 1).unwrap();
-    let stores = Stores::on(engine, &data).unwrap();
+    DiskMarker::open(engine.as_ref(), 1).unwrap();
+    let stores = Stores::open(engine, &data).unwrap();
     match scenario.as_str() {
         "log" => block_on(log(stores, &data, 16)),
         "flush" => block_on(log(stores, &data, 240)),
@@ -80,7 +80,7 @@ async fn vote(stores: &mut Stores, term: u64) {
 async fn append(stores: &mut Stores, term: u64, indexes: RangeInclusive<u64>) {
     let (first, last) = (*indexes.start(), *indexes.end());
     report(format!("append {term} {first} {last}"));
-    let entries: Vec<Entry> = indexes.map(|index| scripted(term, index)).collect();
+    let entries: Vec<LogEntry> = indexes.map(|index| test_entry(term, index)).collect();
     let mut waiting = Vec::new();
     for half in entries.chunks(entries.len().div_ceil(2)) {
         let (done, wait) = TypeConfig::oneshot();
@@ -95,7 +95,7 @@ async fn append(stores: &mut Stores, term: u64, indexes: RangeInclusive<u64>) {
 
 async fn apply(stores: &mut Stores, term: u64, indexes: RangeInclusive<u64>) {
     report(format!("apply {term} {} {}", indexes.start(), indexes.end()));
-    stores.apply(indexes.map(|index| scripted(term, index)).collect()).await.unwrap();
+    stores.apply(indexes.map(|index| test_entry(term, index)).collect()).await.unwrap();
 }
 
 async fn log(mut stores: Stores, data: &Path, rounds: u64) {
@@ -134,13 +134,13 @@ async fn log(mut stores: Stores, data: &Path, rounds: u64) {
 
 async fn install(mut stores: Stores, data: &Path) {
     vote(&mut stores, 1).await;
-    append(&mut stores, 1, 1..=BEFORE).await;
-    apply(&mut stores, 1, 1..=BEFORE).await;
+    append(&mut stores, 1, 1..=INDEX_BEFORE_INSTALL).await;
+    apply(&mut stores, 1, 1..=INDEX_BEFORE_INSTALL).await;
     let dir = data.join("snapshots");
     let received = dir.join("receiving-0.snapshot");
     std::fs::create_dir_all(&dir).unwrap();
-    // In the state in which it arrives from a peer: complete, but not synced yet.
-    std::fs::write(&received, incoming()).unwrap();
+    // Write the file as if it had just arrived from a peer: complete, but not synced yet.
+    std::fs::write(&received, snapshot_bytes()).unwrap();
     let file = SnapshotFile::verify(&received).unwrap();
     report("install");
     stores.state.install_snapshot(&file.header.meta(), SnapshotData::File(file.clone())).await.unwrap();
@@ -154,9 +154,9 @@ async fn install(mut stores: Stores, data: &Path) {
 }
 
 /// Returns the bytes of the snapshot, built by a machine in memory.
-fn incoming() -> Vec<u8> {
+fn snapshot_bytes() -> Vec<u8> {
     let dir = tempfile::tempdir().unwrap();
-    let mut source = Stores::on(Arc::new(roost_raft::storage::mem::MemEngine::default()), dir.path()).unwrap();
+    let mut source = Stores::open(Arc::new(roost_raft::storage::mem::MemEngine::default()), dir.path()).unwrap();
     std::thread::scope(|scope| scope.spawn(|| block_on(source.apply(snapshot_entries()))).join().unwrap().unwrap());
     let view = source.engine.pin();
     let position = crate::support::position(view.as_ref());
@@ -173,19 +173,19 @@ fn incoming() -> Vec<u8> {
 }
 
 /// An engine whose sync does nothing.
-struct Liar(Arc<dyn Engine>);
+struct NoSyncEngine(Arc<dyn Engine>);
 
-impl Read for Liar {
+impl Read for NoSyncEngine {
     fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         self.0.get(space, key)
     }
 
-    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
+    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()> {
         self.0.scan(space, range, reverse, visit)
     }
 }
 
-impl Engine for Liar {
+impl Engine for NoSyncEngine {
     fn write(&self, batch: Batch) -> io::Result<()> {
         self.0.write(batch)
     }
@@ -206,7 +206,7 @@ impl Engine for Liar {
         self.0.size(space)
     }
 
-    fn stalled(&self) -> bool {
-        self.0.stalled()
+    fn is_stalled(&self) -> bool {
+        self.0.is_stalled()
     }
 }

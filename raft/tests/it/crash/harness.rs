@@ -10,8 +10,8 @@ use tempfile::TempDir;
 use super::journal::Journal;
 use crate::support::copy_dir;
 
-/// The remains of a dead child.
-pub struct Crashed {
+/// The disk and output that a crashed child process left behind.
+pub struct CrashedRun {
     root: TempDir,
     /// The child's output, line by line.
     pub output: Vec<String>,
@@ -19,21 +19,21 @@ pub struct Crashed {
 }
 
 /// Runs `scenario` on a new disk with the given failpoint enabled.
-pub fn run(scenario: &str, failpoint: &str, env: &[(&str, &str)]) -> Crashed {
+pub fn run(scenario: &str, failpoint: &str, env: &[(&str, &str)]) -> CrashedRun {
     let root = tempfile::tempdir().unwrap();
     fs::create_dir(root.path().join("data")).unwrap();
-    let empty = Crashed { root, output: Vec::new(), aborted: false };
+    let empty = CrashedRun { root, output: Vec::new(), aborted: false };
     empty.launch(scenario, failpoint, env)
 }
 
-impl Crashed {
+impl CrashedRun {
     /// Returns the node's data directory.
     pub fn data(&self) -> PathBuf {
         self.root.path().join("data")
     }
 
     /// Runs another scenario on the same disk. The earlier output is kept.
-    pub fn run_again(self, scenario: &str, failpoint: &str) -> Crashed {
+    pub fn run_again(self, scenario: &str, failpoint: &str) -> CrashedRun {
         self.launch(scenario, failpoint, &[])
     }
 
@@ -41,7 +41,7 @@ impl Crashed {
         self.root.path().join("journal")
     }
 
-    fn launch(mut self, scenario: &str, failpoint: &str, env: &[(&str, &str)]) -> Crashed {
+    fn launch(mut self, scenario: &str, failpoint: &str, env: &[(&str, &str)]) -> CrashedRun {
         let output = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "crash::child::scenario", "--nocapture", "--test-threads=1"])
             .env("ROOST_CRASH_SCENARIO", scenario)
@@ -64,9 +64,9 @@ impl Crashed {
 
     /// Returns a copy of the disk after a power loss: every file for which `lost` returns true ends where it was last
     /// synced.
-    pub fn lose_power(&self, lost: impl Fn(&Path) -> bool) -> Crashed {
+    pub fn lose_power(&self, lost: impl Fn(&Path) -> bool) -> CrashedRun {
         let root = tempfile::tempdir().unwrap();
-        let copy = Crashed { root, output: self.output.clone(), aborted: self.aborted };
+        let copy = CrashedRun { root, output: self.output.clone(), aborted: self.aborted };
         copy_dir(&self.data(), &copy.data());
         let journal = Journal::read(&self.journal()).unwrap();
         journal.lose_power(&copy.data(), &self.data(), |path, synced, _| lost(path).then_some(synced)).unwrap();

@@ -12,48 +12,53 @@ mod harness;
 mod journal;
 
 use check::{check_install, check_log};
-use harness::{Crashed, run};
+use harness::{CrashedRun, run};
 
 /// The hits at which a failpoint fires: the first ones, and later ones with more history.
 const HITS: [u32; 5] = [1, 2, 4, 7, 11];
 
-fn sweep(scenario: &str, points: &[&str], hits: &[u32], check: impl Fn(&Crashed) -> Result<(), String>) {
+fn crash_at_each(scenario: &str, points: &[&str], hits: &[u32], check: impl Fn(&CrashedRun) -> Result<(), String>) {
     for point in points {
         for hit in hits {
             let spec = format!("{point}:{hit}");
             let crashed = run(scenario, &spec, &[]);
             assert!(crashed.aborted || *hit > 1, "{spec} never fired; output: {:?}", crashed.output);
             let after_power_loss = crashed.lose_power(|_| true);
-            check(&crashed).unwrap_or_else(|why| panic!("{spec}: {why}; output: {:?}", crashed.output));
+            check(&crashed).unwrap_or_else(|reason| panic!("{spec}: {reason}; output: {:?}", crashed.output));
             check(&after_power_loss)
-                .unwrap_or_else(|why| panic!("{spec}, power lost: {why}; output: {:?}", crashed.output));
+                .unwrap_or_else(|reason| panic!("{spec}, power lost: {reason}; output: {:?}", crashed.output));
         }
     }
 }
 
 #[test]
 fn an_acknowledged_append_survives() {
-    sweep("log", &["log.before_append", "log.after_append", "wal.before_sync", "wal.after_sync"], &HITS, check_log);
+    crash_at_each(
+        "log",
+        &["log.before_append", "log.after_append", "wal.before_sync", "wal.after_sync"],
+        &HITS,
+        check_log,
+    );
 }
 
 #[test]
 fn an_acknowledged_vote_survives() {
-    sweep("log", &["log.vote_written"], &[1, 2, 3], check_log);
+    crash_at_each("log", &["log.vote_written"], &[1, 2, 3], check_log);
 }
 
 #[test]
 fn the_state_is_a_prefix_of_the_log_wherever_apply_dies() {
-    sweep("log", &["apply.before_write", "apply.after_write"], &HITS, check_log);
+    crash_at_each("log", &["apply.before_write", "apply.after_write"], &HITS, check_log);
 }
 
 #[test]
 fn a_purge_or_truncation_needs_no_sync_and_never_makes_the_disk_look_lossy() {
-    sweep("log", &["log.purged", "log.mark_lowered", "log.truncated"], &[1, 2], check_log);
+    crash_at_each("log", &["log.purged", "log.mark_lowered", "log.truncated"], &[1, 2], check_log);
 }
 
 #[test]
 fn building_a_snapshot_may_die_anywhere() {
-    sweep("log", &["snapshot.built", "snapshot.chunk_written"], &[1, 2, 3], check_log);
+    crash_at_each("log", &["snapshot.built", "snapshot.chunk_written"], &[1, 2, 3], check_log);
 }
 
 #[test]
@@ -61,15 +66,20 @@ fn flushes_and_compactions_in_between_change_nothing() {
     let points = ["wal.before_sync", "wal.after_sync", "log.after_append", "apply.after_write", "log.purged"];
     for point in points {
         let hits: &[u32] = if point == "log.purged" { &[1, 9, 30] } else { &[1, 60, 150, 210] };
-        sweep("flush", &[point], hits, check_log);
+        crash_at_each("flush", &[point], hits, check_log);
     }
 }
 
 #[test]
 fn a_snapshot_is_installed_completely_or_not_at_all() {
-    sweep("install", &["install.marked", "install.cleared", "install.written", "install.synced"], &[1], check_install);
-    sweep("install", &["install.chunk"], &[1, 2, 3], check_install);
-    sweep("install", &["none"], &[2], check_install);
+    crash_at_each(
+        "install",
+        &["install.marked", "install.cleared", "install.written", "install.synced"],
+        &[1],
+        check_install,
+    );
+    crash_at_each("install", &["install.chunk"], &[1, 2, 3], check_install);
+    crash_at_each("install", &["none"], &[2], check_install);
 }
 
 #[test]
@@ -95,13 +105,13 @@ fn a_disk_that_ignores_syncs_is_detected() {
     let crashed = run("log", "log.before_append:9", &[("ROOST_CRASH_LIE", "1")]);
     assert!(crashed.aborted);
     let everything_lost = crashed.lose_power(|_| true);
-    let why = check_log(&everything_lost).unwrap_err();
-    assert!(why.contains("acknowledged"), "{why}");
+    let reason = check_log(&everything_lost).unwrap_err();
+    assert!(reason.contains("acknowledged"), "{reason}");
     // With the mark on another disk that honours syncs, the log itself is refused.
     let log_lost = crashed.lose_power(|path| !path.ends_with("synced.mark"));
-    let why = check_log(&log_lost).unwrap_err();
-    assert!(why.contains("has lost acknowledged data"), "{why}");
+    let reason = check_log(&log_lost).unwrap_err();
+    assert!(reason.contains("has lost acknowledged data"), "{reason}");
     // Unsynced data has not even reached the kernel, so it is lost with the process.
-    let why = check_log(&crashed).unwrap_err();
-    assert!(why.contains("has lost acknowledged data"), "{why}");
+    let reason = check_log(&crashed).unwrap_err();
+    assert!(reason.contains("has lost acknowledged data"), "{reason}");
 }

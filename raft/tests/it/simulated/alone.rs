@@ -15,24 +15,24 @@ use super::harness::{Disk, SimulatedHost, run};
 use crate::cluster::harness::proposal;
 use crate::support::Op;
 
-/// Runs the node until `with` has finished.
-fn alone<T: Send + 'static>(disk: Disk, with: impl AsyncFnOnce(SimulatedHost) -> T + Send + 'static) -> T {
-    run(vec![disk], |_| {}, async |cluster| with(cluster.hosts[&1].clone()).await)
+/// Runs the node until `test` has finished.
+fn run_single_node<T: Send + 'static>(disk: Disk, test: impl AsyncFnOnce(SimulatedHost) -> T + Send + 'static) -> T {
+    run(vec![disk], |_| {}, async |cluster| test(cluster.hosts[&1].clone()).await)
 }
 
-async fn leads(host: &SimulatedHost) {
+async fn wait_for_leadership(host: &SimulatedHost) {
     host.leadership().wait_for(|seen| seen.is_self).await.unwrap();
 }
 
 #[test]
 fn acknowledged_writes_survive_the_loss_of_unsynced_data() {
     let disk = Disk::new();
-    alone(disk.clone(), async |host| {
-        leads(&host).await;
+    run_single_node(disk.clone(), async |host| {
+        wait_for_leadership(&host).await;
         host.propose(proposal(&Op::put("key", "value"))).await.unwrap();
     });
     disk.engine.lose_unsynced();
-    let found = alone(disk, async |host| {
+    let found = run_single_node(disk, async |host| {
         host.read_barrier(Instant::now() + Duration::from_secs(5)).await.unwrap();
         host.view().unwrap().get(Space::STATE, b"key").unwrap()
     });
@@ -42,9 +42,9 @@ fn acknowledged_writes_survive_the_loss_of_unsynced_data() {
 #[test]
 fn a_read_without_a_leader_waits_instead_of_spinning() {
     let disk = Disk::new();
-    alone(disk.clone(), async |host| leads(&host).await);
+    run_single_node(disk.clone(), async |host| wait_for_leadership(&host).await);
     // After its restart, the node has a term but no leader until the lease that it may have granted has expired.
-    let refused = alone(disk, async |host| {
+    let refused = run_single_node(disk, async |host| {
         host.leadership().wait_for(|seen| seen.term > 0).await.unwrap();
         host.read_barrier(Instant::now() + Duration::from_millis(50)).await
     });
@@ -53,8 +53,8 @@ fn a_read_without_a_leader_waits_instead_of_spinning() {
 
 #[test]
 fn a_read_of_a_stopped_node_is_refused_instead_of_spinning() {
-    let refused = alone(Disk::new(), async |host| {
-        leads(&host).await;
+    let refused = run_single_node(Disk::new(), async |host| {
+        wait_for_leadership(&host).await;
         host.stop().await;
         host.read_barrier(Instant::now() + Duration::from_secs(5)).await
     });
@@ -66,11 +66,11 @@ fn a_read_of_a_stopped_node_is_refused_instead_of_spinning() {
 fn a_restarted_leader_has_to_be_elected_again() {
     let disk = Disk::new();
     let term = async |host: SimulatedHost| {
-        leads(&host).await;
+        wait_for_leadership(&host).await;
         host.leadership().borrow().term
     };
-    let before = alone(disk.clone(), term);
-    assert!(alone(disk, term) > before);
+    let before = run_single_node(disk.clone(), term);
+    assert!(run_single_node(disk, term) > before);
 }
 
 /// The texts of all warnings.
@@ -106,10 +106,10 @@ impl Visit for Warnings {
 fn syncs_that_are_slow_for_the_election_timeout_cause_a_warning() {
     let warned = |sync_ms| {
         let disk = Disk { sync: Duration::from_millis(sync_ms), ..Disk::new() };
-        alone(disk, async |host| {
+        run_single_node(disk, async |host| {
             let warnings = Warnings::default();
             let _guard = tracing::subscriber::set_default(warnings.clone());
-            leads(&host).await;
+            wait_for_leadership(&host).await;
             // Housekeeping runs every second.
             sleep(Duration::from_secs(3)).await;
             warnings.0.lock().contains("syncing the write-ahead log takes more than a tenth of the election timeout")

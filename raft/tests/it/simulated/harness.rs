@@ -8,11 +8,11 @@ use std::time::Duration;
 use futures::StreamExt;
 use parking_lot::Mutex;
 use roost_raft::Host;
-use roost_raft::host::{Environment, HostConfig};
-use roost_raft::network::{Dial, Wire, demux};
+use roost_raft::host::{HostConfig, HostEnvironment};
+use roost_raft::network::{BoxedIo, Dialer, demux};
 use roost_raft::random;
 use roost_raft::storage::mem::MemEngine;
-use roost_raft::storage::wal::Syncing;
+use roost_raft::storage::wal::SyncMode;
 use roost_raft::types::{Member, NodeId};
 use tempfile::TempDir;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex, split};
@@ -24,8 +24,8 @@ use tonic::transport::Server;
 
 use crate::support::TestMachine;
 
-/// In real time, to detect a simulation that hangs. Seconds of work take minutes on a machine that is busy otherwise.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// A wall-clock limit that detects a hung simulation. Seconds of work can take minutes on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// Delay between two nodes.
 const LATENCY: Duration = Duration::from_millis(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -49,18 +49,18 @@ impl Disk {
         Disk { engine: MemEngine::default(), dir, sync: Duration::from_millis(1) }
     }
 
-    fn environment(self, dial: Dial) -> Environment {
-        let syncing = Syncing::Task(Arc::new(move || self.sync));
-        Environment { engine: Arc::new(self.engine), syncing, dial, gaps: Some(|| [0, 0]) }
+    fn environment(self, dial: Dialer) -> HostEnvironment {
+        let sync_mode = SyncMode::Task(Arc::new(move || self.sync));
+        HostEnvironment { engine: Arc::new(self.engine), sync_mode, dial, offsets: Some(|| [0, 0]) }
     }
 }
 
 /// In-memory connections.
 #[derive(Clone, Default)]
-pub struct Network(Arc<Mutex<Wiring>>);
+pub struct Network(Arc<Mutex<NetworkState>>);
 
 #[derive(Default)]
-struct Wiring {
+struct NetworkState {
     listening: BTreeMap<String, UnboundedSender<DuplexStream>>,
     silent: BTreeSet<NodeId>,
     cut: Vec<[NodeId; 2]>,
@@ -73,7 +73,7 @@ fn address(node: NodeId) -> String {
 impl Network {
     /// Drops all messages from and to the node from now on, without closing connections, like a hanging node or a cut
     /// cable.
-    pub fn silence(&self, node: NodeId) {
+    pub fn isolate(&self, node: NodeId) {
         self.0.lock().silent.insert(node);
     }
 
@@ -87,7 +87,7 @@ impl Network {
         self.0.lock().silent.remove(&node);
     }
 
-    fn loses(&self, ends: &[String; 2]) -> bool {
+    fn is_partitioned(&self, ends: &[String; 2]) -> bool {
         let wiring = self.0.lock();
         let is_end = |node: &NodeId| ends.contains(&address(*node));
         wiring.silent.iter().any(is_end) || wiring.cut.iter().any(|pair| pair.iter().all(is_end))
@@ -99,17 +99,19 @@ impl Network {
         accepted
     }
 
-    fn dial(&self, from: NodeId) -> Dial {
+    fn dial(&self, from: NodeId) -> Dialer {
         let network = self.clone();
         Arc::new(move |to| {
             let network = network.clone();
-            Box::pin(async move { network.connect([address(from), to]).await.map(|wire| Box::new(wire) as Wire) })
+            Box::pin(
+                async move { network.connect([address(from), to]).await.map(|socket| Box::new(socket) as BoxedIo) },
+            )
         })
     }
 
     async fn connect(self, ends: [String; 2]) -> io::Result<DuplexStream> {
         sleep(LATENCY).await;
-        if self.loses(&ends) {
+        if self.is_partitioned(&ends) {
             sleep(CONNECT_TIMEOUT).await;
             return Err(io::ErrorKind::TimedOut.into());
         }
@@ -118,17 +120,17 @@ impl Network {
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         listening.ok_or_else(refused)?.send(theirs).map_err(|_| refused())?;
         let ((near_out, near_in), (far_out, far_in)) = (split(near), split(far));
-        tokio::spawn(self.clone().carry(ends.clone(), near_out, far_in));
-        tokio::spawn(self.carry(ends, far_out, near_in));
+        tokio::spawn(self.clone().forward(ends.clone(), near_out, far_in));
+        tokio::spawn(self.forward(ends, far_out, near_in));
         Ok(ours)
     }
 
-    async fn carry(self, ends: [String; 2], mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
+    async fn forward(self, ends: [String; 2], mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
         let mut bytes = vec![0; IN_FLIGHT_BYTES];
         loop {
             let count = from.read(&mut bytes).await.unwrap_or(0);
             sleep(LATENCY).await;
-            if self.loses(&ends) {
+            if self.is_partitioned(&ends) {
                 // Neither end is notified.
                 return std::future::pending().await;
             }
@@ -142,12 +144,12 @@ impl Network {
 }
 
 /// Running nodes `1..`, and the network between them.
-pub struct Cluster {
+pub struct SimulatedCluster {
     pub hosts: BTreeMap<NodeId, SimulatedHost>,
     pub network: Network,
 }
 
-impl Cluster {
+impl SimulatedCluster {
     /// Returns the leader, once a quorum has confirmed it.
     pub async fn leader(&self) -> SimulatedHost {
         eventually(async || {
@@ -166,11 +168,11 @@ impl Cluster {
     }
 }
 
-/// Polls every ten milliseconds until `look` returns a value, for at most a simulated minute.
-pub async fn eventually<T>(mut look: impl AsyncFnMut() -> Option<T>) -> T {
+/// Calls `poll` every ten milliseconds until it returns a value, for at most a simulated minute.
+pub async fn eventually<T>(mut poll: impl AsyncFnMut() -> Option<T>) -> T {
     let give_up = Instant::now() + Duration::from_secs(60);
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = poll().await {
             return found;
         }
         assert!(Instant::now() < give_up, "not within a minute");
@@ -178,22 +180,22 @@ pub async fn eventually<T>(mut look: impl AsyncFnMut() -> Option<T>) -> T {
     }
 }
 
-/// Runs the nodes of a cluster, each on its disk, until `with` has finished.
+/// Runs the nodes of a cluster, each on its own disk, until `test` has finished.
 pub fn run<T: Send + 'static>(
     disks: Vec<Disk>,
     tune: fn(&mut HostConfig),
-    with: impl AsyncFnOnce(Cluster) -> T + Send + 'static,
+    test: impl AsyncFnOnce(SimulatedCluster) -> T + Send + 'static,
 ) -> T {
     let (sender, done) = mpsc::channel();
     let simulation = std::thread::spawn(move || {
         // The same seed makes elections the same in every run.
         random::seed(1);
         let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
-        let result = runtime.block_on(async { with(start(disks, tune).await).await });
+        let result = runtime.block_on(async { test(start(disks, tune).await).await });
         // After a timeout, the receiver is gone.
         let _ = sender.send(result);
     });
-    match done.recv_timeout(PATIENCE) {
+    match done.recv_timeout(TIMEOUT) {
         Ok(result) => result,
         Err(mpsc::RecvTimeoutError::Timeout) => {
             panic!("the simulation hangs: its time advances only while all tasks wait")
@@ -202,7 +204,7 @@ pub fn run<T: Send + 'static>(
     }
 }
 
-async fn start(disks: Vec<Disk>, tune: fn(&mut HostConfig)) -> Cluster {
+async fn start(disks: Vec<Disk>, tune: fn(&mut HostConfig)) -> SimulatedCluster {
     let network = Network::default();
     let nodes = || 1..=disks.len() as NodeId;
     let members: BTreeMap<NodeId, Member> =
@@ -218,5 +220,5 @@ async fn start(disks: Vec<Disk>, tune: fn(&mut HostConfig)) -> Cluster {
         tokio::spawn(Server::builder().add_service(host.peer_service()).serve_with_incoming(arrivals));
         hosts.insert(id, host);
     }
-    Cluster { hosts, network }
+    SimulatedCluster { hosts, network }
 }

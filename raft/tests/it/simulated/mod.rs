@@ -1,5 +1,5 @@
-//! Hosts in simulated time, which advances whenever no task has work to do. Seconds of their time take a test no time
-//! at all. Delays depend only on the protocol, not on a busy machine.
+//! Runs hosts in simulated time, which advances whenever all tasks are idle, so waiting costs no real time. Delays
+//! depend only on the protocol, not on the machine's load.
 
 mod alone;
 mod harness;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use roost_raft::error::{ChangeError, ProposeError, ReadError};
-use roost_raft::host::{HostConfig, Proposal, Withdrawal};
+use roost_raft::error::{MembershipError, ProposeError, ReadError};
+use roost_raft::host::{HostConfig, LowDiskMode, Proposal};
 use roost_raft::storage::disk::DiskGuard;
 use tokio::time::{Instant, sleep};
 
-use super::harness::{Cluster, Disk, SimulatedHost, eventually, run};
+use super::harness::{Disk, SimulatedCluster, SimulatedHost, eventually, run};
 use crate::cluster::harness::proposal;
 use crate::support::Op;
 
@@ -26,17 +26,17 @@ fn disks() -> Vec<Disk> {
     (0..3).map(|_| Disk::new()).collect()
 }
 
-/// Returns the leader once node 1 has withdrawn and its alarm is in force.
-async fn after_withdrawal(cluster: &Cluster) -> SimulatedHost {
+/// Returns the leader once node 1 is in low-disk mode and its alarm is active.
+async fn wait_for_low_disk_mode(cluster: &SimulatedCluster) -> SimulatedHost {
     eventually(async || {
         let leader = cluster.leader().await;
-        let is_paused = cluster.hosts[&1].withdrawal() == Some(Withdrawal::Paused);
+        let is_paused = cluster.hosts[&1].low_disk_mode() == Some(LowDiskMode::Paused);
         (is_paused && leader.node_id() != 1 && !leader.alarms().is_empty()).then_some(leader)
     })
     .await
 }
 
-async fn accepts_only_urgent_proposals(cluster: &Cluster) {
+async fn accepts_only_urgent_proposals(cluster: &SimulatedCluster) {
     let put = proposal(&Op::put("key", "value"));
     eventually(async || {
         let leader = cluster.leader().await;
@@ -50,7 +50,7 @@ async fn accepts_only_urgent_proposals(cluster: &Cluster) {
 #[test]
 fn one_short_voter_pauses_and_the_others_go_on() {
     run(disks(), first_is_low, async |cluster| {
-        let (leader, short) = (after_withdrawal(&cluster).await, &cluster.hosts[&1]);
+        let (leader, short) = (wait_for_low_disk_mode(&cluster).await, &cluster.hosts[&1]);
         let paused_at = short.status().unwrap().last_log_index;
         let written = leader.propose(proposal(&Op::put("key", "value"))).await.unwrap().index;
         sleep(Duration::from_secs(20)).await;
@@ -59,15 +59,15 @@ fn one_short_voter_pauses_and_the_others_go_on() {
         assert!(now.last_log_index <= written + 4, "the paused node does not repeat its requests: {now:?}");
         assert_eq!(short.leadership().borrow().leader, Some(leader.node_id()));
         assert_eq!(short.read_barrier(Instant::now() + Duration::from_secs(5)).await, Err(ReadError::Paused));
-        assert!(matches!(leader.start_transfer(Some(1)).await, Err(ChangeError::Invalid(_))));
+        assert!(matches!(leader.start_transfer(Some(1)).await, Err(MembershipError::Invalid(_))));
     });
 }
 
 #[test]
 fn the_alarm_of_a_dead_node_rejects_nothing() {
     run(disks(), first_is_low, async |cluster| {
-        let leader = after_withdrawal(&cluster).await;
-        cluster.network.silence(1);
+        let leader = wait_for_low_disk_mode(&cluster).await;
+        cluster.network.isolate(1);
         sleep(Duration::from_secs(10)).await;
         leader.propose(proposal(&Op::put("key", "value"))).await.unwrap();
     });
@@ -77,14 +77,14 @@ fn the_alarm_of_a_dead_node_rejects_nothing() {
 fn a_short_voter_stands_in_for_a_dead_one() {
     for leader_dies in [false, true] {
         run(disks(), first_is_low, async move |cluster| {
-            let leader = after_withdrawal(&cluster).await.node_id();
+            let leader = wait_for_low_disk_mode(&cluster).await.node_id();
             let dead = if leader_dies { leader } else { 5 - leader };
-            cluster.network.silence(dead);
-            eventually(async || cluster.hosts[&1].withdrawal().is_none().then_some(())).await;
+            cluster.network.isolate(dead);
+            eventually(async || cluster.hosts[&1].low_disk_mode().is_none().then_some(())).await;
             accepts_only_urgent_proposals(&cluster).await;
             cluster.network.heal(dead);
             let put = proposal(&Op::put("key", "value"));
-            eventually(async || after_withdrawal(&cluster).await.propose(put.clone()).await.ok()).await;
+            eventually(async || wait_for_low_disk_mode(&cluster).await.propose(put.clone()).await.ok()).await;
         });
     }
 }
@@ -92,9 +92,9 @@ fn a_short_voter_stands_in_for_a_dead_one() {
 #[test]
 fn a_short_voter_stands_in_for_one_that_only_the_leader_cannot_reach() {
     run(disks(), first_is_low, async |cluster| {
-        after_withdrawal(&cluster).await;
+        wait_for_low_disk_mode(&cluster).await;
         cluster.network.cut([2, 3]);
-        eventually(async || cluster.hosts[&1].withdrawal().is_none().then_some(())).await;
+        eventually(async || cluster.hosts[&1].low_disk_mode().is_none().then_some(())).await;
         accepts_only_urgent_proposals(&cluster).await;
     });
 }
@@ -106,13 +106,13 @@ fn a_short_voter_that_is_needed_takes_a_snapshot() {
         (config.snapshot_log_bytes, config.keep_log_bytes) = (1 << 10, 1 << 10);
     };
     run(disks(), tune, async |cluster| {
-        let leader = after_withdrawal(&cluster).await;
+        let leader = wait_for_low_disk_mode(&cluster).await;
         let paused_at = cluster.hosts[&1].status().unwrap().last_log_index;
         while leader.status().unwrap().first_log_index <= paused_at + 1 {
             leader.propose(proposal(&Op::put("key", "v".repeat(1 << 18)))).await.unwrap();
             sleep(Duration::from_millis(500)).await;
         }
-        cluster.network.silence(5 - leader.node_id());
+        cluster.network.isolate(5 - leader.node_id());
         accepts_only_urgent_proposals(&cluster).await;
     });
 }
@@ -125,6 +125,6 @@ fn voters_that_are_all_short_keep_a_leader() {
         let leadership = *cluster.leader().await.leadership().borrow();
         sleep(Duration::from_secs(20)).await;
         assert_eq!(*cluster.leader().await.leadership().borrow(), leadership);
-        assert!(cluster.hosts.values().all(|host| host.withdrawal().is_none()));
+        assert!(cluster.hosts.values().all(|host| host.low_disk_mode().is_none()));
     });
 }

@@ -8,17 +8,17 @@ use parking_lot::Mutex;
 use roost_raft::types::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::harness::{Cluster, Disk, SimulatedHost, run};
+use super::harness::{Disk, SimulatedCluster, SimulatedHost, run};
 use crate::cluster::harness::proposal;
 use crate::support::Op;
 
 const CLIENTS: u64 = 16;
 
 /// The times of successful writes.
-type Written = Arc<Mutex<Vec<Instant>>>;
+type WriteTimes = Arc<Mutex<Vec<Instant>>>;
 
-/// Writes through node `at`, which forwards to the leader that it sees, and retries after a pause or a change.
-async fn write(hosts: BTreeMap<NodeId, SimulatedHost>, at: NodeId, written: Written) {
+/// Writes through node `at`, which forwards to its current leader. Retries after a delay or a leader change.
+async fn write(hosts: BTreeMap<NodeId, SimulatedHost>, at: NodeId, writes: WriteTimes) {
     let mut leadership = hosts[&at].leadership();
     for number in 0_u64.. {
         let op = Op::put(format!("{at} {number}"), vec![b'x'; 1000]);
@@ -33,28 +33,28 @@ async fn write(hosts: BTreeMap<NodeId, SimulatedHost>, at: NodeId, written: Writ
             let _ = timeout(pause, leadership.changed()).await;
             pause = (pause * 2).min(Duration::from_millis(200));
         }
-        written.lock().push(Instant::now());
+        writes.lock().push(Instant::now());
     }
 }
 
-fn clients(cluster: &Cluster) -> Written {
-    let written = Written::default();
+fn spawn_clients(cluster: &SimulatedCluster) -> WriteTimes {
+    let writes = WriteTimes::default();
     for client in 0..CLIENTS {
-        tokio::spawn(write(cluster.hosts.clone(), 1 + client % 3, written.clone()));
+        tokio::spawn(write(cluster.hosts.clone(), 1 + client % 3, writes.clone()));
     }
-    written
+    writes
 }
 
 /// Transfers the leadership, and returns how long no write succeeded.
-async fn pause(cluster: &Cluster, to: Option<NodeId>, written: &Written) -> Duration {
+async fn measure_transfer(cluster: &SimulatedCluster, to: Option<NodeId>, writes: &WriteTimes) -> Duration {
     let leader = cluster.leader().await;
-    written.lock().clear();
+    writes.lock().clear();
     leader.start_transfer(to).await.unwrap();
     let mut leadership = leader.leadership();
     let moved = timeout(Duration::from_secs(2), leadership.wait_for(|seen| seen.leader.is_some() && !seen.is_self));
     assert!(moved.await.is_ok(), "the leader stays: {:?}", leader.status());
     sleep(Duration::from_millis(100)).await;
-    written.lock().windows(2).map(|two| two[1] - two[0]).max().unwrap()
+    writes.lock().windows(2).map(|two| two[1] - two[0]).max().unwrap()
 }
 
 #[test]
@@ -65,13 +65,13 @@ fn writes_pause_only_briefly() {
         |_| {},
         async |cluster| {
             cluster.leader().await;
-            let written = clients(&cluster);
+            let writes = spawn_clients(&cluster);
             let mut pauses = Vec::new();
             for round in 0..6 {
-                // At different times between two heartbeats.
+                // Vary the point between two heartbeats at which the transfer starts.
                 sleep(Duration::from_millis(50 + 13 * round)).await;
                 let named = 1 + cluster.leader().await.node_id() % 3;
-                pauses.push(pause(&cluster, (round % 2 == 0).then_some(named), &written).await);
+                pauses.push(measure_transfer(&cluster, (round % 2 == 0).then_some(named), &writes).await);
             }
             pauses
         },
@@ -89,14 +89,14 @@ fn writes_continue_until_the_next_leader_has_caught_up() {
         |_| {},
         async |cluster| {
             let (leader, late) = (cluster.leader().await, cluster.followers().await[0]);
-            cluster.network.silence(late);
+            cluster.network.isolate(late);
             for number in 0..40 {
                 leader.propose(proposal(&Op::put(format!("large{number}"), vec![b'x'; 1 << 20]))).await.unwrap();
             }
-            let written = clients(&cluster);
+            let writes = spawn_clients(&cluster);
             sleep(Duration::from_millis(50)).await;
             cluster.network.heal(late);
-            let pause = pause(&cluster, Some(late), &written).await;
+            let pause = measure_transfer(&cluster, Some(late), &writes).await;
             assert_eq!(cluster.leader().await.node_id(), late);
             pause
         },

@@ -1,10 +1,10 @@
-//! The calls about access and the check of calls, over a replica in memory.
+//! The fixture for the tests of RBAC RPCs and request authorization, on an in-memory Raft node.
 
 mod calls;
 mod guard;
 mod names;
 mod policy;
-mod swept;
+mod sweep;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,57 +14,57 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use tonic::Request;
 
-use super::guard::Guard;
+use super::guard::AccessGuard;
 use super::policy_cache::PolicyCache;
 use super::*;
 use crate::cluster::leader::Leader;
 use crate::cluster::leader::clock::{GuardedClock, SystemClock};
-use crate::cluster::leader::tso::Oracle;
+use crate::cluster::leader::tso::TsoAllocator;
 use crate::cluster::proposer::Proposer;
-use crate::config::Security;
+use crate::config::SecurityConfig;
 use crate::error::Rejection;
 use crate::pb::milvus::*;
 use crate::rpc::handler::CallContext;
-use crate::testing::SoloReplica;
+use crate::testing::SoloRaftNode;
 
 pub struct Fixture {
-    pub replica: Arc<SoloReplica>,
-    pub accounts: Arc<Accounts>,
-    pub guard: Arc<Guard>,
-    pub book: Arc<PolicyCache>,
+    pub raft: Arc<SoloRaftNode>,
+    pub accounts: Arc<RbacManager>,
+    pub guard: Arc<AccessGuard>,
+    pub policy_cache: Arc<PolicyCache>,
     pub proposer: Arc<Proposer>,
 }
 
 /// Creates the user root with Milvus' default password.
-pub async fn fixture(security: Security) -> Fixture {
-    let replica = SoloReplica::new();
-    replica.lead(1);
-    desk_on(replica, security).await
+pub async fn fixture(security: SecurityConfig) -> Fixture {
+    let raft = SoloRaftNode::new();
+    raft.lead(1);
+    fixture_on(raft, security).await
 }
 
-pub async fn desk_on(replica: Arc<SoloReplica>, security: Security) -> Fixture {
+pub async fn fixture_on(raft: Arc<SoloRaftNode>, security: SecurityConfig) -> Fixture {
     let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
-    clock.settled_for(1);
-    let oracle = Oracle::new(replica.clone(), clock.clone(), 3000);
-    let proposer = Proposer::new(replica.clone(), clock);
-    let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle, Default::default());
-    let (hasher, security) = (Hasher::new(4), Arc::new(security));
-    let accounts = Accounts::new(metastore, hasher.clone(), security.clone());
-    let book = PolicyCache::new(replica.clone(), security.privilege_groups.clone());
+    clock.mark_verified(1);
+    let oracle = TsoAllocator::new(raft.clone(), clock.clone(), 3000);
+    let proposer = Proposer::new(raft.clone(), clock);
+    let metastore = Metastore::new(raft.clone(), proposer.clone(), oracle, Default::default());
+    let (hasher, security) = (PasswordHasher::new(4), Arc::new(security));
+    let accounts = RbacManager::new(metastore, hasher.clone(), security.clone());
+    let policy_cache = PolicyCache::new(raft.clone(), security.privilege_groups.clone());
     // A node may start before its cluster has any user.
-    book.current().unwrap();
-    let guard = Guard::new(replica.clone(), book.clone(), hasher.clone(), security.clone());
-    let root = RootTask::new(hasher, security);
-    root.make(&Leader::new(proposer.clone(), 1)).await.unwrap();
-    let (name, limits) = ("sales".to_owned(), crate::state::Limits::default());
+    policy_cache.current().unwrap();
+    let guard = AccessGuard::new(raft.clone(), policy_cache.clone(), hasher.clone(), security.clone());
+    let root = RootUserTask::new(hasher, security);
+    root.ensure_root(&Leader::new(proposer.clone(), 1)).await.unwrap();
+    let (name, limits) = ("sales".to_owned(), crate::state::DdlLimits::default());
     let sales = crate::state::CreateDatabase { name, properties: Vec::new(), ts: 1, limits };
-    // Another node of the same cluster finds it.
+    // The database already exists if this is a second node of the same cluster.
     let _ = proposer.propose_internal(1, Command::CreateDatabase(sales)).await;
-    Fixture { replica, accounts, guard, book, proposer }
+    Fixture { raft, accounts, guard, policy_cache, proposer }
 }
 
-pub fn secured() -> Security {
-    Security { authorization_enabled: true, bcrypt_cost: 4, ..Security::default() }
+pub fn auth_enabled() -> SecurityConfig {
+    SecurityConfig { authorization_enabled: true, bcrypt_cost: 4, ..SecurityConfig::default() }
 }
 
 pub fn call(principal: &str) -> Call {
@@ -76,21 +76,21 @@ pub fn call(principal: &str) -> Call {
     }
 }
 
-pub fn asked_by<T>(principal: &str, message: T) -> CallContext<T> {
+pub fn context_as<T>(principal: &str, message: T) -> CallContext<T> {
     let mut request = Request::new(message);
     // Every call needs its own request id.
     static SEQUENCE: AtomicU64 = AtomicU64::new(1);
     let sequence = SEQUENCE.fetch_add(1, Ordering::Relaxed);
     let request_id = crate::cluster::call::RequestId { node: 9, boot: 1, sequence, acked_below: 0 };
     request.extensions_mut().insert(Call { request: Some(request_id), ..call(principal) });
-    CallContext::of(request).unwrap()
+    CallContext::from_request(request).unwrap()
 }
 
-pub fn asked<T>(message: T) -> CallContext<T> {
-    asked_by("root", message)
+pub fn context<T>(message: T) -> CallContext<T> {
+    context_as("root", message)
 }
 
-pub fn encoded(password: &str) -> String {
+pub fn encode_password(password: &str) -> String {
     BASE64_STANDARD.encode(password)
 }
 
@@ -102,31 +102,34 @@ pub fn rejection(result: Result<(), CallError>) -> Rejection {
 }
 
 impl Fixture {
-    pub async fn user(&self, username: &str) {
-        let request =
-            CreateCredentialRequest { username: username.into(), password: encoded("password"), ..Default::default() };
-        self.accounts.create_credential(&asked(request)).await.unwrap();
+    pub async fn create_user(&self, username: &str) {
+        let request = CreateCredentialRequest {
+            username: username.into(),
+            password: encode_password("password"),
+            ..Default::default()
+        };
+        self.accounts.create_credential(&context(request)).await.unwrap();
     }
 
-    pub async fn role(&self, name: &str, users: &[&str]) {
+    pub async fn create_role(&self, name: &str, users: &[&str]) {
         let entity = Some(RoleEntity { name: name.into(), description: String::new() });
-        self.accounts.create_role(&asked(CreateRoleRequest { entity, ..Default::default() })).await.unwrap();
+        self.accounts.create_role(&context(CreateRoleRequest { entity, ..Default::default() })).await.unwrap();
         for username in users {
             let (username, role_name) = (username.to_string(), name.to_owned());
             let request = OperateUserRoleRequest { username, role_name, ..Default::default() };
-            self.accounts.operate_user_role(&asked(request)).await.unwrap();
+            self.accounts.operate_user_role(&context(request)).await.unwrap();
         }
     }
 
-    /// Grants or revokes by name and level.
+    /// Grants or revokes a privilege through the v2 API.
     pub async fn operate(
         &self,
         operation: OperatePrivilegeType,
         role: &str,
         privilege: &str,
-        place: &str,
+        scope: &str,
     ) -> Result<(), CallError> {
-        let (database, object) = place.split_once('.').unwrap();
+        let (database, object) = scope.split_once('.').unwrap();
         let privilege = Some(PrivilegeEntity { name: privilege.into() });
         let request = OperatePrivilegeV2Request {
             role: Some(RoleEntity { name: role.into(), description: String::new() }),
@@ -136,10 +139,10 @@ impl Fixture {
             collection_name: object.into(),
             ..Default::default()
         };
-        self.accounts.operate_privilege_v2(&asked(request)).await
+        self.accounts.operate_privilege_v2(&context(request)).await
     }
 
-    pub async fn grant(&self, role: &str, privilege: &str, place: &str) {
-        self.operate(OperatePrivilegeType::Grant, role, privilege, place).await.unwrap();
+    pub async fn grant(&self, role: &str, privilege: &str, scope: &str) {
+        self.operate(OperatePrivilegeType::Grant, role, privilege, scope).await.unwrap();
     }
 }

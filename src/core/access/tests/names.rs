@@ -4,7 +4,7 @@ use super::*;
 use crate::pb::internal::ListPolicyRequest;
 use crate::pb::store::WorkerRole;
 use crate::state::access::{CreateRole, CreateUser, Grant, GrantKey, ObjectType};
-use crate::state::worker::{Capacity, RegisterWorker};
+use crate::state::worker::{NodeCapacity, RegisterWorker};
 use crate::state::{WorkerCommand, access};
 
 impl Fixture {
@@ -18,10 +18,10 @@ fn role(name: &str) -> Option<RoleEntity> {
 }
 
 #[tokio::test]
-async fn what_other_rules_have_named_can_be_described_and_removed() {
-    let fixture = fixture(secured()).await;
+async fn existing_invalid_names_can_be_described_and_removed() {
+    let fixture = fixture(auth_enabled()).await;
     let accounts = &fixture.accounts;
-    let creation = asked(CreateRoleRequest { entity: role("team-old"), ..Default::default() });
+    let creation = context(CreateRoleRequest { entity: role("team-old"), ..Default::default() });
     assert_eq!(rejection(accounts.create_role(&creation).await).code(), 1100);
     let (name, user, description) = ("team-old".to_owned(), "u".repeat(40), String::new());
     let key = GrantKey {
@@ -42,29 +42,29 @@ async fn what_other_rules_have_named_can_be_described_and_removed() {
     }
 
     let listing = SelectRoleRequest { role: role(&name), include_user_info: true, ..Default::default() };
-    assert_eq!(accounts.select_role(&asked(listing.clone())).await.unwrap().results[0].users[0].name, user);
+    assert_eq!(accounts.select_role(&context(listing.clone())).await.unwrap().results[0].users[0].name, user);
     let other = fixture.operate(OperatePrivilegeType::Grant, &name, "Search", "sales.c-d").await;
     assert_eq!(rejection(other).code(), 1100);
     fixture.operate(OperatePrivilegeType::Revoke, &name, "Search", "sales.a-b").await.unwrap();
     let r#type = OperateUserRoleType::RemoveUserFromRole.into();
     let removal = OperateUserRoleRequest { username: user, role_name: name.clone(), r#type, ..Default::default() };
-    accounts.operate_user_role(&asked(removal)).await.unwrap();
-    accounts.drop_role(&asked(DropRoleRequest { role_name: name, ..Default::default() })).await.unwrap();
-    assert!(accounts.select_role(&asked(listing)).await.is_err(), "the rules hold for a name that is gone");
+    accounts.operate_user_role(&context(removal)).await.unwrap();
+    accounts.drop_role(&context(DropRoleRequest { role_name: name, ..Default::default() })).await.unwrap();
+    assert!(accounts.select_role(&context(listing)).await.is_err(), "the rules hold for a name that is gone");
 }
 
 #[test]
-fn the_settings_name_the_further_characters() {
+fn extra_name_characters_are_configurable() {
     let limits = crate::limits::Limits { role_name_chars: "$-".into(), ..Default::default() };
-    assert_eq!(crate::access::names::role("team-old", &limits), Ok(()));
-    assert!(crate::access::names::role("a.b", &limits).unwrap_err().reason().contains("characters ($-)"));
-    assert!(crate::access::names::object("a-b", &limits).is_err());
+    assert_eq!(crate::access::names::validate_role("team-old", &limits), Ok(()));
+    assert!(crate::access::names::validate_role("a.b", &limits).unwrap_err().reason().contains("characters ($-)"));
+    assert!(crate::access::names::validate_object("a-b", &limits).is_err());
 }
 
 #[tokio::test]
 async fn import_binlog_comes_with_the_first_node_that_may_demand_it() {
     for (older, newer) in [("2.6.22", "2.6.27"), ("3.0.2", "3.0.3")] {
-        let fixture = fixture(secured()).await;
+        let fixture = fixture(auth_enabled()).await;
         let register = async |version: &str| {
             let node = RegisterWorker {
                 request: version.into(),
@@ -73,18 +73,18 @@ async fn import_binlog_comes_with_the_first_node_that_may_demand_it() {
                 version: version.into(),
                 hostname: "h".into(),
                 labels: Default::default(),
-                capacity: Some(Capacity::default()),
+                capacity: Some(NodeCapacity::default()),
                 ttl_s: 60,
             };
             fixture.store(Command::Worker(WorkerCommand::Register(node))).await;
         };
         let holders = async || {
-            let policy = fixture.accounts.list_policy(&asked(ListPolicyRequest::default())).await.unwrap();
+            let policy = fixture.accounts.list_policy(&context(ListPolicyRequest::default())).await.unwrap();
             policy.policy_infos.iter().filter(|line| line.contains("PrivilegeImportBinlog")).count()
         };
         fixture.store(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
-        fixture.role("restorer", &[]).await;
-        fixture.role("boss", &[]).await;
+        fixture.create_role("restorer", &[]).await;
+        fixture.create_role("boss", &[]).await;
         fixture.grant("boss", "ClusterAdmin", "*.*").await;
         register(older).await;
         let early = fixture.operate(OperatePrivilegeType::Grant, "restorer", "ImportBinlog", "*.*").await;

@@ -1,4 +1,4 @@
-//! The compiled policy: an example of each rule, and a comparison with a direct implementation of the rules.
+//! Tests of the compiled policy: an example of each rule, and a comparison with a reference implementation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,14 +9,14 @@ use proptest::prelude::*;
 
 use crate::access::built_in::{BuiltInGroup, legacy_group};
 use crate::access::condition::{Condition, ConditionContext};
-use crate::access::policy::{Groups, RolePolicy, UserPolicy, Wanted};
+use crate::access::policy::{GroupMembers, Permission, RolePolicy, UserPolicy};
 use crate::access::privilege::{Privilege, PrivilegeSet};
 use crate::state::access::{ADMIN, ANY, GrantKey, ObjectType, PrivilegeLevel};
 
 type Grants = Vec<(GrantKey, Option<Arc<Condition>>)>;
 
-fn key(object_type: ObjectType, place: &str, privilege: &str) -> GrantKey {
-    let (database, object) = place.split_once('.').unwrap();
+fn key(object_type: ObjectType, scope: &str, privilege: &str) -> GrantKey {
+    let (database, object) = scope.split_once('.').unwrap();
     GrantKey {
         role: "r".into(),
         object_type,
@@ -26,14 +26,14 @@ fn key(object_type: ObjectType, place: &str, privilege: &str) -> GrantKey {
     }
 }
 
-fn user(roles: Vec<(&str, Grants)>, groups: &Groups) -> UserPolicy {
+fn user(roles: Vec<(&str, Grants)>, groups: &GroupMembers) -> UserPolicy {
     let compiled = roles.into_iter().map(|(name, grants)| Arc::new(RolePolicy::compile(name, grants, groups)));
     UserPolicy::new("".into(), 1, compiled.collect())
 }
 
-fn groups() -> Groups {
+fn groups() -> GroupMembers {
     let group = |name: &str, members: &[&str]| (name.to_owned(), members.iter().map(ToString::to_string).collect());
-    Groups::from_iter([
+    GroupMembers::from_iter([
         group("g", &["Load", "CollectionReadOnly"]),
         group("outer", &["g", "CreateAlias"]),
         group("one", &["two", "Insert"]),
@@ -47,11 +47,11 @@ fn check(grant: (ObjectType, &str, &str), allowed: &[(ObjectType, &str, &str)], 
     let groups = groups();
     let user = user(vec![("r", vec![(key(grant.0, grant.1, grant.2), None)])], &groups);
     for (questions, expected) in [(allowed, true), (denied, false)] {
-        for (object_type, place, privilege) in questions {
-            let (database, object) = place.split_once('.').unwrap();
-            let privilege = Privilege::named(privilege).unwrap();
-            let wanted = Wanted { object_type: *object_type, privilege, database, object };
-            assert_eq!(user.allows(&wanted, &groups, &mut |_| false), expected, "{grant:?}: {wanted:?}");
+        for (object_type, scope, privilege) in questions {
+            let (database, object) = scope.split_once('.').unwrap();
+            let privilege = Privilege::from_name(privilege).unwrap();
+            let required = Permission { object_type: *object_type, privilege, database, object };
+            assert_eq!(user.allows(&required, &groups, &mut |_| false), expected, "{grant:?}: {required:?}");
         }
     }
 }
@@ -109,7 +109,7 @@ fn implied_privileges_come_along() {
 }
 
 #[test]
-fn groups_of_both_forms() {
+fn v1_and_v2_groups() {
     use ObjectType::*;
     check(
         (Global, "default.*", "PrivilegeAll"),
@@ -158,7 +158,7 @@ fn groups_of_both_forms() {
 }
 
 #[test]
-fn custom_groups_groups_in_them_and_circles() {
+fn nested_and_cyclic_custom_groups() {
     use ObjectType::*;
     check(
         (Global, "default.books", "outer"),
@@ -181,31 +181,32 @@ fn custom_groups_groups_in_them_and_circles() {
 
 #[test]
 fn the_role_admin_may_do_everything() {
-    let groups = Groups::new();
-    let privilege = Privilege::named("DropDatabase").unwrap();
-    let wanted = Wanted { object_type: ObjectType::Global, privilege, database: "sales", object: ANY };
-    assert!(user(vec![(ADMIN, Vec::new())], &groups).allows(&wanted, &groups, &mut |_| false));
+    let groups = GroupMembers::new();
+    let privilege = Privilege::from_name("DropDatabase").unwrap();
+    let required = Permission { object_type: ObjectType::Global, privilege, database: "sales", object: ANY };
+    assert!(user(vec![(ADMIN, Vec::new())], &groups).allows(&required, &groups, &mut |_| false));
     let many = |last| {
         let mut roles: Vec<_> = (0..20).map(|_| ("r", Vec::new())).collect();
         roles.push((last, Vec::new()));
         user(roles, &groups)
     };
-    assert!(many(ADMIN).allows(&wanted, &groups, &mut |_| false));
-    assert!(!many("r").allows(&wanted, &groups, &mut |_| false));
+    assert!(many(ADMIN).allows(&required, &groups, &mut |_| false));
+    assert!(!many("r").allows(&required, &groups, &mut |_| false));
 }
 
 #[test]
 fn conditions_are_evaluated_only_if_needed() {
-    let groups = Groups::new();
+    let groups = GroupMembers::new();
     let condition = Arc::new(Condition::compile("user == 'alice'").unwrap());
     let of = |privilege, condition| (key(ObjectType::Collection, "default.books", privilege), condition);
     let grants = vec![of("PrivilegeInsert", None), of("PrivilegeDelete", Some(condition))];
     let user = user(vec![("r", grants)], &groups);
     let ask = |privilege: &str, name: &str| {
-        let privilege = Privilege::named(privilege).unwrap();
-        let wanted = Wanted { object_type: ObjectType::Collection, privilege, database: "default", object: "books" };
+        let privilege = Privilege::from_name(privilege).unwrap();
+        let required =
+            Permission { object_type: ObjectType::Collection, privilege, database: "default", object: "books" };
         let mut asked = 0;
-        let allowed = user.allows(&wanted, &groups, &mut |condition| {
+        let allowed = user.allows(&required, &groups, &mut |condition| {
             asked += 1;
             let (database, collection, address) = ("default", "books", "::1");
             condition.holds(&ConditionContext { user: name, database, collection, address, at: UNIX_EPOCH })
@@ -218,46 +219,46 @@ fn conditions_are_evaluated_only_if_needed() {
     assert_eq!(ask("Search", "alice"), (false, 0));
 }
 
-/// A direct implementation of the rules for a single grant.
-fn says_yes(key: &GrantKey, groups: &Groups, wanted: &Wanted<'_>) -> bool {
-    let database = key.database == ANY || key.database == wanted.database;
-    let object = key.object == ANY || key.object == wanted.object;
-    let in_set = || legacy_group(&key.privilege).unwrap().contains(wanted.privilege);
+/// The reference implementation of the rules for a single grant.
+fn reference_allows(key: &GrantKey, groups: &GroupMembers, required: &Permission<'_>) -> bool {
+    let database = key.database == ANY || key.database == required.database;
+    let object = key.object == ANY || key.object == required.object;
+    let in_set = || legacy_group(&key.privilege).unwrap().contains(required.privilege);
     match key.privilege.as_str() {
-        ANY => key.object_type == wanted.object_type && database && object,
+        ANY => key.object_type == required.object_type && database && object,
         "PrivilegeAll" => database,
         "PrivilegeGroupAdmin" => database && in_set(),
         "PrivilegeGroupReadOnly" | "PrivilegeGroupReadWrite" => database && object && in_set(),
         name => {
-            let one = Privilege::stored(name).filter(|_| BuiltInGroup::stored(name).is_none());
+            let one = Privilege::from_stored_name(name).filter(|_| BuiltInGroup::from_stored_name(name).is_none());
             let granted: Vec<(ObjectType, Privilege)> = match one {
                 Some(one) => vec![(key.object_type, one)],
                 None => {
                     let mut members = BTreeSet::new();
-                    unfold(name.strip_prefix("PrivilegeGroup").unwrap_or(name), groups, &mut members);
-                    members.into_iter().filter_map(Privilege::named).map(|one| (one.object_type(), one)).collect()
+                    expand_group(name.strip_prefix("PrivilegeGroup").unwrap_or(name), groups, &mut members);
+                    members.into_iter().filter_map(Privilege::from_name).map(|one| (one.object_type(), one)).collect()
                 }
             };
             let gives = |(object_type, one): &(ObjectType, Privilege)| {
                 let implied = match one.name() {
-                    "Load" => ["GetLoadState", "GetLoadingProgress"].contains(&wanted.privilege.name()),
-                    "Flush" => wanted.privilege.name() == "GetFlushState",
+                    "Load" => ["GetLoadState", "GetLoadingProgress"].contains(&required.privilege.name()),
+                    "Flush" => required.privilege.name() == "GetFlushState",
                     _ => false,
                 };
-                *object_type == wanted.object_type && (*one == wanted.privilege || implied)
+                *object_type == required.object_type && (*one == required.privilege || implied)
             };
             database && object && granted.iter().any(gives)
         }
     }
 }
 
-fn unfold<'a>(name: &'a str, groups: &'a Groups, members: &mut BTreeSet<&'a str>) {
+fn expand_group<'a>(name: &'a str, groups: &'a GroupMembers, members: &mut BTreeSet<&'a str>) {
     if !members.insert(name) {
         return;
     }
-    let built_in = BuiltInGroup::named(name).map(|group| group.privileges()).unwrap_or_default();
+    let built_in = BuiltInGroup::from_name(name).map(|group| group.privileges()).unwrap_or_default();
     let custom = groups.get(name).into_iter().flatten().map(String::as_str);
-    built_in.into_iter().chain(custom).for_each(|member| unfold(member, groups, members));
+    built_in.into_iter().chain(custom).for_each(|member| expand_group(member, groups, members));
 }
 
 fn pick(names: &'static [&'static str]) -> impl Strategy<Value = &'static str> {
@@ -286,8 +287,8 @@ fn any_key() -> impl Strategy<Value = GrantKey> {
         "empty",
         "missing",
     ]);
-    let place = pick(&["default.*", "default.a", "*.*", "*.b", "sales.a", "sales.*"]);
-    (object_type, place, privilege).prop_map(|(object_type, place, privilege)| key(object_type, place, privilege))
+    let scope = pick(&["default.*", "default.a", "*.*", "*.b", "sales.a", "sales.*"]);
+    (object_type, scope, privilege).prop_map(|(object_type, scope, privilege)| key(object_type, scope, privilege))
 }
 
 proptest! {
@@ -305,12 +306,12 @@ proptest! {
         object in pick(&["*", "a", "b"]),
     ) {
         let groups = groups();
-        let wanted = Wanted { object_type, privilege: Privilege::named(privilege).unwrap(), database, object };
-        let expected = roles.iter().flatten().any(|key| says_yes(key, &groups, &wanted));
-        let of_collections = PrivilegeSet::of_level(PrivilegeLevel::Collection);
+        let required = Permission { object_type, privilege: Privilege::from_name(privilege).unwrap(), database, object };
+        let expected = roles.iter().flatten().any(|key| reference_allows(key, &groups, &required));
+        let of_collections = PrivilegeSet::from_level(PrivilegeLevel::Collection);
         let touches = [ObjectType::Collection, ObjectType::Global].into_iter().any(|object_type| {
-            let mut any = of_collections.iter().map(|privilege| Wanted { object_type, privilege, ..wanted });
-            any.any(|wanted| roles.iter().flatten().any(|key| says_yes(key, &groups, &wanted)))
+            let mut any = of_collections.iter().map(|privilege| Permission { object_type, privilege, ..required });
+            any.any(|required| roles.iter().flatten().any(|key| reference_allows(key, &groups, &required)))
         });
         let is_custom = |key: &GrantKey| !key.privilege.starts_with("Privilege") && key.privilege != ANY;
         let on_it = |key: &GrantKey| {
@@ -320,8 +321,8 @@ proptest! {
         let in_database = roles.iter().flatten().any(|key| key.database == ANY || key.database == database);
         let roles = roles.into_iter().map(|keys| ("r", keys.into_iter().map(|key| (key, None)).collect())).collect();
         let user = user(roles, &groups);
-        prop_assert_eq!(user.allows(&wanted, &groups, &mut |_| false), expected);
-        prop_assert_eq!(user.touches(database, object, &groups), touches);
-        prop_assert_eq!(user.touches_database(database), in_database);
+        prop_assert_eq!(user.allows(&required, &groups, &mut |_| false), expected);
+        prop_assert_eq!(user.has_collection_grant(database, object, &groups), touches);
+        prop_assert_eq!(user.has_database_grant(database), in_database);
     }
 }

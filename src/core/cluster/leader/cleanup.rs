@@ -1,14 +1,14 @@
-//! Data that is deleted in the background: by the leader, in steps of limited size. The tables hold the remaining work,
-//! so a new leader continues where the previous one stopped.
+//! Background cleanup tasks, in which the leader deletes data in bounded batches. The remaining work is stored in the
+//! tables, so a new leader continues where the previous one stopped.
 
 use std::time::Duration;
 
 use super::{Leader, LeaderTask};
 use crate::cluster::call_error::CallError;
 
-/// One kind of such data. Every cleanup is a leader task.
+/// A leader task that periodically deletes one kind of obsolete data.
 #[tonic::async_trait]
-pub trait Cleanup: Send + Sync + 'static {
+pub trait CleanupTask: Send + Sync + 'static {
     fn name(&self) -> &'static str;
 
     /// The interval between checks for remaining work. No caller waits for a cleanup.
@@ -21,15 +21,15 @@ pub trait Cleanup: Send + Sync + 'static {
 }
 
 #[tonic::async_trait]
-impl<T: Cleanup> LeaderTask for T {
+impl<T: CleanupTask> LeaderTask for T {
     fn name(&self) -> &'static str {
-        Cleanup::name(self)
+        CleanupTask::name(self)
     }
 
     async fn run(&self, leader: &Leader) {
         loop {
             if let Err(error) = self.clean(leader).await {
-                tracing::warn!(task = Cleanup::name(self), term = leader.term(), %error, "cleanup failed; retrying");
+                tracing::warn!(task = CleanupTask::name(self), term = leader.term(), %error, "cleanup failed; retrying");
             }
             tokio::time::sleep(self.interval()).await;
         }

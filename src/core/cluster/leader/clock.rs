@@ -1,7 +1,7 @@
-//! Wall time, guarded against one wrong clock.
-//! The oracle follows the wall clock to at most `max_ahead` past trusted time, which is the replicated bound plus
-//! elapsed monotonic time. If the wall clock is further ahead, the median of the voters' clocks decides. A new leader
-//! checks its clock before it stamps anything with it, because timestamps never go back.
+//! A wall clock that protects the cluster against one node's clock jumping ahead.
+//! The TSO follows the wall clock up to `max_ahead_ms` past trusted time, which is the replicated bound plus elapsed
+//! monotonic time. If the wall clock is further ahead, the median of the voters' clocks decides. A new leader verifies
+//! its clock before using it, because timestamps can never go back.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -9,7 +9,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::watch;
 
-/// A source of time; tests set their own.
+/// A source of time, which tests can replace.
 pub trait Clock: Send + Sync + 'static {
     /// Returns the milliseconds since the Unix epoch.
     fn wall_ms(&self) -> u64;
@@ -52,13 +52,13 @@ pub struct GuardedClock {
     max_ahead_ms: u64,
     /// The last term in which this node, as leader, may stamp entries with this clock; 0 if there is none. Terms never
     /// repeat, so the value need not be reset when a term ends.
-    settled: watch::Sender<u64>,
+    verified: watch::Sender<u64>,
 }
 
 impl GuardedClock {
     pub fn new(clock: Arc<dyn Clock>, max_ahead_ms: u64) -> Self {
-        let settled = watch::Sender::new(0);
-        let guarded = GuardedClock { clock, trusted_offset: AtomicI64::new(0), max_ahead_ms, settled };
+        let verified = watch::Sender::new(0);
+        let guarded = GuardedClock { clock, trusted_offset: AtomicI64::new(0), max_ahead_ms, verified };
         guarded.trust(guarded.wall_ms());
         guarded
     }
@@ -69,24 +69,24 @@ impl GuardedClock {
 
     /// Declares `wall_ms` to be the current time.
     pub fn trust(&self, wall_ms: u64) {
-        let offset = signed(wall_ms).saturating_sub(signed(self.clock.monotonic_ms()));
+        let offset = to_i64(wall_ms).saturating_sub(to_i64(self.clock.monotonic_ms()));
         self.trusted_offset.store(offset, Ordering::Release);
     }
 
     /// Returns the current trusted time.
     pub fn trusted_ms(&self) -> u64 {
-        let now = signed(self.clock.monotonic_ms()).saturating_add(self.trusted_offset.load(Ordering::Acquire));
+        let now = to_i64(self.clock.monotonic_ms()).saturating_add(self.trusted_offset.load(Ordering::Acquire));
         u64::try_from(now).unwrap_or(0)
     }
 
     /// Returns whether the wall clock is too far ahead of trusted time. The other voters must then confirm it.
-    pub fn suspect(&self) -> bool {
+    pub fn is_suspect(&self) -> bool {
         self.wall_ms() > self.trusted_ms().saturating_add(self.max_ahead_ms)
     }
 
-    /// Whether one time is further ahead of another than sound clocks are.
-    pub fn is_far_ahead(&self, one_ms: u64, other_ms: u64) -> bool {
-        one_ms > other_ms.saturating_add(self.max_ahead_ms)
+    /// Returns whether `time_ms` is ahead of `other_ms` by more than the tolerated clock skew.
+    pub fn is_far_ahead(&self, time_ms: u64, other_ms: u64) -> bool {
+        time_ms > other_ms.saturating_add(self.max_ahead_ms)
     }
 
     /// Returns wall time, or trusted time while the wall clock is suspect.
@@ -95,36 +95,35 @@ impl GuardedClock {
         if wall > trusted.saturating_add(self.max_ahead_ms) { trusted } else { wall }
     }
 
-    /// Declares the clock checked for `term`: earlier replicated time is trusted, and any suspicion is resolved.
-    pub fn settled_for(&self, term: u64) {
-        self.settled.send_replace(term);
+    /// Marks the clock as verified for `term`: the replicated time is trusted, and any suspected jump is resolved.
+    pub fn mark_verified(&self, term: u64) {
+        self.verified.send_replace(term);
     }
 
     /// Returns the term in which the leader may stamp entries with this clock.
-    pub fn settled_term(&self) -> u64 {
-        *self.settled.borrow()
+    pub fn verified_term(&self) -> u64 {
+        *self.verified.borrow()
     }
 
-    /// Waits until this clock has been checked for `term`.
-    pub async fn settling(&self, term: u64) {
+    pub async fn wait_verified(&self, term: u64) {
         // `wait_for` fails only without a sender, and `self` owns the sender.
-        let _ = self.settled.subscribe().wait_for(|settled| *settled == term).await;
+        let _ = self.verified.subscribe().wait_for(|verified| *verified == term).await;
     }
 
-    /// Checks a suspect clock against the clocks of the other voters, and returns whether it is trusted. It is trusted
-    /// up to `max_ahead` past the lower median of all clocks, its own included.
-    pub fn settle(&self, others_ms: &[u64]) -> bool {
-        let own = self.wall_ms();
-        let mut all: Vec<u64> = others_ms.iter().copied().chain([own]).collect();
-        all.sort_unstable();
-        let median = all.get((all.len() - 1) / 2).copied().unwrap_or(own);
-        let trusted = own <= median.saturating_add(self.max_ahead_ms);
-        self.trust(if trusted { own } else { median.max(self.trusted_ms()) });
+    /// Compares a suspect clock with the other voters' clocks, and returns whether it is trusted. It may be at most
+    /// `max_ahead_ms` ahead of the lower median of all clocks, including itself.
+    pub fn verify(&self, others_ms: &[u64]) -> bool {
+        let local = self.wall_ms();
+        let mut clocks: Vec<u64> = others_ms.iter().copied().chain([local]).collect();
+        clocks.sort_unstable();
+        let median = clocks.get((clocks.len() - 1) / 2).copied().unwrap_or(local);
+        let trusted = local <= median.saturating_add(self.max_ahead_ms);
+        self.trust(if trusted { local } else { median.max(self.trusted_ms()) });
         trusted
     }
 }
 
-fn signed(value: u64) -> i64 {
+fn to_i64(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
@@ -147,13 +146,12 @@ pub mod fake {
         }
 
         /// Advances both clocks.
-        pub fn pass(&self, ms: u64) {
+        pub fn advance(&self, ms: u64) {
             self.wall.fetch_add(ms, Ordering::Relaxed);
             self.monotonic.fetch_add(ms, Ordering::Relaxed);
         }
 
-        /// Sets only the wall clock.
-        pub fn set(&self, wall_ms: u64) {
+        pub fn set_wall(&self, wall_ms: u64) {
             self.wall.store(wall_ms, Ordering::Relaxed);
         }
     }
@@ -178,17 +176,17 @@ mod tests {
     fn a_jump_past_trusted_time_is_ignored_until_the_other_voters_agree() {
         let clock = FakeClock::at(1_000_000);
         let guarded = GuardedClock::new(clock.clone(), 60_000);
-        clock.pass(500);
-        assert_eq!((guarded.now_ms(), guarded.suspect()), (1_000_500, false));
-        clock.set(1_030_000);
+        clock.advance(500);
+        assert_eq!((guarded.now_ms(), guarded.is_suspect()), (1_000_500, false));
+        clock.set_wall(1_030_000);
         assert_eq!(guarded.now_ms(), 1_030_000, "within the allowance");
-        clock.set(9_000_000);
-        assert!(guarded.suspect());
+        clock.set_wall(9_000_000);
+        assert!(guarded.is_suspect());
         assert_eq!(guarded.now_ms(), 1_000_500, "trusted time goes on");
-        assert!(!guarded.settle(&[1_000_400, 1_000_600]));
-        clock.pass(100);
+        assert!(!guarded.verify(&[1_000_400, 1_000_600]));
+        clock.advance(100);
         assert_eq!(guarded.now_ms(), 1_000_700);
-        assert!(guarded.settle(&[9_000_050, 1_000_600]), "two of three agree");
+        assert!(guarded.verify(&[9_000_050, 1_000_600]), "two of three agree");
         assert_eq!(guarded.now_ms(), 9_000_100);
     }
 
@@ -196,12 +194,12 @@ mod tests {
     fn a_clock_that_is_behind_or_alone_is_trusted() {
         let clock = FakeClock::at(5_000);
         let guarded = GuardedClock::new(clock.clone(), 1_000);
-        assert!(guarded.settle(&[900_000, 900_001]));
+        assert!(guarded.verify(&[900_000, 900_001]));
         assert_eq!(guarded.now_ms(), 5_000);
-        clock.set(800_000);
-        assert!(guarded.settle(&[]));
+        clock.set_wall(800_000);
+        assert!(guarded.verify(&[]));
         assert_eq!(guarded.now_ms(), 800_000);
-        clock.set(10);
+        clock.set_wall(10);
         assert_eq!(guarded.now_ms(), 10, "going back is the window's business");
     }
 }

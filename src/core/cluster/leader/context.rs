@@ -1,11 +1,11 @@
-//! What a leader's task works with during one term: the state, its changes, and the log.
+//! The handle through which a leader task reads the state, watches changes and proposes commands during one term.
 
 use std::io;
 use std::sync::Arc;
 
 use crate::cluster::call_error::CallError;
 use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::{self, ChangeFeed, Replica};
+use crate::cluster::raft_node::{self, ChangeFeed, RaftNode};
 use crate::limits;
 use crate::state::{Command, Reply, View};
 
@@ -21,65 +21,69 @@ impl Leader {
         Leader { proposer, term }
     }
 
-    /// Returns the leader of the present term, for a call that does a task's work. Fails on any other node.
-    pub fn current(proposer: &Arc<Proposer>) -> Result<Self, replica::Error> {
-        let seen = *proposer.replica().leadership().borrow();
-        if seen.is_self { Ok(Leader::new(proposer.clone(), seen.term)) } else { Err(replica::Error::NotLeader) }
+    /// Returns a handle for the current term, for an RPC that does a leader task's work. Fails unless this node leads.
+    pub fn current(proposer: &Arc<Proposer>) -> Result<Self, raft_node::RaftNodeError> {
+        let status = *proposer.raft().leadership().borrow();
+        if status.is_self {
+            Ok(Leader::new(proposer.clone(), status.term))
+        } else {
+            Err(raft_node::RaftNodeError::NotLeader)
+        }
     }
 
     pub fn term(&self) -> u64 {
         self.term
     }
 
-    pub fn replica(&self) -> &Arc<dyn Replica> {
-        self.proposer.replica()
+    pub fn raft(&self) -> &Arc<dyn RaftNode> {
+        self.proposer.raft()
     }
 
     /// Returns a consistent view of the current tables.
     pub fn view(&self) -> io::Result<View<'_>> {
-        self.replica().view()
+        self.raft().view()
     }
 
-    /// Reads many rows, on a thread that may block.
+    /// Runs a large read on a blocking thread.
     pub async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&View<'_>) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let replica = self.replica().clone();
-        let reading = tokio::task::spawn_blocking(move || read(&replica.view()?));
-        reading.await.map_err(io::Error::other)?
+        let raft = self.raft().clone();
+        let task = tokio::task::spawn_blocking(move || read(&raft.view()?));
+        task.await.map_err(io::Error::other)?
     }
 
-    /// Subscribes to the changes from now on. A task does so before its first read, so that it misses none.
+    /// Subscribes to future changes. A task must subscribe before its first read, so that it misses none.
     pub fn changes(&self) -> ChangeFeed {
-        self.replica().changes()
+        self.raft().changes()
     }
 
-    /// Returns the time that an entry would get now.
+    /// Returns the time that a Raft log entry proposed now would carry.
     pub fn now_ms(&self) -> u64 {
         self.proposer.now_ms()
     }
 
-    /// Executes an idempotent command, unless the term has ended.
+    /// Proposes an idempotent command, and waits until it is applied. Fails if the term has ended.
     pub async fn propose(&self, command: Command) -> Result<Reply, CallError> {
-        self.may_stamp().await?;
+        self.ensure_clock_verified().await?;
         self.proposer.propose_internal(self.term, command).await
     }
 
-    /// Commits a command that cannot be rejected, and does not wait until it is executed.
+    /// Commits a command that cannot be rejected, without waiting for it to be applied.
     pub(super) async fn commit(&self, command: Command) -> Result<(), CallError> {
-        self.may_stamp().await?;
+        self.ensure_clock_verified().await?;
         self.proposer.commit_internal(self.term, command).await
     }
 
-    pub(super) async fn clock_settled(&self) {
-        self.proposer.clock_settled(self.term).await;
+    pub(super) async fn wait_clock_verified(&self) {
+        self.proposer.wait_clock_verified(self.term).await;
     }
 
-    /// The replicated time never goes back, so an unchecked clock must not stamp any entry. Only calls, and tasks that
-    /// start at the election, ever wait here.
-    async fn may_stamp(&self) -> Result<(), replica::Error> {
-        let settled = tokio::time::timeout(limits::CLOCK_SETTLE_WAIT, self.clock_settled()).await;
-        settled.map_err(|_| replica::Error::NotLeader)
+    /// Waits for clock verification. Replicated time never goes back, so an unverified clock must not stamp any entry.
+    /// Only RPC handlers, and tasks that start right at the election, ever block here.
+    async fn ensure_clock_verified(&self) -> Result<(), raft_node::RaftNodeError> {
+        let result = tokio::time::timeout(limits::CLOCK_SETTLE_TIMEOUT, self.wait_clock_verified()).await;
+        result.map_err(|_| raft_node::RaftNodeError::NotLeader)
     }
 }

@@ -1,5 +1,5 @@
-//! Tasks that only the leader runs. Each task runs during one term that this node leads, and is cancelled when the term
-//! ends. Its proposals name the term, so a proposal still in flight is not executed under another leader.
+//! Runs the background tasks of the leader. Each task runs for one term in which this node leads, and is cancelled when
+//! the term ends. Its proposals carry the term, so a proposal still in flight is not applied under another leader.
 
 pub mod cleanup;
 pub mod clock;
@@ -15,7 +15,7 @@ use tokio::task::{Id, JoinSet};
 use crate::cluster::proposer::Proposer;
 pub use context::Leader;
 
-/// Pause before a task that ended or panicked is restarted within the same term.
+/// Delay before a task that returned or panicked is restarted within the same term.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
 
 /// A task that runs while this node leads.
@@ -23,8 +23,8 @@ const RESTART_DELAY: Duration = Duration::from_millis(500);
 pub trait LeaderTask: Send + Sync + 'static {
     fn name(&self) -> &'static str;
 
-    /// Whether the task starts at the election. All others start when this node's clock has settled, which is also
-    /// when calls begin to change the state.
+    /// Returns whether the task starts right at the election. Other tasks start once this node's clock is verified,
+    /// which is also when the node begins to accept writes.
     fn starts_at_election(&self) -> bool {
         false
     }
@@ -33,37 +33,38 @@ pub trait LeaderTask: Send + Sync + 'static {
     async fn run(&self, leader: &Leader);
 }
 
-/// Starts and stops `tasks` with this node's leadership, until the replica is closed.
+/// Starts and stops `tasks` as this node gains and loses leadership, until the Raft node is closed.
 pub async fn run(proposer: Arc<Proposer>, tasks: Vec<Arc<dyn LeaderTask>>) {
     run_until(&proposer, &tasks, std::future::pending::<()>()).await;
 }
 
-/// Like [`run`], but also until `end` is ready. All tasks have stopped on return. `None`: the replica was closed.
+/// Like [`run`], but also stops when `stop` completes. Returns its output, or `None` if the Raft node was closed first.
+/// All tasks have stopped by then.
 pub async fn run_until<T>(
     proposer: &Arc<Proposer>,
     tasks: &[Arc<dyn LeaderTask>],
-    end: impl Future<Output = T>,
+    stop: impl Future<Output = T>,
 ) -> Option<T> {
-    let mut running = Running::default();
-    let ended = tokio::select! {
+    let mut running = RunningTasks::default();
+    let result = tokio::select! {
         () = follow_leadership(proposer, tasks, &mut running) => None,
-        ended = end => Some(ended),
+        result = stop => Some(result),
     };
     running.stop().await;
-    ended
+    result
 }
 
-async fn follow_leadership(proposer: &Arc<Proposer>, tasks: &[Arc<dyn LeaderTask>], running: &mut Running) {
-    let mut leadership = proposer.replica().leadership();
+async fn follow_leadership(proposer: &Arc<Proposer>, tasks: &[Arc<dyn LeaderTask>], running: &mut RunningTasks) {
+    let mut leadership = proposer.raft().leadership();
     loop {
-        let seen = *leadership.borrow_and_update();
-        if !seen.is_self {
+        let status = *leadership.borrow_and_update();
+        if !status.is_self {
             if leadership.changed().await.is_err() {
                 return;
             }
             continue;
         }
-        let leader = Leader::new(proposer.clone(), seen.term);
+        let leader = Leader::new(proposer.clone(), status.term);
         tracing::info!(term = leader.term(), "elected leader; starting tasks");
         for task in tasks {
             running.start(task.clone(), leader.clone(), Duration::ZERO);
@@ -74,9 +75,9 @@ async fn follow_leadership(proposer: &Arc<Proposer>, tasks: &[Arc<dyn LeaderTask
                     if changed.is_err() {
                         return;
                     }
-                    let now = *leadership.borrow_and_update();
-                    if !now.is_self || now.term != leader.term() {
-                        tracing::info!(term = leader.term(), now = now.term, leader = now.leader, "leadership ended");
+                    let latest = *leadership.borrow_and_update();
+                    if !latest.is_self || latest.term != leader.term() {
+                        tracing::info!(term = leader.term(), now = latest.term, leader = latest.leader, "leadership ended");
                         break;
                     }
                 }
@@ -89,18 +90,18 @@ async fn follow_leadership(proposer: &Arc<Proposer>, tasks: &[Arc<dyn LeaderTask
 }
 
 #[derive(Default)]
-struct Running {
+struct RunningTasks {
     set: JoinSet<()>,
     tasks: HashMap<Id, Arc<dyn LeaderTask>>,
 }
 
-impl Running {
+impl RunningTasks {
     fn start(&mut self, task: Arc<dyn LeaderTask>, leader: Leader, delay: Duration) {
         let body = task.clone();
         let handle = self.set.spawn(async move {
             tokio::time::sleep(delay).await;
             if !body.starts_at_election() {
-                leader.clock_settled().await;
+                leader.wait_clock_verified().await;
             }
             body.run(&leader).await;
         });
@@ -109,10 +110,10 @@ impl Running {
 
     /// Waits for one task to end and restarts it. Never returns while no task runs.
     async fn restart_ended(&mut self, leader: &Leader) {
-        let Some(ended) = self.set.join_next_with_id().await else {
+        let Some(result) = self.set.join_next_with_id().await else {
             return std::future::pending().await;
         };
-        let (id, outcome) = match ended {
+        let (id, outcome) = match result {
             Ok((id, ())) => (id, "returned"),
             Err(error) => (error.id(), "panicked"),
         };
@@ -137,13 +138,13 @@ mod tests {
     use super::clock::{GuardedClock, SystemClock};
     use super::*;
     use crate::state::testing::alloc;
-    use crate::testing::SoloReplica;
+    use crate::testing::SoloRaftNode;
 
     struct Recorder(parking_lot::Mutex<Vec<String>>, AtomicU64);
 
-    struct Ended<'a>(&'a Recorder, u64);
+    struct EndGuard<'a>(&'a Recorder, u64);
 
-    impl Drop for Ended<'_> {
+    impl Drop for EndGuard<'_> {
         fn drop(&mut self) {
             self.0.0.lock().push(format!("end {}", self.1));
         }
@@ -157,7 +158,7 @@ mod tests {
 
         async fn run(&self, leader: &Leader) {
             self.0.lock().push(format!("start {}", leader.term()));
-            let _ended = Ended(self, leader.term());
+            let _ended = EndGuard(self, leader.term());
             if self.1.fetch_add(1, Ordering::Relaxed) == 0 {
                 panic!("the first run fails");
             }
@@ -165,18 +166,18 @@ mod tests {
         }
     }
 
-    fn unsettled_clock() -> Arc<GuardedClock> {
+    fn unverified_clock() -> Arc<GuardedClock> {
         Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000))
     }
 
     /// Reports its start, and then the outcome of a proposal.
-    struct Proposing {
+    struct ProposingTask {
         is_early: bool,
         steps: mpsc::UnboundedSender<(bool, &'static str)>,
     }
 
     #[tonic::async_trait]
-    impl LeaderTask for Proposing {
+    impl LeaderTask for ProposingTask {
         fn name(&self) -> &'static str {
             "proposing"
         }
@@ -197,16 +198,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn before_the_clock_has_settled_only_early_tasks_run_and_none_proposes() {
-        let replica = SoloReplica::new();
-        let clock = unsettled_clock();
+        let raft = SoloRaftNode::new();
+        let clock = unverified_clock();
         let (sender, mut steps) = mpsc::unbounded_channel();
-        let task = |is_early| Arc::new(Proposing { is_early, steps: sender.clone() }) as Arc<dyn LeaderTask>;
-        replica.lead(1);
-        let running = tokio::spawn(run(Proposer::new(replica, clock.clone()), vec![task(false), task(true)]));
+        let task = |is_early| Arc::new(ProposingTask { is_early, steps: sender.clone() }) as Arc<dyn LeaderTask>;
+        raft.lead(1);
+        let running = tokio::spawn(run(Proposer::new(raft, clock.clone()), vec![task(false), task(true)]));
         assert_eq!(steps.recv().await, Some((true, "started")));
         // Paused time passes only while all tasks wait.
         assert!(tokio::time::timeout(Duration::from_secs(60), steps.recv()).await.is_err());
-        clock.settled_for(1);
+        clock.mark_verified(1);
         let mut later = [steps.recv().await, steps.recv().await, steps.recv().await];
         later.sort_unstable();
         assert_eq!(later, [(false, "proposed"), (false, "started"), (true, "proposed")].map(Some));
@@ -215,13 +216,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_task_lives_as_long_as_its_term_and_survives_its_own_panic() {
-        let replica = SoloReplica::new();
+        let raft = SoloRaftNode::new();
         let recorder = Arc::new(Recorder(parking_lot::Mutex::default(), AtomicU64::new(0)));
-        let clock = unsettled_clock();
-        let running = tokio::spawn(run(Proposer::new(replica.clone(), clock.clone()), vec![recorder.clone()]));
+        let clock = unverified_clock();
+        let running = tokio::spawn(run(Proposer::new(raft.clone(), clock.clone()), vec![recorder.clone()]));
         let lead = |term| {
-            clock.settled_for(term);
-            replica.lead(term);
+            clock.mark_verified(term);
+            raft.lead(term);
         };
         let lines = async |count| {
             let within = Duration::from_secs(20);
@@ -234,7 +235,7 @@ mod tests {
         };
         lead(4);
         lines(3).await;
-        replica.follow(5, Some(2));
+        raft.follow(5, Some(2));
         lines(4).await;
         lead(6);
         lines(5).await;

@@ -1,7 +1,7 @@
-//! The deadlines of leases, in the leader's own time. The code is pure: the time is an argument.
+//! Tracks lease deadlines on the leader's local clock. The code is pure: the current time is passed in.
 //!
-//! A renewal moves only the lease's deadline, not its place in the queue. A lease that is checked too early is put
-//! back. So a keep-alive costs one hash table lookup, however many leases there are.
+//! A renewal moves only the lease's deadline, not its position in the queue. A lease that comes up too early is
+//! requeued. A keep-alive therefore costs one hash table lookup, regardless of the number of leases.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -10,9 +10,9 @@ use roost_raft::mutation;
 use crate::state::keyspace::Lease;
 
 /// Maximum number of leases that one command expires. The state machine limits the number of their keys.
-const LEASES_EXPIRED_AT_ONCE: usize = 256;
+const EXPIRE_BATCH_MAX: usize = 256;
 /// Maximum number of leases whose remaining time one command stores.
-const LEASES_CHECKPOINTED_AT_ONCE: usize = 1024;
+const CHECKPOINT_BATCH_MAX: usize = 1024;
 /// A remaining time below this value is not worth a checkpoint.
 const LEASE_CHECKPOINT_MIN_MS: u64 = 1000;
 
@@ -21,7 +21,7 @@ pub(super) struct LeaseDeadlines {
     leases: HashMap<i64, LeaseEntry>,
     /// (time of the next check, id). The time is never later than the lease's next event.
     queue: BTreeSet<(u64, i64)>,
-    /// Leases that were renewed after their remaining time was stored in the log.
+    /// Leases that were renewed after a checkpoint, whose stored remaining time must therefore be cleared.
     outdated: BTreeSet<i64>,
 }
 
@@ -32,26 +32,25 @@ struct LeaseEntry {
     /// When the next checkpoint is due.
     checkpoint_ms: u64,
     queued_ms: u64,
-    /// The log holds a checkpoint of the remaining time, or may hold one.
+    /// Whether the Raft log may contain a checkpoint of the remaining time.
     checkpointed: bool,
     /// The lease ran out. It cannot be renewed any more and is being expired.
-    ended: bool,
+    expired: bool,
 }
 
 /// The outcome of a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Renewed {
+pub(super) enum RenewStatus {
     Done,
-    /// Must be answered only once [`LeaseDeadlines::checkpointed`] returns false, because a new leader would use the
-    /// checkpoint.
+    /// The response must wait until [`LeaseDeadlines::has_checkpoint`] returns false, because a new leader would
+    /// otherwise use the outdated checkpoint.
     AfterCheckpoint,
-    /// The lease had already run out.
-    TooLate,
+    Expired,
 }
 
 /// The leases that need a proposal now.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Due {
+pub(super) struct DueLeases {
     /// Id and generation.
     pub expired: Vec<(i64, u64)>,
     /// Id, generation and remaining time in seconds.
@@ -60,38 +59,38 @@ pub(super) struct Due {
 
 impl LeaseEntry {
     fn new(now_ms: u64, lease: &Lease) -> Self {
-        let left_s = if lease.remaining_ttl_s > 0 { lease.remaining_ttl_s } else { lease.granted_ttl_s };
-        let mut held = LeaseEntry {
+        let remaining_s = if lease.remaining_ttl_s > 0 { lease.remaining_ttl_s } else { lease.granted_ttl_s };
+        let mut entry = LeaseEntry {
             generation: lease.generation,
             ttl_s: lease.granted_ttl_s,
             deadline_ms: 0,
             checkpoint_ms: 0,
             queued_ms: 0,
             checkpointed: lease.remaining_ttl_s > 0,
-            ended: false,
+            expired: false,
         };
         // An expiry that an earlier leader began continues at once.
-        held.extend(now_ms, if lease.ending { 0 } else { left_s });
-        held.queued_ms = held.next_ms();
-        held
+        entry.extend(now_ms, if lease.ending { 0 } else { remaining_s });
+        entry.queued_ms = entry.next_check_ms();
+        entry
     }
 
-    fn extend(&mut self, now_ms: u64, left_s: i64) {
-        let left_s = if mutation::active("lease-early") { left_s / 2 } else { left_s };
-        self.deadline_ms = now_ms.saturating_add(u64::try_from(left_s).unwrap_or(0).saturating_mul(1000));
-        self.plan_checkpoint(now_ms);
+    fn extend(&mut self, now_ms: u64, remaining_s: i64) {
+        let remaining_s = if mutation::active("lease-early") { remaining_s / 2 } else { remaining_s };
+        self.deadline_ms = now_ms.saturating_add(u64::try_from(remaining_s).unwrap_or(0).saturating_mul(1000));
+        self.schedule_checkpoint(now_ms);
     }
 
-    /// Plans the next checkpoint after half of the remaining time. So an unrenewed lease has only a few checkpoints. It
-    /// ends after at most twice its TTL, even if leaders keep changing.
-    fn plan_checkpoint(&mut self, now_ms: u64) {
-        let left_ms = self.deadline_ms.saturating_sub(now_ms);
-        // The last second is not worth a log entry.
-        let worth = left_ms >= 2 * LEASE_CHECKPOINT_MIN_MS;
-        self.checkpoint_ms = if worth { now_ms + left_ms / 2 } else { u64::MAX };
+    /// Schedules the next checkpoint after half of the remaining time. An unrenewed lease thus needs only a few
+    /// checkpoints, and expires after at most twice its TTL even if leaders keep changing.
+    fn schedule_checkpoint(&mut self, now_ms: u64) {
+        let remaining_ms = self.deadline_ms.saturating_sub(now_ms);
+        // The last second is not worth a Raft log entry.
+        let is_worthwhile = remaining_ms >= 2 * LEASE_CHECKPOINT_MIN_MS;
+        self.checkpoint_ms = if is_worthwhile { now_ms + remaining_ms / 2 } else { u64::MAX };
     }
 
-    fn next_ms(&self) -> u64 {
+    fn next_check_ms(&self) -> u64 {
         self.deadline_ms.min(self.checkpoint_ms)
     }
 }
@@ -101,106 +100,103 @@ impl LeaseDeadlines {
         self.leases.len()
     }
 
-    /// Adds a lease that the log holds. A lease that is already present keeps its deadline.
+    /// Starts tracking a stored lease. A lease that is already tracked keeps its deadline.
     pub fn insert(&mut self, now_ms: u64, lease: &Lease) {
-        if self.leases.get(&lease.id).is_some_and(|held| held.generation >= lease.generation) {
+        if self.leases.get(&lease.id).is_some_and(|entry| entry.generation >= lease.generation) {
             return;
         }
         self.remove(lease.id);
-        let held = LeaseEntry::new(now_ms, lease);
-        self.queue.insert((held.queued_ms, lease.id));
-        self.leases.insert(lease.id, held);
+        let entry = LeaseEntry::new(now_ms, lease);
+        self.queue.insert((entry.queued_ms, lease.id));
+        self.leases.insert(lease.id, entry);
     }
 
     /// Removes a lease that has ended.
     pub fn remove(&mut self, id: i64) {
-        if let Some(held) = self.leases.remove(&id) {
-            self.queue.remove(&(held.queued_ms, id));
+        if let Some(entry) = self.leases.remove(&id) {
+            self.queue.remove(&(entry.queued_ms, id));
             self.outdated.remove(&id);
         }
     }
 
-    /// Removes a lease of this generation that has ended. A later lease with the same id stays.
+    /// Removes a lease only if its generation matches, so that a newer lease with the same id is kept.
     pub fn remove_generation(&mut self, id: i64, generation: u64) {
-        if self.leases.get(&id).is_some_and(|held| held.generation == generation) {
+        if self.leases.get(&id).is_some_and(|entry| entry.generation == generation) {
             self.remove(id);
         }
     }
 
     /// Removes all leases that are not in `ids`.
     pub fn retain(&mut self, ids: &HashSet<i64>) {
-        let gone: Vec<i64> = self.leases.keys().filter(|id| !ids.contains(id)).copied().collect();
-        gone.into_iter().for_each(|id| self.remove(id));
+        let stale: Vec<i64> = self.leases.keys().filter(|id| !ids.contains(id)).copied().collect();
+        stale.into_iter().for_each(|id| self.remove(id));
     }
 
-    /// Renews a lease that the log holds.
-    pub fn renew(&mut self, now_ms: u64, lease: &Lease) -> Renewed {
+    /// Renews a stored lease, and starts tracking it if necessary.
+    pub fn renew(&mut self, now_ms: u64, lease: &Lease) -> RenewStatus {
         self.insert(now_ms, lease);
-        let Some(held) = self.leases.get_mut(&lease.id) else { return Renewed::TooLate };
-        if held.ended || held.deadline_ms <= now_ms || held.generation != lease.generation {
-            return Renewed::TooLate;
+        let Some(entry) = self.leases.get_mut(&lease.id) else { return RenewStatus::Expired };
+        if entry.expired || entry.deadline_ms <= now_ms || entry.generation != lease.generation {
+            return RenewStatus::Expired;
         }
-        held.extend(now_ms, held.ttl_s);
-        if held.checkpointed {
+        entry.extend(now_ms, entry.ttl_s);
+        if entry.checkpointed {
             self.outdated.insert(lease.id);
-            return Renewed::AfterCheckpoint;
+            return RenewStatus::AfterCheckpoint;
         }
-        Renewed::Done
+        RenewStatus::Done
     }
 
-    /// Returns whether the log may hold a checkpoint of this lease.
-    pub fn checkpointed(&self, id: i64, generation: u64) -> bool {
-        self.leases.get(&id).is_some_and(|held| held.generation == generation && held.checkpointed)
+    /// Returns whether the Raft log may contain a checkpoint of this lease.
+    pub fn has_checkpoint(&self, id: i64, generation: u64) -> bool {
+        self.leases.get(&id).is_some_and(|entry| entry.generation == generation && entry.checkpointed)
     }
 
     /// Returns the remaining time of a lease in whole seconds.
-    pub fn left_s(&self, now_ms: u64, id: i64) -> i64 {
-        let left_ms = self.leases.get(&id).map_or(0, |held| held.deadline_ms.saturating_sub(now_ms));
-        i64::try_from(left_ms / 1000).unwrap_or(i64::MAX)
+    pub fn remaining_s(&self, now_ms: u64, id: i64) -> i64 {
+        let remaining_ms = self.leases.get(&id).map_or(0, |entry| entry.deadline_ms.saturating_sub(now_ms));
+        i64::try_from(remaining_ms / 1000).unwrap_or(i64::MAX)
     }
 
-    /// Returns the time of the next check.
-    pub fn next_ms(&self) -> Option<u64> {
+    pub fn next_check_ms(&self) -> Option<u64> {
         self.queue.first().map(|(at, _)| *at)
     }
 
-    /// Returns the leases that are due, at most as many of each kind as one command takes. The caller must repeat the
-    /// call until it returns none.
-    pub fn due(&mut self, now_ms: u64) -> Due {
-        let mut due = Due::default();
-        while due.expired.len() < LEASES_EXPIRED_AT_ONCE && due.checkpoints.len() < LEASES_CHECKPOINTED_AT_ONCE {
+    /// Returns one batch of the leases that are due to expire or be checkpointed. Call it until the batch is empty.
+    pub fn take_due(&mut self, now_ms: u64) -> DueLeases {
+        let mut due = DueLeases::default();
+        while due.expired.len() < EXPIRE_BATCH_MAX && due.checkpoints.len() < CHECKPOINT_BATCH_MAX {
             let Some((at, id)) = self.queue.first().copied().filter(|(at, _)| *at <= now_ms) else { break };
             self.queue.remove(&(at, id));
-            let Some(held) = self.leases.get_mut(&id) else { continue };
-            if held.deadline_ms <= now_ms {
-                held.ended = true;
-                due.expired.push((id, held.generation));
+            let Some(entry) = self.leases.get_mut(&id) else { continue };
+            if entry.deadline_ms <= now_ms {
+                entry.expired = true;
+                due.expired.push((id, entry.generation));
                 continue;
             }
-            if held.checkpoint_ms <= now_ms {
-                let left_s = held.deadline_ms.saturating_sub(now_ms).div_ceil(1000);
-                due.checkpoints.push((id, held.generation, i64::try_from(left_s).unwrap_or(i64::MAX)));
-                held.checkpointed = true;
-                held.plan_checkpoint(now_ms);
+            if entry.checkpoint_ms <= now_ms {
+                let remaining_s = entry.deadline_ms.saturating_sub(now_ms).div_ceil(1000);
+                due.checkpoints.push((id, entry.generation, i64::try_from(remaining_s).unwrap_or(i64::MAX)));
+                entry.checkpointed = true;
+                entry.schedule_checkpoint(now_ms);
             }
-            held.queued_ms = held.next_ms();
-            self.queue.insert((held.queued_ms, id));
+            entry.queued_ms = entry.next_check_ms();
+            self.queue.insert((entry.queued_ms, id));
         }
         due
     }
 
-    /// Returns the checkpoints that must be cleared, at most as many as one command takes.
-    pub fn outdated(&self) -> Vec<(i64, u64, i64)> {
-        let ids = self.outdated.iter().take(LEASES_CHECKPOINTED_AT_ONCE);
+    /// Returns one batch of checkpoints to clear. A remaining time of 0 clears a checkpoint.
+    pub fn outdated_checkpoints(&self) -> Vec<(i64, u64, i64)> {
+        let ids = self.outdated.iter().take(CHECKPOINT_BATCH_MAX);
         ids.filter_map(|id| Some((*id, self.leases.get(id)?.generation, 0))).collect()
     }
 
-    /// Records that these checkpoints were cleared.
-    pub fn cleared(&mut self, checkpoints: &[(i64, u64, i64)]) {
+    pub fn mark_cleared(&mut self, checkpoints: &[(i64, u64, i64)]) {
         for (id, generation, _) in checkpoints {
             self.outdated.remove(id);
-            if let Some(held) = self.leases.get_mut(id).filter(|held| held.generation == *generation) {
-                held.checkpointed = false;
+            if let Some(entry) = self.leases.get_mut(id).filter(|entry| entry.generation == *generation) {
+                entry.checkpointed = false;
             }
         }
     }
@@ -223,11 +219,11 @@ mod tests {
     #[test]
     fn the_end_of_a_lease_does_not_end_a_later_lease_with_the_same_id() {
         let mut deadlines = deadlines(&[lease(1, 10)]);
-        assert_eq!(deadlines.due(10_000).expired, [(1, 1)]);
+        assert_eq!(deadlines.take_due(10_000).expired, [(1, 1)]);
         deadlines.insert(10_001, &Lease { generation: 2, ..lease(1, 10) });
         deadlines.remove_generation(1, 1);
         assert_eq!(deadlines.len(), 1);
-        assert_eq!(deadlines.due(20_001).expired, [(1, 2)]);
+        assert_eq!(deadlines.take_due(20_001).expired, [(1, 2)]);
         deadlines.remove_generation(1, 2);
         assert_eq!(deadlines.len(), 0);
     }
@@ -236,21 +232,21 @@ mod tests {
     fn a_lease_ends_at_its_deadline_and_a_renewal_moves_it() {
         let (short, long) = (lease(1, 10), lease(2, 60));
         let mut deadlines = deadlines(&[short.clone(), long.clone()]);
-        assert_eq!(deadlines.next_ms(), Some(5000), "the first note");
-        assert_eq!(deadlines.renew(4000, &short), Renewed::Done);
-        assert_eq!(deadlines.due(8999), Due::default(), "it was renewed before its note");
-        assert_eq!(deadlines.due(9000).checkpoints, [(1, 1, 5)]);
-        assert_eq!((deadlines.left_s(9001, 1), deadlines.left_s(9000, 2)), (4, 51));
-        assert_eq!(deadlines.due(11_499), Due::default());
-        assert_eq!(deadlines.due(11_500).checkpoints, [(1, 1, 3)]);
-        let mut ended = Due::default();
+        assert_eq!(deadlines.next_check_ms(), Some(5000), "the first note");
+        assert_eq!(deadlines.renew(4000, &short), RenewStatus::Done);
+        assert_eq!(deadlines.take_due(8999), DueLeases::default(), "it was renewed before its note");
+        assert_eq!(deadlines.take_due(9000).checkpoints, [(1, 1, 5)]);
+        assert_eq!((deadlines.remaining_s(9001, 1), deadlines.remaining_s(9000, 2)), (4, 51));
+        assert_eq!(deadlines.take_due(11_499), DueLeases::default());
+        assert_eq!(deadlines.take_due(11_500).checkpoints, [(1, 1, 3)]);
+        let mut expired = DueLeases::default();
         for at in 11_500..=14_000 {
-            assert!(ended.expired.is_empty(), "not before its time");
-            ended = deadlines.due(at);
+            assert!(expired.expired.is_empty(), "not before its time");
+            expired = deadlines.take_due(at);
         }
-        assert_eq!(ended.expired, [(1, 1)]);
-        assert_eq!(deadlines.renew(14_000, &short), Renewed::TooLate);
-        assert_eq!(deadlines.due(20_000), Due::default(), "it is on its way");
+        assert_eq!(expired.expired, [(1, 1)]);
+        assert_eq!(deadlines.renew(14_000, &short), RenewStatus::Expired);
+        assert_eq!(deadlines.take_due(20_000), DueLeases::default(), "it is on its way");
         deadlines.remove(1);
         assert_eq!(deadlines.len(), 1);
         assert_eq!(deadlines.queue.len(), 1);
@@ -259,46 +255,46 @@ mod tests {
     #[test]
     fn a_lease_past_its_deadline_is_not_renewed_even_before_it_was_checked() {
         let mut deadlines = deadlines(&[lease(1, 10)]);
-        assert_eq!(deadlines.renew(10_000, &lease(1, 10)), Renewed::TooLate);
+        assert_eq!(deadlines.renew(10_000, &lease(1, 10)), RenewStatus::Expired);
     }
 
     #[test]
     fn a_checkpoint_is_cleared_before_a_renewal_is_answered() {
         let mut deadlines = deadlines(&[lease(1, 10)]);
-        assert_eq!(deadlines.due(5000).checkpoints, [(1, 1, 5)]);
-        assert!(deadlines.checkpointed(1, 1) && deadlines.outdated().is_empty());
-        assert_eq!(deadlines.renew(6000, &lease(1, 10)), Renewed::AfterCheckpoint);
-        let checkpoints = deadlines.outdated();
+        assert_eq!(deadlines.take_due(5000).checkpoints, [(1, 1, 5)]);
+        assert!(deadlines.has_checkpoint(1, 1) && deadlines.outdated_checkpoints().is_empty());
+        assert_eq!(deadlines.renew(6000, &lease(1, 10)), RenewStatus::AfterCheckpoint);
+        let checkpoints = deadlines.outdated_checkpoints();
         assert_eq!(checkpoints, [(1, 1, 0)]);
-        deadlines.cleared(&checkpoints);
-        assert!(!deadlines.checkpointed(1, 1) && deadlines.outdated().is_empty());
-        assert_eq!(deadlines.renew(6001, &lease(1, 10)), Renewed::Done);
-        assert_eq!(deadlines.left_s(6001, 1), 10);
+        deadlines.mark_cleared(&checkpoints);
+        assert!(!deadlines.has_checkpoint(1, 1) && deadlines.outdated_checkpoints().is_empty());
+        assert_eq!(deadlines.renew(6001, &lease(1, 10)), RenewStatus::Done);
+        assert_eq!(deadlines.remaining_s(6001, 1), 10);
     }
 
     #[test]
     fn a_new_leader_uses_the_checkpoint() {
         let checkpointed = Lease { remaining_ttl_s: 7, ..lease(1, 60) };
         let mut deadlines = deadlines(&[checkpointed.clone(), lease(2, 60)]);
-        assert_eq!((deadlines.left_s(0, 1), deadlines.left_s(0, 2)), (7, 60));
+        assert_eq!((deadlines.remaining_s(0, 1), deadlines.remaining_s(0, 2)), (7, 60));
         assert_eq!(
             deadlines.renew(1, &checkpointed),
-            Renewed::AfterCheckpoint,
+            RenewStatus::AfterCheckpoint,
             "the next leader would go by it as well"
         );
         let ending = Lease { ending: true, ..lease(3, 60) };
         deadlines.insert(1, &ending);
-        assert_eq!(deadlines.renew(1, &ending), Renewed::TooLate);
-        assert_eq!(deadlines.due(1).expired, [(3, 1)], "what was begun is finished");
+        assert_eq!(deadlines.renew(1, &ending), RenewStatus::Expired);
+        assert_eq!(deadlines.take_due(1).expired, [(3, 1)], "what was begun is finished");
     }
 
     #[test]
     fn leases_with_the_same_id_are_told_apart_by_generation() {
         let mut deadlines = deadlines(&[lease(1, 10)]);
         let second = Lease { generation: 2, ..lease(1, 20) };
-        assert_eq!(deadlines.renew(5000, &second), Renewed::Done);
-        assert_eq!(deadlines.renew(5000, &lease(1, 10)), Renewed::TooLate, "the first one is gone");
-        assert_eq!(deadlines.left_s(5000, 1), 20);
+        assert_eq!(deadlines.renew(5000, &second), RenewStatus::Done);
+        assert_eq!(deadlines.renew(5000, &lease(1, 10)), RenewStatus::Expired, "the first one is gone");
+        assert_eq!(deadlines.remaining_s(5000, 1), 20);
         assert_eq!((deadlines.len(), deadlines.queue.len()), (1, 1));
         deadlines.retain(&HashSet::new());
         assert_eq!((deadlines.len(), deadlines.queue.len()), (0, 0));
@@ -306,11 +302,11 @@ mod tests {
 
     #[test]
     fn due_leases_are_returned_in_batches() {
-        let count = i64::try_from(LEASES_EXPIRED_AT_ONCE).unwrap() + 1;
+        let count = i64::try_from(EXPIRE_BATCH_MAX).unwrap() + 1;
         let leases: Vec<Lease> = (1..=count).map(|id| lease(id, 2)).collect();
         let mut deadlines = deadlines(&leases);
-        assert_eq!(deadlines.due(5000).expired.len(), LEASES_EXPIRED_AT_ONCE);
-        assert_eq!(deadlines.due(5000).expired.len(), 1);
-        assert_eq!(deadlines.due(5000), Due::default());
+        assert_eq!(deadlines.take_due(5000).expired.len(), EXPIRE_BATCH_MAX);
+        assert_eq!(deadlines.take_due(5000).expired.len(), 1);
+        assert_eq!(deadlines.take_due(5000), DueLeases::default());
     }
 }

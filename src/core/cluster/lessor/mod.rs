@@ -1,11 +1,11 @@
-//! Lease deadlines, which the leader keeps in memory. The log records only which leases exist, so a keep-alive needs no
-//! entry. A new leader gives every lease its whole TTL again, or the remaining time of its last checkpoint.
+//! The lessor tracks lease deadlines in the leader's memory. The Raft log records only which leases exist, so a
+//! keep-alive needs no entry. A new leader resets every lease to its full TTL, or to its last checkpointed time.
 //!
-//! A lease is renewed only if the tables hold it. The answer is sent only after this node has proved that it still led
-//! after the renewal. Time during which this process was suspended is not deducted from any lease.
+//! A lease is renewed only if it exists in the tables, and the response is sent only after this node has confirmed that
+//! it was still the leader. Time during which this process was suspended is not deducted from any lease.
 
 mod deadlines;
-mod steps;
+mod expiry_batch;
 #[cfg(test)]
 mod tests;
 
@@ -22,23 +22,23 @@ use tokio::sync::{Notify, watch};
 use crate::cluster::call_error::CallError;
 use crate::cluster::leader::clock::Clock;
 use crate::cluster::leader::{Leader, LeaderTask};
-use crate::cluster::replica::{self, Change, ChangeFeed, Replica};
+use crate::cluster::raft_node::{self, ChangeFeed, RaftNode, StateChange};
 use crate::limits;
 use crate::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, Lease};
-use crate::state::limits::{EXPIRE_KEYS, MAX_DELETED_KEY_BYTES};
+use crate::state::limits::{MAX_DELETED_KEY_BYTES, MAX_EXPIRED_KEYS};
 use crate::state::{Command, Event, Reply};
-use deadlines::{LeaseDeadlines, Renewed};
+use deadlines::{LeaseDeadlines, RenewStatus};
 
 /// Maximum interval between two checks of lease deadlines.
 const TICK: Duration = Duration::from_millis(250);
 /// A longer gap between two checks means that the process was suspended, because several ticks were missed.
-const GAP_MS: u64 = 1000;
-/// Pause after a failed attempt to load, expire or checkpoint leases.
+const SUSPEND_THRESHOLD_MS: u64 = 1000;
+/// Delay after a failed attempt to load, expire or checkpoint leases.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The answer to a keep-alive.
+/// The result of a keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Renewal {
+pub enum LeaseRenewal {
     Renewed { ttl_s: i64 },
     NotFound,
 }
@@ -52,34 +52,34 @@ pub struct LeaseTime {
 
 /// Tracks lease deadlines while this node leads.
 pub struct Lessor {
-    replica: Arc<dyn Replica>,
+    raft: Arc<dyn RaftNode>,
     clock: Arc<dyn Clock>,
     state: Mutex<Option<LeaderState>>,
     /// Notified when checkpoints must be cleared.
-    outdated: Notify,
+    clear_needed: Notify,
     /// Notified when checkpoints were cleared or the term has ended.
-    settled: watch::Sender<()>,
+    cleared: watch::Sender<()>,
 }
 
 /// The lease deadlines of one term.
 struct LeaderState {
     term: u64,
     deadlines: LeaseDeadlines,
-    seen_ms: u64,
-    skipped_ms: u64,
+    last_tick_ms: u64,
+    suspended_ms: u64,
 }
 
 impl LeaderState {
-    /// Returns the time by which leases end, in milliseconds: monotonic time without the gaps.
+    /// Returns the lease clock in milliseconds: monotonic time, minus the time for which the process was suspended.
     fn now_ms(&mut self, clock: &dyn Clock) -> u64 {
         let monotonic = clock.monotonic_ms();
-        let passed = monotonic.saturating_sub(self.seen_ms);
-        if passed > GAP_MS {
-            tracing::warn!(passed_ms = passed, "process was suspended; extending all leases");
-            self.skipped_ms += passed;
+        let elapsed = monotonic.saturating_sub(self.last_tick_ms);
+        if elapsed > SUSPEND_THRESHOLD_MS {
+            tracing::warn!(passed_ms = elapsed, "process was suspended; extending all leases");
+            self.suspended_ms += elapsed;
         }
-        self.seen_ms = monotonic.max(self.seen_ms);
-        monotonic.saturating_sub(self.skipped_ms)
+        self.last_tick_ms = monotonic.max(self.last_tick_ms);
+        monotonic.saturating_sub(self.suspended_ms)
     }
 }
 
@@ -89,7 +89,7 @@ struct CloseOnDrop<'a>(&'a Lessor);
 impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
         *self.0.state.lock() = None;
-        self.0.settled.send_replace(());
+        self.0.cleared.send_replace(());
     }
 }
 
@@ -100,104 +100,108 @@ impl LeaderTask for Lessor {
     }
 
     async fn run(&self, leader: &Leader) {
-        let _closing = CloseOnDrop(self);
-        let changes = self.load_until_done(leader).await;
+        let _guard = CloseOnDrop(self);
+        let changes = self.load_with_retry(leader).await;
         tokio::select! {
-            () = self.follow(leader, changes) => {}
-            () = self.work(leader) => {}
+            () = self.follow_changes(leader, changes) => {}
+            () = self.process_due(leader) => {}
             () = self.watch_clock(leader) => {}
         }
     }
 }
 
 impl Lessor {
-    pub fn new(replica: Arc<dyn Replica>, clock: Arc<dyn Clock>) -> Arc<Self> {
+    pub fn new(raft: Arc<dyn RaftNode>, clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Lessor {
-            replica,
+            raft,
             clock,
             state: Mutex::default(),
-            outdated: Notify::new(),
-            settled: watch::Sender::new(()),
+            clear_needed: Notify::new(),
+            cleared: watch::Sender::new(()),
         })
     }
 
     /// Returns the number of leases that this node tracks, which is 0 unless it leads.
-    pub fn leases(&self) -> usize {
+    pub fn lease_count(&self) -> usize {
         self.state.lock().as_ref().map_or(0, |state| state.deadlines.len())
     }
 
     /// Renews a lease to its whole TTL. Returns `None` if the lease does not exist or has run out.
     pub async fn renew(&self, id: i64) -> Result<Option<LeaseTime>, CallError> {
-        let mut settled = self.settled.subscribe();
-        let (term, lease) = self.find(id)?;
-        let renewed = match &lease {
-            Some(lease) => self.in_term(term, |deadlines, now_ms| deadlines.renew(now_ms, lease))?,
-            None => Renewed::TooLate,
+        let mut cleared = self.cleared.subscribe();
+        let (term, lease) = self.find_lease(id)?;
+        let status = match &lease {
+            Some(lease) => self.with_deadlines(term, |deadlines, now_ms| deadlines.renew(now_ms, lease))?,
+            None => RenewStatus::Expired,
         };
-        let lease = lease.filter(|_| renewed != Renewed::TooLate);
-        if let Some(lease) = lease.as_ref().filter(|_| renewed == Renewed::AfterCheckpoint) {
-            self.outdated.notify_one();
-            while self.in_term(term, |deadlines, _| deadlines.checkpointed(id, lease.generation))? {
-                settled.changed().await.map_err(|_| replica::Error::NotLeader)?;
+        let lease = lease.filter(|_| status != RenewStatus::Expired);
+        if let Some(lease) = lease.as_ref().filter(|_| status == RenewStatus::AfterCheckpoint) {
+            self.clear_needed.notify_one();
+            while self.with_deadlines(term, |deadlines, _| deadlines.has_checkpoint(id, lease.generation))? {
+                cleared.changed().await.map_err(|_| raft_node::RaftNodeError::NotLeader)?;
             }
         }
-        self.replica.confirm_leader(term).await?;
+        self.raft.confirm_leader(term).await?;
         Ok(lease.map(|lease| LeaseTime { remaining_s: lease.granted_ttl_s, granted_s: lease.granted_ttl_s }))
     }
 
     /// Returns the remaining time of a lease, or `None` if the lease does not exist.
     pub async fn time_to_live(&self, id: i64) -> Result<Option<LeaseTime>, CallError> {
-        let (term, lease) = self.find(id)?;
+        let (term, lease) = self.find_lease(id)?;
         let time = match lease {
             None => None,
-            Some(lease) => self.in_term(term, |deadlines, now_ms| {
+            Some(lease) => self.with_deadlines(term, |deadlines, now_ms| {
                 deadlines.insert(now_ms, &lease);
-                Some(LeaseTime { remaining_s: deadlines.left_s(now_ms, id), granted_s: lease.granted_ttl_s })
+                Some(LeaseTime { remaining_s: deadlines.remaining_s(now_ms, id), granted_s: lease.granted_ttl_s })
             })?,
         };
-        self.replica.confirm_leader(term).await?;
+        self.raft.confirm_leader(term).await?;
         Ok(time)
     }
 
-    /// Reads a lease from the leader's tables. Once the term's deadlines are loaded, the tables contain everything that
-    /// was ever acknowledged.
-    fn find(&self, id: i64) -> Result<(u64, Option<Lease>), CallError> {
-        let term = self.state.lock().as_ref().ok_or(replica::Error::NotLeader)?.term;
-        let view = self.replica.view()?;
+    /// Returns the current term, and the lease from the leader's tables. Once the term's deadlines are loaded, the
+    /// tables contain every acknowledged write.
+    fn find_lease(&self, id: i64) -> Result<(u64, Option<Lease>), CallError> {
+        let term = self.state.lock().as_ref().ok_or(raft_node::RaftNodeError::NotLeader)?.term;
+        let view = self.raft.view()?;
         Ok((term, keyspace::lease(view.as_ref(), id)?))
     }
 
-    /// Calls `with` with the deadlines of `term` and the current time.
-    fn in_term<T>(&self, term: u64, with: impl FnOnce(&mut LeaseDeadlines, u64) -> T) -> Result<T, replica::Error> {
+    /// Calls `f` with the deadlines and the current time. Fails if `term` has ended.
+    fn with_deadlines<T>(
+        &self,
+        term: u64,
+        f: impl FnOnce(&mut LeaseDeadlines, u64) -> T,
+    ) -> Result<T, raft_node::RaftNodeError> {
         let mut state = self.state.lock();
-        let state = state.as_mut().filter(|state| state.term == term).ok_or(replica::Error::NotLeader)?;
+        let state = state.as_mut().filter(|state| state.term == term).ok_or(raft_node::RaftNodeError::NotLeader)?;
         let now_ms = state.now_ms(self.clock.as_ref());
-        Ok(with(&mut state.deadlines, now_ms))
+        Ok(f(&mut state.deadlines, now_ms))
     }
 
-    /// Loads the deadlines from the tables, or updates them. The returned changes start before the tables are read.
+    /// Loads or refreshes the deadlines from the tables. The returned feed starts before the read, so it has no gap.
     async fn load(&self, leader: &Leader) -> Result<ChangeFeed, CallError> {
         let changes = leader.changes();
-        self.replica.read_barrier(Instant::now() + limits::CALL_TIME_DEFAULT).await?;
-        let replica = self.replica.clone();
-        let leases = tokio::task::spawn_blocking(move || all_leases(replica.view()?.as_ref())).await;
-        let leases = leases.map_err(|error| replica::Error::Stopped(error.to_string()))??;
+        self.raft.read_barrier(Instant::now() + limits::CALL_TIMEOUT_DEFAULT).await?;
+        let raft = self.raft.clone();
+        let leases = tokio::task::spawn_blocking(move || all_leases(raft.view()?.as_ref())).await;
+        let leases = leases.map_err(|error| raft_node::RaftNodeError::Stopped(error.to_string()))??;
         let mut state = self.state.lock();
-        let opened = state.get_or_insert_with(|| {
-            let seen_ms = self.clock.monotonic_ms();
-            LeaderState { term: leader.term(), deadlines: LeaseDeadlines::default(), seen_ms, skipped_ms: 0 }
+        let loaded = state.get_or_insert_with(|| {
+            let last_tick_ms = self.clock.monotonic_ms();
+            LeaderState { term: leader.term(), deadlines: LeaseDeadlines::default(), last_tick_ms, suspended_ms: 0 }
         });
-        let now_ms = opened.now_ms(self.clock.as_ref());
-        opened.deadlines.retain(&leases.iter().map(|lease| lease.id).collect::<HashSet<i64>>());
+        let now_ms = loaded.now_ms(self.clock.as_ref());
+        loaded.deadlines.retain(&leases.iter().map(|lease| lease.id).collect::<HashSet<i64>>());
         for lease in leases {
             let ending = lease.ending || mutation::active("lease-not-extended");
-            opened.deadlines.insert(now_ms, &Lease { ending, ..lease });
+            loaded.deadlines.insert(now_ms, &Lease { ending, ..lease });
         }
-        tracing::info!(term = leader.term(), leases = opened.deadlines.len(), "leases loaded");
+        tracing::info!(term = leader.term(), leases = loaded.deadlines.len(), "leases loaded");
         Ok(changes)
     }
 
-    async fn load_until_done(&self, leader: &Leader) -> ChangeFeed {
+    async fn load_with_retry(&self, leader: &Leader) -> ChangeFeed {
         loop {
             match self.load(leader).await {
                 Ok(changes) => return changes,
@@ -208,12 +212,12 @@ impl Lessor {
     }
 
     /// Adds leases that were granted and removes those that ended.
-    async fn follow(&self, leader: &Leader, mut changes: ChangeFeed) {
+    async fn follow_changes(&self, leader: &Leader, mut changes: ChangeFeed) {
         loop {
-            let Change::Events(events) = changes.next().await else {
-                // One reload covers a whole burst.
+            let StateChange::Events(events) = changes.next().await else {
+                // Wait briefly, so that one reload covers a whole burst of changes.
                 tokio::time::sleep(RETRY_DELAY).await;
-                changes = self.load_until_done(leader).await;
+                changes = self.load_with_retry(leader).await;
                 continue;
             };
             for event in events.iter() {
@@ -227,41 +231,43 @@ impl Lessor {
                             remaining_ttl_s: 0,
                             ending: false,
                         };
-                        self.in_term(leader.term(), |deadlines, now_ms| deadlines.insert(now_ms, &lease))
+                        self.with_deadlines(leader.term(), |deadlines, now_ms| deadlines.insert(now_ms, &lease))
                     }
-                    Event::LeaseEnded { id } => self.in_term(leader.term(), |deadlines, _| deadlines.remove(*id)),
+                    Event::LeaseEnded { id } => {
+                        self.with_deadlines(leader.term(), |deadlines, _| deadlines.remove(*id))
+                    }
                     _ => Ok(()),
                 };
             }
         }
     }
 
-    /// Reads the clock even while proposals take long, so that only a suspended process counts as a gap.
+    /// Keeps reading the clock, so that a slow proposal is not mistaken for a suspended process.
     async fn watch_clock(&self, leader: &Leader) {
-        while self.in_term(leader.term(), |_, _| ()).is_ok() {
+        while self.with_deadlines(leader.term(), |_, _| ()).is_ok() {
             tokio::time::sleep(TICK).await;
         }
     }
 
     /// Proposes expiries and checkpoints when they are due.
-    async fn work(&self, leader: &Leader) {
+    async fn process_due(&self, leader: &Leader) {
         loop {
-            let looked = self.in_term(leader.term(), |deadlines, now_ms| {
-                let (due, outdated) = (deadlines.due(now_ms), deadlines.outdated());
-                (due, outdated, deadlines.next_ms().map(|next| next.saturating_sub(now_ms)))
+            let polled = self.with_deadlines(leader.term(), |deadlines, now_ms| {
+                let (due, outdated) = (deadlines.take_due(now_ms), deadlines.outdated_checkpoints());
+                (due, outdated, deadlines.next_check_ms().map(|next| next.saturating_sub(now_ms)))
             });
-            let Ok((due, outdated, next_ms)) = looked else { return };
+            let Ok((due, outdated, next_ms)) = polled else { return };
             if due.expired.is_empty() && due.checkpoints.is_empty() && outdated.is_empty() {
-                let pause = next_ms.map_or(TICK, |next| Duration::from_millis(next.max(1)).min(TICK));
-                let _ = tokio::time::timeout(pause, self.outdated.notified()).await;
+                let delay = next_ms.map_or(TICK, |next| Duration::from_millis(next.max(1)).min(TICK));
+                let _ = tokio::time::timeout(delay, self.clear_needed.notified()).await;
                 continue;
             }
             if !due.checkpoints.is_empty() {
                 self.checkpoint(leader, &due.checkpoints).await;
             }
             if !outdated.is_empty() && self.checkpoint(leader, &outdated).await {
-                let _ = self.in_term(leader.term(), |deadlines, _| deadlines.cleared(&outdated));
-                self.settled.send_replace(());
+                let _ = self.with_deadlines(leader.term(), |deadlines, _| deadlines.mark_cleared(&outdated));
+                self.cleared.send_replace(());
             }
             if !due.expired.is_empty() {
                 self.expire(leader, &due.expired).await;
@@ -269,8 +275,7 @@ impl Lessor {
         }
     }
 
-    /// Stores checkpoints and returns whether the log applied them. A lost checkpoint is repeated or replaced by the
-    /// next.
+    /// Proposes checkpoints, and returns whether they were applied. A lost one is retried or superseded by the next.
     async fn checkpoint(&self, leader: &Leader, checkpoints: &[(i64, u64, i64)]) -> bool {
         let command = KeyspaceCommand::CheckpointLeases { leases: checkpoints.to_vec() };
         match leader.propose(Command::Keyspace(command)).await {
@@ -283,32 +288,33 @@ impl Lessor {
         }
     }
 
-    /// Expires leases in as many steps as their keys need. A repeated step is harmless, because it names generations.
+    /// Expires leases in batches that are sized by their keys. Retries are safe, because commands carry generations.
     async fn expire(&self, leader: &Leader, leases: &[(i64, u64)]) {
         let mut rest = leases;
         while !rest.is_empty() {
-            let (now, later) = rest.split_at(self.fitting(rest).await);
-            self.expire_at_once(leader, now).await;
-            rest = later;
+            let (batch, tail) = rest.split_at(self.batch_len(rest).await);
+            self.expire_batch(leader, batch).await;
+            rest = tail;
         }
         tracing::debug!(count = leases.len(), "leases expired");
-        let _ = self.in_term(leader.term(), |deadlines, _| {
+        let _ = self.with_deadlines(leader.term(), |deadlines, _| {
             leases.iter().for_each(|(id, generation)| deadlines.remove_generation(*id, *generation));
         });
     }
 
-    /// Returns how many of these leases, counted from the first, one command may expire. The result is at least 1.
-    async fn fitting(&self, leases: &[(i64, u64)]) -> usize {
+    /// Returns how many leases from the start of the slice fit into one expiry command, at least 1.
+    async fn batch_len(&self, leases: &[(i64, u64)]) -> usize {
         let ids: Vec<i64> = leases.iter().map(|(id, _)| *id).collect();
-        let replica = self.replica.clone();
-        let looked = move || steps::fitting(replica.view()?.as_ref(), &ids, EXPIRE_KEYS, MAX_DELETED_KEY_BYTES);
-        match tokio::task::spawn_blocking(looked).await {
-            Ok(Ok(fitting)) => fitting.clamp(1, leases.len()),
+        let raft = self.raft.clone();
+        let count =
+            move || expiry_batch::batch_len(raft.view()?.as_ref(), &ids, MAX_EXPIRED_KEYS, MAX_DELETED_KEY_BYTES);
+        match tokio::task::spawn_blocking(count).await {
+            Ok(Ok(batch_len)) => batch_len.clamp(1, leases.len()),
             Ok(Err(_)) | Err(_) => 1,
         }
     }
 
-    async fn expire_at_once(&self, leader: &Leader, leases: &[(i64, u64)]) {
+    async fn expire_batch(&self, leader: &Leader, leases: &[(i64, u64)]) {
         loop {
             let command = KeyspaceCommand::ExpireLeases { leases: leases.to_vec() };
             match leader.propose(Command::Keyspace(command)).await {
@@ -327,10 +333,10 @@ impl Lessor {
 pub fn all_leases(read: &dyn Read) -> io::Result<Vec<Lease>> {
     let mut all: Vec<Lease> = Vec::new();
     loop {
-        let page = keyspace::leases(read, all.last().map(|lease| lease.id), limits::LEASE_PAGE)?;
-        let last = page.len() < limits::LEASE_PAGE;
+        let page = keyspace::leases(read, all.last().map(|lease| lease.id), limits::LEASE_PAGE_SIZE)?;
+        let is_last = page.len() < limits::LEASE_PAGE_SIZE;
         all.extend(page);
-        if last {
+        if is_last {
             return Ok(all);
         }
     }

@@ -1,4 +1,4 @@
-//! The lessor over an in-memory replica, with a clock that the test sets.
+//! Tests the lessor on an in-memory Raft node, with a fake clock.
 
 use std::sync::atomic::Ordering;
 
@@ -11,10 +11,10 @@ use crate::cluster::leader::clock::fake::FakeClock;
 use crate::cluster::leader::clock::{GuardedClock, SystemClock};
 use crate::cluster::proposer::Proposer;
 use crate::pb::etcd::api::PutRequest;
-use crate::testing::{SoloReplica, Tables, holds_soon};
+use crate::testing::{SharedTables, SoloRaftNode, eventually};
 
-struct Bench {
-    replica: Arc<SoloReplica>,
+struct Fixture {
+    raft: Arc<SoloRaftNode>,
     proposer: Arc<Proposer>,
     lessor: Arc<Lessor>,
     clock: Arc<FakeClock>,
@@ -22,33 +22,33 @@ struct Bench {
     tasks: tokio::task::JoinHandle<()>,
 }
 
-impl Drop for Bench {
+impl Drop for Fixture {
     fn drop(&mut self) {
         self.tasks.abort();
     }
 }
 
-impl Bench {
-    fn new(id: u64, tables: &Arc<Mutex<Tables>>) -> Self {
-        let replica = SoloReplica::sharing(id, tables.clone());
+impl Fixture {
+    fn new(id: u64, tables: &Arc<Mutex<SharedTables>>) -> Self {
+        let raft = SoloRaftNode::with_tables(id, tables.clone());
         let guarded = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
-        let proposer = Proposer::new(replica.clone(), guarded.clone());
+        let proposer = Proposer::new(raft.clone(), guarded.clone());
         let clock = FakeClock::at(0);
-        let lessor = Lessor::new(replica.clone(), clock.clone());
+        let lessor = Lessor::new(raft.clone(), clock.clone());
         let tasks = tokio::spawn(crate::cluster::leader::run(proposer.clone(), vec![lessor.clone()]));
-        Bench { replica, proposer, lessor, clock, guarded, tasks }
+        Fixture { raft, proposer, lessor, clock, guarded, tasks }
     }
 
-    async fn leading(term: u64) -> Self {
-        let bench = Bench::new(1, &Arc::default());
-        bench.lead(term).await;
-        bench
+    async fn new_leader(term: u64) -> Self {
+        let fixture = Fixture::new(1, &Arc::default());
+        fixture.lead(term).await;
+        fixture
     }
 
     async fn lead(&self, term: u64) {
-        self.guarded.settled_for(term);
-        self.replica.lead(term);
-        until(async || self.lessor.state.lock().as_ref().is_some_and(|state| state.term == term)).await;
+        self.guarded.mark_verified(term);
+        self.raft.lead(term);
+        wait_until(async || self.lessor.state.lock().as_ref().is_some_and(|state| state.term == term)).await;
     }
 
     async fn execute(&self, command: KeyspaceCommand) -> KeyspaceReply {
@@ -62,9 +62,10 @@ impl Bench {
         assert!(matches!(granted, KeyspaceReply::LeaseGranted { .. }), "{granted:?}");
     }
 
-    /// Waits until the lessor tracks this many leases. Their time begins then.
-    async fn known(&self, count: usize) {
-        until(async || self.lessor.state.lock().as_ref().is_some_and(|state| state.deadlines.len() == count)).await;
+    /// Waits until the lessor tracks this many leases, which is when their TTLs start to run.
+    async fn wait_tracked(&self, count: usize) {
+        wait_until(async || self.lessor.state.lock().as_ref().is_some_and(|state| state.deadlines.len() == count))
+            .await;
     }
 
     async fn put(&self, key: &str, lease: i64) {
@@ -74,32 +75,32 @@ impl Bench {
     }
 
     fn term(&self) -> u64 {
-        self.replica.leadership().borrow().term
+        self.raft.leadership().borrow().term
     }
 
-    /// Advances time as a running process sees it.
-    fn pass(&self, ms: u64) {
+    /// Advances the clock without making the process look suspended.
+    fn advance(&self, ms: u64) {
         for step in (0..ms).step_by(500) {
-            self.clock.pass((ms - step).min(500));
-            self.lessor.in_term(self.term(), |_, _| ()).unwrap();
+            self.clock.advance((ms - step).min(500));
+            self.lessor.with_deadlines(self.term(), |_, _| ()).unwrap();
         }
     }
 
     fn lease(&self, id: i64) -> Option<Lease> {
-        keyspace::lease(self.replica.view().unwrap().as_ref(), id).unwrap()
+        keyspace::lease(self.raft.view().unwrap().as_ref(), id).unwrap()
     }
 
-    async fn left_s(&self, id: i64) -> Option<i64> {
+    async fn remaining_s(&self, id: i64) -> Option<i64> {
         self.lessor.time_to_live(id).await.unwrap().map(|time| time.remaining_s)
     }
 
-    async fn gone(&self, id: i64) {
-        until(async || self.lease(id).is_none()).await;
+    async fn wait_removed(&self, id: i64) {
+        wait_until(async || self.lease(id).is_none()).await;
     }
 }
 
-async fn until(what: impl AsyncFnMut() -> bool) {
-    assert!(holds_soon(what).await);
+async fn wait_until(condition: impl AsyncFnMut() -> bool) {
+    assert!(eventually(condition).await);
 }
 
 fn renewed(ttl_s: i64) -> Result<Option<LeaseTime>, CallError> {
@@ -108,155 +109,155 @@ fn renewed(ttl_s: i64) -> Result<Option<LeaseTime>, CallError> {
 
 #[tokio::test]
 async fn a_lease_lives_as_long_as_it_is_renewed() {
-    let bench = Bench::leading(1).await;
-    bench.grant(7, 10).await;
-    bench.grant(8, 10).await;
-    bench.put("a", 7).await;
-    bench.put("b", 8).await;
-    assert_eq!(bench.lessor.renew(7).await, renewed(10), "at once, whether or not its grant was followed");
-    assert_eq!(bench.lessor.renew(9).await, Ok(None));
-    bench.known(2).await;
+    let fixture = Fixture::new_leader(1).await;
+    fixture.grant(7, 10).await;
+    fixture.grant(8, 10).await;
+    fixture.put("a", 7).await;
+    fixture.put("b", 8).await;
+    assert_eq!(fixture.lessor.renew(7).await, renewed(10), "at once, whether or not its grant was followed");
+    assert_eq!(fixture.lessor.renew(9).await, Ok(None));
+    fixture.wait_tracked(2).await;
     for _ in 0..3 {
-        bench.pass(4000);
-        assert_eq!(bench.lessor.renew(7).await, renewed(10));
+        fixture.advance(4000);
+        assert_eq!(fixture.lessor.renew(7).await, renewed(10));
     }
-    bench.gone(8).await;
-    assert_eq!(bench.lessor.renew(8).await, Ok(None));
-    assert_eq!(bench.left_s(8).await, None);
-    bench.pass(4001);
-    assert_eq!(bench.left_s(7).await, Some(5));
-    bench.pass(6000);
-    assert_eq!(bench.lessor.renew(7).await, Ok(None), "too late, even before it is gone");
-    bench.gone(7).await;
-    let keys = keyspace::lease_keys(bench.replica.view().unwrap().as_ref(), 7, None, 10).unwrap();
+    fixture.wait_removed(8).await;
+    assert_eq!(fixture.lessor.renew(8).await, Ok(None));
+    assert_eq!(fixture.remaining_s(8).await, None);
+    fixture.advance(4001);
+    assert_eq!(fixture.remaining_s(7).await, Some(5));
+    fixture.advance(6000);
+    assert_eq!(fixture.lessor.renew(7).await, Ok(None), "too late, even before it is gone");
+    fixture.wait_removed(7).await;
+    let keys = keyspace::lease_keys(fixture.raft.view().unwrap().as_ref(), 7, None, 10).unwrap();
     assert_eq!(keys, Vec::<Vec<u8>>::new());
 }
 
 #[tokio::test]
 async fn a_revoked_lease_is_not_renewed() {
-    let bench = Bench::leading(1).await;
-    bench.grant(7, 10).await;
-    assert_eq!(bench.lessor.renew(7).await, renewed(10));
-    bench.execute(KeyspaceCommand::RevokeLease { id: 7 }).await;
-    assert_eq!(bench.lessor.renew(7).await, Ok(None), "at once");
-    bench.grant(7, 20).await;
-    assert_eq!(bench.lessor.renew(7).await, renewed(20), "another one of that id");
+    let fixture = Fixture::new_leader(1).await;
+    fixture.grant(7, 10).await;
+    assert_eq!(fixture.lessor.renew(7).await, renewed(10));
+    fixture.execute(KeyspaceCommand::RevokeLease { id: 7 }).await;
+    assert_eq!(fixture.lessor.renew(7).await, Ok(None), "at once");
+    fixture.grant(7, 20).await;
+    assert_eq!(fixture.lessor.renew(7).await, renewed(20), "another one of that id");
 }
 
 #[tokio::test]
 async fn only_the_leader_renews() {
     let tables = Arc::default();
-    let (first, second) = (Bench::new(1, &tables), Bench::new(2, &tables));
-    let elsewhere = Err(CallError::Retry(replica::Error::NotLeader));
+    let (first, second) = (Fixture::new(1, &tables), Fixture::new(2, &tables));
+    let elsewhere = Err(CallError::Retry(raft_node::RaftNodeError::NotLeader));
     assert_eq!(first.lessor.renew(7).await, elsewhere);
     first.lead(1).await;
     first.grant(7, 10).await;
     assert_eq!(first.lessor.renew(7).await, renewed(10));
     second.lead(2).await;
-    assert!(first.replica.leadership().borrow().is_self, "it does not know yet");
+    assert!(first.raft.leadership().borrow().is_self, "it does not know yet");
     assert_eq!(first.lessor.renew(7).await, elsewhere, "a renewal counts only if the leader still led after it");
     assert_eq!(first.lessor.time_to_live(7).await, elsewhere);
     assert_eq!(second.lessor.renew(7).await, renewed(10));
-    first.replica.follow(2, Some(2));
-    until(async || first.lessor.state.lock().is_none()).await;
+    first.raft.follow(2, Some(2));
+    wait_until(async || first.lessor.state.lock().is_none()).await;
     assert_eq!(first.lessor.renew(7).await, elsewhere);
 }
 
 #[tokio::test]
-async fn a_new_leader_gives_the_whole_time_or_what_was_noted() {
+async fn a_new_leader_restores_the_full_ttl_or_the_checkpoint() {
     let tables = Arc::default();
-    let (first, second) = (Bench::new(1, &tables), Bench::new(2, &tables));
+    let (first, second) = (Fixture::new(1, &tables), Fixture::new(2, &tables));
     first.lead(1).await;
     first.grant(7, 60).await;
     first.grant(8, 60).await;
-    first.known(2).await;
-    first.pass(20_000);
+    first.wait_tracked(2).await;
+    first.advance(20_000);
     assert_eq!(first.lessor.renew(8).await, renewed(60));
-    first.pass(10_000);
-    until(async || first.lease(7).unwrap().remaining_ttl_s == 30).await;
+    first.advance(10_000);
+    wait_until(async || first.lease(7).unwrap().remaining_ttl_s == 30).await;
     assert_eq!(first.lease(8).unwrap().remaining_ttl_s, 0);
-    first.replica.follow(2, Some(2));
+    first.raft.follow(2, Some(2));
     second.lead(2).await;
-    assert_eq!((second.left_s(7).await, second.left_s(8).await), (Some(30), Some(60)));
-    second.pass(30_000);
-    second.gone(7).await;
+    assert_eq!((second.remaining_s(7).await, second.remaining_s(8).await), (Some(30), Some(60)));
+    second.advance(30_000);
+    second.wait_removed(7).await;
     assert!(second.lease(8).is_some());
 }
 
 #[tokio::test]
-async fn a_renewal_is_answered_after_its_note_was_taken_back() {
-    let bench = Bench::leading(1).await;
-    bench.grant(7, 60).await;
-    bench.known(1).await;
-    bench.pass(30_000);
-    until(async || bench.lease(7).unwrap().remaining_ttl_s == 30).await;
-    bench.replica.lose_answers.store(true, Ordering::Relaxed);
-    let renewal = bench.lessor.renew(7);
+async fn a_renewal_is_answered_after_its_checkpoint_was_cleared() {
+    let fixture = Fixture::new_leader(1).await;
+    fixture.grant(7, 60).await;
+    fixture.wait_tracked(1).await;
+    fixture.advance(30_000);
+    wait_until(async || fixture.lease(7).unwrap().remaining_ttl_s == 30).await;
+    fixture.raft.lose_replies.store(true, Ordering::Relaxed);
+    let renewal = fixture.lessor.renew(7);
     let patience = Duration::from_millis(50);
     assert!(tokio::time::timeout(patience, renewal).await.is_err(), "whether it was taken back is unknown");
-    bench.replica.lose_answers.store(false, Ordering::Relaxed);
-    assert_eq!(bench.lessor.renew(7).await, renewed(60));
-    assert_eq!(bench.lease(7).unwrap().remaining_ttl_s, 0);
-    assert_eq!(bench.left_s(7).await, Some(60));
+    fixture.raft.lose_replies.store(false, Ordering::Relaxed);
+    assert_eq!(fixture.lessor.renew(7).await, renewed(60));
+    assert_eq!(fixture.lease(7).unwrap().remaining_ttl_s, 0);
+    assert_eq!(fixture.remaining_s(7).await, Some(60));
 }
 
 #[tokio::test]
 async fn time_spent_suspended_is_not_deducted_from_leases() {
-    let bench = Bench::leading(1).await;
-    bench.grant(7, 10).await;
-    bench.known(1).await;
-    bench.pass(3000);
-    assert_eq!(bench.left_s(7).await, Some(7));
-    bench.clock.pass(1_000_000);
-    assert_eq!(bench.left_s(7).await, Some(7), "the process was suspended");
-    assert_eq!(bench.lessor.renew(7).await, renewed(10));
-    bench.pass(10_000);
-    bench.gone(7).await;
+    let fixture = Fixture::new_leader(1).await;
+    fixture.grant(7, 10).await;
+    fixture.wait_tracked(1).await;
+    fixture.advance(3000);
+    assert_eq!(fixture.remaining_s(7).await, Some(7));
+    fixture.clock.advance(1_000_000);
+    assert_eq!(fixture.remaining_s(7).await, Some(7), "the process was suspended");
+    assert_eq!(fixture.lessor.renew(7).await, renewed(10));
+    fixture.advance(10_000);
+    fixture.wait_removed(7).await;
 }
 
 #[tokio::test]
 async fn grants_that_were_missed_are_found() {
-    let bench = Bench::leading(1).await;
+    let fixture = Fixture::new_leader(1).await;
     // This thread is the only one and nothing here awaits, so the lessor falls behind.
     for id in 1..=300 {
-        bench.grant(id, 10).await;
+        fixture.grant(id, 10).await;
     }
-    bench.known(300).await;
-    bench.pass(10_000);
+    fixture.wait_tracked(300).await;
+    fixture.advance(10_000);
     for id in 1..=300 {
-        bench.gone(id).await;
+        fixture.wait_removed(id).await;
     }
 }
 
 #[tokio::test]
 async fn expiry_is_repeated_until_it_is_done() {
-    let bench = Bench::leading(1).await;
-    bench.grant(7, 10).await;
-    for key in 0..=crate::state::limits::EXPIRE_KEYS {
-        bench.put(&format!("{key}"), 7).await;
+    let fixture = Fixture::new_leader(1).await;
+    fixture.grant(7, 10).await;
+    for key in 0..=crate::state::limits::MAX_EXPIRED_KEYS {
+        fixture.put(&format!("{key}"), 7).await;
     }
-    bench.known(1).await;
-    bench.replica.lose_answers.store(true, Ordering::Relaxed);
-    bench.pass(10_000);
-    until(async || bench.lease(7).is_none_or(|lease| lease.ending)).await;
-    bench.replica.lose_answers.store(false, Ordering::Relaxed);
-    bench.gone(7).await;
-    bench.known(0).await;
-    let view = bench.replica.view().unwrap();
+    fixture.wait_tracked(1).await;
+    fixture.raft.lose_replies.store(true, Ordering::Relaxed);
+    fixture.advance(10_000);
+    wait_until(async || fixture.lease(7).is_none_or(|lease| lease.ending)).await;
+    fixture.raft.lose_replies.store(false, Ordering::Relaxed);
+    fixture.wait_removed(7).await;
+    fixture.wait_tracked(0).await;
+    let view = fixture.raft.view().unwrap();
     assert_eq!(keyspace::lease_keys(view.as_ref(), 7, None, 10).unwrap(), Vec::<Vec<u8>>::new());
 }
 
 #[tokio::test]
-async fn a_command_ends_only_so_many_keys_and_bytes_of_keys() {
-    let bench = Bench::leading(1).await;
+async fn an_expiry_command_is_limited_in_keys_and_key_bytes() {
+    let fixture = Fixture::new_leader(1).await;
     for (lease, keys, length) in [(1, 40, 3), (2, 1, 100), (3, 0, 0), (4, 1, 100), (5, 1, 1)] {
-        bench.grant(lease, 10).await;
+        fixture.grant(lease, 10).await;
         for key in 0..keys {
-            bench.put(&format!("{lease}/{key:0length$}"), lease).await;
+            fixture.put(&format!("{lease}/{key:0length$}"), lease).await;
         }
     }
     let fitting = |leases: &[i64], keys, bytes| {
-        steps::fitting(bench.replica.view().unwrap().as_ref(), leases, keys, bytes).unwrap()
+        expiry_batch::batch_len(fixture.raft.view().unwrap().as_ref(), leases, keys, bytes).unwrap()
     };
     let all = [1, 2, 3, 4, 5];
     assert_eq!(fitting(&all, 43, 1000), 5);
@@ -266,43 +267,43 @@ async fn a_command_ends_only_so_many_keys_and_bytes_of_keys() {
     assert_eq!(fitting(&all, 99, 303), 3, "40 keys of 5 bytes, one of 102, none");
     assert_eq!(fitting(&all, 99, 404), 4);
     assert_eq!(fitting(&[9], 1, 1), 1, "a lease that is gone has none");
-    // All leases end, whatever the steps.
-    bench.known(5).await;
-    bench.pass(10_000);
+    // All leases expire, however they are batched.
+    fixture.wait_tracked(5).await;
+    fixture.advance(10_000);
     for lease in all {
-        bench.gone(lease).await;
+        fixture.wait_removed(lease).await;
     }
 }
 
-/// Simulates successive leaders, each for the given milliseconds of the leases' own time. Each leader renews lease 8,
-/// and none renews lease 7. Neither lease may end early.
-async fn terms(tables: &Arc<Mutex<Tables>>, ttl_s: i64, lengths_ms: &[u64]) -> Vec<Bench> {
-    let benches: Vec<Bench> = (1..=3).map(|id| Bench::new(id, tables)).collect();
+/// Simulates successive leaders, each lasting the given milliseconds of lease time. Each leader renews lease 8, and
+/// none renews lease 7. Neither lease may expire early.
+async fn run_terms(tables: &Arc<Mutex<SharedTables>>, ttl_s: i64, lengths_ms: &[u64]) -> Vec<Fixture> {
+    let fixtures: Vec<Fixture> = (1..=3).map(|id| Fixture::new(id, tables)).collect();
     let ttl_ms = u64::try_from(ttl_s).unwrap() * 1000;
-    benches[0].lead(1).await;
-    benches[0].grant(7, ttl_s).await;
-    benches[0].grant(8, ttl_s).await;
-    benches[0].known(2).await;
+    fixtures[0].lead(1).await;
+    fixtures[0].grant(7, ttl_s).await;
+    fixtures[0].grant(8, ttl_s).await;
+    fixtures[0].wait_tracked(2).await;
     let (mut lived_ms, mut unrenewed_ms) = (0, 0);
     for (term, length_ms) in (1..).zip(lengths_ms) {
-        let bench = &benches[term as usize % 3];
+        let fixture = &fixtures[term as usize % 3];
         if term > 1 {
-            benches[(term as usize - 1) % 3].replica.follow(term, Some(bench.replica.id));
+            fixtures[(term as usize - 1) % 3].raft.follow(term, Some(fixture.raft.id));
         }
-        bench.lead(term).await;
-        if unrenewed_ms < ttl_ms && bench.lessor.renew(8).await.unwrap().is_some() {
+        fixture.lead(term).await;
+        if unrenewed_ms < ttl_ms && fixture.lessor.renew(8).await.unwrap().is_some() {
             unrenewed_ms = 0;
         }
-        bench.pass(*length_ms);
+        fixture.advance(*length_ms);
         lived_ms += length_ms;
         unrenewed_ms += length_ms;
         // This leader's tasks check the deadlines at once and have time to act.
-        bench.lessor.outdated.notify_one();
+        fixture.lessor.clear_needed.notify_one();
         tokio::time::sleep(Duration::from_millis(20)).await;
-        assert!(lived_ms >= ttl_ms || bench.lease(7).is_some(), "over after {lived_ms} ms of {ttl_ms}");
-        assert!(unrenewed_ms >= ttl_ms || bench.lease(8).is_some(), "over {unrenewed_ms} ms after it was renewed");
+        assert!(lived_ms >= ttl_ms || fixture.lease(7).is_some(), "over after {lived_ms} ms of {ttl_ms}");
+        assert!(unrenewed_ms >= ttl_ms || fixture.lease(8).is_some(), "over {unrenewed_ms} ms after it was renewed");
     }
-    benches
+    fixtures
 }
 
 #[tokio::test]
@@ -312,31 +313,31 @@ async fn under_leaders_that_come_and_go_no_lease_ends_early_and_each_ends_after_
     for _ in 0..8 {
         let lengths: Vec<u64> = (0..random.random_range(2..12)).map(|_| random.random_range(100..15_000)).collect();
         let tables = Arc::default();
-        let benches = terms(&tables, TTL_S, &lengths).await;
+        let fixtures = run_terms(&tables, TTL_S, &lengths).await;
         // The last leader stays.
-        let last = &benches[lengths.len() % 3];
-        last.pass(u64::try_from(TTL_S).unwrap() * 1000);
-        last.gone(7).await;
-        last.gone(8).await;
+        let last = &fixtures[lengths.len() % 3];
+        last.advance(u64::try_from(TTL_S).unwrap() * 1000);
+        last.wait_removed(7).await;
+        last.wait_removed(8).await;
     }
 }
 
 #[tokio::test]
 async fn leaders_that_each_stay_for_half_a_lease_do_not_make_it_immortal() {
     let tables = Arc::default();
-    let benches: Vec<Bench> = (1..=3).map(|id| Bench::new(id, &tables)).collect();
-    benches[0].lead(1).await;
-    benches[0].grant(7, 40).await;
-    benches[0].known(1).await;
-    let mut left_s = 40;
+    let fixtures: Vec<Fixture> = (1..=3).map(|id| Fixture::new(id, &tables)).collect();
+    fixtures[0].lead(1).await;
+    fixtures[0].grant(7, 40).await;
+    fixtures[0].wait_tracked(1).await;
+    let mut remaining_s = 40;
     for term in 2..=4 {
-        benches[(term - 2) % 3].pass(u64::try_from(left_s).unwrap() * 500);
+        fixtures[(term - 2) % 3].advance(u64::try_from(remaining_s).unwrap() * 500);
         // The lease has a checkpoint, so the next leader continues from its remaining time.
-        until(async || benches[0].lease(7).unwrap().remaining_ttl_s == left_s / 2).await;
-        left_s /= 2;
-        benches[(term - 2) % 3].replica.follow(term as u64, Some(term as u64));
-        benches[(term - 1) % 3].lead(term as u64).await;
-        assert_eq!(benches[(term - 1) % 3].left_s(7).await, Some(left_s));
+        wait_until(async || fixtures[0].lease(7).unwrap().remaining_ttl_s == remaining_s / 2).await;
+        remaining_s /= 2;
+        fixtures[(term - 2) % 3].raft.follow(term as u64, Some(term as u64));
+        fixtures[(term - 1) % 3].lead(term as u64).await;
+        assert_eq!(fixtures[(term - 1) % 3].remaining_s(7).await, Some(remaining_s));
     }
 }
 
@@ -351,9 +352,9 @@ async fn keep_alives_of_ten_thousand_leases_cost_next_to_nothing() {
     for now_ms in (0..600_000_u64).step_by(250) {
         let turn = usize::try_from(now_ms % 20_000).unwrap() / 250 * 125;
         for lease in &leases[turn..turn + 125] {
-            assert_eq!(deadlines.renew(now_ms, lease), Renewed::Done);
+            assert_eq!(deadlines.renew(now_ms, lease), RenewStatus::Done);
         }
-        let due = deadlines.due(now_ms);
+        let due = deadlines.take_due(now_ms);
         assert!(due.expired.is_empty() && due.checkpoints.is_empty());
     }
     let share = started.elapsed().as_secs_f64() / 600.0;

@@ -1,5 +1,5 @@
-//! Items that wait to be sent on a stream. All items queued since the last poll leave as one message. So a lone item is
-//! not delayed, and many items share one frame, one wake-up and one system call.
+//! Batches the items to be sent on a stream. All items queued since the last poll are sent as one message, so a single
+//! item is not delayed, while many items share one frame, one wake-up and one system call.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,23 +15,23 @@ use tokio::sync::Notify;
 const RELAY_BATCH_MAX: usize = 1024;
 const RELAY_BATCH_BYTES: usize = 1 << 20;
 
-/// Queued items, ordered by ascending id. The code that pushes items limits their number.
+/// A queue of items, ordered by id. It is unbounded, so callers must limit what they push.
 pub(super) struct Batcher<T> {
     state: Mutex<State<T>>,
-    taken: Notify,
+    dequeued: Notify,
 }
 
 struct State<T> {
     items: BTreeMap<u64, (usize, T)>,
     bytes: usize,
-    sender: Option<Waker>,
+    waker: Option<Waker>,
     closed: bool,
 }
 
 impl<T: Message + 'static> Batcher<T> {
     pub fn new() -> Arc<Self> {
-        let state = State { items: BTreeMap::new(), bytes: 0, sender: None, closed: false };
-        Arc::new(Batcher { state: Mutex::new(state), taken: Notify::new() })
+        let state = State { items: BTreeMap::new(), bytes: 0, waker: None, closed: false };
+        Arc::new(Batcher { state: Mutex::new(state), dequeued: Notify::new() })
     }
 
     /// Adds items; a closed batcher drops them.
@@ -47,10 +47,10 @@ impl<T: Message + 'static> Batcher<T> {
                 state.bytes -= replaced;
             }
         }
-        let sender = state.sender.take();
+        let waker = state.waker.take();
         drop(state);
-        if let Some(sender) = sender {
-            sender.wake();
+        if let Some(waker) = waker {
+            waker.wake();
         }
     }
 
@@ -64,41 +64,41 @@ impl<T: Message + 'static> Batcher<T> {
         removed.is_some()
     }
 
-    /// Ends the stream and drops the items that still wait.
+    /// Ends the stream and drops the queued items.
     pub fn close(&self) {
         let mut state = self.state.lock();
         state.closed = true;
         state.items.clear();
         state.bytes = 0;
-        if let Some(sender) = state.sender.take() {
-            sender.wake();
+        if let Some(waker) = state.waker.take() {
+            waker.wake();
         }
     }
 
-    /// Returns the number of waiting items and their bytes.
-    pub fn waiting(&self) -> (usize, usize) {
+    /// Returns the number of queued items and their size in bytes.
+    pub fn backlog(&self) -> (usize, usize) {
         let state = self.state.lock();
         (state.items.len(), state.bytes)
     }
 
-    /// Waits until a message is taken. Returns at once if one was taken before this call.
-    pub async fn taken(&self) {
-        self.taken.notified().await;
+    /// Waits until a batch is dequeued. Returns at once if that has happened since the last wait.
+    pub async fn wait_dequeued(&self) {
+        self.dequeued.notified().await;
     }
 
     /// Returns the stream of messages, which ends after [`Batcher::close`].
     pub fn messages(self: &Arc<Self>) -> impl Stream<Item = Vec<T>> + Send + use<T> {
         let batcher = self.clone();
-        futures::stream::poll_fn(move |context| batcher.poll_take(context))
+        futures::stream::poll_fn(move |cx| batcher.poll_batch(cx))
     }
 
-    fn poll_take(&self, context: &mut Context<'_>) -> Poll<Option<Vec<T>>> {
+    fn poll_batch(&self, cx: &mut Context<'_>) -> Poll<Option<Vec<T>>> {
         let mut state = self.state.lock();
         if state.closed {
             return Poll::Ready(None);
         }
         if state.items.is_empty() {
-            state.sender = Some(context.waker().clone());
+            state.waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
         let mut batch = Vec::with_capacity(state.items.len().min(RELAY_BATCH_MAX));
@@ -110,7 +110,7 @@ impl<T: Message + 'static> Batcher<T> {
         }
         state.bytes -= bytes;
         drop(state);
-        self.taken.notify_one();
+        self.dequeued.notify_one();
         Poll::Ready(Some(batch))
     }
 }
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
     use crate::pb::relay::{Answer, answer};
 
-    fn answer_of(id: u64, bytes: usize) -> (u64, Answer) {
+    fn sized_answer(id: u64, bytes: usize) -> (u64, Answer) {
         (id, Answer { id, is: Some(answer::Is::Reply(vec![0; bytes].into())), commit_us: 0 })
     }
 
@@ -131,22 +131,22 @@ mod tests {
         let batcher = Batcher::new();
         let mut messages = Box::pin(batcher.messages());
         assert!(messages.next().now_or_never().is_none());
-        batcher.push([answer_of(1, 10)]);
+        batcher.push([sized_answer(1, 10)]);
         assert_eq!(messages.next().await.unwrap().len(), 1);
-        batcher.push((2..10).map(|id| answer_of(id, 10)));
+        batcher.push((2..10).map(|id| sized_answer(id, 10)));
         assert!(batcher.remove(5) && !batcher.remove(1));
         let ids: Vec<u64> = messages.next().await.unwrap().iter().map(|answer| answer.id).collect();
         assert_eq!(ids, [2, 3, 4, 6, 7, 8, 9]);
-        assert_eq!(batcher.waiting(), (0, 0));
-        batcher.push((0..3).map(|id| answer_of(id, RELAY_BATCH_BYTES * 2 / 3)));
+        assert_eq!(batcher.backlog(), (0, 0));
+        batcher.push((0..3).map(|id| sized_answer(id, RELAY_BATCH_BYTES * 2 / 3)));
         assert_eq!(messages.next().await.unwrap().len(), 2, "the second one reaches the limit");
         assert_eq!(messages.next().await.unwrap().len(), 1);
         let many = RELAY_BATCH_MAX as u64 + 1;
-        batcher.push((0..many).map(|id| answer_of(id, 0)));
+        batcher.push((0..many).map(|id| sized_answer(id, 0)));
         assert_eq!(messages.next().await.unwrap().len(), RELAY_BATCH_MAX);
         batcher.close();
         assert!(messages.next().await.is_none());
-        batcher.push([answer_of(1, 10)]);
-        assert_eq!(batcher.waiting(), (0, 0));
+        batcher.push([sized_answer(1, 10)]);
+        assert_eq!(batcher.backlog(), (0, 0));
     }
 }

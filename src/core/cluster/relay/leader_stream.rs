@@ -1,5 +1,5 @@
-//! One stream from this node to one leader, with questions out and answers in. It breaks when the stream ends, or when
-//! another leader is elected, because a dead or isolated leader may never answer. All open questions then fail.
+//! The relay stream from this node to one leader. It is closed when the gRPC stream ends, or when another leader is
+//! elected, because a dead or isolated leader may never respond. All pending requests then fail.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,159 +12,158 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Status};
 
 use super::batcher::Batcher;
-use crate::cluster::peers::{CLUSTER, Peers};
-use crate::cluster::replica::Replica;
-use crate::cluster::retry::{self, Attempt};
+use crate::cluster::peers::{CLUSTER_KEY, Peers};
+use crate::cluster::raft_node::RaftNode;
+use crate::cluster::retry::{self, AttemptOutcome};
 use crate::limits;
 use crate::pb::relay::relay_client::RelayClient;
 use crate::pb::relay::{Answer, AnswerBatch, Question, SubmitBatch, answer};
-use crate::trace::{self, Phase};
+use crate::trace::{self, CallPhase};
 
-/// The outcome of one question.
-type Answered = Result<Answer, Attempt>;
+/// The leader's response to one request, or else whether the request may have been executed.
+type RelayResult = Result<Answer, AttemptOutcome>;
 
 pub(super) struct LeaderStream {
     /// The node that led when the stream was opened.
     pub leader: u64,
     questions: Arc<Batcher<Question>>,
-    open: Mutex<Open>,
+    state: Mutex<StreamState>,
 }
 
 #[derive(Default)]
-struct Open {
-    last: u64,
-    waiting: HashMap<u64, oneshot::Sender<Answered>>,
-    broken: Option<Instant>,
+struct StreamState {
+    last_id: u64,
+    waiters: HashMap<u64, oneshot::Sender<RelayResult>>,
+    closed_at: Option<Instant>,
 }
 
 impl LeaderStream {
     /// Starts to connect to `leader`, whose peer listener is at `address`.
-    pub fn start(leader: u64, address: String, replica: Arc<dyn Replica>, peers: Arc<Peers>) -> Arc<Self> {
-        let stream = Arc::new(LeaderStream { leader, questions: Batcher::new(), open: Mutex::default() });
-        let breaking = StreamGuard { stream: stream.clone(), sent: Attempt::Unknown };
-        tokio::spawn(run(breaking, address, replica, peers));
+    pub fn start(leader: u64, address: String, raft: Arc<dyn RaftNode>, peers: Arc<Peers>) -> Arc<Self> {
+        let stream = Arc::new(LeaderStream { leader, questions: Batcher::new(), state: Mutex::default() });
+        let guard = StreamGuard { stream: stream.clone(), sent_outcome: AttemptOutcome::Unknown };
+        tokio::spawn(run(guard, address, raft, peers));
         stream
     }
 
-    /// Returns when the stream broke, if it did.
-    pub fn broken(&self) -> Option<Instant> {
-        self.open.lock().broken
+    pub fn closed_at(&self) -> Option<Instant> {
+        self.state.lock().closed_at
     }
 
-    /// Sends a question and sets its id. Dropping the returned value withdraws the question.
-    pub fn ask(self: &Arc<Self>, mut question: Question) -> Result<CallContext, Attempt> {
-        let (sender, answer) = oneshot::channel();
-        let mut open = self.open.lock();
-        if open.broken.is_some() {
-            return Err(Attempt::NotDone);
+    /// Assigns an id to the request and queues it. Dropping the returned handle cancels the request.
+    pub fn send(self: &Arc<Self>, mut request: Question) -> Result<PendingRequest, AttemptOutcome> {
+        let (tx, rx) = oneshot::channel();
+        let mut state = self.state.lock();
+        if state.closed_at.is_some() {
+            return Err(AttemptOutcome::NotExecuted);
         }
-        open.last += 1;
-        let id = open.last;
-        open.waiting.insert(id, sender);
-        drop(open);
-        question.id = id;
-        self.questions.push([(id, question)]);
-        Ok(CallContext { stream: self.clone(), id, answer, done: false })
+        state.last_id += 1;
+        let id = state.last_id;
+        state.waiters.insert(id, tx);
+        drop(state);
+        request.id = id;
+        self.questions.push([(id, request)]);
+        Ok(PendingRequest { stream: self.clone(), id, rx, done: false })
     }
 
-    /// Returns the number of unanswered questions, and how many of them are still unsent.
+    /// Returns the number of pending requests, and how many of them are still unsent.
     #[cfg(test)]
-    pub fn open_and_unsent(&self) -> (usize, usize) {
-        let open = self.open.lock();
-        (open.waiting.len(), self.questions.waiting().0)
+    pub fn pending_and_unsent(&self) -> (usize, usize) {
+        let state = self.state.lock();
+        (state.waiters.len(), self.questions.backlog().0)
     }
 
-    fn answered(&self, batch: AnswerBatch) {
-        let mut open = self.open.lock();
-        for answer in batch.answers {
-            let Some(waiter) = open.waiting.remove(&answer.id) else { continue };
-            let _ = waiter.send(Ok(answer));
+    fn dispatch(&self, batch: AnswerBatch) {
+        let mut state = self.state.lock();
+        for response in batch.answers {
+            let Some(waiter) = state.waiters.remove(&response.id) else { continue };
+            let _ = waiter.send(Ok(response));
         }
     }
 
-    /// Fails all open questions: an unsent question was not executed, and a sent one has the outcome `sent`.
-    fn break_off(&self, sent: Attempt) {
-        let mut open = self.open.lock();
-        open.broken = Some(Instant::now());
-        for (id, waiter) in open.waiting.drain() {
-            let attempt = if self.questions.remove(id) { Attempt::NotDone } else { sent };
-            let _ = waiter.send(Err(attempt));
+    /// Fails all pending requests: unsent ones as not executed, and sent ones with `sent_outcome`.
+    fn close(&self, sent_outcome: AttemptOutcome) {
+        let mut state = self.state.lock();
+        state.closed_at = Some(Instant::now());
+        for (id, waiter) in state.waiters.drain() {
+            let outcome = if self.questions.remove(id) { AttemptOutcome::NotExecuted } else { sent_outcome };
+            let _ = waiter.send(Err(outcome));
         }
         self.questions.close();
     }
 }
 
-/// A question in flight.
-pub(super) struct CallContext {
+/// A request in flight.
+pub(super) struct PendingRequest {
     stream: Arc<LeaderStream>,
     id: u64,
-    answer: oneshot::Receiver<Answered>,
+    rx: oneshot::Receiver<RelayResult>,
     done: bool,
 }
 
-impl CallContext {
-    pub async fn answer(mut self, deadline: Instant) -> Result<answer::Is, Attempt> {
-        match tokio::time::timeout_at(deadline.into(), &mut self.answer).await {
-            Ok(answered) => {
+impl PendingRequest {
+    pub async fn wait(mut self, deadline: Instant) -> Result<answer::Is, AttemptOutcome> {
+        match tokio::time::timeout_at(deadline.into(), &mut self.rx).await {
+            Ok(result) => {
                 self.done = true;
-                let answer = answered.unwrap_or(Err(Attempt::Unknown))?;
-                trace::with(|timeline| timeline.on_leader(Phase::Commit, answer.commit_us));
-                // An answer of a kind that this version does not support leaves the outcome open.
-                answer.is.ok_or(Attempt::Unknown)
+                let response = result.unwrap_or(Err(AttemptOutcome::Unknown))?;
+                trace::with_timeline(|timeline| timeline.add_leader_time(CallPhase::Commit, response.commit_us));
+                // A response of a kind that this version does not support means that the outcome is unknown.
+                response.is.ok_or(AttemptOutcome::Unknown)
             }
-            Err(_) if self.stream.questions.remove(self.id) => Err(Attempt::NotDone),
-            Err(_) => Err(Attempt::Unknown),
+            Err(_) if self.stream.questions.remove(self.id) => Err(AttemptOutcome::NotExecuted),
+            Err(_) => Err(AttemptOutcome::Unknown),
         }
     }
 }
 
-impl Drop for CallContext {
+impl Drop for PendingRequest {
     fn drop(&mut self) {
         if self.done {
             return;
         }
         self.stream.questions.remove(self.id);
-        self.stream.open.lock().waiting.remove(&self.id);
+        self.stream.state.lock().waiters.remove(&self.id);
     }
 }
 
-/// Breaks the stream when its task ends, for whatever reason.
+/// Closes the stream when its task ends, for whatever reason.
 struct StreamGuard {
     stream: Arc<LeaderStream>,
-    sent: Attempt,
+    sent_outcome: AttemptOutcome,
 }
 
 impl Drop for StreamGuard {
     fn drop(&mut self) {
-        self.stream.break_off(self.sent);
+        self.stream.close(self.sent_outcome);
     }
 }
 
-async fn run(mut breaking: StreamGuard, address: String, replica: Arc<dyn Replica>, peers: Arc<Peers>) {
-    let stream = breaking.stream.clone();
+async fn run(mut guard: StreamGuard, address: String, raft: Arc<dyn RaftNode>, peers: Arc<Peers>) {
+    let stream = guard.stream.clone();
     tokio::select! {
-        ended = converse(&stream, &address, &replica, &peers) => {
-            let why = match ended {
+        result = drive_stream(&stream, &address, &raft, &peers) => {
+            let reason = match result {
                 Ok(()) => "closed by the leader".to_owned(),
                 Err(status) => {
-                    // The secret check or the service rejected the stream before it read any question.
-                    if retry::asked(status.metadata().as_ref()) == Some(Attempt::NotDone) {
-                        breaking.sent = Attempt::NotDone;
+                    // The secret check or the service rejected the stream before reading any request.
+                    if retry::retry_hint(status.metadata().as_ref()) == Some(AttemptOutcome::NotExecuted) {
+                        guard.sent_outcome = AttemptOutcome::NotExecuted;
                     }
                     status.message().to_owned()
                 }
             };
-            tracing::debug!(leader = stream.leader, address, why, "stream to the leader ended");
+            tracing::debug!(leader = stream.leader, address, reason, "stream to the leader ended");
         }
-        () = deposed(&replica, stream.leader) => {}
+        () = wait_leader_change(&raft, stream.leader) => {}
     }
 }
 
-/// Serves the stream until it ends.
-async fn converse(
+/// Sends requests and dispatches responses until the stream ends.
+async fn drive_stream(
     stream: &LeaderStream,
     address: &str,
-    replica: &Arc<dyn Replica>,
+    raft: &Arc<dyn RaftNode>,
     peers: &Peers,
 ) -> Result<(), Status> {
     let channel = peers.channel(address).map_err(|error| Status::unavailable(error.to_string()))?;
@@ -172,19 +171,18 @@ async fn converse(
         .max_decoding_message_size(limits::RELAY_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(limits::RELAY_MESSAGE_BYTES_MAX);
     let mut request = Request::new(stream.questions.messages().map(|questions| SubmitBatch { questions }));
-    let cluster = AsciiMetadataValue::try_from(replica.cluster_id());
+    let cluster = AsciiMetadataValue::try_from(raft.cluster_id());
     let cluster = cluster.map_err(|_| Status::internal("the cluster's id does not fit a header"))?;
-    request.metadata_mut().insert(CLUSTER, cluster);
-    let mut answers = client.submit(request).await?.into_inner();
-    while let Some(batch) = answers.message().await? {
-        stream.answered(batch);
+    request.metadata_mut().insert(CLUSTER_KEY, cluster);
+    let mut responses = client.submit(request).await?.into_inner();
+    while let Some(batch) = responses.message().await? {
+        stream.dispatch(batch);
     }
     Ok(())
 }
 
-/// Waits until this node sees another leader.
-async fn deposed(replica: &Arc<dyn Replica>, leader: u64) {
-    let mut leadership = replica.leadership();
-    // `wait_for` fails only if the replica is closed.
-    let _ = leadership.wait_for(|seen| seen.leader.is_some_and(|current| current != leader)).await;
+async fn wait_leader_change(raft: &Arc<dyn RaftNode>, leader: u64) {
+    let mut leadership = raft.leadership();
+    // `wait_for` fails only if the Raft node is closed.
+    let _ = leadership.wait_for(|status| status.leader.is_some_and(|current| current != leader)).await;
 }

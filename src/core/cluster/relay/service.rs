@@ -1,6 +1,5 @@
-//! The leader's end of the relay. It executes all received questions concurrently and answers in the order of
-//! completion. One task serves one stream. It stops reading while too much is in progress, and HTTP/2 flow control
-//! holds back the rest.
+//! The leader's side of the relay. It executes requests concurrently and responds in completion order. One task serves
+//! each stream. It stops reading while too much is in progress, so HTTP/2 flow control applies backpressure.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,24 +13,24 @@ use super::wire::{self, RelayResponse};
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
 use crate::cluster::lessor::Lessor;
-use crate::cluster::loads::Loads;
-use crate::cluster::method_table::{Api, MethodTable, Row};
-use crate::cluster::peers::CLUSTER;
+use crate::cluster::loads::WorkerLoads;
+use crate::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use crate::cluster::peers::CLUSTER_KEY;
 use crate::cluster::proposer::Proposer;
-use crate::cluster::replica::{self, Replica};
+use crate::cluster::raft_node::{self, RaftNode};
 use crate::cluster::retry;
 use crate::limits;
 use crate::pb::relay::relay_server::Relay as RelayApi;
 use crate::pb::relay::{Answer, AnswerBatch, KeepAlive, Question, SubmitBatch, question};
 use crate::state::{Command, worker};
 
-/// Executes questions on the leader, for every node including itself.
+/// Executes relay requests on the leader, both its own and those of other nodes.
 #[derive(Clone)]
 pub(super) struct LeaderHandler {
-    pub replica: Arc<dyn Replica>,
+    pub raft: Arc<dyn RaftNode>,
     pub proposer: Arc<Proposer>,
     pub lessor: Arc<Lessor>,
-    pub loads: Arc<Loads>,
+    pub loads: Arc<WorkerLoads>,
 }
 
 impl LeaderHandler {
@@ -48,15 +47,15 @@ impl LeaderHandler {
     }
 
     /// Renews a session. Its lease must exist, and the session must not have ended in another way.
-    pub async fn keep_alive(&self, asked: KeepAlive) -> Result<RelayResponse, CallError> {
-        let KeepAlive { server_id, lease_id, load } = asked;
+    pub async fn keep_alive(&self, request: KeepAlive) -> Result<RelayResponse, CallError> {
+        let KeepAlive { server_id, lease_id, load } = request;
         let time = self.lessor.renew(lease_id).await?;
         // The tables of a leader that has just renewed the lease contain every acknowledged session.
-        let lives = || {
-            let workers = worker::of_server(self.replica.view()?.as_ref(), server_id)?;
+        let is_alive = || {
+            let workers = worker::by_server_id(self.raft.view()?.as_ref(), server_id)?;
             Ok::<_, CallError>(workers.iter().any(|worker| worker.lease == lease_id))
         };
-        if time.is_none() || !lives()? {
+        if time.is_none() || !is_alive()? {
             return Ok(RelayResponse::Lease(None));
         }
         if let Some(load) = load {
@@ -65,35 +64,35 @@ impl LeaderHandler {
         Ok(RelayResponse::Lease(time))
     }
 
-    async fn answer(&self, Question { id, time_left_ms, ask }: Question) -> Answer {
+    async fn handle(&self, Question { id, time_left_ms, ask }: Question) -> Answer {
         let deadline = wire::deadline(time_left_ms);
         let proposed_at = matches!(ask, Some(question::Ask::Propose(_))).then(Instant::now);
         let response = match ask {
-            Some(question::Ask::Propose(proposed)) => match wire::proposed(proposed, deadline) {
+            Some(question::Ask::Propose(proposal)) => match wire::decode_proposal(proposal, deadline) {
                 Ok((call, command)) => self.propose(&call, command).await,
-                Err(failure) => Err(failure),
+                Err(error) => Err(error),
             },
-            Some(question::Ask::Renew(lease)) => within(deadline, self.renew(lease)).await,
-            Some(question::Ask::TimeToLive(lease)) => within(deadline, self.time_to_live(lease)).await,
-            Some(question::Ask::KeepAlive(asked)) => within(deadline, self.keep_alive(asked)).await,
-            // The question belongs to a later version, which another leader may support.
-            None => Err(CallError::Retry(replica::Error::NotLeader)),
+            Some(question::Ask::Renew(lease)) => with_deadline(deadline, self.renew(lease)).await,
+            Some(question::Ask::TimeToLive(lease)) => with_deadline(deadline, self.time_to_live(lease)).await,
+            Some(question::Ask::KeepAlive(request)) => with_deadline(deadline, self.keep_alive(request)).await,
+            // The request comes from a newer version, which another leader may support.
+            None => Err(CallError::Retry(raft_node::RaftNodeError::NotLeader)),
         };
         let commit_us = proposed_at.map_or(0, |at| u32::try_from(at.elapsed().as_micros()).unwrap_or(u32::MAX));
-        Answer { id, is: Some(wire::answer(response)), commit_us }
+        Answer { id, is: Some(wire::encode_response(response)), commit_us }
     }
 }
 
-/// Applies the deadline to a question that writes nothing to the log.
-pub(super) async fn within(
+/// Applies the deadline to a request that writes nothing to the Raft log.
+pub(super) async fn with_deadline(
     deadline: Instant,
     response: impl Future<Output = Result<RelayResponse, CallError>>,
 ) -> Result<RelayResponse, CallError> {
-    let late = |_| Err(CallError::Retry(replica::Error::NoQuorum("no answer in time".into())));
-    tokio::time::timeout_at(deadline.into(), response).await.unwrap_or_else(late)
+    let timed_out = |_| Err(CallError::Retry(raft_node::RaftNodeError::NoQuorum("no answer in time".into())));
+    tokio::time::timeout_at(deadline.into(), response).await.unwrap_or_else(timed_out)
 }
 
-/// Serves the streams of other nodes. Must be behind the peer listener's secret check, because it trusts the stamps.
+/// Serves relay streams. It trusts the caller identity in requests, so it must sit behind the peer secret check.
 #[derive(Clone)]
 pub struct RelayService {
     handler: LeaderHandler,
@@ -101,7 +100,7 @@ pub struct RelayService {
 
 impl RelayService {
     pub const METHODS: MethodTable =
-        MethodTable { service: "roost.relay.v1.Relay", api: Api::Peers, rows: &[Row::here("Submit")] };
+        MethodTable { service: "roost.relay.v1.Relay", api: ApiKind::Peers, methods: &[MethodSpec::local("Submit")] };
 }
 
 #[tonic::async_trait]
@@ -109,9 +108,9 @@ impl RelayApi for RelayService {
     type SubmitStream = BoxStream<'static, Result<AnswerBatch, Status>>;
 
     async fn submit(&self, request: Request<Streaming<SubmitBatch>>) -> Result<Response<Self::SubmitStream>, Status> {
-        let shown = request.metadata().get(CLUSTER).map_or(&[][..], |value| value.as_bytes());
-        if shown != self.handler.replica.cluster_id().as_bytes() {
-            return Err(retry::status(&replica::Error::NotLeader));
+        let cluster_id = request.metadata().get(CLUSTER_KEY).map_or(&[][..], |value| value.as_bytes());
+        if cluster_id != self.handler.raft.cluster_id().as_bytes() {
+            return Err(retry::to_status(&raft_node::RaftNodeError::NotLeader));
         }
         let answers = Batcher::new();
         let messages = answers.messages().map(|answers| Ok(AnswerBatch { answers }));
@@ -126,7 +125,7 @@ impl RelayService {
     }
 }
 
-/// Closes the stream of answers when the serving task ends, for whatever reason.
+/// Closes the response stream when the serving task ends, for whatever reason.
 struct CloseOnDrop(Arc<Batcher<Answer>>);
 
 impl Drop for CloseOnDrop {
@@ -135,26 +134,26 @@ impl Drop for CloseOnDrop {
     }
 }
 
-async fn serve(handler: LeaderHandler, mut questions: Streaming<SubmitBatch>, answers: CloseOnDrop) {
-    let answers = &answers.0;
+async fn serve(handler: LeaderHandler, mut requests: Streaming<SubmitBatch>, responses: CloseOnDrop) {
+    let responses = &responses.0;
     let mut running = FuturesUnordered::new();
     loop {
-        let (unsent, bytes) = answers.waiting();
-        let room = running.len() + unsent < limits::RELAY_QUESTIONS_MAX && bytes < limits::RELAY_BYTES_MAX;
+        let (unsent, bytes) = responses.backlog();
+        let has_capacity = running.len() + unsent < limits::RELAY_IN_FLIGHT_MAX && bytes < limits::RELAY_BYTES_MAX;
         tokio::select! {
             Some(done) = running.next() => {
-                let mut all = vec![done];
+                let mut ready = vec![done];
                 while let Some(Some(more)) = running.next().now_or_never() {
-                    all.push(more);
+                    ready.push(more);
                 }
-                answers.push(all.into_iter().map(|answer: Answer| (answer.id, answer)));
+                responses.push(ready.into_iter().map(|response: Answer| (response.id, response)));
             }
-            batch = questions.message(), if room => match batch {
-                Ok(Some(batch)) => running.extend(batch.questions.into_iter().map(|question| handler.answer(question))),
-                // No caller is left to answer. Commands that have reached the log are still executed.
+            batch = requests.message(), if has_capacity => match batch {
+                Ok(Some(batch)) => running.extend(batch.questions.into_iter().map(|request| handler.handle(request))),
+                // The sender has disconnected. Commands that have reached the Raft log are still applied.
                 Ok(None) | Err(_) => return,
             },
-            () = answers.taken(), if !room => {}
+            () = responses.wait_dequeued(), if !has_capacity => {}
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Milvus' built-in values, which count for a key that no file has.
+//! The defaults compiled into Milvus, which apply to keys that no configuration file sets.
 
 use super::Key;
 
-/// The taken keys whose built-in value means something else than the shipped one.
+/// The mapped keys whose compiled-in default differs in meaning from the value in the shipped milvus.yaml.
 pub(super) const BUILT_IN: &[(&str, &str)] = &[
     ("minio.rootPath", ""),
     ("quotaAndLimits.enabled", "false"),

@@ -1,100 +1,109 @@
-//! The keys of DataCoord about segments, compactions and garbage collection.
+//! Maps Milvus' DataCoord keys for segments, compaction and garbage collection to Roost settings.
 
-use super::{Form, Key, Lookup};
+use super::{Format, Key, KeyLookup};
 
-const UNREAD: &str = "Milvus 2.6.20 does not use it either";
-const NO_ANALYSIS: &str = "Roost does not cluster by a vector field";
-const BY_STREAMING: &str = "streaming nodes allocate and seal segments, and do not read this key";
+const OBSOLETE: &str = "Milvus 2.6.20 does not use it either";
+const NO_VECTOR_CLUSTERING: &str = "Roost does not cluster by a vector field";
+const STREAMING_SEALS: &str = "streaming nodes allocate and seal segments, and do not read this key";
 
 pub(super) const KEYS: &[Key] = &[
-    Key::same("dataCoord.enableCompaction", "true", "compaction.enabled"),
-    Key::same("dataCoord.compaction.enableAutoCompaction", "true", "compaction.automatic"),
-    Key::same("dataCoord.compaction.indexBasedCompaction", "true", "compaction.only_indexed"),
-    Key::taken("dataCoord.compaction.mix.triggerInterval", "60", "compaction.interval_ms", Form::SECONDS),
-    Key::taken("dataCoord.segment.maxSize", "1024", "compaction.segment_bytes", Form::MIB),
-    Key::taken("dataCoord.segment.diskSegmentMaxSize", "2048", "compaction.disk_segment_bytes", Form::MIB),
-    Key::same("dataCoord.segment.smallProportion", "0.5", "compaction.small_ratio"),
-    Key::same("dataCoord.segment.compactableProportion", "0.85", "compaction.full_ratio"),
-    Key::same("dataCoord.segment.expansionRate", "1.25", "compaction.expansion_ratio"),
-    Key::same("dataCoord.compaction.min.segment", "3", "compaction.min_segments"),
-    Key::same("dataCoord.compaction.single.ratio.threshold", "0.2", "compaction.rewrite_ratio"),
-    Key::same("dataCoord.compaction.single.deltalog.maxnum", "200", "compaction.rewrite_delete_logs"),
-    Key::taken(
+    Key::as_is("dataCoord.enableCompaction", "true", "compaction.enabled"),
+    Key::as_is("dataCoord.compaction.enableAutoCompaction", "true", "compaction.automatic"),
+    Key::as_is("dataCoord.compaction.indexBasedCompaction", "true", "compaction.only_indexed"),
+    Key::mapped("dataCoord.compaction.mix.triggerInterval", "60", "compaction.interval_ms", Format::SECONDS),
+    Key::mapped("dataCoord.segment.maxSize", "1024", "compaction.segment_bytes", Format::MIB),
+    Key::mapped("dataCoord.segment.diskSegmentMaxSize", "2048", "compaction.disk_segment_bytes", Format::MIB),
+    Key::as_is("dataCoord.segment.smallProportion", "0.5", "compaction.small_ratio"),
+    Key::as_is("dataCoord.segment.compactableProportion", "0.85", "compaction.full_ratio"),
+    Key::as_is("dataCoord.segment.expansionRate", "1.25", "compaction.expansion_ratio"),
+    Key::as_is("dataCoord.compaction.min.segment", "3", "compaction.min_segments"),
+    Key::as_is("dataCoord.compaction.single.ratio.threshold", "0.2", "compaction.rewrite_ratio"),
+    Key::as_is("dataCoord.compaction.single.deltalog.maxnum", "200", "compaction.rewrite_delete_logs"),
+    Key::mapped(
         "dataCoord.compaction.single.deltalog.maxsize",
         "16777216",
         "compaction.rewrite_delete_bytes",
-        Form::Size(1),
+        Format::Size(1),
     ),
-    Key::taken(
+    Key::mapped(
         "dataCoord.compaction.single.expiredlog.maxsize",
         "10485760",
         "compaction.rewrite_expired_bytes",
-        Form::Size(1),
+        Format::Size(1),
     ),
-    Key::taken(
+    Key::mapped(
         "dataCoord.compaction.expiry.tolerance",
         "-1",
         "compaction.rewrite_expired_after_ms",
-        Form::Computed(tolerance),
+        Format::Custom(expiry_tolerance),
     ),
-    Key::taken("dataCoord.compaction.levelzero.triggerInterval", "10", "compaction.level0_interval_ms", Form::SECONDS),
-    Key::same("dataCoord.compaction.levelzero.forceTrigger.deltalogMinNum", "10", "compaction.level0_min_logs"),
-    Key::same("dataCoord.compaction.levelzero.forceTrigger.deltalogMaxNum", "1000", "compaction.level0_max_logs"),
-    Key::taken(
+    Key::mapped(
+        "dataCoord.compaction.levelzero.triggerInterval",
+        "10",
+        "compaction.level0_interval_ms",
+        Format::SECONDS,
+    ),
+    Key::as_is("dataCoord.compaction.levelzero.forceTrigger.deltalogMinNum", "10", "compaction.level0_min_logs"),
+    Key::as_is("dataCoord.compaction.levelzero.forceTrigger.deltalogMaxNum", "1000", "compaction.level0_max_logs"),
+    Key::mapped(
         "dataCoord.compaction.levelzero.forceTrigger.minSize",
         "8388608",
         "compaction.level0_min_bytes",
-        Form::Size(1),
+        Format::Size(1),
     ),
-    Key::taken(
+    Key::mapped(
         "dataCoord.compaction.levelzero.forceTrigger.maxSize",
         "67108864",
         "compaction.level0_max_bytes",
-        Form::Size(1),
+        Format::Size(1),
     ),
-    Key::taken("dataCoord.compaction.clustering.enable", "true", "compaction.clustering", Form::Computed(only_off)),
-    Key::taken(
+    Key::mapped("dataCoord.compaction.clustering.enable", "true", "compaction.clustering", Format::Custom(if_false)),
+    Key::mapped(
         "dataCoord.compaction.clustering.autoEnable",
         "false",
         "compaction.clustering",
-        Form::Computed(clustering),
+        Format::Custom(auto_clustering),
     ),
-    Key::taken(
+    Key::mapped(
         "dataCoord.compaction.clustering.minInterval",
         "3600",
         "compaction.clustering_min_interval_ms",
-        Form::SECONDS,
+        Format::SECONDS,
     ),
-    Key::taken(
+    Key::mapped(
         "dataCoord.compaction.clustering.maxInterval",
         "259200",
         "compaction.clustering_max_interval_ms",
-        Form::SECONDS,
+        Format::SECONDS,
     ),
-    Key::taken(
+    Key::mapped(
         "dataCoord.compaction.clustering.newDataSizeThreshold",
         "512m",
         "compaction.clustering_new_bytes",
-        Form::SizeWithUnit,
+        Format::SizeWithUnit,
     ),
-    Key::same("dataCoord.compaction.clustering.preferSegmentSizeRatio", "0.8", "compaction.clustering_preferred_ratio"),
-    Key::same("dataCoord.compaction.clustering.maxSegmentSizeRatio", "1", "compaction.clustering_max_ratio"),
-    Key::same("dataCoord.compaction.forceMerge.dataNodeMemoryFactor", "4.0", "compaction.data_node_memory_factor"),
-    Key::same("dataCoord.compaction.forceMerge.queryNodeMemoryFactor", "4.0", "compaction.query_node_memory_factor"),
-    Key::same("dataCoord.compaction.storageVersion.enabled", "false", "compaction.storage_upgrade"),
-    Key::same("dataCoord.compaction.storageVersion.rateLimitTokens", "3", "compaction.storage_upgrade_segments"),
-    Key::taken(
+    Key::as_is(
+        "dataCoord.compaction.clustering.preferSegmentSizeRatio",
+        "0.8",
+        "compaction.clustering_preferred_ratio",
+    ),
+    Key::as_is("dataCoord.compaction.clustering.maxSegmentSizeRatio", "1", "compaction.clustering_max_ratio"),
+    Key::as_is("dataCoord.compaction.forceMerge.dataNodeMemoryFactor", "4.0", "compaction.data_node_memory_factor"),
+    Key::as_is("dataCoord.compaction.forceMerge.queryNodeMemoryFactor", "4.0", "compaction.query_node_memory_factor"),
+    Key::as_is("dataCoord.compaction.storageVersion.enabled", "false", "compaction.storage_upgrade"),
+    Key::as_is("dataCoord.compaction.storageVersion.rateLimitTokens", "3", "compaction.storage_upgrade_segments"),
+    Key::mapped(
         "dataCoord.compaction.storageVersion.rateLimitInterval",
         "120",
         "compaction.storage_upgrade_interval_ms",
-        Form::SECONDS,
+        Format::SECONDS,
     ),
-    Key::taken("dataCoord.compaction.channelMaxCPLag", "900", "compaction.checkpoint_lag_max_ms", Form::SECONDS),
-    Key::same("dataCoord.enableGarbageCollection", "true", "object_storage.gc_enabled"),
-    Key::taken("dataCoord.gc.interval", "3600", "object_storage.gc_interval_ms", Form::SECONDS),
-    Key::taken("dataCoord.gc.scanInterval", "168", "object_storage.gc_scan_interval_ms", Form::HOURS),
-    Key::taken("dataCoord.gc.missingTolerance", "86400", "object_storage.gc_missing_tolerance_ms", Form::SECONDS),
-    Key::taken("dataCoord.gc.dropTolerance", "10800", "object_storage.gc_drop_tolerance_ms", Form::SECONDS),
+    Key::mapped("dataCoord.compaction.channelMaxCPLag", "900", "compaction.checkpoint_lag_max_ms", Format::SECONDS),
+    Key::as_is("dataCoord.enableGarbageCollection", "true", "object_storage.gc_enabled"),
+    Key::mapped("dataCoord.gc.interval", "3600", "object_storage.gc_interval_ms", Format::SECONDS),
+    Key::mapped("dataCoord.gc.scanInterval", "168", "object_storage.gc_scan_interval_ms", Format::HOURS),
+    Key::mapped("dataCoord.gc.missingTolerance", "86400", "object_storage.gc_missing_tolerance_ms", Format::SECONDS),
+    Key::mapped("dataCoord.gc.dropTolerance", "10800", "object_storage.gc_drop_tolerance_ms", Format::SECONDS),
     Key::unused("dataCoord.gc.removeConcurrent", "0", "object_storage.gc_files_per_s limits deletions"),
     Key::unused("dataCoord.gc.slowDownCPUUsageThreshold", "0.6", "object_storage.gc_files_per_s limits deletions"),
     Key::unused(
@@ -102,13 +111,13 @@ pub(super) const KEYS: &[Key] = &[
         "600",
         "every round of compaction.interval_ms looks for clusterings",
     ),
-    Key::unused("dataCoord.compaction.clustering.maxTrainSizeRatio", "0.8", NO_ANALYSIS),
-    Key::unused("dataCoord.compaction.clustering.maxCentroidsNum", "10240", NO_ANALYSIS),
-    Key::unused("dataCoord.compaction.clustering.minCentroidsNum", "16", NO_ANALYSIS),
-    Key::unused("dataCoord.compaction.clustering.minClusterSizeRatio", "0.01", NO_ANALYSIS),
-    Key::unused("dataCoord.compaction.clustering.maxClusterSizeRatio", "10", NO_ANALYSIS),
-    Key::unused("dataCoord.compaction.clustering.maxClusterSize", "5g", NO_ANALYSIS),
-    Key::unused("dataCoord.slot.analyzeTaskSlotUsage", "65535", NO_ANALYSIS),
+    Key::unused("dataCoord.compaction.clustering.maxTrainSizeRatio", "0.8", NO_VECTOR_CLUSTERING),
+    Key::unused("dataCoord.compaction.clustering.maxCentroidsNum", "10240", NO_VECTOR_CLUSTERING),
+    Key::unused("dataCoord.compaction.clustering.minCentroidsNum", "16", NO_VECTOR_CLUSTERING),
+    Key::unused("dataCoord.compaction.clustering.minClusterSizeRatio", "0.01", NO_VECTOR_CLUSTERING),
+    Key::unused("dataCoord.compaction.clustering.maxClusterSizeRatio", "10", NO_VECTOR_CLUSTERING),
+    Key::unused("dataCoord.compaction.clustering.maxClusterSize", "5g", NO_VECTOR_CLUSTERING),
+    Key::unused("dataCoord.slot.analyzeTaskSlotUsage", "65535", NO_VECTOR_CLUSTERING),
     Key::unused(
         "dataCoord.compaction.levelzero.forceSelectAllSegments",
         "false",
@@ -142,19 +151,19 @@ pub(super) const KEYS: &[Key] = &[
     ),
     Key::unused("dataCoord.sortCompaction.enable", "true", "every flushed segment is sorted")
         .or(&["dataCoord.statsTask.enable"]),
-    Key::unused("dataCoord.segment.assignmentExpiration", "2000", BY_STREAMING),
-    Key::unused("dataCoord.segment.allocLatestExpireAttempt", "200", BY_STREAMING),
-    Key::unused("dataCoord.sealPolicy.channel.growingSegmentsMemSize", "4096", BY_STREAMING),
-    Key::unused("dataCoord.segmentFlushInterval", "2", BY_STREAMING),
-    Key::unused("dataCoord.compaction.rpcTimeout", "10", UNREAD),
-    Key::unused("dataCoord.compaction.maxParallelTaskNum", "-1", UNREAD),
-    Key::unused("dataCoord.compaction.timeout", "900", UNREAD),
-    Key::unused("dataCoord.compaction.clustering.timeout", "3600", UNREAD),
-    Key::unused("dataCoord.compaction.check.interval", "3", UNREAD),
-    Key::unused("dataCoord.compaction.global.interval", "60", UNREAD),
-    Key::unused("dataCoord.syncSegmentsInterval", "300", UNREAD),
-    Key::unused("dataCoord.channel.watchTimeoutInterval", "300", UNREAD),
-    Key::unused("dataCoord.channel.notifyChannelOperationTimeout", "5", UNREAD),
+    Key::unused("dataCoord.segment.assignmentExpiration", "2000", STREAMING_SEALS),
+    Key::unused("dataCoord.segment.allocLatestExpireAttempt", "200", STREAMING_SEALS),
+    Key::unused("dataCoord.sealPolicy.channel.growingSegmentsMemSize", "4096", STREAMING_SEALS),
+    Key::unused("dataCoord.segmentFlushInterval", "2", STREAMING_SEALS),
+    Key::unused("dataCoord.compaction.rpcTimeout", "10", OBSOLETE),
+    Key::unused("dataCoord.compaction.maxParallelTaskNum", "-1", OBSOLETE),
+    Key::unused("dataCoord.compaction.timeout", "900", OBSOLETE),
+    Key::unused("dataCoord.compaction.clustering.timeout", "3600", OBSOLETE),
+    Key::unused("dataCoord.compaction.check.interval", "3", OBSOLETE),
+    Key::unused("dataCoord.compaction.global.interval", "60", OBSOLETE),
+    Key::unused("dataCoord.syncSegmentsInterval", "300", OBSOLETE),
+    Key::unused("dataCoord.channel.watchTimeoutInterval", "300", OBSOLETE),
+    Key::unused("dataCoord.channel.notifyChannelOperationTimeout", "5", OBSOLETE),
     Key::for_nodes("dataCoord.segment.sealProportion", "0.12"),
     Key::for_nodes("dataCoord.segment.sealProportionJitter", "0.1"),
     Key::for_nodes("dataCoord.segment.maxLife", "86400"),
@@ -165,8 +174,8 @@ pub(super) const KEYS: &[Key] = &[
     Key::for_nodes("dataCoord.sealPolicy.channel.blockingL0SizeInMB", "64"),
 ];
 
-/// A number of hours. A negative one turns the rule off.
-fn tolerance(value: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
+/// Converts hours to milliseconds. A negative value disables the rule.
+fn expiry_tolerance(value: &str, _: &KeyLookup<'_>) -> Result<Option<String>, String> {
     if value.is_empty() {
         return Ok(Some(String::new()));
     }
@@ -175,36 +184,36 @@ fn tolerance(value: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
     Ok(Some(ms.map(|ms| ms.to_string()).unwrap_or_default()))
 }
 
-/// This switch alone starts no clustering.
-fn only_off(value: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
+/// `clustering.enable` can only turn automatic clustering off. Turning it on also requires `autoEnable`.
+fn if_false(value: &str, _: &KeyLookup<'_>) -> Result<Option<String>, String> {
     Ok((value == "false").then(|| value.to_owned()))
 }
 
-fn clustering(value: &str, other: &Lookup<'_>) -> Result<Option<String>, String> {
-    let is_allowed = other("dataCoord.compaction.clustering.enable") == "true";
+fn auto_clustering(value: &str, lookup: &KeyLookup<'_>) -> Result<Option<String>, String> {
+    let is_allowed = lookup("dataCoord.compaction.clustering.enable") == "true";
     Ok(Some((is_allowed && value == "true").to_string()))
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{Config, Overrides, Sources};
+    use crate::config::{Config, ConfigOverrides, ConfigSources};
 
-    fn with(keys: &[(&str, &str)]) -> Config {
+    fn config_with(keys: &[(&str, &str)]) -> Config {
         let milvus = keys.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        let overrides = Overrides { milvus, ..Overrides::default() };
-        Sources::of(Config::dev(None).unwrap()).resolve(&overrides).unwrap().config
+        let overrides = ConfigOverrides { milvus, ..ConfigOverrides::default() };
+        ConfigSources::from_config(Config::dev(None).unwrap()).resolve(&overrides).unwrap().config
     }
 
     #[test]
     fn values_have_the_meaning_that_milvus_gives_them() {
         let automatic = ("dataCoord.compaction.clustering.autoEnable", "True");
-        assert!(with(&[automatic]).compaction.clustering);
-        assert!(!with(&[automatic, ("dataCoord.compaction.clustering.enable", "false")]).compaction.clustering);
+        assert!(config_with(&[automatic]).compaction.clustering);
+        assert!(!config_with(&[automatic, ("dataCoord.compaction.clustering.enable", "false")]).compaction.clustering);
         for (hours, ms) in [("2", Some(7_200_000)), ("0", Some(0)), ("-1", None)] {
-            let config = with(&[("dataCoord.compaction.expiry.tolerance", hours)]);
+            let config = config_with(&[("dataCoord.compaction.expiry.tolerance", hours)]);
             assert_eq!(config.compaction.rewrite_expired_after_ms, ms);
         }
-        let index = with(&[
+        let index = config_with(&[
             ("scalarAutoIndex.params.build", r#"{"numeric": "INVERTED", "varchar": "INVERTED"}"#),
             ("knowhere.HNSW.build.M", "12"),
         ])

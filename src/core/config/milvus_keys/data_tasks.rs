@@ -1,49 +1,49 @@
-//! The keys of DataCoord about the tasks of data nodes, imports, and its own process.
+//! Maps Milvus' keys for data node tasks, imports and the DataCoord process to Roost settings.
 
-use super::{Form, Key};
+use super::{Format, Key};
 
-const BY_EVENTS: &str = "tasks begin when they are queued, and not in rounds";
-const ALL_JSON: &str = "every sorted segment gets its JSON statistics, after all other tasks";
+const NO_POLLING: &str = "tasks begin when they are queued, and not in rounds";
+const JSON_ALWAYS: &str = "every sorted segment gets its JSON statistics, after all other tasks";
 const NO_CHANNELS: &str = "data nodes of Milvus 2.6 have no channels; the section streaming balances them";
-const REGISTERED: &str = "tasks go to the data nodes that have registered";
-const ONE_ADDRESS: &str = "all coordinators answer at listen.internal";
-const FIXED_MESSAGES: &str = "Roost's limit for messages is fixed";
+const NO_NODE_BINDING: &str = "tasks go to the data nodes that have registered";
+const SHARED_LISTENER: &str = "all coordinators answer at listen.internal";
+const FIXED_GRPC_LIMITS: &str = "Roost's limit for messages is fixed";
 
 pub(super) const KEYS: &[Key] = &[
-    Key::same("dataCoord.slot.indexTaskSlotUsage", "64", "tasks.index_slots"),
-    Key::same("dataCoord.slot.scalarIndexTaskSlotUsage", "16", "tasks.scalar_index_slots"),
-    Key::same("dataCoord.slot.statsTaskSlotUsage", "8", "tasks.statistics_slots"),
-    Key::same("dataCoord.slot.mixCompactionUsage", "4", "tasks.merge_slots"),
-    Key::same("dataCoord.slot.clusteringCompactionUsage", "65535", "tasks.clustering_slots"),
-    Key::same("dataCoord.slot.l0DeleteCompactionUsage", "8", "tasks.level0_slots"),
-    Key::same("common.bloomFilterApplyBatchSize", "1000", "tasks.delete_batch"),
-    Key::taken("dataNode.segment.binlog.maxsize", "67108864", "tasks.binlog_bytes", Form::Size(1)),
-    Key::same("dataNode.compaction.useMergeSort", "true", "tasks.merge_sort"),
-    Key::same("dataNode.compaction.maxSegmentMergeSort", "30", "tasks.merge_sort_segments"),
-    Key::same("dataCoord.compaction.preAllocateIDExpansionFactor", "10000", "tasks.ids_per_log"),
-    Key::same("common.enabledJSONShredding", "true", "compaction.json_shredding").or(&["common.enabledJSONKeyStats"]),
-    Key::same("dataCoord.jsonShreddingMaxColumns", "1024", "tasks.json_max_columns")
+    Key::as_is("dataCoord.slot.indexTaskSlotUsage", "64", "tasks.index_slots"),
+    Key::as_is("dataCoord.slot.scalarIndexTaskSlotUsage", "16", "tasks.scalar_index_slots"),
+    Key::as_is("dataCoord.slot.statsTaskSlotUsage", "8", "tasks.statistics_slots"),
+    Key::as_is("dataCoord.slot.mixCompactionUsage", "4", "tasks.merge_slots"),
+    Key::as_is("dataCoord.slot.clusteringCompactionUsage", "65535", "tasks.clustering_slots"),
+    Key::as_is("dataCoord.slot.l0DeleteCompactionUsage", "8", "tasks.level0_slots"),
+    Key::as_is("common.bloomFilterApplyBatchSize", "1000", "tasks.delete_batch"),
+    Key::mapped("dataNode.segment.binlog.maxsize", "67108864", "tasks.binlog_bytes", Format::Size(1)),
+    Key::as_is("dataNode.compaction.useMergeSort", "true", "tasks.merge_sort"),
+    Key::as_is("dataNode.compaction.maxSegmentMergeSort", "30", "tasks.merge_sort_segments"),
+    Key::as_is("dataCoord.compaction.preAllocateIDExpansionFactor", "10000", "tasks.ids_per_log"),
+    Key::as_is("common.enabledJSONShredding", "true", "compaction.json_shredding").or(&["common.enabledJSONKeyStats"]),
+    Key::as_is("dataCoord.jsonShreddingMaxColumns", "1024", "tasks.json_max_columns")
         .or(&["dataCoord.jsonStatsMaxShreddingColumns"]),
-    Key::same("dataCoord.jsonShreddingRatioThreshold", "0.3", "tasks.json_column_ratio")
+    Key::as_is("dataCoord.jsonShreddingRatioThreshold", "0.3", "tasks.json_column_ratio")
         .or(&["dataCoord.jsonStatsShreddingRatioThreshold"]),
-    Key::same("dataCoord.jsonShreddingWriteBatchSize", "81920", "tasks.json_batch_rows")
+    Key::as_is("dataCoord.jsonShreddingWriteBatchSize", "81920", "tasks.json_batch_rows")
         .or(&["dataCoord.jsonStatsWriteBatchSize"]),
-    Key::taken(
+    Key::mapped(
         "common.fileResource.mode.dataNode",
         "sync",
         "tasks.file_resources_by_task",
-        Form::Computed(|mode, _| Ok(Some((mode == "ref").to_string()))),
+        Format::Custom(|mode, _| Ok(Some((mode == "ref").to_string()))),
     ),
     Key::for_nodes("common.fileResource.mode.queryNode", "sync"),
-    Key::same("dataCoord.import.filesPerPreImportTask", "2", "tasks.import_files_per_scan"),
-    Key::taken("dataCoord.import.maxSizeInMBPerImportTask", "16384", "tasks.import_task_bytes", Form::MIB),
-    Key::same("dataCoord.import.preAllocateIDExpansionFactor", "10", "tasks.import_ids_per_value"),
-    Key::same("dataCoord.import.fileNumPerSlot", "4", "tasks.import_files_per_slot"),
-    Key::taken("dataCoord.import.memoryLimitPerSlot", "160", "tasks.import_slot_bytes", Form::MIB),
-    Key::taken("dataNode.import.readBufferSizeInMB", "16", "tasks.import_buffer_bytes", Form::MIB),
-    Key::taken("dataNode.import.readDeleteBufferSizeInMB", "16", "tasks.import_delete_buffer_bytes", Form::MIB),
-    Key::taken("dataNode.segment.deleteBufBytes", "16777216", "tasks.import_delete_segment_bytes", Form::Size(1)),
-    Key::taken("dataCoord.import.taskRetention", "10800", "tasks.import_retention_ms", Form::SECONDS),
+    Key::as_is("dataCoord.import.filesPerPreImportTask", "2", "tasks.import_files_per_scan"),
+    Key::mapped("dataCoord.import.maxSizeInMBPerImportTask", "16384", "tasks.import_task_bytes", Format::MIB),
+    Key::as_is("dataCoord.import.preAllocateIDExpansionFactor", "10", "tasks.import_ids_per_value"),
+    Key::as_is("dataCoord.import.fileNumPerSlot", "4", "tasks.import_files_per_slot"),
+    Key::mapped("dataCoord.import.memoryLimitPerSlot", "160", "tasks.import_slot_bytes", Format::MIB),
+    Key::mapped("dataNode.import.readBufferSizeInMB", "16", "tasks.import_buffer_bytes", Format::MIB),
+    Key::mapped("dataNode.import.readDeleteBufferSizeInMB", "16", "tasks.import_delete_buffer_bytes", Format::MIB),
+    Key::mapped("dataNode.segment.deleteBufBytes", "16777216", "tasks.import_delete_segment_bytes", Format::Size(1)),
+    Key::mapped("dataCoord.import.taskRetention", "10800", "tasks.import_retention_ms", Format::SECONDS),
     Key::unused(
         "dataCoord.import.maxImportFileNumPerReq",
         "1024",
@@ -51,17 +51,18 @@ pub(super) const KEYS: &[Key] = &[
     ),
     Key::unused("dataCoord.import.maxImportJobNum", "1024", "the limit of 1024 unfinished imports is fixed"),
     Key::unused("dataCoord.import.waitForIndex", "true", "an import always waits for its indexes"),
-    Key::same("common.clusterID", "0", "milvus.cluster_id"),
+    Key::as_is("common.clusterID", "0", "milvus.cluster_id"),
     Key::unused("common.storage.useLoonFFI", "false", "nodes use it, but Roost's tasks never ask for this format"),
-    Key::unused("dataCoord.import.scheduleInterval", "2", BY_EVENTS),
-    Key::unused("dataCoord.import.checkIntervalHigh", "2", BY_EVENTS),
-    Key::unused("dataCoord.import.checkIntervalLow", "120", BY_EVENTS),
-    Key::unused("dataCoord.compaction.scheduleInterval", "500", BY_EVENTS),
-    Key::unused("dataCoord.taskCheckInterval", "60", BY_EVENTS),
-    Key::unused("dataCoord.sortCompactionTriggerCount", "100", BY_EVENTS).or(&["dataCoord.statsTaskTriggerCount"]),
-    Key::unused("indexCoord.scheduler.interval", "100", BY_EVENTS),
-    Key::unused("dataCoord.jsonShreddingTriggerCount", "10", ALL_JSON).or(&["dataCoord.jsonStatsTriggerCount"]),
-    Key::unused("dataCoord.jsonShreddingTriggerInterval", "10", ALL_JSON).or(&["dataCoord.jsonStatsTriggerInterval"]),
+    Key::unused("dataCoord.import.scheduleInterval", "2", NO_POLLING),
+    Key::unused("dataCoord.import.checkIntervalHigh", "2", NO_POLLING),
+    Key::unused("dataCoord.import.checkIntervalLow", "120", NO_POLLING),
+    Key::unused("dataCoord.compaction.scheduleInterval", "500", NO_POLLING),
+    Key::unused("dataCoord.taskCheckInterval", "60", NO_POLLING),
+    Key::unused("dataCoord.sortCompactionTriggerCount", "100", NO_POLLING).or(&["dataCoord.statsTaskTriggerCount"]),
+    Key::unused("indexCoord.scheduler.interval", "100", NO_POLLING),
+    Key::unused("dataCoord.jsonShreddingTriggerCount", "10", JSON_ALWAYS).or(&["dataCoord.jsonStatsTriggerCount"]),
+    Key::unused("dataCoord.jsonShreddingTriggerInterval", "10", JSON_ALWAYS)
+        .or(&["dataCoord.jsonStatsTriggerInterval"]),
     Key::unused(
         "datacoord.scheduler.taskSlowThreshold",
         "300",
@@ -77,10 +78,10 @@ pub(super) const KEYS: &[Key] = &[
         "2",
         "it concerns indexes of old versions, which lack their size in memory",
     ),
-    Key::unused("indexCoord.bindIndexNodeMode.enable", "false", REGISTERED),
-    Key::unused("indexCoord.bindIndexNodeMode.address", "localhost:22930", REGISTERED),
-    Key::unused("indexCoord.bindIndexNodeMode.withCred", "false", REGISTERED),
-    Key::unused("indexCoord.bindIndexNodeMode.nodeID", "0", REGISTERED),
+    Key::unused("indexCoord.bindIndexNodeMode.enable", "false", NO_NODE_BINDING),
+    Key::unused("indexCoord.bindIndexNodeMode.address", "localhost:22930", NO_NODE_BINDING),
+    Key::unused("indexCoord.bindIndexNodeMode.withCred", "false", NO_NODE_BINDING),
+    Key::unused("indexCoord.bindIndexNodeMode.nodeID", "0", NO_NODE_BINDING),
     Key::unused("dataCoord.autoBalance", "true", NO_CHANNELS),
     Key::unused("dataCoord.checkAutoBalanceConfigInterval", "10", NO_CHANNELS),
     Key::unused("dataCoord.channel.legacyVersionWithoutRPCWatch", "2.4.1", NO_CHANNELS),
@@ -90,10 +91,10 @@ pub(super) const KEYS: &[Key] = &[
     Key::unused("dataCoord.brokerTimeout", "5000", "the coordinators share one state, and do not call each other"),
     Key::unused("dataCoord.enableActiveStandby", "false", "every Roost node can take over"),
     Key::unused("dataCoord.gracefulStopTimeout", "5", "Milvus 2.6 has no DataCoord of its own to stop"),
-    Key::unused("dataCoord.ip", "", ONE_ADDRESS),
-    Key::unused("dataCoord.port", "13333", ONE_ADDRESS),
-    Key::unused("dataCoord.grpc.serverMaxSendSize", "536870912", FIXED_MESSAGES),
-    Key::unused("dataCoord.grpc.serverMaxRecvSize", "268435456", FIXED_MESSAGES),
+    Key::unused("dataCoord.ip", "", SHARED_LISTENER),
+    Key::unused("dataCoord.port", "13333", SHARED_LISTENER),
+    Key::unused("dataCoord.grpc.serverMaxSendSize", "536870912", FIXED_GRPC_LIMITS),
+    Key::unused("dataCoord.grpc.serverMaxRecvSize", "268435456", FIXED_GRPC_LIMITS),
     Key::for_nodes("dataCoord.grpc.clientMaxSendSize", "268435456").or(&["grpc.clientMaxSendSize"]),
     Key::for_nodes("dataCoord.grpc.clientMaxRecvSize", "536870912").or(&["grpc.clientMaxRecvSize"]),
 ];

@@ -1,15 +1,15 @@
-//! Finds Milvus' files: in its folder, alone, or in a ConfigMap of Kubernetes.
+//! Loads Milvus' configuration files from a directory, a single file, or a Kubernetes ConfigMap.
 
 use std::path::Path;
 
-use super::yaml::{self, Node};
-use crate::config::{ConfigError, Problem, read_text};
+use super::yaml::{self, Yaml};
+use crate::config::{ConfigError, ConfigProblem, read_text};
 
-/// The files that Milvus reads, weakest first.
-const NAMES: [&str; 4] = [SHIPPED, "_test.yaml", "default.yaml", "user.yaml"];
-const SHIPPED: &str = "milvus.yaml";
-/// Sections of the values of Milvus' Helm chart that its own files do not have.
-const OF_THE_CHART: [&str; 10] = [
+/// The files that Milvus reads, lowest precedence first.
+const FILE_NAMES: [&str; 4] = [BASE_FILE, "_test.yaml", "default.yaml", "user.yaml"];
+const BASE_FILE: &str = "milvus.yaml";
+/// Top-level keys that occur in the values of Milvus' Helm chart, but not in milvus.yaml.
+const HELM_SECTIONS: [&str; 10] = [
     "extraConfigFiles",
     "externalS3",
     "externalEtcd",
@@ -22,58 +22,58 @@ const OF_THE_CHART: [&str; 10] = [
     "image",
 ];
 
-pub(super) struct File {
+pub(super) struct ConfigFile {
     /// Names the file in messages.
     pub source: String,
-    pub root: Node,
+    pub root: Yaml,
 }
 
 #[derive(Default)]
-pub(super) struct Files {
-    /// Weakest first.
-    pub files: Vec<File>,
-    /// The file that takes the place of the shipped one. Otherwise the nodes have that below the others.
-    pub instead_of_shipped: Option<String>,
-    /// The variables that manifests set for Milvus' containers.
+pub(super) struct ConfigFiles {
+    /// Lowest precedence first.
+    pub files: Vec<ConfigFile>,
+    /// The file that replaces the shipped milvus.yaml, if any. Otherwise Milvus nodes use the shipped file as the base.
+    pub custom_base: Option<String>,
+    /// The environment variables that the manifests set for Milvus containers.
     pub variables: Vec<String>,
-    pub warnings: Vec<Problem>,
+    pub warnings: Vec<ConfigProblem>,
 }
 
-impl Files {
-    pub(super) fn read(path: &Path) -> Result<Files, ConfigError> {
-        let mut found = Files::default();
+impl ConfigFiles {
+    pub(super) fn read(path: &Path) -> Result<ConfigFiles, ConfigError> {
+        let mut files = ConfigFiles::default();
         if path.is_dir() {
-            found.add_folder(path)?;
+            files.add_dir(path)?;
         } else {
-            let documents = documents(path)?;
-            found.add_single(path, documents).map_err(|reason| refused(path, reason))?;
+            let documents = read_documents(path)?;
+            files.add_single(path, documents).map_err(|reason| file_error(path, reason))?;
         }
-        Ok(found)
+        Ok(files)
     }
 
-    fn add_folder(&mut self, folder: &Path) -> Result<(), ConfigError> {
-        for name in NAMES {
-            let path = folder.join(name);
+    fn add_dir(&mut self, dir: &Path) -> Result<(), ConfigError> {
+        for name in FILE_NAMES {
+            let path = dir.join(name);
             let misnamed = path.with_extension("yml");
             if misnamed.exists() {
                 self.warn(misnamed.display().to_string(), format!("has no effect, because Milvus reads only {name}"));
             }
             if path.try_exists().map_err(|source| ConfigError::Read { path: path.clone(), source })? {
-                self.add_file(&path, documents(&path)?).map_err(|reason| refused(&path, reason))?;
+                self.add_file(&path, read_documents(&path)?).map_err(|reason| file_error(&path, reason))?;
             }
         }
         if self.files.is_empty() {
-            return Err(refused(folder, format!("the folder has none of Milvus' files: {}", NAMES.join(", "))));
+            return Err(file_error(dir, format!("the folder has none of Milvus' files: {}", FILE_NAMES.join(", "))));
         }
         Ok(())
     }
 
-    fn add_single(&mut self, path: &Path, documents: Vec<Node>) -> Result<(), String> {
+    fn add_single(&mut self, path: &Path, documents: Vec<Yaml>) -> Result<(), String> {
         if documents.iter().any(|document| document.get("apiVersion").is_some()) {
             return self.add_manifests(path, &documents);
         }
         let has = |section: &&str| documents.iter().any(|document| document.get(section).is_some());
-        if let Some(section) = OF_THE_CHART.into_iter().find(has) {
+        if let Some(section) = HELM_SECTIONS.into_iter().find(has) {
             return Err(format!(
                 "`{section}` is no section of Milvus. If these are values of its Helm chart, the settings depend on \
                  the chart and the release too. Render them, and name the result instead: \
@@ -84,26 +84,26 @@ impl Files {
         self.add_file(path, documents)
     }
 
-    fn add_file(&mut self, path: &Path, documents: Vec<Node>) -> Result<(), String> {
+    fn add_file(&mut self, path: &Path, documents: Vec<Yaml>) -> Result<(), String> {
         let source = path.display().to_string();
-        if path.ends_with(SHIPPED) {
-            self.instead_of_shipped = Some(source.clone());
+        if path.ends_with(BASE_FILE) {
+            self.custom_base = Some(source.clone());
         }
         self.add(source, documents)
     }
 
-    /// The chart mounts a ConfigMap's files beside the shipped one, also one that has its name.
-    fn add_manifests(&mut self, path: &Path, documents: &[Node]) -> Result<(), String> {
-        let listed = documents.iter().filter_map(|document| document.get("items")).flat_map(Node::items);
-        let objects: Vec<&Node> = documents.iter().chain(listed).collect();
-        let maps: Vec<&Node> = objects.iter().copied().filter(|object| has_files(object)).collect();
+    /// The Helm chart mounts ConfigMap files in addition to the shipped milvus.yaml, even a file of the same name.
+    fn add_manifests(&mut self, path: &Path, documents: &[Yaml]) -> Result<(), String> {
+        let items = documents.iter().filter_map(|document| document.get("items")).flat_map(Yaml::items);
+        let objects: Vec<&Yaml> = documents.iter().chain(items).collect();
+        let maps: Vec<&Yaml> = objects.iter().copied().filter(|object| is_milvus_config_map(object)).collect();
         let map = match maps[..] {
             [map] => map,
             [] => {
                 return Err(format!(
                     "no ConfigMap here has one of Milvus' files ({}). Save that of a running Milvus, and name the \
                      result instead: kubectl get configmap NAME --output yaml > configmap.yaml",
-                    NAMES.join(", ")
+                    FILE_NAMES.join(", ")
                 ));
             }
             _ => {
@@ -111,65 +111,67 @@ impl Files {
                 return Err(format!("several ConfigMaps have Milvus' files; keep one of {}", names.join(", ")));
             }
         };
-        for name in NAMES {
-            let Some(text) = at(map, &["data", name]).and_then(Node::text) else { continue };
-            let added = yaml::documents(text).and_then(|file| self.add(format!("{name} in {}", path.display()), file));
-            added.map_err(|reason| format!("{name}: {reason}"))?;
+        for name in FILE_NAMES {
+            let Some(text) = node_at(map, &["data", name]).and_then(Yaml::text) else { continue };
+            let result =
+                yaml::parse_documents(text).and_then(|file| self.add(format!("{name} in {}", path.display()), file));
+            result.map_err(|reason| format!("{name}: {reason}"))?;
         }
-        self.variables = objects.into_iter().flat_map(variables).collect();
+        self.variables = objects.into_iter().flat_map(env_var_names).collect();
         Ok(())
     }
 
-    fn add(&mut self, source: String, documents: Vec<Node>) -> Result<(), String> {
+    fn add(&mut self, source: String, documents: Vec<Yaml>) -> Result<(), String> {
         let mut documents = documents.into_iter();
-        let root = documents.next().unwrap_or(Node::Null);
-        if !matches!(root, Node::Map(_) | Node::Null) {
+        let root = documents.next().unwrap_or(Yaml::Null);
+        if !matches!(root, Yaml::Map(_) | Yaml::Null) {
             return Err("expected sections such as `minio:` and `common:`".to_owned());
         }
-        if documents.any(|later| !matches!(later, Node::Null)) {
+        if documents.any(|doc| !matches!(doc, Yaml::Null)) {
             self.warn(source.clone(), "the keys after `---` have no effect: Milvus reads one document".to_owned());
         }
-        self.files.push(File { source, root });
+        self.files.push(ConfigFile { source, root });
         Ok(())
     }
 
     fn warn(&mut self, key: String, reason: String) {
-        self.warnings.push(Problem { key, reason });
+        self.warnings.push(ConfigProblem { key, reason });
     }
 }
 
-fn documents(path: &Path) -> Result<Vec<Node>, ConfigError> {
+fn read_documents(path: &Path) -> Result<Vec<Yaml>, ConfigError> {
     let text = read_text(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-    yaml::documents(&text).map_err(|reason| refused(path, reason))
+    yaml::parse_documents(&text).map_err(|reason| file_error(path, reason))
 }
 
-pub(super) fn refused(path: &Path, reason: String) -> ConfigError {
+pub(super) fn file_error(path: &Path, reason: String) -> ConfigError {
     ConfigError::File { path: path.to_owned(), reason }
 }
 
-fn at<'a>(node: &'a Node, path: &[&str]) -> Option<&'a Node> {
+fn node_at<'a>(node: &'a Yaml, path: &[&str]) -> Option<&'a Yaml> {
     path.iter().try_fold(node, |node, key| node.get(key))
 }
 
-fn text_at<'a>(node: &'a Node, path: &[&str]) -> &'a str {
-    at(node, path).and_then(Node::text).unwrap_or_default()
+fn text_at<'a>(node: &'a Yaml, path: &[&str]) -> &'a str {
+    node_at(node, path).and_then(Yaml::text).unwrap_or_default()
 }
 
-fn items_at<'a>(node: &'a Node, path: &[&str]) -> &'a [Node] {
-    at(node, path).map(Node::items).unwrap_or_default()
+fn items_at<'a>(node: &'a Yaml, path: &[&str]) -> &'a [Yaml] {
+    node_at(node, path).map(Yaml::items).unwrap_or_default()
 }
 
-fn has_files(object: &Node) -> bool {
-    text_at(object, &["kind"]) == "ConfigMap" && NAMES.into_iter().any(|name| at(object, &["data", name]).is_some())
+fn is_milvus_config_map(object: &Yaml) -> bool {
+    text_at(object, &["kind"]) == "ConfigMap"
+        && FILE_NAMES.into_iter().any(|name| node_at(object, &["data", name]).is_some())
 }
 
-/// Returns the names of the variables of a workload's containers that run Milvus.
-fn variables(workload: &Node) -> Vec<String> {
+/// Returns the names of the environment variables in a workload's Milvus containers.
+fn env_var_names(workload: &Yaml) -> Vec<String> {
     let containers = items_at(workload, &["spec", "template", "spec", "containers"]).iter();
-    let of_milvus = containers.filter(|container| {
+    let milvus_containers = containers.filter(|container| {
         let mut words = items_at(container, &["command"]).iter().chain(items_at(container, &["args"]));
         words.any(|word| word.text() == Some("milvus"))
     });
-    let variables = of_milvus.flat_map(|container| items_at(container, &["env"]));
+    let variables = milvus_containers.flat_map(|container| items_at(container, &["env"]));
     variables.map(|variable| text_at(variable, &["name"]).to_owned()).collect()
 }

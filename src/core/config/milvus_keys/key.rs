@@ -1,78 +1,78 @@
-//! One row of the table of Milvus' keys.
+//! The entry type of the Milvus key table: a key, its default, and how Roost treats it.
 
-/// A key of Milvus' configuration, and what it means for Roost.
+/// A Milvus configuration key and its effect on Roost.
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
-    /// As milvus.yaml spells it. A name that ends with `.*` stands for all keys below it.
+    /// The name as spelled in milvus.yaml. A name that ends with `.*` is a group and matches all keys below it.
     pub name: &'static str,
-    /// The value in the shipped milvus.yaml, or Milvus' built-in one if the file lacks the key.
+    /// The default in the milvus.yaml that Milvus ships, or the compiled-in default if that file lacks the key.
     pub shipped: &'static str,
-    /// Older names that Milvus reads if this one is not set, or has its default.
+    /// Legacy names that Milvus reads if this key is unset or has its default.
     pub fallbacks: &'static [&'static str],
-    pub effect: Effect,
+    pub effect: KeyEffect,
 }
 
-/// What a value of a key does.
+/// How Roost treats a Milvus key.
 #[derive(Clone, Copy, Debug)]
-pub enum Effect {
-    /// It is the value of this setting of Roost.
-    Taken { setting: &'static str, form: Form },
-    /// Only Milvus' own processes read it.
+pub enum KeyEffect {
+    /// The key provides the value of a Roost setting.
+    Mapped { setting: &'static str, format: Format },
+    /// Only Milvus' own processes read the key.
     ForNodes,
-    /// Milvus' coordinators read it, and Roost does not need it, for this reason.
+    /// Roost ignores this coordinator key, for the given reason.
     Unused(&'static str),
-    /// Roost cannot do what any value but the shipped one asks for, and to ignore it would harm.
+    /// Any non-default value is an error, because Roost cannot honor it and ignoring it would be harmful.
     Refused(&'static str),
 }
 
-/// How Milvus reads a value, and thereby how it becomes the value of a setting.
+/// The format of a Milvus value, which determines how it is converted to a Roost setting.
 #[derive(Clone, Copy, Debug)]
-pub enum Form {
-    /// A text, a number, a switch or a list with commas, in the setting's own unit.
-    Same,
-    /// A number of units of this many milliseconds, for a setting that ends with `_ms`.
+pub enum Format {
+    /// A string, number, boolean or comma-separated list that needs no unit conversion.
+    AsIs,
+    /// A number that is multiplied by this factor to get milliseconds, for a setting that ends with `_ms`.
     Time(u64),
-    /// Go's form of a duration, such as `1m30s`.
+    /// A Go duration, such as `1m30s`.
     Duration,
-    /// A number of units of this many bytes, for a setting that ends with `_bytes`.
+    /// A number that is multiplied by this factor to get bytes, for a setting that ends with `_bytes`.
     Size(u64),
-    /// A number of bytes, or one with `k`, `m` or `g`.
+    /// A byte count with an optional `k`, `m` or `g` suffix.
     SizeWithUnit,
-    /// For a value that Milvus cleans, or combines with others. Returns `None` to leave the setting alone.
-    Computed(fn(value: &str, other: &Lookup<'_>) -> Result<Option<String>, String>),
+    /// For a value that Milvus sanitizes or combines with other keys. Returns `None` to leave the setting unchanged.
+    Custom(fn(value: &str, other: &KeyLookup<'_>) -> Result<Option<String>, String>),
 }
 
-/// Returns the value in force of another key of Milvus, by its name.
-pub type Lookup<'a> = dyn Fn(&str) -> String + 'a;
+/// Returns the effective value of another Milvus key by name.
+pub type KeyLookup<'a> = dyn Fn(&str) -> String + 'a;
 
-impl Form {
-    pub const SECONDS: Form = Form::Time(1000);
-    pub const MINUTES: Form = Form::Time(60 * 1000);
-    pub const HOURS: Form = Form::Time(60 * 60 * 1000);
-    pub const MIB: Form = Form::Size(1 << 20);
-    pub const GIB: Form = Form::Size(1 << 30);
+impl Format {
+    pub const SECONDS: Format = Format::Time(1000);
+    pub const MINUTES: Format = Format::Time(60 * 1000);
+    pub const HOURS: Format = Format::Time(60 * 60 * 1000);
+    pub const MIB: Format = Format::Size(1 << 20);
+    pub const GIB: Format = Format::Size(1 << 30);
 }
 
 impl Key {
-    /// The key has a counterpart with the same unit.
-    pub const fn same(name: &'static str, shipped: &'static str, setting: &'static str) -> Key {
-        Key::taken(name, shipped, setting, Form::Same)
+    /// A key that maps to a Roost setting without unit conversion.
+    pub const fn as_is(name: &'static str, shipped: &'static str, setting: &'static str) -> Key {
+        Key::mapped(name, shipped, setting, Format::AsIs)
     }
 
-    pub const fn taken(name: &'static str, shipped: &'static str, setting: &'static str, form: Form) -> Key {
-        Key { name, shipped, fallbacks: &[], effect: Effect::Taken { setting, form } }
+    pub const fn mapped(name: &'static str, shipped: &'static str, setting: &'static str, format: Format) -> Key {
+        Key { name, shipped, fallbacks: &[], effect: KeyEffect::Mapped { setting, format } }
     }
 
     pub const fn for_nodes(name: &'static str, shipped: &'static str) -> Key {
-        Key { name, shipped, fallbacks: &[], effect: Effect::ForNodes }
+        Key { name, shipped, fallbacks: &[], effect: KeyEffect::ForNodes }
     }
 
     pub const fn unused(name: &'static str, shipped: &'static str, reason: &'static str) -> Key {
-        Key { name, shipped, fallbacks: &[], effect: Effect::Unused(reason) }
+        Key { name, shipped, fallbacks: &[], effect: KeyEffect::Unused(reason) }
     }
 
     pub const fn refused(name: &'static str, shipped: &'static str, reason: &'static str) -> Key {
-        Key { name, shipped, fallbacks: &[], effect: Effect::Refused(reason) }
+        Key { name, shipped, fallbacks: &[], effect: KeyEffect::Refused(reason) }
     }
 
     pub const fn or(self, fallbacks: &'static [&'static str]) -> Key {

@@ -2,28 +2,28 @@
 
 use super::Key;
 
-const OF_V3: &str = "it concerns Storage V3, which Roost does not serve";
+const STORAGE_V3: &str = "it concerns Storage V3, which Roost does not serve";
 const EXTERNAL: &str = "Roost does not serve external collections";
-const IN_THE_STATE: &str = "Roost keeps the records of snapshots in its state, not in the object store";
-const OWN_PAUSES: &str = "Roost has pauses of its own between attempts";
+const IN_RAFT_STATE: &str = "Roost keeps the records of snapshots in its state, not in the object store";
+const OWN_BACKOFF: &str = "Roost has pauses of its own between attempts";
 
 pub(super) const KEYS: &[Key] = &[
-    Key::unused("dataCoord.compaction.bumpSchemaVersion.enabled", "false", OF_V3),
-    Key::unused("dataCoord.compaction.bumpSchemaVersion.triggerInterval", "20", OF_V3),
-    Key::unused("dataCoord.slot.bumpSchemaVersionCompactionUsage", "1", OF_V3),
-    Key::unused("dataCoord.gc.lob.enabled", "true", OF_V3),
-    Key::unused("dataCoord.gc.lob.checkInterval", "1800", OF_V3),
-    Key::unused("dataCoord.gc.lob.safetyWindow", "3600", OF_V3),
-    Key::unused("dataCoord.taskRetryBackoffInterval", "1", OWN_PAUSES),
-    Key::unused("dataCoord.taskRetryBackoffMaxInterval", "60", OWN_PAUSES),
+    Key::unused("dataCoord.compaction.bumpSchemaVersion.enabled", "false", STORAGE_V3),
+    Key::unused("dataCoord.compaction.bumpSchemaVersion.triggerInterval", "20", STORAGE_V3),
+    Key::unused("dataCoord.slot.bumpSchemaVersionCompactionUsage", "1", STORAGE_V3),
+    Key::unused("dataCoord.gc.lob.enabled", "true", STORAGE_V3),
+    Key::unused("dataCoord.gc.lob.checkInterval", "1800", STORAGE_V3),
+    Key::unused("dataCoord.gc.lob.safetyWindow", "3600", STORAGE_V3),
+    Key::unused("dataCoord.taskRetryBackoffInterval", "1", OWN_BACKOFF),
+    Key::unused("dataCoord.taskRetryBackoffMaxInterval", "60", OWN_BACKOFF),
     Key::unused(
         "dataCoord.index.storePathVersion",
         "0",
         "Roost keeps the paths of index files that Milvus 2.6 reads too",
     ),
     Key::unused("queryCoord.enableDataDistributionDelta", "true", "Roost asks query nodes for complete reports"),
-    Key::unused("dataCoord.compaction.levelzero.manifestUpdatePoolSize", "16", OF_V3),
-    Key::unused("dataCoord.compaction.storageFormat.enabled", "false", OF_V3),
+    Key::unused("dataCoord.compaction.levelzero.manifestUpdatePoolSize", "16", STORAGE_V3),
+    Key::unused("dataCoord.compaction.storageFormat.enabled", "false", STORAGE_V3),
     Key::unused(
         "dataCoord.compaction.storageVersion.sessionVersionRequirement",
         "2.6.9",
@@ -34,8 +34,8 @@ pub(super) const KEYS: &[Key] = &[
         "60",
         "a new leader completes an unfinished snapshot, and none has files of its own",
     ),
-    Key::unused("dataCoord.snapshot.refIndexLoadInterval", "60s", IN_THE_STATE),
-    Key::unused("dataCoord.snapshot.refIndexLoadTimeout", "30s", IN_THE_STATE),
+    Key::unused("dataCoord.snapshot.refIndexLoadInterval", "60s", IN_RAFT_STATE),
+    Key::unused("dataCoord.snapshot.refIndexLoadTimeout", "30s", IN_RAFT_STATE),
     Key::unused(
         "dataCoord.snapshot.maxCompactionProtectionSeconds",
         "604800",

@@ -1,5 +1,5 @@
-//! Milvus' own configuration: its files and variables, and the one table that says what each key means for Roost. The
-//! table feeds the reader, `roostd config check`, the list of settings under Milvus' names, and the manual.
+//! Imports Milvus' configuration (files and environment variables). One table defines what each Milvus key means for
+//! Roost; it drives the import, `roostd config check`, the settings listing under Milvus names, and the manual.
 
 mod built_in;
 mod convert;
@@ -13,7 +13,7 @@ mod milvus_3;
 mod nodes;
 mod nodes_common;
 mod nodes_wal;
-mod partly_read;
+mod not_honored;
 mod protections;
 mod query;
 mod quota;
@@ -30,11 +30,11 @@ mod yaml;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-pub(super) use convert::shown_value;
-pub use key::{Effect, Form, Key, Lookup};
+pub(super) use convert::to_milvus_value;
+pub use key::{Format, Key, KeyEffect, KeyLookup};
 pub use read::MilvusConfig;
-pub use report::{Changed, Outcome};
-pub use translate::Translated;
+pub use report::{ChangedKey, KeyOutcome};
+pub use translate::TranslatedSettings;
 
 const TABLE: &[&[Key]] = &[
     shared::KEYS,
@@ -51,43 +51,43 @@ const TABLE: &[&[Key]] = &[
     nodes_common::KEYS,
     nodes_wal::KEYS,
     nodes::KEYS,
-    partly_read::KEYS,
+    not_honored::KEYS,
     milvus_3::KEYS,
 ];
 
-/// Milvus keeps the spelling of the keys with this prefix, because they name parameters of indexes.
-const VERBATIM: &str = "knowhere.";
+/// Milvus does not normalize keys with this prefix, because they contain index parameter names.
+const KNOWHERE_PREFIX: &str = "knowhere.";
 
-/// The rows by their normalized names and fallbacks. A key's own row wins over one that has it as a fallback.
+/// The table indexed by normalized name and fallback name. A primary name wins over another key's fallback.
 static BY_NAME: LazyLock<BTreeMap<String, &'static Key>> = LazyLock::new(|| {
-    let single = || all().filter(|key| group_prefix(key).is_none());
-    let fallbacks = single().flat_map(|key| key.fallbacks.iter().map(move |name| (normalized(name), key)));
-    let mut rows: BTreeMap<String, &'static Key> = fallbacks.collect();
-    rows.extend(single().map(|key| (normalized(key.name), key)));
-    rows
+    let plain_keys = || all().filter(|key| group_prefix(key).is_none());
+    let fallbacks = plain_keys().flat_map(|key| key.fallbacks.iter().map(move |name| (normalize(name), key)));
+    let mut by_name: BTreeMap<String, &'static Key> = fallbacks.collect();
+    by_name.extend(plain_keys().map(|key| (normalize(key.name), key)));
+    by_name
 });
 
-/// Returns all rows of the table.
+/// Returns all keys in the table.
 pub fn all() -> impl Iterator<Item = &'static Key> {
     TABLE.iter().copied().flatten()
 }
 
-/// Returns the row of a key in any spelling, also by an older name, or else the row of its narrowest group.
+/// Looks up a key in any spelling or by a legacy name. Falls back to the most specific `.*` group that contains it.
 pub fn find(name: &str) -> Option<&'static Key> {
-    let name = normalized(name);
-    let contains = |key: &&Key| group_prefix(key).is_some_and(|prefix| name.starts_with(&normalized(prefix)));
+    let name = normalize(name);
+    let contains = |key: &&Key| group_prefix(key).is_some_and(|prefix| name.starts_with(&normalize(prefix)));
     BY_NAME.get(&name).copied().or_else(|| all().filter(contains).max_by_key(|key| key.name.len()))
 }
 
 /// Returns the form in which Milvus compares names: `minio.bucketName` and `MINIO_BUCKET_NAME` are the same key.
-pub fn normalized(name: &str) -> String {
-    if name.starts_with(VERBATIM) {
+pub fn normalize(name: &str) -> String {
+    if name.starts_with(KNOWHERE_PREFIX) {
         return name.to_owned();
     }
     name.to_lowercase().replace(['/', '_', '.'], "")
 }
 
-/// Returns `a.b.` for the row `a.b.*`.
+/// Returns `a.b.` for the group `a.b.*`, and `None` for a plain key.
 fn group_prefix(key: &Key) -> Option<&'static str> {
     key.name.strip_suffix('*')
 }

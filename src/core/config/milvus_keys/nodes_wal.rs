@@ -1,4 +1,4 @@
-//! The keys with which Milvus' nodes reach their write-ahead log and their stores, and that Roost does not read.
+//! Milvus keys that configure the nodes' access to the WAL, etcd and the object store. Roost does not read them.
 
 use super::Key;
 

@@ -1,25 +1,25 @@
-//! The keys of Milvus' RootCoord, of users and grants, and of the limits that its proxy checks for the catalogue.
+//! Maps Milvus' RootCoord keys, RBAC keys and the proxy's catalog limits to Roost settings.
 
-use super::{Form, Key, Lookup, convert};
+use super::{Format, Key, KeyLookup, convert};
 use crate::config::milvus::WRITE_BEFORE_KEY;
 use crate::config::validate::LIMIT_MAX;
 use crate::limits::BCRYPT_BYTES_MAX;
 
 /// A limit on a number of objects or bytes.
-const LIMIT: Form = Form::Computed(|text, _| Ok(Some(limit(text)?.to_string())));
-const GROUP: Form = Form::Computed(group);
-const OLD_GROUP: Form = Form::Computed(old_group);
+const LIMIT: Format = Format::Custom(|text, _| Ok(Some(parse_limit(text)?.to_string())));
+const GROUP: Format = Format::Custom(privilege_group);
+const V1_GROUP: Format = Format::Custom(v1_privilege_group);
 
-/// Stands for the privileges that a group has in Milvus' code.
+/// A placeholder for the privilege list that is hard-coded in Milvus.
 const BUILT_IN: &str = "(built in)";
 
-const FIXED_MESSAGES: &str = "Roost's servers and clients have fixed limits for messages";
+const FIXED_GRPC_LIMITS: &str = "Roost's servers and clients have fixed limits for messages";
 const FIXED_DESCRIPTION: &str = "proxies check it, but Roost allows at most 1024 bytes";
 
 pub(super) const KEYS: &[Key] = &[
-    Key::taken("rootCoord.maxPartitionNum", "1024", "limits.max_partitions", LIMIT),
-    Key::taken("rootCoord.maxDatabaseNum", "64", "limits.max_databases", LIMIT),
-    Key::taken("rootCoord.maxGeneralCapacity", "65536", "limits.max_general_capacity", Form::Computed(capacity)),
+    Key::mapped("rootCoord.maxPartitionNum", "1024", "limits.max_partitions", LIMIT),
+    Key::mapped("rootCoord.maxDatabaseNum", "64", "limits.max_databases", LIMIT),
+    Key::mapped("rootCoord.maxGeneralCapacity", "65536", "limits.max_general_capacity", Format::Custom(capacity)),
     Key::unused("rootCoord.minSegmentSizeToEnableIndex", "1024", "Milvus only shows it in its metrics"),
     Key::unused("rootCoord.enableActiveStandby", "false", "every Roost node can take over"),
     Key::unused("rootCoord.gracefulStopTimeout", "5", "Milvus 2.6 has no RootCoord of its own to stop"),
@@ -27,21 +27,21 @@ pub(super) const KEYS: &[Key] = &[
     Key::unused("rootCoord.defaultDBProperties", "{}", "set the default database's properties with AlterDatabase"),
     Key::unused("rootCoord.ip", "", "Milvus' processes reach Roost at advertise.internal"),
     Key::unused("rootCoord.port", "22125", "Roost listens at listen.internal, and publishes that port"),
-    Key::unused("rootCoord.grpc.serverMaxSendSize", "536870912", FIXED_MESSAGES),
-    Key::unused("rootCoord.grpc.serverMaxRecvSize", "268435456", FIXED_MESSAGES),
+    Key::unused("rootCoord.grpc.serverMaxSendSize", "536870912", FIXED_GRPC_LIMITS),
+    Key::unused("rootCoord.grpc.serverMaxRecvSize", "268435456", FIXED_GRPC_LIMITS),
     Key::for_nodes("rootCoord.grpc.clientMaxSendSize", "268435456"),
     Key::for_nodes("rootCoord.grpc.clientMaxRecvSize", "536870912"),
-    Key::same("common.defaultPartitionName", "_default", "milvus.default_partition_name"),
+    Key::as_is("common.defaultPartitionName", "_default", "milvus.default_partition_name"),
     Key::for_nodes("common.defaultIndexName", "_default_idx"),
-    Key::taken("common.entityExpiration", "-1", "compaction.default_ttl_ms", Form::Computed(expiration)),
+    Key::mapped("common.entityExpiration", "-1", "compaction.default_ttl_ms", Format::Custom(expiration)),
     Key::unused("common.namespace.enabled", "false", "Roost rejects collections with namespaces"),
     Key::unused("common.cluster.name", "", "Milvus passes it to its catalogue, which ignores it"),
     Key::unused("common.enablePosixMode", "false", "Roost does not delete the cache folders of departed nodes"),
     Key::for_nodes("proxy.timeTickInterval", "200"),
-    Key::taken(WRITE_BEFORE_KEY, "auto", "milvus.write_before_materialization", Form::Computed(auto_switch)),
+    Key::mapped(WRITE_BEFORE_KEY, "auto", "milvus.write_before_materialization", Format::Custom(auto_bool)),
     // Limits
-    Key::taken("quotaAndLimits.limits.maxCollectionNum", "65536", "limits.max_collections", LIMIT),
-    Key::taken("quotaAndLimits.limits.maxCollectionNumPerDB", "65536", "limits.max_collections_per_database", LIMIT),
+    Key::mapped("quotaAndLimits.limits.maxCollectionNum", "65536", "limits.max_collections", LIMIT),
+    Key::mapped("quotaAndLimits.limits.maxCollectionNumPerDB", "65536", "limits.max_collections_per_database", LIMIT),
     Key::unused("quotaAndLimits.limits.maxResourceGroupNumOfQueryNode", "1024", "Roost allows 1024 resource groups"),
     Key::for_nodes("quotaAndLimits.limits.topK", "16384").or(&["common.topKLimit"]),
     Key::for_nodes("quotaAndLimits.limits.largeTopK", "1000000"),
@@ -54,155 +54,155 @@ pub(super) const KEYS: &[Key] = &[
     Key::for_nodes("quotaAndLimits.limits.allocRetryTimes", "15"),
     Key::for_nodes("quotaAndLimits.limits.allocWaitInterval", "1000"),
     Key::for_nodes("quotaAndLimits.limits.complexDeleteLimitEnable", "false"),
-    Key::same("proxy.maxNameLength", "255", "limits.max_name_bytes"),
-    Key::taken("proxy.maxCollectionDescriptionLength", "1024", "limits.max_description_bytes", LIMIT),
-    Key::taken("proxy.maxFieldNum", "64", "limits.max_fields", LIMIT),
-    Key::taken("proxy.maxVectorFieldNum", "10", "limits.max_vector_fields", Form::Computed(vector_fields)),
-    Key::taken("proxy.maxShardNum", "16", "limits.max_shards", LIMIT),
-    Key::taken("proxy.maxDimension", "32768", "limits.max_dimension", LIMIT),
-    Key::taken("proxy.maxVarCharLength", "65535", "limits.max_varchar_length", LIMIT),
-    Key::taken("proxy.maxTextLength", "2097152", "limits.max_text_length", LIMIT),
-    Key::taken("proxy.maxArrayCapacity", "4096", "limits.max_array_capacity", Form::Computed(array_capacity)),
-    Key::taken("proxy.maxUserNum", "100", "limits.max_users", LIMIT),
-    Key::taken("proxy.maxRoleNum", "10", "limits.max_roles", LIMIT),
-    Key::same("proxy.maxUsernameLength", "32", "limits.max_username_bytes"),
-    Key::same("proxy.minPasswordLength", "6", "limits.min_password_bytes"),
-    Key::taken("proxy.maxPasswordLength", "72", "limits.max_password_bytes", Form::Computed(longest_password)),
-    Key::same("proxy.roleNameValidation.allowedChars", "$", "limits.role_name_chars"),
-    Key::same("proxy.nameValidation.allowedChars", "$", "limits.name_chars"),
-    Key::taken("proxy.mustUsePartitionKey", "false", "limits.require_partition_key", Form::Computed(lenient_switch)),
+    Key::as_is("proxy.maxNameLength", "255", "limits.max_name_bytes"),
+    Key::mapped("proxy.maxCollectionDescriptionLength", "1024", "limits.max_description_bytes", LIMIT),
+    Key::mapped("proxy.maxFieldNum", "64", "limits.max_fields", LIMIT),
+    Key::mapped("proxy.maxVectorFieldNum", "10", "limits.max_vector_fields", Format::Custom(vector_fields)),
+    Key::mapped("proxy.maxShardNum", "16", "limits.max_shards", LIMIT),
+    Key::mapped("proxy.maxDimension", "32768", "limits.max_dimension", LIMIT),
+    Key::mapped("proxy.maxVarCharLength", "65535", "limits.max_varchar_length", LIMIT),
+    Key::mapped("proxy.maxTextLength", "2097152", "limits.max_text_length", LIMIT),
+    Key::mapped("proxy.maxArrayCapacity", "4096", "limits.max_array_capacity", Format::Custom(array_capacity)),
+    Key::mapped("proxy.maxUserNum", "100", "limits.max_users", LIMIT),
+    Key::mapped("proxy.maxRoleNum", "10", "limits.max_roles", LIMIT),
+    Key::as_is("proxy.maxUsernameLength", "32", "limits.max_username_bytes"),
+    Key::as_is("proxy.minPasswordLength", "6", "limits.min_password_bytes"),
+    Key::mapped("proxy.maxPasswordLength", "72", "limits.max_password_bytes", Format::Custom(max_password)),
+    Key::as_is("proxy.roleNameValidation.allowedChars", "$", "limits.role_name_chars"),
+    Key::as_is("proxy.nameValidation.allowedChars", "$", "limits.name_chars"),
+    Key::mapped("proxy.mustUsePartitionKey", "false", "limits.require_partition_key", Format::Custom(lenient_bool)),
     Key::unused("proxy.maxUserDescriptionLength", "1024", FIXED_DESCRIPTION),
     Key::unused("proxy.maxRoleDescriptionLength", "1024", FIXED_DESCRIPTION),
     // Users, roles and grants
-    Key::same("common.security.authorizationEnabled", "false", "security.authorization_enabled"),
-    Key::same("common.security.superUsers", "", "security.super_users"),
-    Key::same("common.security.defaultRootPassword", "Milvus", "security.default_root_password"),
-    Key::same("common.security.rootShouldBindRole", "false", "security.root_should_bind_role"),
-    Key::same("common.security.enablePublicPrivilege", "true", "security.public_privileges_enabled")
+    Key::as_is("common.security.authorizationEnabled", "false", "security.authorization_enabled"),
+    Key::as_is("common.security.superUsers", "", "security.super_users"),
+    Key::as_is("common.security.defaultRootPassword", "Milvus", "security.default_root_password"),
+    Key::as_is("common.security.rootShouldBindRole", "false", "security.root_should_bind_role"),
+    Key::as_is("common.security.enablePublicPrivilege", "true", "security.public_privileges_enabled")
         .or(&["proxy.enablePublicPrivilege"]),
     Key::for_nodes("common.security.exprEnabled", "false"),
-    Key::taken(
+    Key::mapped(
         "common.security.rbac.cluster.readonly.privileges",
         BUILT_IN,
         "security.privilege_groups.cluster_read_only",
         GROUP,
     ),
-    Key::taken(
+    Key::mapped(
         "common.security.rbac.cluster.readwrite.privileges",
         BUILT_IN,
         "security.privilege_groups.cluster_read_write",
         GROUP,
     ),
-    Key::taken(
+    Key::mapped(
         "common.security.rbac.cluster.admin.privileges",
         BUILT_IN,
         "security.privilege_groups.cluster_admin",
         GROUP,
     ),
-    Key::taken(
+    Key::mapped(
         "common.security.rbac.database.readonly.privileges",
         BUILT_IN,
         "security.privilege_groups.database_read_only",
         GROUP,
     ),
-    Key::taken(
+    Key::mapped(
         "common.security.rbac.database.readwrite.privileges",
         BUILT_IN,
         "security.privilege_groups.database_read_write",
         GROUP,
     ),
-    Key::taken(
+    Key::mapped(
         "common.security.rbac.database.admin.privileges",
         BUILT_IN,
         "security.privilege_groups.database_admin",
         GROUP,
     ),
-    Key::taken(
+    Key::mapped(
         "common.security.rbac.collection.readonly.privileges",
         BUILT_IN,
         "security.privilege_groups.collection_read_only",
         GROUP,
     ),
-    Key::taken(
+    Key::mapped(
         "common.security.rbac.collection.readwrite.privileges",
         BUILT_IN,
         "security.privilege_groups.collection_read_write",
         GROUP,
     ),
-    Key::taken(
+    Key::mapped(
         "common.security.rbac.collection.admin.privileges",
         BUILT_IN,
         "security.privilege_groups.collection_admin",
         GROUP,
     ),
-    Key::taken("common.security.readonly.privileges", "", "security.privilege_groups.read_only", OLD_GROUP),
-    Key::taken("common.security.readwrite.privileges", "", "security.privilege_groups.read_write", OLD_GROUP),
-    Key::taken("common.security.admin.privileges", "", "security.privilege_groups.admin", OLD_GROUP),
+    Key::mapped("common.security.readonly.privileges", "", "security.privilege_groups.read_only", V1_GROUP),
+    Key::mapped("common.security.readwrite.privileges", "", "security.privilege_groups.read_write", V1_GROUP),
+    Key::mapped("common.security.admin.privileges", "", "security.privilege_groups.admin", V1_GROUP),
     Key::refused("builtinRoles.enable", "false", "Roost creates no roles from settings: create and grant them once"),
     Key::unused("builtinRoles.roles", "{}", "it counts only with builtinRoles.enable"),
 ];
 
-/// Operators write huge numbers for no limit. Roost's highest limit means the same.
-fn limit(text: &str) -> Result<i128, String> {
-    Ok(convert::integer(text)?.min(LIMIT_MAX.into()))
+/// Operators write huge numbers to mean "unlimited", so clamp them to Roost's maximum, which has the same effect.
+fn parse_limit(text: &str) -> Result<i128, String> {
+    Ok(convert::parse_int(text)?.min(LIMIT_MAX.into()))
 }
 
-fn capacity(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
-    Ok(Some(limit(text)?.max(512).to_string()))
+fn capacity(text: &str, _: &KeyLookup<'_>) -> Result<Option<String>, String> {
+    Ok(Some(parse_limit(text)?.max(512).to_string()))
 }
 
-/// More vector fields than fields cannot exist.
-fn vector_fields(text: &str, other: &Lookup<'_>) -> Result<Option<String>, String> {
-    let vectors = limit(text)?;
-    let fields = limit(&other("proxy.maxFieldNum")).unwrap_or(vectors);
+/// Caps the vector field limit at the total field limit.
+fn vector_fields(text: &str, lookup: &KeyLookup<'_>) -> Result<Option<String>, String> {
+    let vectors = parse_limit(text)?;
+    let fields = parse_limit(&lookup("proxy.maxFieldNum")).unwrap_or(vectors);
     Ok(Some(vectors.min(fields).to_string()))
 }
 
-fn array_capacity(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
-    let given = limit(text)?;
-    Ok(Some(if given > 0 { given } else { 4096 }.to_string()))
+fn array_capacity(text: &str, _: &KeyLookup<'_>) -> Result<Option<String>, String> {
+    let value = parse_limit(text)?;
+    Ok(Some(if value > 0 { value } else { 4096 }.to_string()))
 }
 
-fn longest_password(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
-    let given = usize::try_from(convert::integer(text)?).ok().filter(|bytes| (1..=BCRYPT_BYTES_MAX).contains(bytes));
-    Ok(Some(given.unwrap_or(BCRYPT_BYTES_MAX).to_string()))
+fn max_password(text: &str, _: &KeyLookup<'_>) -> Result<Option<String>, String> {
+    let value = usize::try_from(convert::parse_int(text)?).ok().filter(|bytes| (1..=BCRYPT_BYTES_MAX).contains(bytes));
+    Ok(Some(value.unwrap_or(BCRYPT_BYTES_MAX).to_string()))
 }
 
-/// Seconds. With 0 or less, rows never expire.
-fn expiration(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
-    let ms = convert::integer(text)?.saturating_mul(1000);
+/// Converts seconds to milliseconds. With 0 or less, rows never expire.
+fn expiration(text: &str, _: &KeyLookup<'_>) -> Result<Option<String>, String> {
+    let ms = convert::parse_int(text)?.saturating_mul(1000);
     Ok(Some(ms.clamp(0, i64::MAX.into()).to_string()))
 }
 
-/// As in Milvus, any other word is false.
-fn lenient_switch(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
-    Ok(Some(convert::switch(text).unwrap_or(false).to_string()))
+/// As in Milvus, an unparsable value means false.
+fn lenient_bool(text: &str, _: &KeyLookup<'_>) -> Result<Option<String>, String> {
+    Ok(Some(convert::parse_bool(text).unwrap_or(false).to_string()))
 }
 
-fn auto_switch(text: &str, other: &Lookup<'_>) -> Result<Option<String>, String> {
-    lenient_switch(if text == "auto" { "true" } else { text }, other)
+fn auto_bool(text: &str, lookup: &KeyLookup<'_>) -> Result<Option<String>, String> {
+    lenient_bool(if text == "auto" { "true" } else { text }, lookup)
 }
 
-fn group(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
+fn privilege_group(text: &str, _: &KeyLookup<'_>) -> Result<Option<String>, String> {
     match text.trim() {
-        BUILT_IN => Ok(Some(list(Vec::new()))),
-        // As a setting, the empty list would give the group all its usual privileges.
+        BUILT_IN => Ok(Some(to_json_list(Vec::new()))),
+        // Roost would treat an empty list as unset and give the group all its default privileges.
         "" => Err("a built-in group needs at least one privilege".to_owned()),
-        names => Ok(Some(list(names.split(',').map(str::trim).collect()))),
+        names => Ok(Some(to_json_list(names.split(',').map(str::trim).collect()))),
     }
 }
 
-/// The lists of the groups for grants by object type hold the stored names of privileges.
-fn old_group(text: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
+/// Converts a group for v1 grants (by object type). Milvus lists its members with the `Privilege` prefix.
+fn v1_privilege_group(text: &str, _: &KeyLookup<'_>) -> Result<Option<String>, String> {
     let mut names = Vec::new();
     for stored in text.split(',').map(str::trim).filter(|name| !name.is_empty()) {
         let name = stored.strip_prefix("Privilege");
         names.push(name.ok_or_else(|| format!("`{stored}` is not a name such as PrivilegeSearch"))?);
     }
-    Ok(Some(list(names)))
+    Ok(Some(to_json_list(names)))
 }
 
-fn list(names: Vec<&str>) -> String {
+fn to_json_list(names: Vec<&str>) -> String {
     serde_json::Value::from(names).to_string()
 }
 
@@ -210,13 +210,14 @@ fn list(names: Vec<&str>) -> String {
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::config::{Config, Overrides, Sources};
+    use crate::config::{Config, ConfigOverrides, ConfigSources};
 
-    /// Returns the settings with these keys of Milvus, or the error.
-    fn resolved(base: Config, keys: &[(&str, &str)]) -> Result<Value, String> {
+    /// Returns the settings that result from these Milvus keys, or the error.
+    fn resolve(base: Config, keys: &[(&str, &str)]) -> Result<Value, String> {
         let milvus = keys.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        let resolved = Sources::of(base).resolve(&Overrides { milvus, ..Overrides::default() });
-        resolved.map(|resolved| serde_json::to_value(resolved.config).unwrap()).map_err(|error| error.to_string())
+        let resolve =
+            ConfigSources::from_config(base).resolve(&ConfigOverrides { milvus, ..ConfigOverrides::default() });
+        resolve.map(|resolve| serde_json::to_value(resolve.config).unwrap()).map_err(|error| error.to_string())
     }
 
     fn base() -> Config {
@@ -224,8 +225,8 @@ mod tests {
     }
 
     #[track_caller]
-    fn assert_gives(keys: &[(&str, &str)], pointer: &str, expected: Value) {
-        assert_eq!(resolved(base(), keys).unwrap().pointer(pointer), Some(&expected), "{keys:?}");
+    fn assert_maps_to(keys: &[(&str, &str)], pointer: &str, expected: Value) {
+        assert_eq!(resolve(base(), keys).unwrap().pointer(pointer), Some(&expected), "{keys:?}");
     }
 
     #[test]
@@ -249,7 +250,7 @@ mod tests {
             ("common.entityExpiration", "60", "/compaction/default_ttl_ms", json!(60_000)),
             ("common.entityExpiration", "-5", "/compaction/default_ttl_ms", json!(0)),
         ] {
-            assert_gives(&[(name, value)], pointer, expected);
+            assert_maps_to(&[(name, value)], pointer, expected);
         }
     }
 
@@ -263,10 +264,10 @@ mod tests {
             ("dml.insertRate.max", "8", "dml/insert/collection", json!(8.0)),
             ("dml.insertRate.collection.min", "-1", "dml/insert_min", json!(0.0)),
         ] {
-            assert_gives(&[(&format!("quotaAndLimits.{name}"), value)], &format!("/quota/{pointer}"), expected);
+            assert_maps_to(&[(&format!("quotaAndLimits.{name}"), value)], &format!("/quota/{pointer}"), expected);
         }
         let above = [("quotaAndLimits.dml.insertRate.max", "8"), ("quotaAndLimits.dml.insertRate.collection.min", "9")];
-        assert_gives(&above, "/quota/dml/insert_min", json!(0.0));
+        assert_maps_to(&above, "/quota/dml/insert_min", json!(0.0));
     }
 
     #[test]
@@ -281,7 +282,7 @@ mod tests {
             ("ttProtection.maxTimeTickDelay", "300", "time_tick/max_delay_ms", json!(300_000)),
         ] {
             let name = format!("quotaAndLimits.limitWriting.{name}");
-            assert_gives(&[(&name, value)], &format!("/quota/protections/{pointer}"), expected);
+            assert_maps_to(&[(&name, value)], &format!("/quota/protections/{pointer}"), expected);
         }
     }
 
@@ -289,16 +290,20 @@ mod tests {
     fn a_key_leaves_a_setting_alone_that_it_does_not_change() {
         let mut own = base();
         own.limits.max_vector_fields = 4;
-        let settings = resolved(own, &[("proxy.maxFieldNum", "100")]).unwrap();
+        let settings = resolve(own, &[("proxy.maxFieldNum", "100")]).unwrap();
         assert_eq!(settings["limits"]["max_vector_fields"], 4);
     }
 
     #[test]
     fn groups_get_only_real_privileges() {
         const GROUP: &str = "common.security.rbac.database.admin.privileges";
-        assert_gives(&[(GROUP, "Load, Flush")], "/security/privilege_groups/database_admin", json!(["Load", "Flush"]));
+        assert_maps_to(
+            &[(GROUP, "Load, Flush")],
+            "/security/privilege_groups/database_admin",
+            json!(["Load", "Flush"]),
+        );
         let old = [("common.security.readonly.privileges", "PrivilegeQuery")];
-        assert_gives(&old, "/security/privilege_groups/read_only", json!(["Query"]));
+        assert_maps_to(&old, "/security/privilege_groups/read_only", json!(["Query"]));
         for (name, value, reason) in [
             (GROUP, "", "at least one privilege"),
             (GROUP, "Serch", "`Serch` is not a single privilege"),
@@ -307,7 +312,7 @@ mod tests {
             ("proxy.maxNameLength", "256", "must be at most 255"),
             ("common.defaultPartitionName", "a b", "must have 1 to 240"),
         ] {
-            let error = resolved(base(), &[(name, value)]).unwrap_err();
+            let error = resolve(base(), &[(name, value)]).unwrap_err();
             assert!(error.contains(reason), "{error}");
         }
     }

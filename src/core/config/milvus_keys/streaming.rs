@@ -1,20 +1,20 @@
-//! The keys of Milvus' StreamingCoord and streaming nodes, and those that choose the channels and their log.
+//! Maps Milvus' keys for StreamingCoord, streaming nodes, pchannels and the WAL backend to Roost settings.
 
-use super::{Form, Key, Lookup};
+use super::{Format, Key, KeyLookup};
 
 const BACKOFF: &str = "Roost retries each channel by itself, after 10 ms to 5 s";
 
 pub(super) const KEYS: &[Key] = &[
-    // The channels and their log.
-    Key::same("rootCoord.dmlChannelNum", "16", "streaming.pchannels"),
-    Key::taken("common.preCreatedTopic.names", "", "streaming.topics", Form::Computed(topics_by_names)),
-    Key::taken("common.preCreatedTopic.enabled", "false", "streaming.topics", Form::Computed(topics_by_switch)),
+    // Channels and the WAL backend.
+    Key::as_is("rootCoord.dmlChannelNum", "16", "streaming.pchannels"),
+    Key::mapped("common.preCreatedTopic.names", "", "streaming.topics", Format::Custom(topics_by_names)),
+    Key::mapped("common.preCreatedTopic.enabled", "false", "streaming.topics", Format::Custom(topics_by_flag)),
     Key::unused("common.preCreatedTopic.timeticker", "", "Milvus 2.6 does not read it either"),
     Key::unused("common.topicNames", "", "Milvus 2.6 does not read it either: the key is common.preCreatedTopic.names"),
-    Key::taken("mq.type", "default", "streaming.wal", Form::Computed(wal)),
+    Key::mapped("mq.type", "default", "streaming.wal", Format::Custom(wal)),
     // Resource groups.
-    Key::same("streaming.primaryResourceGroup", "", "streaming.primary_resource_group"),
-    Key::same("streaming.strictResourceGroupIsolation.enabled", "false", "query.strict_group_isolation"),
+    Key::as_is("streaming.primaryResourceGroup", "", "streaming.primary_resource_group"),
+    Key::as_is("streaming.strictResourceGroupIsolation.enabled", "false", "query.strict_group_isolation"),
     // The balancer.
     Key::unused(
         "streaming.walBalancer.triggerInterval",
@@ -24,63 +24,68 @@ pub(super) const KEYS: &[Key] = &[
     Key::unused("streaming.walBalancer.backoffInitialInterval", "10ms", BACKOFF),
     Key::unused("streaming.walBalancer.backoffMultiplier", "2", BACKOFF),
     Key::unused("streaming.walBalancer.backoffMaxInterval", "5s", BACKOFF),
-    Key::taken(
+    Key::mapped(
         "streaming.walBalancer.operationTimeout",
         "30m",
         "streaming.balancer_operation_timeout_ms",
-        Form::Duration,
+        Format::Duration,
     ),
     Key::unused(
         "streaming.walBalancer.expectedInitialStreamingNodeNum",
         "0",
         "it serves upgrades from Milvus 2.5, whose nodes Roost does not support",
     ),
-    Key::same("streaming.walBalancer.balancePolicy.name", "vchannelFair", "streaming.balancer_policy"),
-    Key::same("streaming.walBalancer.balancePolicy.allowRebalance", "true", "streaming.auto_balance"),
-    Key::taken(
+    Key::as_is("streaming.walBalancer.balancePolicy.name", "vchannelFair", "streaming.balancer_policy"),
+    Key::as_is("streaming.walBalancer.balancePolicy.allowRebalance", "true", "streaming.auto_balance"),
+    Key::mapped(
         "streaming.walBalancer.balancePolicy.minRebalanceIntervalThreshold",
         "5m",
         "streaming.balancer_min_interval_ms",
-        Form::Duration,
+        Format::Duration,
     ),
-    Key::taken(
+    Key::mapped(
         "streaming.walBalancer.balancePolicy.allowRebalanceRecoveryLagThreshold",
         "1s",
         "streaming.balancer_max_recovery_lag_ms",
-        Form::Duration,
+        Format::Duration,
     ),
-    Key::same(
+    Key::as_is(
         "streaming.walBalancer.balancePolicy.vchannelFair.pchannelWeight",
         "0.4",
         "streaming.balancer_weights.pchannels",
     ),
-    Key::same(
+    Key::as_is(
         "streaming.walBalancer.balancePolicy.vchannelFair.vchannelWeight",
         "0.3",
         "streaming.balancer_weights.vchannels",
     ),
-    Key::same(
+    Key::as_is(
         "streaming.walBalancer.balancePolicy.vchannelFair.antiAffinityWeight",
         "0.01",
         "streaming.balancer_weights.affinity",
     ),
-    Key::same(
+    Key::as_is(
         "streaming.walBalancer.balancePolicy.vchannelFair.rebalanceTolerance",
         "0.01",
         "streaming.balancer_rebalance_threshold",
     ),
-    Key::same("streaming.walBalancer.balancePolicy.vchannelFair.rebalanceMaxStep", "3", "streaming.balancer_max_step"),
+    Key::as_is("streaming.walBalancer.balancePolicy.vchannelFair.rebalanceMaxStep", "3", "streaming.balancer_max_step"),
     // Broadcasts.
     Key::unused("streaming.walBroadcaster.concurrencyRatio", "4", "Roost needs no thread for each broadcast"),
-    Key::taken("streaming.walBroadcaster.tombstone.checkInternal", "5m", "broadcast.sweep_interval_ms", Form::Duration),
-    Key::same("streaming.walBroadcaster.tombstone.maxCount", "8192", "broadcast.tombstone_max_count"),
-    Key::taken(
+    Key::mapped(
+        "streaming.walBroadcaster.tombstone.checkInternal",
+        "5m",
+        "broadcast.sweep_interval_ms",
+        Format::Duration,
+    ),
+    Key::as_is("streaming.walBroadcaster.tombstone.maxCount", "8192", "broadcast.tombstone_max_count"),
+    Key::mapped(
         "streaming.walBroadcaster.tombstone.maxLifetime",
         "24h",
         "broadcast.tombstone_lifetime_ms",
-        Form::Duration,
+        Format::Duration,
     ),
-    // Streaming nodes, and proxies that receive a replication.
+    // Keys for streaming nodes, and for proxies that receive replicated messages.
     Key::for_nodes("streaming.delegator.emptyTimeTick.maxFilterInterval", "2s"),
     Key::for_nodes("streaming.flush.emptyTimeTick.maxFilterInterval", "1s"),
     Key::for_nodes("streaming.flush.growingSegmentBytesHwmThreshold", "0.2"),
@@ -104,15 +109,15 @@ pub(super) const KEYS: &[Key] = &[
     Key::for_nodes("streaming.walWriteAheadBuffer.keepalive", "30s"),
 ];
 
-fn topics_by_names(names: &str, other: &Lookup<'_>) -> Result<Option<String>, String> {
-    topics(&other("common.preCreatedTopic.enabled"), names)
+fn topics_by_names(names: &str, lookup: &KeyLookup<'_>) -> Result<Option<String>, String> {
+    topics(&lookup("common.preCreatedTopic.enabled"), names)
 }
 
-fn topics_by_switch(enabled: &str, other: &Lookup<'_>) -> Result<Option<String>, String> {
-    topics(enabled, &other("common.preCreatedTopic.names"))
+fn topics_by_flag(enabled: &str, lookup: &KeyLookup<'_>) -> Result<Option<String>, String> {
+    topics(enabled, &lookup("common.preCreatedTopic.names"))
 }
 
-/// The names count only while the switch is on.
+/// Pre-created topic names apply only if `common.preCreatedTopic.enabled` is true.
 fn topics(enabled: &str, names: &str) -> Result<Option<String>, String> {
     if enabled != "true" {
         return Ok(Some("[]".to_owned()));
@@ -124,8 +129,8 @@ fn topics(enabled: &str, names: &str) -> Result<Option<String>, String> {
     Ok(Some(serde_json::Value::from(names).to_string()))
 }
 
-/// With `default`, the settings of each streaming node choose the log.
-fn wal(value: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
+/// With `default`, each streaming node selects the WAL backend from its own settings.
+fn wal(value: &str, _: &KeyLookup<'_>) -> Result<Option<String>, String> {
     Ok(Some(if value == "default" { String::new() } else { value.to_owned() }))
 }
 
@@ -133,31 +138,31 @@ fn wal(value: &str, _: &Lookup<'_>) -> Result<Option<String>, String> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use crate::config::{Config, Overrides, Sources};
+    use crate::config::{Config, ConfigOverrides, ConfigSources};
 
-    fn resolved(keys: &[(&str, &str)]) -> Result<Config, String> {
+    fn resolve(keys: &[(&str, &str)]) -> Result<Config, String> {
         let milvus: BTreeMap<_, _> = keys.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-        let sources = Sources::of(Config::dev(Some("/var/lib/roost".into())).unwrap());
-        let resolved = sources.resolve(&Overrides { milvus, ..Overrides::default() });
-        resolved.map(|resolved| resolved.config).map_err(|error| error.to_string())
+        let sources = ConfigSources::from_config(Config::dev(Some("/var/lib/roost".into())).unwrap());
+        let resolve = sources.resolve(&ConfigOverrides { milvus, ..ConfigOverrides::default() });
+        resolve.map(|resolve| resolve.config).map_err(|error| error.to_string())
     }
 
     #[test]
     fn topics_count_only_while_they_are_enabled() {
         let enabled = ("common.preCreatedTopic.enabled", "true");
         let names = ("common.preCreatedTopic.names", "red, green");
-        assert_eq!(resolved(&[enabled, names]).unwrap().streaming.topics, ["red", "green"]);
-        assert!(resolved(&[names]).unwrap().streaming.topics.is_empty());
-        assert!(resolved(&[enabled]).unwrap_err().contains("has no names"));
-        assert!(resolved(&[enabled, (names.0, "a_dev")]).unwrap_err().contains("virtual channel"));
+        assert_eq!(resolve(&[enabled, names]).unwrap().streaming.topics, ["red", "green"]);
+        assert!(resolve(&[names]).unwrap().streaming.topics.is_empty());
+        assert!(resolve(&[enabled]).unwrap_err().contains("has no names"));
+        assert!(resolve(&[enabled, (names.0, "a_dev")]).unwrap_err().contains("virtual channel"));
     }
 
     #[test]
-    fn channels_and_their_log_have_the_meaning_of_milvus() {
-        let streaming = resolved(&[("rootCoord.dmlChannelNum", "4"), ("mq.type", "kafka")]).unwrap().streaming;
+    fn channel_and_wal_keys_behave_as_in_milvus() {
+        let streaming = resolve(&[("rootCoord.dmlChannelNum", "4"), ("mq.type", "kafka")]).unwrap().streaming;
         assert_eq!((streaming.pchannels, streaming.wal.as_str()), (4, "kafka"));
-        assert_eq!(resolved(&[("mq.type", "default")]).unwrap().streaming.wal, "");
-        assert!(resolved(&[("mq.type", "nats")]).unwrap_err().contains("woodpecker"));
-        assert!(resolved(&[("rootCoord.dmlChannelNum", "0")]).is_err());
+        assert_eq!(resolve(&[("mq.type", "default")]).unwrap().streaming.wal, "");
+        assert!(resolve(&[("mq.type", "nats")]).unwrap_err().contains("woodpecker"));
+        assert!(resolve(&[("rootCoord.dmlChannelNum", "0")]).is_err());
     }
 }

@@ -1,13 +1,13 @@
-//! Tests of the table, of the manual's copy of it, and of Milvus' rules for files and variables.
+//! Tests of the Milvus key table, its copy in the manual, and Milvus' precedence rules for files and variables.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
 use super::built_in::BUILT_IN;
-use super::convert::{converted, default_of};
+use super::convert::{default_value, to_setting};
 use super::*;
-use crate::config::{Args, Config, Origin, Overrides, Problem, Sources};
+use crate::config::{Config, ConfigOverrides, ConfigProblem, ConfigSources, RoostdArgs, ValueOrigin};
 
 type Pairs<'a> = &'a [(&'a str, &'a str)];
 
@@ -15,7 +15,7 @@ fn map(pairs: Pairs) -> BTreeMap<String, String> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
-/// Reads `path` in a folder with these files.
+/// Reads `path` in a directory that contains `files`.
 fn read_at(path: &str, files: Pairs, variables: Pairs) -> Result<MilvusConfig, String> {
     let folder = tempfile::tempdir().unwrap();
     for (name, text) in files {
@@ -24,16 +24,16 @@ fn read_at(path: &str, files: Pairs, variables: Pairs) -> Result<MilvusConfig, S
     MilvusConfig::read(&folder.path().join(path), &map(variables)).map_err(|error| error.to_string())
 }
 
-fn user(text: &str, variables: Pairs) -> MilvusConfig {
+fn read_user_yaml(text: &str, variables: Pairs) -> MilvusConfig {
     read_at("", &[("user.yaml", text)], variables).unwrap()
 }
 
-fn setting(translated: &Translated, key: &str) -> Option<String> {
-    translated.given.iter().find(|given| given.key == key).map(|given| given.text.clone())
+fn setting(translated: &TranslatedSettings, key: &str) -> Option<String> {
+    translated.values.iter().find(|given| given.key == key).map(|given| given.text.clone())
 }
 
 #[track_caller]
-fn assert_one(problems: &[Problem], parts: &[&str]) {
+fn assert_one(problems: &[ConfigProblem], parts: &[&str]) {
     assert_eq!(problems.len(), 1, "{problems:?}");
     assert!(parts.iter().all(|part| problems[0].to_string().contains(part)), "{problems:?}");
 }
@@ -41,7 +41,7 @@ fn assert_one(problems: &[Problem], parts: &[&str]) {
 #[test]
 fn each_key_has_one_row() {
     let mut names = BTreeSet::new();
-    let repeated: Vec<&str> = all().map(|key| key.name).filter(|name| !names.insert(normalized(name))).collect();
+    let repeated: Vec<&str> = all().map(|key| key.name).filter(|name| !names.insert(normalize(name))).collect();
     assert!(repeated.is_empty(), "{repeated:?}");
     for (name, value) in BUILT_IN {
         assert!(find(name).is_some_and(|key| key.name == *name && key.shipped != *value), "{name}");
@@ -51,9 +51,9 @@ fn each_key_has_one_row() {
     assert_eq!(find("kafka.producer.linger.ms").unwrap().name, "kafka.producer.*");
 }
 
-/// The file lists the keys that each version adds in its code or its milvus.yaml.
+/// The fixture lists the keys that each Milvus version adds in its code or its milvus.yaml.
 #[test]
-fn each_key_of_each_served_version_has_a_verdict() {
+fn table_covers_every_key_of_supported_versions() {
     let (versions, keys): (Vec<&str>, Vec<&str>) =
         include_str!("served_keys.txt").lines().partition(|line| line.starts_with('#'));
     let newest = Config::default().milvus.newest_version.replace('v', "# Milvus ");
@@ -68,17 +68,18 @@ fn shipped_values_give_the_defaults() {
     let sections = serde_json::to_value(Config::default()).unwrap();
     let mut own = BTreeMap::new();
     for key in all() {
-        let Effect::Taken { setting, form } = key.effect else { continue };
+        let KeyEffect::Mapped { setting, format: form } = key.effect else { continue };
         assert!(sections.pointer(&format!("/{}", setting.replace('.', "/"))).is_some(), "{}: no {setting}", key.name);
-        let text = converted(key, setting, form, key.shipped, &shipped).unwrap_or_else(|why| panic!("{key:?}: {why}"));
-        if let Some(text) = text.filter(|_| group_prefix(key).is_none() && !default_of(setting).is_null()) {
+        let text =
+            to_setting(key, setting, form, key.shipped, &shipped).unwrap_or_else(|reason| panic!("{key:?}: {reason}"));
+        if let Some(text) = text.filter(|_| group_prefix(key).is_none() && !default_value(setting).is_null()) {
             let other = own.insert(setting.to_owned(), text.clone());
             assert!(other.is_none_or(|other| other == text), "two rows differ about {setting}");
         }
     }
     let base = Config::dev(None).unwrap();
-    let overrides = Overrides { own, ..Overrides::default() };
-    let config = Sources::of(base.clone()).resolve(&overrides).unwrap().config;
+    let overrides = ConfigOverrides { roost: own, ..ConfigOverrides::default() };
+    let config = ConfigSources::from_config(base.clone()).resolve(&overrides).unwrap().config;
     let defaults = base.settings();
     let mut differing = config.settings();
     differing.retain(|key, value| defaults.get(key) != Some(&*value));
@@ -106,23 +107,23 @@ fn later_files_win_and_variables_win_over_all() {
         assert!(found.0 == value && found.1.ends_with(source), "{name}: {found:?}");
     }
     assert_eq!(config.value("PATH"), None);
-    let both = user("", &[("MILVUS_CONF_MINIO_REGION", "a"), ("MINIO_REGION", "b")]).settings();
+    let both = read_user_yaml("", &[("MILVUS_CONF_MINIO_REGION", "a"), ("MINIO_REGION", "b")]).settings();
     assert_eq!(setting(&both, "object_storage.region").unwrap(), "a");
     assert_one(&both.warnings, &["MILVUS_CONF_MINIO_REGION", "differs from the variable MINIO_REGION"]);
 }
 
 #[test]
-fn a_milvus_yaml_of_ones_own_leaves_the_built_in_values() {
+fn custom_milvus_yaml_falls_back_to_built_in_defaults() {
     let text = "minio: {address: store}";
     let own = read_at("", &[("milvus.yaml", text)], &[]).unwrap().settings();
     assert_eq!(setting(&own, "object_storage.root_path").unwrap(), "");
     assert_one(&own.warnings, &["minio.rootPath", "user.yaml"]);
-    assert_eq!(setting(&user(text, &[]).settings(), "object_storage.root_path"), None);
+    assert_eq!(setting(&read_user_yaml(text, &[]).settings(), "object_storage.root_path"), None);
 }
 
 #[test]
 fn an_older_name_counts_while_the_key_has_its_default() {
-    let name = |text: &str| setting(&user(text, &[]).settings(), "milvus.cluster_name").unwrap();
+    let name = |text: &str| setting(&read_user_yaml(text, &[]).settings(), "milvus.cluster_name").unwrap();
     assert_eq!(name("etcd.rootPath: other"), "by-dev", "the name does not follow the root path");
     assert_eq!(name("common.chanNamePrefix.cluster: old\nmsgChannel.chanNamePrefix.cluster: by-dev"), "old");
     assert_eq!(name("common.chanNamePrefix.cluster: old\nmsgChannel.chanNamePrefix.cluster: new"), "new");
@@ -130,12 +131,12 @@ fn an_older_name_counts_while_the_key_has_its_default() {
 
 #[test]
 fn the_address_gets_its_port_as_in_milvus() {
-    let address = |translated: &Translated| setting(translated, "object_storage.address").unwrap();
-    assert_eq!(address(&user("minio: {address: s3, port: 443}", &[]).settings()), "s3:443");
-    let ignored = user("minio: {address: 's3:80', port: 443}", &[]).settings();
+    let address = |translated: &TranslatedSettings| setting(translated, "object_storage.address").unwrap();
+    assert_eq!(address(&read_user_yaml("minio: {address: s3, port: 443}", &[]).settings()), "s3:443");
+    let ignored = read_user_yaml("minio: {address: 's3:80', port: 443}", &[]).settings();
     assert_eq!(address(&ignored), "s3:80");
     assert_one(&ignored.warnings, &["minio.port", "ignores"]);
-    let linked = user("minio: {address: minio}", &[("MINIO_PORT", "tcp://10.0.0.7:9000")]).settings();
+    let linked = read_user_yaml("minio: {address: minio}", &[("MINIO_PORT", "tcp://10.0.0.7:9000")]).settings();
     assert_eq!(address(&linked), "minio:9000");
     assert_one(&linked.warnings, &["MINIO_PORT", "enableServiceLinks"]);
 }
@@ -149,7 +150,7 @@ fn what_milvus_would_misread_is_reported() {
         ("minio.region: a\nminio: {region: b}", ["minio.region", "user.yaml", "by chance"]),
         ("common.security.tlsMode: 3", ["tlsMode", "\"3\"", "must be 0, 1 or 2"]),
     ] {
-        assert_one(&user(text, &[]).settings().errors, &parts);
+        assert_one(&read_user_yaml(text, &[]).settings().errors, &parts);
     }
     for (text, parts) in [
         ("minio.secretAccessKey: 0123", ["minio.secretAccessKey", "(secret)", "in quotes"]),
@@ -158,7 +159,7 @@ fn what_milvus_would_misread_is_reported() {
         ("minio.region: a\nbucketName: b", ["bucketName", "no such key", "minio.bucketName?"]),
         ("minio.region: a\n---\nminio.region: b", ["user.yaml", "---", "one document"]),
     ] {
-        let translated = user(text, &[]).settings();
+        let translated = read_user_yaml(text, &[]).settings();
         assert!(translated.errors.is_empty(), "{text}");
         assert_one(&translated.warnings, &parts);
     }
@@ -166,12 +167,15 @@ fn what_milvus_would_misread_is_reported() {
 
 #[test]
 fn keys_of_the_cluster_give_only_the_settings_that_they_affect() {
-    let config = user("minio: {address: s3, bucketName: b}", &[]);
-    let changed = config.overridden(&map(&[("minioport", "443"), ("unknown", "1")]));
-    assert_eq!(changed.given.len(), 1);
+    let config = read_user_yaml("minio: {address: s3, bucketName: b}", &[]);
+    let changed = config.translate_overrides(&map(&[("minioport", "443"), ("unknown", "1")]));
+    assert_eq!(changed.values.len(), 1);
     assert_eq!(setting(&changed, "object_storage.address").unwrap(), "s3:443");
-    assert_one(&MilvusConfig::default().overridden(&map(&[("minio/useSSL", "maybe")])).errors, &["minio.useSSL"]);
-    assert!(MilvusConfig::default().settings().given.is_empty());
+    assert_one(
+        &MilvusConfig::default().translate_overrides(&map(&[("minio/useSSL", "maybe")])).errors,
+        &["minio.useSSL"],
+    );
+    assert!(MilvusConfig::default().settings().values.is_empty());
 }
 
 #[test]
@@ -189,7 +193,7 @@ fn a_config_map_is_found_among_manifests() {
 }
 
 #[test]
-fn other_files_are_refused_with_the_way_out() {
+fn other_files_are_rejected_with_a_hint() {
     assert!(read_at("", &[], &[]).unwrap_err().contains("none of Milvus' files"));
     assert!(read_at("missing", &[], &[]).unwrap_err().contains("missing"));
     for (text, part) in [
@@ -209,26 +213,26 @@ fn a_node_gets_the_settings_of_milvus() {
     let text = "minio: {rootPath: /a//b/, accessKeyID: '', secretAccessKey: hidden}\netcd: {rootPath: eu/}\n\
                 common: {security: {superUsers: [ann, bob]}}";
     fs::write(folder.path().join("user.yaml"), text).unwrap();
-    let args = Args { dev: true, milvus_config: Some(folder.path().to_owned()), ..Args::default() };
-    let sources = Sources::read(&args, &BTreeMap::new()).unwrap();
-    let config = sources.resolve(&Overrides::default()).unwrap().config;
-    let sent = config.object_storage.to_wire();
+    let args = RoostdArgs { dev: true, milvus_config: Some(folder.path().to_owned()), ..RoostdArgs::default() };
+    let sources = ConfigSources::read(&args, &BTreeMap::new()).unwrap();
+    let config = sources.resolve(&ConfigOverrides::default()).unwrap().config;
+    let sent = config.object_storage.to_proto();
     assert_eq!([sent.root_path, sent.access_key_id, sent.secret_access_key], ["a/b", "", "hidden"]);
     assert_eq!(config.etcd.root_path, "eu");
-    assert_eq!(config.names().channels, "by-dev-rootcoord-dml");
+    assert_eq!(config.names().channel_prefix, "by-dev-rootcoord-dml");
     assert_eq!(config.security.super_users, ["ann", "bob"]);
-    assert!(!format!("{sources:?} {:?}", sources.milvus().changed()).contains("hidden"));
+    assert!(!format!("{sources:?} {:?}", sources.milvus().changed_keys()).contains("hidden"));
 }
 
-/// Neighbours with the same effect share a line.
-fn table_of_the_manual() -> String {
+/// Adjacent keys with the same effect share a table row.
+fn render_manual_table() -> String {
     let mut rows: Vec<(Vec<&str>, String)> = Vec::new();
     for key in all() {
         let effect = match key.effect {
-            Effect::Taken { setting, .. } => format!("`{setting}`"),
-            Effect::ForNodes => continue,
-            Effect::Unused(reason) => format!("No effect: {reason}"),
-            Effect::Refused(reason) => format!("A change is refused: {reason}"),
+            KeyEffect::Mapped { setting, .. } => format!("`{setting}`"),
+            KeyEffect::ForNodes => continue,
+            KeyEffect::Unused(reason) => format!("No effect: {reason}"),
+            KeyEffect::Refused(reason) => format!("A change is refused: {reason}"),
         };
         match rows.last_mut() {
             Some((names, last)) if *last == effect => names.push(key.name),
@@ -245,27 +249,27 @@ fn the_manual_has_the_table() {
     let page = fs::read_to_string(&path).unwrap();
     let (rules, table) = page.split_once(HEAD).unwrap();
     if std::env::var_os("UPDATE_MANUAL").is_some() {
-        fs::write(&path, format!("{rules}{HEAD}{}", table_of_the_manual())).unwrap();
+        fs::write(&path, format!("{rules}{HEAD}{}", render_manual_table())).unwrap();
     } else {
-        assert!(table == table_of_the_manual(), "run this test with UPDATE_MANUAL=1 to rewrite {}", path.display());
+        assert!(table == render_manual_table(), "run this test with UPDATE_MANUAL=1 to rewrite {}", path.display());
     }
 }
 
 #[test]
 fn an_empty_address_of_the_store_is_a_warning() {
-    let translated = user("minio:\n  address:\n", &[]).settings();
+    let translated = read_user_yaml("minio:\n  address:\n", &[]).settings();
     assert_eq!(setting(&translated, "object_storage.address"), None);
     assert_one(&translated.warnings, &["minio.address", "no address"]);
 }
 
 #[test]
 fn the_placeholder_of_the_certificate_is_for_nodes_with_tls() {
-    let certificate = |text: &str| setting(&user(text, &[]).settings(), "object_storage.ssl_ca_cert");
+    let certificate = |text: &str| setting(&read_user_yaml(text, &[]).settings(), "object_storage.ssl_ca_cert");
     assert_eq!(certificate("minio: {useSSL: false}"), None);
     assert_eq!(certificate("minio: {useSSL: true, ssl: {tlsCACert: ''}}").unwrap(), "");
     let mut storage = Config::default().object_storage;
     storage.ssl_ca_cert = certificate("minio: {useSSL: true}").unwrap();
-    assert_eq!(storage.to_wire().ssl_ca_cert, "/path/to/public.crt");
+    assert_eq!(storage.to_proto().ssl_ca_cert, "/path/to/public.crt");
     assert_eq!(storage.ca_file(), None);
 }
 
@@ -273,7 +277,7 @@ fn the_placeholder_of_the_certificate_is_for_nodes_with_tls() {
 fn an_enabled_autoindex_has_its_own_ratios_for_diskann() {
     let translated = |enable: &str, extra: &str| {
         let variables = [("AUTOINDEX_ENABLE", enable), ("AUTOINDEX_PARAMS_EXTRA", extra)];
-        user("common: {DiskIndex: {SearchCacheBudgetGBRatio: 0.3}}", &variables).settings()
+        read_user_yaml("common: {DiskIndex: {SearchCacheBudgetGBRatio: 0.3}}", &variables).settings()
     };
     let ratios = |enable: &str, extra: &str| {
         let translated = translated(enable, extra);
@@ -291,10 +295,13 @@ fn an_enabled_autoindex_has_its_own_ratios_for_diskann() {
 #[test]
 fn a_ratio_that_milvus_does_not_read_is_without_effect() {
     let file = "common: {DiskIndex: {PQCodeBudgetGBRatio: 0.3}}";
-    let config = user(file, &[("AUTOINDEX_ENABLE", "true"), ("AUTOINDEX_PARAMS_EXTRA", "{}")]);
-    let changed = config.changed().into_iter().find(|key| key.name.ends_with("PQCodeBudgetGBRatio")).unwrap();
-    assert_eq!(changed.outcome, Outcome::WithoutEffect("Milvus prefers autoIndex.params.extra".to_owned()));
-    let given = config.settings().given.into_iter().find(|given| given.key.ends_with("pq_code_ratio")).unwrap();
-    assert!(matches!(given.origin, Origin::Milvus { key, .. } if key == "autoIndex.params.extra"));
-    assert_one(&user(&file.replace("0.3", "a"), &[]).settings().errors, &["PQCodeBudgetGBRatio", "not a number"]);
+    let config = read_user_yaml(file, &[("AUTOINDEX_ENABLE", "true"), ("AUTOINDEX_PARAMS_EXTRA", "{}")]);
+    let changed = config.changed_keys().into_iter().find(|key| key.name.ends_with("PQCodeBudgetGBRatio")).unwrap();
+    assert_eq!(changed.outcome, KeyOutcome::NoEffect("Milvus prefers autoIndex.params.extra".to_owned()));
+    let given = config.settings().values.into_iter().find(|given| given.key.ends_with("pq_code_ratio")).unwrap();
+    assert!(matches!(given.origin, ValueOrigin::Milvus { key, .. } if key == "autoIndex.params.extra"));
+    assert_one(
+        &read_user_yaml(&file.replace("0.3", "a"), &[]).settings().errors,
+        &["PQCodeBudgetGBRatio", "not a number"],
+    );
 }

@@ -1,29 +1,30 @@
-//! The keys of traces. Milvus starts without traces if it cannot use them, so none of them stops Roost.
+//! Maps Milvus' tracing keys. Milvus starts without tracing if they are unusable, so Roost does not fail either.
 
-use super::convert::number;
-use super::{Form, Key, Lookup};
+use super::convert::parse_f64;
+use super::{Format, Key, KeyLookup};
 use crate::config::trace;
 
 pub(super) const KEYS: &[Key] = &[
-    Key::taken("trace.exporter", "noop", "trace.endpoint", Form::Computed(endpoint)),
-    Key::taken("trace.otlp.endpoint", "", "trace.endpoint", Form::Computed(endpoint)),
-    Key::taken("trace.otlp.method", "", "trace.protocol", Form::Computed(protocol)),
-    Key::same("trace.otlp.secure", "true", "trace.tls"),
-    Key::taken("trace.otlp.headers", "", "trace.headers", Form::Computed(headers)),
-    Key::taken("trace.sampleFraction", "0", "trace.sample_fraction", Form::Computed(fraction)),
+    Key::mapped("trace.exporter", "noop", "trace.endpoint", Format::Custom(endpoint)),
+    Key::mapped("trace.otlp.endpoint", "", "trace.endpoint", Format::Custom(endpoint)),
+    Key::mapped("trace.otlp.method", "", "trace.protocol", Format::Custom(protocol)),
+    Key::as_is("trace.otlp.secure", "true", "trace.tls"),
+    Key::mapped("trace.otlp.headers", "", "trace.headers", Format::Custom(headers)),
+    Key::mapped("trace.sampleFraction", "0", "trace.sample_fraction", Format::Custom(fraction)),
     Key::unused("trace.jaeger.url", "", "Roost exports traces only by OTLP, which Jaeger accepts too"),
     Key::for_nodes("trace.initTimeoutSeconds", "10"),
 ];
 
-type Setting = Result<Option<String>, String>;
+type SettingResult = Result<Option<String>, String>;
 
-fn endpoint(_: &str, other: &Lookup<'_>) -> Setting {
-    let (exporter, endpoint) = (other("trace.exporter"), other("trace.otlp.endpoint"));
-    let is_usable = protocol(&other("trace.otlp.method"), other)?.is_some() && trace::authority(&endpoint).is_some();
+fn endpoint(_: &str, lookup: &KeyLookup<'_>) -> SettingResult {
+    let (exporter, endpoint) = (lookup("trace.exporter"), lookup("trace.otlp.endpoint"));
+    let is_usable =
+        protocol(&lookup("trace.otlp.method"), lookup)?.is_some() && trace::parse_endpoint(&endpoint).is_some();
     Ok(Some(if exporter == "otlp" && is_usable { endpoint } else { String::new() }))
 }
 
-fn protocol(value: &str, _: &Lookup<'_>) -> Setting {
+fn protocol(value: &str, _: &KeyLookup<'_>) -> SettingResult {
     Ok(match value {
         "" | "grpc" => Some("grpc".to_owned()),
         "http" => Some("http".to_owned()),
@@ -31,12 +32,12 @@ fn protocol(value: &str, _: &Lookup<'_>) -> Setting {
     })
 }
 
-fn headers(value: &str, _: &Lookup<'_>) -> Setting {
-    Ok(trace::headers(value).map(|_| value.to_owned()))
+fn headers(value: &str, _: &KeyLookup<'_>) -> SettingResult {
+    Ok(trace::parse_headers(value).map(|_| value.to_owned()))
 }
 
-fn fraction(value: &str, _: &Lookup<'_>) -> Setting {
-    Ok(Some(number(value).unwrap_or(0.0).clamp(0.0, 1.0).to_string()))
+fn fraction(value: &str, _: &KeyLookup<'_>) -> SettingResult {
+    Ok(Some(parse_f64(value).unwrap_or(0.0).clamp(0.0, 1.0).to_string()))
 }
 
 #[cfg(test)]
@@ -53,12 +54,12 @@ mod tests {
             ("otlp", "udp", "a:4317", ""),
             ("otlp", "", "http://a:4317", ""),
         ] {
-            let other = |name: &str| match name {
+            let lookup = |name: &str| match name {
                 "trace.exporter" => exporter.to_owned(),
                 "trace.otlp.method" => method.to_owned(),
                 _ => address.to_owned(),
             };
-            assert_eq!(endpoint("", &other), Ok(Some(expected.to_owned())), "{exporter} {method} {address}");
+            assert_eq!(endpoint("", &lookup), Ok(Some(expected.to_owned())), "{exporter} {method} {address}");
         }
     }
 }

@@ -1,75 +1,76 @@
-//! Turns the values of Milvus' keys into Roost's settings, row by row of the table.
+//! Translates the values of Milvus keys into Roost settings, driven by the key table.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::convert::{self, default_of};
+use super::convert::{self, default_value};
 use super::read::Entry;
-use super::{Effect, Form, Key, MilvusConfig, VERBATIM, all, diskann, find, group_prefix, normalized};
-use crate::config::secrecy::is_secret_setting;
-use crate::config::{Given, Origin, Problem};
+use super::{Format, KNOWHERE_PREFIX, Key, KeyEffect, MilvusConfig, all, diskann, find, group_prefix, normalize};
+use crate::config::redact::is_secret_setting;
+use crate::config::{ConfigProblem, RawSetting, ValueOrigin};
 
-pub(super) const OF_THE_CLUSTER: &str = "the cluster's config/ keys";
-const AS_SHIPPED: &str = "the shipped milvus.yaml";
+pub(super) const CLUSTER_SOURCE: &str = "the cluster's config/ keys";
+const SHIPPED_SOURCE: &str = "the shipped milvus.yaml";
 
-/// Settings for Roost, and what is wrong with the keys from which they come.
+/// Roost settings derived from Milvus keys, with the errors and warnings about those keys.
 #[derive(Default)]
-pub struct Translated {
-    pub given: Vec<Given>,
-    pub errors: Vec<Problem>,
-    pub warnings: Vec<Problem>,
+pub struct TranslatedSettings {
+    pub values: Vec<RawSetting>,
+    pub errors: Vec<ConfigProblem>,
+    pub warnings: Vec<ConfigProblem>,
 }
 
-/// The value of a row's setting.
-pub(super) struct Computed<'a> {
+/// The result of converting one Milvus key to its setting.
+pub(super) struct Conversion<'a> {
     pub text: Result<Option<String>, String>,
-    /// The entries on which it depends, the row's own one first.
+    /// The entries that the result depends on, starting with the key's own entry.
     inputs: Vec<&'a Entry>,
 }
 
 impl MilvusConfig {
-    /// Returns the settings that the files and variables give.
-    pub fn settings(&self) -> Translated {
-        if !self.was_read {
-            return Translated::default();
+    /// Returns the Roost settings derived from Milvus' files and environment variables.
+    pub fn settings(&self) -> TranslatedSettings {
+        if !self.is_loaded {
+            return TranslatedSettings::default();
         }
         let mut translated = self.translate(&MilvusConfig::default(), None);
         translated.errors.extend(self.errors.iter().cloned());
         translated.warnings.extend(self.warnings.iter().cloned());
-        translated.warnings.extend(self.doubts());
-        translated.warnings.extend(self.without_effect());
+        translated.warnings.extend(self.lint());
+        translated.warnings.extend(self.no_effect_warnings());
         translated
     }
 
-    /// Returns the settings that change with these keys, which Milvus keeps in etcd and which win over all others.
-    pub fn overridden(&self, config_keys: &BTreeMap<String, String>) -> Translated {
+    /// Returns the settings affected by `config_keys`: Milvus' dynamic overrides in etcd, which have top precedence.
+    pub fn translate_overrides(&self, config_keys: &BTreeMap<String, String>) -> TranslatedSettings {
         if config_keys.is_empty() {
-            return Translated::default();
+            return TranslatedSettings::default();
         }
         let mut config = self.clone();
         for (name, value) in config_keys {
-            config.entries.insert(normalized(name), Entry::new(name, value, OF_THE_CLUSTER.to_owned()));
+            config.entries.insert(normalize(name), Entry::new(name, value, CLUSTER_SOURCE.to_owned()));
         }
-        let mut translated = config.translate(self, Some(OF_THE_CLUSTER));
-        translated.given.retain(|given| !self.is_unaffected(given));
-        // Only in a file does `true` stand for the default: an operator has written this one.
-        for given in translated.given.iter_mut().filter(|given| given.key == "quota.enabled" && given.text.is_empty()) {
-            given.text = true.to_string();
+        let mut translated = config.translate(self, Some(CLUSTER_SOURCE));
+        translated.values.retain(|raw| !self.is_unaffected(raw));
+        // `true` means "unset" only in a file. Here an operator has enabled quotas explicitly.
+        for raw in translated.values.iter_mut().filter(|raw| raw.key == "quota.enabled" && raw.text.is_empty()) {
+            raw.text = true.to_string();
         }
         translated
     }
 
-    /// Whether the key of another setting left this one as it was. It must not override Roost's own value then.
-    fn is_unaffected(&self, given: &Given) -> bool {
-        let Origin::Milvus { key: cause, .. } = &given.origin else { return false };
+    /// Whether `raw` was recomputed only due to a related key, and is unchanged. It must not override Roost's own
+    /// value.
+    fn is_unaffected(&self, raw: &RawSetting) -> bool {
+        let ValueOrigin::Milvus { key: cause, .. } = &raw.origin else { return false };
         let mut is_same = false;
         for key in all() {
             match key.effect {
-                Effect::Taken { setting, .. } if setting == given.key && key.name == cause => return false,
-                Effect::Taken { setting, form } if setting == given.key => {
-                    is_same |= self.compute(key, setting, form).text == Ok(Some(given.text.clone()));
+                KeyEffect::Mapped { setting, .. } if setting == raw.key && key.name == cause => return false,
+                KeyEffect::Mapped { setting, format } if setting == raw.key => {
+                    is_same |= self.compute(key, setting, format).text == Ok(Some(raw.text.clone()));
                 }
                 _ => {}
             }
@@ -77,105 +78,105 @@ impl MilvusConfig {
         is_same
     }
 
-    /// With a source, translates only the rows that depend on a value from there. `before` lacks the values that count.
-    fn translate(&self, before: &MilvusConfig, source: Option<&str>) -> Translated {
-        let counts = |entry: &&Entry| source.is_none_or(|source| entry.source == source);
-        let mut translated = Translated::default();
+    /// With a `source`, translates only the keys that depend on its values. `baseline` lacks the values to translate.
+    fn translate(&self, baseline: &MilvusConfig, source: Option<&str>) -> TranslatedSettings {
+        let is_relevant = |entry: &&Entry| source.is_none_or(|source| entry.source == source);
+        let mut translated = TranslatedSettings::default();
         for key in all() {
             match key.effect {
-                Effect::Taken { setting, form } => {
-                    let Computed { text, inputs } = self.compute(key, setting, form);
-                    let cause = inputs.into_iter().find(counts);
-                    let is_set = self.entries_of(key).iter().any(counts);
-                    let follows = cause.is_some() && text != before.compute(key, setting, form).text;
-                    // An optional setting has another meaning while it is not set.
-                    if is_set || follows || source.is_none() && default_of(setting).is_null() {
-                        self.take(key, setting, text, cause, &mut translated);
+                KeyEffect::Mapped { setting, format } => {
+                    let Conversion { text, inputs } = self.compute(key, setting, format);
+                    let cause = inputs.into_iter().find(is_relevant);
+                    let is_set = self.entries_for(key).iter().any(is_relevant);
+                    let is_affected = cause.is_some() && text != baseline.compute(key, setting, format).text;
+                    // Leaving an optional setting unset has its own meaning, so pass on even Milvus' default.
+                    if is_set || is_affected || source.is_none() && default_value(setting).is_null() {
+                        self.add_setting(key, setting, text, cause, &mut translated);
                     }
                 }
-                Effect::Refused(reason) => {
-                    let entries = self.entries_of(key).into_iter().filter(counts);
+                KeyEffect::Refused(reason) => {
+                    let entries = self.entries_for(key).into_iter().filter(is_relevant);
                     let changed = entries.filter(|entry| !convert::is_shipped(key, &entry.value));
-                    let refuse = |entry| problem(key, entry, &format!("refused: {reason}"));
+                    let refuse = |entry| key_problem(key, entry, &format!("refused: {reason}"));
                     translated.errors.extend(changed.map(refuse));
                 }
-                Effect::ForNodes | Effect::Unused(_) => {}
+                KeyEffect::ForNodes | KeyEffect::Unused(_) => {}
             }
         }
         translated
     }
 
-    fn take(
+    fn add_setting(
         &self,
         key: &Key,
         setting: &str,
         text: Result<Option<String>, String>,
         cause: Option<&Entry>,
-        translated: &mut Translated,
+        translated: &mut TranslatedSettings,
     ) {
-        let own = self.entry(key);
-        let text = match (text, own) {
+        let own_entry = self.entry(key);
+        let text = match (text, own_entry) {
             (Ok(Some(text)), _) => text,
             (Ok(None), _) => return,
-            (Err(reason), Some(own)) => return translated.errors.push(problem(key, own, &reason)),
-            (Err(reason), None) => return translated.errors.push(Problem { key: key.name.to_owned(), reason }),
+            (Err(reason), Some(own_entry)) => return translated.errors.push(key_problem(key, own_entry, &reason)),
+            (Err(reason), None) => return translated.errors.push(ConfigProblem { key: key.name.to_owned(), reason }),
         };
         if cause.is_none() && text.is_empty() {
             return;
         }
-        // Of two rows for one setting, a changed one wins.
-        if let Some(earlier) = translated.given.iter().position(|given| given.key == setting) {
-            if own.is_none_or(|own| convert::is_shipped(key, &own.value)) {
+        // If two keys map to one setting, the key with a non-default value wins.
+        if let Some(index) = translated.values.iter().position(|raw| raw.key == setting) {
+            if own_entry.is_none_or(|own_entry| convert::is_shipped(key, &own_entry.value)) {
                 return;
             }
-            translated.given.remove(earlier);
+            translated.values.remove(index);
         }
-        let name = cause.and_then(|entry| find(&entry.name)).map_or(key.name, |row| row.name);
-        let source = cause.map_or(AS_SHIPPED, |entry| entry.source.as_str());
-        let origin = Origin::Milvus { key: name.to_owned(), source: source.to_owned() };
-        translated.given.push(Given { key: setting.to_owned(), text, origin });
+        let name = cause.and_then(|entry| find(&entry.name)).map_or(key.name, |spec| spec.name);
+        let source = cause.map_or(SHIPPED_SOURCE, |entry| entry.source.as_str());
+        let origin = ValueOrigin::Milvus { key: name.to_owned(), source: source.to_owned() };
+        translated.values.push(RawSetting { key: setting.to_owned(), text, origin });
     }
 
-    pub(super) fn compute(&self, key: &Key, setting: &str, form: Form) -> Computed<'_> {
-        let inputs = self.entries_of(key);
+    pub(super) fn compute(&self, key: &Key, setting: &str, format: Format) -> Conversion<'_> {
+        let inputs = self.entries_for(key);
         if group_prefix(key).is_some() {
-            return Computed { text: Ok(Some(self.group(key, setting, &inputs))), inputs };
+            return Conversion { text: Ok(Some(self.group_to_json(key, setting, &inputs))), inputs };
         }
         let value = self.entry(key).map_or(key.shipped, |entry| entry.value.as_str());
-        let inputs = RefCell::new(if self.is_replaced(key) { Vec::new() } else { inputs });
-        let other = |name: &str| {
-            inputs.borrow_mut().extend(self.named(name));
-            self.text_of(name)
+        let inputs = RefCell::new(if self.is_superseded(key) { Vec::new() } else { inputs });
+        let lookup = |name: &str| {
+            inputs.borrow_mut().extend(self.entry_by_name(name));
+            self.effective_value(name)
         };
-        let text = convert::converted(key, setting, form, value, &other);
-        Computed { text, inputs: inputs.into_inner() }
+        let text = convert::to_setting(key, setting, format, value, &lookup);
+        Conversion { text, inputs: inputs.into_inner() }
     }
 
-    /// Whether Milvus takes the key's setting from another key.
-    pub(super) fn is_replaced(&self, key: &Key) -> bool {
-        diskann::is_replaced(key, &|name| self.text_of(name))
+    /// Whether Milvus ignores this key in favor of another key.
+    pub(super) fn is_superseded(&self, key: &Key) -> bool {
+        diskann::is_superseded(key, &|name| self.effective_value(name))
     }
 
-    /// Returns the value of a key, or else the shipped one.
-    fn text_of(&self, name: &str) -> String {
-        let value = self.named(name).map(|entry| entry.value.as_str());
+    /// Returns the configured value of a key, or else its shipped default.
+    fn effective_value(&self, name: &str) -> String {
+        let value = self.entry_by_name(name).map(|entry| entry.value.as_str());
         match find(name) {
-            Some(row) => convert::canonical(row, value.unwrap_or(row.shipped)).to_owned(),
+            Some(spec) => convert::canonical(spec, value.unwrap_or(spec.shipped)).to_owned(),
             None => value.unwrap_or_default().to_owned(),
         }
     }
 
-    /// Returns the entry that decides a key, or all entries of a group.
-    fn entries_of(&self, key: &Key) -> Vec<&Entry> {
-        let Some(prefix) = group_prefix(key).map(normalized) else { return self.entry(key).into_iter().collect() };
-        let below = self.entries.iter().filter(|(name, _)| name.starts_with(&prefix));
-        let members = below.filter(|(name, _)| find(name).is_some_and(|row| row.name == key.name));
+    /// Returns the effective entry of a plain key, or all entries of a `.*` group.
+    fn entries_for(&self, key: &Key) -> Vec<&Entry> {
+        let Some(prefix) = group_prefix(key).map(normalize) else { return self.entry(key).into_iter().collect() };
+        let matching = self.entries.iter().filter(|(name, _)| name.starts_with(&prefix));
+        let members = matching.filter(|(name, _)| find(name).is_some_and(|spec| spec.name == key.name));
         members.map(|(_, entry)| entry).filter(|entry| !entry.value.is_empty()).collect()
     }
 
-    /// Returns the keys of a group as a mapping. The default of the setting has those of the shipped file.
-    fn group(&self, key: &Key, setting: &str, members: &[&Entry]) -> String {
-        let shipped = default_of(setting).as_object().filter(|_| !self.replaces_shipped);
+    /// Returns a group's entries as a JSON object, on top of the setting's default, which mirrors the shipped file.
+    fn group_to_json(&self, key: &Key, setting: &str, members: &[&Entry]) -> String {
+        let shipped = default_value(setting).as_object().filter(|_| !self.replaces_shipped);
         let mut mapping = shipped.cloned().unwrap_or_default();
         for entry in members {
             mapping.insert(member_name(key, entry), Value::from(entry.value.as_str()));
@@ -184,26 +185,29 @@ impl MilvusConfig {
     }
 }
 
-/// Returns the name of an entry below its group.
+/// Returns an entry's name without its group prefix.
 pub(super) fn member_name(group: &Key, entry: &Entry) -> String {
-    let below = entry.name.get(group_prefix(group).map_or(0, str::len)..).unwrap_or_default();
-    if entry.name.starts_with(VERBATIM) { below.to_owned() } else { below.to_lowercase() }
+    let suffix = entry.name.get(group_prefix(group).map_or(0, str::len)..).unwrap_or_default();
+    if entry.name.starts_with(KNOWHERE_PREFIX) { suffix.to_owned() } else { suffix.to_lowercase() }
 }
 
 /// Returns the key's name as the table spells it.
-pub(super) fn spelling(key: &Key, entry: &Entry) -> String {
+pub(super) fn canonical_name(key: &Key, entry: &Entry) -> String {
     let mut names = key.fallbacks.iter().copied().chain([key.name]);
-    names.find(|name| normalized(name) == normalized(&entry.name)).unwrap_or(&entry.name).to_owned()
+    names.find(|name| normalize(name) == normalize(&entry.name)).unwrap_or(&entry.name).to_owned()
 }
 
-/// Returns a value for a message. An address may contain a password.
-pub(super) fn quoted(entry: &Entry) -> String {
+/// Quotes a value for a message, or redacts it if it may be a secret, such as an address with a password.
+pub(super) fn quote_value(entry: &Entry) -> String {
     if is_secret_setting(&entry.name, &entry.value) {
         return "(secret)".to_owned();
     }
     format!("{:?}", entry.value)
 }
 
-pub(super) fn problem(key: &Key, entry: &Entry, reason: &str) -> Problem {
-    Problem { key: spelling(key, entry), reason: format!("{} from {}: {reason}", quoted(entry), entry.source) }
+pub(super) fn key_problem(key: &Key, entry: &Entry, reason: &str) -> ConfigProblem {
+    ConfigProblem {
+        key: canonical_name(key, entry),
+        reason: format!("{} from {}: {reason}", quote_value(entry), entry.source),
+    }
 }

@@ -1,81 +1,81 @@
-//! YAML as Milvus reads it. Its library follows version 1.1, where `no` is a switch and `010` is eight, and it accepts
-//! repeated keys. Milvus then turns every value into a text.
+//! Parses YAML the way Milvus does. Its library follows YAML 1.1, where `no` is a boolean and `010` is octal, and
+//! accepts duplicate keys. Milvus then converts every value to a string.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-use crate::config::text::hidden_cause;
+use crate::config::text::find_paste_error;
 
-pub(super) enum Node {
+pub(super) enum Yaml {
     Null,
     Scalar(Scalar),
-    List(Vec<Node>),
-    Map(Vec<(String, Node)>),
+    List(Vec<Yaml>),
+    Map(Vec<(String, Yaml)>),
 }
 
 #[derive(Clone, Default)]
 pub(super) struct Scalar {
     pub text: String,
-    /// The value was read as a number or a switch, and its text differs from the written one.
+    /// Whether the value was parsed as a number or a boolean, and `text` differs from the original spelling.
     pub rewritten: bool,
 }
 
 /// The values of a document by their dotted keys.
 #[derive(Default)]
-pub(super) struct Flat {
+pub(super) struct FlatDocument {
     pub values: Vec<(String, Scalar)>,
-    /// Keys that stand twice in one mapping. The last one replaces the first with everything below it.
-    pub repeated: Vec<String>,
+    /// Keys that occur twice in one mapping. The last occurrence replaces the whole subtree of the first.
+    pub duplicates: Vec<String>,
 }
 
-impl Node {
-    pub(super) fn get(&self, key: &str) -> Option<&Node> {
-        let Node::Map(members) = self else { return None };
+impl Yaml {
+    pub(super) fn get(&self, key: &str) -> Option<&Yaml> {
+        let Yaml::Map(members) = self else { return None };
         members.iter().rev().find(|(name, _)| name == key).map(|(_, node)| node)
     }
 
     pub(super) fn text(&self) -> Option<&str> {
         match self {
-            Node::Null => Some(""),
-            Node::Scalar(scalar) => Some(&scalar.text),
-            Node::List(_) | Node::Map(_) => None,
+            Yaml::Null => Some(""),
+            Yaml::Scalar(scalar) => Some(&scalar.text),
+            Yaml::List(_) | Yaml::Map(_) => None,
         }
     }
 
-    pub(super) fn items(&self) -> &[Node] {
+    pub(super) fn items(&self) -> &[Yaml] {
         match self {
-            Node::List(items) => items,
+            Yaml::List(items) => items,
             _ => &[],
         }
     }
 
-    pub(super) fn flat(&self) -> Flat {
-        let mut flat = Flat::default();
-        if matches!(self, Node::Map(_)) {
-            self.flatten("", &mut flat);
+    pub(super) fn flatten(&self) -> FlatDocument {
+        let mut flat = FlatDocument::default();
+        if matches!(self, Yaml::Map(_)) {
+            self.flatten_into("", &mut flat);
         }
         flat
     }
 
-    fn flatten(&self, name: &str, flat: &mut Flat) {
+    fn flatten_into(&self, name: &str, flat: &mut FlatDocument) {
         let value = match self {
-            Node::Null => Scalar::default(),
-            Node::Scalar(scalar) => scalar.clone(),
-            Node::List(items) => {
-                let texts: Vec<&str> = items.iter().filter_map(Node::text).collect();
+            Yaml::Null => Scalar::default(),
+            Yaml::Scalar(scalar) => scalar.clone(),
+            Yaml::List(items) => {
+                let texts: Vec<&str> = items.iter().filter_map(Yaml::text).collect();
                 Scalar { text: texts.join(","), rewritten: false }
             }
-            Node::Map(written) => {
-                let below = |key: &str| if name.is_empty() { key.to_owned() } else { format!("{name}.{key}") };
+            Yaml::Map(pairs) => {
+                let child_key = |key: &str| if name.is_empty() { key.to_owned() } else { format!("{name}.{key}") };
                 let mut seen = BTreeSet::new();
-                let keys = written.iter().map(|(key, _)| key.as_str());
-                flat.repeated.extend(keys.filter(|key| *key != MERGE && !seen.insert(*key)).map(below));
+                let keys = pairs.iter().map(|(key, _)| key.as_str());
+                flat.duplicates.extend(keys.filter(|key| *key != MERGE_KEY && !seen.insert(*key)).map(child_key));
                 let mut members = BTreeMap::new();
                 self.merge_into(&mut members);
                 for (key, node) in members {
-                    node.flatten(&below(key), flat);
+                    node.flatten_into(&child_key(key), flat);
                 }
                 return;
             }
@@ -83,14 +83,14 @@ impl Node {
         flat.values.push((name.to_owned(), value));
     }
 
-    /// A merge replaces the keys that stand before it, and the first of several merged mappings wins.
-    fn merge_into<'a>(&'a self, members: &mut BTreeMap<&'a str, &'a Node>) {
+    /// Resolves merge keys (`<<`). A merge overrides the keys before it; among several merged mappings the first wins.
+    fn merge_into<'a>(&'a self, members: &mut BTreeMap<&'a str, &'a Yaml>) {
         for node in self.items().iter().rev() {
             node.merge_into(members);
         }
-        let Node::Map(written) = self else { return };
-        for (key, node) in written {
-            if key == MERGE {
+        let Yaml::Map(pairs) = self else { return };
+        for (key, node) in pairs {
+            if key == MERGE_KEY {
                 node.merge_into(members);
             } else {
                 members.insert(key, node);
@@ -99,17 +99,16 @@ impl Node {
     }
 }
 
-const MERGE: &str = "<<";
+const MERGE_KEY: &str = "<<";
 
-/// Returns the documents of a file.
-pub(super) fn documents(text: &str) -> Result<Vec<Node>, String> {
-    let refused = |error: serde_yaml_ng::Error| hidden_cause(text).unwrap_or_else(|| error.to_string());
+pub(super) fn parse_documents(text: &str) -> Result<Vec<Yaml>, String> {
+    let describe = |error: serde_yaml_ng::Error| find_paste_error(text).unwrap_or_else(|| error.to_string());
     let parse = || serde_yaml_ng::Deserializer::from_str(text);
     let mut documents = Vec::new();
-    // The library gives a scalar as it is written only to a caller that expects one. A first pass finds the scalars.
+    // serde_yaml yields a scalar's raw text only to `deserialize_str`, so a first pass finds which nodes are scalars.
     for (first, second) in parse().zip(parse()) {
-        let shape = Reader { text, shape: None }.deserialize(first).map_err(refused)?;
-        documents.push(Reader { text, shape: Some(&shape) }.deserialize(second).map_err(refused)?);
+        let shape = Reader { text, shape: None }.deserialize(first).map_err(describe)?;
+        documents.push(Reader { text, shape: Some(&shape) }.deserialize(second).map_err(describe)?);
     }
     Ok(documents)
 }
@@ -118,20 +117,20 @@ pub(super) fn documents(text: &str) -> Result<Vec<Node>, String> {
 struct Reader<'a> {
     text: &'a str,
     /// The same node from the first pass.
-    shape: Option<&'a Node>,
+    shape: Option<&'a Yaml>,
 }
 
 impl<'a> Reader<'a> {
     fn child(self, position: usize) -> Reader<'a> {
         let shape = match self.shape {
-            Some(Node::List(items)) => items.get(position),
-            Some(Node::Map(members)) => members.get(position).map(|(_, node)| node),
+            Some(Yaml::List(items)) => items.get(position),
+            Some(Yaml::Map(members)) => members.get(position).map(|(_, node)| node),
             _ => None,
         };
         Reader { shape, ..self }
     }
 
-    /// Whether a part of the file's text has neither quotes nor a tag that makes it a text.
+    /// Whether `part`, a slice of the source text, is a plain scalar: neither quoted nor tagged `!!str`.
     fn is_plain(self, part: &str) -> bool {
         let offset = part.as_ptr().addr().checked_sub(self.text.as_ptr().addr());
         let before = offset.and_then(|offset| self.text.get(..offset));
@@ -140,107 +139,107 @@ impl<'a> Reader<'a> {
 }
 
 impl<'de> DeserializeSeed<'de> for Reader<'_> {
-    type Value = Node;
+    type Value = Yaml;
 
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Node, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Yaml, D::Error> {
         match self.shape {
-            Some(Node::Scalar(_)) => deserializer.deserialize_str(self),
+            Some(Yaml::Scalar(_)) => deserializer.deserialize_str(self),
             _ => deserializer.deserialize_any(self),
         }
     }
 }
 
 impl<'de> Visitor<'de> for Reader<'_> {
-    type Value = Node;
+    type Value = Yaml;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a value without a tag; put a text that begins with `!` in quotes")
     }
 
-    fn visit_unit<E: Error>(self) -> Result<Node, E> {
-        Ok(Node::Null)
+    fn visit_unit<E: Error>(self) -> Result<Yaml, E> {
+        Ok(Yaml::Null)
     }
 
-    fn visit_none<E: Error>(self) -> Result<Node, E> {
-        Ok(Node::Null)
+    fn visit_none<E: Error>(self) -> Result<Yaml, E> {
+        Ok(Yaml::Null)
     }
 
-    fn visit_bool<E: Error>(self, _: bool) -> Result<Node, E> {
+    fn visit_bool<E: Error>(self, _: bool) -> Result<Yaml, E> {
         self.visit_str("")
     }
 
-    fn visit_i64<E: Error>(self, _: i64) -> Result<Node, E> {
+    fn visit_i64<E: Error>(self, _: i64) -> Result<Yaml, E> {
         self.visit_str("")
     }
 
-    fn visit_u64<E: Error>(self, _: u64) -> Result<Node, E> {
+    fn visit_u64<E: Error>(self, _: u64) -> Result<Yaml, E> {
         self.visit_str("")
     }
 
-    fn visit_i128<E: Error>(self, _: i128) -> Result<Node, E> {
+    fn visit_i128<E: Error>(self, _: i128) -> Result<Yaml, E> {
         self.visit_str("")
     }
 
-    fn visit_u128<E: Error>(self, _: u128) -> Result<Node, E> {
+    fn visit_u128<E: Error>(self, _: u128) -> Result<Yaml, E> {
         self.visit_str("")
     }
 
-    fn visit_f64<E: Error>(self, _: f64) -> Result<Node, E> {
+    fn visit_f64<E: Error>(self, _: f64) -> Result<Yaml, E> {
         self.visit_str("")
     }
 
-    fn visit_str<E: Error>(self, text: &str) -> Result<Node, E> {
-        Ok(Node::Scalar(Scalar { text: text.to_owned(), rewritten: false }))
+    fn visit_str<E: Error>(self, text: &str) -> Result<Yaml, E> {
+        Ok(Yaml::Scalar(Scalar { text: text.to_owned(), rewritten: false }))
     }
 
-    fn visit_borrowed_str<E: Error>(self, written: &'de str) -> Result<Node, E> {
-        match typed(written).filter(|_| self.is_plain(written)) {
-            Some(text) => Ok(Node::Scalar(Scalar { rewritten: text != written, text })),
-            None => self.visit_str(written),
+    fn visit_borrowed_str<E: Error>(self, raw: &'de str) -> Result<Yaml, E> {
+        match coerce_scalar(raw).filter(|_| self.is_plain(raw)) {
+            Some(text) => Ok(Yaml::Scalar(Scalar { rewritten: text != raw, text })),
+            None => self.visit_str(raw),
         }
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Node, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Yaml, A::Error> {
         let mut items = Vec::new();
         while let Some(item) = list.next_element_seed(self.child(items.len()))? {
             items.push(item);
         }
-        Ok(Node::List(items))
+        Ok(Yaml::List(items))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Node, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Yaml, A::Error> {
         let mut members = Vec::new();
         while let Some(key) = map.next_key::<String>()? {
             let node = map.next_value_seed(self.child(members.len()))?;
             members.push((key, node));
         }
-        Ok(Node::Map(members))
+        Ok(Yaml::Map(members))
     }
 }
 
-/// Returns Milvus' text for an unquoted switch or number.
-fn typed(written: &str) -> Option<String> {
-    match written {
+/// Returns the string that Milvus makes of an unquoted boolean or number.
+fn coerce_scalar(raw: &str) -> Option<String> {
+    match raw {
         "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" | "true" | "True" | "TRUE" => Some("true".to_owned()),
         "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" | "false" | "False" | "FALSE" => {
             Some("false".to_owned())
         }
-        _ if written.starts_with(|first: char| first.is_ascii_digit() || "+-.".contains(first)) => {
-            let digits = written.replace('_', "");
+        _ if raw.starts_with(|first: char| first.is_ascii_digit() || "+-.".contains(first)) => {
+            let digits = raw.replace('_', "");
             let float = || digits.parse::<f64>().ok().filter(|float| float.is_finite());
-            integer(&digits).map(|integer| integer.to_string()).or_else(|| float().map(|float| float.to_string()))
+            parse_int(&digits).map(|integer| integer.to_string()).or_else(|| float().map(|float| float.to_string()))
         }
         _ => None,
     }
 }
 
-fn integer(written: &str) -> Option<i128> {
-    let unsigned = written.strip_prefix(['+', '-']).unwrap_or(written).to_ascii_lowercase();
+fn parse_int(raw: &str) -> Option<i128> {
+    let unsigned = raw.strip_prefix(['+', '-']).unwrap_or(raw).to_ascii_lowercase();
     let prefixes = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8), ("", 10)];
     let split = |(prefix, radix): (&str, u32)| Some((unsigned.strip_prefix(prefix)?, radix));
     let (digits, radix) = prefixes.into_iter().filter_map(split).find(|(digits, _)| !digits.is_empty())?;
     let magnitude = i128::from(u64::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with('+'))?);
-    Some(if written.starts_with('-') { -magnitude } else { magnitude })
+    Some(if raw.starts_with('-') { -magnitude } else { magnitude })
 }
 
 #[cfg(test)]
@@ -248,13 +247,13 @@ mod tests {
     use super::*;
 
     fn values(text: &str) -> Vec<String> {
-        let flat = documents(text).unwrap()[0].flat();
+        let flat = parse_documents(text).unwrap()[0].flatten();
         flat.values.iter().map(|(name, value)| format!("{name}={}", value.text)).collect()
     }
 
     #[test]
     fn scalars_become_the_texts_that_milvus_gets() {
-        for (written, text) in [
+        for (raw, text) in [
             ("yes", "true"),
             ("Off", "false"),
             ("\"yes\"", "yes"),
@@ -275,7 +274,7 @@ mod tests {
             ("[a, 010, no, {b: c}]", "a,8,false"),
             ("|-\n  010", "010"),
         ] {
-            assert_eq!(values(&format!("# größe\nkey: {written}\n")), [format!("key={text}")], "{written}");
+            assert_eq!(values(&format!("# größe\nkey: {raw}\n")), [format!("key={text}")], "{raw}");
         }
     }
 
@@ -285,6 +284,6 @@ mod tests {
         assert_eq!(merged, ["a.x=1", "a.z=2", "b.x=1", "b.z=3", "c.d=1"]);
         let twice = "a: {b: 1}\na: {c: 2}\n";
         assert_eq!(values(twice), ["a.c=2"]);
-        assert_eq!(documents(twice).unwrap()[0].flat().repeated, ["a"]);
+        assert_eq!(parse_documents(twice).unwrap()[0].flatten().duplicates, ["a"]);
     }
 }

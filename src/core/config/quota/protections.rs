@@ -1,4 +1,4 @@
-//! The conditions that lower the rates of writes or stop them (limitWriting.*).
+//! Conditions that throttle or deny writes. Parentheses name the Milvus keys under `quotaAndLimits.limitWriting`.
 
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -7,7 +7,7 @@ use super::MIB;
 /// Conditions that lower the rates of writes: the load that Milvus' nodes report, and the size of segments.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Protections {
+pub struct WriteProtections {
     /// (memProtection)
     pub memory: MemoryProtection,
     /// (growingSegmentsSizeProtection)
@@ -27,7 +27,7 @@ pub struct Protections {
     pub disk: DiskProtection,
 }
 
-impl Default for Protections {
+impl Default for WriteProtections {
     fn default() -> Self {
         let off = |low, high| BufferProtection { enabled: false, low, high };
         Self {
@@ -42,73 +42,74 @@ impl Default for Protections {
     }
 }
 
-impl Protections {
+impl WriteProtections {
     pub(super) fn is_any_enabled(&self) -> bool {
-        let Protections { memory, growing_segments, time_tick, deleted_rows, deleted_bytes, level0_rows, disk } = self;
-        let of_nodes = memory.enabled || growing_segments.enabled || time_tick.enabled;
+        let WriteProtections { memory, growing_segments, time_tick, deleted_rows, deleted_bytes, level0_rows, disk } =
+            self;
+        let node_load = memory.enabled || growing_segments.enabled || time_tick.enabled;
         let deletes = deleted_rows.enabled || deleted_bytes.enabled || level0_rows.enabled;
-        of_nodes || deletes || disk.enabled
+        node_load || deletes || disk.enabled
     }
 }
 
 /// A size in MiB. As in Milvus, numbers up to 0 mean no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(from = "f64", into = "f64")]
-pub struct Size(f64);
+pub struct QuotaSize(f64);
 
-impl Size {
+impl QuotaSize {
     /// The size, or infinity without a limit.
     pub fn bytes(self) -> f64 {
         self.0 * MIB
     }
 }
 
-impl From<f64> for Size {
+impl From<f64> for QuotaSize {
     fn from(value: f64) -> Self {
-        if value > 0.0 { Size(value) } else { Size::default() }
+        if value > 0.0 { QuotaSize(value) } else { QuotaSize::default() }
     }
 }
 
-impl From<Size> for f64 {
-    fn from(size: Size) -> Self {
+impl From<QuotaSize> for f64 {
+    fn from(size: QuotaSize) -> Self {
         if size.0.is_finite() { size.0 } else { -1.0 }
     }
 }
 
-impl Default for Size {
+impl Default for QuotaSize {
     fn default() -> Self {
-        Size(f64::INFINITY)
+        QuotaSize(f64::INFINITY)
     }
 }
 
-/// Uses the size of the segments' files in the object store. At its quota, a scope accepts no more inserts and imports.
-/// Deletes are still accepted. Properties of databases and collections override the quotas.
+/// Limits the total size of segment files in the object store. A scope that reaches its quota rejects inserts and
+/// imports, but still accepts deletes. Database and collection properties override the quotas.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DiskProtection {
     pub enabled: bool,
     /// (diskQuota)
-    pub cluster: Size,
+    pub cluster: QuotaSize,
     /// Size of the segments that query nodes have loaded. At this quota, the whole cluster accepts no more inserts
     /// (loadedDiskQuota).
-    pub loaded: Size,
+    pub loaded: QuotaSize,
     /// (diskQuotaPerDB)
-    pub database: Size,
+    pub database: QuotaSize,
     /// (diskQuotaPerCollection)
-    pub collection: Size,
+    pub collection: QuotaSize,
     /// (diskQuotaPerPartition)
-    pub partition: Size,
+    pub partition: QuotaSize,
 }
 
 impl Default for DiskProtection {
     fn default() -> Self {
-        let free = Size::default();
-        Self { enabled: true, cluster: free, loaded: free, database: free, collection: free, partition: free }
+        let none = QuotaSize::default();
+        Self { enabled: true, cluster: none, loaded: none, database: none, collection: none, partition: none }
     }
 }
 
-/// Uses a sum for each collection, such as the size of its buffers on all nodes. Rates decrease from the low level, and
-/// writes are denied from the high level.
+/// Throttles by a per-collection total, such as the size of its delete buffers on all nodes. Throttling starts at the
+/// low watermark, and writes are denied at the high watermark.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct BufferProtection {
     pub enabled: bool,
@@ -116,39 +117,38 @@ pub struct BufferProtection {
     pub high: u64,
 }
 
-/// The keys of a [`BufferProtection`] that are set. The defaults of the others differ between the protections.
+/// A partially specified [`BufferProtection`]. Needed because each protection has different defaults.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct BufferKeys {
+struct BufferOverrides {
     enabled: Option<bool>,
     low: Option<u64>,
     high: Option<u64>,
 }
 
-impl BufferKeys {
-    fn or(self, usual: BufferProtection) -> BufferProtection {
+impl BufferOverrides {
+    fn with_defaults(self, default: BufferProtection) -> BufferProtection {
         BufferProtection {
-            enabled: self.enabled.unwrap_or(usual.enabled),
-            low: self.low.unwrap_or(usual.low),
-            high: self.high.unwrap_or(usual.high),
+            enabled: self.enabled.unwrap_or(default.enabled),
+            low: self.low.unwrap_or(default.low),
+            high: self.high.unwrap_or(default.high),
         }
     }
 }
 
-fn deleted_rows<'de, D: Deserializer<'de>>(keys: D) -> Result<BufferProtection, D::Error> {
-    Ok(BufferKeys::deserialize(keys)?.or(Protections::default().deleted_rows))
+fn deleted_rows<'de, D: Deserializer<'de>>(de: D) -> Result<BufferProtection, D::Error> {
+    Ok(BufferOverrides::deserialize(de)?.with_defaults(WriteProtections::default().deleted_rows))
 }
 
-fn deleted_bytes<'de, D: Deserializer<'de>>(keys: D) -> Result<BufferProtection, D::Error> {
-    Ok(BufferKeys::deserialize(keys)?.or(Protections::default().deleted_bytes))
+fn deleted_bytes<'de, D: Deserializer<'de>>(de: D) -> Result<BufferProtection, D::Error> {
+    Ok(BufferOverrides::deserialize(de)?.with_defaults(WriteProtections::default().deleted_bytes))
 }
 
-fn level0_rows<'de, D: Deserializer<'de>>(keys: D) -> Result<BufferProtection, D::Error> {
-    Ok(BufferKeys::deserialize(keys)?.or(Protections::default().level0_rows))
+fn level0_rows<'de, D: Deserializer<'de>>(de: D) -> Result<BufferProtection, D::Error> {
+    Ok(BufferOverrides::deserialize(de)?.with_defaults(WriteProtections::default().level0_rows))
 }
 
-/// Uses the fraction of a node's memory that is in use. Rates decrease from the low level, and writes are denied from
-/// the high level.
+/// Throttles by a node's memory usage ratio, starting at the low watermark. Writes are denied at the high watermark.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct MemoryProtection {
@@ -165,8 +165,8 @@ impl Default for MemoryProtection {
     }
 }
 
-/// Uses the fraction of a query node's memory that growing segments occupy. A rate never falls below `min_ratio` of its
-/// configured value.
+/// Throttles by the fraction of a query node's memory that growing segments occupy. A rate never falls below
+/// `min_ratio` of its configured value.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GrowingProtection {
@@ -182,12 +182,12 @@ impl Default for GrowingProtection {
     }
 }
 
-/// Uses the delay of a node's slowest channel.
+/// Throttles by the time tick delay of a node's slowest channel.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TimeTickProtection {
     pub enabled: bool,
-    /// Writes are denied at this delay (maxTimeTickDelay, in seconds there).
+    /// Writes are denied at this delay (maxTimeTickDelay, which is in seconds).
     pub max_delay_ms: u64,
 }
 

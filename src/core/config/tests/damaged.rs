@@ -1,4 +1,4 @@
-//! Files that are damaged, or saved in another encoding.
+//! Tests of configuration files that are corrupt or not encoded as UTF-8.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -6,8 +6,8 @@ use std::fs;
 use clap::Parser;
 use proptest::prelude::*;
 
-use super::{MINIMAL, assert_says, load};
-use crate::config::{Args, Config};
+use super::{MINIMAL, assert_contains, load};
+use crate::config::{Config, RoostdArgs};
 
 const EVERYTHING: &str = "node: { id: 2, data_dir: /data }\n\
     listen: { client: '127.0.0.1:1', internal: '127.0.0.1:2', peer: '127.0.0.1:3', http: '[::1]:4' }\n\
@@ -48,7 +48,7 @@ fn a_file_is_read_however_it_was_saved() {
     let path = dir.path().join("roost.yaml");
     let resolve = |bytes: &[u8]| {
         fs::write(&path, bytes).unwrap();
-        let args = Args::try_parse_from(["roostd", "--config", path.to_str().unwrap()]).unwrap();
+        let args = RoostdArgs::try_parse_from(["roostd", "--config", path.to_str().unwrap()]).unwrap();
         Config::resolve(&args, &BTreeMap::new()).map_err(|error| error.to_string())
     };
     let text = MINIMAL.replace('\n', "\r\n");
@@ -61,6 +61,6 @@ fn a_file_is_read_however_it_was_saved() {
         (&utf16[2..], "UTF-16 without a byte order mark"),
     ];
     for (bytes, cause) in refusals {
-        assert_says(&resolve(bytes).unwrap_err(), &[cause, "roost.yaml"]);
+        assert_contains(&resolve(bytes).unwrap_err(), &[cause, "roost.yaml"]);
     }
 }

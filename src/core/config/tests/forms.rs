@@ -1,16 +1,16 @@
-//! Values as people and their tools write them, and as released versions read them.
+//! Tests of the accepted value syntaxes, including compatibility with earlier releases.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::{MINIMAL, assert_refused, assert_says, environment, load, refused, resolved, warnings};
+use super::{MINIMAL, assert_contains, assert_refused, environment, load, load_error, resolve, warnings};
 use crate::config::layers::Layers;
 use crate::config::schema::SECRETS;
-use crate::config::variables::variable_of;
+use crate::config::variables::variable_name;
 use crate::config::{Config, is_secret};
 
-/// A key, its value as it is shown, and ways to write it in YAML.
+/// `(key, displayed value, equivalent YAML spellings)`.
 const FORMS: &[(&str, &str, &[&str])] = &[
     ("tso.window_ms", "10000", &["10000", "10s", "10 S", "\"10000\"", "1e4", "0x2710", "9s1000ms"]),
     ("storage.block_cache_bytes", "67108864", &["64MiB", "64 MiB", "64m", "64Mi", "6.7108864e+07"]),
@@ -42,7 +42,7 @@ fn every_form_is_read_from_a_file_and_from_a_variable() {
         for form in *forms {
             let of_file = load(&format!("{key}: {form}\n"), &NODE, &[]).unwrap();
             assert_eq!(of_file.settings()[*key], *shown, "{key}: {form}");
-            let of_variable = load(MINIMAL, &[(&variable_of(key), form)], &[]).unwrap();
+            let of_variable = load(MINIMAL, &[(&variable_name(key), form)], &[]).unwrap();
             assert_eq!(of_variable.settings()[*key], *shown, "{key}={form}");
         }
     }
@@ -73,7 +73,7 @@ fn any_mix_of_forms_and_layers_gives_the_same_settings() {
             append(&mut yaml, previous, key, in_file);
             previous = key;
             let variable = [None, Some(""), forms.choose(&mut random).copied()][random.random_range(0..3usize)];
-            variables.extend(variable.map(|text| (variable_of(key), text)));
+            variables.extend(variable.map(|text| (variable_name(key), text)));
             if !variable.unwrap_or(in_file).is_empty() {
                 expected.insert(key.to_owned(), shown.to_owned());
             }
@@ -107,7 +107,7 @@ fn every_key_is_set_by_its_variable() {
         member,
     ];
     let add = |layers: &mut Layers, key: &str, text: &str| {
-        layers.add_variables(&environment(&[(&variable_of(key), text)]));
+        layers.add_variables(&environment(&[(&variable_name(key), text)]));
     };
     let defaults = Config::default();
     let mut all = Layers::default();
@@ -149,26 +149,26 @@ fn digits_are_text_and_empty_values_are_unset() {
     let config = load(&yaml, &[], &[]).unwrap();
     assert_eq!(config.cluster_secret(), digits);
     assert_eq!(config.security.default_root_password.expose(), "123456789");
-    assert_eq!(config.tls, crate::config::Tls::default());
-    let wire = config.object_storage.to_wire();
+    assert_eq!(config.tls, crate::config::TlsConfig::default());
+    let wire = config.object_storage.to_proto();
     let texts = [wire.region, wire.root_path, wire.bucket_name, wire.secret_access_key, wire.ssl_tls_min_version];
     assert_eq!(texts, ["", "files", "20250101", "12345678", "1.2"]);
     assert_eq!(wire.request_timeout_ms, 10_000);
 }
 
 #[test]
-fn a_place_without_a_value_is_a_warning() {
-    let forgotten = resolved(&format!("{MINIMAL}object_storage:\n  bucket:\n  region:\n"), &[], &[]).unwrap();
+fn location_key_without_a_value_warns() {
+    let forgotten = resolve(&format!("{MINIMAL}object_storage:\n  bucket:\n  region:\n"), &[], &[]).unwrap();
     assert_eq!(forgotten.warnings.len(), 1);
-    assert_says(&warnings(&forgotten), &["object_storage.bucket: has no value", "line 4"]);
+    assert_contains(&warnings(&forgotten), &["object_storage.bucket: has no value", "line 4"]);
 }
 
 #[test]
 fn an_empty_text_never_chooses_a_well_known_password() {
-    let empty = refused(MINIMAL, &[("ROOST_SECURITY_DEFAULT_ROOT_PASSWORD", "")], &[]);
-    assert_says(&empty, &["security.default_root_password: must have from 1 to 72 bytes"]);
-    let comment = resolved(&format!("{MINIMAL}security:\n  default_root_password: #word\n"), &[], &[]).unwrap();
-    assert_says(&warnings(&comment), &["security.default_root_password: has no value", "line 4"]);
+    let empty = load_error(MINIMAL, &[("ROOST_SECURITY_DEFAULT_ROOT_PASSWORD", "")], &[]);
+    assert_contains(&empty, &["security.default_root_password: must have from 1 to 72 bytes"]);
+    let comment = resolve(&format!("{MINIMAL}security:\n  default_root_password: #word\n"), &[], &[]).unwrap();
+    assert_contains(&warnings(&comment), &["security.default_root_password: has no value", "line 4"]);
     let anonymous = load(MINIMAL, &[("ROOST_OBJECT_STORAGE_ACCESS_KEY_ID", "")], &[]).unwrap();
     assert_eq!(anonymous.object_storage.access_key_id.expose(), "");
 }
@@ -214,7 +214,7 @@ fn the_scheme_of_the_store_agrees_with_its_switch() {
 }
 
 #[test]
-fn no_word_for_a_level_silences_the_log() {
+fn misspelt_level_does_not_silence_logging() {
     for (given, level, is_warned) in [
         ("Fatal", "error", false),
         ("panic", "error", false),
@@ -226,7 +226,7 @@ fn no_word_for_a_level_silences_the_log() {
         ("inf,h2=debug", "info,inf,h2=debug", true),
         ("error,h2", "error,h2", true),
     ] {
-        let resolved = resolved(MINIMAL, &[], &["--log-level", given]).unwrap();
+        let resolved = resolve(MINIMAL, &[], &["--log-level", given]).unwrap();
         assert_eq!(resolved.config.log.level, level);
         let warnings = warnings(&resolved);
         assert_eq!(warnings.contains("is not a level") && warnings.contains("--log-level"), is_warned, "{warnings}");

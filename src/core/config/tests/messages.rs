@@ -1,13 +1,13 @@
-//! Errors and warnings name the key, the cause and the place, and never show a secret.
+//! Tests that errors and warnings name the key, the cause and the source location, and never show a secret.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::{MINIMAL, assert_refused, assert_says, read, refused, resolved, warnings};
+use super::{MINIMAL, assert_contains, assert_refused, load_error, read, resolve, warnings};
 use crate::config::ConfigError;
 
-/// With `_`, no part of it can be in the random name of a temporary folder.
+/// The underscores keep parts of the secret from matching the random name of a temporary directory.
 const SECRET: &str = "Zq_Zq_Zq_Zq_Zq_Zq_";
 
 #[test]
@@ -16,7 +16,7 @@ fn all_unknown_keys_and_bad_values_are_reported_together() {
         tso: { window_ms: 1 }\ncluster: { trusted_networks: [a, 10.0.0.0/8, b] }\n\
         milvus: { proxy_client_port: 70000 }\n";
     let variables = [("ROOST_CACHE_CAPACITY_BYTES", "10s"), ("ROOST_TSO_WINDOWS", "1")];
-    let Err(ConfigError::Invalid { problems }) = resolved(yaml, &variables, &["--listen-http", "x"]) else {
+    let Err(ConfigError::Invalid { problems }) = resolve(yaml, &variables, &["--listen-http", "x"]) else {
         panic!("the configuration must be invalid");
     };
     let expected = [
@@ -33,7 +33,7 @@ fn all_unknown_keys_and_bad_values_are_reported_together() {
     ];
     assert_eq!(problems.len(), expected.len(), "{problems:#?}");
     for (problem, parts) in problems.iter().zip(expected) {
-        assert_says(&problem.to_string(), &parts);
+        assert_contains(&problem.to_string(), &parts);
     }
 }
 
@@ -64,7 +64,7 @@ fn text_that_was_meant_for_another_program_is_kept_with_a_warning() {
         ("ROOST_SECURITY_DEFAULT_ROOT_PASSWORD_FILE", password.as_str()),
         ("ROOST_OBJECT_STORAGE_SECRET_ACCESS_KEY_FILE", key.as_str()),
     ];
-    let resolved = resolved(yaml, &variables, &[]).unwrap();
+    let resolved = resolve(yaml, &variables, &[]).unwrap();
     assert_eq!(resolved.config.cluster_secret(), "${CLUSTER_SECRET}");
     assert_eq!(resolved.config.object_storage.secret_access_key.expose(), "the-key");
     let said = warnings(&resolved);
@@ -74,7 +74,7 @@ fn text_that_was_meant_for_another_program_is_kept_with_a_warning() {
         "security.default_root_password: has quotes",
         "milvus.cluster_name: is not set, so it is `eu`",
     ];
-    assert_says(&said, &expected);
+    assert_contains(&said, &expected);
     assert!(resolved.warnings.len() == expected.len() && said.contains("line 3") && !said.contains(SECRET), "{said}");
     assert_refused("backup:\n  schedule: */15 * * * *", &["line 4", "begins with * needs quotes"]);
     assert_refused("raft:\n  heartbeat_ms: ${BEAT}", &["is not a time", "Roost expands none"]);
@@ -90,7 +90,7 @@ fn what_a_released_version_accepted_only_warns() {
         ("ROOST_OBJECT_STORAGE_REGION", "here\r"),
         ("ROOST_SECURTY_STRICT", "true"),
     ];
-    let resolved = resolved(MINIMAL, &variables, &[]).unwrap();
+    let resolved = resolve(MINIMAL, &variables, &[]).unwrap();
     assert_eq!(resolved.warnings.len(), variables.len(), "{:#?}", resolved.warnings);
     let expected = [
         "ROOST_AUTHORIZATION_ENABLED: unknown variable, which has no effect; did you mean ROOST_SECURITY_AUTHORIZ",
@@ -100,7 +100,7 @@ fn what_a_released_version_accepted_only_warns() {
         "object_storage.region: ends with a carriage return",
         "did you mean ROOST_SECURITY_STRICT",
     ];
-    assert_says(&warnings(&resolved), &expected);
+    assert_contains(&warnings(&resolved), &expected);
 }
 
 #[test]
@@ -116,15 +116,18 @@ fn variables_of_scripts_and_of_kubernetes_cause_no_warning() {
         ("ROOST_PEERS_PORT_23125_TCP_PROTO", "tcp"),
         ("ROOST_MILVUS_PROXY_CLIENT_PORT", "tcp://10.0.0.1:19530"),
     ];
-    assert_eq!(warnings(&resolved(MINIMAL, &variables, &[]).unwrap()), "");
+    assert_eq!(warnings(&resolve(MINIMAL, &variables, &[]).unwrap()), "");
 }
 
 #[test]
-fn what_a_page_or_a_template_leaves_in_a_file_is_named() {
+fn copy_paste_artifacts_are_reported() {
     let space = "line 4, column 16: a no-break space after a colon";
     assert_refused("raft:\n  heartbeat_ms:\u{a0}50\n  election_min_ms: 200", &[space]);
     assert_refused("raft:\n  heartbeat_ms:\u{a0}50", &[space]);
-    assert_says(&refused(&format!("```yaml\n{MINIMAL}```\n"), &[], &[]), &["line 1, column 1: a fence of Markdown"]);
+    assert_contains(
+        &load_error(&format!("```yaml\n{MINIMAL}```\n"), &[], &[]),
+        &["line 1, column 1: a fence of Markdown"],
+    );
     assert_refused("etcd:\n  root_path: {{ .Values.root }}", &["line 4", "a value that begins with { needs quotes"]);
 }
 
@@ -145,15 +148,15 @@ fn a_secret_that_cannot_be_read_is_not_shown() {
         ("object_storage: { address: 'http://me:SECRET@s3:80' }", "an address has no user"),
         ("minio: { secretAccessKey: SECRET }", "`object_storage.secret_access_key`"),
     ] {
-        let message = refused(&format!("{MINIMAL}{}\n", line.replace("SECRET", SECRET)), &[], &[]);
+        let message = load_error(&format!("{MINIMAL}{}\n", line.replace("SECRET", SECRET)), &[], &[]);
         assert!(message.contains(cause) && !message.contains("Zq_"), "{line}: {message}");
     }
-    let message = refused(MINIMAL, &[("ROOST_CLUSTER_SECRT", SECRET)], &[]);
+    let message = load_error(MINIMAL, &[("ROOST_CLUSTER_SECRT", SECRET)], &[]);
     assert!(message.contains("ROOST_CLUSTER_SECRET") && !message.contains("Zq_"), "{message}");
 }
 
 #[test]
-fn no_slip_in_a_file_reveals_a_secret() {
+fn no_typo_in_a_file_reveals_a_secret() {
     let yaml = format!(
         "cluster:\n  secret: @\nobject_storage: {{ ssl: no, access_key_id: @, address: 'a:1', secret_access_key: @ }}\n\
          security:\n  bcrypt_cost: 4\n  default_root_password: @\n{MINIMAL}"

@@ -1,20 +1,20 @@
-//! The order of the layers, from Milvus' configuration to the cluster's settings.
+//! Tests of layer precedence, from Milvus' configuration up to the cluster's replicated settings.
 
 use std::collections::BTreeMap;
 use std::fs;
 
-use super::{MINIMAL, assert_says, environment, read, warnings};
-use crate::config::{Args, Config, Origin, Overrides, Secret, Sources};
+use super::{MINIMAL, assert_contains, environment, read, warnings};
+use crate::config::{Config, ConfigOverrides, ConfigSources, RoostdArgs, Secret, ValueOrigin};
 
-/// Reads Roost's file with Milvus' user.yaml. Both are gone when this returns.
-fn with_milvus(user: &str, own: &str, variables: &[(&str, &str)]) -> Sources {
+/// Reads Roost's file together with Milvus' user.yaml. Both temporary files are deleted before this returns.
+fn with_milvus(user: &str, own: &str, variables: &[(&str, &str)]) -> ConfigSources {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("user.yaml"), user).unwrap();
     read(own, variables, &["--milvus-config", dir.path().to_str().unwrap()]).unwrap()
 }
 
-fn own(pairs: &[(&str, &str)]) -> Overrides {
-    Overrides { own: environment(pairs), ..Overrides::default() }
+fn roost_overrides(pairs: &[(&str, &str)]) -> ConfigOverrides {
+    ConfigOverrides { roost: environment(pairs), ..ConfigOverrides::default() }
 }
 
 #[test]
@@ -22,11 +22,11 @@ fn each_layer_wins_over_those_before_it() {
     const KEY: &str = "limits.max_partitions";
     let user = "rootCoord: { maxPartitionNum: 11 }\n";
     let file = format!("{MINIMAL}limits: {{ max_partitions: 13 }}\n");
-    let in_force = |sources: &Sources, overrides: &Overrides| {
+    let in_force = |sources: &ConfigSources, overrides: &ConfigOverrides| {
         let resolved = sources.resolve(overrides).unwrap();
         (resolved.config.limits.max_partitions, resolved.origins[KEY].to_string())
     };
-    let mut overrides = Overrides::default();
+    let mut overrides = ConfigOverrides::default();
     let all = with_milvus(user, &file, &[("ROOST_LIMITS_MAX_PARTITIONS", "14")]);
     for (sources, value, origin) in [
         (&with_milvus(user, MINIMAL, &[]), 11, "user.yaml"),
@@ -39,7 +39,7 @@ fn each_layer_wins_over_those_before_it() {
     }
     overrides.milvus = environment(&[("rootcoord/maxpartitionnum", "15")]);
     assert_eq!(in_force(&all, &overrides).0, 15);
-    overrides.own = environment(&[(KEY, "16")]);
+    overrides.roost = environment(&[(KEY, "16")]);
     assert_eq!(in_force(&all, &overrides), (16, "cluster".to_owned()));
 }
 
@@ -48,10 +48,10 @@ fn overriding_a_changed_value_of_milvus_warns() {
     let user = "minio: { bucketName: theirs, rootPath: /a/, secretAccessKey: Zq7Zq7, useIAM: false }\n";
     let file = format!("{MINIMAL}object_storage: {{ bucket: ours, root_path: a, iam: true }}\n");
     let sources = with_milvus(user, &file, &[("ROOST_OBJECT_STORAGE_SECRET_ACCESS_KEY", "Zq8Zq8")]);
-    let told = warnings(&sources.resolve(&Overrides::default()).unwrap());
+    let told = warnings(&sources.resolve(&ConfigOverrides::default()).unwrap());
     let bucket = ["object_storage.bucket: `ours` from ", "line 3 overrides `theirs` from minio.bucketName in "];
-    assert_says(&told, &bucket);
-    assert_says(&told, &["secret_access_key: the value from ROOST_OBJECT_STORAGE_SECRET_ACCESS_KEY overrides"]);
+    assert_contains(&told, &bucket);
+    assert_contains(&told, &["secret_access_key: the value from ROOST_OBJECT_STORAGE_SECRET_ACCESS_KEY overrides"]);
     for silent in ["Zq7Zq7", "Zq8Zq8", "object_storage.root_path", "object_storage.iam"] {
         assert!(!told.contains(silent), "{silent}: {told}");
     }
@@ -61,33 +61,37 @@ fn overriding_a_changed_value_of_milvus_warns() {
 fn another_bucket_than_the_default_of_milvus_warns() {
     let file = format!("{MINIMAL}object_storage: {{ bucket: ours }}\n");
     let sources = with_milvus("minio: { bucketName: a-bucket }\n", &file, &[]);
-    assert_says(&warnings(&sources.resolve(&Overrides::default()).unwrap()), &["`ours`", "overrides `a-bucket`"]);
+    assert_contains(
+        &warnings(&sources.resolve(&ConfigOverrides::default()).unwrap()),
+        &["`ours`", "overrides `a-bucket`"],
+    );
 }
 
 #[test]
 fn a_key_of_the_cluster_keeps_quotas_on() {
     let sources = with_milvus("minio: { port: 9000 }\n", &format!("{MINIMAL}quota: {{ enabled: true }}\n"), &[]);
-    let overrides = Overrides { milvus: environment(&[("quotaAndLimits.enabled", "true")]), ..Overrides::default() };
+    let overrides =
+        ConfigOverrides { milvus: environment(&[("quotaAndLimits.enabled", "true")]), ..ConfigOverrides::default() };
     assert_eq!(sources.resolve(&overrides).unwrap().config.quota.enabled, Some(true));
 }
 
 #[test]
 fn the_shipped_switch_of_quotas_sets_nothing() {
     let sources = with_milvus("quotaAndLimits: { enabled: true }\n", MINIMAL, &[]);
-    assert_eq!(sources.resolve(&Overrides::default()).unwrap().config.quota.enabled, None);
+    assert_eq!(sources.resolve(&ConfigOverrides::default()).unwrap().config.quota.enabled, None);
 }
 
 #[test]
 fn an_expiration_that_milvus_reads_as_none_is_refused() {
     let sources = with_milvus("common: { entityExpiration: '2.592e+06' }\n", MINIMAL, &[]);
-    let refusal = sources.resolve(&Overrides::default()).unwrap_err().to_string();
-    assert_says(&refusal, &["common.entityExpiration", "not a whole number"]);
+    let refusal = sources.resolve(&ConfigOverrides::default()).unwrap_err().to_string();
+    assert_contains(&refusal, &["common.entityExpiration", "not a whole number"]);
 }
 
 #[test]
 fn longer_passwords_need_no_other_one_for_root() {
     let sources = with_milvus("proxy: { minPasswordLength: 8 }\n", MINIMAL, &[]);
-    assert_eq!(sources.resolve(&Overrides::default()).unwrap().config.limits.min_password_bytes, 8);
+    assert_eq!(sources.resolve(&ConfigOverrides::default()).unwrap().config.limits.min_password_bytes, 8);
 }
 
 #[test]
@@ -98,7 +102,7 @@ fn with_milvus_a_node_listens_at_its_entry_in_the_list() {
              - {{ id: 1, peer: 'a:11', client: 'a:12', internal: 'a:13' }}\n  \
              - {{ id: 2, peer: '{host}:1', client: '{host}:2', internal: '{host}:3' }}\n"
         );
-        with_milvus("minio: { bucketName: b }\n", &file, variables).resolve(&Overrides::default()).unwrap()
+        with_milvus("minio: { bucketName: b }\n", &file, variables).resolve(&ConfigOverrides::default()).unwrap()
     };
     for (host, ip, is_warned) in [
         ("127.0.0.2", "127.0.0.2", false),
@@ -129,9 +133,9 @@ fn resolving_again_reads_no_file_and_chooses_nothing_anew() {
     let file = dir.path().join("secret");
     fs::write(&file, "from-a-file\n").unwrap();
     let variables = environment(&[("ROOST_OBJECT_STORAGE_SECRET_ACCESS_KEY_FILE", file.to_str().unwrap())]);
-    let sources = Sources::read(&Args { dev: true, ..Args::default() }, &variables).unwrap();
+    let sources = ConfigSources::read(&RoostdArgs { dev: true, ..RoostdArgs::default() }, &variables).unwrap();
     fs::remove_file(&file).unwrap();
-    let [first, second] = [0, 1].map(|_| sources.resolve(&Overrides::default()).unwrap().config);
+    let [first, second] = [0, 1].map(|_| sources.resolve(&ConfigOverrides::default()).unwrap().config);
     assert_eq!(first.object_storage.secret_access_key.expose(), "from-a-file");
     assert_eq!(first.values(), second.values());
 }
@@ -141,13 +145,14 @@ fn a_given_configuration_is_kept_and_only_its_overrides_are_checked() {
     let mut config = Config { dev: true, ..Config::default() };
     config.cluster.secret = Some(Secret::new("short"));
     config.quota.collect_interval_ms = 20;
-    let sources = Sources::of(config.clone());
-    let same = sources.resolve(&Overrides::default()).unwrap();
+    let sources = ConfigSources::from_config(config.clone());
+    let same = sources.resolve(&ConfigOverrides::default()).unwrap();
     assert!(same.config.dev && same.origins.is_empty());
     assert_eq!(same.config.values(), config.values());
-    let changed = sources.resolve(&own(&[("tso.window_ms", "5s")])).unwrap();
+    let changed = sources.resolve(&roost_overrides(&[("tso.window_ms", "5s")])).unwrap();
     assert_eq!(changed.config.tso.window_ms, 5000);
-    assert_eq!(changed.origins, BTreeMap::from([("tso.window_ms".to_owned(), Origin::Cluster)]));
-    let refused = sources.resolve(&own(&[("tso.window_ms", "1"), ("tso.windows", "1")])).unwrap_err().to_string();
-    assert_says(&refused, &["tso.window_ms: 1 must be from 100 to 60000 (cluster)", "tso.windows: unknown key"]);
+    assert_eq!(changed.origins, BTreeMap::from([("tso.window_ms".to_owned(), ValueOrigin::Cluster)]));
+    let refused =
+        sources.resolve(&roost_overrides(&[("tso.window_ms", "1"), ("tso.windows", "1")])).unwrap_err().to_string();
+    assert_contains(&refused, &["tso.window_ms: 1 must be from 100 to 60000 (cluster)", "tso.windows: unknown key"]);
 }

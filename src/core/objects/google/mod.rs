@@ -1,8 +1,8 @@
-//! Google's credentials in JSON, as Milvus takes them. The library of object stores reads only two of their types, and
-//! those only once.
+//! Supports the Google JSON credentials that Milvus accepts. The `object_store` crate handles only two credential
+//! types, and never reloads them.
 //!
-//! - `grant`: an access token for each type; `subject`: what an external account trades for it;
-//! - `client`: the requests of both.
+//! - `grant`: obtains access tokens; `subject`: the subject token that an external account exchanges for one
+//! - `client`: the HTTP client that both use
 
 mod client;
 mod grant;
@@ -18,52 +18,52 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::clients::variable;
+use super::clients::env_var;
 use super::transport::StoreTransport;
-use crate::config::{ObjectStorage, Secret};
+use crate::config::{ObjectStoreConfig, Secret};
 use client::TokenClient;
 
-const FILE_OF_GCLOUD: &str = ".config/gcloud/application_default_credentials.json";
-/// Between attempts to replace a token that is still valid.
-const RETRY_PAUSE: Duration = Duration::from_secs(10);
+const GCLOUD_CREDENTIALS_FILE: &str = ".config/gcloud/application_default_credentials.json";
+/// The delay between attempts to renew a token that is still valid.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Returns the file of the application default credentials.
 pub(super) fn default_file() -> Option<PathBuf> {
-    let of_gcloud = || Some(Path::new(&variable("HOME")?).join(FILE_OF_GCLOUD)).filter(|file| file.exists());
-    variable("GOOGLE_APPLICATION_CREDENTIALS").map(PathBuf::from).or_else(of_gcloud)
+    let gcloud_file = || Some(Path::new(&env_var("HOME")?).join(GCLOUD_CREDENTIALS_FILE)).filter(|file| file.exists());
+    env_var("GOOGLE_APPLICATION_CREDENTIALS").map(PathBuf::from).or_else(gcloud_file)
 }
 
-/// Keeps an access token for the credential in force.
+/// Caches and renews the access token for the current credential.
 #[derive(Debug)]
-pub(super) struct GoogleTokens {
-    settings: ObjectStorage,
-    /// Counts while the settings have no credential.
+pub(super) struct GoogleTokenProvider {
+    settings: ObjectStoreConfig,
+    /// The credentials file, used only if the settings contain no credential.
     file: Option<PathBuf>,
     client: TokenClient,
-    /// Is held during a renewal, so that concurrent requests cause only one.
+    /// Locked during a renewal, so that concurrent requests trigger only one.
     cached: Mutex<Option<CachedToken>>,
 }
 
 #[derive(Debug)]
 struct CachedToken {
-    /// Of the last attempt.
+    /// The credential used in the last renewal attempt.
     credential: Result<Secret, String>,
     bearer: Secret,
     renew_at: Instant,
-    ends_at: Instant,
+    expires_at: Instant,
 }
 
-impl GoogleTokens {
-    pub fn new(settings: &ObjectStorage, file: Option<PathBuf>, transport: StoreTransport) -> Result<Self, String> {
+impl GoogleTokenProvider {
+    pub fn new(settings: &ObjectStoreConfig, file: Option<PathBuf>, transport: StoreTransport) -> Result<Self, String> {
         let client = TokenClient::new(transport)?;
-        Ok(GoogleTokens { settings: settings.clone(), file, client, cached: Mutex::default() })
+        Ok(GoogleTokenProvider { settings: settings.clone(), file, client, cached: Mutex::default() })
     }
 
     async fn credential(&self) -> Result<Secret, String> {
-        let own = self.settings.keys().gcp_credential;
+        let configured = self.settings.keys().gcp_credential;
         match &self.file {
-            Some(file) if own.expose().is_empty() => read(file).await.map(Secret::new),
-            _ => Ok(own),
+            Some(file) if configured.expose().is_empty() => read(file).await.map(Secret::new),
+            _ => Ok(configured),
         }
     }
 
@@ -78,35 +78,35 @@ impl GoogleTokens {
             Ok(token) => return Ok(cached.insert(token).bearer.clone()),
             Err(error) => error,
         };
-        let retry_at = Instant::now() + RETRY_PAUSE;
-        let Some(old) = cached.as_mut().filter(|old| retry_at < old.ends_at) else { return Err(error) };
+        let retry_at = Instant::now() + RETRY_DELAY;
+        let Some(old) = cached.as_mut().filter(|old| retry_at < old.expires_at) else { return Err(error) };
         tracing::warn!(%error, "cannot get a new token from Google; using the old one until it ends");
         (old.credential, old.renew_at) = (credential, retry_at);
         Ok(old.bearer.clone())
     }
 
     async fn renew(&self, credential: Result<Secret, String>) -> Result<CachedToken, String> {
-        let asked_at = Instant::now();
-        let token = grant::for_storage(&self.client, &parse(credential.clone()?.expose(), "it")?).await?;
-        let (renew_at, ends_at) = (asked_at + token.lifetime / 2, asked_at + token.lifetime);
-        Ok(CachedToken { credential, bearer: token.bearer, renew_at, ends_at })
+        let now = Instant::now();
+        let token = grant::fetch_storage_token(&self.client, &parse(credential.clone()?.expose(), "it")?).await?;
+        let (renew_at, expires_at) = (now + token.lifetime / 2, now + token.lifetime);
+        Ok(CachedToken { credential, bearer: token.bearer, renew_at, expires_at })
     }
 }
 
 #[tonic::async_trait]
-impl CredentialProvider for GoogleTokens {
+impl CredentialProvider for GoogleTokenProvider {
     type Credential = GcpCredential;
 
     async fn get_credential(&self) -> Result<Arc<GcpCredential>, Error> {
-        let bearer = self.bearer().await.map_err(|why| {
-            let source = format!("object_storage.gcp_credential or the default credential cannot be used: {why}");
+        let bearer = self.bearer().await.map_err(|reason| {
+            let source = format!("object_storage.gcp_credential or the default credential cannot be used: {reason}");
             Error::Generic { store: "GCS", source: source.into() }
         })?;
         Ok(Arc::new(GcpCredential { bearer: bearer.expose().to_owned() }))
     }
 }
 
-/// Returns the address that the key for an emulator names.
+/// Returns the endpoint override in a credential for a GCS emulator.
 pub(super) fn base_url(credential: &Secret) -> Option<String> {
     optional(&parse(credential.expose(), "it").ok()?, "gcs_base_url").map(str::to_owned)
 }
@@ -115,9 +115,9 @@ async fn read(file: &Path) -> Result<String, String> {
     tokio::fs::read_to_string(file).await.map_err(|error| format!("cannot read {}: {error}", file.display()))
 }
 
-/// Fields are taken one by one, because serde's errors for typed values quote them.
-fn parse(text: &str, what: &str) -> Result<Value, String> {
-    serde_json::from_str(text).map_err(|error| format!("{what} is not JSON: {error}"))
+/// Parses into an untyped value, because serde's type errors would quote secret field values.
+fn parse(text: &str, label: &str) -> Result<Value, String> {
+    serde_json::from_str(text).map_err(|error| format!("{label} is not JSON: {error}"))
 }
 
 fn optional<'j>(json: &'j Value, field: &str) -> Option<&'j str> {

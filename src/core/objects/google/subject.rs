@@ -1,4 +1,4 @@
-//! The token by which another system vouches for an external account. It is fetched anew for each exchange.
+//! Fetches the subject token of an external account (workload identity federation). Each exchange uses a fresh token.
 
 use http::Request;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
@@ -7,25 +7,25 @@ use serde_json::{Value, json};
 
 use super::client::TokenClient;
 use super::{optional, parse, read, required};
-use crate::objects::clients::variable;
+use crate::objects::clients::env_var;
 
 const CALLER_IDENTITY_URL: &str = "https://sts.{region}.amazonaws.com?Action=GetCallerIdentity&Version=2011-06-15";
-const OTHER_SOURCE: &str = "credential_source must name a file, a url or the environment aws1. Roost runs no program \
+const UNSUPPORTED_SOURCE: &str = "credential_source must name a file, a url or the environment aws1. Roost runs no program \
     for a token; make the credential with `gcloud iam workload-identity-pools create-cred-config \
     --credential-source-file`";
 
 pub(super) async fn token(client: &TokenClient, source: &Value, audience: &str) -> Result<String, String> {
     let text = match ["environment_id", "file", "url"].map(|field| optional(source, field)) {
-        [Some("aws1"), ..] => return AwsMachine { client, source }.proof(audience).await,
+        [Some("aws1"), ..] => return AwsIdentity { client, source }.signed_request(audience).await,
         [None, Some(file), _] => read(file.as_ref()).await?,
         [None, None, Some(url)] => {
             let mut request = Request::get(url);
             for (name, value) in source["headers"].as_object().into_iter().flatten() {
                 request = request.header(name, value.as_str().unwrap_or_default());
             }
-            client.text(request, String::new()).await?
+            client.fetch_text(request, String::new()).await?
         }
-        _ => return Err(OTHER_SOURCE.to_owned()),
+        _ => return Err(UNSUPPORTED_SOURCE.to_owned()),
     };
     match optional(&source["format"], "type") {
         None | Some("text") => Ok(text.trim().to_owned()),
@@ -37,15 +37,15 @@ pub(super) async fn token(client: &TokenClient, source: &Value, audience: &str) 
     }
 }
 
-/// An identity at Amazon, from the variables or else from the service of metadata that the credential names.
-struct AwsMachine<'a> {
+/// An AWS identity, read from environment variables or else from the metadata service that the credential specifies.
+struct AwsIdentity<'a> {
     client: &'a TokenClient,
     source: &'a Value,
 }
 
-impl AwsMachine<'_> {
-    /// Returns a signed request with which Google asks Amazon who has signed it.
-    async fn proof(&self, audience: &str) -> Result<String, String> {
+impl AwsIdentity<'_> {
+    /// Returns a signed GetCallerIdentity request, which Google sends to AWS to verify the identity.
+    async fn signed_request(&self, audience: &str) -> Result<String, String> {
         let (region, key) = (self.region().await?, self.key().await?);
         let url = optional(self.source, "regional_cred_verification_url").unwrap_or(CALLER_IDENTITY_URL);
         let url = url.replace("{region}", &region);
@@ -57,16 +57,16 @@ impl AwsMachine<'_> {
         let host = request.uri().authority().map(|host| host.as_str());
         let mut headers = vec![json!({ "key": "host", "value": host })];
         for (name, value) in request.headers() {
-            // Google's own clients all spell it so.
+            // Match the capitalization that Google's own clients use.
             let name = if name == http::header::AUTHORIZATION { "Authorization" } else { name.as_str() };
             headers.push(json!({ "key": name, "value": value.to_str().ok() }));
         }
-        let proof = json!({ "url": url, "method": "POST", "headers": headers }).to_string();
-        Ok(form_urlencoded::byte_serialize(proof.as_bytes()).collect())
+        let signed_request = json!({ "url": url, "method": "POST", "headers": headers }).to_string();
+        Ok(form_urlencoded::byte_serialize(signed_request.as_bytes()).collect())
     }
 
     async fn region(&self) -> Result<String, String> {
-        if let Some(region) = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION")) {
+        if let Some(region) = env_var("AWS_REGION").or_else(|| env_var("AWS_DEFAULT_REGION")) {
             return Ok(region);
         }
         let zone = self.metadata(required(self.source, "region_url")?).await?;
@@ -74,12 +74,12 @@ impl AwsMachine<'_> {
     }
 
     async fn key(&self) -> Result<AwsCredential, String> {
-        if let Some((key_id, secret_key)) = variable("AWS_ACCESS_KEY_ID").zip(variable("AWS_SECRET_ACCESS_KEY")) {
-            return Ok(AwsCredential { key_id, secret_key, token: variable("AWS_SESSION_TOKEN") });
+        if let Some((key_id, secret_key)) = env_var("AWS_ACCESS_KEY_ID").zip(env_var("AWS_SECRET_ACCESS_KEY")) {
+            return Ok(AwsCredential { key_id, secret_key, token: env_var("AWS_SESSION_TOKEN") });
         }
-        let roles = required(self.source, "url")?;
-        let role = self.metadata(roles).await?;
-        let key = parse(&self.metadata(&format!("{roles}/{}", role.trim())).await?, "the role's key")?;
+        let roles_url = required(self.source, "url")?;
+        let role = self.metadata(roles_url).await?;
+        let key = parse(&self.metadata(&format!("{roles_url}/{}", role.trim())).await?, "the role's key")?;
         Ok(AwsCredential {
             key_id: required(&key, "AccessKeyId")?.to_owned(),
             secret_key: required(&key, "SecretAccessKey")?.to_owned(),
@@ -89,10 +89,10 @@ impl AwsMachine<'_> {
 
     async fn metadata(&self, url: &str) -> Result<String, String> {
         let mut request = Request::get(url);
-        if let Some(sessions) = optional(self.source, "imdsv2_session_token_url") {
-            let opening = Request::put(sessions).header("x-aws-ec2-metadata-token-ttl-seconds", "60");
-            request = request.header("x-aws-ec2-metadata-token", self.client.text(opening, String::new()).await?);
+        if let Some(session_url) = optional(self.source, "imdsv2_session_token_url") {
+            let put = Request::put(session_url).header("x-aws-ec2-metadata-token-ttl-seconds", "60");
+            request = request.header("x-aws-ec2-metadata-token", self.client.fetch_text(put, String::new()).await?);
         }
-        self.client.text(request, String::new()).await
+        self.client.fetch_text(request, String::new()).await
     }
 }

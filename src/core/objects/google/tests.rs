@@ -1,4 +1,4 @@
-//! Each type of credential, against one server on loopback that plays the store and all that the credential names.
+//! Tests each credential type against a loopback server that mocks both the store and the token endpoints.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,11 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::config::{Config, LiveConfig};
-use crate::objects::Store;
+use crate::objects::StorageClient;
 use crate::objects::testing::Request;
 
-/// Each token shows what it was given for, and each file holds the token with which it is read.
-fn answer(request: &Request) -> Option<String> {
+/// Each issued token encodes what was exchanged for it, and reading a file returns the token that was used.
+fn respond(request: &Request) -> Option<String> {
     let header = |name: &str| request.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
     let session = header("x-aws-ec2-metadata-token").filter(|token| *token == "session");
     Some(match (request.method.as_str(), request.url.path()) {
@@ -42,22 +42,22 @@ fn answer(request: &Request) -> Option<String> {
     })
 }
 
-struct Cloud {
+struct MockCloud {
     address: String,
     subject: NamedTempFile,
 }
 
-impl Cloud {
+impl MockCloud {
     async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let cloud =
-            Cloud { address: listener.local_addr().unwrap().to_string(), subject: NamedTempFile::new().unwrap() };
+            MockCloud { address: listener.local_addr().unwrap().to_string(), subject: NamedTempFile::new().unwrap() };
         std::fs::write(&cloud.subject, "a+pod\n").unwrap();
         tokio::spawn(async move {
             while let Ok((mut socket, _)) = listener.accept().await {
                 let request = Request::read(&mut socket).await.unwrap();
-                let refusal = json!({ "error_description": "no such pool", "echo": "hidden" }).to_string();
-                let (status, body) = answer(&request).map_or((400, refusal), |body| (200, body));
+                let error = json!({ "error_description": "no such pool", "echo": "hidden" }).to_string();
+                let (status, body) = respond(&request).map_or((400, error), |body| (200, body));
                 let fixed = "connection: close\r\netag: \"1\"\r\nlast-modified: Thu, 01 Jan 2026 00:00:00 GMT";
                 let response =
                     format!("HTTP/1.1 {status} -\r\n{fixed}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
@@ -71,39 +71,39 @@ impl Cloud {
         format!("http://{}/{path}", self.address)
     }
 
-    /// Returns an external account with these changes. It has the fields of the other types too.
-    fn account(&self, changes: Value) -> Value {
+    /// Returns an external account credential with these overrides. It also has the fields of the other types.
+    fn account(&self, overrides: Value) -> Value {
         let mut account = json!({
             "type": "external_account", "audience": "pool", "subject_token_type": "jwt",
             "token_url": self.url("token"), "credential_source": { "file": self.subject.path() },
             "token_uri": self.url("token"), "refresh_token": "user", "client_id": "id", "client_secret": "hidden",
         });
-        account.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        account.as_object_mut().unwrap().extend(overrides.as_object().unwrap().clone());
         account
     }
 
-    fn settings(&self, changes: Value) -> ObjectStorage {
-        ObjectStorage {
+    fn settings(&self, overrides: Value) -> ObjectStoreConfig {
+        ObjectStoreConfig {
             cloud_provider: "gcpnative".to_owned(),
             address: self.address.parse().unwrap(),
-            gcp_credential: Secret::new(self.account(changes).to_string()),
+            gcp_credential: Secret::new(self.account(overrides).to_string()),
             request_timeout_ms: 60_000,
-            ..ObjectStorage::default()
+            ..ObjectStoreConfig::default()
         }
     }
 
-    async fn store(&self, changes: Value) -> Store {
-        Store::connect(&self.settings(changes)).await.unwrap()
+    async fn store(&self, overrides: Value) -> StorageClient {
+        StorageClient::connect(&self.settings(overrides)).await.unwrap()
     }
 }
 
-async fn token(store: &Store) -> String {
+async fn token(store: &StorageClient) -> String {
     String::from_utf8(store.read("file").await.unwrap().unwrap()).unwrap()
 }
 
 #[tokio::test]
 async fn each_type_of_credential_opens_the_store() {
-    let cloud = Cloud::start().await;
+    let cloud = MockCloud::start().await;
     let format = json!({ "type": "json", "subject_token_field_name": "id" });
     let by_url = json!({ "url": cloud.url("subject"), "headers": { "Metadata": "vm" }, "format": format });
     let robot = json!({
@@ -111,7 +111,7 @@ async fn each_type_of_credential_opens_the_store() {
         "service_account_impersonation_url": cloud.url("impersonate"),
         "source_credentials": cloud.account(json!({ "type": "authorized_user" })),
     });
-    for (changes, expected) in [
+    for (overrides, expected) in [
         (json!({}), "a+pod for devstorage.read_write"),
         (json!({ "credential_source": by_url }), "vm for devstorage.read_write"),
         (json!({ "service_account_impersonation_url": cloud.url("impersonate") }), "robot of a+pod for cloud-platform"),
@@ -119,20 +119,20 @@ async fn each_type_of_credential_opens_the_store() {
         (json!({ "type": "external_account_authorized_user" }), "user"),
         (robot, "robot of user"),
     ] {
-        assert_eq!(token(&cloud.store(changes).await).await, expected);
+        assert_eq!(token(&cloud.store(overrides).await).await, expected);
     }
 }
 
 #[tokio::test]
 async fn a_machine_of_amazon_proves_itself_by_a_signed_request() {
-    let cloud = Cloud::start().await;
+    let cloud = MockCloud::start().await;
     let source = json!({
         "environment_id": "aws1", "region_url": cloud.url("zone"), "url": cloud.url("roles"),
         "imdsv2_session_token_url": cloud.url("session"), "regional_cred_verification_url": cloud.url("{region}"),
     });
     let token = token(&cloud.store(json!({ "credential_source": source })).await).await;
     let (proof, _) = form_urlencoded::parse(token.split(' ').next().unwrap().as_bytes()).next().unwrap();
-    let region = variable("AWS_REGION").or(variable("AWS_DEFAULT_REGION")).unwrap_or("eu-west-1".to_owned());
+    let region = env_var("AWS_REGION").or(env_var("AWS_DEFAULT_REGION")).unwrap_or("eu-west-1".to_owned());
     assert_eq!(parse(&proof, "it").unwrap()["url"], cloud.url(&region));
     let scope = format!("/{region}/sts/aws4_request");
     for part in [scope.as_str(), ";x-goog-cloud-target-resource, Signature=", "\"pool\""] {
@@ -142,10 +142,10 @@ async fn a_machine_of_amazon_proves_itself_by_a_signed_request() {
 
 #[tokio::test]
 async fn a_token_is_kept_until_it_is_old_or_the_credential_changes() {
-    let cloud = Cloud::start().await;
-    let config = |changes| Config { object_storage: cloud.settings(changes), ..Config::default() };
+    let cloud = MockCloud::start().await;
+    let config = |overrides| Config { object_storage: cloud.settings(overrides), ..Config::default() };
     let live = LiveConfig::new(config(json!({})));
-    let lasting = Store::connect(&live.get().object_storage).await.unwrap();
+    let lasting = StorageClient::connect(&live.get().object_storage).await.unwrap();
     let brief = cloud.store(json!({ "token_url": cloud.url("token?lifetime=0") })).await;
     let first = token(&lasting).await;
     assert_eq!(token(&brief).await, first);
@@ -158,10 +158,10 @@ async fn a_token_is_kept_until_it_is_old_or_the_credential_changes() {
 
 #[tokio::test]
 async fn the_default_file_is_followed_and_may_be_half_written() {
-    let (cloud, file) = (Cloud::start().await, NamedTempFile::new().unwrap());
-    let settings = ObjectStorage { gcp_credential: Secret::new(""), ..cloud.settings(json!({})) };
+    let (cloud, file) = (MockCloud::start().await, NamedTempFile::new().unwrap());
+    let settings = ObjectStoreConfig { gcp_credential: Secret::new(""), ..cloud.settings(json!({})) };
     let tokens =
-        GoogleTokens::new(&settings, Some(file.path().into()), StoreTransport::new(&settings).unwrap()).unwrap();
+        GoogleTokenProvider::new(&settings, Some(file.path().into()), StoreTransport::new(&settings).unwrap()).unwrap();
     let user = |name: &str| cloud.account(json!({ "type": "authorized_user", "refresh_token": name })).to_string();
     for (content, expected) in [(user("old"), "old"), ("{".to_owned(), "old"), (user("new"), "new")] {
         std::fs::write(&file, content).unwrap();
@@ -171,8 +171,8 @@ async fn the_default_file_is_followed_and_may_be_half_written() {
 
 #[tokio::test]
 async fn a_refusal_names_its_cause_and_no_secret() {
-    let cloud = Cloud::start().await;
-    for (changes, cause) in [
+    let cloud = MockCloud::start().await;
+    for (overrides, cause) in [
         (json!({ "token_url": cloud.url("other?hidden") }), "/other answers 400 Bad Request: no such pool"),
         (json!({ "token_url": "/token" }), "a URL is wrong"),
         (json!({ "audience": ["hidden"] }), "the field audience is missing"),
@@ -180,7 +180,7 @@ async fn a_refusal_names_its_cause_and_no_secret() {
         (json!({ "type": "service_account", "private_key": "hidden" }), "needs a valid private_key"),
         (json!({ "type": "other" }), "does not know the type"),
     ] {
-        let error = cloud.store(changes).await.read("file").await.unwrap_err();
+        let error = cloud.store(overrides).await.read("file").await.unwrap_err();
         assert!(error.contains(cause) && !error.contains("hidden"), "{error}");
     }
 }

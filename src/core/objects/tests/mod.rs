@@ -1,69 +1,73 @@
-//! What Roost does with a store, against the habits of real ones.
+//! Tests of the storage client against mock buckets with the quirks of real stores.
 
 use futures::TryStreamExt;
 
 use super::*;
-use testing::{Bucket, Habit, with_every_store};
+use testing::{MockBucket, StoreQuirk, with_every_store};
 
-const ODD_KEYS: [&str; 2] = ["files/log/3//x", "files/log/5/"];
+const INVALID_KEYS: [&str; 2] = ["files/log/3//x", "files/log/5/"];
 
 fn names() -> Vec<String> {
     (0..10).map(|number| format!("log/{number}")).collect()
 }
 
-/// Returns a bucket with these names, odd keys among them, and a file of another folder.
-async fn filled(habit: Habit) -> Arc<Bucket> {
-    let bucket = Bucket::start(habit).await;
-    let others = ODD_KEYS.into_iter().chain(["files/logs/1"]).map(str::to_owned);
+/// Returns a bucket with the files from `names`, some invalid keys, and a file under another prefix.
+async fn filled_bucket(quirk: StoreQuirk) -> Arc<MockBucket> {
+    let bucket = MockBucket::start(quirk).await;
+    let others = INVALID_KEYS.into_iter().chain(["files/logs/1"]).map(str::to_owned);
     let keys = names().into_iter().map(|name| format!("files/{name}")).chain(others);
     bucket.files.lock().extend(keys.map(|key| (key, Vec::new())));
     bucket
 }
 
-async fn scanned(settings: &ObjectStorage) -> Result<Vec<String>, String> {
-    let store = Store::connect(settings).await?;
-    let names = store.scan("log").map_ok(|file| store.name(&file.location).unwrap().to_owned());
-    names.try_collect().await.map_err(|error| store.explain(&error))
+async fn scan_names(settings: &ObjectStoreConfig) -> Result<Vec<String>, String> {
+    let store = StorageClient::connect(settings).await?;
+    let names = store.scan("log").map_ok(|file| store.relative_path(&file.location).unwrap().to_owned());
+    names.try_collect().await.map_err(|error| store.format_error(&error))
 }
 
 #[tokio::test]
 async fn every_store_is_written_read_scanned_and_emptied() {
     with_every_store(async |bucket| {
-        let habit = bucket.habit;
+        let quirk = bucket.quirk;
         bucket.add(names());
         bucket.add(["log/3//x", "log/5/", "logs/1"]);
-        let store = Store::connect(&bucket.settings).await.unwrap();
+        let store = StorageClient::connect(&bucket.settings).await.unwrap();
         for content in [b"first", b"other"] {
-            assert_eq!(store.write("log/7", content.to_vec()).await, Ok(()), "{habit:?}");
-            assert_eq!(store.read("log/7").await, Ok(Some(content.to_vec())), "{habit:?}");
+            assert_eq!(store.write("log/7", content.to_vec()).await, Ok(()), "{quirk:?}");
+            assert_eq!(store.read("log/7").await, Ok(Some(content.to_vec())), "{quirk:?}");
         }
-        assert_eq!(scanned(&bucket.settings).await, Ok(names()), "{habit:?}");
-        assert_eq!(store.entries("log").await.unwrap(), ["log/", "logs/"], "{habit:?}");
+        assert_eq!(scan_names(&bucket.settings).await, Ok(names()), "{quirk:?}");
+        assert_eq!(store.list_dir("log").await.unwrap(), ["log/", "logs/"], "{quirk:?}");
         for half in names().chunks(5) {
             let paths: Vec<Path> = half.iter().map(|name| store.path(name).unwrap()).collect();
-            assert_eq!(store.delete(&paths).await, [], "{habit:?}");
+            assert_eq!(store.delete(&paths).await, [], "{quirk:?}");
         }
-        assert_eq!(Vec::from_iter(bucket.files.lock().keys()), [ODD_KEYS[0], ODD_KEYS[1], "files/logs/1"], "{habit:?}");
+        assert_eq!(
+            Vec::from_iter(bucket.files.lock().keys()),
+            [INVALID_KEYS[0], INVALID_KEYS[1], "files/logs/1"],
+            "{quirk:?}"
+        );
     })
     .await;
 }
 
 #[tokio::test]
 async fn a_scan_resumes_at_its_page_and_counts_odd_keys() {
-    for habit in [Habit::FailsInside, Habit::HangsUp] {
-        let bucket = filled(habit).await;
-        let store = Store::connect(&bucket.settings).await.unwrap();
-        assert_eq!(store.scan("log").try_collect::<Vec<_>>().await.unwrap().len(), names().len(), "{habit:?}");
-        assert_eq!(bucket.tokens.lock().iter().filter(|token| token.is_empty()).count(), 1, "{habit:?}");
-        assert_eq!(store.take_odd_keys().examples, ODD_KEYS, "{habit:?}");
+    for quirk in [StoreQuirk::FailsInside, StoreQuirk::HangsUp] {
+        let bucket = filled_bucket(quirk).await;
+        let store = StorageClient::connect(&bucket.settings).await.unwrap();
+        assert_eq!(store.scan("log").try_collect::<Vec<_>>().await.unwrap().len(), names().len(), "{quirk:?}");
+        assert_eq!(bucket.tokens.lock().iter().filter(|token| token.is_empty()).count(), 1, "{quirk:?}");
+        assert_eq!(store.take_invalid_keys().examples, INVALID_KEYS, "{quirk:?}");
     }
 }
 
 #[tokio::test]
 async fn shrunk_pages_grow_back() {
-    let (bucket, pages) = (Bucket::start(Habit::TimesOutInside).await, listing::SHRUNK_PAGES as usize);
+    let (bucket, pages) = (MockBucket::start(StoreQuirk::TimesOutInside).await, list_with::PAGES_BEFORE_RESET as usize);
     bucket.add((0..5 * pages).map(|number| format!("log/{number}")));
-    assert_eq!(scanned(&bucket.settings).await.unwrap().len(), 5 * pages);
+    assert_eq!(scan_names(&bucket.settings).await.unwrap().len(), 5 * pages);
     let mut sizes = bucket.page_sizes.lock().clone();
     sizes.dedup();
     assert_eq!(sizes, [1000, 250, 1000]);
@@ -71,68 +75,69 @@ async fn shrunk_pages_grow_back() {
 
 #[tokio::test]
 async fn slow_pages_shrink() {
-    let bucket = filled(Habit::SlowPages).await;
-    let hasty = ObjectStorage { request_timeout_ms: 400, ..bucket.settings.clone() };
-    assert_eq!(scanned(&hasty).await, Ok(names()));
-    let small = ObjectStorage { list_page_keys: 3, ..bucket.settings.clone() };
-    assert_eq!(scanned(&small).await, Ok(names()));
+    let bucket = filled_bucket(StoreQuirk::SlowPages).await;
+    let hasty = ObjectStoreConfig { request_timeout_ms: 400, ..bucket.settings.clone() };
+    assert_eq!(scan_names(&hasty).await, Ok(names()));
+    let small = ObjectStoreConfig { list_page_keys: 3, ..bucket.settings.clone() };
+    assert_eq!(scan_names(&small).await, Ok(names()));
 }
 
 #[tokio::test]
-async fn only_a_patient_listing_waits_for_a_failing_store() {
-    let bucket = filled(Habit::FailsInside).await;
-    let store = Store::connect(&bucket.settings).await.unwrap();
+async fn only_a_retrying_listing_waits_for_a_failing_store() {
+    let bucket = filled_bucket(StoreQuirk::FailsInside).await;
+    let store = StorageClient::connect(&bucket.settings).await.unwrap();
     let error = store.list("log").try_collect::<Vec<_>>().await.unwrap_err();
-    assert!(store.explain(&error).contains("InternalError"), "{error}");
+    assert!(store.format_error(&error).contains("InternalError"), "{error}");
     bucket.tokens.lock().clear();
-    assert_eq!(store.patient().list("log").try_collect::<Vec<_>>().await.unwrap().len(), names().len());
+    assert_eq!(store.with_list_retries().list("log").try_collect::<Vec<_>>().await.unwrap().len(), names().len());
 }
 
 #[tokio::test]
 async fn a_refusal_is_final_and_deletes_nothing() {
-    for (habit, code) in [(Habit::DeniesAll, "AccessDenied"), (Habit::FindsNothing, "NoSuchBucket")] {
-        let bucket = filled(habit).await;
-        assert!(scanned(&bucket.settings).await.unwrap_err().contains(code));
-        let store = Store::connect(&bucket.settings).await.unwrap();
+    for (quirk, code) in [(StoreQuirk::DeniesAll, "AccessDenied"), (StoreQuirk::FindsNothing, "NoSuchBucket")] {
+        let bucket = filled_bucket(quirk).await;
+        assert!(scan_names(&bucket.settings).await.unwrap_err().contains(code));
+        let store = StorageClient::connect(&bucket.settings).await.unwrap();
         let left = store.delete(&[store.path("log/1").unwrap(), store.path("log/2").unwrap()]).await;
-        assert!(left.len() == 2 && left.iter().all(|(_, why)| why.contains(code)), "{left:?}");
+        assert!(left.len() == 2 && left.iter().all(|(_, reason)| reason.contains(code)), "{left:?}");
     }
 }
 
 #[tokio::test]
 async fn a_certificate_must_be_listed_and_have_the_name() {
-    let (bucket, other) = (filled(Habit::SelfSigned).await, filled(Habit::SelfSigned).await);
-    let unlisted = ObjectStorage { ssl_ca_cert: other.settings.ssl_ca_cert.clone(), ..bucket.settings.clone() };
+    let (bucket, other) = (filled_bucket(StoreQuirk::SelfSigned).await, filled_bucket(StoreQuirk::SelfSigned).await);
+    let unlisted = ObjectStoreConfig { ssl_ca_cert: other.settings.ssl_ca_cert.clone(), ..bucket.settings.clone() };
     let address = bucket.settings.address.as_str().replace("127.0.0.1", "localhost").parse().unwrap();
-    for settings in [unlisted, ObjectStorage { address, ..bucket.settings.clone() }] {
-        let error = scanned(&settings).await.unwrap_err();
+    for settings in [unlisted, ObjectStoreConfig { address, ..bucket.settings.clone() }] {
+        let error = scan_names(&settings).await.unwrap_err();
         assert!(error.contains("the certificate is not"), "{error}");
     }
 }
 
 #[tokio::test]
-async fn the_own_protocol_of_google_goes_to_the_configured_address() {
-    let bucket = filled(Habit::Usual).await;
+async fn native_gcs_uses_the_configured_address() {
+    let bucket = filled_bucket(StoreQuirk::Usual).await;
     let key = r#"{"private_key": "", "private_key_id": "", "client_email": "", "disable_oauth": true}"#;
     let cloud_provider = "gcpnative".to_owned();
-    let google = ObjectStorage { cloud_provider, gcp_credential: Secret::new(key), ..bucket.settings.clone() };
-    assert_eq!(scanned(&google).await, Ok(names()));
+    let google = ObjectStoreConfig { cloud_provider, gcp_credential: Secret::new(key), ..bucket.settings.clone() };
+    assert_eq!(scan_names(&google).await, Ok(names()));
 }
 
 #[test]
 fn a_refused_bulk_deletion_names_one_file_and_the_reason() {
     let refused = Error::PermissionDenied { path: ["a/1"; 1000].join(","), source: "AccessDenied".into() };
-    let text = without_paths(refused).to_string();
+    let text = truncate_paths(refused).to_string();
     assert!(text.ends_with("for path a/1 and others: AccessDenied"), "{text}");
 }
 
 #[tokio::test]
 async fn an_open_store_follows_its_keys_and_the_file_of_its_ca() {
     use crate::config::{Config, LiveConfig};
-    let (bucket, ca) = (filled(Habit::SelfSigned).await, tempfile::NamedTempFile::new().unwrap());
-    let object_storage = ObjectStorage { ssl_ca_cert: ca.path().display().to_string(), ..bucket.settings.clone() };
+    let (bucket, ca) = (filled_bucket(StoreQuirk::SelfSigned).await, tempfile::NamedTempFile::new().unwrap());
+    let object_storage = ObjectStoreConfig { ssl_ca_cert: ca.path().display().to_string(), ..bucket.settings.clone() };
     let mut config = Config { object_storage, ..Config::default() };
-    let (live, store) = (LiveConfig::new(config.clone()), Store::connect(&config.object_storage).await.unwrap());
+    let (live, store) =
+        (LiveConfig::new(config.clone()), StorageClient::connect(&config.object_storage).await.unwrap());
     assert!(store.read("log/1").await.unwrap_err().contains("object_storage.ssl_ca_cert"));
 
     std::fs::copy(&bucket.settings.ssl_ca_cert, &ca).unwrap();
@@ -140,6 +145,6 @@ async fn an_open_store_follows_its_keys_and_the_file_of_its_ca() {
     live.replace(config);
     let trusted = async { while store.read("log/1").await.is_err() {} };
     tokio::time::timeout(std::time::Duration::from_secs(60), trusted).await.unwrap();
-    assert!(bucket.last_head.lock().contains("Credential=second/"));
-    assert!(!store.explain(&Error::Generic { store: "S3", source: "second".into() }).contains("second"));
+    assert!(bucket.last_headers.lock().contains("Credential=second/"));
+    assert!(!store.format_error(&Error::Generic { store: "S3", source: "second".into() }).contains("second"));
 }

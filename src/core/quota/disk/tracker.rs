@@ -1,74 +1,80 @@
-//! Follows the log on the leader, and reads again only what changed.
+//! Tracks disk usage on the leader. It follows state machine events and rereads only the scopes that changed.
 
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 
-use super::Usage;
-use super::usage::Stale;
-use crate::cluster::replica::{Change, ChangeFeed, Replica};
-use crate::config::Protections;
+use super::DiskQuotaUsage;
+use super::usage::StaleScopes;
+use crate::cluster::raft_node::{ChangeFeed, RaftNode, StateChange};
+use crate::config::WriteProtections;
 
-/// The usage of disk space during one term.
+/// The disk usage during one leader term.
 pub struct DiskUsageTracker {
-    replica: Arc<dyn Replica>,
+    raft: Arc<dyn RaftNode>,
     /// The settings from which the usage was calculated.
-    protections: Protections,
+    protections: WriteProtections,
     changes: ChangeFeed,
-    stale: Stale,
-    usage: Usage,
+    stale: StaleScopes,
+    usage: DiskQuotaUsage,
 }
 
 impl DiskUsageTracker {
     /// The first update reads everything.
-    pub fn new(replica: Arc<dyn Replica>) -> Self {
+    pub fn new(raft: Arc<dyn RaftNode>) -> Self {
         // Subscribes before reading the tables, so that no event is missed.
-        let changes = replica.changes();
-        let stale = Stale { everything: true, ..Stale::default() };
-        DiskUsageTracker { replica, protections: Protections::default(), changes, stale, usage: Usage::default() }
+        let changes = raft.changes();
+        let stale = StaleScopes { all: true, ..StaleScopes::default() };
+        DiskUsageTracker {
+            raft,
+            protections: WriteProtections::default(),
+            changes,
+            stale,
+            usage: DiskQuotaUsage::default(),
+        }
     }
 
-    pub fn usage(&self) -> &Usage {
+    pub fn usage(&self) -> &DiskQuotaUsage {
         &self.usage
     }
 
-    /// Runs other work to its end, and records changes meanwhile. Without this the subscription would fall behind.
-    pub async fn during<T>(&mut self, other: impl Future<Output = T>) -> T {
-        let mut other = pin!(other);
+    /// Awaits `future` while recording changes, so that the subscription does not fall behind.
+    pub async fn track_during<T>(&mut self, future: impl Future<Output = T>) -> T {
+        let mut future = pin!(future);
         loop {
             let change = tokio::select! {
                 // Changes that have already arrived come first.
                 biased;
                 change = self.changes.next() => change,
-                done = &mut other => return done,
+                output = &mut future => return output,
             };
             match change {
-                Change::Events(events) => events.iter().for_each(|event| self.stale.record(event)),
-                Change::Reset => self.stale.everything = true,
+                StateChange::Events(events) => events.iter().for_each(|event| self.stale.record(event)),
+                StateChange::Reset => self.stale.all = true,
             }
         }
     }
 
-    /// Updates the usage with the recorded changes. Other quotas than before apply to all scopes.
-    pub async fn update(&mut self, protections: &Protections) -> io::Result<()> {
-        self.stale.everything |= self.protections.disk != protections.disk;
+    /// Applies the recorded changes to the usage. If the quotas have changed, all scopes are recomputed.
+    pub async fn update(&mut self, protections: &WriteProtections) -> io::Result<()> {
+        self.stale.all |= self.protections.disk != protections.disk;
         self.protections = protections.clone();
         let stale = std::mem::take(&mut self.stale);
         if stale.is_empty() {
             return Ok(());
         }
-        let replica = self.replica.clone();
+        let raft = self.raft.clone();
         let protections = protections.clone();
         let mut usage = std::mem::take(&mut self.usage);
-        // Reading everything takes long.
-        let reading = tokio::task::spawn_blocking(move || {
-            usage.update(replica.view()?.as_ref(), &stale, &protections)?;
+        // A full reload is slow, so use a blocking thread.
+        let task = tokio::task::spawn_blocking(move || {
+            usage.update(raft.view()?.as_ref(), &stale, &protections)?;
             Ok::<_, io::Error>(usage)
         });
-        let read = self.during(reading).await.unwrap_or_else(|error| Err(io::Error::other(error)));
+        let result = self.track_during(task).await.unwrap_or_else(|error| Err(io::Error::other(error)));
         // After an error, everything is read again.
-        self.stale.everything |= read.is_err();
-        self.usage = read?;
+        self.stale.all |= result.is_err();
+        self.usage = result?;
         Ok(())
     }
 }

@@ -1,27 +1,27 @@
-//! The sizes of the cluster, its databases and its collections. A change costs as much as the collection has
-//! partitions, however large the cluster is.
+//! The disk usage of the cluster, its databases and its collections. The cost of an update is proportional to the
+//! number of partitions in the changed collection, regardless of the cluster's size.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use roost_raft::kv::Read;
 
-use super::{FullScopes, is_full, of_collection, of_database, of_partition, sum};
-use crate::config::Protections;
-use crate::limits::LIST_PAGE;
+use super::{ExhaustedScopes, collection_quota, database_quota, is_full, partition_quota, total_bytes};
+use crate::config::WriteProtections;
+use crate::limits::LIST_PAGE_SIZE;
 use crate::pb::store;
 use crate::state::tables::SEGMENT_TOTALS;
 use crate::state::{Event, View};
 
-/// What must be read again.
+/// The scopes whose usage must be reread.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Stale {
-    pub everything: bool,
+pub struct StaleScopes {
+    pub all: bool,
     pub databases: BTreeSet<i64>,
     pub collections: BTreeSet<i64>,
 }
 
-impl Stale {
+impl StaleScopes {
     /// Records what the event changes: sizes, properties, or the database of a collection.
     pub fn record(&mut self, event: &Event) {
         match event {
@@ -43,20 +43,20 @@ impl Stale {
     }
 
     pub fn is_empty(&self) -> bool {
-        !self.everything && self.databases.is_empty() && self.collections.is_empty()
+        !self.all && self.databases.is_empty() && self.collections.is_empty()
     }
 }
 
-/// The sizes of the scopes that have files, and what follows from them. It depends only on the tables, not on the order
-/// of the changes.
+/// The sizes of all non-empty scopes, and the scopes that are full. It depends only on the current state, not on the
+/// order of the changes.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Usage {
+pub struct DiskQuotaUsage {
     bytes: i128,
     databases: BTreeMap<i64, i128>,
     collections: BTreeMap<i64, CollectionUsage>,
     /// The quotas of existing databases.
     database_quotas: BTreeMap<i64, f64>,
-    full: FullScopes,
+    full: ExhaustedScopes,
     /// Deleted rows in level 0 segments, by collection.
     deleted_rows: BTreeMap<i64, u64>,
 }
@@ -68,8 +68,8 @@ struct CollectionUsage {
     database_id: Option<i64>,
 }
 
-impl Usage {
-    pub fn full(&self) -> &FullScopes {
+impl DiskQuotaUsage {
+    pub fn full(&self) -> &ExhaustedScopes {
         &self.full
     }
 
@@ -77,29 +77,29 @@ impl Usage {
         &self.deleted_rows
     }
 
-    /// Reads everything.
-    pub fn read(read: &dyn Read, protections: &Protections) -> io::Result<Self> {
-        let (view, mut usage) = (View::new(read), Usage::default());
+    /// Computes the usage from scratch.
+    pub fn read(read: &dyn Read, protections: &WriteProtections) -> io::Result<Self> {
+        let (view, mut usage) = (View::new(read), DiskQuotaUsage::default());
         let mut after: Option<String> = None;
         loop {
-            let page = view.databases(after.as_deref(), LIST_PAGE)?;
+            let page = view.databases(after.as_deref(), LIST_PAGE_SIZE)?;
             after = page.last().map(|database| database.name.clone());
             page.iter().for_each(|row| usage.set_database(row.id, Some(row), protections));
-            if page.len() < LIST_PAGE {
+            if page.len() < LIST_PAGE_SIZE {
                 break;
             }
         }
         let totals = view.segments().all_totals()?;
-        for of_one in totals.chunk_by(|((one, _), _), ((other, _), _)| one == other) {
-            let Some(((id, _), _)) = of_one.first() else { continue };
-            usage.set_collection(*id, view.collection_by_id(*id)?.as_ref(), of_one, protections);
+        for partitions in totals.chunk_by(|((a, _), _), ((b, _), _)| a == b) {
+            let Some(((id, _), _)) = partitions.first() else { continue };
+            usage.set_collection(*id, view.collection_by_id(*id)?.as_ref(), partitions, protections);
         }
         Ok(usage)
     }
 
-    /// Reads what changed. After an error, everything must be read again.
-    pub fn update(&mut self, read: &dyn Read, stale: &Stale, protections: &Protections) -> io::Result<()> {
-        if stale.everything {
+    /// Rereads the stale scopes. After an error, the caller must reload everything.
+    pub fn update(&mut self, read: &dyn Read, stale: &StaleScopes, protections: &WriteProtections) -> io::Result<()> {
+        if stale.all {
             *self = Self::read(read, protections)?;
             return Ok(());
         }
@@ -115,9 +115,9 @@ impl Usage {
     }
 
     /// Sets the quota of a database. The row of a dropped database is `None`.
-    fn set_database(&mut self, id: i64, row: Option<&store::Database>, protections: &Protections) {
+    fn set_database(&mut self, id: i64, row: Option<&store::Database>, protections: &WriteProtections) {
         match row {
-            Some(row) => self.database_quotas.insert(id, of_database(protections, &row.properties)),
+            Some(row) => self.database_quotas.insert(id, database_quota(protections, &row.properties)),
             None => self.database_quotas.remove(&id),
         };
         self.check_database(id, protections);
@@ -128,24 +128,28 @@ impl Usage {
         id: i64,
         row: Option<&store::Collection>,
         totals: &[((i64, i64), store::SegmentTotals)],
-        protections: &Protections,
+        protections: &WriteProtections,
     ) {
-        let now = CollectionUsage {
-            bytes: sum(totals.iter().map(|(_, row)| row)),
+        let new = CollectionUsage {
+            bytes: total_bytes(totals.iter().map(|(_, row)| row)),
             database_id: row.map(|row| row.database_id),
         };
-        let before = match now.bytes {
+        let old = match new.bytes {
             0 => self.collections.remove(&id),
-            _ => self.collections.insert(id, now),
+            _ => self.collections.insert(id, new),
         };
-        self.add(before.unwrap_or_default(), -1, protections);
-        self.add(now, 1, protections);
+        self.add(old.unwrap_or_default(), -1, protections);
+        self.add(new, 1, protections);
 
         let properties = row.map_or(&[][..], |row| row.properties.as_slice());
         let is_counted = row.is_some() && protections.disk.enabled;
-        keep(&mut self.full.collections, id, is_counted && is_full(now.bytes, of_collection(protections, properties)));
-        let quota = of_partition(protections, properties);
-        let full = totals.iter().filter(|(_, row)| is_counted && is_full(sum([row]), quota));
+        set_membership(
+            &mut self.full.collections,
+            id,
+            is_counted && is_full(new.bytes, collection_quota(protections, properties)),
+        );
+        let quota = partition_quota(protections, properties);
+        let full = totals.iter().filter(|(_, row)| is_counted && is_full(total_bytes([row]), quota));
         let full: BTreeSet<i64> = full.map(|((_, partition), _)| *partition).collect();
         if full.is_empty() {
             self.full.partitions.remove(&id);
@@ -160,8 +164,8 @@ impl Usage {
         };
     }
 
-    /// Adds a collection to the scopes above it, or subtracts it with the sign -1.
-    fn add(&mut self, collection: CollectionUsage, sign: i128, protections: &Protections) {
+    /// Adds a collection's size to its database and the cluster, or subtracts it if `sign` is -1.
+    fn add(&mut self, collection: CollectionUsage, sign: i128, protections: &WriteProtections) {
         let bytes = collection.bytes.saturating_mul(sign);
         if bytes == 0 {
             return;
@@ -177,16 +181,16 @@ impl Usage {
         self.check_database(id, protections);
     }
 
-    /// A database without a quota is not read yet, or dropped.
-    fn check_database(&mut self, id: i64, protections: &Protections) {
+    /// Updates whether the database is full. It has no quota entry if it was dropped or has not been read yet.
+    fn check_database(&mut self, id: i64, protections: &WriteProtections) {
         let usage = self.databases.get(&id).zip(self.database_quotas.get(&id));
         let is_full = usage.is_some_and(|(bytes, quota)| protections.disk.enabled && is_full(*bytes, *quota));
-        keep(&mut self.full.databases, id, is_full);
+        set_membership(&mut self.full.databases, id, is_full);
     }
 }
 
-fn keep(ids: &mut BTreeSet<i64>, id: i64, is_in: bool) {
-    if is_in {
+fn set_membership(ids: &mut BTreeSet<i64>, id: i64, is_member: bool) {
+    if is_member {
         ids.insert(id);
     } else {
         ids.remove(&id);

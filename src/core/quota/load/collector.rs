@@ -1,5 +1,5 @@
-//! The leader task that requests metrics from all registered Milvus nodes and follows the sizes of segments. From both
-//! it calculates which writes are slower or denied.
+//! The leader task that polls the metrics of all registered Milvus nodes and tracks segment sizes. From both it
+//! computes which writes are throttled or denied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,14 +14,17 @@ use tonic::client::Grpc;
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
-use super::node_loads::{LoadSnapshot, NodeLine, NodeLoads};
-use super::{Factors, NodeMetrics, WriteLimits, factors, has_loaded_all, lower_for_deletes, milvus, steady};
+use super::node_loads::{LoadSnapshot, NodeLoadInfo, NodeLoads};
+use super::{
+    NodeMetrics, RateFactors, WriteLimits, compute_factors, is_loaded_quota_exhausted, lower_for_deletes, milvus,
+    stabilize,
+};
 use crate::cluster::leader::clock::Clock;
 use crate::cluster::leader::{Leader, LeaderTask};
-use crate::config::{LiveConfig, Quota};
+use crate::config::{LiveConfig, QuotaConfig};
 use crate::limits;
 use crate::nodes::milvus_channel::{MilvusCluster, NodeChannel, dial};
-use crate::nodes::proxy::SessionFolder;
+use crate::nodes::proxy::SessionPrefix;
 use crate::pb::common;
 use crate::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
 use crate::pb::store::{Worker, WorkerRole};
@@ -29,33 +32,33 @@ use crate::quota::disk::DiskUsageTracker;
 use crate::state::physical_ms;
 use crate::state::worker::role_name;
 
-/// Maximum size of a node's metrics. With 65,536 collections they have 1.3 MiB.
+/// Maximum size of a node's metrics response. With 65,536 collections it is 1.3 MiB.
 const NODE_METRICS_BYTES_MAX: usize = 2 << 20;
 
 /// Number of failed rounds after which a node's last metrics no longer count.
-const ROUNDS_KEPT: u32 = 5;
+const MISSED_ROUNDS_MAX: u32 = 5;
 
 /// Collects the load of Milvus' nodes.
-pub struct Collector {
+pub struct LoadCollector {
     clock: Arc<dyn Clock>,
     config: LiveConfig,
-    place: SessionFolder,
+    session_prefix: SessionPrefix,
     cluster: MilvusCluster,
     loads: Arc<NodeLoads>,
 }
 
 /// A registered node and its last report during this term.
-struct Known {
+struct NodeState {
     worker: Worker,
     channel: Option<NodeChannel>,
-    last: Option<NodeMetrics>,
-    missed: u32,
+    metrics: Option<NodeMetrics>,
+    missed_rounds: u32,
     error: Option<String>,
 }
 
-type Nodes = BTreeMap<(WorkerRole, i64), Known>;
+type Nodes = BTreeMap<(WorkerRole, i64), NodeState>;
 
-impl Collector {
+impl LoadCollector {
     /// `root` is Milvus' etcd.rootPath.
     pub fn new(
         clock: Arc<dyn Clock>,
@@ -64,109 +67,107 @@ impl Collector {
         cluster: &MilvusCluster,
         loads: Arc<NodeLoads>,
     ) -> Arc<Self> {
-        let (place, cluster) = (SessionFolder::under(root), cluster.clone());
-        Arc::new(Collector { clock, config, place, cluster, loads })
+        let (session_prefix, cluster) = (SessionPrefix::new(root), cluster.clone());
+        Arc::new(LoadCollector { clock, config, session_prefix, cluster, loads })
     }
 
     /// Collects while any protection is on. Changed settings start a round at once.
-    async fn collect(&self, leader: &Leader, reconfigured: &mut watch::Receiver<()>) {
-        let _shown = ClearOnDrop(&self.loads);
+    async fn collect(&self, leader: &Leader, config_changes: &mut watch::Receiver<()>) {
+        let _clear = ClearOnDrop(&self.loads);
         let mut nodes = Nodes::new();
-        let mut last = Factors::new();
-        let mut disk = DiskUsageTracker::new(leader.replica().clone());
+        let mut last = RateFactors::new();
+        let mut disk = DiskUsageTracker::new(leader.raft().clone());
         loop {
             let config = self.config.get();
-            if !config.quota.lowers_rates() {
+            if !config.quota.can_throttle() {
                 return;
             }
-            let due = Instant::now() + Duration::from_millis(config.quota.collect_interval_ms);
-            match self.round(leader, &config.quota, &mut nodes, &mut disk, &last).await {
+            let deadline = Instant::now() + Duration::from_millis(config.quota.collect_interval_ms);
+            match self.collect_once(leader, &config.quota, &mut nodes, &mut disk, &last).await {
                 Ok(factors) => last = factors,
                 Err(error) => tracing::error!(%error, "cannot read the nodes' sessions or the sizes of segments"),
             }
-            _ = disk.during(timeout_at(due, reconfigured.changed())).await;
+            _ = disk.track_during(timeout_at(deadline, config_changes.changed())).await;
         }
     }
 
-    async fn round(
+    async fn collect_once(
         &self,
         leader: &Leader,
-        quota: &Quota,
+        quota: &QuotaConfig,
         nodes: &mut Nodes,
         disk: &mut DiskUsageTracker,
-        before: &Factors,
-    ) -> io::Result<Factors> {
-        self.find(leader, nodes)?;
-        let wait = Duration::from_millis(quota.collect_interval_ms).min(limits::PROXY_CALL_WAIT);
-        let ask = |((role, id), known): (&(WorkerRole, i64), &Known)| {
-            let (key, channel) = ((*role, *id), known.channel.clone());
+        previous: &RateFactors,
+    ) -> io::Result<RateFactors> {
+        self.sync_nodes(leader, nodes)?;
+        let rpc_timeout = Duration::from_millis(quota.collect_interval_ms).min(limits::PROXY_CALL_TIMEOUT);
+        let fetch = |((role, id), node): (&(WorkerRole, i64), &NodeState)| {
+            let (key, channel) = ((*role, *id), node.channel.clone());
             async move {
                 let Some(channel) = channel else { return (key, Err("invalid node address".to_owned())) };
-                let asked = timeout(wait, ask(channel, key.0)).await;
-                (key, asked.unwrap_or_else(|_| Err("timed out".to_owned())))
+                let result = timeout(rpc_timeout, fetch_metrics(channel, key.0)).await;
+                (key, result.unwrap_or_else(|_| Err("timed out".to_owned())))
             }
         };
-        let asking = futures::stream::iter(nodes.iter().map(ask).collect::<Vec<_>>());
-        let answers = asking.buffer_unordered(limits::PROXY_CALLS_AT_ONCE).collect::<Vec<_>>();
-        let answers = disk.during(answers).await;
-        for (key, answer) in answers {
-            let Some(known) = nodes.get_mut(&key) else { continue };
-            known.record(answer);
+        let requests = futures::stream::iter(nodes.iter().map(fetch).collect::<Vec<_>>());
+        let results = requests.buffer_unordered(limits::PROXY_CONCURRENCY).collect::<Vec<_>>();
+        let results = disk.track_during(results).await;
+        for (key, result) in results {
+            let Some(node) = nodes.get_mut(&key) else { continue };
+            node.record(result);
         }
         disk.update(&quota.protections).await?;
-        if self.loads.latest().is_none() && nodes.values().any(Known::is_pending) {
+        if self.loads.latest().is_none() && nodes.values().any(NodeState::is_pending) {
             // Publishing factors without the missing reports could lift denials that the previous leader sent to
             // proxies.
-            return Ok(Factors::new());
+            return Ok(RateFactors::new());
         }
         let now_ms = self.clock.wall_ms();
-        let reports = nodes.iter().filter_map(|((role, _), known)| Some((*role, known.last.as_ref()?)));
+        let reports = nodes.iter().filter_map(|((role, _), node)| Some((*role, node.metrics.as_ref()?)));
         let protections = &quota.protections;
-        let mut factors = factors(reports, protections, now_ms);
+        let mut factors = compute_factors(reports, protections, now_ms);
         self.remove_unknown(leader, &mut factors)?;
         lower_for_deletes(&mut factors, disk.usage(), protections);
-        let factors = steady(before, factors, quota.factor_change_threshold);
+        let factors = stabilize(previous, factors, quota.factor_change_threshold);
         let mut full = disk.usage().full().clone();
-        full.cluster |= has_loaded_all(nodes.values().filter_map(|known| known.last.as_ref()), protections);
-        let nodes = nodes.iter().map(|((role, _), known)| known.line(*role, now_ms)).collect();
-        self.loads.show(Some(LoadSnapshot { factors: WriteLimits::new(factors.clone(), full), nodes }));
+        full.cluster |= is_loaded_quota_exhausted(nodes.values().filter_map(|node| node.metrics.as_ref()), protections);
+        let nodes = nodes.iter().map(|((role, _), node)| node.to_info(*role, now_ms)).collect();
+        self.loads.publish(Some(LoadSnapshot { factors: WriteLimits::new(factors.clone(), full), nodes }));
         Ok(factors)
     }
 
     /// Removes factors of unknown collections. Nodes may report dropped collections or invalid ids.
-    fn remove_unknown(&self, leader: &Leader, factors: &mut Factors) -> io::Result<()> {
+    fn remove_unknown(&self, leader: &Leader, factors: &mut RateFactors) -> io::Result<()> {
         let view = leader.view()?;
-        let mut known = BTreeSet::new();
+        let mut existing = BTreeSet::new();
         for id in factors.keys() {
             if view.has_collection(*id)? {
-                known.insert(*id);
+                existing.insert(*id);
             }
         }
-        factors.retain(|id, _| known.contains(id));
+        factors.retain(|id, _| existing.contains(id));
         Ok(())
     }
 
     /// Updates the list of nodes from the registered workers. The list is empty if another coordinator uses this
     /// cluster as its etcd, because the workers belong to it.
-    fn find(&self, leader: &Leader, nodes: &mut Nodes) -> io::Result<()> {
+    fn sync_nodes(&self, leader: &Leader, nodes: &mut Nodes) -> io::Result<()> {
         let view = leader.view()?;
         let mut registered = BTreeMap::new();
-        if !self.place.has_another_coordinator(view.as_ref(), &leader.replica().members())? {
+        if !self.session_prefix.has_another_coordinator(view.as_ref(), &leader.raft().members())? {
             let workers = view.workers()?.into_iter();
             registered.extend(workers.map(|worker| ((worker.role(), worker.id), worker)));
             // A streaming node may also be registered as a query node at another address, which then reports for both.
-            let reads: BTreeSet<i64> =
+            let query_nodes: BTreeSet<i64> =
                 registered.keys().filter(|(role, _)| *role == WorkerRole::QueryNode).map(|(_, id)| *id).collect();
-            registered.retain(|(role, id), _| *role != WorkerRole::StreamingNode || !reads.contains(id));
+            registered.retain(|(role, id), _| *role != WorkerRole::StreamingNode || !query_nodes.contains(id));
         }
-        let same = |one: &Worker, other: &Worker| {
-            (&one.address, one.created_revision) == (&other.address, other.created_revision)
-        };
-        nodes.retain(|key, known| registered.get(key).is_some_and(|worker| same(worker, &known.worker)));
+        let is_same = |a: &Worker, b: &Worker| (&a.address, a.created_revision) == (&b.address, b.created_revision);
+        nodes.retain(|key, node| registered.get(key).is_some_and(|worker| is_same(worker, &node.worker)));
         for (key, worker) in registered {
             nodes.entry(key).or_insert_with(|| {
-                let channel = dial(&self.cluster, worker.id, &worker.address, limits::PROXY_CALL_WAIT).ok();
-                Known { worker, channel, last: None, missed: 0, error: None }
+                let channel = dial(&self.cluster, worker.id, &worker.address, limits::PROXY_CALL_TIMEOUT).ok();
+                NodeState { worker, channel, metrics: None, missed_rounds: 0, error: None }
             });
         }
         Ok(())
@@ -174,16 +175,16 @@ impl Collector {
 }
 
 #[tonic::async_trait]
-impl LeaderTask for Collector {
+impl LeaderTask for LoadCollector {
     fn name(&self) -> &'static str {
         "load"
     }
 
     async fn run(&self, leader: &Leader) {
-        let mut reconfigured = self.config.changes();
+        let mut config_changes = self.config.subscribe();
         loop {
-            self.collect(leader, &mut reconfigured).await;
-            _ = reconfigured.changed().await;
+            self.collect(leader, &mut config_changes).await;
+            _ = config_changes.changed().await;
         }
     }
 }
@@ -193,42 +194,42 @@ struct ClearOnDrop<'b>(&'b NodeLoads);
 
 impl Drop for ClearOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.show(None);
+        self.0.publish(None);
     }
 }
 
-impl Known {
+impl NodeState {
     /// Whether the node has not reported yet but still may.
     fn is_pending(&self) -> bool {
-        self.last.is_none() && self.missed < ROUNDS_KEPT
+        self.metrics.is_none() && self.missed_rounds < MISSED_ROUNDS_MAX
     }
 
-    fn record(&mut self, answer: Result<NodeMetrics, String>) {
-        match answer {
+    fn record(&mut self, result: Result<NodeMetrics, String>) {
+        match result {
             Ok(metrics) => {
-                self.last = Some(metrics);
-                (self.missed, self.error) = (0, None);
+                self.metrics = Some(metrics);
+                (self.missed_rounds, self.error) = (0, None);
             }
             Err(error) => {
-                self.missed = self.missed.saturating_add(1);
-                if self.missed >= ROUNDS_KEPT {
-                    self.last = None;
+                self.missed_rounds = self.missed_rounds.saturating_add(1);
+                if self.missed_rounds >= MISSED_ROUNDS_MAX {
+                    self.metrics = None;
                 }
                 self.error = Some(error);
             }
         }
     }
 
-    fn line(&self, role: WorkerRole, now_ms: u64) -> NodeLine {
-        let last = self.last.as_ref();
+    fn to_info(&self, role: WorkerRole, now_ms: u64) -> NodeLoadInfo {
+        let last = self.metrics.as_ref();
         let memory = last.filter(|metrics| metrics.memory_total > 0);
-        let late = last.filter(|metrics| metrics.time_tick > 0);
-        NodeLine {
+        let ticking = last.filter(|metrics| metrics.time_tick > 0);
+        NodeLoadInfo {
             id: self.worker.id,
             role: role_name(role).to_owned(),
             address: self.worker.address.clone(),
             memory_ratio: memory.map(|metrics| metrics.memory_used as f64 / metrics.memory_total as f64),
-            time_tick_delay_ms: late.map(|metrics| now_ms.saturating_sub(physical_ms(metrics.time_tick))),
+            time_tick_delay_ms: ticking.map(|metrics| now_ms.saturating_sub(physical_ms(metrics.time_tick))),
             collections: last.map_or(0, |metrics| metrics.collections.len()),
             error: self.error.clone(),
         }
@@ -237,7 +238,7 @@ impl Known {
 
 /// Returns the method for each kind of node. In Milvus 2.6 a streaming node also serves reads and reports as a query
 /// node.
-fn method(role: WorkerRole) -> Option<PathAndQuery> {
+fn metrics_method(role: WorkerRole) -> Option<PathAndQuery> {
     let path = match role {
         WorkerRole::DataNode => "/milvus.proto.data.DataNode/GetMetrics",
         WorkerRole::QueryNode | WorkerRole::StreamingNode => "/milvus.proto.query.QueryNode/GetMetrics",
@@ -248,33 +249,33 @@ fn method(role: WorkerRole) -> Option<PathAndQuery> {
 }
 
 /// Requests and parses a node's metrics.
-pub async fn ask(channel: NodeChannel, role: WorkerRole) -> Result<NodeMetrics, String> {
-    milvus::parse(&said(channel, role).await?)
+pub async fn fetch_metrics(channel: NodeChannel, role: WorkerRole) -> Result<NodeMetrics, String> {
+    milvus::parse(&fetch_system_info(channel, role).await?)
 }
 
 /// Requests a node's metrics as JSON.
-pub async fn said(channel: NodeChannel, role: WorkerRole) -> Result<String, String> {
-    answer(channel, role, milvus::REQUEST).await
+pub async fn fetch_system_info(channel: NodeChannel, role: WorkerRole) -> Result<String, String> {
+    get_metrics(channel, role, milvus::SYSTEM_INFO_REQUEST).await
 }
 
-/// Sends any request of GetMetrics to a node.
-pub async fn answer(channel: NodeChannel, role: WorkerRole, request: &str) -> Result<String, String> {
-    let method = method(role).ok_or_else(|| "nodes of this role have no metrics".to_owned())?;
+/// Sends a GetMetrics RPC with the given JSON request, and returns the JSON response.
+pub async fn get_metrics(channel: NodeChannel, role: WorkerRole, request: &str) -> Result<String, String> {
+    let method = metrics_method(role).ok_or_else(|| "nodes of this role have no metrics".to_owned())?;
     let request = GetMetricsRequest { request: request.to_owned(), ..GetMetricsRequest::default() };
-    let failed = |status: Status| format!("{:?}: {}", status.code(), status.message());
+    let format_status = |status: Status| format!("{:?}: {}", status.code(), status.message());
     let mut grpc = Grpc::new(channel).max_decoding_message_size(NODE_METRICS_BYTES_MAX);
     grpc.ready().await.map_err(|error| error.to_string())?;
     let codec = ProstCodec::<GetMetricsRequest, GetMetricsResponse>::default();
-    let answer = grpc.unary(Request::new(request), method, codec).await.map_err(failed)?.into_inner();
-    match answer.status {
+    let reply = grpc.unary(Request::new(request), method, codec).await.map_err(format_status)?.into_inner();
+    match reply.status {
         Some(status) if !is_success(&status) => {
             Err(format!("the node returned error {}: {}", status.code, status.reason))
         }
-        _ => Ok(answer.response),
+        _ => Ok(reply.response),
     }
 }
 
-/// Older nodes set only the older code.
+/// Older nodes set only the deprecated `error_code`.
 #[allow(deprecated, reason = "older nodes set nothing else")]
 fn is_success(status: &common::Status) -> bool {
     status.code == 0 && status.error_code == 0

@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::{Deleted, NodeMetrics};
+use super::{BufferedDeletes, NodeMetrics};
 use crate::limits::NODE_COLLECTIONS_MAX;
 
-/// The request for these metrics.
-pub const REQUEST: &str = "{\"metric_type\":\"system_info\"}";
+pub const SYSTEM_INFO_REQUEST: &str = "{\"metric_type\":\"system_info\"}";
 
 #[derive(Debug, Deserialize)]
 struct Node {
@@ -64,7 +63,7 @@ struct DeleteBuffers {
 struct Flow {
     #[serde(rename = "MinFlowGraphTt", default)]
     time_tick: u64,
-    /// Number of channels. Without channels, the time tick is zero or the largest number.
+    /// The number of channels. Without channels, the time tick is zero or the maximum integer.
     #[serde(rename = "NumFlowGraph", default)]
     graphs: i64,
 }
@@ -76,7 +75,6 @@ struct Effect {
     collections: Option<Vec<i64>>,
 }
 
-/// Parses a reply. The error contains the reason.
 pub fn parse(response: &str) -> Result<NodeMetrics, String> {
     let node: Node = serde_json::from_str(response).map_err(|error| format!("cannot decode the metrics: {error}"))?;
     if node.has_error {
@@ -84,10 +82,10 @@ pub fn parse(response: &str) -> Result<NodeMetrics, String> {
     }
     let quota = node.quota_metrics.unwrap_or_default();
     let collections = quota.effect.collections.unwrap_or_default();
-    let deleted = deleted(&quota.deleted);
-    let most = collections.len().max(deleted.len());
-    if most > NODE_COLLECTIONS_MAX {
-        return Err(format!("{most} collections in the metrics, at most {NODE_COLLECTIONS_MAX} are allowed"));
+    let deleted = merge_delete_buffers(&quota.deleted);
+    let len = collections.len().max(deleted.len());
+    if len > NODE_COLLECTIONS_MAX {
+        return Err(format!("{len} collections in the metrics, at most {NODE_COLLECTIONS_MAX} are allowed"));
     }
     let hardware = if quota.hardware.memory > 0 { quota.hardware } else { node.hardware_infos };
     Ok(NodeMetrics {
@@ -96,25 +94,24 @@ pub fn parse(response: &str) -> Result<NodeMetrics, String> {
         memory_used: hardware.memory_usage,
         memory_total: hardware.memory,
         time_tick: if quota.flow.graphs > 0 { quota.flow.time_tick } else { 0 },
-        growing_bytes: count(quota.growing),
-        loaded_bytes: count(quota.loaded),
+        growing_bytes: non_negative(quota.growing),
+        loaded_bytes: non_negative(quota.loaded),
         collections,
-        deleted,
+        buffered_deletes: deleted,
     })
 }
 
-/// Converts a count; negative numbers become 0.
-fn count(number: i64) -> u64 {
+fn non_negative(number: i64) -> u64 {
     u64::try_from(number).unwrap_or(0)
 }
 
-fn deleted(buffers: &DeleteBuffers) -> BTreeMap<i64, Deleted> {
-    let mut all = BTreeMap::<i64, Deleted>::new();
+fn merge_delete_buffers(buffers: &DeleteBuffers) -> BTreeMap<i64, BufferedDeletes> {
+    let mut all = BTreeMap::<i64, BufferedDeletes>::new();
     for (id, rows) in buffers.rows.iter().flatten() {
-        all.entry(*id).or_default().rows = count(*rows);
+        all.entry(*id).or_default().rows = non_negative(*rows);
     }
     for (id, bytes) in buffers.bytes.iter().flatten() {
-        all.entry(*id).or_default().bytes = count(*bytes);
+        all.entry(*id).or_default().bytes = non_negative(*bytes);
     }
     all
 }

@@ -1,4 +1,4 @@
-//! The load and the delays of Milvus' nodes, and the factors by which they lower the rates of writes.
+//! Write backpressure: turns the load and lag of Milvus nodes into factors that scale down the write rates.
 //!
 //! - this file: the factors, a pure function of the nodes' reports and of level 0 segments (Milvus' quota center)
 //! - `milvus`: parses the reports
@@ -13,18 +13,18 @@ mod tests;
 
 use std::collections::{BTreeMap, btree_map};
 
-pub use collector::{Collector, answer, ask, said};
-pub use node_loads::{LoadSnapshot, NodeLine, NodeLoads};
+pub use collector::{LoadCollector, fetch_metrics, fetch_system_info, get_metrics};
+pub use node_loads::{LoadSnapshot, NodeLoadInfo, NodeLoads};
 
-use super::deny::{DISK_QUOTA_USED, Denial, Denied};
-use super::disk::{FullScopes, Usage};
-use crate::config::{BufferProtection, Protections};
+use super::deny::{DISK_QUOTA_DENIAL, Denial, DeniedOps};
+use super::disk::{DiskQuotaUsage, ExhaustedScopes};
+use crate::config::{BufferProtection, WriteProtections};
 use crate::pb::common::ErrorCode;
 use crate::pb::store::WorkerRole;
 use crate::state::physical_ms;
 
-/// A delay of time ticks has no effect if its factor is above this.
-const HARDLY_LATE: f64 = 0.95;
+/// A time tick delay is ignored if its factor is above this value.
+const NEGLIGIBLE_DELAY_FACTOR: f64 = 0.95;
 
 /// The metrics that a node reports.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -45,51 +45,49 @@ pub struct NodeMetrics {
     /// The collections whose rows the node receives.
     pub collections: Vec<i64>,
     /// Deletions in the node's buffers that are not in segments yet, by collection.
-    pub deleted: BTreeMap<i64, Deleted>,
+    pub buffered_deletes: BTreeMap<i64, BufferedDeletes>,
 }
 
-/// Buffered deletions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Deleted {
+pub struct BufferedDeletes {
     pub rows: u64,
     pub bytes: u64,
 }
 
 /// The fraction of a collection's write rates that remains.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Factor {
+pub struct RateFactor {
     /// From 0, which denies writes, to below 1.
     pub value: f64,
-    /// The cause, as the code of a denial.
-    pub why: ErrorCode,
+    /// The cause, as the error code that a denial would carry.
+    pub code: ErrorCode,
 }
 
 /// Factors by collection id. Other collections have their full rates.
-pub type Factors = BTreeMap<i64, Factor>;
+pub type RateFactors = BTreeMap<i64, RateFactor>;
 
-/// What the leader lowers or denies because of the load of nodes and the size of segments.
+/// The write throttling and denials that result from node load and disk usage.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct WriteLimits {
-    pub lowered: Factors,
-    pub full: FullScopes,
+    pub throttled: RateFactors,
+    pub full: ExhaustedScopes,
     /// The factors of all affected collections, 0 for full ones.
-    affected: Factors,
+    affected: RateFactors,
 }
 
 impl WriteLimits {
-    pub fn new(lowered: Factors, full: FullScopes) -> Self {
-        let mut affected = lowered.clone();
-        let none = Factor { value: 0.0, why: DISK_QUOTA_USED.code };
-        full.collections.iter().for_each(|id| lower(&mut affected, *id, none));
-        WriteLimits { lowered, full, affected }
+    pub fn new(throttled: RateFactors, full: ExhaustedScopes) -> Self {
+        let mut affected = throttled.clone();
+        let denied = RateFactor { value: 0.0, code: DISK_QUOTA_DENIAL.code };
+        full.collections.iter().for_each(|id| lower(&mut affected, *id, denied));
+        WriteLimits { throttled, full, affected }
     }
 
-    /// Returns the collections whose writes are slower or denied, by id.
-    pub fn iter(&self) -> btree_map::Iter<'_, i64, Factor> {
+    /// Returns the collections whose writes are throttled or denied, ordered by id.
+    pub fn iter(&self) -> btree_map::Iter<'_, i64, RateFactor> {
         self.affected.iter()
     }
 
-    /// Number of these collections.
     pub fn len(&self) -> usize {
         self.affected.len()
     }
@@ -99,84 +97,94 @@ impl WriteLimits {
     }
 }
 
-impl Factor {
+impl RateFactor {
     /// Returns the denial if the factor is 0.
     pub fn denial(&self) -> Option<Denial> {
-        (self.value <= 0.0).then_some(Denial { what: Denied::Writing, code: self.why })
+        (self.value <= 0.0).then_some(Denial { ops: DeniedOps::Writing, code: self.code })
     }
 }
 
 /// Calculates the factors. Each collection gets the lowest factor of its nodes.
-pub fn factors<'n>(
+pub fn compute_factors<'n>(
     nodes: impl IntoIterator<Item = (WorkerRole, &'n NodeMetrics)>,
-    settings: &Protections,
+    settings: &WriteProtections,
     now_ms: u64,
-) -> Factors {
-    let (mut all, mut deleted) = (Factors::new(), BTreeMap::<i64, Deleted>::new());
+) -> RateFactors {
+    let (mut factors, mut deletes) = (RateFactors::new(), BTreeMap::<i64, BufferedDeletes>::new());
     for (role, node) in nodes {
-        if let Some(lowest) = of_node(role, node, settings, now_ms) {
-            node.collections.iter().for_each(|id| lower(&mut all, *id, lowest));
+        if let Some(lowest) = node_factor(role, node, settings, now_ms) {
+            node.collections.iter().for_each(|id| lower(&mut factors, *id, lowest));
         }
-        for (id, more) in &node.deleted {
-            let sum = deleted.entry(*id).or_default();
-            sum.rows = sum.rows.saturating_add(more.rows);
-            sum.bytes = sum.bytes.saturating_add(more.bytes);
+        for (id, buffered) in &node.buffered_deletes {
+            let sum = deletes.entry(*id).or_default();
+            sum.rows = sum.rows.saturating_add(buffered.rows);
+            sum.bytes = sum.bytes.saturating_add(buffered.bytes);
         }
     }
-    for (id, deleted) in deleted {
-        let found = [buffer(deleted.rows, &settings.deleted_rows), buffer(deleted.bytes, &settings.deleted_bytes)];
-        found.into_iter().flatten().for_each(|factor| lower(&mut all, id, factor));
+    for (id, deletes) in deletes {
+        let candidates = [
+            buffer_factor(deletes.rows, &settings.deleted_rows),
+            buffer_factor(deletes.bytes, &settings.deleted_bytes),
+        ];
+        candidates.into_iter().flatten().for_each(|factor| lower(&mut factors, id, factor));
     }
-    all
+    factors
 }
 
 /// Lowers the rates of collections with many deletes that are not applied to their segments yet.
-fn lower_for_deletes(all: &mut Factors, usage: &Usage, settings: &Protections) {
+fn lower_for_deletes(factors: &mut RateFactors, usage: &DiskQuotaUsage, settings: &WriteProtections) {
     for (id, rows) in usage.deleted_rows() {
-        buffer(*rows, &settings.level0_rows).into_iter().for_each(|factor| lower(all, *id, factor));
+        buffer_factor(*rows, &settings.level0_rows).into_iter().for_each(|factor| lower(factors, *id, factor));
     }
 }
 
-/// Whether query nodes have loaded as much as all of them together may.
-fn has_loaded_all<'n>(nodes: impl IntoIterator<Item = &'n NodeMetrics>, settings: &Protections) -> bool {
+/// Whether the total size loaded on query nodes has reached its quota.
+fn is_loaded_quota_exhausted<'n>(
+    nodes: impl IntoIterator<Item = &'n NodeMetrics>,
+    settings: &WriteProtections,
+) -> bool {
     let loaded: f64 = nodes.into_iter().map(|node| node.loaded_bytes as f64).sum();
     settings.disk.enabled && loaded >= settings.disk.loaded.bytes()
 }
 
-fn lower(all: &mut Factors, id: i64, factor: Factor) {
-    let known = all.entry(id).or_insert(factor);
-    if factor.value < known.value {
-        *known = factor;
+fn lower(factors: &mut RateFactors, id: i64, factor: RateFactor) {
+    let current = factors.entry(id).or_insert(factor);
+    if factor.value < current.value {
+        *current = factor;
     }
 }
 
-/// Milvus reports full buffers as full memory.
-fn buffer(level: u64, protection: &BufferProtection) -> Option<Factor> {
+/// Milvus reports a full delete buffer as an exhausted memory quota.
+fn buffer_factor(level: u64, protection: &BufferProtection) -> Option<RateFactor> {
     let BufferProtection { enabled, low, high } = *protection;
-    let value = between(level as f64, low as f64, high as f64).filter(|_| enabled)?;
-    Some(Factor { value, why: ErrorCode::MemoryQuotaExhausted })
+    let value = interpolate(level as f64, low as f64, high as f64).filter(|_| enabled)?;
+    Some(RateFactor { value, code: ErrorCode::MemoryQuotaExhausted })
 }
 
 /// Keeps the previous value of a factor if its relative change is below the threshold. Its reason is always updated.
-pub fn steady(before: &Factors, now: Factors, threshold: f64) -> Factors {
-    let keep_small = |(id, factor): (i64, Factor)| match before.get(&id) {
+pub fn stabilize(previous: &RateFactors, current: RateFactors, threshold: f64) -> RateFactors {
+    let damp = |(id, factor): (i64, RateFactor)| match previous.get(&id) {
         Some(old)
             if old.value > 0.0 && factor.value > 0.0 && (factor.value - old.value).abs() < threshold * old.value =>
         {
-            (id, Factor { value: old.value, ..factor })
+            (id, RateFactor { value: old.value, ..factor })
         }
         _ => (id, factor),
     };
-    now.into_iter().map(keep_small).collect()
+    current.into_iter().map(damp).collect()
 }
 
 /// The lowest factor of a node, if any is below 1.
-fn of_node(role: WorkerRole, node: &NodeMetrics, settings: &Protections, now_ms: u64) -> Option<Factor> {
-    let found = [memory(role, node, settings), growing(role, node, settings), lateness(node, settings, now_ms)];
-    found.into_iter().flatten().min_by(|one, other| one.value.total_cmp(&other.value))
+fn node_factor(role: WorkerRole, node: &NodeMetrics, settings: &WriteProtections, now_ms: u64) -> Option<RateFactor> {
+    let candidates = [
+        memory_factor(role, node, settings),
+        growing_factor(role, node, settings),
+        delay_factor(node, settings, now_ms),
+    ];
+    candidates.into_iter().flatten().min_by(|a, b| a.value.total_cmp(&b.value))
 }
 
-fn memory(role: WorkerRole, node: &NodeMetrics, settings: &Protections) -> Option<Factor> {
+fn memory_factor(role: WorkerRole, node: &NodeMetrics, settings: &WriteProtections) -> Option<RateFactor> {
     let protection = &settings.memory;
     let (low, high) = match role {
         WorkerRole::DataNode => (protection.data_node_low, protection.data_node_high),
@@ -186,11 +194,11 @@ fn memory(role: WorkerRole, node: &NodeMetrics, settings: &Protections) -> Optio
     if !protection.enabled || node.memory_total == 0 {
         return None;
     }
-    let value = between(node.memory_used as f64 / node.memory_total as f64, low, high)?;
-    Some(Factor { value, why: ErrorCode::MemoryQuotaExhausted })
+    let value = interpolate(node.memory_used as f64 / node.memory_total as f64, low, high)?;
+    Some(RateFactor { value, code: ErrorCode::MemoryQuotaExhausted })
 }
 
-fn growing(role: WorkerRole, node: &NodeMetrics, settings: &Protections) -> Option<Factor> {
+fn growing_factor(role: WorkerRole, node: &NodeMetrics, settings: &WriteProtections) -> Option<RateFactor> {
     let protection = &settings.growing_segments;
     if !protection.enabled
         || node.memory_total == 0
@@ -198,22 +206,22 @@ fn growing(role: WorkerRole, node: &NodeMetrics, settings: &Protections) -> Opti
     {
         return None;
     }
-    let value = between(node.growing_bytes as f64 / node.memory_total as f64, protection.low, protection.high)?;
-    Some(Factor { value: value.max(protection.min_ratio), why: ErrorCode::MemoryQuotaExhausted })
+    let value = interpolate(node.growing_bytes as f64 / node.memory_total as f64, protection.low, protection.high)?;
+    Some(RateFactor { value: value.max(protection.min_ratio), code: ErrorCode::MemoryQuotaExhausted })
 }
 
-fn lateness(node: &NodeMetrics, settings: &Protections, now_ms: u64) -> Option<Factor> {
+fn delay_factor(node: &NodeMetrics, settings: &WriteProtections, now_ms: u64) -> Option<RateFactor> {
     let protection = &settings.time_tick;
     if !protection.enabled || node.time_tick == 0 {
         return None;
     }
-    let late_ms = now_ms.saturating_sub(physical_ms(node.time_tick)) as f64;
-    let most_ms = protection.max_delay_ms as f64;
-    let value = ((most_ms - late_ms) / most_ms).max(0.0);
-    (value <= HARDLY_LATE).then_some(Factor { value, why: ErrorCode::TimeTickLongDelay })
+    let delay_ms = now_ms.saturating_sub(physical_ms(node.time_tick)) as f64;
+    let max_ms = protection.max_delay_ms as f64;
+    let value = ((max_ms - delay_ms) / max_ms).max(0.0);
+    (value <= NEGLIGIBLE_DELAY_FACTOR).then_some(RateFactor { value, code: ErrorCode::TimeTickLongDelay })
 }
 
 /// Decreases linearly from 1 at the low water level to 0 at the high one. Returns `None` up to the low level.
-fn between(level: f64, low: f64, high: f64) -> Option<f64> {
+fn interpolate(level: f64, low: f64, high: f64) -> Option<f64> {
     (level > low).then(|| if level >= high { 0.0 } else { (high - level) / (high - low) })
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::{Factor, WriteLimits};
-use crate::quota::{DISK_QUOTA_USED, Denial};
+use super::{RateFactor, WriteLimits};
+use crate::quota::{DISK_QUOTA_DENIAL, Denial};
 
 /// A node's load for operators.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct NodeLine {
+pub struct NodeLoadInfo {
     pub id: i64,
     /// The role's name in session keys, such as `querynode`.
     pub role: String,
@@ -25,11 +25,11 @@ pub struct NodeLine {
     pub error: Option<String>,
 }
 
-/// The result of one round.
+/// The result of one collection round.
 #[derive(Clone, Debug, Default)]
 pub struct LoadSnapshot {
     pub factors: WriteLimits,
-    pub nodes: Vec<NodeLine>,
+    pub nodes: Vec<NodeLoadInfo>,
 }
 
 /// Holds the latest snapshot on the leader. It is `None` on other nodes and before the first round.
@@ -43,17 +43,17 @@ impl NodeLoads {
         self.snapshot.lock().clone()
     }
 
-    pub(super) fn show(&self, snapshot: Option<LoadSnapshot>) {
+    pub(super) fn publish(&self, snapshot: Option<LoadSnapshot>) {
         *self.snapshot.lock() = snapshot.map(Arc::new);
     }
 
     /// The distinct denials that affect any scope.
     pub fn denials(&self) -> Vec<Denial> {
         let Some(latest) = self.latest() else { return Vec::new() };
-        let mut found: Vec<Denial> = latest.factors.lowered.values().filter_map(Factor::denial).collect();
-        found.extend((!latest.factors.full.is_empty()).then_some(DISK_QUOTA_USED));
-        found.sort_unstable();
-        found.dedup();
-        found
+        let mut denials: Vec<Denial> = latest.factors.throttled.values().filter_map(RateFactor::denial).collect();
+        denials.extend((!latest.factors.full.is_empty()).then_some(DISK_QUOTA_DENIAL));
+        denials.sort_unstable();
+        denials.dedup();
+        denials
     }
 }

@@ -1,37 +1,37 @@
-//! Tests of factors with examples and properties, and of reports in the format of Milvus' nodes.
+//! Example and property tests of rate factors, and tests of parsing Milvus' metrics.
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::config::{Quota, Rate};
+use crate::config::{QuotaConfig, QuotaRate};
 use crate::limits::NODE_COLLECTIONS_MAX;
 use crate::pb::internal::RateType;
 use crate::pb::proxy::LimiterNode;
-use crate::quota::tree::{self, Catalogue, CollectionLimits, DatabaseLimits, TreeInput};
+use crate::quota::tree::{self, CatalogLimits, CollectionLimits, DatabaseLimits, LimiterTreeInput};
 
 const GIB: u64 = 1 << 30;
 const NOW_MS: u64 = 1_732_245_423_000;
 
-fn full(part: f64, collections: &[i64]) -> NodeMetrics {
-    let memory_used = (part * 100.0 * GIB as f64) as u64;
+fn node_with_memory(ratio: f64, collections: &[i64]) -> NodeMetrics {
+    let memory_used = (ratio * 100.0 * GIB as f64) as u64;
     NodeMetrics { memory_used, memory_total: 100 * GIB, collections: collections.into(), ..NodeMetrics::default() }
 }
 
-fn late(by_ms: u64, collections: &[i64]) -> NodeMetrics {
-    let time_tick = (NOW_MS - by_ms) << 18;
+fn node_with_delay(delay_ms: u64, collections: &[i64]) -> NodeMetrics {
+    let time_tick = (NOW_MS - delay_ms) << 18;
     NodeMetrics { time_tick, collections: collections.into(), ..NodeMetrics::default() }
 }
 
-fn of(nodes: &[(WorkerRole, NodeMetrics)], settings: &Protections) -> Factors {
-    factors(nodes.iter().map(|(role, node)| (*role, node)), settings, NOW_MS)
+fn factors_of(nodes: &[(WorkerRole, NodeMetrics)], settings: &WriteProtections) -> RateFactors {
+    compute_factors(nodes.iter().map(|(role, node)| (*role, node)), settings, NOW_MS)
 }
 
-fn limits(lowered: &Factors) -> WriteLimits {
-    WriteLimits::new(lowered.clone(), FullScopes::default())
+fn limits(lowered: &RateFactors) -> WriteLimits {
+    WriteLimits::new(lowered.clone(), ExhaustedScopes::default())
 }
 
-fn everything() -> Protections {
-    let mut settings = Protections::default();
+fn all_protections() -> WriteProtections {
+    let mut settings = WriteProtections::default();
     settings.growing_segments.enabled = true;
     settings.time_tick.enabled = true;
     settings.deleted_rows.enabled = true;
@@ -40,39 +40,40 @@ fn everything() -> Protections {
 }
 
 #[test]
-fn memory_between_the_water_levels_leaves_a_part() {
-    let settings = Protections::default();
-    let of_query_node = |part| of(&[(WorkerRole::QueryNode, full(part, &[7]))], &settings).get(&7).copied();
+fn memory_between_the_water_levels_throttles_writes() {
+    let settings = WriteProtections::default();
+    let of_query_node =
+        |ratio| factors_of(&[(WorkerRole::QueryNode, node_with_memory(ratio, &[7]))], &settings).get(&7).copied();
     assert_eq!(of_query_node(0.5), None);
     assert_eq!(of_query_node(0.85), None);
     let half = of_query_node(0.9).unwrap();
     assert!((half.value - 0.5).abs() < 1e-6 && half.denial().is_none(), "{half:?}");
     let none = of_query_node(0.95).unwrap();
-    assert_eq!((none.value, none.why), (0.0, ErrorCode::MemoryQuotaExhausted));
+    assert_eq!((none.value, none.code), (0.0, ErrorCode::MemoryQuotaExhausted));
     assert_eq!(none.denial().unwrap().reason(), "memory quota exceeded, please allocate more resources");
     // Memory limits nothing if it is a proxy's or is not reported.
-    assert!(of(&[(WorkerRole::Proxy, full(0.99, &[7]))], &settings).is_empty());
+    assert!(factors_of(&[(WorkerRole::Proxy, node_with_memory(0.99, &[7]))], &settings).is_empty());
     let silent = NodeMetrics { collections: vec![7], ..NodeMetrics::default() };
-    assert!(of(&[(WorkerRole::QueryNode, silent)], &settings).is_empty());
-    let mut off = Protections::default();
+    assert!(factors_of(&[(WorkerRole::QueryNode, silent)], &settings).is_empty());
+    let mut off = WriteProtections::default();
     off.memory.enabled = false;
-    assert!(of(&[(WorkerRole::QueryNode, full(0.99, &[7]))], &off).is_empty());
+    assert!(factors_of(&[(WorkerRole::QueryNode, node_with_memory(0.99, &[7]))], &off).is_empty());
 }
 
 #[test]
 fn delays_and_growing_segments_count_only_if_enabled() {
     let both = [
-        (WorkerRole::DataNode, late(600_000, &[1])),
-        (WorkerRole::DataNode, late(30_000, &[2])),
-        (WorkerRole::DataNode, late(1_200_000, &[3])),
-        (WorkerRole::QueryNode, NodeMetrics { growing_bytes: 39 * GIB, ..full(0.1, &[4]) }),
+        (WorkerRole::DataNode, node_with_delay(600_000, &[1])),
+        (WorkerRole::DataNode, node_with_delay(30_000, &[2])),
+        (WorkerRole::DataNode, node_with_delay(1_200_000, &[3])),
+        (WorkerRole::QueryNode, NodeMetrics { growing_bytes: 39 * GIB, ..node_with_memory(0.1, &[4]) }),
     ];
-    assert!(of(&both, &Protections::default()).is_empty());
-    let found = of(&both, &everything());
+    assert!(factors_of(&both, &WriteProtections::default()).is_empty());
+    let found = factors_of(&both, &all_protections());
     assert_eq!(found.get(&1).unwrap().value, 0.5);
     // 2.5 % of the maximum delay is too little to have an effect.
     assert_eq!(found.get(&2), None);
-    assert_eq!((found[&3].value, found[&3].why), (0.0, ErrorCode::TimeTickLongDelay));
+    assert_eq!((found[&3].value, found[&3].code), (0.0, ErrorCode::TimeTickLongDelay));
     assert_eq!(found[&4].value, 0.5, "never below the least ratio");
 }
 
@@ -80,38 +81,39 @@ fn delays_and_growing_segments_count_only_if_enabled() {
 #[test]
 fn full_buffers_of_deletions_lower_rates() {
     let holds = |rows, bytes| {
-        let deleted = BTreeMap::from([(7, Deleted { rows, bytes })]);
-        (WorkerRole::QueryNode, NodeMetrics { deleted, ..NodeMetrics::default() })
+        let deleted = BTreeMap::from([(7, BufferedDeletes { rows, bytes })]);
+        (WorkerRole::QueryNode, NodeMetrics { buffered_deletes: deleted, ..NodeMetrics::default() })
     };
-    let of_two = |one, other| of(&[one, other], &everything()).get(&7).copied();
+    let of_two = |one, other| factors_of(&[one, other], &all_protections()).get(&7).copied();
     assert_eq!(of_two(holds(16_384, 0), holds(16_384, 128 << 20)), None, "up to the low levels");
     let half = of_two(holds(24_576, 0), holds(24_576, 0)).unwrap();
     assert_eq!((half.value, half.denial()), (0.5, None));
     let none = of_two(holds(0, 200 << 20), holds(0, 56 << 20)).unwrap();
-    assert_eq!((none.value, none.why), (0.0, ErrorCode::MemoryQuotaExhausted));
-    assert!(of(&[holds(1 << 40, 1 << 40)], &Protections::default()).is_empty(), "off");
+    assert_eq!((none.value, none.code), (0.0, ErrorCode::MemoryQuotaExhausted));
+    assert!(factors_of(&[holds(1 << 40, 1 << 40)], &WriteProtections::default()).is_empty(), "off");
 }
 
 /// A rate never falls below its minimum.
 #[test]
 fn rates_do_not_fall_below_their_minimum() {
-    let mut quota = Quota::default();
+    let mut quota = QuotaConfig::default();
     quota.dml.enabled = true;
-    quota.dml.insert.collection = Rate::from(8.0);
-    quota.dml.insert_min = Rate::from(2.0);
-    quota.dml.delete.collection = Rate::from(1.0);
-    quota.dml.delete_min = Rate::from(2.0);
+    quota.dml.insert.collection = QuotaRate::from(8.0);
+    quota.dml.insert_min = QuotaRate::from(2.0);
+    quota.dml.delete.collection = QuotaRate::from(1.0);
+    quota.dml.delete_min = QuotaRate::from(2.0);
     let least = [(RateType::DmlInsert, 4.0 * 1_048_576.0)].into();
     let collections =
-        [(1, CollectionLimits::default()), (2, CollectionLimits { least, ..CollectionLimits::default() })].into();
-    let catalogue = Catalogue::from([(1, DatabaseLimits { collections, ..DatabaseLimits::default() })]);
+        [(1, CollectionLimits::default()), (2, CollectionLimits { min_rates: least, ..CollectionLimits::default() })]
+            .into();
+    let catalog = CatalogLimits::from([(1, DatabaseLimits { collections, ..DatabaseLimits::default() })]);
     let rates = |value: f64, id: i64| {
-        let factors = limits(&[(id, Factor { value, why: ErrorCode::MemoryQuotaExhausted })].into());
+        let factors = limits(&[(id, RateFactor { value, code: ErrorCode::MemoryQuotaExhausted })].into());
         let root =
-            tree::build(TreeInput { quota: &quota, disk_full: false, proxies: 2, factors: &factors }, &catalogue);
+            tree::build(LimiterTreeInput { quota: &quota, disk_full: false, proxies: 2, factors: &factors }, &catalog);
         let limiter = root.children[&1].children[&id].limiter.clone().unwrap();
-        let of = |kind| limiter.rates.iter().find(|rate| rate.rt() == kind).unwrap().r / 1_048_576.0;
-        (of(RateType::DmlInsert), of(RateType::DmlDelete))
+        let factors_of = |kind| limiter.rates.iter().find(|rate| rate.rt() == kind).unwrap().r / 1_048_576.0;
+        (factors_of(RateType::DmlInsert), factors_of(RateType::DmlDelete))
     };
     assert_eq!(rates(0.5, 1), (2.0, 0.5), "a share of 4 and a whole of 0.5");
     assert_eq!(rates(0.1, 1), (1.0, 0.5));
@@ -141,7 +143,10 @@ fn reports_are_read_as_milvus_writes_them() {
         growing_bytes: 77,
         loaded_bytes: 88,
         collections: vec![100, 101],
-        deleted: BTreeMap::from([(100, Deleted { rows: 40, bytes: 0 }), (101, Deleted { rows: 0, bytes: 512 })]),
+        buffered_deletes: BTreeMap::from([
+            (100, BufferedDeletes { rows: 40, bytes: 0 }),
+            (101, BufferedDeletes { rows: 0, bytes: 512 }),
+        ]),
     };
     assert_eq!(metrics, expected);
     // Without channels, the time tick is Go's largest number. An empty list is null.
@@ -163,23 +168,23 @@ fn reports_are_read_as_milvus_writes_them() {
 
 #[test]
 fn proxies_receive_lower_rates_and_denials() {
-    let mut quota = Quota::default();
+    let mut quota = QuotaConfig::default();
     quota.flush.enabled = false;
     quota.dml.enabled = true;
-    quota.dml.insert.collection = Rate::from(2.0);
+    quota.dml.insert.collection = QuotaRate::from(2.0);
     let collections = [1, 2, 3].map(|id| (id, CollectionLimits::default())).into();
-    let catalogue = Catalogue::from([(1, DatabaseLimits { collections, ..DatabaseLimits::default() })]);
-    let half = Factor { value: 0.5, why: ErrorCode::MemoryQuotaExhausted };
-    let nothing = Factor { value: 0.0, why: ErrorCode::TimeTickLongDelay };
-    let told = |factors: &Factors| {
+    let catalog = CatalogLimits::from([(1, DatabaseLimits { collections, ..DatabaseLimits::default() })]);
+    let half = RateFactor { value: 0.5, code: ErrorCode::MemoryQuotaExhausted };
+    let nothing = RateFactor { value: 0.0, code: ErrorCode::TimeTickLongDelay };
+    let told = |factors: &RateFactors| {
         let factors = &limits(factors);
-        tree::build(TreeInput { quota: &quota, disk_full: false, proxies: 1, factors }, &catalogue)
+        tree::build(LimiterTreeInput { quota: &quota, disk_full: false, proxies: 1, factors }, &catalog)
     };
     let rate = |root: &LimiterNode, id: i64, kind: RateType| {
         let limiter = root.children[&1].children[&id].limiter.clone().unwrap();
         (limiter.rates.iter().find(|rate| rate.rt() == kind).unwrap().r, limiter.codes)
     };
-    let root = told(&Factors::from([(1, half), (2, nothing)]));
+    let root = told(&RateFactors::from([(1, half), (2, nothing)]));
     let mib = 1_048_576.0;
     assert_eq!(rate(&root, 1, RateType::DmlInsert), (mib, vec![]));
     assert_eq!(rate(&root, 1, RateType::DmlDelete).0, f64::MAX, "what has no limit has no part");
@@ -190,24 +195,24 @@ fn proxies_receive_lower_rates_and_denials() {
     // Denials are sent to proxies even without configured limits.
     quota.dml.enabled = false;
     let root = tree::build(
-        TreeInput { quota: &quota, disk_full: false, proxies: 1, factors: &limits(&[(2, nothing)].into()) },
-        &catalogue,
+        LimiterTreeInput { quota: &quota, disk_full: false, proxies: 1, factors: &limits(&[(2, nothing)].into()) },
+        &catalog,
     );
     assert_eq!(root.children[&1].children.keys().collect::<Vec<_>>(), [&2]);
 }
 
 #[test]
 fn small_changes_are_not_sent() {
-    let one = |value| Factors::from([(1, Factor { value, why: ErrorCode::MemoryQuotaExhausted })]);
-    assert_eq!(steady(&one(0.5), one(0.51), 0.05), one(0.5));
-    assert_eq!(steady(&one(0.5), one(0.53), 0.05), one(0.53));
-    assert_eq!(steady(&one(0.01), one(0.0), 0.05), one(0.0), "a denial is");
-    assert_eq!(steady(&one(0.0), one(0.01), 0.05), one(0.01), "and its end");
-    assert_eq!(steady(&one(0.5), Factors::new(), 0.05), Factors::new());
-    assert_eq!(steady(&Factors::new(), one(0.99), 0.05), one(0.99));
-    let late = Factors::from([(1, Factor { value: 0.51, why: ErrorCode::TimeTickLongDelay })]);
-    let told = steady(&one(0.5), late, 0.05)[&1];
-    assert_eq!((told.value, told.why), (0.5, ErrorCode::TimeTickLongDelay), "as it was, for another reason");
+    let one = |value| RateFactors::from([(1, RateFactor { value, code: ErrorCode::MemoryQuotaExhausted })]);
+    assert_eq!(stabilize(&one(0.5), one(0.51), 0.05), one(0.5));
+    assert_eq!(stabilize(&one(0.5), one(0.53), 0.05), one(0.53));
+    assert_eq!(stabilize(&one(0.01), one(0.0), 0.05), one(0.0), "a denial is");
+    assert_eq!(stabilize(&one(0.0), one(0.01), 0.05), one(0.01), "and its end");
+    assert_eq!(stabilize(&one(0.5), RateFactors::new(), 0.05), RateFactors::new());
+    assert_eq!(stabilize(&RateFactors::new(), one(0.99), 0.05), one(0.99));
+    let late = RateFactors::from([(1, RateFactor { value: 0.51, code: ErrorCode::TimeTickLongDelay })]);
+    let told = stabilize(&one(0.5), late, 0.05)[&1];
+    assert_eq!((told.value, told.code), (0.5, ErrorCode::TimeTickLongDelay), "as it was, for another reason");
 }
 
 fn node() -> impl Strategy<Value = (WorkerRole, NodeMetrics)> {
@@ -218,7 +223,7 @@ fn node() -> impl Strategy<Value = (WorkerRole, NodeMetrics)> {
         WorkerRole::Proxy,
     ]);
     let collections = proptest::collection::vec(1..5_i64, 0..4);
-    let deleted = (any::<u64>(), any::<u64>()).prop_map(|(rows, bytes)| Deleted { rows, bytes });
+    let deleted = (any::<u64>(), any::<u64>()).prop_map(|(rows, bytes)| BufferedDeletes { rows, bytes });
     let deleted = proptest::collection::btree_map(1..5_i64, deleted, 0..3);
     (role, any::<u64>(), any::<u64>(), any::<u64>(), any::<u64>(), collections, deleted).prop_map(
         |(role, memory_used, memory_total, time_tick, growing_bytes, collections, deleted)| {
@@ -228,7 +233,7 @@ fn node() -> impl Strategy<Value = (WorkerRole, NodeMetrics)> {
                 time_tick,
                 growing_bytes,
                 collections,
-                deleted,
+                buffered_deletes: deleted,
                 ..NodeMetrics::default()
             };
             (role, metrics)
@@ -254,31 +259,31 @@ fn json() -> impl Strategy<Value = serde_json::Value> {
 proptest! {
     /// Factors are always below 1, exist only for reported collections, and never increase with another node.
     #[test]
-    fn a_factor_is_a_part(nodes in proptest::collection::vec(node(), 0..8), more in node()) {
-        let before = of(&nodes, &everything());
+    fn factors_are_below_one_and_monotonic(nodes in proptest::collection::vec(node(), 0..8), more in node()) {
+        let before = factors_of(&nodes, &all_protections());
         for (id, factor) in &before {
             prop_assert!((0.0..1.0).contains(&factor.value), "{factor:?}");
-            let names = |node: &NodeMetrics| node.collections.contains(id) || node.deleted.contains_key(id);
+            let names = |node: &NodeMetrics| node.collections.contains(id) || node.buffered_deletes.contains_key(id);
             prop_assert!(nodes.iter().any(|(_, node)| names(node)));
         }
         let mut all = nodes.clone();
         all.push(more);
-        let after = of(&all, &everything());
+        let after = factors_of(&all, &all_protections());
         for (id, factor) in &before {
             prop_assert!(after[id].value <= factor.value);
         }
         all.reverse();
-        let values = |all: &Factors| all.iter().map(|(id, factor)| (*id, factor.value)).collect::<Vec<_>>();
-        prop_assert_eq!(values(&of(&all, &everything())), values(&after), "in any order");
+        let values = |all: &RateFactors| all.iter().map(|(id, factor)| (*id, factor.value)).collect::<Vec<_>>();
+        prop_assert_eq!(values(&factors_of(&all, &all_protections())), values(&after), "in any order");
     }
 
     /// Higher memory usage never gives a higher factor, whatever the levels.
     #[test]
-    fn fuller_is_never_faster(low in 0.0..0.9_f64, span in 0.01..0.1_f64, one in 0.0..1.0_f64, other in 0.0..1.0_f64) {
-        let mut settings = Protections::default();
+    fn more_memory_usage_never_raises_the_factor(low in 0.0..0.9_f64, span in 0.01..0.1_f64, one in 0.0..1.0_f64, other in 0.0..1.0_f64) {
+        let mut settings = WriteProtections::default();
         (settings.memory.query_node_low, settings.memory.query_node_high) = (low, low + span);
-        let value = |part| {
-            let found = of(&[(WorkerRole::StreamingNode, full(part, &[1]))], &settings);
+        let value = |ratio| {
+            let found = factors_of(&[(WorkerRole::StreamingNode, node_with_memory(ratio, &[1]))], &settings);
             found.get(&1).map_or(1.0, |factor| factor.value)
         };
         let (less, more) = (one.min(other), one.max(other));
@@ -308,7 +313,7 @@ proptest! {
                 prop_assert_eq!(metrics.time_tick, tick.unwrap_or(0));
                 prop_assert!(metrics.collections.len() <= NODE_COLLECTIONS_MAX);
             }
-            Err(why) => prop_assert!(why.starts_with("cannot decode the metrics"), "{}", why),
+            Err(reason) => prop_assert!(reason.starts_with("cannot decode the metrics"), "{}", reason),
         }
     }
 }

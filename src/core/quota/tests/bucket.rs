@@ -1,49 +1,49 @@
-//! Tests of buckets with examples and properties.
+//! Example and property tests of the token buckets.
 
 use proptest::prelude::*;
 
 use crate::pb::internal::RateType;
-use crate::quota::Level;
-use crate::quota::bucket::{Buckets, Claim, Key};
+use crate::quota::RateScope;
+use crate::quota::bucket::{BucketKey, TokenBuckets, TokenRequest};
 
-fn claim(kind: RateType, level: Level, id: i64, per_second: f64) -> Claim {
-    Claim { key: Key { kind, level, id }, per_second }
+fn claim(kind: RateType, level: RateScope, id: i64, per_second: f64) -> TokenRequest {
+    TokenRequest { key: BucketKey { kind, level, id }, per_second }
 }
 
 #[test]
 fn rejected_calls_take_no_tokens() {
-    let mut buckets = Buckets::default();
-    let cluster = claim(RateType::DdlIndex, Level::Cluster, 0, 10.0);
-    let database = claim(RateType::DdlIndex, Level::Database, 7, 1.0);
-    assert_eq!(buckets.take(&[cluster, database], 0), Ok(()));
+    let mut buckets = TokenBuckets::default();
+    let cluster = claim(RateType::DdlIndex, RateScope::Cluster, 0, 10.0);
+    let database = claim(RateType::DdlIndex, RateScope::Database, 7, 1.0);
+    assert_eq!(buckets.try_acquire(&[cluster, database], 0), Ok(()));
     for _ in 0..100 {
-        assert_eq!(buckets.take(&[cluster, database], 0), Err(database));
+        assert_eq!(buckets.try_acquire(&[cluster, database], 0), Err(database));
     }
     // Nine of the cluster's ten tokens are left.
-    assert_eq!((0..20).filter(|_| buckets.take(&[cluster], 0).is_ok()).count(), 9);
-    assert_eq!(buckets.take(&[cluster, database], 99), Err(cluster));
-    assert_eq!(buckets.take(&[cluster, database], 1000), Ok(()));
+    assert_eq!((0..20).filter(|_| buckets.try_acquire(&[cluster], 0).is_ok()).count(), 9);
+    assert_eq!(buckets.try_acquire(&[cluster, database], 99), Err(cluster));
+    assert_eq!(buckets.try_acquire(&[cluster, database], 1000), Ok(()));
 }
 
 #[test]
 fn rates_below_one_per_second_admit_single_calls() {
-    let mut buckets = Buckets::default();
-    let flush = [claim(RateType::DdlFlush, Level::Collection, 5, 0.1)];
-    assert_eq!(buckets.take(&flush, 500), Ok(()));
-    assert_eq!(buckets.take(&flush, 9_000), Err(flush[0]));
-    assert_eq!(buckets.take(&flush, 10_500), Ok(()));
-    assert_eq!(buckets.take(&flush, 10_501), Err(flush[0]));
+    let mut buckets = TokenBuckets::default();
+    let flush = [claim(RateType::DdlFlush, RateScope::Collection, 5, 0.1)];
+    assert_eq!(buckets.try_acquire(&flush, 500), Ok(()));
+    assert_eq!(buckets.try_acquire(&flush, 9_000), Err(flush[0]));
+    assert_eq!(buckets.try_acquire(&flush, 10_500), Ok(()));
+    assert_eq!(buckets.try_acquire(&flush, 10_501), Err(flush[0]));
 }
 
 #[test]
 fn buckets_are_bounded_and_full_ones_are_removed() {
     let most = crate::limits::QUOTA_BUCKETS_MAX;
-    let mut buckets = Buckets::default();
+    let mut buckets = TokenBuckets::default();
     for id in 0..most as i64 + 500 {
-        assert_eq!(buckets.take(&[claim(RateType::DdlFlush, Level::Collection, id, 1.0)], 0), Ok(()));
+        assert_eq!(buckets.try_acquire(&[claim(RateType::DdlFlush, RateScope::Collection, id, 1.0)], 0), Ok(()));
     }
     assert_eq!(buckets.len(), most);
-    assert_eq!(buckets.take(&[claim(RateType::DdlFlush, Level::Collection, -1, 1.0)], 1000), Ok(()));
+    assert_eq!(buckets.try_acquire(&[claim(RateType::DdlFlush, RateScope::Collection, -1, 1.0)], 1000), Ok(()));
     assert_eq!(buckets.len(), 1);
 }
 
@@ -51,20 +51,20 @@ proptest! {
     /// In any period a bucket gives at most its initial content and its rate. A caller that waits long enough is
     /// admitted.
     #[test]
-    fn no_rate_is_passed(
+    fn the_rate_is_never_exceeded(
         calls in proptest::collection::vec((0..2000u64, 0..3i64), 1..200),
         cluster in 0.1..20.0f64,
         database in 0.1..20.0f64,
     ) {
-        let mut buckets = Buckets::default();
+        let mut buckets = TokenBuckets::default();
         let (mut now, mut admitted) = (0, Vec::new());
         for (pause, id) in calls {
             now += pause;
             let claims = [
-                claim(RateType::DdlCollection, Level::Cluster, 0, cluster),
-                claim(RateType::DdlCollection, Level::Database, id, database),
+                claim(RateType::DdlCollection, RateScope::Cluster, 0, cluster),
+                claim(RateType::DdlCollection, RateScope::Database, id, database),
             ];
-            if buckets.take(&claims, now).is_ok() {
+            if buckets.try_acquire(&claims, now).is_ok() {
                 admitted.push((now, id));
             }
         }
@@ -80,7 +80,7 @@ proptest! {
                 }
             }
         }
-        let patient = [claim(RateType::DdlCollection, Level::Cluster, 0, cluster)];
-        prop_assert_eq!(buckets.take(&patient, now + 10_000), Ok(()));
+        let patient = [claim(RateType::DdlCollection, RateScope::Cluster, 0, cluster)];
+        prop_assert_eq!(buckets.try_acquire(&patient, now + 10_000), Ok(()));
     }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use prost::Message;
 
-use crate::error::{Rejection, inserted};
-use crate::limits::{Dialect, Limits, MAX_SCHEMA_BYTES};
+use crate::error::{Rejection, trim_for_error};
+use crate::limits::{Limits, MAX_SCHEMA_BYTES, MilvusDialect};
 use crate::pb::milvus::AlterCollectionSchemaRequest;
 use crate::pb::milvus::alter_collection_schema_request::action::Op;
 use crate::pb::milvus::alter_collection_schema_request::drop_request::Identifier;
@@ -15,7 +15,7 @@ use crate::pb::store;
 use crate::schema::{analyzers, defaults, fields, names, structs, times, types, unsupported};
 use crate::state::system_field::{SYSTEM_NAMES, VIRTUAL_KEY_FIELD};
 use crate::state::{
-    AlterField, FieldLimits, SchemaPart, check_added_field, check_free_name, declared_count, name, pairs,
+    AlterField, FieldLimits, SchemaPart, check_added_field, check_unique_name, name, to_pairs, user_field_count,
 };
 
 /// The change that AlterCollectionSchema requests.
@@ -26,34 +26,34 @@ pub enum SchemaAction<'a> {
     Drop(SchemaPart),
 }
 
-/// Checks the form of a request.
-pub fn schema_action(req: &AlterCollectionSchemaRequest) -> Result<SchemaAction<'_>, Rejection> {
+/// Checks that the request is well-formed and extracts its action.
+pub fn parse_schema_action(req: &AlterCollectionSchemaRequest) -> Result<SchemaAction<'_>, Rejection> {
     let action = req.action.as_ref().ok_or_else(|| Rejection::invalid("action is nil in alter schema task"))?;
     match &action.op {
-        Some(Op::AddRequest(add)) => addition(add).map(SchemaAction::Add),
-        Some(Op::DropRequest(drop)) => dropped_part(drop).map(SchemaAction::Drop),
+        Some(Op::AddRequest(add)) => parse_add(add).map(SchemaAction::Add),
+        Some(Op::DropRequest(drop)) => parse_drop(drop).map(SchemaAction::Drop),
         None => Err(Rejection::invalid("unknown action type in alter collection schema request")),
     }
 }
 
-fn addition(add: &AddRequest) -> Result<&[u8], Rejection> {
+fn parse_add(add: &AddRequest) -> Result<&[u8], Rejection> {
     let info = match (add.field_infos.as_slice(), add.func_schema.len()) {
         (_, 2..) => return Err(Rejection::invalid("For now, at most one function schema is supported")),
         ([_, _, ..], _) => return Err(Rejection::invalid("For now, only one field info is supported")),
-        (_, 1) => return Err(unsupported::backfill("a function for an existing collection")),
+        (_, 1) => return Err(unsupported::backfill_error("a function for an existing collection")),
         ([], _) => return Err(Rejection::invalid("fieldInfos and function schema are both empty")),
         ([info], _) => info,
     };
     if add.do_physical_backfill {
-        return Err(unsupported::backfill("do_physical_backfill"));
+        return Err(unsupported::backfill_error("do_physical_backfill"));
     }
     if !info.index_name.is_empty() || !info.extra_params.is_empty() {
-        return Err(unsupported::backfill("an index with the added field"));
+        return Err(unsupported::backfill_error("an index with the added field"));
     }
     info.field_schema.as_deref().ok_or_else(|| Rejection::invalid("fieldSchema is nil in fieldInfos"))
 }
 
-fn dropped_part(drop: &DropRequest) -> Result<SchemaPart, Rejection> {
+fn parse_drop(drop: &DropRequest) -> Result<SchemaPart, Rejection> {
     let with_outputs = drop.drop_function_output_fields;
     match &drop.identifier {
         Some(Identifier::FieldName(name) | Identifier::FunctionName(name)) if name.len() > MAX_SCHEMA_BYTES => {
@@ -66,56 +66,56 @@ fn dropped_part(drop: &DropRequest) -> Result<SchemaPart, Rejection> {
     }
 }
 
-fn decoded<M: Message + Default>(bytes: &[u8], message: &str, dialect: Dialect) -> Result<M, Rejection> {
+fn decode_field<M: Message + Default>(bytes: &[u8], message: &str, dialect: MilvusDialect) -> Result<M, Rejection> {
     if bytes.len() > MAX_SCHEMA_BYTES {
         let detail = format!("the field has {} bytes, at most {MAX_SCHEMA_BYTES} are accepted", bytes.len());
         return Err(Rejection::ParameterTooLarge { detail });
     }
-    unsupported::decoded(bytes, message, dialect)
+    unsupported::decode_strict(bytes, message, dialect)
 }
 
-/// Validates a field that is added to a collection, and completes it except for its id. The rules of Milvus' proxy
-/// precede those of its RootCoord.
-pub fn added_field(
+/// Validates a field that is added to a collection, and fills in everything but its id. Milvus' proxy checks run first,
+/// then its RootCoord checks.
+pub fn prepare_new_field(
     bytes: &[u8],
-    row: &store::Collection,
+    collection: &store::Collection,
     schema: &CollectionSchema,
     limits: &Limits,
 ) -> Result<FieldSchema, Rejection> {
-    let mut field: FieldSchema = decoded(bytes, "FieldSchema", limits.dialect)?;
+    let mut field: FieldSchema = decode_field(bytes, "FieldSchema", limits.dialect)?;
     field.field_id = 0;
     field.state = FieldState::FieldCreated.into();
     field.is_function_output = false;
-    if limits.dialect.is_3() {
-        check_as_in_3(schema, &field, limits)?;
+    if limits.dialect.is_v3() {
+        check_milvus3_rules(schema, &field, limits)?;
     }
     check_added_field(schema, &field, &FieldLimits::from(limits))?;
     fields::check(&field, &schema.name, limits)?;
-    check_free_name(schema, &field.name)?;
-    defaults::check(std::slice::from_mut(&mut field)).map_err(|why| why.within("failed to check field schema"))?;
+    check_unique_name(schema, &field.name)?;
+    defaults::check(std::slice::from_mut(&mut field)).map_err(|err| err.context("failed to check field schema"))?;
     types::check_stored(&field)?;
     analyzers::check(&field, schema, limits.dialect)?;
-    defaults::resolve_time(&mut field, times::zone_of(&pairs(&row.properties)))
-        .map_err(|why| why.within(format!("invalid default value of field, name: {}", field.name)))?;
+    defaults::resolve_time(&mut field, times::zone_or_utc(&to_pairs(&collection.properties)))
+        .map_err(|err| err.context(format!("invalid default value of field, name: {}", field.name)))?;
     Ok(field)
 }
 
-/// The checks that Milvus 3.0 makes earlier or with other texts. It checks the name first, and `nullable` last.
-fn check_as_in_3(schema: &CollectionSchema, field: &FieldSchema, limits: &Limits) -> Result<(), Rejection> {
+/// Runs the checks whose order or message differs in Milvus 3.0, which checks the name first and `nullable` last.
+fn check_milvus3_rules(schema: &CollectionSchema, field: &FieldSchema, limits: &Limits) -> Result<(), Rejection> {
     unsupported::check_type(field, limits.dialect)?;
     let name = &field.name;
-    let has_room = declared_count(schema) < limits.max_fields;
-    if has_room && !is_reserved(name) && check_free_name(schema, name).is_err() {
+    let under_limit = user_field_count(schema) < limits.max_fields;
+    if under_limit && !is_reserved(name) && check_unique_name(schema, name).is_err() {
         return Err(Rejection::invalid(format!("duplicated field name {name}")));
     }
-    if has_room && name == VIRTUAL_KEY_FIELD {
-        return Err(reserved(name));
+    if under_limit && name == VIRTUAL_KEY_FIELD {
+        return Err(reserved_name_error(name));
     }
-    // The text about a second clustering key differs.
-    let is_second_key = field.is_clustering_key && schema.fields.iter().any(|own| own.is_clustering_key);
-    let mut others = schema.clone();
-    others.fields.iter_mut().for_each(|own| own.is_clustering_key = false);
-    check_added_field(&others, &FieldSchema { nullable: true, ..field.clone() }, &FieldLimits::from(limits))?;
+    // Milvus 3.0 has its own message for a second clustering key, so hide the existing key from the shared check.
+    let is_second_key = field.is_clustering_key && schema.fields.iter().any(|other| other.is_clustering_key);
+    let mut unclustered = schema.clone();
+    unclustered.fields.iter_mut().for_each(|other| other.is_clustering_key = false);
+    check_added_field(&unclustered, &FieldSchema { nullable: true, ..field.clone() }, &FieldLimits::from(limits))?;
     if is_second_key {
         return Err(Rejection::invalid(format!("already has another clustering key field, field name: {name}")));
     }
@@ -126,51 +126,51 @@ fn is_reserved(name: &str) -> bool {
     SYSTEM_NAMES.contains(&name) || name == VIRTUAL_KEY_FIELD
 }
 
-fn reserved(name: &str) -> Rejection {
+fn reserved_name_error(name: &str) -> Rejection {
     Rejection::invalid(format!("not support to add system field, field name = {name}"))
 }
 
-/// Validates a struct field that is added to a collection, and completes it except for its ids. Whether the collection
-/// has room for it is decided when it is applied.
-pub fn added_struct(
+/// Validates a struct field that is added to a collection, and fills in everything but its ids. The collection's field
+/// limits are checked at apply time.
+pub fn prepare_new_struct(
     bytes: Option<&[u8]>,
     collection: &str,
     limits: &Limits,
 ) -> Result<StructArrayFieldSchema, Rejection> {
     let bytes = bytes.ok_or_else(|| Rejection::invalid("struct array field schema is nil"))?;
-    let mut added: StructArrayFieldSchema = decoded(bytes, "StructArrayFieldSchema", limits.dialect)?;
-    crate::schema::bounds::check_struct(&added, limits)?;
-    for member in &mut added.fields {
+    let mut parent: StructArrayFieldSchema = decode_field(bytes, "StructArrayFieldSchema", limits.dialect)?;
+    crate::schema::bounds::check_struct(&parent, limits)?;
+    for member in &mut parent.fields {
         unsupported::check_type(member, limits.dialect)?;
-        // A proxy sends the long names.
-        member.name = name::of_member(&added.name, &member.name).to_owned();
+        // A proxy sends qualified names (`struct[member]`).
+        member.name = name::subfield_name(&parent.name, &member.name).to_owned();
         member.state = FieldState::FieldCreated.into();
     }
-    if !added.nullable {
-        let name = inserted(&added.name);
+    if !parent.nullable {
+        let name = trim_for_error(&parent.name);
         let detail = format!("added struct field must be nullable, please check it, struct field name = {name}");
         return Err(Rejection::invalid(detail));
     }
-    names::new_field(&added.name, limits)?;
-    if is_reserved(&added.name) {
-        return Err(reserved(&added.name));
+    names::check_new_field(&parent.name, limits)?;
+    if is_reserved(&parent.name) {
+        return Err(reserved_name_error(&parent.name));
     }
-    structs::check(&mut added, collection, limits)?;
-    added.fields.iter().try_for_each(check_plain_member)?;
+    structs::check(&mut parent, collection, limits)?;
+    parent.fields.iter().try_for_each(check_plain_member)?;
     let mut seen = BTreeSet::new();
-    if let Some(member) = added.fields.iter().find(|member| !seen.insert(member.name.clone())) {
+    if let Some(member) = parent.fields.iter().find(|member| !seen.insert(member.name.clone())) {
         return Err(Rejection::invalid(format!("duplicated field name {}", member.name)));
     }
-    structs::lengthen(&mut added);
-    structs::check_stored(&added, limits).map_err(|why| why.within("failed to check struct array field schema"))?;
-    Ok(added)
+    structs::qualify_names(&mut parent);
+    structs::check_stored(&parent, limits).map_err(|err| err.context("failed to check struct array field schema"))?;
+    Ok(parent)
 }
 
 /// Checks that a member has no special role.
 fn check_plain_member(member: &FieldSchema) -> Result<(), Rejection> {
     let name = &member.name;
     if is_reserved(name) || member.is_dynamic {
-        return Err(reserved(name));
+        return Err(reserved_name_error(name));
     }
     let roles = [
         ("primary key", member.is_primary_key),
@@ -192,7 +192,7 @@ fn check_plain_member(member: &FieldSchema) -> Result<(), Rejection> {
 /// node has yet to validate.
 pub fn check_altered_analyzer(change: &AlterField, schema: &CollectionSchema) -> Result<FieldSchema, Rejection> {
     let mut field = change.check_analyzer(schema)?.clone();
-    change.change(&mut field);
-    analyzers::check(&field, schema, Dialect::Milvus3)?;
+    change.apply_to(&mut field);
+    analyzers::check(&field, schema, MilvusDialect::Milvus3)?;
     Ok(field)
 }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::error::{Rejection, inserted};
-use crate::limits::Dialect;
+use crate::error::{Rejection, trim_for_error};
+use crate::limits::MilvusDialect;
 use crate::pb::schema::{CollectionSchema, FunctionSchema, FunctionType};
-use crate::schema::{Origin, embeddings, functions};
+use crate::schema::{RequestOrigin, embeddings, functions};
 
-/// The parameters of an embedding that do not change its vectors.
-const OF_CONNECTION: [&str; 10] = [
+/// Embedding function parameters that do not affect the generated vectors.
+const CONNECTION_PARAMS: [&str; 10] = [
     "url",
     "credential",
     "integration_id",
@@ -22,8 +22,8 @@ const OF_CONNECTION: [&str; 10] = [
 ];
 
 /// Returns the error of Milvus 3.0 for adding or dropping a function without its output field.
-pub fn function_change_is_retired(adds: bool) -> Rejection {
-    Rejection::invalid(match adds {
+pub fn retired_function_rpc_error(is_add: bool) -> Rejection {
+    Rejection::invalid(match is_add {
         true => {
             "AddCollectionFunction RPC is no longer supported; add BM25/MinHash via add_function_field, and define a \
              TextEmbedding function at collection creation"
@@ -32,8 +32,8 @@ pub fn function_change_is_retired(adds: bool) -> Rejection {
     })
 }
 
-/// Validates the function that a request adds, or with which it replaces the function `name`.
-pub fn named_function<'a>(
+/// Validates the function in an add request (`name` is `None`) or in a request that alters the function `name`.
+pub fn check_function_request<'a>(
     name: Option<&str>,
     function: Option<&'a FunctionSchema>,
 ) -> Result<&'a FunctionSchema, Rejection> {
@@ -41,7 +41,7 @@ pub fn named_function<'a>(
         return Err(Rejection::invalid("function schema is empty"));
     };
     if is_bm25(function) {
-        return Err(bm25_is_fixed(name));
+        return Err(bm25_change_error(name));
     }
     match name {
         Some(name) if name != function.name => Err(Rejection::invalid("invalid function config, name not match")),
@@ -49,33 +49,33 @@ pub fn named_function<'a>(
     }
 }
 
-/// Validates the functions of a collection after such a change.
-pub fn changed_functions(
+/// Validates the collection's functions as they would be after adding `function` or replacing the function `name`.
+pub fn check_function_change(
     schema: &CollectionSchema,
     name: Option<&str>,
     function: &FunctionSchema,
-    origin: Origin,
-    dialect: Dialect,
+    origin: RequestOrigin,
+    dialect: MilvusDialect,
 ) -> Result<(), Rejection> {
-    let mut wanted = schema.clone();
+    let mut new_schema = schema.clone();
     match name {
-        None => wanted.functions.push(function.clone()),
+        None => new_schema.functions.push(function.clone()),
         Some(name) => {
             let missing = || Rejection::invalid(format!("function {name} not found"));
-            let own = wanted.functions.iter_mut().find(|own| own.name == name).ok_or_else(missing)?;
-            if is_bm25(own) {
-                return Err(bm25_is_fixed(Some(name)));
+            let old = new_schema.functions.iter_mut().find(|old| old.name == name).ok_or_else(missing)?;
+            if is_bm25(old) {
+                return Err(bm25_change_error(Some(name)));
             }
-            if dialect.is_3() {
-                check_same_vectors(own, function)?;
+            if dialect.is_v3() {
+                check_same_vectors(old, function)?;
             }
-            own.clone_from(function);
+            old.clone_from(function);
         }
     }
-    functions::check(&mut wanted, dialect)?;
+    functions::check(&mut new_schema, dialect)?;
     match origin {
-        Origin::Client => embeddings::check(function, &wanted),
-        Origin::Proxy => Ok(()),
+        RequestOrigin::Client => embeddings::check(function, &new_schema),
+        RequestOrigin::Proxy => Ok(()),
     }
 }
 
@@ -83,12 +83,12 @@ fn is_bm25(function: &FunctionSchema) -> bool {
     function.r#type == i32::from(FunctionType::Bm25)
 }
 
-fn bm25_is_fixed(name: Option<&str>) -> Rejection {
+fn bm25_change_error(name: Option<&str>) -> Rejection {
     let verb = if name.is_some() { "alter" } else { "adding" };
     Rejection::invalid(format!("currently does not support {verb} BM25 function"))
 }
 
-/// Milvus 3.0 allows no change after which new rows would get other vectors than the old ones.
+/// Milvus 3.0 rejects any change that would make the vectors of new rows incompatible with the existing ones.
 fn check_same_vectors(old: &FunctionSchema, new: &FunctionSchema) -> Result<(), Rejection> {
     let name = &old.name;
     let parts = [
@@ -103,23 +103,23 @@ fn check_same_vectors(old: &FunctionSchema, new: &FunctionSchema) -> Result<(), 
         let kind = old.r#type().as_str_name();
         return Err(Rejection::invalid(format!("function type {kind} has no alterable params")));
     }
-    let (old, new) = (params_of(old)?, params_of(new)?);
-    let is_forbidden = |key: &&String| old.get(*key) != new.get(*key) && !OF_CONNECTION.contains(&key.as_str());
+    let (old, new) = (param_map(old)?, param_map(new)?);
+    let is_forbidden = |key: &&String| old.get(*key) != new.get(*key) && !CONNECTION_PARAMS.contains(&key.as_str());
     match old.keys().chain(new.keys()).find(is_forbidden) {
         None => Ok(()),
         Some(key) => Err(Rejection::invalid(format!(
             "function param {:?} cannot be altered for function {name}; only connection/runtime params may be changed",
-            inserted(key)
+            trim_for_error(key)
         ))),
     }
 }
 
-/// Returns the parameters by their keys in lower case.
-fn params_of(function: &FunctionSchema) -> Result<BTreeMap<String, &str>, Rejection> {
+/// Returns the parameters by lower-cased key, rejecting duplicates.
+fn param_map(function: &FunctionSchema) -> Result<BTreeMap<String, &str>, Rejection> {
     let mut params = BTreeMap::new();
     for pair in &function.params {
         if params.insert(pair.key.to_lowercase(), pair.value.as_str()).is_some() {
-            return Err(Rejection::invalid(format!("duplicate function param key {:?}", inserted(&pair.key))));
+            return Err(Rejection::invalid(format!("duplicate function param key {:?}", trim_for_error(&pair.key))));
         }
     }
     Ok(params)

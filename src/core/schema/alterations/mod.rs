@@ -1,21 +1,21 @@
-//! Validation of changes to an existing collection: its properties, fields and functions. The collection's kind never
-//! changes, so the result is still valid when the log applies the change.
+//! Validation of changes to an existing collection: its properties, fields and functions. A collection's kind never
+//! changes, so the result is still valid when the Raft entry is applied.
 
 mod field;
 mod function;
 
 use crate::error::Rejection;
-use crate::limits::{Dialect, Limits, MAX_NAME_BYTES, MAX_PROPERTIES, MAX_SCHEMA_BYTES};
+use crate::limits::{Limits, MAX_NAME_BYTES, MAX_PROPERTIES, MAX_SCHEMA_BYTES, MilvusDialect};
 use crate::pb::common::KeyValuePair;
 use crate::pb::milvus::{AlterCollectionFieldRequest, AlterCollectionRequest};
 use crate::pb::schema::CollectionSchema;
 use crate::state::param_key::{ISOLATION, MMAP, NAMESPACE_SHARDING, REPLICATE_ID};
-use crate::state::{check_expiry, check_unreserved};
+use crate::state::{check_not_reserved, check_ttl};
 
 use super::{names, params, properties, times, unsupported};
 
-pub use field::{SchemaAction, added_field, added_struct, check_altered_analyzer, schema_action};
-pub use function::{changed_functions, function_change_is_retired, named_function};
+pub use field::{SchemaAction, check_altered_analyzer, parse_schema_action, prepare_new_field, prepare_new_struct};
+pub use function::{check_function_change, check_function_request, retired_function_rpc_error};
 
 /// Sent as a property, but stored in the schema.
 const DESCRIPTION: &str = "collection.description";
@@ -23,14 +23,14 @@ const DESCRIPTION: &str = "collection.description";
 const DYNAMIC_FIELD: &str = "dynamicfield.enabled";
 /// Allowed only if the server generates the primary keys.
 const INSERT_AUTO_ID: &str = "allow_insert_auto_id";
-/// Milvus 3.0 gives it no meaning.
+/// Milvus 3.0 ignores this property.
 const LAZY_LOAD: &str = "lazyload.enabled";
 const NAMESPACE_MODE: &str = "namespace.mode";
-const CIPHER: [&str; 3] = ["cipher.enabled", "cipher.ezID", "cipher.key"];
+const CIPHER_KEYS: [&str; 3] = ["cipher.enabled", "cipher.ezID", "cipher.key"];
 
 /// The collection that an AlterCollection request changes.
 #[derive(Debug)]
-pub struct Altered<'a> {
+pub struct AlterTarget<'a> {
     pub schema: &'a CollectionSchema,
     pub properties: &'a [KeyValuePair],
     pub loaded: bool,
@@ -54,62 +54,66 @@ pub enum Alteration {
     DynamicField { enable: bool },
 }
 
-/// A request either sets or deletes properties.
-pub fn sets_or_deletes(req: &AlterCollectionRequest) -> Result<(), Rejection> {
+/// Rejects a request that both sets and deletes properties.
+pub fn check_set_or_delete(req: &AlterCollectionRequest) -> Result<(), Rejection> {
     match req.properties.is_empty() || req.delete_keys.is_empty() {
         true => Ok(()),
         false => Err(Rejection::invalid("cannot provide both DeleteKeys and ExtraParams")),
     }
 }
 
-/// Validates a request like Milvus' proxy, after [`sets_or_deletes`].
-pub fn check_alteration(req: &AlterCollectionRequest, altered: &Altered<'_>, limits: &Limits) -> Result<(), Rejection> {
+/// Validates a request like Milvus' proxy, after [`check_set_or_delete`].
+pub fn check_alteration(
+    req: &AlterCollectionRequest,
+    target: &AlterTarget<'_>,
+    limits: &Limits,
+) -> Result<(), Rejection> {
     let AlterCollectionRequest { collection_name: name, properties: set, delete_keys: deleted, .. } = req;
-    let in_memory = |detail: String| Err(Rejection::CollectionLoaded { collection: name.clone(), detail });
-    let is_3 = limits.dialect.is_3();
-    let is_mmap = |key: &str| key == MMAP || (key == LAZY_LOAD && !is_3);
-    if altered.loaded && set.iter().any(|pair| is_mmap(&pair.key)) {
-        return in_memory("can not alter mmap properties if collection loaded".to_owned());
+    let loaded_error = |detail: String| Err(Rejection::CollectionLoaded { collection: name.clone(), detail });
+    let is_v3 = limits.dialect.is_v3();
+    let is_mmap = |key: &str| key == MMAP || (key == LAZY_LOAD && !is_v3);
+    if target.loaded && set.iter().any(|pair| is_mmap(&pair.key)) {
+        return loaded_error("can not alter mmap properties if collection loaded".to_owned());
     }
-    if altered.loaded && set.iter().any(|pair| properties::is_warmup(&pair.key)) {
-        return in_memory("can not alter warmup properties if collection loaded".to_owned());
+    if target.loaded && set.iter().any(|pair| properties::is_warmup(&pair.key)) {
+        return loaded_error("can not alter warmup properties if collection loaded".to_owned());
     }
-    for pair in set.iter().filter(|pair| pair.key == DESCRIPTION && pair.value != altered.schema.description) {
-        names::description(&pair.value, limits)?;
+    for pair in set.iter().filter(|pair| pair.key == DESCRIPTION && pair.value != target.schema.description) {
+        names::check_description(&pair.value, limits)?;
     }
-    let own_ids = params::get(set, INSERT_AUTO_ID).and_then(params::switch).unwrap_or(false);
-    if own_ids && !altered.schema.fields.iter().any(|field| field.is_primary_key && field.auto_id) {
+    let allows_ids = params::get(set, INSERT_AUTO_ID).and_then(params::parse_bool).unwrap_or(false);
+    if allows_ids && !target.schema.fields.iter().any(|field| field.is_primary_key && field.auto_id) {
         return Err(Rejection::invalid(format!("the value for {INSERT_AUTO_ID} must be false when autoID is false")));
     }
     times::check_zone(set)?;
     properties::check_ttl(set)?;
-    if is_3 {
-        check_expiry(altered.schema, altered.properties, set)?;
+    if is_v3 {
+        check_ttl(target.schema, target.properties, set)?;
     }
     properties::check_warmups(set, limits.dialect)?;
-    let frozen = |key: &&String| is_mmap(key) || properties::is_warmup(key);
-    if let Some(key) = deleted.iter().find(frozen).filter(|_| altered.loaded) {
+    let needs_release = |key: &&String| is_mmap(key) || properties::is_warmup(key);
+    if let Some(key) = deleted.iter().find(needs_release).filter(|_| target.loaded) {
         let key = if key == MMAP { "mmap" } else { key };
-        return in_memory(format!("can not delete {key} properties if collection loaded"));
+        return loaded_error(format!("can not delete {key} properties if collection loaded"));
     }
-    check_layout(req, altered)?;
-    match params::get(set, REPLICATE_ID).filter(|_| !is_3) {
+    check_index_layout(req, target)?;
+    match params::get(set, REPLICATE_ID).filter(|_| !is_v3) {
         Some(_) => Err(Rejection::invalid(format!("can't set the {REPLICATE_ID} property"))),
         None => Ok(()),
     }
 }
 
-/// Checks the properties on which the layout of vector indexes depends. They are fixed while there is one.
-fn check_layout(req: &AlterCollectionRequest, altered: &Altered<'_>) -> Result<(), Rejection> {
+/// Checks the properties that determine the vector index layout. They cannot change while a vector index exists.
+fn check_index_layout(req: &AlterCollectionRequest, target: &AlterTarget<'_>) -> Result<(), Rejection> {
     let AlterCollectionRequest { collection_name: name, properties: set, delete_keys: deleted, .. } = req;
-    let is_deleted = |key: &str| deleted.iter().any(|own| own == key);
-    let has_key = altered.schema.fields.iter().any(|field| field.is_partition_key);
-    let isolated = properties::isolation(altered.properties, name, true).unwrap_or(false);
-    let isolates = match params::get(set, ISOLATION) {
-        Some(_) => properties::isolation(set, name, has_key)?,
-        None => isolated && !is_deleted(ISOLATION),
+    let is_deleted = |key: &str| deleted.iter().any(|other| other == key);
+    let has_key = target.schema.fields.iter().any(|field| field.is_partition_key);
+    let was_isolated = properties::parse_isolation(target.properties, name, true).unwrap_or(false);
+    let is_isolated = match params::get(set, ISOLATION) {
+        Some(_) => properties::parse_isolation(set, name, has_key)?,
+        None => was_isolated && !is_deleted(ISOLATION),
     };
-    let mode = params::get(altered.properties, properties::QUERY_MODE).unwrap_or_default();
+    let mode = params::get(target.properties, properties::QUERY_MODE).unwrap_or_default();
     let new_mode = match params::get(set, properties::QUERY_MODE) {
         Some(new_mode) => {
             properties::check_query_mode(set)?;
@@ -119,18 +123,18 @@ fn check_layout(req: &AlterCollectionRequest, altered: &Altered<'_>) -> Result<(
         None => mode,
     };
     let changed = match () {
-        () if isolates != isolated => "partition key isolation mode",
+        () if is_isolated != was_isolated => "partition key isolation mode",
         () if new_mode != mode => properties::QUERY_MODE,
         () => return Ok(()),
     };
-    let Some(field) = altered.indexed_vector else { return Ok(()) };
+    let Some(field) = target.indexed_vector else { return Ok(()) };
     let detail =
         format!("can not alter {changed} if the collection already has a vector index. Please drop the index first");
-    Err(Rejection::IndexInTheWay { index: field.to_owned(), detail })
+    Err(Rejection::IndexConflict { index: field.to_owned(), detail })
 }
 
-/// Validates a request like Milvus' RootCoord.
-pub fn alteration(req: &AlterCollectionRequest, dialect: Dialect) -> Result<Alteration, Rejection> {
+/// Validates a request like Milvus' RootCoord, and returns the requested change.
+pub fn parse_alteration(req: &AlterCollectionRequest, dialect: MilvusDialect) -> Result<Alteration, Rejection> {
     let AlterCollectionRequest { properties: pairs, delete_keys, .. } = req;
     if pairs.is_empty() && delete_keys.is_empty() {
         return Err(Rejection::invalid("no properties or delete keys provided"));
@@ -138,8 +142,8 @@ pub fn alteration(req: &AlterCollectionRequest, dialect: Dialect) -> Result<Alte
     if !pairs.is_empty() && !delete_keys.is_empty() {
         return Err(Rejection::invalid("can not provide properties and deletekeys at the same time"));
     }
-    let touches = |key: &str| pairs.iter().any(|pair| pair.key == key) || delete_keys.iter().any(|own| own == key);
-    if CIPHER.into_iter().any(touches) {
+    let touches = |key: &str| pairs.iter().any(|pair| pair.key == key) || delete_keys.iter().any(|other| other == key);
+    if CIPHER_KEYS.into_iter().any(touches) {
         return Err(Rejection::invalid("can not alter cipher related properties"));
     }
     if delete_keys.len() > MAX_PROPERTIES || delete_keys.iter().any(|key| key.len() > MAX_SCHEMA_BYTES) {
@@ -152,9 +156,9 @@ pub fn alteration(req: &AlterCollectionRequest, dialect: Dialect) -> Result<Alte
         )));
     }
     unsupported::check_properties(pairs, dialect)?;
-    if dialect.is_3() {
-        check_unreserved(pairs.iter().map(|pair| &pair.key), delete_keys)?;
-        check_namespaces_stay(req)?;
+    if dialect.is_v3() {
+        check_not_reserved(pairs.iter().map(|pair| &pair.key), delete_keys)?;
+        check_namespace_keys(req)?;
     }
     if pairs.is_empty() {
         return Ok(Alteration::Delete(delete_keys.clone()));
@@ -162,29 +166,29 @@ pub fn alteration(req: &AlterCollectionRequest, dialect: Dialect) -> Result<Alte
     times::check_zone(pairs)?;
     if let Some(value) = params::get(pairs, DYNAMIC_FIELD) {
         // Milvus 2.6 prints the value of the first property, whichever it is.
-        let shown = pairs.first().filter(|_| !dialect.is_3()).map_or(value, |pair| pair.value.as_str());
-        let invalid = || Rejection::invalid(format!("invalid dynamic schema property value: {shown}"));
-        let enable = params::switch(value).ok_or_else(invalid)?;
+        let reported = pairs.first().filter(|_| !dialect.is_v3()).map_or(value, |pair| pair.value.as_str());
+        let invalid = || Rejection::invalid(format!("invalid dynamic schema property value: {reported}"));
+        let enable = params::parse_bool(value).ok_or_else(invalid)?;
         if pairs.len() != 1 {
             return Err(Rejection::invalid("cannot alter dynamic schema with other properties at the same time"));
         }
         return Ok(Alteration::DynamicField { enable });
     }
-    let mut set = properties::bounded(pairs)?;
+    let mut set = properties::normalize(pairs)?;
     let consistency = properties::take_consistency(&mut set);
-    let description = set.iter().position(|(key, _)| key == DESCRIPTION).map(|place| set.remove(place).1);
+    let description = set.iter().position(|(key, _)| key == DESCRIPTION).map(|index| set.remove(index).1);
     Ok(Alteration::Set { properties: set, description, consistency })
 }
 
-/// Milvus 3.0 fixes the properties of namespaces when a collection is created, and rejects other spellings of them.
-fn check_namespaces_stay(req: &AlterCollectionRequest) -> Result<(), Rejection> {
+/// In Milvus 3.0, namespace properties are immutable after creation, and their keys are rejected in the wrong case.
+fn check_namespace_keys(req: &AlterCollectionRequest) -> Result<(), Rejection> {
     const IMMUTABLE: &str = "namespace mode is immutable after collection creation";
     let set = req.properties.iter().map(|pair| ("alter", pair.key.as_str()));
     for (verb, key) in set.chain(req.delete_keys.iter().map(|key| ("delete", key.as_str()))) {
-        let meant = [NAMESPACE_SHARDING, NAMESPACE_MODE].into_iter().find(|own| own.eq_ignore_ascii_case(key));
-        return Err(Rejection::invalid(match (meant, verb) {
+        let exact = [NAMESPACE_SHARDING, NAMESPACE_MODE].into_iter().find(|other| other.eq_ignore_ascii_case(key));
+        return Err(Rejection::invalid(match (exact, verb) {
             (None, _) => continue,
-            (Some(meant), _) if meant != key => format!("invalid property key {key:?}, did you mean {meant:?}?"),
+            (Some(exact), _) if exact != key => format!("invalid property key {key:?}, did you mean {exact:?}?"),
             (Some(NAMESPACE_SHARDING), _) => format!("cannot {verb} {key} after collection creation"),
             (_, "alter") => format!("cannot alter {key} via alter_collection_properties; {IMMUTABLE}"),
             _ => format!("cannot delete {key}; {IMMUTABLE}"),
@@ -193,8 +197,8 @@ fn check_namespaces_stay(req: &AlterCollectionRequest) -> Result<(), Rejection> 
     Ok(())
 }
 
-/// Checks the sizes of a change to a field. Whether the change itself is allowed is decided when it is applied.
-pub fn altered_field(req: &AlterCollectionFieldRequest) -> Result<(), Rejection> {
+/// Checks only the size limits of the request. Whether the change is allowed is decided at apply time.
+pub fn check_alter_field_size(req: &AlterCollectionFieldRequest) -> Result<(), Rejection> {
     if req.field_name.len() > MAX_NAME_BYTES {
         return Err(Rejection::invalid("field does not exist in collection: its name is too long"));
     }

@@ -5,7 +5,7 @@ use prost::Message;
 use super::*;
 use crate::pb::schema::{DataType, FieldSchema, FunctionSchema, FunctionType};
 use crate::pb::store;
-use crate::schema::Origin;
+use crate::schema::RequestOrigin;
 
 fn pair(key: &str, value: &str) -> KeyValuePair {
     KeyValuePair { key: key.into(), value: value.into() }
@@ -34,30 +34,30 @@ fn schema() -> CollectionSchema {
 }
 
 /// Applies the rules of the proxy and of RootCoord to a collection.
-fn altered(set: &[(&str, &str)], delete: &[&str], now: &Altered<'_>) -> Result<Alteration, String> {
+fn alter(set: &[(&str, &str)], delete: &[&str], target: &AlterTarget<'_>) -> Result<Alteration, String> {
     let request = request(set, delete);
-    let checked = sets_or_deletes(&request).and_then(|()| check_alteration(&request, now, &Limits::default()));
-    checked.and_then(|()| alteration(&request, Dialect::Milvus2)).map_err(|refusal| refusal.reason())
+    let checked = check_set_or_delete(&request).and_then(|()| check_alteration(&request, target, &Limits::default()));
+    checked.and_then(|()| parse_alteration(&request, MilvusDialect::Milvus2)).map_err(|refusal| refusal.reason())
 }
 
-fn verdict(set: &[(&str, &str)], delete: &[&str]) -> Result<Alteration, String> {
-    altered(set, delete, &Altered { schema: &schema(), properties: &[], loaded: false, indexed_vector: None })
+fn validate(set: &[(&str, &str)], delete: &[&str]) -> Result<Alteration, String> {
+    alter(set, delete, &AlterTarget { schema: &schema(), properties: &[], loaded: false, indexed_vector: None })
 }
 
 #[test]
 fn valid_alterations() {
     let properties = |pairs: &[(&str, &str)]| pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect();
-    let set = verdict(&[("collection.ttl.seconds", "60"), ("mmap.enabled", "x")], &[]).unwrap();
+    let set = validate(&[("collection.ttl.seconds", "60"), ("mmap.enabled", "x")], &[]).unwrap();
     let expected = properties(&[("collection.ttl.seconds", "60"), ("mmap.enabled", "x")]);
     assert_eq!(set, Alteration::Set { properties: expected, description: None, consistency: None });
-    let set = verdict(&[("collection.description", "d"), ("consistency_level", "Strong"), ("k", "v")], &[]).unwrap();
+    let set = validate(&[("collection.description", "d"), ("consistency_level", "Strong"), ("k", "v")], &[]).unwrap();
     let (description, consistency) = (Some("d".to_owned()), Some(0));
     assert_eq!(set, Alteration::Set { properties: properties(&[("k", "v")]), description, consistency });
-    assert_eq!(verdict(&[], &["a", "b"]).unwrap(), Alteration::Delete(vec!["a".into(), "b".into()]));
+    assert_eq!(validate(&[], &["a", "b"]).unwrap(), Alteration::Delete(vec!["a".into(), "b".into()]));
     for (value, enable) in [("true", true), ("False", false)] {
-        assert_eq!(verdict(&[("dynamicfield.enabled", value)], &[]).unwrap(), Alteration::DynamicField { enable });
+        assert_eq!(validate(&[("dynamicfield.enabled", value)], &[]).unwrap(), Alteration::DynamicField { enable });
     }
-    assert!(verdict(&[("allow_insert_auto_id", "false")], &[]).is_ok());
+    assert!(validate(&[("allow_insert_auto_id", "false")], &[]).is_ok());
 }
 
 #[test]
@@ -97,9 +97,9 @@ fn invalid_alterations() {
             "failed to parse partition key isolation: strconv.ParseBool: parsing \"x\": invalid syntax",
         ),
     ] {
-        assert_eq!(verdict(set, delete).unwrap_err(), format!("{text}: invalid parameter"), "{set:?} {delete:?}");
+        assert_eq!(validate(set, delete).unwrap_err(), format!("{text}: invalid parameter"), "{set:?} {delete:?}");
     }
-    let reason = verdict(&[("partitionkey.isolation", "true")], &[]).unwrap_err();
+    let reason = validate(&[("partitionkey.isolation", "true")], &[]).unwrap_err();
     assert!(reason.ends_with("illegal collection schema[collection=c]"), "{reason}");
 }
 
@@ -107,8 +107,8 @@ fn invalid_alterations() {
 fn an_oversized_description_can_be_sent_again() {
     let long = "x".repeat(1025);
     let schema = CollectionSchema { description: long.clone(), ..schema() };
-    let now = Altered { schema: &schema, properties: &[], loaded: false, indexed_vector: None };
-    assert!(altered(&[("collection.description", &long), ("a", "1")], &[], &now).is_ok());
+    let target = AlterTarget { schema: &schema, properties: &[], loaded: false, indexed_vector: None };
+    assert!(alter(&[("collection.description", &long), ("a", "1")], &[], &target).is_ok());
 }
 
 #[test]
@@ -116,13 +116,13 @@ fn isolation_and_own_ids_depend_on_the_schema() {
     let mut own = schema();
     own.fields[0].auto_id = true;
     own.fields[2].is_partition_key = true;
-    let now = Altered { schema: &own, properties: &[], loaded: false, indexed_vector: None };
-    assert!(altered(&[("partitionkey.isolation", "true"), ("allow_insert_auto_id", "true")], &[], &now).is_ok());
+    let target = AlterTarget { schema: &own, properties: &[], loaded: false, indexed_vector: None };
+    assert!(alter(&[("partitionkey.isolation", "true"), ("allow_insert_auto_id", "true")], &[], &target).is_ok());
 }
 
 #[test]
 fn the_memory_properties_of_a_loaded_collection_are_fixed() {
-    let now = Altered { schema: &schema(), properties: &[], loaded: true, indexed_vector: None };
+    let target = AlterTarget { schema: &schema(), properties: &[], loaded: true, indexed_vector: None };
     for (set, delete, text) in [
         (&[("lazyload.enabled", "true")][..], &[][..], "can not alter mmap properties"),
         (&[("warmup.vectorField", "x")], &[], "can not alter warmup properties"),
@@ -130,9 +130,9 @@ fn the_memory_properties_of_a_loaded_collection_are_fixed() {
         (&[], &["warmup.vectorField"], "can not delete warmup.vectorField properties"),
     ] {
         let text = format!("{text} if collection loaded: collection already loaded[collection=c]");
-        assert_eq!(altered(set, delete, &now), Err(text));
+        assert_eq!(alter(set, delete, &target), Err(text));
     }
-    assert!(altered(&[("a", "1")], &[], &now).is_ok());
+    assert!(alter(&[("a", "1")], &[], &target).is_ok());
 }
 
 #[test]
@@ -140,27 +140,27 @@ fn the_layout_of_a_vector_index_is_fixed() {
     let mut own = schema();
     own.fields[2].is_partition_key = true;
     let isolated = [pair("partitionkey.isolation", "true")];
-    let now = Altered { schema: &own, properties: &isolated, loaded: false, indexed_vector: Some("vector") };
+    let target = AlterTarget { schema: &own, properties: &isolated, loaded: false, indexed_vector: Some("vector") };
     let fixed = |what: &str| {
-        let why = "if the collection already has a vector index. Please drop the index first";
-        Err(format!("can not alter {what} {why}: index duplicates[indexName=vector]"))
+        let reason = "if the collection already has a vector index. Please drop the index first";
+        Err(format!("can not alter {what} {reason}: index duplicates[indexName=vector]"))
     };
     let mode = "partition key isolation mode";
-    assert_eq!(altered(&[("partitionkey.isolation", "false")], &[], &now), fixed(mode));
-    assert_eq!(altered(&[], &["partitionkey.isolation"], &now), fixed(mode));
-    assert_eq!(altered(&[("query_mode", "large_topk")], &[], &now), fixed("query_mode"));
-    assert!(altered(&[("partitionkey.isolation", "TRUE")], &["x"][1..], &now).is_ok(), "no change");
+    assert_eq!(alter(&[("partitionkey.isolation", "false")], &[], &target), fixed(mode));
+    assert_eq!(alter(&[], &["partitionkey.isolation"], &target), fixed(mode));
+    assert_eq!(alter(&[("query_mode", "large_topk")], &[], &target), fixed("query_mode"));
+    assert!(alter(&[("partitionkey.isolation", "TRUE")], &["x"][1..], &target).is_ok(), "no change");
 }
 
-fn added_under(zone: &str, field: &FieldSchema) -> Result<FieldSchema, (i32, String)> {
+fn add_field_in_zone(zone: &str, field: &FieldSchema) -> Result<FieldSchema, (i32, String)> {
     let zone = store::Property { key: "timezone".into(), value: zone.into() };
     let row = store::Collection { properties: vec![zone], ..store::Collection::default() };
-    added_field(&field.encode_to_vec(), &row, &schema(), &Limits::default())
+    prepare_new_field(&field.encode_to_vec(), &row, &schema(), &Limits::default())
         .map_err(|rejection| (rejection.code(), rejection.reason()))
 }
 
-fn added(field: &FieldSchema) -> Result<FieldSchema, (i32, String)> {
-    added_under("UTC", field)
+fn add_field(field: &FieldSchema) -> Result<FieldSchema, (i32, String)> {
+    add_field_in_zone("UTC", field)
 }
 
 #[test]
@@ -176,11 +176,11 @@ fn added_fields_follow_the_rules_of_declared_fields() {
     };
     let text = |text: &str| Some(ValueField { data: Some(Data::StringData(text.into())) });
     let stray = FieldSchema { field_id: 7, is_function_output: true, ..new("count", DataType::Int64) };
-    assert_eq!(added(&stray).unwrap(), new("count", DataType::Int64), "the server sets ids and outputs");
+    assert_eq!(add_field(&stray).unwrap(), new("count", DataType::Int64), "the server sets ids and outputs");
     let at = FieldSchema { default_value: text("1970-01-01T00:00:01"), ..new("at", DataType::Timestamptz) };
-    let data = added(&at).unwrap().default_value.unwrap().data.unwrap();
+    let data = add_field(&at).unwrap().default_value.unwrap().data.unwrap();
     assert_eq!(data, Data::TimestamptzData(1_000_000));
-    let data = added_under("Asia/Shanghai", &at).unwrap().default_value.unwrap().data.unwrap();
+    let data = add_field_in_zone("Asia/Shanghai", &at).unwrap().default_value.unwrap().data.unwrap();
     assert_eq!(data, Data::TimestamptzData((1 - 8 * 3600) * 1_000_000));
 
     let dim = |dim| vec![pair("dim", dim)];
@@ -197,15 +197,15 @@ fn added_fields_follow_the_rules_of_declared_fields() {
             "failed to check field schema: type (Int64) of field (n) is not equal to the type(DataType_VarChar)",
         ),
     ] {
-        let (got, reason) = added(&field).unwrap_err();
+        let (got, reason) = add_field(&field).unwrap_err();
         assert!(got == code && reason.starts_with(start), "{}: {got} {reason}", field.name);
     }
     let soon = FieldSchema { default_value: text("soon"), ..new("at", DataType::Timestamptz) };
     let reason = "invalid default value of field, name: at: invalid timestamp string: 'soon'. Does not match any known \
                   format: invalid parameter";
-    assert_eq!(added(&soon), Err((1100, reason.into())));
+    assert_eq!(add_field(&soon), Err((1100, reason.into())));
     let row = store::Collection::default();
-    assert_eq!(added_field(&[0xff], &row, &schema(), &Limits::default()).unwrap_err().code(), 1100);
+    assert_eq!(prepare_new_field(&[0xff], &row, &schema(), &Limits::default()).unwrap_err().code(), 1100);
 }
 
 #[test]
@@ -219,8 +219,9 @@ fn functions_are_checked_against_the_schema() {
         ..FunctionSchema::default()
     };
     let judged = |schema: &CollectionSchema, name, function| {
-        let judged = named_function(name, function)
-            .and_then(|function| changed_functions(schema, name, function, Origin::Client, Dialect::Milvus2));
+        let judged = check_function_request(name, function).and_then(|function| {
+            check_function_change(schema, name, function, RequestOrigin::Client, MilvusDialect::Milvus2)
+        });
         judged.map_err(|rejection| rejection.reason())
     };
     assert_eq!(judged(&schema(), None, Some(&embed)), Ok(()));

@@ -1,18 +1,18 @@
-//! Features that Roost lacks, analyzers, and embedding functions, on each path that can declare them.
+//! Tests of unsupported features, analyzers and embedding functions, through every request that can declare them.
 
 use prost::encoding::{bool as flag, bytes, string};
 
 use super::*;
 use crate::pb::milvus::AlterCollectionRequest;
 use crate::pb::store;
-use crate::schema::{Alteration, added_field, analyzers_of, changed_functions};
+use crate::schema::{Alteration, check_function_change, collect_analyzers, prepare_new_field};
 
 fn alteration(request: &AlterCollectionRequest) -> Result<Alteration, Rejection> {
-    crate::schema::alteration(request, Dialect::Milvus2)
+    crate::schema::parse_alteration(request, MilvusDialect::Milvus2)
 }
 
 fn new_database_properties(pairs: &[KeyValuePair]) -> Result<Vec<(String, String)>, Rejection> {
-    crate::schema::new_database_properties(pairs, Dialect::Milvus2)
+    crate::schema::new_database_properties(pairs, MilvusDialect::Milvus2)
 }
 
 fn create(request: &CreateCollectionRequest) -> Result<NewCollection, Rejection> {
@@ -20,25 +20,25 @@ fn create(request: &CreateCollectionRequest) -> Result<NewCollection, Rejection>
 }
 
 fn add(field: &[u8]) -> Result<FieldSchema, Rejection> {
-    added_field(field, &store::Collection::default(), &created(&with(vec![])).schema, &Limits::default())
+    prepare_new_field(field, &store::Collection::default(), &create_ok(&schema_with(vec![])).schema, &Limits::default())
 }
 
-fn assert_lacks<T: std::fmt::Debug>(answer: Result<T, Rejection>, name: &str) {
-    let refusal = answer.unwrap_err();
+fn assert_unsupported<T: std::fmt::Debug>(result: Result<T, Rejection>, name: &str) {
+    let refusal = result.unwrap_err();
     assert_eq!(refusal.code(), 3000, "{refusal}");
     assert!(refusal.reason().contains(name), "{name}: {refusal}");
 }
 
-/// Returns the message with a further text field.
-fn plus(message: &impl Message, number: u32, value: &str) -> Vec<u8> {
+/// Encodes `message` with an additional protobuf string field.
+fn with_extra_field(message: &impl Message, number: u32, value: &str) -> Vec<u8> {
     let mut encoded = message.encode_to_vec();
     string::encode(number, &value.to_owned(), &mut encoded);
     encoded
 }
 
 #[test]
-fn no_field_of_a_schema_vanishes() {
-    let valid = with(vec![]);
+fn unknown_protobuf_fields_are_not_silently_dropped() {
+    let valid = schema_with(vec![]);
     let create_raw = |schema| create(&CreateCollectionRequest { schema, ..request(&valid) });
     let around = |number, inner: Vec<u8>| {
         let mut encoded = valid.encode_to_vec();
@@ -46,24 +46,30 @@ fn no_field_of_a_schema_vanishes() {
         encoded
     };
     // An external collection has no primary key.
-    assert_lacks(create_raw(plus(&schema(vec![vector()]), 11, "s3://rows")), "external_source of CollectionSchema");
-    assert_lacks(create_raw(plus(&valid, 99, "x")), "field 99 of CollectionSchema");
+    assert_unsupported(
+        create_raw(with_extra_field(&schema(vec![vector()]), 11, "s3://rows")),
+        "external_source of CollectionSchema",
+    );
+    assert_unsupported(create_raw(with_extra_field(&valid, 99, "x")), "field 99 of CollectionSchema");
     let year = FieldSchema { nullable: true, ..field("year", DataType::Int64, &[]) };
-    assert_lacks(create_raw(around(4, plus(&year, 17, "column"))), "external_field of FieldSchema");
-    assert_lacks(add(&plus(&year, 17, "column")), "external_field of FieldSchema");
+    assert_unsupported(create_raw(around(4, with_extra_field(&year, 17, "column"))), "external_field of FieldSchema");
+    assert_unsupported(add(&with_extra_field(&year, 17, "column")), "external_field of FieldSchema");
     let mut nullable_struct = Vec::new();
     flag::encode(6, &true, &mut nullable_struct);
-    assert_lacks(create_raw(around(9, nullable_struct)), "nullable of StructArrayFieldSchema");
-    assert_lacks(create(&request(&CollectionSchema { enable_namespace: true, ..valid.clone() })), "enable_namespace");
+    assert_unsupported(create_raw(around(9, nullable_struct)), "nullable of StructArrayFieldSchema");
+    assert_unsupported(
+        create(&request(&CollectionSchema { enable_namespace: true, ..valid.clone() })),
+        "enable_namespace",
+    );
 
-    let mut not_set = plus(&valid, 11, "");
+    let mut not_set = with_extra_field(&valid, 11, "");
     flag::encode(13, &false, &mut not_set);
-    assert_eq!(create_raw(not_set).unwrap(), created(&valid));
+    assert_eq!(create_raw(not_set).unwrap(), create_ok(&valid));
 }
 
 #[test]
 fn properties_of_missing_features_can_only_be_off_or_deleted() {
-    let valid = with(vec![]);
+    let valid = schema_with(vec![]);
     for (key, on, off) in [
         ("rls.enabled", "true", "False"),
         ("rls.enabled", "yes", "0"),
@@ -73,21 +79,25 @@ fn properties_of_missing_features_can_only_be_off_or_deleted() {
         ("collection.external_source", "s3://rows", ""),
     ] {
         let properties = pairs(&[(key, on)]);
-        assert_lacks(create(&CreateCollectionRequest { properties: properties.clone(), ..request(&valid) }), key);
-        assert_lacks(create(&request(&CollectionSchema { properties: properties.clone(), ..valid.clone() })), key);
-        assert_lacks(new_database_properties(&properties), key);
-        assert_lacks(alteration(&AlterCollectionRequest { properties, ..Default::default() }), key);
+        assert_unsupported(create(&CreateCollectionRequest { properties: properties.clone(), ..request(&valid) }), key);
+        assert_unsupported(
+            create(&request(&CollectionSchema { properties: properties.clone(), ..valid.clone() })),
+            key,
+        );
+        assert_unsupported(new_database_properties(&properties), key);
+        assert_unsupported(alteration(&AlterCollectionRequest { properties, ..Default::default() }), key);
         create(&CreateCollectionRequest { properties: pairs(&[(key, off)]), ..request(&valid) }).unwrap();
         alteration(&AlterCollectionRequest { delete_keys: vec![key.into()], ..Default::default() }).unwrap();
     }
 }
 
 #[test]
-fn nothing_seems_encrypted() {
-    let with_property =
-        |key, value| create(&CreateCollectionRequest { properties: pairs(&[(key, value)]), ..request(&with(vec![])) });
-    assert_lacks(with_property("cipher.enabled", "true"), "encryption");
-    // A restored backup brings the zone of its former database.
+fn encryption_properties_are_rejected_or_dropped() {
+    let with_property = |key, value| {
+        create(&CreateCollectionRequest { properties: pairs(&[(key, value)]), ..request(&schema_with(vec![])) })
+    };
+    assert_unsupported(with_property("cipher.enabled", "true"), "encryption");
+    // A restored backup carries the encryption zone of its original database.
     assert_eq!(with_property("cipher.ezID", "7").unwrap().properties, []);
     assert_eq!(new_database_properties(&pairs(&[("cipher.enabled", "False"), ("cipher.ezID", "7")])).unwrap(), []);
     assert_eq!(new_database_properties(&pairs(&[("cipher.enabled", "no")])).unwrap_err().code(), 1100);
@@ -96,12 +106,12 @@ fn nothing_seems_encrypted() {
 #[test]
 fn every_analyzer_that_a_node_would_create_is_listed() {
     let listed = |data_type, params: &[(&str, &str)]| -> Vec<(String, String)> {
-        let found = analyzers_of(&[field("text", data_type, params)]);
+        let found = collect_analyzers(&[field("text", data_type, params)]);
         found.into_iter().map(|info| (info.name, info.params)).collect()
     };
     let on = ("enable_analyzer", "true");
     let own = ("analyzer_params", "{}");
-    // Delegators create it also without matching and without BM25.
+    // Delegators instantiate the analyzer even without text match or BM25.
     assert_eq!(listed(DataType::VarChar, &[on, own]), [(String::new(), "{}".to_owned())]);
     let several = ("multi_analyzer_params", r#"{"analyzers": {"default": {}, "en": {"type": "english"}}}"#);
     let expected = [("default".to_owned(), "{}".to_owned()), ("en".to_owned(), r#"{"type":"english"}"#.to_owned())];
@@ -116,7 +126,7 @@ fn matching_needs_an_analyzer_in_added_texts_too_and_means_nothing_for_numbers()
     let matching = [("max_length", "9"), ("enable_match", "true")];
     let text = FieldSchema { nullable: true, ..field("body", DataType::VarChar, &matching) };
     assert!(add(&text.encode_to_vec()).unwrap_err().reason().contains("must also enable_analyzer"));
-    created(&with(vec![field("year", DataType::Int64, &matching)]));
+    create_ok(&schema_with(vec![field("year", DataType::Int64, &matching)]));
 }
 
 #[test]
@@ -126,7 +136,7 @@ fn embedding_functions_are_checked_without_their_provider() {
         field("floats", DataType::FloatVector, &[("dim", "8")]),
         field("bytes", DataType::Int8Vector, &[("dim", "8")]),
     ];
-    let plain = with(fields);
+    let plain = schema_with(fields);
     let function = |output: &str, params: &[(&str, &str)]| FunctionSchema {
         name: "embed".into(),
         r#type: FunctionType::TextEmbedding.into(),
@@ -136,7 +146,7 @@ fn embedding_functions_are_checked_without_their_provider() {
         ..FunctionSchema::default()
     };
     let asking = |function| request(&CollectionSchema { functions: vec![function], ..plain.clone() });
-    for (output, params, why) in [
+    for (output, params, reason) in [
         ("floats", &[("provider", "nonsense")][..], "unsupported text embedding service provider: [nonsense]"),
         ("floats", &[("model_name", "m")], "parameter:[provider] was not found"),
         ("floats", &[("provider", "openai"), ("dim", "16")], "dimension [8] does not match the dimension [16]"),
@@ -149,12 +159,20 @@ fn embedding_functions_are_checked_without_their_provider() {
     ] {
         let function = function(output, params);
         let refusal = create(&asking(function.clone())).unwrap_err();
-        assert!(refusal.reason().contains(why), "{refusal}");
-        assert_eq!(changed_functions(&plain, None, &function, Origin::Client, Dialect::Milvus2), Err(refusal));
-        changed_functions(&plain, None, &function, Origin::Proxy, Dialect::Milvus2).unwrap();
+        assert!(refusal.reason().contains(reason), "{refusal}");
+        assert_eq!(
+            check_function_change(&plain, None, &function, RequestOrigin::Client, MilvusDialect::Milvus2),
+            Err(refusal)
+        );
+        check_function_change(&plain, None, &function, RequestOrigin::Proxy, MilvusDialect::Milvus2).unwrap();
         let of_proxy = asking(function.clone());
-        declared(&of_proxy, decoded(&of_proxy.schema, Dialect::Milvus2).unwrap(), &Limits::default(), Origin::Proxy)
-            .unwrap();
+        validate_create(
+            &of_proxy,
+            decode_schema(&of_proxy.schema, MilvusDialect::Milvus2).unwrap(),
+            &Limits::default(),
+            RequestOrigin::Proxy,
+        )
+        .unwrap();
         let properties = pairs(&[("disable_func_runtime_check", "true")]);
         create(&CreateCollectionRequest { properties, ..asking(function) }).unwrap();
     }

@@ -1,11 +1,11 @@
-//! Tests of whole requests: the completed collection, or the error text.
+//! Tests of whole CreateCollection requests, which check the resulting collection or the error message.
 
 mod features;
 mod random;
 
-use super::{NewCollection, Origin, client_schema, completed, declared, decoded};
+use super::{NewCollection, RequestOrigin, build_collection, client_schema, decode_schema, validate_create};
 use crate::error::Rejection;
-use crate::limits::{Dialect, Limits, MAX_SCHEMA_BYTES};
+use crate::limits::{Limits, MAX_SCHEMA_BYTES, MilvusDialect};
 use crate::pb::common::KeyValuePair;
 use crate::pb::milvus::CreateCollectionRequest;
 use crate::pb::schema::value_field::Data;
@@ -15,11 +15,16 @@ use crate::pb::schema::{
 use prost::Message;
 
 fn create_collection(req: &CreateCollectionRequest, limits: &Limits) -> Result<NewCollection, Rejection> {
-    completed(req, declared(req, decoded(&req.schema, limits.dialect)?, limits, Origin::Client)?, limits, "_default")
+    build_collection(
+        req,
+        validate_create(req, decode_schema(&req.schema, limits.dialect)?, limits, RequestOrigin::Client)?,
+        limits,
+        "_default",
+    )
 }
 
-fn pairs(given: &[(&str, &str)]) -> Vec<KeyValuePair> {
-    given.iter().map(|(key, value)| KeyValuePair { key: (*key).into(), value: (*value).into() }).collect()
+fn pairs(entries: &[(&str, &str)]) -> Vec<KeyValuePair> {
+    entries.iter().map(|(key, value)| KeyValuePair { key: (*key).into(), value: (*value).into() }).collect()
 }
 
 fn field(name: &str, data_type: DataType, params: &[(&str, &str)]) -> FieldSchema {
@@ -50,22 +55,22 @@ fn request(schema: &CollectionSchema) -> CreateCollectionRequest {
     }
 }
 
-fn created(schema: &CollectionSchema) -> NewCollection {
+fn create_ok(schema: &CollectionSchema) -> NewCollection {
     create_collection(&request(schema), &Limits::default()).unwrap()
 }
 
-fn refused(schema: &CollectionSchema) -> String {
+fn create_err(schema: &CollectionSchema) -> String {
     create_collection(&request(schema), &Limits::default()).unwrap_err().reason()
 }
 
 /// A schema with an id, a vector and the given fields.
-fn with(more: Vec<FieldSchema>) -> CollectionSchema {
-    schema([vec![id(), vector()], more].concat())
+fn schema_with(extra: Vec<FieldSchema>) -> CollectionSchema {
+    schema([vec![id(), vector()], extra].concat())
 }
 
 #[test]
 fn the_smallest_collection_gets_its_defaults_ids_and_system_fields() {
-    let new = created(&with(vec![]));
+    let new = create_ok(&schema_with(vec![]));
     assert_eq!((new.name.as_str(), new.shards, new.consistency), ("c", 1, 0));
     assert_eq!(new.partition_names, ["_default"]);
     let fields: Vec<_> = new.schema.fields.iter().map(|field| (field.name.as_str(), field.field_id)).collect();
@@ -80,7 +85,7 @@ fn large_schema() -> CollectionSchema {
         element_type: element.into(),
         ..field(name, data_type, params)
     };
-    let mut declared = with(vec![
+    let mut declared = schema_with(vec![
         text(),
         field("sparse", DataType::SparseFloatVector, &[]),
         FieldSchema { is_partition_key: true, ..field("tenant", DataType::VarChar, &[("max_length", "9")]) },
@@ -108,7 +113,7 @@ fn large_schema() -> CollectionSchema {
 
 #[test]
 fn a_large_declaration_is_completed() {
-    let new = created(&large_schema());
+    let new = create_ok(&large_schema());
     assert_eq!(new.partition_names.len(), 16);
     assert_eq!(new.partition_names.last().unwrap(), "_default_15");
     let ids: Vec<_> = new.schema.fields.iter().map(|field| (field.name.as_str(), field.field_id)).collect();
@@ -123,7 +128,7 @@ fn a_large_declaration_is_completed() {
     assert_eq!((function.id, &function.input_field_ids, &function.output_field_ids), (100, &vec![102], &vec![103]));
     assert!(new.schema.fields[3].is_function_output && !new.schema.auto_id);
     // A client can create a collection from the schema that it received, and the result is the same.
-    assert_eq!(created(&client_schema(&new.schema)), new);
+    assert_eq!(create_ok(&client_schema(&new.schema)), new);
 }
 
 #[test]
@@ -226,7 +231,7 @@ fn invalid_fields_get_milvus_error_texts() {
              invalid parameter[expected=schema don't contains system field][actual=contains]",
         ),
     ] {
-        assert_eq!(refused(&schema(fields)), reason);
+        assert_eq!(create_err(&schema(fields)), reason);
     }
 }
 
@@ -249,9 +254,9 @@ fn keys_and_a_vector_are_loaded() {
         ),
         (vec![id(), cold(vector())], "cannot config all vector field(s) skip loading"),
     ] {
-        assert_eq!(refused(&schema(fields)), format!("{reason}: invalid parameter"));
+        assert_eq!(create_err(&schema(fields)), format!("{reason}: invalid parameter"));
     }
-    created(&schema(vec![id(), vector(), cold(FieldSchema { name: "v2".into(), ..vector() }), cold(key())]));
+    create_ok(&schema(vec![id(), vector(), cold(FieldSchema { name: "v2".into(), ..vector() }), cold(key())]));
 }
 
 #[test]
@@ -293,17 +298,23 @@ fn dimensions_fit_the_vector() {
 #[test]
 fn counts_are_limited() {
     let many = (0..70).map(|index| field(&format!("f{index}"), DataType::Int32, &[])).collect();
-    assert_eq!(refused(&with(many)), "maximum field's number should be limited to 64: invalid parameter");
+    assert_eq!(create_err(&schema_with(many)), "maximum field's number should be limited to 64: invalid parameter");
     let vectors = (0..10).map(|index| FieldSchema { name: format!("v{index}"), ..vector() }).collect();
-    assert_eq!(refused(&with(vectors)), "maximum vector field's number should be limited to 10: invalid parameter");
-    let long = CollectionSchema { description: "x".repeat(1025), ..with(vec![]) };
-    assert_eq!(refused(&long), "the length of a collection description must not exceed 1024 bytes: invalid parameter");
+    assert_eq!(
+        create_err(&schema_with(vectors)),
+        "maximum vector field's number should be limited to 10: invalid parameter"
+    );
+    let long = CollectionSchema { description: "x".repeat(1025), ..schema_with(vec![]) };
+    assert_eq!(
+        create_err(&long),
+        "the length of a collection description must not exceed 1024 bytes: invalid parameter"
+    );
 }
 
 #[test]
 fn the_request_around_the_schema_is_checked_too() {
     let limits = Limits::default();
-    let good = request(&with(vec![]));
+    let good = request(&schema_with(vec![]));
     let verdict = |request: CreateCollectionRequest| create_collection(&request, &limits).map(|new| new.shards);
     let reason = |request| verdict(request).unwrap_err().reason();
     assert_eq!(verdict(CreateCollectionRequest { shards_num: 16, ..good.clone() }), Ok(16));
@@ -340,7 +351,7 @@ fn invalid_functions_get_milvus_error_texts() {
         output_field_names: vec!["sparse".into()],
         ..FunctionSchema::default()
     };
-    let names = |given: &[&str]| given.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+    let names = |entries: &[&str]| entries.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
     for (function, reason) in [
         (FunctionSchema { name: String::new(), ..base.clone() }, "function name cannot be empty: missing parameter"),
         (
@@ -381,23 +392,23 @@ fn invalid_functions_get_milvus_error_texts() {
             "check function params with unknown function type: invalid parameter",
         ),
     ] {
-        let mut declared = with(vec![text(), field("sparse", DataType::SparseFloatVector, &[])]);
+        let mut declared = schema_with(vec![text(), field("sparse", DataType::SparseFloatVector, &[])]);
         declared.functions = vec![function];
-        assert_eq!(refused(&declared), reason);
+        assert_eq!(create_err(&declared), reason);
     }
-    let mut declared = with(vec![text(), field("sparse", DataType::SparseFloatVector, &[])]);
+    let mut declared = schema_with(vec![text(), field("sparse", DataType::SparseFloatVector, &[])]);
     declared.functions = vec![base.clone(), base];
-    assert_eq!(refused(&declared), "duplicate function name: f: invalid parameter");
+    assert_eq!(create_err(&declared), "duplicate function name: f: invalid parameter");
 }
 
 #[test]
 fn milvus_checks_follow_each_other_in_its_order() {
     let key = || FieldSchema { is_primary_key: true, ..field("id", DataType::Int32, &[]) };
-    // The type of the first key precedes the second key, which precedes duplicate names.
+    // The first primary key's type is checked first, then whether there is a second key, then duplicate names.
     let several = "there are more than one primary key, field name = id, id: invalid parameter";
-    assert_eq!(refused(&schema(vec![id(), id(), vector()])), several);
+    assert_eq!(create_err(&schema(vec![id(), id(), vector()])), several);
     let kind = "the data type of primary key should be Int64 or VarChar: invalid parameter";
-    assert_eq!(refused(&schema(vec![key(), id(), vector()])), kind);
+    assert_eq!(create_err(&schema(vec![key(), id(), vector()])), kind);
     // A proxy checks everything about the request before RootCoord compares the names.
     let other = |fields| CreateCollectionRequest { collection_name: "other".into(), ..request(&schema(fields)) };
     let reason = |request| create_collection(&request, &Limits::default()).unwrap_err().reason();
@@ -407,8 +418,8 @@ fn milvus_checks_follow_each_other_in_its_order() {
 
 #[test]
 fn properties_of_a_request() {
-    let with_properties = |given: &[(&str, &str)]| {
-        let request = CreateCollectionRequest { properties: pairs(given), ..request(&with(vec![])) };
+    let with_properties = |entries: &[(&str, &str)]| {
+        let request = CreateCollectionRequest { properties: pairs(entries), ..request(&schema_with(vec![])) };
         create_collection(&request, &Limits::default()).map_err(|refusal| refusal.reason())
     };
     let new = with_properties(&[("mmap.enabled", "x"), ("consistency_level", "Strong"), ("a", "b")]).unwrap();
@@ -426,7 +437,7 @@ fn times_are_stored_as_instants_and_shown_in_the_collections_time_zone() {
         ..field("at", DataType::Timestamptz, &[])
     };
     let declared = schema(vec![id(), at(Data::StringData("1970-01-01 00:00:01".into())), vector()]);
-    let mut new = created(&declared);
+    let mut new = create_ok(&declared);
     assert_eq!(new.schema.fields[1].default_value, at(Data::TimestamptzData(1_000_000)).default_value);
     // The time zone is eight hours east of UTC.
     new.schema.properties = pairs(&[("timezone", "Asia/Shanghai")]);

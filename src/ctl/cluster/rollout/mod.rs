@@ -1,8 +1,8 @@
 //! `roostctl cluster rollout`: replaces the outdated pods of the chart's StatefulSet.
 //!
-//! Kubernetes' own rolling update deletes a pod while one with a lower ordinal is down, and ignores the disruption
-//! budget. So the StatefulSet has the strategy `OnDelete`, and this controller evicts. The API server grants its
-//! evictions and those of drains from one budget, which also makes it safe to run two controllers.
+//! Kubernetes' own rolling update deletes a pod even while a pod with a lower ordinal is down, and ignores the
+//! disruption budget. So the StatefulSet uses the `OnDelete` strategy, and this controller evicts the pods. Its
+//! evictions count against the same budget as node drains, which also makes it safe to run two controllers.
 
 mod api;
 mod plan;
@@ -16,12 +16,12 @@ use tokio::net::TcpStream;
 
 use self::api::{KubernetesApi, StatefulSet};
 use self::plan::{Pod, PodPhase, RolloutStep};
-use crate::exit::Failure;
+use crate::exit::CtlError;
 use crate::output;
 
-const POLL_PAUSE: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const CLIENT_PORT: u16 = 19530;
-const CONNECT_WAIT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Args, Debug)]
 pub struct RolloutArgs {
@@ -32,55 +32,55 @@ pub struct RolloutArgs {
     done_file: PathBuf,
 }
 
-/// Runs until it is killed, and logs each change of what it waits for.
-pub async fn run(args: RolloutArgs) -> Result<(), Failure> {
-    let mut rollout = Rollout { api: KubernetesApi::of_this_pod()?, args, finished: None, unchanged: None };
-    let mut logged = String::new();
+/// Runs until the process is killed, and logs the rollout's status whenever it changes.
+pub async fn run(args: RolloutArgs) -> Result<(), CtlError> {
+    let mut rollout = Rollout { api: KubernetesApi::in_cluster()?, args, finished: None, last_seen: None };
+    let mut last_logged = String::new();
     loop {
         let progress = rollout.advance().await.unwrap_or_else(|failure| format!("waiting: {failure}"));
-        if progress != logged {
+        if progress != last_logged {
             output::note(&progress);
-            logged = progress;
+            last_logged = progress;
         }
-        tokio::time::sleep(POLL_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 struct Rollout {
     api: KubernetesApi,
     args: RolloutArgs,
-    /// What all pods were ready with. Later failures of pods do not undo a rollout.
+    /// The StatefulSet whose rollout has completed. Later pod failures do not undo a rollout.
     finished: Option<StatefulSet>,
-    /// The pods, and since when they have looked so. The machines' clocks need not agree with ours.
-    unchanged: Option<(Vec<Pod>, Instant)>,
+    /// The last observed pod states, and since when they are unchanged. Timed locally, as other clocks may be skewed.
+    last_seen: Option<(Vec<Pod>, Instant)>,
 }
 
 impl Rollout {
-    async fn advance(&mut self) -> Result<String, Failure> {
+    async fn advance(&mut self) -> Result<String, CtlError> {
         let set = self.api.stateful_set(&self.args.stateful_set).await?;
         if self.finished.as_ref() != Some(&set) {
             self.finished = None;
-            mark(&self.args.done_file, false)?;
+            update_done_file(&self.args.done_file, false)?;
             let pods = self.api.pods(&set).await?;
             let has_settled = self.unchanged_for(&pods) >= set.min_ready;
             match plan::next_step(&pods) {
-                RolloutStep::Wait(why) => return Ok(format!("waiting: {why}")),
+                RolloutStep::Wait(reason) => return Ok(format!("waiting: {reason}")),
                 RolloutStep::Replace(pod) if has_settled => return self.replace(pod, &pods).await,
                 RolloutStep::Replace(pod) => return Ok(format!("{} is next, if all pods stay as they are", pod.name)),
-                RolloutStep::Done => mark(&self.args.done_file, true)?,
+                RolloutStep::Done => update_done_file(&self.args.done_file, true)?,
             }
         }
         Ok(format!("done: all pods have the revision {}", self.finished.insert(set).revision))
     }
 
     fn unchanged_for(&mut self, pods: &[Pod]) -> Duration {
-        self.unchanged.take_if(|(before, _)| before != pods);
-        self.unchanged.get_or_insert_with(|| (pods.to_vec(), Instant::now())).1.elapsed()
+        self.last_seen.take_if(|(before, _)| before != pods);
+        self.last_seen.get_or_insert_with(|| (pods.to_vec(), Instant::now())).1.elapsed()
     }
 
-    async fn replace(&self, pod: &Pod, all: &[Pod]) -> Result<String, Failure> {
+    async fn replace(&self, pod: &Pod, pods: &[Pod]) -> Result<String, CtlError> {
         if pod.phase == PodPhase::Ready {
-            for other in all.iter().filter(|other| other.name != pod.name) {
+            for other in pods.iter().filter(|other| other.name != pod.name) {
                 check_listening(other).await?;
             }
         }
@@ -89,18 +89,18 @@ impl Rollout {
     }
 }
 
-/// The pods of a dead machine count as ready for most of a minute.
-async fn check_listening(pod: &Pod) -> Result<(), Failure> {
-    match tokio::time::timeout(CONNECT_WAIT, TcpStream::connect((pod.address.as_str(), CLIENT_PORT))).await {
+/// Probes the pod's port, because Kubernetes reports the pods of a dead machine as ready for most of a minute.
+async fn check_listening(pod: &Pod) -> Result<(), CtlError> {
+    match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect((pod.address.as_str(), CLIENT_PORT))).await {
         Ok(Ok(_)) => Ok(()),
-        _ => Err(Failure::Failed(format!("{} counts as ready, but its port {CLIENT_PORT} does not answer", pod.name))),
+        _ => Err(CtlError::Failed(format!("{} counts as ready, but its port {CLIENT_PORT} does not answer", pod.name))),
     }
 }
 
-fn mark(file: &Path, is_done: bool) -> Result<(), Failure> {
+fn update_done_file(file: &Path, is_done: bool) -> Result<(), CtlError> {
     let outcome = if is_done { std::fs::write(file, "") } else { std::fs::remove_file(file) };
     match outcome {
         Err(error) if !is_done && error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other.map_err(|error| Failure::io(file.display(), &error)),
+        other => other.map_err(|error| CtlError::io(file.display(), &error)),
     }
 }

@@ -6,17 +6,17 @@ pub struct Pod {
     pub uid: String,
     pub address: String,
     pub phase: PodPhase,
-    /// Reveals a pod that was not ready between two looks.
+    /// When the pod last became ready. A change reveals that the pod was unready between two polls.
     pub ready_since: String,
     pub is_outdated: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum PodPhase {
-    /// Or being deleted. Its successor gets the newest template.
+    /// The pod does not exist or is being deleted. Its replacement gets the newest template.
     #[default]
     Absent,
-    /// It has never run.
+    /// The pod has never run.
     Pending,
     Unready,
     Ready,
@@ -29,24 +29,24 @@ pub enum RolloutStep<'a> {
     Wait(String),
 }
 
-/// A pod that has run is replaced only while all others are ready. Its own readiness proves nothing: a sound node is
-/// not ready while the majority is away, and the new template may be wrong.
+/// A pod that has run is replaced only while all other pods are ready. Its own readiness proves nothing: a healthy node
+/// is also unready while the cluster has no quorum, and the new template may be broken.
 pub fn next_step(pods: &[Pod]) -> RolloutStep<'_> {
     let down: Vec<&str> = pods.iter().filter(|pod| pod.phase != PodPhase::Ready).map(|pod| &*pod.name).collect();
     let outdated = || pods.iter().filter(|pod| pod.is_outdated && pod.phase != PodPhase::Absent);
-    let may_go = |pod: &&Pod| pod.phase == PodPhase::Pending || down.iter().all(|name| *name == pod.name);
-    if let Some(pod) = outdated().rfind(may_go) {
+    let is_replaceable = |pod: &&Pod| pod.phase == PodPhase::Pending || down.iter().all(|name| *name == pod.name);
+    if let Some(pod) = outdated().rfind(is_replaceable) {
         return RolloutStep::Replace(pod);
     }
     if down.is_empty() {
         return RolloutStep::Done;
     }
-    let mut why = format!("not ready: {}", down.join(", "));
+    let mut reason = format!("not ready: {}", down.join(", "));
     let stuck: Vec<&str> = outdated().map(|pod| &*pod.name).filter(|name| down.contains(name)).collect();
     if !stuck.is_empty() {
-        why += &format!("; if the newest template mends them, run: kubectl delete pods {}", stuck.join(" "));
+        reason += &format!("; if the newest template mends them, run: kubectl delete pods {}", stuck.join(" "));
     }
-    RolloutStep::Wait(why)
+    RolloutStep::Wait(reason)
 }
 
 #[cfg(test)]
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_template_takes_no_second_pod() {
+    fn a_broken_template_takes_down_no_second_pod() {
         for before in [1, 3, 5].into_iter().flat_map(all_states) {
             let after = roll_out(before.clone(), Unready);
             assert!(down(&after) <= down(&before).max(1), "{before:?}");
@@ -88,13 +88,15 @@ mod tests {
     }
 
     #[test]
-    fn a_right_template_mends_one_broken_pod_and_all_that_never_ran() {
+    fn a_good_template_fixes_one_broken_pod_and_all_pending_pods() {
         let is_mendable = |pod: &Pod| pod.phase == Ready || (pod.is_outdated && pod.phase != Absent);
         for before in all_states(3).filter(|pods| pods.iter().all(is_mendable)) {
             let after = roll_out(before.clone(), Ready);
             let broken = before.iter().filter(|pod| pod.phase == Unready).count();
             match next_step(&after) {
-                RolloutStep::Wait(why) => assert!(broken > 1 && why.contains("kubectl delete pods roost-"), "{why}"),
+                RolloutStep::Wait(reason) => {
+                    assert!(broken > 1 && reason.contains("kubectl delete pods roost-"), "{reason}")
+                }
                 _ => assert!(after.iter().all(|pod| pod.phase == Ready && !pod.is_outdated), "{before:?}"),
             }
         }

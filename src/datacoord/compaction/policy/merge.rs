@@ -1,78 +1,83 @@
-//! Merges of small segments, and rewrites of segments with many deleted or expired rows, or with stale indexes.
+//! Mix compaction policy: merges small segments and rewrites those with many deleted or expired rows or stale indexes.
 
-use roost_core::config::Compaction;
+use roost_core::config::CompactionConfig;
 use roost_core::pb::store::TaskKind;
-use roost_core::state::task::OrderCompaction;
+use roost_core::state::task::CompactionSpec;
 
 use super::pack::{self, Pack};
-use crate::compaction::picture::{Channel, Collection, Group, Segment};
+use crate::compaction::summary::{Channel, Collection, Group, Segment};
 
-/// Maximum number of merges in a partition of a vchannel at the same time, because deletes wait for all of them.
-const MERGES_AT_ONCE: usize = 16;
+/// Limit per partition and vchannel, because an L0 compaction must wait for all of these merges.
+const CONCURRENT_MERGES_MAX: usize = 16;
 
-/// Whether the segment has so many deletes that it is rewritten without these rows.
-pub(super) fn has_many_deletes(segment: &Segment, settings: &Compaction) -> bool {
-    segment.delete_logs > settings.rewrite_delete_logs
+/// Whether the segment has enough deletes to justify a rewrite.
+pub(super) fn has_many_deletes(segment: &Segment, settings: &CompactionConfig) -> bool {
+    segment.deltalogs > settings.rewrite_delete_logs
         || segment.delete_bytes > settings.rewrite_delete_bytes
         || (segment.deleted_rows > 0 && segment.deleted_rows as f64 / segment.rows as f64 >= settings.rewrite_ratio)
 }
 
 /// Whether the segment is much smaller than a full one.
-pub(super) fn is_small(segment: &Segment, full: u64, settings: &Compaction) -> bool {
-    segment.bytes < pack::part(full, settings.small_ratio)
+pub(super) fn is_small(segment: &Segment, full_bytes: u64, settings: &CompactionConfig) -> bool {
+    segment.bytes < pack::scale(full_bytes, settings.small_ratio)
 }
 
-/// Adds the merges of a group that are due. By default, segments without indexes wait, because a merge would delay
-/// their searches.
-pub(super) fn due(
+/// Appends the group's due merges to `specs`. By default, unindexed segments are skipped, because a merge would delay
+/// searches on them.
+pub(super) fn plan(
     collection: &Collection,
     channel: &Channel,
     group: &Group,
-    settings: &Compaction,
+    settings: &CompactionConfig,
     now_ms: u64,
-    orders: &mut Vec<OrderCompaction>,
+    specs: &mut Vec<CompactionSpec>,
 ) {
     if settings.only_indexed && !collection.indexed {
         return;
     }
-    let full = collection.full_bytes;
-    let (mut alone, mut rewritten, mut small) = (Vec::new(), Vec::new(), Vec::new());
+    let full_bytes = collection.full_bytes;
+    let (mut standalone, mut to_rewrite, mut small) = (Vec::new(), Vec::new(), Vec::new());
     for segment in group.segments.iter().filter(|segment| segment.indexed) {
         let is_due = segment.has_stale_index || has_many_deletes(segment, settings);
         match segment.clustered {
-            // Merged with others, its rows would no longer be close to their neighbours.
-            true if is_due => alone.push(*segment),
+            // Merging a clustered segment with others would destroy its key locality.
+            true if is_due => standalone.push(*segment),
             true => {}
-            false if is_due || segment.expires_ms <= now_ms => rewritten.push(*segment),
-            false if is_small(segment, full, settings) => small.push(*segment),
+            false if is_due || segment.expires_ms <= now_ms => to_rewrite.push(*segment),
+            false if is_small(segment, full_bytes, settings) => small.push(*segment),
             false => {}
         }
     }
-    let room = MERGES_AT_ONCE.saturating_sub(group.merging);
-    if room == 0 || (alone.is_empty() && rewritten.is_empty() && small.len() < 2) {
+    let free_slots = CONCURRENT_MERGES_MAX.saturating_sub(group.merge_tasks);
+    if free_slots == 0 || (standalone.is_empty() && to_rewrite.is_empty() && small.len() < 2) {
         return;
     }
-    let (rewrites, small) = pack::rewrites(rewritten, small, full);
-    let packs = alone.into_iter().map(Pack::with).chain(rewrites).chain(pack::merges(small, full, settings));
-    orders.extend(packs.take(room).map(|pack| order(collection, channel, group, pack, settings)));
+    let (rewrites, small) = pack::pack_rewrites(to_rewrite, small, full_bytes);
+    let packs =
+        standalone.into_iter().map(Pack::new).chain(rewrites).chain(pack::pack_small(small, full_bytes, settings));
+    specs.extend(packs.take(free_slots).map(|pack| to_spec(collection, channel, group, pack, settings)));
 }
 
-/// Returns the compaction of a pack.
-pub(super) fn order(
+pub(super) fn to_spec(
     collection: &Collection,
     channel: &Channel,
     group: &Group,
     pack: Pack,
-    settings: &Compaction,
-) -> OrderCompaction {
+    settings: &CompactionConfig,
+) -> CompactionSpec {
     let max_bytes = pack.max_bytes(collection.full_bytes, settings);
-    collection.order(channel, group, TaskKind::Merge, pack.ids(), max_bytes)
+    collection.build_spec(channel, group, TaskKind::Merge, pack.into_ids(), max_bytes)
 }
 
-/// Returns rewrites of up to `most` segments with files of an older format.
-pub(super) fn upgrades(collection: &Collection, channel: &Channel, group: &Group, most: usize) -> Vec<OrderCompaction> {
-    let outdated = group.segments.iter().filter(|segment| segment.outdated).take(most);
+/// Plans rewrites of up to `limit` segments that use an older storage format.
+pub(super) fn plan_upgrades(
+    collection: &Collection,
+    channel: &Channel,
+    group: &Group,
+    limit: usize,
+) -> Vec<CompactionSpec> {
+    let outdated = group.segments.iter().filter(|segment| segment.has_old_format).take(limit);
     outdated
-        .map(|segment| collection.order(channel, group, TaskKind::Merge, vec![segment.id], collection.full_bytes))
+        .map(|segment| collection.build_spec(channel, group, TaskKind::Merge, vec![segment.id], collection.full_bytes))
         .collect()
 }

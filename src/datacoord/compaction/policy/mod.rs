@@ -1,89 +1,87 @@
-//! Decides which segments are compacted. All functions here are pure: they see a [`Collection`] and the time.
+//! Compaction policies. All functions are pure: they depend only on a [`Collection`], the settings and the time.
 //!
-//! - `deletes`: level 0 segments; `merge`: small segments, and those with many deleted or expired rows;
-//! - `pack`: which segments are merged together; `cluster`: distribution of rows by a key;
-//! - `manual`: what a user requests.
+//! - `level0`: L0 segments; `merge`: small segments, and those with many deleted or expired rows;
+//! - `pack`: bin packing of merge inputs; `cluster`: clustering by a key;
+//! - `manual`: compactions requested by users.
 //!
-//! Deletes have priority. A partition's segments are either merged, or deletes are written into their files, because a
-//! merge would lose deletes that arrive later.
+//! L0 compaction has priority. It never runs at the same time as a merge in the same partition, because the merge would
+//! lose deletes that are applied to its inputs after it has started.
 
 mod cluster;
-pub(super) mod deletes;
+pub(super) mod level0;
 pub(super) mod manual;
 mod merge;
 mod pack;
 #[cfg(test)]
 mod tests;
 
-use roost_core::config::Compaction;
+use roost_core::config::CompactionConfig;
 use roost_core::pb::store::TaskKind;
-use roost_core::state::task::OrderCompaction;
+use roost_core::state::task::CompactionSpec;
 
-use super::picture::{Channel, Collection};
+use super::summary::{Channel, Collection};
 
 /// Returns the compactions of a collection that are due.
-pub(super) fn due(collection: &Collection, settings: Compaction, now_ms: u64) -> Vec<OrderCompaction> {
-    let mut orders = Vec::new();
+pub(super) fn plan(collection: &Collection, settings: CompactionConfig, now_ms: u64) -> Vec<CompactionSpec> {
+    let mut specs = Vec::new();
     if !settings.enabled {
-        return orders;
+        return specs;
     }
-    let is_idle = deletes::is_idle(collection, now_ms);
+    let is_idle = level0::is_idle(collection, now_ms);
     for channel in collection.channels.iter().filter(|channel| !channel.truncating) {
-        of_channel(collection, channel, &settings, is_idle, now_ms, &mut orders);
+        plan_channel(collection, channel, &settings, is_idle, now_ms, &mut specs);
     }
-    orders
+    specs
 }
 
-fn of_channel(
+fn plan_channel(
     collection: &Collection,
     channel: &Channel,
-    settings: &Compaction,
+    settings: &CompactionConfig,
     is_idle: bool,
     now_ms: u64,
-    orders: &mut Vec<OrderCompaction>,
+    specs: &mut Vec<CompactionSpec>,
 ) {
-    let running = channel.groups.iter().filter(|group| group.deleting > 0);
-    let mut deleting: Vec<i64> = running.map(|group| group.partition_id).collect();
-    for group in channel.groups.iter().filter(|group| settings.automatic && !group.deletes.is_empty()) {
-        let batches = deletes::batches(channel, group, is_idle, settings);
+    let running = channel.groups.iter().filter(|group| group.l0_tasks > 0);
+    let mut l0_partitions: Vec<i64> = running.map(|group| group.partition_id).collect();
+    for group in channel.groups.iter().filter(|group| settings.automatic && !group.l0.is_empty()) {
+        let batches = level0::batches(channel, group, is_idle, settings);
         if batches.is_empty() {
             continue;
         }
-        deleting.push(group.partition_id);
-        if !is_merging(channel, group.partition_id) {
-            let order = |inputs| collection.order(channel, group, TaskKind::L0Compaction, inputs, 0);
-            orders.extend(batches.into_iter().map(order));
+        l0_partitions.push(group.partition_id);
+        if !has_merge_task(channel, group.partition_id) {
+            let to_spec = |inputs| collection.build_spec(channel, group, TaskKind::L0Compaction, inputs, 0);
+            specs.extend(batches.into_iter().map(to_spec));
         }
     }
-    if !collection.automatic {
+    if !collection.auto_compaction {
         return;
     }
     for group in &channel.groups {
-        if deleting.iter().any(|partition| group.overlaps(*partition)) {
+        if l0_partitions.iter().any(|partition| group.overlaps(*partition)) {
             continue;
         }
         if settings.automatic && settings.clustering && cluster::is_due(collection, group, settings, now_ms) {
-            orders.extend(cluster::order(collection, channel, group));
+            specs.extend(cluster::plan(collection, channel, group));
         } else {
-            merge::due(collection, channel, group, settings, now_ms, orders);
+            merge::plan(collection, channel, group, settings, now_ms, specs);
         }
     }
 }
 
-/// Returns rewrites of up to `most` segments whose files have an older format.
-pub(super) fn upgrades(collection: &Collection, most: usize) -> Vec<OrderCompaction> {
-    let channels = collection.channels.iter().filter(|channel| collection.automatic && !channel.truncating);
+/// Plans rewrites of up to `limit` segments that use an older storage format.
+pub(super) fn plan_upgrades(collection: &Collection, limit: usize) -> Vec<CompactionSpec> {
+    let channels = collection.channels.iter().filter(|channel| collection.auto_compaction && !channel.truncating);
     let groups = channels.flat_map(|channel| channel.groups.iter().map(move |group| (channel, group)));
-    let free = groups.filter(|(channel, group)| !is_deleting(channel, group.partition_id));
-    free.flat_map(|(channel, group)| merge::upgrades(collection, channel, group, most)).take(most).collect()
+    let eligible = groups.filter(|(channel, group)| !has_l0_task(channel, group.partition_id));
+    eligible.flat_map(|(channel, group)| merge::plan_upgrades(collection, channel, group, limit)).take(limit).collect()
 }
 
-/// Whether segments of the partition are being merged.
-fn is_merging(channel: &Channel, partition_id: i64) -> bool {
-    channel.groups.iter().any(|group| group.merging > 0 && group.overlaps(partition_id))
+fn has_merge_task(channel: &Channel, partition_id: i64) -> bool {
+    channel.groups.iter().any(|group| group.merge_tasks > 0 && group.overlaps(partition_id))
 }
 
-/// Whether deletes are being written into the files of the partition.
-fn is_deleting(channel: &Channel, partition_id: i64) -> bool {
-    channel.groups.iter().any(|group| group.deleting > 0 && group.overlaps(partition_id))
+fn has_l0_task(channel: &Channel, partition_id: i64) -> bool {
+    channel.groups.iter().any(|group| group.l0_tasks > 0 && group.overlaps(partition_id))
 }

@@ -25,7 +25,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
-use results::{built, compacted, counted, written};
+use results::{compaction_result, import_result, index_result, pre_import_result};
 
 /// Rows of each imported file in each shard, too few for an index.
 pub(crate) const ROWS: i64 = 100;
@@ -35,25 +35,24 @@ pub(crate) struct FakeNode {
     pub(crate) id: AtomicI64,
     /// The free slots of the node.
     pub(crate) slots: AtomicI64,
-    /// Its tasks do not end.
-    pub(crate) slow: AtomicBool,
-    /// Its imports that write rows do not end.
-    pub(crate) slow_writes: AtomicBool,
-    /// It executes the requests that create tasks, but the answers are lost.
-    pub(crate) loses_answers: AtomicBool,
-    /// It executes the requests that create tasks, but the answers are lost. Those that delete tasks are lost.
-    pub(crate) cut_off: AtomicBool,
+    /// While set, no task finishes.
+    pub(crate) stalled: AtomicBool,
+    /// While set, import tasks that write rows do not finish.
+    pub(crate) stalled_writes: AtomicBool,
+    /// CreateTask requests are executed, but their responses are lost.
+    pub(crate) drops_responses: AtomicBool,
+    /// Like `drops_responses`, and DropTask requests are lost too.
+    pub(crate) partitioned: AtomicBool,
     /// How many requests the node will reject.
-    pub(crate) refusals: AtomicU64,
+    pub(crate) rejections: AtomicU64,
     /// The collection whose indexes and compactions always fail.
     pub(crate) broken_collection: AtomicI64,
-    /// It fails all imports.
-    pub(crate) broken: AtomicBool,
-    /// The rows that it writes of each imported file in each shard.
+    pub(crate) fails_imports: AtomicBool,
+    /// The number of rows written per imported file and shard.
     pub(crate) written_rows: AtomicI64,
     tasks: Mutex<BTreeMap<i64, Task>>,
     /// The types and the ids of all accepted requests.
-    pub(crate) ordered: Mutex<Vec<(String, i64)>>,
+    pub(crate) accepted: Mutex<Vec<(String, i64)>>,
     builds: Mutex<Vec<(i64, i64)>>,
 }
 
@@ -73,19 +72,19 @@ impl FakeNode {
             address: listener.local_addr().unwrap().to_string(),
             id: AtomicI64::new(0),
             slots: AtomicI64::new(16),
-            slow: AtomicBool::new(false),
-            slow_writes: AtomicBool::new(false),
-            loses_answers: AtomicBool::new(false),
-            cut_off: AtomicBool::new(false),
-            refusals: AtomicU64::new(0),
+            stalled: AtomicBool::new(false),
+            stalled_writes: AtomicBool::new(false),
+            drops_responses: AtomicBool::new(false),
+            partitioned: AtomicBool::new(false),
+            rejections: AtomicU64::new(0),
             broken_collection: AtomicI64::new(0),
-            broken: AtomicBool::new(false),
+            fails_imports: AtomicBool::new(false),
             written_rows: AtomicI64::new(ROWS),
             tasks: Mutex::default(),
-            ordered: Mutex::default(),
+            accepted: Mutex::default(),
             builds: Mutex::default(),
         });
-        let (one, other) = (Called(node.clone()), Called(node.clone()));
+        let (one, other) = (FakeService(node.clone()), FakeService(node.clone()));
         let server = Server::builder().add_service(DataNodeServer::new(one)).add_service(IndexNodeServer::new(other));
         tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
         node
@@ -93,26 +92,25 @@ impl FakeNode {
 
     /// Returns how many requests of this type were accepted.
     pub(crate) fn count(&self, task_type: &str) -> usize {
-        self.ordered.lock().iter().filter(|(ordered, _)| ordered == task_type).count()
+        self.accepted.lock().iter().filter(|(accepted, _)| accepted == task_type).count()
     }
 
-    /// Returns the id and version of each index that the node was asked to build. They name its files.
-    pub(crate) fn tasks(&self) -> Vec<(i64, i64)> {
+    /// Returns the id and version of each requested index build, which determine its file paths.
+    pub(crate) fn index_builds(&self) -> Vec<(i64, i64)> {
         self.builds.lock().clone()
     }
 
-    /// Returns the number of tasks on the node.
-    pub(crate) fn left(&self) -> usize {
+    pub(crate) fn task_count(&self) -> usize {
         self.tasks.lock().len()
     }
 
     /// Deletes all tasks, as if the node had restarted.
-    pub(crate) fn forget(&self) {
+    pub(crate) fn clear_tasks(&self) {
         self.tasks.lock().clear();
     }
 
-    fn reach(&self) -> Result<(), Status> {
-        if self.cut_off.load(Ordering::Relaxed) { Err(Status::unavailable("cut off")) } else { Ok(()) }
+    fn check_reachable(&self) -> Result<(), Status> {
+        if self.partitioned.load(Ordering::Relaxed) { Err(Status::unavailable("cut off")) } else { Ok(()) }
     }
 
     fn check<T>(&self, request: &Request<T>) {
@@ -128,14 +126,14 @@ fn task_id(properties: &Properties) -> i64 {
     properties["task_id"].parse().unwrap()
 }
 
-fn refusal(code: i32) -> common::Status {
+fn error_status(code: i32) -> common::Status {
     common::Status { code, reason: format!("code {code}"), ..common::Status::default() }
 }
 
-struct Called(Arc<FakeNode>);
+struct FakeService(Arc<FakeNode>);
 
 #[tonic::async_trait]
-impl DataNode for Called {
+impl DataNode for FakeService {
     async fn show_configurations(
         &self,
         _: Request<ShowConfigurationsRequest>,
@@ -169,14 +167,14 @@ impl DataNode for Called {
 }
 
 #[tonic::async_trait]
-impl IndexNode for Called {
+impl IndexNode for FakeService {
     async fn create_task(&self, request: Request<CreateTaskRequest>) -> Result<Response<common::Status>, Status> {
         self.0.check(&request);
         let CreateTaskRequest { payload, properties } = request.into_inner();
         let id = task_id(&properties);
-        if self.0.refusals.load(Ordering::Relaxed) > 0 {
-            self.0.refusals.fetch_sub(1, Ordering::Relaxed);
-            return Ok(Response::new(refusal(5)));
+        if self.0.rejections.load(Ordering::Relaxed) > 0 {
+            self.0.rejections.fetch_sub(1, Ordering::Relaxed);
+            return Ok(Response::new(error_status(5)));
         }
         assert!(properties["task_slot"].parse::<i64>().unwrap() > 0);
         let task = match properties["task_type"].as_str() {
@@ -217,17 +215,17 @@ impl IndexNode for Called {
         };
         let mut tasks = self.0.tasks.lock();
         match tasks.get(&id) {
-            Some(Task::Compaction(_)) => return Ok(Response::new(refusal(2315))),
-            Some(Task::Index(_)) => return Ok(Response::new(refusal(703))),
-            // A repeated import is no error.
+            Some(Task::Compaction(_)) => return Ok(Response::new(error_status(2315))),
+            Some(Task::Index(_)) => return Ok(Response::new(error_status(703))),
+            // A duplicate import request is not an error.
             Some(Task::Scan(_) | Task::Write(_)) => {}
             None => _ = tasks.insert(id, task),
         }
-        self.0.ordered.lock().push((properties["task_type"].clone(), id));
-        if self.0.loses_answers.load(Ordering::Relaxed) {
+        self.0.accepted.lock().push((properties["task_type"].clone(), id));
+        if self.0.drops_responses.load(Ordering::Relaxed) {
             return Err(Status::unavailable("the answer is lost"));
         }
-        self.0.reach()?;
+        self.0.check_reachable()?;
         Ok(Response::new(common::Status::default()))
     }
 
@@ -236,25 +234,26 @@ impl IndexNode for Called {
         let properties = request.into_inner().properties;
         let id = task_id(&properties);
         let tasks = self.0.tasks.lock();
-        let broken = self.0.broken_collection.load(Ordering::Relaxed);
+        let fails_imports = self.0.broken_collection.load(Ordering::Relaxed);
         let is_import = properties["task_type"].ends_with("Import");
         let (state, payload) = match tasks.get(&id) {
-            Some(_) if self.0.slow.load(Ordering::Relaxed) => ("JobStateInProgress", Vec::new()),
-            Some(Task::Write(_)) if self.0.slow_writes.load(Ordering::Relaxed) => ("JobStateInProgress", Vec::new()),
-            Some(_) if is_import && self.0.broken.load(Ordering::Relaxed) => ("JobStateFailed", Vec::new()),
-            Some(Task::Index(job)) if job.collection_id == broken => ("JobStateRetry", Vec::new()),
-            Some(Task::Compaction(plan)) if plan.segment_binlogs[0].collection_id == broken => {
+            Some(_) if self.0.stalled.load(Ordering::Relaxed) => ("JobStateInProgress", Vec::new()),
+            Some(Task::Write(_)) if self.0.stalled_writes.load(Ordering::Relaxed) => ("JobStateInProgress", Vec::new()),
+            Some(_) if is_import && self.0.fails_imports.load(Ordering::Relaxed) => ("JobStateFailed", Vec::new()),
+            Some(Task::Index(job)) if job.collection_id == fails_imports => ("JobStateRetry", Vec::new()),
+            Some(Task::Compaction(plan)) if plan.segment_binlogs[0].collection_id == fails_imports => {
                 ("JobStateFailed", Vec::new())
             }
-            Some(Task::Compaction(plan)) => ("JobStateFinished", compacted(plan).encode_to_vec()),
-            Some(Task::Index(job)) => ("JobStateFinished", built(job).encode_to_vec()),
-            Some(Task::Scan(request)) => ("JobStateFinished", counted(request).encode_to_vec()),
-            Some(Task::Write(request)) => {
-                ("JobStateFinished", written(request, self.0.written_rows.load(Ordering::Relaxed)).encode_to_vec())
-            }
+            Some(Task::Compaction(plan)) => ("JobStateFinished", compaction_result(plan).encode_to_vec()),
+            Some(Task::Index(job)) => ("JobStateFinished", index_result(job).encode_to_vec()),
+            Some(Task::Scan(request)) => ("JobStateFinished", pre_import_result(request).encode_to_vec()),
+            Some(Task::Write(request)) => (
+                "JobStateFinished",
+                import_result(request, self.0.written_rows.load(Ordering::Relaxed)).encode_to_vec(),
+            ),
             None if properties["task_type"] == "Compaction" => ("JobStateFailed", Vec::new()),
             None => {
-                let status = Some(refusal(if is_import { 2101 } else { 5 }));
+                let status = Some(error_status(if is_import { 2101 } else { 5 }));
                 return Ok(Response::new(QueryTaskResponse { status, ..Default::default() }));
             }
         };
@@ -266,7 +265,7 @@ impl IndexNode for Called {
 
     async fn drop_task(&self, request: Request<DropTaskRequest>) -> Result<Response<common::Status>, Status> {
         self.0.check(&request);
-        self.0.reach()?;
+        self.0.check_reachable()?;
         let properties = request.into_inner().properties;
         assert_ne!(properties["task_type"], "PreImport", "a node deletes both kinds as Import");
         if let Some(Task::Scan(_) | Task::Write(_)) = self.0.tasks.lock().remove(&task_id(&properties)) {

@@ -1,4 +1,4 @@
-//! What the fake data node reports for finished tasks.
+//! The results that the fake data node reports for finished tasks.
 
 use roost_core::pb::common::IndexState;
 use roost_core::pb::data::{
@@ -13,7 +13,7 @@ use roost_core::pb::index::{
 use super::ROWS;
 
 /// Merges all inputs into one segment, or writes all deletes into each of the other segments.
-pub(super) fn compacted(plan: &CompactionPlan) -> CompactionStateResponse {
+pub(super) fn compaction_result(plan: &CompactionPlan) -> CompactionStateResponse {
     let ids = plan.pre_allocated_log_i_ds.unwrap();
     let mut next = ids.begin..ids.end;
     let mut anew = |groups: &[FieldBinlog]| -> Vec<FieldBinlog> {
@@ -61,7 +61,7 @@ pub(super) fn compacted(plan: &CompactionPlan) -> CompactionStateResponse {
     CompactionStateResponse { status: None, results: vec![result] }
 }
 
-pub(super) fn built(job: &CreateJobRequest) -> QueryJobsV2Response {
+pub(super) fn index_result(job: &CreateJobRequest) -> QueryJobsV2Response {
     let result = IndexTaskInfo {
         build_id: job.build_id,
         state: IndexState::Finished.into(),
@@ -77,7 +77,7 @@ pub(super) fn built(job: &CreateJobRequest) -> QueryJobsV2Response {
     }
 }
 
-pub(super) fn counted(request: &PreImportRequest) -> QueryPreImportResponse {
+pub(super) fn pre_import_result(request: &PreImportRequest) -> QueryPreImportResponse {
     let share = |vchannel: &String| {
         let partition = request.partition_i_ds[0];
         let (partition_rows, partition_data_size) = ([(partition, ROWS)].into(), [(partition, 10 * ROWS)].into());
@@ -94,15 +94,15 @@ pub(super) fn counted(request: &PreImportRequest) -> QueryPreImportResponse {
     QueryPreImportResponse { task_id: request.task_id, file_stats, ..QueryPreImportResponse::default() }
 }
 
-pub(super) fn written(request: &ImportRequest, rows_of_file: i64) -> QueryImportResponse {
+pub(super) fn import_result(request: &ImportRequest, rows_per_file: i64) -> QueryImportResponse {
     let ids = request.id_range.unwrap();
-    let rows = rows_of_file * request.files.len() as i64;
+    let rows = rows_per_file * request.files.len() as i64;
     assert!(ids.end - ids.begin > rows * request.vchannels.len() as i64);
     let segment = |(log, segment): (i64, &roost_core::pb::data::ImportRequestSegment)| {
         // The first segment of a shard gets the remainder.
-        let of_shard = request.request_segments.iter().filter(|other| other.vchannel == segment.vchannel);
-        let count = of_shard.clone().count() as i64;
-        let is_first = of_shard.map(|other| other.segment_id).min() == Some(segment.segment_id);
+        let shard_segments = request.request_segments.iter().filter(|other| other.vchannel == segment.vchannel);
+        let count = shard_segments.clone().count() as i64;
+        let is_first = shard_segments.map(|other| other.segment_id).min() == Some(segment.segment_id);
         let rows = rows / count + if is_first { rows % count } else { 0 };
         let binlog = Binlog {
             entries_num: rows,

@@ -1,4 +1,4 @@
-//! Single rules of garbage collection.
+//! Example tests for the individual GC rules.
 
 use roost_core::pb::common::IndexState;
 use roost_core::pb::store::{GarbageRunState, TaskKind};
@@ -11,15 +11,15 @@ use super::*;
 const OLD: i64 = 1 << 52;
 const NEW: i64 = OLD + 1;
 
-impl Site {
+impl Fixture {
     async fn has(&self, id: i64, names: &[String]) -> bool {
-        let all = self.all().await;
+        let all = self.all_files().await;
         let found = names.iter().filter(|name| all.contains(*name)).count();
         assert!(found == 0 || found == names.len(), "segment {id} lost some of its files");
         found > 0
     }
 
-    /// Removes the waiting tasks of a segment's indexes, as if a node had finished them.
+    /// Removes a segment's queued index tasks, as if a node had finished them.
     pub(super) fn finish_indexes(&self, id: i64) -> Vec<rows::SegmentIndex> {
         let built = self.view(|view| view.tasks().indexes(id).unwrap());
         self.write(|txn| {
@@ -38,7 +38,7 @@ impl Site {
 
 #[tokio::test]
 async fn inputs_stay_until_the_result_has_its_indexes() {
-    let site = Site::new().await;
+    let site = Fixture::new().await;
     site.add(OLD, &[]).await;
     let inputs = site.names(OLD);
     site.add_with_rows(NEW, &[OLD], 5000).await;
@@ -53,19 +53,19 @@ async fn inputs_stay_until_the_result_has_its_indexes() {
 }
 
 #[tokio::test]
-async fn a_dropped_index_leaves_with_all_its_attempts() {
-    let site = Site::new().await;
+async fn a_dropped_index_is_deleted_with_all_its_attempts() {
+    let site = Fixture::new().await;
     site.add_with_rows(OLD, &[], 5000).await;
     let built = site.view(|view| view.tasks().indexes(OLD).unwrap()).pop().unwrap();
     let file = |attempt: i64| format!("index_files/{}/{attempt}/7/{OLD}/part_0", built.build_id);
     site.put(&file(1)).await;
     site.put(&file(2)).await;
     site.collect().await.unwrap();
-    assert!(site.all().await.contains(&file(2)), "a node may be building it");
+    assert!(site.all_files().await.contains(&file(2)), "a node may be building it");
 
     site.finish_indexes(OLD);
     site.collect().await.unwrap();
-    let all = site.all().await;
+    let all = site.all_files().await;
     assert!(all.contains(&file(1)) && !all.contains(&file(2)), "the record names the first attempt");
 
     site.put(&file(2)).await;
@@ -73,11 +73,11 @@ async fn a_dropped_index_leaves_with_all_its_attempts() {
     site.loaded.1.lock().insert(built.build_id);
     for _ in 0..2 {
         assert_eq!(site.collect().await.unwrap().indexes, 0);
-        assert!(site.all().await.contains(&file(1)), "a query node still has the index");
+        assert!(site.all_files().await.contains(&file(1)), "a query node still has the index");
     }
     site.loaded.1.lock().clear();
     assert_eq!(site.collect().await.unwrap().indexes, 1);
-    let all = site.all().await;
+    let all = site.all_files().await;
     assert!(!all.contains(&file(1)) && !all.contains(&file(2)));
     assert!(site.has(OLD, &site.names(OLD)).await);
     assert!(site.view(|view| view.tasks().indexes(OLD).unwrap()).is_empty());
@@ -85,49 +85,50 @@ async fn a_dropped_index_leaves_with_all_its_attempts() {
 
 #[tokio::test]
 async fn the_files_of_a_second_attempt_stay_and_those_of_the_first_go() {
-    let site = Site::new().await;
+    let site = Fixture::new().await;
     site.add_with_rows(OLD, &[], 5000).await;
     let id = site.view(|view| view.tasks().indexes(OLD).unwrap()).remove(0).build_id;
     let mut files = Vec::new();
     for attempt in 1..=2 {
-        // The ids of logs separate the attempt's id from the task's, whose successor is reserved anyway.
-        site.run(Command::Task(TaskCommand::Assign(AssignTask { id, node: 1, node_revision: 1, logs: 9 }))).await;
+        // Reserve log ids so that the attempt's id is not `task id + 1`, which is always reserved.
+        site.run(Command::Task(TaskCommand::Assign(AssignTask { id, node: 1, node_revision: 1, log_id_count: 9 })))
+            .await;
         let task = site.view(|view| view.tasks().task(id).unwrap()).unwrap().task_id();
         let file = format!("index_files/{task}/{attempt}/7/{OLD}/part_0");
         site.put(&file).await;
         files.push(file);
     }
     site.collect().await.unwrap();
-    assert!(site.all().await.contains(&files[1]), "a node is building it");
+    assert!(site.all_files().await.contains(&files[1]), "a node is building it");
 
     let (disk_bytes, memory_bytes, engine_version, scalar_engine_version) = Default::default();
     let index =
         BuiltIndex { files: vec!["part_0".into()], disk_bytes, memory_bytes, engine_version, scalar_engine_version };
-    site.run(Command::Task(TaskCommand::Finish(FinishTask { id, attempt: 2, made: TaskOutput::Index(index) }))).await;
+    site.run(Command::Task(TaskCommand::Finish(FinishTask { id, attempt: 2, output: TaskOutput::Index(index) }))).await;
     site.collect().await.unwrap();
-    let all = site.all().await;
+    let all = site.all_files().await;
     assert!(!all.contains(&files[0]) && all.contains(&files[1]), "{all:?}");
 }
 
 #[tokio::test]
 async fn a_dry_run_deletes_nothing() {
-    let site = Site::new().await;
+    let site = Fixture::new().await;
     site.add(OLD, &[]).await;
     let (names, orphan) = (site.names(OLD), "stats_log/1/2/3/100/4");
     site.drop_segment(OLD);
     site.put(orphan).await;
-    site.run(Command::Garbage(GarbageCommand::Ask { dry: true })).await;
+    site.run(Command::Garbage(GarbageCommand::Request { dry: true })).await;
     let run = site.collect().await.unwrap();
     assert_eq!((run.state(), run.segments), (GarbageRunState::Completed, 1));
     assert_eq!(run.files, names.len() as u64 + 1);
     assert!(run.examples.contains(&format!("files/{orphan}")), "{:?}", run.examples);
-    assert!(site.has(OLD, &names).await && site.all().await.contains(orphan));
+    assert!(site.has(OLD, &names).await && site.all_files().await.contains(orphan));
     assert!(site.view(|view| view.segments().get(OLD).unwrap()).is_some());
 }
 
 #[tokio::test]
 async fn nothing_is_deleted_without_the_query_nodes_or_during_a_pause() {
-    let site = Site::new().await;
+    let site = Fixture::new().await;
     site.add(OLD, &[]).await;
     let names = site.names(OLD);
     site.drop_segment(OLD);
@@ -143,26 +144,26 @@ async fn nothing_is_deleted_without_the_query_nodes_or_during_a_pause() {
     let orphan = format!("insert_log/{collection_id}/7/{NEW}/0/1");
     site.put(&orphan).await;
     site.collect().await.unwrap();
-    assert!(site.has(OLD, &names).await && site.all().await.contains(&orphan));
+    assert!(site.has(OLD, &names).await && site.all_files().await.contains(&orphan));
 
     site.run(Command::Garbage(GarbageCommand::Resume { collection_id, ticket })).await;
     site.collect().await.unwrap();
-    assert_eq!(site.all().await, BTreeSet::new());
+    assert_eq!(site.all_files().await, BTreeSet::new());
 }
 
 #[tokio::test]
-async fn files_of_unfinished_works_and_unknown_files_stay() {
-    let site = Site::new().await;
+async fn files_of_unfinished_tasks_and_unknown_files_stay() {
+    let site = Fixture::new().await;
     site.add(OLD, &[]).await;
     let (collection, task) = (site.collection.id, NEW + 100);
     let row =
         rows::Task { id: task, segment_id: OLD, first_log: task + 50, logs: 10, node: 3, ..rows::Task::default() };
     site.write(|txn| {
         TASKS.put(txn, &task, &row);
-        TASK_QUEUE.put(txn, &(roost_core::state::task::ASSIGNED, task), &rows::Present {});
+        TASK_QUEUE.put(txn, &(roost_core::state::task::RANK_ASSIGNED, task), &rows::Present {});
     });
     let kept = [
-        // The new segment, deletes for an existing one, and logs with reserved ids.
+        // The output segment, deltalogs of an existing segment, and binlogs with reserved ids.
         format!("stats_log/{collection}/7/{}/100/1", task + 1),
         format!("delta_log/{collection}/7/{OLD}/{}", task + 7),
         format!("insert_log/{collection}/7/{NEW}/0/{}", task + 59),
@@ -183,16 +184,16 @@ async fn files_of_unfinished_works_and_unknown_files_stay() {
     for name in kept.iter().chain(&gone) {
         site.put(name).await;
     }
-    let young = ObjectStorage { gc_missing_tolerance_ms: 3_600_000, ..site.settings.clone() };
-    let site = Site { settings: young, ..site };
+    let young = ObjectStoreConfig { gc_missing_tolerance_ms: 3_600_000, ..site.settings.clone() };
+    let site = Fixture { settings: young, ..site };
     site.collect().await.unwrap();
-    let all = site.all().await;
+    let all = site.all_files().await;
     assert!(gone.iter().all(|name| all.contains(name)), "they are new");
 
-    let old = ObjectStorage { gc_missing_tolerance_ms: 0, ..site.settings.clone() };
-    let site = Site { settings: old, ..site };
+    let old = ObjectStoreConfig { gc_missing_tolerance_ms: 0, ..site.settings.clone() };
+    let site = Fixture { settings: old, ..site };
     site.collect().await.unwrap();
-    let all = site.all().await;
+    let all = site.all_files().await;
     for name in &kept {
         assert!(all.contains(name), "{name} is lost");
     }
@@ -205,7 +206,7 @@ async fn files_of_unfinished_works_and_unknown_files_stay() {
 #[tokio::test]
 async fn a_partition_keeps_its_two_latest_statistics_and_a_coming_one() {
     use roost_core::state::tables::{CLUSTERINGS, PARTITION_STATS};
-    let site = Site::new().await;
+    let site = Fixture::new().await;
     let vchannel = &site.collection.vchannels[0];
     site.write(|txn| {
         let key = (vchannel.clone().into(), 7);
@@ -217,13 +218,13 @@ async fn a_partition_keeps_its_two_latest_statistics_and_a_coming_one() {
         site.put(&name(version)).await;
     }
     site.collect().await.unwrap();
-    let all = site.all().await;
+    let all = site.all_files().await;
     assert_eq!((1..=5).filter(|version| all.contains(&name(*version))).collect::<Vec<_>>(), [2, 3, 4]);
 }
 
 #[tokio::test]
 async fn replaced_statistics_stay_as_long_as_their_segment() {
-    let site = Site::new().await;
+    let site = Fixture::new().await;
     site.add(OLD, &[]).await;
     let mut files = site.view(|view| view.segments().files(OLD).unwrap());
     files.json_stats.insert(102, roost_core::pb::data::JsonKeyStats { build_id: 2, ..Default::default() });
@@ -233,6 +234,6 @@ async fn replaced_statistics_stay_as_long_as_their_segment() {
         site.put(&name(build)).await;
     }
     site.collect().await.unwrap();
-    let all = site.all().await;
+    let all = site.all_files().await;
     assert_eq!((1..=3).filter(|build| all.contains(&name(*build))).collect::<Vec<_>>(), [1, 2]);
 }

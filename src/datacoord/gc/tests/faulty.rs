@@ -1,4 +1,4 @@
-//! A store in memory that fails on request, and during whose work another node may become the leader.
+//! An in-memory object store that injects deletion failures and leader changes.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,27 +13,27 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 use roost_core::cluster::leader::clock::GuardedClock;
-use roost_core::cluster::replica::Replica;
-use roost_core::testing::SoloReplica;
+use roost_core::cluster::raft_node::RaftNode;
+use roost_core::testing::SoloRaftNode;
 use tonic::async_trait;
 
-pub struct Faulty {
+pub struct FaultyStore {
     pub inner: InMemory,
-    pub replica: Arc<SoloReplica>,
+    pub raft: Arc<SoloRaftNode>,
     pub clock: Arc<GuardedClock>,
-    /// Number of the next deletions that fail.
+    /// How many of the next deletions fail.
     pub failures: AtomicU32,
-    /// Number of deletions until another node leads; 0: it does not happen.
-    pub until_deposed: AtomicU32,
+    /// The number of deletions after which the leader changes, or 0 for never.
+    pub depose_after: AtomicU32,
 }
 
-impl fmt::Debug for Faulty {
+impl fmt::Debug for FaultyStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Faulty")
     }
 }
 
-impl fmt::Display for Faulty {
+impl fmt::Display for FaultyStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a faulty store")
     }
@@ -44,7 +44,7 @@ fn count_down(counter: &AtomicU32) -> Option<u32> {
 }
 
 #[async_trait]
-impl ObjectStore for Faulty {
+impl ObjectStore for FaultyStore {
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
         self.inner.put_opts(location, payload, options).await
     }
@@ -63,10 +63,10 @@ impl ObjectStore for Faulty {
 
     /// Roost deletes one file with each call, because this is not S3.
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        if count_down(&self.until_deposed) == Some(1) {
-            let term = self.replica.leadership().borrow().term + 1;
-            self.clock.settled_for(term);
-            self.replica.lead(term);
+        if count_down(&self.depose_after) == Some(1) {
+            let term = self.raft.leadership().borrow().term + 1;
+            self.clock.mark_verified(term);
+            self.raft.lead(term);
         }
         match count_down(&self.failures) {
             Some(_) => locations.map(|_| Err(Error::Generic { store: "faulty", source: "it is down".into() })).boxed(),

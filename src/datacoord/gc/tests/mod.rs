@@ -1,12 +1,12 @@
-//! Runs of garbage collection on a store in memory.
+//! The fixture for GC tests against an in-memory object store.
 
 mod backups;
 mod examples;
 mod faulty;
 mod guards;
-mod habits;
 mod model;
-mod promises;
+mod quirks;
+mod referenced;
 mod stores;
 
 use std::collections::BTreeSet;
@@ -20,75 +20,75 @@ use parking_lot::Mutex;
 use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
 use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::raft_node::RaftNode;
 use roost_core::pb::common::SegmentState;
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::store::{self as rows, GarbageRun};
 use roost_core::state::tables::CHECKPOINTS;
 use roost_core::state::testing::segments::{flushed, write};
-use roost_core::state::testing::{create_collection, index_of};
+use roost_core::state::testing::{create_collection, index_command};
 use roost_core::state::{Command, IndexCommand, Reply, View};
-use roost_core::testing::SoloReplica;
+use roost_core::testing::SoloRaftNode;
 use roost_raft::kv::Txn;
 use tonic::async_trait;
 
-use super::loaded::{InUse, Loaded};
+use super::usage::{InUse, UsageSource};
 use super::*;
-use faulty::Faulty;
+use faulty::FaultyStore;
 
-/// A leader with a collection, and the store of its nodes. Nothing has to be old to be deleted.
-struct Site {
-    replica: Arc<SoloReplica>,
+/// A leader with one collection and an object store. Files can be deleted regardless of their age.
+struct Fixture {
+    raft: Arc<SoloRaftNode>,
     proposer: Arc<Proposer>,
     collection: rows::Collection,
-    files: Arc<Faulty>,
-    settings: ObjectStorage,
-    loaded: Arc<Answer>,
+    files: Arc<FaultyStore>,
+    settings: ObjectStoreConfig,
+    loaded: Arc<FakeUsage>,
 }
 
-/// The answer of the query nodes: their segments, and the builds of their indexes.
-struct Answer(Mutex<Result<BTreeSet<i64>, String>>, Mutex<BTreeSet<i64>>);
+/// What the query nodes report: their segment ids and their index build ids.
+struct FakeUsage(Mutex<Result<BTreeSet<i64>, String>>, Mutex<BTreeSet<i64>>);
 
 #[async_trait]
-impl Loaded for Answer {
+impl UsageSource for FakeUsage {
     async fn in_use(&self) -> Result<InUse, String> {
         Ok(InUse { segments: self.0.lock().clone()?, builds: self.1.lock().clone() })
     }
 }
 
-impl Site {
-    /// Tests may use any id from 2^52 up to the assigned ones.
+impl Fixture {
+    /// Tests may use any id from 2^52 up to the allocated range.
     async fn new() -> Self {
-        let site = Site::founded().await;
-        site.write(|txn| roost_core::state::garbage::begin_at(txn, 1 << 52).unwrap());
+        let site = Fixture::bootstrapped().await;
+        site.write(|txn| roost_core::state::garbage::set_first_id(txn, 1 << 52).unwrap());
         site
     }
 
-    async fn founded() -> Self {
-        let replica = SoloReplica::new();
+    async fn bootstrapped() -> Self {
+        let raft = SoloRaftNode::new();
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
-        let proposer = Proposer::new(replica.clone(), clock.clone());
-        clock.settled_for(1);
-        replica.lead(1);
-        let files = Arc::new(Faulty {
+        let proposer = Proposer::new(raft.clone(), clock.clone());
+        clock.mark_verified(1);
+        raft.lead(1);
+        let files = Arc::new(FaultyStore {
             inner: InMemory::new(),
-            replica: replica.clone(),
+            raft: raft.clone(),
             clock,
             failures: AtomicU32::new(0),
-            until_deposed: AtomicU32::new(0),
+            depose_after: AtomicU32::new(0),
         });
-        let settings = ObjectStorage {
+        let settings = ObjectStoreConfig {
             gc_drop_tolerance_ms: 0,
             gc_missing_tolerance_ms: 0,
             gc_files_per_s: 0,
             gc_heartbeat_ms: 0,
-            ..ObjectStorage::default()
+            ..ObjectStoreConfig::default()
         };
-        let loaded = Arc::new(Answer(Mutex::new(Ok(BTreeSet::new())), Mutex::default()));
-        let mut site = Site { replica, proposer, collection: rows::Collection::default(), files, settings, loaded };
+        let loaded = Arc::new(FakeUsage(Mutex::new(Ok(BTreeSet::new())), Mutex::default()));
+        let mut site = Fixture { raft, proposer, collection: rows::Collection::default(), files, settings, loaded };
         let create = Command::CreateCollection(create_collection("", "c"));
         let Reply::CollectionCreated { collection_id, .. } = site.run(create).await else { panic!("not created") };
-        site.run(Command::Index(IndexCommand::Create(index_of(collection_id, 101, "v")))).await;
+        site.run(Command::Index(IndexCommand::Create(index_command(collection_id, 101, "v")))).await;
         site.collection = site.view(|view| view.collection_by_id(collection_id).unwrap().unwrap());
         let vchannel = site.collection.vchannels[0].clone();
         let position = Some(MsgPosition { timestamp: 1 << 40, ..MsgPosition::default() });
@@ -105,11 +105,11 @@ impl Site {
     }
 
     fn view<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {
-        read(&self.replica.view().unwrap())
+        read(&self.raft.view().unwrap())
     }
 
     fn write(&self, change: impl FnOnce(&mut Txn<'_>)) {
-        self.replica.write(|txn| {
+        self.raft.write(|txn| {
             change(txn);
             Vec::new()
         });
@@ -117,25 +117,25 @@ impl Site {
 
     /// Begins the next run and executes it. Returns `None` if it was interrupted, or if none is due.
     async fn collect(&self) -> Option<GarbageRun> {
-        let at_once = Schedule { interval_ms: 0, scan_interval_ms: 0 };
+        let at_once = GcSchedule { interval_ms: 0, scan_interval_ms: 0 };
         let begin = GarbageCommand::Begin(at_once);
         let GarbageReply::Begun { run } = propose(&self.leader(), begin).await.unwrap() else { panic!() };
         let files: Arc<dyn ObjectStore> = self.files.clone();
-        self.execute(run?, Store::new(Box::new(files), "files").unwrap()).await
+        self.execute(run?, StorageClient::new(Box::new(files), "files").unwrap()).await
     }
 
-    async fn execute(&self, run: i64, store: Store) -> Option<GarbageRun> {
-        let read = || self.replica.view().unwrap().garbage().run(run).unwrap().unwrap();
+    async fn execute(&self, run: i64, store: StorageClient) -> Option<GarbageRun> {
+        let read = || self.raft.view().unwrap().garbage().run(run).unwrap().unwrap();
         let collector = Collector {
             leader: self.leader(),
             settings: Arc::new(self.settings.clone()),
             store,
-            scratch: std::env::temp_dir(),
-            loaded: self.loaded.clone(),
+            temp_dir: std::env::temp_dir(),
+            usage: self.loaded.clone(),
             run: read(),
-            progress: Progress::default(),
+            progress: GcProgress::default(),
             failed_steps: 0,
-            store_ms: None,
+            store_now_ms: None,
         };
         collector.execute().await.ok().map(|()| read())
     }
@@ -156,7 +156,7 @@ impl Site {
             compaction_from: inputs,
             ..segment
         };
-        self.replica.write(|txn| write(txn, &segment, &files));
+        self.raft.write(|txn| write(txn, &segment, &files));
         for name in self.names(id) {
             self.put(&name).await;
         }
@@ -167,7 +167,7 @@ impl Site {
         let (mut row, files) =
             self.view(|view| (view.segments().get(id).unwrap().unwrap(), view.segments().files(id).unwrap()));
         row.set_state(SegmentState::Dropped);
-        self.replica.write(|txn| write(txn, &row, &files));
+        self.raft.write(|txn| write(txn, &row, &files));
     }
 
     /// Returns the names of a segment's files.
@@ -177,7 +177,7 @@ impl Site {
             files: Some(view.segments().files(id).unwrap()),
             ..rows::DiscardedSegment::default()
         });
-        names::of_segment(&row).named.into_iter().map(|(name, _)| name).collect()
+        paths::segment_files(&row).objects.into_iter().map(|(name, _)| name).collect()
     }
 
     async fn put(&self, name: &str) {
@@ -186,7 +186,7 @@ impl Site {
     }
 
     /// Returns the names of all files in the store.
-    async fn all(&self) -> BTreeSet<String> {
+    async fn all_files(&self) -> BTreeSet<String> {
         let files: Vec<_> = self.files.list(None).try_collect().await.unwrap();
         files.iter().map(|file| file.location.as_ref().strip_prefix("files/").unwrap().to_owned()).collect()
     }

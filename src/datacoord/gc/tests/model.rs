@@ -1,5 +1,5 @@
-//! Random drops, compactions, failures of the store and changes of leader. The files of every segment that is live or
-//! loaded stay. Everything else is gone at the end.
+//! Randomized test with drops, compactions, store failures and leader changes. The files of every live or loaded
+//! segment must survive, and all other files must eventually be deleted.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -23,7 +23,7 @@ impl Random {
 }
 
 struct Model {
-    site: Site,
+    site: Fixture,
     random: Random,
     live: Vec<i64>,
     next: i64,
@@ -78,13 +78,13 @@ impl Model {
                 let mut number = |end| u32::try_from(self.random.below(end)).unwrap();
                 let (failures, until_deposed) = (number(5), number(9));
                 self.site.files.failures.store(failures, Ordering::Relaxed);
-                self.site.files.until_deposed.store(until_deposed, Ordering::Relaxed);
+                self.site.files.depose_after.store(until_deposed, Ordering::Relaxed);
             }
         }
     }
 
     async fn check(&self, seed: u64) {
-        let all = self.site.all().await;
+        let all = self.site.all_files().await;
         for (id, names) in &self.needed {
             assert!(names.iter().all(|name| all.contains(name)), "seed {seed}: segment {id} lost a file");
         }
@@ -95,7 +95,7 @@ impl Model {
 async fn needed_files_stay_and_all_others_go() {
     let (mut interrupted, mut failed) = (0, 0);
     for seed in 1..=24 {
-        let site = Site::new().await;
+        let site = Fixture::new().await;
         let random = Random(u64::wrapping_mul(seed, 0x9e37_79b9_7f4a_7c15));
         let mut model = Model { site, random, live: Vec::new(), next: 1 << 52, needed: BTreeMap::new() };
         for _ in 0..20 {
@@ -110,17 +110,17 @@ async fn needed_files_stay_and_all_others_go() {
         }
         model.release_all();
         model.site.files.failures.store(0, Ordering::Relaxed);
-        model.site.files.until_deposed.store(0, Ordering::Relaxed);
+        model.site.files.depose_after.store(0, Ordering::Relaxed);
         // The first run may be one that was interrupted.
         for _ in 0..2 {
             model.site.collect().await.unwrap();
         }
         let left: BTreeSet<String> = model.needed.values().flatten().cloned().collect();
-        assert_eq!(model.site.all().await, left, "seed {seed}");
+        assert_eq!(model.site.all_files().await, left, "seed {seed}");
         let collection = model.site.collection.id;
-        let records = model.site.view(|view| view.segments().of_collection(collection, None).unwrap());
+        let records = model.site.view(|view| view.segments().by_collection(collection, None).unwrap());
         assert_eq!(records.len(), model.live.len(), "seed {seed}");
-        let view = model.site.replica.view().unwrap();
+        let view = model.site.raft.view().unwrap();
         assert_eq!(view.garbage().discarded_segments(None, 1).unwrap(), []);
     }
     assert!(interrupted > 0 && failed > 0, "{interrupted} runs were interrupted, {failed} failed partially");

@@ -1,4 +1,4 @@
-//! The configured object stores. No test here connects to a server.
+//! Tests of object store configuration. No test here connects to a server.
 
 use std::fs;
 use std::time::SystemTime;
@@ -10,13 +10,13 @@ use super::*;
 
 const SECRET: &str = "c2VjcmV0";
 
-fn remote(provider: &str) -> ObjectStorage {
-    ObjectStorage {
+fn remote(provider: &str) -> ObjectStoreConfig {
+    ObjectStoreConfig {
         cloud_provider: provider.into(),
-        // Otherwise the store is asked for it.
+        // Without a region, the client would query the store for it.
         region: "home".into(),
         secret_access_key: Secret::new(SECRET),
-        ..ObjectStorage::default()
+        ..ObjectStoreConfig::default()
     }
 }
 
@@ -24,11 +24,12 @@ fn remote(provider: &str) -> ObjectStorage {
 async fn every_provider_has_a_client() {
     for provider in ["aws", "aliyun", "tencent", "gcp", "huawei", "azure"] {
         for ssl in [false, true] {
-            let settings = ObjectStorage { ssl, virtual_host: ssl, ..remote(provider) };
-            let store = Store::connect(&settings).await.map_err(|error| format!("{provider}: {error}")).unwrap();
+            let settings = ObjectStoreConfig { ssl, virtual_host: ssl, ..remote(provider) };
+            let store =
+                StorageClient::connect(&settings).await.map_err(|error| format!("{provider}: {error}")).unwrap();
             let path = store.path("insert_log/1/2").unwrap();
-            assert_eq!((path.as_ref(), store.name(&path)), ("files/insert_log/1/2", Some("insert_log/1/2")));
-            assert_eq!(store.name(&Path::from("files2/insert_log")), None);
+            assert_eq!((path.as_ref(), store.relative_path(&path)), ("files/insert_log/1/2", Some("insert_log/1/2")));
+            assert_eq!(store.relative_path(&Path::from("files2/insert_log")), None);
         }
     }
 }
@@ -36,22 +37,22 @@ async fn every_provider_has_a_client() {
 #[tokio::test]
 async fn errors_contain_no_secrets() {
     let credential = Secret::new(format!("\"{SECRET}\""));
-    let google = ObjectStorage { gcp_credential: credential, ..remote("gcpnative") };
-    let azure = ObjectStorage { secret_access_key: Secret::new("no base64: !secret!"), ..remote("azure") };
+    let google = ObjectStoreConfig { gcp_credential: credential, ..remote("gcpnative") };
+    let azure = ObjectStoreConfig { secret_access_key: Secret::new("no base64: !secret!"), ..remote("azure") };
     for (settings, key) in [(google, "gcp_credential"), (azure, "secret_access_key")] {
-        // Keys are read for each request, because they may be replaced.
-        let error = Store::connect(&settings).await.unwrap().read("a").await.unwrap_err();
+        // Credentials are read on each request, because they may be rotated.
+        let error = StorageClient::connect(&settings).await.unwrap().read("a").await.unwrap_err();
         assert!(error.contains(key), "{error}");
         let error = error.replace(key, "");
         assert!(!error.contains("secret") && !error.contains(SECRET), "{error}");
     }
-    let unreadable = ObjectStorage { ssl_ca_cert: "/none".into(), ..remote("aws") };
-    assert!(Store::connect(&unreadable).await.err().unwrap().contains("ssl_ca_cert"));
+    let unreadable = ObjectStoreConfig { ssl_ca_cert: "/none".into(), ..remote("aws") };
+    assert!(StorageClient::connect(&unreadable).await.err().unwrap().contains("ssl_ca_cert"));
 }
 
 #[tokio::test]
 async fn files_of_another_cluster_are_deleted_only_after_an_operator_has_adopted_them() {
-    let site = Site::new().await;
+    let site = Fixture::new().await;
     let folder = tempfile::tempdir().unwrap();
     // The new file is listed first.
     let names = ["insert_log/1/2/3/0/4", "stats_log/1/2/3/100/4"];
@@ -63,11 +64,13 @@ async fn files_of_another_cluster_are_deleted_only_after_an_operator_has_adopted
     let yesterday = SystemTime::now() - Duration::from_secs(86_400);
     fs::File::options().write(true).open(&old).unwrap().set_modified(yesterday).unwrap();
     let root_path = folder.path().to_str().unwrap().to_owned();
-    let settings = ObjectStorage { kind: StorageKind::Local, root_path, ..ObjectStorage::default() };
+    let settings = ObjectStoreConfig { kind: StorageKind::Local, root_path, ..ObjectStoreConfig::default() };
     let run = async || {
-        let begin = GarbageCommand::Begin(Schedule { interval_ms: 0, scan_interval_ms: 0 });
+        let begin = GarbageCommand::Begin(GcSchedule { interval_ms: 0, scan_interval_ms: 0 });
         match propose(&site.leader(), begin).await.unwrap() {
-            GarbageReply::Begun { run: Some(run) } => site.execute(run, Store::connect(&settings).await.unwrap()).await,
+            GarbageReply::Begun { run: Some(run) } => {
+                site.execute(run, StorageClient::connect(&settings).await.unwrap()).await
+            }
             _ => None,
         }
     };
@@ -75,7 +78,7 @@ async fn files_of_another_cluster_are_deleted_only_after_an_operator_has_adopted
     assert_eq!((found.state(), found.files), (GarbageRunState::PartiallyFailed, 0));
     assert!(new.exists() && old.exists() && run().await.is_none(), "deletions are held back");
 
-    site.run(Command::Garbage(GarbageCommand::Ask { dry: true })).await;
+    site.run(Command::Garbage(GarbageCommand::Request { dry: true })).await;
     let dry = run().await.unwrap();
     assert_eq!([dry.examples, dry.findings.unwrap().foreign_examples], names.map(|name| [name]));
     site.run(Command::Garbage(GarbageCommand::Adopt)).await;

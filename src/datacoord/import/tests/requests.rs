@@ -1,21 +1,21 @@
-//! Requests that a coordinator of Milvus 2.6.20 sent for the same files.
+//! Compares import requests with those that a Milvus 2.6.20 coordinator sent for the same files.
 
 use prost::Message;
-use roost_core::config::{Config, Tasks};
+use roost_core::config::{Config, TasksConfig};
 use roost_core::pb::data::ImportRequest;
 use roost_core::pb::internal::ImportFile;
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::pb::store;
 
-use super::super::order;
-use super::super::task::Subject;
+use super::super::request;
+use super::super::task::ImportSpec;
 use super::storage;
 
-pub(super) fn subject(writes: bool) -> Subject {
+pub(super) fn import_spec(writes: bool) -> ImportSpec {
     let field = |field_id| FieldSchema { field_id, ..FieldSchema::default() };
     let schema = CollectionSchema { name: "c3".into(), fields: vec![field(100), field(101)], ..Default::default() };
     let place = |vchannel, partition| store::ImportPlace { vchannel, partition, bytes: 0 };
-    Subject {
+    ImportSpec {
         job: store::ImportJob {
             id: 206,
             collection_id: 87,
@@ -45,8 +45,8 @@ pub(super) fn subject(writes: bool) -> Subject {
 
 #[test]
 fn the_request_to_count_rows() {
-    let subject = subject(false);
-    let request = order::scan(&subject, order::slots(&subject, &Tasks::default()), &storage());
+    let spec = import_spec(false);
+    let request = request::build_pre_import(&spec, request::slots(&spec, &TasksConfig::default()), &storage());
     assert_eq!((request.job_id, request.task_id, request.collection_id, request.task_slot), (206, 242, 87, 1));
     assert_eq!((request.partition_i_ds, request.vchannels), (vec![88, 89, 90, 91], vec!["v0".into(), "v1".into()]));
     assert_eq!(
@@ -60,8 +60,8 @@ fn the_request_to_count_rows() {
 
 #[test]
 fn the_request_to_write_rows() {
-    let subject = subject(true);
-    let request = order::write(&subject, order::slots(&subject, &Tasks::default()), "by-dev", &storage(), 0);
+    let spec = import_spec(true);
+    let request = request::build_import(&spec, request::slots(&spec, &TasksConfig::default()), "by-dev", &storage(), 0);
     assert_eq!((request.cluster_id.as_str(), request.task_slot, request.storage_version), ("by-dev", 1, 2));
     assert_eq!((request.ts, request.files.len()), (471220699877081106, 1));
     let ids = request.id_range.unwrap();
@@ -79,7 +79,7 @@ fn generated_keys_begin_with_the_id_of_the_cluster() {
     for (cluster_id, prefix) in [(0, 0), (1, 0b100 << 60), (6, 0b011 << 60), (7, 0b111 << 60)] {
         let mut config = Config::default();
         config.milvus.cluster_id = cluster_id;
-        let order = order::order(&subject(true), 1, "by-dev", &config);
+        let order = request::build(&import_spec(true), 1, "by-dev", &config);
         let ids = ImportRequest::decode(order.payload.as_slice()).unwrap().id_range.unwrap();
         assert_eq!((ids.begin, ids.end), (prefix + 269, prefix + 35_339));
     }
@@ -87,12 +87,12 @@ fn generated_keys_begin_with_the_id_of_the_cluster() {
 
 #[test]
 fn a_task_needs_slots_for_its_buffers_and_files() {
-    let mut subject = subject(true);
-    assert_eq!(order::slots(&subject, &Tasks::default()), 1);
-    subject.job.partitions = (0..64).collect();
-    assert_eq!(order::slots(&subject, &Tasks::default()), 12);
-    assert_eq!(order::slots(&subject, &Tasks { import_slot_bytes: 1 << 40, ..Tasks::default() }), 1);
-    subject.task.writes = false;
-    subject.task.files = vec![store::ImportedFile::default(); 40];
-    assert_eq!(order::slots(&subject, &Tasks::default()), 10);
+    let mut spec = import_spec(true);
+    assert_eq!(request::slots(&spec, &TasksConfig::default()), 1);
+    spec.job.partitions = (0..64).collect();
+    assert_eq!(request::slots(&spec, &TasksConfig::default()), 12);
+    assert_eq!(request::slots(&spec, &TasksConfig { import_slot_bytes: 1 << 40, ..TasksConfig::default() }), 1);
+    spec.task.writes = false;
+    spec.task.files = vec![store::ImportedFile::default(); 40];
+    assert_eq!(request::slots(&spec, &TasksConfig::default()), 10);
 }

@@ -7,21 +7,21 @@ use roost_core::config::BuildParams;
 use super::*;
 use crate::index_problems;
 
-/// Asks for an index of a float vector with this dimension.
-fn index(settings: &Index, dim: &str, index_type: &str, params: &str) -> Result<IndexSpec, Rejection> {
+/// Builds the index spec for a float vector field of this dimension.
+fn index(settings: &IndexConfig, dim: &str, index_type: &str, params: &str) -> Result<IndexSpec, Rejection> {
     let mut schema = schema();
     schema.fields[1].type_params = pairs(&[("dim", dim)]);
     let extra = pairs(&[("index_type", index_type), ("metric_type", "L2"), ("params", params)]);
-    complete(settings, &schema, &schema.fields[1], "float", &extra, false)
+    build_spec(settings, &schema, &schema.fields[1], "float", &extra, false)
 }
 
-fn build_params(given: &[(&str, &str)]) -> BuildParams {
-    BuildParams(given.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
+fn build_params(entries: &[(&str, &str)]) -> BuildParams {
+    BuildParams(entries.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
 }
 
 #[test]
 fn what_the_engine_would_refuse_is_refused() {
-    for (dim, index_type, params, why) in [
+    for (dim, index_type, params, reason) in [
         ("100", "HNSW_PQ", "{}", "Dimension: 100, m: 32"),
         ("7", "HNSW_PRQ", "{}", "Dimension: 7, m: 2"),
         ("7", "SCANN", "{}", "Dimension:7, sub_dim:2"),
@@ -50,11 +50,11 @@ fn what_the_engine_would_refuse_is_refused() {
         ("8", "AISAQ", r#"{"inline_pq": 57}"#, "inline_pq must not be larger than max_degree"),
         ("8", "AISAQ", r#"{"disk_pq_dims": 9}"#, "disk_pq_dims must be from 0"),
     ] {
-        let refusal = index(&Index::default(), dim, index_type, params).unwrap_err();
+        let refusal = index(&IndexConfig::default(), dim, index_type, params).unwrap_err();
         assert_eq!(refusal.code(), 1100);
-        assert!(refusal.reason().contains(why), "{index_type} {params}: {refusal}");
+        assert!(refusal.reason().contains(reason), "{index_type} {params}: {refusal}");
     }
-    for (field, extra, why) in [
+    for (field, extra, reason) in [
         ("binary", [("index_type", "HNSW"), ("metric_type", "SUBSTRUCTURE"), ("M", "8")], "[HAMMING JACCARD]"),
         (
             "binary",
@@ -65,7 +65,7 @@ fn what_the_engine_would_refuse_is_refused() {
         ("lists", [("index_type", "IVF_FLAT"), ("metric_type", "MAX_SIM_HAMMING"), ("nlist", "8")], "[L2 IP COSINE]"),
         ("scores", [("index_type", "SPARSE_WAND"), ("metric_type", "BM25"), ("bm25_avgdl", "-1")], "bm25_avgdl"),
     ] {
-        assert!(ask(field, &extra).unwrap_err().reason().contains(why), "{extra:?}");
+        assert!(spec_for(field, &extra).unwrap_err().reason().contains(reason), "{extra:?}");
     }
 }
 
@@ -80,28 +80,34 @@ fn what_the_engine_accepts_is_accepted() {
         ("8", "IVF_SQ_CC", r#"{"code_size": 16}"#),
         ("8", "AISAQ", r#"{"inline_pq": 56, "rearrange": true}"#),
     ] {
-        index(&Index::default(), dim, index_type, params).unwrap();
+        index(&IndexConfig::default(), dim, index_type, params).unwrap();
     }
-    let aisaq = index(&Index::default(), "8", "AISAQ", "{}").unwrap();
+    let aisaq = index(&IndexConfig::default(), "8", "AISAQ", "{}").unwrap();
     let defaults = [("max_degree", "56"), ("metric_type", "L2"), ("pq_code_budget_gb_ratio", "0.125")];
-    assert_eq!(built(&aisaq), [&[("index_type", "AISAQ")], &defaults[..], &[("search_list_size", "100")]].concat());
+    assert_eq!(
+        index_params(&aisaq),
+        [&[("index_type", "AISAQ")], &defaults[..], &[("search_list_size", "100")]].concat()
+    );
 }
 
 #[test]
 fn gpu_types_need_the_setting() {
-    let gpu = Index { gpu: true, ..Index::default() };
+    let gpu = IndexConfig { gpu: true, ..IndexConfig::default() };
     for index_type in ["GPU_CAGRA", "GPU_IVF_FLAT", "GPU_IVF_PQ", "GPU_BRUTE_FORCE"] {
         index(&gpu, "7", index_type, "{}").unwrap();
-        assert!(index(&Index::default(), "7", index_type, "{}").unwrap_err().reason().contains("invalid index type"));
+        assert!(
+            index(&IndexConfig::default(), "7", index_type, "{}").unwrap_err().reason().contains("invalid index type")
+        );
     }
     assert!(index(&gpu, "8", "GPU_IVF_PQ", r#"{"nbits": 9}"#).unwrap_err().reason().contains("[4, 8]"));
 }
 
 #[test]
 fn vectors_of_16_bits_are_refined_in_their_own_format() {
-    let mut settings = Index::default();
-    let refined =
-        |settings: &Index, vector| crate::index::automatic::of_vectors(settings, vector, None)["refine_type"].clone();
+    let mut settings = IndexConfig::default();
+    let refined = |settings: &IndexConfig, vector| {
+        crate::index::automatic::vector_params(settings, vector, None)["refine_type"].clone()
+    };
     assert_eq!(refined(&settings, DataType::Float16Vector), "FP16");
     assert_eq!(refined(&settings, DataType::BFloat16Vector), "BF16");
     settings.auto_float.0.insert("refine_type".into(), "fp32".into());
@@ -111,24 +117,26 @@ fn vectors_of_16_bits_are_refined_in_their_own_format() {
 
 #[test]
 fn settings_choose_the_automatic_index() {
-    let mut settings = Index { auto_float: build_params(&[("index_type", "IVF_FLAT")]), ..Index::default() };
+    let mut settings =
+        IndexConfig { auto_float: build_params(&[("index_type", "IVF_FLAT")]), ..IndexConfig::default() };
     settings.auto_scalar.int = "INVERTED".into();
     assert_eq!(index_problems(&settings), []);
     let schema = schema();
-    let chosen = |field| complete(&settings, &schema, named_field(&schema, field).unwrap(), field, &[], false).unwrap();
-    assert_eq!(built(&chosen("float")), [("index_type", "IVF_FLAT"), ("metric_type", "COSINE")]);
-    assert_eq!(built(&chosen("count")), [("index_type", "INVERTED")]);
+    let chosen =
+        |field| build_spec(&settings, &schema, find_field(&schema, field).unwrap(), field, &[], false).unwrap();
+    assert_eq!(index_params(&chosen("float")), [("index_type", "IVF_FLAT"), ("metric_type", "COSINE")]);
+    assert_eq!(index_params(&chosen("count")), [("index_type", "INVERTED")]);
 }
 
 #[test]
-fn settings_that_build_no_index_are_named() {
-    assert_eq!(index_problems(&Index::default()), []);
-    let mut settings = Index {
+fn invalid_index_settings_are_reported() {
+    assert_eq!(index_problems(&IndexConfig::default()), []);
+    let mut settings = IndexConfig {
         auto_float: build_params(&[("index_type", "GPU_CAGRA")]),
         auto_int8: build_params(&[("index_type", "HNSW"), ("M", "1")]),
         auto_binary: build_params(&[("index_type", "BIN_FLAT"), ("metric_type", "L2")]),
         auto_sparse: build_params(&[]),
-        ..Index::default()
+        ..IndexConfig::default()
     };
     settings.auto_scalar.float = "BITMAP".into();
     let keys: Vec<String> = index_problems(&settings).into_iter().map(|problem| problem.key).collect();
@@ -137,7 +145,7 @@ fn settings_that_build_no_index_are_named() {
 }
 
 #[test]
-fn an_unusable_value_of_diskann_gives_way_to_the_setting() {
+fn an_invalid_diskann_value_falls_back_to_the_setting() {
     for (key, given, used) in [
         ("max_degree", "2", "2"),
         ("max_degree", "1", "56"),
@@ -148,18 +156,18 @@ fn an_unusable_value_of_diskann_gives_way_to_the_setting() {
         ("pq_code_budget_gb_ratio", "-0.1", "0.125"),
         ("pq_code_budget_gb_ratio", r#""0.2x""#, "0.125"),
     ] {
-        let made = index(&Index::default(), "8", "DISKANN", &format!(r#"{{"{key}": {given}}}"#)).unwrap();
+        let made = index(&IndexConfig::default(), "8", "DISKANN", &format!(r#"{{"{key}": {given}}}"#)).unwrap();
         assert!(made.index_params.contains(&(key.to_owned(), used.to_owned())), "{key} {given}: {made:?}");
     }
 }
 
 #[test]
 fn settings_replace_and_complete_what_the_user_asks_for() {
-    let param = |settings: &Index, index_type: &str, key: &str| {
+    let param = |settings: &IndexConfig, index_type: &str, key: &str| {
         let params: BTreeMap<_, _> = index(settings, "8", index_type, "{}").unwrap().index_params.into_iter().collect();
         params.get(key).cloned().unwrap_or_default()
     };
-    let mut settings = Index::default();
+    let mut settings = IndexConfig::default();
     settings.diskann.max_degree = 32;
     settings.engine_params.insert("HNSW.build.M".into(), "12".into());
     assert_eq!(param(&settings, "DISKANN", "max_degree"), "32");

@@ -1,27 +1,26 @@
-//! What data nodes make of segments, with the rows of the model.
+//! A simulated data node that executes tasks on the model's rows.
 
 use prost::Message;
 use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::task::{BuiltIndex, CompactedSegment, SortedSegment, TaskOutput, WrittenDeletes};
 
-use super::{Cluster, ROWS, Row, is_deleted};
+use super::{Cluster, ROW_WEIGHT, Row, is_deleted};
 
 impl Cluster {
-    /// Does the task as a data node.
     pub(super) fn execute(&mut self, task: &store::Task) -> TaskOutput {
         let mut logs = task.first_log..task.first_log + task.logs;
         let mut inputs = task.inputs.clone();
         inputs.extend(Some(task.segment_id).filter(|id| *id != 0));
         let files: Vec<_> = inputs.iter().map(|id| self.files(*id)).collect();
         if task.kind() == TaskKind::L0Compaction {
-            let deletes: Vec<Row> = files.iter().flat_map(|files| self.read_logs(&files.deltalogs)).collect();
+            let deletes: Vec<Row> = files.iter().flat_map(|files| self.read_binlogs(&files.deltalogs)).collect();
             let mut made = Vec::new();
             for segment_id in task.targets.clone() {
-                let rows = self.read_logs(&self.files(segment_id).binlogs);
+                let rows = self.read_binlogs(&self.files(segment_id).binlogs);
                 let has_key = |delete: &&Row| rows.iter().any(|row| row.0 == delete.0);
                 let own: Vec<Row> = deletes.iter().filter(has_key).copied().collect();
                 if !own.is_empty() {
-                    let deltalogs = vec![self.write_log(logs.next().unwrap(), own)];
+                    let deltalogs = vec![self.write_binlog(logs.next().unwrap(), own)];
                     let files = store::SegmentFiles { deltalogs, ..store::SegmentFiles::default() }.encode_to_vec();
                     made.push(WrittenDeletes { segment_id, files });
                 }
@@ -41,13 +40,13 @@ impl Cluster {
         }
         let mut left = Vec::new();
         for files in files {
-            let deletes = self.read_logs(&files.deltalogs);
-            left.extend(self.read_logs(&files.binlogs).into_iter().filter(|row| !is_deleted(row, &deletes)));
+            let deletes = self.read_binlogs(&files.deltalogs);
+            left.extend(self.read_binlogs(&files.binlogs).into_iter().filter(|row| !is_deleted(row, &deletes)));
         }
         left.sort_unstable();
         let mut content = |rows: Vec<Row>| {
-            let count = i64::try_from(rows.len()).unwrap() * ROWS;
-            let binlogs = if rows.is_empty() { vec![] } else { vec![self.write_log(logs.next().unwrap(), rows)] };
+            let count = i64::try_from(rows.len()).unwrap() * ROW_WEIGHT;
+            let binlogs = if rows.is_empty() { vec![] } else { vec![self.write_binlog(logs.next().unwrap(), rows)] };
             let files = store::SegmentFiles { binlogs, ..store::SegmentFiles::default() }.encode_to_vec();
             SortedSegment { rows: count, storage_version: 2, manifest_path: String::new(), files }
         };

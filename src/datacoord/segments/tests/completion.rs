@@ -1,14 +1,14 @@
-//! Work counts as completed only when all that was asked for is done.
+//! Tests that an operation is reported as complete only when all the requested work is done.
 
 use roost_core::pb::common::{CompactionState, IndexState, KeyValuePair, SegmentLevel};
 use roost_core::pb::internal::ImportRequestInternal;
 use roost_core::pb::milvus::{GetCompactionStateRequest, GetFlushAllStateRequest, ManualCompactionRequest};
-use roost_core::state::task::OrderCompaction;
-use roost_core::state::testing::index_of;
+use roost_core::state::task::CompactionSpec;
+use roost_core::state::testing::index_command;
 use roost_core::state::testing::segments::{flushed, write};
 use roost_core::state::{CreateIndex, IndexCommand, TaskCommand, tables};
 
-use super::answers::stamped;
+use super::responses::with_request_id;
 use super::*;
 
 impl Cluster {
@@ -16,13 +16,13 @@ impl Cluster {
         let (segment, files) = flushed(id, &self.collection, rows);
         let mut segment = store::Segment { sorted: true, invisible: false, ..segment };
         change(&mut segment);
-        self.replica.write(|txn| write(txn, &segment, &files));
+        self.raft.write(|txn| write(txn, &segment, &files));
     }
 
-    /// Merges the segments 5000 and 5001, as the leader does by itself.
+    /// Merges segments 5000 and 5001, as an automatic compaction would.
     async fn merge(&self) {
-        let segment = self.replica.view().unwrap().segments().get(5000).unwrap().unwrap();
-        let order = OrderCompaction {
+        let segment = self.raft.view().unwrap().segments().get(5000).unwrap().unwrap();
+        let order = CompactionSpec {
             kind: store::TaskKind::Merge.into(),
             collection_id: segment.collection_id,
             partition_id: segment.partition_id,
@@ -36,14 +36,14 @@ impl Cluster {
 
     async fn compaction(&self, compaction_id: i64) -> CompactionState {
         let request = GetCompactionStateRequest { compaction_id };
-        self.service().get_compaction_state(asked(request)).await.unwrap().into_inner().state()
+        self.service().get_compaction_state(grpc_request(request)).await.unwrap().into_inner().state()
     }
 
     /// Returns the kind of each task, and whether it must wait for another one.
     fn queue(&self) -> Vec<(store::TaskKind, bool)> {
-        let view = self.replica.view().unwrap();
+        let view = self.raft.view().unwrap();
         let tasks = view.tasks().tasks(0, usize::MAX).unwrap();
-        tasks.iter().map(|task| (task.kind(), view.tasks().is_held(task).unwrap())).collect()
+        tasks.iter().map(|task| (task.kind(), view.tasks().is_blocked(task).unwrap())).collect()
     }
 }
 
@@ -51,12 +51,12 @@ impl Cluster {
 async fn a_request_for_deletes_is_queued_behind_a_merge() {
     use store::TaskKind::{L0Compaction, Merge, Sort};
     let cluster = Cluster::indexed().await;
-    cluster.replica.raise_apply_version(11);
+    cluster.raft.raise_apply_version(11);
     cluster.merge().await;
     cluster.write(6000, 0, |segment| segment.set_level(SegmentLevel::L0));
     let request =
         ManualCompactionRequest { collection_id: cluster.collection.id, l0_compaction: true, ..Default::default() };
-    let begun = cluster.service().manual_compaction(stamped(request)).await.unwrap().into_inner();
+    let begun = cluster.service().manual_compaction(with_request_id(request)).await.unwrap().into_inner();
     assert_eq!(begun.compaction_plan_count, 1);
     cluster.write(7000, 10, |segment| (segment.sorted, segment.invisible) = (false, true));
     assert_eq!(cluster.queue(), [(Merge, false), (L0Compaction, true), (Sort, false)]);
@@ -82,22 +82,22 @@ async fn a_merge_does_not_finish_an_index_that_its_inputs_lacked() {
         cluster.write(id, 6000, |segment| segment.last_expire_ts = 1);
     }
     cluster.merge().await;
-    let index = CreateIndex { ts: 2, ..index_of(cluster.collection.id, 101, "v") };
+    let index = CreateIndex { ts: 2, ..index_command(cluster.collection.id, 101, "v") };
     cluster.propose(Command::Index(IndexCommand::Create(index))).await;
     assert_eq!(cluster.finish_next().await.kind(), store::TaskKind::Merge);
-    assert_eq!(cluster.described(0).await, (IndexState::InProgress, 0, 12_000));
+    assert_eq!(cluster.describe_index(0).await, (IndexState::InProgress, 0, 12_000));
 }
 
 #[tokio::test]
 async fn a_flush_of_everything_waits_for_a_collection_without_a_checkpoint() {
     let cluster = Cluster::new().await;
-    cluster.replica.write(|txn| {
+    cluster.raft.write(|txn| {
         tables::CHECKPOINTS.delete(txn, &cluster.vchannel());
         Vec::new()
     });
     let is_flushed = async |flush_all_ts| {
         let request = GetFlushAllStateRequest { flush_all_ts, ..Default::default() };
-        cluster.service().get_flush_all_state(asked(request)).await.unwrap().into_inner().flushed
+        cluster.service().get_flush_all_state(grpc_request(request)).await.unwrap().into_inner().flushed
     };
     assert!(!is_flushed(cluster.collection.created_ts + 1).await);
     assert!(is_flushed(cluster.collection.created_ts - 1).await, "the collection is younger than the flush");
@@ -113,7 +113,7 @@ async fn deletes_are_not_imported_beside_rows_with_the_time_of_a_commit() {
             options: vec![KeyValuePair { key: "l0_import".into(), value: "true".into() }],
             ..Default::default()
         };
-        let status = cluster.service().import_v2(stamped(request)).await.unwrap().into_inner().status.unwrap();
+        let status = cluster.service().import_v2(with_request_id(request)).await.unwrap().into_inner().status.unwrap();
         status.reason.contains("auto_commit=false")
     };
     assert!(!is_refused().await);

@@ -1,15 +1,15 @@
-//! Compactions on a data node, and the plans that a coordinator of Milvus 2.6.20 sent for the same segments.
+//! Tests of compactions on a data node. Plans are compared with those that Milvus 2.6.20 sent for the same segments.
 
 use roost_core::pb::common::SegmentLevel;
 use roost_core::pb::data::{Binlog, CompactionPlan, CompactionType, FieldBinlog};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::pb::store::TaskKind;
-use roost_core::state::task::OrderCompaction;
+use roost_core::state::task::CompactionSpec;
 
 use super::super::compact;
-use super::super::subject::{Content, Subject};
-use super::super::versions::Versions;
+use super::super::input::{SegmentWithFiles, TaskInput};
+use super::super::versions::IndexVersions;
 use super::*;
 
 const VCHANNEL: &str = "by-dev-rootcoord-dml_0_471221559477142620v0";
@@ -19,7 +19,7 @@ fn group(field_id: i64, entries_num: i64, memory_size: i64, log_id: i64) -> Fiel
     FieldBinlog { field_id, binlogs: vec![log], ..FieldBinlog::default() }
 }
 
-fn content(id: i64, rows: i64, sizes: [i64; 2]) -> Content {
+fn content(id: i64, rows: i64, sizes: [i64; 2]) -> SegmentWithFiles {
     let segment = store::Segment {
         id,
         collection_id: 471221559477142620,
@@ -39,11 +39,15 @@ fn content(id: i64, rows: i64, sizes: [i64; 2]) -> Content {
     (segment, files)
 }
 
-/// Returns the plan for the first of these segments and the others.
-fn plan(task: &store::Task, mut inputs: Vec<Content>, targets: Vec<Content>) -> (CompactionPlan, i64, u32) {
+/// Returns the compaction plan for these segments, its slots, and its number of log ids.
+fn plan(
+    task: &store::Task,
+    mut inputs: Vec<SegmentWithFiles>,
+    targets: Vec<SegmentWithFiles>,
+) -> (CompactionPlan, i64, u32) {
     let (segment, files) = inputs.remove(0);
     let key = FieldSchema { field_id: 102, is_clustering_key: true, ..FieldSchema::default() };
-    let subject = Subject {
+    let input = TaskInput {
         segment,
         files,
         others: inputs,
@@ -52,15 +56,15 @@ fn plan(task: &store::Task, mut inputs: Vec<Content>, targets: Vec<Content>) -> 
         schema: CollectionSchema { fields: vec![key], ..CollectionSchema::default() },
         properties: Vec::new(),
         index: None,
-        versions: Versions { vector: 8, scalar: 3, non_encoding: true },
-        node_is_3: false,
+        versions: IndexVersions { vector: 8, scalar: 3, non_encoding: true },
+        node_is_v3: false,
         resources: Vec::new(),
         now_ms: 1_797_567_654_100,
-        full_bytes: 1 << 30,
+        max_bytes: 1 << 30,
         config: Default::default(),
     };
-    let slots = subject.slots(task);
-    (compact::plan(&subject, task, slots, &storage()), slots, subject.logs(task))
+    let slots = input.slots(task);
+    (compact::plan(&input, task, slots, &storage()), slots, input.log_id_count(task))
 }
 
 fn task(kind: TaskKind) -> store::Task {
@@ -110,7 +114,7 @@ fn the_plan_for_deletes() {
     assert_eq!((plan.collection_ttl, plan.max_size, plan.current_scalar_index_version), (0, 0, 0));
     assert!(plan.pre_allocated_segment_i_ds.is_none());
     let [deletes, target, _] = &plan.segment_binlogs[..] else { panic!("{plan:?}") };
-    // Milvus' number of level 0 is 1, and that of level 1 is 2.
+    // In Milvus' enum, L0 is 1 and L1 is 2.
     assert_eq!((deletes.level, deletes.partition_id, deletes.deltalogs.len()), (1, -1, 1));
     assert_eq!((target.level, target.field_binlogs.len(), target.field2_statslog_paths.len()), (2, 0, 1));
     assert!(target.is_sorted && target.storage_version == 0 && deletes.storage_version == 0);
@@ -127,13 +131,13 @@ fn the_plan_of_a_clustering() {
     assert_eq!(plan.analyze_result_path, "/storage/analyze_stats/0/0");
 }
 
-impl Solo {
+impl Fixture {
     async fn compact(&self, kind: TaskKind, partition_id: i64, inputs: Vec<i64>) -> i64 {
         self.compact_for(0, kind, partition_id, inputs).await
     }
 
     async fn compact_for(&self, request: i64, kind: TaskKind, partition_id: i64, inputs: Vec<i64>) -> i64 {
-        let order = OrderCompaction {
+        let order = CompactionSpec {
             kind: kind.into(),
             collection_id: self.collection.id,
             partition_id,
@@ -143,7 +147,7 @@ impl Solo {
             request,
         };
         match self.run(Command::Task(TaskCommand::Compact(vec![order]))).await {
-            Reply::Task(TaskReply::Ordered { tasks }) => tasks[0],
+            Reply::Task(TaskReply::Planned { tasks }) => tasks[0],
             reply => panic!("{reply:?}"),
         }
     }
@@ -161,100 +165,100 @@ impl Solo {
             ..segment
         };
         let deltalogs = vec![group(100, 5, 100, id + 1)];
-        self.replica.write(|txn| write(txn, &segment, &store::SegmentFiles { deltalogs, ..Default::default() }));
+        self.raft.write(|txn| write(txn, &segment, &store::SegmentFiles { deltalogs, ..Default::default() }));
     }
 }
 
 #[tokio::test]
 async fn nodes_merge_segments_and_write_deletes_into_them() {
-    let solo = solo().await;
-    let working = solo.task();
-    let node = solo.node().await;
-    solo.flush(5000, 2000);
-    solo.flush(5001, 3000);
-    solo.done(2).await;
-    let inputs: Vec<i64> = solo.segments().iter().map(|(segment, _)| segment.id).collect();
-    assert!(solo.compact(TaskKind::Merge, 7, inputs.clone()).await > 0);
-    solo.done(1).await;
-    let merged = solo.segments().remove(0).0;
+    let fixture = setup().await;
+    let handle = fixture.spawn_leader();
+    let node = fixture.add_node().await;
+    fixture.flush(5000, 2000);
+    fixture.flush(5001, 3000);
+    fixture.wait_indexed(2).await;
+    let inputs: Vec<i64> = fixture.segments().iter().map(|(segment, _)| segment.id).collect();
+    assert!(fixture.compact(TaskKind::Merge, 7, inputs.clone()).await > 0);
+    fixture.wait_indexed(1).await;
+    let merged = fixture.segments().remove(0).0;
     assert_eq!((merged.rows, merged.compaction_from), (5000, inputs));
 
-    solo.delete(6000);
-    assert!(solo.compact(TaskKind::L0Compaction, -1, vec![6000]).await > 0);
-    solo.done(1).await;
-    assert_eq!(solo.segments()[0].0.deleted_rows, 5);
-    solo.until("nothing is left on the node", |_| node.left() == 0).await;
+    fixture.delete(6000);
+    assert!(fixture.compact(TaskKind::L0Compaction, -1, vec![6000]).await > 0);
+    fixture.wait_indexed(1).await;
+    assert_eq!(fixture.segments()[0].0.deleted_rows, 5);
+    fixture.wait_until("nothing is left on the node", |_| node.task_count() == 0).await;
     assert_eq!(node.count("Compaction"), 4);
-    working.abort();
+    handle.abort();
 }
 
 #[tokio::test]
 async fn the_next_leader_repeats_a_compaction_that_never_reached_its_node() {
-    let solo = solo().await;
-    let working = solo.task();
-    let node = solo.node().await;
-    solo.flush(5000, 2000);
-    solo.flush(5001, 3000);
-    solo.done(2).await;
-    stop(working).await;
-    let inputs = solo.segments().iter().map(|(segment, _)| segment.id).collect();
-    let id = solo.compact(TaskKind::Merge, 7, inputs).await;
-    assert_eq!(solo.assign_without_call(id).await, 1);
+    let fixture = setup().await;
+    let handle = fixture.spawn_leader();
+    let node = fixture.add_node().await;
+    fixture.flush(5000, 2000);
+    fixture.flush(5001, 3000);
+    fixture.wait_indexed(2).await;
+    stop(handle).await;
+    let inputs = fixture.segments().iter().map(|(segment, _)| segment.id).collect();
+    let id = fixture.compact(TaskKind::Merge, 7, inputs).await;
+    assert_eq!(fixture.assign_without_call(id).await, 1);
 
-    solo.lead(2);
-    let working = solo.task();
-    solo.done(1).await;
-    assert_eq!((solo.segments()[0].0.rows, node.count("Compaction")), (5000, 3));
-    working.abort();
+    fixture.lead(2);
+    let handle = fixture.spawn_leader();
+    fixture.wait_indexed(1).await;
+    assert_eq!((fixture.segments()[0].0.rows, node.count("Compaction")), (5000, 3));
+    handle.abort();
 }
 
 #[tokio::test]
 async fn a_compaction_that_nodes_refuse_is_given_up() {
-    let solo = solo().await;
-    let working = solo.task();
-    let node = solo.node().await;
-    solo.flush(5000, 2000);
-    solo.done(1).await;
-    node.refusals.store(u64::MAX, Ordering::Relaxed);
-    let segment = solo.segments()[0].0.id;
-    assert!(solo.compact(TaskKind::Merge, 7, vec![segment]).await > 0);
-    let is_free = |solo: &Solo| {
-        let view = solo.replica.view().unwrap();
+    let fixture = setup().await;
+    let handle = fixture.spawn_leader();
+    let node = fixture.add_node().await;
+    fixture.flush(5000, 2000);
+    fixture.wait_indexed(1).await;
+    node.rejections.store(u64::MAX, Ordering::Relaxed);
+    let segment = fixture.segments()[0].0.id;
+    assert!(fixture.compact(TaskKind::Merge, 7, vec![segment]).await > 0);
+    let is_free = |fixture: &Fixture| {
+        let view = fixture.raft.view().unwrap();
         !view.tasks().is_compacting(segment).unwrap()
     };
-    solo.until("the segment is free", is_free).await;
-    assert_eq!(solo.segments()[0].0.id, segment);
-    working.abort();
+    fixture.wait_until("the segment is free", is_free).await;
+    assert_eq!(fixture.segments()[0].0.id, segment);
+    handle.abort();
 }
 
 #[tokio::test]
 async fn a_users_merge_waits_for_the_deletes_of_its_partition() {
-    let solo = solo().await;
-    solo.add_sorted(&solo.collection, 5000..5002);
-    solo.delete(6000);
-    assert!(solo.compact(TaskKind::L0Compaction, -1, vec![6000]).await > 0);
-    assert_eq!(solo.compact(TaskKind::Merge, 7, vec![5000, 5001]).await, 0, "the leader plans its own again");
-    let merge = solo.compact_for(9, TaskKind::Merge, 7, vec![5000, 5001]).await;
-    assert!(solo.view(|view| view.tasks().is_held(&view.tasks().task(merge)?.unwrap())));
-    let working = solo.task();
-    let node = solo.node().await;
-    solo.done(1).await;
-    let input = solo.view(|view| view.segments().get(5000)).unwrap();
+    let fixture = setup().await;
+    fixture.add_sorted(&fixture.collection, 5000..5002);
+    fixture.delete(6000);
+    assert!(fixture.compact(TaskKind::L0Compaction, -1, vec![6000]).await > 0);
+    assert_eq!(fixture.compact(TaskKind::Merge, 7, vec![5000, 5001]).await, 0, "the leader plans its own again");
+    let merge = fixture.compact_for(9, TaskKind::Merge, 7, vec![5000, 5001]).await;
+    assert!(fixture.view(|view| view.tasks().is_blocked(&view.tasks().task(merge)?.unwrap())));
+    let handle = fixture.spawn_leader();
+    let node = fixture.add_node().await;
+    fixture.wait_indexed(1).await;
+    let input = fixture.view(|view| view.segments().get(5000)).unwrap();
     assert_eq!((input.deleted_rows, node.count("Compaction")), (5, 2));
-    working.abort();
+    handle.abort();
 }
 
 #[tokio::test]
 async fn no_node_gets_deletes_for_a_segment_of_storage_v3() {
-    let solo = solo().await;
-    let (segment, files) = flushed(5000, &solo.collection, 10);
+    let fixture = setup().await;
+    let (segment, files) = flushed(5000, &fixture.collection, 10);
     let segment = store::Segment { sorted: true, invisible: false, storage_version: 3, ..segment };
-    solo.replica.write(|txn| write(txn, &segment, &files));
-    solo.delete(6000);
-    assert!(solo.compact(TaskKind::L0Compaction, -1, vec![6000]).await > 0);
-    let working = solo.task();
-    let node = solo.node().await;
-    solo.until("the compaction has ended", |solo| solo.kinds().is_empty()).await;
-    assert_eq!((solo.segments().len(), node.count("Compaction")), (2, 0));
-    working.abort();
+    fixture.raft.write(|txn| write(txn, &segment, &files));
+    fixture.delete(6000);
+    assert!(fixture.compact(TaskKind::L0Compaction, -1, vec![6000]).await > 0);
+    let handle = fixture.spawn_leader();
+    let node = fixture.add_node().await;
+    fixture.wait_until("the compaction has ended", |fixture| fixture.kinds().is_empty()).await;
+    assert_eq!((fixture.segments().len(), node.count("Compaction")), (2, 0));
+    handle.abort();
 }

@@ -1,4 +1,4 @@
-//! Compares what Milvus' keys allow with what Roost's rows allow.
+//! Tests that a role has the same permissions in Milvus and in Roost, after an import or an export.
 
 mod revocations;
 
@@ -6,26 +6,26 @@ use std::collections::BTreeSet;
 
 use prost::Message;
 use roost_core::access::built_in::{BuiltInGroup, legacy_group};
-use roost_core::access::policy::{Groups, RolePolicy, Wanted};
+use roost_core::access::policy::{GroupMembers, Permission, RolePolicy};
 use roost_core::access::privilege::{Privilege, PrivilegeSet};
 use roost_core::pb::milvus::{PrivilegeEntity, PrivilegeGroupInfo};
 use roost_core::state::access::{
-    ANY, AccessCommand, ChangeGroup, CreateGroup, Grant, GrantKey, GroupMember, ObjectType, PrivilegeLevel, Revoke,
-    SetCondition,
+    ANY, AccessCommand, AlterPrivilegeGroup, CreatePrivilegeGroup, Grant, GrantKey, GroupMember, ObjectType,
+    PrivilegeLevel, Revoke, SetCondition,
 };
 use roost_core::state::testing::World;
 use roost_core::state::{Command, Reply};
 use serde_json::{Value, json};
 
 use super::{GROUP_PREFIX, path, scope};
-use crate::testing::{KeyMap, ROOT, exported, imported, message, put, recorded, report};
-use crate::{Meta, Notes};
+use crate::testing::{KeyMap, ROOT, message, put, recorded, report, run_export, run_import};
+use crate::{MetaKv, ReportLines};
 
-/// A database, an object and a privilege.
+/// The allowed combinations of database, object and privilege.
 type Rights = BTreeSet<(&'static str, &'static str, &'static str)>;
 
 #[track_caller]
-fn assert_names(notes: &Notes, text: &str) {
+fn assert_mentions(notes: &ReportLines, text: &str) {
     assert!(notes.lines.iter().any(|line| line.contains(text)), "{text:?} is not in {notes:#?}");
 }
 
@@ -33,7 +33,7 @@ fn assert_names(notes: &Notes, text: &str) {
 fn key(text: &str) -> GrantKey {
     let [role, object_type, database, object, privilege] = text.split(' ').collect::<Vec<_>>().try_into().unwrap();
     let [role, database, object, privilege] = [role, database, object, privilege].map(str::to_owned);
-    GrantKey { role, object_type: ObjectType::named(object_type).unwrap(), database, object, privilege }
+    GrantKey { role, object_type: ObjectType::from_name(object_type).unwrap(), database, object, privilege }
 }
 
 fn put_grant(keys: &mut KeyMap, text: &str) {
@@ -56,24 +56,24 @@ fn run(world: &mut World, command: AccessCommand) {
 
 fn grant(world: &mut World, text: &str) {
     let key = key(text);
-    let of_group = key.privilege != ANY && Privilege::stored(&key.privilege).is_none();
+    let of_group = key.privilege != ANY && Privilege::from_stored_name(&key.privilege).is_none();
     run(world, AccessCommand::Grant(Grant { key, grantor: "root".into(), of_group }));
 }
 
 fn create_group(world: &mut World, name: &str, members: &[&str]) {
     let member = |name: &&str| {
-        let is_built_in = Privilege::named(name).is_some() || BuiltInGroup::named(name).is_some();
+        let is_built_in = Privilege::from_name(name).is_some() || BuiltInGroup::from_name(name).is_some();
         GroupMember { name: (*name).to_owned(), level: is_built_in.then_some(PrivilegeLevel::Collection) }
     };
-    run(world, AccessCommand::CreateGroup(CreateGroup { name: name.into() }));
+    run(world, AccessCommand::CreateGroup(CreatePrivilegeGroup { name: name.into() }));
     let members = members.iter().map(member).collect();
-    run(world, AccessCommand::ChangeGroup(ChangeGroup { name: name.into(), members, add: true }));
+    run(world, AccessCommand::ChangeGroup(AlterPrivilegeGroup { name: name.into(), members, add: true }));
 }
 
-/// Asks for every privilege in two databases and on two objects. Global ones name only the object of the grants.
+/// Checks every privilege in two databases and on two objects. Global privileges are checked on one object only.
 fn rights(allows: impl Fn(&'static str, &'static str, Privilege) -> bool) -> Rights {
     let mut rights = Rights::new();
-    for privilege in PrivilegeSet::ALL.iter().filter(|privilege| !privilege.is_group() && !privilege.is_of_3()) {
+    for privilege in PrivilegeSet::ALL.iter().filter(|privilege| !privilege.is_group() && !privilege.is_new_in_3()) {
         let objects: &[&str] = match privilege.object_type() {
             ObjectType::Global if scope::has_no_object(privilege) => &[ANY],
             ObjectType::Global => &["c"],
@@ -87,28 +87,29 @@ fn rights(allows: impl Fn(&'static str, &'static str, Privilege) -> bool) -> Rig
     rights
 }
 
-fn in_roost(world: &World, role: &str) -> Rights {
+fn roost_rights(world: &World, role: &str) -> Rights {
     let view = world.view();
-    let groups: Groups =
+    let groups: GroupMembers =
         view.access().groups().unwrap().into_iter().map(|(name, row)| (name, row.privileges)).collect();
-    let grants = view.access().grants_of(role).unwrap().into_iter().filter(|(_, row)| row.condition.is_empty());
+    let grants = view.access().role_grants(role).unwrap().into_iter().filter(|(_, row)| row.condition.is_empty());
     let policy = RolePolicy::compile(role, grants.map(|(key, _)| (key, None)).collect(), &groups);
     rights(|database, object, privilege| {
-        policy.allows(&Wanted { object_type: privilege.object_type(), privilege, database, object }, &mut |_| false)
+        policy.allows(&Permission { object_type: privilege.object_type(), privilege, database, object }, &mut |_| false)
     })
 }
 
 /// A model of Milvus 2.6.20. RootCoord expands groups once, and sets the object type by the privilege.
 fn policy_lines(keys: &KeyMap, role: &str) -> Vec<GrantKey> {
-    let meta = Meta::new(keys, ROOT);
+    let meta = MetaKv::new(keys, ROOT);
     let mut lines = Vec::new();
     for grantee in meta.scan(&format!("{}{role}/", path::GRANTEES)).map(Result::unwrap) {
-        let name = grantee.rest().split_once('/').unwrap().1;
+        let name = grantee.suffix().split_once('/').unwrap().1;
         let (database, object) = name.split_once('.').unwrap_or(("default", name));
         let id = String::from_utf8(grantee.value.clone()).unwrap();
         for granted in meta.scan(&format!("{}{id}/", path::PRIVILEGES)).map(Result::unwrap) {
-            let stored = granted.rest();
-            let members: Vec<String> = match (BuiltInGroup::stored(stored), stored.strip_prefix(GROUP_PREFIX)) {
+            let stored = granted.suffix();
+            let members: Vec<String> = match (BuiltInGroup::from_stored_name(stored), stored.strip_prefix(GROUP_PREFIX))
+            {
                 (Some(group), _) => group.privileges().iter().map(|name| format!("Privilege{name}")).collect(),
                 (None, Some(custom)) if legacy_group(stored).is_none() => {
                     let info: PrivilegeGroupInfo = message(keys, &format!("{}{custom}", path::GROUPS));
@@ -117,7 +118,8 @@ fn policy_lines(keys: &KeyMap, role: &str) -> Vec<GrantKey> {
                 (None, _) => vec![stored.to_owned()],
             };
             for privilege in members {
-                let object_type = Privilege::stored(&privilege).map_or(ObjectType::Global, Privilege::object_type);
+                let object_type =
+                    Privilege::from_stored_name(&privilege).map_or(ObjectType::Global, Privilege::object_type);
                 let object = if object_type == ObjectType::Global { ANY } else { object };
                 lines.push(key(&format!("{role} {} {database} {object} {privilege}", object_type.name())));
             }
@@ -126,8 +128,8 @@ fn policy_lines(keys: &KeyMap, role: &str) -> Vec<GrantKey> {
     lines
 }
 
-/// The model's proxy.
-fn in_milvus(keys: &KeyMap, role: &str) -> Rights {
+/// Models the privilege check in Milvus' proxy.
+fn milvus_rights(keys: &KeyMap, role: &str) -> Rights {
     let lines = policy_lines(keys, role);
     let fits = |pattern: &str, name: &str| pattern == ANY || pattern == name;
     rights(|database, object, privilege| {
@@ -147,9 +149,9 @@ fn in_milvus(keys: &KeyMap, role: &str) -> Rights {
     })
 }
 
-/// Returns the keys about access. Users lose the time of their last change.
-fn comparable(keys: &KeyMap) -> Vec<(String, String)> {
-    let meta = Meta::new(keys, ROOT);
+/// Returns the RBAC keys, without the users' modification times.
+fn normalize(keys: &KeyMap) -> Vec<(String, String)> {
+    let meta = MetaKv::new(keys, ROOT);
     let entries = path::KINDS.iter().flat_map(|kind| meta.scan(kind.prefix)).map(Result::unwrap);
     let shown = entries.map(|entry| match serde_json::from_slice::<serde_json::Map<String, Value>>(&entry.value) {
         Ok(mut fields) => {
@@ -164,26 +166,26 @@ fn comparable(keys: &KeyMap) -> Vec<(String, String)> {
 #[test]
 fn the_recorded_cluster_has_what_its_clients_saw() {
     let expected: Value = serde_json::from_str(include_str!("../../../../tests/takeover/expected.json")).unwrap();
-    let (world, report) = imported(&recorded());
+    let (world, report) = run_import(&recorded());
     let view = world.view();
     for (name, row) in view.access().users(None, 10).unwrap() {
-        assert_eq!(json!(view.access().roles_of(&name).unwrap()), expected["users"][&name]["roles"]);
-        let stored = Meta::new(&recorded(), ROOT).get(&format!("{}{name}", path::USERS)).unwrap().unwrap().value;
+        assert_eq!(json!(view.access().user_roles(&name).unwrap()), expected["users"][&name]["roles"]);
+        let stored = MetaKv::new(&recorded(), ROOT).get(&format!("{}{name}", path::USERS)).unwrap().unwrap().value;
         assert_eq!(serde_json::from_slice::<Value>(&stored).unwrap()["encrypted_password"], row.password_hash);
     }
     assert_eq!(json!(view.access().group("writers").unwrap().unwrap().privileges), expected["groups"][0]["privileges"]);
     for role in ["keeper", "public", "reader"] {
-        assert!(!in_roost(&world, role).is_empty());
-        assert_eq!(in_roost(&world, role), in_milvus(&recorded(), role), "{role}");
+        assert!(!roost_rights(&world, role).is_empty());
+        assert_eq!(roost_rights(&world, role), milvus_rights(&recorded(), role), "{role}");
     }
     let moved = ["users", "roles", "roles of users", "privilege groups", "grants"].map(|kind| report.moved[kind]);
     assert_eq!(moved, [3, 4, 3, 1, 7]);
 }
 
 #[test]
-fn the_way_back_gives_the_original_keys() {
-    let (keys, _) = exported(&imported(&recorded()).0);
-    assert_eq!(comparable(&keys), comparable(&recorded()));
+fn export_restores_the_original_keys() {
+    let (keys, _) = run_export(&run_import(&recorded()).0);
+    assert_eq!(normalize(&keys), normalize(&recorded()));
 }
 
 #[test]
@@ -212,19 +214,19 @@ fn imported_grants_allow_what_they_did() {
     put_group(&mut keys, "makers", &["CreateCollection", "CreateCollection"]);
     put_group(&mut keys, "nested", &["writers", "CollectionAdmin"]);
     grants.iter().enumerate().for_each(|(number, (text, _))| put_grant(&mut keys, &format!("r{number} {text}")));
-    let (world, report) = imported(&keys);
-    let (back, _) = exported(&world);
+    let (world, report) = run_import(&keys);
+    let (back, _) = run_export(&world);
     for (number, (text, has_effect)) in grants.into_iter().enumerate() {
         let role = format!("r{number}");
-        let before = in_milvus(&keys, &role);
+        let before = milvus_rights(&keys, &role);
         assert_eq!(before.is_empty(), !has_effect, "{text}");
-        assert_eq!(in_roost(&world, &role), before, "{text}");
-        assert_eq!(in_milvus(&back, &role), before, "{text}");
+        assert_eq!(roost_rights(&world, &role), before, "{text}");
+        assert_eq!(milvus_rights(&back, &role), before, "{text}");
     }
-    assert_names(&report.changed, "* on Collection shop.c to r6 becomes * on Global shop.* to r6");
-    assert_names(&report.changed, "PrivilegeAll on Global *.* to r9 is left out");
-    assert_names(&report.changed, "privilege group nested loses writers");
-    assert_names(&report.changed, "grants on one collection (2, such as");
+    assert_mentions(&report.changed, "* on Collection shop.c to r6 becomes * on Global shop.* to r6");
+    assert_mentions(&report.changed, "PrivilegeAll on Global *.* to r9 is left out");
+    assert_mentions(&report.changed, "privilege group nested loses writers");
+    assert_mentions(&report.changed, "grants on one collection (2, such as");
 }
 
 #[test]
@@ -258,7 +260,7 @@ fn the_report_names_the_users_who_may_do_less() {
 
 #[test]
 fn exported_grants_allow_what_they_did() {
-    let (mut start, _) = imported(&recorded());
+    let (mut start, _) = run_import(&recorded());
     create_group(&mut start, "Admin", &["Search"]);
     create_group(&mut start, "Admin_", &["Load"]);
     create_group(&mut start, "nested", &["Admin_", "CollectionReadOnly", "All"]);
@@ -273,26 +275,26 @@ fn exported_grants_allow_what_they_did() {
         ("Collection s* * PrivilegeSearch", "is left out: Milvus would read its names as patterns"),
     ] {
         let mut world = start.clone();
-        for (key, _) in world.view().access().grants_of("keeper").unwrap() {
+        for (key, _) in world.view().access().role_grants("keeper").unwrap() {
             run(&mut world, AccessCommand::Revoke(Revoke { key }));
         }
         grant(&mut world, &format!("keeper {text}"));
-        let (keys, report) = exported(&world);
-        assert_eq!(in_milvus(&keys, "keeper"), in_roost(&world, "keeper"), "{text}");
-        assert_names(&report.changed, line);
+        let (keys, report) = run_export(&world);
+        assert_eq!(milvus_rights(&keys, "keeper"), roost_rights(&world, "keeper"), "{text}");
+        assert_mentions(&report.changed, line);
     }
 }
 
 #[test]
 fn the_export_names_what_milvus_cannot_hold() {
-    let (mut world, _) = imported(&recorded());
+    let (mut world, _) = run_import(&recorded());
     let conditional = key("reader Collection default articles PrivilegeSearch");
     run(&mut world, AccessCommand::SetCondition(SetCondition { key: conditional, condition: "false".into() }));
     run(&mut world, AccessCommand::LimitCollections { user: "alice".into(), limit: Some(3) });
     run(&mut world, AccessCommand::Revoke(Revoke { key: key("public Global * * PrivilegeListAliases") }));
     grant(&mut world, "reader Collection * * PrivilegeGroupReadOnly");
     grant(&mut world, "reader Global shop c *");
-    let (keys, report) = exported(&world);
+    let (keys, report) = run_export(&world);
     assert_eq!(policy_lines(&keys, "reader"), [key("reader Collection shop * PrivilegeQuery")]);
     for text in [
         "PrivilegeSearch on Collection default.articles to reader is left out: it has a condition",
@@ -301,7 +303,7 @@ fn the_export_names_what_milvus_cannot_hold() {
         "user alice loses the limit of 3 collections",
         "Milvus grants PrivilegeListAliases on Global *.* to public at its start",
     ] {
-        assert_names(&report.changed, text);
+        assert_mentions(&report.changed, text);
     }
 }
 
@@ -312,11 +314,11 @@ fn implied_privileges_are_revoked_with_their_origin() {
         put_grant(&mut keys, &format!("loader Collection shop c Privilege{privilege}"));
     }
     put_grant(&mut keys, "flusher Collection shop c PrivilegeFlush");
-    let (mut world, report) = imported(&keys);
-    assert_names(&report.changed, "PrivilegeFlush on Collection shop.c to flusher includes GetFlushState");
-    assert_eq!(in_roost(&world, "loader"), in_milvus(&keys, "loader"));
+    let (mut world, report) = run_import(&keys);
+    assert_mentions(&report.changed, "PrivilegeFlush on Collection shop.c to flusher includes GetFlushState");
+    assert_eq!(roost_rights(&world, "loader"), milvus_rights(&keys, "loader"));
     run(&mut world, AccessCommand::Revoke(Revoke { key: key("loader Collection shop c PrivilegeLoad") }));
-    assert_eq!(in_roost(&world, "loader"), Rights::new());
+    assert_eq!(roost_rights(&world, "loader"), Rights::new());
 }
 
 #[test]
@@ -337,14 +339,14 @@ fn older_keys_and_orphans_are_read_as_milvus_does() {
     ] {
         put(&mut keys, &path, value.into());
     }
-    let (world, report) = imported(&keys);
-    assert_eq!(in_roost(&world, "old"), [("default", "c", "Query"), ("shop", "c", "Search")].into());
+    let (world, report) = run_import(&keys);
+    assert_eq!(roost_rights(&world, "old"), [("default", "c", "Query"), ("shop", "c", "Search")].into());
     assert_eq!(world.view().access().user("carol").unwrap().unwrap().password_hash, "$2a$04$x");
     assert_eq!(report.left["objects whose grants were all revoked"], 1);
     assert_eq!(report.left["privileges that belong to no role"], 1);
-    assert_names(&report.changed, "role admin of user dave is left out");
-    assert_names(&report.unknown, "field \"later\"");
-    assert_names(&report.unknown, "users/tenant/erin");
+    assert_mentions(&report.changed, "role admin of user dave is left out");
+    assert_mentions(&report.unknown, "field \"later\"");
+    assert_mentions(&report.unknown, "users/tenant/erin");
 }
 
 #[test]
@@ -357,7 +359,7 @@ fn what_roost_cannot_hold_is_refused_by_name() {
         put(&mut keys, &format!("{}{role}/Collection/c", path::GRANTEES), b"0123456789abcdef".to_vec());
     }
     let refusals = report(&keys).refusals;
-    assert_names(&refusals, "privilege group PrivilegeLoad: Roost reserves the name");
-    assert_names(&refusals, "user carol: Roost cannot hold it");
-    assert_names(&refusals, "reader/Collection/c shares its id");
+    assert_mentions(&refusals, "privilege group PrivilegeLoad: Roost reserves the name");
+    assert_mentions(&refusals, "user carol: Roost cannot hold it");
+    assert_mentions(&refusals, "reader/Collection/c shares its id");
 }

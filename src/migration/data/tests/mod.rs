@@ -1,11 +1,11 @@
-//! Tests on the recorded cluster, to which they add the keys of other situations.
+//! Helpers for the DataCoord migration tests, which add keys for each scenario to those of the recorded cluster.
 
 mod compactions;
 mod damage;
 mod jobs;
+mod rollback;
 mod segments;
 mod snapshots;
-mod way_back;
 
 use prost::Message;
 use roost_core::pb::common::{IndexState, SegmentState};
@@ -16,20 +16,20 @@ use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::testing::World;
 
 use super::path;
-use crate::Notes;
-use crate::testing::{KeyMap, ROOT, exported, imported, message, put, recorded, remove, report};
+use crate::ReportLines;
+use crate::testing::{KeyMap, ROOT, message, put, recorded, remove, report, run_export, run_import};
 
-/// A recorded collection with a JSON field, and some of its parts.
+/// A recorded collection with a JSON field, followed by one of its partitions, a vchannel and two indexes.
 const COLLECTION: i64 = 471_221_620_495_877_213;
 const PARTITION: i64 = 471_221_620_495_877_217;
 const VCHANNEL: &str = "by-dev-rootcoord-dml_0_471221620495877213v0";
 const VECTOR_INDEX: i64 = 471_221_620_496_398_247;
 const TEXT_INDEX: i64 = 471_221_620_496_398_255;
-/// The tests' own segments have lower ids than this, and the recorded ones higher.
-const OWN_IDS: i64 = 1000;
+/// Segments created by tests have ids below this limit; recorded segments have higher ids.
+const TEST_ID_LIMIT: i64 = 1000;
 const ROWS: i64 = 2000;
 
-fn place(id: i64) -> String {
+fn segment_path(id: i64) -> String {
     format!("{COLLECTION}/{PARTITION}/{id}")
 }
 
@@ -56,7 +56,7 @@ fn compacted(info: SegmentInfo) -> SegmentInfo {
     SegmentInfo { state: SegmentState::Dropped.into(), compacted: true, dropped_at: 7_000_000, ..info }
 }
 
-fn logs(field_id: i64, log_id: i64) -> FieldBinlog {
+fn field_binlog(field_id: i64, log_id: i64) -> FieldBinlog {
     let log = Binlog { log_id, entries_num: ROWS, log_size: 10, memory_size: 20, ..Binlog::default() };
     FieldBinlog { field_id, binlogs: vec![log], ..FieldBinlog::default() }
 }
@@ -66,8 +66,8 @@ fn put_segment(keys: &mut KeyMap, info: &SegmentInfo) {
     put(keys, &key, info.encode_to_vec());
 }
 
-fn put_logs(keys: &mut KeyMap, folder: &str, id: i64, group: &FieldBinlog) {
-    put(keys, &format!("{folder}{}/{}", place(id), group.field_id), group.encode_to_vec());
+fn put_binlogs(keys: &mut KeyMap, prefix: &str, id: i64, group: &FieldBinlog) {
+    put(keys, &format!("{prefix}{}/{}", segment_path(id), group.field_id), group.encode_to_vec());
 }
 
 fn build(segment_id: i64, index_id: i64, build_id: i64, state: IndexState) -> index::SegmentIndex {
@@ -88,11 +88,11 @@ fn build(segment_id: i64, index_id: i64, build_id: i64, state: IndexState) -> in
 }
 
 fn put_build(keys: &mut KeyMap, build: &index::SegmentIndex) {
-    let key = format!("{}{}/{}", path::SEGMENT_INDEXES, place(build.segment_id), build.build_id);
+    let key = format!("{}{}/{}", path::SEGMENT_INDEXES, segment_path(build.segment_id), build.build_id);
     put(keys, &key, build.encode_to_vec());
 }
 
-fn with(segments: &[SegmentInfo]) -> KeyMap {
+fn keys_with(segments: &[SegmentInfo]) -> KeyMap {
     let mut keys = recorded();
     segments.iter().for_each(|info| put_segment(&mut keys, info));
     keys
@@ -102,10 +102,10 @@ fn row(world: &World, id: i64) -> store::Segment {
     world.view().segments().get(id).unwrap().unwrap()
 }
 
-/// Returns those of the tests' own segments that are not dropped.
+/// Returns the ids of the test-created segments that are not dropped.
 fn live(world: &World) -> Vec<i64> {
     let rows = world.view().segments().page(None, usize::MAX).unwrap();
-    rows.iter().filter(|row| row.id < OWN_IDS && row.state() != SegmentState::Dropped).map(|row| row.id).collect()
+    rows.iter().filter(|row| row.id < TEST_ID_LIMIT && row.state() != SegmentState::Dropped).map(|row| row.id).collect()
 }
 
 fn tasks_of(world: &World, id: i64) -> Vec<(TaskKind, i64)> {
@@ -114,16 +114,16 @@ fn tasks_of(world: &World, id: i64) -> Vec<(TaskKind, i64)> {
 }
 
 fn stored(keys: &KeyMap, id: i64) -> SegmentInfo {
-    message(keys, &format!("{}{}", path::SEGMENTS, place(id)))
+    message(keys, &format!("{}{}", path::SEGMENTS, segment_path(id)))
 }
 
-/// Returns the keys in a folder, without its name.
-fn below(keys: &KeyMap, folder: &str) -> Vec<String> {
-    let prefix = format!("{ROOT}/meta/{folder}");
+/// Returns the keys under a prefix, with the prefix stripped.
+fn suffixes(keys: &KeyMap, prefix: &str) -> Vec<String> {
+    let prefix = format!("{ROOT}/meta/{prefix}");
     keys.keys().filter_map(|key| str::from_utf8(key).ok()?.strip_prefix(&prefix).map(str::to_owned)).collect()
 }
 
 #[track_caller]
-fn assert_says(notes: &Notes, text: &str) {
+fn assert_mentions(notes: &ReportLines, text: &str) {
     assert!(notes.lines.iter().any(|line| line.contains(text)), "{text:?} is not in {:#?}", notes.lines);
 }

@@ -1,4 +1,4 @@
-//! Segments with their files and indexes, checkpoints, and statistics of partitions.
+//! Tests the migration of segments, binlogs, segment indexes, checkpoints and partition stats.
 
 use roost_core::pb::common;
 use roost_core::pb::data::{FileResourceInfo, JsonKeyStats, PartitionStatsInfo};
@@ -12,11 +12,11 @@ use super::*;
 
 #[test]
 fn the_recorded_segments_have_their_rows_files_and_indexes() {
-    let (world, report) = imported(&recorded());
+    let (world, report) = run_import(&recorded());
     let counts = ["segments", "dropped segments", "indexes of segments"].map(|kind| report.moved[kind]);
     assert_eq!(counts, [4, 6, 10]);
     let view = world.view();
-    assert_eq!(view.segments().rows(COLLECTION, &[]).unwrap(), 1500);
+    assert_eq!(view.segments().row_count(COLLECTION, &[]).unwrap(), 1500);
     let unsorted = row(&world, 471_221_620_496_077_227);
     let sorted = row(&world, 471_221_620_496_078_233);
     assert_eq!((unsorted.dropped_at_ms, unsorted.compacted_to), (1_797_567_849_358, vec![sorted.id]));
@@ -31,16 +31,16 @@ fn the_recorded_segments_have_their_rows_files_and_indexes() {
 
 #[test]
 fn files_find_their_segment_although_ids_are_prefixes_of_others() {
-    let mut keys = with(&[flushed(1, &[]), flushed(10, &[]), flushed(2, &[])]);
+    let mut keys = keys_with(&[flushed(1, &[]), flushed(10, &[]), flushed(2, &[])]);
     for id in [1, 10, 11, 2, 999] {
-        put_logs(&mut keys, path::BINLOGS, id, &logs(100, id));
-        put_logs(&mut keys, path::BM25_LOGS, id, &logs(102, id));
+        put_binlogs(&mut keys, path::BINLOGS, id, &field_binlog(100, id));
+        put_binlogs(&mut keys, path::BM25_LOGS, id, &field_binlog(102, id));
     }
-    put_logs(&mut keys, path::DELTALOGS, 10, &logs(0, 77));
-    let (world, report) = imported(&keys);
+    put_binlogs(&mut keys, path::DELTALOGS, 10, &field_binlog(0, 77));
+    let (world, report) = run_import(&keys);
     for id in [1, 10, 2] {
         let files = world.view().segments().files(id).unwrap();
-        assert_eq!((files.binlogs, files.bm25_logs), (vec![logs(100, id)], vec![logs(102, id)]));
+        assert_eq!((files.binlogs, files.bm25_logs), (vec![field_binlog(100, id)], vec![field_binlog(102, id)]));
         assert_eq!(row(&world, id).deleted_rows, if id == 10 { ROWS } else { 0 });
     }
     assert_eq!(report.left["records of files without a segment, whose files garbage collection finds"], 4);
@@ -54,17 +54,17 @@ fn values_of_older_versions_are_read_as_milvus_reads_them() {
         level: SegmentLevel::Legacy.into(),
         is_sorted: false,
         num_of_rows: -1,
-        binlogs: vec![FieldBinlog { binlogs: vec![named], ..logs(100, 0) }],
+        binlogs: vec![FieldBinlog { binlogs: vec![named], ..field_binlog(100, 0) }],
         ..flushed(1, &[])
     };
     let json = JsonKeyStats { field_id: 104, json_key_stats_data_format: 1, ..JsonKeyStats::default() };
     let with_json = SegmentInfo { json_key_stats: [(104, json)].into(), ..flushed(2, &[]) };
     let fake = SegmentInfo { is_fake: true, ..flushed(3, &[]) };
     let empty = SegmentInfo { num_of_rows: 0, ..flushed(4, &[]) };
-    let mut keys = with(&[old, with_json, fake, empty]);
-    put_logs(&mut keys, path::BINLOGS, 1, &logs(101, 45));
+    let mut keys = keys_with(&[old, with_json, fake, empty]);
+    put_binlogs(&mut keys, path::BINLOGS, 1, &field_binlog(101, 45));
     put(&mut keys, "channelwatch/7/a", b"old".to_vec());
-    let (world, report) = imported(&keys);
+    let (world, report) = run_import(&keys);
     assert!(report.unknown.is_empty());
     assert_eq!(live(&world), [1, 2]);
     let old = row(&world, 1);
@@ -72,17 +72,17 @@ fn values_of_older_versions_are_read_as_milvus_reads_them() {
     assert!(old.invisible);
     assert_eq!(tasks_of(&world, 1), [(TaskKind::Sort, 0)]);
     let binlogs = vec![Binlog { log_id: 44, memory_size: 10, ..log() }];
-    assert_eq!(world.view().segments().files(1).unwrap().binlogs, [FieldBinlog { binlogs, ..logs(100, 0) }]);
+    assert_eq!(world.view().segments().files(1).unwrap().binlogs, [FieldBinlog { binlogs, ..field_binlog(100, 0) }]);
     assert!(world.view().segments().files(2).unwrap().json_stats.is_empty());
 }
 
 fn log() -> Binlog {
-    logs(0, 0).binlogs.remove(0)
+    field_binlog(0, 0).binlogs.remove(0)
 }
 
 #[test]
 fn unfinished_builds_begin_anew_and_ended_ones_stay() {
-    let mut keys = with(&[flushed(1, &[]), flushed(2, &[]), compacted(flushed(3, &[]))]);
+    let mut keys = keys_with(&[flushed(1, &[]), flushed(2, &[]), compacted(flushed(3, &[]))]);
     let failed = index::SegmentIndex { fail_reason: "no room".into(), ..build(1, TEXT_INDEX, 12, IndexState::Failed) };
     for build in [
         build(1, VECTOR_INDEX, 11, IndexState::InProgress),
@@ -94,8 +94,8 @@ fn unfinished_builds_begin_anew_and_ended_ones_stay() {
     ] {
         put_build(&mut keys, &build);
     }
-    let (world, report) = imported(&keys);
-    assert_says(&report.unfinished, "Builds of indexes are unfinished: 1.");
+    let (world, report) = run_import(&keys);
+    assert_mentions(&report.unfinished, "Builds of indexes are unfinished: 1.");
     assert_eq!(tasks_of(&world, 1), [(TaskKind::Index, VECTOR_INDEX), (TaskKind::Json, 0)]);
     assert_eq!(tasks_of(&world, 2), [(TaskKind::Index, TEXT_INDEX), (TaskKind::Json, 0)]);
     let view = world.view();
@@ -114,7 +114,7 @@ fn segments_without_a_collection_or_a_partition_are_dropped() {
     let growing = SegmentInfo { state: SegmentState::Growing.into(), num_of_rows: 0, ..flushed(4, &[]) };
     let homeless =
         [SegmentInfo { collection_id: 8, ..flushed(1, &[]) }, SegmentInfo { partition_id: 9, ..flushed(2, &[]) }];
-    let (world, _) = imported(&with(&[&homeless[..], &[deletes, growing]].concat()));
+    let (world, _) = run_import(&keys_with(&[&homeless[..], &[deletes, growing]].concat()));
     assert_eq!(live(&world), [3, 4]);
     assert_ne!(row(&world, 1).dropped_at_ms, 0);
     assert_eq!(row(&world, 4).state(), SegmentState::Growing);
@@ -128,26 +128,28 @@ fn segments_that_roost_cannot_serve_are_refused() {
         (SegmentInfo { partition_id: -1, ..flushed(2, &[]) }, "The segment 2 has several keys"),
         (SegmentInfo { manifest_path: "x".repeat(8 << 20), ..flushed(1, &[]) }, "too many files"),
     ] {
-        assert_says(&report(&with(&[info, flushed(2, &[])])).refusals, text);
+        assert_mentions(&report(&keys_with(&[info, flushed(2, &[])])).refusals, text);
     }
-    assert!(report(&with(&[compacted(SegmentInfo { storage_version: 3, ..flushed(1, &[]) })])).refusals.is_empty());
+    assert!(
+        report(&keys_with(&[compacted(SegmentInfo { storage_version: 3, ..flushed(1, &[]) })])).refusals.is_empty()
+    );
 }
 
 #[test]
 fn a_segment_with_an_interrupted_save_is_named() {
-    let mut keys = with(&[flushed(1, &[])]);
-    put_logs(&mut keys, path::BINLOGS, 1, &logs(0, 5));
-    put_logs(&mut keys, path::BINLOGS, 1, &logs(101, 6));
+    let mut keys = keys_with(&[flushed(1, &[])]);
+    put_binlogs(&mut keys, path::BINLOGS, 1, &field_binlog(0, 5));
+    put_binlogs(&mut keys, path::BINLOGS, 1, &field_binlog(101, 6));
     assert!(report(&keys).unfinished.lines.iter().all(|line| !line.contains("columns")));
-    put_logs(&mut keys, path::BINLOGS, 1, &FieldBinlog { binlogs: vec![log(), log()], ..logs(101, 0) });
-    assert_says(&report(&keys).unfinished, "The columns of segment 1 have different numbers of rows.");
+    put_binlogs(&mut keys, path::BINLOGS, 1, &FieldBinlog { binlogs: vec![log(), log()], ..field_binlog(101, 0) });
+    assert_mentions(&report(&keys).unfinished, "The columns of segment 1 have different numbers of rows.");
 }
 
 #[test]
 fn a_vchannel_without_a_checkpoint_is_read_from_its_beginning() {
     let mut keys = recorded();
     remove(&mut keys, &format!("{}{VCHANNEL}", path::CHECKPOINTS));
-    let (world, _) = imported(&keys);
+    let (world, _) = run_import(&keys);
     let collection = world.view().collection_by_id(COLLECTION).unwrap().unwrap();
     let checkpoint = world.view().segments().checkpoint(VCHANNEL).unwrap().unwrap();
     assert!(!checkpoint.msg_id.is_empty() && collection.start_positions.contains(&checkpoint));
@@ -156,21 +158,21 @@ fn a_vchannel_without_a_checkpoint_is_read_from_its_beginning() {
 #[test]
 fn the_two_latest_statistics_of_a_partition_move_and_return() {
     let clustered = SegmentInfo { level: SegmentLevel::L2.into(), ..flushed(1, &[]) };
-    let mut keys = with(&[clustered]);
-    let place = format!("{COLLECTION}/{PARTITION}/{VCHANNEL}");
+    let mut keys = keys_with(&[clustered]);
+    let suffix = format!("{COLLECTION}/{PARTITION}/{VCHANNEL}");
     for version in [8, 9, 10, 11] {
         let info = PartitionStatsInfo { version, ..PartitionStatsInfo::default() };
-        put(&mut keys, &format!("{}{place}/{version}", path::PARTITION_STATS), info.encode_to_vec());
+        put(&mut keys, &format!("{}{suffix}/{version}", path::PARTITION_STATS), info.encode_to_vec());
     }
-    put(&mut keys, &format!("{}{place}", path::CURRENT_STATS), b"10".to_vec());
-    let (world, report) = imported(&keys);
+    put(&mut keys, &format!("{}{suffix}", path::CURRENT_STATS), b"10".to_vec());
+    let (world, report) = run_import(&keys);
     let stats = store::PartitionStats { version: 10, previous: 9 };
     assert_eq!(world.view().tasks().partition_stats(VCHANNEL).unwrap(), [(PARTITION, stats)]);
     assert_eq!(report.left["statistics of partitions that no query reads"], 2);
-    let (back, _) = exported(&world);
-    let info: PartitionStatsInfo = message(&back, &format!("{}{place}/10", path::PARTITION_STATS));
+    let (back, _) = run_export(&world);
+    let info: PartitionStatsInfo = message(&back, &format!("{}{suffix}/10", path::PARTITION_STATS));
     assert_eq!((info.v_channel.as_str(), info.partition_id, info.segment_i_ds), (VCHANNEL, PARTITION, vec![1]));
-    assert_eq!(imported(&back).0.view().tasks().partition_stats(VCHANNEL).unwrap(), [(PARTITION, stats)]);
+    assert_eq!(run_import(&back).0.view().tasks().partition_stats(VCHANNEL).unwrap(), [(PARTITION, stats)]);
 }
 
 #[test]
@@ -178,7 +180,7 @@ fn file_resources_are_named() {
     let mut keys = recorded();
     let resource = FileResourceInfo { name: "words".into(), path: "a/b".into(), resource_id: 4 };
     put(&mut keys, &format!("{}4", path::FILE_RESOURCES), resource.encode_to_vec());
-    assert_says(&report(&keys).changed, "\"words\" is left out");
+    assert_mentions(&report(&keys).changed, "\"words\" is left out");
 }
 
 #[test]

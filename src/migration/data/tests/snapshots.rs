@@ -1,15 +1,15 @@
-//! Exports of a cluster with snapshots of collections.
+//! Tests exporting a cluster that has collection snapshots.
 
 use roost_core::pb::store::WorkerRole;
 use roost_core::state::collection_snapshot::{CreateSnapshot, RestoreSnapshot, SnapshotCommand};
 use roost_core::state::testing::TS;
-use roost_core::state::{Command, Limits, RegisterWorker, WorkerCommand};
+use roost_core::state::{Command, DdlLimits, RegisterWorker, WorkerCommand};
 
 use super::*;
 
 #[test]
 fn an_export_names_each_snapshot_and_waits_for_restores() {
-    let (mut world, _) = imported(&recorded());
+    let (mut world, _) = run_import(&recorded());
     let node = RegisterWorker {
         request: "data".into(),
         role: WorkerRole::DataNode.into(),
@@ -29,12 +29,12 @@ fn an_export_names_each_snapshot_and_waits_for_restores() {
     ] {
         world.run(command).into_result().unwrap();
     }
-    let (_, report) = exported(&world);
-    assert_says(&report.changed, "The snapshot monday of collection");
+    let (_, report) = run_export(&world);
+    assert_mentions(&report.changed, "The snapshot monday of collection");
     assert!(!report.refusals.lines.iter().any(|line| line.contains("snapshot")), "{:#?}", report.refusals);
 
-    let (database, new_name, limits) = (String::new(), "again".to_owned(), Limits::default());
+    let (database, new_name, limits) = (String::new(), "again".to_owned(), DdlLimits::default());
     let restore = RestoreSnapshot { collection_id, name, database, new_name, ts: TS, limits };
     world.run(Command::CollectionSnapshot(SnapshotCommand::Restore(restore))).into_result().unwrap();
-    assert_says(&exported(&world).1.refusals, "The restore of a snapshot into again has not ended");
+    assert_mentions(&run_export(&world).1.refusals, "The restore of a snapshot into again has not ended");
 }

@@ -1,4 +1,4 @@
-//! What becomes of the messages that Roost still owes to the logs.
+//! Tests exporting Roost's pending broadcasts.
 
 use roost_core::pb::messages::AlterCollectionMessageHeader;
 use roost_core::pb::msg::CreateCollectionRequest;
@@ -9,11 +9,11 @@ use roost_core::state::testing::{
 };
 
 use super::*;
-use crate::Target;
-use crate::testing::{exported, imported, recorded};
+use crate::KvSink;
+use crate::testing::{recorded, run_export, run_import};
 
 fn world_after(commands: impl IntoIterator<Item = Command>) -> World {
-    let (mut world, _) = imported(&recorded());
+    let (mut world, _) = run_import(&recorded());
     for command in commands {
         let reply = world.run(command);
         assert!(!matches!(reply, roost_core::state::Reply::Rejected(_)), "{reply:?}");
@@ -26,9 +26,9 @@ fn create(name: &str) -> Command {
 }
 
 fn only_task(world: &World) -> (i64, BroadcastTask) {
-    let mut found = tasks(&exported(world).0);
-    assert_eq!(found.len(), 1);
-    found.remove(0)
+    let mut pending_tasks = tasks(&run_export(world).0);
+    assert_eq!(pending_tasks.len(), 1);
+    pending_tasks.remove(0)
 }
 
 fn locks(task: &BroadcastTask) -> Vec<(String, bool)> {
@@ -37,15 +37,15 @@ fn locks(task: &BroadcastTask) -> Vec<(String, bool)> {
 }
 
 fn refusals(world: &World) -> Vec<String> {
-    let mut report = Report::default();
-    super::super::export(&world.view(), &mut Target::new(ROOT, &mut |_| Ok(())), &mut report).unwrap();
+    let mut report = MigrationReport::default();
+    super::super::export(&world.view(), &mut KvSink::new(ROOT, &mut |_| Ok(())), &mut report).unwrap();
     report.refusals.lines
 }
 
 #[test]
 fn messages_on_which_no_node_acts_are_left() {
     let world = world_after([create_database("more"), alter("articles", &[("k", "v")], &[])]);
-    let (keys, report) = exported(&world);
+    let (keys, report) = run_export(&world);
     assert!(tasks(&keys).is_empty());
     assert_eq!(report.left["pending messages on which no node acts"], 2);
 }
@@ -53,7 +53,7 @@ fn messages_on_which_no_node_acts_are_left() {
 #[test]
 fn a_half_delivered_message_keeps_its_id_and_acknowledgements_there_and_back() {
     let mut world = world_after([create_partition("articles", "fr")]);
-    let id = world.view().broadcasts().about(ARTICLES, 1).unwrap()[0];
+    let id = world.view().broadcasts().pending_ids_for(ARTICLES, 1).unwrap()[0];
     let first = collection(&world, 1, "articles").vchannels.remove(0);
     ack(&mut world, id, &first, LATE_TS);
     let (found_id, task) = only_task(&world);
@@ -63,8 +63,8 @@ fn a_half_delivered_message_keeps_its_id_and_acknowledgements_there_and_back() {
     assert_eq!(locks(&task), [("default".into(), true), ("default:articles".into(), false), (String::new(), true)]);
     let properties = &task.message.as_ref().unwrap().properties;
     assert!(properties.keys().eq(["_bh", "_h", "_t", "_v"]) && properties["_v"] == "1", "{properties:?}");
-    let (again, _) = imported(&exported(&world).0);
-    assert_eq!(again.view().broadcasts().task(id).unwrap().unwrap().left(), 2);
+    let (again, _) = run_import(&run_export(&world).0);
+    assert_eq!(again.view().broadcasts().task(id).unwrap().unwrap().unacked(), 2);
     assert_eq!(again.view().partitions(ARTICLES).unwrap().len(), 4);
 }
 
@@ -94,8 +94,8 @@ fn a_collection_that_no_node_has_seen_is_created_as_it_is_now() {
 
 #[test]
 fn a_drop_does_not_lock_the_name_of_a_new_collection() {
-    let found = tasks(&exported(&world_after([drop_collection("", "empty"), create("empty")])).0);
-    let kinds: Vec<_> = found.iter().map(|(_, task)| (kind_of(task), locks(task).len())).collect();
+    let pending_tasks = tasks(&run_export(&world_after([drop_collection("", "empty"), create("empty")])).0);
+    let kinds: Vec<_> = pending_tasks.iter().map(|(_, task)| (kind_of(task), locks(task).len())).collect();
     assert_eq!(kinds, [(MessageType::DropCollection, 1), (MessageType::CreateCollection, 3)]);
 }
 
@@ -104,7 +104,7 @@ fn messages_whose_order_matters_are_refused() {
     let world = world_after([create_partition("articles", "fr"), create_partition("articles", "it")]);
     assert!(refusals(&world)[0].contains("default.articles have not reached its logs: start the streaming nodes"));
     let mut world = world_after([create("new")]);
-    let id = world.view().broadcasts().about(collection(&world, 1, "new").id, 1).unwrap()[0];
+    let id = world.view().broadcasts().pending_ids_for(collection(&world, 1, "new").id, 1).unwrap()[0];
     world.run(Command::Broadcast(BroadcastCommand::Begin { ids: vec![id] }));
     assert!(refusals(&world).is_empty());
     world.run(create_partition("new", "a"));

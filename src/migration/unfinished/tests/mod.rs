@@ -1,4 +1,4 @@
-//! Unfinished broadcasts, made from the finished ones of the recorded cluster.
+//! Test helpers that build unfinished broadcasts from the finished broadcasts of the recorded cluster.
 
 mod export;
 mod import;
@@ -12,28 +12,28 @@ use roost_core::pb::common::{MessageId, WalName};
 use roost_core::pb::messages::{self, BroadcastHeader};
 use roost_core::pb::store;
 use roost_core::pb::streaming::AckedCheckpoint;
-use roost_core::state::broadcast::{Acked, message};
+use roost_core::state::broadcast::{AckBroadcast, message};
 use roost_core::state::testing::World;
 use roost_core::state::{BroadcastCommand, Command};
 
 use super::*;
-use crate::Keys;
+use crate::KvSource;
 use crate::testing::{KeyMap, ROOT, put};
 
 const ARTICLES: i64 = 471_221_620_495_877_213;
 const SHOP: i64 = 471_221_620_495_877_209;
-/// The id of a broadcast after all recorded ones, and a time after theirs.
+/// A broadcast id and a timestamp that are greater than all recorded ones.
 const LATE_ID: i64 = 471_221_620_495_876_300;
 const LATE_TS: u64 = 471_221_700_000_000_000;
 const CONTROL: &str = "by-dev-rootcoord-dml_0_vcchan";
 
 fn tasks(keys: &KeyMap) -> Vec<(i64, BroadcastTask)> {
-    let entries = Meta::new(keys, ROOT).scan(TASKS).map(Result::unwrap);
+    let entries = MetaKv::new(keys, ROOT).scan(TASKS).map(Result::unwrap);
     entries.map(|entry| (entry.ids::<1>().unwrap()[0], entry.decode().unwrap())).collect()
 }
 
 fn property<M: Message + Default>(task: &BroadcastTask, key: &str) -> M {
-    message::decoded(&task.message.as_ref().unwrap().properties[key]).unwrap()
+    message::decode_header(&task.message.as_ref().unwrap().properties[key]).unwrap()
 }
 
 fn kind_of(task: &BroadcastTask) -> MessageType {
@@ -49,12 +49,12 @@ fn checkpoint(time_tick: u64) -> AckedCheckpoint {
     AckedCheckpoint { message_id: id.clone(), last_confirmed_message_id: id, time_tick }
 }
 
-/// Returns a task with the id [`LATE_ID`] that no log has acknowledged.
+/// Returns a task with the id [`LATE_ID`] that no vchannel has acknowledged.
 fn pending(kind: MessageType, header: &impl Message, body: &impl Message, vchannels: &[String]) -> BroadcastTask {
     let vchannels = [CONTROL.to_owned()].into_iter().chain(vchannels.iter().cloned()).collect();
     let broadcast = BroadcastHeader { broadcast_id: LATE_ID.unsigned_abs(), vchannels, ..BroadcastHeader::default() };
     let mut properties: BTreeMap<_, _> = message::properties(kind, header).into_iter().collect();
-    properties.insert(message::BROADCAST_HEADER.to_owned(), message::encoded(&broadcast));
+    properties.insert(message::BROADCAST_HEADER.to_owned(), message::encode_header(&broadcast));
     BroadcastTask {
         message: Some(messages::Message { payload: body.encode_to_vec(), properties }),
         state: BroadcastTaskState::Pending.into(),
@@ -69,7 +69,7 @@ fn collection(world: &World, database_id: i64, name: &str) -> store::Collection 
 fn ack(world: &mut World, id: i64, vchannel: &str, time_tick: u64) {
     world.run(Command::Broadcast(BroadcastCommand::Begin { ids: vec![id] }));
     let checkpoints = vec![(vchannel.to_owned(), checkpoint(time_tick).encode_to_vec())];
-    world.run(Command::Broadcast(BroadcastCommand::Acked(Acked { id, checkpoints, finish: true })));
+    world.run(Command::Broadcast(BroadcastCommand::Acked(AckBroadcast { id, checkpoints, finish: true })));
 }
 
 proptest! {
@@ -82,7 +82,7 @@ proptest! {
         let key = |path: &str| format!("{ROOT}/meta/{path}").into_bytes();
         let base: KeyMap = base.into_iter().map(|(path, value)| (key(&path), value)).collect();
         let mut expected = base.clone();
-        let mut overlay = Overlay::new(Meta::new(&base, ROOT));
+        let mut overlay = Overlay::new(MetaKv::new(&base, ROOT));
         for (path, value) in changes {
             expected.remove(&key(&path));
             overlay.remove(&path);
@@ -91,7 +91,7 @@ proptest! {
                 overlay.put(&path, value);
             }
         }
-        let read = |keys: &dyn Keys| keys.scan(&key(&prefix)).map(|pair| pair.unwrap()).collect::<Vec<_>>();
+        let read = |keys: &dyn KvSource| keys.scan(&key(&prefix)).map(|pair| pair.unwrap()).collect::<Vec<_>>();
         prop_assert_eq!(read(&overlay), read(&expected));
     }
 }

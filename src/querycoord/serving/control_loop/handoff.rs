@@ -1,12 +1,12 @@
-//! Delays the handoff, in which sealed segments replace the growing ones that had their rows.
+//! Delays the handoff, in which sealed segments replace the growing segments that held the same rows.
 //!
-//! Milvus needs ten seconds or more for it, so its clients expect that rows are still growing when their flush returns.
-//! Without a delay the handoff would often come first, because a flush waits for the channel's next checkpoint.
+//! A handoff takes Milvus ten seconds or more, so clients expect segments to be still growing when a flush returns.
+//! Without a delay the handoff would often finish first, because a flush waits for the channel's next checkpoint.
 
 use std::time::{Duration, Instant};
 
 use super::super::node_data::Distribution;
-use super::super::target::Target;
+use super::super::target::QueryTarget;
 
 /// The state of one collection's next handoff.
 #[derive(Clone, Copy, Default)]
@@ -14,32 +14,32 @@ pub(super) enum HandoffDelay {
     #[default]
     Idle,
     Until(Instant),
-    Over,
+    Elapsed,
 }
 
 impl HandoffDelay {
-    /// Whether a handoff must wait. The first one begins the delay, and later ones do not prolong it.
-    pub fn holds_back(&mut self, delay: Duration) -> bool {
+    /// Whether a handoff must wait. The first call starts the delay; later calls do not extend it.
+    pub fn should_wait(&mut self, delay: Duration) -> bool {
         if matches!(self, Self::Idle) && !delay.is_zero() {
             *self = Self::Until(Instant::now() + delay);
         }
-        self.end().is_some()
+        self.deadline().is_some()
     }
 
     /// Returns when the waiting handoff is due.
-    pub fn end(self) -> Option<Instant> {
-        if let Self::Until(end) = self { Some(end) } else { None }
+    pub fn deadline(self) -> Option<Instant> {
+        if let Self::Until(deadline) = self { Some(deadline) } else { None }
     }
 
-    /// Lets the waiting handoff begin. Returns whether there is one.
-    pub fn cut_short(&mut self) -> bool {
-        self.end().inspect(|_| *self = Self::Over).is_some()
+    /// Ends the delay early. Returns whether a handoff was waiting.
+    pub fn expire(&mut self) -> bool {
+        self.deadline().inspect(|_| *self = Self::Elapsed).is_some()
     }
 }
 
-/// Whether the new target only adds sealed segments, and ends some that are searched as growing. Other changes never
-/// wait: callers wait for partitions and indexes, and the files of a removed segment may be deleted.
-pub(super) fn is_handoff(old: &Target, new: &Target, distribution: &Distribution) -> bool {
+/// Whether the new target only adds sealed segments and retires growing ones. Other changes are never delayed: callers
+/// wait for partitions and indexes, and the files of a removed segment may be deleted.
+pub(super) fn is_handoff(old: &QueryTarget, new: &QueryTarget, distribution: &Distribution) -> bool {
     if old.partitions != new.partitions || old.indexes != new.indexes || !old.channels.keys().eq(new.channels.keys()) {
         return false;
     }
@@ -50,6 +50,7 @@ pub(super) fn is_handoff(old: &Target, new: &Target, distribution: &Distribution
             let delegators = distribution.delegators.iter().filter(|delegator| *delegator.channel == **name);
             let reported = delegators.flat_map(|delegator| &delegator.shard.growing);
             let mut growing = reported.chain(&old.info.unflushed_segment_ids);
-            new.sealed.len() > old.sealed.len() && growing.any(|id| new.over.contains(id) && !old.over.contains(id))
+            new.sealed.len() > old.sealed.len()
+                && growing.any(|id| new.retired.contains(id) && !old.retired.contains(id))
         })
 }

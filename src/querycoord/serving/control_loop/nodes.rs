@@ -1,4 +1,4 @@
-//! Tracks the query nodes and their data.
+//! Tracks query node sessions, polls the nodes for their data distribution, and detects node failures.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,33 +7,32 @@ use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
 use roost_core::config::SegmentPolicy;
-use roost_core::nodes::exit::exited;
+use roost_core::nodes::exit::wait_for_exit;
 use roost_core::pb::store::{Worker, WorkerRole};
 use roost_core::state::{Command, ServingCommand, group_label};
 
-use super::super::node::{DISTRIBUTION_WAIT, Node, NodeError, ask, open_searches};
-use super::super::node_data::NodeData;
-use super::super::order::{Order, Purpose};
-use super::super::plan::NodeView;
-use super::super::report::Report;
-use super::{Ended, LeaderState};
+use super::super::action::{Action, LoadCause};
+use super::super::node::{QueryNodeError, REPORT_TIMEOUT, TrackedNode, fetch_report, fetch_search_backlog};
+use super::super::node_data::NodeDist;
+use super::super::plan::QueryNodeView;
+use super::super::report::NodeReport;
+use super::{Completion, ControlLoop};
 use crate::limits;
 
-/// How often a node must send a complete report even if it reports no change: some changes do not count for it.
-const DISTRIBUTION_WHOLE_INTERVAL: Duration = Duration::from_secs(10);
-/// The longest pause between two requests to a node.
-const DISTRIBUTION_INTERVAL_MAX: Duration = Duration::from_secs(2);
-/// So many reports are awaited at once, because many large ones would all time out. Each counts only for a while.
-const DISTRIBUTION_AT_ONCE: usize = 8;
-const DISTRIBUTION_COUNTED: Duration = Duration::from_secs(1);
-/// The longest time for which loads wait for the plans of a recovery.
-const PLANS_WAIT: Duration = Duration::from_secs(1);
-/// The pause after a missed report grows by this much with each.
-const MISSED_PAUSE: Duration = Duration::from_millis(10);
+/// How often to request a full report even if the node reports no change, since it does not track every change.
+const FULL_REPORT_INTERVAL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
+/// Limits concurrent polls, because many large reports would all time out. A poll frees its slot after the time below.
+const CONCURRENT_POLLS_MAX: usize = 8;
+const POLL_SLOT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time that queued loads are held back while a node recovery is planned.
+const PLANNING_TIMEOUT: Duration = Duration::from_secs(1);
+/// The delay after a failed poll is this value times the square of the number of consecutive failures.
+const POLL_BACKOFF_BASE: Duration = Duration::from_millis(10);
 
 /// Returns the live query nodes. A restarted process has the same address, while the session of its predecessor may
 /// still exist. Of two sessions with one address, the older one belongs to a dead process.
-pub fn live(workers: Vec<Worker>) -> BTreeMap<i64, Worker> {
+pub fn live_nodes(workers: Vec<Worker>) -> BTreeMap<i64, Worker> {
     let mut newest = BTreeMap::<String, i64>::new();
     let nodes: Vec<Worker> = workers.into_iter().filter(|worker| worker.role() == WorkerRole::QueryNode).collect();
     for worker in &nodes {
@@ -44,40 +43,42 @@ pub fn live(workers: Vec<Worker>) -> BTreeMap<i64, Worker> {
     nodes.into_iter().filter(is_newest).map(|worker| (worker.id, worker)).collect()
 }
 
-impl LeaderState<'_> {
-    /// Updates the nodes from their sessions. There are none if another coordinator uses this cluster as its etcd.
-    pub(super) fn find_nodes(&mut self) -> io::Result<()> {
+impl ControlLoop<'_> {
+    /// Syncs the node set with the sessions. The set is empty if another coordinator uses this cluster as its etcd.
+    pub(super) fn sync_nodes(&mut self) -> io::Result<()> {
         let task = self.task;
-        let mut homes = LiteMap::new();
+        let mut node_groups = LiteMap::new();
         let registered = {
             let view = self.leader.view()?;
-            if task.place.has_another_coordinator(view.as_ref(), &self.leader.replica().members())? {
+            if task.session_prefix.has_another_coordinator(view.as_ref(), &self.leader.raft().members())? {
                 BTreeMap::new()
             } else {
                 for (name, group) in view.resource_groups()? {
-                    homes.extend(group.nodes.into_iter().map(|node| (node, name.clone())));
+                    node_groups.extend(group.nodes.into_iter().map(|node| (node, name.clone())));
                 }
-                let nodes = live(view.workers()?);
+                let nodes = live_nodes(view.workers()?);
                 let embedded = nodes.values().filter(|worker| worker.is_embedded());
-                homes.extend(embedded.filter_map(|worker| Some((worker.id, group_label(worker)?.to_owned()))));
+                node_groups.extend(embedded.filter_map(|worker| Some((worker.id, group_label(worker)?.to_owned()))));
                 // The group of each new node is committed, so that the node stays in it.
                 if view.has_unplaced_nodes()? {
                     self.propose(0, Command::Serving(ServingCommand::PlaceNodes));
                 }
-                let (policy, is_suspended) = task.balance(&view)?;
+                let (policy, is_suspended) = task.balance_settings(&view)?;
                 if policy != self.policy {
-                    self.round_at = Instant::now();
+                    self.next_round_at = Instant::now();
                 }
                 (self.policy, self.is_suspended) = (policy, is_suspended);
                 nodes
             }
         };
-        if homes != self.homes {
-            self.homes = homes;
-            self.round_at = Instant::now();
+        if node_groups != self.node_groups {
+            self.node_groups = node_groups;
+            self.next_round_at = Instant::now();
         }
-        let stays = |id: &i64, node: &Node| registered.get(id).is_some_and(|worker| node.is(worker));
-        let gone: Vec<i64> = self.nodes.iter().filter(|(id, node)| !stays(id, node)).map(|(id, _)| *id).collect();
+        let is_registered =
+            |id: &i64, node: &TrackedNode| registered.get(id).is_some_and(|worker| node.is_same_process(worker));
+        let gone: Vec<i64> =
+            self.nodes.iter().filter(|(id, node)| !is_registered(id, node)).map(|(id, _)| *id).collect();
         for id in gone {
             tracing::info!(node = id, "query node left");
             self.replace_node(id, "its session ended");
@@ -88,20 +89,20 @@ impl LeaderState<'_> {
                 Some(node) if node.worker == worker => continue,
                 Some(node) => match (std::mem::replace(&mut node.worker, worker).draining, node.worker.draining) {
                     (false, true) => self.evacuate(id, "it is draining"),
-                    (true, false) if node.missed == 0 => self.keep_node(id),
+                    (true, false) if node.failures == 0 => self.cancel_recovery(id),
                     _ => {}
                 },
                 None => {
                     tracing::info!(
                         node = id,
                         address = worker.address,
-                        streams = worker.is_streamer(),
+                        streams = worker.can_be_delegator(),
                         "query node joined"
                     );
-                    self.nodes.insert(id, Node::new(&task.cluster, worker));
+                    self.nodes.insert(id, TrackedNode::new(&task.cluster, worker));
                 }
             }
-            self.round_at = Instant::now();
+            self.next_round_at = Instant::now();
         }
         self.sessions_changed = false;
         Ok(())
@@ -109,159 +110,168 @@ impl LeaderState<'_> {
 
     /// Makes other nodes take over the data of a node.
     fn evacuate(&mut self, id: i64, cause: &str) {
-        let Some(last) = self.nodes.get(&id).map(|node| node.last.clone()) else { return };
-        self.recoveries.confirm(id, cause, &last, self.task.clock.wall_ms());
-        self.plans_until = Instant::now() + PLANS_WAIT;
-        for collection in last.collections.keys() {
-            // Waiting moves away from the node may have become urgent.
-            self.runs.cancel_waiting(*collection);
-            match last.channels {
-                0 => _ = self.agenda.changed.insert(*collection),
+        let Some(summary) = self.nodes.get(&id).map(|node| node.summary.clone()) else { return };
+        self.recoveries.confirm(id, cause, &summary, self.task.clock.wall_ms());
+        self.planning_deadline = Instant::now() + PLANNING_TIMEOUT;
+        for collection in summary.collections.keys() {
+            // Replan the queued actions, because moves off this node may have become urgent.
+            self.tracker.cancel_waiting(*collection);
+            match summary.channels {
+                0 => _ = self.queue.changed.insert(*collection),
                 // The next delegator starts at the newest checkpoints.
-                _ => self.renew(*collection),
+                _ => self.invalidate_target(*collection),
             }
         }
-        self.round_at = Instant::now();
+        self.next_round_at = Instant::now();
     }
 
-    /// Ends the replacement of a node that works again. Data that has moved meanwhile stays where it is.
-    fn keep_node(&mut self, id: i64) {
+    /// Stops replacing a node that is healthy again. Data that has already moved stays where it is.
+    fn cancel_recovery(&mut self, id: i64) {
         self.recoveries.mark_healthy(id, self.task.clock.wall_ms());
-        let replaces = |order: &Order| matches!(order, Order::Load { purpose: Purpose::Missing | Purpose::Drain, .. });
-        self.agenda.changed.extend(self.runs.cancel_where(|order, sent| !sent && replaces(order)));
-        self.round_at = Instant::now();
+        let is_replacement =
+            |action: &Action| matches!(action, Action::Load { cause: LoadCause::Missing | LoadCause::Drain, .. });
+        self.queue.changed.extend(self.tracker.cancel_where(|action, sent| !sent && is_replacement(action)));
+        self.next_round_at = Instant::now();
     }
 
-    /// Replaces a dead node, and forgets its data.
+    /// Evacuates a dead node and removes its data from the distribution.
     fn replace_node(&mut self, id: i64, cause: &str) {
-        self.agenda.changed.extend(self.runs.remove_node(id));
+        self.queue.changed.extend(self.tracker.remove_node(id));
         self.evacuate(id, cause);
-        let last = self.nodes.get_mut(&id).map(|node| std::mem::take(&mut node.last)).unwrap_or_default();
-        last.collections.keys().for_each(|collection| self.task.board.update(*collection, id, NodeData::default()));
-        self.task.board.notify();
+        let summary = self.nodes.get_mut(&id).map(|node| std::mem::take(&mut node.summary)).unwrap_or_default();
+        summary.collections.keys().for_each(|collection| self.task.cache.update(*collection, id, NodeDist::default()));
+        self.task.cache.notify();
     }
 
     /// Requests reports from the nodes that are due. Returns when the next request is due.
-    pub(super) fn ask_nodes(&mut self) -> Instant {
-        let (now, whole_interval) = (Instant::now(), self.spread(DISTRIBUTION_WHOLE_INTERVAL));
-        let mut next = now + limits::SERVING_ROUND;
-        let is_open = |node: &&Node| node.asked.is_some_and(|asked| now < asked + DISTRIBUTION_COUNTED);
-        let mut open = self.nodes.values().filter(is_open).count();
-        for (&id, node) in self.nodes.iter_mut().filter(|(_, node)| node.asked.is_none()) {
-            // A node that may have died never waits for the reports of others.
-            let is_doubted = node.missed > 0 || (node.has_reported && node.exit.is_none());
-            let is_overdue = node.has_reported && node.due + DISTRIBUTION_INTERVAL_MAX < now;
-            if node.due > now || (open >= DISTRIBUTION_AT_ONCE && !is_doubted && !is_overdue) {
-                next = next.min(if node.due > now { node.due } else { now + limits::DISTRIBUTION_INTERVAL_AWAITED });
+    pub(super) fn poll_nodes(&mut self) -> Instant {
+        let (now, full_interval) = (Instant::now(), self.scale_interval(FULL_REPORT_INTERVAL));
+        let mut next = now + limits::FULL_CHECK_INTERVAL;
+        let is_in_flight =
+            |node: &&TrackedNode| node.poll_sent_at.is_some_and(|sent_at| now < sent_at + POLL_SLOT_TIMEOUT);
+        let mut in_flight = self.nodes.values().filter(is_in_flight).count();
+        for (&id, node) in self.nodes.iter_mut().filter(|(_, node)| node.poll_sent_at.is_none()) {
+            // A node that may have died is exempt from the concurrency limit.
+            let is_suspect = node.failures > 0 || (node.has_reported && node.exit_watch.is_none());
+            let is_overdue = node.has_reported && node.poll_due + POLL_INTERVAL_MAX < now;
+            if node.poll_due > now || (in_flight >= CONCURRENT_POLLS_MAX && !is_suspect && !is_overdue) {
+                next = next.min(if node.poll_due > now { node.poll_due } else { now + limits::FAST_POLL_INTERVAL });
                 continue;
             }
             let Some(channel) = node.channel.clone() else { continue };
-            if self.policy == SegmentPolicy::LeastConnections && node.searches_at <= now {
-                node.searches_at = now + DISTRIBUTION_INTERVAL_MAX;
-                let asking = open_searches(channel.clone());
-                self.calls.spawn(async move { Ended::Searches { node: id, open: asking.await } });
+            if self.policy == SegmentPolicy::LeastConnections && node.searches_due <= now {
+                node.searches_due = now + POLL_INTERVAL_MAX;
+                let poll = fetch_search_backlog(channel.clone());
+                self.calls.spawn(async move { Completion::Searches { node: id, count: poll.await } });
             }
-            // Changes of a delegator's readiness do not count as changes, so only complete reports contain them.
-            let is_whole = node.last.has_unready || node.whole_at <= now || node.missed > 0;
-            if is_whole {
-                node.whole_at = now + whole_interval.mul_f64(rand::random_range(0.5..1.0));
+            // Nodes do not track delegator readiness as a change, so only a full report reveals it.
+            let is_full = node.summary.has_unready || node.full_due <= now || node.failures > 0;
+            if is_full {
+                node.full_due = now + full_interval.mul_f64(rand::random_range(0.5..1.0));
             }
-            // The time for a first report does not include the wait for its turn.
-            if !node.has_reported && node.missed == 0 {
-                (self.greeted_at, node.answered_at) = (now, now);
+            // Start the first report's timeout now, so that it excludes the wait for a poll slot.
+            if !node.has_reported && node.failures == 0 {
+                (self.first_poll_at, node.last_seen) = (now, now);
             }
-            (node.asked, open) = (Some(now), open + 1);
-            let since = if is_whole { 0 } else { node.last.changed };
-            let asking = ask(channel, id, since, node.last.clone(), self.decoding.clone());
-            self.calls.spawn(async move { Ended::Report { node: id, asked: now, answer: asking.await } });
+            (node.poll_sent_at, in_flight) = (Some(now), in_flight + 1);
+            let since = if is_full { 0 } else { node.summary.modified_ts };
+            let poll = fetch_report(channel, id, since, node.summary.clone(), self.decode_permit.clone());
+            self.calls.spawn(async move { Completion::Report { node: id, sent_at: now, response: poll.await } });
         }
         next
     }
 
-    pub(super) fn handle_report(&mut self, id: i64, asked: Instant, answer: Result<Option<Report>, NodeError>) {
-        let Some(node) = self.nodes.get_mut(&id).filter(|node| node.asked == Some(asked)) else { return };
-        node.asked = None;
-        let (now, report) = match answer {
+    pub(super) fn handle_report(
+        &mut self,
+        id: i64,
+        sent_at: Instant,
+        response: Result<Option<NodeReport>, QueryNodeError>,
+    ) {
+        let Some(node) = self.nodes.get_mut(&id).filter(|node| node.poll_sent_at == Some(sent_at)) else { return };
+        node.poll_sent_at = None;
+        let (now, report) = match response {
             Ok(report) => (Instant::now(), report),
-            Err(error) => return self.handle_silence(id, &error),
+            Err(error) => return self.handle_poll_error(id, &error),
         };
-        let was_replaced = node.is_gone() || node.is_silent;
+        let was_replaced = node.is_gone() || node.is_unresponsive;
         if was_replaced || !node.has_reported {
-            self.round_at = now;
+            self.next_round_at = now;
         }
-        (node.has_reported, node.is_silent, node.missed, node.absent, node.answered_at) = (true, false, 0, 0, now);
-        node.last_asked = Some(asked);
-        if node.exit.is_none() {
+        (node.has_reported, node.is_unresponsive, node.failures, node.refusals, node.last_seen) =
+            (true, false, 0, 0, now);
+        node.report_as_of = Some(sent_at);
+        if node.exit_watch.is_none() {
             let address = node.worker.address.clone();
-            node.exit = Some(self.calls.spawn(async move {
-                exited(&address).await;
-                Ended::Exited { node: id }
+            node.exit_watch = Some(self.calls.spawn(async move {
+                wait_for_exit(&address).await;
+                Completion::Exited { node: id }
             }));
         }
-        if let Some(Report { summary, changes }) = report {
+        if let Some(NodeReport { summary, changes }) = report {
             self.version = self.version.max(summary.version);
-            node.last = Arc::new(summary);
+            node.summary = Arc::new(summary);
             for (collection, distribution) in changes {
-                self.task.board.update(collection, id, distribution);
-                self.agenda.changed.insert(collection);
+                self.task.cache.update(collection, id, distribution);
+                self.queue.changed.insert(collection);
             }
-            self.task.board.notify();
+            self.task.cache.notify();
         }
-        self.agenda.changed.extend(self.runs.confirm(id, asked));
-        // A node with much data takes long to report it, and must not do that all the time.
-        let rest = |times: u32| ((now - asked) * times).min(DISTRIBUTION_INTERVAL_MAX);
-        let usual = Duration::from_millis(self.config.query.report_interval_ms);
-        let interval = if node.last.has_unready { limits::DISTRIBUTION_INTERVAL_AWAITED } else { usual };
-        // Requests to many nodes at the same moment would delay the calls of proxies.
+        self.queue.changed.extend(self.tracker.confirm(id, sent_at));
+        // Scale the cooldown with the report's duration, so that a large node is not constantly reporting.
+        let cooldown = |factor: u32| ((now - sent_at) * factor).min(POLL_INTERVAL_MAX);
+        let configured = Duration::from_millis(self.config.query.report_interval_ms);
+        let interval = if node.summary.has_unready { limits::FAST_POLL_INTERVAL } else { configured };
+        // Add jitter, because polling many nodes at once would delay proxy requests.
         let interval = interval.mul_f64(rand::random_range(0.8..1.2));
-        node.rested_at = now + rest(1);
-        node.due = if self.runs.awaits(id) { node.rested_at } else { now + interval.max(rest(10)) };
-        match (node.worker.draining, was_replaced || self.recoveries.replaces(id)) {
-            (false, true) => self.keep_node(id),
+        node.cooldown_end = now + cooldown(1);
+        node.poll_due =
+            if self.tracker.needs_report(id) { node.cooldown_end } else { now + interval.max(cooldown(10)) };
+        match (node.worker.draining, was_replaced || self.recoveries.is_replacing(id)) {
+            (false, true) => self.cancel_recovery(id),
             _ => self.recoveries.clear_suspicion(id),
         }
     }
 
-    /// Handles a missed report. Only the end of its session or of its process makes a node count as dead.
-    fn handle_silence(&mut self, id: i64, error: &NodeError) {
+    /// Handles a failed poll. A node is considered dead only when its session or its process has ended.
+    fn handle_poll_error(&mut self, id: i64, error: &QueryNodeError) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        node.missed = node.missed.saturating_add(1);
-        node.due = Instant::now()
-            + MISSED_PAUSE.saturating_mul(node.missed.saturating_mul(node.missed)).min(DISTRIBUTION_INTERVAL_MAX);
-        if node.missed == 1 {
+        node.failures = node.failures.saturating_add(1);
+        node.poll_due = Instant::now()
+            + POLL_BACKOFF_BASE.saturating_mul(node.failures.saturating_mul(node.failures)).min(POLL_INTERVAL_MAX);
+        if node.failures == 1 {
             tracing::warn!(node = id, %error, "query node did not report its data");
             self.recoveries.suspect(id, error.to_string(), self.task.clock.wall_ms());
         }
         if node.is_gone() {
             return;
         }
-        node.absent = if matches!(error, NodeError::Gone(_)) { node.absent + 1 } else { 0 };
+        node.refusals = if matches!(error, QueryNodeError::Gone(_)) { node.refusals + 1 } else { 0 };
         if node.is_gone() {
             tracing::info!(node = id, "query node is not running; replacing it");
             self.replace_node(id, "its process has ended");
-        } else if !node.is_silent && node.answered_at.elapsed() >= DISTRIBUTION_WAIT {
+        } else if !node.is_unresponsive && node.last_seen.elapsed() >= REPORT_TIMEOUT {
             tracing::warn!(node = id, "query node does not answer; serving its data elsewhere");
-            node.is_silent = true;
-            self.agenda.changed.extend(self.runs.remove_node(id));
+            node.is_unresponsive = true;
+            self.queue.changed.extend(self.tracker.remove_node(id));
             self.evacuate(id, "it does not answer");
         }
     }
 
-    /// Updates the nodes as the planner sees them.
-    pub(super) fn view_nodes(&mut self) {
-        let view = |(id, node): (&i64, &Node)| {
-            let view = NodeView {
+    /// Rebuilds the planner's view of the nodes.
+    pub(super) fn update_views(&mut self) {
+        let view = |(id, node): (&i64, &TrackedNode)| {
+            let view = QueryNodeView {
                 is_worker: !node.worker.is_embedded(),
-                is_streamer: node.worker.is_streamer(),
-                leaving: node.worker.draining || node.is_silent,
-                silent: node.is_silent,
+                is_streamer: node.worker.can_be_delegator(),
+                leaving: node.worker.draining || node.is_unresponsive,
+                unresponsive: node.is_unresponsive,
                 avoided: node.worker.frozen || !node.has_reported,
                 exhausted: false,
-                unknown: !node.has_reported,
-                loading: self.runs.loading(*id),
-                channels: node.last.channels,
+                unreported: !node.has_reported,
+                loading: self.tracker.backlog(*id),
+                channels: node.summary.channels,
                 searches: node.searches,
-                memory_mb: node.last.memory_mb,
+                memory_mb: node.summary.memory_mb,
             };
             (*id, view)
         };

@@ -1,26 +1,26 @@
-//! Answers the operators' questions from the loop's state, and accepts their transfers.
+//! Serves operator queries from the control loop's state, and accepts manual transfers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::config::{Query, SegmentPolicy};
+use roost_core::config::{QueryConfig, SegmentPolicy};
 use roost_core::error::Rejection;
 use roost_core::pb::serving::{PlanLoadResponse, Recovery};
 use roost_core::pb::store::{self, LoadType};
 use roost_core::state::{LoadSettings, View};
 
+use super::super::action::Action;
 use super::super::explain::explain;
-use super::super::metrics::{ServingCounts, by_task_type};
-use super::super::order::Order;
-use super::super::plan::NodeView;
-use super::super::replica_nodes::{ReplicaNodes, replica_nodes};
-use super::LeaderState;
-use super::facts::Facts;
+use super::super::metrics::{ServingCounts, count_by_task_type};
+use super::super::plan::QueryNodeView;
+use super::super::replica_nodes::{ReplicaNodes, assign_nodes};
+use super::ControlLoop;
+use super::meta::CollectionMeta;
 
 /// How long a transfer stays in force. The collection is not balanced meanwhile, because that would undo it.
-const PINNED: Duration = Duration::from_secs(600);
+const PIN_TTL: Duration = Duration::from_secs(600);
 
 /// The result of a collection's last check.
 #[derive(Clone, Debug, Default)]
@@ -28,18 +28,18 @@ pub struct CollectionHealth {
     /// Whether the first load is complete.
     pub is_loaded: bool,
     pub replicas: usize,
-    /// The least number of replicas that answer searches of a vchannel.
-    pub answering: usize,
+    /// The minimum number of serving replicas across all vchannels.
+    pub serving_replicas: usize,
     pub failure: Option<String>,
-    /// The age of the oldest change of its segments that some searches miss.
+    /// The age of the oldest segment change that is not yet visible to all searches.
     pub lag: Duration,
     pub time_ms: u64,
-    pub took: Duration,
+    pub duration: Duration,
 }
 
 /// An operator's request to move data of one collection off a node.
 #[derive(Clone, Debug, Default)]
-pub struct Transfer {
+pub struct DataTransfer {
     pub collection: i64,
     pub source: i64,
     /// Empty means all other nodes of the replica.
@@ -48,7 +48,7 @@ pub struct Transfer {
     pub channels: Vec<String>,
 }
 
-impl LeaderState<'_> {
+impl ControlLoop<'_> {
     pub fn term(&self) -> u64 {
         self.leader.term()
     }
@@ -57,23 +57,24 @@ impl LeaderState<'_> {
         self.recoveries.list()
     }
 
-    /// Returns the first orders that are not complete, with their collections, and whether they were sent.
-    pub fn orders(&self, most: usize) -> Vec<(i64, Order, bool)> {
-        self.runs.all().take(most).map(|(id, order, sent)| (id, order.clone(), sent)).collect()
+    /// Returns up to `limit` pending actions as (collection id, action, whether it was sent).
+    pub fn actions(&self, limit: usize) -> Vec<(i64, Action, bool)> {
+        self.tracker.all().take(limit).map(|(id, action, sent)| (id, action.clone(), sent)).collect()
     }
 
-    /// Returns the health of the loaded collections, and whether all of them were checked yet.
+    /// Returns the health of the loaded collections, and whether all have been checked.
     pub fn health(&self) -> (BTreeMap<i64, CollectionHealth>, bool) {
-        (self.known.iter().map(|(id, known)| (*id, known.health.clone())).collect(), self.has_seen_all)
+        (self.collections.iter().map(|(id, state)| (*id, state.health.clone())).collect(), self.first_round_done)
     }
 
     pub fn counts(&self) -> ServingCounts {
-        let unserved = self.known.values().filter(|known| known.health.is_loaded && known.health.answering == 0);
-        let orders = by_task_type(self.runs.all().map(|(_, order, _)| order));
-        ServingCounts { unserved: self.has_seen_all.then(|| unserved.count()), orders }
+        let unserved =
+            self.collections.values().filter(|state| state.health.is_loaded && state.health.serving_replicas == 0);
+        let actions = count_by_task_type(self.tracker.all().map(|(_, action, _)| action));
+        ServingCounts { unserved: self.first_round_done.then(|| unserved.count()), actions }
     }
 
-    /// Plans a collection without giving any order. One that is not loaded is planned with its own settings.
+    /// Plans a collection as a dry run. An unloaded collection is planned with its default load settings.
     pub fn explain(
         &self,
         row: &store::Collection,
@@ -82,56 +83,59 @@ impl LeaderState<'_> {
         let view = self.leader.view()?;
         let (load, policy) = (view.load(row.id)?, policy.unwrap_or(self.policy));
         let loaded = load.is_some();
-        let load = load.map_or_else(|| usual_load(&view, row, &self.config.query), Ok)?;
-        let facts = Facts::read(&view, row, load, self.config.compaction.json_shredding)?;
-        let target = match self.task.board.target(row.id) {
+        let load = load.map_or_else(|| default_load(&view, row, &self.config.query), Ok)?;
+        let meta = CollectionMeta::read(&view, row, load, self.config.compaction.json_shredding)?;
+        let target = match self.task.cache.target(row.id) {
             Some(target) => Some(target),
-            None => facts.target(&view, None, &self.task.board.of(row.id))?.map(Arc::new),
+            None => meta.read_target(&view, None, &self.task.cache.dist(row.id))?.map(Arc::new),
         };
         let detail = format!("no streaming node has received collection {} yet", row.name);
         let target = target.ok_or(Rejection::NotSupported { detail })?;
-        let (replica_nodes, made) = self.plan(&facts, &target, policy, true);
-        let is_pinned = self.known.get(&row.id).is_some_and(|known| known.pins.is_some());
-        let is_busy = loaded && (!made.settled || self.runs.concerns(row.id));
-        let waits = [
-            self.balance_waits,
+        let (replica_nodes, plan) = self.plan(&meta, &target, policy, true);
+        let is_pinned = self.collections.get(&row.id).is_some_and(|state| state.pins.is_some());
+        let is_busy = loaded && (!plan.settled || self.tracker.has_pending(row.id));
+        let blockers = [
+            self.balance_blocker,
             is_pinned.then_some("an operator has moved data of this collection in the last 10 minutes"),
             is_busy.then_some("data of this collection is missing or being moved"),
-            made.deferred.then_some("nodes have too many loads"),
+            plan.deferred.then_some("nodes have too many loads"),
         ];
-        let notes = waits.into_iter().flatten().map(|why| format!("balance waits: {why}")).chain(made.stuck.clone());
+        let notes =
+            blockers.into_iter().flatten().map(|reason| format!("balance waits: {reason}")).chain(plan.stuck.clone());
         let (policy, notes) = (policy.name().to_owned(), notes.collect());
-        Ok(PlanLoadResponse { policy, loaded, notes, ..explain(&target, &replica_nodes, &facts.owners, &made) })
+        Ok(PlanLoadResponse { policy, loaded, notes, ..explain(&target, &replica_nodes, &meta.owners, &plan) })
     }
 
     /// Begins all of these transfers or none.
-    pub fn transfer(&mut self, transfers: Vec<Transfer>) -> Result<(), CallError> {
-        let checked: Vec<_> = transfers.iter().map(|one| self.destinations(one)).collect::<Result<_, _>>()?;
-        for (Transfer { collection, segments, channels, .. }, (replica, nodes)) in transfers.into_iter().zip(checked) {
-            let Some(known) = self.known.get_mut(&collection) else { continue };
-            let mut pins = known.pins.take().map(|(pins, _)| pins).unwrap_or_default();
+    pub fn transfer(&mut self, transfers: Vec<DataTransfer>) -> Result<(), CallError> {
+        let destinations: Vec<_> = transfers.iter().map(|t| self.destinations(t)).collect::<Result<_, _>>()?;
+        for (DataTransfer { collection, segments, channels, .. }, (replica, nodes)) in
+            transfers.into_iter().zip(destinations)
+        {
+            let Some(state) = self.collections.get_mut(&collection) else { continue };
+            let mut pins = state.pins.take().map(|(pins, _)| pins).unwrap_or_default();
             pins.segments.extend(segments.into_iter().map(|segment| ((replica, segment), nodes.clone())));
             pins.channels.extend(channels.into_iter().map(|channel| ((replica, channel), nodes.clone())));
-            known.pins = Some((pins, Instant::now() + PINNED));
-            self.renew(collection);
+            state.pins = Some((pins, Instant::now() + PIN_TTL));
+            self.invalidate_target(collection);
         }
         Ok(())
     }
 
     /// Returns the replica of a transfer's source, and the nodes that may take its data.
-    fn destinations(&self, transfer: &Transfer) -> Result<(i64, Arc<[i64]>), CallError> {
-        let Transfer { collection, source, targets, channels, .. } = transfer;
+    fn destinations(&self, transfer: &DataTransfer) -> Result<(i64, Arc<[i64]>), CallError> {
+        let DataTransfer { collection, source, targets, channels, .. } = transfer;
         let view = self.leader.view()?;
-        let load = view.load(*collection)?.filter(|_| self.known.contains_key(collection));
+        let load = view.load(*collection)?.filter(|_| self.collections.contains_key(collection));
         let load = load.ok_or(Rejection::CollectionNotFullyLoaded { collection: *collection })?;
         let members =
             |nodes: ReplicaNodes| (nodes.replica, if channels.is_empty() { nodes.workers } else { nodes.streamers });
         let is_strict = self.config.query.strict_group_isolation;
-        let all = replica_nodes(&load, &view.serving(*collection)?, &self.views, &self.homes, is_strict);
-        let mut all = all.into_iter().map(members);
-        let (replica, mut nodes) = all.find(|(_, nodes)| nodes.contains(source)).unwrap_or_default();
-        let is_meant = |node: &i64| node != source && (targets.is_empty() || targets.contains(node));
-        nodes.retain(|node| is_meant(node) && self.views.get(node).is_some_and(NodeView::is_open));
+        let replicas = assign_nodes(&load, &view.serving(*collection)?, &self.views, &self.node_groups, is_strict);
+        let mut replicas = replicas.into_iter().map(members);
+        let (replica, mut nodes) = replicas.find(|(_, nodes)| nodes.contains(source)).unwrap_or_default();
+        let is_candidate = |node: &i64| node != source && (targets.is_empty() || targets.contains(node));
+        nodes.retain(|node| is_candidate(node) && self.views.get(node).is_some_and(QueryNodeView::accepts_data));
         if nodes.is_empty() {
             let detail =
                 format!("no destination in the replica of node {source} takes data of collection {collection}");
@@ -142,9 +146,9 @@ impl LeaderState<'_> {
 }
 
 /// Returns the load that a request without parameters would create. Its replicas are numbered from 1.
-fn usual_load(view: &View<'_>, row: &store::Collection, settings: &Query) -> Result<store::Load, CallError> {
+fn default_load(view: &View<'_>, row: &store::Collection, settings: &QueryConfig) -> Result<store::Load, CallError> {
     let database = view.database_by_id(row.database_id)?.unwrap_or_default();
-    let groups = settings.cluster_replicas().choose(LoadSettings::default(), row, &database).resolve(&[])?;
+    let groups = settings.cluster_replicas().effective(LoadSettings::default(), row, &database).resolve(&[])?;
     let replicas = (1..).zip(groups).map(|(id, resource_group)| store::Replica { id, resource_group }).collect();
     Ok(store::Load { collection_id: row.id, r#type: LoadType::Collection.into(), replicas, ..Default::default() })
 }

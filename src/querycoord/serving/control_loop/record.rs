@@ -1,16 +1,16 @@
-//! Commits what the delegators search. The answers about loads rest on that record, so it never names a partition that
-//! a delegator lacks: it grows after all have switched, and shrinks before any of them does.
+//! Commits the serving state, from which load progress is reported. It must never list a partition that a delegator
+//! lacks, so a partition is added after all delegators have switched, and removed before any of them does.
 
 use roost_core::pb::store;
-use roost_core::state::{Command, RecordServing, ServedReplica, ServedTarget, ServingCommand, Waiting};
+use roost_core::state::{Command, PartitionProgress, RecordServing, ServedReplica, ServedTarget, ServingCommand};
 
-use super::super::plan::{Plan, awaits_all_replicas};
+use super::super::plan::{LoadPlan, awaits_all_replicas};
 use super::super::replica_nodes::ReplicaNodes;
-use super::super::target::Target;
-use super::facts::Facts;
-use super::{Ended, LeaderState};
+use super::super::target::QueryTarget;
+use super::meta::CollectionMeta;
+use super::{Completion, ControlLoop};
 
-impl LeaderState<'_> {
+impl ControlLoop<'_> {
     /// Proposes a command under the leader's term, unless the collection has one in flight.
     pub(super) fn propose(&mut self, collection: i64, command: Command) {
         if !self.proposing.insert(collection) {
@@ -20,89 +20,90 @@ impl LeaderState<'_> {
         self.calls.spawn(async move {
             if let Err(error) = leader.propose(command).await {
                 tracing::debug!(collection, %error, "could not record the serving state; retrying");
-                tokio::time::sleep(super::SERVING_AGAIN).await;
+                tokio::time::sleep(super::RECHECK_DELAY).await;
             }
-            Ended::Proposed { collection }
+            Completion::Proposed { collection }
         });
     }
 
     /// Commits the data that proxies and the next leader need. Returns whether anything has changed.
     pub(super) fn record(
         &mut self,
-        facts: &Facts,
-        target: &Target,
+        meta: &CollectionMeta,
+        target: &QueryTarget,
         replica_nodes: &[ReplicaNodes],
-        made: &Plan,
+        plan: &LoadPlan,
     ) -> bool {
-        let (id, recorded) = (facts.load.collection_id, &facts.recorded);
-        let searched = searched(recorded, target, made);
-        let is_read = searched.is_some() || recorded.target_version != 0;
+        let (id, recorded) = (meta.load.collection_id, &meta.recorded);
+        let update = target_update(recorded, target, plan);
+        let is_serving = update.is_some() || recorded.target_version != 0;
         let served: Vec<ServedReplica> = replica_nodes
             .iter()
-            .zip(&made.delegators)
-            .map(|(nodes, delegators)| nodes.served(if is_read { delegators.clone() } else { Vec::new() }))
+            .zip(&plan.delegators)
+            .map(|(nodes, delegators)| nodes.to_served(if is_serving { delegators.clone() } else { Vec::new() }))
             .collect();
-        let replicas = served.iter().map(store::ServingReplica::from).collect::<Vec<_>>() != recorded.replicas;
-        let read = searched.as_ref().map_or(&recorded.partitions, |searched| &searched.partitions);
-        let waits = requested(recorded, target, read);
-        let waiting = Waiting { partitions: waits, percent: made.percent };
-        let progress = waiting.partitions != recorded.waiting || (waits > 0 && waiting.percent > recorded.percent);
-        if !(searched.is_some() || replicas || progress) {
-            return self.complete_replicas(facts, made);
+        let replicas_changed = served.iter().map(store::ServingReplica::from).collect::<Vec<_>>() != recorded.replicas;
+        let partitions = update.as_ref().map_or(&recorded.partitions, |update| &update.partitions);
+        let pending = count_requested(recorded, target, partitions);
+        let waiting = PartitionProgress { partitions: pending, percent: plan.percent };
+        let has_progress =
+            waiting.partitions != recorded.waiting || (pending > 0 && waiting.percent > recorded.percent);
+        if !(update.is_some() || replicas_changed || has_progress) {
+            return self.complete_replicas(meta, plan);
         }
         if self.proposing.contains(&id) {
             return true;
         }
-        if searched.is_some() && made.ready {
+        if update.is_some() && plan.ready {
             tracing::info!(collection = id, version = target.version, "query nodes serve the target");
         }
         let command = RecordServing {
             collection_id: id,
-            load_ts: facts.load.updated_ts,
-            target: searched,
-            waiting: progress.then_some(waiting),
-            replicas: replicas.then_some(served),
+            load_ts: meta.load.updated_ts,
+            target: update,
+            waiting: has_progress.then_some(waiting),
+            replicas: replicas_changed.then_some(served),
         };
         self.propose(id, Command::Serving(ServingCommand::Record(command)));
         true
     }
 
-    /// Ends the wait for new replicas. Their delegators must be recorded. Returns whether it ends.
-    fn complete_replicas(&mut self, facts: &Facts, made: &Plan) -> bool {
-        let is_due = made.replicated && !facts.recorded.awaited_replicas.is_empty();
+    /// Marks new replicas as complete once they serve, and returns whether it did. Their delegators must be recorded.
+    fn complete_replicas(&mut self, meta: &CollectionMeta, plan: &LoadPlan) -> bool {
+        let is_due = plan.replicated && !meta.recorded.awaited_replicas.is_empty();
         if is_due {
-            let (collection_id, load_ts) = (facts.load.collection_id, facts.load.updated_ts);
+            let (collection_id, load_ts) = (meta.load.collection_id, meta.load.updated_ts);
             self.propose(collection_id, Command::Serving(ServingCommand::CompleteReplicas { collection_id, load_ts }));
         }
         is_due
     }
 }
 
-/// Returns the vchannels and partitions to record as searched, or `None` if the record is right.
-fn searched(recorded: &store::Serving, target: &Target, made: &Plan) -> Option<ServedTarget> {
-    let searched = if made.ready {
+/// Returns the vchannels and partitions to record as served, or `None` if the record is up to date.
+fn target_update(recorded: &store::Serving, target: &QueryTarget, plan: &LoadPlan) -> Option<ServedTarget> {
+    let served = if plan.ready {
         let channels = target.channels.keys().cloned().collect();
         ServedTarget { version: target.version, channels, partitions: target.partitions.clone() }
     } else {
         let partitions = recorded.partitions.iter().copied().filter(|id| target.has_partition(*id)).collect();
         ServedTarget { version: recorded.target_version, channels: recorded.channels.clone(), partitions }
     };
-    (searched.channels != recorded.channels || searched.partitions != recorded.partitions).then_some(searched)
+    (served.channels != recorded.channels || served.partitions != recorded.partitions).then_some(served)
 }
 
-/// Returns the number of partitions for which load requests wait. A partition that was created is none of them.
-fn requested(recorded: &store::Serving, target: &Target, searched: &[i64]) -> u32 {
-    let is_open = |id: &&i64| target.has_partition(**id) && searched.binary_search(id).is_err();
+/// Counts the partitions that load requests are waiting for. Newly created partitions do not count.
+fn count_requested(recorded: &store::Serving, target: &QueryTarget, served: &[i64]) -> u32 {
+    let is_pending = |id: &&i64| target.has_partition(**id) && served.binary_search(id).is_err();
     match recorded.requested_partitions.as_slice() {
-        _ if recorded.target_version == 0 || awaits_all_replicas() => waiting(target, searched),
-        // Older apply versions record only their number.
-        [] => waiting(target, searched).min(recorded.waiting),
-        listed => u32::try_from(listed.iter().filter(is_open).count()).unwrap_or(u32::MAX),
+        _ if recorded.target_version == 0 || awaits_all_replicas() => count_unserved(target, served),
+        // Older apply versions record only the count, not the ids.
+        [] => count_unserved(target, served).min(recorded.waiting),
+        ids => u32::try_from(ids.iter().filter(is_pending).count()).unwrap_or(u32::MAX),
     }
 }
 
-/// Returns the number of the target's partitions that are not among the searched ones.
-pub(super) fn waiting(target: &Target, searched: &[i64]) -> u32 {
-    let missing = target.partitions.iter().filter(|partition| searched.binary_search(partition).is_err());
+/// Counts the target's partitions that are not in `served`.
+pub(super) fn count_unserved(target: &QueryTarget, served: &[i64]) -> u32 {
+    let missing = target.partitions.iter().filter(|partition| served.binary_search(partition).is_err());
     u32::try_from(missing.count()).unwrap_or(u32::MAX)
 }

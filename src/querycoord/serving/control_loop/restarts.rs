@@ -1,32 +1,33 @@
-//! Holds back the restart of a delegator until new reports confirm its cause. Nodes report at different times, so a
-//! healthy delegator may seem to have a route to a copy that its worker lacks. Searches fail during a restart.
+//! Defers a delegator restart until fresh reports confirm its cause, because searches fail during a restart. Nodes
+//! report at different times, so a healthy delegator may appear to route to a segment that its worker lacks.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use super::super::node::Node;
-use super::super::plan::{Plan, Restart};
-use super::LeaderState;
+use super::super::node::TrackedNode;
+use super::super::plan::{DelegatorRestart, LoadPlan};
+use super::ControlLoop;
 
-/// The restarts of a collection's last plan, and since when all plans have had them.
-pub(super) type Suspicions = BTreeMap<Restart, Instant>;
+/// The restarts in a collection's last plan, each with the time since which it has been planned continuously.
+pub(super) type PendingRestarts = BTreeMap<DelegatorRestart, Instant>;
 
-impl LeaderState<'_> {
-    /// Removes a restart from the plan unless both nodes were asked after it was first planned.
-    pub(super) fn hold_back_restarts(&mut self, id: i64, made: &mut Plan) {
-        let Some(known) = self.known.get_mut(&id) else { return };
-        let earlier = std::mem::take(&mut known.suspicions);
-        for restart in std::mem::take(&mut made.restarts) {
-            let nodes = [restart.worker, restart.order.callee()];
-            let since = earlier.get(&restart).copied().unwrap_or_else(|| {
-                nodes.iter().for_each(|node| self.nodes.get_mut(node).into_iter().for_each(Node::refresh_soon));
+impl ControlLoop<'_> {
+    /// Removes a restart from the plan unless its worker and delegator were both polled after it was first planned.
+    pub(super) fn defer_restarts(&mut self, id: i64, plan: &mut LoadPlan) {
+        let Some(state) = self.collections.get_mut(&id) else { return };
+        let previous = std::mem::take(&mut state.restarts);
+        for restart in std::mem::take(&mut plan.restarts) {
+            let nodes = [restart.worker, restart.action.callee()];
+            let since = previous.get(&restart).copied().unwrap_or_else(|| {
+                nodes.iter().for_each(|node| self.nodes.get_mut(node).into_iter().for_each(TrackedNode::refresh_soon));
                 Instant::now()
             });
-            let confirms = |node: &i64| self.nodes.get(node).is_some_and(|node| node.last_asked > Some(since));
-            if !nodes.iter().all(confirms) {
-                made.orders.retain(|order| *order != restart.order);
+            let has_fresh_report =
+                |node: &i64| self.nodes.get(node).is_some_and(|node| node.report_as_of > Some(since));
+            if !nodes.iter().all(has_fresh_report) {
+                plan.actions.retain(|action| *action != restart.action);
             }
-            known.suspicions.insert(restart, since);
+            state.restarts.insert(restart, since);
         }
     }
 }

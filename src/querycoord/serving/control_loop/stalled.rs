@@ -1,114 +1,113 @@
-//! Ends loads that make no progress. Otherwise their callers would wait for ever, and one partition that does not fit
-//! would keep the delegators from every later target. A load that some replica searches is completed without the other
-//! replicas. Of any other load, what a request has added is given up.
+//! Times out loads that make no progress. Otherwise callers would wait forever, and one oversized partition would block
+//! every later target. If some replica already serves the load, it completes without the other replicas. If none does,
+//! whatever the load request added is aborted.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::state::{Command, GIVE_UP_SINCE, GiveUpLoad, LoadCommand, ReleaseCollection, ReleasePartitions};
+use roost_core::state::{AbortLoad, Command, LOAD_ABORT_SINCE, LoadCommand, ReleaseCollection, ReleasePartitions};
 use roost_raft::mutation;
 
-use super::super::plan::Plan;
-use super::super::target::Target;
-use super::LeaderState;
-use super::facts::Facts;
+use super::super::plan::LoadPlan;
+use super::super::target::QueryTarget;
+use super::ControlLoop;
+use super::meta::CollectionMeta;
 
-/// The time since a load has last advanced.
+/// Measures the time since a load last made progress.
 pub(super) struct LoadTimer {
-    moved_at: Instant,
-    /// The finished steps of the last plan.
-    done: usize,
-    /// Whether an order has failed in that time.
+    progressed_at: Instant,
+    steps_done: usize,
+    /// Whether an action has failed since `progressed_at`.
     pub has_failed: bool,
-    /// Whether the load does without the replicas that do not search it.
+    /// Whether the load has timed out and no longer waits for replicas that are not serving.
     pub is_overdue: bool,
 }
 
 impl LoadTimer {
     pub fn start() -> Self {
-        LoadTimer { moved_at: Instant::now(), done: 0, has_failed: false, is_overdue: false }
+        LoadTimer { progressed_at: Instant::now(), steps_done: 0, has_failed: false, is_overdue: false }
     }
 }
 
-impl LeaderState<'_> {
-    /// Waiting callers get the reason. `able` says whether any replica has nodes.
-    pub(super) fn end_stalled(
+impl ControlLoop<'_> {
+    /// Aborts a timed-out load and records the reason for callers. `can_serve` says whether any replica has nodes.
+    pub(super) fn abort_if_stalled(
         &mut self,
         id: i64,
-        facts: &Facts,
-        target: &Target,
-        made: &Plan,
-        able: bool,
+        meta: &CollectionMeta,
+        target: &QueryTarget,
+        plan: &LoadPlan,
+        can_serve: bool,
     ) -> io::Result<()> {
-        let board = &self.task.board;
-        let Some(timer) = self.known.get_mut(&id).map(|known| &mut known.timer) else { return Ok(()) };
-        // Nodes may join later, or be busy with other collections. A load's own backlog is no excuse.
-        let is_queued = (made.deferred || self.runs.is_waiting(id)) && !self.runs.is_running(id);
-        let waits = !able || (is_queued && !timer.has_failed && made.stuck.is_none());
-        let waits = waits || (made.deferred && mutation::active("reset-load-timer"));
-        let lacks_replicas = !facts.recorded.awaited_replicas.is_empty() && !made.replicated;
-        if waits || (!made.is_loading && !lacks_replicas) || made.done > timer.done {
-            *timer = LoadTimer { is_overdue: timer.is_overdue && made.is_loading, ..LoadTimer::start() };
+        let cache = &self.task.cache;
+        let Some(timer) = self.collections.get_mut(&id).map(|state| &mut state.timer) else { return Ok(()) };
+        // Reset the timer while nodes are absent or busy with other collections, but not for the load's own backlog.
+        let is_queued = (plan.deferred || self.tracker.is_waiting(id)) && !self.tracker.is_running(id);
+        let is_exempt = !can_serve || (is_queued && !timer.has_failed && plan.stuck.is_none());
+        let is_exempt = is_exempt || (plan.deferred && mutation::active("reset-load-timer"));
+        let lacks_replicas = !meta.recorded.awaited_replicas.is_empty() && !plan.replicated;
+        if is_exempt || (!plan.is_loading && !lacks_replicas) || plan.steps_done > timer.steps_done {
+            *timer = LoadTimer { is_overdue: timer.is_overdue && plan.is_loading, ..LoadTimer::start() };
         }
-        timer.done = made.done;
-        if timer.moved_at.elapsed() < Duration::from_millis(self.config.query.load_timeout_ms) {
+        timer.steps_done = plan.steps_done;
+        if timer.progressed_at.elapsed() < Duration::from_millis(self.config.query.load_timeout_ms) {
             return Ok(());
         }
-        timer.is_overdue = made.is_loading && made.is_searched;
-        let reason = self.runs.failure(id).or_else(|| board.obstacle(id));
+        timer.is_overdue = plan.is_loading && plan.is_served;
+        let reason = self.tracker.persistent_error(id).or_else(|| cache.stall_reason(id));
         let reason = reason.unwrap_or_else(|| "no query node could load it".to_owned());
         if mutation::active("give-up-served-load")
-            && let Some(release) = self.release_by_time(facts, target)?
+            && let Some(release) = self.release_by_time(meta, target)?
         {
-            board.set_abandoned(id, Some(reason));
+            cache.set_abort_reason(id, Some(reason));
             self.propose(id, Command::Load(release));
             return Ok(());
         }
-        let partitions = self.hopeless(id, facts, target);
-        if made.is_searched || (facts.recorded.target_version != 0 && partitions.is_empty()) {
-            // New replicas stay, because the others go on serving. Only the callers stop waiting.
+        let partitions = self.partitions_to_abort(id, meta, target);
+        if plan.is_served || (meta.recorded.target_version != 0 && partitions.is_empty()) {
+            // Keep the new replicas, because the existing ones still serve. Only fail the waiting callers.
             if lacks_replicas {
-                board.set_abandoned(id, Some(reason));
+                cache.set_abort_reason(id, Some(reason));
             }
             return Ok(());
         }
-        tracing::warn!(collection = id, percent = made.percent, reason, "a load makes no progress; giving it up");
-        board.set_abandoned(id, Some(reason.clone()));
-        let command = if facts.recorded.target_version == 0 && self.leader.view()?.apply_version()? < GIVE_UP_SINCE {
+        tracing::warn!(collection = id, percent = plan.percent, reason, "a load makes no progress; giving it up");
+        cache.set_abort_reason(id, Some(reason.clone()));
+        let command = if meta.recorded.target_version == 0 && self.leader.view()?.apply_version()? < LOAD_ABORT_SINCE {
             LoadCommand::ReleaseCollection(ReleaseCollection { collection_id: id })
         } else {
-            LoadCommand::GiveUp(GiveUpLoad { collection_id: id, load_ts: facts.load.updated_ts, partitions, reason })
+            LoadCommand::Abort(AbortLoad { collection_id: id, load_ts: meta.load.updated_ts, partitions, reason })
         };
         self.propose(id, Command::Load(command));
         Ok(())
     }
 
-    /// A deliberate error for mutation tests: a partition counts as requested if it precedes the load's last change.
-    fn release_by_time(&self, facts: &Facts, target: &Target) -> io::Result<Option<LoadCommand>> {
-        let (collection_id, ts) = (facts.load.collection_id, facts.load.updated_ts.saturating_add(1));
+    /// A deliberate bug for mutation tests: treats a partition as requested if it predates the load's last change.
+    fn release_by_time(&self, meta: &CollectionMeta, target: &QueryTarget) -> io::Result<Option<LoadCommand>> {
+        let (collection_id, ts) = (meta.load.collection_id, meta.load.updated_ts.saturating_add(1));
         let segments = target.channels.values().flat_map(|channel| channel.sealed.values());
         let mut waiting: BTreeSet<i64> = segments.map(|sealed| sealed.partition).collect();
-        waiting.retain(|id| facts.recorded.partitions.binary_search(id).is_err());
+        waiting.retain(|id| meta.recorded.partitions.binary_search(id).is_err());
         let mut requested = self.leader.view()?.partitions(collection_id)?;
         requested.retain(|partition| waiting.contains(&partition.id) && partition.created_ts < ts);
         let partitions: Vec<i64> = requested.iter().map(|partition| partition.id).collect();
-        let command = if facts.recorded.is_whole_awaited {
+        let command = if meta.recorded.is_whole_awaited {
             LoadCommand::ReleaseCollection(ReleaseCollection { collection_id })
         } else {
             LoadCommand::ReleasePartitions(ReleasePartitions { collection_id, partitions, ts })
         };
-        Ok((facts.recorded.target_version != 0 && !requested.is_empty()).then_some(command))
+        Ok((meta.recorded.target_version != 0 && !requested.is_empty()).then_some(command))
     }
 
-    /// Returns the requested partitions that lack segments, so that the others can go on. If none does, returns all.
-    fn hopeless(&self, id: i64, facts: &Facts, target: &Target) -> Vec<i64> {
-        let (distribution, mut lacking) = (self.task.board.of(id), BTreeSet::new());
+    /// Returns the requested partitions with unloaded segments, so that the rest can proceed; if there are none, all.
+    fn partitions_to_abort(&self, id: i64, meta: &CollectionMeta, target: &QueryTarget) -> Vec<i64> {
+        let (distribution, mut lacking) = (self.task.cache.dist(id), BTreeSet::new());
         for (name, channel) in &target.channels {
-            let is_routed = |id: &i64| distribution.delegators_of(name).any(|one| one.shard.routes.contains_key(id));
+            let is_routed = |id: &i64| distribution.delegators_of(name).any(|d| d.shard.routes.contains_key(id));
             lacking.extend(channel.sealed.iter().filter(|(id, _)| !is_routed(id)).map(|(_, sealed)| sealed.partition));
         }
-        let requested = facts.recorded.unsearched_requests().filter(|id| target.has_partition(*id));
+        let requested = meta.recorded.pending_partitions().filter(|id| target.has_partition(*id));
         let (incomplete, complete): (Vec<i64>, Vec<i64>) = requested.partition(|id| lacking.contains(id));
         if incomplete.is_empty() { complete } else { incomplete }
     }

@@ -1,77 +1,79 @@
-//! Data of an earlier load, which a leader did not release before its term ended, or which was on a silent node. It has
-//! the fields and the vector indexes of its time, and a node cannot change these. So it is released and never used.
+//! Releases data left over from a previous load, because the leader's term ended or a node was unresponsive. The data
+//! keeps its old fields and vector indexes, which a node cannot change, so it is never reused.
 //!
-//! Its versions are older than the load. But versions come from the clocks of leaders, and earlier releases let them
-//! fall behind the load's timestamp. So a version alone never takes away what proxies use.
+//! Leftovers have versions older than the current load. However, versions come from leader clocks, and older Roost
+//! releases let them lag the load's timestamp. So data that proxies use is never released for its version alone.
 
-use super::super::node_data::{Delegator, Distribution, SegmentCopy};
-use super::super::order::Order;
-use super::{Plan, PlanInput, plan_own};
+use super::super::action::Action;
+use super::super::node_data::{DelegatorDist, Distribution, SegmentCopy};
+use super::{LoadPlan, PlanInput, plan_current};
 
 /// Maximum number of releases in one plan.
-const RELEASES_AT_ONCE: usize = 256;
+const RELEASE_BATCH_SIZE: usize = 256;
 
 pub(super) struct Leftovers {
-    releases: Vec<Order>,
-    /// The remaining data.
-    own: Distribution,
+    releases: Vec<Action>,
+    /// The distribution without the leftovers.
+    current: Distribution,
 }
 
 impl Leftovers {
-    pub fn find(scene: &PlanInput<'_>) -> Option<Self> {
-        let distribution = scene.distribution;
-        let channels = distribution.delegators.iter().filter(|one| is_left_delegator(scene, one));
-        let channels = channels.map(|one| Order::Unwatch { channel: one.channel.to_string(), node: one.node });
-        let segments = distribution.copies.iter().filter(|copy| is_left_copy(scene, copy)).map(|copy| Order::Release {
-            segment: copy.segment,
-            channel: copy.channel.to_string(),
-            holder: copy.node,
-            delegator: None,
-        });
-        let releases: Vec<Order> = channels.chain(segments).collect();
+    pub fn find(input: &PlanInput<'_>) -> Option<Self> {
+        let distribution = input.distribution;
+        let channels = distribution.delegators.iter().filter(|d| is_stale_delegator(input, d));
+        let channels = channels.map(|d| Action::Unwatch { channel: d.channel.to_string(), node: d.node });
+        let segments =
+            distribution.copies.iter().filter(|copy| is_stale_copy(input, copy)).map(|copy| Action::Release {
+                segment: copy.segment,
+                channel: copy.channel.to_string(),
+                holder: copy.node,
+                delegator: None,
+            });
+        let releases: Vec<Action> = channels.chain(segments).collect();
         if releases.is_empty() {
             return None;
         }
-        let mut own = distribution.clone();
-        own.delegators.retain(|one| !is_left_delegator(scene, one));
-        own.copies.retain(|copy| !is_left_copy(scene, copy));
-        Some(Leftovers { releases, own })
+        let mut current = distribution.clone();
+        current.delegators.retain(|d| !is_stale_delegator(input, d));
+        current.copies.retain(|copy| !is_stale_copy(input, copy));
+        Some(Leftovers { releases, current })
     }
 
-    /// Plans as if the leftovers were gone. Their nodes get no data until they are: a node answers the load of
-    /// something that it has with success, and keeps a collection's list of fields while it has any of its data.
-    pub fn plan_around(self, scene: &PlanInput<'_>) -> Plan {
-        let mut nodes = scene.nodes.clone();
-        for order in &self.releases {
-            nodes.get_mut(&order.callee()).into_iter().for_each(|view| view.avoided = true);
+    /// Plans as if the leftovers were gone. Until they are, their nodes get no new data: a node treats loading data
+    /// that it already has as a no-op, and keeps a collection's field list while it holds any of its data.
+    pub fn plan_without(self, input: &PlanInput<'_>) -> LoadPlan {
+        let mut nodes = input.nodes.clone();
+        for action in &self.releases {
+            nodes.get_mut(&action.callee()).into_iter().for_each(|view| view.avoided = true);
         }
-        let mut plan = plan_own(&PlanInput { distribution: &self.own, nodes: &nodes, balances: false, ..*scene });
-        let answers = |order: &Order| nodes.get(&order.callee()).is_some_and(|view| !view.silent);
-        let mut releases = self.releases.into_iter().filter(answers).peekable();
+        let mut plan =
+            plan_current(&PlanInput { distribution: &self.current, nodes: &nodes, may_balance: false, ..*input });
+        let is_responsive = |action: &Action| nodes.get(&action.callee()).is_some_and(|view| !view.unresponsive);
+        let mut releases = self.releases.into_iter().filter(is_responsive).peekable();
         if releases.peek().is_some() {
             plan.settled = false;
             plan.stuck = plan.stuck.map(|_| "query nodes still release the data of the previous load".to_owned());
         }
-        let releases = releases.filter(|order| !scene.busy.contains_key(&order.key()));
-        plan.orders.extend(releases.take(RELEASES_AT_ONCE));
+        let releases = releases.filter(|action| !input.busy.contains_key(&action.key()));
+        plan.actions.extend(releases.take(RELEASE_BATCH_SIZE));
         plan
     }
 }
 
 /// A version of 0 is unknown.
-fn is_older(scene: &PlanInput<'_>, version: i64) -> bool {
-    (1..scene.target.load_began).contains(&version)
+fn predates_load(input: &PlanInput<'_>, version: i64) -> bool {
+    (1..input.target.load_started).contains(&version)
 }
 
-fn is_left_delegator(scene: &PlanInput<'_>, delegator: &Delegator) -> bool {
-    let mut published = scene.recorded.replicas.iter().flat_map(|replica| &replica.delegators);
-    is_older(scene, delegator.shard.version)
-        && !published.any(|one| one.node == delegator.node && *one.channel == *delegator.channel)
+fn is_stale_delegator(input: &PlanInput<'_>, delegator: &DelegatorDist) -> bool {
+    let mut published = input.recorded.replicas.iter().flat_map(|replica| &replica.delegators);
+    predates_load(input, delegator.shard.version)
+        && !published.any(|d| d.node == delegator.node && *d.channel == *delegator.channel)
 }
 
-fn is_left_copy(scene: &PlanInput<'_>, copy: &SegmentCopy) -> bool {
-    let uses =
-        |one: &Delegator| one.shard.routes.get(&copy.segment) == Some(&copy.node) && !is_left_delegator(scene, one);
-    scene.target.has_replaced(&copy.parts)
-        || (is_older(scene, copy.version) && !scene.distribution.delegators_of(&copy.channel).any(uses))
+fn is_stale_copy(input: &PlanInput<'_>, copy: &SegmentCopy) -> bool {
+    let uses_copy =
+        |d: &DelegatorDist| d.shard.routes.get(&copy.segment) == Some(&copy.node) && !is_stale_delegator(input, d);
+    input.target.has_dropped_vector_index(&copy.parts)
+        || (predates_load(input, copy.version) && !input.distribution.delegators_of(&copy.channel).any(uses_copy))
 }

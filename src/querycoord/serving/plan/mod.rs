@@ -1,256 +1,262 @@
-//! Plans the next orders that bring query nodes to a collection's target, as a pure function of their data.
+//! The planner: a pure function that computes the next actions to bring query nodes to a collection's target.
 //!
-//! A delegator first watches its vchannel, then segments are loaded through it. It gets the target only when it has a
-//! route to each segment. With an earlier target its searches would silently miss segments (as in Milvus). Data outside
+//! A delegator first watches its vchannel, then segments are loaded through it. It is switched to the target only once
+//! it has a route to every segment; any sooner, its searches would silently miss segments (as in Milvus). Data outside
 //! the target is released last, when no delegator uses it.
 //!
 //! - `channels`: delegators; `segments`: loads, routes and moves; `release`: data that is no longer needed;
-//! - `upkeep`: indexes and statistics of loaded data; `leftovers`: data of an earlier load;
-//! - `troubled`: replicas that cannot follow the target.
+//! - `maintenance`: indexes and statistics of loaded data; `leftovers`: data of a previous load;
+//! - `unhealthy`: replicas that cannot reach the target.
 
 mod channels;
 mod leftovers;
+mod maintenance;
 mod release;
 mod segments;
-mod troubled;
-mod upkeep;
+mod unhealthy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use litemap::LiteMap;
-use roost_core::config::{Query, SegmentPolicy};
+use roost_core::config::{QueryConfig, SegmentPolicy};
 use roost_core::pb::store;
 use roost_raft::mutation;
 
-use super::layout::{Layout, Share};
-use super::node_data::{Delegator, Distribution};
-use super::order::{Order, OrderKey};
+use super::action::{Action, ActionKey};
+use super::layout::{DataSize, ReplicaLayout};
+use super::node_data::{DelegatorDist, Distribution};
 use super::replica_nodes::ReplicaNodes;
-use super::target::Target;
+use super::target::QueryTarget;
 use leftovers::Leftovers;
 
 /// A live query node as the planner sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct NodeView {
+pub struct QueryNodeView {
     /// Whether the node holds sealed segments.
     pub is_worker: bool,
     /// Whether the node runs in a streaming node and may be a delegator.
     pub is_streamer: bool,
     /// Whether other nodes take over its data.
     pub leaving: bool,
-    /// Whether the node does not answer. It gets no orders, not even to release data.
-    pub silent: bool,
+    /// An unresponsive node is sent no actions, not even to release data.
+    pub unresponsive: bool,
     /// Whether the node keeps its data but gets no more.
     pub avoided: bool,
     /// Whether it is avoided because it had no memory or disk space for data of this collection.
     pub exhausted: bool,
-    /// Whether its first report is missing, so that it may have any segment.
-    pub unknown: bool,
+    /// Whether the node has not sent its first report, so that it may hold any segment.
+    pub unreported: bool,
     /// The number of its running and waiting loads.
     pub loading: usize,
     /// The number of vchannels of which it is a delegator.
     pub channels: usize,
-    /// The number of its open searches, if it reports them.
+    /// The number of its queued searches, if it reports them.
     pub searches: Option<usize>,
     /// 0 if unknown.
     pub memory_mb: u32,
 }
 
-impl NodeView {
-    /// Whether the node may get new data.
-    pub fn is_open(&self) -> bool {
+impl QueryNodeView {
+    pub fn accepts_data(&self) -> bool {
         !self.leaving && !self.avoided
     }
 }
 
-/// The nodes to which an operator has sent segments and vchannels, by replica.
+/// The destination nodes of manual transfers, keyed by (replica, segment) and (replica, vchannel).
 #[derive(Clone, Debug, Default)]
-pub struct Pins {
+pub struct TransferPins {
     pub segments: BTreeMap<(i64, i64), Arc<[i64]>>,
     pub channels: BTreeMap<(i64, String), Arc<[i64]>>,
 }
 
 /// The input of the planner.
 pub struct PlanInput<'s> {
-    pub target: &'s Target,
+    pub target: &'s QueryTarget,
     pub replica_nodes: &'s [ReplicaNodes],
-    pub nodes: &'s LiteMap<i64, NodeView>,
+    pub nodes: &'s LiteMap<i64, QueryNodeView>,
     pub distribution: &'s Distribution,
-    /// The data of all collections on each worker, and the part of it that the last plan of this one has counted.
-    pub totals: &'s LiteMap<i64, Share>,
-    pub counted: &'s [(i64, Share)],
-    /// The streaming node that writes each vchannel's log.
+    /// The data of all collections on each worker. `last_usage` is this collection's part, as of its last plan.
+    pub totals: &'s LiteMap<i64, DataSize>,
+    pub last_usage: &'s [(i64, DataSize)],
+    /// The streaming node that owns each vchannel's WAL.
     pub owners: &'s BTreeMap<String, i64>,
     /// The committed serving state, which proxies receive.
     pub recorded: &'s store::Serving,
-    /// The subjects whose orders are not complete or wait for their next attempt, with the worker of a load.
-    pub busy: &'s BTreeMap<OrderKey, Option<i64>>,
-    /// The delegators whose orders keep failing.
+    /// The keys of actions that are pending or awaiting a retry. For a load, the value is its worker.
+    pub busy: &'s BTreeMap<ActionKey, Option<i64>>,
+    /// The delegators whose actions keep failing.
     pub failing: &'s BTreeSet<i64>,
-    /// Callers wait until no delegator searches a target before this version.
+    /// Callers wait until no delegator serves a target older than this version.
     pub awaited_version: i64,
     /// The version of the last target that was read for a truncation or a refresh.
-    pub read_version: i64,
-    /// Whether a load has waited so long that it does without the replicas that do not search it.
+    pub refresh_version: i64,
+    /// Whether the load has timed out and no longer waits for replicas that are not serving.
     pub is_overdue: bool,
-    pub pins: &'s Pins,
+    pub pins: &'s TransferPins,
     pub policy: SegmentPolicy,
-    pub settings: &'s Query,
-    /// Whether completely served data may be moved for balance. It must not while other moves are open.
-    pub balances: bool,
+    pub settings: &'s QueryConfig,
+    /// Whether fully served data may be rebalanced. Must be false while other moves are pending.
+    pub may_balance: bool,
 }
 
 /// Why a plan stops a delegator: it has a route to a worker that does not report the segment.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Restart {
-    pub order: Order,
+pub struct DelegatorRestart {
+    pub action: Action,
     pub segment: i64,
     pub worker: i64,
 }
 
-/// The next orders, and the progress.
+/// The next actions for a collection, and its load progress.
 #[derive(Debug, Default)]
-pub struct Plan {
-    pub orders: Vec<Order>,
-    /// The orders for which nothing waits. Of several with one subject, the first is the most urgent.
-    pub upkeep: Vec<Order>,
-    /// The orders that rest on a difference between the reports of two nodes.
-    pub restarts: Vec<Restart>,
-    /// Whether every vchannel is searched according to the target.
+pub struct LoadPlan {
+    pub actions: Vec<Action>,
+    /// Index and statistics updates, which nothing waits for. Among actions with one key, the first is the most urgent.
+    pub maintenance: Vec<Action>,
+    /// The actions that are based on a discrepancy between two nodes' reports.
+    pub restarts: Vec<DelegatorRestart>,
+    /// Whether every vchannel is served from the target.
     pub ready: bool,
-    /// Whether the target has partitions that are not recorded as searched, or a load request waits.
+    /// Whether the target has partitions that are not recorded as served, or a load request is waiting.
     pub is_loading: bool,
-    /// Whether some replica searches the target for each vchannel.
-    pub is_searched: bool,
-    /// Whether a load has added replicas, and they and all others that have nodes search the target with their own.
+    /// Whether each vchannel has at least one replica that serves the target.
+    pub is_served: bool,
+    /// Whether newly added replicas, and all others that have nodes, serve the target from their own workers.
     pub replicated: bool,
-    /// Whether a delegator answers searches from an older target, and the workers to which such delegators have routes.
-    pub lags: bool,
+    /// Whether any delegator still serves an older target. `lagging_workers` are the workers that those route to.
+    pub is_lagging: bool,
     pub lagging_workers: BTreeSet<i64>,
-    /// Whether every replica has the complete target and no other data, before any move for balance.
+    /// Whether every replica has the complete target and no other data, ignoring balancing moves.
     pub settled: bool,
-    /// Whether an order was left out because its node has too many.
+    /// Whether an action was deferred because its node is backlogged.
     pub deferred: bool,
     /// Whether a delegator may have lost a route since it switched to the target. It would not search a new route
     /// before the next switch, so the target needs a new version.
     pub lost_route: bool,
-    /// The least number of replicas that answer searches of a vchannel.
-    pub answering: usize,
+    /// The minimum number of serving replicas across all vchannels.
+    pub serving_replicas: usize,
     /// What cannot be done for lack of nodes.
     pub stuck: Option<String>,
-    /// For each replica the delegator of each vchannel, and whether it is serviceable.
+    /// For each replica, its delegators as (vchannel, node, serviceable).
     pub delegators: Vec<Vec<(String, i64, bool)>>,
-    /// For each replica the worker of each segment.
-    pub layouts: Vec<Layout>,
+    /// For each replica, the assignment of segments to workers.
+    pub layouts: Vec<ReplicaLayout>,
     /// The progress of partitions that were not searchable before, in percent and in finished steps.
     pub percent: u32,
-    pub done: usize,
+    pub steps_done: usize,
 }
 
-impl Plan {
+impl LoadPlan {
     /// Returns the planned data of each worker, sorted by id.
-    pub fn shares(&self) -> Vec<(i64, Share)> {
+    pub fn usage(&self) -> Vec<(i64, DataSize)> {
         let workers = self.layouts.iter().flat_map(|layout| &layout.workers);
-        let holders = workers.filter(|one| one.own.segments > 0);
-        let mut shares = Vec::with_capacity(holders.clone().count());
-        shares.extend(holders.map(|one| (one.id, one.own)));
-        shares.sort_unstable_by_key(|(id, _)| *id);
-        shares
+        let holders = workers.filter(|w| w.own.segments > 0);
+        let mut usage = Vec::with_capacity(holders.clone().count());
+        usage.extend(holders.map(|w| (w.id, w.own)));
+        usage.sort_unstable_by_key(|(id, _)| *id);
+        usage
     }
 
-    /// Whether every replica answers searches without this node.
-    pub fn does_without(&self, node: i64) -> bool {
-        self.answering == self.layouts.len()
+    /// Whether every replica can serve searches without this node.
+    pub fn can_serve_without(&self, node: i64) -> bool {
+        self.serving_replicas == self.layouts.len()
             && !self.lagging_workers.contains(&node)
             && self.delegators.iter().flatten().all(|(_, delegator, _)| *delegator != node)
-            && self.layouts.iter().flat_map(|layout| &layout.placements).all(|one| one.route != Some(node))
+            && self.layouts.iter().flat_map(|layout| &layout.assignments).all(|a| a.route != Some(node))
     }
 }
 
-/// The delegator that searches the target in one replica.
-struct Reader<'s> {
-    leader: &'s Delegator,
+/// The delegator that serves the target for one vchannel of one replica.
+struct ShardLeader<'s> {
+    leader: &'s DelegatorDist,
     /// Whether all delegators of this vchannel in the replica search the target.
-    alone: bool,
+    all_synced: bool,
 }
 
 /// One vchannel of one replica.
 #[derive(Clone, Copy)]
 struct ReplicaShard<'s> {
     nodes: &'s ReplicaNodes,
-    /// The position in the target.
-    at: usize,
+    /// The vchannel's index in the target.
+    pos: usize,
     name: &'s str,
     /// The delegator through which segments are loaded.
-    loader: Option<&'s Delegator>,
+    loader: Option<&'s DelegatorDist>,
 }
 
 struct Planner<'s> {
-    scene: &'s PlanInput<'s>,
-    plan: Plan,
+    input: &'s PlanInput<'s>,
+    plan: LoadPlan,
     /// By replica and vchannel.
-    readers: BTreeMap<(i64, &'s str), Reader<'s>>,
-    /// By position: the copies of target segments that a delegator uses or is about to use.
+    leaders: BTreeMap<(i64, &'s str), ShardLeader<'s>>,
+    /// Parallel to `distribution.copies`: whether a delegator uses, or is about to use, that copy of a target segment.
     used: Vec<bool>,
-    /// The vchannels that a replica answers for, as their position and the replica.
-    answering: BTreeSet<(usize, i64)>,
+    /// The (vchannel index, replica) pairs that can serve searches.
+    serving: BTreeSet<(usize, i64)>,
     /// The replicas that lack nodes for a part of the target.
     stuck: BTreeSet<i64>,
-    /// The delegators that do not search the target, and whether they have the routes for this one.
-    lagging: Vec<(ReplicaShard<'s>, &'s Delegator, bool)>,
+    /// The delegators that do not serve the target yet, and whether each has all routes for it.
+    lagging: Vec<(ReplicaShard<'s>, &'s DelegatorDist, bool)>,
     /// The required steps for data that was not searchable before.
-    wanted: usize,
-    /// False while the record names a partition that the target lacks. A load of it would count as complete at once.
+    steps_total: usize,
+    /// False while the committed state lists a partition that the target lacks: a reload would look complete at once.
     may_switch: bool,
 }
 
-pub fn plan(scene: &PlanInput<'_>) -> Plan {
-    match Leftovers::find(scene) {
-        Some(leftovers) => leftovers.plan_around(scene),
-        None => plan_own(scene),
+pub fn build_plan(input: &PlanInput<'_>) -> LoadPlan {
+    match Leftovers::find(input) {
+        Some(leftovers) => leftovers.plan_without(input),
+        None => plan_current(input),
     }
 }
 
-/// A deliberate error for mutation tests: a new partition counts as a load, and waits for troubled replicas too.
+/// A deliberate bug for mutation tests: a new partition counts as a load, and waits for unhealthy replicas too.
 pub fn awaits_all_replicas() -> bool {
     mutation::active("await-all-replicas") || mutation::active("give-up-served-load")
 }
 
-/// Plans with data that all belongs to the present load.
-fn plan_own(scene: &PlanInput<'_>) -> Plan {
-    let PlanInput { target, recorded, .. } = scene;
-    let grows = target.partitions.iter().any(|id| recorded.partitions.binary_search(id).is_err());
+/// Builds the plan, assuming that all data on the nodes belongs to the current load.
+fn plan_current(input: &PlanInput<'_>) -> LoadPlan {
+    let PlanInput { target, recorded, .. } = input;
+    let adds_partitions = target.partitions.iter().any(|id| recorded.partitions.binary_search(id).is_err());
     let mut planner = Planner {
-        scene,
-        plan: Plan { is_loading: recorded.target_version == 0 || recorded.waiting > 0 || grows, ..Plan::default() },
-        readers: BTreeMap::new(),
-        used: vec![false; scene.distribution.copies.len()],
-        answering: BTreeSet::new(),
+        input,
+        plan: LoadPlan {
+            is_loading: recorded.target_version == 0 || recorded.waiting > 0 || adds_partitions,
+            ..LoadPlan::default()
+        },
+        leaders: BTreeMap::new(),
+        used: vec![false; input.distribution.copies.len()],
+        serving: BTreeSet::new(),
         stuck: BTreeSet::new(),
         lagging: Vec::new(),
-        wanted: 0,
+        steps_total: 0,
         may_switch: recorded.partitions.iter().all(|id| target.has_partition(*id)),
     };
-    let mut replicas = Vec::with_capacity(scene.replica_nodes.len());
-    for nodes in scene.replica_nodes {
-        let mut layout = planner.layout(nodes);
-        let lanes = planner.channels(nodes, &mut layout);
-        planner.place(&lanes, &mut layout);
-        replicas.push((lanes, layout));
+    let mut replicas = Vec::with_capacity(input.replica_nodes.len());
+    for nodes in input.replica_nodes {
+        let mut layout = planner.empty_layout(nodes);
+        let shards = planner.plan_channels(nodes, &mut layout);
+        planner.assign_segments(&shards, &mut layout);
+        replicas.push((shards, layout));
     }
     if !awaits_all_replicas() {
         planner.stop_lagging();
     }
     planner.release_unused();
     planner.define_late_index();
-    planner.judge();
-    planner.withhold_outdated(if grows && planner.plan.ready { target.version } else { recorded.target_version });
-    for (lanes, mut layout) in replicas {
-        if scene.balances && planner.plan.settled {
-            let moves_channels = scene.settings.auto_balance_channels && planner.follow_logs(&lanes);
+    planner.compute_progress();
+    planner.unpublish_outdated(if adds_partitions && planner.plan.ready {
+        target.version
+    } else {
+        recorded.target_version
+    });
+    for (shards, mut layout) in replicas {
+        if input.may_balance && planner.plan.settled {
+            let moves_channels = input.settings.auto_balance_channels && planner.colocate_with_wal(&shards);
             if !moves_channels {
-                planner.balance(&lanes, &mut layout);
+                planner.balance(&shards, &mut layout);
             }
         }
         planner.plan.layouts.push(layout);
@@ -259,67 +265,71 @@ fn plan_own(scene: &PlanInput<'_>) -> Plan {
 }
 
 impl Planner<'_> {
-    fn order(&mut self, order: Order) {
-        let is_releasing = order.loads().zip(order.worker()).is_some_and(|(id, node)| self.is_busy(id, node));
-        if !self.scene.busy.contains_key(&order.key())
+    fn emit(&mut self, action: Action) {
+        let is_releasing =
+            action.segment_to_load().zip(action.worker()).is_some_and(|(id, node)| self.is_busy(id, node));
+        if !self.input.busy.contains_key(&action.key())
             && !is_releasing
-            && !order.nodes().any(|node| self.node(node).silent)
+            && !action.nodes().any(|node| self.node(node).unresponsive)
         {
-            let list = if order.is_upkeep() { &mut self.plan.upkeep } else { &mut self.plan.orders };
-            list.push(order);
+            let list = if action.is_maintenance() { &mut self.plan.maintenance } else { &mut self.plan.actions };
+            list.push(action);
         }
     }
 
-    /// Whether a node has an open order about a segment, as its delegator or for a direct release.
+    /// Whether a node has a pending action for a segment, either as its delegator or for a direct release.
     fn is_busy(&self, segment: i64, node: i64) -> bool {
-        self.scene.busy.contains_key(&OrderKey::Segment(segment, node))
+        self.input.busy.contains_key(&ActionKey::Segment(segment, node))
     }
 
-    fn node(&self, id: i64) -> NodeView {
-        self.scene.nodes.get(&id).copied().unwrap_or_default()
+    fn node(&self, id: i64) -> QueryNodeView {
+        self.input.nodes.get(&id).copied().unwrap_or_default()
     }
 
-    /// Whether an operator's choice allows the node. The choice is void while none of its nodes takes data.
-    fn permits(&self, pin: Option<&Arc<[i64]>>, members: &[i64], node: i64) -> bool {
-        let takes = |id: &i64| members.contains(id) && self.node(*id).is_open();
-        pin.is_none_or(|chosen| chosen.contains(&node) || !chosen.iter().any(takes))
+    /// Whether an operator's pin allows the node. The pin is ignored while none of its nodes accepts data.
+    fn pin_allows(&self, pin: Option<&Arc<[i64]>>, members: &[i64], node: i64) -> bool {
+        let is_eligible = |id: &i64| members.contains(id) && self.node(*id).accepts_data();
+        pin.is_none_or(|pinned| pinned.contains(&node) || !pinned.iter().any(is_eligible))
     }
 
-    /// Computes the progress.
-    fn judge(&mut self) {
-        let PlanInput { replica_nodes, target, recorded, .. } = self.scene;
-        let read = |name: &String| {
-            replica_nodes.iter().filter(|nodes| self.readers.contains_key(&(nodes.replica, name.as_str()))).count()
+    fn compute_progress(&mut self) {
+        let PlanInput { replica_nodes, target, recorded, .. } = self.input;
+        let count_leaders = |name: &String| {
+            replica_nodes.iter().filter(|nodes| self.leaders.contains_key(&(nodes.replica, name.as_str()))).count()
         };
-        let fewest = target.channels.keys().map(read).min().unwrap_or(0);
-        let reads_all = |nodes: &ReplicaNodes| {
-            target.channels.keys().all(|name| self.readers.contains_key(&(nodes.replica, name.as_str())))
+        let min_leaders = target.channels.keys().map(count_leaders).min().unwrap_or(0);
+        let serves_all = |nodes: &ReplicaNodes| {
+            target.channels.keys().all(|name| self.leaders.contains_key(&(nodes.replica, name.as_str())))
         };
-        let is_spread = replica_nodes.iter().all(|nodes| reads_all(nodes) || self.is_troubled(nodes));
-        let answering = |at: usize| self.answering.range((at, i64::MIN)..=(at, i64::MAX)).count();
-        let answering = (0..target.channels.len()).map(answering).min().unwrap_or(0);
+        let all_ready = replica_nodes.iter().all(|nodes| serves_all(nodes) || self.is_unhealthy(nodes));
+        let serving = |pos: usize| self.serving.range((pos, i64::MIN)..=(pos, i64::MAX)).count();
+        let serving = (0..target.channels.len()).map(serving).min().unwrap_or(0);
         let replicated = !recorded.awaited_replicas.is_empty() && self.is_replicated();
         let plan = &mut self.plan;
         plan.replicated = replicated;
-        plan.is_searched = fewest >= 1;
-        // Proxies use any delegator that answers, so none may lack a new partition.
-        plan.ready = plan.is_searched && (!plan.is_loading || (is_spread && !plan.lags));
-        plan.answering = answering;
-        let is_quiet = plan.orders.is_empty() && !plan.deferred && self.readers.values().all(|reader| reader.alone);
-        plan.settled = fewest.min(plan.answering) == replica_nodes.len() && is_quiet;
-        plan.percent = u32::try_from(plan.done.saturating_mul(100) / self.wanted.max(1)).unwrap_or(99).min(99);
+        plan.is_served = min_leaders >= 1;
+        // Proxies may use any serviceable delegator, so all of them must have a new partition.
+        plan.ready = plan.is_served && (!plan.is_loading || (all_ready && !plan.is_lagging));
+        plan.serving_replicas = serving;
+        let is_idle =
+            plan.actions.is_empty() && !plan.deferred && self.leaders.values().all(|leader| leader.all_synced);
+        plan.settled = min_leaders.min(plan.serving_replicas) == replica_nodes.len() && is_idle;
+        plan.percent =
+            u32::try_from(plan.steps_done.saturating_mul(100) / self.steps_total.max(1)).unwrap_or(99).min(99);
     }
 
-    /// A new replica may get the node of another's delegator, whose routes still lead to the other's workers.
+    /// Also checks the routes: a new replica may inherit a delegator that still routes to another replica's workers.
     fn is_replicated(&self) -> bool {
-        let PlanInput { replica_nodes, target, recorded, .. } = self.scene;
-        let counts = |nodes: &&ReplicaNodes| nodes.can_serve() || recorded.awaited_replicas.contains(&nodes.replica);
-        let reads_own = |nodes: &ReplicaNodes, name: &str| {
-            let Some(Reader { leader, .. }) = self.readers.get(&(nodes.replica, name)) else { return false };
+        let PlanInput { replica_nodes, target, recorded, .. } = self.input;
+        let is_required =
+            |nodes: &&ReplicaNodes| nodes.can_serve() || recorded.awaited_replicas.contains(&nodes.replica);
+        let is_self_contained = |nodes: &ReplicaNodes, name: &str| {
+            let Some(ShardLeader { leader, .. }) = self.leaders.get(&(nodes.replica, name)) else { return false };
             leader.shard.routes.values().all(|node| *node == leader.node || nodes.workers.contains(node))
         };
-        let serves =
-            |nodes: &ReplicaNodes| nodes.can_serve() && target.channels.keys().all(|name| reads_own(nodes, name));
-        replica_nodes.iter().filter(counts).all(serves)
+        let serves = |nodes: &ReplicaNodes| {
+            nodes.can_serve() && target.channels.keys().all(|name| is_self_contained(nodes, name))
+        };
+        replica_nodes.iter().filter(is_required).all(serves)
     }
 }

@@ -2,216 +2,237 @@
 
 use roost_raft::mutation;
 
-use super::super::layout::{Layout, Placement, Reason, Worker};
-use super::super::node_data::{Delegator, Distribution};
-use super::super::order::{Order, OrderKey, Purpose};
+use super::super::action::{Action, ActionKey, LoadCause};
+use super::super::layout::{AssignReason, Assignment, ReplicaLayout, WorkerLoad};
+use super::super::node_data::{DelegatorDist, Distribution};
 use super::super::replica_nodes::ReplicaNodes;
 use super::super::seek::seeker;
-use super::super::target::{Channel, Sealed};
-use super::troubled::without_worker;
-use super::{Planner, ReplicaShard, Restart};
+use super::super::target::{TargetChannel, TargetSegment};
+use super::unhealthy::no_worker_reason;
+use super::{DelegatorRestart, Planner, ReplicaShard};
 
 impl Planner<'_> {
-    /// Returns the workers of a replica, still without its segments.
-    pub(super) fn layout(&self, nodes: &ReplicaNodes) -> Layout {
-        let scene = self.scene;
-        let (mut total, mut view) = (seeker(scene.totals), seeker(scene.nodes));
-        let mut counted = seeker(scene.counted.iter().copied());
+    pub(super) fn empty_layout(&self, nodes: &ReplicaNodes) -> ReplicaLayout {
+        let input = self.input;
+        let (mut total, mut view) = (seeker(input.totals), seeker(input.nodes));
+        let mut last_usage = seeker(input.last_usage.iter().copied());
         let worker = |id| {
             let mut others = total(id).copied().unwrap_or_default();
-            others.add(counted(*id).unwrap_or_default(), -1);
-            Worker { id: *id, view: view(id).copied().unwrap_or_default(), others, ..Worker::default() }
+            others.add(last_usage(*id).unwrap_or_default(), -1);
+            WorkerLoad { id: *id, view: view(id).copied().unwrap_or_default(), others, ..WorkerLoad::default() }
         };
         let workers = nodes.workers.iter().map(worker).collect();
-        let mut layout = Layout::new(scene.policy, scene.settings, scene.target.channels.len(), workers);
-        layout.placements.reserve(scene.target.channels.values().map(|channel| channel.sealed.len()).sum());
+        let mut layout = ReplicaLayout::new(input.policy, input.settings, input.target.channels.len(), workers);
+        layout.assignments.reserve(input.target.channels.values().map(|channel| channel.sealed.len()).sum());
         layout
     }
 
-    /// Adds the segments of a vchannel to the layout. Returns whether the loader has a route to each.
-    pub(super) fn survey(&mut self, lane: ReplicaShard<'_>, channel: &Channel, layout: &mut Layout) -> bool {
-        let scene = self.scene;
-        let is_serviceable = lane.loader.is_some_and(|loader| loader.shard.serviceable);
-        let (mut is_complete, mut answers) = (true, is_serviceable);
-        let mut route_of = lane.loader.map(|loader| seeker(&loader.shard.routes));
-        let mut copy_of = seeker(scene.distribution.copies.iter().map(|copy| (copy.segment, copy.node)).zip(0_usize..));
+    /// Adds a vchannel's segments to the layout. Returns whether `shard.loader` has a route to every one.
+    pub(super) fn scan_segments(
+        &mut self,
+        shard: ReplicaShard<'_>,
+        channel: &TargetChannel,
+        layout: &mut ReplicaLayout,
+    ) -> bool {
+        let input = self.input;
+        let is_serviceable = shard.loader.is_some_and(|loader| loader.shard.serviceable);
+        let (mut has_routes, mut can_serve) = (true, is_serviceable);
+        let mut route_of = shard.loader.map(|loader| seeker(&loader.shard.routes));
+        let mut copy_of = seeker(input.distribution.copies.iter().map(|copy| (copy.segment, copy.node)).zip(0_usize..));
         for (id @ &segment, sealed) in &channel.sealed {
-            let listed = route_of.as_mut().and_then(|find| find(id)).copied();
-            let copy = listed.and_then(|node| copy_of((segment, node))).inspect(|at| self.used[*at] = true);
-            let route = listed.filter(|node| copy.is_some() || self.node(*node).unknown);
-            let pending = lane.loader.and_then(|loader| *scene.busy.get(&OrderKey::Segment(segment, loader.node))?);
-            if let Some(loader) = lane.loader.filter(|_| route.is_none() && (listed.is_none() || pending != listed)) {
-                self.check_route(loader, listed);
+            let reported = route_of.as_mut().and_then(|find| find(id)).copied();
+            let copy = reported.and_then(|node| copy_of((segment, node))).inspect(|pos| self.used[*pos] = true);
+            let route = reported.filter(|node| copy.is_some() || self.node(*node).unreported);
+            let pending = shard.loader.and_then(|loader| *input.busy.get(&ActionKey::Segment(segment, loader.node))?);
+            if let Some(loader) =
+                shard.loader.filter(|_| route.is_none() && (reported.is_none() || pending != reported))
+            {
+                self.check_route(loader, reported);
             }
-            let present = route.and_then(|node| layout.position(node));
-            let staying = present.filter(|at| self.keeps(lane, segment, &layout.workers[*at]));
+            let current = route.and_then(|node| layout.position(node));
+            let retained = current.filter(|pos| self.can_keep(shard, segment, &layout.workers[*pos]));
             // The delegator may report a new route before the worker reports its copy.
-            let is_lost = |node| if route.is_some() { self.node(node).silent } else { pending != listed };
-            let is_broken = staying.is_none() && listed.is_some_and(is_lost);
-            (is_complete, answers) = (is_complete && route.is_some(), answers && !is_broken);
-            let is_first = scene.recorded.partitions.binary_search(&sealed.partition).is_err();
-            if is_first {
-                is_complete &= lane.loader.is_some_and(|loader| !self.may_lose(segment, sealed, loader));
+            let is_lost = |node| if route.is_some() { self.node(node).unresponsive } else { pending != reported };
+            let is_broken = retained.is_none() && reported.is_some_and(is_lost);
+            (has_routes, can_serve) = (has_routes && route.is_some(), can_serve && !is_broken);
+            let is_initial = input.recorded.partitions.binary_search(&sealed.partition).is_err();
+            if is_initial {
+                has_routes &= shard.loader.is_some_and(|loader| !self.may_lose_route(segment, sealed, loader));
             }
-            if is_first || scene.recorded.awaited_replicas.contains(&lane.nodes.replica) {
-                (self.wanted, self.plan.done) = (self.wanted + 1, self.plan.done + usize::from(route.is_some()));
+            if is_initial || input.recorded.awaited_replicas.contains(&shard.nodes.replica) {
+                (self.steps_total, self.plan.steps_done) =
+                    (self.steps_total + 1, self.plan.steps_done + usize::from(route.is_some()));
             }
             let (worker, reason) = if let Some(node) = pending {
-                (layout.position(node), Reason::Loading)
-            } else if staying.is_some() {
-                copy.into_iter().for_each(|copy| self.keep_up(lane, sealed, copy));
-                (staying, Reason::Loaded)
-            } else if let Some(holder) = self.reuse(lane, segment, layout, route.is_none() || is_broken) {
-                (Some(holder), Reason::Loaded)
-            } else if is_first {
-                (None, Reason::Needed(Purpose::First))
+                (layout.position(node), AssignReason::Loading)
+            } else if retained.is_some() {
+                copy.into_iter().for_each(|copy| self.update_copy(shard, sealed, copy));
+                (retained, AssignReason::Loaded)
+            } else if let Some(holder) = self.reuse_copy(shard, segment, layout, route.is_none() || is_broken) {
+                (Some(holder), AssignReason::Loaded)
+            } else if is_initial {
+                (None, AssignReason::Needed(LoadCause::Initial))
             } else if is_broken || (route.is_none() && !is_serviceable) {
-                (None, Reason::Needed(Purpose::Missing))
+                (None, AssignReason::Needed(LoadCause::Missing))
             } else {
-                (None, Reason::Needed(if route.is_some() { Purpose::Drain } else { Purpose::Fresh }))
+                (None, AssignReason::Needed(if route.is_some() { LoadCause::Drain } else { LoadCause::Fresh }))
             };
-            layout.push(Placement { segment, channel: lane.at, rows: sealed.rows, route, worker, reason });
+            layout.push(Assignment { segment, channel: shard.pos, rows: sealed.rows, route, worker, reason });
         }
-        self.answering.extend(answers.then_some((lane.at, lane.nodes.replica)));
-        is_complete
+        self.serving.extend(can_serve.then_some((shard.pos, shard.nodes.replica)));
+        has_routes
     }
 
-    /// Judges a route that is missing or leads to no copy. Routes outlive dead workers. A live worker loses a copy only
-    /// by a release, which the delegator may not have reported yet.
-    fn check_route(&mut self, delegator: &Delegator, worker: Option<i64>) {
-        let is_released = worker.is_none_or(|id| self.scene.nodes.get(&id).is_some_and(|view| !view.unknown));
-        let has_switched = delegator.shard.target == self.scene.target.version;
+    /// Sets `lost_route` if a missing or dangling route may have been released since the last switch. Routes outlive
+    /// dead workers, but a live worker loses a copy only by a release, which the delegator may not have reported yet.
+    fn check_route(&mut self, delegator: &DelegatorDist, worker: Option<i64>) {
+        let is_released = worker.is_none_or(|id| self.input.nodes.get(&id).is_some_and(|view| !view.unreported));
+        let has_switched = delegator.shard.target == self.input.target.version;
         self.plan.lost_route |= is_released && has_switched && !mutation::active("sync-before-load");
     }
 
     /// Whether a reported route may be gone, because its partition was released just before it was loaded again.
-    fn may_lose(&self, segment: i64, sealed: &Sealed, delegator: &Delegator) -> bool {
-        self.scene.busy.get(&OrderKey::Segment(segment, delegator.node)) == Some(&None)
-            && self.scene.recorded.partitions.binary_search(&sealed.partition).is_err()
+    fn may_lose_route(&self, segment: i64, sealed: &TargetSegment, delegator: &DelegatorDist) -> bool {
+        self.input.busy.get(&ActionKey::Segment(segment, delegator.node)) == Some(&None)
+            && self.input.recorded.partitions.binary_search(&sealed.partition).is_err()
     }
 
     /// Keeps a copy from being released. Returns its position, if it exists.
     fn use_copy(&mut self, segment: i64, node: i64) -> Option<usize> {
-        self.scene.distribution.find(segment, node).inspect(|at| self.used[*at] = true)
+        self.input.distribution.position(segment, node).inspect(|pos| self.used[*pos] = true)
     }
 
-    fn allows(&self, lane: ReplicaShard<'_>, segment: i64, node: i64) -> bool {
-        self.permits(self.scene.pins.segments.get(&(lane.nodes.replica, segment)), &lane.nodes.workers, node)
+    fn is_allowed(&self, shard: ReplicaShard<'_>, segment: i64, node: i64) -> bool {
+        self.pin_allows(self.input.pins.segments.get(&(shard.nodes.replica, segment)), &shard.nodes.workers, node)
     }
 
     /// Whether a segment may stay on a worker.
-    fn keeps(&self, lane: ReplicaShard<'_>, segment: i64, worker: &Worker) -> bool {
-        !worker.view.leaving && self.allows(lane, segment, worker.id)
+    fn can_keep(&self, shard: ReplicaShard<'_>, segment: i64, worker: &WorkerLoad) -> bool {
+        !worker.view.leaving && self.is_allowed(shard, segment, worker.id)
     }
 
-    /// Routes to a copy that a worker already has, and returns that worker. In a hurry, even a leaving one will do.
-    fn reuse(&mut self, lane: ReplicaShard<'_>, segment: i64, layout: &Layout, hurry: bool) -> Option<usize> {
-        let holders = self.scene.distribution.copies_of(segment).filter_map(|(_, copy)| layout.position(copy.node));
-        let keeps = |at: &usize| self.keeps(lane, segment, &layout.workers[*at]);
-        let holder = holders.filter(|at| keeps(at) || (hurry && !layout.workers[*at].view.silent)).max_by_key(keeps)?;
-        if let Some(loader) = lane.loader {
-            self.route(lane, segment, layout.workers[holder].id, loader.node);
+    /// Routes to an existing copy and returns its worker's index. If `is_urgent`, a leaving worker is acceptable too.
+    fn reuse_copy(
+        &mut self,
+        shard: ReplicaShard<'_>,
+        segment: i64,
+        layout: &ReplicaLayout,
+        is_urgent: bool,
+    ) -> Option<usize> {
+        let holders = self.input.distribution.copies_of(segment).filter_map(|(_, copy)| layout.position(copy.node));
+        let can_keep = |pos: &usize| self.can_keep(shard, segment, &layout.workers[*pos]);
+        let holder = holders
+            .filter(|pos| can_keep(pos) || (is_urgent && !layout.workers[*pos].view.unresponsive))
+            .max_by_key(can_keep)?;
+        if let Some(loader) = shard.loader {
+            self.route(shard, segment, layout.workers[holder].id, loader.node);
         }
         Some(holder)
     }
 
-    fn route(&mut self, lane: ReplicaShard<'_>, segment: i64, worker: i64, delegator: i64) {
+    fn route(&mut self, shard: ReplicaShard<'_>, segment: i64, worker: i64, delegator: i64) {
         if self.use_copy(segment, worker).is_some() {
-            let (channel, replica) = (lane.name.into(), lane.nodes.replica);
-            self.order(Order::Route { segment, channel, worker, delegator, replica });
+            let (channel, replica) = (shard.name.into(), shard.nodes.replica);
+            self.emit(Action::Route { segment, channel, worker, delegator, replica });
         }
     }
 
-    /// Gives a further delegator the routes of the loader. Returns whether it has a route to each segment.
-    pub(super) fn copy_routes(&mut self, lane: ReplicaShard<'_>, channel: &Channel, delegator: &Delegator) -> bool {
-        let mut is_complete = true;
+    /// Copies the routes of `shard.loader` to another delegator. Returns whether that one already has all routes.
+    pub(super) fn copy_routes(
+        &mut self,
+        shard: ReplicaShard<'_>,
+        channel: &TargetChannel,
+        delegator: &DelegatorDist,
+    ) -> bool {
+        let mut has_routes = true;
         for (segment, sealed) in &channel.sealed {
-            is_complete &= !self.may_lose(*segment, sealed, delegator);
-            let own = delegator.shard.routes.get(segment);
-            if own.and_then(|node| self.use_copy(*segment, *node)).is_none() {
-                is_complete = false;
-                self.check_route(delegator, own.copied());
+            has_routes &= !self.may_lose_route(*segment, sealed, delegator);
+            let current = delegator.shard.routes.get(segment);
+            if current.and_then(|node| self.use_copy(*segment, *node)).is_none() {
+                has_routes = false;
+                self.check_route(delegator, current.copied());
             }
-            let wanted = lane.loader.and_then(|loader| loader.shard.routes.get(segment));
-            if let Some(worker) = wanted.filter(|_| wanted != own) {
-                self.route(lane, *segment, *worker, delegator.node);
+            let desired = shard.loader.and_then(|loader| loader.shard.routes.get(segment));
+            if let Some(worker) = desired.filter(|_| desired != current) {
+                self.route(shard, *segment, *worker, delegator.node);
             }
         }
-        is_complete
+        has_routes
     }
 
     /// Chooses workers for the segments that need one. The largest come first, so that small ones even out the rest.
-    pub(super) fn place(&mut self, lanes: &[ReplicaShard<'_>], layout: &mut Layout) {
-        layout.divide();
-        let needs = |(at, placement): (usize, &Placement)| match placement.reason {
-            Reason::Needed(purpose) => Some((std::cmp::Reverse(placement.rows), at, purpose)),
+    pub(super) fn assign_segments(&mut self, shards: &[ReplicaShard<'_>], layout: &mut ReplicaLayout) {
+        layout.divide_workers();
+        let to_pending = |(pos, assignment): (usize, &Assignment)| match assignment.reason {
+            AssignReason::Needed(cause) => Some((std::cmp::Reverse(assignment.rows), pos, cause)),
             _ => None,
         };
-        let mut open: Vec<_> = layout.placements.iter().enumerate().filter_map(needs).collect();
-        open.sort_unstable();
-        for (_, at, purpose) in open {
-            let Placement { segment, channel, reason, .. } = layout.placements[at];
-            let lane = lanes[channel];
-            let routes = routes(self.scene.distribution, lane.name, segment);
-            let allowed = |node| self.allows(lane, segment, node);
-            let unrouted = layout.best(channel, |node| allowed(node) && routes.iter().all(|(to, _)| *to != node));
-            let Some(worker) = unrouted.or_else(|| layout.best(channel, allowed)) else {
-                return self.set_stuck(lane.nodes, without_worker(lane.nodes, layout, segment));
+        let mut pending: Vec<_> = layout.assignments.iter().enumerate().filter_map(to_pending).collect();
+        pending.sort_unstable();
+        for (_, pos, cause) in pending {
+            let Assignment { segment, channel, reason, .. } = layout.assignments[pos];
+            let shard = shards[channel];
+            let routes = routes(self.input.distribution, shard.name, segment);
+            let allowed = |node| self.is_allowed(shard, segment, node);
+            let unrouted =
+                layout.best_worker(channel, |node| allowed(node) && routes.iter().all(|(to, _)| *to != node));
+            let Some(worker) = unrouted.or_else(|| layout.best_worker(channel, allowed)) else {
+                return self.set_stuck(shard.nodes, no_worker_reason(shard.nodes, layout, segment));
             };
             if unrouted.is_some() {
-                self.load(lane, segment, &layout.workers[worker], purpose);
+                self.load(shard, segment, &layout.workers[worker], cause);
             } else {
                 let stale = routes.iter().filter(|(to, _)| *to == layout.workers[worker].id);
-                stale.for_each(|(worker, delegator)| self.replace(lane.nodes, delegator, segment, *worker));
+                stale.for_each(|(worker, delegator)| self.restart_delegator(shard.nodes, delegator, segment, *worker));
             }
-            layout.assign(at, worker, reason);
+            layout.assign(pos, worker, reason);
         }
     }
 
     /// Stops a delegator whose only worker has lost a segment. Its successor loads the segment with all deletes. If
     /// only the route were removed, searches would silently miss the segment between its load and the next switch.
-    fn replace(&mut self, nodes: &ReplicaNodes, delegator: &Delegator, segment: i64, worker: i64) {
-        if self.node(delegator.node).silent {
+    fn restart_delegator(&mut self, nodes: &ReplicaNodes, delegator: &DelegatorDist, segment: i64, worker: i64) {
+        if self.node(delegator.node).unresponsive {
             let node = delegator.node;
             self.set_stuck(nodes, format!("node {node} does not answer, and has an old route to segment {segment}"));
         }
-        let order = Order::Unwatch { channel: delegator.channel.to_string(), node: delegator.node };
-        if !self.is_busy(segment, delegator.node) && !self.plan.orders.contains(&order) {
-            self.plan.restarts.push(Restart { order: order.clone(), segment, worker });
-            self.order(order);
+        let action = Action::Unwatch { channel: delegator.channel.to_string(), node: delegator.node };
+        if !self.is_busy(segment, delegator.node) && !self.plan.actions.contains(&action) {
+            self.plan.restarts.push(DelegatorRestart { action: action.clone(), segment, worker });
+            self.emit(action);
         }
     }
 
-    /// Orders a load, unless too many wait for the worker already. Returns whether it was ordered.
-    fn load(&mut self, lane: ReplicaShard<'_>, segment: i64, worker: &Worker, purpose: Purpose) -> bool {
+    /// Plans a segment load, unless the worker is backlogged. Returns whether the load was planned.
+    fn load(&mut self, shard: ReplicaShard<'_>, segment: i64, worker: &WorkerLoad, cause: LoadCause) -> bool {
         // The backlog of other collections must not keep this one out of the node's queue.
-        let is_only = || worker.planned == 0 && !self.scene.busy.values().any(|to| *to == Some(worker.id));
-        let has_room =
-            worker.view.loading + worker.planned < purpose.backlog_max() || (purpose != Purpose::Balance && is_only());
-        self.plan.deferred |= !has_room;
-        let Some(loader) = lane.loader.filter(|_| has_room) else { return false };
-        let (channel, replica) = (lane.name.into(), lane.nodes.replica);
-        self.order(Order::Load { segment, channel, worker: worker.id, delegator: loader.node, replica, purpose });
+        let is_first_load = || worker.planned == 0 && !self.input.busy.values().any(|to| *to == Some(worker.id));
+        let has_capacity = worker.view.loading + worker.planned < cause.backlog_max()
+            || (cause != LoadCause::Balance && is_first_load());
+        self.plan.deferred |= !has_capacity;
+        let Some(loader) = shard.loader.filter(|_| has_capacity) else { return false };
+        let (channel, replica) = (shard.name.into(), shard.nodes.replica);
+        self.emit(Action::Load { segment, channel, worker: worker.id, delegator: loader.node, replica, cause });
         true
     }
 
-    /// Moves the segments whose moves are worth most.
-    pub(super) fn balance(&mut self, lanes: &[ReplicaShard<'_>], layout: &mut Layout) {
-        for _ in 0..self.scene.settings.balance_max_moves {
-            let Some((at, worker, reason)) = layout.best_move() else { return };
-            let Placement { segment, channel, .. } = layout.placements[at];
-            let (lane, to) = (lanes[channel], &layout.workers[worker]);
-            let is_routed = routes(self.scene.distribution, lane.name, segment).iter().any(|(node, _)| *node == to.id);
-            if is_routed || !self.load(lane, segment, to, Purpose::Balance) {
+    /// Plans the most beneficial segment moves, up to `balance_max_moves`.
+    pub(super) fn balance(&mut self, shards: &[ReplicaShard<'_>], layout: &mut ReplicaLayout) {
+        for _ in 0..self.input.settings.balance_max_moves {
+            let Some((pos, worker, reason)) = layout.best_move() else { return };
+            let Assignment { segment, channel, .. } = layout.assignments[pos];
+            let (shard, to) = (shards[channel], &layout.workers[worker]);
+            let is_routed = routes(self.input.distribution, shard.name, segment).iter().any(|(node, _)| *node == to.id);
+            if is_routed || !self.load(shard, segment, to, LoadCause::Balance) {
                 return;
             }
-            layout.assign(at, worker, reason);
+            layout.assign(pos, worker, reason);
         }
     }
 }
 
-/// Returns the workers to which delegators route a segment. It must not be loaded on these: Milvus' delegator sends no
-/// earlier deletes to a worker to which it has a route already.
-fn routes<'d>(distribution: &'d Distribution, channel: &'d str, segment: i64) -> Vec<(i64, &'d Delegator)> {
-    distribution.delegators_of(channel).filter_map(|one| Some((*one.shard.routes.get(&segment)?, one))).collect()
+/// Returns the workers to which delegators route a segment. The segment must not be loaded on them, because a Milvus
+/// delegator does not forward earlier deletes to a worker that it already routes to.
+fn routes<'d>(distribution: &'d Distribution, channel: &'d str, segment: i64) -> Vec<(i64, &'d DelegatorDist)> {
+    distribution.delegators_of(channel).filter_map(|d| Some((*d.shard.routes.get(&segment)?, d))).collect()
 }

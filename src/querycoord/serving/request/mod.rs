@@ -1,11 +1,11 @@
-//! Converts orders to the gRPC calls of query nodes, with data from the tables.
+//! Builds the query node RPC for each action from the committed metadata.
 //!
 //! A query node crashes on a call without `base` or with empty `infos`. All calls here must contain both.
 //!
-//! - `segments`: loads and routes; `upkeep`: indexes and statistics of loaded data.
+//! - `segments`: loads and routes; `maintenance`: indexes and statistics of loaded data.
 
+mod maintenance;
 mod segments;
-mod upkeep;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,18 +19,18 @@ use roost_core::pb::query::{
 };
 use roost_core::pb::schema::CollectionSchema;
 use roost_core::pb::{data, index, store};
-use roost_core::state::worker::is_3;
-use roost_core::state::{View, pairs};
+use roost_core::state::worker::is_milvus3;
+use roost_core::state::{View, to_pairs};
 
-use super::order::Order;
-use super::target::{Channel, Target};
+use super::action::Action;
+use super::target::{QueryTarget, TargetChannel};
 use super::{inherit, sources};
 
-pub use segments::{Urgency, index_info};
+pub use segments::{LoadPriorities, index_info};
 
 /// One call to a query node.
 #[derive(Clone, Debug)]
-pub enum Call {
+pub enum QueryRpc {
     Watch(Box<WatchDmChannelsRequest>),
     Unwatch(UnsubDmChannelRequest),
     Sync(Box<SyncDistributionRequest>),
@@ -41,9 +41,9 @@ pub enum Call {
     DropIndex(DropIndexRequest),
 }
 
-/// The common data of all calls about one collection.
-pub struct Frame<'t> {
-    target: &'t Target,
+/// Builds the RPCs for one collection, and holds the metadata that they share.
+pub struct RpcBuilder<'t> {
+    target: &'t QueryTarget,
     collection_id: i64,
     schema: CollectionSchema,
     meta: LoadMetaInfo,
@@ -51,121 +51,125 @@ pub struct Frame<'t> {
     groups: BTreeMap<i64, String>,
     /// The prefix of all paths in the object store.
     root_path: &'t str,
-    files: BTreeMap<i64, data::SegmentInfo>,
+    segments: BTreeMap<i64, data::SegmentInfo>,
     built: BTreeMap<i64, Vec<index::IndexFilePathInfo>>,
-    urgency: Urgency,
+    priorities: LoadPriorities,
 }
 
 /// Identifies a call.
 #[derive(Clone, Copy, Debug)]
-pub struct Stamp {
+pub struct RpcStamp {
     /// Unix time in nanoseconds, greater than that of any previous call.
     pub version: i64,
     /// The id of the call in the nodes' logs.
-    pub task: i64,
+    pub msg_id: i64,
 }
 
 const NS_PER_S: i64 = 1_000_000_000;
 
-impl<'t> Frame<'t> {
+impl<'t> RpcBuilder<'t> {
     pub fn read(
         view: &View<'_>,
         row: &store::Collection,
         load: &store::Load,
-        target: &'t Target,
-        orders: &[Order],
+        target: &'t QueryTarget,
+        actions: &[Action],
         root_path: &'t str,
-        urgency: Urgency,
+        priorities: LoadPriorities,
     ) -> Result<Self, CallError> {
         let database = view.database_by_id(row.database_id)?.unwrap_or_default();
         let mut schema = row.decoded_schema()?;
         schema.name.clone_from(&row.name);
         schema.db_name.clone_from(&database.name);
-        schema.properties = pairs(&row.properties);
+        schema.properties = to_pairs(&row.properties);
         schema.version = row.schema_version;
-        inherit::to_fields(&mut schema);
+        inherit::apply_to_fields(&mut schema);
         let meta = LoadMetaInfo {
             load_type: LoadType::LoadCollection.into(),
             collection_id: row.id,
             partition_i_ds: target.partitions.clone(),
             db_name: database.name,
             load_fields: load.fields.clone(),
-            db_properties: pairs(&database.properties),
-            // A delegator refuses an older one than it has read in its log, where a restore has not undone it.
+            db_properties: to_pairs(&database.properties),
+            // A delegator rejects a version older than the one it read from the WAL, which a restore does not rewind.
             schema_version: row.updated_ts.max(roost_core::state::quarantine::ended_ts(view.as_ref())?),
             ..Default::default()
         };
-        let loaded: Vec<i64> = orders.iter().filter_map(Order::loads).collect();
-        let files = sources::segments(view, &loaded, root_path)?;
-        Ok(Frame {
+        let segment_ids: Vec<i64> = actions.iter().filter_map(Action::segment_to_load).collect();
+        let segments = sources::segments(view, &segment_ids, root_path)?;
+        Ok(RpcBuilder {
             target,
             collection_id: row.id,
             schema,
             meta,
             indexes: sources::indexes(view, row.id)?,
-            groups: load.replicas.iter().map(|one| (one.id, one.resource_group.clone())).collect(),
+            groups: load.replicas.iter().map(|r| (r.id, r.resource_group.clone())).collect(),
             root_path,
-            files: files.into_iter().map(|info| (info.id, info)).collect(),
-            built: sources::built(view, &loaded, root_path)?,
-            urgency,
+            segments: segments.into_iter().map(|info| (info.id, info)).collect(),
+            built: sources::built_indexes(view, &segment_ids, root_path)?,
+            priorities,
         })
     }
 
-    /// Returns `None` if the subject of the order no longer exists. `is_loading` says whether a segment may be loading
-    /// through the delegator that the order is about.
-    pub fn call(
+    /// Returns `None` if the action's segment, channel or index no longer applies. `is_loading` says whether a segment
+    /// may be loading through the action's delegator.
+    pub fn build(
         &self,
         view: &View<'_>,
-        order: &Order,
+        action: &Action,
         is_loading: bool,
-        stamp: Stamp,
-    ) -> Result<Option<Call>, CallError> {
-        Ok(match order {
-            Order::Watch { channel, node, replica } => {
+        stamp: RpcStamp,
+    ) -> Result<Option<QueryRpc>, CallError> {
+        Ok(match action {
+            Action::Watch { channel, node, replica } => {
                 let Some(channel) = self.target.channels.get(channel) else { return Ok(None) };
-                Some(Call::Watch(Box::new(self.watch(view, channel, *node, *replica, stamp)?)))
+                Some(QueryRpc::Watch(Box::new(self.watch(view, channel, *node, *replica, stamp)?)))
             }
-            Order::Sync { channel, node, replica } => {
+            Action::Sync { channel, node, replica } => {
                 let Some(channel) = self.target.channels.get(channel) else { return Ok(None) };
-                Some(Call::Sync(Box::new(self.sync(channel, *node, *replica, is_loading, stamp))))
+                Some(QueryRpc::Sync(Box::new(self.sync(channel, *node, *replica, is_loading, stamp))))
             }
-            Order::Load { segment, channel, worker, delegator, replica, purpose } => {
-                let info = self.load_info(*segment, channel, self.urgency.priority(*purpose));
-                info.map(|info| Call::Load(Box::new(self.load(info, *worker, *delegator, *replica, stamp))))
+            Action::Load { segment, channel, worker, delegator, replica, cause } => {
+                let info = self.load_info(*segment, channel, self.priorities.priority(*cause));
+                info.map(|info| QueryRpc::Load(Box::new(self.load(info, *worker, *delegator, *replica, stamp))))
             }
-            Order::Complete { segment, channel, worker, delegator, replica, lack } => {
+            Action::LoadPart { segment, channel, worker, delegator, replica, missing } => {
                 let info = self.load_info(*segment, channel, LoadPriority::Low);
                 let request = info.map(|info| self.load(info, *worker, *delegator, *replica, stamp));
-                let reopens = reopens(view, *worker)?;
-                request.map(|request| if reopens { upkeep::reopen(request) } else { self.complete(request, lack) })
+                let uses_reopen = uses_reopen(view, *worker)?;
+                request.map(
+                    |request| if uses_reopen { maintenance::reopen(request) } else { self.load_part(request, missing) },
+                )
             }
-            Order::Route { segment, channel, worker, delegator, replica } => {
+            Action::Route { segment, channel, worker, delegator, replica } => {
                 let info = self.load_info(*segment, channel, LoadPriority::High);
-                info.map(|info| Call::Route(Box::new(self.route(info, *worker, *delegator, *replica, stamp))))
+                info.map(|info| QueryRpc::Route(Box::new(self.route(info, *worker, *delegator, *replica, stamp))))
             }
-            Order::DropIndexes { segment, worker, indexes, .. } if reopens(view, *worker)? => {
+            Action::DropIndexes { segment, worker, indexes, .. } if uses_reopen(view, *worker)? => {
                 self.reopen_without(*segment, *worker, indexes, stamp)
             }
-            Order::DropIndexes { segment, worker, indexes, .. } => self.drop_indexes(*segment, *worker, indexes, stamp),
-            Order::PartitionStatistics { channel, node, replica, versions } => {
+            Action::DropIndexes { segment, worker, indexes, .. } => {
+                self.drop_indexes(*segment, *worker, indexes, stamp)
+            }
+            Action::PartitionStatistics { channel, node, replica, versions } => {
                 Some(self.partition_statistics(channel, *node, *replica, versions, stamp))
             }
-            Order::Define { node, .. } => Some(self.define(*node, reopens(view, *node)?, stamp)),
+            Action::DefineIndex { node, .. } => Some(self.define_indexes(*node, uses_reopen(view, *node)?, stamp)),
             // ReleaseSegments would also call the worker, and crashes the delegator if the worker has left. This
             // call removes the route to any worker, so a delayed one has the effect of a late release.
-            Order::Unroute { segment, channel, delegator } => {
-                let action = SyncAction { r#type: SyncType::Remove.into(), segment_id: *segment, ..Default::default() };
-                Some(Call::Route(Box::new(SyncDistributionRequest {
+            Action::Unroute { segment, channel, delegator } => {
+                let remove = SyncAction { r#type: SyncType::Remove.into(), segment_id: *segment, ..Default::default() };
+                Some(QueryRpc::Route(Box::new(SyncDistributionRequest {
                     base: base(MsgType::SyncDistribution, *delegator, stamp),
                     collection_id: self.collection_id,
                     channel: channel.clone(),
-                    actions: vec![action],
+                    actions: vec![remove],
                     ..Default::default()
                 })))
             }
-            Order::Unwatch { .. } | Order::Release { .. } | Order::ReleaseGrowing { .. } => {
+            Action::Unwatch { .. } | Action::Release { .. } | Action::ReleaseGrowing { .. } => {
                 let checkpoint = |channel: &String| self.target.channels.get(channel)?.info.seek_position.clone();
-                release(self.collection_id, order, checkpoint, stamp)
+                release(self.collection_id, action, checkpoint, stamp)
             }
         })
     }
@@ -178,14 +182,14 @@ impl<'t> Frame<'t> {
     fn watch(
         &self,
         view: &View<'_>,
-        channel: &Channel,
+        channel: &TargetChannel,
         node: i64,
         replica: i64,
-        stamp: Stamp,
+        stamp: RpcStamp,
     ) -> Result<WatchDmChannelsRequest, CallError> {
         let info = &channel.info;
-        let named: Vec<i64> = info.unflushed_segment_ids.iter().chain(&info.level_zero_segment_ids).copied().collect();
-        let growing = if named.is_empty() { Vec::new() } else { sources::segments(view, &named, self.root_path)? };
+        let ids: Vec<i64> = info.unflushed_segment_ids.iter().chain(&info.level_zero_segment_ids).copied().collect();
+        let growing = if ids.is_empty() { Vec::new() } else { sources::segments(view, &ids, self.root_path)? };
         Ok(WatchDmChannelsRequest {
             base: base(MsgType::WatchDmChannels, node, stamp),
             node_id: node,
@@ -198,9 +202,9 @@ impl<'t> Frame<'t> {
             segment_infos: growing.into_iter().map(|segment| (segment.id, segment)).collect(),
             version: stamp.version,
             index_info_list: self.indexes.clone(),
-            // So a delegator reports the target's own version only after it has switched to the target.
+            // One less, so that a delegator reports the target's version only after it has switched to the target.
             target_version: self.target.version.saturating_sub(1),
-            sealed_segment_row_count: channel.rows(),
+            sealed_segment_row_count: channel.row_counts(),
             ..Default::default()
         })
     }
@@ -209,11 +213,11 @@ impl<'t> Frame<'t> {
     /// error.
     fn sync(
         &self,
-        channel: &Channel,
+        channel: &TargetChannel,
         node: i64,
         replica: i64,
         is_loading: bool,
-        stamp: Stamp,
+        stamp: RpcStamp,
     ) -> SyncDistributionRequest {
         let info = &channel.info;
         let action = SyncAction {
@@ -223,8 +227,8 @@ impl<'t> Frame<'t> {
             target_version: self.target.version,
             dropped_in_target: info.dropped_segment_ids.clone(),
             checkpoint: info.seek_position.clone(),
-            delete_cp: deletes_kept_from(info, is_loading),
-            sealed_segment_row_count: channel.rows(),
+            delete_cp: delete_checkpoint(info, is_loading),
+            sealed_segment_row_count: channel.row_counts(),
             ..Default::default()
         };
         SyncDistributionRequest {
@@ -247,21 +251,21 @@ impl<'t> Frame<'t> {
     }
 }
 
-/// Whether a worker changes a loaded segment by reopening it, as 3.0 does. Delegators of both versions pass on both
-/// ways.
-fn reopens(view: &View<'_>, worker: i64) -> io::Result<bool> {
-    Ok(view.worker_as(worker, store::WorkerRole::QueryNode)?.is_some_and(|worker| is_3(&worker.version)))
+/// Whether a worker updates a loaded segment by reopening it, as Milvus 3.0 does. Delegators of either version forward
+/// both kinds of request.
+fn uses_reopen(view: &View<'_>, worker: i64) -> io::Result<bool> {
+    Ok(view.worker_with_role(worker, store::WorkerRole::QueryNode)?.is_some_and(|worker| is_milvus3(&worker.version)))
 }
 
 /// Creates the call that releases data, even of a collection that is no longer loaded.
 pub fn release(
     collection_id: i64,
-    order: &Order,
+    action: &Action,
     checkpoint: impl Fn(&String) -> Option<MsgPosition>,
-    stamp: Stamp,
-) -> Option<Call> {
-    let segments = |segment: i64, shard: &String, holder: i64, delegator: Option<i64>, scope: DataScope| {
-        Call::Release(ReleaseSegmentsRequest {
+    stamp: RpcStamp,
+) -> Option<QueryRpc> {
+    let release_segment = |segment: i64, shard: &String, holder: i64, delegator: Option<i64>, scope: DataScope| {
+        QueryRpc::Release(ReleaseSegmentsRequest {
             base: base(MsgType::ReleaseSegments, delegator.unwrap_or(holder), stamp),
             node_id: holder,
             collection_id,
@@ -274,35 +278,35 @@ pub fn release(
             ..Default::default()
         })
     };
-    match order {
-        Order::Unwatch { channel, node } => Some(Call::Unwatch(UnsubDmChannelRequest {
+    match action {
+        Action::Unwatch { channel, node } => Some(QueryRpc::Unwatch(UnsubDmChannelRequest {
             base: base(MsgType::UnsubDmChannel, *node, stamp),
             node_id: *node,
             collection_id,
             channel_name: channel.clone(),
         })),
-        Order::Release { segment, channel, holder, delegator } => {
-            Some(segments(*segment, channel, *holder, *delegator, DataScope::Historical))
+        Action::Release { segment, channel, holder, delegator } => {
+            Some(release_segment(*segment, channel, *holder, *delegator, DataScope::Historical))
         }
-        Order::ReleaseGrowing { segment, channel, delegator } => {
-            Some(segments(*segment, channel, *delegator, Some(*delegator), DataScope::Streaming))
+        Action::ReleaseGrowing { segment, channel, delegator } => {
+            Some(release_segment(*segment, channel, *delegator, Some(*delegator), DataScope::Streaming))
         }
         _ => None,
     }
 }
 
-/// Returns the position before which a delegator forgets deletes. It needs each one that the files of a load may lack.
-fn deletes_kept_from(info: &data::VchannelInfo, is_loading: bool) -> Option<MsgPosition> {
+/// Returns the position before which a delegator may discard deletes. It must keep all that a load's files may lack.
+fn delete_checkpoint(info: &data::VchannelInfo, is_loading: bool) -> Option<MsgPosition> {
     // Partitions save their deletes separately, so unsaved ones may be older than the level 0 segments.
     let oldest = info.delete_checkpoint.iter().chain(&info.seek_position).min_by_key(|position| position.timestamp)?;
     // The files of a running load may be older than this target, and the switch may overtake it.
     Some(MsgPosition { timestamp: if is_loading { 0 } else { oldest.timestamp }, ..oldest.clone() })
 }
 
-fn base(msg_type: MsgType, node: i64, stamp: Stamp) -> Option<MsgBase> {
+fn base(msg_type: MsgType, node: i64, stamp: RpcStamp) -> Option<MsgBase> {
     Some(MsgBase {
         msg_type: msg_type.into(),
-        msg_id: stamp.task,
+        msg_id: stamp.msg_id,
         timestamp: u64::try_from(stamp.version / NS_PER_S).unwrap_or_default(),
         source_id: node,
         target_id: node,

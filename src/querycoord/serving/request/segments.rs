@@ -1,4 +1,4 @@
-//! The calls that load a segment on a worker, or tell a delegator where it is.
+//! Builds the RPCs that load a segment on a worker, or route a delegator to it.
 
 use roost_core::pb::common::{KeyValuePair, LoadPriority, MsgType};
 use roost_core::pb::index;
@@ -9,40 +9,40 @@ use roost_core::pb::query::{
 use roost_core::pb::schema::CollectionSchema;
 use roost_core::state::param_key::INDEX_TYPE;
 
+use super::super::action::LoadCause;
 use super::super::inherit;
-use super::super::order::Purpose;
-use super::{Frame, Stamp, base};
+use super::{RpcBuilder, RpcStamp, base};
 
-/// What decides which of a node's thread pools loads a collection's segments.
+/// The inputs that determine a segment's load priority, which selects the thread pool on the node.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Urgency {
-    /// The priority that the user has asked for.
+pub struct LoadPriorities {
+    /// The priority in the user's load request.
     pub requested: LoadPriority,
     /// Whether a caller waits for new segments.
     pub is_refreshing: bool,
-    /// The priority that the settings give to all loads.
+    /// The configured override for all loads.
     pub forced: Option<LoadPriority>,
 }
 
-impl Urgency {
-    pub(super) fn priority(self, purpose: Purpose) -> LoadPriority {
-        match purpose {
-            Purpose::Missing | Purpose::Drain => LoadPriority::High,
-            Purpose::First => self.requested,
-            Purpose::Fresh if self.is_refreshing => self.requested,
-            Purpose::Fresh | Purpose::Balance => LoadPriority::Low,
+impl LoadPriorities {
+    pub(super) fn priority(self, cause: LoadCause) -> LoadPriority {
+        match cause {
+            LoadCause::Missing | LoadCause::Drain => LoadPriority::High,
+            LoadCause::Initial => self.requested,
+            LoadCause::Fresh if self.is_refreshing => self.requested,
+            LoadCause::Fresh | LoadCause::Balance => LoadPriority::Low,
         }
     }
 }
 
-impl Frame<'_> {
+impl RpcBuilder<'_> {
     pub(super) fn load(
         &self,
         info: SegmentLoadInfo,
         worker: i64,
         delegator: i64,
         replica: i64,
-        stamp: Stamp,
+        stamp: RpcStamp,
     ) -> LoadSegmentsRequest {
         LoadSegmentsRequest {
             base: base(MsgType::LoadSegments, delegator, stamp),
@@ -66,7 +66,7 @@ impl Frame<'_> {
         worker: i64,
         delegator: i64,
         replica: i64,
-        stamp: Stamp,
+        stamp: RpcStamp,
     ) -> SyncDistributionRequest {
         let channel = info.insert_channel.clone();
         let action = SyncAction {
@@ -93,9 +93,9 @@ impl Frame<'_> {
 
     /// Returns the data that a worker needs to load a segment.
     pub(super) fn load_info(&self, segment: i64, channel: &str, priority: LoadPriority) -> Option<SegmentLoadInfo> {
-        let priority = self.urgency.forced.unwrap_or(priority);
-        let info = self.files.get(&segment)?;
-        let at = self.target.channels.get(channel)?.info.seek_position.clone();
+        let priority = self.priorities.forced.unwrap_or(priority);
+        let info = self.segments.get(&segment)?;
+        let checkpoint = self.target.channels.get(channel)?.info.seek_position.clone();
         let built = self.built.get(&segment).map(Vec::as_slice).unwrap_or_default();
         let start = info.start_position.as_ref().map(|position| MsgPosition {
             channel_name: channel.to_owned(),
@@ -110,10 +110,10 @@ impl Frame<'_> {
             num_of_rows: info.num_of_rows,
             statslogs: info.statslogs.clone(),
             deltalogs: info.deltalogs.clone(),
-            index_infos: built.iter().map(|built| to_load(built, &self.schema, priority)).collect(),
+            index_infos: built.iter().map(|built| index_load_info(built, &self.schema, priority)).collect(),
             insert_channel: channel.to_owned(),
             start_position: start,
-            delta_position: at,
+            delta_position: checkpoint,
             level: info.level,
             storage_version: info.storage_version,
             is_sorted: info.is_sorted,
@@ -129,30 +129,34 @@ impl Frame<'_> {
 }
 
 /// Converts an index to the query nodes' format, which uses the index type as the name.
-pub fn index_info(built: &index::IndexFilePathInfo) -> FieldIndexInfo {
-    let index_type = built.index_params.iter().find(|param| param.key == INDEX_TYPE);
+pub fn index_info(index: &index::IndexFilePathInfo) -> FieldIndexInfo {
+    let index_type = index.index_params.iter().find(|param| param.key == INDEX_TYPE);
     FieldIndexInfo {
-        field_id: built.field_id,
+        field_id: index.field_id,
         enable_index: true,
-        index_name: index_type.map_or_else(|| built.index_name.clone(), |param| param.value.clone()),
-        index_id: built.index_id,
-        build_id: built.build_id,
-        index_params: built.index_params.clone(),
-        index_file_paths: built.index_file_paths.clone(),
-        index_size: i64::try_from(built.mem_size).unwrap_or(i64::MAX),
-        index_version: built.index_version,
-        num_rows: built.num_rows,
-        current_index_version: built.current_index_version,
-        current_scalar_index_version: built.current_scalar_index_version,
+        index_name: index_type.map_or_else(|| index.index_name.clone(), |param| param.value.clone()),
+        index_id: index.index_id,
+        build_id: index.build_id,
+        index_params: index.index_params.clone(),
+        index_file_paths: index.index_file_paths.clone(),
+        index_size: i64::try_from(index.mem_size).unwrap_or(i64::MAX),
+        index_version: index.index_version,
+        num_rows: index.num_rows,
+        current_index_version: index.current_index_version,
+        current_scalar_index_version: index.current_scalar_index_version,
         ..Default::default()
     }
 }
 
 /// Returns an index with the settings for loading it.
-fn to_load(built: &index::IndexFilePathInfo, schema: &CollectionSchema, priority: LoadPriority) -> FieldIndexInfo {
-    let mut info = index_info(built);
-    inherit::to_index(schema, &mut info);
-    let urgency = if priority == LoadPriority::High { "HIGH" } else { "LOW" };
-    info.index_params.push(KeyValuePair { key: "load_priority".into(), value: urgency.into() });
+fn index_load_info(
+    index: &index::IndexFilePathInfo,
+    schema: &CollectionSchema,
+    priority: LoadPriority,
+) -> FieldIndexInfo {
+    let mut info = index_info(index);
+    inherit::apply_to_index(schema, &mut info);
+    let value = if priority == LoadPriority::High { "HIGH" } else { "LOW" };
+    info.index_params.push(KeyValuePair { key: "load_priority".into(), value: value.into() });
     info
 }

@@ -1,23 +1,23 @@
-//! What a new leader must not conclude from the little that it knows.
+//! Tests that a new leader draws no conclusions from incomplete reports.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use roost_core::cluster::leader::tso::compose;
 use roost_core::pb::milvus::{DescribeResourceGroupRequest, GetReplicasRequest};
 use roost_core::pb::query::LoadScope;
-use roost_core::state::testing::{TS, load_of};
+use roost_core::state::testing::{TS, load_command};
 use roost_core::state::*;
 
-use super::bench::{Bench, until};
-use super::calls::{ask, call};
+use super::calls::{call, context};
+use super::fixture::{Fixture, until};
 
-impl Bench {
+impl Fixture {
     /// Begins a term in which a node does not report.
     pub async fn lead_without(&mut self, node: i64) {
         self.nodes.hung.lock().insert(node);
-        let old = self.querycoord.serving.ask(|state| state.term()).await.unwrap();
-        self.lead_anew();
-        while !self.querycoord.serving.ask(|state| state.term()).await.is_ok_and(|term| term > old) {
+        let old = self.querycoord.serving.with_state(|state| state.term()).await.unwrap();
+        self.start_new_term();
+        while !self.querycoord.serving.with_state(|state| state.term()).await.is_ok_and(|term| term > old) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -25,51 +25,51 @@ impl Bench {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_truncation_waits_for_a_delegator_that_has_not_reported() {
-    let mut bench = Bench::loaded_with(1001).await;
-    bench.lead_without(1).await;
-    bench.querycoord.wait_for_first_round(&call(Duration::from_secs(20))).await.unwrap();
-    bench.forget(1001);
+    let mut fixture = Fixture::loaded_with(1001).await;
+    fixture.lead_without(1).await;
+    fixture.querycoord.wait_for_first_round(&call(Duration::from_secs(20))).await.unwrap();
+    fixture.drop_silently(1001);
     let truncated = async |seconds| {
-        bench.querycoord.wait_for_truncation(&call(Duration::from_secs(seconds)), bench.collection.id).await
+        fixture.querycoord.wait_for_truncation(&call(Duration::from_secs(seconds)), fixture.collection.id).await
     };
     assert!(truncated(1).await.unwrap_err().to_string().contains("until node 1 has heard of it"));
-    bench.nodes.hung.lock().clear();
+    fixture.nodes.hung.lock().clear();
     truncated(20).await.unwrap();
-    assert_eq!(bench.nodes.search(1, &bench.vchannel()).unwrap().0, 0);
+    assert_eq!(fixture.nodes.search(1, &fixture.vchannel()).unwrap().0, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_load_does_not_take_over_what_the_last_leader_left_of_the_one_before() {
-    let mut bench = Bench::loaded_with(1001).await;
+    let mut fixture = Fixture::loaded_with(1001).await;
     // The leader does nothing until all nodes have reported.
-    bench.lead_without(1).await;
-    let collection_id = bench.collection.id;
-    bench.run(Command::Load(LoadCommand::ReleaseCollection(ReleaseCollection { collection_id }))).await;
+    fixture.lead_without(1).await;
+    let collection_id = fixture.collection.id;
+    fixture.run(Command::Load(LoadCommand::ReleaseCollection(ReleaseCollection { collection_id }))).await;
     // Timestamps are ahead of the clock, and the new data must not count as old.
     let ahead = SystemTime::now().duration_since(UNIX_EPOCH).unwrap() + Duration::from_secs(50);
     let ts = compose(ahead.as_millis().try_into().unwrap());
-    let again = LoadCollection { replicas: vec![DEFAULT_GROUP.into()], ts, ..load_of(collection_id) };
-    bench.run(Command::Load(LoadCommand::Collection(again))).await;
-    bench.nodes.hung.lock().clear();
-    until("loaded", || bench.is_loaded() && bench.search() == Some(10)).await;
-    assert_eq!(bench.loads_with(LoadScope::Full), 2);
-    assert_eq!(bench.asked().iter().filter(|call| *call == "1 watch").count(), 2);
+    let again = LoadCollection { replicas: vec![DEFAULT_GROUP.into()], ts, ..load_command(collection_id) };
+    fixture.run(Command::Load(LoadCommand::Collection(again))).await;
+    fixture.nodes.hung.lock().clear();
+    until("loaded", || fixture.is_loaded() && fixture.search() == Some(10)).await;
+    assert_eq!(fixture.loads_with(LoadScope::Full), 2);
+    assert_eq!(fixture.take_calls().iter().filter(|call| *call == "1 watch").count(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_in_transit_are_counted_only_after_the_reports() {
-    let mut bench = Bench::loaded_with(1001).await;
+    let mut fixture = Fixture::loaded_with(1001).await;
     let create = ServingCommand::CreateGroup { name: "empty".into(), config: GroupConfig::default() };
-    bench.run(Command::Serving(create)).await;
-    let collection_id = bench.collection.id;
+    fixture.run(Command::Serving(create)).await;
+    let collection_id = fixture.collection.id;
     let change = ChangeReplicas { collection_id, groups: vec!["empty".into()], ts: TS + 1 };
-    bench.run(Command::Serving(ServingCommand::ChangeReplicas(change))).await;
-    bench.lead_without(1).await;
-    let group = ask(DescribeResourceGroupRequest { resource_group: "empty".into(), ..Default::default() });
-    let replicas = ask(GetReplicasRequest { collection_id, ..Default::default() });
-    let group = bench.querycoord.describe_group(&group);
-    let replicas = bench.querycoord.replicas(&replicas);
-    let reports = async { bench.nodes.hung.lock().clear() };
+    fixture.run(Command::Serving(ServingCommand::ChangeReplicas(change))).await;
+    fixture.lead_without(1).await;
+    let group = context(DescribeResourceGroupRequest { resource_group: "empty".into(), ..Default::default() });
+    let replicas = context(GetReplicasRequest { collection_id, ..Default::default() });
+    let group = fixture.querycoord.describe_group(&group);
+    let replicas = fixture.querycoord.replicas(&replicas);
+    let reports = async { fixture.nodes.hung.lock().clear() };
     let (group, replicas, ()) = tokio::join!(biased; group, replicas, reports);
     assert_eq!(group.unwrap().resource_group.unwrap().num_outgoing_node, [("books".to_owned(), 1)].into());
     assert_eq!(replicas.unwrap().replicas[0].num_outbound_node, [(DEFAULT_GROUP.to_owned(), 1)].into());

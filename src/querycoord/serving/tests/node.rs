@@ -1,5 +1,5 @@
-//! Query nodes over sockets that enforce the rules of real ones. A call without `base` crashes the process. A delegator
-//! must exist before segments are loaded. A delegator searches a target only after it has received the target.
+//! Mock query nodes, served over sockets, that enforce the rules of real ones: a call without `base` crashes the node,
+//! a delegator must exist before segments are loaded, and it serves a target only after receiving it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,24 +21,24 @@ use tonic::{Request, Response, Status};
 
 /// The data of all nodes.
 #[derive(Default)]
-pub struct Nodes {
+pub struct MockNodes {
     distribution: Mutex<BTreeMap<i64, NodeDistribution>>,
     /// The received calls, as text.
-    pub asked: Mutex<Vec<String>>,
+    pub calls: Mutex<Vec<String>>,
     /// Loads wait while this is locked.
     pub loads: tokio::sync::Mutex<()>,
-    /// The same for switches, and for the end of delegators.
+    /// Target switches and delegator shutdowns wait while this is locked.
     pub syncs: tokio::sync::Mutex<()>,
-    /// The same for the question that precedes a switch.
+    /// The GetComponentStates call that precedes a switch waits while this is locked.
     pub states: tokio::sync::Mutex<()>,
     pub states_asked: Mutex<usize>,
-    /// The time that this question and the switch each take.
-    pub slowness: Mutex<std::time::Duration>,
+    /// The delay added to both GetComponentStates and the switch.
+    pub latency: Mutex<std::time::Duration>,
     pub unwatches: tokio::sync::Mutex<()>,
     pub load_requests: Mutex<Vec<LoadSegmentsRequest>>,
-    /// Nodes that answer neither requests for reports nor those about analyzers.
+    /// Nodes that respond to neither report polls nor analyzer requests.
     pub hung: Mutex<BTreeSet<i64>>,
-    /// Workers whose next report is as old as if they had not loaded their segments yet.
+    /// Workers whose next report is stale and omits their loaded segments.
     pub stale: Mutex<BTreeSet<i64>>,
     /// Segments whose loads do not end while they are listed.
     pub slow: Mutex<BTreeSet<i64>>,
@@ -48,10 +48,10 @@ pub struct Nodes {
     pub huge: Mutex<BTreeSet<i64>>,
     /// Workers whose loads do not end while they are listed.
     pub stalled: Mutex<BTreeSet<i64>>,
-    /// Segments that do not fit one worker, each after that worker.
+    /// (worker, segment) pairs in which the segment is too large for the worker.
     pub too_large_for: Mutex<BTreeSet<(i64, i64)>>,
-    /// For each switch, the timestamp before which the delegator may forget deletes.
-    pub deletes_kept_from: Mutex<Vec<u64>>,
+    /// For each switch, the timestamp before which the delegator may discard deletes.
+    pub delete_checkpoints: Mutex<Vec<u64>>,
 }
 
 #[derive(Default)]
@@ -82,24 +82,23 @@ impl Shard {
     }
 }
 
-/// A running node.
-pub struct Running {
+pub struct RunningNode {
     pub address: String,
     /// Each node has its own runtime, so that its connections end with it.
     runtime: Mutex<Option<Runtime>>,
 }
 
-impl Running {
+impl RunningNode {
     /// Stops the node as if its process were killed.
     pub fn kill(&self) {
         if let Some(runtime) = self.runtime.lock().take() {
-            // Waits for its threads, which a task may not do itself.
+            // Dropping a runtime blocks on its threads, which is not allowed in an async task.
             std::thread::spawn(|| drop(runtime)).join().unwrap();
         }
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningNode {
     fn drop(&mut self) {
         self.kill();
     }
@@ -107,17 +106,17 @@ impl Drop for Running {
 
 struct Node {
     id: i64,
-    nodes: Arc<Nodes>,
+    nodes: Arc<MockNodes>,
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
-fn refused(code: i32, reason: &str) -> common::Status {
+fn error_status(code: i32, reason: &str) -> common::Status {
     common::Status { code, reason: reason.into(), ..Default::default() }
 }
 
-impl Nodes {
-    pub fn start(self: &Arc<Self>, id: i64) -> Running {
+impl MockNodes {
+    pub fn start(self: &Arc<Self>, id: i64) -> RunningNode {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -128,11 +127,11 @@ impl Nodes {
             let incoming = TcpListenerStream::new(TcpListener::from_std(listener).unwrap());
             Server::builder().add_service(service).serve_with_incoming(incoming).await.unwrap();
         });
-        Running { address, runtime: Mutex::new(Some(runtime)) }
+        RunningNode { address, runtime: Mutex::new(Some(runtime)) }
     }
 
     /// Deletes the data of a dead node.
-    pub fn forget(&self, id: i64) {
+    pub fn remove_node(&self, id: i64) {
         self.distribution.lock().remove(&id);
     }
 
@@ -141,7 +140,7 @@ impl Nodes {
         self.change(worker, |all| all.get_mut(&worker).unwrap().sealed.clear());
     }
 
-    /// Releases a segment through its delegator, like a delayed order of a former leader.
+    /// Releases a segment through its delegator, like a delayed action from a former leader.
     pub fn release(&self, delegator: i64, segment: i64) {
         self.change(delegator, |all| {
             for distribution in all.values_mut() {
@@ -165,7 +164,7 @@ impl Nodes {
     }
 
     /// Returns the number of segments and vchannels on a node.
-    pub fn has(&self, id: i64) -> usize {
+    pub fn data_count(&self, id: i64) -> usize {
         self.distribution
             .lock()
             .get(&id)
@@ -182,10 +181,10 @@ impl Nodes {
 }
 
 impl Node {
-    async fn dawdle(&self) {
-        let slowness = *self.nodes.slowness.lock();
-        if !slowness.is_zero() {
-            tokio::time::sleep(slowness).await;
+    async fn delay(&self) {
+        let latency = *self.nodes.latency.lock();
+        if !latency.is_zero() {
+            tokio::time::sleep(latency).await;
         }
     }
 
@@ -196,23 +195,23 @@ impl Node {
     }
 
     /// Rejects calls that are meant for another process.
-    fn check<T>(&self, request: &Request<T>, words: impl Into<String>) -> Result<(), Status> {
-        let meant = request.metadata().get("serverid").and_then(|id| id.to_str().ok()?.parse::<i64>().ok());
-        if meant != Some(self.id) {
+    fn check<T>(&self, request: &Request<T>, description: impl Into<String>) -> Result<(), Status> {
+        let target_id = request.metadata().get("serverid").and_then(|id| id.to_str().ok()?.parse::<i64>().ok());
+        if target_id != Some(self.id) {
             return Err(Status::unknown("node not match"));
         }
-        self.nodes.asked.lock().push(words.into());
+        self.nodes.calls.lock().push(description.into());
         Ok(())
     }
 }
 
 /// Defines methods that no coordinator calls.
-macro_rules! uncalled {
+macro_rules! unimplemented_rpcs {
     ($($name:ident($request:ty) -> $reply:ty;)*) => { $(
         fn $name<'s, 'async_trait>(
             &'s self,
             _: Request<$request>,
-        ) -> std::pin::Pin<Box<dyn Future<Output = Answer<$reply>> + Send + 'async_trait>>
+        ) -> std::pin::Pin<Box<dyn Future<Output = RpcResult<$reply>> + Send + 'async_trait>>
         where
             's: 'async_trait,
             Self: 'async_trait,
@@ -224,24 +223,27 @@ macro_rules! uncalled {
 
 #[tonic::async_trait]
 impl QueryNode for Node {
-    async fn show_configurations(&self, _: Request<ShowConfigurationsRequest>) -> Answer<ShowConfigurationsResponse> {
+    async fn show_configurations(
+        &self,
+        _: Request<ShowConfigurationsRequest>,
+    ) -> RpcResult<ShowConfigurationsResponse> {
         Err(tonic::Status::unimplemented("not used in these tests"))
     }
 
     async fn get_component_states(
         &self,
         _: Request<milvus::GetComponentStatesRequest>,
-    ) -> Answer<milvus::ComponentStates> {
+    ) -> RpcResult<milvus::ComponentStates> {
         *self.nodes.states_asked.lock() += 1;
         drop(self.nodes.states.lock().await);
-        self.dawdle().await;
+        self.delay().await;
         Ok(Response::new(milvus::ComponentStates::default()))
     }
 
     async fn get_data_distribution(
         &self,
         request: Request<GetDataDistributionRequest>,
-    ) -> Answer<GetDataDistributionResponse> {
+    ) -> RpcResult<GetDataDistributionResponse> {
         if request.metadata().get("serverid").and_then(|id| id.to_str().ok()?.parse::<i64>().ok()) != Some(self.id) {
             return Err(Status::unknown("node not match"));
         }
@@ -249,28 +251,28 @@ impl QueryNode for Node {
         let since = request.get_ref().last_update_ts;
         let distribution = self.nodes.distribution.lock();
         let own = distribution.get(&self.id).ok_or_else(|| Status::unavailable("dying"))?;
-        let mut answer = GetDataDistributionResponse {
+        let mut response = GetDataDistributionResponse {
             status: Some(common::Status::default()),
             node_id: self.id,
             last_modify_ts: own.changed,
             ..Default::default()
         };
         if self.nodes.stale.lock().remove(&self.id) {
-            return Ok(Response::new(GetDataDistributionResponse { last_modify_ts: own.changed + 1, ..answer }));
+            return Ok(Response::new(GetDataDistributionResponse { last_modify_ts: own.changed + 1, ..response }));
         }
         if since != 0 && since == own.changed {
-            return Ok(Response::new(answer));
+            return Ok(Response::new(response));
         }
-        answer.segments = own.sealed.values().cloned().collect();
+        response.segments = own.sealed.values().cloned().collect();
         for (name, shard) in &own.shards {
             let (channel, collection, version) = (name.clone(), shard.collection, shard.version);
-            answer.channels.push(ChannelVersionInfo { channel: channel.clone(), collection, version });
-            let has = |id: &i64| {
+            response.channels.push(ChannelVersionInfo { channel: channel.clone(), collection, version });
+            let data_count = |id: &i64| {
                 let at = shard.routes.get(id).and_then(|place| distribution.get(&place.node_id));
                 at.is_some_and(|node| node.sealed.contains_key(id))
             };
-            let serviceable = shard.is_synced && shard.wants.iter().all(has);
-            answer.leader_views.push(LeaderView {
+            let serviceable = shard.is_synced && shard.wants.iter().all(data_count);
+            response.leader_views.push(LeaderView {
                 collection,
                 channel,
                 segment_dist: shard.routes.clone(),
@@ -279,17 +281,17 @@ impl QueryNode for Node {
                 ..Default::default()
             });
         }
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
-    async fn watch_dm_channels(&self, request: Request<WatchDmChannelsRequest>) -> Answer<common::Status> {
+    async fn watch_dm_channels(&self, request: Request<WatchDmChannelsRequest>) -> RpcResult<common::Status> {
         self.check(&request, format!("{} watch", self.id))?;
         let request = request.into_inner();
         let position = request.infos[0].seek_position.clone().unwrap();
         let is_place = !position.msg_id.is_empty() || position.wal_name() == common::WalName::WoodPecker;
         assert!(request.base.is_some() && request.infos.len() == 1 && is_place, "the node dies");
         if request.index_info_list.is_empty() {
-            return Ok(Response::new(refused(700, "index not found")));
+            return Ok(Response::new(error_status(700, "index not found")));
         }
         assert!(request.schema.unwrap().fields.len() > 1 && request.load_meta.unwrap().schema_version > 0);
         let shard = Shard {
@@ -305,7 +307,7 @@ impl QueryNode for Node {
         Ok(Response::new(common::Status::default()))
     }
 
-    async fn unsub_dm_channel(&self, request: Request<UnsubDmChannelRequest>) -> Answer<common::Status> {
+    async fn unsub_dm_channel(&self, request: Request<UnsubDmChannelRequest>) -> RpcResult<common::Status> {
         self.check(&request, format!("{} unwatch", self.id))?;
         let name = request.into_inner().channel_name;
         drop(self.nodes.unwatches.lock().await);
@@ -313,7 +315,7 @@ impl QueryNode for Node {
         Ok(Response::new(common::Status::default()))
     }
 
-    async fn load_segments(&self, request: Request<LoadSegmentsRequest>) -> Answer<common::Status> {
+    async fn load_segments(&self, request: Request<LoadSegmentsRequest>) -> RpcResult<common::Status> {
         let target = request.get_ref().dst_node_id;
         self.check(&request, format!("{} load on {target}", self.id))?;
         let request = request.into_inner();
@@ -325,22 +327,22 @@ impl QueryNode for Node {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
         if self.nodes.broken.lock().contains(&info.segment_id) {
-            return Ok(Response::new(refused(2000, "the file is damaged")));
+            return Ok(Response::new(error_status(2000, "the file is damaged")));
         }
         if self.nodes.huge.lock().contains(&info.segment_id)
             || self.nodes.too_large_for.lock().contains(&(target, info.segment_id))
         {
-            return Ok(Response::new(refused(3, "memory limit exceeded")));
+            return Ok(Response::new(error_status(3, "memory limit exceeded")));
         }
         // These nodes have turned statistics off.
         if request.load_scope() != query::LoadScope::Full {
             return Ok(Response::new(common::Status::default()));
         }
-        let answer = self.nodes.change(self.id, |distribution| {
+        let response = self.nodes.change(self.id, |distribution| {
             if !distribution.get(&self.id).unwrap().shards.contains_key(&info.insert_channel) {
-                return refused(500, "channel not found");
+                return error_status(500, "channel not found");
             }
-            let Some(worker) = distribution.get_mut(&target) else { return refused(905, "node not available") };
+            let Some(worker) = distribution.get_mut(&target) else { return error_status(905, "node not available") };
             let segment = SegmentVersionInfo {
                 id: info.segment_id,
                 collection: info.collection_id,
@@ -355,10 +357,10 @@ impl QueryNode for Node {
             shard.routes.insert(info.segment_id, place);
             common::Status::default()
         });
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
-    async fn release_segments(&self, request: Request<ReleaseSegmentsRequest>) -> Answer<common::Status> {
+    async fn release_segments(&self, request: Request<ReleaseSegmentsRequest>) -> RpcResult<common::Status> {
         self.check(&request, format!("{} release on {}", self.id, request.get_ref().node_id))?;
         let request = request.into_inner();
         assert!(request.base.is_some(), "the node dies");
@@ -376,7 +378,7 @@ impl QueryNode for Node {
         Ok(Response::new(common::Status::default()))
     }
 
-    async fn sync_distribution(&self, request: Request<SyncDistributionRequest>) -> Answer<common::Status> {
+    async fn sync_distribution(&self, request: Request<SyncDistributionRequest>) -> RpcResult<common::Status> {
         self.check(&request, format!("{} sync", self.id))?;
         let switches = request.get_ref().actions.iter().any(|action| action.r#type() == SyncType::UpdateVersion);
         if switches && !request.metadata().contains_key("grpc-timeout") {
@@ -384,10 +386,10 @@ impl QueryNode for Node {
         }
         let request = request.into_inner();
         drop(self.nodes.syncs.lock().await);
-        self.dawdle().await;
-        let answer = self.nodes.change(self.id, |distribution| {
+        self.delay().await;
+        let response = self.nodes.change(self.id, |distribution| {
             let Some(shard) = distribution.get_mut(&self.id).unwrap().shards.get_mut(&request.channel) else {
-                return refused(500, "channel not found");
+                return error_status(500, "channel not found");
             };
             for action in request.actions {
                 if action.r#type == i32::from(SyncType::Set) {
@@ -397,7 +399,7 @@ impl QueryNode for Node {
                     shard.routes.remove(&action.segment_id);
                 } else if action.sealed_segment_row_count.len() == action.sealed_in_target.len() {
                     (shard.target, shard.is_synced) = (action.target_version, true);
-                    self.nodes.deletes_kept_from.lock().push(action.delete_cp.unwrap().timestamp);
+                    self.nodes.delete_checkpoints.lock().push(action.delete_cp.unwrap().timestamp);
                     shard.partitions = request.load_meta.clone().unwrap_or_default().partition_i_ds;
                     shard.wants = action.sealed_in_target.iter().copied().collect();
                     shard.reads = action.sealed_segment_row_count;
@@ -406,18 +408,18 @@ impl QueryNode for Node {
             }
             common::Status::default()
         });
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     async fn validate_analyzer(
         &self,
         _: Request<query::ValidateAnalyzerRequest>,
-    ) -> Answer<query::ValidateAnalyzerResponse> {
+    ) -> RpcResult<query::ValidateAnalyzerResponse> {
         self.hang().await;
         Ok(Response::new(query::ValidateAnalyzerResponse::default()))
     }
 
-    uncalled! {
+    unimplemented_rpcs! {
         get_metrics(milvus::GetMetricsRequest) -> milvus::GetMetricsResponse;
         release_collection(query::ReleaseCollectionRequest) -> common::Status;
         load_partitions(query::LoadPartitionsRequest) -> common::Status;

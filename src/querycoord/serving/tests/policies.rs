@@ -2,37 +2,45 @@
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use roost_core::config::Query;
+use roost_core::config::QueryConfig;
 use roost_core::config::SegmentPolicy::{self, *};
 
-use super::super::layout::{Layout, Placement, Reason, Share, Worker};
-use super::super::plan::NodeView;
+use super::super::layout::{AssignReason, Assignment, DataSize, ReplicaLayout, WorkerLoad};
+use super::super::plan::QueryNodeView;
 
 /// Returns workers with this memory, and segments given as worker, vchannel and rows.
-fn layout(policy: SegmentPolicy, memory_mb: &[u32], segments: &[(usize, usize, i64)]) -> Layout {
-    tuned(policy, &Query::default(), memory_mb, segments)
+fn layout(policy: SegmentPolicy, memory_mb: &[u32], segments: &[(usize, usize, i64)]) -> ReplicaLayout {
+    layout_with(policy, &QueryConfig::default(), memory_mb, segments)
 }
 
-fn tuned(policy: SegmentPolicy, settings: &Query, memory_mb: &[u32], segments: &[(usize, usize, i64)]) -> Layout {
-    let worker =
-        |(id, &memory_mb)| Worker { id, view: NodeView { memory_mb, ..NodeView::default() }, ..Worker::default() };
-    let mut layout = Layout::new(policy, settings, 2, (0..).zip(memory_mb).map(worker).collect());
+fn layout_with(
+    policy: SegmentPolicy,
+    settings: &QueryConfig,
+    memory_mb: &[u32],
+    segments: &[(usize, usize, i64)],
+) -> ReplicaLayout {
+    let worker = |(id, &memory_mb)| WorkerLoad {
+        id,
+        view: QueryNodeView { memory_mb, ..QueryNodeView::default() },
+        ..WorkerLoad::default()
+    };
+    let mut layout = ReplicaLayout::new(policy, settings, 2, (0..).zip(memory_mb).map(worker).collect());
     for (segment, &(worker, channel, rows)) in (0..).zip(segments) {
         let worker = Some(worker % memory_mb.len());
-        layout.push(Placement { segment, channel, rows, route: None, worker, reason: Reason::Loaded });
+        layout.push(Assignment { segment, channel, rows, route: None, worker, reason: AssignReason::Loaded });
     }
     layout
 }
 
 /// Moves segments until no move is worth its cost. Returns the number of segments on each worker.
-fn balance(layout: &mut Layout) -> Vec<i64> {
-    for _ in 0..=layout.placements.len() * 4 {
+fn balance(layout: &mut ReplicaLayout) -> Vec<i64> {
+    for _ in 0..=layout.assignments.len() * 4 {
         layout.workers.iter_mut().for_each(|worker| worker.channel = None);
-        layout.divide();
+        layout.divide_workers();
         let Some((at, worker, _)) = layout.best_move() else {
             return layout.workers.iter().map(|worker| worker.own.segments).collect();
         };
-        layout.assign(at, worker, Reason::Loaded);
+        layout.assign(at, worker, AssignReason::Loaded);
     }
     panic!("the moves do not end: {layout:?}");
 }
@@ -52,15 +60,15 @@ fn each_policy_evens_its_own_measure() {
 fn a_move_that_gains_less_than_it_costs_is_left_out() {
     assert_eq!(layout(RowCount, &[1, 1], &[(0, 0, 100), (0, 0, 100), (1, 0, 90)]).best_move(), None);
     let worthwhile = layout(RowCount, &[1, 1], &[(0, 0, 100), (0, 0, 100), (1, 0, 10)]).best_move();
-    assert_eq!(worthwhile, Some((0, 1, Reason::Evened { gain: 180.0, cost: 50.0 })));
+    assert_eq!(worthwhile, Some((0, 1, AssignReason::Balanced { gain: 180.0, cost: 50.0 })));
 }
 
 #[test]
 fn scores_count_other_collections_and_row_counts_do_not() {
     for (policy, best) in [(Score, 0), (RowCount, 1)] {
         let mut layout = layout(policy, &[1, 1], &[(0, 0, 100)]);
-        layout.workers[1].others = Share { segments: 1, rows: 10_000 };
-        assert_eq!(layout.best(0, |_| true), Some(best));
+        layout.workers[1].others = DataSize { segments: 1, rows: 10_000 };
+        assert_eq!(layout.best_worker(0, |_| true), Some(best));
     }
 }
 
@@ -68,9 +76,9 @@ fn scores_count_other_collections_and_row_counts_do_not() {
 fn connections_are_open_searches_or_else_channels_and_loads() {
     let mut layout = layout(LeastConnections, &[1, 1], &[]);
     (layout.workers[0].view.channels, layout.workers[0].view.loading, layout.workers[1].view.loading) = (2, 2, 3);
-    assert_eq!(layout.best(0, |_| true), Some(1));
+    assert_eq!(layout.best_worker(0, |_| true), Some(1));
     layout.workers[0].view.searches = Some(1);
-    assert_eq!(layout.best(0, |_| true), Some(0));
+    assert_eq!(layout.best_worker(0, |_| true), Some(0));
 }
 
 #[test]
@@ -78,23 +86,24 @@ fn vchannels_get_their_own_workers_if_there_are_enough() {
     let segments: Vec<_> = (0..12).map(|at| (at / 2, at % 2, 100)).collect();
     let mut layout = layout(ChannelLevelScore, &[1; 6], &segments);
     assert_eq!(balance(&mut layout), [2; 6]);
-    assert!(layout.placements.iter().all(|one| layout.workers[one.worker.unwrap()].channel == Some(one.channel)));
+    assert!(layout.assignments.iter().all(|a| layout.workers[a.worker.unwrap()].channel == Some(a.channel)));
 }
 
 #[test]
 fn the_settings_change_tolerance_scores_and_division() {
     let uneven = [(0, 0, 100), (0, 0, 100), (1, 0, 10)];
-    let tolerant = Query { balance_tolerance: 0.96, ..Query::default() };
-    assert_eq!(tuned(RowCount, &tolerant, &[1, 1], &uneven).best_move(), None);
+    let tolerant = QueryConfig { balance_tolerance: 0.96, ..QueryConfig::default() };
+    assert_eq!(layout_with(RowCount, &tolerant, &[1, 1], &uneven).best_move(), None);
 
-    let mut alone = tuned(Score, &Query { global_row_factor: 0.0, ..Query::default() }, &[1, 1], &[(0, 0, 100)]);
-    alone.workers[1].others = Share { segments: 1, rows: 10_000 };
-    assert_eq!(alone.best(0, |_| true), Some(1));
+    let mut alone =
+        layout_with(Score, &QueryConfig { global_row_factor: 0.0, ..QueryConfig::default() }, &[1, 1], &[(0, 0, 100)]);
+    alone.workers[1].others = DataSize { segments: 1, rows: 10_000 };
+    assert_eq!(alone.best_worker(0, |_| true), Some(1));
 
     for (nodes_per_channel, is_divided) in [(1, true), (2, false)] {
-        let settings = Query { nodes_per_channel, ..Query::default() };
-        let mut layout = tuned(ChannelLevelScore, &settings, &[1, 1], &uneven);
-        layout.divide();
+        let settings = QueryConfig { nodes_per_channel, ..QueryConfig::default() };
+        let mut layout = layout_with(ChannelLevelScore, &settings, &[1, 1], &uneven);
+        layout.divide_workers();
         assert_eq!(layout.workers[0].channel.is_some(), is_divided);
     }
 }

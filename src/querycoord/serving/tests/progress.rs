@@ -1,61 +1,61 @@
-//! Tests of how the leader follows orders and recoveries.
+//! Tests of how the leader tracks actions and recoveries.
 
 use std::time::{Duration, Instant};
 
-use super::super::order::{Order, Purpose};
-use super::super::recovery::Recoveries;
-use super::super::report::Summary;
-use super::super::runs::Runs;
+use super::super::action::{Action, LoadCause};
+use super::super::recovery::RecoveryTracker;
+use super::super::report::ReportSummary;
+use super::super::tracker::ActionTracker;
 
-fn load(segment: i64, purpose: Purpose) -> Order {
-    Order::Load { segment, channel: "v".into(), worker: 2, delegator: 1, replica: 0, purpose }
+fn load(segment: i64, cause: LoadCause) -> Action {
+    Action::Load { segment, channel: "v".into(), worker: 2, delegator: 1, replica: 0, cause }
 }
 
 #[test]
 fn a_missing_segment_overtakes_the_loads_that_wait() {
-    let mut runs = Runs::default();
-    (0..40).for_each(|segment| assert!(!runs.add(7, &load(segment, Purpose::First))));
-    assert_eq!(std::iter::from_fn(|| runs.take()).count(), 32);
-    runs.add(7, &load(99, Purpose::Missing));
-    assert_eq!(runs.take(), None);
-    runs.ended(7, &load(0, Purpose::First), Ok(()));
-    assert_eq!(runs.take(), Some((7, load(99, Purpose::Missing))));
-    runs.remove_node(1);
-    assert_eq!((runs.loading(2), runs.all().len()), (0, 0));
+    let mut tracker = ActionTracker::default();
+    (0..40).for_each(|segment| assert!(!tracker.add(7, &load(segment, LoadCause::Initial))));
+    assert_eq!(std::iter::from_fn(|| tracker.pop_ready()).count(), 32);
+    tracker.add(7, &load(99, LoadCause::Missing));
+    assert_eq!(tracker.pop_ready(), None);
+    tracker.record_result(7, &load(0, LoadCause::Initial), Ok(()));
+    assert_eq!(tracker.pop_ready(), Some((7, load(99, LoadCause::Missing))));
+    tracker.remove_node(1);
+    assert_eq!((tracker.backlog(2), tracker.all().len()), (0, 0));
 }
 
 #[test]
-fn a_collection_loads_while_another_has_all_places() {
-    let mut runs = Runs::default();
-    (0..2000).for_each(|segment| _ = runs.add(7, &load(segment, Purpose::Missing)));
-    assert_eq!(std::iter::from_fn(|| runs.take()).count(), 32);
-    (5000..5002).for_each(|segment| _ = runs.add(8, &load(segment, Purpose::First)));
-    runs.add(9, &load(6000, Purpose::Balance));
+fn a_collection_loads_while_another_holds_all_slots() {
+    let mut tracker = ActionTracker::default();
+    (0..2000).for_each(|segment| _ = tracker.add(7, &load(segment, LoadCause::Missing)));
+    assert_eq!(std::iter::from_fn(|| tracker.pop_ready()).count(), 32);
+    (5000..5002).for_each(|segment| _ = tracker.add(8, &load(segment, LoadCause::Initial)));
+    tracker.add(9, &load(6000, LoadCause::Balance));
     for segment in 5000..5002 {
-        assert_eq!((runs.take(), runs.take()), (Some((8, load(segment, Purpose::First))), None));
-        runs.ended(8, &load(segment, Purpose::First), Ok(()));
+        assert_eq!((tracker.pop_ready(), tracker.pop_ready()), (Some((8, load(segment, LoadCause::Initial))), None));
+        tracker.record_result(8, &load(segment, LoadCause::Initial), Ok(()));
     }
-    assert_eq!((runs.take(), runs.loading(2)), (None, 2001));
+    assert_eq!((tracker.pop_ready(), tracker.backlog(2)), (None, 2001));
 }
 
 #[test]
 fn an_order_is_complete_when_both_nodes_have_reported_after_it() {
-    let (mut runs, before) = (Runs::default(), Instant::now() - Duration::from_millis(1));
-    runs.add(7, &load(1, Purpose::Fresh));
-    let (_, order) = runs.take().unwrap();
-    runs.ended(7, &order, Ok(()));
-    assert!(runs.confirm(2, before).is_empty() && runs.confirm(1, Instant::now()).is_empty());
-    assert_eq!(runs.busy(7), [(order.key(), Some(2))].into());
-    assert_eq!(runs.confirm(2, Instant::now()), [7]);
-    assert!(!runs.concerns(7));
+    let (mut tracker, before) = (ActionTracker::default(), Instant::now() - Duration::from_millis(1));
+    tracker.add(7, &load(1, LoadCause::Fresh));
+    let (_, action) = tracker.pop_ready().unwrap();
+    tracker.record_result(7, &action, Ok(()));
+    assert!(tracker.confirm(2, before).is_empty() && tracker.confirm(1, Instant::now()).is_empty());
+    assert_eq!(tracker.busy_keys(7), [(action.key(), Some(2))].into());
+    assert_eq!(tracker.confirm(2, Instant::now()), [7]);
+    assert!(!tracker.has_pending(7));
 }
 
 #[test]
 fn a_recovery_passes_its_states_and_names_what_failed() {
-    let (mut all, state) = (Recoveries::default(), |all: &Recoveries| all.list()[0].state.clone());
+    let (mut all, state) = (RecoveryTracker::default(), |all: &RecoveryTracker| all.list()[0].state.clone());
     all.suspect(2, "silent".into(), 10);
     assert_eq!(state(&all), "Detecting");
-    all.confirm(2, "dead", &Summary { collections: [(7, 0), (8, 0)].into(), ..Summary::default() }, 11);
+    all.confirm(2, "dead", &ReportSummary { collections: [(7, 0), (8, 0)].into(), ..ReportSummary::default() }, 11);
     all.observe(7, |_| false, Some(&"no memory".to_owned()), 12);
     assert_eq!(state(&all), "Planning");
     all.observe(8, |_| false, None, 13);

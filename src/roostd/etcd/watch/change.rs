@@ -14,27 +14,27 @@ const EVENTS_FIELD: u32 = 11;
 const EVENT_OVERHEAD: usize = 64;
 
 /// The changes of one revision, shared by every stream that receives some of them.
-pub struct Change {
+pub struct WatchChange {
     source: Arc<KeysChanged>,
     has_prev: bool,
-    encoded: Vec<Encoded>,
+    encoded: Vec<EncodedEvent>,
     bytes: usize,
 }
 
 /// One event as a WatchResponse's field, without and with the previous value.
 #[derive(Default)]
-struct Encoded {
+struct EncodedEvent {
     plain: OnceLock<Bytes>,
     with_prev: OnceLock<Bytes>,
 }
 
-impl Change {
+impl WatchChange {
     /// `has_prev` states whether the events were read with their previous values.
     pub fn new(source: Arc<KeysChanged>, has_prev: bool) -> Self {
         let events = source.events.as_deref().unwrap_or_default();
-        let encoded = events.iter().map(|_| Encoded::default()).collect();
-        let bytes = events.iter().map(weight).sum();
-        Change { source, has_prev, encoded, bytes }
+        let encoded = events.iter().map(|_| EncodedEvent::default()).collect();
+        let bytes = events.iter().map(event_size).sum();
+        WatchChange { source, has_prev, encoded, bytes }
     }
 
     pub fn revision(&self) -> i64 {
@@ -54,9 +54,9 @@ impl Change {
         self.bytes
     }
 
-    /// Returns the encoded event at `place`, as it stands in a response. The result is empty if there is no such event.
-    pub fn encoded(&self, place: usize, with_prev: bool) -> Bytes {
-        let (Some(event), Some(encoded)) = (self.events().get(place), self.encoded.get(place)) else {
+    /// Returns the event at `index`, encoded as a response field, or empty bytes if there is no such event.
+    pub fn encoded(&self, index: usize, with_prev: bool) -> Bytes {
+        let (Some(event), Some(encoded)) = (self.events().get(index), self.encoded.get(index)) else {
             return Bytes::new();
         };
         // Without a previous value, both forms have the same bytes.
@@ -67,17 +67,17 @@ impl Change {
     }
 }
 
-fn weight(event: &kv::Event) -> usize {
-    let of = |row: &Option<kv::KeyValue>| row.as_ref().map_or(0, |row| row.key.len() + row.value.len());
-    EVENT_OVERHEAD + of(&event.kv) + of(&event.prev_kv)
+fn event_size(event: &kv::Event) -> usize {
+    let size = |row: &Option<kv::KeyValue>| row.as_ref().map_or(0, |row| row.key.len() + row.value.len());
+    EVENT_OVERHEAD + size(&event.kv) + size(&event.prev_kv)
 }
 
 /// Encodes an event as prost would encode it within a response. Leaving out the previous value needs no copy of the
 /// event.
 fn encode(event: &kv::Event, prev: Option<&kv::KeyValue>) -> Bytes {
     let row = |field: u32, row: Option<&kv::KeyValue>| row.map_or(0, |row| encoding::message::encoded_len(field, row));
-    let kind = if event.r#type == 0 { 0 } else { encoding::int32::encoded_len(1, &event.r#type) };
-    let length = kind + row(2, event.kv.as_ref()) + row(3, prev);
+    let type_len = if event.r#type == 0 { 0 } else { encoding::int32::encoded_len(1, &event.r#type) };
+    let length = type_len + row(2, event.kv.as_ref()) + row(3, prev);
     let mut buffer = BytesMut::with_capacity(length + 2 * encoding::encoded_len_varint(length as u64));
     encoding::encode_key(EVENTS_FIELD, WireType::LengthDelimited, &mut buffer);
     encoding::encode_varint(length as u64, &mut buffer);
@@ -115,7 +115,7 @@ mod tests {
         let put = kv::Event { r#type: 0, kv: Some(row("a")), prev_kv: Some(row("b")) };
         let delete = kv::Event { r#type: 1, kv: Some(row("")), prev_kv: None };
         let events = vec![put.clone(), delete.clone()];
-        let change = Change::new(Arc::new(KeysChanged { revision: 7, events: Some(events.clone()) }), true);
+        let change = WatchChange::new(Arc::new(KeysChanged { revision: 7, events: Some(events.clone()) }), true);
         let joined = |with_prev| [change.encoded(0, with_prev), change.encoded(1, with_prev)].concat();
         let whole = api::WatchResponse { events, ..Default::default() };
         assert_eq!(joined(true), whole.encode_to_vec());

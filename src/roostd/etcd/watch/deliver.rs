@@ -7,33 +7,33 @@ use prost::Message;
 use prost::encoding;
 use roost_core::pb::etcd::api;
 use roost_core::pb::etcd::kv::event::EventType;
-use roost_core::rpc::encoded::Encoded;
+use roost_core::rpc::encoded::EncodedMessage;
 use roost_raft::mutation;
 
 use super::change::encode_header;
-use super::queue::{Item, Matches};
-use crate::etcd::Headers;
+use super::queue::{EventMatches, WatchItem};
+use crate::etcd::HeaderBuilder;
 
 /// Size up to which several revisions are combined in one response.
 const WATCH_RESPONSE_BYTES: usize = 256 << 10;
-/// Size at which responses are split for watchers that requested fragments: etcd's request limit and its allowance.
+/// Fragment size for watchers that requested fragmentation: etcd's request size limit plus its overhead allowance.
 const WATCH_FRAGMENT_BYTES: usize = (1536 << 10) + (512 << 10);
 
 /// One watcher of a stream.
 pub struct Watcher {
     pub id: i64,
     /// Everything below this revision was delivered or is not wanted.
-    pub next: i64,
-    /// Whether the watcher reads history. Queued changes are then skipped.
-    pub behind: bool,
-    pub wants: EventFilter,
+    pub next_rev: i64,
+    /// Whether the watcher is catching up from history, in which case it skips queued changes.
+    pub unsynced: bool,
+    pub filter: EventFilter,
     /// Whether the watcher receives the current revision while nothing else is sent.
     pub progress_notify: bool,
-    /// Whether nothing was sent since the last such notice was due.
-    pub quiet: bool,
+    /// Whether nothing was sent since the last progress tick.
+    pub is_idle: bool,
 }
 
-/// The events that a watcher wants of the changes of its keys.
+/// Which events a watcher receives, and in what form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EventFilter {
     pub puts: bool,
@@ -44,24 +44,24 @@ pub struct EventFilter {
 
 /// A WatchResponse that is ready to be sent.
 #[derive(Clone, Debug)]
-pub enum Frame {
+pub enum WatchFrame {
     /// Encoded as a whole.
     Whole(Bytes),
     /// Header and events, shared between watchers.
     Events { watch_id: i64, fragment: bool, body: Bytes },
 }
 
-impl Frame {
+impl WatchFrame {
     pub fn whole(response: &api::WatchResponse) -> Self {
-        Frame::Whole(response.encode_to_vec().into())
+        WatchFrame::Whole(response.encode_to_vec().into())
     }
 }
 
-impl Encoded for Frame {
-    fn put(self, buffer: &mut impl BufMut) {
+impl EncodedMessage for WatchFrame {
+    fn write_to(self, buffer: &mut impl BufMut) {
         match self {
-            Frame::Whole(bytes) => buffer.put(bytes),
-            Frame::Events { watch_id, fragment, body } => {
+            WatchFrame::Whole(bytes) => buffer.put(bytes),
+            WatchFrame::Events { watch_id, fragment, body } => {
                 if watch_id != 0 {
                     encoding::int64::encode(2, &watch_id, buffer);
                 }
@@ -75,8 +75,8 @@ impl Encoded for Frame {
 
     fn encoded_len(&self) -> usize {
         match self {
-            Frame::Whole(bytes) => bytes.len(),
-            Frame::Events { watch_id, fragment, body } => {
+            WatchFrame::Whole(bytes) => bytes.len(),
+            WatchFrame::Events { watch_id, fragment, body } => {
                 let id = if *watch_id == 0 { 0 } else { encoding::int64::encoded_len(2, watch_id) };
                 id + if *fragment { encoding::bool::encoded_len(7, fragment) } else { 0 } + body.len()
             }
@@ -85,52 +85,52 @@ impl Encoded for Frame {
 }
 
 /// The responses for all watchers that want the same events from the same start.
-struct Shared {
+struct SharedResponses {
     start: usize,
-    wants: EventFilter,
+    filter: EventFilter,
     bodies: Vec<(bool, Bytes)>,
     events: u64,
 }
 
-/// Appends the responses for `watchers`, which share one interest, to `ready`. Returns the number of events in them.
-/// Only the watchers whose own `behind` equals the argument are served. Items are ordered by revision.
+/// Appends responses to `ready` for `watchers`, which all watch the same key range, and returns the event count. Serves
+/// only the watchers whose `unsynced` flag equals the argument. `items` must be ordered by revision.
 ///
 /// `current` is the revision in the header of the last response. Without it, every response has the revision of its
 /// last event.
 pub fn deliver(
-    headers: &Headers,
-    items: &[Item],
+    headers: &HeaderBuilder,
+    items: &[WatchItem],
     watchers: &mut [Watcher],
-    behind: bool,
+    unsynced: bool,
     current: Option<i64>,
-    ready: &mut VecDeque<Frame>,
+    ready: &mut VecDeque<WatchFrame>,
 ) -> u64 {
     let Some(last) = items.last().map(|item| item.change.revision()) else { return 0 };
     let mut sent = 0;
-    let mut shared: Vec<Shared> = Vec::new();
-    for watcher in watchers.iter_mut().filter(|watcher| watcher.behind == behind) {
-        let start = items.partition_point(|item| item.change.revision() < watcher.next);
-        let Some(wanted) = items.get(start..).filter(|wanted| !wanted.is_empty()) else { continue };
-        if watcher.wants.prev_kv && wanted.iter().any(|item| !item.change.has_prev()) {
+    let mut shared: Vec<SharedResponses> = Vec::new();
+    for watcher in watchers.iter_mut().filter(|watcher| watcher.unsynced == unsynced) {
+        let start = items.partition_point(|item| item.change.revision() < watcher.next_rev);
+        let Some(pending) = items.get(start..).filter(|pending| !pending.is_empty()) else { continue };
+        if watcher.filter.prev_kv && pending.iter().any(|item| !item.change.has_prev()) {
             // The watcher wants previous values, which were not read.
-            watcher.next = watcher.next.max(wanted.first().map_or(0, |item| item.change.revision()));
-            watcher.behind = true;
+            watcher.next_rev = watcher.next_rev.max(pending.first().map_or(0, |item| item.change.revision()));
+            watcher.unsynced = true;
             continue;
         }
-        watcher.next = last + 1;
-        let same = |made: &Shared| made.start == start && made.wants == watcher.wants;
-        let place = shared.iter().position(same).unwrap_or_else(|| {
-            let (bodies, events) = bodies(headers, wanted, watcher.wants, current);
-            shared.push(Shared { start, wants: watcher.wants, bodies, events });
+        watcher.next_rev = last + 1;
+        let matches = |entry: &SharedResponses| entry.start == start && entry.filter == watcher.filter;
+        let index = shared.iter().position(matches).unwrap_or_else(|| {
+            let (bodies, events) = encode_bodies(headers, pending, watcher.filter, current);
+            shared.push(SharedResponses { start, filter: watcher.filter, bodies, events });
             shared.len() - 1
         });
-        let Some(made) = shared.get(place) else { continue };
-        sent += made.events;
-        for (fragment, body) in &made.bodies {
-            watcher.quiet = false;
+        let Some(entry) = shared.get(index) else { continue };
+        sent += entry.events;
+        for (fragment, body) in &entry.bodies {
+            watcher.is_idle = false;
             let copies = if mutation::active("watch-twice") { 2 } else { 1 };
             for _ in 0..copies {
-                ready.push_back(Frame::Events { watch_id: watcher.id, fragment: *fragment, body: body.clone() });
+                ready.push_back(WatchFrame::Events { watch_id: watcher.id, fragment: *fragment, body: body.clone() });
             }
         }
     }
@@ -139,56 +139,61 @@ pub fn deliver(
 
 /// Returns the bodies of the responses, without a watch id, and the number of their events. The flag of a body states
 /// whether another fragment follows.
-fn bodies(headers: &Headers, items: &[Item], wants: EventFilter, current: Option<i64>) -> (Vec<(bool, Bytes)>, u64) {
-    let (mut made, mut count) = (Vec::new(), 0);
+fn encode_bodies(
+    headers: &HeaderBuilder,
+    items: &[WatchItem],
+    filter: EventFilter,
+    current: Option<i64>,
+) -> (Vec<(bool, Bytes)>, u64) {
+    let (mut out, mut count) = (Vec::new(), 0);
     let (mut parts, mut bytes, mut revision) = (Vec::new(), 0, 0);
     for item in items {
         if bytes >= WATCH_RESPONSE_BYTES {
-            close(headers, &mut parts, revision, wants.fragment, &mut made);
+            flush(headers, &mut parts, revision, filter.fragment, &mut out);
             bytes = 0;
         }
         revision = item.change.revision();
         let events = item.change.events();
-        let mut take = |place: usize| {
-            let is_delete = events.get(place).is_some_and(|event| event.r#type == EventType::Delete as i32);
-            if if is_delete { wants.deletes } else { wants.puts } {
-                let part = item.change.encoded(place, wants.prev_kv);
+        let mut add_event = |index: usize| {
+            let is_delete = events.get(index).is_some_and(|event| event.r#type == EventType::Delete as i32);
+            if if is_delete { filter.deletes } else { filter.puts } {
+                let part = item.change.encoded(index, filter.prev_kv);
                 bytes += part.len();
                 count += 1;
                 parts.push(part);
             }
         };
         match &item.hits {
-            Matches::All => (0..events.len()).for_each(&mut take),
-            Matches::Some(places) => places.iter().copied().for_each(&mut take),
+            EventMatches::All => (0..events.len()).for_each(&mut add_event),
+            EventMatches::Some(indexes) => indexes.iter().copied().for_each(&mut add_event),
         }
     }
-    close(headers, &mut parts, current.unwrap_or(revision), wants.fragment, &mut made);
-    (made, count)
+    flush(headers, &mut parts, current.unwrap_or(revision), filter.fragment, &mut out);
+    (out, count)
 }
 
 /// Builds one response from `parts`, or several fragments.
-fn close(headers: &Headers, parts: &mut Vec<Bytes>, revision: i64, fragment: bool, made: &mut Vec<(bool, Bytes)>) {
+fn flush(headers: &HeaderBuilder, parts: &mut Vec<Bytes>, revision: i64, fragment: bool, out: &mut Vec<(bool, Bytes)>) {
     if parts.is_empty() {
         return;
     }
-    let header = headers.stamp(revision);
-    let most = if fragment { WATCH_FRAGMENT_BYTES } else { usize::MAX };
-    let mut pieces: Vec<(usize, Vec<Bytes>)> = Vec::new();
+    let header = headers.build(revision);
+    let max_bytes = if fragment { WATCH_FRAGMENT_BYTES } else { usize::MAX };
+    let mut fragments: Vec<(usize, Vec<Bytes>)> = Vec::new();
     for part in parts.drain(..) {
-        match pieces.last_mut().filter(|(bytes, _)| *bytes + part.len() <= most) {
-            Some((bytes, piece)) => {
+        match fragments.last_mut().filter(|(bytes, _)| *bytes + part.len() <= max_bytes) {
+            Some((bytes, chunk)) => {
                 *bytes += part.len();
-                piece.push(part);
+                chunk.push(part);
             }
-            None => pieces.push((part.len(), vec![part])),
+            None => fragments.push((part.len(), vec![part])),
         }
     }
-    let count = pieces.len();
-    for (place, (bytes, piece)) in pieces.into_iter().enumerate() {
+    let count = fragments.len();
+    for (index, (bytes, chunk)) in fragments.into_iter().enumerate() {
         let mut buffer = BytesMut::with_capacity(bytes + encoding::message::encoded_len(1, &header));
         encode_header(&header, &mut buffer);
-        piece.into_iter().for_each(|part| buffer.put(part));
-        made.push((place + 1 < count, buffer.freeze()));
+        chunk.into_iter().for_each(|part| buffer.put(part));
+        out.push((index + 1 < count, buffer.freeze()));
     }
 }

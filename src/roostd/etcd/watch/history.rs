@@ -1,24 +1,22 @@
-//! Reads past changes in bounded pieces, off the async threads.
+//! Reads MVCC history for watchers in bounded chunks, on blocking threads.
 
 use std::io;
 use std::sync::Arc;
 
-use roost_core::cluster::replica::Replica;
-use roost_core::state::keyspace::{self, KeysChanged, KeyspaceError, QueryError};
+use roost_core::cluster::raft_node::RaftNode;
+use roost_core::state::keyspace::{self, KeysChanged, KeyspaceError, MvccError};
 use tokio::sync::Semaphore;
 
-use super::selector::Selector;
+use super::selector::KeySelector;
 
-/// A piece of history.
-pub struct Chunk {
+pub struct HistoryChunk {
     pub changes: Vec<Arc<KeysChanged>>,
-    /// The revision to continue from. Every earlier change is in this piece or a previous one.
+    /// The revision to continue from. Every earlier change is in this chunk or a previous one.
     pub next: i64,
-    /// The newest revision at the time of the read. This piece is the last one if `next` is greater.
+    /// The newest revision at the time of the read. This is the last chunk if `next` is greater.
     pub current: i64,
 }
 
-/// Why no piece was returned.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
     /// History begins at this revision, which is -1 if nothing was ever compacted.
@@ -30,47 +28,47 @@ pub enum HistoryError {
 
 /// The part of history to read.
 pub struct HistoryRange {
-    pub selector: Selector,
+    pub selector: KeySelector,
     pub from: i64,
     pub with_prev: bool,
     pub max_bytes: usize,
 }
 
 pub async fn read(
-    replica: &Arc<dyn Replica>,
-    reads: &Arc<Semaphore>,
-    wanted: HistoryRange,
-) -> Result<Chunk, HistoryError> {
+    raft: &Arc<dyn RaftNode>,
+    permits: &Arc<Semaphore>,
+    range: HistoryRange,
+) -> Result<HistoryChunk, HistoryError> {
     // The semaphore is never closed.
-    let permit = reads.clone().acquire_owned().await.map_err(io::Error::other)?;
-    let replica = replica.clone();
+    let permit = permits.clone().acquire_owned().await.map_err(io::Error::other)?;
+    let raft = raft.clone();
     let work = move || {
         let _permit = permit;
-        read_now(replica.as_ref(), &wanted)
+        read_blocking(raft.as_ref(), &range)
     };
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-fn read_now(replica: &dyn Replica, wanted: &HistoryRange) -> Result<Chunk, HistoryError> {
-    let HistoryRange { selector, from, with_prev, max_bytes } = wanted;
-    let view = replica.view()?;
+fn read_blocking(raft: &dyn RaftNode, range: &HistoryRange) -> Result<HistoryChunk, HistoryError> {
+    let HistoryRange { selector, from, with_prev, max_bytes } = range;
+    let view = raft.view()?;
     let revisions = keyspace::revisions(view.as_ref())?;
     // etcd uses -1 if nothing was ever compacted.
-    let begin = if revisions.compacted == 0 { -1 } else { revisions.compacted };
-    if *from < begin {
-        return Err(HistoryError::Compacted(begin));
+    let oldest = if revisions.compacted == 0 { -1 } else { revisions.compacted };
+    if *from < oldest {
+        return Err(HistoryError::Compacted(oldest));
     }
     let (from, current) = ((*from).max(1), revisions.current);
     let mut changes = Vec::new();
     if from > current {
-        return Ok(Chunk { changes, next: from, current });
+        return Ok(HistoryChunk { changes, next: from, current });
     }
-    let mut keep = |revision, events| changes.push(Arc::new(KeysChanged { revision, events: Some(events) }));
+    let mut collect = |revision, events| changes.push(Arc::new(KeysChanged { revision, events: Some(events) }));
     let (key, end) = (selector.key(), selector.range_end());
-    match keyspace::changes(view.as_ref(), key, end, from, *with_prev, *max_bytes, &mut keep) {
-        Ok(next) => Ok(Chunk { changes, next, current }),
-        Err(QueryError::Refused(KeyspaceError::Compacted)) => Err(HistoryError::Compacted(begin)),
-        Err(QueryError::Refused(refused)) => Err(HistoryError::Failed(io::Error::other(refused))),
-        Err(QueryError::Storage(error)) => Err(HistoryError::Failed(error)),
+    match keyspace::changes(view.as_ref(), key, end, from, *with_prev, *max_bytes, &mut collect) {
+        Ok(next) => Ok(HistoryChunk { changes, next, current }),
+        Err(MvccError::Rejected(KeyspaceError::Compacted)) => Err(HistoryError::Compacted(oldest)),
+        Err(MvccError::Rejected(error)) => Err(HistoryError::Failed(io::Error::other(error))),
+        Err(MvccError::Storage(error)) => Err(HistoryError::Failed(error)),
     }
 }

@@ -1,8 +1,8 @@
-//! The watch hub of a node. It follows applied changes and passes each change to the streams that watch its keys.
+//! A node's watch hub, which dispatches each applied change to the streams that watch its keys. A stream registers one
+//! "interest" for each distinct key or range that it watches.
 //!
-//! The hub's position is the revision up to which every change was passed on. Revisions of the key space have no gaps.
-//! So missing events (after a lag, an installed snapshot, or changes too large to be kept) show as a gap, and are read
-//! from history.
+//! The hub's position is the revision up to which all changes were dispatched. Revisions are consecutive, so missed
+//! events (after lag, a snapshot install or an oversized change) show up as a gap and are read from history.
 
 use std::collections::HashMap;
 use std::io;
@@ -11,20 +11,20 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use roost_core::cluster::replica::{self, Replica};
+use roost_core::cluster::raft_node::{self, RaftNode};
 use roost_core::pb::etcd::kv;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::state::Event;
 use roost_core::state::keyspace::{self, KeysChanged, Revisions};
 use tokio::sync::{Notify, Semaphore, watch};
 
-use super::change::Change;
-use super::counts::Counts;
-use super::history::{self, Chunk, HistoryError, HistoryRange};
-use super::index::{Index, Target};
-use super::queue::{Item, Matches, WatchQueue};
-use super::selector::Selector;
-use super::subscription::{Lost, Subscription};
+use super::change::WatchChange;
+use super::history::{self, HistoryChunk, HistoryError, HistoryRange};
+use super::index::{WatchIndex, WatchTarget};
+use super::metrics::WatchMetrics;
+use super::queue::{EventMatches, WatchItem, WatchQueue};
+use super::selector::KeySelector;
+use super::subscription::{KeySubscription, SubscriptionError};
 use crate::limits;
 
 /// Maximum number of changes queued for one stream. Beyond it, or beyond the bytes below, the stream reads history
@@ -34,38 +34,37 @@ const WATCH_QUEUE_CHANGES_MAX: usize = 4096;
 const WATCH_QUEUE_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of bytes queued for all streams of a node. A shared change counts once for each stream.
 const WATCH_QUEUES_BYTES_MAX: usize = 256 << 20;
-/// Bytes of history read at once for watchers that catch up. A revision is never split, so a piece may be larger.
+/// Chunk size for watchers that catch up from history. A revision is never split, so a chunk may be larger.
 const WATCH_HISTORY_BYTES: usize = 512 << 10;
 /// Maximum number of concurrent reads of history on one node. Further reads wait.
 const WATCH_HISTORY_READS_MAX: usize = 4;
 /// Maximum number of queues on one node: one for each watch stream, and two for each waiting call of Lock and Election.
 const WATCH_QUEUES_MAX: usize = limits::ETCD_STREAMS_MAX + 2 * limits::ETCD_CALLS_MAX;
 /// Maximum number of applied batches that the hub processes before it wakes the streams.
-const WATCH_BATCHES_PER_TURN: usize = 256;
+const WATCH_BATCHES_PER_ROUND: usize = 256;
 /// How long changes may wait for the hub while there are no watchers.
-const WATCH_UNUSED_PAUSE: Duration = Duration::from_millis(20);
+const WATCH_IDLE_DELAY: Duration = Duration::from_millis(20);
 /// Interval at which an idle watcher that requested it receives the current revision (etcd's default).
 const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The watchers of one node.
-pub struct Hub {
-    replica: Arc<dyn Replica>,
-    index: Mutex<Index>,
+pub struct WatchHub {
+    raft: Arc<dyn RaftNode>,
+    index: Mutex<WatchIndex>,
     queues: Mutex<Queues>,
-    /// Notified when a queue is added.
-    used: Notify,
-    /// Every change up to this revision was passed on.
+    queue_added: Notify,
+    /// Every change up to this revision was dispatched.
     position: watch::Sender<i64>,
-    reads: Arc<Semaphore>,
-    queued: Arc<AtomicUsize>,
-    next_queue: AtomicU64,
-    bounds: Bounds,
-    counts: Counts,
+    read_permits: Arc<Semaphore>,
+    queued_bytes: Arc<AtomicUsize>,
+    next_queue_id: AtomicU64,
+    limits: WatchLimits,
+    metrics: WatchMetrics,
 }
 
 /// The limits of a hub. Tests use lower ones.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Bounds {
+pub(super) struct WatchLimits {
     pub queue_changes: usize,
     pub queue_bytes: usize,
     pub all_queues_bytes: usize,
@@ -73,9 +72,9 @@ pub(super) struct Bounds {
     pub progress_interval: Duration,
 }
 
-impl Default for Bounds {
+impl Default for WatchLimits {
     fn default() -> Self {
-        Bounds {
+        WatchLimits {
             queue_changes: WATCH_QUEUE_CHANGES_MAX,
             queue_bytes: WATCH_QUEUE_BYTES_MAX,
             all_queues_bytes: WATCH_QUEUES_BYTES_MAX,
@@ -91,57 +90,56 @@ struct Queues {
     closed: bool,
 }
 
-/// A queue and its interests, which end when this value is dropped.
-pub struct Registration {
-    hub: Arc<Hub>,
-    number: u64,
+/// A queue and its interests, which are unregistered on drop.
+pub struct WatchRegistration {
+    hub: Arc<WatchHub>,
+    queue_id: u64,
     pub queue: Arc<WatchQueue>,
-    interests: HashMap<u64, Selector>,
+    interests: HashMap<u64, KeySelector>,
     next_interest: u64,
 }
 
-impl Hub {
-    /// Creates a hub, which passes nothing on before [`Hub::run`]. Its queues are sized by the [budget](crate::budget).
-    pub fn new(replica: Arc<dyn Replica>, budget_bytes: usize) -> Arc<Self> {
+impl WatchHub {
+    /// Creates a hub, which is idle until [`WatchHub::run`]. Its queues are sized by the [budget](crate::budget).
+    pub fn new(raft: Arc<dyn RaftNode>, budget_bytes: usize) -> Arc<Self> {
         let all_queues_bytes = WATCH_QUEUES_BYTES_MAX.min(budget_bytes / 8);
-        Self::bounded(replica, Bounds { all_queues_bytes, ..Bounds::default() })
+        Self::with_limits(raft, WatchLimits { all_queues_bytes, ..WatchLimits::default() })
     }
 
-    pub(super) fn bounded(replica: Arc<dyn Replica>, bounds: Bounds) -> Arc<Self> {
-        Arc::new(Hub {
-            replica,
+    pub(super) fn with_limits(raft: Arc<dyn RaftNode>, limits: WatchLimits) -> Arc<Self> {
+        Arc::new(WatchHub {
+            raft,
             index: Mutex::default(),
             queues: Mutex::default(),
-            used: Notify::new(),
+            queue_added: Notify::new(),
             position: watch::Sender::new(0),
-            reads: Arc::new(Semaphore::new(WATCH_HISTORY_READS_MAX)),
-            queued: Arc::default(),
-            next_queue: AtomicU64::new(0),
-            bounds,
-            counts: Counts::default(),
+            read_permits: Arc::new(Semaphore::new(WATCH_HISTORY_READS_MAX)),
+            queued_bytes: Arc::default(),
+            next_queue_id: AtomicU64::new(0),
+            limits,
+            metrics: WatchMetrics::default(),
         })
     }
 
-    /// Returns the metrics of this node's streams.
-    pub fn counts(&self) -> &Counts {
-        &self.counts
+    pub fn metrics(&self) -> &WatchMetrics {
+        &self.metrics
     }
 
-    /// Returns the revision up to which every change was passed on.
-    pub fn handed_over(&self) -> i64 {
+    /// Returns the revision up to which every change was dispatched.
+    pub fn dispatched_revision(&self) -> i64 {
         *self.position.borrow()
     }
 
     /// Returns the number of bytes in all queues.
     pub fn queued_bytes(&self) -> usize {
-        self.queued.load(Ordering::Relaxed)
+        self.queued_bytes.load(Ordering::Relaxed)
     }
 
-    /// Follows the replica until `shutdown` is requested. Every stream ends then.
+    /// Dispatches applied changes until `shutdown` is requested, then ends every stream.
     pub async fn run(self: Arc<Self>, shutdown: Shutdown) {
         tokio::select! {
             _ = shutdown.requested() => {}
-            outcome = self.follow() => {
+            outcome = self.dispatch_loop() => {
                 if let Err(error) = outcome {
                     tracing::error!(%error, "cannot read the tables; ending all watches");
                 }
@@ -152,50 +150,50 @@ impl Hub {
         queues.open.drain().for_each(|(_, queue)| queue.close());
     }
 
-    async fn follow(&self) -> io::Result<()> {
-        let mut feed = self.replica.all_changes();
+    async fn dispatch_loop(&self) -> io::Result<()> {
+        let mut feed = self.raft.all_changes();
         let mut position = self.revisions()?.current;
         self.position.send_replace(position);
-        // Watchers that were added before the events were followed have missed some.
-        self.lose_all(0);
+        // Watchers that registered before this loop started may have missed events.
+        self.mark_all_lost(0);
         loop {
             if feed.backlog() == 0 {
-                self.pause().await;
+                self.sleep_if_idle().await;
             }
             let first = feed.next().await;
             let mut changed = Vec::new();
-            let mut whole = gather(first, &mut changed);
-            for _ in 0..WATCH_BATCHES_PER_TURN {
+            let mut is_complete = collect_changes(first, &mut changed);
+            for _ in 0..WATCH_BATCHES_PER_ROUND {
                 let Some(next) = feed.try_next() else { break };
-                whole &= gather(next, &mut changed);
+                is_complete &= collect_changes(next, &mut changed);
             }
             changed.retain(|changes: &Arc<KeysChanged>| changes.revision > position);
-            let follows = |(place, changes): (usize, &Arc<KeysChanged>)| {
-                changes.events.is_some() && changes.revision == position + 1 + place as i64
+            let is_next = |(i, changes): (usize, &Arc<KeysChanged>)| {
+                changes.events.is_some() && changes.revision == position + 1 + i as i64
             };
-            let known = changed.iter().enumerate().take_while(|entry| follows(*entry)).count();
-            whole &= known == changed.len();
-            position += self.hand_over(changed.into_iter().take(known), true);
-            if !whole {
+            let contiguous = changed.iter().enumerate().take_while(|entry| is_next(*entry)).count();
+            is_complete &= contiguous == changed.len();
+            position += self.dispatch(changed.into_iter().take(contiguous), true);
+            if !is_complete {
                 position = self.resync(position).await?;
             }
         }
     }
 
-    /// Waits while there are no watchers, because waking for each change would cost as much as half a put. The first
-    /// queue ends the wait.
-    async fn pause(&self) {
+    /// Sleeps briefly if there are no watchers, because waking for each change would cost half as much as a put.
+    /// Registering a queue ends the sleep.
+    async fn sleep_if_idle(&self) {
         if self.queues.lock().open.is_empty() {
-            let _ = tokio::time::timeout(WATCH_UNUSED_PAUSE, self.used.notified()).await;
+            let _ = tokio::time::timeout(WATCH_IDLE_DELAY, self.queue_added.notified()).await;
         }
     }
 
-    /// Passes on the changes after `position` from history, and returns the new position.
+    /// Dispatches the changes after `position` from history, and returns the new position.
     async fn resync(&self, mut position: i64) -> io::Result<i64> {
         loop {
-            match self.read(&Selector::everything(), position + 1, false).await {
-                Ok(Chunk { changes, next, current }) => {
-                    self.hand_over(changes.into_iter(), false);
+            match self.read(&KeySelector::all(), position + 1, false).await {
+                Ok(HistoryChunk { changes, next, current }) => {
+                    self.dispatch(changes.into_iter(), false);
                     position = position.max(next - 1);
                     self.position.send_replace(position);
                     if next > current {
@@ -203,11 +201,11 @@ impl Hub {
                     }
                 }
                 Err(HistoryError::Compacted(_)) => {
-                    let lost = position + 1;
+                    let first_lost = position + 1;
                     position = self.revisions()?.current;
                     self.position.send_replace(position);
                     // Each stream checks for itself whether it lost any change.
-                    self.lose_all(lost);
+                    self.mark_all_lost(first_lost);
                 }
                 Err(HistoryError::Failed(error)) => return Err(error),
             }
@@ -216,26 +214,26 @@ impl Hub {
 
     /// Passes changes to the streams that watch their keys, and returns the number of changes. If the changes are
     /// `consecutive`, the position moves by that number.
-    fn hand_over(&self, changes: impl Iterator<Item = Arc<KeysChanged>>, consecutive: bool) -> i64 {
-        let (mut count, mut wake) = (0, Vec::new());
+    fn dispatch(&self, changes: impl Iterator<Item = Arc<KeysChanged>>, consecutive: bool) -> i64 {
+        let (mut count, mut to_wake) = (0, Vec::new());
         {
             let index = self.index.lock();
             for change in changes {
                 count += 1;
                 if !index.is_empty() {
-                    route(&index, &change, consecutive, &mut wake);
+                    route(&index, &change, consecutive, &mut to_wake);
                 }
             }
         }
         if consecutive && count > 0 {
             self.position.send_modify(|position| *position += count);
         }
-        wake.into_iter().for_each(|queue| queue.wake());
+        to_wake.into_iter().for_each(|queue| queue.wake());
         count
     }
 
-    fn lose_all(&self, revision: i64) {
-        self.queues.lock().open.values().for_each(|queue| queue.lose_all(revision));
+    fn mark_all_lost(&self, revision: i64) {
+        self.queues.lock().open.values().for_each(|queue| queue.mark_all_lost(revision));
     }
 
     /// Returns whether there are no watchers.
@@ -246,35 +244,35 @@ impl Hub {
 
     /// Returns the revisions of the key space on this node.
     pub fn revisions(&self) -> io::Result<Revisions> {
-        keyspace::revisions(self.replica.view()?.as_ref())
+        keyspace::revisions(self.raft.view()?.as_ref())
     }
 
     pub(super) fn progress_interval(&self) -> Duration {
-        self.bounds.progress_interval
+        self.limits.progress_interval
     }
 
-    /// Subscribes to the revision up to which every change was passed on.
+    /// Subscribes to the revision up to which every change was dispatched.
     pub fn position(&self) -> watch::Receiver<i64> {
         self.position.subscribe()
     }
 
-    /// Reads a bounded piece of a selector's history, starting at a revision.
-    pub async fn read(&self, selector: &Selector, from: i64, with_prev: bool) -> Result<Chunk, HistoryError> {
-        let wanted = HistoryRange { selector: selector.clone(), from, with_prev, max_bytes: self.bounds.history_bytes };
-        history::read(&self.replica, &self.reads, wanted).await
+    /// Reads a bounded chunk of a selector's history, starting at revision `from`.
+    pub async fn read(&self, selector: &KeySelector, from: i64, with_prev: bool) -> Result<HistoryChunk, HistoryError> {
+        let range = HistoryRange { selector: selector.clone(), from, with_prev, max_bytes: self.limits.history_bytes };
+        history::read(&self.raft, &self.read_permits, range).await
     }
 
     /// Adds a queue without interests. Returns `None` if the node is shutting down or has the maximum number of queues.
-    pub fn register(self: &Arc<Self>) -> Option<Registration> {
-        let number = self.next_queue.fetch_add(1, Ordering::Relaxed);
-        let queue = Arc::new(WatchQueue::new(self.bounds, self.queued.clone()));
+    pub fn register(self: &Arc<Self>) -> Option<WatchRegistration> {
+        let queue_id = self.next_queue_id.fetch_add(1, Ordering::Relaxed);
+        let queue = Arc::new(WatchQueue::new(self.limits, self.queued_bytes.clone()));
         let mut queues = self.queues.lock();
         if queues.closed || queues.open.len() >= WATCH_QUEUES_MAX {
             return None;
         }
-        queues.open.insert(number, queue.clone());
-        self.used.notify_one();
-        Some(Registration { hub: self.clone(), number, queue, interests: HashMap::new(), next_interest: 0 })
+        queues.open.insert(queue_id, queue.clone());
+        self.queue_added.notify_one();
+        Some(WatchRegistration { hub: self.clone(), queue_id, queue, interests: HashMap::new(), next_interest: 0 })
     }
 
     /// Subscribes to the changes of a key or range (in etcd's form), for use within this process. If `start_revision`
@@ -284,22 +282,22 @@ impl Hub {
         key: &[u8],
         range_end: &[u8],
         start_revision: i64,
-    ) -> Result<Subscription, Lost> {
-        let selector = Selector::new(key.to_vec(), range_end.to_vec()).ok_or(Lost::EmptyRange)?;
-        Subscription::new(self, selector, start_revision)
+    ) -> Result<KeySubscription, SubscriptionError> {
+        let selector = KeySelector::new(key.to_vec(), range_end.to_vec()).ok_or(SubscriptionError::EmptyRange)?;
+        KeySubscription::new(self, selector, start_revision)
     }
 }
 
-impl Registration {
-    pub fn hub(&self) -> &Arc<Hub> {
+impl WatchRegistration {
+    pub fn hub(&self) -> &Arc<WatchHub> {
         &self.hub
     }
 
-    /// Queues the changes of `selector` from now on, and returns the number of this interest.
-    pub fn add(&mut self, selector: Selector) -> u64 {
+    /// Starts queueing the changes that match `selector`, and returns the new interest's ID.
+    pub fn add(&mut self, selector: KeySelector) -> u64 {
         let interest = self.next_interest;
         self.next_interest += 1;
-        self.hub.index.lock().add(&selector, Target { queue: self.queue.clone(), interest });
+        self.hub.index.lock().add(&selector, WatchTarget { queue: self.queue.clone(), interest });
         self.interests.insert(interest, selector);
         interest
     }
@@ -311,17 +309,17 @@ impl Registration {
     }
 }
 
-impl Drop for Registration {
+impl Drop for WatchRegistration {
     fn drop(&mut self) {
-        self.hub.queues.lock().open.remove(&self.number);
+        self.hub.queues.lock().open.remove(&self.queue_id);
         let mut index = self.hub.index.lock();
         self.interests.iter().for_each(|(interest, selector)| index.remove(selector, &self.queue, *interest));
     }
 }
 
 /// Collects the changes of keys. Returns false if some may be missing.
-fn gather(change: replica::Change, changed: &mut Vec<Arc<KeysChanged>>) -> bool {
-    let replica::Change::Events(events) = change else { return false };
+fn collect_changes(change: raft_node::StateChange, changed: &mut Vec<Arc<KeysChanged>>) -> bool {
+    let raft_node::StateChange::Events(events) = change else { return false };
     let keys = |event: &Event| match event {
         Event::KeysChanged(keys) => Some(keys.clone()),
         _ => None,
@@ -335,28 +333,28 @@ fn key_of(event: &kv::Event) -> &[u8] {
 }
 
 /// Queues the changes of one revision for the interests that match them.
-fn route(index: &Index, keys: &Arc<KeysChanged>, has_prev: bool, wake: &mut Vec<Arc<WatchQueue>>) {
+fn route(index: &WatchIndex, keys: &Arc<KeysChanged>, has_prev: bool, to_wake: &mut Vec<Arc<WatchQueue>>) {
     let events = keys.events.as_deref().unwrap_or_default();
-    let mut change: Option<Arc<Change>> = None;
-    let mut push = |target: &Target, hits: Matches| {
-        let change = change.get_or_insert_with(|| Arc::new(Change::new(keys.clone(), has_prev))).clone();
-        if target.queue.push(Item { change, interest: target.interest, hits }) {
-            wake.push(target.queue.clone());
+    let mut change: Option<Arc<WatchChange>> = None;
+    let mut push = |target: &WatchTarget, hits: EventMatches| {
+        let change = change.get_or_insert_with(|| Arc::new(WatchChange::new(keys.clone(), has_prev))).clone();
+        if target.queue.push(WatchItem { change, interest: target.interest, hits }) {
+            to_wake.push(target.queue.clone());
         }
     };
     if let [event] = events {
-        index.visit(key_of(event), |target| push(target, Matches::All));
+        index.visit(key_of(event), |target| push(target, EventMatches::All));
         return;
     }
-    let mut hits: HashMap<(*const WatchQueue, u64), (Target, Vec<usize>)> = HashMap::new();
-    for (place, event) in events.iter().enumerate() {
+    let mut hits: HashMap<(*const WatchQueue, u64), (WatchTarget, Vec<usize>)> = HashMap::new();
+    for (i, event) in events.iter().enumerate() {
         index.visit(key_of(event), |target| {
-            let of = (Arc::as_ptr(&target.queue), target.interest);
-            hits.entry(of).or_insert_with(|| (target.clone(), Vec::new())).1.push(place);
+            let key = (Arc::as_ptr(&target.queue), target.interest);
+            hits.entry(key).or_insert_with(|| (target.clone(), Vec::new())).1.push(i);
         });
     }
-    for (target, places) in hits.into_values() {
-        let all = places.len() == events.len();
-        push(&target, if all { Matches::All } else { Matches::Some(places.into()) });
+    for (target, indexes) in hits.into_values() {
+        let all = indexes.len() == events.len();
+        push(&target, if all { EventMatches::All } else { EventMatches::Some(indexes.into()) });
     }
 }

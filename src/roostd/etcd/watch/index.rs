@@ -6,63 +6,63 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::interval_tree::IntervalTree;
 use super::queue::WatchQueue;
-use super::ranges::Ranges;
-use super::selector::Selector;
+use super::selector::KeySelector;
 
-/// One interest of one queue.
+/// Where to deliver the changes of one interest (a watched key or range).
 #[derive(Clone)]
-pub struct Target {
+pub struct WatchTarget {
     pub queue: Arc<WatchQueue>,
-    /// The number of the interest within its queue.
+    /// The interest's ID within its queue.
     pub interest: u64,
 }
 
 /// All interests of one node.
 #[derive(Default)]
-pub struct Index {
-    keys: HashMap<Bytes, Vec<Target>>,
-    ranges: Ranges<Vec<Target>>,
+pub struct WatchIndex {
+    keys: HashMap<Bytes, Vec<WatchTarget>>,
+    ranges: IntervalTree<Vec<WatchTarget>>,
 }
 
-impl Index {
-    pub fn add(&mut self, selector: &Selector, target: Target) {
+impl WatchIndex {
+    pub fn add(&mut self, selector: &KeySelector, target: WatchTarget) {
         match selector {
-            Selector::Key(key) => self.keys.entry(key.clone()).or_default().push(target),
-            Selector::Range { start, end } => match self.ranges.get_mut(start, end) {
+            KeySelector::Key(key) => self.keys.entry(key.clone()).or_default().push(target),
+            KeySelector::Range { start, end } => match self.ranges.get_mut(start, end) {
                 Some(targets) => targets.push(target),
                 None => self.ranges.insert(start.clone(), end.clone(), vec![target]),
             },
         }
     }
 
-    pub fn remove(&mut self, selector: &Selector, queue: &Arc<WatchQueue>, interest: u64) {
-        let drop_from = |targets: &mut Vec<Target>| {
-            let is_it = |target: &Target| target.interest == interest && Arc::ptr_eq(&target.queue, queue);
-            if let Some(place) = targets.iter().position(is_it) {
-                targets.swap_remove(place);
+    pub fn remove(&mut self, selector: &KeySelector, queue: &Arc<WatchQueue>, interest: u64) {
+        let remove_from = |targets: &mut Vec<WatchTarget>| {
+            let matches = |target: &WatchTarget| target.interest == interest && Arc::ptr_eq(&target.queue, queue);
+            if let Some(index) = targets.iter().position(matches) {
+                targets.swap_remove(index);
             }
             targets.is_empty()
         };
         match selector {
-            Selector::Key(key) => {
-                if self.keys.get_mut(key).is_some_and(drop_from) {
+            KeySelector::Key(key) => {
+                if self.keys.get_mut(key).is_some_and(remove_from) {
                     self.keys.remove(key);
                 }
             }
-            Selector::Range { start, end } => {
-                if self.ranges.get_mut(start, end).is_some_and(drop_from) {
+            KeySelector::Range { start, end } => {
+                if self.ranges.get_mut(start, end).is_some_and(remove_from) {
                     self.ranges.remove(start, end);
                 }
             }
         }
     }
 
-    pub fn visit(&self, key: &[u8], mut visit: impl FnMut(&Target)) {
+    pub fn visit(&self, key: &[u8], mut visit: impl FnMut(&WatchTarget)) {
         if let Some(targets) = self.keys.get(key) {
             targets.iter().for_each(&mut visit);
         }
-        self.ranges.visit(key, &mut |targets: &Vec<Target>| targets.iter().for_each(&mut visit));
+        self.ranges.visit(key, &mut |targets: &Vec<WatchTarget>| targets.iter().for_each(&mut visit));
     }
 
     pub fn is_empty(&self) -> bool {

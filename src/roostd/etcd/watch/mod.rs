@@ -3,13 +3,13 @@
 //! them, and they survive a change of leader.
 
 mod change;
-mod counts;
 mod deliver;
 mod history;
 mod hub;
 mod index;
+mod interval_tree;
+mod metrics;
 mod queue;
-mod ranges;
 mod selector;
 mod service;
 mod stream;
@@ -21,9 +21,9 @@ use futures::Stream;
 use roost_core::pb::etcd::api::WatchRequest;
 use tonic::Status;
 
-pub use hub::Hub;
+pub use hub::WatchHub;
 pub use service::WatchService;
-pub use subscription::{Lost, Subscription};
+pub use subscription::{KeySubscription, SubscriptionError};
 
 /// The requests that a client sends on its stream.
 trait Inbound: Stream<Item = Result<WatchRequest, Status>> + Send + Unpin {}

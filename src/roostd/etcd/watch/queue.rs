@@ -1,5 +1,5 @@
-//! The bounded queue between the hub and one stream. Changes that do not fit are dropped. The queue records from which
-//! revision on the stream must read history instead.
+//! The bounded queue between the hub and one stream. On overflow it drops changes and records the first dropped
+//! revision, from which the stream must read history instead.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -8,99 +8,99 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::change::Change;
-use super::hub::Bounds;
+use super::change::WatchChange;
+use super::hub::WatchLimits;
 
 /// Queued bytes that a stream takes at once. This limits the encoded data held for a client that does not read.
-const WATCH_TURN_BYTES: usize = 256 << 10;
+const WATCH_BATCH_BYTES: usize = 256 << 10;
 
-/// Changes of one revision for one interest.
-pub struct Item {
-    pub change: Arc<Change>,
+/// The changes of one revision for one interest (a watched key or range).
+pub struct WatchItem {
+    pub change: Arc<WatchChange>,
     pub interest: u64,
-    pub hits: Matches,
+    pub hits: EventMatches,
 }
 
 /// The events of a change that match the interest.
 #[derive(Clone)]
-pub enum Matches {
+pub enum EventMatches {
     All,
     Some(Arc<[usize]>),
 }
 
 /// The result of [`WatchQueue::take`].
-pub enum Taken {
+pub enum Dequeued {
     /// Changes in the order of their revisions.
-    Items(Vec<Item>),
-    /// The queue is empty, and these interests lost all changes from these revisions on.
-    Lost(Gap),
-    Nothing,
+    Items(Vec<WatchItem>),
+    /// The queue is drained, and later changes were dropped.
+    Lost(WatchGap),
+    Empty,
     /// The node is shutting down.
     Closed,
 }
 
 /// The changes that were dropped.
 #[derive(Default)]
-pub struct Gap {
+pub struct WatchGap {
     /// The first lost revision of each interest.
     pub interests: HashMap<u64, i64>,
-    /// The first revision from which on every interest may have lost changes.
+    /// If set, every interest may have lost changes starting at this revision.
     pub all: Option<i64>,
 }
 
 /// The queue that the hub and one stream share.
 pub struct WatchQueue {
-    queue: Mutex<Queue>,
+    state: Mutex<QueueState>,
     changed: Notify,
-    bounds: Bounds,
+    limits: WatchLimits,
     /// The number of bytes in all queues of the node.
-    queued: Arc<AtomicUsize>,
+    total_bytes: Arc<AtomicUsize>,
 }
 
 #[derive(Default)]
-struct Queue {
-    items: VecDeque<Item>,
+struct QueueState {
+    items: VecDeque<WatchItem>,
     bytes: usize,
-    lost: Option<Gap>,
+    lost: Option<WatchGap>,
     closed: bool,
 }
 
 impl WatchQueue {
-    pub(super) fn new(bounds: Bounds, queued: Arc<AtomicUsize>) -> Self {
-        WatchQueue { queue: Mutex::default(), changed: Notify::new(), bounds, queued }
+    pub(super) fn new(limits: WatchLimits, total_bytes: Arc<AtomicUsize>) -> Self {
+        WatchQueue { state: Mutex::default(), changed: Notify::new(), limits, total_bytes }
     }
 
     /// Queues a change, or records that it was dropped. Returns whether the stream must be woken.
-    pub fn push(&self, item: Item) -> bool {
-        let mut queue = self.queue.lock();
-        if queue.closed {
+    pub fn push(&self, item: WatchItem) -> bool {
+        let mut state = self.state.lock();
+        if state.closed {
             return false;
         }
         let bytes = item.change.bytes();
-        let fits = queue.lost.is_none()
-            && queue.items.len() < self.bounds.queue_changes
-            && queue.bytes + bytes <= self.bounds.queue_bytes
-            && self.queued.load(Ordering::Relaxed) + bytes <= self.bounds.all_queues_bytes;
-        let idle = queue.items.is_empty() && queue.lost.is_none();
+        let fits = state.lost.is_none()
+            && state.items.len() < self.limits.queue_changes
+            && state.bytes + bytes <= self.limits.queue_bytes
+            && self.total_bytes.load(Ordering::Relaxed) + bytes <= self.limits.all_queues_bytes;
+        let was_idle = state.items.is_empty() && state.lost.is_none();
         if fits {
-            queue.bytes += bytes;
-            self.queued.fetch_add(bytes, Ordering::Relaxed);
-            queue.items.push_back(item);
+            state.bytes += bytes;
+            self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
+            state.items.push_back(item);
         } else {
             let revision = item.change.revision();
-            queue.lost.get_or_insert_default().interests.entry(item.interest).or_insert(revision);
+            state.lost.get_or_insert_default().interests.entry(item.interest).or_insert(revision);
         }
-        idle
+        was_idle
     }
 
     /// Records that every interest may have lost changes from `revision` on.
-    pub fn lose_all(&self, revision: i64) {
-        self.queue.lock().lost.get_or_insert_default().all.get_or_insert(revision);
+    pub fn mark_all_lost(&self, revision: i64) {
+        self.state.lock().lost.get_or_insert_default().all.get_or_insert(revision);
         self.wake();
     }
 
     pub fn close(&self) {
-        self.queue.lock().closed = true;
+        self.state.lock().closed = true;
         self.wake();
     }
 
@@ -114,36 +114,36 @@ impl WatchQueue {
     }
 
     /// Takes the next items, a limited amount at a time.
-    pub fn take(&self) -> Taken {
-        let mut queue = self.queue.lock();
-        if queue.closed {
-            return Taken::Closed;
+    pub fn take(&self) -> Dequeued {
+        let mut state = self.state.lock();
+        if state.closed {
+            return Dequeued::Closed;
         }
         let mut items = Vec::new();
         let mut bytes = 0;
-        while bytes < WATCH_TURN_BYTES
-            && let Some(item) = queue.items.pop_front()
+        while bytes < WATCH_BATCH_BYTES
+            && let Some(item) = state.items.pop_front()
         {
             bytes += item.change.bytes();
             items.push(item);
         }
-        queue.bytes -= bytes;
-        self.queued.fetch_sub(bytes, Ordering::Relaxed);
+        state.bytes -= bytes;
+        self.total_bytes.fetch_sub(bytes, Ordering::Relaxed);
         if !items.is_empty() {
-            return Taken::Items(items);
+            return Dequeued::Items(items);
         }
-        queue.lost.take().map_or(Taken::Nothing, Taken::Lost)
+        state.lost.take().map_or(Dequeued::Empty, Dequeued::Lost)
     }
 
     /// Returns whether there is nothing to take.
     pub fn is_idle(&self) -> bool {
-        let queue = self.queue.lock();
-        queue.items.is_empty() && queue.lost.is_none() && !queue.closed
+        let state = self.state.lock();
+        state.items.is_empty() && state.lost.is_none() && !state.closed
     }
 }
 
 impl Drop for WatchQueue {
     fn drop(&mut self) {
-        self.queued.fetch_sub(self.queue.get_mut().bytes, Ordering::Relaxed);
+        self.total_bytes.fetch_sub(self.state.get_mut().bytes, Ordering::Relaxed);
     }
 }

@@ -1,4 +1,4 @@
-//! The Watch service on the wire. It is written by hand, because responses are encoded before tonic sees them.
+//! The gRPC layer of the Watch service. It is handwritten, because responses are encoded before tonic sees them.
 
 use std::convert::Infallible;
 use std::future::Ready;
@@ -9,9 +9,9 @@ use std::task::{Context, Poll};
 use futures::Stream;
 use futures::future::BoxFuture;
 use http_body::Body as HttpBody;
-use roost_core::cluster::method_table::{Api, MethodTable, Row};
+use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_core::pb::etcd::api::WatchRequest;
-use roost_core::rpc::encoded::EncodedCodec;
+use roost_core::rpc::encoded::PassthroughCodec;
 use tonic::body::Body;
 use tonic::codec::Streaming;
 use tonic::codegen::StdError;
@@ -19,46 +19,45 @@ use tonic::server::{Grpc, NamedService, StreamingService};
 use tonic::{Request, Response, Status};
 use tower::Service;
 
-use super::deliver::Frame;
-use super::hub::Hub;
+use super::deliver::WatchFrame;
+use super::hub::WatchHub;
 use super::stream::WatchStream;
-use crate::budget::{Account, Charge};
-use crate::etcd::{Headers, error};
+use crate::budget::{MemoryAccount, MemoryCharge};
+use crate::etcd::{HeaderBuilder, error};
 
 /// Maximum size of a client's message on a Watch stream: a key and a range end of etcd's largest request.
 const WATCH_REQUEST_BYTES_MAX: usize = 2 << 20;
 
 const METHOD: &str = "/etcdserverpb.Watch/Watch";
 const BUFFER_BYTES: usize = 8 << 10;
-/// Bytes of responses written to the connection at once. They hold several small responses, but little for a slow
-/// client.
+/// Write batch size: large enough for several small responses, small enough to buffer little for a slow client.
 const WRITE_BYTES: usize = 64 << 10;
 
 /// Serves `etcdserverpb.Watch` from a hub.
 #[derive(Clone)]
 pub struct WatchService {
-    hub: Arc<Hub>,
-    headers: Headers,
+    hub: Arc<WatchHub>,
+    headers: HeaderBuilder,
 }
 
 impl WatchService {
-    pub fn new(hub: Arc<Hub>, headers: Headers) -> Self {
+    pub fn new(hub: Arc<WatchHub>, headers: HeaderBuilder) -> Self {
         WatchService { hub, headers }
     }
 
     fn open(&self, request: Request<Streaming<WatchRequest>>) -> Result<Response<Frames>, Status> {
         let registration = self.hub.register().ok_or_else(|| error::STOPPED.status())?;
-        let charge = Charge::new(Account::of(request.extensions()), 0);
+        let charge = MemoryCharge::new(MemoryAccount::for_request(request.extensions()), 0);
         let stream = WatchStream::new(self.headers.clone(), registration, request.into_inner(), charge);
         let next = |mut stream: WatchStream<_>| async move { stream.next().await.map(|frame| (frame, stream)) };
         Ok(Response::new(Box::pin(futures::stream::unfold(stream, next))))
     }
 }
 
-type Frames = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send>>;
+type Frames = Pin<Box<dyn Stream<Item = Result<WatchFrame, Status>> + Send>>;
 
 impl StreamingService<WatchRequest> for WatchService {
-    type Response = Frame;
+    type Response = WatchFrame;
     type ResponseStream = Frames;
     type Future = Ready<Result<Response<Frames>, Status>>;
 
@@ -70,8 +69,8 @@ impl StreamingService<WatchRequest> for WatchService {
 impl WatchService {
     pub const METHODS: MethodTable = MethodTable {
         service: "etcdserverpb.Watch",
-        api: Api::Etcd,
-        rows: &[Row::here("Watch").unaudited().for_milvus()],
+        api: ApiKind::Etcd,
+        methods: &[MethodSpec::local("Watch").unaudited().for_milvus()],
     };
 }
 
@@ -98,9 +97,9 @@ where
             if request.uri().path() != METHOD {
                 return Ok(Status::unimplemented("unknown method of etcdserverpb.Watch").into_http());
             }
-            let most = Some(WATCH_REQUEST_BYTES_MAX);
-            let mut grpc =
-                Grpc::new(EncodedCodec::new(BUFFER_BYTES, WRITE_BYTES)).apply_max_message_size_config(most, None);
+            let max_bytes = Some(WATCH_REQUEST_BYTES_MAX);
+            let mut grpc = Grpc::new(PassthroughCodec::new(BUFFER_BYTES, WRITE_BYTES))
+                .apply_max_message_size_config(max_bytes, None);
             Ok(grpc.streaming(service, request).await)
         })
     }

@@ -1,30 +1,30 @@
-//! The list of proxies, their client addresses, and the choice of a proxy for each call.
+//! The pool of Milvus proxies: discovery, health probes and load balancing.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::raft_node::RaftNode;
 use roost_core::limits;
-use roost_core::nodes::proxy::SessionFolder;
+use roost_core::nodes::proxy::SessionPrefix;
 use roost_core::process::backoff::Backoff;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::state::Event;
 use roost_core::tls::Connector;
 use tokio::sync::{Notify, watch};
 
-use super::relay::{Client, PROXY_CONNECT_WAIT, grpc_client, probe};
+use super::relay::{CONNECT_TIMEOUT, Client, grpc_client, probe};
 use std::time::{Duration, Instant};
 
-/// Interval between two probes of a proxy that answers.
-const PROXY_PROBE_EVERY: Duration = Duration::from_secs(5);
+/// Probe interval for a healthy proxy.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of probes missed in a row after which a proxy counts as hung and its open calls are abandoned.
-const PROXY_PROBES_MISSED_MAX: u32 = 4;
+const PROBE_FAILURES_MAX: u32 = 4;
 
-/// For so long after the last answer of a proxy, the proxies count as restarting. Milvus' processes must all restart
-/// together to begin with TLS.
-const RESTART_WAIT: Duration = Duration::from_secs(300);
+/// How long after the last successful probe the proxies are assumed to be restarting. Enabling TLS requires all Milvus
+/// processes to restart together.
+const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(300);
 
 /// The addresses at which clients reach proxies.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,146 +42,150 @@ impl Default for ProxyAddresses {
 
 impl ProxyAddresses {
     /// Returns the client address of the proxy whose internal listener is at `internal`.
-    fn beside(&self, internal: &str) -> Option<String> {
+    fn client_address(&self, internal: &str) -> Option<String> {
         let (host, _) = internal.rsplit_once(':')?;
         Some(format!("{host}:{}", self.port))
     }
 }
 
-/// The callers that a proxy answers.
+/// A proxy's health and authentication mode, as found by probing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Answers {
+pub(super) enum ProxyState {
     /// The proxy has not answered yet, or no longer answers.
-    NoCaller,
-    EveryCaller,
-    /// The proxy requires a password.
-    Users,
+    Unreachable,
+    NoAuth,
+    AuthRequired,
 }
 
-/// A proxy as clients see it.
+/// The client-facing endpoint of a Milvus proxy.
 #[derive(Debug)]
-pub struct Proxy {
+pub struct ProxyEndpoint {
     pub address: String,
-    /// The number of calls whose answer is not complete.
-    calls: AtomicUsize,
-    answers: Mutex<Answers>,
+    /// The number of calls whose response is incomplete.
+    in_flight: AtomicUsize,
+    state: Mutex<ProxyState>,
     /// Whether the proxy missed several probes. Waiting for a hung proxy is useless.
-    hangs: watch::Sender<bool>,
+    is_hung: watch::Sender<bool>,
     /// Notified when the proxy should be probed at once.
     probe_now: Arc<Notify>,
 }
 
-impl Proxy {
-    fn at(address: String) -> Arc<Self> {
-        let (calls, answers) = (AtomicUsize::new(0), Mutex::new(Answers::NoCaller));
-        Arc::new(Proxy { address, calls, answers, hangs: watch::Sender::new(false), probe_now: Arc::default() })
+impl ProxyEndpoint {
+    fn new(address: String) -> Arc<Self> {
+        let (in_flight, state) = (AtomicUsize::new(0), Mutex::new(ProxyState::Unreachable));
+        Arc::new(ProxyEndpoint {
+            address,
+            in_flight,
+            state,
+            is_hung: watch::Sender::new(false),
+            probe_now: Arc::default(),
+        })
     }
 
     /// Waits until the proxy counts as hung.
-    pub async fn hung(&self) {
+    pub async fn wait_until_hung(&self) {
         // The sender lives as long as this call.
-        let _ = self.hangs.subscribe().wait_for(|hangs| *hangs).await;
+        let _ = self.is_hung.subscribe().wait_for(|is_hung| *is_hung).await;
     }
 
-    /// Records the answer to a probe.
-    fn record_answer(&self, now: Answers) {
-        let before = std::mem::replace(&mut *self.answers.lock(), now);
-        self.hangs.send_if_modified(std::mem::take);
-        if before == Answers::NoCaller {
+    fn record_success(&self, state: ProxyState) {
+        let before = std::mem::replace(&mut *self.state.lock(), state);
+        self.is_hung.send_if_modified(std::mem::take);
+        if before == ProxyState::Unreachable {
             tracing::info!(address = self.address, "a proxy takes clients' calls");
         }
     }
 
-    /// Records that the proxy missed a probe, the `missed`th in a row.
-    fn missed(&self, missed: u32, why: &str) {
-        if missed == 1 {
-            tracing::warn!(address = self.address, why, "no proxy answers at this address; retrying");
+    /// Records a failed probe. `failures` counts the consecutive failures.
+    fn record_failure(&self, failures: u32, reason: &str) {
+        if failures == 1 {
+            tracing::warn!(address = self.address, reason, "no proxy answers at this address; retrying");
         }
-        if missed == PROXY_PROBES_MISSED_MAX {
-            *self.answers.lock() = Answers::NoCaller;
-            self.hangs.send_replace(true);
+        if failures == PROBE_FAILURES_MAX {
+            *self.state.lock() = ProxyState::Unreachable;
+            self.is_hung.send_replace(true);
         }
     }
 }
 
-/// Counts a call while its proxy is busy with it.
-pub struct Busy(pub Arc<Proxy>);
+/// Counts one in-flight call on a proxy until dropped.
+pub struct ProxyGuard(pub Arc<ProxyEndpoint>);
 
-impl Drop for Busy {
+impl Drop for ProxyGuard {
     fn drop(&mut self) {
-        self.0.calls.fetch_sub(1, Ordering::Relaxed);
+        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// The proxies that this node can use.
-pub struct Proxies {
-    replica: Arc<dyn Replica>,
+pub struct ProxyPool {
+    raft: Arc<dyn RaftNode>,
     /// `None` means that no proxy can register.
-    place: Option<SessionFolder>,
+    session_prefix: Option<SessionPrefix>,
     addresses: ProxyAddresses,
-    known: RwLock<Vec<Arc<Proxy>>>,
+    proxies: RwLock<Vec<Arc<ProxyEndpoint>>>,
     /// Rotates among equally busy proxies.
-    turn: AtomicUsize,
+    cursor: AtomicUsize,
     client: Client,
-    /// See [`Proxies::are_expected`].
+    /// See [`ProxyPool::expects_proxy`].
     expected_until: Arc<Mutex<Instant>>,
 }
 
-impl Proxies {
+impl ProxyPool {
     pub fn new(
-        replica: Arc<dyn Replica>,
-        place: Option<SessionFolder>,
+        raft: Arc<dyn RaftNode>,
+        session_prefix: Option<SessionPrefix>,
         addresses: ProxyAddresses,
         tls: &Connector,
     ) -> Arc<Self> {
-        let (known, turn, client) = (RwLock::default(), AtomicUsize::new(0), grpc_client(tls));
-        Arc::new(Proxies {
-            replica,
-            place,
+        let (proxies, cursor, client) = (RwLock::default(), AtomicUsize::new(0), grpc_client(tls));
+        Arc::new(ProxyPool {
+            raft,
+            session_prefix,
             addresses,
-            known,
-            turn,
+            proxies,
+            cursor,
             client,
             expected_until: Arc::new(Mutex::new(Instant::now())),
         })
     }
 
-    /// Returns whether any proxy answers. If `for_users` is set, only proxies that authenticate callers count.
-    pub fn answer(&self, for_users: bool) -> bool {
-        self.known.read().iter().any(|proxy| fits(proxy, for_users))
+    /// Whether any proxy is reachable. With `require_auth`, only proxies that authenticate callers count.
+    pub fn is_available(&self, require_auth: bool) -> bool {
+        self.proxies.read().iter().any(|proxy| is_eligible(proxy, require_auth))
     }
 
-    /// Returns whether a proxy should answer soon: one has done so lately, or is being probed for the first time.
-    pub fn are_expected(&self) -> bool {
+    /// Whether a proxy should be reachable soon, because one responded recently or is getting its first probe.
+    pub fn expects_proxy(&self) -> bool {
         Instant::now() < *self.expected_until.lock()
     }
 
-    /// Returns the least busy proxy that answers and is not in `tried`.
-    pub fn choose(&self, for_users: bool, tried: &[Arc<Proxy>]) -> Option<Busy> {
-        let known = self.known.read();
-        let first = self.turn.fetch_add(1, Ordering::Relaxed) % known.len().max(1);
-        let (before, after) = known.split_at(first);
-        let untried = |proxy: &&Arc<Proxy>| !tried.iter().any(|before| Arc::ptr_eq(before, proxy));
-        let fitting = after.iter().chain(before).filter(untried).filter(|proxy| fits(proxy, for_users));
-        let chosen = fitting.min_by_key(|proxy| proxy.calls.load(Ordering::Relaxed))?;
-        chosen.calls.fetch_add(1, Ordering::Relaxed);
-        Some(Busy(chosen.clone()))
+    /// Returns the least loaded reachable proxy that is not in `tried`.
+    pub fn choose(&self, require_auth: bool, tried: &[Arc<ProxyEndpoint>]) -> Option<ProxyGuard> {
+        let proxies = self.proxies.read();
+        let first = self.cursor.fetch_add(1, Ordering::Relaxed) % proxies.len().max(1);
+        let (before, after) = proxies.split_at(first);
+        let untried = |proxy: &&Arc<ProxyEndpoint>| !tried.iter().any(|before| Arc::ptr_eq(before, proxy));
+        let eligible = after.iter().chain(before).filter(untried).filter(|proxy| is_eligible(proxy, require_auth));
+        let chosen = eligible.min_by_key(|proxy| proxy.in_flight.load(Ordering::Relaxed))?;
+        chosen.in_flight.fetch_add(1, Ordering::Relaxed);
+        Some(ProxyGuard(chosen.clone()))
     }
 
     /// Marks a proxy as unreachable. It gets no calls until it has answered a probe.
-    pub fn lost(&self, proxy: &Proxy) {
-        *proxy.answers.lock() = Answers::NoCaller;
+    pub fn mark_unreachable(&self, proxy: &ProxyEndpoint) {
+        *proxy.state.lock() = ProxyState::Unreachable;
         proxy.probe_now.notify_one();
     }
 
     /// Keeps the list up to date with the registered proxies until `shutdown` is requested.
-    pub async fn follow(self: Arc<Self>, shutdown: Shutdown) {
+    pub async fn watch_sessions(self: Arc<Self>, shutdown: Shutdown) {
         // The subscription precedes the read of the tables, so that no change is missed.
-        let mut changes = self.replica.changes();
+        let mut changes = self.raft.changes();
         loop {
             if let Err(error) = self.refresh() {
                 tracing::error!(%error, "cannot read the sessions of proxies");
-                tokio::time::sleep(limits::PROXY_RETRY_MAX).await;
+                tokio::time::sleep(limits::PROXY_BACKOFF_MAX).await;
                 continue;
             }
             loop {
@@ -189,75 +193,75 @@ impl Proxies {
                     _ = shutdown.requested() => return,
                     change = changes.next() => change,
                 };
-                if change.may_include(|event| self.is_concerned(event)) {
+                if change.may_include(|event| self.affects_sessions(event)) {
                     break;
                 }
             }
         }
     }
 
-    fn is_concerned(&self, event: &Event) -> bool {
-        self.place.as_ref().is_some_and(|place| place.changes_with(event))
+    fn affects_sessions(&self, event: &Event) -> bool {
+        self.session_prefix.as_ref().is_some_and(|session_prefix| session_prefix.is_affected_by(event))
     }
 
     fn refresh(&self) -> io::Result<()> {
         let mut addresses = self.addresses.fixed.clone();
-        if let (true, Some(place)) = (addresses.is_empty(), &self.place) {
-            let sessions = place.sessions(self.replica.view()?.as_ref(), &self.replica.members())?;
-            addresses.extend(sessions.iter().filter_map(|session| self.addresses.beside(&session.address)));
+        if let (true, Some(session_prefix)) = (addresses.is_empty(), &self.session_prefix) {
+            let sessions = session_prefix.sessions(self.raft.view()?.as_ref(), &self.raft.members())?;
+            addresses.extend(sessions.iter().filter_map(|session| self.addresses.client_address(&session.address)));
         }
         addresses.sort();
         addresses.dedup();
-        let mut known = self.known.write();
-        known.retain(|proxy| addresses.contains(&proxy.address));
+        let mut proxies = self.proxies.write();
+        proxies.retain(|proxy| addresses.contains(&proxy.address));
         for address in addresses {
-            if known.iter().all(|proxy| proxy.address != address) {
-                let proxy = Proxy::at(address);
-                self.keep_probing(&proxy);
-                known.push(proxy);
+            if proxies.iter().all(|proxy| proxy.address != address) {
+                let proxy = ProxyEndpoint::new(address);
+                self.spawn_prober(&proxy);
+                proxies.push(proxy);
             }
         }
         Ok(())
     }
 
     /// Probes the proxy periodically until it is removed from the list.
-    fn keep_probing(&self, proxy: &Arc<Proxy>) {
-        let (client, probe_now, waiting) = (self.client.clone(), proxy.probe_now.clone(), Arc::downgrade(proxy));
+    fn spawn_prober(&self, proxy: &Arc<ProxyEndpoint>) {
+        let (client, probe_now, weak_proxy) = (self.client.clone(), proxy.probe_now.clone(), Arc::downgrade(proxy));
         let expected_until = self.expected_until.clone();
-        extend(&expected_until, PROXY_CONNECT_WAIT);
+        extend_deadline(&expected_until, CONNECT_TIMEOUT);
         tokio::spawn(async move {
-            let mut backoff = Backoff::new(limits::PROXY_RETRY_MIN, limits::PROXY_RETRY_MAX);
-            let mut missed = 0;
-            while let Some(proxy) = waiting.upgrade() {
+            let mut backoff = Backoff::new(limits::PROXY_BACKOFF_MIN, limits::PROXY_BACKOFF_MAX);
+            let mut failures = 0;
+            while let Some(proxy) = weak_proxy.upgrade() {
                 match probe(&client, &proxy.address).await {
-                    Ok(answers) => {
-                        extend(&expected_until, RESTART_WAIT);
-                        proxy.record_answer(answers);
+                    Ok(state) => {
+                        extend_deadline(&expected_until, RESTART_GRACE_PERIOD);
+                        proxy.record_success(state);
                         backoff.reset();
-                        missed = 0;
+                        failures = 0;
                     }
-                    Err(why) => {
-                        missed += 1;
-                        proxy.missed(missed, &why);
+                    Err(reason) => {
+                        failures += 1;
+                        proxy.record_failure(failures, &reason);
                     }
                 }
                 drop(proxy);
-                let wait = if missed == 0 { PROXY_PROBE_EVERY } else { backoff.pause() };
-                let _ = tokio::time::timeout(wait, probe_now.notified()).await;
+                let delay = if failures == 0 { PROBE_INTERVAL } else { backoff.next_delay() };
+                let _ = tokio::time::timeout(delay, probe_now.notified()).await;
             }
         });
     }
 }
 
-fn extend(deadline: &Mutex<Instant>, from_now: Duration) {
+fn extend_deadline(deadline: &Mutex<Instant>, from_now: Duration) {
     let mut deadline = deadline.lock();
     *deadline = (Instant::now() + from_now).max(*deadline);
 }
 
-fn fits(proxy: &Proxy, for_users: bool) -> bool {
-    match *proxy.answers.lock() {
-        Answers::NoCaller => false,
-        Answers::EveryCaller => !for_users,
-        Answers::Users => true,
+fn is_eligible(proxy: &ProxyEndpoint, require_auth: bool) -> bool {
+    match *proxy.state.lock() {
+        ProxyState::Unreachable => false,
+        ProxyState::NoAuth => !require_auth,
+        ProxyState::AuthRequired => true,
     }
 }

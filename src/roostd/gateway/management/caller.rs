@@ -1,72 +1,72 @@
-//! Calls the services of the internal listener within this process, in the name of an HTTP request's sender.
+//! Calls the internal listener's services in-process, on behalf of the sender of an HTTP request.
 
 use std::convert::Infallible;
 
 use http::{Method, Request, Response, StatusCode, Uri, Version, header};
 use http_body_util::{BodyExt, Full};
 use prost::Message;
-use roost_core::access::Operator;
+use roost_core::access::AuthenticatedOperator;
 use roost_core::pb::common;
-use roost_core::rpc::{Proof, fields, local};
+use roost_core::rpc::{AuthProof, call_local, fields};
 use tonic::body::Body;
 use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code, Status};
 use tower::util::BoxCloneSyncService;
 
-use super::Failure;
+use super::RouteError;
 
-/// The ingress and the services of the internal listener, without its check of the secret.
-pub type Internal = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
+/// The internal listener's ingress and services, without the cluster secret check.
+pub type InternalService = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
 
-/// The sender of a request, who has been admitted.
-pub struct Caller {
-    pub internal: Internal,
+/// The authenticated sender of a management request.
+pub struct ManagementCaller {
+    pub internal: InternalService,
     pub connection: TcpConnectInfo,
-    pub proof: Proof,
-    /// The ingress holds an operator to its role.
-    pub operator: Option<Operator>,
+    pub proof: AuthProof,
+    /// If set, the ingress enforces this operator's role.
+    pub operator: Option<AuthenticatedOperator>,
 }
 
-impl Caller {
-    /// Calls a unary method, such as `/roost.data.v1.Data/ListGarbageRuns`. `action` names the purpose in a failure.
-    /// The status within a reply of Milvus' services is left to [`checked`].
+impl ManagementCaller {
+    /// Calls a unary method, such as `/roost.data.v1.Data/ListGarbageRuns`. `action` describes the call in errors. Use
+    /// [`check_status`] for the status embedded in a Milvus reply.
     pub(super) async fn call<R: Message + Default>(
         &self,
         action: &str,
         method: &'static str,
         request: &dyn Encode,
-    ) -> Result<R, Failure> {
-        let reply = self.exchange(method, request.encoded()).await;
+    ) -> Result<R, RouteError> {
+        let reply = self.send(method, request.to_bytes()).await;
         let reply = reply.map_err(|status| match status.code() {
-            Code::PermissionDenied => Failure::new(StatusCode::FORBIDDEN, status.message()),
-            _ => Failure::of_call(action, status.message()),
+            Code::PermissionDenied => RouteError::new(StatusCode::FORBIDDEN, status.message()),
+            _ => RouteError::call_failed(action, status.message()),
         })?;
-        R::decode(reply.as_slice()).map_err(|error| Failure::of_call(action, &error.to_string()))
+        R::decode(reply.as_slice()).map_err(|error| RouteError::call_failed(action, &error.to_string()))
     }
 
     /// Calls a method of Milvus' services whose reply is a status.
-    pub(super) async fn execute(&self, action: &str, method: &'static str, request: &dyn Encode) -> super::Answer {
+    pub(super) async fn execute(&self, action: &str, method: &'static str, request: &dyn Encode) -> super::RouteResult {
         let status: common::Status = self.call(action, method, request).await?;
-        checked(action, Some(&status))?;
-        Ok(super::done())
+        check_status(action, Some(&status))?;
+        Ok(super::ok_body())
     }
 
-    async fn exchange(&self, method: &'static str, message: Vec<u8>) -> Result<Vec<u8>, Status> {
-        let mut request = self.request(method, message)?;
+    async fn send(&self, method: &'static str, message: Vec<u8>) -> Result<Vec<u8>, Status> {
+        let mut request = self.build_request(method, message)?;
         if let Some(operator) = &self.operator {
             request.extensions_mut().insert(operator.clone());
         }
-        let (parts, body) = local(self.internal.clone(), request).await.into_parts();
+        let (parts, body) = call_local(self.internal.clone(), request).await.into_parts();
         let reply = body.collect().await?;
         let status = Status::from_header_map(reply.trailers().unwrap_or(&parts.headers));
         if let Some(failure) = status.filter(|status| status.code() != Code::Ok) {
             return Err(failure);
         }
         let frame = reply.to_bytes();
-        fields::message(&frame).map(<[u8]>::to_vec).ok_or_else(|| Status::internal("the reply has no message"))
+        fields::unframe(&frame).map(<[u8]>::to_vec).ok_or_else(|| Status::internal("the reply has no message"))
     }
 
-    fn request(&self, method: &'static str, message: Vec<u8>) -> Result<Request<Body>, Status> {
+    fn build_request(&self, method: &'static str, message: Vec<u8>) -> Result<Request<Body>, Status> {
         let length = u32::try_from(message.len()).map_err(|_| Status::internal("the request is too large"))?;
         // The first byte says that the message is not compressed.
         let mut frame = vec![0];
@@ -85,21 +85,23 @@ impl Caller {
     }
 }
 
-/// Any message. Calls take it as an object, so that they are not compiled again for each request.
+/// A type-erased protobuf message, which avoids monomorphizing the calls for each request type.
 pub(super) trait Encode: Sync {
-    fn encoded(&self) -> Vec<u8>;
+    fn to_bytes(&self) -> Vec<u8>;
 }
 
 impl<M: Message> Encode for M {
-    fn encoded(&self) -> Vec<u8> {
+    fn to_bytes(&self) -> Vec<u8> {
         self.encode_to_vec()
     }
 }
 
 /// Fails if the status in a reply of Milvus' services is an error.
-pub(super) fn checked(action: &str, status: Option<&common::Status>) -> Result<(), Failure> {
+pub(super) fn check_status(action: &str, status: Option<&common::Status>) -> Result<(), RouteError> {
     match status {
-        Some(status) if status.code != 0 || status.error_code != 0 => Err(Failure::of_call(action, &status.reason)),
+        Some(status) if status.code != 0 || status.error_code != 0 => {
+            Err(RouteError::call_failed(action, &status.reason))
+        }
         _ => Ok(()),
     }
 }

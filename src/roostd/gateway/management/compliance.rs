@@ -1,17 +1,17 @@
-//! Tells whether the loaded collections have the replicas that are set for the whole cluster. Scripts wait for this
-//! before they remove query nodes.
+//! Reports whether all loaded collections comply with the cluster-wide replica configuration. Scripts wait for
+//! compliance before they remove query nodes.
 
 use http::Method;
 use roost_core::pb::serving::{CheckReplicasRequest, CheckReplicasResponse};
 use serde_json::json;
 
-use super::{Answer, Asked};
+use super::{RouteContext, RouteResult};
 
 const CHECK: &str = "/roost.serving.v1.Serving/CheckReplicas";
 
-pub(super) async fn check(asked: &Asked<'_>) -> Answer {
-    asked.require(&Method::GET)?;
-    let reply: CheckReplicasResponse = asked.caller.call("check replicas", CHECK, &CheckReplicasRequest {}).await?;
+pub(super) async fn check(ctx: &RouteContext<'_>) -> RouteResult {
+    ctx.require_method(&Method::GET)?;
+    let reply: CheckReplicasResponse = ctx.caller.call("check replicas", CHECK, &CheckReplicasRequest {}).await?;
     Ok(match reply.obstacle.as_str() {
         "" => json!({ "state": "Ready" }),
         reason => json!({ "state": "NotReady", "reason": reason }),

@@ -1,12 +1,12 @@
-//! The routes below `/management` that Milvus has on the HTTP port of its coordinator and of its proxies, with Milvus'
-//! methods, parameters and answers. A route only translates: it calls the services of the internal listener in its
-//! caller's name, so that calls reach the leader, are validated and are audited like all others.
+//! The `/management` HTTP routes of Milvus' coordinator and proxies, with the same methods, parameters and responses.
+//! Each route is a thin adapter that calls the internal listener's services on behalf of its caller, so the calls are
+//! forwarded to the leader, validated and audited like any other.
 
 mod balance;
 mod caller;
 mod compliance;
 mod config;
-mod failure;
+mod error;
 mod garbage;
 mod nodes;
 mod request;
@@ -15,98 +15,96 @@ mod streaming;
 use axum::extract::Request;
 use axum::response::Response;
 use http::StatusCode;
-use roost_core::services::Services;
+use roost_core::services::NodeServices;
 use serde_json::{Value, json};
 
-use failure::Failure;
-use request::Asked;
+use error::RouteError;
+use request::RouteContext;
 
-pub use caller::{Caller, Internal};
+pub use caller::{InternalService, ManagementCaller};
 
-/// The roles of Milvus that a node of Roost has.
+/// The Milvus roles that a Roost node fills.
 const ROLES: [&str; 5] = ["mixcoord", "rootcoord", "datacoord", "querycoord", "streamingcoord"];
 
-/// The body of an answer with status 200, or why there is none.
-type Answer = Result<Value, Failure>;
+/// The JSON body of a 200 response, or an error.
+type RouteResult = Result<Value, RouteError>;
 
-/// Answers the request of a caller that has been admitted.
-pub async fn serve(services: &Services, caller: Caller, request: Request) -> Response {
-    let answer = match Asked::read(services, caller, request).await {
-        Ok(asked) => route(&asked).await,
-        Err(failure) => Err(failure),
+/// Serves a request from an authenticated caller.
+pub async fn serve(services: &NodeServices, caller: ManagementCaller, request: Request) -> Response {
+    let result = match RouteContext::read(services, caller, request).await {
+        Ok(ctx) => route(&ctx).await,
+        Err(error) => Err(error),
     };
-    match answer {
-        Ok(body) => failure::response(StatusCode::OK, &body),
-        Err(failure) => refusal(failure.status, &failure.message),
+    match result {
+        Ok(body) => error::json_response(StatusCode::OK, &body),
+        Err(error) => error_response(error.status, &error.message),
     }
 }
 
-/// Returns an error in the form that all routes have.
-pub fn refusal(status: StatusCode, message: &str) -> Response {
-    failure::response(status, &json!({ "msg": message }))
+pub fn error_response(status: StatusCode, message: &str) -> Response {
+    error::json_response(status, &json!({ "msg": message }))
 }
 
-async fn route(asked: &Asked<'_>) -> Answer {
-    match asked.path.strip_prefix("/management/").unwrap_or_default() {
-        "data_gc" => garbage::status(asked).await,
-        "batch/balance/status" => balance::status(asked).await,
-        "batch/nodes" | "querycoord/node/list" => nodes::list(asked).await,
-        "batch/nodes/status" => nodes::status(asked).await,
-        "batch/nodes/distribution" | "querycoord/distribution/get" => nodes::distribution(asked).await,
-        "batch/transfer" => balance::transfer_segment(asked).await,
-        "streaming/balance/status" => streaming::balance(asked).await,
-        "streaming/nodes" => streaming::list(asked).await,
-        "streaming/nodes/status" => streaming::status(asked).await,
-        "streaming/nodes/distribution" => streaming::distribution(asked).await,
-        "streaming/transfer" => balance::transfer_channel(asked).await,
-        "replica/loadconfig/compliance" => compliance::check(asked).await,
-        "config/alter" => config::alter(asked).await,
-        "config/get" => config::get(asked).await,
-        "check/ready" => ready(asked),
-        "wal/alter" => alter_wal(asked),
-        "stop" => Err(Failure::not_implemented("Roost does not stop on /management/stop: send SIGTERM to roostd")),
+async fn route(ctx: &RouteContext<'_>) -> RouteResult {
+    match ctx.path.strip_prefix("/management/").unwrap_or_default() {
+        "data_gc" => garbage::status(ctx).await,
+        "batch/balance/status" => balance::status(ctx).await,
+        "batch/nodes" | "querycoord/node/list" => nodes::list(ctx).await,
+        "batch/nodes/status" => nodes::status(ctx).await,
+        "batch/nodes/distribution" | "querycoord/distribution/get" => nodes::distribution(ctx).await,
+        "batch/transfer" => balance::transfer_segment(ctx).await,
+        "streaming/balance/status" => streaming::balance(ctx).await,
+        "streaming/nodes" => streaming::list(ctx).await,
+        "streaming/nodes/status" => streaming::status(ctx).await,
+        "streaming/nodes/distribution" => streaming::distribution(ctx).await,
+        "streaming/transfer" => balance::transfer_channel(ctx).await,
+        "replica/loadconfig/compliance" => compliance::check(ctx).await,
+        "config/alter" => config::alter(ctx).await,
+        "config/get" => config::get(ctx).await,
+        "check/ready" => check_ready(ctx),
+        "wal/alter" => alter_wal(ctx),
+        "stop" => Err(RouteError::not_implemented("Roost does not stop on /management/stop: send SIGTERM to roostd")),
 
         // Milvus has the following only at its proxies. Tools with one address for all routes need them here.
-        "datacoord/garbage_collection/pause" => garbage::pause(asked).await,
-        "datacoord/garbage_collection/resume" => garbage::resume(asked).await,
-        "rootcoord/ez/backup" => Err(Failure::internal("failed to backup EZK, Roost has no encrypted databases")),
-        "querycoord/balance/status" => balance::show(asked).await,
-        "querycoord/balance/suspend" => balance::set(asked, true).await,
-        "querycoord/balance/resume" => balance::set(asked, false).await,
-        "querycoord/node/suspend" => nodes::set_by_form(asked, true).await,
-        "querycoord/node/resume" => nodes::set_by_form(asked, false).await,
-        "querycoord/distribution/check" => nodes::compare(asked).await,
-        "querycoord/transfer/segment" => balance::transfer_segment_by_form(asked).await,
-        "querycoord/transfer/channel" => balance::transfer_channel_by_form(asked).await,
+        "datacoord/garbage_collection/pause" => garbage::pause(ctx).await,
+        "datacoord/garbage_collection/resume" => garbage::resume(ctx).await,
+        "rootcoord/ez/backup" => Err(RouteError::internal("failed to backup EZK, Roost has no encrypted databases")),
+        "querycoord/balance/status" => balance::get_status(ctx).await,
+        "querycoord/balance/suspend" => balance::set_suspended(ctx, true).await,
+        "querycoord/balance/resume" => balance::set_suspended(ctx, false).await,
+        "querycoord/node/suspend" => nodes::set_by_form(ctx, true).await,
+        "querycoord/node/resume" => nodes::set_by_form(ctx, false).await,
+        "querycoord/distribution/check" => nodes::compare(ctx).await,
+        "querycoord/transfer/segment" => balance::transfer_segment_by_form(ctx).await,
+        "querycoord/transfer/channel" => balance::transfer_channel_by_form(ctx).await,
         _ => {
-            let message = format!("{} is not a route of Milvus 2.6; docs/reference/milvus.md lists them", asked.path);
-            Err(Failure::new(StatusCode::NOT_FOUND, message))
+            let message = format!("{} is not a route of Milvus 2.6; docs/reference/milvus.md lists them", ctx.path);
+            Err(RouteError::new(StatusCode::NOT_FOUND, message))
         }
     }
 }
 
-/// The answer to a change.
-fn done() -> Value {
+fn ok_body() -> Value {
     json!({ "msg": "OK" })
 }
 
-fn state(is_suspended: bool) -> &'static str {
+fn status_name(is_suspended: bool) -> &'static str {
     if is_suspended { "suspended" } else { "active" }
 }
 
-fn ready(asked: &Asked<'_>) -> Answer {
-    let role = asked.parameter("role").unwrap_or_default();
+fn check_ready(ctx: &RouteContext<'_>) -> RouteResult {
+    let role = ctx.parameter("role").unwrap_or_default();
     let action = "check component ready";
     if !ROLES.contains(&role) {
-        return Err(Failure::of_call(action, &format!("the role of this process is mixcoord, not {role:?}")));
+        return Err(RouteError::call_failed(action, &format!("the role of this process is mixcoord, not {role:?}")));
     }
-    let reasons = asked.services.health.not_ready();
-    if reasons.is_empty() { Ok(done()) } else { Err(Failure::of_call(action, &reasons.join("; "))) }
+    let reasons = ctx.services.health.not_ready_reasons();
+    if reasons.is_empty() { Ok(ok_body()) } else { Err(RouteError::call_failed(action, &reasons.join("; "))) }
 }
 
-fn alter_wal(asked: &Asked<'_>) -> Answer {
-    asked.require(&http::Method::POST)?;
-    Err(Failure::not_implemented(
+fn alter_wal(ctx: &RouteContext<'_>) -> RouteResult {
+    ctx.require_method(&http::Method::POST)?;
+    Err(RouteError::not_implemented(
         "Roost cannot change the log of a cluster (/management/wal/alter): \
          start a new cluster on the other log, and move the collections with milvus-backup",
     ))

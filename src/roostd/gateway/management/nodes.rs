@@ -1,6 +1,6 @@
 //! Query nodes: their list, their state, and the segments and channels that they hold.
 
-use roost_core::admin::pages::texts;
+use roost_core::admin::webui::format_ids;
 use roost_core::error::Rejection;
 use roost_core::pb::query::{
     CheckQueryNodeDistributionRequest, GetQueryNodeDistributionRequest, GetQueryNodeDistributionResponse,
@@ -8,8 +8,8 @@ use roost_core::pb::query::{
 };
 use serde_json::{Value, json};
 
-use super::caller::checked;
-use super::{Answer, Asked, Failure, state};
+use super::caller::check_status;
+use super::{RouteContext, RouteError, RouteResult, status_name};
 
 const LIST: &str = "/milvus.proto.query.QueryCoord/ListQueryNode";
 const DISTRIBUTION: &str = "/milvus.proto.query.QueryCoord/GetQueryNodeDistribution";
@@ -18,78 +18,83 @@ const SUSPEND: &str = "/milvus.proto.query.QueryCoord/SuspendNode";
 const RESUME: &str = "/milvus.proto.query.QueryCoord/ResumeNode";
 const GET_DISTRIBUTION: &str = "get query node distribution";
 
-pub(super) async fn all(asked: &Asked<'_>) -> Result<Vec<NodeInfo>, Failure> {
+pub(super) async fn fetch_all(ctx: &RouteContext<'_>) -> Result<Vec<NodeInfo>, RouteError> {
     let action = "list query node";
-    let reply: ListQueryNodeResponse = asked.caller.call(action, LIST, &ListQueryNodeRequest::default()).await?;
-    checked(action, reply.status.as_ref())?;
+    let reply: ListQueryNodeResponse = ctx.caller.call(action, LIST, &ListQueryNodeRequest::default()).await?;
+    check_status(action, reply.status.as_ref())?;
     Ok(reply.node_infos)
 }
 
-pub(super) fn shown(node: &NodeInfo) -> Value {
+pub(super) fn to_json(node: &NodeInfo) -> Value {
     json!({ "ID": node.id, "address": node.address, "state": node.state })
 }
 
-pub(super) async fn list(asked: &Asked<'_>) -> Answer {
-    let nodes: Vec<Value> = all(asked).await?.iter().map(shown).collect();
+pub(super) async fn list(ctx: &RouteContext<'_>) -> RouteResult {
+    let nodes: Vec<Value> = fetch_all(ctx).await?.iter().map(to_json).collect();
     // Milvus leaves an empty list out.
     Ok(if nodes.is_empty() { json!({}) } else { json!({ "nodeInfos": nodes }) })
 }
 
-pub(super) async fn status(asked: &Asked<'_>) -> Answer {
-    if asked.is_change()? {
-        let fields = asked.json()?;
+pub(super) async fn status(ctx: &RouteContext<'_>) -> RouteResult {
+    if ctx.is_put()? {
+        let fields = ctx.json()?;
         let id = fields.id("node_id")?;
-        let suspends = fields.suspends()?;
-        return set(asked, id, suspends).await;
+        let suspend = fields.is_suspend()?;
+        return set_suspended(ctx, id, suspend).await;
     }
-    let id = asked.integer("node_id")?;
-    let node = all(asked).await?.into_iter().find(|node| node.id == id);
+    let id = ctx.integer("node_id")?;
+    let node = fetch_all(ctx).await?.into_iter().find(|node| node.id == id);
     let node = node.ok_or_else(|| not_found("get node status", id))?;
-    Ok(json!({ "node_id": id, "status": state(node.state == "suspended") }))
+    Ok(json!({ "node_id": id, "status": status_name(node.state == "suspended") }))
 }
 
-pub(super) async fn set_by_form(asked: &Asked<'_>, suspends: bool) -> Answer {
-    let id = asked.integer("node_id")?;
-    set(asked, id, suspends).await
+pub(super) async fn set_by_form(ctx: &RouteContext<'_>, suspend: bool) -> RouteResult {
+    let id = ctx.integer("node_id")?;
+    set_suspended(ctx, id, suspend).await
 }
 
-pub(super) async fn set(asked: &Asked<'_>, node_id: i64, suspends: bool) -> Answer {
-    if suspends {
-        asked.caller.execute("suspend node", SUSPEND, &SuspendNodeRequest { base: None, node_id }).await
+pub(super) async fn set_suspended(ctx: &RouteContext<'_>, node_id: i64, suspend: bool) -> RouteResult {
+    if suspend {
+        ctx.caller.execute("suspend node", SUSPEND, &SuspendNodeRequest { base: None, node_id }).await
     } else {
-        asked.caller.execute("resume node", RESUME, &ResumeNodeRequest { base: None, node_id }).await
+        ctx.caller.execute("resume node", RESUME, &ResumeNodeRequest { base: None, node_id }).await
     }
 }
 
 /// Returns `None` if there is no such query node.
-pub(super) async fn held(asked: &Asked<'_>, node_id: i64) -> Result<Option<GetQueryNodeDistributionResponse>, Failure> {
+pub(super) async fn fetch_distribution(
+    ctx: &RouteContext<'_>,
+    node_id: i64,
+) -> Result<Option<GetQueryNodeDistributionResponse>, RouteError> {
     let request = GetQueryNodeDistributionRequest { base: None, node_id };
-    let reply: GetQueryNodeDistributionResponse = asked.caller.call(GET_DISTRIBUTION, DISTRIBUTION, &request).await?;
-    let missing = Rejection::NodeNotFound { node: node_id }.code();
-    if reply.status.as_ref().is_some_and(|status| status.code == missing) {
+    let reply: GetQueryNodeDistributionResponse = ctx.caller.call(GET_DISTRIBUTION, DISTRIBUTION, &request).await?;
+    let not_found_code = Rejection::NodeNotFound { node: node_id }.code();
+    if reply.status.as_ref().is_some_and(|status| status.code == not_found_code) {
         return Ok(None);
     }
-    checked(GET_DISTRIBUTION, reply.status.as_ref())?;
+    check_status(GET_DISTRIBUTION, reply.status.as_ref())?;
     Ok(Some(reply))
 }
 
-/// The ids of segments are texts, because JavaScript's numbers are too short for them.
-pub(super) async fn distribution(asked: &Asked<'_>) -> Answer {
-    let id = asked.integer("node_id")?;
-    let held = held(asked, id).await?.ok_or_else(|| not_found(GET_DISTRIBUTION, id))?;
-    Ok(json!({ "channel_names": held.channel_names, "sealed_segmentIDs": texts(&held.sealed_segment_i_ds) }))
+/// Segment ids are returned as strings, because JavaScript numbers cannot hold 64-bit integers.
+pub(super) async fn distribution(ctx: &RouteContext<'_>) -> RouteResult {
+    let id = ctx.integer("node_id")?;
+    let distribution = fetch_distribution(ctx, id).await?.ok_or_else(|| not_found(GET_DISTRIBUTION, id))?;
+    Ok(
+        json!({ "channel_names": distribution.channel_names, "sealed_segmentIDs": format_ids(&distribution.sealed_segment_i_ds) }),
+    )
 }
 
 /// Fails unless the target node holds everything that the source node does.
-pub(super) async fn compare(asked: &Asked<'_>) -> Answer {
+pub(super) async fn compare(ctx: &RouteContext<'_>) -> RouteResult {
     let request = CheckQueryNodeDistributionRequest {
         base: None,
-        source_node_id: asked.integer("source_node_id")?,
-        target_node_id: asked.integer("target_node_id")?,
+        source_node_id: ctx.integer("source_node_id")?,
+        target_node_id: ctx.integer("target_node_id")?,
     };
-    asked.caller.execute("check whether query node has same distribution", COMPARE, &request).await
+    ctx.caller.execute("check whether query node has same distribution", COMPARE, &request).await
 }
 
-fn not_found(action: &str, node: i64) -> Failure {
-    Failure::of_call(action, &Rejection::NodeNotFound { node }.reason())
+fn not_found(action: &str, node: i64) -> RouteError {
+    RouteError::call_failed(action, &Rejection::NodeNotFound { node }.reason())
 }

@@ -1,5 +1,5 @@
-//! Streaming nodes and their channels. As in Milvus, a query node that holds channels counts as one of them, and a node
-//! that has left is active and holds nothing, so that a script which empties it comes to an end.
+//! Routes for streaming nodes and their channels. As in Milvus, a query node that holds channels counts as a streaming
+//! node, and a departed node is reported as active and empty, so that a drain script terminates.
 
 use futures::future::join_all;
 use prost_types::FieldMask;
@@ -13,7 +13,7 @@ use roost_core::pb::streaming::{
 };
 use serde_json::{Value, json};
 
-use super::{Answer, Asked, Failure, done, nodes, state};
+use super::{RouteContext, RouteError, RouteResult, nodes, ok_body, status_name};
 
 const LIST_WORKERS: &str = "/roost.session.v1.Session/List";
 const DRAIN: &str = "/roost.session.v1.Session/Drain";
@@ -21,93 +21,93 @@ const FREEZE: &str = "/roost.session.v1.Session/Freeze";
 const LIST_CHANNELS: &str = "/roost.streaming.v1.Streaming/ListChannels";
 const UPDATE_POLICY: &str = "/milvus.proto.streaming.StreamingCoordAssignmentService/UpdateWALBalancePolicy";
 
-pub(super) async fn balance(asked: &Asked<'_>) -> Answer {
-    if !asked.is_change()? {
-        let is_active = channels(asked, "get balance status").await?.allow_rebalance;
+pub(super) async fn balance(ctx: &RouteContext<'_>) -> RouteResult {
+    if !ctx.is_put()? {
+        let is_active = list_channels(ctx, "get balance status").await?.allow_rebalance;
         // The word is "activate" in Milvus, on this route alone.
         return Ok(json!({ "msg": "OK", "status": if is_active { "activate" } else { "suspended" } }));
     }
-    let suspends = asked.json()?.suspends()?;
+    let suspend = ctx.json()?.is_suspend()?;
     let request = UpdateWalBalancePolicyRequest {
-        config: Some(WalBalancePolicyConfig { allow_rebalance: !suspends }),
+        config: Some(WalBalancePolicyConfig { allow_rebalance: !suspend }),
         update_mask: Some(FieldMask { paths: vec!["config.allow_rebalance".to_owned()] }),
         nodes: None,
     };
-    let action = if suspends { "suspend balance" } else { "resume balance" };
-    let _: UpdateWalBalancePolicyResponse = asked.caller.call(action, UPDATE_POLICY, &request).await?;
-    Ok(done())
+    let action = if suspend { "suspend balance" } else { "resume balance" };
+    let _: UpdateWalBalancePolicyResponse = ctx.caller.call(action, UPDATE_POLICY, &request).await?;
+    Ok(ok_body())
 }
 
-pub(super) async fn list(asked: &Asked<'_>) -> Answer {
-    let mut listed = Vec::new();
-    for worker in workers(asked).await?.into_iter().filter(|worker| worker.role() == Role::StreamingNode) {
-        let state = state(is_suspended(&worker)).to_owned();
-        listed.push(NodeInfo { id: worker.server_id, address: worker.address, state });
+pub(super) async fn list(ctx: &RouteContext<'_>) -> RouteResult {
+    let mut infos = Vec::new();
+    for worker in list_workers(ctx).await?.into_iter().filter(|worker| worker.role() == Role::StreamingNode) {
+        let state = status_name(is_suspended(&worker)).to_owned();
+        infos.push(NodeInfo { id: worker.server_id, address: worker.address, state });
     }
-    let mut others = nodes::all(asked).await?;
-    others.retain(|node| !listed.iter().any(|known| known.id == node.id));
-    // Each node that has not reported is awaited, so all are asked at once.
-    let held = join_all(others.iter().map(|node| delegated(asked, node.id))).await;
-    for (node, channels) in others.into_iter().zip(held) {
+    let mut others = nodes::fetch_all(ctx).await?;
+    others.retain(|node| !infos.iter().any(|info| info.id == node.id));
+    // Query all nodes concurrently, because each call waits if its node has not reported yet.
+    let results = join_all(others.iter().map(|node| delegator_channels(ctx, node.id))).await;
+    for (node, channels) in others.into_iter().zip(results) {
         // A node whose channels are unknown may hold some, and must not make the whole list fail.
         if !channels.is_ok_and(|channels| channels.is_empty()) {
-            listed.push(node);
+            infos.push(node);
         }
     }
-    Ok(json!({ "msg": "OK", "nodeInfos": listed.iter().map(nodes::shown).collect::<Value>() }))
+    Ok(json!({ "msg": "OK", "nodeInfos": infos.iter().map(nodes::to_json).collect::<Value>() }))
 }
 
-pub(super) async fn status(asked: &Asked<'_>) -> Answer {
-    if asked.is_change()? {
-        return set(asked).await;
+pub(super) async fn status(ctx: &RouteContext<'_>) -> RouteResult {
+    if ctx.is_put()? {
+        return set_status(ctx).await;
     }
-    let id = asked.integer("node_id")?;
-    let suspended = workers(asked).await?.iter().any(|worker| worker.server_id == id && is_suspended(worker));
-    Ok(json!({ "node_id": id, "status": state(suspended) }))
+    let id = ctx.integer("node_id")?;
+    let suspended = list_workers(ctx).await?.iter().any(|worker| worker.server_id == id && is_suspended(worker));
+    Ok(json!({ "node_id": id, "status": status_name(suspended) }))
 }
 
-/// Milvus freezes the node, which takes its channels away. In Roost that is a drain: a frozen node keeps them.
-async fn set(asked: &Asked<'_>) -> Answer {
-    let fields = asked.json()?;
+/// Milvus freezes the node to move its channels away. Roost drains it, because here a frozen node keeps its channels.
+async fn set_status(ctx: &RouteContext<'_>) -> RouteResult {
+    let fields = ctx.json()?;
     let id = fields.id("node_id")?;
-    let draining = fields.suspends()?;
-    let workers = workers(asked).await?;
+    let draining = fields.is_suspend()?;
+    let workers = list_workers(ctx).await?;
     if !has_role(&workers, id, Role::StreamingNode) && !has_role(&workers, id, Role::QueryNode) {
-        return Ok(done());
+        return Ok(ok_body());
     }
     let action = if draining { "suspend streaming node" } else { "activate streaming node" };
-    let _: DrainResponse = asked.caller.call(action, DRAIN, &DrainRequest { server_id: id, draining }).await?;
+    let _: DrainResponse = ctx.caller.call(action, DRAIN, &DrainRequest { server_id: id, draining }).await?;
     if !draining && workers.iter().any(|worker| worker.server_id == id && worker.frozen) {
         let request = FreezeRequest { server_ids: vec![id], frozen: false };
-        let _: FreezeResponse = asked.caller.call(action, FREEZE, &request).await?;
+        let _: FreezeResponse = ctx.caller.call(action, FREEZE, &request).await?;
     }
-    Ok(done())
+    Ok(ok_body())
 }
 
 /// Returns the pchannels of a streaming node, or the vchannels of a query node.
-pub(super) async fn distribution(asked: &Asked<'_>) -> Answer {
-    let id = asked.integer("node_id")?;
-    let names: Vec<String> = if has_role(&workers(asked).await?, id, Role::StreamingNode) {
-        let all = channels(asked, "get streaming node distribution").await?.channels;
+pub(super) async fn distribution(ctx: &RouteContext<'_>) -> RouteResult {
+    let id = ctx.integer("node_id")?;
+    let names: Vec<String> = if has_role(&list_workers(ctx).await?, id, Role::StreamingNode) {
+        let all = list_channels(ctx, "get streaming node distribution").await?.channels;
         all.into_iter().filter(|channel| channel.server_id == id).map(|channel| channel.name).collect()
     } else {
-        delegated(asked, id).await?
+        delegator_channels(ctx, id).await?
     };
     Ok(json!({ "channel_names": names, "sealed_segmentIDs": [] }))
 }
 
 /// Returns the vchannels whose delegator is on this query node.
-async fn delegated(asked: &Asked<'_>, id: i64) -> Result<Vec<String>, Failure> {
-    Ok(nodes::held(asked, id).await?.map(|held| held.channel_names).unwrap_or_default())
+async fn delegator_channels(ctx: &RouteContext<'_>, id: i64) -> Result<Vec<String>, RouteError> {
+    Ok(nodes::fetch_distribution(ctx, id).await?.map(|results| results.channel_names).unwrap_or_default())
 }
 
-async fn workers(asked: &Asked<'_>) -> Result<Vec<Worker>, Failure> {
-    let listed: ListResponse = asked.caller.call("list streaming nodes", LIST_WORKERS, &ListRequest::default()).await?;
-    Ok(listed.workers)
+async fn list_workers(ctx: &RouteContext<'_>) -> Result<Vec<Worker>, RouteError> {
+    let reply: ListResponse = ctx.caller.call("list streaming nodes", LIST_WORKERS, &ListRequest::default()).await?;
+    Ok(reply.workers)
 }
 
-async fn channels(asked: &Asked<'_>, action: &str) -> Result<ListChannelsResponse, Failure> {
-    asked.caller.call(action, LIST_CHANNELS, &ListChannelsRequest {}).await
+async fn list_channels(ctx: &RouteContext<'_>, action: &str) -> Result<ListChannelsResponse, RouteError> {
+    ctx.caller.call(action, LIST_CHANNELS, &ListChannelsRequest {}).await
 }
 
 fn has_role(workers: &[Worker], id: i64, role: Role) -> bool {

@@ -1,8 +1,8 @@
-//! The methods whose calls are recorded. A call names its method by a place in this list, which bounds all labels.
+//! The catalog of methods whose calls are recorded. Calls refer to a method by index, which bounds label cardinality.
 
 use std::collections::HashMap;
 
-/// Probes and keep-alives, in whatever service.
+/// Probe and keep-alive methods of any service.
 const PERIODIC: [&str; 8] = [
     "CheckHealth",
     "GetComponentStates",
@@ -13,12 +13,12 @@ const PERIODIC: [&str; 8] = [
     "Status",
     "UpdateChannelTimeTick",
 ];
-/// The methods of Roost's own services that are not audited, but are no housekeeping either.
-const OWN_WORK: [&str; 2] = ["/roost.tso.v1.Timestamp/Allocate", "/roost.migration.v1.Migration/AddBatch"];
+/// Unaudited Roost methods that do real work and so do not count as housekeeping.
+const WORKLOAD_METHODS: [&str; 2] = ["/roost.tso.v1.Timestamp/Allocate", "/roost.migration.v1.Migration/AddBatch"];
 const LONG_POLLS: [&str; 1] = ["/roost.monitor.v1.Monitor/ReadEvents"];
 
 /// The routes of Milvus' REST API: a version, a kind of object, and its actions.
-const REST: [(&str, &str, &str); 17] = [
+const REST_ROUTES: [(&str, &str, &str); 17] = [
     ("v1", "vector", "collections collections/create collections/describe collections/drop"),
     ("v1", "vector", "insert upsert search get query delete"),
     (V2, "entities", "query get delete insert upsert search advanced_search hybrid_search"),
@@ -41,40 +41,40 @@ const V2: &str = "v2/vectordb";
 /// Routes that are the only ones of their kind.
 const REST_SINGLE: [&str; 2] = ["segments/describe", "quotacenter/describe"];
 
-/// One method.
+/// A gRPC method or REST route.
 #[derive(Clone, Debug)]
-pub struct Kind {
+pub struct CallMethod {
     pub(super) service: String,
     pub(super) name: String,
-    /// Whether `roostctl call list` leaves it out by default.
+    /// Housekeeping is background traffic such as probes. `roostctl call list` hides it by default.
     pub(super) is_housekeeping: bool,
-    /// Whether its calls wait on purpose, so that their time says nothing.
-    pub(super) waits: bool,
+    /// Whether calls block by design, which makes their latency meaningless.
+    pub(super) is_long_poll: bool,
 }
 
-impl Kind {
+impl CallMethod {
     /// `path` is `/package.Service/Method`.
-    pub fn of_grpc(path: &str, is_audited: bool, waits: bool) -> Self {
+    pub fn grpc(path: &str, is_audited: bool, is_long_poll: bool) -> Self {
         let (service, name) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
-        let is_own_read = service.starts_with("roost.") && !is_audited && !OWN_WORK.contains(&path);
-        Kind {
+        let is_roost_read = service.starts_with("roost.") && !is_audited && !WORKLOAD_METHODS.contains(&path);
+        CallMethod {
             service: service.to_owned(),
             name: name.to_owned(),
-            is_housekeeping: is_own_read || PERIODIC.contains(&name),
-            waits: waits || LONG_POLLS.contains(&path),
+            is_housekeeping: is_roost_read || PERIODIC.contains(&name),
+            is_long_poll: is_long_poll || LONG_POLLS.contains(&path),
         }
     }
 
-    fn of_rest(service: &str, name: String) -> Self {
-        Kind { service: service.to_owned(), name, is_housekeeping: false, waits: false }
+    fn rest(service: &str, name: String) -> Self {
+        CallMethod { service: service.to_owned(), name, is_housekeeping: false, is_long_poll: false }
     }
 
-    /// The label of its metrics, and the name of its spans.
+    /// Returns the name used in metric labels and spans.
     pub(super) fn full_name(&self) -> String {
         format!("{}/{}", self.service, self.name)
     }
 
-    pub(super) fn is_named(&self, name: &str) -> bool {
+    pub(super) fn matches_name(&self, name: &str) -> bool {
         self.name.eq_ignore_ascii_case(name) || self.full_name().eq_ignore_ascii_case(name.trim_start_matches('/'))
     }
 
@@ -83,28 +83,28 @@ impl Kind {
     }
 }
 
-/// The methods of gRPC in their given order, and then the routes of the REST API.
-pub(super) struct Catalog {
-    pub kinds: Vec<Kind>,
+/// The gRPC methods in the order given, followed by the REST routes.
+pub(super) struct MethodCatalog {
+    pub methods: Vec<CallMethod>,
     rest: HashMap<String, usize>,
-    /// Stands for all routes that are not listed.
+    /// The index shared by all unlisted routes.
     other_rest: usize,
 }
 
-impl Catalog {
-    pub fn new(mut kinds: Vec<Kind>) -> Self {
-        let other_rest = kinds.len();
-        kinds.push(Kind::of_rest("rest", "other".to_owned()));
-        for (service, object, actions) in REST {
-            kinds.extend(actions.split(' ').map(|action| Kind::of_rest(service, format!("{object}/{action}"))));
+impl MethodCatalog {
+    pub fn new(mut methods: Vec<CallMethod>) -> Self {
+        let other_rest = methods.len();
+        methods.push(CallMethod::rest("rest", "other".to_owned()));
+        for (service, object, actions) in REST_ROUTES {
+            methods.extend(actions.split(' ').map(|action| CallMethod::rest(service, format!("{object}/{action}"))));
         }
-        kinds.extend(REST_SINGLE.map(|route| Kind::of_rest(V2, route.to_owned())));
-        let routes = kinds.iter().enumerate().skip(other_rest);
-        let rest = routes.map(|(place, kind)| (format!("/{}", kind.full_name()), place)).collect();
-        Catalog { kinds, rest, other_rest }
+        methods.extend(REST_SINGLE.map(|route| CallMethod::rest(V2, route.to_owned())));
+        let routes = methods.iter().enumerate().skip(other_rest);
+        let rest = routes.map(|(index, method)| (format!("/{}", method.full_name()), index)).collect();
+        MethodCatalog { methods, rest, other_rest }
     }
 
-    pub fn of_rest(&self, path: &str) -> usize {
+    pub fn rest_index(&self, path: &str) -> usize {
         self.rest.get(path).copied().unwrap_or(self.other_rest)
     }
 }
@@ -115,8 +115,8 @@ mod tests {
 
     #[test]
     fn unknown_routes_of_the_rest_api_share_one_name() {
-        let catalog = Catalog::new(vec![Kind::of_grpc("/etcdserverpb.KV/Put", false, false)]);
-        let name = |path: &str| catalog.kinds[catalog.of_rest(path)].full_name();
+        let catalog = MethodCatalog::new(vec![CallMethod::grpc("/etcdserverpb.KV/Put", false, false)]);
+        let name = |path: &str| catalog.methods[catalog.rest_index(path)].full_name();
         assert_eq!(name("/v2/vectordb/entities/search"), "v2/vectordb/entities/search");
         assert_eq!(name("/v1/vector/collections/drop"), "v1/vector/collections/drop");
         for path in ["/v2/vectordb/entities/x", "/v1/\"", "/etcdserverpb.KV/Put"] {
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn changes_and_the_reads_of_clients_are_no_housekeeping() {
-        let is_housekeeping = |path, is_audited| Kind::of_grpc(path, is_audited, false).is_housekeeping;
+        let is_housekeeping = |path, is_audited| CallMethod::grpc(path, is_audited, false).is_housekeeping;
         assert!(is_housekeeping("/roost.admin.v1.Admin/ClusterStatus", false));
         assert!(is_housekeeping("/etcdserverpb.Lease/LeaseKeepAlive", false));
         assert!(!is_housekeeping("/roost.admin.v1.Admin/MemberAdd", true));

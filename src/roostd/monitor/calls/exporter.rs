@@ -1,5 +1,5 @@
-//! Sends spans to a collector in batches, by OTLP over gRPC or HTTP. A batch that fails is dropped, and so are the
-//! spans for which the queue has no room.
+//! Exports spans to a collector in batches, using OTLP over gRPC or HTTP. Spans are dropped if their batch fails or the
+//! queue is full.
 
 use std::time::Duration;
 
@@ -11,44 +11,44 @@ use hyper_util::rt::TokioExecutor;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prost::Message;
-use roost_core::config::{PemFile, Trace, TraceProtocol};
+use roost_core::config::{PemFile, TraceConfig, TraceProtocol};
 use roost_core::pb::otlp::{
     AnyValue, ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse, InstrumentationScope,
     KeyValue, Resource, ResourceSpans, ScopeSpans, Span, any_value,
 };
-use roost_core::tls::{Authorities, ConnectService, Connector, open_socket};
+use roost_core::tls::{CaBundle, ConnectService, Connector, open_socket};
 use tokio::sync::mpsc;
 use tower::BoxError;
 
 const QUEUED_CALLS_MAX: usize = 4096;
-/// With the most spans that a call can have, a batch stays below the 4 MiB that collectors accept.
+/// Keeps a batch below the collectors' 4 MiB limit, even if every call has the maximum number of spans.
 const BATCH_CALLS_MAX: usize = 512;
-/// The pause after a batch that was not full, and after one that failed.
-const GATHER: Duration = Duration::from_millis(200);
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-const EXPORT_WAIT: Duration = Duration::from_secs(10);
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+/// The delay after a partial batch, which lets more spans accumulate.
+const BATCH_DELAY: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 const GRPC_PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 const GRPC_PREFIX_BYTES: usize = 5;
 const HTTP_PATH: &str = "/v1/traces";
-const AUTHORITY_SETTING: &str = "trace.authority";
+const CA_SETTING: &str = "trace.authority";
 
 type Client = legacy::Client<ConnectService, Full<Bytes>>;
 
-/// The spans that wait for their export.
-pub(super) struct Queue {
+/// Spans waiting to be exported.
+pub(super) struct SpanQueue {
     sender: mpsc::Sender<Vec<Span>>,
-    /// [`Queue::export`] takes it.
+    /// [`SpanQueue::export`] takes it.
     receiver: Mutex<Option<mpsc::Receiver<Vec<Span>>>>,
     pub exported: Counter,
     pub dropped: Counter,
 }
 
-impl Default for Queue {
+impl Default for SpanQueue {
     fn default() -> Self {
         let (sender, receiver) = mpsc::channel(QUEUED_CALLS_MAX);
-        Queue {
+        SpanQueue {
             sender,
             receiver: Mutex::new(Some(receiver)),
             exported: Counter::default(),
@@ -57,17 +57,17 @@ impl Default for Queue {
     }
 }
 
-impl Queue {
-    /// Never waits. `spans` makes `count` spans.
-    pub fn offer(&self, count: usize, spans: impl FnOnce() -> Vec<Span>) {
+impl SpanQueue {
+    /// Never blocks. Calls `spans` only if the queue has capacity, and otherwise counts `count` spans as dropped.
+    pub fn try_push(&self, count: usize, spans: impl FnOnce() -> Vec<Span>) {
         match self.sender.try_reserve() {
-            Ok(room) => room.send(spans()),
+            Ok(permit) => permit.send(spans()),
             Err(_) => _ = self.dropped.inc_by(count as u64),
         }
     }
 
     /// Runs until it is dropped. An outage of the collector is logged once.
-    pub async fn export(&self, settings: Trace, node: u64) {
+    pub async fn export(&self, settings: TraceConfig, node: u64) {
         let Some(mut receiver) = self.receiver.lock().take() else { return };
         let address = settings.address().unwrap_or_default();
         let mut collector = Collector { address: address.clone(), settings, client: None };
@@ -77,29 +77,33 @@ impl Queue {
             let is_full = calls.len() == BATCH_CALLS_MAX;
             let spans: Vec<Span> = calls.drain(..).flatten().collect();
             let count = spans.len() as u64;
-            let sent = tokio::time::timeout(EXPORT_WAIT, collector.send(batch(spans, node))).await;
-            let answer = match sent.unwrap_or_else(|_| Err("no answer in time".into())) {
-                Ok(answer) => answer,
+            let result = tokio::time::timeout(EXPORT_TIMEOUT, collector.send(encode_batch(spans, node))).await;
+            let response = match result.unwrap_or_else(|_| Err("no answer in time".into())) {
+                Ok(response) => response,
                 Err(error) => {
                     self.dropped.inc_by(count);
                     if !std::mem::replace(&mut is_failing, true) {
-                        tracing::warn!(address, error = causes(error.as_ref()), "cannot export traces; dropping spans");
+                        tracing::warn!(
+                            address,
+                            error = error_chain(error.as_ref()),
+                            "cannot export traces; dropping spans"
+                        );
                     }
-                    tokio::time::sleep(RETRY_PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }
             };
             if std::mem::take(&mut is_failing) {
                 tracing::info!(address, "exporting traces again");
             }
-            let rejected = u64::try_from(answer.rejected_spans).unwrap_or(0).min(count);
+            let rejected = u64::try_from(response.rejected_spans).unwrap_or(0).min(count);
             self.dropped.inc_by(rejected);
             self.exported.inc_by(count - rejected);
             if rejected > 0 && !std::mem::replace(&mut has_rejected, true) {
-                tracing::warn!(address, error = answer.error_message, "the collector rejects spans");
+                tracing::warn!(address, error = response.error_message, "the collector rejects spans");
             }
             if !is_full {
-                tokio::time::sleep(GATHER).await;
+                tokio::time::sleep(BATCH_DELAY).await;
             }
         }
     }
@@ -110,7 +114,7 @@ pub(super) fn attribute(key: &str, value: &str) -> KeyValue {
     KeyValue { key: key.to_owned(), value: Some(value) }
 }
 
-fn batch(spans: Vec<Span>, node: u64) -> Vec<u8> {
+fn encode_batch(spans: Vec<Span>, node: u64) -> Vec<u8> {
     let (name, version) = ("roost", env!("CARGO_PKG_VERSION"));
     let attributes = vec![
         attribute("service.name", name),
@@ -118,26 +122,27 @@ fn batch(spans: Vec<Span>, node: u64) -> Vec<u8> {
         attribute("service.instance.id", &node.to_string()),
     ];
     let scope = Some(InstrumentationScope { name: name.to_owned(), version: version.to_owned() });
-    let own = ResourceSpans { resource: Some(Resource { attributes }), scope_spans: vec![ScopeSpans { scope, spans }] };
-    ExportTraceServiceRequest { resource_spans: vec![own] }.encode_to_vec()
+    let entry =
+        ResourceSpans { resource: Some(Resource { attributes }), scope_spans: vec![ScopeSpans { scope, spans }] };
+    ExportTraceServiceRequest { resource_spans: vec![entry] }.encode_to_vec()
 }
 
-/// Some collectors answer a success with a body of their own, which counts as a full one.
+/// Some collectors return a nonstandard body on success. An undecodable body therefore counts as full success.
 fn partial_success(body: &[u8], protocol: TraceProtocol) -> Option<ExportTracePartialSuccess> {
     let message = if protocol == TraceProtocol::Grpc { body.get(GRPC_PREFIX_BYTES..)? } else { body };
     ExportTraceServiceResponse::decode(message).ok()?.partial_success
 }
 
-/// hyper names the cause only in the sources of its errors.
-fn causes(error: &dyn std::error::Error) -> String {
+/// Formats an error with its sources, because hyper reports the cause only there.
+fn error_chain(error: &dyn std::error::Error) -> String {
     let chain = std::iter::successors(Some(error), |error| error.source());
     chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 struct Collector {
     address: String,
-    settings: Trace,
-    /// `None` after a failure. The next client reads the authorities again, and does not share a hung connection.
+    settings: TraceConfig,
+    /// Reset after a failure, so that the next client reloads the CA certificates and avoids a hung connection.
     client: Option<Client>,
 }
 
@@ -154,7 +159,7 @@ impl Collector {
         if !parts.status.is_success() {
             return Err(format!("HTTP status {}", parts.status).into());
         }
-        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await?;
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?;
         if self.settings.protocol == TraceProtocol::Grpc {
             let status = body.trailers().into_iter().chain([&parts.headers]).find_map(tonic::Status::from_header_map);
             let status = status.ok_or("the answer has no status of gRPC")?;
@@ -184,19 +189,19 @@ impl Collector {
     }
 }
 
-/// Blocks, because it reads the authorities. The client connects on first use.
-fn connect(settings: &Trace) -> Result<Client, BoxError> {
+/// Blocks while reading the CA certificates. The client connects on first use.
+fn connect(settings: &TraceConfig) -> Result<Client, BoxError> {
     let mut connector = Connector::default();
     if settings.tls {
         connector = Connector::trusting(match settings.authority.clone() {
-            Some(path) => Authorities::of_file(PemFile { path, setting: AUTHORITY_SETTING.to_owned() })?,
-            None => Authorities::of_system(AUTHORITY_SETTING),
+            Some(path) => CaBundle::from_file(PemFile { path, setting: CA_SETTING.to_owned() })?,
+            None => CaBundle::from_system(CA_SETTING),
         });
     }
     let is_grpc = settings.protocol == TraceProtocol::Grpc;
     let connector = if is_grpc { connector } else { connector.for_http1() };
     let mut builder = legacy::Client::builder(TokioExecutor::new());
-    Ok(builder.http2_only(is_grpc).build(connector.service(EXPORT_WAIT, open_socket)))
+    Ok(builder.http2_only(is_grpc).build(connector.service(EXPORT_TIMEOUT, open_socket)))
 }
 
 #[cfg(test)]
@@ -205,9 +210,9 @@ mod tests {
 
     #[test]
     fn a_full_queue_drops_spans_without_making_them() {
-        let queue = Queue::default();
-        (0..QUEUED_CALLS_MAX).for_each(|_| queue.offer(1, Vec::new));
-        queue.offer(3, || panic!("there is no room"));
+        let queue = SpanQueue::default();
+        (0..QUEUED_CALLS_MAX).for_each(|_| queue.try_push(1, Vec::new));
+        queue.try_push(3, || panic!("there is no room"));
         assert_eq!(queue.dropped.get(), 3);
     }
 }

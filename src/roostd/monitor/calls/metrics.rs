@@ -1,4 +1,4 @@
-//! The metrics of calls. They are read from the history at each scrape, so that calls share no counter.
+//! Call metrics. They are computed from the call history on each scrape, so that calls do not contend on counters.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,15 +9,15 @@ use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use roost_core::process::metrics::Metrics;
 
-use super::catalog::Kind;
-use super::outcome::Outcome;
-use super::recorder::Recorder;
-use super::tally::Tally;
+use super::catalog::CallMethod;
+use super::outcome::CallOutcome;
+use super::recorder::CallRecorder;
+use super::stats::CallStats;
 
-/// Roost answers its clients itself, where a proxy would call RootCoord.
-const OF_ROOTCOORD: [&str; 2] = ["milvus.proto.rootcoord.RootCoord", "milvus.proto.milvus.MilvusService"];
+/// Includes MilvusService, because Roost directly serves the calls that a Milvus proxy would forward to RootCoord.
+const ROOTCOORD_SERVICES: [&str; 2] = ["milvus.proto.rootcoord.RootCoord", "milvus.proto.milvus.MilvusService"];
 /// The methods that Milvus' RootCoord counts under their own names.
-const DDL: &str = "CreateDatabase DropDatabase ListDatabases AlterDatabase DescribeDatabase CreateCollection \
+const DDL_METHODS: &str = "CreateDatabase DropDatabase ListDatabases AlterDatabase DescribeDatabase CreateCollection \
     DropCollection TruncateCollection HasCollection DescribeCollection ShowCollections ShowCollectionIDs \
     RenameCollection AlterCollection AddCollectionField AlterCollectionField AddCollectionFunction \
     AlterCollectionFunction DropCollectionFunction CreatePartition DropPartition HasPartition ShowPartitions \
@@ -34,28 +34,28 @@ const DDL_RENAMED: [(&str, &str); 4] = [
 /// Milvus' buckets end at 1, 2, 4 and so on milliseconds.
 const DDL_BUCKETS: i32 = 18;
 
-pub(super) fn register(recorder: &Arc<Recorder>, metrics: &Metrics) {
+pub(super) fn register(recorder: &Arc<CallRecorder>, metrics: &Metrics) {
     metrics.register_unprefixed(|registry| registry.register_collector(Box::new(DdlRequests(recorder.clone()))));
     metrics.register(|registry| {
         registry.register_collector(Box::new(Responses(recorder.clone())));
-        if let Some(queue) = &recorder.shared.tracer.queue {
+        if let Some(queue) = &recorder.ctx.tracer.queue {
             registry.register("spans_exported", "Spans that the collector has taken", queue.exported.clone());
             registry.register("spans_dropped", "Spans that did not reach the collector", queue.dropped.clone());
         }
     });
 }
 
-struct Responses(Arc<Recorder>);
+struct Responses(Arc<CallRecorder>);
 
 impl Collector for Responses {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let totals = self.0.history().totals.clone();
         let help = "Calls that this node received and that have ended, by method and outcome.";
         let mut family = encoder.encode_descriptor("responses", help, None, MetricType::Counter)?;
-        for (method, tally) in totals {
-            let name = self.0.shared.catalog.kinds[method].full_name();
-            // All outcomes, because a rate misses the first call of a new series.
-            for (outcome, count) in Outcome::ALL.iter().zip(tally.outcomes) {
+        for (method, stats) in totals {
+            let name = self.0.ctx.catalog.methods[method].full_name();
+            // Export zero counts too, because `rate()` misses the first increment of a new series.
+            for (outcome, count) in CallOutcome::ALL.iter().zip(stats.outcomes) {
                 let labels = [("method", name.as_str()), ("outcome", outcome.name())];
                 family.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(&count, None)?;
             }
@@ -66,22 +66,22 @@ impl Collector for Responses {
     }
 }
 
-/// The names that Milvus' dashboard reads.
-struct DdlRequests(Arc<Recorder>);
+/// Exports DDL metrics under the names that Milvus' dashboard queries.
+struct DdlRequests(Arc<CallRecorder>);
 
 impl Collector for DdlRequests {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut functions = BTreeMap::<&str, Tally>::new();
-        for (method, tally) in &self.0.history().totals {
-            if let Some(function) = function_name(&self.0.shared.catalog.kinds[*method]) {
-                functions.entry(function).or_default().add(tally);
+        let mut functions = BTreeMap::<&str, CallStats>::new();
+        for (method, stats) in &self.0.history().totals {
+            if let Some(function) = function_name(&self.0.ctx.catalog.methods[*method]) {
+                functions.entry(function).or_default().add(stats);
             }
         }
-        // The samples of a counter would get the suffix _total.
+        // Use a gauge, because a counter's name would get the suffix `_total`.
         let (name, help) = ("milvus_rootcoord_ddl_req_count", "Calls about metadata since the start of this node.");
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        for (function, tally) in &functions {
-            let (total, success) = (tally.calls(), tally.outcomes[Outcome::Ok as usize]);
+        for (function, stats) in &functions {
+            let (total, success) = (stats.calls(), stats.outcomes[CallOutcome::Ok as usize]);
             for (status, count) in [("total", total), ("success", success), ("fail", total - success)] {
                 let labels = [("function_name", *function), ("status", status)];
                 family.encode_family(&labels)?.encode_gauge(&count.cast_signed())?;
@@ -89,26 +89,26 @@ impl Collector for DdlRequests {
         }
         let (name, help) = ("milvus_rootcoord_ddl_req_latency", "Milliseconds of the calls about metadata.");
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
-        for (function, tally) in &functions {
-            let (labels, sum_ms) = ([("function_name", *function)], tally.sum_us as f64 / 1e3);
+        for (function, stats) in &functions {
+            let (labels, sum_ms) = ([("function_name", *function)], stats.sum_us as f64 / 1e3);
             let mut histogram = family.encode_family(&labels)?;
-            histogram.encode_histogram::<NoLabelSet>(sum_ms, tally.calls(), &ddl_buckets(tally), None)?;
+            histogram.encode_histogram::<NoLabelSet>(sum_ms, stats.calls(), &ddl_buckets(stats), None)?;
         }
         Ok(())
     }
 }
 
-fn function_name(kind: &Kind) -> Option<&'static str> {
-    let renamed = || DDL_RENAMED.iter().find(|(method, _)| *method == kind.name).map(|(_, function)| *function);
-    let named = || DDL.split(' ').find(|method| *method == kind.name).or_else(renamed);
-    OF_ROOTCOORD.contains(&kind.service.as_str()).then(named).flatten()
+fn function_name(info: &CallMethod) -> Option<&'static str> {
+    let renamed = || DDL_RENAMED.iter().find(|(method, _)| *method == info.name).map(|(_, function)| *function);
+    let lookup = || DDL_METHODS.split(' ').find(|method| *method == info.name).or_else(renamed);
+    ROOTCOORD_SERVICES.contains(&info.service.as_str()).then(lookup).flatten()
 }
 
-/// Returns each bucket's upper bound and its own count.
-fn ddl_buckets(tally: &Tally) -> Vec<(f64, u64)> {
+/// Returns each bucket's upper bound and non-cumulative count.
+fn ddl_buckets(stats: &CallStats) -> Vec<(f64, u64)> {
     let bounds = (0..DDL_BUCKETS).map(|power| 2f64.powi(power)).chain([f64::INFINITY]);
     let mut buckets: Vec<(f64, u64)> = bounds.map(|bound| (bound, 0)).collect();
-    for (_, to_ms, count) in tally.buckets() {
+    for (_, to_ms, count) in stats.buckets() {
         if let Some((_, sum)) = buckets.iter_mut().find(|(bound, _)| to_ms <= *bound) {
             *sum += count;
         }
@@ -130,16 +130,16 @@ impl fmt::Debug for DdlRequests {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Verdict;
+    use super::super::RecordedResult;
     use super::*;
 
     #[test]
     fn times_fall_into_the_buckets_of_milvus() {
-        let mut tally = Tally::default();
+        let mut stats = CallStats::default();
         for us in [0, 999, 1001, 1999, 2001, 131_000_000, 132_000_000, u32::MAX] {
-            tally.count(&Verdict::OK, Some(us));
+            stats.record(&RecordedResult::OK, Some(us));
         }
-        let used: Vec<_> = ddl_buckets(&tally).into_iter().filter(|(_, count)| *count > 0).collect();
+        let used: Vec<_> = ddl_buckets(&stats).into_iter().filter(|(_, count)| *count > 0).collect();
         assert_eq!(used, [(1.0, 2), (2.0, 2), (4.0, 1), (131_072.0, 1), (f64::INFINITY, 2)]);
     }
 }

@@ -1,12 +1,10 @@
-//! What a node knows about the calls that it receives: metrics, the last 15 minutes, slow calls and traces.
+//! Observability for the calls that a node receives: metrics, a 15-minute history, the slow log and traces.
 //!
-//! ```text
-//! ingress ──> Record ──┬──> shard of its thread ──every step──> History ──> /metrics, ListCalls
-//!                      ├──> SlowLog, if it is slow
-//!                      └──> Exporter, if it is sampled ──> collector
-//! ```
+//! When a call ends, its `CallRecord` is counted in a per-thread shard. At each time step the shards are merged into
+//! the `CallHistory`, which serves `/metrics` and `ListCalls`. Slow calls also go to the `SlowLog`, and sampled calls
+//! to the span exporter.
 //!
-//! A fast call that is not sampled writes only to the shard of its thread. Its phases are in [`roost_core::trace`].
+//! A fast, unsampled call writes only to its thread's shard. [`roost_core::trace`] times the phases of a call.
 
 mod catalog;
 mod exporter;
@@ -18,20 +16,20 @@ mod recorder;
 mod service;
 mod slow;
 mod spans;
+mod stats;
 mod summary;
-mod tally;
 mod user_name;
 
-pub use catalog::Kind;
+pub use catalog::CallMethod;
 pub use forwarded::ForwardedRecord;
-pub use outcome::{Outcome, Verdict};
-pub use recorder::{Arrival, Record, Recorder};
+pub use outcome::{CallOutcome, RecordedResult};
+pub use recorder::{CallRecord, CallRecorder, IncomingCall};
 pub use service::CallService;
 
 fn now_ms() -> u64 {
     u64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
-fn ms(us: u32) -> f64 {
+fn us_to_ms(us: u32) -> f64 {
     f64::from(us) / 1e3
 }

@@ -1,19 +1,18 @@
-//! How a call ended, from the codes of Milvus, gRPC and HTTP.
+//! Classifies the outcome of a call from its Milvus, gRPC or HTTP status code.
 
 use http::StatusCode;
 use roost_core::pb::common::{self, ErrorCode};
 use tonic::Code;
 
-/// Milvus' code for errors without one of their own.
+/// Milvus' catch-all error code.
 const UNEXPECTED: i32 = 65535;
 /// The codes that Milvus marks as retriable. The REST API sends only the code.
 const RETRIABLE: [i32; 16] = [1, 2, 4, 8, 12, 103, 106, 110, 202, 305, 505, 507, 1002, 1003, 1807, 2200];
 
-/// The kinds of ends of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum CallOutcome {
     Ok,
-    /// The request is wrong, or does not fit what exists.
+    /// The request is invalid or conflicts with the current state.
     Refused,
     /// The caller is unknown or lacks a privilege.
     Denied,
@@ -23,104 +22,107 @@ pub enum Outcome {
     Error,
 }
 
-impl Outcome {
-    pub(super) const ALL: [Outcome; 5] =
-        [Outcome::Ok, Outcome::Refused, Outcome::Denied, Outcome::Retry, Outcome::Error];
+impl CallOutcome {
+    pub(super) const ALL: [CallOutcome; 5] =
+        [CallOutcome::Ok, CallOutcome::Refused, CallOutcome::Denied, CallOutcome::Retry, CallOutcome::Error];
 
     pub fn name(self) -> &'static str {
         match self {
-            Outcome::Ok => "ok",
-            Outcome::Refused => "refused",
-            Outcome::Denied => "denied",
-            Outcome::Retry => "retry",
-            Outcome::Error => "error",
+            CallOutcome::Ok => "ok",
+            CallOutcome::Refused => "refused",
+            CallOutcome::Denied => "denied",
+            CallOutcome::Retry => "retry",
+            CallOutcome::Error => "error",
         }
     }
 
-    /// For a code of Milvus that is not a success.
-    fn of_code(code: i32) -> Outcome {
+    /// Classifies a Milvus error code.
+    fn from_code(code: i32) -> CallOutcome {
         match code {
-            1400 | 1401 | 1800 => Outcome::Denied,
-            code if RETRIABLE.contains(&code) => Outcome::Retry,
-            // A quota, and calls that are not served.
-            9 | 10 | 3000 => Outcome::Refused,
+            1400 | 1401 | 1800 => CallOutcome::Denied,
+            code if RETRIABLE.contains(&code) => CallOutcome::Retry,
+            // Exceeded quotas and unsupported calls.
+            9 | 10 | 3000 => CallOutcome::Refused,
             // Collections, partitions and resource groups; a missing channel, segment or node; indexes and databases.
-            100..=399 | 500 | 600 | 901 | 700..=702 | 800..=802 => Outcome::Refused,
+            100..=399 | 500 | 600 | 901 | 700..=702 | 800..=802 => CallOutcome::Refused,
             // Parameters, and the names of metrics, privilege groups, aliases and fields.
-            1100..=1200 | 1402 | 1600..=1602 | 1700 | 1701 => Outcome::Refused,
+            1100..=1200 | 1402 | 1600..=1602 | 1700 | 1701 => CallOutcome::Refused,
             // Requests of the REST API, imports and filters.
-            1801 | 1802 | 1804 | 1806 | 2100 | 2201 => Outcome::Refused,
-            _ => Outcome::Error,
+            1801 | 1802 | 1804 | 1806 | 2100 | 2201 => CallOutcome::Refused,
+            _ => CallOutcome::Error,
         }
     }
 }
 
 /// An outcome with its reason, which is empty for a success.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verdict {
-    pub outcome: Outcome,
+pub struct RecordedResult {
+    pub outcome: CallOutcome,
     pub reason: String,
 }
 
-impl Verdict {
-    pub const OK: Verdict = Verdict { outcome: Outcome::Ok, reason: String::new() };
+impl RecordedResult {
+    pub const OK: RecordedResult = RecordedResult { outcome: CallOutcome::Ok, reason: String::new() };
 
-    /// Roost uses Milvus' unspecific code only to refuse a request. A proxy uses it for its own failures too.
-    pub fn of_milvus(status: common::Status, is_of_proxy: bool) -> Verdict {
-        let is_input = status.extra_info.get("is_input_error").is_some_and(|marked| marked == "true");
-        let outcome = match (status.code, Outcome::of_code(status.code)) {
-            (0, _) if status.error_code == 0 => return Verdict::OK,
-            (_, Outcome::Denied) => Outcome::Denied,
-            _ if status.retriable => Outcome::Retry,
-            _ if is_input => Outcome::Refused,
-            (0, _) if status.error_code == ErrorCode::CollectionNotExists as i32 => Outcome::Refused,
-            (UNEXPECTED, _) if !is_of_proxy => Outcome::Refused,
+    /// Roost uses the catch-all code only to reject a request, whereas a proxy also uses it for its own failures.
+    pub fn from_milvus(status: common::Status, is_from_proxy: bool) -> RecordedResult {
+        let is_input_error = status.extra_info.get("is_input_error").is_some_and(|value| value == "true");
+        let outcome = match (status.code, CallOutcome::from_code(status.code)) {
+            (0, _) if status.error_code == 0 => return RecordedResult::OK,
+            (_, CallOutcome::Denied) => CallOutcome::Denied,
+            _ if status.retriable => CallOutcome::Retry,
+            _ if is_input_error => CallOutcome::Refused,
+            (0, _) if status.error_code == ErrorCode::CollectionNotExists as i32 => CallOutcome::Refused,
+            (UNEXPECTED, _) if !is_from_proxy => CallOutcome::Refused,
             (_, outcome) => outcome,
         };
-        Verdict { outcome, reason: status.reason }
+        RecordedResult { outcome, reason: status.reason }
     }
 
-    pub fn of_grpc(status: &tonic::Status) -> Verdict {
-        let says = |words: &str| status.message().contains(words);
+    pub fn from_grpc(status: &tonic::Status) -> RecordedResult {
+        let contains = |text: &str| status.message().contains(text);
         let outcome = match status.code() {
-            Code::Ok => return Verdict::OK,
-            Code::Unauthenticated | Code::PermissionDenied => Outcome::Denied,
-            Code::InvalidArgument if says("etcdserver: authentication failed") => Outcome::Denied,
-            Code::Unavailable | Code::Aborted => Outcome::Retry,
-            Code::ResourceExhausted if says("too many") => Outcome::Retry,
-            Code::ResourceExhausted if says("space exceeded") || says("disk limit") => Outcome::Error,
+            Code::Ok => return RecordedResult::OK,
+            Code::Unauthenticated | Code::PermissionDenied => CallOutcome::Denied,
+            Code::InvalidArgument if contains("etcdserver: authentication failed") => CallOutcome::Denied,
+            Code::Unavailable | Code::Aborted => CallOutcome::Retry,
+            Code::ResourceExhausted if contains("too many") => CallOutcome::Retry,
+            Code::ResourceExhausted if contains("space exceeded") || contains("disk limit") => CallOutcome::Error,
             Code::Cancelled | Code::Unknown | Code::DeadlineExceeded | Code::Internal | Code::DataLoss => {
-                Outcome::Error
+                CallOutcome::Error
             }
-            _ => Outcome::Refused,
+            _ => CallOutcome::Refused,
         };
-        Verdict { outcome, reason: status.message().to_owned() }
+        RecordedResult { outcome, reason: status.message().to_owned() }
     }
 
-    /// For an answer of the REST API that is not a success.
-    pub fn of_rest(status: StatusCode, body: &[u8]) -> Verdict {
+    /// Classifies a REST error response.
+    pub fn from_rest(status: StatusCode, body: &[u8]) -> RecordedResult {
         let body: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
         let outcome = match (body["code"].as_i64().and_then(|code| i32::try_from(code).ok()), status.as_u16()) {
-            (_, 401 | 403) => Outcome::Denied,
-            (_, 408) => Outcome::Error,
-            (Some(code), _) => Outcome::of_code(code),
-            (None, 429 | 503) => Outcome::Retry,
-            (None, 400..=499) => Outcome::Refused,
-            (None, _) => Outcome::Error,
+            (_, 401 | 403) => CallOutcome::Denied,
+            (_, 408) => CallOutcome::Error,
+            (Some(code), _) => CallOutcome::from_code(code),
+            (None, 429 | 503) => CallOutcome::Retry,
+            (None, 400..=499) => CallOutcome::Refused,
+            (None, _) => CallOutcome::Error,
         };
-        Verdict { outcome, reason: body["message"].as_str().map_or_else(|| format!("HTTP {status}"), str::to_owned) }
+        RecordedResult {
+            outcome,
+            reason: body["message"].as_str().map_or_else(|| format!("HTTP {status}"), str::to_owned),
+        }
     }
 
-    /// To give up a wait on purpose is no failure of the server.
-    pub(super) fn unanswered(waits: bool) -> Verdict {
-        let outcome = if waits { Outcome::Refused } else { Outcome::Error };
-        Verdict { outcome, reason: "the caller left, or its time was up, before the answer".to_owned() }
+    /// The result of a call that ended without a response. Abandoning a long poll is not a server error.
+    pub(super) fn cancelled(is_long_poll: bool) -> RecordedResult {
+        let outcome = if is_long_poll { CallOutcome::Refused } else { CallOutcome::Error };
+        RecordedResult { outcome, reason: "the caller left, or its time was up, before the answer".to_owned() }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use roost_core::error::{Rejection, undescribed_collection};
+    use roost_core::error::{Rejection, describe_not_found_status};
 
     use super::*;
     use crate::etcd::error as etcd;
@@ -129,42 +131,45 @@ mod tests {
     fn a_rejection_has_one_outcome_in_all_three_protocols() {
         let detail = String::new;
         for (rejection, expected) in [
-            (Rejection::CollectionIdNotFound { id: 1 }, Outcome::Refused),
-            (Rejection::IndexNotFound { index: detail() }, Outcome::Refused),
-            (Rejection::QuotaExceeded { detail: detail() }, Outcome::Refused),
-            (Rejection::NotPermitted { detail: detail() }, Outcome::Denied),
-            (Rejection::TimestampRefused { detail: detail() }, Outcome::Retry),
-            (Rejection::RateLimited { detail: detail() }, Outcome::Retry),
-            (Rejection::CollectionRecovering { collection: 1 }, Outcome::Retry),
-            (Rejection::OutcomeUnknown { detail: detail() }, Outcome::Error),
-            (Rejection::DiskFull { detail: detail() }, Outcome::Error),
-            (Rejection::Internal { detail: detail() }, Outcome::Error),
+            (Rejection::CollectionIdNotFound { id: 1 }, CallOutcome::Refused),
+            (Rejection::IndexNotFound { index: detail() }, CallOutcome::Refused),
+            (Rejection::QuotaExceeded { detail: detail() }, CallOutcome::Refused),
+            (Rejection::NotPermitted { detail: detail() }, CallOutcome::Denied),
+            (Rejection::TimestampRefused { detail: detail() }, CallOutcome::Retry),
+            (Rejection::RateLimited { detail: detail() }, CallOutcome::Retry),
+            (Rejection::CollectionRecovering { collection: 1 }, CallOutcome::Retry),
+            (Rejection::OutcomeUnknown { detail: detail() }, CallOutcome::Error),
+            (Rejection::DiskFull { detail: detail() }, CallOutcome::Error),
+            (Rejection::Internal { detail: detail() }, CallOutcome::Error),
         ] {
-            let expected = Verdict { outcome: expected, reason: rejection.reason() };
+            let expected = RecordedResult { outcome: expected, reason: rejection.reason() };
             let json = serde_json::json!({ "code": rejection.code(), "message": rejection.reason() }).to_string();
-            assert_eq!(Verdict::of_milvus(rejection.to_status(), false), expected);
-            assert_eq!(Verdict::of_grpc(&rejection.to_tonic()), expected);
-            assert_eq!(Verdict::of_rest(StatusCode::OK, json.as_bytes()), expected);
+            assert_eq!(RecordedResult::from_milvus(rejection.to_status(), false), expected);
+            assert_eq!(RecordedResult::from_grpc(&rejection.to_tonic()), expected);
+            assert_eq!(RecordedResult::from_rest(StatusCode::OK, json.as_bytes()), expected);
         }
     }
 
     #[test]
     fn statuses_without_a_code_of_their_own_are_judged_by_their_source() {
-        assert_eq!(Verdict::of_milvus(undescribed_collection("a", "b"), false).outcome, Outcome::Refused);
+        assert_eq!(
+            RecordedResult::from_milvus(describe_not_found_status("a", "b"), false).outcome,
+            CallOutcome::Refused
+        );
         let unspecific = Rejection::NotPrimary.to_status();
-        assert_eq!(Verdict::of_milvus(unspecific.clone(), false).outcome, Outcome::Refused);
-        assert_eq!(Verdict::of_milvus(unspecific, true).outcome, Outcome::Error);
+        assert_eq!(RecordedResult::from_milvus(unspecific.clone(), false).outcome, CallOutcome::Refused);
+        assert_eq!(RecordedResult::from_milvus(unspecific, true).outcome, CallOutcome::Error);
     }
 
     #[test]
     fn errors_of_etcd_that_share_a_code_are_told_apart() {
         for (refusal, expected) in [
-            (etcd::AUTH_FAILED, Outcome::Denied),
-            (etcd::EMPTY_KEY, Outcome::Refused),
-            (etcd::TOO_MANY_REQUESTS, Outcome::Retry),
-            (etcd::NO_SPACE, Outcome::Error),
+            (etcd::AUTH_FAILED, CallOutcome::Denied),
+            (etcd::EMPTY_KEY, CallOutcome::Refused),
+            (etcd::TOO_MANY_REQUESTS, CallOutcome::Retry),
+            (etcd::NO_SPACE, CallOutcome::Error),
         ] {
-            assert_eq!(Verdict::of_grpc(&refusal.status()).outcome, expected, "{refusal}");
+            assert_eq!(RecordedResult::from_grpc(&refusal.status()).outcome, expected, "{refusal}");
         }
     }
 }

@@ -1,5 +1,4 @@
-//! One record for each call. It belongs to the shard of the thread on which the call began, so calls on different
-//! threads write to no common memory.
+//! Records every call in the shard of the thread that started it, so that threads do not contend on shared memory.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,217 +8,224 @@ use std::time::Instant;
 use http::HeaderMap;
 use parking_lot::{Mutex, MutexGuard};
 use roost_core::config::Config;
-use roost_core::trace::{self, Phase, Timeline};
+use roost_core::trace::{self, CallPhase, Timeline};
 
-use super::catalog::{Catalog, Kind};
-use super::history::{History, Key};
-use super::outcome::Verdict;
+use super::catalog::{CallMethod, MethodCatalog};
+use super::history::{CallHistory, CallKey};
+use super::outcome::RecordedResult;
 use super::slow::SlowLog;
-use super::spans::{Traced, Tracer};
-use super::tally::Tally;
+use super::spans::{CallTrace, Tracer};
+use super::stats::CallStats;
 use super::user_name::UserName;
 
-/// More threads share them.
+/// Threads beyond this number share shards.
 const SHARDS: usize = 16;
-/// Users of one method that a shard tells apart within a step. A call searches them one by one.
+/// Maximum number of users per method that a shard tracks within a time step. The lookup is a linear scan.
 const SHARD_USERS_MAX: usize = 65;
 
-/// The records of a node.
-pub struct Recorder {
-    pub(super) shared: Arc<Shared>,
+/// Records the calls of one node.
+pub struct CallRecorder {
+    pub(super) ctx: Arc<RecorderContext>,
     shards: [Arc<Shard>; SHARDS],
-    history: Mutex<History>,
+    history: Mutex<CallHistory>,
 }
 
-/// What fast calls only read.
-pub(super) struct Shared {
-    pub catalog: Catalog,
+/// State shared by all shards. Fast calls only read it.
+pub(super) struct RecorderContext {
+    pub catalog: MethodCatalog,
     pub slow: SlowLog,
     pub tracer: Tracer,
 }
 
-/// The alignment keeps shards, and the counts of their references, in separate cache lines.
+/// The alignment keeps shards and their reference counts in separate cache lines.
 #[repr(align(128))]
 struct Shard {
-    shared: Arc<Shared>,
+    ctx: Arc<RecorderContext>,
     state: Mutex<ShardState>,
 }
 
 #[derive(Default)]
 struct ShardState {
-    /// The calls in flight, and the empty places among them.
-    open: Vec<Option<Key>>,
-    free: Vec<usize>,
-    /// By method: the calls that have ended since the history took them last.
-    ended: Vec<Vec<(Key, Tally)>>,
+    /// A slab whose empty slots are listed in `free_slots`.
+    in_flight: Vec<Option<CallKey>>,
+    free_slots: Vec<usize>,
+    /// Finished calls that are not yet merged into the history, indexed by method.
+    finished: Vec<Vec<(CallKey, CallStats)>>,
 }
 
-/// A call that begins.
-pub struct Arrival<'a> {
-    /// The place of its method among the recorder's kinds.
+pub struct IncomingCall<'a> {
+    /// The index in the method catalog.
     pub method: usize,
     pub user: &'a str,
-    /// Such a call is housekeeping, whatever its method.
-    pub is_read_of_operator: bool,
+    /// An operator's read counts as housekeeping (background traffic), regardless of its method.
+    pub is_operator_read: bool,
     pub source: Option<SocketAddr>,
 }
 
-/// A call that has ended, for the log of slow calls and for its spans.
-pub(super) struct Ended<'a> {
-    pub kind: &'a Kind,
+/// The details of a finished call, for the slow log and for tracing.
+pub(super) struct FinishedCall<'a> {
+    pub info: &'a CallMethod,
     pub user: &'a str,
     pub source: Option<SocketAddr>,
-    pub verdict: &'a Verdict,
+    pub result: &'a RecordedResult,
     pub took_us: u32,
     pub timeline: &'a Timeline,
-    pub traced: &'a Traced,
+    pub trace: &'a CallTrace,
 }
 
-impl Recorder {
-    /// `kinds` are the methods of gRPC.
-    pub fn new(kinds: Vec<Kind>, config: &Config) -> Arc<Self> {
-        let shared = Shared { catalog: Catalog::new(kinds), slow: SlowLog::default(), tracer: Tracer::new(config) };
-        let shared = Arc::new(shared);
-        let shards = std::array::from_fn(|_| Arc::new(Shard { shared: shared.clone(), state: Mutex::default() }));
-        let mut history = History::default();
+impl CallRecorder {
+    /// `methods` lists the gRPC methods; the catalog adds the REST routes.
+    pub fn new(methods: Vec<CallMethod>, config: &Config) -> Arc<Self> {
+        let ctx = RecorderContext {
+            catalog: MethodCatalog::new(methods),
+            slow: SlowLog::default(),
+            tracer: Tracer::new(config),
+        };
+        let ctx = Arc::new(ctx);
+        let shards = std::array::from_fn(|_| Arc::new(Shard { ctx: ctx.clone(), state: Mutex::default() }));
+        let mut history = CallHistory::default();
         history.advance(super::now_ms());
-        let recorder = Recorder { shared, shards, history: Mutex::new(history) };
+        let recorder = CallRecorder { ctx, shards, history: Mutex::new(history) };
         recorder.configure(config);
         Arc::new(recorder)
     }
 
-    /// Puts the live settings in force.
+    /// Applies the settings that can change at runtime.
     pub(super) fn configure(&self, config: &Config) {
-        self.shared.slow.set_threshold(config.log.slow_request_ms);
-        self.shared.tracer.set_fraction(config.trace.sample_fraction);
+        self.ctx.slow.set_threshold(config.log.slow_request_ms);
+        self.ctx.tracer.set_fraction(config.trace.sample_fraction);
     }
 
-    /// Returns the place of a route of the REST API.
+    /// Returns the method index of a REST route.
     pub fn rest_method(&self, path: &str) -> usize {
-        self.shared.catalog.of_rest(path)
+        self.ctx.catalog.rest_index(path)
     }
 
-    /// The call must run in a [`trace::scope`] of the timeline, and own the record. If the call is sampled, `headers`
-    /// name its span from now on.
-    pub fn begin(&self, arrival: &Arrival<'_>, headers: &mut HeaderMap) -> (Record, Timeline) {
-        let Arrival { method, user, is_read_of_operator, source } = *arrival;
-        let kind = &self.shared.catalog.kinds[method];
-        let is_housekeeping = kind.is_housekeeping || is_read_of_operator;
-        let (traced, timeline) = self.shared.tracer.begin(headers, !is_housekeeping && !kind.waits);
-        let shard = self.shards[own_shard()].clone();
-        let place = shard.state.lock().open(Key { method, is_housekeeping, user: UserName::new(user) });
-        (Record { shard, place, source, traced, timeline: None, verdict: None }, timeline)
+    /// Starts recording a call, which must own the record and run in a [`trace::scope`] of the returned timeline. If
+    /// the call is sampled, `headers` are updated to refer to its span.
+    pub fn begin(&self, arrival: &IncomingCall<'_>, headers: &mut HeaderMap) -> (CallRecord, Timeline) {
+        let IncomingCall { method, user, is_operator_read, source } = *arrival;
+        let info = &self.ctx.catalog.methods[method];
+        let is_housekeeping = info.is_housekeeping || is_operator_read;
+        let (trace, timeline) = self.ctx.tracer.begin(headers, !is_housekeeping && !info.is_long_poll);
+        let shard = self.shards[current_shard()].clone();
+        let slot = shard.state.lock().insert(CallKey { method, is_housekeeping, user: UserName::new(user) });
+        (CallRecord { shard, slot, source, trace, timeline: None, result: None }, timeline)
     }
 
-    /// Returns the history with all calls that have ended.
-    pub(super) fn history(&self) -> MutexGuard<'_, History> {
+    /// Merges the finished calls of all shards into the history and returns it.
+    pub(super) fn history(&self) -> MutexGuard<'_, CallHistory> {
         let mut history = self.history.lock();
         for shard in &self.shards {
-            let ended = std::mem::take(&mut shard.state.lock().ended);
-            ended.iter().flatten().for_each(|(key, tally)| history.add(*key, tally));
+            let finished = std::mem::take(&mut shard.state.lock().finished);
+            finished.iter().flatten().for_each(|(key, stats)| history.add(*key, stats));
         }
         history.advance(super::now_ms());
         history
     }
 
-    /// Counts the calls that are not answered yet, without those that wait on purpose.
-    pub(super) fn in_flight(&self, counts: impl Fn(&Key) -> bool) -> u64 {
-        let counts = |key: &&Key| !self.shared.catalog.kinds[key.method].waits && counts(key);
-        self.shards.iter().map(|shard| shard.state.lock().open.iter().flatten().filter(counts).count() as u64).sum()
+    /// Counts the in-flight calls that match `filter`, excluding long polls.
+    pub(super) fn in_flight(&self, filter: impl Fn(&CallKey) -> bool) -> u64 {
+        let filter = |key: &&CallKey| !self.ctx.catalog.methods[key.method].is_long_poll && filter(key);
+        self.shards
+            .iter()
+            .map(|shard| shard.state.lock().in_flight.iter().flatten().filter(filter).count() as u64)
+            .sum()
     }
 }
 
-fn own_shard() -> usize {
+fn current_shard() -> usize {
     static THREADS: AtomicUsize = AtomicUsize::new(0);
     thread_local!(static SHARD: usize = THREADS.fetch_add(1, Ordering::Relaxed) % SHARDS);
     SHARD.with(|shard| *shard)
 }
 
 impl ShardState {
-    fn open(&mut self, key: Key) -> usize {
-        let place = self.free.pop().unwrap_or(self.open.len());
-        match self.open.get_mut(place) {
+    fn insert(&mut self, key: CallKey) -> usize {
+        let slot = self.free_slots.pop().unwrap_or(self.in_flight.len());
+        match self.in_flight.get_mut(slot) {
             Some(empty) => *empty = Some(key),
-            None => self.open.push(Some(key)),
+            None => self.in_flight.push(Some(key)),
         }
-        place
+        slot
     }
 
-    fn close(&mut self, place: usize) -> Option<Key> {
-        self.free.push(place);
-        self.open[place].take()
+    fn remove(&mut self, slot: usize) -> Option<CallKey> {
+        self.free_slots.push(slot);
+        self.in_flight[slot].take()
     }
 
-    fn tally(&mut self, mut key: Key) -> &mut Tally {
-        if self.ended.len() <= key.method {
-            self.ended.resize_with(key.method + 1, Vec::new);
+    fn stats_mut(&mut self, mut key: CallKey) -> &mut CallStats {
+        if self.finished.len() <= key.method {
+            self.finished.resize_with(key.method + 1, Vec::new);
         }
-        let tallies = &mut self.ended[key.method];
-        let find = |key: &Key| tallies.iter().position(|(known, _)| known == key);
-        let mut found = find(&key);
-        if found.is_none() && tallies.len() >= SHARD_USERS_MAX && key.user != UserName::NONE {
+        let entries = &mut self.finished[key.method];
+        let find = |key: &CallKey| entries.iter().position(|(other, _)| other == key);
+        let mut position = find(&key);
+        if position.is_none() && entries.len() >= SHARD_USERS_MAX && key.user != UserName::NONE {
             key.user = UserName::other();
-            found = find(&key);
+            position = find(&key);
         }
-        let place = found.unwrap_or(tallies.len());
-        tallies.extend(found.is_none().then(|| (key, Tally::default())));
-        &mut tallies[place].1
+        let slot = position.unwrap_or(entries.len());
+        entries.extend(position.is_none().then(|| (key, CallStats::default())));
+        &mut entries[slot].1
     }
 }
 
-/// A call in flight. It counts exactly once, when it is dropped.
-pub struct Record {
+/// An in-flight call. It is counted exactly once, on drop.
+pub struct CallRecord {
     shard: Arc<Shard>,
-    place: usize,
+    slot: usize,
     source: Option<SocketAddr>,
-    traced: Traced,
-    /// `None` while the call's scope has it.
+    trace: CallTrace,
+    /// `None` while the call's trace scope owns the timeline.
     timeline: Option<Timeline>,
-    verdict: Option<Verdict>,
+    result: Option<RecordedResult>,
 }
 
-impl Record {
+impl CallRecord {
     pub fn set_user(&self, user: &str) {
         if !user.is_empty()
-            && let Some(key) = &mut self.shard.state.lock().open[self.place]
+            && let Some(key) = &mut self.shard.state.lock().in_flight[self.slot]
         {
             key.user = UserName::new(user);
         }
     }
 
-    /// Prepares the record to leave the call's scope with the body of the reply.
+    /// Takes the timeline from the trace scope, so that the record can move into the response body.
     pub fn begin_reply(&mut self) {
-        self.timeline = trace::take();
+        self.timeline = trace::take_timeline();
         if let Some(timeline) = &mut self.timeline {
-            timeline.enter(Phase::Reply, Instant::now());
+            timeline.enter(CallPhase::Reply, Instant::now());
         }
     }
 
-    /// Without a verdict, the call counts as unanswered.
-    pub fn set_verdict(&mut self, verdict: Verdict) {
-        self.verdict = Some(verdict);
+    /// A call that is dropped without a result counts as cancelled.
+    pub fn set_result(&mut self, result: RecordedResult) {
+        self.result = Some(result);
     }
 }
 
-impl Drop for Record {
+impl Drop for CallRecord {
     fn drop(&mut self) {
         let now = Instant::now();
-        let mut timeline = self.timeline.take().or_else(trace::take).unwrap_or_else(|| Timeline::new(now, None, false));
-        let took_us = timeline.count(now);
-        let Shared { catalog, slow, tracer } = self.shard.shared.as_ref();
+        let mut timeline =
+            self.timeline.take().or_else(trace::take_timeline).unwrap_or_else(|| Timeline::new(now, None, false));
+        let took_us = timeline.advance(now);
+        let RecorderContext { catalog, slow, tracer } = self.shard.ctx.as_ref();
         let mut state = self.shard.state.lock();
-        let Some(key) = state.close(self.place) else { return };
-        let kind = &catalog.kinds[key.method];
-        let verdict = &self.verdict.take().unwrap_or_else(|| Verdict::unanswered(kind.waits));
-        state.tally(key).count(verdict, (!kind.waits).then_some(took_us));
+        let Some(key) = state.remove(self.slot) else { return };
+        let info = &catalog.methods[key.method];
+        let result = &self.result.take().unwrap_or_else(|| RecordedResult::cancelled(info.is_long_poll));
+        state.stats_mut(key).record(result, (!info.is_long_poll).then_some(took_us));
         drop(state);
-        let is_slow = !kind.waits && slow.is_slow(took_us);
-        if is_slow || self.traced.is_sampled() {
-            let (user, source, traced) = (key.user.as_str(), self.source, &self.traced);
-            let ended = Ended { kind, user, source, verdict, took_us, timeline: &timeline, traced };
-            tracer.end(&ended);
+        let is_slow = !info.is_long_poll && slow.is_slow(took_us);
+        if is_slow || self.trace.is_sampled() {
+            let (user, source, trace) = (key.user.as_str(), self.source, &self.trace);
+            let call = FinishedCall { info, user, source, result, took_us, timeline: &timeline, trace };
+            tracer.end(&call);
             if is_slow {
-                slow.record(key, &ended);
+                slow.record(key, &call);
             }
         }
     }
@@ -234,13 +240,13 @@ mod tests {
     const PUT: usize = 0;
     const LOCK: usize = 1;
 
-    fn recorder() -> Arc<Recorder> {
-        let kinds = vec![Kind::of_grpc("/a.KV/Put", false, false), Kind::of_grpc("/a.Lock/Lock", false, true)];
-        Recorder::new(kinds, &Config::default())
+    fn recorder() -> Arc<CallRecorder> {
+        let methods = vec![CallMethod::grpc("/a.KV/Put", false, false), CallMethod::grpc("/a.Lock/Lock", false, true)];
+        CallRecorder::new(methods, &Config::default())
     }
 
-    fn begin(recorder: &Recorder, method: usize, user: &str) -> (Record, Timeline) {
-        recorder.begin(&Arrival { method, user, is_read_of_operator: false, source: None }, &mut HeaderMap::new())
+    fn begin(recorder: &CallRecorder, method: usize, user: &str) -> (CallRecord, Timeline) {
+        recorder.begin(&IncomingCall { method, user, is_operator_read: false, source: None }, &mut HeaderMap::new())
     }
 
     #[test]
@@ -250,7 +256,7 @@ mod tests {
             for _ in 0..SHARDS + 4 {
                 threads.spawn(|| {
                     for user in 0..200 {
-                        begin(&recorder, PUT, &format!("u{user}")).0.set_verdict(Verdict::OK);
+                        begin(&recorder, PUT, &format!("u{user}")).0.set_result(RecordedResult::OK);
                     }
                     drop(recorder.history());
                 });
@@ -267,7 +273,7 @@ mod tests {
         for method in [PUT, LOCK] {
             let (record, _) = begin(&recorder, method, "");
             let mut timeline = Timeline::new(long_ago, None, false);
-            timeline.enter(Phase::Commit, long_ago);
+            timeline.enter(CallPhase::Commit, long_ago);
             let mut call = Box::pin(trace::scope(timeline, async move {
                 record.set_user("ann");
                 std::future::pending::<()>().await;
@@ -275,7 +281,7 @@ mod tests {
             assert!(call.as_mut().now_or_never().is_none());
             assert_eq!(recorder.in_flight(|key| key.user.as_str() == "ann"), u64::from(method == PUT));
         }
-        let slow = recorder.shared.slow.calls(|_| true);
+        let slow = recorder.ctx.slow.calls(|_| true);
         let [call] = slow.as_slice() else { panic!("{slow:?}") };
         assert_eq!([&call.method, &call.user, &call.outcome, &call.phases[0].name], ["Put", "ann", "error", "commit"]);
         assert_eq!(recorder.history().totals[&LOCK].outcomes, [0, 1, 0, 0, 0]);

@@ -1,4 +1,4 @@
-//! Decides which calls are sampled, and makes their spans: one for the call, and a child for each stretch of a phase.
+//! Samples calls for tracing and builds their spans: one for the call, and a child for each interval spent in a phase.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Instant, UNIX_EPOCH};
@@ -8,41 +8,40 @@ use roost_core::config::Config;
 use roost_core::pb::otlp::span::SpanKind;
 use roost_core::pb::otlp::status::StatusCode;
 use roost_core::pb::otlp::{Span, Status};
-use roost_core::trace::{Context, TRACEPARENT, Timeline, TraceId};
+use roost_core::trace::{TRACEPARENT, Timeline, TraceContext, TraceId};
 
-use super::exporter::{Queue, attribute};
-use super::outcome::Outcome;
-use super::recorder::Ended;
-use super::slow::phases_text;
+use super::exporter::{SpanQueue, attribute};
+use super::outcome::CallOutcome;
+use super::recorder::FinishedCall;
+use super::slow::format_phases;
 
-/// A client's own name for its call. Milvus' processes send the first key, and pymilvus the second.
+/// Headers that carry a client's request ID. Milvus' processes send the first, and pymilvus the second.
 static REQUEST_IDS: [HeaderName; 2] =
     [HeaderName::from_static("client_request_id"), HeaderName::from_static("client-request-id")];
 const REQUEST_ID_BYTES_MAX: usize = 128;
 
 pub(super) struct Tracer {
     /// `None` if the export is off.
-    pub queue: Option<Queue>,
+    pub queue: Option<SpanQueue>,
     /// The bits of `trace.sample_fraction`.
     fraction: AtomicU64,
 }
 
-/// The trace of one call.
-pub(super) struct Traced {
-    /// Also known if the call is not sampled, because Milvus' logs have it.
+pub(super) struct CallTrace {
+    /// Set even for unsampled calls, for correlation with Milvus' logs.
     pub id: Option<TraceId>,
     request_id: Option<HeaderValue>,
-    sampled: Option<Sampled>,
+    sampled: Option<SampledSpan>,
 }
 
 #[derive(Clone, Copy)]
-struct Sampled {
-    own: Context,
+struct SampledSpan {
+    ctx: TraceContext,
     parent: Option<u64>,
     start_ns: u64,
 }
 
-impl Traced {
+impl CallTrace {
     pub fn is_sampled(&self) -> bool {
         self.sampled.is_some()
     }
@@ -54,42 +53,45 @@ impl Traced {
 
 impl Tracer {
     pub fn new(config: &Config) -> Self {
-        Tracer { queue: config.trace.address().map(|_| Queue::default()), fraction: AtomicU64::new(0) }
+        Tracer { queue: config.trace.address().map(|_| SpanQueue::default()), fraction: AtomicU64::new(0) }
     }
 
     pub fn set_fraction(&self, fraction: f64) {
         self.fraction.store(fraction.to_bits(), Ordering::Relaxed);
     }
 
-    /// A call with a parent follows its decision. For a sampled call, `headers` then name the call's own span.
-    pub fn begin(&self, headers: &mut HeaderMap, may_begin_trace: bool) -> (Traced, Timeline) {
-        let parent = headers.get(TRACEPARENT).and_then(|header| Context::parse(header.as_bytes()));
+    /// A call inherits its parent's sampling decision. If it is sampled, `headers` are updated to refer to its span.
+    pub fn begin(&self, headers: &mut HeaderMap, may_begin_trace: bool) -> (CallTrace, Timeline) {
+        let parent = headers.get(TRACEPARENT).and_then(|header| TraceContext::parse(header.as_bytes()));
         let is_usable = |id: &&HeaderValue| (1..=REQUEST_ID_BYTES_MAX).contains(&id.len());
         let request_id = REQUEST_IDS.iter().find_map(|key| headers.get(key).filter(is_usable)).cloned();
-        // As in Milvus' logs, a request id in the form of a trace id stands for one.
-        let known = parent.map(|parent| parent.trace).or_else(|| TraceId::parse(request_id.as_ref()?.as_bytes()));
-        let is_sampled =
-            self.queue.is_some() && parent.map_or_else(|| may_begin_trace && self.draw(), |parent| parent.is_sampled);
+        // As in Milvus' logs, a request ID that parses as a trace ID is used as the trace ID.
+        let trace_id = parent.map(|parent| parent.trace).or_else(|| TraceId::parse(request_id.as_ref()?.as_bytes()));
+        let is_sampled = self.queue.is_some()
+            && parent.map_or_else(|| may_begin_trace && self.should_sample(), |parent| parent.is_sampled);
         if !is_sampled {
-            return (Traced { id: known, request_id, sampled: None }, Timeline::new(Instant::now(), parent, false));
+            return (
+                CallTrace { id: trace_id, request_id, sampled: None },
+                Timeline::new(Instant::now(), parent, false),
+            );
         }
-        let own = Context { trace: known.unwrap_or_else(TraceId::random), span: span_id(), is_sampled };
-        if let Some(header) = own.header() {
+        let ctx = TraceContext { trace: trace_id.unwrap_or_else(TraceId::random), span: span_id(), is_sampled };
+        if let Some(header) = ctx.to_header() {
             headers.insert(TRACEPARENT, header);
         }
         let start_ns = u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos()).unwrap_or_default();
-        let sampled = Some(Sampled { own, parent: parent.map(|parent| parent.span), start_ns });
-        (Traced { id: Some(own.trace), request_id, sampled }, Timeline::new(Instant::now(), Some(own), true))
+        let sampled = Some(SampledSpan { ctx, parent: parent.map(|parent| parent.span), start_ns });
+        (CallTrace { id: Some(ctx.trace), request_id, sampled }, Timeline::new(Instant::now(), Some(ctx), true))
     }
 
-    fn draw(&self) -> bool {
+    fn should_sample(&self) -> bool {
         let fraction = f64::from_bits(self.fraction.load(Ordering::Relaxed));
         fraction > 0.0 && rand::random::<f64>() < fraction
     }
 
-    pub fn end(&self, ended: &Ended<'_>) {
-        if let (Some(queue), Some(sampled)) = (&self.queue, ended.traced.sampled) {
-            queue.offer(1 + ended.timeline.intervals().len(), || sampled.spans(ended));
+    pub fn end(&self, finished: &FinishedCall<'_>) {
+        if let (Some(queue), Some(sampled)) = (&self.queue, finished.trace.sampled) {
+            queue.try_push(1 + finished.timeline.intervals().len(), || sampled.spans(finished));
         }
     }
 }
@@ -98,32 +100,32 @@ fn span_id() -> u64 {
     rand::random::<u64>().max(1)
 }
 
-impl Sampled {
-    fn spans(&self, ended: &Ended<'_>) -> Vec<Span> {
-        let Ended { kind, verdict, timeline, .. } = ended;
-        let has_failed = matches!(verdict.outcome, Outcome::Retry | Outcome::Error);
-        let failure = || Status { message: verdict.reason.clone(), code: StatusCode::Error.into() };
-        let source = ended.source.map(|source| source.ip().to_canonical().to_string());
+impl SampledSpan {
+    fn spans(&self, finished: &FinishedCall<'_>) -> Vec<Span> {
+        let FinishedCall { info, result, timeline, .. } = finished;
+        let has_failed = matches!(result.outcome, CallOutcome::Retry | CallOutcome::Error);
+        let failure = || Status { message: result.reason.clone(), code: StatusCode::Error.into() };
+        let source = finished.source.map(|source| source.ip().to_canonical().to_string());
         let attributes = [
-            ("rpc.system", if kind.is_grpc() { "grpc" } else { "http" }),
-            ("rpc.service", &kind.service),
-            ("rpc.method", &kind.name),
+            ("rpc.system", if info.is_grpc() { "grpc" } else { "http" }),
+            ("rpc.service", &info.service),
+            ("rpc.method", &info.name),
             ("client.address", source.as_deref().unwrap_or_default()),
-            ("user.name", ended.user),
-            ("client_request_id", ended.traced.request_id().unwrap_or_default()),
-            ("roost.outcome", verdict.outcome.name()),
-            ("roost.phases", &phases_text(timeline)),
+            ("user.name", finished.user),
+            ("client_request_id", finished.trace.request_id().unwrap_or_default()),
+            ("roost.outcome", result.outcome.name()),
+            ("roost.phases", &format_phases(timeline)),
         ];
-        let known = attributes.iter().filter(|(_, value)| !value.is_empty());
+        let non_empty = attributes.iter().filter(|(_, value)| !value.is_empty());
         let call = Span {
             kind: SpanKind::Server.into(),
-            attributes: known.map(|(key, value)| attribute(key, value)).collect(),
+            attributes: non_empty.map(|(key, value)| attribute(key, value)).collect(),
             status: has_failed.then(failure),
-            ..self.span(kind.full_name(), self.own.span, self.parent, [0, ended.took_us])
+            ..self.span(info.full_name(), self.ctx.span, self.parent, [0, finished.took_us])
         };
         let phases = timeline.intervals().iter().map(|interval| {
             let name = interval.phase.name().to_owned();
-            self.span(name, span_id(), Some(self.own.span), [interval.from_us, interval.to_us])
+            self.span(name, span_id(), Some(self.ctx.span), [interval.from_us, interval.to_us])
         });
         std::iter::once(call).chain(phases).collect()
     }
@@ -131,7 +133,7 @@ impl Sampled {
     fn span(&self, name: String, id: u64, parent: Option<u64>, times_us: [u32; 2]) -> Span {
         let [start, end] = times_us.map(|us| self.start_ns.saturating_add(u64::from(us) * 1000));
         Span {
-            trace_id: self.own.trace.to_bytes().into(),
+            trace_id: self.ctx.trace.to_bytes().into(),
             span_id: id.to_be_bytes().into(),
             parent_span_id: parent.map(|parent| parent.to_be_bytes().into()).unwrap_or_default(),
             name,

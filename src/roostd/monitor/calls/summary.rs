@@ -1,36 +1,36 @@
-//! The answer to `ListCalls`: the part of one node, and the sum of all parts.
+//! Builds the `ListCalls` response: summarizes one node's calls, and merges the summaries of all nodes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use roost_core::pb::calls::{self as pb, ListCallsRequest, ListCallsResponse};
 
-use super::history::{Key, STEP_MS};
-use super::recorder::Recorder;
-use super::slow::KEPT_MAX;
-use super::tally::Tally;
+use super::history::{CallKey, STEP_MS};
+use super::recorder::CallRecorder;
+use super::slow::SLOW_CALLS_MAX;
+use super::stats::CallStats;
 use super::user_name::UserName;
 
 /// The calls of one method or one user.
 #[derive(Clone)]
 struct Group {
-    tally: Tally,
+    stats: CallStats,
     series: Vec<u64>,
 }
 
 impl Group {
     fn new(steps: usize) -> Self {
-        Group { tally: Tally::default(), series: vec![0; steps] }
+        Group { stats: CallStats::default(), series: vec![0; steps] }
     }
 
-    fn add(&mut self, step: usize, tally: &Tally, calls: u64) {
-        self.tally.add(tally);
+    fn add(&mut self, step: usize, stats: &CallStats, calls: u64) {
+        self.stats.add(stats);
         self.series[step] += calls;
     }
 
-    fn named(self, name: &str, service: &str, form: fn(&Tally) -> pb::Tally) -> pb::Group {
-        let tally = Some(form(&self.tally));
-        pb::Group { name: name.to_owned(), service: service.to_owned(), tally, series: self.series }
+    fn into_proto(self, name: &str, service: &str, convert: fn(&CallStats) -> pb::Tally) -> pb::Group {
+        let stats = Some(convert(&self.stats));
+        pb::Group { name: name.to_owned(), service: service.to_owned(), tally: stats, series: self.series }
     }
 }
 
@@ -38,78 +38,81 @@ fn step_count(request: &ListCallsRequest) -> usize {
     (u64::from(request.minutes) * 60_000 / STEP_MS) as usize
 }
 
-/// Returns this node's part. `request` has valid minutes and an end.
-pub(super) fn own(recorder: &Recorder, node: u64, request: &ListCallsRequest) -> ListCallsResponse {
-    let kinds = &recorder.shared.catalog.kinds;
-    let is_named: Vec<bool> =
-        kinds.iter().map(|kind| request.method.as_ref().is_none_or(|name| kind.is_named(name))).collect();
+/// Summarizes this node's calls. `request.minutes` must be valid and `request.end_ms` must be set.
+pub(super) fn local(recorder: &CallRecorder, node: u64, request: &ListCallsRequest) -> ListCallsResponse {
+    let catalog = &recorder.ctx.catalog.methods;
+    let method_matches: Vec<bool> =
+        catalog.iter().map(|kind| request.method.as_ref().is_none_or(|name| kind.matches_name(name))).collect();
     let user = request.user.as_deref().map(UserName::new);
-    let is_wanted = |key: &Key| {
-        is_named[key.method] && (request.all || !key.is_housekeeping) && user.is_none_or(|user| user == key.user)
+    let filter = |key: &CallKey| {
+        method_matches[key.method] && (request.all || !key.is_housekeeping) && user.is_none_or(|user| user == key.user)
     };
     let count = step_count(request);
     let first = (request.end_ms / STEP_MS).saturating_sub(count as u64);
-    let mut steps = vec![Tally::default(); count];
+    let mut steps = vec![CallStats::default(); count];
     let (mut methods, mut users) = (BTreeMap::new(), BTreeMap::new());
-    for (step, tallies) in recorder.history().steps.range(first..) {
+    for (step, entries) in recorder.history().steps.range(first..) {
         // This node's clock may be ahead.
         let step = (step - first).min(count as u64 - 1) as usize;
-        for (key, tally) in tallies.iter().filter(|(key, _)| is_wanted(key)) {
-            let calls = tally.calls();
-            steps[step].add(tally);
-            methods.entry(key.method).or_insert_with(|| Group::new(count)).add(step, tally, calls);
-            users.entry(key.user).or_insert_with(|| Group::new(count)).add(step, tally, calls);
+        for (key, stats) in entries.iter().filter(|(key, _)| filter(key)) {
+            let calls = stats.calls();
+            steps[step].add(stats);
+            methods.entry(key.method).or_insert_with(|| Group::new(count)).add(step, stats, calls);
+            users.entry(key.user).or_insert_with(|| Group::new(count)).add(step, stats, calls);
         }
     }
-    let mut slow = recorder.shared.slow.calls(is_wanted);
+    let mut slow = recorder.ctx.slow.calls(filter);
     slow.retain(|call| call.time_ms / STEP_MS >= first);
     slow.iter_mut().for_each(|call| call.node = node);
-    let of_method = |(at, group): (usize, Group)| group.named(&kinds[at].name, &kinds[at].service, Tally::to_wire);
+    let to_group =
+        |(i, group): (usize, Group)| group.into_proto(&catalog[i].name, &catalog[i].service, CallStats::to_proto);
     ListCallsResponse {
         step_ms: STEP_MS,
         end_ms: request.end_ms,
         nodes: vec![node],
         missing: Vec::new(),
-        in_flight: recorder.in_flight(is_wanted),
-        steps: steps.iter().map(|step| pb::Tally { last_error: String::new(), ..step.to_wire() }).collect(),
-        methods: methods.into_iter().map(of_method).collect(),
-        users: users.into_iter().map(|(user, group)| group.named(user.as_str(), "", Tally::to_wire)).collect(),
+        in_flight: recorder.in_flight(filter),
+        steps: steps.iter().map(|step| pb::Tally { last_error: String::new(), ..step.to_proto() }).collect(),
+        methods: methods.into_iter().map(to_group).collect(),
+        users: users
+            .into_iter()
+            .map(|(user, group)| group.into_proto(user.as_str(), "", CallStats::to_proto))
+            .collect(),
         slow,
     }
 }
 
-/// Adds up the parts of the nodes.
-pub(super) fn sum(request: &ListCallsRequest, parts: Vec<ListCallsResponse>) -> ListCallsResponse {
+pub(super) fn merge(request: &ListCallsRequest, parts: Vec<ListCallsResponse>) -> ListCallsResponse {
     let count = step_count(request);
-    let mut all = ListCallsResponse { step_ms: STEP_MS, end_ms: request.end_ms, ..ListCallsResponse::default() };
-    let mut steps = vec![Tally::default(); count];
+    let mut total = ListCallsResponse { step_ms: STEP_MS, end_ms: request.end_ms, ..ListCallsResponse::default() };
+    let mut steps = vec![CallStats::default(); count];
     let (mut methods, mut users) = (Vec::new(), Vec::new());
     for part in parts {
-        all.nodes.extend(part.nodes);
-        all.in_flight = all.in_flight.saturating_add(part.in_flight);
-        all.slow.extend(part.slow);
+        total.nodes.extend(part.nodes);
+        total.in_flight = total.in_flight.saturating_add(part.in_flight);
+        total.slow.extend(part.slow);
         steps.iter_mut().zip(part.steps).for_each(|(sum, step)| sum.add(&step.into()));
         methods.extend(part.methods);
         users.extend(part.users);
     }
-    all.nodes.sort_unstable();
-    all.slow.sort_by_key(|call| Reverse(call.time_ms));
-    all.slow.truncate(KEPT_MAX);
-    all.steps = steps.iter().map(Tally::to_report).collect();
-    ListCallsResponse { methods: merged(methods, count), users: merged(users, count), ..all }
+    total.nodes.sort_unstable();
+    total.slow.sort_by_key(|call| Reverse(call.time_ms));
+    total.slow.truncate(SLOW_CALLS_MAX);
+    total.steps = steps.iter().map(CallStats::to_report).collect();
+    ListCallsResponse { methods: merge_groups(methods, count), users: merge_groups(users, count), ..total }
 }
 
 /// Joins the groups with equal names, and puts the busiest first.
-fn merged(groups: Vec<pb::Group>, steps: usize) -> Vec<pb::Group> {
+fn merge_groups(groups: Vec<pb::Group>, steps: usize) -> Vec<pb::Group> {
     let mut by_name = BTreeMap::new();
-    for pb::Group { name, service, tally, series } in groups {
+    for pb::Group { name, service, tally: stats, series } in groups {
         let group = by_name.entry((name, service)).or_insert_with(|| Group::new(steps));
-        group.tally.add(&tally.unwrap_or_default().into());
+        group.stats.add(&stats.unwrap_or_default().into());
         group.series.iter_mut().zip(series).for_each(|(sum, calls)| *sum = sum.saturating_add(calls));
     }
     let mut groups = Vec::from_iter(by_name);
-    groups.sort_by_key(|(_, group)| Reverse(group.tally.calls()));
-    groups.into_iter().map(|((name, service), group)| group.named(&name, &service, Tally::to_report)).collect()
+    groups.sort_by_key(|(_, group)| Reverse(group.stats.calls()));
+    groups.into_iter().map(|((name, service), group)| group.into_proto(&name, &service, CallStats::to_report)).collect()
 }
 
 #[cfg(test)]
@@ -118,21 +121,21 @@ mod tests {
 
     use roost_core::config::Config;
 
-    use super::super::{Kind, Verdict};
+    use super::super::{CallMethod, RecordedResult};
     use super::*;
 
     const PUT: usize = 0;
     const STATUS: usize = 1;
 
     /// Each call is a method, a user, its step from `now_ms`, and its microseconds.
-    fn node(now_ms: u64, calls: &[(usize, &str, i64, u32)]) -> Arc<Recorder> {
-        let kinds = ["/a.KV/Put", "/a.KV/Status"].map(|path| Kind::of_grpc(path, false, false));
-        let recorder = Recorder::new(kinds.into(), &Config::default());
+    fn node(now_ms: u64, calls: &[(usize, &str, i64, u32)]) -> Arc<CallRecorder> {
+        let catalog = ["/a.KV/Put", "/a.KV/Status"].map(|path| CallMethod::grpc(path, false, false));
+        let recorder = CallRecorder::new(catalog.into(), &Config::default());
         for (method, user, step, us) in calls {
-            let key = Key { method: *method, is_housekeeping: *method == STATUS, user: UserName::new(user) };
+            let key = CallKey { method: *method, is_housekeeping: *method == STATUS, user: UserName::new(user) };
             let mut history = recorder.history();
             let step = history.steps.entry((now_ms / STEP_MS).saturating_add_signed(*step)).or_default();
-            step.entry(key).or_default().count(&Verdict::OK, Some(*us));
+            step.entry(key).or_default().record(&RecordedResult::OK, Some(*us));
         }
         recorder
     }
@@ -146,7 +149,7 @@ mod tests {
         ];
         let list = |request: ListCallsRequest| {
             let request = ListCallsRequest { minutes: 1, end_ms: (now_ms / STEP_MS + 1) * STEP_MS, ..request };
-            sum(&request, nodes.iter().zip([7, 3]).map(|(node, id)| own(node, id, &request)).collect())
+            merge(&request, nodes.iter().zip([7, 3]).map(|(node, id)| local(node, id, &request)).collect())
         };
         let names = |groups: &[pb::Group]| {
             let texts = groups.iter().map(|group| format!("{}={}", group.name, group.tally.as_ref().unwrap().ok));
@@ -158,13 +161,13 @@ mod tests {
         assert_eq!((usual.nodes, usual.steps[1].p50_ms, usual.steps[11].ok), (vec![3, 7], None, 2));
         let put = usual.methods[0].tally.as_ref().unwrap();
         assert!((1.0..1.25).contains(&put.p50_ms.unwrap()) && (64.0..80.0).contains(&put.p99_ms.unwrap()), "{put:?}");
-        let all = ListCallsRequest { all: true, ..ListCallsRequest::default() };
+        let total = ListCallsRequest { all: true, ..ListCallsRequest::default() };
         assert_eq!(
-            names(&list(ListCallsRequest { user: Some("bob".into()), ..all.clone() }).methods),
+            names(&list(ListCallsRequest { user: Some("bob".into()), ..total.clone() }).methods),
             "Put=1 Status=1"
         );
         for method in ["status", "a.KV/Status"] {
-            assert_eq!(names(&list(ListCallsRequest { method: Some(method.into()), ..all.clone() }).users), "bob=1");
+            assert_eq!(names(&list(ListCallsRequest { method: Some(method.into()), ..total.clone() }).users), "bob=1");
         }
     }
 }

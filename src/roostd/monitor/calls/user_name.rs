@@ -1,8 +1,8 @@
-//! A user's name that is copied without an allocation.
+//! A user name stored inline, so that copying it does not allocate.
 
 const BYTES_MAX: usize = 63;
 
-/// The start of a name. Milvus allows 32 bytes by default.
+/// A user name truncated to `BYTES_MAX`. Milvus allows 32 bytes by default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct UserName {
     length: u8,
@@ -13,13 +13,13 @@ impl UserName {
     pub const NONE: UserName = UserName { length: 0, bytes: [0; BYTES_MAX] };
 
     pub fn new(name: &str) -> Self {
-        let kept = (0..=name.len().min(BYTES_MAX)).rev().find_map(|end| name.get(..end)).unwrap_or_default();
+        let prefix = (0..=name.len().min(BYTES_MAX)).rev().find_map(|end| name.get(..end)).unwrap_or_default();
         let mut bytes = [0; BYTES_MAX];
-        bytes[..kept.len()].copy_from_slice(kept.as_bytes());
-        UserName { length: kept.len() as u8, bytes }
+        bytes[..prefix.len()].copy_from_slice(prefix.as_bytes());
+        UserName { length: prefix.len() as u8, bytes }
     }
 
-    /// Stands for all users beyond a limit.
+    /// Returns the placeholder for users that are not tracked individually.
     pub fn other() -> Self {
         UserName::new("(other)")
     }
@@ -38,9 +38,9 @@ mod tests {
     proptest! {
         #[test]
         fn a_long_name_is_cut_between_characters(name in ".{0,80}") {
-            let kept = UserName::new(&name);
-            prop_assert!(name.starts_with(kept.as_str()));
-            prop_assert!(kept.as_str() == name || name.len() > BYTES_MAX && kept.as_str().len() > BYTES_MAX - 4);
+            let prefix = UserName::new(&name);
+            prop_assert!(name.starts_with(prefix.as_str()));
+            prop_assert!(prefix.as_str() == name || name.len() > BYTES_MAX && prefix.as_str().len() > BYTES_MAX - 4);
         }
     }
 }

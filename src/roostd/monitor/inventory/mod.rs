@@ -1,15 +1,15 @@
-//! What the cluster holds, by collection: for `roostctl storage list` and for metrics. The leader keeps it in memory,
-//! and reads again only what the events of the log name.
+//! Per-collection storage statistics for `roostctl storage list` and for metrics. The leader keeps them in memory, and
+//! reloads only the collections that state machine events mark as dirty.
 //!
-//! - `stale`: what must be read again; `ledger`: the figures, and how they are read;
-//! - `summary`: their sums for metrics; `list`: one page for operators; this file: the leader's task and the service.
+//! - `dirty` records what must be reloaded; `tracker` computes the statistics.
+//! - `summary` aggregates them for metrics; `list` pages through them for operators.
 
-mod ledger;
+mod dirty;
 mod list;
-mod stale;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod tracker;
 
 use std::io;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::{CallError, grpc};
+use roost_core::cluster::call_error::{CallError, to_grpc};
 use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::cluster::metastore::Metastore;
-use roost_core::cluster::method_table::{Api, MethodTable, Row};
-use roost_core::cluster::replica::{self, ChangeFeed};
+use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_core::cluster::raft_node::{self, ChangeFeed};
 use roost_core::pb::inventory::inventory_server::{self, InventoryServer};
 use roost_core::pb::inventory::{ListStorageRequest, ListStorageResponse};
 use roost_core::rpc::component::{Component, limited};
@@ -31,151 +31,163 @@ use tokio::time::Instant;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
-use ledger::Ledger;
-use stale::Stale;
-pub use summary::{Stored, Summary};
+use dirty::DirtySet;
+pub use summary::{InventorySummary, StoredSegments};
+use tracker::InventoryTracker;
 
 /// The time that one round may spend on counting segments.
-const SLICE: Duration = Duration::from_millis(30);
-/// A round is followed by a rest of this many times its duration, within these bounds.
-const REST_FACTOR: u32 = 30;
-const REST_MIN: Duration = Duration::from_secs(1);
-const REST_MAX: Duration = Duration::from_secs(10);
-/// The rest during a term's first count, for which some metrics wait.
-const FIRST_REST: Duration = Duration::from_millis(100);
+const SCAN_BUDGET: Duration = Duration::from_millis(30);
+/// The delay between rounds is this multiple of the last round's duration, clamped to the bounds below.
+const DELAY_FACTOR: u32 = 30;
+const DELAY_MIN: Duration = Duration::from_secs(1);
+const DELAY_MAX: Duration = Duration::from_secs(10);
+/// A shorter delay during a term's first scan, because some metrics are missing until it completes.
+const INITIAL_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of calls that wait for the task.
-const QUESTIONS_MAX: usize = 64;
+const QUERIES_MAX: usize = 64;
 
-type Question = (ListStorageRequest, oneshot::Sender<Result<ListStorageResponse, CallError>>);
+type Query = (ListStorageRequest, oneshot::Sender<Result<ListStorageResponse, CallError>>);
 
-/// The leader's task and its service. Cheap to clone.
+/// The inventory's leader task and gRPC service. Cheap to clone.
 #[derive(Clone)]
-pub struct Inventory {
+pub struct InventoryService {
     metastore: Metastore,
-    /// The way to the task of the latest term.
-    questions: Arc<Mutex<Option<mpsc::Sender<Question>>>>,
-    summary: Arc<Mutex<Option<Arc<Summary>>>>,
+    /// Sends queries to the leader task of the latest term.
+    queries: Arc<Mutex<Option<mpsc::Sender<Query>>>>,
+    summary: Arc<Mutex<Option<Arc<InventorySummary>>>>,
 }
 
-/// Takes the summary back when the term ends.
-struct Leading<'i>(&'i Inventory);
+/// Clears the summary when the term ends.
+struct TermGuard<'i>(&'i InventoryService);
 
-impl Drop for Leading<'_> {
+impl Drop for TermGuard<'_> {
     fn drop(&mut self) {
         *self.0.summary.lock() = None;
     }
 }
 
-impl Inventory {
+impl InventoryService {
     pub const METHODS: MethodTable = MethodTable {
         service: "roost.inventory.v1.Inventory",
-        api: Api::Internal,
-        rows: &[Row::leader("ListStorage").unaudited().viewer()],
+        api: ApiKind::Internal,
+        methods: &[MethodSpec::leader("ListStorage").unaudited().viewer()],
     };
 
     pub fn new(metastore: Metastore) -> Self {
-        Inventory { metastore, questions: Arc::default(), summary: Arc::default() }
+        InventoryService { metastore, queries: Arc::default(), summary: Arc::default() }
     }
 
-    /// Returns `None` unless this node leads and has read the catalogue.
-    pub fn summary(&self) -> Option<Arc<Summary>> {
+    /// Returns `None` unless this node is the leader and has read the catalog.
+    pub fn summary(&self) -> Option<Arc<InventorySummary>> {
         self.summary.lock().clone()
     }
 
     async fn list(&self, call: &Call, request: ListStorageRequest) -> Result<ListStorageResponse, CallError> {
-        self.metastore.barrier(call).await?;
-        let (sender, answer) = oneshot::channel();
-        let questions = self.questions.lock().clone().ok_or(replica::Error::NotLeader)?;
-        questions.send((request, sender)).await.map_err(|_| replica::Error::NotLeader)?;
-        answer.await.map_err(|_| replica::Error::NotLeader)?
+        self.metastore.read_barrier(call).await?;
+        let (sender, response) = oneshot::channel();
+        let queries = self.queries.lock().clone().ok_or(raft_node::RaftNodeError::NotLeader)?;
+        queries.send((request, sender)).await.map_err(|_| raft_node::RaftNodeError::NotLeader)?;
+        response.await.map_err(|_| raft_node::RaftNodeError::NotLeader)?
     }
 
-    async fn follow(&self, leader: &Leader) -> io::Result<()> {
-        let (asking, mut questions) = mpsc::channel(QUESTIONS_MAX);
-        *self.questions.lock() = Some(asking);
-        let (mut changes, mut stale) = (leader.changes(), Stale::everything());
-        let (mut ledger, mut round_at) = (Ledger::default(), Instant::now());
+    async fn run_loop(&self, leader: &Leader) -> io::Result<()> {
+        let (sender, mut queries) = mpsc::channel(QUERIES_MAX);
+        *self.queries.lock() = Some(sender);
+        let (mut changes, mut dirty) = (leader.changes(), DirtySet::everything());
+        let (mut tracker, mut round_at) = (InventoryTracker::default(), Instant::now());
         loop {
             tokio::select! {
                 biased;
                 () = tokio::time::sleep_until(round_at) => {
-                    let (began, now_ms) = (Instant::now(), leader.now_ms());
-                    drain(&mut changes, &mut stale);
-                    ledger = self.round(leader, ledger, std::mem::take(&mut stale), now_ms).await?;
-                    let rest = (began.elapsed() * REST_FACTOR).clamp(REST_MIN, REST_MAX);
-                    round_at = Instant::now() + if ledger.is_complete() { rest } else { FIRST_REST };
+                    let (started, now_ms) = (Instant::now(), leader.now_ms());
+                    drain(&mut changes, &mut dirty);
+                    tracker = self.run_round(leader, tracker, std::mem::take(&mut dirty), now_ms).await?;
+                    let delay = (started.elapsed() * DELAY_FACTOR).clamp(DELAY_MIN, DELAY_MAX);
+                    round_at = Instant::now() + if tracker.is_complete() { delay } else { INITIAL_DELAY };
                 }
-                Some(question) = questions.recv() => {
-                    drain(&mut changes, &mut stale);
-                    ledger = self.answer(leader, ledger, stale.take_names(), question).await?;
+                Some(query) = queries.recv() => {
+                    drain(&mut changes, &mut dirty);
+                    tracker = self.serve(leader, tracker, dirty.take_names(), query).await?;
                 }
-                change = changes.next() => stale.record(&change),
+                change = changes.next() => dirty.record(&change),
             }
         }
     }
 
-    async fn round(&self, leader: &Leader, mut ledger: Ledger, stale: Stale, now_ms: u64) -> io::Result<Ledger> {
-        let round = move |view: &View<'_>| {
-            ledger.round(view, stale, now_ms, SLICE)?;
-            let summary = ledger.take_change().then(|| Summary::of(&ledger));
-            Ok((ledger, summary))
+    async fn run_round(
+        &self,
+        leader: &Leader,
+        mut tracker: InventoryTracker,
+        dirty: DirtySet,
+        now_ms: u64,
+    ) -> io::Result<InventoryTracker> {
+        let scan = move |view: &View<'_>| {
+            tracker.run_round(view, dirty, now_ms, SCAN_BUDGET)?;
+            let summary = tracker.take_changed().then(|| InventorySummary::new(&tracker));
+            Ok((tracker, summary))
         };
-        let (ledger, summary) = leader.read(round).await?;
+        let (tracker, summary) = leader.read(scan).await?;
         if let Some(summary) = summary {
             *self.summary.lock() = Some(Arc::new(summary));
         }
-        Ok(ledger)
+        Ok(tracker)
     }
 
-    async fn answer(&self, leader: &Leader, mut ledger: Ledger, names: Stale, asked: Question) -> io::Result<Ledger> {
-        let (config, now_ms, (request, sender)) = (self.metastore.config(), leader.now_ms(), asked);
-        let answer = move |view: &View<'_>| {
-            ledger.update(view, names, now_ms)?;
-            _ = sender.send(list::page(view, &ledger, &config.object_storage, &request));
-            Ok(ledger)
+    async fn serve(
+        &self,
+        leader: &Leader,
+        mut tracker: InventoryTracker,
+        names: DirtySet,
+        query: Query,
+    ) -> io::Result<InventoryTracker> {
+        let (config, now_ms, (request, sender)) = (self.metastore.config(), leader.now_ms(), query);
+        let serve = move |view: &View<'_>| {
+            tracker.update(view, names, now_ms)?;
+            _ = sender.send(list::page(view, &tracker, &config.object_storage, &request));
+            Ok(tracker)
         };
-        leader.read(answer).await
+        leader.read(serve).await
     }
 }
 
-/// Records the changes that have arrived. After a read barrier, these are all that were acknowledged.
-fn drain(changes: &mut ChangeFeed, stale: &mut Stale) {
+/// Records the pending changes. After a read barrier, they include every acknowledged write.
+fn drain(changes: &mut ChangeFeed, dirty: &mut DirtySet) {
     for _ in 0..changes.backlog() {
         let Some(change) = changes.try_next() else { break };
-        stale.record(&change);
+        dirty.record(&change);
     }
 }
 
 #[tonic::async_trait]
-impl LeaderTask for Inventory {
+impl LeaderTask for InventoryService {
     fn name(&self) -> &'static str {
         "inventory"
     }
 
     async fn run(&self, leader: &Leader) {
-        let _leading = Leading(self);
-        if let Err(error) = self.follow(leader).await {
+        let _guard = TermGuard(self);
+        if let Err(error) = self.run_loop(leader).await {
             tracing::warn!(%error, "could not count the collections");
         }
     }
 }
 
 #[tonic::async_trait]
-impl inventory_server::Inventory for Inventory {
+impl inventory_server::Inventory for InventoryService {
     async fn list_storage(
         &self,
         request: Request<ListStorageRequest>,
     ) -> Result<Response<ListStorageResponse>, Status> {
-        grpc(self.list(&Call::of(&request)?, request.into_inner()).await)
+        to_grpc(self.list(&Call::from_request(&request)?, request.into_inner()).await)
     }
 }
 
-impl Component for Inventory {
+impl Component for InventoryService {
     fn methods(&self) -> &'static [MethodTable] {
-        &[Inventory::METHODS]
+        &[InventoryService::METHODS]
     }
 
-    fn add_to(&self, routes: Routes) -> Routes {
+    fn add_routes(&self, routes: Routes) -> Routes {
         routes.add_service(limited!(InventoryServer<_>, self.clone()))
     }
 

@@ -1,28 +1,29 @@
-//! The sums of the ledger. They are made when it changes, so a scrape costs the same for any number of collections.
+//! Aggregates the inventory for metrics. It is rebuilt on change, so a scrape's cost is independent of collection
+//! count.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use roost_core::pb::common::SegmentState;
-use roost_datacoord::usage::{Amount, SegmentKind};
+use roost_datacoord::usage::{SegmentKind, SegmentUsage};
 
-use super::ledger::{Definition, Entry, Ledger};
+use super::tracker::{CatalogStats, CollectionStats, InventoryTracker};
 
-/// Maximum number of databases, and of collections, that have series of their own.
-const NAMED_MAX: usize = 100;
+/// Only this many of the largest databases and collections get their own metric series.
+const SERIES_MAX: usize = 100;
 
-/// The live segments of one collection, or of all that are too small to be named.
+/// The live segments of one collection, or of all collections that have no series of their own.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Stored {
+pub struct StoredSegments {
     /// Database, name and id.
     pub collection: Option<(String, String, i64)>,
-    /// Without those of open imports.
-    pub states: BTreeMap<SegmentState, Amount>,
+    /// Excludes the segments of unfinished imports.
+    pub states: BTreeMap<SegmentState, SegmentUsage>,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Summary {
-    /// The number of collections by database. `None` stands for those that are too small to be named.
+pub struct InventorySummary {
+    /// The number of collections by database. `None` groups the databases that have no series of their own.
     pub collections: BTreeMap<Option<String>, u64>,
     pub partitions: u64,
     pub aliases: u64,
@@ -31,35 +32,35 @@ pub struct Summary {
     pub failed_builds: u64,
     pub loaded: u64,
     pub loading: u64,
-    /// When the oldest of these loads was requested.
+    /// When the oldest unfinished load was requested.
     pub loading_since_ms: Option<u64>,
-    pub live: Amount,
+    pub live: SegmentUsage,
     /// Whether the fields below are complete.
     pub has_counted_segments: bool,
-    pub kinds: BTreeMap<SegmentKind, Amount>,
-    pub stored: Vec<Stored>,
+    pub kinds: BTreeMap<SegmentKind, SegmentUsage>,
+    pub stored: Vec<StoredSegments>,
     pub index_bytes: u64,
     pub garbage_bytes: u64,
     pub garbage_segments: u64,
 }
 
-impl Summary {
-    pub(super) fn of(ledger: &Ledger) -> Self {
-        let mut summary = Summary {
-            collections: by_database(ledger),
-            loading: ledger.loading.len() as u64,
-            loading_since_ms: ledger.loading.values().copied().min(),
-            has_counted_segments: ledger.is_complete(),
-            stored: by_collection(ledger),
-            ..Summary::default()
+impl InventorySummary {
+    pub(super) fn new(tracker: &InventoryTracker) -> Self {
+        let mut summary = InventorySummary {
+            collections: by_database(tracker),
+            loading: tracker.loading.len() as u64,
+            loading_since_ms: tracker.loading.values().copied().min(),
+            has_counted_segments: tracker.is_complete(),
+            stored: by_collection(tracker),
+            ..InventorySummary::default()
         };
-        ledger.entries.values().for_each(|entry| summary.add(entry));
+        tracker.entries.values().for_each(|entry| summary.add(entry));
         summary
     }
 
-    fn add(&mut self, entry: &Entry) {
-        let Definition { partitions, aliases, indexes, finished_builds, failed_builds, is_loaded } =
-            entry.definition.unwrap_or_default();
+    fn add(&mut self, entry: &CollectionStats) {
+        let CatalogStats { partitions, aliases, indexes, finished_builds, failed_builds, is_loaded } =
+            entry.catalog.unwrap_or_default();
         self.partitions += partitions;
         self.aliases += aliases;
         self.indexes += indexes;
@@ -75,29 +76,29 @@ impl Summary {
     }
 }
 
-fn by_database(ledger: &Ledger) -> BTreeMap<Option<String>, u64> {
+fn by_database(tracker: &InventoryTracker) -> BTreeMap<Option<String>, u64> {
     let mut counts = BTreeMap::<&str, u64>::new();
-    for entry in ledger.entries.values().filter(|entry| entry.definition.is_some()) {
+    for entry in tracker.entries.values().filter(|entry| entry.catalog.is_some()) {
         *counts.entry(&entry.database).or_default() += 1;
     }
     let mut counts = Vec::from_iter(counts);
     counts.sort_by_key(|(_, count)| Reverse(*count));
     let mut bounded = BTreeMap::new();
-    for (place, (name, count)) in counts.into_iter().enumerate() {
-        *bounded.entry((place < NAMED_MAX).then(|| name.to_owned())).or_default() += count;
+    for (rank, (name, count)) in counts.into_iter().enumerate() {
+        *bounded.entry((rank < SERIES_MAX).then(|| name.to_owned())).or_default() += count;
     }
     bounded
 }
 
-fn by_collection(ledger: &Ledger) -> Vec<Stored> {
-    let has_rows = |(_, entry): &(&i64, &Entry)| entry.definition.is_some() && entry.live.segments > 0;
-    let mut all: Vec<_> = ledger.entries.iter().filter(has_rows).collect();
-    all.sort_by_key(|(_, entry)| Reverse(entry.live.bytes));
-    let mut stored = Vec::<Stored>::new();
-    for (place, (id, entry)) in all.into_iter().enumerate() {
-        if place <= NAMED_MAX {
-            let collection = (place < NAMED_MAX).then(|| (entry.database.clone(), entry.name.clone(), *id));
-            stored.push(Stored { collection, states: BTreeMap::new() });
+fn by_collection(tracker: &InventoryTracker) -> Vec<StoredSegments> {
+    let has_rows = |(_, entry): &(&i64, &CollectionStats)| entry.catalog.is_some() && entry.live.segments > 0;
+    let mut entries: Vec<_> = tracker.entries.iter().filter(has_rows).collect();
+    entries.sort_by_key(|(_, entry)| Reverse(entry.live.bytes));
+    let mut stored = Vec::<StoredSegments>::new();
+    for (rank, (id, entry)) in entries.into_iter().enumerate() {
+        if rank <= SERIES_MAX {
+            let collection = (rank < SERIES_MAX).then(|| (entry.database.clone(), entry.name.clone(), *id));
+            stored.push(StoredSegments { collection, states: BTreeMap::new() });
         }
         let Some(last) = stored.last_mut() else { continue };
         let live = entry.counts.kinds.iter().filter(|(kind, _)| kind.state != SegmentState::Dropped && !kind.importing);

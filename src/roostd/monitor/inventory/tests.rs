@@ -1,31 +1,36 @@
-//! The ledger follows the events of a state machine, and agrees with a new count.
+//! Tests that the incrementally updated inventory matches a full scan.
 
 use std::time::Duration;
 
-use roost_core::config::ObjectStorage;
+use roost_core::config::ObjectStoreConfig;
 use roost_core::pb::common::{IndexState, SegmentState};
 use roost_core::pb::inventory::{CollectionStorage, ListStorageRequest, ListStorageResponse, Order};
 use roost_core::pb::store;
-use roost_core::state::garbage::{Discard, Forget};
+use roost_core::state::garbage::{DiscardRecords, PurgeRecords};
 use roost_core::state::testing::segments::flushed;
 use roost_core::state::testing::*;
 use roost_core::state::{Command, Event, GarbageCommand, IndexCommand, segment};
 use roost_raft::kv::Txn;
 
-use super::ledger::Ledger;
-use super::stale::Stale;
-use super::{Summary, list};
+use super::dirty::DirtySet;
+use super::tracker::InventoryTracker;
+use super::{InventorySummary, list};
 
-struct Site {
+struct Fixture {
     world: World,
-    ledger: Ledger,
-    stale: Stale,
+    tracker: InventoryTracker,
+    stale: DirtySet,
     next_segment: i64,
 }
 
-impl Site {
+impl Fixture {
     fn new() -> Self {
-        Site { world: World::default(), ledger: Ledger::default(), stale: Stale::everything(), next_segment: 1 << 40 }
+        Fixture {
+            world: World::default(),
+            tracker: InventoryTracker::default(),
+            stale: DirtySet::everything(),
+            next_segment: 1 << 40,
+        }
     }
 
     fn run(&mut self, command: Command) {
@@ -56,17 +61,17 @@ impl Site {
     }
 
     fn round(&mut self, now_ms: u64, slice: Duration) {
-        self.ledger.round(&self.world.view(), std::mem::take(&mut self.stale), now_ms, slice).unwrap();
+        self.tracker.run_round(&self.world.view(), std::mem::take(&mut self.stale), now_ms, slice).unwrap();
     }
 
-    fn list(&self, asked: &ListStorageRequest) -> ListStorageResponse {
-        list::page(&self.world.view(), &self.ledger, &ObjectStorage::default(), asked).unwrap()
+    fn list(&self, request: &ListStorageRequest) -> ListStorageResponse {
+        list::page(&self.world.view(), &self.tracker, &ObjectStoreConfig::default(), request).unwrap()
     }
 
     /// Returns all collections, after a check that a new leader would find the same.
-    fn counted(&mut self) -> Vec<CollectionStorage> {
+    fn list_verified(&mut self) -> Vec<CollectionStorage> {
         self.round(1, Duration::MAX);
-        let mut successor = Site { world: self.world.clone(), ..Site::new() };
+        let mut successor = Fixture { world: self.world.clone(), ..Fixture::new() };
         successor.round(1, Duration::MAX);
         let listed = self.list(&ListStorageRequest::default());
         assert_eq!(listed.total, successor.list(&ListStorageRequest::default()).total);
@@ -76,77 +81,81 @@ impl Site {
 
 #[test]
 fn files_count_as_data_indexes_or_garbage_until_they_are_deleted() {
-    let mut site = Site::new();
+    let mut site = Fixture::new();
     let books = site.create("books");
-    site.run(Command::Index(IndexCommand::Create(index_of(books.id, 101, "v"))));
+    site.run(Command::Index(IndexCommand::Create(index_command(books.id, 101, "v"))));
     let index = site.world.view().indexes(books.id).unwrap()[0].id;
     site.add(&books, 300, SegmentState::Flushed, index);
     site.add(&books, 1, SegmentState::Flushed, index + 1);
     site.add(&books, 2, SegmentState::Dropped, index);
-    let line = site.counted().remove(0);
+    let line = site.list_verified().remove(0);
     assert_eq!((line.rows, line.segments, line.data_bytes), (3010, 301, 30_100));
     assert_eq!((line.index_bytes, line.garbage_bytes, line.garbage_waits_for), (2100, 7 + 2 * 107, None));
 
     site.run(Command::Garbage(GarbageCommand::Pause { collection_id: books.id, ticket: "t".into(), for_ms: 60_000 }));
-    assert!(site.counted()[0].garbage_waits_for.as_ref().unwrap().contains("pause"));
+    assert!(site.list_verified()[0].garbage_waits_for.as_ref().unwrap().contains("pause"));
 }
 
 #[test]
 fn a_dropped_collection_is_listed_while_it_has_files() {
-    let mut site = Site::new();
+    let mut site = Fixture::new();
     let (books, _) = (site.create("books"), site.create("empty"));
     let segments = vec![site.add(&books, 1, SegmentState::Dropped, 1)];
-    site.counted();
+    site.list_verified();
     site.run(drop_collection("", "books"));
     site.run(drop_collection("", "empty"));
-    let [line] = &site.counted()[..] else { panic!("one is left") };
+    let [line] = &site.list_verified()[..] else { panic!("one is left") };
     assert_eq!((line.collection.as_str(), line.dropped, line.garbage_bytes), ("books", true, 107));
-    assert_eq!(line.garbage_due_ms, Some(START_MS + ObjectStorage::default().gc_drop_tolerance_ms));
+    assert_eq!(line.garbage_due_ms, Some(START_MS + ObjectStoreConfig::default().gc_drop_tolerance_ms));
 
-    site.run(Command::Garbage(GarbageCommand::Discard(Discard { segments: segments.clone(), ..Discard::default() })));
+    site.run(Command::Garbage(GarbageCommand::Discard(DiscardRecords {
+        segments: segments.clone(),
+        ..DiscardRecords::default()
+    })));
     assert!(site.world.view().garbage().discarded_segment(segments[0]).unwrap().is_some());
-    assert_eq!(site.counted()[0].garbage_bytes, 107);
-    site.run(Command::Garbage(GarbageCommand::Forget(Forget { segments, ..Forget::default() })));
-    site.run(Command::Garbage(GarbageCommand::Ask { dry: false }));
-    assert_eq!(site.counted(), []);
-    assert!(site.ledger.entries.is_empty());
+    assert_eq!(site.list_verified()[0].garbage_bytes, 107);
+    site.run(Command::Garbage(GarbageCommand::Purge(PurgeRecords { segments, ..PurgeRecords::default() })));
+    site.run(Command::Garbage(GarbageCommand::Request { dry: false }));
+    assert_eq!(site.list_verified(), []);
+    assert!(site.tracker.entries.is_empty());
 }
 
 #[test]
 fn a_large_collection_does_not_delay_a_small_one_and_the_time_says_so() {
-    let mut site = Site::new();
+    let mut site = Fixture::new();
     let (large, small) = (site.create("large"), site.create("small"));
     site.add(&large, 1000, SegmentState::Dropped, 1);
     site.add(&small, 1, SegmentState::Dropped, 1);
     (1..=2).for_each(|now_ms| site.round(now_ms, Duration::ZERO));
-    let garbage = |site: &Site| [large.id, small.id].map(|id| site.ledger.entries[&id].garbage().segments);
-    assert_eq!((garbage(&site), site.ledger.counted_ms()), ([0, 1], None));
+    let garbage = |site: &Fixture| [large.id, small.id].map(|id| site.tracker.entries[&id].garbage().segments);
+    assert_eq!((garbage(&site), site.tracker.counted_ms()), ([0, 1], None));
     site.round(3, Duration::MAX);
     site.add(&large, 1, SegmentState::Dropped, 1);
     site.round(4, Duration::ZERO);
-    assert_eq!((garbage(&site), site.ledger.counted_ms()), ([1000, 1], Some(3)));
+    assert_eq!((garbage(&site), site.tracker.counted_ms()), ([1000, 1], Some(3)));
     site.round(5, Duration::MAX);
-    assert_eq!((garbage(&site), site.ledger.counted_ms()), ([1001, 1], Some(5)));
+    assert_eq!((garbage(&site), site.tracker.counted_ms()), ([1001, 1], Some(5)));
 }
 
 #[test]
 fn pages_follow_the_order_and_folded_series_keep_the_sum() {
-    let mut site = Site::new();
+    let mut site = Fixture::new();
     for number in 0..120 {
         let collection = site.create(&format!("Shelf{number:03}"));
         site.add(&collection, 1 + number % 3, SegmentState::Flushed, 1);
     }
-    site.counted();
+    site.list_verified();
     let names = |order: Order, text: &str, offset, limit| {
-        let asked = ListStorageRequest { order: order.into(), text: text.into(), offset, limit, ..Default::default() };
-        Vec::from_iter(site.list(&asked).collections.into_iter().map(|line| line.collection))
+        let request =
+            ListStorageRequest { order: order.into(), text: text.into(), offset, limit, ..Default::default() };
+        Vec::from_iter(site.list(&request).collections.into_iter().map(|line| line.collection))
     };
     assert_eq!(names(Order::Name, "", 118, 5), ["Shelf118", "Shelf119"]);
     assert_eq!(names(Order::Bytes, "", 39, 2), ["Shelf119", "Shelf001"]);
     assert_eq!(names(Order::Rows, "T.sHELF01", 0, 2), ["Shelf011", "Shelf014"]);
     assert_eq!(names(Order::Name, "", u32::MAX, u32::MAX), [""; 0]);
 
-    let stored = Summary::of(&site.ledger).stored;
+    let stored = InventorySummary::new(&site.tracker).stored;
     let rows: u64 = stored.iter().flat_map(|one| one.states.values()).map(|amount| amount.rows).sum();
     assert_eq!((stored.len(), rows), (101, 2400));
 }

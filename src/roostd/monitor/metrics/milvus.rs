@@ -1,4 +1,4 @@
-//! The leader's figures under the names, labels and units of Milvus' coordinators, for Milvus' Grafana dashboard.
+//! Cluster-wide metrics with the names, labels and units of Milvus' coordinators, for Milvus' Grafana dashboard.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,70 +7,70 @@ use std::sync::Arc;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
-use roost_core::cluster::leader::tso::Oracle;
+use roost_core::cluster::leader::tso::TsoAllocator;
 use roost_core::pb::common::ErrorCode;
 use roost_core::process::series::{Labels, Series};
 use roost_core::quota::load::LoadSnapshot;
-use roost_core::state::tables::COLLECTION_LINES;
+use roost_core::state::tables::COLLECTION_SUMMARIES;
 use roost_core::state::{View, physical_ms};
-use roost_datacoord::usage::{Amount, Backlog, Work};
+use roost_datacoord::usage::{SegmentUsage, TaskBacklog, TaskBacklogs};
 
-use super::Figures;
-use super::survey::{Basics, Checkpoints};
-use crate::monitor::inventory::{Stored, Summary};
+use super::ClusterStats;
+use super::sampler::{BasicStats, OldestCheckpoints};
+use crate::monitor::inventory::{InventorySummary, StoredSegments};
 
-/// The label of all databases or collections without a series of their own. No name has parentheses.
+/// The label for databases or collections without their own series. Real names cannot contain parentheses.
 const OTHERS: &str = "(other)";
 /// Maximum number of scopes whose exhausted quotas have series of their own.
 const SCOPES_MAX: usize = 100;
 /// Milvus' buckets for long tasks, in milliseconds.
 const TASK_BUCKETS: [f64; 15] = [1.0, 100.0, 500.0, 1e3, 5e3, 1e4, 2e4, 5e4, 1e5, 2.5e5, 5e5, 1e6, 3.6e6, 5e6, 1e7];
 
-pub(super) fn series(figures: &Figures, oracle: &Oracle) -> Vec<Series> {
-    let (findings, inventory) = (&figures.findings, figures.inventory.as_deref());
+pub(super) fn series(stats: &ClusterStats, oracle: &TsoAllocator) -> Vec<Series> {
+    let (samples, inventory) = (&stats.samples, stats.inventory.as_deref());
     let mut all = timestamps(oracle);
     if let Some(summary) = inventory {
-        all.extend(catalogue(summary));
+        all.extend(catalog(summary));
         all.extend(summary.has_counted_segments.then(|| segments(summary)).into_iter().flatten());
-        all.extend(findings.work.as_deref().map(|work| tasks(summary, work)));
+        all.extend(samples.backlogs.as_deref().map(|backlogs| tasks(summary, backlogs)));
     }
-    if let Some(basics) = &findings.basics {
+    if let Some(basics) = &samples.basics {
         all.extend(nodes(basics));
         all.extend(basics.quotas.series());
-        all.extend(findings.checkpoints.as_deref().map(|found| checkpoints(found, basics.node_id)));
+        all.extend(samples.checkpoints.as_deref().map(|sample| checkpoints(sample, basics.node_id)));
     }
-    if let Some(logs) = &findings.logs {
-        all.push(Series::gauge("milvus_rootcoord_dml_channel_num", "Physical channels", logs.all as f64));
+    if let Some(channels) = &samples.channels {
+        all.push(Series::gauge("milvus_rootcoord_dml_channel_num", "Physical channels", channels.total as f64));
     }
-    if let Some(serving) = &findings.serving {
-        let orders = serving.orders.iter().map(|(kind, count)| (kind, *count as f64));
+    if let Some(serving) = &samples.serving {
+        let task_counts = serving.actions.iter().map(|(kind, count)| (kind, *count as f64));
         let help = "Orders to query nodes that are not complete";
-        all.push(Series::by("milvus_querycoord_task_num", help, "querycoord_task_type", orders));
+        all.push(Series::by_label("milvus_querycoord_task_num", help, "querycoord_task_type", task_counts));
     }
     all
 }
 
-fn timestamps(oracle: &Oracle) -> Vec<Series> {
-    let Some((upcoming, bound_ms)) = oracle.moment().zip(oracle.bound_ms()) else { return Vec::new() };
-    let (now, bound) = ((physical_ms(upcoming) / 1000) as f64, (bound_ms / 1000) as f64);
+fn timestamps(oracle: &TsoAllocator) -> Vec<Series> {
+    let Some((next_ts, bound_ms)) = oracle.lower_bound().zip(oracle.bound_ms()) else { return Vec::new() };
+    let (now, bound) = ((physical_ms(next_ts) / 1000) as f64, (bound_ms / 1000) as f64);
     vec![
         Series::gauge("milvus_rootcoord_timestamp", "Unix time of the next timestamp", now),
         Series::gauge("milvus_rootcoord_timestamp_saved", "Unix time of the committed bound of timestamps", bound),
     ]
 }
 
-fn catalogue(summary: &Summary) -> [Series; 3] {
+fn catalog(summary: &InventorySummary) -> [Series; 3] {
     let mut collections = BTreeMap::from([(roost_core::state::DEFAULT_DATABASE, 0.0)]);
     collections
         .extend(summary.collections.iter().map(|(name, count)| (name.as_deref().unwrap_or(OTHERS), *count as f64)));
     [
-        Series::by("milvus_rootcoord_collection_num", "Collections by database", "db_name", collections),
+        Series::by_label("milvus_rootcoord_collection_num", "Collections by database", "db_name", collections),
         Series::gauge("milvus_rootcoord_partition_num", "Partitions", summary.partitions as f64),
         Series::gauge("milvus_querycoord_collection_num", "Collections whose load is complete", summary.loaded as f64),
     ]
 }
 
-fn nodes(basics: &Basics) -> [Series; 5] {
+fn nodes(basics: &BasicStats) -> [Series; 5] {
     [
         Series::gauge("milvus_rootcoord_proxy_num", "Registered proxies", basics.proxies as f64),
         Series::gauge("milvus_rootcoord_msgstream_obj_num", "Message streams; Roost opens none", 0.0),
@@ -80,7 +80,7 @@ fn nodes(basics: &Basics) -> [Series; 5] {
     ]
 }
 
-fn segments(summary: &Summary) -> [Series; 3] {
+fn segments(summary: &InventorySummary) -> [Series; 3] {
     let mut counts = BTreeMap::<Labels, f64>::new();
     for (kind, amount) in &summary.kinds {
         let labels = vec![
@@ -104,7 +104,7 @@ fn segments(summary: &Summary) -> [Series; 3] {
     ]
 }
 
-fn by_state(stored: &Stored) -> impl Iterator<Item = (Labels, Amount)> {
+fn by_state(stored: &StoredSegments) -> impl Iterator<Item = (Labels, SegmentUsage)> {
     stored.states.iter().map(|(state, amount)| {
         let (database, name, id) = match &stored.collection {
             Some((database, name, id)) => (database.clone(), name.clone(), id.to_string()),
@@ -118,14 +118,14 @@ fn by_state(stored: &Stored) -> impl Iterator<Item = (Labels, Amount)> {
     })
 }
 
-fn checkpoints(found: &Checkpoints, node_id: u64) -> Series {
-    let samples = found.oldest.iter().map(|(time_ms, vchannel)| {
+fn checkpoints(sample: &OldestCheckpoints, node_id: u64) -> Series {
+    let samples = sample.oldest.iter().map(|(time_ms, vchannel)| {
         (vec![("node_id", node_id.to_string()), ("channel_name", vchannel.clone())], (time_ms / 1000) as f64)
     });
     Series::gauges("milvus_datacoord_channel_checkpoint_unix_seconds", "Unix times of the oldest checkpoints", samples)
 }
 
-/// Returns Milvus' type of a kind of task. Sorts are compactions there.
+/// Maps a task kind to Milvus' task type. Milvus treats sorts as compactions.
 fn task_type(kind: &str) -> &'static str {
     match kind {
         "index" => "Index",
@@ -135,9 +135,9 @@ fn task_type(kind: &str) -> &'static str {
     }
 }
 
-fn tasks(summary: &Summary, work: &Work) -> Series {
-    let sum = |wanted: &str, count: fn(&Backlog) -> u64| {
-        work.iter().filter(|(kind, _)| task_type(kind) == wanted).map(|(_, backlog)| count(backlog)).sum()
+fn tasks(summary: &InventorySummary, backlogs: &TaskBacklogs) -> Series {
+    let sum = |type_name: &str, count: fn(&TaskBacklog) -> u64| {
+        backlogs.iter().filter(|(kind, _)| task_type(kind) == type_name).map(|(_, backlog)| count(backlog)).sum()
     };
     let counts: [(&str, &str, u64); 6] = [
         ("Index", "Init", sum("Index", |backlog| backlog.waiting)),
@@ -153,7 +153,7 @@ fn tasks(summary: &Summary, work: &Work) -> Series {
     Series::gauges("milvus_datacoord_task_count", "Builds of indexes and of statistics", samples).untyped()
 }
 
-/// Samples of the longest time that a task of each type has waited, and has run.
+/// Histograms of the longest wait time and run time for each task type.
 pub(super) struct TaskLatency(Family<[(&'static str, &'static str); 2], Histogram>);
 
 impl Default for TaskLatency {
@@ -168,48 +168,48 @@ impl TaskLatency {
         registry.register("milvus_datacoord_task_execute_max_latency", help, self.0.clone());
     }
 
-    pub fn observe(&self, work: &Work, now_ms: u64) {
+    pub fn observe(&self, backlogs: &TaskBacklogs, now_ms: u64) {
         let mut longest = BTreeMap::<_, u64>::new();
-        for (kind, backlog) in work {
-            for (status, since_ms) in [("pending", backlog.waits_since_ms), ("executing", backlog.runs_since_ms)] {
+        for (kind, backlog) in backlogs {
+            for (status, since_ms) in [("pending", backlog.waiting_since_ms), ("executing", backlog.running_since_ms)] {
                 let Some(since_ms) = since_ms else { continue };
-                let known = longest.entry([("task_type", task_type(kind)), ("status", status)]).or_default();
-                *known = now_ms.saturating_sub(since_ms).max(*known);
+                let max_ms = longest.entry([("task_type", task_type(kind)), ("status", status)]).or_default();
+                *max_ms = now_ms.saturating_sub(since_ms).max(*max_ms);
             }
         }
         longest.iter().for_each(|(labels, took_ms)| self.0.get_or_create(labels).observe(*took_ms as f64));
     }
 }
 
-/// What the leader's last round of quotas has found.
+/// The result of the leader's last quota calculation.
 #[derive(Debug, Default)]
-pub(super) struct Quotas {
+pub(super) struct QuotaStats {
     /// The number of scopes that accept no writes, by reason and name.
     exhausted: BTreeMap<(ErrorCode, String), u64>,
     loads: Option<Arc<LoadSnapshot>>,
 }
 
-pub(super) fn quotas(view: &View<'_>, loads: Option<Arc<LoadSnapshot>>) -> io::Result<Quotas> {
-    let Some(snapshot) = &loads else { return Ok(Quotas::default()) };
+pub(super) fn quotas(view: &View<'_>, loads: Option<Arc<LoadSnapshot>>) -> io::Result<QuotaStats> {
+    let Some(snapshot) = &loads else { return Ok(QuotaStats::default()) };
     let (full, disk) = (&snapshot.factors.full, ErrorCode::DiskQuotaExhausted);
     let mut exhausted = BTreeMap::from_iter(full.cluster.then(|| ((disk, "cluster".to_owned()), 1)));
     let databases = full.databases.iter().map(|id| (disk, true, *id));
     let denied = snapshot.factors.iter().filter_map(|(id, factor)| Some((factor.denial()?.code, false, *id)));
-    for (place, (why, is_database, id)) in databases.chain(denied).enumerate() {
+    for (index, (reason, is_database, id)) in databases.chain(denied).enumerate() {
         let name = match is_database {
-            _ if place >= SCOPES_MAX => OTHERS.to_owned(),
+            _ if index >= SCOPES_MAX => OTHERS.to_owned(),
             true => format!("db_{}", view.database_by_id(id)?.unwrap_or_default().name),
-            false => format!("collection_{}", COLLECTION_LINES.get_or_default(view.as_ref(), &id)?.name),
+            false => format!("collection_{}", COLLECTION_SUMMARIES.get_or_default(view.as_ref(), &id)?.name),
         };
-        *exhausted.entry((why, name)).or_default() += 1;
+        *exhausted.entry((reason, name)).or_default() += 1;
     }
-    Ok(Quotas { exhausted, loads })
+    Ok(QuotaStats { exhausted, loads })
 }
 
-impl Quotas {
+impl QuotaStats {
     fn series(&self) -> [Series; 2] {
-        let states = self.exhausted.iter().map(|((why, name), count)| {
-            (vec![("quota_states", why.as_str_name().to_owned()), ("name", name.clone())], *count as f64)
+        let states = self.exhausted.iter().map(|((reason, name), count)| {
+            (vec![("quota_states", reason.as_str_name().to_owned()), ("name", name.clone())], *count as f64)
         });
         let delays = self.loads.iter().flat_map(|loads| &loads.nodes).filter_map(|node| {
             let labels = vec![("role_name", node.role.clone()), ("node_id", node.id.to_string())];

@@ -1,103 +1,101 @@
-//! The metrics that no single component owns. A scrape reads only small tables and what the leader has counted.
+//! The metrics that no single component owns. A scrape reads only small tables and precomputed statistics.
 //!
-//! - `node`, `process`: what every node says about itself;
-//! - `survey`: what the leader reads at intervals; `cluster`: these and the inventory under Roost's names;
-//! - `milvus`: the same under the names of Milvus' coordinators.
+//! - `node` and `process` describe the local node.
+//! - `sampler` periodically collects cluster statistics on the leader.
+//! - `cluster` exports those and the inventory under Roost's names, and `milvus` under Milvus' names.
 //!
-//! Only a leader with a quorum shows the cluster's figures, so sums over all nodes are right.
+//! Only a leader with a quorum exports cluster-wide metrics, so summing over all nodes counts nothing twice.
 
 mod cluster;
 mod milvus;
 mod node;
 mod process;
-pub(crate) mod survey;
+pub(crate) mod sampler;
 
 use std::sync::Arc;
 
 use prometheus_client::registry::Registry;
-use roost_core::admin::readiness::Health;
+use roost_core::admin::readiness::NodeHealth;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::leader::clock::GuardedClock;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::method_table::MethodTable;
 use roost_core::process::series::on_scrape;
 use roost_core::rpc::component::Component;
-use roost_core::services::Services;
+use roost_core::services::NodeServices;
 use tonic::service::Routes;
 
-use crate::monitor::inventory::{Inventory, Summary};
-use survey::{Findings, Survey};
+use crate::monitor::inventory::{InventoryService, InventorySummary};
+use sampler::{Samples, StatsSampler};
 
-/// What the leader knows at one scrape.
-struct Figures {
+/// The leader's statistics at the time of a scrape.
+struct ClusterStats {
     now_ms: u64,
-    inventory: Option<Arc<Summary>>,
-    findings: Findings,
+    inventory: Option<Arc<InventorySummary>>,
+    samples: Samples,
 }
 
-impl Figures {
-    /// Returns the seconds since a time, or 0 without one.
-    fn age(&self, since_ms: Option<u64>) -> f64 {
+impl ClusterStats {
+    /// Returns the seconds elapsed since `since_ms`, or 0 for `None`.
+    fn age_secs(&self, since_ms: Option<u64>) -> f64 {
         since_ms.map_or(0.0, |since_ms| self.now_ms.saturating_sub(since_ms) as f64 / 1000.0)
     }
 }
 
-/// The component. Cheap to clone.
+/// Registers this module's metrics and runs the sampler. Cheap to clone.
 #[derive(Clone)]
-pub struct Exporter {
+pub struct MetricsExporter {
     metastore: Metastore,
     clock: Arc<GuardedClock>,
-    health: Arc<Health>,
-    inventory: Inventory,
-    survey: Arc<Survey>,
+    health: Arc<NodeHealth>,
+    inventory: InventoryService,
+    sampler: Arc<StatsSampler>,
 }
 
-impl Exporter {
-    pub(crate) fn new(services: &Services, inventory: Inventory, survey: Arc<Survey>) -> Self {
-        let exporter = Exporter {
+impl MetricsExporter {
+    pub(crate) fn new(services: &NodeServices, inventory: InventoryService, sampler: Arc<StatsSampler>) -> Self {
+        let exporter = MetricsExporter {
             metastore: services.metastore.clone(),
             clock: services.clock.clone(),
             health: services.health.clone(),
             inventory,
-            survey,
+            sampler,
         };
-        let (own, oracle) = (exporter.clone(), services.oracle.clone());
+        let (this, oracle) = (exporter.clone(), services.oracle.clone());
         services.metrics.register_unprefixed(|registry| {
             on_scrape(registry, process::series);
-            exporter.survey.task_latency.register(registry);
-            on_scrape(registry, move || {
-                own.figures().map_or_else(Vec::new, |figures| milvus::series(&figures, &oracle))
-            });
+            exporter.sampler.task_latency.register(registry);
+            on_scrape(registry, move || this.stats().map_or_else(Vec::new, |stats| milvus::series(&stats, &oracle)));
         });
         exporter
     }
 
-    /// Returns `None` unless this node leads with a quorum. A leader that is cut off may have a successor.
-    fn figures(&self) -> Option<Figures> {
-        let leads = self.metastore.replica().leadership().borrow().is_self && !self.health.without_quorum();
+    /// Returns `None` unless this node leads with a quorum, since a partitioned leader may already have a successor.
+    fn stats(&self) -> Option<ClusterStats> {
+        let is_leader = self.metastore.raft().leadership().borrow().is_self && !self.health.is_quorum_lost();
         let now_ms = self.clock.now_ms();
-        leads.then(|| Figures { now_ms, inventory: self.inventory.summary(), findings: self.survey.findings() })
+        is_leader.then(|| ClusterStats { now_ms, inventory: self.inventory.summary(), samples: self.sampler.samples() })
     }
 }
 
-impl Component for Exporter {
+impl Component for MetricsExporter {
     fn methods(&self) -> &'static [MethodTable] {
         &[]
     }
 
-    fn add_to(&self, routes: Routes) -> Routes {
+    fn add_routes(&self, routes: Routes) -> Routes {
         routes
     }
 
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
-        vec![self.survey.clone()]
+        vec![self.sampler.clone()]
     }
 
-    fn register(&self, registry: &mut Registry) {
-        let own = self.clone();
+    fn register_metrics(&self, registry: &mut Registry) {
+        let this = self.clone();
         on_scrape(registry, move || {
-            let mut series = node::series(&own.health, &own.metastore.config());
-            series.extend(cluster::series(own.figures().as_ref()));
+            let mut series = node::series(&this.health, &this.metastore.config());
+            series.extend(cluster::series(this.stats().as_ref()));
             series
         });
     }

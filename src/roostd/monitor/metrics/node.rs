@@ -1,18 +1,18 @@
-//! Whether this node serves, and with which program and settings.
+//! Per-node metrics: readiness, build information and a configuration hash.
 
-use roost_core::admin::readiness::Health;
+use roost_core::admin::readiness::NodeHealth;
 use roost_core::config::Config;
 use roost_core::process::series::Series;
 use roost_core::{MILVUS_VERSION, VERSION};
 
-pub(super) fn series(health: &Health, config: &Config) -> Vec<Series> {
+pub(super) fn series(health: &NodeHealth, config: &Config) -> Vec<Series> {
     let commit = crate::BUILD.rsplit(' ').next().unwrap_or_default().trim_end_matches(')');
     let build = [("version", VERSION), ("commit", commit), ("milvus_version", MILVUS_VERSION)];
     let build = build.map(|(label, value)| (label, value.to_owned())).to_vec();
-    let settings = "1, with a hash of the settings that should be equal on all nodes";
+    let help = "1, with a hash of the settings that should be equal on all nodes";
     vec![
-        Series::gauge("ready", "1 while /readyz answers 200", health.not_ready().is_empty().into()),
+        Series::gauge("ready", "1 while /readyz answers 200", health.not_ready_reasons().is_empty().into()),
         Series::gauges("build_info", "1, with the versions of this program", [(build, 1.0)]),
-        Series::by("config_info", settings, "hash", [(config.shared_hash(), 1.0)]),
+        Series::by_label("config_info", help, "hash", [(config.shared_hash(), 1.0)]),
     ]
 }

@@ -1,13 +1,13 @@
-//! The metrics that Prometheus' own clients have for every process, from Linux' `/proc`.
+//! The standard Prometheus process metrics, read from Linux's `/proc`.
 
 use std::fs;
 
 use roost_core::process::series::Series;
 
-/// The unit of times in `/proc`, whatever the kernel's own tick is.
+/// `USER_HZ`, the time unit of `/proc`, which is independent of the kernel's tick rate.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Leaves out what cannot be read.
+/// Omits the metrics that cannot be read.
 pub(super) fn series() -> Vec<Series> {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let seconds = |number| field(&stat, number).map(|ticks| ticks / TICKS_PER_SECOND);
@@ -26,7 +26,7 @@ pub(super) fn series() -> Vec<Series> {
     all.into_iter().flatten().collect()
 }
 
-/// Returns a field by its number in proc_pid_stat(5). The second field is the program's name, which may have blanks.
+/// Returns a field by its number in proc_pid_stat(5). Field 2 is the program name, which may contain spaces.
 fn field(stat: &str, number: usize) -> Option<f64> {
     let (_, from_third) = stat.rsplit_once(')')?;
     from_third.split_whitespace().nth(number.checked_sub(3)?)?.parse().ok()

@@ -1,4 +1,4 @@
-//! The problems of the object store, of garbage collection, and of the tasks of data nodes.
+//! Describes problems with the object store, garbage collection and data node tasks.
 
 use std::collections::BTreeMap;
 
@@ -7,71 +7,69 @@ use roost_core::objects::sample;
 use roost_core::pb::store::TaskFailure;
 use roost_core::state::param_key::INDEX_TYPE;
 use roost_core::state::segment::collection_of;
-use roost_datacoord::{Finding as Data, RejectedSave, StoreFault, task_name};
+use roost_datacoord::{DataCoordFinding as Data, RejectedSave, StoreFault, task_name};
 
-use super::draft::{Draft, degraded, ended, full_name, sentence};
+use super::draft::{ProblemDraft, degraded, full_name, sentence, with_period};
 use super::serving::has_lost_channels;
 use super::{
-    CHECKPOINT_LAG, FILE_RESOURCES, FILES_MISSING, GC_FAILING, GC_HELD, IMPORT_FAILING, INDEX_FAILING, OBJECT_STORE,
-    OPEN_ACCESS, SAVE_REJECTED, STORAGE_FORMAT, Scene, TASKS_FAILING, TASKS_LATE,
+    CHECKPOINT_LAG, Diagnosis, FILE_RESOURCES, FILES_MISSING, GC_FAILING, GC_HELD, IMPORT_FAILING, INDEX_FAILING,
+    OBJECT_STORE, OPEN_ACCESS, SAVE_REJECTED, STORAGE_FORMAT, TASKS_FAILING, TASKS_LATE,
 };
 use crate::monitor::finding::Finding;
 
 const STORE: &str = "object store";
 const GARBAGE: &str = "garbage collection";
-const RESTART: &str = "restart the Roost nodes one at a time: they read these settings only when they start";
+const RESTART_HINT: &str = "restart the Roost nodes one at a time: they read these settings only when they start";
 
-/// Returns the code and the message in the XML of S3's or Azure's error, or else the whole error.
-fn gist(error: &str) -> String {
+/// Extracts the code and message from an S3 or Azure XML error. Other errors are returned whole.
+fn brief_error(error: &str) -> String {
     let element = |name: &str| Some(error.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0);
     match (element("Code"), element("Message")) {
-        (Some(code), Some(message)) => ended(&format!("{code}: {message}")),
-        (Some(code), None) => ended(code),
-        _ => ended(error),
+        (Some(code), Some(message)) => with_period(&format!("{code}: {message}")),
+        (Some(code), None) => with_period(code),
+        _ => with_period(error),
     }
 }
 
-impl Scene<'_> {
-    pub(super) fn of_data(&self, finding: &Data, all: &[Finding]) -> Vec<Draft> {
-        let is_store_lost = |one: &Finding| {
-            matches!(one, Finding::Data(Data::Store(StoreFault::Unreachable(_) | StoreFault::Refused(_))))
+impl Diagnosis<'_> {
+    pub(super) fn data_problems(&self, finding: &Data, all: &[Finding]) -> Vec<ProblemDraft> {
+        let is_store_lost = |item: &Finding| {
+            matches!(item, Finding::Data(Data::Store(StoreFault::Unreachable(_) | StoreFault::AccessDenied(_))))
         };
-        let one = match finding {
-            Data::TasksFail { failures, .. } => return self.failing(failures),
+        let item = match finding {
+            Data::TasksFailing { failures, .. } => return self.failing_tasks(failures),
             Data::IndexFailed { collection_id, index_id, reason, .. } => {
-                self.given_up(*collection_id, *index_id, reason)
+                self.failed_index(*collection_id, *index_id, reason)
             }
-            Data::WorkLate { .. } if all.iter().any(|one| matches!(one, Finding::NoDataNode)) => None,
-            Data::WorkLate { collection_id, what, age_ms, cause, .. } => {
-                self.late(*collection_id, &format!("{what} is unfinished after {} s: {cause}", age_ms / 1000))
+            Data::WorkOverdue { .. } if all.iter().any(|item| matches!(item, Finding::NoDataNode)) => None,
+            Data::WorkOverdue { collection_id, description: task, age_ms, cause, .. } => {
+                self.late_tasks(*collection_id, &format!("{task} is unfinished after {} s: {cause}", age_ms / 1000))
             }
-            Data::Store(fault) => Some(self.of_store(fault)),
-            Data::FilesMissing(which) => Some(self.missing_files(which)),
-            Data::GarbageRunFailed { .. } if all.iter().any(is_store_lost) => None,
-            Data::GarbageRunFailed { run, error, ended_ms } => Some(failed_run(*run, error, *ended_ms)),
-            Data::GarbageHeld { reason, objection, is_reviewed } => {
-                Some(held(reason, objection.as_ref(), *is_reviewed))
-            }
+            Data::Store(fault) => Some(self.store_problem(fault)),
+            Data::FilesMissing(files) => Some(self.missing_files(files)),
+            Data::GcRunFailed { .. } if all.iter().any(is_store_lost) => None,
+            Data::GcRunFailed { run, error, ended_ms } => Some(gc_failed(*run, error, *ended_ms)),
+            Data::GcHeld { reason, blocker, is_reviewed } => Some(gc_held(reason, blocker.as_ref(), *is_reviewed)),
             Data::CheckpointLag { .. } if has_lost_channels(all) => None,
             Data::CheckpointLag { vchannel, checkpoint_ms, lag_ms } => {
-                Some(self.lag(vchannel, *checkpoint_ms, *lag_ms))
+                Some(self.checkpoint_lag(vchannel, *checkpoint_ms, *lag_ms))
             }
             Data::SaveRejected(save) => self.rejected_save(save),
             Data::StorageV3 { segment, .. } => Some(storage_v3(*segment)),
-            Data::ImportFails { job, reason } => Some(failing_import(*job, reason)),
-            Data::OpenImportFolders(why) => Some(open_folders(why)),
-            Data::FileResourcesFail { nodes, reason } => Some(missing_resources(*nodes, reason)),
+            Data::ImportFailing { job, reason } => Some(failing_import(*job, reason)),
+            Data::UnrestrictedImportDirs(reason) => Some(open_import_dirs(reason)),
+            Data::ResourceSyncFailing { nodes, reason } => Some(missing_resources(*nodes, reason)),
         };
-        Vec::from_iter(one)
+        Vec::from_iter(item)
     }
 
-    /// Returns the names of a collection's database and of the collection.
-    fn place(&self, collection_id: i64) -> Option<(String, String)> {
+    /// Returns the database name and the collection name.
+    fn collection_name(&self, collection_id: i64) -> Option<(String, String)> {
         let collection = self.view.collection_by_id(collection_id).ok()??;
         Some((self.view.database_by_id(collection.database_id).ok()??.name, collection.name))
     }
 
-    fn of_store(&self, fault: &StoreFault) -> Draft {
+    fn store_problem(&self, fault: &StoreFault) -> ProblemDraft {
         let storage = self.storage;
         let store = match storage.kind {
             StorageKind::Local => format!("The folder {}", storage.root_path),
@@ -79,31 +77,31 @@ impl Scene<'_> {
         };
         let draft = degraded(OBJECT_STORE, STORE);
         let draft = match fault {
-            StoreFault::Refused(error) => draft
+            StoreFault::AccessDenied(error) => draft
                 .title(
                     "The object store refuses Roost's access key, so indexes, compactions and deletions of files fail",
                 )
-                .cause(format!("{store} answers: {}", gist(error)))
+                .cause(format!("{store} answers: {}", brief_error(error)))
                 .remedy(self.key_remedy()),
             StoreFault::Unreachable(error) => draft
                 .title("The object store cannot be used, so no file is deleted, and Milvus' nodes may fail too")
-                .cause(format!("{store} cannot be listed: {}", gist(error)))
+                .cause(format!("{store} cannot be listed: {}", brief_error(error)))
                 .remedy(format!(
                     "Start the store, create the bucket or folder, or repair the network; Roost tries again by itself. \
-                     If the settings under object_storage are wrong, correct them and {RESTART}."
+                     If the settings under object_storage are wrong, correct them and {RESTART_HINT}."
                 )),
             StoreFault::ReadOnly(error) => draft
                 .title("Roost cannot write to the object store, so another cluster could delete this one's files")
-                .cause(format!("{store} does not take the cluster's marker: {}", gist(error)))
+                .cause(format!("{store} does not take the cluster's marker: {}", brief_error(error)))
                 .remedy("Let Roost write to the folder roost_clusters below the root path. It tries again by itself."),
         };
         draft.command("config show object_storage")
     }
 
-    fn missing_files(&self, which: &str) -> Draft {
+    fn missing_files(&self, files: &str) -> ProblemDraft {
         degraded(FILES_MISSING, STORE)
             .title("The object store lacks recorded files, so their rows cannot be loaded or restored")
-            .cause(format!("Files are missing in {}: {which}.", sample::place(self.storage)))
+            .cause(format!("Files are missing in {}: {files}.", sample::describe_location(self.storage)))
             .remedy(
                 "If Milvus' nodes use another store, bucket or root path, correct object_storage and restart the Roost \
                  nodes. Otherwise put the files back, or drop the collections, indexes or snapshots that lack them. \
@@ -126,61 +124,61 @@ impl Scene<'_> {
             (None, true) => "object_storage.access_key_id and object_storage.secret_access_key",
         };
         let has_both_files = storage.access_key_id_file.is_some() && storage.secret_access_key_file.is_some();
-        let then = match has_both_files || storage.gcp_credential_file.is_some() {
+        let next_step = match has_both_files || storage.gcp_credential_file.is_some() {
             true => "Roost reads the files of keys again by itself, unless a new address or bucket awaits a restart",
             false => "Then send the nodes SIGHUP, or restart them one at a time if the key is in a variable",
         };
         format!(
-            "Put a valid key for this bucket into {settings} of every Roost node. {then}. \
+            "Put a valid key for this bucket into {settings} of every Roost node. {next_step}. \
              If Milvus' nodes have the same key (minio.accessKeyID, minio.secretAccessKey), change it there too, \
              and restart them."
         )
     }
 
     /// Returns one problem for each index, and one for all other tasks of the collection.
-    fn failing(&self, failures: &[TaskFailure]) -> Vec<Draft> {
+    fn failing_tasks(&self, failures: &[TaskFailure]) -> Vec<ProblemDraft> {
         let mut by_index = BTreeMap::<i64, Vec<&TaskFailure>>::new();
         failures.iter().for_each(|failure| by_index.entry(failure.index_id).or_default().push(failure));
-        by_index.values().filter_map(|failures| self.retried(failures)).collect()
+        by_index.values().filter_map(|failures| self.retrying_task(failures)).collect()
     }
 
-    fn retried(&self, failures: &[&TaskFailure]) -> Option<Draft> {
+    fn retrying_task(&self, failures: &[&TaskFailure]) -> Option<ProblemDraft> {
         let last = failures.iter().max_by_key(|failure| failure.at_ms)?;
         let TaskFailure { collection_id, index_id, segment_id, count, node, reason, .. } = last;
         let worker = self.workers.iter().find(|worker| worker.id == *node);
-        let host = worker.map(|it| format!(" (host {}, {})", it.hostname, it.address)).unwrap_or_default();
+        let host = worker.map(|w| format!(" (host {}, {})", w.hostname, w.address)).unwrap_or_default();
         let others = match failures.len() {
             1 => String::new(),
-            all => format!(" At least {all} segments are affected."),
+            total => format!(" At least {total} segments are affected."),
         };
-        let (what, times) = (task_name(last), if *count == 1 { "once".to_owned() } else { format!("{count} times") });
+        let (task, times) = (task_name(last), if *count == 1 { "once".to_owned() } else { format!("{count} times") });
         let cause = format!(
-            "The {what} of segment {segment_id} has failed {times}. Milvus' data node {node}{host} says: {}{others}",
-            ended(reason)
+            "The {task} of segment {segment_id} has failed {times}. Milvus' data node {node}{host} says: {}{others}",
+            with_period(reason)
         );
         let since_ms = failures.iter().map(|failure| failure.at_ms).min();
         let draft = if *index_id == 0 {
-            let (database, collection) = self.place(*collection_id)?;
+            let (database, collection) = self.collection_name(*collection_id)?;
             let name = full_name(&database, &collection);
             degraded(TASKS_FAILING, &name)
                 .title(format!("Tasks of collection {name} keep failing, so its segments are not sorted or merged"))
                 .remedy(format!(
                     "Remove the cause on data node {node}, whose log says more. Roost tries again by itself."
                 ))
-                .about(&database, &collection)
+                .collection(&database, &collection)
                 .command_with("segment explain", &[&segment_id.to_string()])
         } else {
-            self.of_index(*collection_id, *index_id, "fails again and again")?.remedy(format!(
+            self.index_problem(*collection_id, *index_id, "fails again and again")?.remedy(format!(
                 "Remove the cause of this error on data node {node}; Roost then builds the index within a minute. \
                  To try again at once, or with other parameters, drop the index and create it again; \
                  a loaded collection may need a release for that."
             ))
         };
-        Some(draft.cause(cause).since(since_ms).command_about("task list --collection", &[]))
+        Some(draft.cause(cause).since(since_ms).collection_command("task list --collection", &[]))
     }
 
-    fn late(&self, collection_id: i64, cause: &str) -> Option<Draft> {
-        let (database, collection) = self.place(collection_id)?;
+    fn late_tasks(&self, collection_id: i64, cause: &str) -> Option<ProblemDraft> {
+        let (database, collection) = self.collection_name(collection_id)?;
         let name = full_name(&database, &collection);
         let draft = degraded(TASKS_LATE, &name)
             .title(format!("Sorts, indexes or compactions of collection {name} are late, so searches get slower"))
@@ -189,71 +187,71 @@ impl Scene<'_> {
                 "Remove that cause. If a data node hangs at a task, cancel the task. If such times are usual here, \
                  raise compaction.task_wait_max_ms.",
             );
-        Some(draft.about(&database, &collection).command_about("task list --collection", &[]))
+        Some(draft.collection(&database, &collection).collection_command("task list --collection", &[]))
     }
 
-    fn given_up(&self, collection_id: i64, index_id: i64, reason: &str) -> Option<Draft> {
-        let failures = self.view.tasks().failures_of_index(collection_id, index_id, 1).unwrap_or_default();
+    fn failed_index(&self, collection_id: i64, index_id: i64, reason: &str) -> Option<ProblemDraft> {
+        let failures = self.view.tasks().index_failures(collection_id, index_id, 1).unwrap_or_default();
         let draft = self
-            .of_index(collection_id, index_id, "has failed for good")?
-            .cause(format!("A data node has given up segment {}", ended(reason)))
+            .index_problem(collection_id, index_id, "has failed for good")?
+            .cause(format!("A data node has given up segment {}", with_period(reason)))
             .remedy("Remove the cause of this error. Then drop the index and create it again: Roost does not retry.");
         Some(draft.since(failures.first().map(|failure| failure.at_ms)))
     }
 
-    fn of_index(&self, collection_id: i64, index_id: i64, how: &str) -> Option<Draft> {
-        let (database, collection) = self.place(collection_id)?;
+    fn index_problem(&self, collection_id: i64, index_id: i64, status: &str) -> Option<ProblemDraft> {
+        let (database, collection) = self.collection_name(collection_id)?;
         let index = self.view.indexes(collection_id).ok()?.into_iter().find(|index| index.id == index_id)?;
         let (name, kind) = (full_name(&database, &collection), index.param(INDEX_TYPE).unwrap_or("AUTOINDEX"));
         let draft = degraded(INDEX_FAILING, format!("{name}/{}", index.name))
-            .title(format!("The {kind} index {} of collection {name} {how}, so rows stay unindexed", index.name))
-            .about(&database, &collection);
-        Some(draft.command_about("index explain", &[&index.name]))
+            .title(format!("The {kind} index {} of collection {name} {status}, so rows stay unindexed", index.name))
+            .collection(&database, &collection);
+        Some(draft.collection_command("index explain", &[&index.name]))
     }
 
-    fn rejected_save(&self, save: &RejectedSave) -> Option<Draft> {
-        let (database, collection) = self.place(save.collection_id)?;
+    fn rejected_save(&self, save: &RejectedSave) -> Option<ProblemDraft> {
+        let (database, collection) = self.collection_name(save.collection_id)?;
         let name = full_name(&database, &collection);
         let draft = degraded(SAVE_REJECTED, &name)
             .title(format!("Rows of collection {name} could not be saved, and may be lost"))
             .cause(sentence(&save.to_string()))
             .remedy("Count the collection's rows, and write the missing ones again. This report ends after an hour.")
             .since(Some(save.at_ms));
-        Some(draft.about(&database, &collection))
+        Some(draft.collection(&database, &collection))
     }
 
-    fn lag(&self, vchannel: &str, checkpoint_ms: u64, lag_ms: u64) -> Draft {
+    fn checkpoint_lag(&self, vchannel: &str, checkpoint_ms: u64, lag_ms: u64) -> ProblemDraft {
         let draft = degraded(CHECKPOINT_LAG, "checkpoints")
             .title("New rows are not saved to the object store in time, so the log grows and restarts take long")
             .cause(format!("The checkpoint of {vchannel} is {} minutes old. Others may lag too.", lag_ms / 60_000))
             .remedy("Read the log of the channel's streaming node: usually it cannot write to the object store.")
             .since(Some(checkpoint_ms))
             .command("channel list");
-        match collection_of(vchannel).and_then(|id| self.place(id)) {
-            Some((database, collection)) => draft.about(&database, &collection),
+        match collection_of(vchannel).and_then(|id| self.collection_name(id)) {
+            Some((database, collection)) => draft.collection(&database, &collection),
             None => draft,
         }
     }
 }
 
-fn failed_run(run: i64, error: &str, ended_ms: u64) -> Draft {
+fn gc_failed(run: i64, error: &str, ended_ms: u64) -> ProblemDraft {
     degraded(GC_FAILING, GARBAGE)
         .title("Garbage collection has failed, so unused files stay in the object store")
-        .cause(format!("Run {run} says: {}", gist(error)))
+        .cause(format!("Run {run} says: {}", brief_error(error)))
         .remedy("Remove the cause of this error, and start another run.")
         .since(Some(ended_ms))
         .command_with("gc show", &[&run.to_string()])
         .command("gc run --wait")
 }
 
-fn held(reason: &str, objection: Option<&String>, is_reviewed: bool) -> Draft {
+fn gc_held(reason: &str, blocker: Option<&String>, is_reviewed: bool) -> ProblemDraft {
     let draft = degraded(GC_HELD, GARBAGE)
         .title("Garbage collection is held back to protect rows, so no file is deleted")
         .cause(sentence(reason));
     let dry_run = "gc run --dry-run --wait --timeout 600";
-    match objection {
-        Some(objection) => draft.remedy(sentence(objection)).command(dry_run),
-        None if reason == roost_core::state::garbage::TWIN => draft
+    match blocker {
+        Some(blocker) => draft.remedy(sentence(blocker)).command(dry_run),
+        None if reason == roost_core::state::garbage::HOLD_CLONED => draft
             .remedy("Stop the copy for good. On the cluster that stays, look at a dry run, then allow deletions.")
             .command(dry_run)
             .command("gc release"),
@@ -267,7 +265,7 @@ fn held(reason: &str, objection: Option<&String>, is_reviewed: bool) -> Draft {
     }
 }
 
-fn storage_v3(segment: i64) -> Draft {
+fn storage_v3(segment: i64) -> ProblemDraft {
     degraded(STORAGE_FORMAT, "segments")
         .title("Segments have the storage format V3, so their deletes are never compacted")
         .cause(format!("A node of Milvus has written segment {segment} in that format."))
@@ -278,7 +276,7 @@ fn storage_v3(segment: i64) -> Draft {
         .command_with("segment show", &[&segment.to_string()])
 }
 
-fn failing_import(job: i64, reason: &str) -> Draft {
+fn failing_import(job: i64, reason: &str) -> ProblemDraft {
     degraded(IMPORT_FAILING, format!("import job {job}"))
         .title(format!("Import job {job} keeps failing, so its rows do not appear"))
         .cause(sentence(reason))
@@ -286,19 +284,19 @@ fn failing_import(job: i64, reason: &str) -> Draft {
         .command_with("import-job show", &[&job.to_string()])
 }
 
-fn missing_resources(nodes: usize, reason: &str) -> Draft {
-    let who = if nodes == 1 { "A node".to_owned() } else { format!("{nodes} nodes") };
+fn missing_resources(nodes: usize, reason: &str) -> ProblemDraft {
+    let subject = if nodes == 1 { "A node".to_owned() } else { format!("{nodes} nodes") };
     degraded(FILE_RESOURCES, "file resources")
-        .title(format!("{who} cannot fetch the file resources, so analyzers that need them fail there"))
+        .title(format!("{subject} cannot fetch the file resources, so analyzers that need them fail there"))
         .cause(sentence(reason))
         .remedy("Put a missing file back into the object store, or remove its resource. Roost tries again by itself.")
         .command("file-resource list")
 }
 
-fn open_folders(why: &str) -> Draft {
+fn open_import_dirs(reason: &str) -> ProblemDraft {
     degraded(OPEN_ACCESS, "import folders")
         .title("Imports can list any folder of the leader")
-        .cause(sentence(why))
-        .remedy(format!("Name the allowed folders in object_storage.import_folders. Then {RESTART}."))
+        .cause(sentence(reason))
+        .remedy(format!("Name the allowed folders in object_storage.import_folders. Then {RESTART_HINT}."))
         .command("config show object_storage.import_folders")
 }

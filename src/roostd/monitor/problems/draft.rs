@@ -1,110 +1,108 @@
-//! Builds one problem. Its texts are single lines of limited length, whatever a node or a store has answered.
+//! A builder for `Problem`. Its texts may quote external errors, so they are reduced to one line of bounded length.
 
 use std::fmt::Display;
 
 use roost_core::pb::monitor::Problem;
 use roost_core::state::DEFAULT_DATABASE;
 
-use crate::monitor::finding::State;
+use crate::monitor::finding::HealthState;
 
 const TEXT_CHARS_MAX: usize = 1200;
 
 #[must_use]
-pub(super) struct Draft(Problem);
+pub(super) struct ProblemDraft(Problem);
 
-pub(super) fn unhealthy(kind: &str, subject: impl Display) -> Draft {
-    degraded(kind, subject).state(State::Unhealthy)
+pub(super) fn unhealthy(kind: &str, subject: impl Display) -> ProblemDraft {
+    degraded(kind, subject).state(HealthState::Unhealthy)
 }
 
-pub(super) fn degraded(kind: &str, subject: impl Display) -> Draft {
-    let problem = Problem { kind: kind.to_owned(), subject: line(&subject.to_string()), ..Problem::default() };
-    Draft(problem).state(State::Degraded)
+pub(super) fn degraded(kind: &str, subject: impl Display) -> ProblemDraft {
+    let problem = Problem { kind: kind.to_owned(), subject: sanitize(&subject.to_string()), ..Problem::default() };
+    ProblemDraft(problem).state(HealthState::Degraded)
 }
 
-impl Draft {
-    pub fn state(self, state: State) -> Self {
-        Draft(Problem { state: state.name().to_owned(), ..self.0 })
+impl ProblemDraft {
+    pub fn state(self, state: HealthState) -> Self {
+        ProblemDraft(Problem { state: state.name().to_owned(), ..self.0 })
     }
 
     pub fn title(self, title: impl Display) -> Self {
-        Draft(Problem { title: line(&title.to_string()), ..self.0 })
+        ProblemDraft(Problem { title: sanitize(&title.to_string()), ..self.0 })
     }
 
     pub fn cause(self, cause: impl Display) -> Self {
-        Draft(Problem { cause: line(&cause.to_string()), ..self.0 })
+        ProblemDraft(Problem { cause: sanitize(&cause.to_string()), ..self.0 })
     }
 
     pub fn remedy(self, remedy: impl Display) -> Self {
-        Draft(Problem { remedy: line(&remedy.to_string()), ..self.0 })
+        ProblemDraft(Problem { remedy: sanitize(&remedy.to_string()), ..self.0 })
     }
 
-    /// Without a time, the problem begins when it is first seen.
+    /// With `None`, the problem starts when it is first seen.
     pub fn since(self, since_ms: Option<u64>) -> Self {
-        Draft(Problem { since_ms: since_ms.unwrap_or(0), ..self.0 })
+        ProblemDraft(Problem { since_ms: since_ms.unwrap_or(0), ..self.0 })
     }
 
-    pub fn about(self, database: &str, collection: &str) -> Self {
-        Draft(Problem { database: Some(database.to_owned()), collection: Some(collection.to_owned()), ..self.0 })
+    pub fn collection(self, database: &str, collection: &str) -> Self {
+        ProblemDraft(Problem { database: Some(database.to_owned()), collection: Some(collection.to_owned()), ..self.0 })
     }
 
-    /// Adds a line with fixed words.
-    pub fn command(self, words: &str) -> Self {
-        self.command_with(words, &[])
+    /// Suggests a `roostctl` command.
+    pub fn command(self, subcommand: &str) -> Self {
+        self.command_with(subcommand, &[])
     }
 
-    /// Adds a line that ends with names.
-    pub fn command_with(mut self, words: &str, names: &[&str]) -> Self {
-        let names: String = names.iter().map(|name| format!(" {}", quoted(name))).collect();
-        self.0.commands.push(format!("roostctl {words}{names}"));
+    /// Suggests a `roostctl` command with shell-quoted arguments.
+    pub fn command_with(mut self, subcommand: &str, args: &[&str]) -> Self {
+        let args: String = args.iter().map(|name| format!(" {}", shell_quote(name))).collect();
+        self.0.commands.push(format!("roostctl {subcommand}{args}"));
         self
     }
 
-    /// Adds a line that ends with the problem's collection, these names, and its database.
-    pub fn command_about(self, words: &str, names: &[&str]) -> Self {
+    /// Suggests a `roostctl` command that takes the problem's collection, `args` and, if needed, `--db`.
+    pub fn collection_command(self, subcommand: &str, args: &[&str]) -> Self {
         let (Some(database), Some(collection)) = (self.0.database.clone(), self.0.collection.clone()) else {
             return self;
         };
-        let place = if database == DEFAULT_DATABASE { &[][..] } else { &["--db", database.as_str()] };
-        self.command_with(words, &[&[collection.as_str()], names, place].concat())
+        let db_flag = if database == DEFAULT_DATABASE { &[][..] } else { &["--db", database.as_str()] };
+        self.command_with(subcommand, &[&[collection.as_str()], args, db_flag].concat())
     }
 
-    pub fn finish(self) -> Problem {
+    pub fn build(self) -> Problem {
         self.0
     }
 }
 
-fn line(text: &str) -> String {
-    text.trim().chars().take(TEXT_CHARS_MAX).map(|letter| if letter.is_control() { ' ' } else { letter }).collect()
+fn sanitize(text: &str) -> String {
+    text.trim().chars().take(TEXT_CHARS_MAX).map(|ch| if ch.is_control() { ' ' } else { ch }).collect()
 }
 
-/// Returns a name as one word of a shell.
-fn quoted(name: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_-./:".contains(letter);
+fn shell_quote(name: &str) -> String {
+    let is_plain = |ch: char| ch.is_ascii_alphanumeric() || "_-./:".contains(ch);
     match !name.is_empty() && name.chars().all(is_plain) {
         true => name.to_owned(),
-        false => format!("'{}'", line(name).replace('\'', r"'\''")),
+        false => format!("'{}'", sanitize(name).replace('\'', r"'\''")),
     }
 }
 
 /// Returns "a", "a and b", or "a, b and c".
-pub(super) fn listed(items: impl IntoIterator<Item = impl Display>) -> String {
+pub(super) fn join_list(items: impl IntoIterator<Item = impl Display>) -> String {
     let mut items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
     let last = items.pop().unwrap_or_default();
     if items.is_empty() { last } else { format!("{} and {last}", items.join(", ")) }
 }
 
-/// Returns a text that ends like a sentence.
-pub(super) fn ended(text: &str) -> String {
+pub(super) fn with_period(text: &str) -> String {
     format!("{}.", text.trim().trim_end_matches(['.', ';']))
 }
 
-/// Returns a clause as a sentence. It must not begin with a name.
+/// Capitalizes `clause` and ends it with a period. It must not start with a case-sensitive name.
 pub(super) fn sentence(clause: &str) -> String {
-    let mut letters = clause.chars();
-    ended(&letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters).collect::<String>())
+    let mut chars = clause.chars();
+    with_period(&chars.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(chars).collect::<String>())
 }
 
-/// Names a collection as its users do.
+/// Returns `database.collection`, omitting the default database.
 pub(super) fn full_name(database: &str, collection: &str) -> String {
     if database == DEFAULT_DATABASE { collection.to_owned() } else { format!("{database}.{collection}") }
 }

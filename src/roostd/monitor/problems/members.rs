@@ -1,4 +1,4 @@
-//! The problems of Roost's own nodes. Every node finds them itself.
+//! Describes problems with Raft members. Every node detects these itself, without the leader.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use roost_core::admin::MemberFinding;
 use roost_core::pb::admin::{Alarm, ClusterStatusResponse, MemberReport, Role};
 use roost_core::pb::monitor::Problem;
 
-use super::draft::{Draft, degraded, ended, listed, sentence, unhealthy};
+use super::draft::{ProblemDraft, degraded, join_list, sentence, unhealthy, with_period};
 use super::{
     BROKEN_INVARIANT, CORRUPT_STATE, DISK_FULL, MEMBER_BEHIND, MEMBER_DOWN, MEMBER_FOREIGN, MEMBER_REMOVED, NO_LEADER,
     NO_QUORUM, SLOW_DISK, STARVED_CPU, UNINITIALIZED,
@@ -14,14 +14,14 @@ use super::{
 
 const CLUSTER: &str = "cluster";
 
-/// What one node knows of the members.
-pub struct Members<'m> {
+/// One node's view of the Raft members.
+pub struct MemberDiagnosis<'m> {
     pub cluster: &'m ClusterStatusResponse,
-    /// When each member has last answered.
-    pub contacts_ms: &'m BTreeMap<u64, u64>,
-    /// No leader confirms the reads of this node.
-    pub is_cut_off: bool,
-    /// For how long a member must be silent before an empty node replaces it. `None` with fixed ids.
+    /// When each member last responded.
+    pub last_seen_ms: &'m BTreeMap<u64, u64>,
+    /// Whether this node cannot get its linearizable reads confirmed by a leader.
+    pub is_isolated: bool,
+    /// How long a member must be unresponsive before an empty node may replace it. `None` with fixed node IDs.
     pub replace_after_ms: Option<u64>,
 }
 
@@ -37,60 +37,63 @@ fn subject(node: u64) -> String {
     format!("node {node}")
 }
 
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     match bytes >> 20 {
         mib @ 0..10_240 => format!("{mib} MiB"),
         mib => format!("{} GiB", mib >> 10),
     }
 }
 
-impl Members<'_> {
+impl MemberDiagnosis<'_> {
     pub fn problems(&self, findings: &[MemberFinding]) -> Vec<Problem> {
-        let mut drafts: Vec<Draft> = findings.iter().filter_map(|finding| self.draft(finding, findings)).collect();
-        let explains = |one: &MemberFinding| {
+        let mut drafts: Vec<ProblemDraft> =
+            findings.iter().filter_map(|finding| self.draft(finding, findings)).collect();
+        let is_root_cause = |item: &MemberFinding| {
             use MemberFinding::{NoLeader, NoMajority, Uninitialized};
-            matches!(one, Uninitialized | NoMajority { .. } | NoLeader { .. })
+            matches!(item, Uninitialized | NoMajority { .. } | NoLeader { .. })
         };
-        if self.is_cut_off && !findings.iter().any(explains) {
+        if self.is_isolated && !findings.iter().any(is_root_cause) {
             let node = self.cluster.asked_node;
             drafts.push(no_leader(&format!("The members answer, but no leader confirms the reads of node {node}.")));
         }
         drafts.extend(super::vitals::drafts(self.cluster, crate::monitor::finding::now_ms()));
-        drafts.into_iter().map(Draft::finish).collect()
+        drafts.into_iter().map(ProblemDraft::build).collect()
     }
 
     /// Returns `None` for a finding that is part of another problem.
-    fn draft(&self, finding: &MemberFinding, all: &[MemberFinding]) -> Option<Draft> {
+    fn draft(&self, finding: &MemberFinding, all: &[MemberFinding]) -> Option<ProblemDraft> {
         use MemberFinding::*;
-        let lacks_quorum = all.iter().any(|one| matches!(one, NoMajority { .. }));
-        let is_short = |node: u64| all.iter().any(|one| matches!(one, ShortOfSpace(alarm) if alarm.node_id == node));
-        let is_corrupt = |node: u64| all.iter().any(|one| matches!(one, GraveAlarm(alarm) if alarm.node_id == node));
+        let lacks_quorum = all.iter().any(|item| matches!(item, NoMajority { .. }));
+        let is_full = |node: u64| all.iter().any(|item| matches!(item, LowSpace(alarm) if alarm.node_id == node));
+        let is_corrupt = |node: u64| all.iter().any(|item| matches!(item, FatalAlarm(alarm) if alarm.node_id == node));
         Some(match finding {
             Uninitialized => uninitialized(),
             NoMajority { reachable, voters } => self.no_quorum(*reachable, *voters),
-            NoLeader { .. } | Silent { .. } if lacks_quorum => return None,
+            NoLeader { .. } | Unresponsive { .. } if lacks_quorum => return None,
             NoLeader { .. } => no_leader(&sentence(&finding.to_string())),
-            GraveAlarm(alarm) => corrupt(alarm),
+            FatalAlarm(alarm) => corrupt(alarm),
             OutOfSpace => return None,
-            ShortOfSpace(alarm) => self.disk_full(alarm.node_id, all.contains(&OutOfSpace)),
-            Silent { node, .. } | Stopping { node } if is_corrupt(*node) => return None,
-            Silent { node, error } => self.down(*node, &format!("It does not answer at {}", ended(error))),
-            Stopping { node } => self.down(*node, "It is stopping, or was stopped by an error."),
+            LowSpace(alarm) => self.disk_full(alarm.node_id, all.contains(&OutOfSpace)),
+            Unresponsive { node, .. } | Stopping { node } if is_corrupt(*node) => return None,
+            Unresponsive { node, error } => {
+                self.member_down(*node, &format!("It does not answer at {}", with_period(error)))
+            }
+            Stopping { node } => self.member_down(*node, "It is stopping, or was stopped by an error."),
             Removed { node, text } => degraded(MEMBER_REMOVED, subject(*node))
                 .title(format!("Roost {} was removed from the cluster, but still runs", self.name(*node)))
                 .cause(sentence(text))
                 .remedy("Stop it. To take it back, start it with an empty data directory, and add it as a member.")
                 .command("member list"),
-            OtherCluster { node, own, expected } => degraded(MEMBER_FOREIGN, subject(*node))
+            OtherCluster { node, actual, expected } => degraded(MEMBER_FOREIGN, subject(*node))
                 .title(format!("Roost {} belongs to another cluster, and takes no part", self.name(*node)))
-                .cause(format!("Its data directory is that of cluster {own}, and this is cluster {expected}."))
+                .cause(format!("Its data directory is that of cluster {actual}, and this is cluster {expected}."))
                 .remedy("Start it with its own data directory, or replace it with an empty node.")
                 .command("status"),
-            Behind { node, .. } | CutOff { node } if is_short(*node) => return None,
-            CutOff { node } if *node == self.cluster.asked_node => return None,
-            CutOff { node } => self.apart(*node, "the leader"),
-            Apart { node, peer } => self.apart(*node, &self.name(*peer)),
-            Behind { node, entries } => degraded(MEMBER_BEHIND, subject(*node))
+            Lagging { node, .. } | Isolated { node } if is_full(*node) => return None,
+            Isolated { node } if *node == self.cluster.asked_node => return None,
+            Isolated { node } => self.partitioned(*node, "the leader"),
+            PeerUnreachable { node, peer } => self.partitioned(*node, &self.name(*peer)),
+            Lagging { node, entries } => degraded(MEMBER_BEHIND, subject(*node))
                 .title(format!("Roost {} is behind the leader, so its calls are slow", self.name(*node)))
                 .cause(format!("It has not applied the last {entries} entries of the log."))
                 .remedy("After a restart it catches up by itself. If the number grows, check its disk and network.")
@@ -100,7 +103,7 @@ impl Members<'_> {
                 .cause(format!("Its slowest syncs take {sync_ms} ms (p99). More than {max_ms} ms can cause elections."))
                 .remedy("Stop other programs that write to this disk, or move the data directory to a faster one.")
                 .command("status"),
-            MemberFinding::Starved { node, percent } => degraded(STARVED_CPU, subject(*node))
+            MemberFinding::CpuStarved { node, percent } => degraded(STARVED_CPU, subject(*node))
                 .title(format!("Roost {} gets too little processor time, which delays all calls", self.name(*node)))
                 .cause(format!("Threads of its machine or container wait for a processor {percent} % of the time."))
                 .remedy("Stop other programs there, or give the node more processors.")
@@ -109,7 +112,7 @@ impl Members<'_> {
         })
     }
 
-    fn apart(&self, node: u64, other: &str) -> Draft {
+    fn partitioned(&self, node: u64, other: &str) -> ProblemDraft {
         degraded(MEMBER_BEHIND, subject(node))
             .title(format!(
                 "Roost {} is cut off from {other}, so one more failure may stop the cluster",
@@ -132,34 +135,37 @@ impl Members<'_> {
         }
     }
 
-    fn no_quorum(&self, reachable: usize, all: usize) -> Draft {
-        let silent: Vec<&MemberReport> = voters(self.cluster).filter(|report| report.status.is_none()).collect();
-        let why = |report: &&MemberReport| {
-            format!("Roost {} does not answer at {}", self.name(id(report)), ended(&report.error))
+    fn no_quorum(&self, reachable: usize, total: usize) -> ProblemDraft {
+        let unreachable: Vec<&MemberReport> = voters(self.cluster).filter(|report| report.status.is_none()).collect();
+        let describe = |report: &&MemberReport| {
+            format!("Roost {} does not answer at {}", self.name(id(report)), with_period(&report.error))
         };
-        let causes: Vec<String> = silent.iter().map(why).collect();
-        let (majority, own) = (all / 2 + 1, self.cluster.asked_node);
+        let causes: Vec<String> = unreachable.iter().map(describe).collect();
+        let (majority, local) = (total / 2 + 1, self.cluster.asked_node);
         let missing = majority.saturating_sub(reachable);
-        // The quorum lasted as long as enough of the silent voters answered.
-        let mut contacts: Vec<u64> = silent.iter().filter_map(|one| self.contacts_ms.get(&id(one)).copied()).collect();
+        // Quorum was lost at the last time when enough of the now unreachable voters still responded.
+        let mut contacts: Vec<u64> =
+            unreachable.iter().filter_map(|item| self.last_seen_ms.get(&id(item)).copied()).collect();
         contacts.sort_unstable();
         let since_ms = contacts.into_iter().rev().nth(missing.saturating_sub(1));
-        let nodes = listed(silent.iter().map(|report| subject(id(report))));
+        let nodes = join_list(unreachable.iter().map(|report| subject(id(report))));
         unhealthy(NO_QUORUM, CLUSTER)
-            .title(format!("No quorum: only {reachable} of {all} Roost nodes can be reached, so reads and writes fail"))
+            .title(format!(
+                "No quorum: only {reachable} of {total} Roost nodes can be reached, so reads and writes fail"
+            ))
             .cause(format!("{} The cluster needs {majority} nodes.", causes.join(" ")))
             .remedy(format!(
                 "Start roostd again on {nodes}; the cluster continues by itself when {missing} more can be reached. \
-                 If roostd runs there, repair the network to node {own}. Only if those disks are lost for good, \
+                 If roostd runs there, repair the network to node {local}. Only if those disks are lost for good, \
                  stop all nodes and run `roostctl cluster recover` on a survivor, which may lack the latest changes."
             ))
             .since(since_ms)
             .command("status")
     }
 
-    fn down(&self, node: u64, cause: &str) -> Draft {
-        let (all, silent) = (voters(self.cluster).count(), voters(self.cluster).filter(|one| one.status.is_none()));
-        let effect = match all.saturating_sub(silent.count()) == all / 2 + 1 {
+    fn member_down(&self, node: u64, cause: &str) -> ProblemDraft {
+        let (total, down) = (voters(self.cluster).count(), voters(self.cluster).filter(|item| item.status.is_none()));
+        let effect = match total.saturating_sub(down.count()) == total / 2 + 1 {
             true => "one more failure stops the cluster",
             false => "the others continue",
         };
@@ -180,11 +186,11 @@ impl Members<'_> {
             .remedy(format!(
                 "Start roostd again on node {node}, or repair the network to it; its log says why it ended. {if_lost}"
             ))
-            .since(self.contacts_ms.get(&node).copied())
+            .since(self.last_seen_ms.get(&node).copied())
             .command("status")
     }
 
-    fn disk_full(&self, node: u64, rejects_writes: bool) -> Draft {
+    fn disk_full(&self, node: u64, rejects_writes: bool) -> ProblemDraft {
         let (draft, effect) = match rejects_writes {
             true => (unhealthy(DISK_FULL, subject(node)), "the cluster rejects writes"),
             false => (degraded(DISK_FULL, subject(node)), "it has withdrawn while the others continue"),
@@ -192,10 +198,12 @@ impl Members<'_> {
         let disk = self.report(node).and_then(|report| report.status.as_ref()?.disk.as_ref());
         let (cause, goal) = match disk {
             Some(disk) => {
-                let (free, least) = (size(disk.free_bytes), size(disk.min_free_bytes));
-                let cause =
-                    format!("Only {free} are free at {}; it needs {least} (storage.min_free_bytes).", disk.directory);
-                (cause, format!("{} are", size(disk.ample_bytes)))
+                let (free, min_free) = (format_size(disk.free_bytes), format_size(disk.min_free_bytes));
+                let cause = format!(
+                    "Only {free} are free at {}; it needs {min_free} (storage.min_free_bytes).",
+                    disk.directory
+                );
+                (cause, format!("{} are", format_size(disk.ample_bytes)))
             }
             None => ("It has raised the alarm NOSPACE.".to_owned(), "1.5 times storage.min_free_bytes is".to_owned()),
         };
@@ -210,7 +218,7 @@ impl Members<'_> {
     }
 }
 
-fn uninitialized() -> Draft {
+fn uninitialized() -> ProblemDraft {
     unhealthy(UNINITIALIZED, CLUSTER)
         .title("This node belongs to no cluster yet, so it serves no calls")
         .cause("It has no members: no cluster was founded, and none has added it.")
@@ -218,7 +226,7 @@ fn uninitialized() -> Draft {
         .command("status")
 }
 
-fn no_leader(cause: &str) -> Draft {
+fn no_leader(cause: &str) -> ProblemDraft {
     unhealthy(NO_LEADER, CLUSTER)
         .title("No leader can be reached, so reads and writes wait or fail")
         .cause(cause)
@@ -226,20 +234,20 @@ fn no_leader(cause: &str) -> Draft {
         .command("status")
 }
 
-fn corrupt(alarm: &Alarm) -> Draft {
-    let (whose, remedy) = match alarm.node_id {
+fn corrupt(alarm: &Alarm) -> ProblemDraft {
+    let (owner, remedy) = match alarm.node_id {
         0 => ("the cluster".to_owned(), "Keep the nodes' disks and logs for a report, and restore a backup."),
         node => (subject(node), "Replace that node with one that has an empty data directory. Then clear the alarm."),
     };
-    unhealthy(CORRUPT_STATE, format!("{} of {whose}", alarm.kind))
-        .title(format!("The stored state of {whose} is damaged"))
-        .cause(format!("Alarm {}: {}", alarm.kind, ended(&alarm.message)))
+    unhealthy(CORRUPT_STATE, format!("{} of {owner}", alarm.kind))
+        .title(format!("The stored state of {owner} is damaged"))
+        .cause(format!("Alarm {}: {}", alarm.kind, with_period(&alarm.message)))
         .remedy(remedy)
         .command("alarm list")
         .command("state hash")
 }
 
-fn broken_invariant(alarm: &Alarm) -> Draft {
+fn broken_invariant(alarm: &Alarm) -> ProblemDraft {
     degraded(BROKEN_INVARIANT, &alarm.command)
         .title(format!("A command ({}) met rows that contradict each other, and was rejected", alarm.command))
         .cause(&alarm.message)

@@ -1,4 +1,4 @@
-//! Turns findings into problems: what is wrong, why, and what to do. Effects are joined to their cause.
+//! Turns findings into problems: what is wrong, why, and what to do. Symptoms are merged into their root cause.
 //!
 //! - `members`, `vitals`: Roost's own nodes; `serving`: Milvus' processes, channels and loaded collections;
 //! - `data`: tasks and the object store; `cluster`: everything else;
@@ -16,58 +16,60 @@ mod vitals;
 
 use std::cmp::Reverse;
 
-use roost_core::config::ObjectStorage;
+use roost_core::config::ObjectStoreConfig;
 use roost_core::pb::monitor::Problem;
 use roost_core::pb::store::Worker;
 use roost_core::state::View;
 
-use super::finding::{Finding, State};
+use super::finding::{Finding, HealthState};
 use super::names::NameMismatch;
-use super::workers::Roster;
-use crate::backup::BackupFinding;
-use draft::Draft;
+use super::workers::WorkerTracker;
+use crate::backup::BackupProblem;
+use draft::ProblemDraft;
 use kinds::*;
 
 pub(super) use kinds::KINDS;
-pub(super) use members::{Members, voters};
+pub(super) use members::{MemberDiagnosis, voters};
 
 /// Puts the worst and most fundamental problem first.
-pub(super) fn rank(problems: &mut [Problem]) {
-    let place = |problem: &Problem| KINDS.iter().position(|kind| *kind == problem.kind).unwrap_or(KINDS.len());
-    problems.sort_by_cached_key(|problem| (Reverse(State::named(&problem.state)), place(problem), problem.since_ms));
+pub(super) fn sort(problems: &mut [Problem]) {
+    let priority = |problem: &Problem| KINDS.iter().position(|kind| *kind == problem.kind).unwrap_or(KINDS.len());
+    problems.sort_by_cached_key(|problem| {
+        (Reverse(HealthState::from_name(&problem.state)), priority(problem), problem.since_ms)
+    });
 }
 
-/// Stands for all of the leader's problems while it cannot finish its checks.
+/// Returns the problem that replaces the leader's report while its checks keep failing.
 pub(super) fn unchecked_cluster(error: &str, since_ms: u64) -> Problem {
-    cluster::failed("the cluster", error).since(Some(since_ms)).finish()
+    cluster::check_failed("the cluster", error).since(Some(since_ms)).build()
 }
 
-/// For a process that calls a node in vain.
-pub(super) fn stray_caller(found: NameMismatch) -> Problem {
-    serving::misnamed(None, &[found]).finish()
+/// Returns the problem for a process that calls this node with a wrong root path or cluster name.
+pub(super) fn stray_caller(mismatch: NameMismatch) -> Problem {
+    serving::name_mismatch(None, &[mismatch]).build()
 }
 
 fn has_store_fault(all: &[Finding]) -> bool {
-    all.iter().any(|one| matches!(one, Finding::Data(roost_datacoord::Finding::Store(_))))
+    all.iter().any(|item| matches!(item, Finding::Data(roost_datacoord::DataCoordFinding::Store(_))))
 }
 
-/// What the leader knows besides its findings.
-pub(super) struct Scene<'s> {
+/// The context that the leader needs to turn findings into problems.
+pub(super) struct Diagnosis<'s> {
     pub view: &'s View<'s>,
     pub workers: &'s [Worker],
-    pub roster: &'s Roster,
-    pub storage: &'s ObjectStorage,
+    pub tracker: &'s WorkerTracker,
+    pub storage: &'s ObjectStoreConfig,
     /// Roost's own disks are so full that it rejects writes.
     pub is_out_of_space: bool,
 }
 
-impl Scene<'_> {
+impl Diagnosis<'_> {
     pub fn problems(&self, findings: &[Finding]) -> Vec<Problem> {
         let drafts = findings.iter().flat_map(|finding| self.drafts(finding, findings));
         let mut problems: Vec<Problem> = Vec::new();
-        for problem in drafts.map(Draft::finish) {
-            // The first finding about a subject stands for the others.
-            if !problems.iter().any(|known| (&known.kind, &known.subject) == (&problem.kind, &problem.subject)) {
+        for problem in drafts.map(ProblemDraft::build) {
+            // Keep only the first problem of each kind and subject.
+            if !problems.iter().any(|other| (&other.kind, &other.subject) == (&problem.kind, &problem.subject)) {
                 problems.push(problem);
             }
         }
@@ -75,15 +77,15 @@ impl Scene<'_> {
     }
 
     /// Returns nothing for a finding that is part of another problem.
-    fn drafts(&self, finding: &Finding, all: &[Finding]) -> Vec<Draft> {
-        let one = match finding {
-            Finding::Data(finding) => return self.of_data(finding, all),
-            Finding::Worker { roles, fault } => self.of_worker(roles, fault, all),
-            Finding::Collections { fault, count, examples } => self.of_collections(*fault, *count, examples, all),
-            Finding::Channels { all: count, opening, lost } => self.of_channels(*count, *opening, *lost, all),
+    fn drafts(&self, finding: &Finding, all: &[Finding]) -> Vec<ProblemDraft> {
+        let draft = match finding {
+            Finding::Data(finding) => return self.data_problems(finding, all),
+            Finding::Worker { roles, fault } => self.worker_problem(roles, fault, all),
+            Finding::Collections { fault, count, examples } => self.collection_problem(*fault, *count, examples, all),
+            Finding::Channels { total: count, opening, lost } => self.channel_problem(*count, *opening, *lost, all),
             Finding::NoDataNode => Some(self.no_data_node(all)),
             Finding::Denied(denial) => cluster::denied(*denial, self.is_out_of_space),
-            Finding::Failed { check, error } => Some(cluster::failed(check, error)),
+            Finding::Failed { check, error } => Some(cluster::check_failed(check, error)),
             Finding::Import { progress } => Some(cluster::import(progress)),
             Finding::Exported => Some(cluster::exported()),
             Finding::TimestampsAhead { ms } => Some(cluster::timestamps_ahead(*ms)),
@@ -91,18 +93,18 @@ impl Scene<'_> {
             Finding::LeaderNotReady { reasons } => Some(cluster::leader_not_ready(reasons)),
             Finding::LateBroadcast { .. } if serving::has_lost_channels(all) => None,
             Finding::LateBroadcast { oldest, pending } => Some(cluster::late_broadcast(oldest, *pending)),
-            Finding::LogKinds(sentence) => Some(cluster::log_kinds(sentence)),
-            Finding::Unfenced(sentence) => Some(cluster::unfenced(sentence)),
-            Finding::Restore(left) => Some(cluster::restore(left)),
+            Finding::WalKindMismatch(message) => Some(cluster::wal_kind_mismatch(message)),
+            Finding::Unfenced(message) => Some(cluster::unfenced(message)),
+            Finding::Restore(finding) => Some(cluster::restore(finding)),
             Finding::Replication => Some(cluster::replication()),
             Finding::Unchecked => Some(cluster::unchecked()),
-            Finding::OpenAccess(sentence) => Some(cluster::open_access(sentence)),
-            Finding::Backup(BackupFinding::NotRemoved(_)) if has_store_fault(all) => None,
+            Finding::OpenAccess(message) => Some(cluster::open_access(message)),
+            Finding::Backup(BackupProblem::NotRemoved(_)) if has_store_fault(all) => None,
             Finding::Backup(finding) => Some(cluster::backup(finding)),
-            Finding::Misnamed(found) => Some(serving::misnamed(None, std::slice::from_ref(found))),
+            Finding::NameMismatch(mismatch) => Some(serving::name_mismatch(None, std::slice::from_ref(mismatch))),
             Finding::NoBackups => Some(cluster::no_backups()),
             Finding::IgnoredSetting(ignored) => Some(cluster::ignored_setting(ignored)),
         };
-        Vec::from_iter(one)
+        Vec::from_iter(draft)
     }
 }

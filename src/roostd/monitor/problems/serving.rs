@@ -1,35 +1,35 @@
-//! The problems of Milvus' processes, and of the channels and collections that they serve. A dead process that is the
-//! cause of an outage is named in that problem, and has none of its own.
+//! Describes problems with Milvus processes and with the channels and collections that they serve. A dead process that
+//! causes an outage is named in the outage's problem instead of being reported separately.
 
 use roost_core::pb::serving::Load;
 use roost_core::pb::store::{Worker, WorkerRole};
 use roost_core::state::worker::role_name;
 use roost_datacoord::RestoreFinding;
 
-use super::draft::{Draft, degraded, ended, full_name, listed, sentence, unhealthy};
+use super::draft::{ProblemDraft, degraded, full_name, join_list, sentence, unhealthy, with_period};
 use super::{
-    CHANNEL_UNSERVED, COLLECTION_DEGRADED, COLLECTION_LOADING, COLLECTION_STALE, COLLECTION_UNSERVED, NAME_MISMATCH,
-    NO_DATA_NODE, Scene, WORKER_DOWN, WORKER_MEMORY, WORKER_VERSION, WORKER_WITHDRAWN,
+    CHANNEL_UNSERVED, COLLECTION_DEGRADED, COLLECTION_LOADING, COLLECTION_STALE, COLLECTION_UNSERVED, Diagnosis,
+    NAME_MISMATCH, NO_DATA_NODE, WORKER_DOWN, WORKER_MEMORY, WORKER_VERSION, WORKER_WITHDRAWN,
 };
 use crate::monitor::finding::{CollectionFault, Finding, WorkerFault};
 use crate::monitor::names::NameMismatch;
 
 const COLLECTIONS: &str = "collections";
-/// So many dead processes are named in one problem.
-const NAMED: usize = 3;
-/// A process that ended so much earlier than the last one belongs to another story.
-const TOGETHER_MS: u64 = 10 * 60 * 1000;
+/// Maximum number of dead processes named in one problem.
+const CAUSES_MAX: usize = 3;
+/// A process that died this long before the latest one is treated as an unrelated incident.
+const INCIDENT_WINDOW_MS: u64 = 10 * 60 * 1000;
 
 /// The processes of one role that have failed.
-struct Losses {
+struct LostWorkers {
     is_none_left: bool,
-    /// One sentence for each, the latest first.
+    /// One sentence per process, most recent first.
     causes: Vec<String>,
-    /// The last sign of life of any of them.
+    /// When the most recently lost process was last seen.
     last_seen_ms: Option<u64>,
 }
 
-fn noun(role: WorkerRole) -> &'static str {
+fn role_label(role: WorkerRole) -> &'static str {
     match role {
         WorkerRole::QueryNode => "query node",
         WorkerRole::DataNode => "data node",
@@ -38,39 +38,39 @@ fn noun(role: WorkerRole) -> &'static str {
     }
 }
 
-fn named(worker: &Worker) -> String {
+fn describe(worker: &Worker) -> String {
     let host = if worker.hostname.is_empty() { String::new() } else { format!("host {}, ", worker.hostname) };
-    format!("{} {} ({host}{})", noun(worker.role()), worker.id, worker.address)
+    format!("{} {} ({host}{})", role_label(worker.role()), worker.id, worker.address)
 }
 
 /// The query node inside a streaming node holds no sealed segments, so it does not count as one.
-fn does(worker: &Worker, role: WorkerRole) -> bool {
+fn has_role(worker: &Worker, role: WorkerRole) -> bool {
     worker.role() == role && !(role == WorkerRole::QueryNode && worker.is_embedded())
 }
 
-fn has_fault(all: &[Finding], wanted: CollectionFault) -> bool {
-    all.iter().any(|one| matches!(one, Finding::Collections { fault, .. } if *fault == wanted))
+fn has_fault(all: &[Finding], expected: CollectionFault) -> bool {
+    all.iter().any(|item| matches!(item, Finding::Collections { fault, .. } if *fault == expected))
 }
 
 pub(super) fn has_lost_channels(all: &[Finding]) -> bool {
-    all.iter().any(|one| matches!(one, Finding::Channels { lost: 1.., .. }))
+    all.iter().any(|item| matches!(item, Finding::Channels { lost: 1.., .. }))
 }
 
 /// Returns "collection a", or "7 collections (a, b, c, ...)".
-fn which(count: usize, examples: &[Load]) -> String {
+fn format_collections(count: usize, examples: &[Load]) -> String {
     let names: Vec<String> = examples.iter().map(|load| full_name(&load.database, &load.collection)).collect();
     match count {
         1 => format!("collection {}", names.concat()),
-        _ if count == names.len() => format!("collections {}", listed(names)),
+        _ if count == names.len() => format!("collections {}", join_list(names)),
         _ => format!("{count} collections ({}, ...)", names.join(", ")),
     }
 }
 
-/// Processes with the same wrong keys are one problem.
-pub(super) fn misnamed(worker: Option<&Worker>, found: &[NameMismatch]) -> Draft {
-    let keys = listed(found.iter().map(|one| one.key));
-    let who = worker.map_or_else(|| "a process of Milvus".to_owned(), named);
-    let causes: Vec<String> = found.iter().map(|one| format!("In {who}, {one}.")).collect();
+/// Processes with the same mismatched keys share one problem.
+pub(super) fn name_mismatch(worker: Option<&Worker>, mismatches: &[NameMismatch]) -> ProblemDraft {
+    let keys = join_list(mismatches.iter().map(|item| item.key));
+    let process = worker.map_or_else(|| "a process of Milvus".to_owned(), describe);
+    let causes: Vec<String> = mismatches.iter().map(|item| format!("In {process}, {item}.")).collect();
     let draft = degraded(NAME_MISMATCH, &keys)
         .title(format!("Milvus and Roost differ in {keys}, so they do not work together"))
         .cause(causes.join(" "))
@@ -78,71 +78,80 @@ pub(super) fn misnamed(worker: Option<&Worker>, found: &[NameMismatch]) -> Draft
             "Correct the side that does not name the cluster's data, and restart it. \
              With milvus.config_dir, Roost takes these names from Milvus' own files.",
         );
-    found.iter().fold(draft, |draft, one| draft.command_with("config show", &[one.setting]))
+    mismatches.iter().fold(draft, |draft, item| draft.command_with("config show", &[item.setting]))
 }
 
-impl Scene<'_> {
-    fn losses(&self, role: WorkerRole, all: &[Finding]) -> Losses {
+impl Diagnosis<'_> {
+    fn lost_workers(&self, role: WorkerRole, all: &[Finding]) -> LostWorkers {
         let mut lost = Vec::new();
         for finding in all {
-            let Finding::Worker { roles, fault: WorkerFault::Silent { error } } = finding else { continue };
-            let Some(worker) = roles.iter().find(|worker| does(worker, role)) else { continue };
-            let cause = format!("{} does not answer: {error}", named(worker));
-            lost.push((self.roster.answered_ms.get(&worker.id).copied(), cause));
+            let Finding::Worker { roles, fault: WorkerFault::Unresponsive { error } } = finding else { continue };
+            let Some(worker) = roles.iter().find(|worker| has_role(worker, role)) else { continue };
+            let cause = format!("{} does not answer: {error}", describe(worker));
+            lost.push((self.tracker.last_seen_ms.get(&worker.id).copied(), cause));
         }
-        let is_none_left = lost.len() == self.workers.iter().filter(|worker| does(worker, role)).count();
-        let departed = self.roster.departed.iter().filter(|one| is_none_left && does(&one.worker, role));
-        for one in departed {
-            let how = if one.worker.stopping { "was stopped" } else { "has died or is cut off: its session has ended" };
-            lost.push((Some(one.last_seen_ms), format!("{} {how}", named(&one.worker))));
+        let is_none_left = lost.len() == self.workers.iter().filter(|worker| has_role(worker, role)).count();
+        let departed = self.tracker.departed.iter().filter(|entry| is_none_left && has_role(&entry.worker, role));
+        for entry in departed {
+            let status =
+                if entry.worker.stopping { "was stopped" } else { "has died or is cut off: its session has ended" };
+            lost.push((Some(entry.last_seen_ms), format!("{} {status}", describe(&entry.worker))));
         }
         // A process that has never answered this leader comes first.
         lost.sort_by_key(|(seen_ms, _)| std::cmp::Reverse(seen_ms.unwrap_or(u64::MAX)));
         let last_seen_ms = lost.first().and_then(|(seen_ms, _)| *seen_ms);
-        lost.retain(|(seen_ms, _)| seen_ms.zip(last_seen_ms).is_none_or(|(own, last)| last - own < TOGETHER_MS));
-        let mut causes: Vec<String> = lost.iter().take(NAMED).map(|(_, cause)| sentence(cause)).collect();
+        lost.retain(|(seen_ms, _)| {
+            seen_ms.zip(last_seen_ms).is_none_or(|(seen, last)| last - seen < INCIDENT_WINDOW_MS)
+        });
+        let mut causes: Vec<String> = lost.iter().take(CAUSES_MAX).map(|(_, cause)| sentence(cause)).collect();
         if causes.is_empty() && is_none_left {
-            causes.push(format!("No {} is registered.", noun(role)));
+            causes.push(format!("No {} is registered.", role_label(role)));
         }
-        Losses { is_none_left, causes, last_seen_ms }
+        LostWorkers { is_none_left, causes, last_seen_ms }
     }
 
-    pub(super) fn of_collections(
+    pub(super) fn collection_problem(
         &self,
         fault: CollectionFault,
         count: usize,
         examples: &[Load],
         all: &[Finding],
-    ) -> Option<Draft> {
-        let (first, which) = (examples.first()?, which(count, examples));
+    ) -> Option<ProblemDraft> {
+        let (first, names) = (examples.first()?, format_collections(count, examples));
         let name = full_name(&first.database, &first.collection);
-        let why = if first.error.is_empty() { ".".to_owned() } else { format!(": {}", ended(&first.error)) };
+        let reason = if first.error.is_empty() { ".".to_owned() } else { format!(": {}", with_period(&first.error)) };
         let draft = match fault {
-            CollectionFault::Unserved => self.unserved(&which, &format!("No replica of {name} answers{why}"), all),
+            CollectionFault::Unserved => self.unserved(&names, &format!("No replica of {name} answers{reason}"), all),
             CollectionFault::Stale => degraded(COLLECTION_STALE, COLLECTIONS)
-                .title(format!("Searches of {which} use old segments, so they may miss imported rows"))
-                .cause(format!("A delegator of {name} has not switched to the new ones{why}"))
+                .title(format!("Searches of {names} use old segments, so they may miss imported rows"))
+                .cause(format!("A delegator of {name} has not switched to the new ones{reason}"))
                 .remedy(
                     "Wait while large segments load. If the cause names a node, read its log, and give it the CPU \
                      time or the memory that it lacks. If a node is missing, start it.",
                 ),
-            CollectionFault::Weakened => degraded(COLLECTION_DEGRADED, COLLECTIONS)
-                .title(format!("Searches of {which} work, but a replica is missing or a load fails"))
-                .cause(format!("{} of {} replicas of {name} answer{why}", first.answering(), first.replicas))
+            CollectionFault::Degraded => degraded(COLLECTION_DEGRADED, COLLECTIONS)
+                .title(format!("Searches of {names} work, but a replica is missing or a load fails"))
+                .cause(format!("{} of {} replicas of {name} answer{reason}", first.answering(), first.replicas))
                 .remedy("Start the missing nodes, or give them more memory: each replica needs nodes of its own."),
             CollectionFault::Loading => degraded(COLLECTION_LOADING, COLLECTIONS)
-                .title(format!("The load of {which} is not complete, so searches are refused"))
-                .cause(format!("The load of {name} is at {}%{why}", first.percent))
+                .title(format!("The load of {names} is not complete, so searches are refused"))
+                .cause(format!("The load of {name} is at {}%{reason}", first.percent))
                 .remedy("Wait while it advances. If it does not, start the missing nodes, or give them more memory."),
         };
-        Some(draft.about(&first.database, &first.collection).command("load list").command_about("load explain", &[]))
+        Some(
+            draft
+                .collection(&first.database, &first.collection)
+                .command("load list")
+                .collection_command("load explain", &[]),
+        )
     }
 
-    fn unserved(&self, which: &str, why: &str, all: &[Finding]) -> Draft {
-        let (draft, lost) = (unhealthy(COLLECTION_UNSERVED, COLLECTIONS), self.losses(WorkerRole::QueryNode, all));
+    fn unserved(&self, names: &str, reason: &str, all: &[Finding]) -> ProblemDraft {
+        let (draft, lost) =
+            (unhealthy(COLLECTION_UNSERVED, COLLECTIONS), self.lost_workers(WorkerRole::QueryNode, all));
         if lost.is_none_left {
             return draft
-                .title(format!("No query node is left, so {which} cannot be searched"))
+                .title(format!("No query node is left, so {names} cannot be searched"))
                 .cause(lost.causes.join(" "))
                 .remedy(
                     "Start that query node of Milvus again, or a new one (`milvus run querynode`). \
@@ -157,14 +166,20 @@ impl Scene<'_> {
                 "Roost loads the data on the other nodes by itself. If it does not advance, start more query nodes."
             }
         };
-        let causes = [lost.causes, vec![why.to_owned()]].concat();
-        draft.title(format!("Searches of {which} fail")).cause(causes.join(" ")).remedy(remedy).since(lost.last_seen_ms)
+        let causes = [lost.causes, vec![reason.to_owned()]].concat();
+        draft.title(format!("Searches of {names} fail")).cause(causes.join(" ")).remedy(remedy).since(lost.last_seen_ms)
     }
 
-    pub(super) fn of_channels(&self, count: usize, opening: usize, lost: usize, all: &[Finding]) -> Option<Draft> {
+    pub(super) fn channel_problem(
+        &self,
+        count: usize,
+        opening: usize,
+        lost: usize,
+        all: &[Finding],
+    ) -> Option<ProblemDraft> {
         if all
             .iter()
-            .any(|one| matches!(one, Finding::Restore(RestoreFinding::Quarantine(_) | RestoreFinding::WalLoss(_))))
+            .any(|item| matches!(item, Finding::Restore(RestoreFinding::Quarantine(_) | RestoreFinding::WalLoss(_))))
         {
             return None;
         }
@@ -175,22 +190,22 @@ impl Scene<'_> {
                 .remedy("This takes seconds. If it lasts, read the logs of those nodes, and check the message queue.");
             return Some(draft.command("channel list"));
         }
-        let losses = self.losses(WorkerRole::StreamingNode, all);
-        let (why, remedy) = match losses.is_none_left {
+        let losses = self.lost_workers(WorkerRole::StreamingNode, all);
+        let (reason, remedy) = match losses.is_none_left {
             true => ("No streaming node is left", "Start a streaming node of Milvus (`milvus run streamingnode`)."),
             false => ("A streaming node is missing", "If this lasts, look for frozen nodes and pinned channels."),
         };
         let causes = [losses.causes, vec![format!("{lost} of {count} channels have no streaming node.")]].concat();
         let draft = unhealthy(CHANNEL_UNSERVED, "channels")
-            .title(format!("{why}, so inserts and deletes fail on {lost} of {count} channels"))
+            .title(format!("{reason}, so inserts and deletes fail on {lost} of {count} channels"))
             .cause(causes.join(" "))
             .remedy(format!("Roost gives the channels to the nodes that run. {remedy}"))
             .since(losses.last_seen_ms);
         Some(draft.command("channel list").command("node list --role streamingnode"))
     }
 
-    pub(super) fn no_data_node(&self, all: &[Finding]) -> Draft {
-        let lost = self.losses(WorkerRole::DataNode, all);
+    pub(super) fn no_data_node(&self, all: &[Finding]) -> ProblemDraft {
+        let lost = self.lost_workers(WorkerRole::DataNode, all);
         degraded(NO_DATA_NODE, "data nodes")
             .title("No data node is left, so indexes, compactions and imports wait")
             .cause(lost.causes.join(" "))
@@ -199,31 +214,36 @@ impl Scene<'_> {
             .command("task list --state waiting")
     }
 
-    pub(super) fn of_worker(&self, roles: &[Worker], fault: &WorkerFault, all: &[Finding]) -> Option<Draft> {
+    pub(super) fn worker_problem(
+        &self,
+        roles: &[Worker],
+        fault: &WorkerFault,
+        all: &[Finding],
+    ) -> Option<ProblemDraft> {
         let worker = roles.first()?;
-        let (id, has) = (worker.id.to_string(), |role| roles.iter().any(|one| does(one, role)));
-        let subject = format!("{} {id}", noun(worker.role()));
-        let is_a_cause = (has(WorkerRole::QueryNode) && has_fault(all, CollectionFault::Unserved))
-            || (has(WorkerRole::StreamingNode) && has_lost_channels(all));
+        let (id, acts_as) = (worker.id.to_string(), |role| roles.iter().any(|item| has_role(item, role)));
+        let subject = format!("{} {id}", role_label(worker.role()));
+        let causes_outage = (acts_as(WorkerRole::QueryNode) && has_fault(all, CollectionFault::Unserved))
+            || (acts_as(WorkerRole::StreamingNode) && has_lost_channels(all));
         let draft = match fault {
-            WorkerFault::Silent { .. } if is_a_cause => return None,
-            WorkerFault::Silent { error } => degraded(WORKER_DOWN, &subject)
+            WorkerFault::Unresponsive { .. } if causes_outage => return None,
+            WorkerFault::Unresponsive { error } => degraded(WORKER_DOWN, &subject)
                 .title(format!("Milvus' {subject} does not answer, so its work waits"))
-                .cause(sentence(&format!("{} does not answer: {error}", named(worker))))
+                .cause(sentence(&format!("{} does not answer: {error}", describe(worker))))
                 .remedy(
                     "Restart that process, or repair the network to it. When its session ends, others take its work.",
                 )
-                .since(self.roster.answered_ms.get(&worker.id).copied()),
+                .since(self.tracker.last_seen_ms.get(&worker.id).copied()),
             WorkerFault::Memory { percent } => degraded(WORKER_MEMORY, &subject)
                 .title(format!("Milvus' {subject} is short of memory, so loads and writes may be refused"))
-                .cause(sentence(&format!("{} uses {percent:.0}% of its memory", named(worker))))
+                .cause(sentence(&format!("{} uses {percent:.0}% of its memory", describe(worker))))
                 .remedy("Give it more memory, start another node of its kind, or release collections."),
-            WorkerFault::Unsupported { complaint } => degraded(WORKER_VERSION, &subject)
+            WorkerFault::Unsupported { reason } => degraded(WORKER_VERSION, &subject)
                 .title(format!("Milvus' {subject} has a version that Roost does not support"))
-                .cause(sentence(complaint))
+                .cause(sentence(reason))
                 .remedy("Replace it with a process of a supported version.")
                 .since(Some(worker.registered_ms)),
-            WorkerFault::Misnamed(found) => misnamed(Some(worker), found),
+            WorkerFault::NameMismatch(mismatches) => name_mismatch(Some(worker), mismatches),
             WorkerFault::Draining => degraded(WORKER_WITHDRAWN, &subject)
                 .title(format!("Milvus' {subject} is draining, and gives its work to the others"))
                 .cause("It is stopping, or an operator has drained it.")

@@ -1,4 +1,4 @@
-//! Which findings become one problem, and what it says.
+//! Tests of how findings are merged into problems and worded.
 
 #[path = "../../../../tests/it/manual/page.rs"]
 #[allow(dead_code, reason = "the other tests of the manual use more of it")]
@@ -11,27 +11,27 @@ use roost_core::pb::admin::{Alarm, ClusterStatusResponse, Disk, Member, MemberRe
 use roost_core::pb::serving::Load;
 use roost_core::pb::store::WorkerRole;
 use roost_core::state::testing::World;
-use roost_datacoord::{Finding as Data, StoreFault};
+use roost_datacoord::{DataCoordFinding as Data, StoreFault};
 
 use super::*;
 use crate::monitor::finding::{CollectionFault, WorkerFault};
 
-fn member(id: u64, answers: bool) -> MemberReport {
+fn member(id: u64, is_up: bool) -> MemberReport {
     let status = NodeStatus { node_id: id, term: 5, leader: Some(1), ..Default::default() };
     let member = Some(Member { id, role: Role::Voter.into(), ..Default::default() });
-    MemberReport { member, status: answers.then_some(status), error: format!("host{id}: refused"), took_us: 0 }
+    MemberReport { member, status: is_up.then_some(status), error: format!("host{id}: refused"), took_us: 0 }
 }
 
-fn of_members(reports: Vec<MemberReport>, is_cut_off: bool) -> Vec<Problem> {
+fn member_problems(reports: Vec<MemberReport>, is_cut_off: bool) -> Vec<Problem> {
     let cluster = ClusterStatusResponse { asked_node: 2, reports };
     let contacts_ms = BTreeMap::from([(1, 100), (2, 900), (3, 300), (4, 400), (5, 900)]);
-    Members { cluster: &cluster, contacts_ms: &contacts_ms, is_cut_off, replace_after_ms: None }
+    MemberDiagnosis { cluster: &cluster, last_seen_ms: &contacts_ms, is_isolated: is_cut_off, replace_after_ms: None }
         .problems(&member_findings(&cluster))
 }
 
-fn of_leader(findings: &[Finding], workers: &[Worker], roster: &Roster) -> Vec<Problem> {
-    let (world, storage) = (World::default(), ObjectStorage::default());
-    Scene { view: &world.view(), workers, roster, storage: &storage, is_out_of_space: false }.problems(findings)
+fn leader_problems(findings: &[Finding], workers: &[Worker], tracker: &WorkerTracker) -> Vec<Problem> {
+    let (world, storage) = (World::default(), ObjectStoreConfig::default());
+    Diagnosis { view: &world.view(), workers, tracker, storage: &storage, is_out_of_space: false }.problems(findings)
 }
 
 fn kinds(problems: &[Problem]) -> Vec<&str> {
@@ -42,8 +42,8 @@ fn query_node(id: i64) -> Worker {
     Worker { id, role: WorkerRole::QueryNode.into(), address: format!("host{id}:21123"), ..Default::default() }
 }
 
-fn silent(id: i64) -> Finding {
-    Finding::Worker { roles: vec![query_node(id)], fault: WorkerFault::Silent { error: "refused".into() } }
+fn unresponsive(id: i64) -> Finding {
+    Finding::Worker { roles: vec![query_node(id)], fault: WorkerFault::Unresponsive { error: "refused".into() } }
 }
 
 fn unserved(count: usize) -> Finding {
@@ -53,7 +53,7 @@ fn unserved(count: usize) -> Finding {
 
 #[test]
 fn a_lost_quorum_is_one_problem_since_the_majority_last_answered() {
-    let found = of_members((1..=5).map(|id| member(id, id == 2)).collect(), true);
+    let found = member_problems((1..=5).map(|id| member(id, id == 2)).collect(), true);
     assert_eq!(kinds(&found), [NO_QUORUM]);
     assert_eq!(found[0].since_ms, 400, "nodes 2, 4 and 5 were the last majority");
     assert!(found[0].cause.contains("node 3 does not answer at host3: refused."), "{}", found[0].cause);
@@ -61,14 +61,14 @@ fn a_lost_quorum_is_one_problem_since_the_majority_last_answered() {
 
 #[test]
 fn one_dead_member_only_degrades() {
-    let found = of_members(vec![member(1, true), member(2, true), member(3, false)], false);
+    let found = member_problems(vec![member(1, true), member(2, true), member(3, false)], false);
     assert_eq!((kinds(&found), found[0].since_ms, found[0].state.as_str()), (vec![MEMBER_DOWN], 300, "Degraded"));
     assert!(found[0].title.contains("one more failure"));
 }
 
 #[test]
 fn members_that_answer_do_not_hide_a_broken_raft() {
-    assert_eq!(kinds(&of_members((1..=3).map(|id| member(id, true)).collect(), true)), [NO_LEADER]);
+    assert_eq!(kinds(&member_problems((1..=3).map(|id| member(id, true)).collect(), true)), [NO_LEADER]);
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn a_full_disk_explains_its_lag_and_is_fatal_without_a_majority() {
         let disk =
             Disk { directory: "/data".into(), free_bytes: 5 << 20, min_free_bytes: 8 << 20, ample_bytes: 12 << 20 };
         reports[2].status.as_mut().unwrap().disk = Some(disk);
-        of_members(reports, false)
+        member_problems(reports, false)
     };
     let found = problems(true);
     assert_eq!((kinds(&found), found[0].state.as_str()), (vec![DISK_FULL], "Degraded"));
@@ -93,12 +93,12 @@ fn a_full_disk_explains_its_lag_and_is_fatal_without_a_majority() {
 
 #[test]
 fn the_only_query_node_is_named_before_and_after_the_end_of_its_session() {
-    let mut roster = Roster::default();
-    roster.update(vec![query_node(7)], 10);
-    roster.answered_ms.insert(7, 20);
-    let before = of_leader(&[unserved(10_000), silent(7)], &[query_node(7)], &roster);
-    roster.update(Vec::new(), 90);
-    for found in [before, of_leader(&[unserved(10_000)], &[], &roster)] {
+    let mut tracker = WorkerTracker::default();
+    tracker.update(vec![query_node(7)], 10);
+    tracker.last_seen_ms.insert(7, 20);
+    let before = leader_problems(&[unserved(10_000), unresponsive(7)], &[query_node(7)], &tracker);
+    tracker.update(Vec::new(), 90);
+    for found in [before, leader_problems(&[unserved(10_000)], &[], &tracker)] {
         assert_eq!((kinds(&found), found[0].since_ms), (vec![COLLECTION_UNSERVED], 20));
         assert!(found[0].title.starts_with("No query node is left, so 10000 collections (shelf."), "{found:?}");
         assert!(found[0].cause.starts_with("Query node 7 (host7:21123)"), "{found:?}");
@@ -109,20 +109,20 @@ fn the_only_query_node_is_named_before_and_after_the_end_of_its_session() {
 #[test]
 fn a_dead_query_node_without_effect_is_its_own_problem() {
     let workers = [query_node(7), query_node(8)];
-    assert_eq!(kinds(&of_leader(&[silent(7)], &workers, &Roster::default())), [WORKER_DOWN]);
-    let found = of_leader(&[silent(7), unserved(1)], &workers, &Roster::default());
+    assert_eq!(kinds(&leader_problems(&[unresponsive(7)], &workers, &WorkerTracker::default())), [WORKER_DOWN]);
+    let found = leader_problems(&[unresponsive(7), unserved(1)], &workers, &WorkerTracker::default());
     assert!(found[0].title.starts_with("Searches of") && found[0].cause.contains("Query node 7"), "{found:?}");
 }
 
 #[test]
 fn a_refused_key_explains_a_failed_run() {
-    let run = Finding::Data(Data::GarbageRunFailed { run: 1, error: "403".into(), ended_ms: 5 });
+    let run = Finding::Data(Data::GcRunFailed { run: 1, error: "403".into(), ended_ms: 5 });
     let error = "GET ... 403: <Error><Code>InvalidAccessKeyId</Code>\n<Message>No such\nkey</Message></Error>";
-    let findings = [Finding::Data(Data::Store(StoreFault::Refused(error.into()))), run];
-    let found = of_leader(&findings, &[], &Roster::default());
+    let findings = [Finding::Data(Data::Store(StoreFault::AccessDenied(error.into()))), run];
+    let found = leader_problems(&findings, &[], &WorkerTracker::default());
     assert_eq!(kinds(&found), [OBJECT_STORE]);
     assert!(found[0].cause.ends_with("answers: InvalidAccessKeyId: No such key."), "{}", found[0].cause);
-    assert_eq!(kinds(&of_leader(&findings[1..], &[], &Roster::default())), [GC_FAILING]);
+    assert_eq!(kinds(&leader_problems(&findings[1..], &[], &WorkerTracker::default())), [GC_FAILING]);
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn the_worst_comes_first_and_then_the_cause() {
         problem(OBJECT_STORE, "Degraded"),
         problem(COLLECTION_UNSERVED, "Unhealthy"),
     ];
-    rank(&mut problems);
+    sort(&mut problems);
     assert_eq!(kinds(&problems), [COLLECTION_UNSERVED, OBJECT_STORE, INDEX_FAILING, "of_a_later_version"]);
 }
 
@@ -150,7 +150,8 @@ fn the_remedy_for_a_lost_disk_fits_the_way_in_which_nodes_get_their_ids() {
     let cluster =
         ClusterStatusResponse { asked_node: 2, reports: vec![member(1, true), member(2, true), member(3, false)] };
     for (replace_after_ms, advice) in [(None, "`roostctl member replace 3 NEW_ID`"), (Some(60_000), "after 60 s")] {
-        let members = Members { cluster: &cluster, contacts_ms: &BTreeMap::new(), is_cut_off: false, replace_after_ms };
+        let members =
+            MemberDiagnosis { cluster: &cluster, last_seen_ms: &BTreeMap::new(), is_isolated: false, replace_after_ms };
         let problems = members.problems(&member_findings(&cluster));
         assert!(problems.iter().any(|one| one.remedy.contains(advice)), "{problems:?}");
     }

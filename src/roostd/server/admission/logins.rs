@@ -1,8 +1,9 @@
-//! The addresses in trusted networks from which a process is logged in at the etcd API, on any node.
+//! Tracks the trusted-network addresses from which a process is logged in to the etcd API of any node.
 //!
-//! Milvus' processes cannot send the secret to their coordinators, but they log in with it to find them. Their sessions
-//! would not do: a proxy calls ListPolicy before it registers, and behind NAT it calls from another address than it
-//! registers. A process may log in at one node and call another, so the nodes ask each other.
+//! Milvus processes cannot send the cluster secret to their coordinators, but they log in to etcd with it for service
+//! discovery. Sessions cannot identify them: a proxy calls ListPolicy before it registers, and behind NAT its source
+//! address differs from the registered one. A process may log in at one node and call another, so nodes poll each
+//! other.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -11,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use roost_core::cluster::method_table::{Api, MethodTable, Row};
+use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_core::cluster::peers::{MemberAddress, Peers};
-use roost_core::cluster::replica::Replica;
-use roost_core::config::Network;
+use roost_core::cluster::raft_node::RaftNode;
+use roost_core::config::IpNetwork;
 use roost_core::pb::access::logins_client::LoginsClient;
 use roost_core::pb::access::logins_server::{self, LoginsServer};
 use roost_core::pb::access::{ListAddressesRequest, ListAddressesResponse};
@@ -24,164 +25,165 @@ use tokio::sync::{Notify, watch};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
-/// How long an address counts after its last call, and after another node has named it. A process has this time to
-/// reach another node if its own fails.
-const LAPSE: Duration = Duration::from_secs(60);
-/// The longest and the shortest pause between two rounds of questions. Unknown callers cannot cause more rounds.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const ANSWER_WAIT: Duration = Duration::from_secs(2);
+/// How long a login stays valid after its last call or its last report by a peer. This gives a process time to fail
+/// over to another node.
+const LOGIN_TTL: Duration = Duration::from_secs(60);
+/// Bounds on the interval between polls of the peers. Unknown callers cannot force faster polling.
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Cheap to clone.
 #[derive(Clone)]
-pub struct Logins {
-    shared: Arc<Shared>,
+pub struct LoginTracker {
+    inner: Arc<Inner>,
 }
 
-struct Shared {
-    replica: Arc<dyn Replica>,
+struct Inner {
+    raft: Arc<dyn RaftNode>,
     peers: Arc<Peers>,
-    networks: Vec<Network>,
-    here: Mutex<HashMap<IpAddr, Seen>>,
-    elsewhere: watch::Sender<Heard>,
-    ask_now: Notify,
+    networks: Vec<IpNetwork>,
+    local: Mutex<HashMap<IpAddr, LocalLogin>>,
+    remote: watch::Sender<RemoteLogins>,
+    poll_now: Notify,
 }
 
-struct Seen {
+struct LocalLogin {
     open_calls: usize,
-    last: Instant,
+    last_seen: Instant,
 }
 
-impl Seen {
-    fn counts(&self, now: Instant) -> bool {
-        self.open_calls > 0 || now < self.last + LAPSE
+impl LocalLogin {
+    fn is_live(&self, now: Instant) -> bool {
+        self.open_calls > 0 || now < self.last_seen + LOGIN_TTL
     }
 }
 
-/// What the other nodes have answered.
+/// The logins that other nodes have reported.
 #[derive(Default)]
-struct Heard {
-    rounds_begun: u64,
+struct RemoteLogins {
+    rounds_started: u64,
     rounds_ended: u64,
-    named_at: HashMap<IpAddr, Instant>,
+    reported_at: HashMap<IpAddr, Instant>,
 }
 
-impl Heard {
-    fn has(&self, address: IpAddr) -> bool {
-        self.named_at.get(&address).is_some_and(|at| at.elapsed() < LAPSE)
+impl RemoteLogins {
+    fn contains(&self, address: IpAddr) -> bool {
+        self.reported_at.get(&address).is_some_and(|at| at.elapsed() < LOGIN_TTL)
     }
 }
 
-/// An open call of the etcd API. A process' keep-alives are one such call.
-pub struct OpenCall {
-    shared: Arc<Shared>,
+/// Keeps a login alive for the duration of an etcd call, such as a lease keep-alive stream.
+pub struct LoginGuard {
+    inner: Arc<Inner>,
     address: IpAddr,
 }
 
-impl Drop for OpenCall {
+impl Drop for LoginGuard {
     fn drop(&mut self) {
-        if let Some(seen) = self.shared.here.lock().get_mut(&self.address) {
-            *seen = Seen { open_calls: seen.open_calls.saturating_sub(1), last: Instant::now() };
+        if let Some(login) = self.inner.local.lock().get_mut(&self.address) {
+            *login = LocalLogin { open_calls: login.open_calls.saturating_sub(1), last_seen: Instant::now() };
         }
     }
 }
 
-impl Logins {
-    pub fn new(replica: Arc<dyn Replica>, peers: Arc<Peers>, networks: Vec<Network>) -> Self {
-        let (here, elsewhere, ask_now) = (Mutex::default(), watch::Sender::default(), Notify::new());
-        Logins { shared: Arc::new(Shared { replica, peers, networks, here, elsewhere, ask_now }) }
+impl LoginTracker {
+    pub fn new(raft: Arc<dyn RaftNode>, peers: Arc<Peers>, networks: Vec<IpNetwork>) -> Self {
+        let (local, remote, poll_now) = (Mutex::default(), watch::Sender::default(), Notify::new());
+        LoginTracker { inner: Arc::new(Inner { raft, peers, networks, local, remote, poll_now }) }
     }
 
     pub fn is_in_trusted_network(&self, address: IpAddr) -> bool {
-        self.shared.networks.iter().any(|network| network.contains(address))
+        self.inner.networks.iter().any(|network| network.contains(address))
     }
 
-    /// Records a call that has shown the secret or its token.
-    pub fn record(&self, address: IpAddr) -> Option<OpenCall> {
+    /// Records a call that authenticated with the secret or its token.
+    pub fn record(&self, address: IpAddr) -> Option<LoginGuard> {
         if !self.is_in_trusted_network(address) {
             return None;
         }
-        let mut here = self.shared.here.lock();
-        here.entry(address).or_insert_with(|| Seen { open_calls: 0, last: Instant::now() }).open_calls += 1;
-        Some(OpenCall { shared: self.shared.clone(), address })
+        let mut local = self.inner.local.lock();
+        local.entry(address).or_insert_with(|| LocalLogin { open_calls: 0, last_seen: Instant::now() }).open_calls += 1;
+        Some(LoginGuard { inner: self.inner.clone(), address })
     }
 
     /// Whether this node already knows of a login from the address.
-    pub fn has(&self, address: IpAddr) -> bool {
-        let is_here = self.shared.here.lock().get(&address).is_some_and(|seen| seen.counts(Instant::now()));
-        is_here || self.shared.elsewhere.borrow().has(address)
+    pub fn contains(&self, address: IpAddr) -> bool {
+        let is_local = self.inner.local.lock().get(&address).is_some_and(|login| login.is_live(Instant::now()));
+        is_local || self.inner.remote.borrow().contains(address)
     }
 
-    /// Whether any node that answers had a login from the address when this call began.
+    /// Whether any reachable node had a login from the address when this call began. Polls the peers if necessary.
     pub async fn confirm(&self, address: IpAddr) -> bool {
-        if self.has(address) {
+        if self.contains(address) {
             return true;
         }
-        let mut heard = self.shared.elsewhere.subscribe();
-        let round = heard.borrow().rounds_begun + 1;
-        self.shared.ask_now.notify_one();
-        let answered = heard.wait_for(|heard| heard.has(address) || heard.rounds_ended >= round);
-        // No round follows once the node stops.
-        let _ = tokio::time::timeout(3 * ANSWER_WAIT, answered).await;
-        self.has(address)
+        let mut remote = self.inner.remote.subscribe();
+        let round = remote.borrow().rounds_started + 1;
+        self.inner.poll_now.notify_one();
+        let resolved = remote.wait_for(|remote| remote.contains(address) || remote.rounds_ended >= round);
+        // The timeout is needed because polling stops on shutdown.
+        let _ = tokio::time::timeout(3 * POLL_TIMEOUT, resolved).await;
+        self.contains(address)
     }
 
-    async fn keep_asking(&self) {
+    async fn poll_peers(&self) {
         loop {
-            self.shared.elsewhere.send_modify(|heard| heard.rounds_begun += 1);
-            let (members, own) = (self.shared.replica.members(), self.shared.replica.node_id());
-            join_all(members.iter().filter(|member| member.id != own).map(|member| self.ask(&member.peer))).await;
-            self.shared.elsewhere.send_modify(|heard| {
-                heard.rounds_ended += 1;
-                heard.named_at.retain(|_, at| at.elapsed() < LAPSE);
+            self.inner.remote.send_modify(|remote| remote.rounds_started += 1);
+            let (members, self_id) = (self.inner.raft.members(), self.inner.raft.node_id());
+            join_all(members.iter().filter(|member| member.id != self_id).map(|member| self.poll_peer(&member.peer)))
+                .await;
+            self.inner.remote.send_modify(|remote| {
+                remote.rounds_ended += 1;
+                remote.reported_at.retain(|_, at| at.elapsed() < LOGIN_TTL);
             });
-            self.forget_lapsed(Instant::now());
-            tokio::time::sleep(PAUSE_MIN).await;
-            let _ = tokio::time::timeout(PAUSE_MAX, self.shared.ask_now.notified()).await;
+            self.remove_expired(Instant::now());
+            tokio::time::sleep(POLL_INTERVAL_MIN).await;
+            let _ = tokio::time::timeout(POLL_INTERVAL_MAX, self.inner.poll_now.notified()).await;
         }
     }
 
-    /// A node that does not answer, or that is too old for the call, names no address.
-    async fn ask(&self, peer: &str) {
+    /// Ignores a peer that is unreachable or too old to support the call.
+    async fn poll_peer(&self, peer: &str) {
         let call = |channel| async move { LoginsClient::new(channel).list_addresses(ListAddressesRequest {}).await };
-        let Ok(answer) = self.shared.peers.ask(MemberAddress::Peer(peer), ANSWER_WAIT, call).await else { return };
-        let addresses = answer.addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok());
+        let Ok(reply) = self.inner.peers.call(MemberAddress::Peer(peer), POLL_TIMEOUT, call).await else { return };
+        let addresses = reply.addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok());
         let now = Instant::now();
-        self.shared.elsewhere.send_modify(|heard| heard.named_at.extend(addresses.map(|address| (address, now))));
+        self.inner.remote.send_modify(|remote| remote.reported_at.extend(addresses.map(|address| (address, now))));
     }
 
-    fn forget_lapsed(&self, now: Instant) {
-        self.shared.here.lock().retain(|_, seen| seen.counts(now));
+    fn remove_expired(&self, now: Instant) {
+        self.inner.local.lock().retain(|_, login| login.is_live(now));
     }
 }
 
-impl Logins {
+impl LoginTracker {
     pub const METHODS: MethodTable = MethodTable {
         service: "roost.access.v1.Logins",
-        api: Api::Peers,
-        rows: &[Row::here("ListAddresses").unaudited()],
+        api: ApiKind::Peers,
+        methods: &[MethodSpec::local("ListAddresses").unaudited()],
     };
 }
 
 #[tonic::async_trait]
-impl logins_server::Logins for Logins {
-    /// Names only this node's own logins. Otherwise the nodes would keep an address alive among themselves.
+impl logins_server::Logins for LoginTracker {
+    /// Returns only local logins. Otherwise the nodes would keep an address alive by echoing it to each other.
     async fn list_addresses(
         &self,
         _: Request<ListAddressesRequest>,
     ) -> Result<Response<ListAddressesResponse>, Status> {
-        self.forget_lapsed(Instant::now());
-        let addresses = self.shared.here.lock().keys().map(IpAddr::to_string).collect();
+        self.remove_expired(Instant::now());
+        let addresses = self.inner.local.lock().keys().map(IpAddr::to_string).collect();
         Ok(Response::new(ListAddressesResponse { addresses }))
     }
 }
 
-impl Component for Logins {
+impl Component for LoginTracker {
     fn methods(&self) -> &'static [MethodTable] {
-        &[Logins::METHODS]
+        &[LoginTracker::METHODS]
     }
 
-    fn add_to(&self, routes: Routes) -> Routes {
+    fn add_routes(&self, routes: Routes) -> Routes {
         routes.add_service(LoginsServer::new(self.clone()))
     }
 
@@ -189,7 +191,7 @@ impl Component for Logins {
         let logins = self.clone();
         Box::pin(async move {
             tokio::select! {
-                () = logins.keep_asking(), if !logins.shared.networks.is_empty() => {}
+                () = logins.poll_peers(), if !logins.inner.networks.is_empty() => {}
                 _ = stop.requested() => {}
             }
         })
@@ -198,21 +200,22 @@ impl Component for Logins {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::testing::SoloReplica;
+    use roost_core::testing::SoloRaftNode;
 
     use super::*;
 
     #[test]
     fn a_login_lapses_after_its_last_call() {
-        let logins = Logins::new(SoloReplica::new(), Arc::new(Peers::new(None)), vec!["10.0.0.0/8".parse().unwrap()]);
+        let logins =
+            LoginTracker::new(SoloRaftNode::new(), Arc::new(Peers::new(None)), vec!["10.0.0.0/8".parse().unwrap()]);
         let [inside, outside] = ["10.1.2.3", "11.1.2.3"].map(|address| address.parse::<IpAddr>().unwrap());
-        assert!(logins.record(outside).is_none() && !logins.has(outside) && !logins.has(inside));
+        assert!(logins.record(outside).is_none() && !logins.contains(outside) && !logins.contains(inside));
         let keep_alives = logins.record(inside);
         drop(logins.record(inside));
-        logins.forget_lapsed(Instant::now() + 10 * LAPSE);
+        logins.remove_expired(Instant::now() + 10 * LOGIN_TTL);
         drop(keep_alives);
-        assert!(logins.has(inside));
-        logins.forget_lapsed(Instant::now() + LAPSE);
-        assert!(!logins.has(inside));
+        assert!(logins.contains(inside));
+        logins.remove_expired(Instant::now() + LOGIN_TTL);
+        assert!(!logins.contains(inside));
     }
 }

@@ -1,5 +1,5 @@
-//! Who may use the routes below `/management`: those who may call the coordinators. Tools such as milvus-backup neither
-//! send the secret nor log in at the etcd API, so an address in a trusted network is enough here.
+//! Access control for the `/management` routes, which admit whoever may call the coordinators. Tools such as
+//! milvus-backup neither send the secret nor log in to the etcd API, so a trusted-network address is enough here.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -7,69 +7,70 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use roost_core::access::Credential;
 use roost_core::cluster::keyring::Keyring;
-use roost_core::cluster::peers::{SECRET, secret_proof};
-use roost_core::config::{Config, Network};
+use roost_core::cluster::peers::{SECRET_KEY, secret_proof};
+use roost_core::config::{Config, IpNetwork};
 use roost_core::process::metrics::Metrics;
-use roost_core::rpc::Proof;
-use roost_raft::network::Secret;
+use roost_core::rpc::AuthProof;
+use roost_raft::network::SharedSecret;
 
-use crate::server::ingress::Denials;
+use crate::server::ingress::DenialLog;
 
 const UNKNOWN_CALLER: &str = "the routes below /management require an address in cluster.trusted_networks, \
      an operator (Authorization: Basic), or the cluster's secret (Authorization: Bearer); it is missing or wrong";
-const BROWSER: &str = "the routes below /management refuse browsers, because any web page could use them; \
+const BROWSER_DENIED: &str = "the routes below /management refuse browsers, because any web page could use them; \
      use curl, or send the cluster's secret (Authorization: Bearer)";
 
 pub struct ManagementGuard {
     /// The cluster's secret, if there is one.
-    expected: Option<Secret>,
-    networks: Vec<Network>,
+    secret: Option<SharedSecret>,
+    networks: Vec<IpNetwork>,
     is_open_on_loopback: bool,
-    denials: Denials,
+    denials: DenialLog,
 }
 
 impl ManagementGuard {
     pub fn new(config: &Config, keyring: &Keyring, metrics: &Metrics) -> Self {
         ManagementGuard {
-            expected: config.cluster.secret.is_some().then(|| keyring.cluster.clone()),
+            secret: config.cluster.secret.is_some().then(|| keyring.cluster.clone()),
             networks: config.cluster.trusted_networks.clone(),
             is_open_on_loopback: !config.internal_needs_secret(),
-            denials: Denials::new(metrics, "http"),
+            denials: DenialLog::new(metrics, "http"),
         }
     }
 
-    /// Decides before the body is read. A refusal leaves a line in the audit log.
-    pub fn admit(&self, request: &Parts, source: Option<SocketAddr>) -> Result<Proof, (StatusCode, &'static str)> {
+    /// Runs before the body is read. A denial is written to the audit log.
+    pub fn admit(&self, request: &Parts, source: Option<SocketAddr>) -> Result<AuthProof, (StatusCode, &'static str)> {
         if self.has_secret(&request.headers) {
-            return Ok(Proof::Secret);
+            return Ok(AuthProof::Secret);
         }
-        let refusal = match source.and_then(|source| self.proof_of(source.ip().to_canonical())) {
+        let error = match source.and_then(|source| self.address_proof(source.ip().to_canonical())) {
             None => (StatusCode::UNAUTHORIZED, UNKNOWN_CALLER),
-            Some(_) if is_of_browser(&request.headers) => (StatusCode::FORBIDDEN, BROWSER),
+            Some(_) if is_from_browser(&request.headers) => (StatusCode::FORBIDDEN, BROWSER_DENIED),
             Some(proof) => return Ok(proof),
         };
-        self.denials.record("", source, request.uri.path(), refusal.1);
-        Err(refusal)
+        self.denials.record("", source, request.uri.path(), error.1);
+        Err(error)
     }
 
-    /// Returns the login of an operator. That of a browser does not count, because it repeats it for any web page.
+    /// Returns an operator's credential. Browsers are ignored, because they resend credentials for any web page (CSRF).
     pub fn operator_login(headers: &HeaderMap) -> Option<Credential> {
-        Credential::of_basic(headers.get(header::AUTHORIZATION)?.as_bytes()).filter(|_| !is_of_browser(headers))
+        Credential::from_basic_auth(headers.get(header::AUTHORIZATION)?.as_bytes())
+            .filter(|_| !is_from_browser(headers))
     }
 
-    fn proof_of(&self, caller: IpAddr) -> Option<Proof> {
+    fn address_proof(&self, caller: IpAddr) -> Option<AuthProof> {
         if self.is_open_on_loopback && caller.is_loopback() {
-            return Some(Proof::None);
+            return Some(AuthProof::None);
         }
-        self.networks.iter().any(|network| network.contains(caller)).then_some(Proof::Address)
+        self.networks.iter().any(|network| network.contains(caller)).then_some(AuthProof::Address)
     }
 
     /// Accepts the proof that Roost's programs send, and the secret itself, because a script cannot derive the proof.
     fn has_secret(&self, headers: &HeaderMap) -> bool {
-        let Some(expected) = &self.expected else { return false };
+        let Some(secret) = &self.secret else { return false };
         let bearer = headers.get(header::AUTHORIZATION).and_then(bearer).map(secret_proof);
-        let shown = [headers.get(SECRET).map(HeaderValue::as_bytes), bearer.as_deref().map(str::as_bytes)];
-        shown.into_iter().flatten().any(|proof| expected.accepts(proof))
+        let proofs = [headers.get(SECRET_KEY).map(HeaderValue::as_bytes), bearer.as_deref().map(str::as_bytes)];
+        proofs.into_iter().flatten().any(|proof| secret.accepts(proof))
     }
 }
 
@@ -78,11 +79,11 @@ fn bearer(authorization: &HeaderValue) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then_some(token)
 }
 
-/// Some routes change the cluster with a GET. For an image from a plain HTTP address, a browser may send none of the
-/// headers that name a page, but the page cannot hide the browser's name.
-fn is_of_browser(headers: &HeaderMap) -> bool {
-    let names_page = ["origin", "referer", "sec-fetch-site"].iter().any(|name| headers.contains_key(*name));
-    names_page || headers.get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
+/// Some routes change the cluster on GET. When a browser loads an image over plain HTTP it may omit all origin headers,
+/// but a page cannot hide the user agent.
+fn is_from_browser(headers: &HeaderMap) -> bool {
+    let has_origin = ["origin", "referer", "sec-fetch-site"].iter().any(|name| headers.contains_key(*name));
+    has_origin || headers.get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
 }
 
 #[cfg(test)]
@@ -91,11 +92,11 @@ mod tests {
 
     use super::*;
 
-    fn admit(config: &Config, caller: &str, headers: &[(&str, &str)]) -> Result<Proof, u16> {
+    fn admit(config: &Config, caller: &str, headers: &[(&str, &str)]) -> Result<AuthProof, u16> {
         let request = headers.iter().fold(http::Request::builder(), |all, (name, value)| all.header(*name, *value));
         let (parts, ()) = request.body(()).unwrap().into_parts();
         let source = SocketAddr::new(caller.parse().unwrap(), 40_000);
-        ManagementGuard::new(config, &Keyring::of(config), &Metrics::new())
+        ManagementGuard::new(config, &Keyring::from_config(config), &Metrics::new())
             .admit(&parts, Some(source))
             .map_err(|(status, _)| status.as_u16())
     }
@@ -103,7 +104,7 @@ mod tests {
     #[test]
     fn loopback_suffices_only_where_it_does_for_the_coordinators() {
         let mut config = Config::default();
-        assert_eq!(admit(&config, "127.0.0.1", &[]), Ok(Proof::None));
+        assert_eq!(admit(&config, "127.0.0.1", &[]), Ok(AuthProof::None));
         assert_eq!(admit(&config, "10.0.0.7", &[]), Err(401));
         assert_eq!(admit(&config, "10.0.0.7", &[("authorization", "Bearer ")]), Err(401), "there is no secret");
         config.cluster.secret = Some(Secret::new("swordfish"));
@@ -119,12 +120,12 @@ mod tests {
         let mut config = Config::default();
         config.cluster.secret = Some(Secret::new("swordfish"));
         config.cluster.trusted_networks = vec!["10.0.0.0/24".parse().unwrap()];
-        assert_eq!(admit(&config, "10.0.0.7", &[]), Ok(Proof::Address));
-        assert_eq!(admit(&config, "::ffff:10.0.0.7", &[]), Ok(Proof::Address));
+        assert_eq!(admit(&config, "10.0.0.7", &[]), Ok(AuthProof::Address));
+        assert_eq!(admit(&config, "::ffff:10.0.0.7", &[]), Ok(AuthProof::Address));
         assert_eq!(admit(&config, "10.0.0.7", &[("user-agent", "Mozilla/5.0")]), Err(403));
         assert_eq!(admit(&config, "10.0.1.7", &[("x-forwarded-for", "10.0.0.7")]), Err(401));
         assert_eq!(admit(&config, "10.0.1.7", &[("authorization", "Bearer Swordfish")]), Err(401));
-        assert_eq!(admit(&config, "10.0.1.7", &[("authorization", "bearer swordfish")]), Ok(Proof::Secret));
-        assert_eq!(admit(&config, "10.0.1.7", &[(SECRET, &secret_proof("swordfish"))]), Ok(Proof::Secret));
+        assert_eq!(admit(&config, "10.0.1.7", &[("authorization", "bearer swordfish")]), Ok(AuthProof::Secret));
+        assert_eq!(admit(&config, "10.0.1.7", &[(SECRET_KEY, &secret_proof("swordfish"))]), Ok(AuthProof::Secret));
     }
 }

@@ -1,48 +1,52 @@
-//! Calls that need no password: logins at the etcd API, health and reflection. They are small and take no place of
-//! other calls. While their requests arrive, they wait in a lobby.
+//! Serves calls that need no authentication: etcd logins, health checks and reflection. They are small, and have their
+//! own concurrency limits, so they cannot starve other calls.
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, Version};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use roost_core::rpc::body::held;
-use roost_core::rpc::{HttpService, local, source};
+use roost_core::rpc::body::with_guard;
+use roost_core::rpc::{HttpService, call_local, remote_addr};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::dispatch::{Ingress, Side, grpc_code, plain};
-use super::{etcd, inflate};
-use crate::budget::{Account, Group};
+use super::dispatch::{Ingress, ListenerKind, empty_response, grpc_code};
+use super::{decompress, etcd};
+use crate::budget::{CallerGroup, MemoryAccount};
 use crate::etcd::error::{NO_LEADER, REQUEST_TOO_LARGE, TIMEOUT, TOO_MANY_REQUESTS};
 use crate::limits;
 
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 /// The calls of the etcd API that need no token.
-pub(super) const LOGINS: [&str; 2] = [AUTHENTICATE, "/etcdserverpb.Auth/AuthStatus"];
+pub(super) const LOGIN_PATHS: [&str; 2] = [AUTHENTICATE, "/etcdserverpb.Auth/AuthStatus"];
 /// Enough for the longest secret, even if JSON escapes each byte.
 const LOGIN_BYTES_MAX: usize = 8 << 10;
 
-/// Serves one of [`LOGINS`].
+/// Serves one of [`LOGIN_PATHS`].
 pub(super) async fn login(ingress: &Ingress, inner: impl HttpService, request: Request<Body>) -> Response<Body> {
-    if etcd::leader_required(ingress, request.headers()).is_some_and(|health| health.without_quorum()) {
+    if etcd::health_if_leader_required(ingress, request.headers()).is_some_and(|health| health.is_quorum_lost()) {
         return NO_LEADER.status().into_http();
     }
-    let (source, is_password) = (source(&request), request.uri().path() == AUTHENTICATE);
-    let account = Account::of(request.extensions()).clone();
-    let (parts, body) = match inflate::plain(request, LOGIN_BYTES_MAX, &ingress.budgets(Side::Client).inflating) {
+    let (source, is_authenticate) = (remote_addr(&request), request.uri().path() == AUTHENTICATE);
+    let account = MemoryAccount::for_request(request.extensions()).clone();
+    let (parts, body) = match decompress::wrap_request(
+        request,
+        LOGIN_BYTES_MAX,
+        &ingress.permits(ListenerKind::Client).decompression,
+    ) {
         Ok(request) => request.into_parts(),
         Err(status) => return status.into_http(),
     };
     let response = match read_login(ingress, body).await {
-        Ok(bytes) => local(inner, Request::from_parts(parts, Body::new(Full::new(bytes)))).await,
+        Ok(bytes) => call_local(inner, Request::from_parts(parts, Body::new(Full::new(bytes)))).await,
         Err(status) => return status.into_http(),
     };
     match Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok) {
-        None if is_password => {
-            account.move_to(Group::Milvus);
+        None if is_authenticate => {
+            account.move_to(CallerGroup::Milvus);
             drop(etcd::record_login(ingress, source));
         }
-        Some(wrong) if wrong.code() == Code::InvalidArgument => {
-            ingress.etcd_denials.record("", source, AUTHENTICATE, wrong.message());
+        Some(error) if error.code() == Code::InvalidArgument => {
+            ingress.etcd_denials.record("", source, AUTHENTICATE, error.message());
         }
         _ => {}
     }
@@ -51,13 +55,13 @@ pub(super) async fn login(ingress: &Ingress, inner: impl HttpService, request: R
 
 /// Reads the body of a login, in gRPC or JSON.
 pub(super) async fn read_login(ingress: &Ingress, body: Body) -> Result<Bytes, Status> {
-    let reading = tokio::time::timeout(limits::CALL_TIME_DEFAULT, copy(Limited::new(body, LOGIN_BYTES_MAX)));
-    let read = ingress.logins_arriving.during(reading).await.ok_or_else(|| TOO_MANY_REQUESTS.status())?;
+    let reading = tokio::time::timeout(limits::CALL_TIMEOUT_DEFAULT, copy_body(Limited::new(body, LOGIN_BYTES_MAX)));
+    let read = ingress.pending_logins.run(reading).await.ok_or_else(|| TOO_MANY_REQUESTS.status())?;
     read.map_err(|_| TIMEOUT.status())?
 }
 
-/// Copies the pieces, because a small one may keep the whole read buffer of its connection in memory.
-async fn copy(mut body: Limited<Body>) -> Result<Bytes, Status> {
+/// Copies the chunks, because a small chunk may pin the connection's whole read buffer.
+async fn copy_body(mut body: Limited<Body>) -> Result<Bytes, Status> {
     let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
         match frame {
@@ -70,29 +74,32 @@ async fn copy(mut body: Limited<Body>) -> Result<Bytes, Status> {
 }
 
 /// Serves health and reflection, and returns UNIMPLEMENTED for unknown methods.
-pub(super) async fn other(ingress: &Ingress, inner: impl HttpService, request: Request<Body>) -> Response<Body> {
-    let (is_grpc, source) = (is_grpc(&request), source(&request));
+pub(super) async fn serve_other(ingress: &Ingress, inner: impl HttpService, request: Request<Body>) -> Response<Body> {
+    let (is_grpc, source) = (is_grpc(&request), remote_addr(&request));
     let path = request.uri().path().to_owned();
-    // Nothing can end a stream that its caller does not read, so new ones are refused.
-    let Ok(room) = ingress.other_streams.clone().try_acquire_many_owned(stream_weight(&path)) else {
+    // A stream that its caller does not read cannot be evicted, so reject new streams instead.
+    let Ok(permit) = ingress.other_streams.clone().try_acquire_many_owned(stream_weight(&path)) else {
         return Status::resource_exhausted("too many such streams are open on this node").into_http();
     };
-    let small = request.map(|body| Body::new(Limited::new(body, limits::OTHER_CALL_BYTES_MAX)));
-    let answer = match ingress.others.during(tokio::time::timeout(limits::CALL_TIME_DEFAULT, local(inner, small))).await
+    let limited = request.map(|body| Body::new(Limited::new(body, limits::OTHER_CALL_BYTES_MAX)));
+    let response = match ingress
+        .other_calls
+        .run(tokio::time::timeout(limits::CALL_TIMEOUT_DEFAULT, call_local(inner, limited)))
+        .await
     {
-        Some(Ok(answer)) => answer.map(|body| held(ingress.lasting(body), room)),
+        Some(Ok(response)) => response.map(|body| with_guard(ingress.until_shutdown(body), permit)),
         Some(Err(_)) => Status::deadline_exceeded("the request did not come in time").into_http(),
         None => Status::resource_exhausted("too many calls are in progress on this node").into_http(),
     };
-    if answer.status() == StatusCode::UNAUTHORIZED {
+    if response.status() == StatusCode::UNAUTHORIZED {
         ingress.etcd_denials.record("", source, &path, "the token is missing or wrong");
     }
-    if grpc_code(answer.headers()) != Code::Unimplemented as i32 {
-        return answer;
+    if grpc_code(response.headers()) != Code::Unimplemented as i32 {
+        return response;
     }
     if !is_grpc {
-        // Such a client would take a gRPC error for a success.
-        return plain(StatusCode::NOT_FOUND);
+        // A plain HTTP client would mistake a gRPC error, which has HTTP status 200, for a success.
+        return empty_response(StatusCode::NOT_FOUND);
     }
     Status::unimplemented(format!("Roost {} does not serve {path} on this port", crate::BUILD)).into_http()
 }

@@ -1,304 +1,310 @@
-//! The entry point of calls. It removes metadata that only peers may send, stamps each call, and limits the calls in
-//! progress. Then it sends the call to the node that must execute it.
+//! The entry point of all calls. It strips peer-only metadata, builds the [`Call`] (principal, deadline, request id),
+//! enforces the concurrency limits, and dispatches the call to the node that must execute it.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
-use roost_core::access::{Guard, Operator, Rules};
-use roost_core::admin::readiness::Health;
-use roost_core::cluster::call::{self, Call, OpenRequest, Requests};
+use roost_core::access::{AccessGuard, AccessRules, AuthenticatedOperator};
+use roost_core::admin::readiness::NodeHealth;
+use roost_core::cluster::call::{self, Call, OpenRequest, RequestTracker};
 use roost_core::cluster::peers::Peers;
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::raft_node::RaftNode;
 use roost_core::cluster::retry;
 use roost_core::error::Rejection;
 use roost_core::process::metrics::{MethodSeries, Metrics};
 use roost_core::process::shutdown::Shutdown;
-use roost_core::quota::Gate;
+use roost_core::quota::RateLimiter;
 use roost_core::rpc::HttpService;
-use roost_core::services::Services;
+use roost_core::services::NodeServices;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::transport::server::TcpConnectInfo;
 
-use super::audit::{Audit, Audited, Denials, observed};
-use super::budgets::{CALLS_IN_FLIGHT_MAX, ListenerBudgets};
-use super::checked::{Authenticated, Checks, QuotaCheck};
+use super::audit::{AuditLog, CallRequest, DenialLog, audit_response};
+use super::checks::{AccessCheck, AuthContext, QuotaCheck};
 use super::footprint;
-use super::forward::refuse_stream;
+use super::forward::stream_error;
 use super::import_gate::ImportGate;
 use super::leader_hint::LeaderHint;
-use super::methods::{Method, Methods, Route};
-use super::patience::Patience;
+use super::methods::{MethodInfo, MethodRegistry, MethodRoute};
+use super::permits::{CALLS_IN_FLIGHT_MAX, ListenerPermits};
 use super::until_shutdown::UntilShutdown;
-use super::{anonymous, etcd, inflate, proxied, rest, unary, unserved};
-use crate::budget::{Account, Group};
-use crate::etcd::access::Guard as EtcdGuard;
-use crate::gateway::dataplane::{DataPlane, RELAYED};
+use super::wait_policy::WaitPolicy;
+use super::{anonymous, decompress, etcd, proxied, rest, unary, unsupported};
+use crate::budget::{CallerGroup, MemoryAccount};
+use crate::etcd::access::EtcdGuard;
+use crate::gateway::dataplane::{DataPlane, RELAYED_HEADER};
 use crate::limits;
-use crate::monitor::calls::{Record, Recorder};
-use crate::server::admission::{Lobby, Logins};
+use crate::monitor::calls::{CallRecord, CallRecorder};
+use crate::server::admission::{EvictingLimiter, LoginTracker};
 
 /// Maximum number of streaming calls that are forwarded to the leader, e.g. of timestamps.
 const FORWARDED_STREAMS_MAX: usize = 1024;
 
 /// Maximum time by which we shorten the caller's deadline, so that our answer arrives before the caller stops waiting.
-const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(100);
+const REPLY_MARGIN_MAX: Duration = Duration::from_millis(100);
 
 /// The state that all listeners of a node share.
 pub struct Ingress {
-    pub(super) replica: Arc<dyn Replica>,
+    pub(super) raft: Arc<dyn RaftNode>,
     pub(super) peers: Arc<Peers>,
-    pub(super) methods: Methods,
+    pub(super) methods: MethodRegistry,
     pub import_gate: Arc<ImportGate>,
-    requests: Arc<Requests>,
-    client_budgets: ListenerBudgets,
-    internal_budgets: ListenerBudgets,
-    /// Limits calls of services without a table of methods: health and reflection.
-    pub(super) others: Lobby,
+    requests: Arc<RequestTracker>,
+    client_permits: ListenerPermits,
+    internal_permits: ListenerPermits,
+    /// Limits calls to services that have no method table: health and reflection.
+    pub(super) other_calls: EvictingLimiter,
     pub(super) other_streams: Arc<Semaphore>,
-    pub(super) logins_arriving: Lobby,
-    pub(super) unverified: Arc<Semaphore>,
-    pub(super) audit: Audit,
-    pub(super) user_denials: Denials,
-    pub(super) etcd_denials: Denials,
+    pub(super) pending_logins: EvictingLimiter,
+    pub(super) unverified_rest: Arc<Semaphore>,
+    pub(super) audit: AuditLog,
+    pub(super) user_denials: DenialLog,
+    pub(super) etcd_denials: DenialLog,
     pub(super) streams: Arc<Semaphore>,
     pub(super) etcd_calls: Semaphore,
     pub(super) etcd_streams: Arc<Semaphore>,
     pub(super) metrics: Arc<Metrics>,
-    /// By the place of the method, from its first call on.
+    /// Per-method metrics by method index, created on first use.
     series: Vec<OnceLock<MethodSeries>>,
-    pub recorder: Arc<Recorder>,
+    pub recorder: Arc<CallRecorder>,
     /// Requested when calls must end.
     pub(super) stop: Shutdown,
-    pub(super) clients: ForClients,
-    rules: Rules,
+    pub(super) clients: ClientListenerDeps,
+    rules: AccessRules,
     leader_hint: LeaderHint,
 }
 
 /// The parts that only the client listener uses.
 #[derive(Default)]
-pub struct ForClients {
-    /// Checks calls. `None` allows every caller everything.
-    pub guard: Option<Arc<Guard>>,
-    /// Counts calls. `None` sets no limit.
-    pub gate: Option<Arc<Gate>>,
+pub struct ClientListenerDeps {
+    /// Authenticates and authorizes calls. `None` if authorization is disabled.
+    pub guard: Option<Arc<AccessGuard>>,
+    /// Enforces rate limits. `None` means unlimited.
+    pub gate: Option<Arc<RateLimiter>>,
     /// Passes calls to Milvus' proxies.
     pub data_plane: Option<Arc<DataPlane>>,
     /// Knows whether there is a quorum.
-    pub health: Option<Arc<Health>>,
+    pub health: Option<Arc<NodeHealth>>,
     /// `None` if the etcd API is off.
     pub etcd: Option<EtcdGuard>,
-    pub logins: Option<Logins>,
+    pub logins: Option<LoginTracker>,
 }
 
-/// A call in progress: its listener, its stamp, and its open request id, which must outlive every attempt.
-pub(super) struct Stamped {
-    pub(super) side: Side,
+/// The state of an in-flight call. Its request id must stay open across all attempts.
+pub(super) struct ActiveCall {
+    pub(super) side: ListenerKind,
     pub(super) call: Call,
-    pub(super) open: Option<OpenRequest>,
-    pub(super) patience: Patience,
+    pub(super) open_request: Option<OpenRequest>,
+    pub(super) wait_policy: WaitPolicy,
 }
 
 impl Ingress {
     pub fn new(
-        services: &Services,
-        methods: Methods,
+        services: &NodeServices,
+        methods: MethodRegistry,
         stop: Shutdown,
-        clients: ForClients,
+        clients: ClientListenerDeps,
     ) -> Result<Arc<Self>, prost::DecodeError> {
-        let Services { replica, peers, requests, metrics, config, .. } = services;
+        let NodeServices { raft, peers, requests, metrics, config, .. } = services;
         let kinds = methods.kinds();
         Ok(Arc::new(Ingress {
-            import_gate: ImportGate::new(replica.clone()),
-            replica: replica.clone(),
+            import_gate: ImportGate::new(raft.clone()),
+            raft: raft.clone(),
             peers: peers.clone(),
             methods,
             requests: requests.clone(),
-            client_budgets: ListenerBudgets::new(),
-            internal_budgets: ListenerBudgets::new(),
-            others: Lobby::new(limits::OTHER_CALLS_IN_FLIGHT_MAX),
+            client_permits: ListenerPermits::new(),
+            internal_permits: ListenerPermits::new(),
+            other_calls: EvictingLimiter::new(limits::OTHER_CALLS_IN_FLIGHT_MAX),
             other_streams: Arc::new(Semaphore::new(limits::HEALTH_WATCHES_MAX)),
-            logins_arriving: Lobby::new(limits::OTHER_CALLS_IN_FLIGHT_MAX),
-            unverified: Arc::new(Semaphore::new(rest::UNVERIFIED_MAX)),
-            audit: Audit::new()?,
-            user_denials: Denials::new(metrics, "client"),
-            etcd_denials: Denials::new(metrics, "client"),
+            pending_logins: EvictingLimiter::new(limits::OTHER_CALLS_IN_FLIGHT_MAX),
+            unverified_rest: Arc::new(Semaphore::new(rest::UNVERIFIED_MAX)),
+            audit: AuditLog::new()?,
+            user_denials: DenialLog::new(metrics, "client"),
+            etcd_denials: DenialLog::new(metrics, "client"),
             streams: Arc::new(Semaphore::new(FORWARDED_STREAMS_MAX)),
             etcd_calls: Semaphore::new(limits::ETCD_CALLS_MAX),
             etcd_streams: Arc::new(Semaphore::new(limits::ETCD_STREAMS_MAX)),
             metrics: metrics.clone(),
             series: kinds.iter().map(|_| OnceLock::new()).collect(),
-            recorder: Recorder::new(kinds, &config.get()),
+            recorder: CallRecorder::new(kinds, &config.get()),
             stop,
             clients,
-            rules: Rules::known()?,
+            rules: AccessRules::load()?,
             leader_hint: LeaderHint::default(),
         }))
     }
 
-    pub(super) fn health(&self) -> Option<&Health> {
+    pub(super) fn health(&self) -> Option<&NodeHealth> {
         self.clients.health.as_deref()
     }
 
-    pub(super) fn budgets(&self, side: Side) -> &ListenerBudgets {
-        if side == Side::Client { &self.client_budgets } else { &self.internal_budgets }
+    pub(super) fn permits(&self, side: ListenerKind) -> &ListenerPermits {
+        if side == ListenerKind::Client { &self.client_permits } else { &self.internal_permits }
     }
 
     /// Returns `None` unless this listener serves the method.
-    pub(super) fn method(&self, side: Side, path: &str) -> Option<Method> {
-        self.methods.get(path).filter(|method| method.for_clients || side == Side::Internal)
+    pub(super) fn method(&self, side: ListenerKind, path: &str) -> Option<MethodInfo> {
+        self.methods.get(path).filter(|method| method.for_clients || side == ListenerKind::Internal)
     }
 
     /// This future is copied for every call. The long branches are boxed, so that it stays small.
     pub(super) async fn serve(
         &self,
-        side: Side,
+        side: ListenerKind,
         inner: impl HttpService,
         mut request: Request<Body>,
-        method: Option<Method>,
-        record: Option<&Record>,
+        method: Option<MethodInfo>,
+        record: Option<&CallRecord>,
     ) -> Response<Body> {
-        if request.headers().contains_key(RELAYED) {
-            let why = "this is a Roost node, not a Milvus proxy, but its address is listed among the proxies";
-            return tonic::Status::failed_precondition(why).into_http();
+        if request.headers().contains_key(RELAYED_HEADER) {
+            let reason = "this is a Roost node, not a Milvus proxy, but its address is listed among the proxies";
+            return tonic::Status::failed_precondition(reason).into_http();
         }
-        call::strip(request.headers_mut());
+        call::strip_reserved(request.headers_mut());
         let started = Instant::now();
         let Some(method) = method else {
-            if let Some(answer) = unserved::answer(side, request.uri().path()) {
-                return answer;
+            if let Some(response) = unsupported::respond(side, request.uri().path()) {
+                return response;
             }
             return match &self.clients.data_plane {
-                Some(plane) if side == Side::Client && rest::is_path(request.uri().path()) => {
+                Some(plane) if side == ListenerKind::Client && rest::is_rest_path(request.uri().path()) => {
                     Box::pin(rest::serve(self, plane, self.clients.guard.as_deref(), request, record)).await
                 }
-                _ => Box::pin(anonymous::other(self, inner, request)).await,
+                _ => Box::pin(anonymous::serve_other(self, inner, request)).await,
             };
         };
         if request.version() < Version::HTTP_2 {
-            return plain(StatusCode::HTTP_VERSION_NOT_SUPPORTED);
+            return empty_response(StatusCode::HTTP_VERSION_NOT_SUPPORTED);
         }
         let uri = request.uri().clone();
-        let served = match (method.etcd, self.clients.etcd.as_ref().filter(|_| side == Side::Client)) {
-            (Some(kind), Some(guard)) => etcd::guarded(self, guard, inner, request, (method, kind)).await,
+        let result = match (method.etcd, self.clients.etcd.as_ref().filter(|_| side == ListenerKind::Client)) {
+            (Some(kind), Some(guard)) => etcd::serve_guarded(self, guard, inner, request, (method, kind)).await,
             // This listener has no such service, and says so without reading the request.
             (Some(kind), None) => Ok(etcd::serve(self, inner, request, method, kind).await),
-            (None, _) => Box::pin(self.checked(side, inner, request, method, record)).await,
+            (None, _) => Box::pin(self.serve_checked(side, inner, request, method, record)).await,
         };
-        let response = served.unwrap_or_else(tonic::Status::into_http);
-        let series = self.series[method.place].get_or_init(|| self.metrics.method(uri.path()));
-        series.called(grpc_code(response.headers()), started.elapsed());
+        let response = result.unwrap_or_else(tonic::Status::into_http);
+        let series = self.series[method.index].get_or_init(|| self.metrics.method_series(uri.path()));
+        series.observe(grpc_code(response.headers()), started.elapsed());
         response
     }
 
-    /// Executes the call under the verified name of its caller, or rejects it.
-    async fn checked(
+    /// Authenticates the caller, then executes or rejects the call.
+    async fn serve_checked(
         &self,
-        side: Side,
+        side: ListenerKind,
         inner: impl HttpService,
         mut request: Request<Body>,
-        method: Method,
-        record: Option<&Record>,
+        method: MethodInfo,
+        record: Option<&CallRecord>,
     ) -> Result<Response<Body>, tonic::Status> {
-        let mut call = self.stamp(&request, method);
-        let patience = Patience::until(call::time_asked(request.headers()).map(answer_deadline));
+        let mut call = self.new_call(&request, method);
+        let wait_policy = WaitPolicy::new(call::requested_timeout(request.headers()).map(reply_deadline));
         let (checks, quota) = (self.checks(side, request.uri().path()), self.quota(side, request.uri().path()));
-        let checks = Authenticated::new(checks, &mut request, &mut call, &self.user_denials).await?;
+        let checks = AuthContext::new(checks, &mut request, &mut call, &self.user_denials).await?;
         record.inspect(|record| record.set_user(&call.principal));
-        // Only now, because an open request id holds back the cleanup of all later ones.
-        let open = (method.route == Route::Log).then(|| self.requests.begin());
-        let call = Call { request: open.as_ref().map(|open| open.id), ..call };
-        let stamped = Stamped { side, call, open, patience };
-        let is_milvus = side == Side::Internal && request.extensions().get::<Operator>().is_none();
-        Account::of(request.extensions()).move_to(if is_milvus { Group::Milvus } else { Group::Clients });
-        let request = self.inflated(side, request, method)?;
-        let plane = self.clients.data_plane.as_deref().filter(|_| side == Side::Client && method.proxied);
-        let plane = plane.filter(|plane| plane.proxies().answer(false) || plane.proxies().are_expected());
+        // Allocate the request id only after authentication, because an open id blocks the cleanup of later ids.
+        let open_request = (method.route == MethodRoute::Write).then(|| self.requests.begin());
+        let call = Call { request: open_request.as_ref().map(|open_request| open_request.id), ..call };
+        let active = ActiveCall { side, call, open_request, wait_policy };
+        let is_milvus = side == ListenerKind::Internal && request.extensions().get::<AuthenticatedOperator>().is_none();
+        MemoryAccount::for_request(request.extensions()).move_to(if is_milvus {
+            CallerGroup::Milvus
+        } else {
+            CallerGroup::Clients
+        });
+        let request = self.decompress(side, request, method)?;
+        let plane = self.clients.data_plane.as_deref().filter(|_| side == ListenerKind::Client && method.proxied);
+        let plane = plane.filter(|plane| plane.proxies().is_available(false) || plane.proxies().expects_proxy());
         // Rows pass to a proxy without being decoded.
-        let request = if plane.is_some() { request } else { self.bounded(request, method) };
+        let request = if plane.is_some() { request } else { self.limit_footprint(request, method) };
         let mut response = match plane {
-            Some(plane) => proxied::serve(plane, request, method, &stamped, &checks, &self.audit).await,
+            Some(plane) => proxied::serve(plane, request, method, &active, &checks, &self.audit).await,
             None if method.client_streaming => {
                 let (parts, body) = request.into_parts();
-                let pending = self.audit.begin(Audited { method, call: &stamped.call, parts: &parts, body: &[] }, None);
-                observed(pending, self.stream(inner, Request::from_parts(parts, body), method, &stamped).await)
+                let pending =
+                    self.audit.begin(CallRequest { method, call: &active.call, parts: &parts, body: &[] }, None);
+                audit_response(
+                    pending,
+                    self.serve_stream(inner, Request::from_parts(parts, body), method, &active).await,
+                )
             }
-            None => match self.budgets(side).calls.try_acquire() {
-                Ok(_permit) => unary::serve(self, inner, request, method, &stamped, &checks, quota).await,
-                Err(_) => method.refuse(&Rejection::RateLimited {
+            None => match self.permits(side).calls.try_acquire() {
+                Ok(_permit) => unary::serve(self, inner, request, method, &active, &checks, quota).await,
+                Err(_) => method.reject(&Rejection::RateLimited {
                     detail: format!("{} calls are in progress on this node", CALLS_IN_FLIGHT_MAX),
                 }),
             },
         };
-        if method.route != Route::Here {
-            self.leader_hint.write(self.replica.as_ref(), side, response.headers_mut());
+        if method.route != MethodRoute::Local {
+            self.leader_hint.write(self.raft.as_ref(), side, response.headers_mut());
         }
-        fit_for_clients(response.headers_mut());
+        sanitize_headers(response.headers_mut());
         Ok(response)
     }
 
-    /// Returns the request with plain messages.
-    pub(super) fn inflated(
+    pub(super) fn decompress(
         &self,
-        side: Side,
+        side: ListenerKind,
         request: Request<Body>,
-        method: Method,
+        method: MethodInfo,
     ) -> Result<Request<Body>, tonic::Status> {
-        let most = if method.proxied { proxied::ROWS_BYTES_MAX } else { limits::MESSAGE_BYTES_MAX };
-        inflate::plain(request, most, &self.budgets(side).inflating)
+        let limit = if method.proxied { proxied::REQUEST_BYTES_MAX } else { limits::MESSAGE_BYTES_MAX };
+        decompress::wrap_request(request, limit, &self.permits(side).decompression)
     }
 
     /// Returns the request with a limit on the memory of its decoded messages.
-    pub(super) fn bounded(&self, request: Request<Body>, method: Method) -> Request<Body> {
+    pub(super) fn limit_footprint(&self, request: Request<Body>, method: MethodInfo) -> Request<Body> {
         match method.request {
-            Some(layout) => footprint::bounded(request, &self.methods.layouts, layout),
+            Some(layout) => footprint::limit(request, &self.methods.layouts, layout),
             None => request,
         }
     }
 
     /// Returns how this call is checked and audited, or `None` if it is not one of Milvus'.
-    fn checks(&self, side: Side, path: &str) -> Option<Checks<'_>> {
-        let guard = self.clients.guard.as_deref().filter(|_| side == Side::Client);
-        Some(Checks { guard, rule: self.rules.get(path)? })
+    fn checks(&self, side: ListenerKind, path: &str) -> Option<AccessCheck<'_>> {
+        let guard = self.clients.guard.as_deref().filter(|_| side == ListenerKind::Client);
+        Some(AccessCheck { guard, rule: self.rules.get(path)? })
     }
 
-    /// Returns how this call is counted, or `None` if it is not. Calls of Milvus' own processes and of operators are
-    /// not counted.
-    fn quota(&self, side: Side, path: &str) -> Option<QuotaCheck<'_>> {
-        let gate = self.clients.gate.as_deref().filter(|_| side == Side::Client)?;
-        Some(QuotaCheck { gate, counted: gate.counted(path).filter(|counted| !counted.is_for_leader())? })
+    /// Returns the quota that applies to this call. Milvus processes and operators are exempt.
+    fn quota(&self, side: ListenerKind, path: &str) -> Option<QuotaCheck<'_>> {
+        let gate = self.clients.gate.as_deref().filter(|_| side == ListenerKind::Client)?;
+        Some(QuotaCheck { gate, counted: gate.limited_method(path).filter(|counted| !counted.is_counted_by_leader())? })
     }
 
-    /// Ends a reply on shutdown, because it may have no end of its own.
-    pub(super) fn lasting(&self, body: Body) -> Body {
-        UntilShutdown::reply(&self.stop, body, || refuse_stream("this node is shutting down"))
+    /// Ends a reply on shutdown, because it may be an endless stream.
+    pub(super) fn until_shutdown(&self, body: Body) -> Body {
+        UntilShutdown::reply(&self.stop, body, || stream_error("this node is shutting down"))
     }
 
-    /// Returns the stamp of a call, without a request id.
-    pub(super) fn stamp(&self, request: &Request<Body>, method: Method) -> Call {
+    /// Builds the call metadata, without a request id.
+    pub(super) fn new_call(&self, request: &Request<Body>, method: MethodInfo) -> Call {
         let source = request.extensions().get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
-        let allowed = match call::time_asked(request.headers()) {
-            None if method.patient => limits::CALL_TIME_MAX,
-            _ => call::time_allowed(request.headers()),
+        let timeout = match call::requested_timeout(request.headers()) {
+            None if method.long_running => limits::CALL_TIMEOUT_MAX,
+            _ => call::effective_timeout(request.headers()),
         };
         Call {
             request: None,
             principal: request
                 .extensions()
                 .get()
-                .map_or_else(|| call::principal(request.headers()), Operator::principal),
+                .map_or_else(|| call::principal(request.headers()), AuthenticatedOperator::principal),
             source: source.map(|address| address.to_string()).unwrap_or_default(),
-            deadline: answer_deadline(allowed),
+            deadline: reply_deadline(timeout),
         }
     }
 }
 
-fn answer_deadline(allowed: Duration) -> Instant {
-    Instant::now() + allowed.saturating_sub((allowed / 10).min(ANSWER_MARGIN_MAX))
+fn reply_deadline(timeout: Duration) -> Instant {
+    Instant::now() + timeout.saturating_sub((timeout / 10).min(REPLY_MARGIN_MAX))
 }
 
-pub(super) fn plain(status: StatusCode) -> Response<Body> {
+pub(super) fn empty_response(status: StatusCode) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = status;
     response
@@ -306,8 +312,8 @@ pub(super) fn plain(status: StatusCode) -> Response<Body> {
 
 /// Removes metadata meant for the ingress, and replaces a gRPC code on which clients hang. They retry OUT_OF_RANGE
 /// (tonic's code for a message that is too large) for minutes, but take RESOURCE_EXHAUSTED (gRPC's own) as final.
-fn fit_for_clients(headers: &mut HeaderMap) {
-    headers.remove(retry::MARK);
+fn sanitize_headers(headers: &mut HeaderMap) {
+    headers.remove(retry::HINT_KEY);
     if grpc_code(headers) == tonic::Code::OutOfRange as i32 {
         headers.insert("grpc-status", HeaderValue::from(tonic::Code::ResourceExhausted as i32));
     }
@@ -320,7 +326,7 @@ pub(super) fn grpc_code(headers: &HeaderMap) -> i32 {
 
 /// The listener through which a call arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Side {
+pub enum ListenerKind {
     Client,
     Internal,
 }

@@ -1,6 +1,6 @@
-//! Calls of etcd clients. Their services run on the called node and reach the leader through the relay, which handles
-//! request ids and retries. So the ingress repeats no call here. It only checks the token, stamps and counts each
-//! call, and limits the number, bytes and time of calls.
+//! The ingress path for etcd API calls. These services run on the receiving node and reach the leader through the
+//! relay, which handles request ids and retries. The ingress therefore never retries. It only checks the token,
+//! attaches the call metadata, and limits concurrency, size and duration.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -9,93 +9,93 @@ use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::Full;
-use roost_core::admin::readiness::Health;
+use roost_core::admin::readiness::NodeHealth;
 use roost_core::cluster::call;
-use roost_core::rpc::body::held;
-use roost_core::rpc::{HttpService, Proof, local, source};
+use roost_core::rpc::body::with_guard;
+use roost_core::rpc::{AuthProof, HttpService, call_local, remote_addr};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::anonymous::{self, LOGINS};
-use super::audit::{Audited, observed};
-use super::dispatch::{Ingress, Side, grpc_code};
-use super::metered::Metered;
-use super::methods::{EtcdCall, Method};
-use super::redirect::{QUORUM_WAIT, is_movable_etcd_call};
+use super::anonymous::{self, LOGIN_PATHS};
+use super::audit::{CallRequest, audit_response};
+use super::dispatch::{Ingress, ListenerKind, grpc_code};
+use super::metered::MeteredBody;
+use super::methods::{EtcdCallKind, MethodInfo};
+use super::redirect::{QUORUM_TIMEOUT, can_etcd_call_fail_over};
 use super::until_shutdown::UntilShutdown;
-use crate::budget::body::{BodyError, keep_up_to};
-use crate::budget::{Account, Charge, Group};
-use crate::etcd::access::{Admission, Guard};
-use crate::etcd::error::{NO_CONNECTION, NO_LEADER, NOT_FOR_MILVUS, Refusal, STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
+use crate::budget::body::{BodyError, read_body_up_to};
+use crate::budget::{CallerGroup, MemoryAccount, MemoryCharge};
+use crate::etcd::access::{EtcdAdmission, EtcdGuard};
+use crate::etcd::error::{EtcdError, NO_CONNECTION, NO_LEADER, NOT_FOR_MILVUS, STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
 use crate::limits;
-use crate::server::admission::OpenCall;
+use crate::server::admission::LoginGuard;
 
-/// Time for a call that waits for other clients and has no deadline. etcd waits forever. A year is as good, and can be
-/// added to an instant without overflow.
-const ETCD_WAIT_MAX: Duration = Duration::from_secs(365 * 86_400);
+/// Timeout of a blocking call, such as Lock, that has no deadline. etcd waits forever; a year is equivalent in practice
+/// and does not overflow an `Instant`.
+const BLOCKING_TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 /// Metadata with which a client asks for [`NO_LEADER`] when the node has lost its quorum. Without it a call waits for
 /// the next leader, and a watch stays open.
 const REQUIRE_LEADER: &str = "hasleader";
 
 /// Extra time in which a service can report that its deadline has passed.
-const ANSWER_GRACE: Duration = Duration::from_millis(20);
+const REPLY_GRACE: Duration = Duration::from_millis(20);
 
 const API: &str = "the etcd API";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
-/// Serves a call at the client listener. Nothing of it is read or counted before its token is checked.
-pub(super) async fn guarded(
+/// Serves a call on the client listener. The token is checked before the body is read or charged.
+pub(super) async fn serve_guarded(
     ingress: &Ingress,
-    guard: &Guard,
+    guard: &EtcdGuard,
     inner: impl HttpService,
     mut request: Request<Body>,
-    (method, kind): (Method, EtcdCall),
+    (method, kind): (MethodInfo, EtcdCallKind),
 ) -> Result<Response<Body>, Status> {
-    if LOGINS.contains(&request.uri().path()) {
+    if LOGIN_PATHS.contains(&request.uri().path()) {
         return Ok(anonymous::login(ingress, inner, request).await);
     }
     let login = admit(ingress, guard, &mut request, method)?;
-    let request = ingress.bounded(ingress.inflated(Side::Client, request, method)?, method);
+    let request = ingress.limit_footprint(ingress.decompress(ListenerKind::Client, request, method)?, method);
     if !method.audited {
         let response = serve(ingress, inner, request, method, kind).await;
-        return Ok(match login.filter(|_| kind == EtcdCall::Stream) {
-            Some(login) => response.map(|body| held(body, login)),
+        return Ok(match login.filter(|_| kind == EtcdCallKind::Stream) {
+            Some(login) => response.map(|body| with_guard(body, login)),
             None => response,
         });
     }
-    let call = ingress.stamp(&request, method);
+    let call = ingress.new_call(&request, method);
     let (parts, body) = request.into_parts();
-    let reading = keep_up_to(limits::ETCD_MESSAGE_BYTES_MAX, body, Account::of(&parts.extensions));
-    let kept = match tokio::time::timeout_at(call.deadline.into(), reading).await.map_err(|_| TIMEOUT.status())? {
-        Ok(kept) => kept,
-        Err(BodyError::NoRoom) => return Err(TOO_MANY_REQUESTS.status()),
-        Err(BodyError::Refused(status)) => return Err(status),
+    let reading = read_body_up_to(limits::ETCD_MESSAGE_BYTES_MAX, body, MemoryAccount::for_request(&parts.extensions));
+    let buffered = match tokio::time::timeout_at(call.deadline.into(), reading).await.map_err(|_| TIMEOUT.status())? {
+        Ok(buffered) => buffered,
+        Err(BodyError::OverBudget) => return Err(TOO_MANY_REQUESTS.status()),
+        Err(BodyError::Rejected(status)) => return Err(status),
     };
-    let pending = ingress.audit.begin(Audited { method, call: &call, parts: &parts, body: &kept.bytes }, None);
-    let request = Request::from_parts(parts, Body::new(Full::new(kept.bytes.clone())));
-    Ok(observed(pending, serve(ingress, inner, request, method, kind).await))
+    let pending = ingress.audit.begin(CallRequest { method, call: &call, parts: &parts, body: &buffered.bytes }, None);
+    let request = Request::from_parts(parts, Body::new(Full::new(buffered.bytes.clone())));
+    Ok(audit_response(pending, serve(ingress, inner, request, method, kind).await))
 }
 
 fn admit(
     ingress: &Ingress,
-    guard: &Guard,
+    guard: &EtcdGuard,
     request: &mut Request<Body>,
-    method: Method,
-) -> Result<Option<OpenCall>, Status> {
-    let source = source(request);
-    let refuse = |refusal: Refusal| {
-        let status = refusal.status();
+    method: MethodInfo,
+) -> Result<Option<LoginGuard>, Status> {
+    let source = remote_addr(request);
+    let deny = |error: EtcdError| {
+        let status = error.status();
         ingress.etcd_denials.record_status("", source, request.uri().path(), &status);
         status
     };
-    let admission = guard.admit(request.headers()).map_err(refuse)?;
-    Account::of(request.extensions()).move_to(Group::Milvus);
+    let admission = guard.admit(request.headers()).map_err(deny)?;
+    MemoryAccount::for_request(request.extensions()).move_to(CallerGroup::Milvus);
     match admission {
-        Admission::Token(Proof::Milvus) if !method.for_milvus => return Err(refuse(NOT_FOR_MILVUS)),
-        Admission::Token(proof) => _ = request.extensions_mut().insert(proof),
-        Admission::Open => {}
-        Admission::Tolerated(strictness) => {
+        EtcdAdmission::Token(AuthProof::Milvus) if !method.for_milvus => return Err(deny(NOT_FOR_MILVUS)),
+        EtcdAdmission::Token(proof) => _ = request.extensions_mut().insert(proof),
+        EtcdAdmission::Open => {}
+        EtcdAdmission::Tolerated(strictness) => {
             let caller = source.map(|source| source.ip().to_canonical());
             if let Some(caller) = caller.filter(|caller| strictness.is_warning_due(*caller, API)) {
                 strictness.warn(caller, API);
@@ -106,105 +106,107 @@ fn admit(
     Ok(record_login(ingress, source))
 }
 
-pub(super) fn record_login(ingress: &Ingress, source: Option<SocketAddr>) -> Option<OpenCall> {
+pub(super) fn record_login(ingress: &Ingress, source: Option<SocketAddr>) -> Option<LoginGuard> {
     ingress.clients.logins.as_ref()?.record(source?.ip().to_canonical())
 }
 
-/// Returns who knows about the quorum, if the caller wants to be told of its loss.
-pub(super) fn leader_required<'a>(ingress: &'a Ingress, headers: &HeaderMap) -> Option<&'a Health> {
-    ingress.health().filter(|_| headers.get(REQUIRE_LEADER).is_some_and(|asked| asked == "true"))
+/// Returns the node's health if the caller wants to fail on quorum loss.
+pub(super) fn health_if_leader_required<'a>(ingress: &'a Ingress, headers: &HeaderMap) -> Option<&'a NodeHealth> {
+    ingress.health().filter(|_| headers.get(REQUIRE_LEADER).is_some_and(|value| value == "true"))
 }
 
-/// Serves the call, or sends etcd's client for Go to its next endpoint while this node is cut off.
+/// Serves the call, or makes the Go etcd client fail over to its next endpoint while this node is isolated.
 pub(super) async fn serve(
     ingress: &Ingress,
     inner: impl HttpService,
     request: Request<Body>,
-    method: Method,
-    kind: EtcdCall,
+    method: MethodInfo,
+    kind: EtcdCallKind,
 ) -> Response<Body> {
-    let is_movable = is_movable_etcd_call(&request) && leader_required(ingress, request.headers()).is_none();
+    let can_fail_over =
+        can_etcd_call_fail_over(&request) && health_if_leader_required(ingress, request.headers()).is_none();
     let is_read = request.uri().path() == RANGE;
     // A serializable read needs no quorum, and only the service sees whether this is one.
-    let is_doubtful_read = is_movable && is_read && ingress.is_cut_off();
-    if is_movable && !is_doubtful_read && ingress.stays_cut_off().await {
+    let is_isolated_read = can_fail_over && is_read && ingress.is_isolated();
+    if can_fail_over && !is_isolated_read && ingress.stays_isolated().await {
         return NO_CONNECTION.status().into_http();
     }
-    // Pinned, or each of the futures below would need room for a copy of it.
-    let answer = pin!(serve_here(ingress, inner, request, method, kind, is_doubtful_read.then_some(QUORUM_WAIT)));
-    if !is_movable || is_doubtful_read {
-        return answer.await;
+    // Pin the future, or each wrapper below would embed a copy of it.
+    let reply = pin!(serve_local(ingress, inner, request, method, kind, is_isolated_read.then_some(QUORUM_TIMEOUT)));
+    if !can_fail_over || is_isolated_read {
+        return reply.await;
     }
-    if !is_read && kind != EtcdCall::Stream {
-        // Woodpecker appends nothing while its write waits. After an error, Milvus repeats the append.
-        return ingress.unless_leaderless(answer).await.unwrap_or_else(|| TIMEOUT.status().into_http());
+    if !is_read && kind != EtcdCallKind::Stream {
+        // Fail fast: Woodpecker cannot append while its etcd write hangs, and Milvus retries a failed append.
+        return ingress.unless_leaderless(reply).await.unwrap_or_else(|| TIMEOUT.status().into_http());
     }
-    match ingress.unless_cut_off(answer).await {
-        Some(response) if kind == EtcdCall::Stream => {
-            response.map(|body| UntilShutdown::reply_until(ingress.until_cut_off(), body, || NO_CONNECTION.status()))
+    match ingress.unless_isolated(reply).await {
+        Some(response) if kind == EtcdCallKind::Stream => {
+            response.map(|body| UntilShutdown::reply_until(ingress.until_isolated(), body, || NO_CONNECTION.status()))
         }
         Some(response) => response,
         None => TIMEOUT.status().into_http(),
     }
 }
 
-/// `quorum_wait` shortens the time for which the service waits for a leader.
-async fn serve_here(
+/// `quorum_timeout` shortens the time for which the service waits for a leader.
+async fn serve_local(
     ingress: &Ingress,
     inner: impl HttpService,
     mut request: Request<Body>,
-    method: Method,
-    kind: EtcdCall,
-    quorum_wait: Option<Duration>,
+    method: MethodInfo,
+    kind: EtcdCallKind,
+    quorum_timeout: Option<Duration>,
 ) -> Response<Body> {
-    let health = leader_required(ingress, request.headers());
-    if health.is_some_and(|health| health.without_quorum()) {
+    let health = health_if_leader_required(ingress, request.headers());
+    if health.is_some_and(|health| health.is_quorum_lost()) {
         return NO_LEADER.status().into_http();
     }
-    let mut stamp = ingress.stamp(&request, method);
-    if kind == EtcdCall::Waits {
-        let asked = call::time_asked(request.headers()).unwrap_or(ETCD_WAIT_MAX);
-        stamp.deadline = Instant::now() + asked.min(ETCD_WAIT_MAX);
+    let mut call = ingress.new_call(&request, method);
+    if kind == EtcdCallKind::Blocking {
+        let timeout = call::requested_timeout(request.headers()).unwrap_or(BLOCKING_TIMEOUT_MAX);
+        call.deadline = Instant::now() + timeout.min(BLOCKING_TIMEOUT_MAX);
     }
-    let deadline = stamp.deadline;
-    stamp.deadline = quorum_wait.map_or(deadline, |wait| deadline.min(Instant::now() + wait));
-    request.extensions_mut().insert(stamp);
-    let charge = Arc::new(Charge::new(Account::of(request.extensions()), 0));
-    let crowded = || TOO_MANY_REQUESTS.status();
-    if matches!(kind, EtcdCall::Stream | EtcdCall::Transfer) {
+    let deadline = call.deadline;
+    call.deadline = quorum_timeout.map_or(deadline, |wait| deadline.min(Instant::now() + wait));
+    request.extensions_mut().insert(call);
+    let charge = Arc::new(MemoryCharge::new(MemoryAccount::for_request(request.extensions()), 0));
+    let overloaded = || TOO_MANY_REQUESTS.status();
+    if matches!(kind, EtcdCallKind::Stream | EtcdCallKind::Transfer) {
         let Ok(permit) = ingress.etcd_streams.clone().try_acquire_owned() else {
-            return crowded().into_http();
+            return overloaded().into_http();
         };
-        let request = request.map(|body| Metered::stream(body, &charge, crowded));
-        let response = local(inner, request).await.map(|body| held(body, permit));
+        let request = request.map(|body| MeteredBody::stream(body, &charge, overloaded));
+        let response = call_local(inner, request).await.map(|body| with_guard(body, permit));
         let response = match health {
-            Some(health) => response
-                .map(|body| UntilShutdown::reply_until(Box::pin(health.quorum_lost()), body, || NO_LEADER.status())),
+            Some(health) => response.map(|body| {
+                UntilShutdown::reply_until(Box::pin(health.until_quorum_lost()), body, || NO_LEADER.status())
+            }),
             None => response,
         };
         return match kind {
-            EtcdCall::Stream => response.map(|body| UntilShutdown::reply(&ingress.stop, body, || STOPPED.status())),
+            EtcdCallKind::Stream => response.map(|body| UntilShutdown::reply(&ingress.stop, body, || STOPPED.status())),
             _ => response,
         };
     }
-    let request = request.map(|body| Metered::call(body, &charge, crowded));
+    let request = request.map(|body| MeteredBody::unary(body, &charge, overloaded));
     let Ok(_permit) = ingress.etcd_calls.try_acquire() else {
-        return crowded().into_http();
+        return overloaded().into_http();
     };
-    // Services apply the deadline themselves and return the reason for a missing answer. They do not limit the wait for
-    // a body that never arrives.
-    let cut = tokio::time::Instant::from_std(deadline) + ANSWER_GRACE;
-    let Ok(mut response) = tokio::time::timeout_at(cut, local(inner, request)).await else {
+    // Services enforce the deadline themselves, with a more specific error. This timeout covers a request body that
+    // never arrives.
+    let cutoff = tokio::time::Instant::from_std(deadline) + REPLY_GRACE;
+    let Ok(mut response) = tokio::time::timeout_at(cutoff, call_local(inner, request)).await else {
         return TIMEOUT.status().into_http();
     };
     replace_out_of_range(response.headers_mut());
     response
 }
 
-/// Replaces the code of a message above the limit. tonic uses OUT_OF_RANGE, which in etcd's API concerns revisions.
+/// Replaces tonic's OUT_OF_RANGE for an oversized message, because the etcd API uses that code for revisions.
 fn replace_out_of_range(headers: &mut HeaderMap) {
-    let by_etcd = |text: &HeaderValue| text.as_bytes().starts_with(b"etcdserver:");
-    if grpc_code(headers) == Code::OutOfRange as i32 && !headers.get("grpc-message").is_some_and(by_etcd) {
+    let is_etcd_error = |text: &HeaderValue| text.as_bytes().starts_with(b"etcdserver:");
+    if grpc_code(headers) == Code::OutOfRange as i32 && !headers.get("grpc-message").is_some_and(is_etcd_error) {
         headers.insert("grpc-status", HeaderValue::from(Code::ResourceExhausted as i32));
     }
 }

@@ -1,111 +1,110 @@
-//! Finds the leader, and passes calls on to its peer listener.
+//! Finds the leader and forwards calls to its peer listener.
 
 use std::time::Instant;
 
 use http::{HeaderValue, Request, Response};
 use roost_core::cluster::call::Call;
-use roost_core::cluster::peers::{CLUSTER, SECRET};
-use roost_core::rpc::{HttpService, body, local};
-use roost_core::trace::{self, Phase};
+use roost_core::cluster::peers::{CLUSTER_KEY, SECRET_KEY};
+use roost_core::rpc::{HttpService, body, call_local};
+use roost_core::trace::{self, CallPhase};
 use tonic::body::Body;
 use tower::ServiceExt;
 
-use super::dispatch::{Ingress, Stamped};
-use super::methods::{Method, Route};
+use super::dispatch::{ActiveCall, Ingress};
+use super::methods::{MethodInfo, MethodRoute};
 use super::until_shutdown::UntilShutdown;
 use crate::monitor::calls::ForwardedRecord;
 
 impl Ingress {
     /// Forwards a streaming call unchanged. The call is never repeated once its body may have been read.
-    pub(super) async fn stream(
+    pub(super) async fn serve_stream(
         &self,
         inner: impl HttpService,
         mut request: Request<Body>,
-        method: Method,
-        stamped: &Stamped,
+        method: MethodInfo,
+        active: &ActiveCall,
     ) -> Response<Body> {
-        request.extensions_mut().insert(stamped.call.clone());
-        if method.route == Route::Here {
-            return local(inner, request).await.map(|body| self.lasting(body));
+        request.extensions_mut().insert(active.call.clone());
+        if method.route == MethodRoute::Local {
+            return call_local(inner, request).await.map(|body| self.until_shutdown(body));
         }
         let Ok(permit) = self.streams.clone().try_acquire_owned() else {
-            return refuse_stream("too many forwarded streams on this node").into_http();
+            return stream_error("too many forwarded streams on this node").into_http();
         };
-        let response = match self.leader_within(stamped.call.deadline).await {
-            Some(Leader::Here) => local(inner, request).await,
-            Some(Leader::At(address)) => {
-                let _phase = trace::enter(Phase::Forwarding);
-                let stamp = stamped.call.clone();
+        let response = match self.wait_for_leader(active.call.deadline).await {
+            Some(LeaderLocation::Local) => call_local(inner, request).await,
+            Some(LeaderLocation::Remote(address)) => {
+                let _phase = trace::enter(CallPhase::Forwarding);
+                let call = active.call.clone();
                 let request = request.map(|body| UntilShutdown::request(&self.stop, body));
-                match self.pass_on(&address, &stamp, request, true).await {
+                match self.forward(&address, &call, request, true).await {
                     Ok(response) => response,
-                    Err(error) => refuse_stream(&error.to_string()).into_http(),
+                    Err(error) => stream_error(&error.to_string()).into_http(),
                 }
             }
-            None => refuse_stream("no leader is known").into_http(),
+            None => stream_error("no leader is known").into_http(),
         };
-        // The stream counts until its last reply was read, not only until the first.
-        response.map(|body| body::held(self.lasting(body), permit))
+        // Hold the permit until the whole stream has been read.
+        response.map(|body| body::with_guard(self.until_shutdown(body), permit))
     }
 
     /// Sends one request to the peer listener at `address`.
-    pub(super) async fn pass_on(
+    pub(super) async fn forward(
         &self,
         address: &str,
-        stamp: &Call,
+        call: &Call,
         mut request: Request<Body>,
-        lasting: bool,
+        is_stream: bool,
     ) -> Result<Response<Body>, tonic::transport::Error> {
-        stamp.write(request.headers_mut());
-        if lasting {
-            // A stream lives as long as both ends want.
+        call.write_headers(request.headers_mut());
+        if is_stream {
+            // Streams have no deadline.
             request.headers_mut().remove("grpc-timeout");
         }
         if let Some(proof) = self.peers.proof() {
-            request.headers_mut().insert(SECRET, proof);
+            request.headers_mut().insert(SECRET_KEY, proof);
         }
-        if let Ok(cluster) = HeaderValue::try_from(self.replica.cluster_id()) {
-            request.headers_mut().insert(CLUSTER, cluster);
+        if let Ok(cluster) = HeaderValue::try_from(self.raft.cluster_id()) {
+            request.headers_mut().insert(CLUSTER_KEY, cluster);
         }
         // The target name of the caller's connection is meaningless on the next one.
         request.headers_mut().remove(http::header::HOST);
-        self.metrics.forwarded();
+        self.metrics.inc_forwarded();
         let mut response = self.peers.channel(address)?.oneshot(request).await?;
         ForwardedRecord::take_phases(response.headers_mut());
         Ok(response)
     }
 
     /// Returns the leader that this node currently sees.
-    pub(super) fn leader(&self) -> Option<Leader> {
-        let seen = *self.replica.leadership().borrow();
-        if seen.is_self {
-            return Some(Leader::Here);
+    pub(super) fn leader(&self) -> Option<LeaderLocation> {
+        let leadership = *self.raft.leadership().borrow();
+        if leadership.is_self {
+            return Some(LeaderLocation::Local);
         }
-        let id = seen.leader.filter(|id| *id != self.replica.node_id())?;
-        self.replica.members().into_iter().find(|member| member.id == id).map(|member| Leader::At(member.peer))
+        let id = leadership.leader.filter(|id| *id != self.raft.node_id())?;
+        self.raft.members().into_iter().find(|member| member.id == id).map(|member| LeaderLocation::Remote(member.peer))
     }
 
-    async fn leader_within(&self, deadline: Instant) -> Option<Leader> {
-        let mut leadership = self.replica.leadership();
+    async fn wait_for_leader(&self, deadline: Instant) -> Option<LeaderLocation> {
+        let mut leadership = self.raft.leadership();
         loop {
             leadership.mark_unchanged();
             if let Some(leader) = self.leader() {
                 return Some(leader);
             }
-            let _phase = trace::enter(Phase::LeaderWait);
+            let _phase = trace::enter(CallPhase::LeaderWait);
             tokio::time::timeout_at(deadline.into(), leadership.changed()).await.ok()?.ok()?;
         }
     }
 }
 
-/// The location of the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Leader {
-    Here,
-    At(String),
+pub(super) enum LeaderLocation {
+    Local,
+    Remote(String),
 }
 
-/// Rejects a stream. Callers reopen their streams, and pymilvus opens none.
-pub(super) fn refuse_stream(reason: &str) -> tonic::Status {
+/// UNAVAILABLE is safe for streams: callers reopen them, and pymilvus uses none.
+pub(super) fn stream_error(reason: &str) -> tonic::Status {
     tonic::Status::unavailable(reason.to_owned())
 }

@@ -1,5 +1,5 @@
-//! Keeps calls out while an import from Milvus is open, because the state is incomplete, and after an export, because
-//! it is Milvus' then. At all other times a call costs the read of one flag. `apply` has a gate of its own.
+//! Rejects calls during an import from Milvus, when the state is incomplete, and after an export, when Milvus owns the
+//! state. At other times the check is one atomic load. The state machine has its own gate in `apply`.
 
 use std::io;
 use std::sync::Arc;
@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use http::{Request, Response};
-use roost_core::cluster::replica::{Change, Replica};
+use roost_core::cluster::raft_node::{RaftNode, StateChange};
 use roost_core::error::Rejection;
 use roost_core::pb::migration::Import;
-use roost_core::rpc::{Handling, HttpService, Middleware, local};
+use roost_core::rpc::{Dispatch, HttpService, Middleware, call_local};
 use roost_core::state::migration;
 use tokio::sync::watch;
 use tonic::body::Body;
@@ -18,9 +18,8 @@ use tonic::body::Body;
 use super::dispatch::Ingress;
 use super::rest;
 
-/// The beginnings of the paths that are served during an import. Operators and the nodes themselves need them, and they
-/// return none of the imported rows.
-pub(in crate::server) const ADMITTED: [&str; 11] = [
+/// Path prefixes that are served during an import. Operators and peers need them, and they expose no imported data.
+pub(in crate::server) const ALLOWED_PREFIXES: [&str; 11] = [
     "/roost.migration.v1.Migration/",
     "/roost.admin.v1.Admin/",
     "/roost.monitor.v1.Monitor/",
@@ -34,88 +33,89 @@ pub(in crate::server) const ADMITTED: [&str; 11] = [
     "/milvus.proto.rootcoord.RootCoord/CheckHealth",
 ];
 /// How long a call at the closed gate waits for this node to catch up with the leader.
-const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Changes when an import begins and when it ends, even if a snapshot brings both at once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stage {
+pub struct ImportStage {
     pub is_importing: bool,
     since_ms: u64,
 }
 
-/// What one node knows about the import.
+/// This node's cached view of the import state.
 pub struct ImportGate {
-    replica: Arc<dyn Replica>,
-    /// A copy of `Stage::is_importing` that needs no lock.
+    raft: Arc<dyn RaftNode>,
+    /// A copy of `ImportStage::is_importing` that needs no lock.
     is_closed: AtomicBool,
-    stage: watch::Sender<Stage>,
+    stage: watch::Sender<ImportStage>,
 }
 
 impl ImportGate {
-    pub(super) fn new(replica: Arc<dyn Replica>) -> Arc<Self> {
-        let gate = ImportGate { replica, is_closed: AtomicBool::new(false), stage: watch::Sender::default() };
+    pub(super) fn new(raft: Arc<dyn RaftNode>) -> Arc<Self> {
+        let gate = ImportGate { raft, is_closed: AtomicBool::new(false), stage: watch::Sender::default() };
         gate.refresh();
         Arc::new(gate)
     }
 
-    pub fn stage(&self) -> watch::Receiver<Stage> {
+    pub fn stage(&self) -> watch::Receiver<ImportStage> {
         self.stage.subscribe()
     }
 
-    /// Follows the state. Never returns.
-    pub async fn follow(self: Arc<Self>) {
-        let mut changes = self.replica.changes();
+    /// Keeps the gate in sync with the state machine. Never returns.
+    pub async fn watch_state(self: Arc<Self>) {
+        let mut changes = self.raft.changes();
         loop {
             self.refresh();
-            // Both ends of an import are resets.
-            while !matches!(changes.next().await, Change::Reset) {}
+            // The start and the end of an import both emit a reset.
+            while !matches!(changes.next().await, StateChange::Reset) {}
         }
     }
 
     fn refresh(&self) {
         // A node that cannot read its tables stops.
         let Ok(import) = self.import() else { return };
-        let now = Stage { is_importing: import.is_closed(), since_ms: import.began_ms.max(import.ended_ms) };
-        self.is_closed.store(now.is_importing, Ordering::Release);
-        self.stage.send_if_modified(|stage| std::mem::replace(stage, now) != now);
+        let current =
+            ImportStage { is_importing: import.blocks_serving(), since_ms: import.began_ms.max(import.ended_ms) };
+        self.is_closed.store(current.is_importing, Ordering::Release);
+        self.stage.send_if_modified(|stage| std::mem::replace(stage, current) != current);
     }
 
     fn import(&self) -> io::Result<Import> {
-        migration::import(self.replica.view()?.as_ref())
+        migration::current(self.raft.view()?.as_ref())
     }
 
     fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire)
     }
 
-    /// Returns `None` if the import has ended. A caller that has been told so must find every node serving.
+    /// Returns `None` if the import has ended. Catches up first: once a caller has seen the end, every node must serve.
     async fn rejection(&self) -> Option<Rejection> {
         // Without a leader, this node's own state decides.
-        let _ = self.replica.read_barrier(Instant::now() + CATCH_UP_WAIT).await;
+        let _ = self.raft.read_barrier(Instant::now() + CATCH_UP_TIMEOUT).await;
         match self.import() {
-            Ok(import) => import.is_closed().then(|| import.not_ready()),
+            Ok(import) => import.blocks_serving().then(|| import.not_ready()),
             Err(error) => Some(Rejection::Internal { detail: format!("cannot read the tables: {error}") }),
         }
     }
 }
 
 impl Ingress {
-    /// Returns the answer to a call that the gate keeps out.
-    pub(super) async fn kept_out(&self, path: &str) -> Option<Response<Body>> {
-        if !self.import_gate.is_closed() || ADMITTED.iter().any(|start| path.starts_with(start)) {
+    /// Returns an error response if the gate blocks this call.
+    pub(super) async fn check_import_gate(&self, path: &str) -> Option<Response<Body>> {
+        if !self.import_gate.is_closed() || ALLOWED_PREFIXES.iter().any(|prefix| path.starts_with(prefix)) {
             return None;
         }
         let method = self.methods.get(path);
-        // Probes, reflection and Raft's calls have no methods either.
-        if method.is_none() && !rest::is_path(path) {
+        // Probes, reflection and Raft RPCs are not in the method table, and always pass.
+        if method.is_none() && !rest::is_rest_path(path) {
             return None;
         }
         // Boxed, so that the futures of all other calls stay small.
         let rejection = Box::pin(self.import_gate.rejection()).await?;
         Some(match method {
             Some(method) if method.client_streaming || method.server_streaming => rejection.to_tonic().into_http(),
-            Some(method) => method.refuse(&rejection),
-            None => rest::refused(&rejection),
+            Some(method) => method.reject(&rejection),
+            None => rest::reject(&rejection),
         })
     }
 }
@@ -125,16 +125,16 @@ impl Ingress {
 pub struct PeerGateLayer(pub Arc<Ingress>);
 
 impl Middleware for PeerGateLayer {
-    fn handle(&self, inner: &impl HttpService, request: Request<Body>) -> Handling {
+    fn handle(&self, inner: &impl HttpService, request: Request<Body>) -> Dispatch {
         if !self.0.import_gate.is_closed() {
-            return Handling::Pass(request);
+            return Dispatch::Pass(request);
         }
         let (ingress, inner) = (self.0.clone(), inner.clone());
-        Handling::Answer(Box::pin(async move {
+        Dispatch::Respond(Box::pin(async move {
             let uri = request.uri().clone();
-            match ingress.kept_out(uri.path()).await {
-                Some(refusal) => refusal,
-                None => local(inner, request).await,
+            match ingress.check_import_gate(uri.path()).await {
+                Some(response) => response,
+                None => call_local(inner, request).await,
             }
         }))
     }

@@ -1,34 +1,34 @@
-//! The ingress as a layer of a listener.
+//! The middleware that runs a listener's calls through the ingress.
 
 use std::sync::Arc;
 
 use http::{Request, Response};
-use roost_core::access::Operator;
-use roost_core::rpc::{Handling, HttpService, Middleware};
+use roost_core::access::AuthenticatedOperator;
+use roost_core::rpc::{Dispatch, HttpService, Middleware};
 use roost_core::trace;
 use tonic::body::Body;
 
-use super::dispatch::{Ingress, Side, grpc_code};
-use super::methods::Method;
-use crate::monitor::calls::Record;
+use super::dispatch::{Ingress, ListenerKind, grpc_code};
+use super::methods::MethodInfo;
+use crate::monitor::calls::CallRecord;
 
 /// The layer of the client and internal listeners.
 #[derive(Clone)]
 pub struct IngressLayer {
     pub ingress: Arc<Ingress>,
-    pub side: Side,
+    pub side: ListenerKind,
 }
 
 impl Middleware for IngressLayer {
-    fn handle(&self, inner: &impl HttpService, mut request: Request<Body>) -> Handling {
+    fn handle(&self, inner: &impl HttpService, mut request: Request<Body>) -> Dispatch {
         let (IngressLayer { ingress, side }, inner) = (self.clone(), inner.clone());
         let method = ingress.method(side, request.uri().path());
-        let (recorded, timeline) = ingress.record(side, method, &mut request);
-        Handling::Answer(Box::pin(trace::scope(timeline, async move {
-            let record = recorded.as_ref().map(|recorded| &recorded.record);
-            let response = ingress.answer(side, inner, request, method, record).await;
-            match recorded {
-                Some(recorded) => recorded.answered(response),
+        let (tracker, timeline) = ingress.start_record(side, method, &mut request);
+        Dispatch::Respond(Box::pin(trace::scope(timeline, async move {
+            let record = tracker.as_ref().map(|tracker| &tracker.record);
+            let response = ingress.handle_call(side, inner, request, method, record).await;
+            match tracker {
+                Some(tracker) => tracker.track_response(response),
                 None => response,
             }
         })))
@@ -36,35 +36,35 @@ impl Middleware for IngressLayer {
 }
 
 impl Ingress {
-    async fn answer(
+    async fn handle_call(
         &self,
-        side: Side,
+        side: ListenerKind,
         inner: impl HttpService,
         mut request: Request<Body>,
-        method: Option<Method>,
-        record: Option<&Record>,
+        method: Option<MethodInfo>,
+        record: Option<&CallRecord>,
     ) -> Response<Body> {
         let uri = request.uri().clone();
-        if let Some(refusal) = self.kept_out(uri.path()).await {
-            return refusal;
+        if let Some(error) = self.check_import_gate(uri.path()).await {
+            return error;
         }
-        let operator = request.extensions().get::<Operator>().cloned();
+        let operator = request.extensions().get::<AuthenticatedOperator>().cloned();
         if let Some(operator) = &operator {
             // Boxed, so that the futures of all other calls stay small.
-            request = match Box::pin(self.permit(operator, request)).await {
+            request = match Box::pin(self.authorize_operator(operator, request)).await {
                 Ok(request) => request,
-                Err(refusal) => return refusal.into_http(),
+                Err(error) => return error.into_http(),
             };
         }
         let response = self.serve(side, inner, request, method, record).await;
-        let response = self.while_following(method, self.revocable(operator, uri.path(), response));
-        // A node that was behind may have met an import at the call's read barrier.
-        ended_by_status(self.kept_out(uri.path()).await.unwrap_or(response))
+        let response = self.end_on_detach(method, self.end_on_revocation(operator, uri.path(), response));
+        // Check again, because a lagging node may have learned of an import at the call's read barrier.
+        trailers_only_on_error(self.check_import_gate(uri.path()).await.unwrap_or(response))
     }
 }
 
-/// A reply with gRPC's status in its headers must end with them, or clients lose the status. A buffered or
-/// wrapped body does not tell that it is empty, and would be sent as a further frame.
-fn ended_by_status(response: Response<Body>) -> Response<Body> {
+/// A reply with a gRPC error in its headers must end there, or clients lose the status. A buffered or wrapped body does
+/// not report that it is empty, and would be sent as an extra frame.
+fn trailers_only_on_error(response: Response<Body>) -> Response<Body> {
     if grpc_code(response.headers()) == 0 { response } else { response.map(|_| Body::empty()) }
 }

@@ -1,4 +1,4 @@
-//! Names the leader in replies, so that clients can call it directly.
+//! Adds the leader's address to reply headers, so that clients can call it directly.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -6,50 +6,52 @@ use std::time::{Duration, Instant};
 use http::{HeaderMap, HeaderValue};
 use parking_lot::RwLock;
 use roost_core::cluster::peers::LEADER_KEY;
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::raft_node::RaftNode;
 use roost_raft::types::Leadership;
 
-use super::dispatch::Side;
+use super::dispatch::ListenerKind;
 
-/// How long replies repeat an address without looking it up. A leader may move within its term.
-const ADDRESS_KEPT: Duration = Duration::from_secs(1);
+/// Cached addresses expire, because a leader's address may change within its term.
+const CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// The leader's address for each listener.
 #[derive(Default)]
 pub(super) struct LeaderHint {
-    known: RwLock<HashMap<Side, Known>>,
+    cache: RwLock<HashMap<ListenerKind, CachedAddress>>,
 }
 
-struct Known {
+struct CachedAddress {
     leadership: Leadership,
-    looked_up: Instant,
+    cached_at: Instant,
     address: HeaderValue,
 }
 
 impl LeaderHint {
-    pub(super) fn write(&self, replica: &dyn Replica, side: Side, headers: &mut HeaderMap) {
-        match self.address(replica, side) {
+    pub(super) fn write(&self, raft: &dyn RaftNode, side: ListenerKind, headers: &mut HeaderMap) {
+        match self.address(raft, side) {
             Some(address) => headers.insert(LEADER_KEY, address),
             None => headers.remove(LEADER_KEY),
         };
     }
 
-    fn address(&self, replica: &dyn Replica, side: Side) -> Option<HeaderValue> {
-        let leadership = *replica.leadership().borrow();
+    fn address(&self, raft: &dyn RaftNode, side: ListenerKind) -> Option<HeaderValue> {
+        let leadership = *raft.leadership().borrow();
         let id = leadership.leader?;
-        if let Some(known) = self.known.read().get(&side)
-            && known.leadership == leadership
-            && known.looked_up.elapsed() < ADDRESS_KEPT
+        if let Some(cached) = self.cache.read().get(&side)
+            && cached.leadership == leadership
+            && cached.cached_at.elapsed() < CACHE_TTL
         {
-            return Some(known.address.clone());
+            return Some(cached.address.clone());
         }
-        let member = replica.members().into_iter().find(|member| member.id == id)?;
+        let member = raft.members().into_iter().find(|member| member.id == id)?;
         let address = match side {
-            Side::Client => member.client,
-            Side::Internal => member.internal,
+            ListenerKind::Client => member.client,
+            ListenerKind::Internal => member.internal,
         };
         let address = HeaderValue::try_from(address).ok()?;
-        self.known.write().insert(side, Known { leadership, looked_up: Instant::now(), address: address.clone() });
+        self.cache
+            .write()
+            .insert(side, CachedAddress { leadership, cached_at: Instant::now(), address: address.clone() });
         Some(address)
     }
 }

@@ -1,5 +1,5 @@
-//! Request bodies that are counted in the budget while their services read them. A unary call counts with
-//! everything received until it is answered, and a stream with its largest message, whose buffer tonic keeps.
+//! Charges request bodies to the memory budget while services read them. A unary call is charged for all received bytes
+//! until it completes, and a stream for its largest message, whose buffer tonic retains.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -7,14 +7,14 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
-use roost_core::rpc::fields::FRAME_HEADER;
+use roost_core::rpc::fields::FRAME_HEADER_LEN;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::budget::Charge;
+use crate::budget::MemoryCharge;
 
-/// The bytes that count.
-enum Counting {
+/// Which bytes are charged.
+enum ChargeMode {
     /// All bytes received so far.
     All(usize),
     /// The bytes of the largest message.
@@ -24,65 +24,65 @@ enum Counting {
 /// The position of a stream in gRPC's framing.
 #[derive(Default)]
 struct Framing {
-    header: [u8; FRAME_HEADER],
-    had: usize,
-    /// The bytes that the message still lacks, once its header is complete.
-    lacks: usize,
-    open: usize,
+    header: [u8; FRAME_HEADER_LEN],
+    header_len: usize,
+    /// The bytes of the current message that have yet to arrive, once its header is complete.
+    remaining: usize,
+    received: usize,
     largest: usize,
 }
 
 impl Framing {
     /// Returns how many bytes of the largest message have arrived, including this data.
-    fn after(&mut self, mut data: &[u8]) -> usize {
+    fn feed(&mut self, mut data: &[u8]) -> usize {
         while let Some((byte, rest)) = data.split_first() {
-            if let Some(slot) = self.header.get_mut(self.had) {
+            if let Some(slot) = self.header.get_mut(self.header_len) {
                 *slot = *byte;
-                (self.had, data) = (self.had + 1, rest);
-                if self.had == FRAME_HEADER {
+                (self.header_len, data) = (self.header_len + 1, rest);
+                if self.header_len == FRAME_HEADER_LEN {
                     let [_, length @ ..] = self.header;
-                    self.lacks = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
+                    self.remaining = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
                 }
             } else {
-                let taken = self.lacks.min(data.len());
-                data = data.get(taken..).unwrap_or_default();
-                self.lacks -= taken;
-                self.open += taken;
+                let len = self.remaining.min(data.len());
+                data = data.get(len..).unwrap_or_default();
+                self.remaining -= len;
+                self.received += len;
             }
-            self.largest = self.largest.max(self.open + self.had);
-            if self.had == FRAME_HEADER && self.lacks == 0 {
-                (self.had, self.open) = (0, 0);
+            self.largest = self.largest.max(self.received + self.header_len);
+            if self.header_len == FRAME_HEADER_LEN && self.remaining == 0 {
+                (self.header_len, self.received) = (0, 0);
             }
         }
         self.largest
     }
 }
 
-/// A body whose bytes are counted as they arrive. If the budget has no room, the body ends with `refusal`.
-pub(super) struct Metered {
+/// A body that is charged as it arrives, and fails with `error` when the budget is exhausted.
+pub(super) struct MeteredBody {
     body: Body,
-    charge: Arc<Charge>,
-    counting: Counting,
-    refusal: fn() -> Status,
+    charge: Arc<MemoryCharge>,
+    mode: ChargeMode,
+    error: fn() -> Status,
 }
 
-impl Metered {
+impl MeteredBody {
     /// Counts all bytes until every clone of `charge` is dropped.
-    pub(super) fn call(body: Body, charge: &Arc<Charge>, refusal: fn() -> Status) -> Body {
-        Self::counting(body, charge, Counting::All(0), refusal)
+    pub(super) fn unary(body: Body, charge: &Arc<MemoryCharge>, error: fn() -> Status) -> Body {
+        Self::wrap(body, charge, ChargeMode::All(0), error)
     }
 
     /// Counts the largest message until the stream ends.
-    pub(super) fn stream(body: Body, charge: &Arc<Charge>, refusal: fn() -> Status) -> Body {
-        Self::counting(body, charge, Counting::Largest(Framing::default()), refusal)
+    pub(super) fn stream(body: Body, charge: &Arc<MemoryCharge>, error: fn() -> Status) -> Body {
+        Self::wrap(body, charge, ChargeMode::Largest(Framing::default()), error)
     }
 
-    fn counting(body: Body, charge: &Arc<Charge>, counting: Counting, refusal: fn() -> Status) -> Body {
-        Body::new(Metered { body, charge: charge.clone(), counting, refusal })
+    fn wrap(body: Body, charge: &Arc<MemoryCharge>, mode: ChargeMode, error: fn() -> Status) -> Body {
+        Body::new(MeteredBody { body, charge: charge.clone(), mode, error })
     }
 }
 
-impl HttpBody for Metered {
+impl HttpBody for MeteredBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -91,15 +91,15 @@ impl HttpBody for Metered {
         if let Poll::Ready(Some(Ok(frame))) = &polled
             && let Some(data) = frame.data_ref()
         {
-            let counts = match &mut self.counting {
-                Counting::All(bytes) => {
+            let total = match &mut self.mode {
+                ChargeMode::All(bytes) => {
                     *bytes += data.len();
                     *bytes
                 }
-                Counting::Largest(framing) => framing.after(data),
+                ChargeMode::Largest(framing) => framing.feed(data),
             };
-            if !self.charge.try_set(counts) {
-                return Poll::Ready(Some(Err((self.refusal)())));
+            if !self.charge.try_set(total) {
+                return Poll::Ready(Some(Err((self.error)())));
             }
         }
         polled
@@ -115,36 +115,40 @@ mod tests {
     use http_body_util::{BodyExt, Full, StreamBody};
 
     use super::*;
-    use crate::budget::{Budget, Group};
+    use crate::budget::{CallerGroup, MemoryBudget};
 
-    fn full() -> Status {
+    fn over_budget() -> Status {
         Status::resource_exhausted("full")
     }
 
-    fn pieces(of: &[&'static [u8]]) -> Body {
-        let frames: Vec<_> = of.iter().map(|piece| Ok::<_, Status>(Frame::data(Bytes::from_static(piece)))).collect();
+    fn chunked_body(chunks: &[&'static [u8]]) -> Body {
+        let frames: Vec<_> =
+            chunks.iter().map(|chunk| Ok::<_, Status>(Frame::data(Bytes::from_static(chunk)))).collect();
         Body::new(StreamBody::new(futures::stream::iter(frames)))
     }
 
-    /// A group of clients has 16 of its 32 parts.
-    fn charge(clients_bytes: usize) -> Arc<Charge> {
-        Arc::new(Charge::new(&Budget::new(2 * clients_bytes, u64::MAX).open(Group::Clients, None), 0))
+    /// Clients may use 16 of the budget's 32 shares.
+    fn charge(clients_bytes: usize) -> Arc<MemoryCharge> {
+        Arc::new(MemoryCharge::new(
+            &MemoryBudget::new(2 * clients_bytes, u64::MAX).open_account(CallerGroup::Clients, None),
+            0,
+        ))
     }
 
     #[tokio::test]
     async fn a_call_counts_until_it_ends_even_if_its_body_is_dropped() {
         let charge = charge(1 << 20);
-        let read = Metered::call(pieces(&[b"1234", b"567"]), &charge, full).collect().await.unwrap();
+        let read = MeteredBody::unary(chunked_body(&[b"1234", b"567"]), &charge, over_budget).collect().await.unwrap();
         assert_eq!((read.to_bytes(), charge.bytes()), (Bytes::from_static(b"1234567"), 7));
         let large = Body::new(Full::new(Bytes::from(vec![0; 1 << 20])));
-        assert_eq!(Metered::call(large, &charge, full).collect().await.unwrap_err().message(), "full");
+        assert_eq!(MeteredBody::unary(large, &charge, over_budget).collect().await.unwrap_err().message(), "full");
     }
 
     #[tokio::test]
     async fn a_stream_counts_its_largest_message() {
         let charge = charge(1 << 20);
-        let mut body = Metered::stream(
-            pieces(&[
+        let mut body = MeteredBody::stream(
+            chunked_body(&[
                 &[0, 0, 0],
                 &[0, 3, 1, 2],
                 &[3],
@@ -154,7 +158,7 @@ mod tests {
                 &[0, 0, 0, 50, 1, 2, 3],
             ]),
             &charge,
-            full,
+            over_budget,
         );
         for counted in [3, 7, 8, 8, 8, 9, 9] {
             assert!(body.frame().await.unwrap().is_ok());

@@ -1,5 +1,5 @@
-//! The properties of each method: its row, which its service declares, and what the compiled descriptors say about its
-//! messages. So the ingress can route any method, and answer it in Milvus' own form.
+//! The registry of gRPC methods. It combines the spec that each service declares with the compiled descriptors, so that
+//! the ingress can route any method and reject a call in the method's own reply type.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,50 +8,50 @@ use bytes::{BufMut, BytesMut};
 use http::Response;
 use prost::Message;
 use prost_types::{DescriptorProto, FileDescriptorSet, MethodDescriptorProto};
-pub use roost_core::cluster::method_table::Route;
-use roost_core::cluster::method_table::{Api, MethodTable, Row};
+pub use roost_core::cluster::method_table::MethodRoute;
+use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_core::error::Rejection;
 use roost_core::pb;
 use roost_core::rpc::body::grpc_reply;
-use roost_core::rpc::fields::FRAME_HEADER;
+use roost_core::rpc::fields::FRAME_HEADER_LEN;
 use roost_core::state::operator::Role;
 use tonic::body::Body;
 
-use crate::monitor::calls::Kind;
+use crate::monitor::calls::CallMethod;
 
-use super::footprint::{LayoutId, Layouts};
+use super::footprint::{LayoutId, MessageLayouts};
 
 const STATUS_TYPE: &str = ".milvus.proto.common.Status";
 
-/// The tables of methods do not match the protocol files.
+/// The method tables do not match the proto files.
 #[derive(Debug, PartialEq, thiserror::Error)]
-pub enum MethodsError {
+pub enum MethodTableError {
     #[error("the compiled descriptors are damaged: {0}")]
     Descriptors(#[from] prost::DecodeError),
     #[error("{0} has no row in the METHODS of its service")]
-    NoRow(String),
+    MissingSpec(String),
     #[error("{0} has a row, but is in no protocol file")]
-    NoMethod(String),
+    UnknownMethod(String),
     #[error("{0} has two rows")]
-    TwoRows(String),
+    DuplicateSpec(String),
 }
 
 /// How long a call of an etcd client may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EtcdCall {
-    /// One answer, within the usual time.
+pub enum EtcdCallKind {
+    /// A unary call with the default timeout.
     Unary,
-    /// One answer, which waits for other clients. Only the caller's own deadline limits the time.
-    Waits,
-    /// A stream that lives as long as both ends want.
+    /// A unary call that waits for other clients, such as Lock. Only the caller's deadline limits it.
+    Blocking,
+    /// A stream that stays open until either side closes it.
     Stream,
-    /// A stream of many pieces, which takes as long as they need.
+    /// A finite bulk stream without a time limit.
     Transfer,
 }
 
 /// The location of the `common.Status` in a reply message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StatusAt {
+pub(super) enum StatusLocation {
     /// The reply is a status itself.
     Whole,
     /// The status is in this field.
@@ -60,47 +60,47 @@ pub(super) enum StatusAt {
 
 /// The properties of one method.
 #[derive(Clone, Copy, Debug)]
-pub struct Method {
-    pub route: Route,
+pub struct MethodInfo {
+    pub route: MethodRoute,
     pub client_streaming: bool,
     pub server_streaming: bool,
     pub listing: bool,
-    /// Whether its stream goes on at a node that does not follow the log.
+    /// Whether the method's streams continue on a node that no longer follows the Raft log.
     pub detachable: bool,
     /// The layout of its request.
     pub(super) request: Option<LayoutId>,
-    /// Whether a call without a deadline gets the longest time.
-    pub patient: bool,
-    /// Whether a proxy answers the method, if there is one.
+    /// Whether a call without a deadline gets the maximum timeout instead of the default.
+    pub long_running: bool,
+    /// Whether calls are forwarded to a Milvus proxy, if one is available.
     pub proxied: bool,
     /// Whether the call may be repeated, whatever the outcome of the first attempt.
     pub repeatable: bool,
     /// Whether the client listener serves the method. It must not forward any other method either, because the leader's
     /// peer listener serves every method to a caller with the secret.
     pub for_clients: bool,
-    /// Set for the etcd v3 API, whose services send the leader's work to the leader themselves.
-    pub etcd: Option<EtcdCall>,
-    /// Whether `milvus.password` opens this method of the etcd API.
+    /// Set for the etcd v3 API, whose services reach the leader by themselves.
+    pub etcd: Option<EtcdCallKind>,
+    /// Whether `milvus.password` grants access to this etcd method.
     pub for_milvus: bool,
-    /// The least role that an operator needs.
+    /// The minimum role that an operator needs.
     pub role: Role,
     /// Whether each call leaves a line in the audit log.
     pub audited: bool,
-    /// Its place in [`Methods::kinds`].
-    pub place: usize,
-    pub(super) status: Option<StatusAt>,
+    /// The method's index in [`MethodRegistry::kinds`].
+    pub index: usize,
+    pub(super) status: Option<StatusLocation>,
 }
 
 /// All methods that a node serves, by path `/package.Service/Method`.
 #[derive(Debug)]
-pub struct Methods {
-    by_path: HashMap<String, Method>,
-    pub(super) layouts: Arc<Layouts>,
+pub struct MethodRegistry {
+    by_path: HashMap<String, MethodInfo>,
+    pub(super) layouts: Arc<MessageLayouts>,
 }
 
-impl Methods {
-    /// Fails unless each method of these services has exactly one row, and each row a method.
-    pub fn new(tables: &[MethodTable]) -> Result<Self, MethodsError> {
+impl MethodRegistry {
+    /// Fails unless the specs in `tables` match the methods of their services one to one.
+    pub fn new(tables: &[MethodTable]) -> Result<Self, MethodTableError> {
         let set = FileDescriptorSet::decode(pb::FILE_DESCRIPTOR_SET)?;
         let mut messages = HashMap::new();
         for file in &set.file {
@@ -109,37 +109,40 @@ impl Methods {
             }
         }
         let mut declared = declared_methods(&set, tables);
-        let layouts = Arc::new(Layouts::new(&set));
+        let layouts = Arc::new(MessageLayouts::new(&set));
         let mut by_path = HashMap::new();
         for table in tables {
-            for row in table.rows {
-                let path = table.path(row);
+            for spec in table.methods {
+                let path = table.path(spec);
                 if by_path.contains_key(&path) {
-                    return Err(MethodsError::TwoRows(path));
+                    return Err(MethodTableError::DuplicateSpec(path));
                 }
-                let Some(method) = declared.remove(&path) else { return Err(MethodsError::NoMethod(path)) };
-                by_path.insert(path, Method::new(by_path.len(), table.api, row, method, &messages, &layouts));
+                let Some(method) = declared.remove(&path) else { return Err(MethodTableError::UnknownMethod(path)) };
+                by_path.insert(path, MethodInfo::new(by_path.len(), table.api, spec, method, &messages, &layouts));
             }
         }
         match declared.into_keys().min() {
-            Some(path) => Err(MethodsError::NoRow(path)),
-            None => Ok(Methods { by_path, layouts }),
+            Some(path) => Err(MethodTableError::MissingSpec(path)),
+            None => Ok(MethodRegistry { by_path, layouts }),
         }
     }
 
-    pub fn get(&self, path: &str) -> Option<Method> {
+    pub fn get(&self, path: &str) -> Option<MethodInfo> {
         self.by_path.get(path).copied()
     }
 
-    /// Returns the methods for the recorder of calls.
-    pub fn kinds(&self) -> Vec<Kind> {
+    /// Describes all methods for the call recorder, in index order.
+    pub fn kinds(&self) -> Vec<CallMethod> {
         let mut methods = Vec::from_iter(&self.by_path);
-        methods.sort_by_key(|(_, method)| method.place);
-        methods.into_iter().map(|(path, method)| Kind::of_grpc(path, method.audited, method.waits())).collect()
+        methods.sort_by_key(|(_, method)| method.index);
+        methods
+            .into_iter()
+            .map(|(path, method)| CallMethod::grpc(path, method.audited, method.is_long_lived()))
+            .collect()
     }
 
     #[cfg(test)]
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &Method)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &MethodInfo)> {
         self.by_path.iter().map(|(path, method)| (path.as_str(), method))
     }
 }
@@ -161,96 +164,96 @@ fn declared_methods<'s>(
     declared
 }
 
-fn etcd_call(row: &Row, method: &MethodDescriptorProto) -> EtcdCall {
-    if row.transfer {
-        EtcdCall::Transfer
+fn etcd_call(spec: &MethodSpec, method: &MethodDescriptorProto) -> EtcdCallKind {
+    if spec.finite_stream {
+        EtcdCallKind::Transfer
     } else if method.client_streaming() || method.server_streaming() {
-        EtcdCall::Stream
-    } else if row.waits {
-        EtcdCall::Waits
+        EtcdCallKind::Stream
+    } else if spec.blocking {
+        EtcdCallKind::Blocking
     } else {
-        EtcdCall::Unary
+        EtcdCallKind::Unary
     }
 }
 
-fn status_at(reply: &str, messages: &HashMap<String, &DescriptorProto>) -> Option<StatusAt> {
+fn locate_status(reply: &str, messages: &HashMap<String, &DescriptorProto>) -> Option<StatusLocation> {
     if reply == STATUS_TYPE {
-        return Some(StatusAt::Whole);
+        return Some(StatusLocation::Whole);
     }
     let field = messages.get(reply)?.field.iter().find(|field| field.type_name() == STATUS_TYPE)?;
-    u32::try_from(field.number()).ok().map(StatusAt::Field)
+    u32::try_from(field.number()).ok().map(StatusLocation::Field)
 }
 
-impl Method {
+impl MethodInfo {
     fn new(
-        place: usize,
-        api: Api,
-        row: &Row,
+        index: usize,
+        api: ApiKind,
+        spec: &MethodSpec,
         method: &MethodDescriptorProto,
         messages: &HashMap<String, &DescriptorProto>,
-        layouts: &Layouts,
+        layouts: &MessageLayouts,
     ) -> Self {
-        Method {
-            route: row.route,
+        MethodInfo {
+            route: spec.route,
             client_streaming: method.client_streaming(),
             server_streaming: method.server_streaming(),
-            listing: row.listing,
-            detachable: row.detachable,
+            listing: spec.listing,
+            detachable: spec.allow_detached,
             request: layouts.id(method.input_type()),
-            patient: row.patient,
-            proxied: row.proxied,
-            repeatable: row.repeatable,
-            for_clients: matches!(api, Api::Milvus | Api::Etcd),
-            etcd: (api == Api::Etcd).then(|| etcd_call(row, method)),
-            for_milvus: row.for_milvus,
-            role: row.role,
-            audited: row.audited,
-            place,
-            status: status_at(method.output_type(), messages),
+            long_running: spec.long_timeout,
+            proxied: spec.proxied,
+            repeatable: spec.idempotent,
+            for_clients: matches!(api, ApiKind::Milvus | ApiKind::Etcd),
+            etcd: (api == ApiKind::Etcd).then(|| etcd_call(spec, method)),
+            for_milvus: spec.for_milvus,
+            role: spec.role,
+            audited: spec.audited,
+            index,
+            status: locate_status(method.output_type(), messages),
         }
     }
 
-    /// Every change that a user requests is audited. The other calls only read, or are the steady traffic of Milvus'
-    /// processes, which they repeat after any break.
-    pub(super) fn is_harmless_twice(&self) -> bool {
-        self.repeatable || !self.audited || matches!(self.route, Route::Here | Route::Leader)
+    /// Every user-initiated write is audited. Unaudited calls are reads or routine traffic from Milvus processes, which
+    /// they retry after any failure anyway.
+    pub(super) fn is_safe_to_retry(&self) -> bool {
+        self.repeatable || !self.audited || matches!(self.route, MethodRoute::Local | MethodRoute::Leader)
     }
 
-    fn waits(&self) -> bool {
-        self.client_streaming || self.server_streaming || self.etcd == Some(EtcdCall::Waits)
+    fn is_long_lived(&self) -> bool {
+        self.client_streaming || self.server_streaming || self.etcd == Some(EtcdCallKind::Blocking)
     }
 
     /// Returns the encoded `common.Status` in the body of a reply.
     #[cfg(test)]
     pub fn status_in<'b>(&self, body: &'b [u8]) -> Option<&'b [u8]> {
-        let reply = roost_core::rpc::fields::message(body)?;
+        let reply = roost_core::rpc::fields::unframe(body)?;
         match self.status? {
-            StatusAt::Whole => Some(reply),
-            StatusAt::Field(number) => roost_core::rpc::fields::field(reply, number),
+            StatusLocation::Whole => Some(reply),
+            StatusLocation::Field(number) => roost_core::rpc::fields::field(reply, number),
         }
     }
 
     /// Builds a reply that rejects the call: in the reply's status if it has one, or else as a gRPC error.
-    pub fn refuse(&self, rejection: &Rejection) -> Response<Body> {
-        refusal(self.status, rejection)
+    pub fn reject(&self, rejection: &Rejection) -> Response<Body> {
+        rejection_reply(self.status, rejection)
     }
 }
 
-/// See [`Method::refuse`].
-pub(super) fn refusal(at: Option<StatusAt>, rejection: &Rejection) -> Response<Body> {
-    let Some(at) = at else {
+/// See [`MethodInfo::reject`].
+pub(super) fn rejection_reply(location: Option<StatusLocation>, rejection: &Rejection) -> Response<Body> {
+    let Some(location) = location else {
         return rejection.to_tonic().into_http();
     };
     let status = rejection.to_status().encode_to_vec();
-    match at {
-        StatusAt::Whole => framed(&status),
-        StatusAt::Field(number) => framed(&nested(number, &status)),
+    match location {
+        StatusLocation::Whole => message_reply(&status),
+        StatusLocation::Field(number) => message_reply(&encode_field(number, &status)),
     }
 }
 
 /// Builds a reply of one small message.
-pub(super) fn framed(message: &[u8]) -> Response<Body> {
-    let mut frame = BytesMut::with_capacity(message.len() + FRAME_HEADER);
+pub(super) fn message_reply(message: &[u8]) -> Response<Body> {
+    let mut frame = BytesMut::with_capacity(message.len() + FRAME_HEADER_LEN);
     frame.put_u8(0); // not compressed
     frame.put_u32(u32::try_from(message.len()).unwrap_or(0));
     frame.put_slice(message);
@@ -258,7 +261,7 @@ pub(super) fn framed(message: &[u8]) -> Response<Body> {
 }
 
 /// Encodes a message with one length-delimited field.
-fn nested(number: u32, value: &[u8]) -> Vec<u8> {
+fn encode_field(number: u32, value: &[u8]) -> Vec<u8> {
     const LENGTH_DELIMITED: u64 = 2;
     let mut message = Vec::with_capacity(value.len() + 12);
     prost::encoding::encode_varint(u64::from(number) << 3 | LENGTH_DELIMITED, &mut message);
@@ -272,7 +275,7 @@ mod tests {
     use http_body_util::BodyExt;
     use roost_core::cluster::leader::tso::TimestampService;
     use roost_core::quota::deny::is_ddl;
-    use roost_core::quota::limits::KINDS;
+    use roost_core::quota::limits::RATE_TYPES;
 
     use super::*;
     use crate::gateway::Gateway;
@@ -285,7 +288,7 @@ mod tests {
         let tables = tables();
         let pool = prost_reflect::DescriptorPool::decode(pb::FILE_DESCRIPTOR_SET).unwrap();
         for service in pool.services() {
-            // Milvus' nodes and proxies serve these, and the simulator.
+            // These services are implemented by Milvus nodes, proxies and the simulator.
             let is_foreign = service.name().contains("Node") || ["Proxy", "Sim"].contains(&service.name());
             let count = tables.iter().filter(|table| table.service == service.full_name()).count();
             assert_eq!(count, usize::from(!is_foreign), "tables of {}", service.full_name());
@@ -293,42 +296,47 @@ mod tests {
     }
 
     #[test]
-    fn rows_and_methods_must_match() {
-        const ALLOCATE: Row = Row::leader("Allocate");
-        const CLOCK: Row = Row::here("Clock");
-        const RESET: Row = Row::log("Reset");
-        let error = |rows: &'static [Row]| Methods::new(&[MethodTable { rows, ..TimestampService::METHODS }]).err();
+    fn specs_and_methods_must_match() {
+        const ALLOCATE: MethodSpec = MethodSpec::leader("Allocate");
+        const CLOCK: MethodSpec = MethodSpec::local("Clock");
+        const RESET: MethodSpec = MethodSpec::write("Reset");
+        let error = |rows: &'static [MethodSpec]| {
+            MethodRegistry::new(&[MethodTable { methods: rows, ..TimestampService::METHODS }]).err()
+        };
         let path = |name: &str| format!("/roost.tso.v1.Timestamp/{name}");
-        assert_eq!(error(TimestampService::METHODS.rows), None);
-        assert_eq!(error(&[CLOCK]), Some(MethodsError::NoRow(path("Allocate"))));
-        assert_eq!(error(&[ALLOCATE, CLOCK, RESET]), Some(MethodsError::NoMethod(path("Reset"))));
-        assert_eq!(error(&[ALLOCATE, CLOCK, CLOCK]), Some(MethodsError::TwoRows(path("Clock"))));
+        assert_eq!(error(TimestampService::METHODS.methods), None);
+        assert_eq!(error(&[CLOCK]), Some(MethodTableError::MissingSpec(path("Allocate"))));
+        assert_eq!(error(&[ALLOCATE, CLOCK, RESET]), Some(MethodTableError::UnknownMethod(path("Reset"))));
+        assert_eq!(error(&[ALLOCATE, CLOCK, CLOCK]), Some(MethodTableError::DuplicateSpec(path("Clock"))));
     }
 
-    /// The ingress would ignore the mark.
+    /// The ingress would ignore the flag.
     #[test]
-    fn no_row_has_a_mark_of_another_api() {
+    fn no_spec_has_a_flag_of_another_api() {
         for table in tables() {
-            for row in table.rows {
-                let path = table.path(row);
-                assert!(table.api == Api::Milvus || !(row.proxied || row.rate.is_some()), "{path}");
-                assert!(table.api == Api::Etcd || !(row.waits || row.transfer || row.for_milvus), "{path}");
-                assert!(table.api == Api::Internal || row.role == Role::Admin, "{path}");
-                assert!(table.api != Api::Etcd || row.route == Route::Here, "{path}");
+            for spec in table.methods {
+                let path = table.path(spec);
+                assert!(table.api == ApiKind::Milvus || !(spec.proxied || spec.rate.is_some()), "{path}");
+                assert!(
+                    table.api == ApiKind::Etcd || !(spec.blocking || spec.finite_stream || spec.for_milvus),
+                    "{path}"
+                );
+                assert!(table.api == ApiKind::Internal || spec.role == Role::Admin, "{path}");
+                assert!(table.api != ApiKind::Etcd || spec.route == MethodRoute::Local, "{path}");
             }
         }
     }
 
     #[test]
     fn every_rate_of_metadata_counts_some_method() {
-        for kind in KINDS.into_iter().filter(|kind| is_ddl(*kind)) {
-            assert!(Gateway::METHODS.rows.iter().any(|row| row.rate == Some(kind)), "{kind:?}");
+        for kind in RATE_TYPES.into_iter().filter(|kind| is_ddl(*kind)) {
+            assert!(Gateway::METHODS.methods.iter().any(|spec| spec.rate == Some(kind)), "{kind:?}");
         }
     }
 
     #[test]
     fn every_milvus_reply_has_a_status_and_clients_reach_only_their_methods() {
-        let methods = Methods::known().unwrap();
+        let methods = MethodRegistry::for_tests().unwrap();
         // Milvus' streaming services reject calls with gRPC's status.
         let with_status = |path: &str| path.starts_with("/milvus.") && !path.starts_with("/milvus.proto.streaming.");
         let bare = methods.iter().filter(|(path, method)| with_status(path) && method.status.is_none());
@@ -336,13 +344,13 @@ mod tests {
         assert_eq!(bare, ["/milvus.proto.milvus.MilvusService/Dummy"]);
         assert!(methods.get("/milvus.proto.milvus.MilvusService/Nonsense").is_none());
         let etcd = |path: &str| methods.get(path).unwrap().etcd;
-        assert_eq!(etcd("/etcdserverpb.KV/Put"), Some(EtcdCall::Unary));
+        assert_eq!(etcd("/etcdserverpb.KV/Put"), Some(EtcdCallKind::Unary));
         for path in ["/etcdserverpb.Watch/Watch", "/v3electionpb.Election/Observe"] {
-            assert_eq!(etcd(path), Some(EtcdCall::Stream), "{path}");
+            assert_eq!(etcd(path), Some(EtcdCallKind::Stream), "{path}");
         }
-        assert_eq!(etcd("/etcdserverpb.Maintenance/Snapshot"), Some(EtcdCall::Transfer));
+        assert_eq!(etcd("/etcdserverpb.Maintenance/Snapshot"), Some(EtcdCallKind::Transfer));
         for path in ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"] {
-            assert_eq!(etcd(path), Some(EtcdCall::Waits), "{path}");
+            assert_eq!(etcd(path), Some(EtcdCallKind::Blocking), "{path}");
         }
         assert_eq!(etcd("/roost.admin.v1.Admin/Status"), None);
         let for_clients = |path: &str| methods.get(path).unwrap().for_clients;
@@ -381,7 +389,7 @@ mod tests {
     /// A method that has no rule, or that streams its requests, would not be checked.
     #[test]
     fn every_method_of_milvus_clients_can_be_checked() {
-        let (methods, rules) = (Methods::known().unwrap(), roost_core::access::Rules::known().unwrap());
+        let (methods, rules) = (MethodRegistry::for_tests().unwrap(), roost_core::access::AccessRules::load().unwrap());
         let of_clients = methods.iter().filter(|(_, method)| method.for_clients && method.etcd.is_none());
         let mut count = 0;
         for (path, method) in of_clients {
@@ -393,13 +401,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_refusal_is_a_reply_of_the_methods_own_type() {
-        let methods = Methods::known().unwrap();
+        let methods = MethodRegistry::for_tests().unwrap();
         let no = Rejection::RateLimited { detail: "full".into() };
         let reply = async |name: &str| {
-            let response = methods.get(&format!("/{MILVUS}/{name}")).unwrap().refuse(&no);
+            let response = methods.get(&format!("/{MILVUS}/{name}")).unwrap().reject(&no);
             let collected = response.into_body().collect().await.unwrap();
             assert_eq!(collected.trailers().unwrap().get("grpc-status").unwrap(), "0");
-            collected.to_bytes().slice(FRAME_HEADER..)
+            collected.to_bytes().slice(FRAME_HEADER_LEN..)
         };
         let bare = pb::common::Status::decode(reply("CreateCollection").await).unwrap();
         assert_eq!(bare.code, 8);

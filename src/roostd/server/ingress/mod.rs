@@ -1,6 +1,6 @@
-//! Every node accepts every call. The ingress, on the client and internal listeners, stamps a call. If the call needs
-//! the leader, the ingress forwards it to the leader's peer listener, byte for byte. There the call is executed, or
-//! rejected with a mark that requests another attempt. It is never forwarded again.
+//! The request pipeline of the client and internal listeners. Every node accepts every call, and stamps it with
+//! metadata: principal, deadline and request id. A call that needs the leader is forwarded unchanged to the leader's
+//! peer listener, which executes it or rejects it with a retry header. A call is never forwarded a second time.
 //!
 //! ```text
 //! client ──> secret check ──> ingress ──┬──────────────────────> services of this node
@@ -14,24 +14,23 @@
 
 mod anonymous;
 mod audit;
-mod budgets;
-mod checked;
+mod checks;
+mod decompress;
+mod detached;
 mod dispatch;
 mod etcd;
-mod following;
 mod footprint;
 mod forward;
 mod import_gate;
-mod inflate;
 mod json;
 mod layer;
 mod leader_hint;
 mod metered;
 mod methods;
-mod patience;
 mod peer_timing;
+mod permits;
 mod proxied;
-mod recorded;
+mod recording;
 mod redirect;
 mod reply_status;
 mod rest;
@@ -40,15 +39,16 @@ mod s2;
 #[cfg(test)]
 mod tests;
 mod unary;
-mod unserved;
+mod unsupported;
 mod until_shutdown;
+mod wait_policy;
 
-pub use audit::Denials;
-pub use dispatch::{ForClients, Ingress, Side};
+pub use audit::DenialLog;
+pub use dispatch::{ClientListenerDeps, Ingress, ListenerKind};
 #[cfg(test)]
-pub(super) use import_gate::ADMITTED;
-pub use import_gate::{ImportGate, PeerGateLayer, Stage};
+pub(super) use import_gate::ALLOWED_PREFIXES;
+pub use import_gate::{ImportGate, ImportStage, PeerGateLayer};
 pub use json::{JsonGateway, JsonLayer};
 pub use layer::IngressLayer;
-pub use methods::{EtcdCall, Method, Methods, MethodsError, Route};
+pub use methods::{EtcdCallKind, MethodInfo, MethodRegistry, MethodRoute, MethodTableError};
 pub use peer_timing::PeerTimingLayer;

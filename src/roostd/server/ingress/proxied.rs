@@ -4,72 +4,78 @@
 use http::{Request, Response};
 use roost_core::error::Rejection;
 use roost_core::limits;
-use roost_core::trace::{self, Phase};
+use roost_core::trace::{self, CallPhase};
 use tonic::body::Body;
 
-use super::audit::{Audit, Audited};
-use super::checked::Authenticated;
-use super::dispatch::Stamped;
-use super::methods::Method;
-use super::unary::refuse_unread;
-use crate::budget::Account;
-use crate::budget::body::{BodyError, BufferedBody, begin, keep_up_to};
-use crate::gateway::dataplane::{DataPlane, ForwardedRequest, Protocol, announced_length};
+use super::audit::{AuditLog, CallRequest};
+use super::checks::AuthContext;
+use super::dispatch::ActiveCall;
+use super::methods::MethodInfo;
+use super::unary::reject_body;
+use crate::budget::MemoryAccount;
+use crate::budget::body::{BodyError, BufferedBody, read_body_up_to, read_prefix};
+use crate::gateway::dataplane::{DataPlane, ForwardedRequest, ProxyProtocol, declared_length};
 
-/// Maximum size of a request about rows that is read whole, because its user's privileges depend on it. This is four
-/// times the default limit of Milvus' proxies (proxy.grpc.serverMaxRecvSize).
-pub(super) const ROWS_BYTES_MAX: usize = 256 << 20;
-/// Bytes of a request that are buffered, so that another proxy can receive it. Searches are far smaller, and larger
-/// requests are passed on as they arrive.
-pub(super) const REPLAYED_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of a data plane request that is fully buffered for authorization. This is four times the default limit
+/// of Milvus proxies (proxy.grpc.serverMaxRecvSize).
+pub(super) const REQUEST_BYTES_MAX: usize = 256 << 20;
+/// Requests up to this size are buffered, so that they can be retried on another proxy. Searches are far smaller.
+/// Larger requests are streamed.
+pub(super) const REPLAY_BYTES_MAX: usize = 1 << 20;
 
 /// Serves a call of MilvusService.
 pub(super) async fn serve(
     plane: &DataPlane,
     request: Request<Body>,
-    method: Method,
-    stamped: &Stamped,
-    checks: &Authenticated<'_>,
-    audit: &Audit,
+    method: MethodInfo,
+    active: &ActiveCall,
+    auth: &AuthContext<'_>,
+    audit: &AuditLog,
 ) -> Response<Body> {
     let (parts, body) = request.into_parts();
-    let account = Account::of(&parts.extensions);
-    // A user's privileges depend on the whole request. Without users, a large request is passed on as it arrives.
+    let account = MemoryAccount::for_request(&parts.extensions);
+    // Authorization needs the whole request. If it is disabled, a large request is streamed.
     let reading = async {
-        match checks.is_user() {
-            true => keep_up_to(ROWS_BYTES_MAX, body, account).await.map(|kept| (kept, None)),
-            false => begin(is_large, body, account).await,
+        match auth.is_user() {
+            true => read_body_up_to(REQUEST_BYTES_MAX, body, account).await.map(|buffered| (buffered, None)),
+            false => read_prefix(is_large, body, account).await,
         }
     };
-    let (kept, rest) = match in_time(reading).await {
+    let (buffered, tail) = match read_with_timeout(reading).await {
         Ok(read) => read,
-        Err(unread) => return refuse_unread(&method, unread),
+        Err(error) => return reject_body(&method, error),
     };
-    let request = Audited { method, call: &stamped.call, parts: &parts, body: &kept.bytes };
-    if let Err(refusal) = checks.may_pass(request, audit).await {
-        return refusal;
+    let request = CallRequest { method, call: &active.call, parts: &parts, body: &buffered.bytes };
+    if let Err(error) = auth.authorize(request, audit).await {
+        return error;
     }
-    let (begun, repeatable) = (kept.bytes.clone(), method.repeatable);
-    let passing =
-        ForwardedRequest { protocol: Protocol::Grpc, parts: &parts, begun, rest, repeatable, for_users: false };
-    plane.pass(passing).await.unwrap_or_else(|rejection| match rejection {
-        // SDKs repeat a call after this status, as at a proxy that is down, but not after Milvus' code.
+    let (prefix, repeatable) = (buffered.bytes.clone(), method.repeatable);
+    let forwarded = ForwardedRequest {
+        protocol: ProxyProtocol::Grpc,
+        parts: &parts,
+        prefix,
+        tail,
+        repeatable,
+        require_auth: false,
+    };
+    plane.forward(forwarded).await.unwrap_or_else(|rejection| match rejection {
+        // SDKs retry on gRPC's UNAVAILABLE, as when a proxy is down, but not on a Milvus error code.
         Rejection::Unavailable { detail } => tonic::Status::unavailable(detail).into_http(),
-        rejection => method.refuse(&rejection),
+        rejection => method.reject(&rejection),
     })
 }
 
 /// Whether a call that begins with these bytes is too large to be buffered.
-fn is_large(begun: &[u8]) -> bool {
-    begun.len().max(announced_length(begun).unwrap_or(0) as usize) > REPLAYED_BYTES_MAX
+fn is_large(prefix: &[u8]) -> bool {
+    prefix.len().max(declared_length(prefix).unwrap_or(0) as usize) > REPLAY_BYTES_MAX
 }
 
-pub(super) async fn in_time(
+pub(super) async fn read_with_timeout(
     reading: impl Future<Output = Result<(BufferedBody, Option<Body>), BodyError>>,
 ) -> Result<(BufferedBody, Option<Body>), BodyError> {
-    let _phase = trace::enter(Phase::Request);
-    match tokio::time::timeout(limits::CALL_TIME_MAX, reading).await {
+    let _phase = trace::enter(CallPhase::Request);
+    match tokio::time::timeout(limits::CALL_TIMEOUT_MAX, reading).await {
         Ok(read) => read,
-        Err(_) => Err(BodyError::Refused(tonic::Status::deadline_exceeded("the request did not come in time"))),
+        Err(_) => Err(BodyError::Rejected(tonic::Status::deadline_exceeded("the request did not come in time"))),
     }
 }

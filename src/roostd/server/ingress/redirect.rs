@@ -1,9 +1,9 @@
-//! Sends Milvus' processes to another node while this one cannot confirm a read, whatever the cause. The others may
-//! have a leader.
+//! Makes Milvus processes fail over to another node while this one is isolated, that is, unable to confirm a read for
+//! any reason. The other nodes may still have a leader.
 //!
-//! Milvus repeats a call on the same connection after a reply with an error code, and after a missed deadline. Only an
-//! error of gRPC makes it look up the coordinator again. It does that with etcd's client for Go, which also watches the
-//! coordinator's session. So the calls of both clients must end soon, with the errors on which they move.
+//! After a Milvus error code or a timeout, Milvus retries on the same connection. Only a gRPC error makes it look up
+//! the coordinator again, through the Go etcd client, which also watches the coordinator's session. Calls from both
+//! clients must therefore fail fast, with the errors that trigger their failover.
 
 use std::time::Duration;
 
@@ -15,72 +15,74 @@ use roost_raft::mutation;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::dispatch::{Ingress, Side};
+use super::dispatch::{Ingress, ListenerKind};
 
-/// How long a call may wait for the quorum. Clients repeat a call at once, and etcd's gives up after 100 attempts. So
-/// this also makes it outlast 20 s in which no node has a quorum.
-pub(super) const QUORUM_WAIT: Duration = Duration::from_millis(200);
+/// How long a call waits for a quorum. Clients retry immediately, and the etcd client stops after 100 attempts, so this
+/// delay also lets it survive 20 s without a quorum on any node.
+pub(super) const QUORUM_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Among etcd's clients, only that for Go sends this metadata.
-const GO_CLIENT: &str = "client-api-version";
-/// Its services that need a quorum. The others answer about this node.
+/// Only the Go etcd client sends this header.
+const GO_CLIENT_HEADER: &str = "client-api-version";
+/// The etcd services that need a quorum. The others report on the local node.
 const ETCD_SERVICES: [&str; 3] = ["/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/etcdserverpb.Watch/"];
 
 /// Whether this is a call of Milvus' processes to their coordinator.
-pub(super) fn is_coordinator_call(side: Side, request: &Parts) -> bool {
-    side == Side::Internal && request.uri.path().starts_with("/milvus.proto.") && !mutation::active("keep-callers")
+pub(super) fn is_coordinator_call(side: ListenerKind, request: &Parts) -> bool {
+    side == ListenerKind::Internal
+        && request.uri.path().starts_with("/milvus.proto.")
+        && !mutation::active("keep-callers")
 }
 
-/// Whether etcd's client for Go makes this call, and can make it at another endpoint.
-pub(super) fn is_movable_etcd_call(request: &Request<Body>) -> bool {
+/// Whether the call comes from the Go etcd client and can be retried on another endpoint.
+pub(super) fn can_etcd_call_fail_over(request: &Request<Body>) -> bool {
     let path = request.uri().path();
-    request.headers().contains_key(GO_CLIENT)
+    request.headers().contains_key(GO_CLIENT_HEADER)
         && ETCD_SERVICES.iter().any(|service| path.starts_with(service))
         && !mutation::active("keep-callers")
 }
 
-pub(super) fn to_another_coordinator() -> Response<Body> {
+pub(super) fn failover_response() -> Response<Body> {
     Status::unavailable("this node reaches no leader with a quorum; use another node").into_http()
 }
 
 impl Ingress {
-    pub(super) fn is_cut_off(&self) -> bool {
-        self.health().is_some_and(|health| health.is_cut_off())
+    pub(super) fn is_isolated(&self) -> bool {
+        self.health().is_some_and(|health| health.is_isolated())
     }
 
-    /// For a call that has had no effect yet.
-    pub(super) async fn stays_cut_off(&self) -> bool {
-        if self.is_cut_off() {
-            tokio::time::sleep(QUORUM_WAIT).await;
-            return self.is_cut_off();
+    /// Whether this node is still isolated after a short wait. Use it only before the call has had any effect.
+    pub(super) async fn stays_isolated(&self) -> bool {
+        if self.is_isolated() {
+            tokio::time::sleep(QUORUM_TIMEOUT).await;
+            return self.is_isolated();
         }
         false
     }
 
-    /// Returns `None` if this node is cut off before `call` is answered.
-    pub(super) async fn unless_cut_off<T>(&self, call: impl Future<Output = T>) -> Option<T> {
-        let cut_off = async {
-            tokio::time::sleep(QUORUM_WAIT).await;
-            self.until_cut_off().await;
+    /// Returns `None` if this node becomes isolated before `call` completes.
+    pub(super) async fn unless_isolated<T>(&self, call: impl Future<Output = T>) -> Option<T> {
+        let isolated = async {
+            tokio::time::sleep(QUORUM_TIMEOUT).await;
+            self.until_isolated().await;
         };
         tokio::select! {
             biased;
-            answer = call => Some(answer),
-            () = cut_off => None,
+            reply = call => Some(reply),
+            () = isolated => None,
         }
     }
 
-    /// Does the same for a write. A long one keeps reads waiting too, so it ends only if no leader answers.
+    /// The variant for writes. A slow write also stalls reads, so it is cancelled only if no leader responds.
     pub(super) async fn unless_leaderless<T>(&self, write: impl Future<Output = T>) -> Option<T> {
         let Some(health) = self.health() else { return Some(write.await) };
         tokio::select! {
             biased;
-            answer = write => Some(answer),
+            reply = write => Some(reply),
             () = health.until_leaderless() => None,
         }
     }
 
-    pub(super) fn until_cut_off(&self) -> BoxFuture<'static, ()> {
-        self.health().map_or_else(|| std::future::pending().boxed(), |health| health.until_cut_off().boxed())
+    pub(super) fn until_isolated(&self) -> BoxFuture<'static, ()> {
+        self.health().map_or_else(|| std::future::pending().boxed(), |health| health.until_isolated().boxed())
     }
 }

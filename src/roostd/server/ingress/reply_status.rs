@@ -1,5 +1,5 @@
-//! Reads Milvus' status from the first bytes of a reply while the reply passes. A success is recognized in place, so
-//! rows are neither buffered nor copied. The metrics and the audit log both get their outcomes from here.
+//! Extracts the Milvus status from the first bytes of a reply as it streams by, for the metrics and the audit log. A
+//! success is recognized in place, so result rows are neither buffered nor copied.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -10,83 +10,81 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use roost_core::pb::common;
-use roost_core::rpc::fields::{self, FRAME_HEADER};
+use roost_core::rpc::fields::{self, FRAME_HEADER_LEN};
 use tonic::Status;
 use tonic::body::Body;
 
 use super::dispatch::grpc_code;
-use super::methods::StatusAt;
+use super::methods::StatusLocation;
 
 /// A failure is little more than a status, so a reply that needs more bytes is a success.
 const FAILURE_BYTES_MAX: usize = 64 << 10;
-/// Bytes that are copied at a time, if a status is split across pieces.
+/// Bytes to copy at a time when a status spans several chunks.
 const STEP_BYTES: usize = 256;
 /// The fields `error_code` and `code` of a status.
-const CODES: [u32; 2] = [1, 3];
+const CODE_FIELDS: [u32; 2] = [1, 3];
 
-/// How the answers of the REST API begin.
-const REST_START: &[u8] = br#"{"code":"#;
+const REST_PREFIX: &[u8] = br#"{"code":"#;
 /// 200 means success in version 1, and "partition not found" in version 2.
 const REST_FAILURE_200: &[u8] = br#"200,"message""#;
 
-/// The form of a reply.
 #[derive(Clone, Copy)]
-pub(super) enum Form {
-    Grpc(StatusAt),
+pub(super) enum ReplyFormat {
+    Grpc(StatusLocation),
     Rest(StatusCode),
 }
 
-/// What a reply says about its call.
+/// The outcome that a reply reports.
 #[derive(Debug)]
 pub(super) enum ReplyStatus {
     Success,
     Milvus(common::Status),
     Grpc(Status),
-    /// With the beginning of its body.
+    /// The HTTP status and the start of the body.
     Rest(StatusCode, Vec<u8>),
-    /// The reply broke off.
-    Broken(Status),
+    /// The body failed mid-stream.
+    Aborted(Status),
 }
 
 impl ReplyStatus {
     /// Reads gRPC's failure from headers or trailers.
-    pub fn failure_in(headers: &HeaderMap) -> Option<Self> {
+    pub fn from_grpc_error(headers: &HeaderMap) -> Option<Self> {
         (grpc_code(headers) != 0).then(|| Status::from_header_map(headers))?.map(ReplyStatus::Grpc)
     }
 }
 
-/// Returns a body that tells `observer` its status, and tells it again if the reply fails after that. The observer is
-/// dropped before the caller sees the end. Without a form, only gRPC's status counts.
+/// Wraps a body to report its status to `observer`, and to report again if the body fails later. The observer is
+/// dropped before the caller sees the end. Without a format, only the gRPC status is used.
 pub(super) fn observe(
     body: Body,
-    form: Option<Form>,
+    format: Option<ReplyFormat>,
     observer: impl FnMut(ReplyStatus) + Send + Unpin + 'static,
 ) -> Body {
     let mut observed =
-        Observed { body, observer: Some(observer), reader: form.map(StatusReader::new), has_told: false };
+        ObservedBody { body, observer: Some(observer), reader: format.map(StatusReader::new), has_reported: false };
     if observed.body.is_end_stream() {
         observed.end(None);
     }
     Body::new(observed)
 }
 
-struct Observed<O> {
+struct ObservedBody<O> {
     body: Body,
     observer: Option<O>,
     reader: Option<StatusReader>,
-    has_told: bool,
+    has_reported: bool,
 }
 
-impl<O: FnMut(ReplyStatus)> Observed<O> {
-    fn see(&mut self, frame: &Frame<Bytes>) {
-        if let (false, Some(data), Some(reader)) = (self.has_told, frame.data_ref(), &mut self.reader)
+impl<O: FnMut(ReplyStatus)> ObservedBody<O> {
+    fn on_frame(&mut self, frame: &Frame<Bytes>) {
+        if let (false, Some(data), Some(reader)) = (self.has_reported, frame.data_ref(), &mut self.reader)
             && let (Some(status), Some(observer)) = (reader.read(data), &mut self.observer)
         {
             observer(status);
-            self.has_told = true;
+            self.has_reported = true;
         }
         if frame.is_trailers() || self.body.is_end_stream() {
-            self.end(frame.trailers_ref().and_then(ReplyStatus::failure_in));
+            self.end(frame.trailers_ref().and_then(ReplyStatus::from_grpc_error));
         }
     }
 
@@ -94,21 +92,21 @@ impl<O: FnMut(ReplyStatus)> Observed<O> {
         let Some(mut observer) = self.observer.take() else { return };
         match failure {
             Some(failure) => observer(failure),
-            None if self.has_told => {}
+            None if self.has_reported => {}
             None => observer(self.reader.as_ref().map_or(ReplyStatus::Success, StatusReader::end)),
         }
     }
 }
 
-impl<O: FnMut(ReplyStatus) + Unpin> HttpBody for Observed<O> {
+impl<O: FnMut(ReplyStatus) + Unpin> HttpBody for ObservedBody<O> {
     type Data = Bytes;
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let polled = ready!(Pin::new(&mut self.body).poll_frame(context));
         match &polled {
-            Some(Ok(frame)) => self.see(frame),
-            Some(Err(broken)) => self.end(Some(ReplyStatus::Broken(broken.clone()))),
+            Some(Ok(frame)) => self.on_frame(frame),
+            Some(Err(error)) => self.end(Some(ReplyStatus::Aborted(error.clone()))),
             None => self.end(None),
         }
         Poll::Ready(polled)
@@ -124,84 +122,84 @@ impl<O: FnMut(ReplyStatus) + Unpin> HttpBody for Observed<O> {
 }
 
 struct StatusReader {
-    form: Form,
-    /// The start of the reply, if its first piece did not decide.
-    begun: Vec<u8>,
+    format: ReplyFormat,
+    /// The start of the reply, buffered only if the first chunk was inconclusive.
+    prefix: Vec<u8>,
 }
 
 impl StatusReader {
-    fn new(form: Form) -> Self {
-        StatusReader { form, begun: Vec::new() }
+    fn new(format: ReplyFormat) -> Self {
+        StatusReader { format, prefix: Vec::new() }
     }
 
     /// Returns `None` while more of the reply is needed.
-    fn read(&mut self, piece: &[u8]) -> Option<ReplyStatus> {
-        if self.begun.is_empty()
-            && let Some(verdict) = self.judge(piece)
+    fn read(&mut self, chunk: &[u8]) -> Option<ReplyStatus> {
+        if self.prefix.is_empty()
+            && let Some(status) = self.try_parse(chunk)
         {
-            return Some(verdict);
+            return Some(status);
         }
-        piece.chunks(STEP_BYTES).find_map(|step| {
-            self.begun.extend_from_slice(step);
-            self.judge(&self.begun).or_else(|| (self.begun.len() > FAILURE_BYTES_MAX).then(|| self.end()))
+        chunk.chunks(STEP_BYTES).find_map(|step| {
+            self.prefix.extend_from_slice(step);
+            self.try_parse(&self.prefix).or_else(|| (self.prefix.len() > FAILURE_BYTES_MAX).then(|| self.end()))
         })
     }
 
-    /// Returns the status of a reply of which no more is read.
+    /// Returns the final status once no more bytes will be read.
     fn end(&self) -> ReplyStatus {
-        match self.form {
-            Form::Rest(status) if !is_rest_success(status, &self.begun) => {
-                ReplyStatus::Rest(status, self.begun.clone())
+        match self.format {
+            ReplyFormat::Rest(status) if !is_rest_success(status, &self.prefix) => {
+                ReplyStatus::Rest(status, self.prefix.clone())
             }
             _ => ReplyStatus::Success,
         }
     }
 
-    fn judge(&self, begun: &[u8]) -> Option<ReplyStatus> {
-        match self.form {
-            Form::Grpc(at) => Some(of_status(status_in(at, begun)?)),
-            Form::Rest(status) => {
-                let is_enough = begun.len() >= REST_START.len() + REST_FAILURE_200.len();
-                (is_enough && is_rest_success(status, begun)).then_some(ReplyStatus::Success)
+    fn try_parse(&self, prefix: &[u8]) -> Option<ReplyStatus> {
+        match self.format {
+            ReplyFormat::Grpc(location) => Some(decode_status(find_status(location, prefix)?)),
+            ReplyFormat::Rest(status) => {
+                let is_enough = prefix.len() >= REST_PREFIX.len() + REST_FAILURE_200.len();
+                (is_enough && is_rest_success(status, prefix)).then_some(ReplyStatus::Success)
             }
         }
     }
 }
 
 /// Returns `None` if more bytes are needed, and an empty status if the reply has none that can be read.
-fn status_in(at: StatusAt, begun: &[u8]) -> Option<&[u8]> {
-    let ([compressed, length @ ..], rest) = begun.split_first_chunk::<FRAME_HEADER>()?;
+fn find_status(location: StatusLocation, prefix: &[u8]) -> Option<&[u8]> {
+    let ([compressed, length @ ..], rest) = prefix.split_first_chunk::<FRAME_HEADER_LEN>()?;
     let length = u32::from_be_bytes(*length) as usize;
     if *compressed != 0 {
         return Some(&[]);
     }
-    let StatusAt::Field(number) = at else { return rest.get(..length) };
+    let StatusLocation::Field(number) = location else { return rest.get(..length) };
     // Encoders write fields in the order of their numbers, and most replies begin with their status.
-    let mut first = rest;
-    match decode_key(&mut first) {
+    let mut cursor = rest;
+    match decode_key(&mut cursor) {
         Ok((field, WireType::LengthDelimited)) if field == number => {
-            let length = usize::try_from(decode_varint(&mut first).ok()?).ok()?;
-            first.get(..length)
+            let length = usize::try_from(decode_varint(&mut cursor).ok()?).ok()?;
+            cursor.get(..length)
         }
         Ok(_) if length > FAILURE_BYTES_MAX => Some(&[]),
         _ => Some(fields::field(rest.get(..length)?, number).unwrap_or_default()),
     }
 }
 
-fn of_status(status: &[u8]) -> ReplyStatus {
-    if CODES.iter().all(|field| fields::integer(status, *field) == Ok(0)) {
+fn decode_status(status: &[u8]) -> ReplyStatus {
+    if CODE_FIELDS.iter().all(|field| fields::integer(status, *field) == Ok(0)) {
         return ReplyStatus::Success;
     }
     common::Status::decode(status).map_or(ReplyStatus::Success, ReplyStatus::Milvus)
 }
 
-fn is_rest_success(status: StatusCode, begun: &[u8]) -> bool {
+fn is_rest_success(status: StatusCode, prefix: &[u8]) -> bool {
     let is_success = |code: &[u8]| match code {
         [b'0', b',' | b'}', ..] => true,
         [b'2', b'0', b'0', b',' | b'}', ..] => !code.starts_with(REST_FAILURE_200),
         _ => false,
     };
-    !status.is_client_error() && !status.is_server_error() && begun.strip_prefix(REST_START).is_none_or(is_success)
+    !status.is_client_error() && !status.is_server_error() && prefix.strip_prefix(REST_PREFIX).is_none_or(is_success)
 }
 
 #[cfg(test)]
@@ -212,52 +210,55 @@ mod tests {
     use roost_core::pb::milvus::{ComponentInfo, ComponentStates, ShowCollectionsResponse};
 
     use super::*;
-    use crate::monitor::calls::{Outcome, Verdict};
-    use crate::server::ingress::recorded::verdict_on;
+    use crate::monitor::calls::{CallOutcome, RecordedResult};
+    use crate::server::ingress::recording::classify_status;
 
-    fn grpc(at: StatusAt) -> Form {
-        Form::Grpc(at)
+    fn grpc(location: StatusLocation) -> ReplyFormat {
+        ReplyFormat::Grpc(location)
     }
 
-    fn framed(message: &impl Message) -> Vec<u8> {
+    fn frame(message: &impl Message) -> Vec<u8> {
         [&[0][..], &(message.encoded_len() as u32).to_be_bytes(), &message.encode_to_vec()].concat()
     }
 
     /// Also returns how many bytes were copied.
-    fn read<'a>(form: Form, pieces: impl IntoIterator<Item = &'a [u8]>) -> (Verdict, usize) {
-        let mut reader = StatusReader::new(form);
-        let status = pieces.into_iter().find_map(|piece| reader.read(piece)).unwrap_or_else(|| reader.end());
-        (verdict_on(status, true), reader.begun.len())
+    fn read<'a>(format: ReplyFormat, chunks: impl IntoIterator<Item = &'a [u8]>) -> (RecordedResult, usize) {
+        let mut reader = StatusReader::new(format);
+        let status = chunks.into_iter().find_map(|chunk| reader.read(chunk)).unwrap_or_else(|| reader.end());
+        (classify_status(status, true), reader.prefix.len())
     }
 
     #[test]
     fn rows_are_not_copied() {
         let rows = ShowCollectionsResponse { collection_names: vec!["x".repeat(1 << 20)], ..Default::default() };
         for status in [None, Some(common::Status::default())] {
-            let reply = framed(&ShowCollectionsResponse { status, ..rows.clone() });
-            assert_eq!(read(grpc(StatusAt::Field(1)), reply.chunks(16 << 10)), (Verdict::OK, 0));
-            let split = [&reply[..FRAME_HEADER], &reply[FRAME_HEADER..]];
-            assert_eq!(read(grpc(StatusAt::Field(1)), split), (Verdict::OK, FRAME_HEADER + STEP_BYTES));
+            let reply = frame(&ShowCollectionsResponse { status, ..rows.clone() });
+            assert_eq!(read(grpc(StatusLocation::Field(1)), reply.chunks(16 << 10)), (RecordedResult::OK, 0));
+            let split = [&reply[..FRAME_HEADER_LEN], &reply[FRAME_HEADER_LEN..]];
+            assert_eq!(
+                read(grpc(StatusLocation::Field(1)), split),
+                (RecordedResult::OK, FRAME_HEADER_LEN + STEP_BYTES)
+            );
         }
         let json = format!(r#"{{"code":0,"data":"{}"}}"#, "x".repeat(1 << 20));
-        assert_eq!(read(Form::Rest(StatusCode::OK), json.as_bytes().chunks(4096)), (Verdict::OK, 0));
+        assert_eq!(read(ReplyFormat::Rest(StatusCode::OK), json.as_bytes().chunks(4096)), (RecordedResult::OK, 0));
     }
 
     #[test]
     fn the_rest_api_fails_in_its_body_or_by_its_status() {
         for (status, body, expected) in [
-            (200, r#"{"code":0}"#, Outcome::Ok),
-            (200, r#"{"code":200,"data":["a collection"]}"#, Outcome::Ok),
-            (204, "", Outcome::Ok),
-            (200, r#"{"code":200,"message":"partition not found"}"#, Outcome::Refused),
-            (200, r#"{"code":2000,"message":"segcore error"}"#, Outcome::Error),
-            (401, r#"{"code":1800,"message":"user hasn't authenticated"}"#, Outcome::Denied),
-            (503, r#"{"code":2,"message":"no proxy"}"#, Outcome::Retry),
-            (404, "404 page not found", Outcome::Refused),
+            (200, r#"{"code":0}"#, CallOutcome::Ok),
+            (200, r#"{"code":200,"data":["a collection"]}"#, CallOutcome::Ok),
+            (204, "", CallOutcome::Ok),
+            (200, r#"{"code":200,"message":"partition not found"}"#, CallOutcome::Refused),
+            (200, r#"{"code":2000,"message":"segcore error"}"#, CallOutcome::Error),
+            (401, r#"{"code":1800,"message":"user hasn't authenticated"}"#, CallOutcome::Denied),
+            (503, r#"{"code":2,"message":"no proxy"}"#, CallOutcome::Retry),
+            (404, "404 page not found", CallOutcome::Refused),
         ] {
             for size in [1, 9, 100] {
-                let form = Form::Rest(StatusCode::from_u16(status).unwrap());
-                assert_eq!(read(form, body.as_bytes().chunks(size)).0.outcome, expected, "{body}");
+                let format = ReplyFormat::Rest(StatusCode::from_u16(status).unwrap());
+                assert_eq!(read(format, body.as_bytes().chunks(size)).0.outcome, expected, "{body}");
             }
         }
     }
@@ -266,21 +267,21 @@ mod tests {
         #[test]
         fn a_failure_is_found_however_the_reply_is_cut(detail in ".{0,300}", size in 1..400usize) {
             let status = Rejection::Internal { detail }.to_status();
-            let expected = Verdict { outcome: Outcome::Error, reason: status.reason.clone() };
-            let first = ShowCollectionsResponse { status: Some(status.clone()), ..Default::default() };
+            let expected = RecordedResult { outcome: CallOutcome::Error, reason: status.reason.clone() };
+            let cursor = ShowCollectionsResponse { status: Some(status.clone()), ..Default::default() };
             let state = Some(ComponentInfo::default());
             let third = ComponentStates { state, status: Some(status.clone()), ..Default::default() };
-            let places = [StatusAt::Whole, StatusAt::Field(1), StatusAt::Field(3)];
-            for (at, reply) in places.into_iter().zip([framed(&status), framed(&first), framed(&third)]) {
-                prop_assert_eq!(&read(grpc(at), reply.chunks(size)).0, &expected);
+            let places = [StatusLocation::Whole, StatusLocation::Field(1), StatusLocation::Field(3)];
+            for (location, reply) in places.into_iter().zip([frame(&status), frame(&cursor), frame(&third)]) {
+                prop_assert_eq!(&read(grpc(location), reply.chunks(size)).0, &expected);
             }
         }
 
         #[test]
-        fn any_endless_reply_is_copied_only_in_part(start in vec(any::<u8>(), 0..12), form in 0..3usize) {
-            let form = [grpc(StatusAt::Whole), grpc(StatusAt::Field(1)), Form::Rest(StatusCode::BAD_GATEWAY)][form];
-            let pieces = [&[0][..], &start].into_iter().chain(std::iter::repeat(&[0xff; 4096][..]));
-            prop_assert!(read(form, pieces).1 <= FAILURE_BYTES_MAX + STEP_BYTES);
+        fn any_endless_reply_is_copied_only_in_part(start in vec(any::<u8>(), 0..12), format in 0..3usize) {
+            let format = [grpc(StatusLocation::Whole), grpc(StatusLocation::Field(1)), ReplyFormat::Rest(StatusCode::BAD_GATEWAY)][format];
+            let chunks = [&[0][..], &start].into_iter().chain(std::iter::repeat(&[0xff; 4096][..]));
+            prop_assert!(read(format, chunks).1 <= FAILURE_BYTES_MAX + STEP_BYTES);
         }
     }
 }

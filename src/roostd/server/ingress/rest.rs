@@ -4,133 +4,135 @@
 use std::time::Instant;
 
 use http::{Method as Verb, Request, Response, StatusCode, header};
-use roost_core::access::{Credential, Guard};
+use roost_core::access::{AccessGuard, Credential};
 use roost_core::cluster::call::Call;
 use roost_core::error::Rejection;
 use roost_core::limits;
-use roost_core::rpc::body::held;
-use roost_core::rpc::source;
-use roost_core::trace::{self, Phase};
+use roost_core::rpc::body::with_guard;
+use roost_core::rpc::remote_addr;
+use roost_core::trace::{self, CallPhase};
 use tonic::Code;
 use tonic::body::Body;
 
 use super::audit;
 use super::dispatch::Ingress;
-use super::proxied::{REPLAYED_BYTES_MAX, in_time};
-use crate::budget::body::{BodyError, begin, no_room};
-use crate::budget::{Account, Group};
-use crate::gateway::dataplane::{DataPlane, ForwardedRequest, NO_PROXY, Protocol};
-use crate::monitor::calls::Record;
+use super::proxied::{REPLAY_BYTES_MAX, read_with_timeout};
+use crate::budget::body::{BodyError, over_budget, read_prefix};
+use crate::budget::{CallerGroup, MemoryAccount};
+use crate::gateway::dataplane::{DataPlane, ForwardedRequest, NO_PROXY, ProxyProtocol};
+use crate::monitor::calls::CallRecord;
 
 /// Path prefixes of Milvus' REST API.
-const REST: [&str; 2] = ["/v1/", "/v2/vectordb/"];
+const PATH_PREFIXES: [&str; 2] = ["/v1/", "/v2/vectordb/"];
 /// Last path segments of requests that only read. They may be repeated.
-const READS: [&str; 9] =
+const READ_ACTIONS: [&str; 9] =
     ["get", "query", "search", "hybrid_search", "list", "describe", "has", "get_stats", "run_analyzer"];
-/// Requests in progress that only a proxy can judge: those with an API key, which a plug-in of the proxy may know, and
-/// a browser's question whether it may call. Their callers stay strangers.
+/// Maximum number of in-flight requests that only a proxy can authenticate: requests with an API key, which a proxy
+/// plugin may know, and CORS preflights. Their connections stay anonymous in the memory budget.
 pub(super) const UNVERIFIED_MAX: usize = 32;
-/// A proxy's answer to a missing or wrong password.
+/// The code and message that a Milvus proxy returns for a missing or wrong password.
 const NOT_AUTHENTICATED: (i32, &str) = (1800, "user hasn't authenticated");
 
 /// Returns whether this is a path of Milvus' REST API. With TLS, its clients choose HTTP/2 too.
-pub(super) fn is_path(path: &str) -> bool {
-    REST.iter().any(|prefix| path.starts_with(prefix))
+pub(super) fn is_rest_path(path: &str) -> bool {
+    PATH_PREFIXES.iter().any(|prefix| path.starts_with(prefix))
 }
 
-/// Passes a request to a proxy. With a `guard`, it must be one that checks users.
+/// Forwards a request to a proxy. If `guard` is set, the proxy must have authorization enabled.
 pub(super) async fn serve(
     ingress: &Ingress,
     plane: &DataPlane,
-    guard: Option<&Guard>,
+    guard: Option<&AccessGuard>,
     request: Request<Body>,
-    record: Option<&Record>,
+    record: Option<&CallRecord>,
 ) -> Response<Body> {
-    if !plane.proxies().answer(guard.is_some()) {
-        let detail = match plane.proxies().answer(false) {
+    if !plane.proxies().is_available(guard.is_some()) {
+        let detail = match plane.proxies().is_available(false) {
             true => "the proxies of Milvus check no users: set their common.security.authorizationEnabled".to_owned(),
             false => format!("Milvus' REST API {NO_PROXY}"),
         };
-        return refused(&Rejection::Unavailable { detail });
+        return reject(&Rejection::Unavailable { detail });
     }
-    let from = source(&request);
-    let (source, deadline) = (from.map(|from| from.to_string()), Instant::now() + limits::CALL_TIME_DEFAULT);
+    let addr = remote_addr(&request);
+    let (source, deadline) = (addr.map(|addr| addr.to_string()), Instant::now() + limits::CALL_TIMEOUT_DEFAULT);
     let mut call = Call { request: None, principal: String::new(), source: source.unwrap_or_default(), deadline };
     if let Some(guard) = guard {
-        let Some(credential) = Credential::of_rest(request.headers()) else {
+        let Some(credential) = Credential::from_rest_headers(request.headers()) else {
             if request.method() == Verb::OPTIONS || Credential::is_api_key(request.headers()) {
-                return unverified(ingress, plane, request).await;
+                return serve_unverified(ingress, plane, request).await;
             }
-            ingress.user_denials.record("", from, request.uri().path(), NOT_AUTHENTICATED.1);
+            ingress.user_denials.record("", addr, request.uri().path(), NOT_AUTHENTICATED.1);
             return not_authenticated();
         };
         call.principal.clone_from(&credential.user);
-        let _phase = trace::enter(Phase::Authentication);
+        let _phase = trace::enter(CallPhase::Authentication);
         if let Err(status) = guard.log_in(credential, &call).await {
-            ingress.user_denials.record_status(&call.principal, from, request.uri().path(), &status);
+            ingress.user_denials.record_status(&call.principal, addr, request.uri().path(), &status);
             return match status.code() {
                 Code::Unauthenticated => not_authenticated(),
-                _ => refused(&Rejection::Unavailable { detail: status.message().to_owned() }),
+                _ => reject(&Rejection::Unavailable { detail: status.message().to_owned() }),
             };
         }
     }
     record.inspect(|record| record.set_user(&call.principal));
-    Account::of(request.extensions()).move_to(Group::Clients);
-    pass(plane, request, guard.is_some(), Some(&call)).await
+    MemoryAccount::for_request(request.extensions()).move_to(CallerGroup::Clients);
+    forward(plane, request, guard.is_some(), Some(&call)).await
 }
 
-async fn unverified(ingress: &Ingress, plane: &DataPlane, request: Request<Body>) -> Response<Body> {
-    let Ok(place) = ingress.unverified.clone().try_acquire_owned() else {
-        return refused(&Rejection::RateLimited { detail: "too many requests without a password".into() });
+async fn serve_unverified(ingress: &Ingress, plane: &DataPlane, request: Request<Body>) -> Response<Body> {
+    let Ok(permit) = ingress.unverified_rest.clone().try_acquire_owned() else {
+        return reject(&Rejection::RateLimited { detail: "too many requests without a password".into() });
     };
-    let (from, uri) = (source(&request), request.uri().clone());
-    // Anybody could fill the audit log this way. A change leaves its line when the proxy calls its coordinator.
-    let response = pass(plane, request, true, None).await;
+    let (addr, uri) = (remote_addr(&request), request.uri().clone());
+    // Skip auditing, or anybody could flood the audit log. A write is audited when the proxy calls the coordinator.
+    let response = forward(plane, request, true, None).await;
     if response.status() == StatusCode::UNAUTHORIZED {
-        ingress.user_denials.record("", from, uri.path(), NOT_AUTHENTICATED.1);
+        ingress.user_denials.record("", addr, uri.path(), NOT_AUTHENTICATED.1);
     }
-    response.map(|body| held(body, place))
+    response.map(|body| with_guard(body, permit))
 }
 
 fn is_repeatable(request: &Request<Body>) -> bool {
-    request.method() == Verb::GET || READS.contains(&request.uri().path().rsplit('/').next().unwrap_or_default())
+    request.method() == Verb::GET || READ_ACTIONS.contains(&request.uri().path().rsplit('/').next().unwrap_or_default())
 }
 
-/// A change is audited under the name in `call`.
-async fn pass(plane: &DataPlane, request: Request<Body>, for_users: bool, call: Option<&Call>) -> Response<Body> {
+/// Writes are audited under the principal of `call`.
+async fn forward(plane: &DataPlane, request: Request<Body>, require_auth: bool, call: Option<&Call>) -> Response<Body> {
     let repeatable = is_repeatable(&request);
     let (parts, body) = request.into_parts();
-    let account = Account::of(&parts.extensions);
-    let (kept, rest) = match in_time(begin(|read| read.len() > REPLAYED_BYTES_MAX, body, account)).await {
-        Ok(read) => read,
-        Err(BodyError::NoRoom) => {
-            return refused(&no_room());
-        }
-        Err(BodyError::Refused(status)) => {
-            return refused(&Rejection::Unavailable { detail: status.message().to_owned() });
-        }
-    };
-    let (path, begun) = (parts.uri.path(), kept.bytes.clone());
+    let account = MemoryAccount::for_request(&parts.extensions);
+    let (buffered, tail) =
+        match read_with_timeout(read_prefix(|read| read.len() > REPLAY_BYTES_MAX, body, account)).await {
+            Ok(read) => read,
+            Err(BodyError::OverBudget) => {
+                return reject(&over_budget());
+            }
+            Err(BodyError::Rejected(status)) => {
+                return reject(&Rejection::Unavailable { detail: status.message().to_owned() });
+            }
+        };
+    let (path, prefix) = (parts.uri.path(), buffered.bytes.clone());
     let audited = call.filter(|_| parts.method == Verb::POST && audit::is_rest_audited(path));
-    let pending = audited.and_then(|call| audit::begin_rest(&call.principal, &call.source, path, &begun));
-    let passing = ForwardedRequest { protocol: Protocol::Rest, parts: &parts, begun, rest, repeatable, for_users };
-    audit::observed(pending, plane.pass(passing).await.unwrap_or_else(|rejection| refused(&rejection)))
+    let pending = audited.and_then(|call| audit::begin_rest(&call.principal, &call.source, path, &prefix));
+    let forwarded =
+        ForwardedRequest { protocol: ProxyProtocol::Rest, parts: &parts, prefix, tail, repeatable, require_auth };
+    audit::audit_response(pending, plane.forward(forwarded).await.unwrap_or_else(|rejection| reject(&rejection)))
 }
 
 fn not_authenticated() -> Response<Body> {
-    let mut response = error(StatusCode::UNAUTHORIZED, NOT_AUTHENTICATED.0, NOT_AUTHENTICATED.1);
-    // As at a proxy, a web page may read this answer.
+    let mut response = error_response(StatusCode::UNAUTHORIZED, NOT_AUTHENTICATED.0, NOT_AUTHENTICATED.1);
+    // Allow cross-origin reads of this response, as a Milvus proxy does.
     response.headers_mut().insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, header::HeaderValue::from_static("*"));
     response
 }
 
-pub(super) fn refused(rejection: &Rejection) -> Response<Body> {
+pub(super) fn reject(rejection: &Rejection) -> Response<Body> {
     let status = rejection.to_status();
-    error(StatusCode::SERVICE_UNAVAILABLE, status.code, &status.reason)
+    error_response(StatusCode::SERVICE_UNAVAILABLE, status.code, &status.reason)
 }
 
 /// Returns an error in the form of Milvus' REST API.
-fn error(status: StatusCode, code: i32, message: &str) -> Response<Body> {
+fn error_response(status: StatusCode, code: i32, message: &str) -> Response<Body> {
     let text = serde_json::json!({ "code": code, "message": message }).to_string();
     let mut response = Response::new(Body::new(http_body_util::Full::new(bytes::Bytes::from(text))));
     *response.status_mut() = status;

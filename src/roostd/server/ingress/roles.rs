@@ -1,88 +1,101 @@
-//! Holds operators to their roles, on the internal listener and behind the routes of `/management`.
+//! Enforces operator roles on the internal listener and on the `/management` routes.
 
 use std::time::Instant;
 
 use http::request::Parts;
 use http::{Request, Response};
-use roost_core::access::Operator;
+use roost_core::access::AuthenticatedOperator;
 use roost_core::state::operator::Role;
-use roost_core::trace::{self, Phase};
+use roost_core::trace::{self, CallPhase};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::audit::Audited;
+use super::audit::CallRequest;
 use super::dispatch::Ingress;
-use super::methods::{Method, Route};
+use super::methods::{MethodInfo, MethodRoute};
 use super::until_shutdown::UntilShutdown;
-use crate::server::admission::deduct_wait;
+use crate::server::admission::deduct_elapsed;
 
-/// Health and reflection, which have no rows.
-const OF_GRPC: &str = "/grpc.";
+/// The path prefix of health and reflection, which have no method specs.
+const GRPC_PREFIX: &str = "/grpc.";
 
 impl Ingress {
     /// Returns the request if the operator may make it.
-    pub(super) async fn permit(&self, operator: &Operator, request: Request<Body>) -> Result<Request<Body>, Status> {
-        self.check_may_vouch()?;
+    pub(super) async fn authorize_operator(
+        &self,
+        operator: &AuthenticatedOperator,
+        request: Request<Body>,
+    ) -> Result<Request<Body>, Status> {
+        self.ensure_attached()?;
         let Some(method) = self.methods.get(request.uri().path()) else {
-            let needed = if request.uri().path().starts_with(OF_GRPC) { Role::Viewer } else { Role::Admin };
-            return operator.require(needed, "a method that this node does not know").map(|()| request);
+            let role = if request.uri().path().starts_with(GRPC_PREFIX) { Role::Viewer } else { Role::Admin };
+            return operator.require_role(role, "a method that this node does not know").map(|()| request);
         };
-        let call = self.stamp(&request, method);
+        let call = self.new_call(&request, method);
         let (mut parts, body) = request.into_parts();
         let name = parts.uri.path().rsplit('/').next().unwrap_or_default();
-        if let Err(refusal) = operator.require(method.role, name) {
-            self.audit.denied(Audited { method, call: &call, parts: &parts, body: &[] }, None, &refusal);
-            return Err(refusal);
+        if let Err(error) = operator.require_role(method.role, name) {
+            self.audit.record_denial(CallRequest { method, call: &call, parts: &parts, body: &[] }, None, &error);
+            return Err(error);
         }
-        // Calls with one request are confirmed when that has arrived.
+        // For unary calls, `confirm_operator` revalidates the account once the request has arrived.
         if (method.client_streaming || method.etcd.is_some()) && self.must_confirm(method) {
-            let _phase = trace::enter(Phase::Authentication);
-            let began = Instant::now();
-            operator.confirm(call.deadline).await?;
-            deduct_wait(&mut parts.headers, began);
+            let _phase = trace::enter(CallPhase::Authentication);
+            let started = Instant::now();
+            operator.ensure_current(call.deadline).await?;
+            deduct_elapsed(&mut parts.headers, started);
         }
         Ok(Request::from_parts(parts, body))
     }
 
-    /// Without a quorum, operators still need what one node can do.
-    fn must_confirm(&self, method: Method) -> bool {
-        let has_quorum = self.health().is_some_and(|health| !health.without_quorum());
-        method.route != Route::Here || (method.role != Role::Viewer && has_quorum)
+    /// Whether the account must be revalidated with a quorum. Node-local calls must keep working without one.
+    fn must_confirm(&self, method: MethodInfo) -> bool {
+        let has_quorum = self.health().is_some_and(|health| !health.is_quorum_lost());
+        method.route != MethodRoute::Local || (method.role != Role::Viewer && has_quorum)
     }
 
-    /// Checks the account of an operator whose request has arrived. A caller can delay that for as long as it likes.
+    /// Revalidates the operator's account after the request body has arrived, which a caller can delay indefinitely.
     pub(super) async fn confirm_operator(
         &self,
         parts: &Parts,
-        method: Method,
+        method: MethodInfo,
         deadline: Instant,
     ) -> Result<(), Status> {
-        let Some(operator) = parts.extensions.get::<Operator>() else { return Ok(()) };
+        let Some(operator) = parts.extensions.get::<AuthenticatedOperator>() else { return Ok(()) };
         if !self.must_confirm(method) {
-            return if operator.has_changed() { Err(Operator::changed_error()) } else { Ok(()) };
+            return if operator.has_changed() { Err(AuthenticatedOperator::changed_error()) } else { Ok(()) };
         }
-        let _phase = trace::enter(Phase::Authentication);
-        operator.confirm_again(deadline).await
+        let _phase = trace::enter(CallPhase::Authentication);
+        operator.revalidate(deadline).await
     }
 
     /// Ends a stream when the account of its operator changes.
-    pub(super) fn revocable(&self, operator: Option<Operator>, path: &str, response: Response<Body>) -> Response<Body> {
+    pub(super) fn end_on_revocation(
+        &self,
+        operator: Option<AuthenticatedOperator>,
+        path: &str,
+        response: Response<Body>,
+    ) -> Response<Body> {
         let is_stream = || self.methods.get(path).is_some_and(|method| method.server_streaming);
         let Some(operator) = operator.filter(|_| is_stream()) else { return response };
-        response.map(|body| UntilShutdown::reply_until(Box::pin(operator.changed()), body, Operator::changed_error))
+        response.map(|body| {
+            UntilShutdown::reply_until(Box::pin(operator.changed()), body, AuthenticatedOperator::changed_error)
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::methods::Methods;
+    use super::super::methods::MethodRegistry;
     use super::*;
 
     /// Methods are audited if they change something or return secrets.
     #[test]
     fn a_viewer_changes_only_its_password_and_no_lower_role_touches_access() {
         let of_admins = ["Credential", "RBAC", "Operate", "SnapshotSave", "Log", "ChangeSettings", "SetOperator"];
-        for (path, method) in Methods::known().unwrap().iter().filter(|(_, method)| method.role < Role::Admin) {
+        for (path, method) in
+            MethodRegistry::for_tests().unwrap().iter().filter(|(_, method)| method.role < Role::Admin)
+        {
             assert!(method.role > Role::Viewer || !method.audited || path.ends_with("/SetOwnPassword"), "{path}");
             assert!(!of_admins.iter().any(|word| path.contains(word)), "{path}");
             assert!(!path.contains("/Member") || path.ends_with("/MemberList"), "{path}");

@@ -1,15 +1,15 @@
-//! Reads the streams of snappy, and of its extension S2: chunks that each have a kind, a length and a checksum.
+//! A reader for the framing format of snappy and its extension S2: chunks with a type, a length and a checksum.
 //!
-//! The library decodes the blocks. Its own reader of streams allocates what a block announces before it checks that,
-//! and recurses for each chunk of padding, so a few bytes could end the process.
+//! The library only decodes the blocks. Its stream reader allocates a block's declared size before validating it, and
+//! recurses for each padding chunk, so a few bytes could crash the process.
 
 use std::io::{self, Cursor, Read};
 
 const COMPRESSED: u8 = 0;
-const PLAIN: u8 = 1;
-/// Padding, an index, and the name of the format.
-const SKIPPED: std::ops::RangeInclusive<u8> = 0x80..=0xff;
-const NAMES: [&[u8]; 2] = [b"\xff\x06\0\0sNaPpY", b"\xff\x06\0\0S2sTwO"];
+const UNCOMPRESSED: u8 = 1;
+/// Chunk types without data: padding, the index and the stream identifier.
+const SKIPPABLE: std::ops::RangeInclusive<u8> = 0x80..=0xff;
+const STREAM_IDENTIFIERS: [&[u8]; 2] = [b"\xff\x06\0\0sNaPpY", b"\xff\x06\0\0S2sTwO"];
 /// The limit of the format.
 const BLOCK_BYTES_MAX: usize = 4 << 20;
 
@@ -20,40 +20,40 @@ pub(super) struct S2Reader<'s> {
 
 impl<'s> S2Reader<'s> {
     pub(super) fn new(stream: &'s [u8]) -> io::Result<Self> {
-        let chunks = NAMES.iter().find_map(|name| stream.strip_prefix(*name));
+        let chunks = STREAM_IDENTIFIERS.iter().find_map(|name| stream.strip_prefix(*name));
         Ok(S2Reader {
-            chunks: chunks.ok_or_else(|| damaged("it is no stream of snappy or s2"))?,
+            chunks: chunks.ok_or_else(|| corrupt("it is no stream of snappy or s2"))?,
             block: Cursor::default(),
         })
     }
 
-    /// Returns the plain bytes of the next chunk, which may be none.
+    /// Returns the decompressed bytes of the next chunk, which may be empty.
     fn next_block(&mut self) -> io::Result<Vec<u8>> {
-        let cut = || damaged("a chunk is incomplete");
-        let (&[kind, low, middle, high], rest) = self.chunks.split_first_chunk().ok_or_else(cut)?;
+        let truncated = || corrupt("a chunk is incomplete");
+        let (&[kind, low, middle, high], rest) = self.chunks.split_first_chunk().ok_or_else(truncated)?;
         let (chunk, rest) =
-            rest.split_at_checked(u32::from_le_bytes([low, middle, high, 0]) as usize).ok_or_else(cut)?;
+            rest.split_at_checked(u32::from_le_bytes([low, middle, high, 0]) as usize).ok_or_else(truncated)?;
         self.chunks = rest;
-        if SKIPPED.contains(&kind) {
+        if SKIPPABLE.contains(&kind) {
             return Ok(Vec::new());
         }
-        let (checksum, data) = chunk.split_first_chunk().ok_or_else(cut)?;
+        let (checksum, data) = chunk.split_first_chunk().ok_or_else(truncated)?;
         let block = match (kind, minlz::decode_len(data)) {
-            (PLAIN, _) if data.len() <= BLOCK_BYTES_MAX => data.to_vec(),
+            (UNCOMPRESSED, _) if data.len() <= BLOCK_BYTES_MAX => data.to_vec(),
             (COMPRESSED, Ok((length, _))) if length <= BLOCK_BYTES_MAX => {
                 let mut block = vec![0; length];
-                minlz::decode_into(&mut block, data).map_err(damaged)?;
+                minlz::decode_into(&mut block, data).map_err(corrupt)?;
                 block
             }
-            _ => return Err(damaged("a chunk is too long, or of an unknown kind")),
+            _ => return Err(corrupt("a chunk is too long, or of an unknown kind")),
         };
         let is_intact = minlz::crc::crc(&block) == u32::from_le_bytes(*checksum);
-        is_intact.then_some(block).ok_or_else(|| damaged("a checksum is wrong"))
+        is_intact.then_some(block).ok_or_else(|| corrupt("a checksum is wrong"))
     }
 }
 
-fn damaged(why: impl ToString) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why.to_string())
+fn corrupt(reason: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.to_string())
 }
 
 impl Read for S2Reader<'_> {
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn the_streams_of_go_are_read_behind_any_padding() {
+    fn go_streams_are_read_after_any_padding() {
         for (stream, words) in [(S2, 12_000), (SNAPPY, 50)] {
             let padded = [bytes(&stream[..20]), b"\xfe\0\0\0".repeat(100_000), bytes(&stream[20..])].concat();
             assert_eq!(read(&padded).unwrap(), "roost ".repeat(words) + "end");
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn a_wrong_byte_and_a_huge_block_are_refused() {
         assert!(read(&bytes(&S2.replace("726f6f", "726f70"))).unwrap_err().to_string().contains("checksum"));
-        let huge = [NAMES[1], b"\0\x08\0\0....\x80\x80\x80\x40"].concat();
+        let huge = [STREAM_IDENTIFIERS[1], b"\0\x08\0\0....\x80\x80\x80\x40"].concat();
         assert!(read(&huge).unwrap_err().to_string().contains("too long"));
     }
 }

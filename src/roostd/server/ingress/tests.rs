@@ -1,4 +1,4 @@
-//! The ingress in front of a service that the test controls.
+//! Tests of the ingress with a mock service behind it.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -14,26 +14,26 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use parking_lot::Mutex;
 use prost::Message;
-use roost_core::access::{Guard, Hasher};
-use roost_core::cluster::call_error::{CallError, answer};
-use roost_core::cluster::replica::{Proposal, Replica};
-use roost_core::cluster::{replica, retry};
+use roost_core::access::{AccessGuard, PasswordHasher};
+use roost_core::cluster::call_error::{CallError, to_response};
+use roost_core::cluster::raft_node::{Proposal, RaftNode};
+use roost_core::cluster::{raft_node, retry};
 use roost_core::config::Config;
 use roost_core::error::Rejection;
 use roost_core::pb::common;
 use roost_core::pb::milvus::ShowCollectionsResponse;
 use roost_core::rpc::{HttpService, Middleware};
-use roost_core::services::Services;
+use roost_core::services::NodeServices;
 use roost_core::state::access::{AccessCommand, CreateUser, DropUser};
 use roost_core::state::testing::create_collection;
 use roost_core::state::{Command, Entry};
-use roost_core::testing::SoloReplica;
+use roost_core::testing::SoloRaftNode;
 use tonic::body::Body;
 use tower::ServiceExt;
 
 use super::*;
-use crate::budget::body::{BodyError, keep};
-use crate::budget::{Account, Activity, Budget, Charge, Group};
+use crate::budget::body::{BodyError, read_body};
+use crate::budget::{CallGuard, CallerGroup, MemoryAccount, MemoryBudget, MemoryCharge};
 use crate::limits;
 
 const MIB: usize = 1 << 20;
@@ -42,17 +42,17 @@ const LIST: &str = "/milvus.proto.milvus.MilvusService/ShowCollections";
 const CHECK: &str = "/grpc.health.v1.Health/Check";
 
 fn ingress() -> Arc<Ingress> {
-    let replica = SoloReplica::new();
-    replica.lead(1);
-    ingress_of(&Services::new(replica, &Config::default(), 1))
+    let raft = SoloRaftNode::new();
+    raft.lead(1);
+    ingress_with(&NodeServices::new(raft, &Config::default(), 1))
 }
 
-fn ingress_of(services: &Services) -> Arc<Ingress> {
+fn ingress_with(services: &NodeServices) -> Arc<Ingress> {
     let (trigger, stop) = roost_core::process::shutdown::channel();
     // No stop is requested while the tests run.
     std::mem::forget(trigger);
-    let methods = Methods::known().unwrap();
-    Ingress::new(services, methods, stop, ForClients::default()).unwrap()
+    let methods = MethodRegistry::for_tests().unwrap();
+    Ingress::new(services, methods, stop, ClientListenerDeps::default()).unwrap()
 }
 
 async fn call(ingress: &Arc<Ingress>, inner: impl HttpService, path: &str, body: Body) -> Response<Body> {
@@ -60,18 +60,18 @@ async fn call(ingress: &Arc<Ingress>, inner: impl HttpService, path: &str, body:
 }
 
 async fn call_as(
-    caller: &Arc<Account>,
+    caller: &Arc<MemoryAccount>,
     ingress: &Arc<Ingress>,
     inner: impl HttpService,
     path: &str,
     body: Body,
 ) -> Response<Body> {
-    let layer = IngressLayer { ingress: ingress.clone(), side: Side::Client };
+    let layer = IngressLayer { ingress: ingress.clone(), side: ListenerKind::Client };
     let request = Request::builder().version(http::Version::HTTP_2).uri(path).header("grpc-timeout", "400m");
-    // As at a listener. An idle caller would be closed for its own charges.
-    let _open = Activity::call(caller);
+    // Mark the connection busy, as a listener does. An idle one would be evicted because of its own charges.
+    let _open = CallGuard::new(caller);
     let request = request.extension(caller.clone()).body(body).unwrap();
-    layer.around(inner).oneshot(request).await.unwrap()
+    layer.wrap(inner).oneshot(request).await.unwrap()
 }
 
 /// A gRPC reply that carries `message`.
@@ -87,14 +87,14 @@ fn reply<T: Message + Default + 'static>(response: tonic::Response<T>) -> Respon
 }
 
 async fn status(response: Response<Body>) -> common::Status {
-    assert!(response.headers().get(retry::MARK).is_none(), "the mark leaves the cluster");
+    assert!(response.headers().get(retry::HINT_KEY).is_none(), "the mark leaves the cluster");
     let frame = response.into_body().collect().await.unwrap().to_bytes();
     common::Status::decode(frame.slice(5..)).unwrap()
 }
 
-/// Returns what [`answer`] makes of a reply that is a bare status.
-fn answered(result: Result<(), CallError>) -> Response<Body> {
-    match answer(result.map(|()| common::Status::default()), |status| status) {
+/// Encodes a handler result as a status-only reply.
+fn status_reply(result: Result<(), CallError>) -> Response<Body> {
+    match to_response(result.map(|()| common::Status::default()), |status| status) {
         Ok(response) => reply(response),
         Err(error) => error.into_http(),
     }
@@ -109,7 +109,7 @@ async fn create(script: Vec<Result<(), CallError>>) -> (common::Status, usize) {
         let mut script = script.lock();
         script.1 += 1;
         let next = if script.0.len() > 1 { script.0.pop_front() } else { script.0.front().cloned() };
-        std::future::ready(Ok(answered(next.unwrap())))
+        std::future::ready(Ok(status_reply(next.unwrap())))
     });
     let status = status(call(&ingress(), inner, CREATE, Body::empty()).await).await;
     let attempts = attempts.lock().1;
@@ -118,9 +118,9 @@ async fn create(script: Vec<Result<(), CallError>>) -> (common::Status, usize) {
 
 #[tokio::test]
 async fn a_refusal_does_not_hide_that_an_earlier_attempt_may_take_effect() {
-    let full = || Err(CallError::from(replica::Error::DiskFull("disks are full".into())));
-    let lost = || Err(CallError::from(replica::Error::Unknown("lost".into())));
-    let not_done = || Err(CallError::from(replica::Error::NotLeader));
+    let full = || Err(CallError::from(raft_node::RaftNodeError::DiskFull("disks are full".into())));
+    let lost = || Err(CallError::from(raft_node::RaftNodeError::Unknown("lost".into())));
+    let not_done = || Err(CallError::from(raft_node::RaftNodeError::NotLeader));
     let decided = || Err(CallError::Committed(Rejection::DatabaseLimit { limit: 3 }));
     let code = |rejection: Rejection| rejection.code();
     let unknown = code(Rejection::OutcomeUnknown { detail: String::new() });
@@ -130,13 +130,13 @@ async fn a_refusal_does_not_hide_that_an_earlier_attempt_may_take_effect() {
     assert_eq!((status.code, attempts), (disk_full, 1), "nothing came before it");
     let (status, _) = create(vec![not_done(), full()]).await;
     assert_eq!(status.code, disk_full, "nothing that came before it was done");
-    for refusal in [
+    for error in [
         full(),
-        Err(CallError::from(replica::Error::Busy)),
-        Err(roost_core::cluster::leader::tso::Error::Stalled.into()),
+        Err(CallError::from(raft_node::RaftNodeError::Busy)),
+        Err(roost_core::cluster::leader::tso::TsoError::Stalled.into()),
     ] {
-        let (status, attempts) = create(vec![lost(), refusal.clone()]).await;
-        assert_eq!(status.code, unknown, "{refusal:?}");
+        let (status, attempts) = create(vec![lost(), error.clone()]).await;
+        assert_eq!(status.code, unknown, "{error:?}");
         assert!(attempts > 2, "it is asked again");
     }
     let (status, attempts) = create(vec![lost(), full(), Ok(())]).await;
@@ -150,11 +150,11 @@ async fn create_in_steps(steps: &[i64]) -> common::Status {
     let script = Arc::new(Mutex::new(VecDeque::from(steps.to_vec())));
     let inner = tower::service_fn(move |_: Request<Body>| {
         let outcome = script.lock().pop_front().map_or(Ok(()), |step| Err(CallError::unfinished("slow", step)));
-        std::future::ready(Ok(answered(outcome)))
+        std::future::ready(Ok(status_reply(outcome)))
     });
     let request = Request::builder().version(http::Version::HTTP_2).uri(CREATE).body(Body::empty()).unwrap();
-    let layer = IngressLayer { ingress: ingress(), side: Side::Client };
-    status(layer.around(inner).oneshot(request).await.unwrap()).await
+    let layer = IngressLayer { ingress: ingress(), side: ListenerKind::Client };
+    status(layer.wrap(inner).oneshot(request).await.unwrap()).await
 }
 
 #[tokio::test]
@@ -168,30 +168,30 @@ async fn a_call_without_a_deadline_waits_until_its_work_stands_still() {
 
 #[tokio::test]
 async fn a_committed_change_without_an_answer_is_not_unknown() {
-    let replica = SoloReplica::new();
-    replica.lead(1);
-    let services = Services::new(replica.clone(), &Config::default(), 1);
+    let raft = SoloRaftNode::new();
+    raft.lead(1);
+    let services = NodeServices::new(raft.clone(), &Config::default(), 1);
     let inner = tower::service_fn(move |request: Request<Body>| {
         let request = request.extensions().get::<roost_core::cluster::call::Call>().unwrap().request;
         let command = Command::CreateCollection(create_collection("", "c"));
         let entry = Entry { at_ms: 1, request, principal: String::new(), source: String::new(), command };
         let command = entry.encode().unwrap().into();
-        let replica = replica.clone();
+        let raft = raft.clone();
         async move {
-            replica.propose(Proposal { command, min_apply_version: 1, urgent: false, term: None }).await.unwrap();
+            raft.propose(Proposal { command, min_apply_version: 1, urgent: false, term: None }).await.unwrap();
             std::future::pending::<Result<Response<Body>, Infallible>>().await
         }
     });
-    let status = status(call(&ingress_of(&services), inner, CREATE, Body::empty()).await).await;
-    assert!(status.code == 2 && status.reason.ends_with(roost_core::error::UNFINISHED), "{status:?}");
+    let status = status(call(&ingress_with(&services), inner, CREATE, Body::empty()).await).await;
+    assert!(status.code == 2 && status.reason.ends_with(roost_core::error::UNFINISHED_SUFFIX), "{status:?}");
 }
 
 #[tokio::test]
-async fn a_grpc_error_is_not_the_logs_answer_either() {
+async fn a_grpc_error_does_not_hide_an_unknown_outcome() {
     let attempts = Arc::new(AtomicUsize::new(0));
     let inner = tower::service_fn(move |_: Request<Body>| {
         let error = match attempts.fetch_add(1, Ordering::Relaxed) {
-            0 => retry::status(&replica::Error::Unknown("lost".into())),
+            0 => retry::to_status(&raft_node::RaftNodeError::Unknown("lost".into())),
             _ => tonic::Status::unauthenticated("another secret"),
         };
         std::future::ready(Ok(error.into_http()))
@@ -200,24 +200,24 @@ async fn a_grpc_error_is_not_the_logs_answer_either() {
     assert_eq!(status.code, Rejection::OutcomeUnknown { detail: String::new() }.code());
 }
 
-/// A body whose first piece arrives, but not the rest.
-fn endless(piece: usize) -> Body {
-    let first = stream::once(async move { Ok::<_, Infallible>(Frame::data(Bytes::from(vec![0; piece]))) });
+/// A body that stalls after its first chunk.
+fn stalled_body(chunk: usize) -> Body {
+    let first = stream::once(async move { Ok::<_, Infallible>(Frame::data(Bytes::from(vec![0; chunk]))) });
     Body::new(StreamBody::new(first.chain(stream::pending())))
 }
 
 /// Returns a caller in a budget of 128 MiB, of which clients may have 64 and Milvus 80.
-fn caller() -> Arc<Account> {
-    Budget::new(128 * MIB, u64::MAX).open(Group::ClientStrangers, None)
+fn caller() -> Arc<MemoryAccount> {
+    MemoryBudget::new(128 * MIB, u64::MAX).open_account(CallerGroup::AnonClient, None)
 }
 
 #[tokio::test]
 async fn received_bytes_count_before_the_request_is_complete() {
     let (ingress, caller) = (ingress(), caller());
-    caller.move_to(Group::Clients);
-    let _others = Charge::new(&caller, 40 * MIB);
+    caller.move_to(CallerGroup::Clients);
+    let _others = MemoryCharge::new(&caller, 40 * MIB);
     let never = tower::service_fn(|_: Request<Body>| std::future::pending::<Result<Response<Body>, Infallible>>());
-    let upload = async || status(call_as(&caller, &ingress, never, CREATE, endless(2 * MIB)).await).await.code;
+    let upload = async || status(call_as(&caller, &ingress, never, CREATE, stalled_body(2 * MIB)).await).await.code;
     let late = Rejection::Unavailable { detail: String::new() }.code();
     assert_eq!(futures::join!(upload(), upload()), (late, 8));
     assert_eq!(upload().await, late, "everything is given back");
@@ -226,24 +226,29 @@ async fn received_bytes_count_before_the_request_is_complete() {
 #[tokio::test]
 async fn a_request_is_kept_whole_up_to_its_limit() {
     let pieces = |count: usize| {
-        let piece = Bytes::from(vec![7; MIB]);
-        let pieces = std::iter::repeat_n(piece, count).map(|piece| Ok::<_, Infallible>(Frame::data(piece)));
+        let chunk = Bytes::from(vec![7; MIB]);
+        let pieces = std::iter::repeat_n(chunk, count).map(|chunk| Ok::<_, Infallible>(Frame::data(chunk)));
         Body::new(StreamBody::new(stream::iter(pieces)))
     };
     let caller = caller();
-    assert!(matches!(keep(pieces(16), &caller).await, Err(BodyError::NoRoom)));
-    caller.move_to(Group::Clients);
-    assert_eq!(keep(pieces(16), &caller).await.unwrap().bytes.len(), 16 * MIB);
-    assert!(matches!(keep(pieces(17), &caller).await, Err(BodyError::Refused(_))));
+    assert!(matches!(read_body(pieces(16), &caller).await, Err(BodyError::OverBudget)));
+    caller.move_to(CallerGroup::Clients);
+    assert_eq!(read_body(pieces(16), &caller).await.unwrap().bytes.len(), 16 * MIB);
+    assert!(matches!(read_body(pieces(17), &caller).await, Err(BodyError::Rejected(_))));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn changes_that_are_held_up_are_few_and_delay_no_read() {
+async fn stalled_writes_are_limited_and_do_not_delay_reads() {
     const HAS: &str = "/milvus.proto.milvus.MilvusService/HasCollection";
     let ingress = ingress();
-    let queue =
-        |path| ingress.budgets(Side::Client).queue(Side::Client, &ingress.methods.get(path).unwrap()).unwrap().0;
-    let _held_up = queue(CREATE).try_acquire_many(u32::try_from(super::budgets::EXECUTING_MAX).unwrap()).unwrap();
+    let queue = |path| {
+        ingress
+            .permits(ListenerKind::Client)
+            .queue(ListenerKind::Client, &ingress.methods.get(path).unwrap())
+            .unwrap()
+            .0
+    };
+    let _held_up = queue(CREATE).try_acquire_many(u32::try_from(super::permits::EXECUTING_MAX).unwrap()).unwrap();
     let executed = Arc::new(AtomicUsize::new(0));
     let counter = executed.clone();
     let inner = tower::service_fn(move |_: Request<Body>| {
@@ -258,17 +263,22 @@ async fn changes_that_are_held_up_are_few_and_delay_no_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_that_has_waited_is_authorized_again() {
-    let replica = SoloReplica::new();
-    replica.lead(1);
-    let services = Services::new(replica, &Config::default(), 1);
-    let Services { replica, policy, security, proposer, .. } = &services;
-    let hasher = Hasher::new(4);
+    let raft = SoloRaftNode::new();
+    raft.lead(1);
+    let services = NodeServices::new(raft, &Config::default(), 1);
+    let NodeServices { raft, policy, security, proposer, .. } = &services;
+    let hasher = PasswordHasher::new(4);
     let (name, password_hash) = ("eve".to_owned(), hasher.hash(b"secret".into()).await.unwrap());
     let eve = CreateUser { name: name.clone(), password_hash, description: String::new(), max_users: 9 };
     proposer.propose_internal(1, Command::Access(AccessCommand::CreateUser(eve))).await.unwrap();
-    let guard = Some(Guard::new(replica.clone(), policy.clone(), hasher, security.clone()));
+    let guard = Some(AccessGuard::new(raft.clone(), policy.clone(), hasher, security.clone()));
     let (_trigger, stop) = roost_core::process::shutdown::channel();
-    let ingress = Ingress::new(&services, Methods::known().unwrap(), stop, ForClients { guard, ..Default::default() });
+    let ingress = Ingress::new(
+        &services,
+        MethodRegistry::for_tests().unwrap(),
+        stop,
+        ClientListenerDeps { guard, ..Default::default() },
+    );
 
     let attempts = AtomicUsize::new(0);
     let shared = Arc::new((attempts, proposer.clone(), name));
@@ -280,15 +290,15 @@ async fn a_call_that_has_waited_is_authorized_again() {
             attempts.fetch_add(1, Ordering::SeqCst);
             let drop_eve = AccessCommand::DropUser(DropUser { name: name.clone() });
             _ = proposer.propose_internal(1, Command::Access(drop_eve)).await;
-            Ok::<_, Infallible>(answered(Err(replica::Error::NotLeader.into())))
+            Ok::<_, Infallible>(status_reply(Err(raft_node::RaftNodeError::NotLeader.into())))
         }
     });
     let login = BASE64_STANDARD.encode("eve:secret");
     let request = Request::builder().version(http::Version::HTTP_2).uri(LIST).header("authorization", login);
     let request = request.body(Body::new(http_body_util::Full::new(Bytes::from_static(&[0; 5])))).unwrap();
-    let layer = IngressLayer { ingress: ingress.unwrap(), side: Side::Client };
-    let refusal = layer.around(inner).oneshot(request).await.unwrap();
-    let code = tonic::Status::from_header_map(refusal.headers()).map(|status| status.code());
+    let layer = IngressLayer { ingress: ingress.unwrap(), side: ListenerKind::Client };
+    let error = layer.wrap(inner).oneshot(request).await.unwrap();
+    let code = tonic::Status::from_header_map(error.headers()).map(|status| status.code());
     assert_eq!((code, seen.0.load(Ordering::SeqCst)), (Some(tonic::Code::Unauthenticated), 1));
 }
 
@@ -319,8 +329,8 @@ async fn few_listings_run_at_once() {
 #[tokio::test]
 async fn a_listing_that_does_not_fit_is_refused_with_the_code_of_milvus() {
     let caller = caller();
-    caller.move_to(Group::Clients);
-    let _others = Charge::new(&caller, 42 * MIB);
+    caller.move_to(CallerGroup::Clients);
+    let _others = MemoryCharge::new(&caller, 42 * MIB);
     let inner = tower::service_fn(async |_: Request<Body>| {
         let names = vec!["x".repeat(MIB)];
         Ok(reply(tonic::Response::new(ShowCollectionsResponse { collection_names: names, ..Default::default() })))
@@ -343,8 +353,8 @@ async fn health_takes_only_small_requests() {
     assert!(large.headers().get("grpc-status").is_some());
 }
 
-/// Returns how long the service under a path may take if the caller names no deadline, or this one.
-async fn time_given(path: &str, timeout: Option<&str>) -> Duration {
+/// Returns the timeout that the service at `path` sees, given the caller's optional timeout.
+async fn effective_timeout(path: &str, timeout: Option<&str>) -> Duration {
     let given = Arc::new(Mutex::new(None));
     let seen = given.clone();
     let inner = tower::service_fn(move |request: Request<Body>| {
@@ -356,8 +366,8 @@ async fn time_given(path: &str, timeout: Option<&str>) -> Duration {
     if let Some(timeout) = timeout {
         request.headers_mut().insert("grpc-timeout", timeout.parse().unwrap());
     }
-    let layer = IngressLayer { ingress: ingress(), side: Side::Client };
-    layer.around(inner).oneshot(request).await.unwrap();
+    let layer = IngressLayer { ingress: ingress(), side: ListenerKind::Client };
+    layer.wrap(inner).oneshot(request).await.unwrap();
     let given = given.lock().take();
     given.unwrap()
 }
@@ -366,11 +376,11 @@ async fn time_given(path: &str, timeout: Option<&str>) -> Duration {
 async fn only_calls_that_wait_for_other_clients_may_take_long() {
     const DAY: Duration = Duration::from_secs(86_400);
     let (put, lock) = ("/etcdserverpb.KV/Put", "/v3lockpb.Lock/Lock");
-    assert!(time_given(put, None).await <= limits::CALL_TIME_DEFAULT);
-    assert!(time_given(put, Some("9H")).await <= limits::CALL_TIME_MAX);
-    assert!(time_given(lock, None).await > DAY);
-    assert!(time_given("/v3electionpb.Election/Campaign", Some("99999999H")).await > DAY);
-    let asked = time_given(lock, Some("2H")).await;
+    assert!(effective_timeout(put, None).await <= limits::CALL_TIMEOUT_DEFAULT);
+    assert!(effective_timeout(put, Some("9H")).await <= limits::CALL_TIMEOUT_MAX);
+    assert!(effective_timeout(lock, None).await > DAY);
+    assert!(effective_timeout("/v3electionpb.Election/Campaign", Some("99999999H")).await > DAY);
+    let asked = effective_timeout(lock, Some("2H")).await;
     assert!(asked > Duration::from_secs(7100) && asked <= Duration::from_secs(7200));
 }
 
@@ -383,7 +393,7 @@ async fn an_etcd_call_is_bounded_in_time_and_number_and_streams_are_not_cut() {
     let watching = call(&ingress, stuck(), "/etcdserverpb.Watch/Watch", Body::empty());
     assert!(tokio::time::timeout(Duration::from_millis(800), watching).await.is_err(), "longer than grpc-timeout");
     // A stream counts until its last message was read.
-    let open = tower::service_fn(|_: Request<Body>| std::future::ready(Ok(Response::new(endless(1)))));
+    let open = tower::service_fn(|_: Request<Body>| std::future::ready(Ok(Response::new(stalled_body(1)))));
     let stream = call(&ingress, open, "/etcdserverpb.Watch/Watch", Body::empty()).await;
     assert_eq!(ingress.etcd_streams.available_permits(), limits::ETCD_STREAMS_MAX - 1);
     drop(stream);
@@ -403,8 +413,8 @@ async fn requests_of_etcd_clients_are_bounded_in_bytes() {
     const PUT: &str = "/etcdserverpb.KV/Put";
     const WATCH: &str = "/etcdserverpb.Watch/Watch";
     let (ingress, caller, inner) = (ingress(), caller(), tower::service_fn(reader));
-    caller.move_to(Group::Milvus);
-    let others = Charge::new(&caller, 53 * MIB);
+    caller.move_to(CallerGroup::Milvus);
+    let others = MemoryCharge::new(&caller, 53 * MIB);
     let message = |length: usize, sent: usize| {
         let mut bytes = vec![0];
         bytes.extend(u32::try_from(length).unwrap().to_be_bytes());
@@ -412,12 +422,12 @@ async fn requests_of_etcd_clients_are_bounded_in_bytes() {
         Body::new(http_body_util::Full::new(Bytes::from(bytes)))
     };
     let code = |response: Response<Body>| dispatch::grpc_code(response.headers());
-    let crowded = tonic::Code::ResourceExhausted as i32;
+    let overloaded = tonic::Code::ResourceExhausted as i32;
     let send = async |path, length, sent| code(call_as(&caller, &ingress, inner, path, message(length, sent)).await);
-    assert_eq!((send(PUT, 100_000, 100_000).await, send(PUT, MIB, MIB).await), (0, crowded));
+    assert_eq!((send(PUT, 100_000, 100_000).await, send(PUT, MIB, MIB).await), (0, overloaded));
     // For a stream, what has arrived of a message counts, and not the announced length.
-    assert_eq!((send(WATCH, MIB, MIB).await, send(WATCH, MIB, 95).await), (crowded, 0));
-    assert_eq!(send(WATCH, MIB, MIB - 1).await, crowded);
+    assert_eq!((send(WATCH, MIB, MIB).await, send(WATCH, MIB, 95).await), (overloaded, 0));
+    assert_eq!(send(WATCH, MIB, MIB - 1).await, overloaded);
     drop(others);
     assert_eq!((send(PUT, MIB, MIB).await, send(WATCH, MIB, MIB).await), (0, 0));
 }
@@ -425,8 +435,8 @@ async fn requests_of_etcd_clients_are_bounded_in_bytes() {
 #[tokio::test]
 async fn old_http_reaches_no_method() {
     let ingress = ingress();
-    let layer = IngressLayer { ingress, side: Side::Client };
-    let served = layer.around(tower::service_fn(reader));
+    let layer = IngressLayer { ingress, side: ListenerKind::Client };
+    let served = layer.wrap(tower::service_fn(reader));
     for (path, expected) in [(CREATE, 505), ("/etcdserverpb.KV/Put", 505), ("/metrics", 200)] {
         let request = Request::builder().version(http::Version::HTTP_11).uri(path).body(Body::empty()).unwrap();
         assert_eq!(served.clone().oneshot(request).await.unwrap().status(), expected, "{path}");

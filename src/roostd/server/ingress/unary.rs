@@ -1,6 +1,6 @@
-//! Calls with one request. They are checked, and their body is buffered. So the call can be repeated, under the same
-//! request id, until an answer is known or the time is up. A change that is committed and unfinished is awaited in
-//! further rounds.
+//! Executes unary calls. The request is buffered and authorized, then retried under the same request id until there is
+//! a definite reply or the deadline passes. If a change is committed but not finished, the call waits for it in further
+//! rounds.
 
 use std::time::Instant;
 
@@ -11,172 +11,177 @@ use http_body_util::Full;
 use roost_core::cluster::call::{Call, OpenRequest};
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::IS_CLIENT;
-use roost_core::cluster::proposer::read_reply;
-use roost_core::cluster::retry::{self, Attempt};
+use roost_core::cluster::proposer::decode_reply;
+use roost_core::cluster::retry::{self, AttemptOutcome};
 use roost_core::error::Rejection;
 use roost_core::limits;
-use roost_core::process::backoff::{Backoff, pause_until_change};
-use roost_core::rpc::body::{ReplyLength, whole};
-use roost_core::rpc::{HttpService, local};
-use roost_core::trace::{self, Phase};
+use roost_core::process::backoff::{Backoff, sleep_until_change};
+use roost_core::rpc::body::{ReplyLength, buffer_reply};
+use roost_core::rpc::{HttpService, call_local};
+use roost_core::trace::{self, CallPhase};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::body::Body;
 
-use super::audit::{Audited, observed};
-use super::checked::{Authenticated, QuotaCheck};
-use super::dispatch::{Ingress, Side, Stamped};
-use super::forward::Leader;
-use super::methods::{Method, Route};
-use super::redirect::{is_coordinator_call, to_another_coordinator};
-use crate::budget::Account;
-use crate::budget::body::{BodyError, keep, no_room};
+use super::audit::{CallRequest, audit_response};
+use super::checks::{AuthContext, QuotaCheck};
+use super::dispatch::{ActiveCall, Ingress, ListenerKind};
+use super::forward::LeaderLocation;
+use super::methods::{MethodInfo, MethodRoute};
+use super::redirect::{failover_response, is_coordinator_call};
+use crate::budget::MemoryAccount;
+use crate::budget::body::{BodyError, over_budget, read_body};
 
 /// Checks and executes the call. Returns an error if there is no answer in time.
 pub(super) async fn serve(
     ingress: &Ingress,
     inner: impl HttpService,
     request: Request<Body>,
-    method: Method,
-    stamped: &Stamped,
-    checks: &Authenticated<'_>,
+    method: MethodInfo,
+    active: &ActiveCall,
+    auth: &AuthContext<'_>,
     quota: Option<QuotaCheck<'_>>,
 ) -> Response<Body> {
-    let deadline = stamped.call.deadline;
+    let deadline = active.call.deadline;
     let (parts, body) = request.into_parts();
-    let reading = trace::enter(Phase::Request);
-    let kept = match tokio::time::timeout_at(deadline.into(), keep(body, Account::of(&parts.extensions))).await {
-        Ok(Ok(kept)) => kept,
-        Ok(Err(unread)) => return refuse_unread(&method, unread),
-        Err(_) => return method.refuse(&too_late(&method, Attempt::NotDone)),
-    };
+    let reading = trace::enter(CallPhase::Request);
+    let buffered =
+        match tokio::time::timeout_at(deadline.into(), read_body(body, MemoryAccount::for_request(&parts.extensions)))
+            .await
+        {
+            Ok(Ok(buffered)) => buffered,
+            Ok(Err(error)) => return reject_body(&method, error),
+            Err(_) => return method.reject(&timeout_error(&method, AttemptOutcome::NotExecuted)),
+        };
     drop(reading);
-    let request = Audited { method, call: &stamped.call, parts: &parts, body: &kept.bytes };
-    if let Err(refusal) = authorize(ingress, checks, request).await {
-        return refusal;
+    let request = CallRequest { method, call: &active.call, parts: &parts, body: &buffered.bytes };
+    if let Err(error) = authorize(ingress, auth, request).await {
+        return error;
     }
-    let pending = method.audited.then(|| ingress.audit.begin(request, checks.asking(request).as_ref())).flatten();
-    let admitted = match quota {
-        Some(quota) => quota.admitted(&stamped.call, &parts, &kept.bytes).await,
+    let pending = method.audited.then(|| ingress.audit.begin(request, auth.access_request(request).as_ref())).flatten();
+    let admission = match quota {
+        Some(quota) => quota.admit(&active.call, &parts, &buffered.bytes).await,
         None => Ok(()),
     };
-    let response = match admitted {
+    let response = match admission {
         Ok(()) => {
-            let answer = repeat(ingress, inner, method, stamped, checks, &parts, &kept.bytes);
-            let answer = IS_CLIENT.scope(stamped.side == Side::Client, answer);
-            match is_coordinator_call(stamped.side, &parts) && method.is_harmless_twice() {
-                true => ingress.unless_cut_off(answer).await.unwrap_or_else(to_another_coordinator),
-                false => answer.await,
+            let reply = execute_with_retries(ingress, inner, method, active, auth, &parts, &buffered.bytes);
+            let reply = IS_CLIENT.scope(active.side == ListenerKind::Client, reply);
+            match is_coordinator_call(active.side, &parts) && method.is_safe_to_retry() {
+                true => ingress.unless_isolated(reply).await.unwrap_or_else(failover_response),
+                false => reply.await,
             }
         }
-        Err(refusal) => method.refuse(&refusal),
+        Err(error) => method.reject(&error),
     };
-    observed(pending, response)
+    audit_response(pending, response)
 }
 
-async fn authorize(ingress: &Ingress, checks: &Authenticated<'_>, request: Audited<'_>) -> Result<(), Response<Body>> {
+async fn authorize(ingress: &Ingress, auth: &AuthContext<'_>, request: CallRequest<'_>) -> Result<(), Response<Body>> {
     let confirmed = ingress.confirm_operator(request.parts, request.method, request.call.deadline).await;
     confirmed.map_err(tonic::Status::into_http)?;
-    checks.may_pass(request, &ingress.audit).await
+    auth.authorize(request, &ingress.audit).await
 }
 
-/// Repeats the call until it is answered.
-async fn repeat(
+async fn execute_with_retries(
     ingress: &Ingress,
     inner: impl HttpService,
-    method: Method,
-    stamped: &Stamped,
-    checks: &Authenticated<'_>,
+    method: MethodInfo,
+    active: &ActiveCall,
+    auth: &AuthContext<'_>,
     parts: &Parts,
     bytes: &Bytes,
 ) -> Response<Body> {
-    let deadline = stamped.call.deadline;
-    let budgets = ingress.budgets(stamped.side);
-    let (_turn, has_waited) = match turn(budgets.queue(stamped.side, &method), deadline).await {
-        Ok(turn) => turn,
-        Err(refusal) => return method.refuse(&refusal),
+    let deadline = active.call.deadline;
+    let permits = ingress.permits(active.side);
+    let (_permit, has_waited) = match acquire_permit(permits.queue(active.side, &method), deadline).await {
+        Ok(permit) => permit,
+        Err(error) => return method.reject(&error),
     };
-    let (call, worst) = (stamped.call.clone(), Attempt::NotDone);
+    let (call, effect) = (active.call.clone(), AttemptOutcome::NotExecuted);
     let mut attempts =
-        Attempts { ingress, side: stamped.side, method, checks, call, worst, is_retry: false, has_waited };
-    let mut patience = stamped.patience;
-    // The last answer that said that the change is committed.
+        RetryLoop { ingress, side: active.side, method, auth, call, effect, is_retry: false, has_waited };
+    let mut wait_policy = active.wait_policy;
+    // The latest reply that reported the change as committed but unfinished.
     let mut unfinished = None;
     loop {
-        let (response, step) = match attempts.round(inner.clone(), parts, bytes).await {
-            Some(response) => match retry::unfinished(response.headers()) {
+        let (response, step) = match attempts.run_round(inner.clone(), parts, bytes).await {
+            Some(response) => match retry::unfinished_step(response.headers()) {
                 Some(step) => (response, Some(step)),
                 None => return response,
             },
-            None => match (unfinished, attempts.unanswered()) {
+            None => match (unfinished, attempts.timeout_outcome()) {
                 (Some(response), _) => (response, None),
-                (None, committed @ Rejection::Unfinished { .. }) => (method.refuse(&committed), None),
-                (None, rejection) => return method.refuse(&rejection),
+                (None, committed @ Rejection::Unfinished { .. }) => (method.reject(&committed), None),
+                (None, rejection) => return method.reject(&rejection),
             },
         };
-        let must_end = stamped.open.as_ref().is_some_and(OpenRequest::holds_back_others);
-        let Some(deadline) = patience.next_round(step, Instant::now()).filter(|_| !must_end) else { return response };
+        let must_end = active.open_request.as_ref().is_some_and(OpenRequest::is_blocking_window);
+        let Some(deadline) = wait_policy.next_round(step, Instant::now()).filter(|_| !must_end) else {
+            return response;
+        };
         attempts.call.deadline = deadline;
-        // A rejection before the log must not hide the commit.
-        attempts.worst = Attempt::Unknown;
+        // From now on, an attempt that is rejected before it reaches the Raft log must not hide the commit.
+        attempts.effect = AttemptOutcome::Unknown;
         unfinished = Some(response);
     }
 }
 
-/// Returns the call's turn, and whether it had to wait for it.
-async fn turn<'q>(
+/// Returns the call's permit, and whether it had to wait for it.
+async fn acquire_permit<'q>(
     queue: Option<(&'q Semaphore, &str)>,
     deadline: Instant,
 ) -> Result<(Option<SemaphorePermit<'q>>, bool), Rejection> {
-    let Some((queue, calls)) = queue else { return Ok((None, false)) };
-    if let Ok(turn) = queue.try_acquire() {
-        return Ok((Some(turn), false));
+    let Some((queue, label)) = queue else { return Ok((None, false)) };
+    if let Ok(permit) = queue.try_acquire() {
+        return Ok((Some(permit), false));
     }
-    let _phase = trace::enter(Phase::Queue);
-    let turn = tokio::time::timeout_at(deadline.into(), queue.acquire()).await.ok().and_then(Result::ok);
-    turn.map(|turn| (Some(turn), true))
-        .ok_or_else(|| Rejection::RateLimited { detail: format!("too many {calls} on this node") })
+    let _phase = trace::enter(CallPhase::Queue);
+    let permit = tokio::time::timeout_at(deadline.into(), queue.acquire()).await.ok().and_then(Result::ok);
+    permit
+        .map(|permit| (Some(permit), true))
+        .ok_or_else(|| Rejection::RateLimited { detail: format!("too many {label} on this node") })
 }
 
-struct Attempts<'a> {
+struct RetryLoop<'a> {
     ingress: &'a Ingress,
-    side: Side,
-    method: Method,
-    checks: &'a Authenticated<'a>,
-    /// Its deadline is that of the present round.
+    side: ListenerKind,
+    method: MethodInfo,
+    auth: &'a AuthContext<'a>,
+    /// Carries the deadline of the current round.
     call: Call,
     /// The greatest effect that any attempt may have had.
-    worst: Attempt,
+    effect: AttemptOutcome,
     is_retry: bool,
     /// Whether the call has waited since it was first authorized.
     has_waited: bool,
 }
 
-impl Attempts<'_> {
-    /// Makes attempts until one is answered. Returns `None` at the deadline.
-    async fn round(&mut self, inner: impl HttpService, parts: &Parts, bytes: &Bytes) -> Option<Response<Body>> {
+impl RetryLoop<'_> {
+    /// Retries until an attempt gets a reply. Returns `None` at the deadline.
+    async fn run_round(&mut self, inner: impl HttpService, parts: &Parts, bytes: &Bytes) -> Option<Response<Body>> {
         let deadline = self.call.deadline;
-        let mut backoff = Backoff::new(limits::LEADER_RETRY_MIN, limits::LEADER_RETRY_MAX);
+        let mut backoff = Backoff::new(limits::LEADER_BACKOFF_MIN, limits::LEADER_BACKOFF_MAX);
         loop {
-            let mut leadership = self.ingress.replica.leadership();
+            let mut leadership = self.ingress.raft.leadership();
             leadership.mark_unchanged();
-            if let Err(refusal) = self.authorize_again(parts, bytes).await {
-                return Some(refusal);
+            if let Err(error) = self.authorize_again(parts, bytes).await {
+                return Some(error);
             }
-            if self.must_redirect_change(parts).await {
-                return Some(to_another_coordinator());
+            if self.must_redirect_write(parts).await {
+                return Some(failover_response());
             }
-            let again = Request::from_parts(parts.clone(), Body::new(Full::new(bytes.clone())));
-            match tokio::time::timeout_at(deadline.into(), self.once(inner.clone(), again)).await {
+            let request = Request::from_parts(parts.clone(), Body::new(Full::new(bytes.clone())));
+            match tokio::time::timeout_at(deadline.into(), self.attempt(inner.clone(), request)).await {
                 Ok(Some(response)) if self.method.listing => {
-                    let reply = fitting(response, Account::of(&parts.extensions)).await;
-                    return Some(reply.unwrap_or_else(|unread| refuse_unread(&self.method, unread)));
+                    let reply = buffer_listing(response, MemoryAccount::for_request(&parts.extensions)).await;
+                    return Some(reply.unwrap_or_else(|error| reject_body(&self.method, error)));
                 }
                 Ok(Some(response)) => return Some(response),
                 Ok(None) => {}
                 Err(_) => {
                     // The attempt was interrupted at an unknown point.
-                    if matches!(self.method.route, Route::Log | Route::Once) {
-                        self.worst = Attempt::Unknown;
+                    if matches!(self.method.route, MethodRoute::Write | MethodRoute::Once) {
+                        self.effect = AttemptOutcome::Unknown;
                     }
                     return None;
                 }
@@ -184,99 +189,99 @@ impl Attempts<'_> {
             if Instant::now() + backoff.peek() >= deadline {
                 return None;
             }
-            let _phase = trace::enter(Phase::LeaderWait);
+            let _phase = trace::enter(CallPhase::LeaderWait);
             // A change of leader triggers the next attempt at once.
-            pause_until_change(backoff.pause(), &mut leadership).await;
+            sleep_until_change(backoff.next_delay(), &mut leadership).await;
             self.has_waited = true;
         }
     }
 
-    /// Milvus would repeat the change under a new request id, so it must not have had an effect.
-    async fn must_redirect_change(&self, parts: &Parts) -> bool {
-        let is_undone = !self.method.is_harmless_twice() && self.worst == Attempt::NotDone;
-        is_undone && is_coordinator_call(self.side, parts) && self.ingress.stays_cut_off().await
+    /// Milvus retries a redirected write under a new request id, so redirect only a write that has had no effect.
+    async fn must_redirect_write(&self, parts: &Parts) -> bool {
+        let has_no_effect = !self.method.is_safe_to_retry() && self.effect == AttemptOutcome::NotExecuted;
+        has_no_effect && is_coordinator_call(self.side, parts) && self.ingress.stays_isolated().await
     }
 
-    /// A right may have been removed during a wait. A call that may have taken effect must not be refused.
+    /// A privilege may have been revoked during a wait. A call that may already have taken effect is never denied.
     async fn authorize_again(&self, parts: &Parts, body: &Bytes) -> Result<(), Response<Body>> {
-        if !self.has_waited || self.worst != Attempt::NotDone {
+        if !self.has_waited || self.effect != AttemptOutcome::NotExecuted {
             return Ok(());
         }
-        authorize(self.ingress, self.checks, Audited { method: self.method, call: &self.call, parts, body }).await
+        authorize(self.ingress, self.auth, CallRequest { method: self.method, call: &self.call, parts, body }).await
     }
 
-    /// Returns what is known of a call without an answer. This node's own tables may hold the log's reply.
-    fn unanswered(&self) -> Rejection {
-        let stored = self.ingress.replica.view().and_then(|view| view.answered(self.call.request));
-        match stored.ok().flatten().map(|reply| read_reply(&reply)) {
+    /// Returns the best known outcome of a call that timed out. The local state machine may have stored its reply.
+    fn timeout_outcome(&self) -> Rejection {
+        let stored = self.ingress.raft.view().and_then(|view| view.stored_reply(self.call.request));
+        match stored.ok().flatten().map(|reply| decode_reply(&reply)) {
             Some(Ok(_)) => Rejection::Unfinished { detail: "no leader has confirmed it in time".into(), step: 0 },
             Some(Err(CallError::Committed(rejection))) => rejection,
-            Some(Err(_)) | None => too_late(&self.method, self.worst),
+            Some(Err(_)) | None => timeout_error(&self.method, self.effect),
         }
     }
 
     /// Makes one attempt. Returns `None` if the call must be repeated.
-    async fn once(&mut self, inner: impl HttpService, mut request: Request<Body>) -> Option<Response<Body>> {
-        // A node that has paused its log answers what it can. The leader answers the reads that it had to refuse.
-        let is_local = self.method.route == Route::Here && !(self.is_retry && self.ingress.replica.is_paused());
-        let leader = if is_local { Some(Leader::Here) } else { self.ingress.leader() };
+    async fn attempt(&mut self, inner: impl HttpService, mut request: Request<Body>) -> Option<Response<Body>> {
+        // A node with a paused Raft log serves what it can locally, and retries the other reads on the leader.
+        let is_local = self.method.route == MethodRoute::Local && !(self.is_retry && self.ingress.raft.is_paused());
+        let leader = if is_local { Some(LeaderLocation::Local) } else { self.ingress.leader() };
         let response = match leader? {
-            Leader::Here => {
+            LeaderLocation::Local => {
                 request.extensions_mut().insert(self.call.clone());
-                local(inner, request).await
+                call_local(inner, request).await
             }
-            Leader::At(address) => self.remote(&address, request).await?,
+            LeaderLocation::Remote(address) => self.attempt_remote(&address, request).await?,
         };
-        match retry::asked(response.headers()) {
-            // An earlier attempt may still take effect, although this one was rejected before the log.
-            None if self.worst == Attempt::Unknown && retry::before_log(response.headers()) => {
-                self.failed(Attempt::Unknown)
+        match retry::retry_hint(response.headers()) {
+            // An earlier attempt may still take effect, although this one never reached the Raft log.
+            None if self.effect == AttemptOutcome::Unknown && retry::is_inconclusive(response.headers()) => {
+                self.record_failure(AttemptOutcome::Unknown)
             }
             None => Some(response),
-            Some(Attempt::Unknown) if self.method.route == Route::Once => Some(response),
-            Some(attempt) => self.failed(attempt),
+            Some(AttemptOutcome::Unknown) if self.method.route == MethodRoute::Once => Some(response),
+            Some(attempt) => self.record_failure(attempt),
         }
     }
 
     /// Makes one attempt on the leader at `address`. The attempt is abandoned when another leader is elected, because a
     /// dead or isolated leader may never answer.
-    async fn remote(&mut self, address: &str, request: Request<Body>) -> Option<Response<Body>> {
+    async fn attempt_remote(&mut self, address: &str, request: Request<Body>) -> Option<Response<Body>> {
         let ingress = self.ingress;
-        let stamp = self.call.clone();
+        let call = self.call.clone();
         let streaming = self.method.server_streaming;
-        let _phase = trace::enter(Phase::Forwarding);
-        let once = self.method.route == Route::Once;
-        let answer = async {
-            let response = ingress.pass_on(address, &stamp, request, streaming).await.map_err(|_| ())?;
-            if streaming { Ok(response) } else { whole(response).await }
+        let _phase = trace::enter(CallPhase::Forwarding);
+        let at_most_once = self.method.route == MethodRoute::Once;
+        let reply = async {
+            let response = ingress.forward(address, &call, request, streaming).await.map_err(|_| ())?;
+            if streaming { Ok(response) } else { buffer_reply(response).await }
         };
         tokio::select! {
-            answer = answer => match answer {
+            reply = reply => match reply {
                 Ok(response) => Some(response),
-                Err(()) if once => Some(self.method.refuse(&too_late(&self.method, Attempt::Unknown))),
-                Err(()) => self.failed(Attempt::Unknown),
+                Err(()) if at_most_once => Some(self.method.reject(&timeout_error(&self.method, AttemptOutcome::Unknown))),
+                Err(()) => self.record_failure(AttemptOutcome::Unknown),
             },
-            () = moved_from(ingress, address), if !once => self.failed(Attempt::Unknown),
+            () = wait_for_leader_change(ingress, address), if !at_most_once => self.record_failure(AttemptOutcome::Unknown),
         }
     }
 
-    fn failed(&mut self, attempt: Attempt) -> Option<Response<Body>> {
-        self.ingress.metrics.retried();
+    fn record_failure(&mut self, attempt: AttemptOutcome) -> Option<Response<Body>> {
+        self.ingress.metrics.inc_retried();
         self.is_retry = true;
-        if attempt == Attempt::Unknown {
-            self.worst = Attempt::Unknown;
+        if attempt == AttemptOutcome::Unknown {
+            self.effect = AttemptOutcome::Unknown;
         }
         None
     }
 }
 
 /// Waits until this node sees a leader that is not at `address`.
-async fn moved_from(ingress: &Ingress, address: &str) {
-    let mut leadership = ingress.replica.leadership();
+async fn wait_for_leader_change(ingress: &Ingress, address: &str) {
+    let mut leadership = ingress.raft.leadership();
     loop {
         leadership.mark_unchanged();
         match ingress.leader() {
-            Some(Leader::At(current)) if current == address => {}
+            Some(LeaderLocation::Remote(current)) if current == address => {}
             Some(_) => return,
             None => {}
         }
@@ -286,28 +291,31 @@ async fn moved_from(ingress: &Ingress, address: &str) {
     }
 }
 
-/// Encodes a listing during its turn, and refuses it in Milvus' way if the listener would have to.
-async fn fitting(listing: Response<Body>, account: &Account) -> Result<Response<Body>, BodyError> {
-    let too_large = |()| BodyError::Refused(tonic::Status::internal("the reply is too large"));
-    let listing = whole(listing).await.map_err(too_large)?;
+/// Buffers a list reply while the permit is held. If it exceeds the budget, fails with a Milvus status before the
+/// listener would reject it.
+async fn buffer_listing(listing: Response<Body>, account: &MemoryAccount) -> Result<Response<Body>, BodyError> {
+    let too_large = |()| BodyError::Rejected(tonic::Status::internal("the reply is too large"));
+    let listing = buffer_reply(listing).await.map_err(too_large)?;
     let length = listing.extensions().get().map_or(0, |ReplyLength(length)| *length);
-    if account.has_room_for_reply(length) { Ok(listing) } else { Err(BodyError::NoRoom) }
+    if account.fits_reply(length) { Ok(listing) } else { Err(BodyError::OverBudget) }
 }
 
-pub(super) fn refuse_unread(method: &Method, unread: BodyError) -> Response<Body> {
-    match unread {
-        BodyError::NoRoom => method.refuse(&no_room()),
-        BodyError::Refused(status) => status.into_http(),
+pub(super) fn reject_body(method: &MethodInfo, error: BodyError) -> Response<Body> {
+    match error {
+        BodyError::OverBudget => method.reject(&over_budget()),
+        BodyError::Rejected(status) => status.into_http(),
     }
 }
 
-fn too_late(method: &Method, worst: Attempt) -> Rejection {
-    match worst {
-        Attempt::Unknown if method.repeatable => {
+fn timeout_error(method: &MethodInfo, effect: AttemptOutcome) -> Rejection {
+    match effect {
+        AttemptOutcome::Unknown if method.repeatable => {
             Rejection::Unavailable { detail: "no answer in time; ask again".into() }
         }
-        Attempt::NotDone => Rejection::Unavailable { detail: "no leader answered in time; nothing was done".into() },
-        Attempt::Unknown => {
+        AttemptOutcome::NotExecuted => {
+            Rejection::Unavailable { detail: "no leader answered in time; nothing was done".into() }
+        }
+        AttemptOutcome::Unknown => {
             Rejection::OutcomeUnknown { detail: "no answer in time; the request may or may not take effect".into() }
         }
     }

@@ -1,6 +1,5 @@
-//! Streams that have no end of their own. Once the node stops and nothing more is ready, a reply ends with a status
-//! that sends the caller to another node. A forwarded request simply ends. A stopping listener waits for its open
-//! calls, and these would never end.
+//! Terminates endless streams on shutdown, because a stopping listener waits for its open calls. After the frames that
+//! are ready, a reply ends with a status that makes the caller fail over. A forwarded request simply ends.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -19,9 +18,9 @@ pub(super) struct UntilShutdown {
     stop: BoxFuture<'static, ()>,
     /// `None` for requests.
     status: Option<fn() -> Status>,
-    /// Whether frames that are ready are still sent. A busy stream always has some.
-    drains: bool,
-    over: bool,
+    /// Whether ready frames are sent before ending. A busy stream would then never end.
+    should_drain: bool,
+    is_done: bool,
 }
 
 impl UntilShutdown {
@@ -35,9 +34,9 @@ impl UntilShutdown {
         Self::until(stop, body, None)
     }
 
-    /// A reply, until something else happens that ends it.
+    /// Wraps a reply, which then ends as soon as `event` completes, without draining.
     pub(super) fn reply_until(event: BoxFuture<'static, ()>, body: Body, status: fn() -> Status) -> Body {
-        Body::new(UntilShutdown { body, stop: event, status: Some(status), drains: false, over: false })
+        Body::new(UntilShutdown { body, stop: event, status: Some(status), should_drain: false, is_done: false })
     }
 
     fn until(stop: &Shutdown, body: Body, status: Option<fn() -> Status>) -> Body {
@@ -45,7 +44,7 @@ impl UntilShutdown {
         let stop = Box::pin(async move {
             stop.requested().await;
         });
-        Body::new(UntilShutdown { body, stop, status, drains: true, over: false })
+        Body::new(UntilShutdown { body, stop, status, should_drain: true, is_done: false })
     }
 }
 
@@ -54,18 +53,18 @@ impl HttpBody for UntilShutdown {
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if self.over {
+        if self.is_done {
             return Poll::Ready(None);
         }
-        if self.drains
+        if self.should_drain
             && let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context)
         {
             return Poll::Ready(frame);
         }
         if self.stop.as_mut().poll(context).is_pending() {
-            return if self.drains { Poll::Pending } else { Pin::new(&mut self.body).poll_frame(context) };
+            return if self.should_drain { Poll::Pending } else { Pin::new(&mut self.body).poll_frame(context) };
         }
-        self.over = true;
+        self.is_done = true;
         let Some(status) = self.status else { return Poll::Ready(None) };
         let mut trailers = HeaderMap::new();
         status().add_header(&mut trailers)?;
@@ -73,7 +72,7 @@ impl HttpBody for UntilShutdown {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.over || self.body.is_end_stream()
+        self.is_done || self.body.is_end_stream()
     }
 }
 

@@ -1,49 +1,50 @@
-//! The bytes of one connection, which are counted on their way.
+//! Wraps a connection's byte stream to count its traffic and charge its memory.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use roost_core::rpc::gather::Gather;
-use roost_core::tls::{self, PlainCount};
+use roost_core::rpc::coalesce::WriteCoalescer;
+use roost_core::tls::{self, PlainConnectionGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::meter::Meter;
-use super::{ConnectionSettings, Port, TrafficCounters};
-use crate::budget::{Charge, Group};
-use crate::server::authority::Authorities;
+use super::meter::ConnectionMeter;
+use super::{ConnectionSettings, ListenerPort, TrafficCounters};
+use crate::budget::{CallerGroup, MemoryCharge};
+use crate::server::url_authority::AuthorityRewriter;
 
-/// What hyper and rustls keep for a connection, beside the buffer for reads.
+/// Per-connection memory of hyper and rustls, excluding the read buffer.
 const HTTP_BYTES: usize = 32 << 10;
 const TLS_BYTES: usize = 32 << 10;
 
 const PREFACE_BYTES: usize = 24;
-const DATA: u8 = 0;
+const DATA_FRAME: u8 = 0;
 
 pub(super) struct Connection {
-    stream: tls::Stream,
-    /// Where callers may name this server by a URL.
-    authorities: Option<Authorities>,
+    stream: tls::MaybeTlsStream,
+    /// Set on the client listener, where callers may send a URL as `:authority`.
+    rewriter: Option<AuthorityRewriter>,
     /// Sends the replies that are ready at the same time in one write.
-    gather: Option<Gather>,
-    frames: DataFrames,
-    meter: Arc<Meter>,
+    gather: Option<WriteCoalescer>,
+    frames: DataFrameCounter,
+    meter: Arc<ConnectionMeter>,
     traffic: TrafficCounters,
-    _plain: Option<PlainCount>,
-    _charge: Charge,
+    _plain: Option<PlainConnectionGuard>,
+    _charge: MemoryCharge,
 }
 
 impl Connection {
-    pub fn new(settings: &ConnectionSettings, stream: tls::Stream, meter: &Arc<Meter>) -> Self {
-        let bytes = if matches!(stream, tls::Stream::Tls(_)) { HTTP_BYTES + TLS_BYTES } else { HTTP_BYTES };
+    pub fn new(settings: &ConnectionSettings, stream: tls::MaybeTlsStream, meter: &Arc<ConnectionMeter>) -> Self {
+        let bytes = if matches!(stream, tls::MaybeTlsStream::Tls(_)) { HTTP_BYTES + TLS_BYTES } else { HTTP_BYTES };
         Connection {
             _plain: settings.acceptor.as_ref().and_then(|acceptor| acceptor.count_if_plain(&stream)),
-            _charge: Charge::new(&meter.account, bytes),
+            _charge: MemoryCharge::new(&meter.account, bytes),
             stream,
-            authorities: (settings.port == Port::Client).then(Authorities::default),
-            gather: matches!(settings.port, Port::Client | Port::Internal).then(Gather::default),
-            frames: DataFrames::default(),
+            rewriter: (settings.port == ListenerPort::Client).then(AuthorityRewriter::default),
+            gather: matches!(settings.port, ListenerPort::Client | ListenerPort::Internal)
+                .then(WriteCoalescer::default),
+            frames: DataFrameCounter::default(),
             meter: meter.clone(),
             traffic: settings.traffic.clone(),
         }
@@ -57,57 +58,57 @@ impl Connection {
     }
 }
 
-/// Follows the frames of HTTP/2 to tell how much of what arrives is the body of a request. Its count means nothing
-/// for other protocols, which read no body ahead.
-pub(super) struct DataFrames {
+/// Parses HTTP/2 frame headers to count the received request body bytes. The count is meaningless for other protocols,
+/// which do not read bodies ahead.
+pub(super) struct DataFrameCounter {
     header: [u8; 9],
-    had: usize,
+    header_len: usize,
     /// The bytes before the next header, and whether they are data.
-    left: usize,
+    remaining: usize,
     is_data: bool,
 }
 
-impl Default for DataFrames {
+impl Default for DataFrameCounter {
     fn default() -> Self {
-        DataFrames { header: [0; 9], had: 0, left: PREFACE_BYTES, is_data: false }
+        DataFrameCounter { header: [0; 9], header_len: 0, remaining: PREFACE_BYTES, is_data: false }
     }
 }
 
-impl DataFrames {
+impl DataFrameCounter {
     pub fn count(&mut self, mut bytes: &[u8]) -> usize {
         let mut data = 0;
         loop {
-            let passed = self.left.min(bytes.len());
-            (self.left, bytes) = (self.left - passed, &bytes[passed..]);
-            data += if self.is_data { passed } else { 0 };
-            let (begun, rest) = bytes.split_at(bytes.len().min(self.header.len() - self.had));
-            self.header[self.had..][..begun.len()].copy_from_slice(begun);
-            (self.had, bytes) = (self.had + begun.len(), rest);
-            if self.had < self.header.len() {
+            let skipped = self.remaining.min(bytes.len());
+            (self.remaining, bytes) = (self.remaining - skipped, &bytes[skipped..]);
+            data += if self.is_data { skipped } else { 0 };
+            let (prefix, rest) = bytes.split_at(bytes.len().min(self.header.len() - self.header_len));
+            self.header[self.header_len..][..prefix.len()].copy_from_slice(prefix);
+            (self.header_len, bytes) = (self.header_len + prefix.len(), rest);
+            if self.header_len < self.header.len() {
                 return data;
             }
             let [high, middle, low, kind, ..] = self.header;
-            (self.had, self.left, self.is_data) =
-                (0, u32::from_be_bytes([0, high, middle, low]) as usize, kind == DATA);
+            (self.header_len, self.remaining, self.is_data) =
+                (0, u32::from_be_bytes([0, high, middle, low]) as usize, kind == DATA_FRAME);
         }
     }
 }
 
 impl AsyncRead for Connection {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Connection { stream, authorities, frames, meter, traffic, .. } = self.get_mut();
-        if meter.account.group() == Group::Evicted {
+        let Connection { stream, rewriter, frames, meter, traffic, .. } = self.get_mut();
+        if meter.account.group() == CallerGroup::Evicted {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the caller holds too much")));
         }
-        let had = buffer.filled().len();
-        meter.offered(buffer.remaining());
-        ready!(match authorities {
-            Some(authorities) => authorities.poll_read(stream, context, buffer),
+        let old_len = buffer.filled().len();
+        meter.record_buffer(buffer.remaining());
+        ready!(match rewriter {
+            Some(rewriter) => rewriter.poll_read(stream, context, buffer),
             None => Pin::new(stream).poll_read(context, buffer),
         })?;
-        let fresh = &buffer.filled()[had..];
-        traffic.received.inc_by(fresh.len() as u64);
-        meter.received(fresh.len(), frames.count(fresh));
+        let received = &buffer.filled()[old_len..];
+        traffic.received.inc_by(received.len() as u64);
+        meter.record_read(received.len(), frames.count(received));
         Poll::Ready(Ok(()))
     }
 }
@@ -123,7 +124,7 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context).map_ok(|()| self.meter.flushed())
+        Pin::new(&mut self.stream).poll_flush(context).map_ok(|()| self.meter.record_flush())
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -144,6 +145,6 @@ impl AsyncWrite for Connection {
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored() && self.gather.as_ref().is_none_or(Gather::is_write_vectored)
+        self.stream.is_write_vectored() && self.gather.as_ref().is_none_or(WriteCoalescer::is_write_vectored)
     }
 }

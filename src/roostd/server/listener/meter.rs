@@ -1,5 +1,5 @@
-//! Charges a connection for what hyper holds on its behalf: buffers, calls with their headers, requests that nobody
-//! has read yet, and replies that the caller has not read. The fixed sizes are estimates from above.
+//! Charges a connection for the memory that hyper holds on its behalf: buffers, calls and their headers, unread request
+//! data and unsent replies. The fixed sizes are upper estimates.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,63 +14,63 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::http::{STREAMS_MAX, WINDOW_BYTES};
-use crate::budget::{Account, Activity, Charge};
+use crate::budget::{CallGuard, MemoryAccount, MemoryCharge};
 
 /// The task of a connection.
 const TASK_BYTES: usize = 8 << 10;
 /// A handshake keeps a message of up to 64 KiB.
 const HANDSHAKE_BYTES: usize = 80 << 10;
-/// A call's task and tonic's buffer, which the first piece of its reply keeps alive.
+/// A call's task and tonic's buffer, which the first reply chunk keeps alive.
 const CALL_BYTES: usize = 12 << 10;
-/// The place of a header in its map, and of a piece of a reply in its queue.
+/// Overhead of a header map entry or a queued reply chunk.
 const ENTRY_BYTES: usize = 256;
 /// A finished call whose headers wait for the socket.
 const QUEUED_CALL_BYTES: usize = 4 << 10;
 
-pub(super) struct Meter {
-    pub account: Arc<Account>,
-    charge: Charge,
+pub(super) struct ConnectionMeter {
+    pub account: Arc<MemoryAccount>,
+    charge: MemoryCharge,
     /// The largest buffer into which the connection has read.
     buffer: AtomicUsize,
-    /// Bytes since the last call began. The path of a call keeps the buffer in which it has arrived.
-    since_call: AtomicUsize,
-    /// Bodies of requests that are open, and their bytes that have arrived and were not taken.
-    bodies: AtomicUsize,
+    /// Bytes read since the last call began. A call's URI path pins the read buffer that it arrived in.
+    since_last_call: AtomicUsize,
+    /// The number of open request bodies, and their received but unconsumed bytes.
+    open_bodies: AtomicUsize,
     unread: AtomicIsize,
-    /// Calls that have ended since the socket last took everything.
+    /// Calls that have finished since the last flush.
     unflushed: AtomicUsize,
     has_had_call: AtomicBool,
 }
 
-impl Meter {
-    pub fn new(account: Arc<Account>) -> Arc<Self> {
-        Arc::new(Meter {
-            charge: Charge::new(&account, TASK_BYTES),
+impl ConnectionMeter {
+    pub fn new(account: Arc<MemoryAccount>) -> Arc<Self> {
+        Arc::new(ConnectionMeter {
+            charge: MemoryCharge::new(&account, TASK_BYTES),
             account,
             buffer: AtomicUsize::new(0),
-            since_call: AtomicUsize::new(0),
-            bodies: AtomicUsize::new(0),
+            since_last_call: AtomicUsize::new(0),
+            open_bodies: AtomicUsize::new(0),
             unread: AtomicIsize::new(0),
             unflushed: AtomicUsize::new(0),
             has_had_call: AtomicBool::new(false),
         })
     }
 
-    pub fn handshake(&self) -> Charge {
-        Charge::new(&self.account, HANDSHAKE_BYTES)
+    pub fn charge_handshake(&self) -> MemoryCharge {
+        MemoryCharge::new(&self.account, HANDSHAKE_BYTES)
     }
 
-    pub fn offered(&self, buffer: usize) {
+    pub fn record_buffer(&self, buffer: usize) {
         self.buffer.store(self.buffer.load(Relaxed).max(buffer), Relaxed);
     }
 
-    /// All bytes of a stranger count as data, because a tiny piece of data keeps the bytes around it in memory.
-    pub fn received(&self, bytes: usize, data: usize) {
-        self.since_call.store(self.since_call.load(Relaxed).saturating_add(bytes), Relaxed);
-        self.unread.fetch_add(if self.account.group().is_strangers() { bytes } else { data }.cast_signed(), Relaxed);
+    /// For an anonymous caller all bytes count as data, because a tiny data frame pins the buffer around it.
+    pub fn record_read(&self, bytes: usize, data: usize) {
+        self.since_last_call.store(self.since_last_call.load(Relaxed).saturating_add(bytes), Relaxed);
+        self.unread.fetch_add(if self.account.group().is_anonymous() { bytes } else { data }.cast_signed(), Relaxed);
     }
 
-    pub fn flushed(&self) {
+    pub fn record_flush(&self) {
         self.unflushed.store(0, Relaxed);
     }
 
@@ -78,14 +78,14 @@ impl Meter {
         self.has_had_call.load(Relaxed)
     }
 
-    /// Updates the connection's charge. Belongs after each poll, when every call that has arrived has begun.
-    pub fn settle(&self) {
-        if self.bodies.load(Relaxed) == 0 {
+    /// Must be called after each poll of the connection, when all received calls have started.
+    pub fn update_charge(&self) {
+        if self.open_bodies.load(Relaxed) == 0 {
             self.unread.store(0, Relaxed);
         }
-        // Nobody takes the data of a refused call, so the count can be too high while another body is open.
-        let most = if self.account.group().is_strangers() { isize::MAX } else { WINDOW_BYTES as isize };
-        let unread = self.unread.load(Relaxed).clamp(0, most).unsigned_abs();
+        // A rejected call's data is never consumed, so the count can be too high while another body is open.
+        let limit = if self.account.group().is_anonymous() { isize::MAX } else { WINDOW_BYTES as isize };
+        let unread = self.unread.load(Relaxed).clamp(0, limit).unsigned_abs();
         let queued = self.unflushed.load(Relaxed).min(STREAMS_MAX as usize) * QUEUED_CALL_BYTES;
         self.charge.set(TASK_BYTES + self.buffer.load(Relaxed) + unread + queued);
     }
@@ -93,18 +93,18 @@ impl Meter {
     pub fn begin_call(self: &Arc<Self>, mut request: Request<Incoming>) -> (Request<Body>, MeteredCall) {
         self.has_had_call.store(true, Relaxed);
         let headers = request.headers().iter().map(|(name, value)| ENTRY_BYTES + name.as_str().len() + value.len());
-        let kept = self.since_call.swap(0, Relaxed).min(self.buffer.load(Relaxed));
-        let charge = Charge::new(&self.account, CALL_BYTES + headers.sum::<usize>() + kept);
+        let pinned = self.since_last_call.swap(0, Relaxed).min(self.buffer.load(Relaxed));
+        let charge = MemoryCharge::new(&self.account, CALL_BYTES + headers.sum::<usize>() + pinned);
         request.extensions_mut().insert(self.account.clone());
-        self.bodies.fetch_add(1, Relaxed);
+        self.open_bodies.fetch_add(1, Relaxed);
         let request = request.map(|body| Body::new(MeteredRequest { body, meter: self.clone() }));
-        (request, MeteredCall { meter: self.clone(), _charge: charge, _activity: Activity::call(&self.account) })
+        (request, MeteredCall { meter: self.clone(), _charge: charge, _activity: CallGuard::new(&self.account) })
     }
 }
 
 struct MeteredRequest {
     body: Incoming,
-    meter: Arc<Meter>,
+    meter: Arc<ConnectionMeter>,
 }
 
 impl HttpBody for MeteredRequest {
@@ -130,31 +130,31 @@ impl HttpBody for MeteredRequest {
 
 impl Drop for MeteredRequest {
     fn drop(&mut self) {
-        self.meter.bodies.fetch_sub(1, Relaxed);
+        self.meter.open_bodies.fetch_sub(1, Relaxed);
     }
 }
 
-/// A call, until hyper has the last piece of its reply.
+/// Charges a call until hyper has taken the last chunk of its reply.
 pub(super) struct MeteredCall {
-    meter: Arc<Meter>,
-    _charge: Charge,
-    _activity: Activity,
+    meter: Arc<ConnectionMeter>,
+    _charge: MemoryCharge,
+    _activity: CallGuard,
 }
 
 impl MeteredCall {
-    pub fn answer(self, mut response: Response<Body>) -> Response<MeteredReply> {
+    pub fn wrap_response(self, mut response: Response<Body>) -> Response<MeteredReply> {
         let kind = response.headers().get(header::CONTENT_TYPE);
         let is_grpc = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
         if is_grpc {
-            // A refusal sends a status in place of the message, which would contradict an announced length.
+            // An over-budget reply is replaced by a status, which would contradict the content length.
             response.headers_mut().remove(header::CONTENT_LENGTH);
         }
         response.map(|body| MeteredReply {
             body,
             call: self,
             is_grpc,
-            has_begun: false,
-            largest_piece: 0,
+            has_started: false,
+            largest_chunk: 0,
             buffer: None,
         })
     }
@@ -170,31 +170,31 @@ pub(super) struct MeteredReply {
     body: Body,
     call: MeteredCall,
     is_grpc: bool,
-    has_begun: bool,
-    largest_piece: usize,
-    buffer: Option<Charge>,
+    has_started: bool,
+    largest_chunk: usize,
+    buffer: Option<MemoryCharge>,
 }
 
 impl MeteredReply {
     /// While a stream waits for its next message, tonic keeps the buffer of its largest one.
     fn charge_buffer(&mut self) {
-        if self.largest_piece > CALL_BYTES {
-            self.buffer.get_or_insert_with(|| Charge::new(&self.call.meter.account, 0)).set(self.largest_piece);
+        if self.largest_chunk > CALL_BYTES {
+            self.buffer.get_or_insert_with(|| MemoryCharge::new(&self.call.meter.account, 0)).set(self.largest_chunk);
         }
     }
 
-    /// A unary reply is one piece. A stream that has begun is not refused.
+    /// Only the first chunk can be rejected, which is all of a unary reply. A started stream always continues.
     fn charge(&mut self, bytes: Bytes) -> Result<Frame<ChargedBytes>, Status> {
-        let (account, is_first) = (&self.call.meter.account, !std::mem::replace(&mut self.has_begun, true));
-        if is_first && !account.has_room_for_reply(bytes.len()) {
-            let refusal = Status::resource_exhausted("too many bytes of replies for the memory of this node");
+        let (account, is_first) = (&self.call.meter.account, !std::mem::replace(&mut self.has_started, true));
+        if is_first && !account.fits_reply(bytes.len()) {
+            let error = Status::resource_exhausted("too many bytes of replies for the memory of this node");
             let mut trailers = HeaderMap::new();
-            refusal.add_header(&mut trailers)?;
-            return if self.is_grpc { Ok(Frame::trailers(trailers)) } else { Err(refusal) };
+            error.add_header(&mut trailers)?;
+            return if self.is_grpc { Ok(Frame::trailers(trailers)) } else { Err(error) };
         }
-        self.largest_piece = self.largest_piece.max(bytes.len());
-        let charge = Charge::new(account, bytes.len() + if is_first { CALL_BYTES } else { ENTRY_BYTES });
-        Ok(Frame::data(ChargedBytes { bytes, _charge: charge, _activity: Activity::call(account) }))
+        self.largest_chunk = self.largest_chunk.max(bytes.len());
+        let charge = MemoryCharge::new(account, bytes.len() + if is_first { CALL_BYTES } else { ENTRY_BYTES });
+        Ok(Frame::data(ChargedBytes { bytes, _charge: charge, _activity: CallGuard::new(account) }))
     }
 }
 
@@ -225,11 +225,11 @@ impl HttpBody for MeteredReply {
     }
 }
 
-/// A piece of a reply. hyper drops it when it is written.
+/// A reply chunk that stays charged until hyper has written and dropped it.
 pub(super) struct ChargedBytes {
     bytes: Bytes,
-    _charge: Charge,
-    _activity: Activity,
+    _charge: MemoryCharge,
+    _activity: CallGuard,
 }
 
 impl Buf for ChargedBytes {

@@ -1,14 +1,14 @@
-//! The listeners. Each connection gets an account in the [budget](crate::budget), and ends when it is evicted from it.
+//! TCP listeners. Each connection has an account in the [budget](crate::budget), and is closed when it is evicted.
 //!
-//! - `connection`: the bytes
-//! - `http`: hyper's part
-//! - `meter`: what a connection and its calls hold
-//! - `placement`: the threads. A connection reaches Raft's only after its caller has proved that it is a peer
+//! - `connection`: the metered byte stream
+//! - `http`: the hyper server
+//! - `meter`: memory accounting for a connection and its calls
+//! - `executor`: runtime selection. A connection moves to the Raft runtime only after it authenticates as a peer
 
 mod connection;
+mod executor;
 mod http;
 mod meter;
-mod placement;
 #[cfg(test)]
 mod tests;
 
@@ -25,98 +25,97 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use prometheus_client::metrics::counter::Counter;
 use roost_core::rpc::HttpService;
-use roost_core::tls::{self, Acceptor};
-use roost_raft::network::{Accepted, AppendService};
+use roost_core::tls::{self, MaybeTlsAcceptor};
+use roost_raft::network::{AppendService, PeerConnection};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::transport::server::Connected;
 
-use crate::budget::{Budget, Group};
+use crate::budget::{CallerGroup, MemoryBudget};
 use connection::Connection;
-use meter::Meter;
-pub(super) use placement::PeerLayer;
-use placement::Placement;
+use executor::ConnectionExecutor;
+pub(super) use executor::PeerLayer;
+use meter::ConnectionMeter;
 
 /// Time for a new connection's first byte and its TLS handshake.
-const OPENING_WAIT: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection that has begun no call in this time is closed. Clients that connect in advance connect again.
-const FIRST_CALL_WAIT: Duration = Duration::from_secs(60);
+const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause after `accept` failed, e.g. for lack of file descriptors. The next attempt would fail at once as well.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The listeners of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Port {
+pub enum ListenerPort {
     Client,
     Internal,
     Peer,
     Http,
 }
 
-impl Port {
-    /// Its key below `listen`.
+impl ListenerPort {
+    /// The listener's key in the `listen` config section.
     pub fn name(self) -> &'static str {
         match self {
-            Port::Client => "client",
-            Port::Internal => "internal",
-            Port::Peer => "peer",
-            Port::Http => "http",
+            ListenerPort::Client => "client",
+            ListenerPort::Internal => "internal",
+            ListenerPort::Peer => "peer",
+            ListenerPort::Http => "http",
         }
     }
 
-    fn strangers(self) -> Group {
+    fn anonymous_group(self) -> CallerGroup {
         match self {
-            Port::Client => Group::ClientStrangers,
-            Port::Internal => Group::InternalStrangers,
-            Port::Peer => Group::PeerStrangers,
-            Port::Http => Group::HttpStrangers,
+            ListenerPort::Client => CallerGroup::AnonClient,
+            ListenerPort::Internal => CallerGroup::AnonInternal,
+            ListenerPort::Peer => CallerGroup::AnonPeer,
+            ListenerPort::Http => CallerGroup::AnonHttp,
         }
     }
 }
 
 /// A listening socket. Clones share it.
 #[derive(Clone)]
-pub struct Listener {
+pub struct PortListener {
     socket: Arc<TcpListener>,
-    pub(super) budget: Arc<Budget>,
+    pub(super) budget: Arc<MemoryBudget>,
     settings: ConnectionSettings,
 }
 
-/// What a listener gives to each of its connections.
 #[derive(Clone)]
 struct ConnectionSettings {
-    port: Port,
-    acceptor: Option<Arc<Acceptor>>,
+    port: ListenerPort,
+    acceptor: Option<Arc<MaybeTlsAcceptor>>,
     traffic: TrafficCounters,
-    /// Only the peer listener has them.
+    /// The Raft runtime and the append service. Set only on the peer listener.
     raft: Option<(Handle, AppendService)>,
 }
 
-/// The bytes of a listener's connections, without those that TLS adds.
+/// A listener's traffic in bytes, excluding TLS overhead.
 #[derive(Clone, Default)]
 pub(super) struct TrafficCounters {
     pub received: Counter,
     pub sent: Counter,
 }
 
-impl Listener {
+impl PortListener {
     /// Binds `address`. Port 0 selects any free port. `[::]` means all addresses, also on a kernel without IPv6.
-    pub async fn bind(port: Port, mut address: SocketAddr, budget: &Arc<Budget>) -> io::Result<Self> {
+    pub async fn bind(port: ListenerPort, mut address: SocketAddr, budget: &Arc<MemoryBudget>) -> io::Result<Self> {
         if address.ip() == Ipv6Addr::UNSPECIFIED && TcpSocket::new_v6().is_err() {
             address.set_ip(Ipv4Addr::UNSPECIFIED.into());
         }
         let settings = ConnectionSettings { port, acceptor: None, traffic: TrafficCounters::default(), raft: None };
-        Ok(Listener { socket: Arc::new(TcpListener::bind(address).await?), budget: budget.clone(), settings })
+        Ok(PortListener { socket: Arc::new(TcpListener::bind(address).await?), budget: budget.clone(), settings })
     }
 
     /// Accepts connections with TLS, if there is an acceptor.
-    pub fn secured(mut self, acceptor: Option<Arc<Acceptor>>) -> Self {
+    pub fn with_tls(mut self, acceptor: Option<Arc<MaybeTlsAcceptor>>) -> Self {
         self.settings.acceptor = acceptor;
         self
     }
 
-    pub(super) fn counted(mut self, traffic: TrafficCounters) -> Self {
+    pub(super) fn with_counters(mut self, traffic: TrafficCounters) -> Self {
         self.settings.traffic = traffic;
         self
     }
@@ -144,9 +143,14 @@ impl Listener {
                 () = &mut stop => break,
                 accepted = accept(&self.socket) => accepted,
             };
-            let meter = Meter::new(self.budget.open(self.settings.port.strangers(), Some(caller.ip())));
+            let meter =
+                ConnectionMeter::new(self.budget.open_account(self.settings.port.anonymous_group(), Some(caller.ip())));
             let work = self.settings.clone().serve(socket, meter.clone(), service.clone(), stopping.subscribe());
-            tokio::spawn(attend(work.boxed(), meter, self.settings.raft.as_ref().map(|(raft, _)| raft.clone())));
+            tokio::spawn(drive_connection(
+                work.boxed(),
+                meter,
+                self.settings.raft.as_ref().map(|(raft, _)| raft.clone()),
+            ));
         }
         drop((self, service));
         stopping.send_replace(());
@@ -160,25 +164,25 @@ async fn accept(socket: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         match socket.accept().await {
             Ok(accepted) => return accepted,
-            // Without file descriptors this lasts, and every attempt fails.
+            // Log only the first failure, because a file descriptor shortage makes every attempt fail.
             Err(_) if failing => {}
             Err(error) => tracing::warn!(%error, "cannot accept connections; retrying"),
         }
         failing = true;
-        tokio::time::sleep(ACCEPT_PAUSE).await;
+        tokio::time::sleep(ACCEPT_BACKOFF).await;
     }
 }
 
-/// Does a connection's work until it ends, is evicted, or must go on in Raft's runtime.
-async fn attend(mut work: BoxFuture<'static, ()>, meter: Arc<Meter>, raft: Option<Handle>) {
-    let mut deadline = Some(Box::pin(tokio::time::sleep(FIRST_CALL_WAIT)));
+/// Polls a connection until it closes, is evicted, or moves to the Raft runtime.
+async fn drive_connection(mut work: BoxFuture<'static, ()>, meter: Arc<ConnectionMeter>, raft: Option<Handle>) {
+    let mut deadline = Some(Box::pin(tokio::time::sleep(FIRST_CALL_TIMEOUT)));
     let is_peer = poll_fn(|context| {
-        meter.account.watch(context.waker());
+        meter.account.register_waker(context.waker());
         match meter.account.group() {
-            Group::Peers => return Poll::Ready(true),
-            Group::Evicted => return Poll::Ready(false),
+            CallerGroup::Peers => return Poll::Ready(true),
+            CallerGroup::Evicted => return Poll::Ready(false),
             _ if work.poll_unpin(context).is_ready() => return Poll::Ready(false),
-            _ => meter.settle(),
+            _ => meter.update_charge(),
         }
         deadline.take_if(|_| meter.has_had_call());
         deadline.as_mut().map_or(Poll::Pending, |deadline| deadline.poll_unpin(context).map(|()| false))
@@ -192,52 +196,52 @@ impl ConnectionSettings {
     async fn serve(
         self,
         socket: TcpStream,
-        meter: Arc<Meter>,
+        meter: Arc<ConnectionMeter>,
         service: impl HttpService,
         mut stop: watch::Receiver<()>,
     ) {
-        let ends = socket.connect_info();
+        let connect_info = socket.connect_info();
         let opened = tokio::select! {
-            opened = tokio::time::timeout(OPENING_WAIT, self.open(socket, &meter)) => opened,
+            opened = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.open(socket, &meter)) => opened,
             _ = stop.changed() => return,
         };
         let Ok(Ok(connection)) = opened else { return };
-        let placement = Placement::new(&meter.account, self.raft.as_ref().map(|(raft, _)| raft));
+        let executor = ConnectionExecutor::new(&meter.account, self.raft.as_ref().map(|(raft, _)| raft));
         let Some((_, appends)) = self.raft else {
-            return http::serve(self.port, connection, Some(ends), service, meter, placement, stop).await;
+            return http::serve(self.port, connection, Some(connect_info), service, meter, executor, stop).await;
         };
         let accepted = tokio::select! {
-            accepted = tokio::time::timeout(OPENING_WAIT, Accepted::receive(Box::new(connection))) => accepted,
+            accepted = tokio::time::timeout(HANDSHAKE_TIMEOUT, PeerConnection::receive(Box::new(connection))) => accepted,
             _ = stop.changed() => return,
         };
         let Ok(Ok(accepted)) = accepted else { return };
         if !accepted.is_for_appends() {
-            // The stamp of a forwarded call names its source, which is not the other end of this connection.
-            return http::serve(self.port, accepted, None, service, meter, placement, stop).await;
+            // Omit the connection info: a forwarded call carries its original source in its metadata.
+            return http::serve(self.port, accepted, None, service, meter, executor, stop).await;
         }
         drop(service);
         tokio::select! {
-            () = appends(accepted.on_admission(move || meter.account.move_to(Group::Peers))) => {}
+            () = appends(accepted.on_authenticated(move || meter.account.move_to(CallerGroup::Peers))) => {}
             _ = stop.changed() => {}
         }
     }
 
     /// Waits for the first byte, and performs the TLS handshake if the caller begins one.
-    async fn open(&self, mut socket: TcpStream, meter: &Arc<Meter>) -> io::Result<Connection> {
+    async fn open(&self, mut socket: TcpStream, meter: &Arc<ConnectionMeter>) -> io::Result<Connection> {
         // The option only improves latency, so a failure is ignored.
         let _ = socket.set_nodelay(true);
         socket.peek(&mut [0]).await?;
         if let Some((raft, _)) = &self.raft {
-            // Appends do not check whether the other end is alive.
-            if let Err(error) = roost_raft::network::break_when_dead(&socket) {
+            // Enable TCP keep-alive, because the append protocol has no liveness check.
+            if let Err(error) = roost_raft::network::enable_keepalive(&socket) {
                 tracing::warn!(%error, "cannot set the keep-alive of a connection");
             }
-            socket = placement::register(socket, raft)?;
+            socket = executor::register(socket, raft)?;
         }
         let Some(acceptor) = &self.acceptor else {
-            return Ok(Connection::new(self, tls::Stream::Plain(socket), meter));
+            return Ok(Connection::new(self, tls::MaybeTlsStream::Plain(socket), meter));
         };
-        let _handshake = meter.handshake();
+        let _handshake = meter.charge_handshake();
         Ok(Connection::new(self, acceptor.accept(socket).await?, meter))
     }
 }

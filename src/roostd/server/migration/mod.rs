@@ -12,34 +12,34 @@ use roost_core::cluster::leader::{self, LeaderTask};
 use roost_core::cluster::proposer::Proposer;
 use tokio::sync::watch;
 
-use super::ingress::Stage;
-use super::node::Node;
+use super::ingress::ImportStage;
+use super::node::ServerNode;
 
 pub(super) use service::MigrationService;
 pub(super) use task::ImportTask;
 
-/// The leader's tasks at usual times, and those while an import is open.
+/// The leader tasks for normal operation, and those that run during an import.
 pub(super) struct LeaderTasks {
-    pub usual: Vec<Arc<dyn LeaderTask>>,
+    pub normal: Vec<Arc<dyn LeaderTask>>,
     pub importing: Vec<Arc<dyn LeaderTask>>,
 }
 
 /// Keeps the node's gate up to date, and runs the leader's tasks.
-pub(super) fn run_tasks(node: &Node) -> impl Future<Output = ()> + Send + use<> {
+pub(super) fn run_tasks(node: &ServerNode) -> impl Future<Output = ()> + Send + use<> {
     let gate = node.ingress.import_gate.clone();
-    let leading = lead(node.services.proposer.clone(), node.leader_tasks(), gate.stage());
+    let leader_loop = run_leader_loop(node.services.proposer.clone(), node.leader_tasks(), gate.stage());
     async move {
-        tokio::join!(gate.follow(), leading);
+        tokio::join!(gate.watch_state(), leader_loop);
     }
 }
 
-/// Runs the tasks of each stage, until the replica is closed. All tasks of a stage have stopped before those of the
-/// next begin. Only [`ImportTask`] ends an import, so no task and no window of timestamps outlives one.
-async fn lead(proposer: Arc<Proposer>, tasks: LeaderTasks, mut stage: watch::Receiver<Stage>) {
+/// Runs each stage's tasks until the Raft node closes. All tasks of a stage stop before the next stage starts. Only
+/// [`ImportTask`] ends an import, so no task or timestamp window survives past an import.
+async fn run_leader_loop(proposer: Arc<Proposer>, tasks: LeaderTasks, mut stage: watch::Receiver<ImportStage>) {
     loop {
         let is_importing = stage.borrow_and_update().is_importing;
-        let chosen = if is_importing { &tasks.importing } else { &tasks.usual };
-        let Some(Ok(())) = leader::run_until(&proposer, chosen, stage.changed()).await else { return };
+        let active = if is_importing { &tasks.importing } else { &tasks.normal };
+        let Some(Ok(())) = leader::run_until(&proposer, active, stage.changed()).await else { return };
         tracing::info!(is_open = stage.borrow().is_importing, "an import from Milvus has begun or ended");
     }
 }

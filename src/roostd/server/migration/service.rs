@@ -1,13 +1,13 @@
-//! The service behind `roostctl import milvus` and `roostctl export milvus`. All its calls run on the leader, and their
-//! commands may be executed twice, so they need no request ids.
+//! The service behind `roostctl import milvus` and `roostctl export milvus`. All calls run on the leader, and their
+//! commands are idempotent, so they need no request ids.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::{CallError, grpc};
+use roost_core::cluster::call_error::{CallError, to_grpc};
 use roost_core::cluster::metastore::{Metastore, reply};
-use roost_core::cluster::method_table::{Api, MethodTable, Row};
+use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_core::config::{Config, LiveConfig};
 use roost_core::error::Rejection;
 use roost_core::objects::sample;
@@ -17,8 +17,8 @@ use roost_core::pb::migration::{
     FinishImportRequest, GetImportRequest, Import, Phase, PrepareExportRequest, PrepareExportResponse, ReopenRequest,
 };
 use roost_core::rpc::component::{Component, limited};
-use roost_core::services::Services;
-use roost_core::state::migration::{self, Add, Begin, Digest, MAX_BATCH_BYTES};
+use roost_core::services::NodeServices;
+use roost_core::state::migration::{self, AddBatch, BatchDigest, BeginMigration, MAX_BATCH_BYTES};
 use roost_core::state::{Command, MigrationCommand, Reply, View};
 use roost_datacoord::DataCoord;
 use tokio::sync::watch;
@@ -26,9 +26,9 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 /// How long a call waits for the leader's task before it returns the phase.
-const TASK_WAIT: Duration = Duration::from_secs(5);
-/// Interval between looks at the import, for changes that no call on this node has made.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const TASK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Polling detects import state changes that were not made by a call on this node.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -38,66 +38,66 @@ pub(in crate::server) struct MigrationService {
     config: LiveConfig,
     /// Milvus' etcd.rootPath.
     root: String,
-    /// Wakes the batches that wait for their turn.
-    added: Arc<watch::Sender<()>>,
+    /// Wakes batches that arrived before their predecessor.
+    batch_added: Arc<watch::Sender<()>>,
 }
 
 impl MigrationService {
     const METHODS: MethodTable = MethodTable {
         service: "roost.migration.v1.Migration",
-        api: Api::Internal,
-        rows: &[
-            Row::leader("GetImport").repeatable().unaudited().viewer(),
-            Row::leader("CheckSettings").repeatable().unaudited(),
-            Row::leader("BeginImport").repeatable(),
-            // Batches are many, and contain hashes of passwords.
-            Row::leader("AddBatch").repeatable().unaudited(),
-            Row::leader("FinishImport").repeatable(),
-            Row::leader("AbortImport").repeatable(),
-            Row::leader("PrepareExport").repeatable(),
-            Row::leader("Reopen").repeatable(),
+        api: ApiKind::Internal,
+        methods: &[
+            MethodSpec::leader("GetImport").idempotent().unaudited().viewer(),
+            MethodSpec::leader("CheckSettings").idempotent().unaudited(),
+            MethodSpec::leader("BeginImport").idempotent(),
+            // Not audited, because batches are numerous and contain password hashes.
+            MethodSpec::leader("AddBatch").idempotent().unaudited(),
+            MethodSpec::leader("FinishImport").idempotent(),
+            MethodSpec::leader("AbortImport").idempotent(),
+            MethodSpec::leader("PrepareExport").idempotent(),
+            MethodSpec::leader("Reopen").idempotent(),
         ],
     };
 
-    pub fn new(services: &Services, config: &Config, datacoord: DataCoord) -> Self {
+    pub fn new(services: &NodeServices, config: &Config, datacoord: DataCoord) -> Self {
         let root = config.etcd.root_path.clone();
         MigrationService {
             metastore: services.metastore.clone(),
             datacoord,
             config: services.config.clone(),
             root,
-            added: Arc::default(),
+            batch_added: Arc::default(),
         }
     }
 
     fn import(&self) -> Result<Import, CallError> {
-        Ok(migration::import(self.metastore.local_view()?.as_ref())?)
+        Ok(migration::current(self.metastore.local_view()?.as_ref())?)
     }
 
     async fn get(&self, call: &Call) -> Result<Import, CallError> {
-        self.metastore.barrier(call).await?;
+        self.metastore.read_barrier(call).await?;
         self.import()
     }
 
     async fn propose(&self, call: &Call, command: MigrationCommand) -> Result<(), CallError> {
-        self.metastore.propose(call, Command::Migration(command), reply!(Reply::Migrated => ())).await
+        self.metastore.propose(call, Command::Migration(command), reply!(Reply::MigrationAck => ())).await
     }
 
-    /// Returns the import once it is not `pending`, or after `longest`. Half of the call's time is left then.
-    async fn wait(
+    /// Waits while `is_pending` holds, for at most `timeout` or half of the call's remaining time.
+    async fn wait_while(
         &self,
         call: &Call,
-        longest: Duration,
-        pending: impl Fn(&Import) -> bool,
+        timeout: Duration,
+        is_pending: impl Fn(&Import) -> bool,
     ) -> Result<Import, CallError> {
-        let until = Instant::now() + longest.min(call.deadline.saturating_duration_since(Instant::now()) / 2);
-        let mut added = self.added.subscribe();
+        let deadline = Instant::now() + timeout.min(call.deadline.saturating_duration_since(Instant::now()) / 2);
+        let mut batch_added = self.batch_added.subscribe();
         loop {
             let import = self.import()?;
-            if !pending(&import) || Instant::now() >= until {
+            if !is_pending(&import) || Instant::now() >= deadline {
                 return Ok(import);
             }
-            let _ = tokio::time::timeout(LOOK_INTERVAL, added.changed()).await;
+            let _ = tokio::time::timeout(POLL_INTERVAL, batch_added.changed()).await;
         }
     }
 
@@ -107,14 +107,14 @@ impl MigrationService {
             return Err(Rejection::ParameterTooLarge { detail }.into());
         }
         let config = self.config.get();
-        // The caller must learn that it is the store that does not answer.
-        let wait = call.deadline.saturating_duration_since(Instant::now()) / 4 * 3;
-        let missing = sample::missing(&config.object_storage, files, wait).await;
+        // Time out before the call does, so that the caller learns that the object store is unresponsive.
+        let timeout = call.deadline.saturating_duration_since(Instant::now()) / 4 * 3;
+        let missing = sample::find_missing(&config.object_storage, files, timeout).await;
         Ok(CheckSettingsResponse {
-            store: sample::place(&config.object_storage),
+            store: sample::describe_location(&config.object_storage),
             store_error: missing.as_ref().err().cloned().unwrap_or_default(),
             missing_files: missing.unwrap_or_default(),
-            channel_prefix: config.names().channels,
+            channel_prefix: config.names().channel_prefix,
             topics: config.streaming.topics.clone(),
             wal: config.streaming.wal.to_lowercase(),
         })
@@ -122,11 +122,11 @@ impl MigrationService {
 
     async fn begin(&self, call: &Call, request: BeginImportRequest) -> Result<Import, CallError> {
         let BeginImportRequest { digest, batches, root_path: root, description, check_only } = request;
-        let digest = if check_only { Digest::default() } else { Digest::try_from(digest.as_slice())? };
-        let begin = Begin { digest, batches, root, description };
+        let digest = if check_only { BatchDigest::default() } else { BatchDigest::try_from(digest.as_slice())? };
+        let begin = BeginMigration { digest, batches, root, description };
         begin.check_root(&self.root)?;
         if check_only {
-            return self.metastore.list(call, move |view| rehearse(view, &begin)).await;
+            return self.metastore.list(call, move |view| dry_run(view, &begin)).await;
         }
         self.propose(call, MigrationCommand::Begin(begin)).await?;
         self.import()
@@ -134,19 +134,19 @@ impl MigrationService {
 
     async fn add(&self, call: &Call, request: AddBatchRequest) -> Result<Import, CallError> {
         let AddBatchRequest { digest, number, batch } = request;
-        let digest = Digest::try_from(digest.as_slice())?;
+        let digest = BatchDigest::try_from(digest.as_slice())?;
         if batch.len() > MAX_BATCH_BYTES {
             let detail = format!("a batch has at most {MAX_BATCH_BYTES} bytes, got {}", batch.len());
             return Err(Rejection::ParameterTooLarge { detail }.into());
         }
         // The command rejects a batch of any other import.
-        let is_expected = |import: &Import| import.takes_batch(digest, number);
+        let is_expected = |import: &Import| import.accepts_batch(digest, number);
         let is_early = |import: &Import| is_expected(import) && import.applied < number;
-        self.metastore.barrier(call).await?;
-        let mut import = self.wait(call, Duration::MAX, is_early).await?;
+        self.metastore.read_barrier(call).await?;
+        let mut import = self.wait_while(call, Duration::MAX, is_early).await?;
         if !is_expected(&import) || import.applied == number {
-            self.propose(call, MigrationCommand::Add(Add { digest, number, batch })).await?;
-            self.added.send_replace(());
+            self.propose(call, MigrationCommand::Add(AddBatch { digest, number, batch })).await?;
+            self.batch_added.send_replace(());
             import = self.import()?;
         }
         if import.applied <= number {
@@ -157,27 +157,27 @@ impl MigrationService {
     }
 
     async fn finish(&self, call: &Call, digest: &[u8]) -> Result<Import, CallError> {
-        self.propose(call, MigrationCommand::Verify { digest: Digest::try_from(digest)? }).await?;
-        self.wait(call, TASK_WAIT, |import| import.phase() == Phase::Verifying).await
+        self.propose(call, MigrationCommand::Verify { digest: BatchDigest::try_from(digest)? }).await?;
+        self.wait_while(call, TASK_TIMEOUT, |import| import.phase() == Phase::Verifying).await
     }
 
     async fn abort(&self, call: &Call) -> Result<Import, CallError> {
         self.propose(call, MigrationCommand::Abort).await?;
-        self.wait(call, TASK_WAIT, |import| import.phase() == Phase::Aborting).await
+        self.wait_while(call, TASK_TIMEOUT, |import| import.phase() == Phase::Aborting).await
     }
 
     async fn hand_over_files(&self, call: &Call) -> Result<PrepareExportResponse, CallError> {
         self.propose(call, MigrationCommand::PrepareExport).await?;
-        self.datacoord.step_is_over(call).await?;
-        match self.propose(call, MigrationCommand::Close).await {
-            // Members of an older version cannot close.
+        self.datacoord.wait_for_gc_step(call).await?;
+        match self.propose(call, MigrationCommand::CloseForExport).await {
+            // Members of an older version do not support `CloseForExport`.
             Ok(()) | Err(CallError::Rejected(Rejection::NotSupported { .. })) => {}
             Err(error) => return Err(error),
         }
         Ok(PrepareExportResponse { root_path: self.root.clone(), closed_index: self.import()?.closed_index })
     }
 
-    async fn serve_again(&self, call: &Call) -> Result<Import, CallError> {
+    async fn reopen_after_export(&self, call: &Call) -> Result<Import, CallError> {
         if self.get(call).await?.is_exported() {
             self.propose(call, MigrationCommand::Reopen).await?;
         }
@@ -185,13 +185,13 @@ impl MigrationService {
     }
 }
 
-/// Returns the import. Without one, fails if a beginning would.
-fn rehearse(view: &View<'_>, begin: &Begin) -> Result<Import, CallError> {
-    let import = migration::import(view.as_ref())?;
+/// Returns the current import. If there is none, fails if `begin` would be rejected.
+fn dry_run(view: &View<'_>, begin: &BeginMigration) -> Result<Import, CallError> {
+    let import = migration::current(view.as_ref())?;
     if import.phase() == Phase::None
-        && let Some(objection) = begin.objection(view.as_ref())?
+        && let Some(rejection) = begin.precheck(view.as_ref())?
     {
-        return Err(objection.into());
+        return Err(rejection.into());
     }
     Ok(import)
 }
@@ -199,41 +199,41 @@ fn rehearse(view: &View<'_>, begin: &Begin) -> Result<Import, CallError> {
 #[tonic::async_trait]
 impl Migration for MigrationService {
     async fn get_import(&self, request: Request<GetImportRequest>) -> Result<Response<Import>, Status> {
-        grpc(self.get(&Call::of(&request)?).await)
+        to_grpc(self.get(&Call::from_request(&request)?).await)
     }
 
     async fn check_settings(
         &self,
         request: Request<CheckSettingsRequest>,
     ) -> Result<Response<CheckSettingsResponse>, Status> {
-        grpc(self.check(&Call::of(&request)?, request.into_inner().files).await)
+        to_grpc(self.check(&Call::from_request(&request)?, request.into_inner().files).await)
     }
 
     async fn begin_import(&self, request: Request<BeginImportRequest>) -> Result<Response<Import>, Status> {
-        grpc(self.begin(&Call::of(&request)?, request.into_inner()).await)
+        to_grpc(self.begin(&Call::from_request(&request)?, request.into_inner()).await)
     }
 
     async fn add_batch(&self, request: Request<AddBatchRequest>) -> Result<Response<Import>, Status> {
-        grpc(self.add(&Call::of(&request)?, request.into_inner()).await)
+        to_grpc(self.add(&Call::from_request(&request)?, request.into_inner()).await)
     }
 
     async fn finish_import(&self, request: Request<FinishImportRequest>) -> Result<Response<Import>, Status> {
-        grpc(self.finish(&Call::of(&request)?, &request.get_ref().digest).await)
+        to_grpc(self.finish(&Call::from_request(&request)?, &request.get_ref().digest).await)
     }
 
     async fn abort_import(&self, request: Request<AbortImportRequest>) -> Result<Response<Import>, Status> {
-        grpc(self.abort(&Call::of(&request)?).await)
+        to_grpc(self.abort(&Call::from_request(&request)?).await)
     }
 
     async fn reopen(&self, request: Request<ReopenRequest>) -> Result<Response<Import>, Status> {
-        grpc(self.serve_again(&Call::of(&request)?).await)
+        to_grpc(self.reopen_after_export(&Call::from_request(&request)?).await)
     }
 
     async fn prepare_export(
         &self,
         request: Request<PrepareExportRequest>,
     ) -> Result<Response<PrepareExportResponse>, Status> {
-        grpc(self.hand_over_files(&Call::of(&request)?).await)
+        to_grpc(self.hand_over_files(&Call::from_request(&request)?).await)
     }
 }
 
@@ -242,7 +242,7 @@ impl Component for MigrationService {
         &[MigrationService::METHODS]
     }
 
-    fn add_to(&self, routes: Routes) -> Routes {
+    fn add_routes(&self, routes: Routes) -> Routes {
         routes.add_service(limited!(MigrationServer<_>, self.clone()))
     }
 }

@@ -1,24 +1,24 @@
-//! The leader's part of an import: it verifies the tables after the last batch, and empties them after an abort. The
-//! import's row says what is due, so a new leader goes on.
+//! The leader task of an import: it verifies the tables after the last batch, and clears them after an abort. The
+//! import phase is replicated, so a new leader resumes the work.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
-use roost_core::cluster::leader::cleanup::Cleanup;
+use roost_core::cluster::leader::cleanup::CleanupTask;
 use roost_core::pb::migration::{Import, Phase};
-use roost_core::state::check::{self, Finding};
-use roost_core::state::migration::{self, Digest};
+use roost_core::state::check::{self, CheckFinding};
+use roost_core::state::migration::{self, BatchDigest};
 use roost_core::state::{Command, MigrationCommand};
 
-/// Short, because writes are away meanwhile. The task runs only while an import is open.
+/// Short, because the cluster accepts no writes during an import. The task runs only while an import is open.
 const INTERVAL: Duration = Duration::from_millis(50);
 
 pub(in crate::server) struct ImportTask;
 
 #[tonic::async_trait]
-impl Cleanup for ImportTask {
+impl CleanupTask for ImportTask {
     fn name(&self) -> &'static str {
         "import from Milvus"
     }
@@ -29,7 +29,7 @@ impl Cleanup for ImportTask {
 
     async fn clean(&self, leader: &Leader) -> Result<(), CallError> {
         loop {
-            let import = migration::import(leader.view()?.as_ref())?;
+            let import = migration::current(leader.view()?.as_ref())?;
             let command = match import.phase() {
                 Phase::Verifying => verify(leader, &import).await?,
                 Phase::Aborting => MigrationCommand::Clear,
@@ -40,21 +40,21 @@ impl Cleanup for ImportTask {
     }
 }
 
-/// Checks all tables, and returns the command with the verdict.
+/// Checks all tables, and returns the command that finishes or fails the import.
 async fn verify(leader: &Leader, import: &Import) -> Result<MigrationCommand, CallError> {
-    let digest = Digest::try_from(import.digest.as_slice())?;
-    let began = Instant::now();
+    let digest = BatchDigest::try_from(import.digest.as_slice())?;
+    let started = Instant::now();
     // The checks stop when this future is dropped, at the end of the term.
-    let wanted = Arc::new(());
-    let is_wanted = Arc::downgrade(&wanted);
-    let report = leader.read(move |view| check::run(view.as_ref(), &|| is_wanted.strong_count() == 0)).await?;
-    drop(wanted);
-    let took_ms = began.elapsed().as_millis();
+    let alive = Arc::new(());
+    let weak_alive = Arc::downgrade(&alive);
+    let report = leader.read(move |view| check::run(view.as_ref(), &|| weak_alive.strong_count() == 0)).await?;
+    drop(alive);
+    let took_ms = started.elapsed().as_millis();
     if report.findings.is_empty() {
         tracing::info!(%digest, records = import.records, took_ms, "the import from Milvus is verified");
         return Ok(MigrationCommand::Finish { digest });
     }
-    let line = |Finding { table, key, problem }| format!("row {key} of table {table}: {problem}");
+    let line = |CheckFinding { table, key, problem }| format!("row {key} of table {table}: {problem}");
     let problems: Vec<String> = report.findings.into_iter().map(line).collect();
     tracing::error!(%digest, ?problems, "the tables of the import from Milvus disagree");
     Ok(MigrationCommand::Fail { digest, problems })

@@ -1,4 +1,4 @@
-//! Calls with authorization, through every node of a cluster, over the wire.
+//! End-to-end tests of authentication and authorization through every node.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -7,42 +7,42 @@ use roost_core::pb::access::{ExplainRequest, Grant, ListGrantsRequest, SetCondit
 
 use super::*;
 
-async fn secured() -> Vec<Running> {
-    let security = Security { authorization_enabled: true, bcrypt_cost: 4, ..Security::default() };
-    let nodes = cluster_secured(None, security).await;
-    // Root is created by the leader's first work.
+async fn cluster_with_auth() -> Vec<TestNode> {
+    let security = SecurityConfig { authorization_enabled: true, bcrypt_cost: 4, ..SecurityConfig::default() };
+    let nodes = cluster_with_security(None, security).await;
+    // Wait for the leader to create the root user.
     let deadline = Instant::now() + Duration::from_secs(20);
-    while nodes[0].milvus().await.get_version(by("root", "Milvus", GetVersionRequest {})).await.is_err() {
+    while nodes[0].milvus().await.get_version(as_user("root", "Milvus", GetVersionRequest {})).await.is_err() {
         assert!(Instant::now() < deadline, "root does not come");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     nodes
 }
 
-pub(super) fn by<T>(user: &str, password: &str, message: T) -> Request<T> {
+pub(super) fn as_user<T>(user: &str, password: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     let token = BASE64_STANDARD.encode(format!("{user}:{password}"));
     request.metadata_mut().insert("authorization", MetadataValue::try_from(token).unwrap());
     request
 }
 
-fn root<T>(message: T) -> Request<T> {
-    by("root", "Milvus", message)
+fn as_root<T>(message: T) -> Request<T> {
+    as_user("root", "Milvus", message)
 }
 
 fn role(name: &str) -> Option<RoleEntity> {
     Some(RoleEntity { name: name.into(), description: String::new() })
 }
 
-async fn make_alice(node: &Running) {
+async fn create_alice(node: &TestNode) {
     let mut client = node.milvus().await;
     let password = BASE64_STANDARD.encode("password");
     let user = CreateCredentialRequest { username: "alice".into(), password, ..Default::default() };
-    assert_eq!(client.create_credential(root(user)).await.unwrap().into_inner().code, 0);
+    assert_eq!(client.create_credential(as_root(user)).await.unwrap().into_inner().code, 0);
     let entity = CreateRoleRequest { entity: role("writer"), ..Default::default() };
-    assert_eq!(client.create_role(root(entity)).await.unwrap().into_inner().code, 0);
+    assert_eq!(client.create_role(as_root(entity)).await.unwrap().into_inner().code, 0);
     let bind = OperateUserRoleRequest { username: "alice".into(), role_name: "writer".into(), ..Default::default() };
-    assert_eq!(client.operate_user_role(root(bind)).await.unwrap().into_inner().code, 0);
+    assert_eq!(client.operate_user_role(as_root(bind)).await.unwrap().into_inner().code, 0);
 }
 
 fn grant(operation: OperatePrivilegeType) -> OperatePrivilegeV2Request {
@@ -59,27 +59,27 @@ fn grant(operation: OperatePrivilegeType) -> OperatePrivilegeV2Request {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_checks_calls_and_ignores_forged_stamps() {
-    let nodes = secured().await;
-    make_alice(&nodes[1]).await;
-    for (place, node) in nodes.iter().enumerate() {
+    let nodes = cluster_with_auth().await;
+    create_alice(&nodes[1]).await;
+    for (index, node) in nodes.iter().enumerate() {
         let mut client = node.milvus().await;
         let refused = client.create_collection(new_collection("c")).await.unwrap_err();
         assert_eq!((refused.code(), refused.message()), (Code::Unauthenticated, "missing authorization in header"));
-        // A stamp that the client made itself does not help either.
+        // Forged call metadata does not help either.
         let mut claimed = Request::new(new_collection("c"));
         for (key, value) in [("roost-request", "9.9.9.9"), ("roost-principal", "cm9vdA=="), ("roost-source", "x")] {
             claimed.metadata_mut().insert(key, MetadataValue::from_static(value));
         }
         assert_eq!(client.create_collection(claimed).await.unwrap_err().code(), Code::Unauthenticated);
-        let denied = client.create_collection(by("alice", "password", new_collection("c"))).await.unwrap_err();
+        let denied = client.create_collection(as_user("alice", "password", new_collection("c"))).await.unwrap_err();
         let text = "PrivilegeCreateCollection: permission deny to alice in the `default` database";
         assert_eq!((denied.code(), denied.message()), (Code::PermissionDenied, text));
         // A grant made through another node is valid here, and so is its revocation.
-        let mut other = nodes[(place + 1) % nodes.len()].milvus().await;
+        let mut other = nodes[(index + 1) % nodes.len()].milvus().await;
         for (operation, allowed) in [(OperatePrivilegeType::Grant, true), (OperatePrivilegeType::Revoke, false)] {
-            assert_eq!(other.operate_privilege_v2(root(grant(operation))).await.unwrap().into_inner().code, 0);
-            let name = format!("c{place}");
-            let asked = client.create_collection(by("alice", "password", new_collection(&name))).await;
+            assert_eq!(other.operate_privilege_v2(as_root(grant(operation))).await.unwrap().into_inner().code, 0);
+            let name = format!("c{index}");
+            let asked = client.create_collection(as_user("alice", "password", new_collection(&name))).await;
             assert_eq!(
                 asked.map(|reply| reply.into_inner().code).map_err(|status| status.code()),
                 if allowed { Ok(0) } else { Err(Code::PermissionDenied) }
@@ -89,12 +89,12 @@ async fn every_node_checks_calls_and_ignores_forged_stamps() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn listings_show_what_a_user_has_to_do_with() {
-    let nodes = secured().await;
-    make_alice(&nodes[0]).await;
+async fn listings_show_only_collections_visible_to_the_user() {
+    let nodes = cluster_with_auth().await;
+    create_alice(&nodes[0]).await;
     let mut client = nodes[1].milvus().await;
     for name in ["books", "maps"] {
-        assert_eq!(client.create_collection(root(new_collection(name))).await.unwrap().into_inner().code, 0);
+        assert_eq!(client.create_collection(as_root(new_collection(name))).await.unwrap().into_inner().code, 0);
     }
     let privilege = Some(PrivilegeEntity { name: "CollectionReadOnly".into() });
     let request = OperatePrivilegeV2Request {
@@ -102,17 +102,18 @@ async fn listings_show_what_a_user_has_to_do_with() {
         collection_name: "maps".into(),
         ..grant(OperatePrivilegeType::Grant)
     };
-    assert_eq!(client.operate_privilege_v2(root(request)).await.unwrap().into_inner().code, 0);
+    assert_eq!(client.operate_privilege_v2(as_root(request)).await.unwrap().into_inner().code, 0);
     let mut client = nodes[2].milvus().await;
     // The first listing is read from the tables, and the next comes from memory.
     for _ in 0..2 {
-        let list = client.show_collections(by("alice", "password", ShowCollectionsRequest::default())).await.unwrap();
+        let list =
+            client.show_collections(as_user("alice", "password", ShowCollectionsRequest::default())).await.unwrap();
         assert_eq!(list.into_inner().collection_names, ["maps"]);
-        let all = client.show_collections(root(ShowCollectionsRequest::default())).await.unwrap();
+        let all = client.show_collections(as_root(ShowCollectionsRequest::default())).await.unwrap();
         assert_eq!(all.into_inner().collection_names.len(), 2);
     }
     let mut described = async |name: &str| {
-        let reply = client.describe_collection(by("alice", "password", describe(name))).await.unwrap();
+        let reply = client.describe_collection(as_user("alice", "password", describe(name))).await.unwrap();
         reply.into_inner().status.unwrap()
     };
     assert_eq!(described("maps").await.code, 0);
@@ -121,7 +122,7 @@ async fn listings_show_what_a_user_has_to_do_with() {
     assert_eq!((refused.code, refused.reason.as_str()), (1401, text));
     let names = ["maps", "books", "gone"].map(str::to_owned).to_vec();
     let batch = BatchDescribeCollectionRequest { collection_name: names, ..Default::default() };
-    let all = client.batch_describe_collection(by("alice", "password", batch.clone())).await.unwrap().into_inner();
+    let all = client.batch_describe_collection(as_user("alice", "password", batch.clone())).await.unwrap().into_inner();
     let codes = |all: BatchDescribeCollectionResponse| -> Vec<i32> {
         // The status of a missing collection has only the old code.
         let code = |status: common::Status| if status.code == 0 { status.error_code } else { status.code };
@@ -130,17 +131,17 @@ async fn listings_show_what_a_user_has_to_do_with() {
     let missing = common::ErrorCode::CollectionNotExists.into();
     assert!(all.responses[1].schema.is_none());
     assert_eq!(codes(all), [0, 1401, missing]);
-    assert_eq!(codes(client.batch_describe_collection(root(batch)).await.unwrap().into_inner()), [0, 0, missing]);
+    assert_eq!(codes(client.batch_describe_collection(as_root(batch)).await.unwrap().into_inner()), [0, 0, missing]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn users_see_the_databases_that_concern_them() {
-    let nodes = secured().await;
-    make_alice(&nodes[0]).await;
+    let nodes = cluster_with_auth().await;
+    create_alice(&nodes[0]).await;
     let mut client = nodes[1].milvus().await;
     for name in ["sales", "stock"] {
         let request = CreateDatabaseRequest { db_name: name.into(), ..Default::default() };
-        assert_eq!(client.create_database(root(request)).await.unwrap().into_inner().code, 0);
+        assert_eq!(client.create_database(as_root(request)).await.unwrap().into_inner().code, 0);
     }
     let mut give = async |privilege: &str, database: &str| {
         let privilege = Some(PrivilegeEntity { name: privilege.into() });
@@ -148,28 +149,29 @@ async fn users_see_the_databases_that_concern_them() {
         let (db_name, collection_name) = (database.to_owned(), "*".to_owned());
         let request =
             OperatePrivilegeV2Request { grantor, db_name, collection_name, ..grant(OperatePrivilegeType::Grant) };
-        assert_eq!(client.operate_privilege_v2(root(request)).await.unwrap().into_inner().code, 0);
+        assert_eq!(client.operate_privilege_v2(as_root(request)).await.unwrap().into_inner().code, 0);
     };
     give("DatabaseReadOnly", "sales").await;
     let mut client = nodes[2].milvus().await;
-    let all = client.list_databases(by("alice", "password", ListDatabasesRequest::default())).await.unwrap();
+    let all = client.list_databases(as_user("alice", "password", ListDatabasesRequest::default())).await.unwrap();
     assert_eq!(all.into_inner().db_names, ["sales"]);
     let describe = |name: &str| DescribeDatabaseRequest { db_name: name.into(), ..Default::default() };
-    let described = client.describe_database(by("alice", "password", describe("sales"))).await.unwrap().into_inner();
+    let described =
+        client.describe_database(as_user("alice", "password", describe("sales"))).await.unwrap().into_inner();
     assert_eq!(described.status.unwrap().code, 0);
-    let all = client.list_databases(root(ListDatabasesRequest::default())).await.unwrap().into_inner();
+    let all = client.list_databases(as_root(ListDatabasesRequest::default())).await.unwrap().into_inner();
     assert_eq!(all.db_names, ["default", "sales", "stock"]);
     // A user who may list databases everywhere sees all of them.
     give("ListDatabases", "*").await;
-    let all = client.list_databases(by("alice", "password", ListDatabasesRequest::default())).await.unwrap();
+    let all = client.list_databases(as_user("alice", "password", ListDatabasesRequest::default())).await.unwrap();
     assert_eq!(all.into_inner().db_names.len(), 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn operators_set_conditions_and_learn_why_one_is_rejected() {
-    let nodes = secured().await;
-    make_alice(&nodes[0]).await;
-    let request = root(grant(OperatePrivilegeType::Grant));
+    let nodes = cluster_with_auth().await;
+    create_alice(&nodes[0]).await;
+    let request = as_root(grant(OperatePrivilegeType::Grant));
     assert_eq!(nodes[0].milvus().await.operate_privilege_v2(request).await.unwrap().into_inner().code, 0);
     let mut operator = AccessClient::new(dial(&nodes[2].internal).await);
     let all = operator.list_grants(ListGrantsRequest { role: "writer".into() }).await.unwrap().into_inner().grants;
@@ -190,9 +192,9 @@ async fn operators_set_conditions_and_learn_why_one_is_rejected() {
         let answer = operator.explain(ask(address)).await.unwrap().into_inner();
         assert_eq!((answer.allowed, answer.grants.len(), answer.grants[0].holds), (allowed, 1, allowed));
     }
-    let denied = nodes[1].milvus().await.create_collection(by("alice", "password", new_collection("c"))).await;
+    let denied = nodes[1].milvus().await.create_collection(as_user("alice", "password", new_collection("c"))).await;
     assert_eq!(denied.unwrap_err().code(), Code::PermissionDenied);
     operator.set_condition(with("address == '127.0.0.1'")).await.unwrap();
-    let created = nodes[1].milvus().await.create_collection(by("alice", "password", new_collection("c"))).await;
+    let created = nodes[1].milvus().await.create_collection(as_user("alice", "password", new_collection("c"))).await;
     assert_eq!(created.unwrap().into_inner().code, 0);
 }

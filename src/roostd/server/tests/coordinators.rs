@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use ::http::uri::PathAndQuery;
 use prost_types::FileDescriptorSet;
 
-use super::fuzz::Raw;
+use super::fuzz::RawCodec;
 use super::*;
 
 /// Milvus' code for a call that a service does not support.
 const UNIMPLEMENTED: i32 = 10;
 
 /// The rejected calls, and a phrase from each reason.
-const REFUSED: [(&str, &str); 8] = [
+const REJECTED: [(&str, &str); 8] = [
     ("DataCoord/AddFileResource", "not served"),
     ("DataCoord/AssignSegmentID", "begin segments themselves"),
     ("DataCoord/CreateSnapshot", "needs Milvus 3.0"),
@@ -25,7 +25,7 @@ const REFUSED: [(&str, &str); 8] = [
 ];
 
 /// Reports of older nodes, whose information now comes from elsewhere.
-const PLAIN: [&str; 4] = [
+const NO_OPS: [&str; 4] = [
     "DataCoord/BroadcastAlteredCollection",
     "DataCoord/HandleCommitVchannel",
     "DataCoord/ReportDataNodeTtMsgs",
@@ -37,7 +37,7 @@ async fn each_call_is_served_or_refused_with_a_reason() {
     let nodes = cluster().await;
     let channel = dial(&nodes[1].internal).await;
     let set = FileDescriptorSet::decode(roost_core::pb::FILE_DESCRIPTOR_SET).unwrap();
-    let known = Methods::known().unwrap();
+    let known = MethodRegistry::for_tests().unwrap();
     let (mut refused, mut plain, mut count) = (Vec::new(), BTreeSet::new(), 0);
     for (package, service) in [("milvus.proto.data", "DataCoord"), ("milvus.proto.query", "QueryCoord")] {
         let files = set.file.iter().filter(|file| file.package() == package);
@@ -47,7 +47,7 @@ async fn each_call_is_served_or_refused_with_a_reason() {
             let mut grpc = tonic::client::Grpc::new(channel.clone());
             grpc.ready().await.unwrap();
             let path = format!("/{package}.{name}");
-            let answer = grpc.unary(Request::new(Vec::new()), PathAndQuery::try_from(&path).unwrap(), Raw).await;
+            let answer = grpc.unary(Request::new(Vec::new()), PathAndQuery::try_from(&path).unwrap(), RawCodec).await;
             let answer = answer.unwrap_or_else(|status| panic!("{name}: {status}")).into_inner();
             count += 1;
             // The body of a call has a compression flag and a length before the message.
@@ -57,18 +57,18 @@ async fn each_call_is_served_or_refused_with_a_reason() {
             let status = common::Status::decode(status).unwrap();
             if status.code == UNIMPLEMENTED {
                 refused.push((name, status.reason));
-            } else if PLAIN.contains(&name.as_str()) {
+            } else if NO_OPS.contains(&name.as_str()) {
                 assert_eq!(status.code, 0, "{name}: {}", status.reason);
                 plain.insert(name);
             }
         }
     }
     assert!(count >= 89, "{count} calls");
-    assert_eq!(plain.len(), PLAIN.len());
+    assert_eq!(plain.len(), NO_OPS.len());
     refused.sort();
     let names: Vec<&str> = refused.iter().map(|(name, _)| name.as_str()).collect();
-    assert_eq!(names, REFUSED.map(|(name, _)| name));
-    for ((name, reason), (_, word)) in refused.iter().zip(REFUSED) {
+    assert_eq!(names, REJECTED.map(|(name, _)| name));
+    for ((name, reason), (_, word)) in refused.iter().zip(REJECTED) {
         assert!(reason.contains(word), "{name}: {reason}");
     }
 }

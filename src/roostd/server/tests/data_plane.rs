@@ -1,4 +1,4 @@
-//! Calls about rows, and Milvus' REST API, through the client listener to proxies that record what they receive.
+//! Tests that data plane and REST calls are forwarded, using fake proxies that record their requests.
 
 use std::sync::atomic::AtomicBool;
 
@@ -15,10 +15,10 @@ use super::*;
 
 const TOKEN: &str = "Bearer root:Milvus";
 /// This text distinguishes a proxy's answer from Roost's own.
-const SAID: &str = "a proxy says so";
+const PROXY_MARKER: &str = "a proxy says so";
 
 /// A request that a proxy received: path, headers, and bytes of the body.
-type Reached = Arc<Mutex<Vec<(String, HeaderMap, usize)>>>;
+type RequestLog = Arc<Mutex<Vec<(String, HeaderMap, usize)>>>;
 
 /// A reply of one message, as gRPC sends it.
 fn framed(message: &impl Message) -> Vec<u8> {
@@ -28,67 +28,67 @@ fn framed(message: &impl Message) -> Vec<u8> {
     body
 }
 
-async fn answer(reached: Reached, asked: Asked) -> ::http::Response<axum::body::Body> {
-    let (parts, body) = asked.into_parts();
+async fn handle(received: RequestLog, request: Asked) -> ::http::Response<axum::body::Body> {
+    let (parts, body) = request.into_parts();
     let bytes = axum::body::to_bytes(body, usize::MAX).await.unwrap();
     let path = parts.uri.path().to_owned();
     if !path.ends_with("GetVersion") {
-        reached.lock().push((path.clone(), parts.headers, bytes.len()));
+        received.lock().push((path.clone(), parts.headers, bytes.len()));
     }
-    let status = common::Status { detail: SAID.into(), ..common::Status::default() };
-    let inserted = MutationResult { status: Some(status) };
+    let status = common::Status { detail: PROXY_MARKER.into(), ..common::Status::default() };
+    let insert_until_proxied = MutationResult { status: Some(status) };
     let (kind, body) = match path.starts_with("/milvus") {
-        true => ("application/grpc", framed(&inserted)),
+        true => ("application/grpc", framed(&insert_until_proxied)),
         false => ("application/json", br#"{"code":0,"data":[]}"#.to_vec()),
     };
     ::http::Response::builder().header("content-type", kind).header("grpc-status", "0").body(body.into()).unwrap()
 }
 
 /// The threads of one proxy. Dropping them breaks its connections too, as if its process were killed.
-struct Serving(Option<Runtime>);
+struct ProxyRuntime(Option<Runtime>);
 
-impl Drop for Serving {
+impl Drop for ProxyRuntime {
     fn drop(&mut self) {
-        // Waits for its threads, which a task may not do itself.
+        // Dropping a runtime joins its threads, which an async task must not do.
         let runtime = self.0.take();
         std::thread::spawn(|| drop(runtime)).join().unwrap();
     }
 }
 
 /// Starts a proxy on `listener` and returns what it receives.
-fn serve(listener: TcpListener) -> (Reached, Serving) {
+fn serve(listener: TcpListener) -> (RequestLog, ProxyRuntime) {
     serve_until(listener, Arc::default())
 }
 
 /// Starts a proxy that stops answering once it `hangs`.
-fn serve_until(listener: TcpListener, hangs: Arc<AtomicBool>) -> (Reached, Serving) {
-    let reached = Reached::default();
-    let seen = reached.clone();
-    let router = Router::new().fallback(move |asked: Asked| {
+fn serve_until(listener: TcpListener, hangs: Arc<AtomicBool>) -> (RequestLog, ProxyRuntime) {
+    let received = RequestLog::default();
+    let seen = received.clone();
+    let router = Router::new().fallback(move |request: Asked| {
         let (seen, hangs) = (seen.clone(), hangs.clone());
         async move {
             if hangs.load(Ordering::Relaxed) {
                 std::future::pending::<()>().await;
             }
-            answer(seen, asked).await
+            handle(seen, request).await
         }
     });
-    (reached, run_proxy(listener, router))
+    (received, run_proxy(listener, router))
 }
 
-fn run_proxy(listener: TcpListener, router: Router) -> Serving {
+fn run_proxy(listener: TcpListener, router: Router) -> ProxyRuntime {
     let serving = tonic::transport::Server::builder()
         .accept_http1(true)
         .add_routes(Routes::from(router))
         .serve_with_incoming(TcpListenerStream::new(listener));
     let runtime = Runtime::new().unwrap();
     runtime.spawn(serving);
-    Serving(Some(runtime))
+    ProxyRuntime(Some(runtime))
 }
 
-async fn cluster_of(proxies: ProxyAddresses, security: Security) -> Vec<Running> {
-    let streaming = roost_core::config::Streaming::default();
-    cluster_before(Some(Guard::open()), security, Quota::default(), streaming, proxies).await
+async fn cluster_with_proxies(proxies: ProxyAddresses, security: SecurityConfig) -> Vec<TestNode> {
+    let streaming = roost_core::config::StreamingConfig::default();
+    start_cluster(Some(EtcdGuard::open()), security, QuotaConfig::default(), streaming, proxies).await
 }
 
 async fn listen() -> (TcpListener, String) {
@@ -102,23 +102,23 @@ fn rows(bytes: usize) -> InsertRequest {
     InsertRequest { collection_name: "rows".into(), db_name: "x".repeat(bytes), ..InsertRequest::default() }
 }
 
-fn by_root<T>(message: T) -> Request<T> {
+fn as_root<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("authorization", MetadataValue::from_static("cm9vdDpNaWx2dXM="));
     request
 }
 
 /// Inserts through `node` until a proxy has answered.
-async fn inserted(node: &Running) {
+async fn insert_until_proxied(node: &TestNode) {
     let mut client = node.milvus().await;
     let inserting = async {
         loop {
-            match client.insert(by_root(rows(0))).await.map(Response::into_inner) {
+            match client.insert(as_root(rows(0))).await.map(Response::into_inner) {
                 Ok(result) => match result.status.unwrap() {
-                    status if status.detail == SAID => return,
+                    status if status.detail == PROXY_MARKER => return,
                     status => assert!([2, 100].contains(&status.code), "{status:?}"),
                 },
-                // Root is created by the leader's first work, and a proxy is first probed.
+                // Calls fail until the leader has created root and the proxy has been probed.
                 Err(status) => assert!([Code::Unauthenticated, Code::Unavailable].contains(&status.code()), "{status}"),
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -131,7 +131,7 @@ async fn inserted(node: &Running) {
 async fn rows_go_to_the_proxy_that_registered() {
     let (listener, address) = listen().await;
     let port = address.rsplit_once(':').unwrap().1.parse().unwrap();
-    let nodes = cluster_of(ProxyAddresses { fixed: Vec::new(), port }, Security::default()).await;
+    let nodes = cluster_with_proxies(ProxyAddresses { fixed: Vec::new(), port }, SecurityConfig::default()).await;
     let mut client = nodes[1].milvus().await;
     let refused = client.insert(rows(0)).await.unwrap().into_inner().status.unwrap();
     assert_eq!(refused.code, 100, "the catalogue knows no such collection: {refused:?}");
@@ -139,34 +139,34 @@ async fn rows_go_to_the_proxy_that_registered() {
     let refused = client.insert(rows(0)).await.unwrap().into_inner().status.unwrap();
     assert!(refused.code == 2 && refused.reason.contains("start a proxy"), "{refused:?}");
 
-    let (reached, _serving) = serve(listener);
+    let (received, _serving) = serve(listener);
     proxies::register(&nodes[0], 21, "127.0.0.1:19529").await;
     for (node, bytes) in nodes.iter().zip([10, 100_000, 30 << 20]) {
-        inserted(node).await;
-        reached.lock().clear();
-        let result = node.milvus().await.insert(by_root(rows(bytes))).await.unwrap().into_inner();
-        assert_eq!(result.status.unwrap().detail, SAID);
-        let (path, headers, length) = reached.lock().pop().unwrap();
+        insert_until_proxied(node).await;
+        received.lock().clear();
+        let result = node.milvus().await.insert(as_root(rows(bytes))).await.unwrap().into_inner();
+        assert_eq!(result.status.unwrap().detail, PROXY_MARKER);
+        let (path, headers, length) = received.lock().pop().unwrap();
         assert_eq!(path, "/milvus.proto.milvus.MilvusService/Insert");
         assert_eq!(headers.get("authorization").unwrap(), "cm9vdDpNaWx2dXM=");
         assert_eq!(length, framed(&rows(bytes)).len());
     }
-    // Roost itself answers what the catalogue can answer.
+    // Roost serves catalog calls itself.
     nodes[2].milvus().await.describe_collection(describe("rows")).await.unwrap();
-    assert!(reached.lock().is_empty());
+    assert!(received.lock().is_empty());
 }
 
-/// Each of them ends with an empty frame, and the proxy closes a connection after 100 that end no request.
+/// Each insert ends with an empty frame, and the proxy closes a connection after 100 non-final empty frames.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_large_inserts_keep_their_connection() {
     let (listener, address) = listen().await;
     let _proxy = serve(listener);
-    let nodes = cluster_of(ProxyAddresses { fixed: vec![address], port: 1 }, Security::default()).await;
-    inserted(&nodes[0]).await;
+    let nodes = cluster_with_proxies(ProxyAddresses { fixed: vec![address], port: 1 }, SecurityConfig::default()).await;
+    insert_until_proxied(&nodes[0]).await;
     let mut client = nodes[0].milvus().await;
     for number in 0..120 {
         let status = client.insert(rows(1 << 20)).await.unwrap().into_inner().status.unwrap();
-        assert_eq!(status.detail, SAID, "insert {number}: {status:?}");
+        assert_eq!(status.detail, PROXY_MARKER, "insert {number}: {status:?}");
     }
 }
 
@@ -174,18 +174,18 @@ async fn many_large_inserts_keep_their_connection() {
 async fn another_proxy_takes_the_calls_of_a_dead_one() {
     let ((one, first), (two, second)) = (listen().await, listen().await);
     let fixed = vec![first, second];
-    let nodes = cluster_of(ProxyAddresses { fixed, port: 1 }, Security::default()).await;
+    let nodes = cluster_with_proxies(ProxyAddresses { fixed, port: 1 }, SecurityConfig::default()).await;
     let ((to_one, one), (to_two, _two)) = (serve(one), serve(two));
     // Both proxies are found, and take turns.
     while to_one.lock().is_empty() || to_two.lock().is_empty() {
-        inserted(&nodes[0]).await;
+        insert_until_proxied(&nodes[0]).await;
     }
     drop(one);
     to_two.lock().clear();
     let mut client = nodes[0].milvus().await;
     for _ in 0..20 {
         let found = client.search(SearchRequest::default()).await.unwrap().into_inner();
-        assert_eq!(found.status.unwrap().detail, SAID);
+        assert_eq!(found.status.unwrap().detail, PROXY_MARKER);
     }
     assert_eq!(to_two.lock().len(), 20);
 }
@@ -194,8 +194,8 @@ async fn another_proxy_takes_the_calls_of_a_dead_one() {
 async fn callers_are_told_to_retry_while_the_only_proxy_restarts() {
     let (listener, address) = listen().await;
     let proxy = serve(listener);
-    let nodes = cluster_of(ProxyAddresses { fixed: vec![address], port: 1 }, Security::default()).await;
-    inserted(&nodes[0]).await;
+    let nodes = cluster_with_proxies(ProxyAddresses { fixed: vec![address], port: 1 }, SecurityConfig::default()).await;
+    insert_until_proxied(&nodes[0]).await;
     drop(proxy);
     let mut client = nodes[0].milvus().await;
     assert_eq!(client.search(SearchRequest::default()).await.unwrap_err().code(), Code::Unavailable);
@@ -203,7 +203,7 @@ async fn callers_are_told_to_retry_while_the_only_proxy_restarts() {
 }
 
 /// Returns the whole answer to a request of the REST API.
-async fn posted(node: &Running, path: &str) -> String {
+async fn post_rest(node: &TestNode, path: &str) -> String {
     let mut stream = TcpStream::connect(&node.client).await.unwrap();
     let body = r#"{"collectionName":"rows"}"#;
     let head = format!("POST {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nAuthorization: {TOKEN}\r\n");
@@ -215,13 +215,13 @@ async fn posted(node: &Running, path: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_rest_api_is_the_proxys() {
+async fn the_rest_api_is_forwarded_to_a_proxy() {
     let (listener, address) = listen().await;
-    let nodes = cluster_of(ProxyAddresses { fixed: vec![address], port: 1 }, Security::default()).await;
-    let ask = async |path: &str| posted(&nodes[0], path).await;
+    let nodes = cluster_with_proxies(ProxyAddresses { fixed: vec![address], port: 1 }, SecurityConfig::default()).await;
+    let ask = async |path: &str| post_rest(&nodes[0], path).await;
     let refused = ask("/v2/vectordb/entities/search").await;
     assert!(refused.starts_with("HTTP/1.1 503") && refused.contains(r#""code":2"#), "{refused}");
-    let (reached, _serving) = serve(listener);
+    let (received, _serving) = serve(listener);
     let answered = async {
         loop {
             let answer = ask("/v2/vectordb/entities/search").await;
@@ -233,7 +233,7 @@ async fn the_rest_api_is_the_proxys() {
     };
     let answer = tokio::time::timeout(Duration::from_secs(30), answered).await.unwrap();
     assert!(answer.ends_with(r#"{"code":0,"data":[]}"#), "{answer}");
-    let (path, headers, length) = reached.lock().pop().unwrap();
+    let (path, headers, length) = received.lock().pop().unwrap();
     assert_eq!((path.as_str(), length), ("/v2/vectordb/entities/search", 25));
     assert_eq!(headers.get("authorization").unwrap(), TOKEN);
     assert!(ask("/v2/other").await.starts_with("HTTP/1.1 404"));
@@ -243,17 +243,18 @@ async fn the_rest_api_is_the_proxys() {
 #[tokio::test(flavor = "multi_thread")]
 async fn another_proxy_answers_the_callers_of_a_hanging_one() {
     let ((one, first), (two, second)) = (listen().await, listen().await);
-    let nodes = cluster_of(ProxyAddresses { fixed: vec![first, second], port: 1 }, Security::default()).await;
+    let nodes =
+        cluster_with_proxies(ProxyAddresses { fixed: vec![first, second], port: 1 }, SecurityConfig::default()).await;
     let hangs = Arc::new(AtomicBool::new(false));
     let (to_one, _one) = serve_until(one, hangs.clone());
     let (to_two, _two) = serve(two);
     while to_one.lock().is_empty() || to_two.lock().is_empty() {
-        inserted(&nodes[0]).await;
+        insert_until_proxied(&nodes[0]).await;
     }
     hangs.store(true, Ordering::Relaxed);
     let searching = (0..4).map(|_| async {
         let found = nodes[0].milvus().await.search(SearchRequest::default()).await.unwrap().into_inner();
-        assert_eq!(found.status.unwrap().detail, SAID);
+        assert_eq!(found.status.unwrap().detail, PROXY_MARKER);
     });
     tokio::time::timeout(Duration::from_secs(60), futures::future::join_all(searching)).await.unwrap();
 }
@@ -270,36 +271,36 @@ async fn a_roost_node_is_not_a_proxy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_inserts_do_not_reach_a_proxy() {
     let (listener, address) = listen().await;
-    let (reached, _serving) = serve(listener);
-    let security = Security { authorization_enabled: true, bcrypt_cost: 4, ..Security::default() };
-    let nodes = cluster_of(ProxyAddresses { fixed: vec![address], port: 1 }, security).await;
+    let (received, _serving) = serve(listener);
+    let security = SecurityConfig { authorization_enabled: true, bcrypt_cost: 4, ..SecurityConfig::default() };
+    let nodes = cluster_with_proxies(ProxyAddresses { fixed: vec![address], port: 1 }, security).await;
     // Root may insert.
-    inserted(&nodes[0]).await;
-    reached.lock().clear();
+    insert_until_proxied(&nodes[0]).await;
+    received.lock().clear();
     let refused = nodes[0].milvus().await.insert(rows(10)).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unauthenticated);
     // This proxy would accept every caller.
-    let refused = posted(&nodes[0], "/v2/vectordb/entities/search").await;
+    let refused = post_rest(&nodes[0], "/v2/vectordb/entities/search").await;
     assert!(refused.starts_with("HTTP/1.1 503") && refused.contains("authorizationEnabled"), "{refused}");
-    assert!(reached.lock().is_empty());
+    assert!(received.lock().is_empty());
 }
 
 /// A real proxy sends headers first, and gRPC's status in trailers.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_rest_api_reaches_a_proxy_that_checks_users() {
     let (listener, address) = listen().await;
-    let router = Router::new().fallback(async |asked: Asked| {
-        if asked.headers().contains_key("authorization") {
-            return answer(Reached::default(), asked).await;
+    let router = Router::new().fallback(async |request: Asked| {
+        if request.headers().contains_key("authorization") {
+            return handle(RequestLog::default(), request).await;
         }
         let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), (Code::Unauthenticated as i32).into())]);
         let frames = futures::stream::iter([Ok::<_, tonic::Status>(http_body::Frame::trailers(trailers))]);
         ::http::Response::new(axum::body::Body::new(http_body_util::StreamBody::new(frames)))
     });
     let _proxy = run_proxy(listener, router);
-    let security = Security { authorization_enabled: true, bcrypt_cost: 4, ..Security::default() };
-    let nodes = cluster_of(ProxyAddresses { fixed: vec![address], port: 1 }, security).await;
-    inserted(&nodes[0]).await;
-    let answer = posted(&nodes[0], "/v2/vectordb/entities/search").await;
+    let security = SecurityConfig { authorization_enabled: true, bcrypt_cost: 4, ..SecurityConfig::default() };
+    let nodes = cluster_with_proxies(ProxyAddresses { fixed: vec![address], port: 1 }, security).await;
+    insert_until_proxied(&nodes[0]).await;
+    let answer = post_rest(&nodes[0], "/v2/vectordb/entities/search").await;
     assert!(answer.ends_with(r#"{"code":0,"data":[]}"#), "{answer}");
 }

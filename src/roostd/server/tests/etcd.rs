@@ -1,6 +1,6 @@
-//! The etcd v3 API of three whole servers, called as etcd's clients do.
+//! End-to-end tests of the etcd v3 API on a three-node cluster.
 
-use roost_core::admin::Node as _;
+use roost_core::admin::AdminNode as _;
 use roost_core::admin::testing::MemoryNode;
 use roost_core::pb::etcd::api::auth_client::AuthClient;
 use roost_core::pb::etcd::api::cluster_client::ClusterClient;
@@ -13,7 +13,7 @@ use tonic::service::interceptor::InterceptedService;
 
 use super::*;
 
-pub(super) async fn kv(node: &Running) -> KvClient<Channel> {
+pub(super) async fn kv(node: &TestNode) -> KvClient<Channel> {
     KvClient::new(dial(&node.client).await).max_decoding_message_size(limits::ETCD_REPLY_BYTES_MAX)
 }
 
@@ -30,7 +30,7 @@ fn op(request: request_op::Request) -> RequestOp {
 }
 
 #[track_caller]
-pub(super) fn assert_told<T: std::fmt::Debug>(answer: Result<T, tonic::Status>, code: Code, text: &str) {
+pub(super) fn assert_error<T: std::fmt::Debug>(answer: Result<T, tonic::Status>, code: Code, text: &str) {
     let status = answer.unwrap_err();
     assert_eq!((status.code(), status.message()), (code, text));
 }
@@ -41,14 +41,14 @@ async fn a_large_range_is_read_up_to_a_third_of_the_budget() {
     for key in 0..12 {
         kv(&nodes[0]).await.put(put(&format!("k{key:02}"), vec![7; 1 << 20])).await.unwrap();
     }
-    let Services { replica, relay, .. } = Services::new(nodes[0].replica.clone(), &Config::default(), 9);
-    let keyspace = crate::etcd::Keyspace::new(replica.clone(), relay, crate::etcd::Headers::new(replica), 33 << 20);
+    let NodeServices { raft, relay, .. } = NodeServices::new(nodes[0].raft.clone(), &Config::default(), 9);
+    let keyspace = crate::etcd::EtcdKeyspace::new(raft.clone(), relay, crate::etcd::HeaderBuilder::new(raft), 33 << 20);
     let deadline = std::time::Instant::now() + Duration::from_secs(60);
     let call =
         roost_core::cluster::call::Call { request: None, principal: String::new(), source: String::new(), deadline };
     let range = |end: &str| keyspace.range(&call, RangeRequest { range_end: end.into(), ..get("k") });
     assert_eq!(range("k10").await.unwrap().kvs.len(), 10);
-    assert_told(range("l").await.map(drop), Code::InvalidArgument, "etcdserver: request is too large");
+    assert_error(range("l").await.map(drop), Code::InvalidArgument, "etcdserver: request is too large");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -56,10 +56,10 @@ async fn any_node_serves_the_key_space() {
     let nodes = cluster().await;
     let mut revision = 1;
     for node in &nodes {
-        let key = format!("key{}", node.replica.id);
+        let key = format!("key{}", node.raft.id);
         let written = kv(node).await.put(put(&key, "v")).await.unwrap().into_inner().header.unwrap();
         revision += 1;
-        assert_eq!((written.revision, written.member_id, written.raft_term), (revision, node.replica.id, 1));
+        assert_eq!((written.revision, written.member_id, written.raft_term), (revision, node.raft.id, 1));
         for other in &nodes {
             let read = kv(other).await.range(get(&key)).await.unwrap().into_inner();
             let header = read.header.unwrap();
@@ -91,19 +91,19 @@ async fn any_node_serves_the_key_space() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_never_reach_the_log() {
+async fn reads_never_reach_the_raft_log() {
     let nodes = cluster().await;
     let mut client = kv(&nodes[1]).await;
     client.put(put("a", "1")).await.unwrap();
     for node in &nodes {
-        node.replica.stall.store(true, Ordering::Relaxed);
+        node.raft.stall.store(true, Ordering::Relaxed);
     }
     let reads = TxnRequest { success: vec![op(request_op::Request::RequestRange(get("a")))], ..Default::default() };
     let answer = client.txn(reads).await.unwrap().into_inner();
     assert!(answer.succeeded && answer.header.unwrap().revision == 2);
     client.range(get("a")).await.unwrap();
     for node in &nodes {
-        node.replica.stall.store(false, Ordering::Relaxed);
+        node.raft.stall.store(false, Ordering::Relaxed);
     }
 }
 
@@ -113,20 +113,20 @@ async fn refusals_keep_etcds_codes_and_texts() {
     for node in &nodes[..2] {
         let mut client = kv(node).await;
         let no_key = "etcdserver: key is not provided";
-        assert_told(client.put(PutRequest::default()).await, Code::InvalidArgument, no_key);
-        assert_told(client.range(RangeRequest::default()).await, Code::InvalidArgument, no_key);
+        assert_error(client.put(PutRequest::default()).await, Code::InvalidArgument, no_key);
+        assert_error(client.range(RangeRequest::default()).await, Code::InvalidArgument, no_key);
         let future = RangeRequest { revision: 1000, ..get("a") };
         let text = "etcdserver: mvcc: required revision is a future revision";
-        assert_told(client.range(future).await, Code::OutOfRange, text);
-        assert_told(
+        assert_error(client.range(future).await, Code::OutOfRange, text);
+        assert_error(
             client.compact(CompactionRequest { revision: 1000, ..Default::default() }).await,
             Code::OutOfRange,
             text,
         );
         let leased = PutRequest { lease: 77, ..put("a", "1") };
-        assert_told(client.put(leased).await, Code::NotFound, "etcdserver: requested lease not found");
+        assert_error(client.put(leased).await, Code::NotFound, "etcdserver: requested lease not found");
         let large = put("a", vec![0; limits::ETCD_REQUEST_BYTES_MAX]);
-        assert_told(client.put(large).await, Code::InvalidArgument, "etcdserver: request is too large");
+        assert_error(client.put(large).await, Code::InvalidArgument, "etcdserver: request is too large");
         let larger = put("a", vec![0; limits::ETCD_MESSAGE_BYTES_MAX]);
         assert_eq!(client.put(larger).await.unwrap_err().code(), Code::ResourceExhausted);
         let most = put("a", vec![0; limits::ETCD_REQUEST_BYTES_MAX - 100]);
@@ -135,7 +135,7 @@ async fn refusals_keep_etcds_codes_and_texts() {
     let mut client = kv(&nodes[2]).await;
     client.compact(CompactionRequest { revision: 3, physical: true }).await.unwrap();
     let text = "etcdserver: mvcc: required revision has been compacted";
-    assert_told(client.range(RangeRequest { revision: 2, ..get("a") }).await, Code::OutOfRange, text);
+    assert_error(client.range(RangeRequest { revision: 2, ..get("a") }).await, Code::OutOfRange, text);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -156,17 +156,17 @@ async fn without_a_leader_etcds_clients_get_an_error_in_time() {
     let mut client = kv(&nodes[1]).await;
     client.put(put("a", "1")).await.unwrap();
     for node in &nodes {
-        node.replica.follow(2, None);
+        node.raft.follow(2, None);
     }
     // After that time, the client would return an error of its own, with another code.
     let within = Duration::from_secs(2);
     let timed_out = "etcdserver: request timed out";
     let mut write = Request::new(put("a", "2"));
     write.set_timeout(within);
-    assert_told(client.put(write).await, Code::Unavailable, timed_out);
+    assert_error(client.put(write).await, Code::Unavailable, timed_out);
     let mut read = Request::new(get("a"));
     read.set_timeout(within);
-    assert_told(client.range(read).await, Code::Unavailable, timed_out);
+    assert_error(client.range(read).await, Code::Unavailable, timed_out);
     let local = RangeRequest { serializable: true, ..get("a") };
     assert_eq!(client.range(local).await.unwrap().into_inner().kvs[0].value, b"1");
 }
@@ -183,17 +183,17 @@ impl Interceptor for Token {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guarded_api_wants_the_secret() {
-    let nodes = cluster_with(Some(Guard::with_secret(SECRET))).await;
+    let nodes = cluster_with(Some(EtcdGuard::with_secret(SECRET))).await;
     let channel = dial(&nodes[1].client).await;
     let mut auth = AuthClient::new(channel.clone());
     let empty = "etcdserver: user name is empty";
-    assert_told(kv(&nodes[1]).await.range(get("a")).await, Code::InvalidArgument, empty);
-    assert_told(auth.user_list(AuthUserListRequest {}).await, Code::InvalidArgument, empty);
+    assert_error(kv(&nodes[1]).await.range(get("a")).await, Code::InvalidArgument, empty);
+    assert_error(auth.user_list(AuthUserListRequest {}).await, Code::InvalidArgument, empty);
     let watched = WatchClient::new(channel.clone()).watch(tokio_stream::pending::<WatchRequest>()).await;
     assert_eq!(watched.err().unwrap().message(), empty);
     let wrong = AuthenticateRequest { name: "root".into(), password: "one for al".into() };
     let failed = "etcdserver: authentication failed, invalid user ID or password";
-    assert_told(auth.authenticate(wrong).await, Code::InvalidArgument, failed);
+    assert_error(auth.authenticate(wrong).await, Code::InvalidArgument, failed);
     assert!(auth.auth_status(AuthStatusRequest {}).await.unwrap().into_inner().enabled);
 
     let right = AuthenticateRequest { name: "anybody".into(), password: SECRET.into() };
@@ -203,13 +203,13 @@ async fn a_guarded_api_wants_the_secret() {
     let mut known = KvClient::new(InterceptedService::new(channel.clone(), Token(token.clone())));
     known.put(put("a", "1")).await.unwrap();
     let mut stranger = KvClient::new(InterceptedService::new(channel.clone(), Token(token[1..].into())));
-    assert_told(stranger.put(put("a", "1")).await, Code::Unauthenticated, "etcdserver: invalid auth token");
+    assert_error(stranger.put(put("a", "1")).await, Code::Unauthenticated, "etcdserver: invalid auth token");
     let mut auth = AuthClient::new(InterceptedService::new(channel, Token(token)));
     assert_eq!(auth.user_list(AuthUserListRequest {}).await.unwrap().into_inner().users, ["root"]);
     let added = auth.user_add(AuthUserAddRequest { name: "u".into(), ..Default::default() }).await.unwrap_err();
     assert!(added.code() == Code::FailedPrecondition && added.message().contains("cluster.secret"), "{added}");
     let unknown = AuthUserGetRequest { name: "u".into() };
-    assert_told(auth.user_get(unknown).await, Code::FailedPrecondition, "etcdserver: user name not found");
+    assert_error(auth.user_get(unknown).await, Code::FailedPrecondition, "etcdserver: user name not found");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -220,7 +220,7 @@ async fn an_api_that_is_not_enabled_is_not_there() {
     let mut open = AuthClient::new(dial(&nodes[0].client).await);
     let token = AuthenticateRequest { name: "root".into(), password: "x".into() };
     let disabled = "etcdserver: authentication is not enabled";
-    assert_told(open.authenticate(token).await, Code::FailedPrecondition, disabled);
+    assert_error(open.authenticate(token).await, Code::FailedPrecondition, disabled);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -236,14 +236,14 @@ async fn members_are_listed_and_changed_by_the_leader() {
     let add = |url: &str| MemberAddRequest { peer_ur_ls: vec![url.to_owned()], is_learner: false };
     for bad in ["h:1", "ftp://h:1", "http://h", "http://a@h:1"] {
         let refused = client.member_add(add(bad)).await;
-        assert_told(refused, Code::InvalidArgument, "etcdserver: given member URLs are invalid");
+        assert_error(refused, Code::InvalidArgument, "etcdserver: given member URLs are invalid");
     }
     let taken = client.member_add(add(&listed[0].peer_ur_ls[0])).await;
-    assert_told(taken, Code::FailedPrecondition, "etcdserver: Peer URLs already exists");
+    assert_error(taken, Code::FailedPrecondition, "etcdserver: Peer URLs already exists");
     let dead = client.member_add(add("http://127.0.0.1:1")).await.unwrap_err();
     assert!(dead.code() == Code::FailedPrecondition && dead.message().contains("start the new node first"), "{dead}");
 
-    let new = MemoryNode::leading();
+    let new = MemoryNode::new_leader();
     new.change(|status| {
         (status.node_id, status.address) = (4, Some(roost_core::admin::testing::address(4)));
         status.members.clear();
@@ -258,10 +258,10 @@ async fn members_are_listed_and_changed_by_the_leader() {
     let removed = client.member_remove(MemberRemoveRequest { id: 4 }).await.unwrap().into_inner();
     assert_eq!(removed.members.len(), 3);
     let unknown = || "etcdserver: member not found";
-    assert_told(client.member_remove(MemberRemoveRequest { id: 9 }).await, Code::NotFound, unknown());
-    assert_told(client.member_promote(MemberPromoteRequest { id: 9 }).await, Code::NotFound, unknown());
+    assert_error(client.member_remove(MemberRemoveRequest { id: 9 }).await, Code::NotFound, unknown());
+    assert_error(client.member_promote(MemberPromoteRequest { id: 9 }).await, Code::NotFound, unknown());
     let voter = client.member_promote(MemberPromoteRequest { id: 2 }).await;
-    assert_told(voter, Code::FailedPrecondition, "etcdserver: can only promote a learner member");
+    assert_error(voter, Code::FailedPrecondition, "etcdserver: can only promote a learner member");
     let moved = MemberUpdateRequest { id: 2, peer_ur_ls: vec!["http://h:9".into()] };
     assert!(client.member_update(moved).await.unwrap_err().message().contains("part of its configuration"));
 
@@ -274,7 +274,7 @@ async fn members_are_listed_and_changed_by_the_leader() {
 async fn a_member_is_maintained() {
     use roost_raft::system::{Alarm, AlarmKind};
     let nodes = cluster().await;
-    nodes[0].replica.alarms.lock().extend(AlarmKind::ALL.map(|kind| Alarm { kind, node: 2 }));
+    nodes[0].raft.alarms.lock().extend(AlarmKind::ALL.map(|kind| Alarm { kind, node: 2 }));
     let mut client = MaintenanceClient::new(dial(&nodes[0].client).await);
     let status = client.status(StatusRequest {}).await.unwrap().into_inner();
     assert_eq!((status.leader, status.raft_term, status.raft_applied_index, status.db_size), (1, 5, 30, 4096));
@@ -283,7 +283,7 @@ async fn a_member_is_maintained() {
     let ask = |action, member_id| AlarmRequest { action, member_id, alarm: 0 };
     assert!(status.errors.is_empty(), "one full or damaged disk refuses no write");
     assert_eq!(client.alarm(ask(0, 0)).await.unwrap().into_inner().alarms, []);
-    nodes[0].replica.disk_full.store(true, std::sync::atomic::Ordering::Relaxed);
+    nodes[0].raft.disk_full.store(true, std::sync::atomic::Ordering::Relaxed);
     assert_eq!(client.status(StatusRequest {}).await.unwrap().into_inner().errors, ["memberID:2 alarm:NOSPACE "]);
     let raised = client.alarm(ask(0, 0)).await.unwrap().into_inner().alarms;
     assert_eq!(raised, [AlarmMember { member_id: 2, alarm: AlarmType::Nospace.into() }]);
@@ -305,12 +305,12 @@ async fn a_member_is_maintained() {
     }
     assert!(hashes[0] != 0 && hashes.iter().all(|hash| *hash == hashes[0]));
     let future = client.hash_kv(HashKvRequest { revision: 99 }).await;
-    assert_told(future, Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
+    assert_error(future, Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
     assert_eq!(client.downgrade(DowngradeRequest::default()).await.unwrap_err().code(), Code::FailedPrecondition);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_saved_snapshot_is_what_both_tools_take() {
+async fn a_saved_snapshot_is_accepted_by_both_tools() {
     let nodes = cluster().await;
     let mut client = MaintenanceClient::new(dial(&nodes[0].client).await);
     let mut blobs = client.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
@@ -331,9 +331,9 @@ async fn leadership_is_moved_by_the_leader_only() {
     let nodes = cluster().await;
     let mut client = MaintenanceClient::new(dial(&nodes[0].client).await);
     let unknown = client.move_leader(MoveLeaderRequest { target_id: 9 }).await;
-    assert_told(unknown, Code::FailedPrecondition, "etcdserver: bad leader transferee");
+    assert_error(unknown, Code::FailedPrecondition, "etcdserver: bad leader transferee");
     client.move_leader(MoveLeaderRequest { target_id: 3 }).await.unwrap();
     nodes[0].admin.change(|status| status.state = roost_core::pb::admin::NodeState::Follower.into());
     let follower = client.move_leader(MoveLeaderRequest { target_id: 2 }).await;
-    assert_told(follower, Code::FailedPrecondition, "etcdserver: not leader");
+    assert_error(follower, Code::FailedPrecondition, "etcdserver: not leader");
 }

@@ -1,9 +1,9 @@
-//! Requests that no client sends, to every method of every listener: well-formed messages with arbitrary contents, and
-//! damaged ones. Each is answered or rejected. No connection breaks, nothing panics, and the nodes continue to serve.
+//! Fuzzes every method of every listener with random well-formed messages and with corrupt ones. Each request must get
+//! a reply or an error, without a broken connection or a panic, and the nodes must keep serving.
 
 use std::collections::HashMap;
 
-use roost_core::cluster::peers::CLUSTER;
+use roost_core::cluster::peers::CLUSTER_KEY;
 use roost_core::pb::etcd::api;
 use roost_core::state::keyspace::KeyspaceCommand;
 use roost_core::state::{AllocId, Command, codec};
@@ -26,17 +26,18 @@ use super::*;
 const CALLS: usize = 16;
 const SLOW_CALLS: usize = 3;
 /// How long a call to a method that waits may take.
-const PATIENCE: Duration = Duration::from_millis(100);
+const SLOW_CALL_TIMEOUT: Duration = Duration::from_millis(100);
 /// Services whose calls wait for members, leaders or other clients.
-const WAITING: [&str; 4] = ["roost.admin.v1.Admin", "etcdserverpb.Cluster", "v3lockpb.Lock", "v3electionpb.Election"];
+const BLOCKING_SERVICES: [&str; 4] =
+    ["roost.admin.v1.Admin", "etcdserverpb.Cluster", "v3lockpb.Lock", "v3electionpb.Election"];
 /// A call that is not answered within this time never will be.
-const HANGS: Duration = Duration::from_secs(30);
+const HANG_TIMEOUT: Duration = Duration::from_secs(30);
 const DEPTH_MAX: usize = 5;
 /// The node id in relayed request ids. Peers are trusted, so the id of a real node would end its sessions.
-const STRANGER: i64 = 9;
+const UNKNOWN_NODE_ID: i64 = 9;
 const NUMBERS: [i64; 14] =
     [0, 1, 2, 3, 7, 100, -1, -2, i64::MAX, i64::MIN, i32::MAX as i64, i32::MIN as i64, u32::MAX as i64, 1 << 46];
-const TEXTS: [&str; 16] = [
+const STRINGS: [&str; 16] = [
     "",
     "a",
     "b",
@@ -57,24 +58,24 @@ const TEXTS: [&str; 16] = [
 
 /// Passes raw bytes as messages, in both directions.
 #[derive(Clone, Copy)]
-pub(super) struct Raw;
+pub(super) struct RawCodec;
 
-impl Codec for Raw {
+impl Codec for RawCodec {
     type Encode = Vec<u8>;
     type Decode = Vec<u8>;
-    type Encoder = Raw;
-    type Decoder = Raw;
+    type Encoder = RawCodec;
+    type Decoder = RawCodec;
 
-    fn encoder(&mut self) -> Raw {
-        Raw
+    fn encoder(&mut self) -> RawCodec {
+        RawCodec
     }
 
-    fn decoder(&mut self) -> Raw {
-        Raw
+    fn decoder(&mut self) -> RawCodec {
+        RawCodec
     }
 }
 
-impl Encoder for Raw {
+impl Encoder for RawCodec {
     type Item = Vec<u8>;
     type Error = tonic::Status;
 
@@ -84,7 +85,7 @@ impl Encoder for Raw {
     }
 }
 
-impl Decoder for Raw {
+impl Decoder for RawCodec {
     type Item = Vec<u8>;
     type Error = tonic::Status;
 
@@ -103,29 +104,29 @@ struct Target {
 }
 
 impl Target {
-    fn waits(&self) -> bool {
-        self.streams || WAITING.contains(&self.service.as_str())
+    fn is_blocking(&self) -> bool {
+        self.streams || BLOCKING_SERVICES.contains(&self.service.as_str())
     }
 }
 
 /// The methods and messages in the compiled descriptors.
-struct Shapes {
+struct Descriptors {
     messages: HashMap<String, DescriptorProto>,
     targets: Vec<Target>,
 }
 
-impl Shapes {
-    fn known() -> Self {
+impl Descriptors {
+    fn load() -> Self {
         let set = FileDescriptorSet::decode(roost_core::pb::FILE_DESCRIPTOR_SET).unwrap();
-        let mut shapes = Shapes { messages: HashMap::new(), targets: Vec::new() };
+        let mut descriptors = Descriptors { messages: HashMap::new(), targets: Vec::new() };
         for file in &set.file {
             for message in &file.message_type {
-                shapes.learn(&format!(".{}", file.package()), message);
+                descriptors.add_message(&format!(".{}", file.package()), message);
             }
             for service in &file.service {
                 for method in &service.method {
                     let service = format!("{}.{}", file.package(), service.name());
-                    shapes.targets.push(Target {
+                    descriptors.targets.push(Target {
                         path: format!("/{service}/{}", method.name()),
                         service,
                         request: method.input_type().to_owned(),
@@ -134,12 +135,12 @@ impl Shapes {
                 }
             }
         }
-        shapes
+        descriptors
     }
 
-    fn learn(&mut self, within: &str, message: &DescriptorProto) {
-        let name = format!("{within}.{}", message.name());
-        message.nested_type.iter().for_each(|nested| self.learn(&name, nested));
+    fn add_message(&mut self, scope: &str, message: &DescriptorProto) {
+        let name = format!("{scope}.{}", message.name());
+        message.nested_type.iter().for_each(|nested| self.add_message(&name, nested));
         self.messages.insert(name, message.clone());
     }
 
@@ -162,15 +163,15 @@ impl Shapes {
                     }
                     Type::Message | Type::Group if depth >= DEPTH_MAX => continue,
                     Type::Message | Type::Group => self.message(field.type_name(), depth + 1, random),
-                    Type::String => TEXTS.choose(random).unwrap().as_bytes().to_vec(),
+                    Type::String => STRINGS.choose(random).unwrap().as_bytes().to_vec(),
                     // Schemas and commands travel as bytes.
                     Type::Bytes if field.name() == "schema" && random.random_bool(0.9) => {
                         self.message(".milvus.proto.schema.CollectionSchema", 0, random)
                     }
-                    Type::Bytes if field.name() == "command" && random.random_bool(0.9) => a_command(random),
+                    Type::Bytes if field.name() == "command" && random.random_bool(0.9) => random_command(random),
                     Type::Bytes => arbitrary(random),
                     _ => {
-                        let value = if field.name() == "node" { STRANGER } else { number(random) };
+                        let value = if field.name() == "node" { UNKNOWN_NODE_ID } else { number(random) };
                         encode_varint(tag, &mut out);
                         encode_varint(value.cast_unsigned(), &mut out);
                         continue;
@@ -188,7 +189,7 @@ impl Shapes {
     fn request(&self, target: &Target, random: &mut StdRng) -> Vec<u8> {
         let mut bytes = self.message(&target.request, 0, random);
         if random.random_bool(0.3) {
-            damage(&mut bytes, random);
+            corrupt(&mut bytes, random);
         }
         bytes
     }
@@ -200,13 +201,13 @@ fn number(random: &mut StdRng) -> i64 {
 
 fn arbitrary(random: &mut StdRng) -> Vec<u8> {
     match random.random_range(0..3) {
-        0 => TEXTS.choose(random).unwrap().as_bytes().to_vec(),
+        0 => STRINGS.choose(random).unwrap().as_bytes().to_vec(),
         1 => vec![random.random(); random.random_range(0..600)],
         _ => (0..random.random_range(0..12)).map(|_| random.random()).collect(),
     }
 }
 
-fn damage(bytes: &mut Vec<u8>, random: &mut StdRng) {
+fn corrupt(bytes: &mut Vec<u8>, random: &mut StdRng) {
     for _ in 0..random.random_range(1..4) {
         let place = random.random_range(0..=bytes.len());
         match random.random_range(0..3) {
@@ -218,7 +219,7 @@ fn damage(bytes: &mut Vec<u8>, random: &mut StdRng) {
 }
 
 /// Returns a command in the form in which a peer relays it.
-fn a_command(random: &mut StdRng) -> Vec<u8> {
+fn random_command(random: &mut StdRng) -> Vec<u8> {
     let put = api::PutRequest { key: arbitrary(random), value: arbitrary(random), ..Default::default() };
     let keyspace = match random.random_range(0..7) {
         0 => KeyspaceCommand::Put(put.encode_to_vec()),
@@ -236,7 +237,7 @@ fn a_command(random: &mut StdRng) -> Vec<u8> {
     };
     let mut bytes = codec::encode(&command).unwrap();
     if random.random_bool(0.5) {
-        damage(&mut bytes, random);
+        corrupt(&mut bytes, random);
     }
     bytes
 }
@@ -245,64 +246,65 @@ fn a_command(random: &mut StdRng) -> Vec<u8> {
 struct Port {
     channel: Channel,
     /// The metadata that a caller must send to this listener.
-    shown: Vec<(&'static str, String)>,
+    metadata: Vec<(&'static str, String)>,
 }
 
 impl Port {
     /// Sends one request. Returns an error if the server should have answered differently.
     async fn probe(&self, target: &Target, bytes: Vec<u8>) -> Result<(), String> {
-        let waits = target.waits();
+        let is_blocking = target.is_blocking();
         let mut grpc = tonic::client::Grpc::new(self.channel.clone());
         grpc.ready().await.map_err(|error| format!("the connection broke: {error}"))?;
         let mut request = Request::new(tokio_stream::iter([bytes]));
-        for (name, value) in &self.shown {
+        for (name, value) in &self.metadata {
             request.metadata_mut().insert(*name, MetadataValue::try_from(value).unwrap());
         }
-        request.set_timeout(if waits { PATIENCE } else { HANGS });
+        request.set_timeout(if is_blocking { SLOW_CALL_TIMEOUT } else { HANG_TIMEOUT });
         let path = PathAndQuery::try_from(&target.path).unwrap();
         let asked = async {
             // Only the first message of the reply is read, and a stream may have none.
-            let mut reply = grpc.streaming(request, path, Raw).await?.into_inner();
+            let mut reply = grpc.streaming(request, path, RawCodec).await?.into_inner();
             reply.message().await.map(|_| ())
         };
-        let refused = match tokio::time::timeout(if waits { PATIENCE * 3 } else { HANGS }, asked).await {
-            Err(_) if !waits => return Err("no answer".to_owned()),
-            Err(_) | Ok(Ok(())) => return Ok(()),
-            Ok(Err(refused)) => refused,
-        };
-        let timed_out = waits && matches!(refused.code(), Code::Cancelled | Code::DeadlineExceeded);
-        let undecodable = refused.message().contains("decode Protobuf");
+        let error =
+            match tokio::time::timeout(if is_blocking { SLOW_CALL_TIMEOUT * 3 } else { HANG_TIMEOUT }, asked).await {
+                Err(_) if !is_blocking => return Err("no answer".to_owned()),
+                Err(_) | Ok(Ok(())) => return Ok(()),
+                Ok(Err(error)) => error,
+            };
+        let timed_out = is_blocking && matches!(error.code(), Code::Cancelled | Code::DeadlineExceeded);
+        let undecodable = error.message().contains("decode Protobuf");
         if timed_out || undecodable {
             return Ok(());
         }
         // The error is the server's own status if it has no cause. A broken connection has one.
-        match std::error::Error::source(&refused) {
-            Some(cause) => Err(format!("{refused}: {cause}")),
-            None if refused.code() == Code::Internal => Err(refused.to_string()),
+        match std::error::Error::source(&error) {
+            Some(cause) => Err(format!("{error}: {cause}")),
+            None if error.code() == Code::Internal => Err(error.to_string()),
             None => Ok(()),
         }
     }
 }
 
-async fn attack(shapes: &Shapes, port: &Port, services: &[&str], seed: u64) {
+async fn fuzz_services(descriptors: &Descriptors, port: &Port, services: &[&str], seed: u64) {
     let mut targets: Vec<&Target> =
-        shapes.targets.iter().filter(|target| services.contains(&target.service.as_str())).collect();
+        descriptors.targets.iter().filter(|target| services.contains(&target.service.as_str())).collect();
     targets.sort_by(|one, other| one.path.cmp(&other.path));
     let found: std::collections::BTreeSet<&str> = targets.iter().map(|target| target.service.as_str()).collect();
     assert_eq!(found.len(), services.len(), "{found:?}");
     for target in targets {
         let mut random = StdRng::seed_from_u64(seed);
-        for number in 0..if target.waits() { SLOW_CALLS } else { CALLS } {
-            let bytes = shapes.request(target, &mut random);
-            if let Err(why) = port.probe(target, bytes.clone()).await {
-                panic!("{} number {number} of seed {seed}: {why}: {bytes:?}", target.path);
+        for number in 0..if target.is_blocking() { SLOW_CALLS } else { CALLS } {
+            let bytes = descriptors.request(target, &mut random);
+            if let Err(reason) = port.probe(target, bytes.clone()).await {
+                panic!("{} number {number} of seed {seed}: {reason}: {bytes:?}", target.path);
             }
         }
     }
 }
 
 /// Records from now on where anything in this process panics.
-fn note_panics() -> Arc<Mutex<Vec<String>>> {
+fn record_panics() -> Arc<Mutex<Vec<String>>> {
     let places = Arc::new(Mutex::new(Vec::new()));
     let (usual, noted) = (std::panic::take_hook(), places.clone());
     std::panic::set_hook(Box::new(move |info| {
@@ -314,14 +316,14 @@ fn note_panics() -> Arc<Mutex<Vec<String>>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn arbitrary_requests_are_answered_or_refused() {
-    let panics = note_panics();
-    let shapes = Shapes::known();
+    let panics = record_panics();
+    let descriptors = Descriptors::load();
     let nodes = cluster().await;
-    let open = async |address: &str| Port { channel: dial(address).await, shown: Vec::new() };
+    let open = async |address: &str| Port { channel: dial(address).await, metadata: Vec::new() };
     let each = (1..).zip(&nodes).map(async |(seed, node)| {
         let mut client: Vec<&str> = super::super::etcd::METHODS.iter().map(|table| table.service).collect();
         client.push("milvus.proto.milvus.MilvusService");
-        attack(&shapes, &open(&node.client).await, &client, seed).await;
+        fuzz_services(&descriptors, &open(&node.client).await, &client, seed).await;
         let internal = [
             "milvus.proto.rootcoord.RootCoord",
             "milvus.proto.data.DataCoord",
@@ -330,43 +332,43 @@ async fn arbitrary_requests_are_answered_or_refused() {
             "roost.admin.v1.Admin",
             "roost.access.v1.Access",
         ];
-        attack(&shapes, &open(&node.internal).await, &internal, seed).await;
-        let cluster = (CLUSTER, "solo".to_owned());
+        fuzz_services(&descriptors, &open(&node.internal).await, &internal, seed).await;
+        let cluster = (CLUSTER_KEY, "solo".to_owned());
         let stamp = ["roost-principal", "roost-source"].map(|name| (name, String::new()));
-        let shown = [("roost-secret", secret_proof(SECRET)), cluster, ("roost-request", "9.9.9.9".to_owned())];
-        let peer = Port { channel: dial(&node.peer).await, shown: shown.into_iter().chain(stamp).collect() };
+        let metadata = [("roost-secret", secret_proof(SECRET)), cluster, ("roost-request", "9.9.9.9".to_owned())];
+        let peer = Port { channel: dial(&node.peer).await, metadata: metadata.into_iter().chain(stamp).collect() };
         let forwarded = ["roost.relay.v1.Relay", "milvus.proto.milvus.MilvusService", "roost.tso.v1.Timestamp"];
-        attack(&shapes, &peer, &forwarded, seed).await;
+        fuzz_services(&descriptors, &peer, &forwarded, seed).await;
     });
     futures::future::join_all(each).await;
     for node in &nodes {
         assert!(!node.serving.is_finished());
         kv(node).await.put(api::PutRequest { key: "k".into(), ..Default::default() }).await.unwrap();
     }
-    // The hook needs the lock if this fails.
+    // Release the lock first, because the panic hook needs it if the assertion fails.
     let panics = panics.lock().clone();
     assert_eq!(panics, Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_frame_of_the_relay_may_hold_anything() {
-    let panics = note_panics();
-    let shapes = Shapes::known();
+    let panics = record_panics();
+    let descriptors = Descriptors::load();
     let nodes = cluster().await;
-    let shown = vec![("roost-secret", secret_proof(SECRET)), (CLUSTER, "solo".to_owned())];
-    let port = Port { channel: dial(&nodes[0].peer).await, shown };
-    let target = shapes.targets.iter().find(|target| target.path == "/roost.relay.v1.Relay/Submit").unwrap();
+    let metadata = vec![("roost-secret", secret_proof(SECRET)), (CLUSTER_KEY, "solo".to_owned())];
+    let port = Port { channel: dial(&nodes[0].peer).await, metadata };
+    let target = descriptors.targets.iter().find(|target| target.path == "/roost.relay.v1.Relay/Submit").unwrap();
     let mut random = StdRng::seed_from_u64(11);
     for _ in 0..20 {
         // Some requests get no answer, which takes time.
-        let frames: Vec<_> = (0..20).map(|_| shapes.request(target, &mut random)).collect();
+        let frames: Vec<_> = (0..20).map(|_| descriptors.request(target, &mut random)).collect();
         let probes = frames.iter().map(|frame| port.probe(target, frame.clone()));
-        for (why, frame) in futures::future::join_all(probes).await.into_iter().zip(&frames) {
-            assert!(why.is_ok(), "{why:?}: {frame:?}");
+        for (reason, frame) in futures::future::join_all(probes).await.into_iter().zip(&frames) {
+            assert!(reason.is_ok(), "{reason:?}: {frame:?}");
         }
     }
     kv(&nodes[2]).await.put(api::PutRequest { key: "k".into(), ..Default::default() }).await.unwrap();
-    // The hook needs the lock if this fails.
+    // Release the lock first, because the panic hook needs it if the assertion fails.
     let panics = panics.lock().clone();
     assert_eq!(panics, Vec::<String>::new());
 }

@@ -1,4 +1,4 @@
-//! The frames of calls and replies, as clients in other languages depend on them.
+//! Tests of the gRPC wire details that clients in other languages depend on.
 
 use std::io::Write;
 
@@ -10,15 +10,14 @@ use hyper_util::rt::TokioExecutor;
 
 use super::*;
 
-/// A reply as it arrived.
-struct Arrived {
+struct RawReply {
     headers: ::http::HeaderMap,
     /// Whether the headers ended the stream.
     is_headers_only: bool,
     message: Bytes,
 }
 
-async fn send(node: &Running, method: &str, encoding: &str, message: &[u8]) -> Arrived {
+async fn send(node: &TestNode, method: &str, encoding: &str, message: &[u8]) -> RawReply {
     let flag = [u8::from(encoding != "identity")];
     let frame = [&flag[..], &u32::try_from(message.len()).unwrap().to_be_bytes(), message].concat();
     let request = ::http::Request::post(format!("http://{}/milvus.proto.milvus.MilvusService/{method}", node.client))
@@ -30,7 +29,7 @@ async fn send(node: &Running, method: &str, encoding: &str, message: &[u8]) -> A
     let (parts, body) = client.request(request).await.unwrap().into_parts();
     let is_headers_only = body.is_end_stream();
     let bytes = body.collect().await.unwrap().to_bytes();
-    Arrived { headers: parts.headers, is_headers_only, message: bytes.slice(bytes.len().min(5)..) }
+    RawReply { headers: parts.headers, is_headers_only, message: bytes.slice(bytes.len().min(5)..) }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -43,7 +42,7 @@ async fn an_error_of_grpc_ends_its_stream_on_every_node() {
         {
             let reply = send(node, method, "identity", &malformed).await;
             let status = tonic::Status::from_header_map(&reply.headers).unwrap();
-            assert_eq!((status.code(), reply.is_headers_only), (code, true), "{method} at node {}", node.replica.id);
+            assert_eq!((status.code(), reply.is_headers_only), (code, true), "{method} at node {}", node.raft.id);
             assert!(code != Code::Unimplemented || status.message().contains(method), "{status}");
         }
     }

@@ -1,4 +1,4 @@
-//! Index calls as a proxy of Milvus 2.6.20 makes them, with the answers that its own coordinator gave.
+//! Replays the index calls of a Milvus 2.6.20 proxy, and expects the replies of Milvus' own coordinator.
 
 use roost_core::pb::data::data_coord_client::DataCoordClient;
 use roost_core::pb::index::{
@@ -94,8 +94,8 @@ async fn an_automatic_index_of_an_older_version_is_still_the_same_index() {
             };
             let twice =
                 CreateIndexRequest { user_index_params: [&automatic[..], &automatic].concat(), ..stored.clone() };
-            let refusal = client.create_index(twice).await.unwrap().into_inner();
-            assert_eq!(refusal.reason, "duplicate index_type key in userIndexParams params: invalid parameter");
+            let error = client.create_index(twice).await.unwrap().into_inner();
+            assert_eq!(error.reason, "duplicate index_type key in userIndexParams params: invalid parameter");
             assert_eq!(client.create_index(stored).await.unwrap().into_inner().code, 0);
         }
         for extra_params in [automatic.clone(), Vec::new()] {

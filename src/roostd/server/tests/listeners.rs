@@ -1,9 +1,9 @@
-//! What each listener accepts, how it answers callers that do not belong there, and how it ends.
+//! Tests of each listener's admission rules, error responses and shutdown.
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_peer_listener_wants_the_secret_and_outside_stamps_are_worthless() {
+async fn the_peer_listener_requires_the_secret_and_forged_metadata_is_ignored() {
     let nodes = cluster().await;
     let mut client = MilvusServiceClient::new(dial(&nodes[0].peer).await);
     let refused = client.get_version(GetVersionRequest {}).await.unwrap_err();
@@ -12,7 +12,7 @@ async fn the_peer_listener_wants_the_secret_and_outside_stamps_are_worthless() {
     let proof = MetadataValue::try_from(secret_proof(SECRET)).unwrap();
     known.metadata_mut().insert("roost-secret", proof.clone());
     client.get_version(known).await.unwrap();
-    // A call whose stamp names another cluster is not executed.
+    // A call whose metadata names another cluster is not executed.
     let mut foreign = Request::new(new_collection("foreign"));
     foreign.metadata_mut().insert("roost-secret", proof);
     for (key, value) in [("roost-request", "9.9.9.9"), ("roost-principal", ""), ("roost-source", "x")] {
@@ -77,7 +77,7 @@ async fn probes_metrics_and_a_graceful_end() {
     }
     let metrics = get(&node.http, "/metrics").await;
     assert!(metrics.contains("roost_calls_total{method=\"milvus.proto.milvus.MilvusService/GetVersion\""), "{metrics}");
-    node.replica.follow(2, None);
+    node.raft.follow(2, None);
     assert!(get(&node.http, "/healthz").await.starts_with("HTTP/1.1 503"));
     assert!(get(&node.http, "/livez").await.starts_with("HTTP/1.1 200"));
     node.trigger.fire("test");

@@ -51,7 +51,7 @@ async fn other_requests_are_answered_by_the_server() {
         assert_eq!(client.show_collections(elsewhere).await.unwrap().into_inner().status.unwrap().code, 800);
     }
     for node in &nodes {
-        node.replica.follow(2, None);
+        node.raft.follow(2, None);
     }
     let mut late = Request::new(Show::default());
     late.set_timeout(Duration::from_millis(300));

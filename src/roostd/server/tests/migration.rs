@@ -1,4 +1,4 @@
-//! An import from Milvus into three whole servers: its calls, the gate, and changes of the leader.
+//! End-to-end tests of an import from Milvus: its calls, the import gate, and leader changes.
 
 use roost_core::pb::etcd::api::{PutRequest, RangeRequest};
 use roost_core::pb::migration::migration_client::MigrationClient;
@@ -11,27 +11,27 @@ use roost_core::pb::migration::{
 use roost_core::pb::monitor::{self, monitor_client::MonitorClient};
 use roost_core::pb::store;
 use roost_core::state::migration::MAX_BATCH_BYTES;
-use roost_core::state::testing::migration::Prepared;
+use roost_core::state::testing::migration::PreparedImport;
 use roost_core::state::{physical_ms, tables};
-use roost_core::testing::holds_soon;
+use roost_core::testing::eventually;
 
-use super::access::by;
+use super::access::as_user;
 use super::etcd::kv;
 use super::*;
-use crate::server::ingress::ADMITTED;
+use crate::server::ingress::ALLOWED_PREFIXES;
 
 const NEXT_ID: i64 = 1 << 61;
 const KEY: &str = "woodpecker/version";
 const NOT_READY: i32 = 1;
 
-/// Returns a bound that is ahead of the clock, as that of a Milvus is.
+/// Returns a timestamp bound that is ahead of the clock, like the one that Milvus persists.
 fn bound_ms() -> u64 {
     static BOUND: LazyLock<Duration> = LazyLock::new(|| std::time::UNIX_EPOCH.elapsed().unwrap());
     BOUND.as_millis() as u64 + 3_600_000
 }
 
 /// Returns an import of three batches.
-fn prepared(more: Vec<Subject>) -> Prepared {
+fn prepare_import(more: Vec<Subject>) -> PreparedImport {
     let mut records = vec![
         Subject::Counters(Counters { next_id: NEXT_ID, tso_bound_ms: bound_ms() }),
         Subject::Key(Key { key: KEY.into(), value: "1".into() }),
@@ -41,39 +41,39 @@ fn prepared(more: Vec<Subject>) -> Prepared {
         records.push(Subject::Catalogue(CatalogueRecord { kind: Some(catalogue_record::Kind::Database(row)) }));
     }
     records.extend(more);
-    Prepared::new("by-dev", records)
+    PreparedImport::new("by-dev", records)
 }
 
-async fn operator(node: &Running) -> MigrationClient<Channel> {
+async fn operator(node: &TestNode) -> MigrationClient<Channel> {
     MigrationClient::new(dial(&node.internal).await)
 }
 
-fn beginning(import: &Prepared) -> BeginImportRequest {
+fn begin_request(import: &PreparedImport) -> BeginImportRequest {
     let begin = import.begin.clone();
     let digest = begin.digest.to_vec();
     BeginImportRequest { digest, batches: begin.batches, root_path: begin.root, ..Default::default() }
 }
 
-fn batch(import: &Prepared, number: usize) -> AddBatchRequest {
+fn batch(import: &PreparedImport, number: usize) -> AddBatchRequest {
     let add = import.batches[number].clone();
     AddBatchRequest { digest: add.digest.to_vec(), number: add.number, batch: add.batch }
 }
 
-async fn begin(node: &Running, import: &Prepared) -> Import {
-    operator(node).await.begin_import(beginning(import)).await.unwrap().into_inner()
+async fn begin(node: &TestNode, import: &PreparedImport) -> Import {
+    operator(node).await.begin_import(begin_request(import)).await.unwrap().into_inner()
 }
 
-async fn add(node: &Running, import: &Prepared, number: usize) -> Import {
+async fn add(node: &TestNode, import: &PreparedImport, number: usize) -> Import {
     operator(node).await.add_batch(batch(import, number)).await.unwrap().into_inner()
 }
 
-async fn send(node: &Running, import: &Prepared) {
+async fn send(node: &TestNode, import: &PreparedImport) {
     begin(node, import).await;
-    // Each batch waits for its turn.
+    // Send in reverse order: each batch waits for its predecessor.
     futures::future::join_all((0..import.batches.len()).rev().map(|number| add(node, import, number))).await;
 }
 
-async fn finish(node: &Running, import: &Prepared) -> Import {
+async fn finish(node: &TestNode, import: &PreparedImport) -> Import {
     loop {
         let request = FinishImportRequest { digest: import.begin.digest.to_vec() };
         let state = operator(node).await.finish_import(request).await.unwrap().into_inner();
@@ -83,29 +83,29 @@ async fn finish(node: &Running, import: &Prepared) -> Import {
     }
 }
 
-async fn abort(node: &Running) {
-    while operator(node).await.abort_import(AbortImportRequest {}).await.unwrap().into_inner().is_open() {}
+async fn abort(node: &TestNode) {
+    while operator(node).await.abort_import(AbortImportRequest {}).await.unwrap().into_inner().is_in_progress() {}
 }
 
-async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    assert!(holds_soon(holds).await, "{what}");
+async fn wait_until(what: &str, condition: impl AsyncFn() -> bool) {
+    assert!(eventually(condition).await, "{what}");
 }
 
-async fn databases(node: &Running) -> Result<usize, common::Status> {
+async fn databases(node: &TestNode) -> Result<usize, common::Status> {
     let listed = node.milvus().await.list_databases(ListDatabasesRequest::default()).await.unwrap().into_inner();
     let status = listed.status.unwrap();
     if status.code == 0 { Ok(listed.db_names.len()) } else { Err(status) }
 }
 
-async fn assert_closed(node: &Running, progress: &str) {
-    until("the gate stays open", async || databases(node).await.is_err()).await;
+async fn assert_closed(node: &TestNode, progress: &str) {
+    wait_until("the gate stays open", async || databases(node).await.is_err()).await;
     let status = databases(node).await.unwrap_err();
     assert!(status.code == NOT_READY && status.retriable && status.reason.contains(progress), "{status:?}");
     let read = kv(node).await.range(RangeRequest { key: KEY.into(), ..Default::default() }).await.unwrap_err();
     assert!(read.code() == Code::Unavailable && read.message().contains(progress), "{read:?}");
 }
 
-async fn assert_imported(node: &Running) {
+async fn assert_imported(node: &TestNode) {
     assert_eq!(databases(node).await, Ok(41));
     let read = kv(node).await.range(RangeRequest { key: KEY.into(), ..Default::default() }).await.unwrap();
     assert_eq!(read.into_inner().count, 1);
@@ -119,7 +119,7 @@ async fn assert_imported(node: &Running) {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_node_serves_until_the_import_is_verified_and_then_all_do() {
     let nodes = cluster().await;
-    let import = prepared(Vec::new());
+    let import = prepare_import(Vec::new());
     for node in &nodes {
         node.milvus().await.alloc_timestamp(AllocTimestampRequest::default()).await.unwrap();
         assert_eq!(databases(node).await, Ok(1));
@@ -149,7 +149,7 @@ async fn no_node_serves_until_the_import_is_verified_and_then_all_do() {
 #[tokio::test(flavor = "multi_thread")]
 async fn operators_see_the_open_import_and_can_reach_every_node() {
     let nodes = cluster().await;
-    begin(&nodes[0], &prepared(Vec::new())).await;
+    begin(&nodes[0], &prepare_import(Vec::new())).await;
     let node = &nodes[1];
     assert_closed(node, "0 of 3 batches").await;
     let health = node.milvus().await.check_health(CheckHealthRequest {}).await.unwrap().into_inner();
@@ -165,7 +165,7 @@ async fn operators_see_the_open_import_and_can_reach_every_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_refuses_what_a_follower_forwards() {
     let nodes = cluster().await;
-    let import = prepared(Vec::new());
+    let import = prepare_import(Vec::new());
     send(&nodes[0], &import).await;
     assert_closed(&nodes[0], "3 of 3 batches").await;
     let peers = roost_core::cluster::peers::Peers::new(Some(SECRET));
@@ -178,7 +178,7 @@ async fn the_leader_refuses_what_a_follower_forwards() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_outlives_a_leader_at_every_step() {
     let nodes = cluster().await;
-    let import = prepared(Vec::new());
+    let import = prepare_import(Vec::new());
     begin(&nodes[0], &import).await;
     for number in 0..3 {
         elect(&nodes, 2 + number, 1 + (number + 1) % 3);
@@ -187,15 +187,15 @@ async fn an_import_outlives_a_leader_at_every_step() {
         assert_closed(&nodes[2], &format!("{} of 3 batches", number + 1)).await;
     }
     // The leader has committed the beginning of the verification, and no more.
-    nodes.iter().for_each(|node| node.replica.follow(5, None));
-    nodes[0].replica.write(|txn| {
+    nodes.iter().for_each(|node| node.raft.follow(5, None));
+    nodes[0].raft.write(|txn| {
         let row = tables::MIGRATION.get(txn, &()).unwrap().unwrap();
         tables::MIGRATION.put(txn, &(), &Import { phase: Phase::Verifying.into(), ..row });
         Vec::new()
     });
     elect(&nodes, 6, 2);
     let state = async || operator(&nodes[0]).await.get_import(GetImportRequest {}).await.unwrap().into_inner();
-    until("the new leader does not verify", async || state().await.phase() == Phase::Done).await;
+    wait_until("the new leader does not verify", async || state().await.phase() == Phase::Done).await;
     assert_imported(&nodes[0]).await;
     elect(&nodes, 7, 3);
     assert_imported(&nodes[1]).await;
@@ -204,9 +204,9 @@ async fn an_import_outlives_a_leader_at_every_step() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_that_disagree_are_never_served_and_an_abort_empties_them() {
     let nodes = cluster().await;
-    let import = prepared(Vec::new());
+    let import = prepare_import(Vec::new());
     send(&nodes[1], &import).await;
-    nodes[0].replica.write(|txn| {
+    nodes[0].raft.write(|txn| {
         tables::DATABASE_NAMES.delete(txn, &"db200".to_owned());
         Vec::new()
     });
@@ -226,25 +226,25 @@ async fn tables_that_disagree_are_never_served_and_an_abort_empties_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_imported_password_of_root_is_accepted() {
-    let security = Security { authorization_enabled: true, bcrypt_cost: 4, ..Security::default() };
-    let nodes = cluster_secured(None, security).await;
-    let logs_in = async |node: &Running, password: &str| {
-        node.milvus().await.get_version(by("root", password, GetVersionRequest {})).await.is_ok()
+    let security = SecurityConfig { authorization_enabled: true, bcrypt_cost: 4, ..SecurityConfig::default() };
+    let nodes = cluster_with_security(None, security).await;
+    let logs_in = async |node: &TestNode, password: &str| {
+        node.milvus().await.get_version(as_user("root", password, GetVersionRequest {})).await.is_ok()
     };
     for node in &nodes {
-        until("root does not come", async || logs_in(node, "Milvus").await).await;
+        wait_until("root does not come", async || logs_in(node, "Milvus").await).await;
     }
-    let password_hash = roost_core::access::Hasher::new(4).hash(b"imported".to_vec()).await.unwrap();
+    let password_hash = roost_core::access::PasswordHasher::new(4).hash(b"imported".to_vec()).await.unwrap();
     let root = access_record::Kind::User(User { name: "root".into(), password_hash, ..Default::default() });
-    let import = prepared(vec![Subject::Access(AccessRecord { kind: Some(root) })]);
+    let import = prepare_import(vec![Subject::Access(AccessRecord { kind: Some(root) })]);
     let peers = roost_core::cluster::peers::Peers::new(Some(SECRET));
     let mut operator = MigrationClient::new(peers.authenticated(dial(&nodes[1].internal).await));
-    operator.begin_import(beginning(&import)).await.unwrap();
+    operator.begin_import(begin_request(&import)).await.unwrap();
     for number in 0..3 {
         operator.add_batch(batch(&import, number)).await.unwrap();
     }
     let request = FinishImportRequest { digest: import.begin.digest.to_vec() };
-    while operator.finish_import(request.clone()).await.unwrap().into_inner().is_open() {}
+    while operator.finish_import(request.clone()).await.unwrap().into_inner().is_in_progress() {}
     for node in &nodes {
         assert_eq!([logs_in(node, "Milvus").await, logs_in(node, "imported").await], [false, true]);
     }
@@ -253,13 +253,13 @@ async fn only_the_imported_password_of_root_is_accepted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_calls_get_clear_errors() {
     let nodes = cluster().await;
-    let import = prepared(Vec::new());
+    let import = prepare_import(Vec::new());
     let mut operator = operator(&nodes[1]).await;
     let assert_says = |answer: Result<tonic::Response<Import>, tonic::Status>, text: &str| {
         let status = answer.unwrap_err();
         assert!(status.message().contains(text), "{status:?}");
     };
-    let elsewhere = BeginImportRequest { root_path: "other".into(), ..beginning(&import) };
+    let elsewhere = BeginImportRequest { root_path: "other".into(), ..begin_request(&import) };
     assert_says(operator.begin_import(elsewhere).await, "etcd.root_path");
     assert_says(operator.begin_import(BeginImportRequest::default()).await, "a digest has 32 bytes");
     assert_says(operator.add_batch(batch(&import, 1)).await, "has not begun");
@@ -273,7 +273,7 @@ async fn bad_calls_get_clear_errors() {
     abort(&nodes[0]).await;
     assert_eq!(operator.prepare_export(PrepareExportRequest {}).await.unwrap().into_inner().root_path, "by-dev");
     let mut client = MigrationClient::new(dial(&nodes[0].client).await);
-    assert_eq!(client.begin_import(beginning(&import)).await.unwrap_err().code(), Code::Unimplemented);
+    assert_eq!(client.begin_import(begin_request(&import)).await.unwrap_err().code(), Code::Unimplemented);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -291,8 +291,8 @@ async fn a_check_tells_whether_an_import_could_begin_and_changes_nothing() {
 
 #[test]
 fn the_gate_admits_only_methods_that_exist() {
-    let methods = Methods::known().unwrap();
-    for start in ADMITTED {
+    let methods = MethodRegistry::for_tests().unwrap();
+    for start in ALLOWED_PREFIXES {
         assert!(methods.iter().any(|(path, _)| path.starts_with(start)), "{start}");
     }
 }

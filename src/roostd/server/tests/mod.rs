@@ -1,4 +1,4 @@
-//! Three whole servers on loopback over in-memory replicas, called as clients do.
+//! The server test harness: three complete servers on loopback, backed by in-memory Raft nodes.
 
 mod access;
 mod client_calls;
@@ -35,9 +35,9 @@ use prost::Message;
 use roost_core::admin::testing::MemoryNode;
 use roost_core::cluster::method_table::MethodTable;
 use roost_core::cluster::peers::secret_proof;
-use roost_core::cluster::replica::Peer;
-use roost_core::config::{Config, LiveConfig, Quota, Secret, Security};
-use roost_core::nodes::Publish;
+use roost_core::cluster::raft_node::ClusterMember;
+use roost_core::config::{Config, LiveConfig, QuotaConfig, Secret, SecurityConfig};
+use roost_core::nodes::PublishMode;
 use roost_core::pb::admin::admin_client::AdminClient;
 use roost_core::pb::common::{self, KeyValuePair};
 use roost_core::pb::milvus::milvus_service_client::MilvusServiceClient;
@@ -46,8 +46,8 @@ use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
 use roost_core::pb::rootcoord::{AllocIdRequest, AllocTimestampRequest as CountedRequest};
 use roost_core::pb::schema::{self, CollectionSchema, DataType, FieldSchema};
 use roost_core::pb::tso;
-use roost_core::services::Services;
-use roost_core::testing::SoloReplica;
+use roost_core::services::NodeServices;
+use roost_core::testing::SoloRaftNode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::metadata::MetadataValue;
@@ -56,27 +56,27 @@ use tonic::transport::Channel;
 use tonic::{Code, Request};
 
 use super::*;
-use crate::etcd::access::Guard;
+use crate::etcd::access::EtcdGuard;
 use crate::gateway::dataplane::ProxyAddresses;
-use crate::server::ingress::{Methods, MethodsError};
-use crate::settings::Base;
+use crate::server::ingress::{MethodRegistry, MethodTableError};
+use crate::settings::BaseConfig;
 
 const SECRET: &str = "one for all";
 
-struct Running {
-    replica: Arc<SoloReplica>,
+struct TestNode {
+    raft: Arc<SoloRaftNode>,
     config: LiveConfig,
-    health: Arc<roost_core::admin::readiness::Health>,
+    health: Arc<roost_core::admin::readiness::NodeHealth>,
     client: String,
     internal: String,
     peer: String,
     http: String,
     admin: Arc<MemoryNode>,
-    trigger: shutdown::Trigger,
-    serving: JoinHandle<Result<(), Error>>,
+    trigger: shutdown::ShutdownTrigger,
+    serving: JoinHandle<Result<(), ServerError>>,
 }
 
-impl Running {
+impl TestNode {
     async fn milvus(&self) -> MilvusServiceClient<Channel> {
         MilvusServiceClient::new(dial(&self.client).await)
     }
@@ -91,79 +91,80 @@ async fn dial(address: &str) -> Channel {
 }
 
 /// Starts three nodes, the first of which leads term 1.
-async fn cluster() -> Vec<Running> {
-    cluster_with(Some(Guard::open())).await
+async fn cluster() -> Vec<TestNode> {
+    cluster_with(Some(EtcdGuard::open())).await
 }
 
 /// Starts three nodes whose etcd API has this guard.
-async fn cluster_with(guard: Option<Guard>) -> Vec<Running> {
-    cluster_secured(guard, Security { bcrypt_cost: 4, ..Security::default() }).await
+async fn cluster_with(guard: Option<EtcdGuard>) -> Vec<TestNode> {
+    cluster_with_security(guard, SecurityConfig { bcrypt_cost: 4, ..SecurityConfig::default() }).await
 }
 
 /// Starts three nodes that check clients with these settings.
-async fn cluster_secured(guard: Option<Guard>, security: Security) -> Vec<Running> {
-    cluster_limited(guard, security, Quota::default()).await
+async fn cluster_with_security(guard: Option<EtcdGuard>, security: SecurityConfig) -> Vec<TestNode> {
+    cluster_with_quota(guard, security, QuotaConfig::default()).await
 }
 
 /// Starts three nodes that limit clients to this quota.
-async fn cluster_limited(guard: Option<Guard>, security: Security, quota: Quota) -> Vec<Running> {
-    cluster_balanced(guard, security, quota, roost_core::config::Streaming::default()).await
+async fn cluster_with_quota(guard: Option<EtcdGuard>, security: SecurityConfig, quota: QuotaConfig) -> Vec<TestNode> {
+    cluster_with_balancer(guard, security, quota, roost_core::config::StreamingConfig::default()).await
 }
 
 /// Starts three nodes that assign channels to streaming nodes with these settings.
-async fn cluster_balanced(
-    guard: Option<Guard>,
-    security: Security,
-    quota: Quota,
-    streaming: roost_core::config::Streaming,
-) -> Vec<Running> {
+async fn cluster_with_balancer(
+    guard: Option<EtcdGuard>,
+    security: SecurityConfig,
+    quota: QuotaConfig,
+    streaming: roost_core::config::StreamingConfig,
+) -> Vec<TestNode> {
     // No proxy listens at this port, because the proxies of these tests serve no clients.
-    cluster_before(guard, security, quota, streaming, ProxyAddresses { fixed: Vec::new(), port: 1 }).await
+    start_cluster(guard, security, quota, streaming, ProxyAddresses { fixed: Vec::new(), port: 1 }).await
 }
 
 /// Starts three nodes with proxies at these addresses.
-async fn cluster_before(
-    guard: Option<Guard>,
-    security: Security,
-    quota: Quota,
-    streaming: roost_core::config::Streaming,
+async fn start_cluster(
+    guard: Option<EtcdGuard>,
+    security: SecurityConfig,
+    quota: QuotaConfig,
+    streaming: roost_core::config::StreamingConfig,
     proxies: ProxyAddresses,
-) -> Vec<Running> {
+) -> Vec<TestNode> {
     // A random secret is not required on loopback, so the tests call the internal listener without one.
     let mut config = Config { security, quota, streaming, random_secret: true, ..Config::default() };
     config.cluster.secret = Some(Secret::new(SECRET));
     let tables = Arc::default();
-    let admin = MemoryNode::leading();
+    let admin = MemoryNode::new_leader();
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        let replica = SoloReplica::sharing(id, Arc::clone(&tables));
-        // Known from the start, or the first probe of its health would find no leader.
-        replica.follow(0, Some(1));
+        let raft = SoloRaftNode::with_tables(id, Arc::clone(&tables));
+        // Set the leader up front, or the first health probe would find none.
+        raft.follow(0, Some(1));
         let any = "127.0.0.1:0".parse().unwrap();
-        let listen = Listen { client: any, internal: any, peer: any, http: any };
-        let listeners = Listeners::bind(&listen, &Budget::of(&config)).await.unwrap();
-        let name = |listener: &Listener| listener.address().unwrap().to_string();
+        let listen = ListenConfig { client: any, internal: any, peer: any, http: any };
+        let listeners = Listeners::bind(&listen, &MemoryBudget::from_config(&config)).await.unwrap();
+        let name = |listener: &PortListener| listener.address().unwrap().to_string();
         let (client, internal) = (name(&listeners.client), name(&listeners.internal));
         let (peer, http) = (name(&listeners.peer), name(&listeners.http));
         let etcd = EtcdSettings {
             guard: guard.clone(),
             auto_compaction_revisions: 0,
-            publish: Publish::Never,
+            publish: PublishMode::Never,
             proxies: proxies.clone(),
         };
-        let services = Services::new(replica.clone(), &config, id);
+        let services = NodeServices::new(raft.clone(), &config, id);
         let (live, health) = (services.config.clone(), services.health.clone());
-        let node = Node::new(services, &config, etcd, admin.clone(), &base(&config)).unwrap();
+        let node = ServerNode::new(services, &config, etcd, admin.clone(), &base(&config)).unwrap();
         let (trigger, shutdown) = shutdown::channel();
-        let raft = RaftServices { calls: Routes::default(), appends: Arc::new(|_| Box::pin(async {})) };
-        let serving = tokio::spawn(async move { run(node, listeners, raft, &Handle::current(), &shutdown).await });
+        let raft_services = RaftServices { calls: Routes::default(), appends: Arc::new(|_| Box::pin(async {})) };
+        let serving =
+            tokio::spawn(async move { run(node, listeners, raft_services, &Handle::current(), &shutdown).await });
         let admin = admin.clone();
-        nodes.push(Running { replica, config: live, health, client, internal, peer, http, admin, trigger, serving });
+        nodes.push(TestNode { raft, config: live, health, client, internal, peer, http, admin, trigger, serving });
     }
-    let members: Vec<Peer> = nodes
+    let members: Vec<ClusterMember> = nodes
         .iter()
-        .map(|node| Peer {
-            id: node.replica.id,
+        .map(|node| ClusterMember {
+            id: node.raft.id,
             voter: true,
             peer: node.peer.clone(),
             client: node.client.clone(),
@@ -171,36 +172,39 @@ async fn cluster_before(
         })
         .collect();
     for node in &nodes {
-        *node.replica.members.lock() = members.clone();
+        *node.raft.members.lock() = members.clone();
     }
     elect(&nodes, 1, 1);
     nodes
 }
 
-fn base(config: &Config) -> Base {
-    Base { sources: roost_core::config::Sources::of(config.clone()), extensions: Extensions::default() }
+fn base(config: &Config) -> BaseConfig {
+    BaseConfig {
+        sources: roost_core::config::ConfigSources::from_config(config.clone()),
+        extensions: Extensions::default(),
+    }
 }
 
-/// Returns the tables of methods that a node has.
+/// Returns a node's method tables.
 pub(super) fn tables() -> Vec<MethodTable> {
     // Some callers have no runtime, and the others must not drop one.
     static RUNTIME: LazyLock<tokio::runtime::Runtime> =
         LazyLock::new(|| tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap());
     let _entered = RUNTIME.enter();
     let config = Config::default();
-    let services = Services::new(SoloReplica::new(), &config, 1);
-    let built = Node::new(services, &config, EtcdSettings::default(), MemoryNode::leading(), &base(&config));
-    super::node::tables(&built.unwrap().components)
+    let services = NodeServices::new(SoloRaftNode::new(), &config, 1);
+    let built = ServerNode::new(services, &config, EtcdSettings::default(), MemoryNode::new_leader(), &base(&config));
+    super::node::method_tables(&built.unwrap().components)
 }
 
-impl Methods {
-    pub(super) fn known() -> Result<Self, MethodsError> {
-        Methods::new(&tables())
+impl MethodRegistry {
+    pub(super) fn for_tests() -> Result<Self, MethodTableError> {
+        MethodRegistry::new(&tables())
     }
 }
 
 /// Changes the settings of running nodes.
-fn reconfigure(nodes: &[Running], change: impl Fn(&mut Config)) {
+fn reconfigure(nodes: &[TestNode], change: impl Fn(&mut Config)) {
     for node in nodes {
         let mut config = Config::clone(&node.config.get());
         change(&mut config);
@@ -208,11 +212,11 @@ fn reconfigure(nodes: &[Running], change: impl Fn(&mut Config)) {
     }
 }
 
-fn elect(nodes: &[Running], term: u64, leader: u64) {
+fn elect(nodes: &[TestNode], term: u64, leader: u64) {
     for node in nodes {
-        match node.replica.id == leader {
-            true => node.replica.lead(term),
-            false => node.replica.follow(term, Some(leader)),
+        match node.raft.id == leader {
+            true => node.raft.lead(term),
+            false => node.raft.follow(term, Some(leader)),
         }
     }
 }
@@ -257,7 +261,7 @@ async fn get(address: &str, path: &str) -> String {
 async fn any_node_takes_any_call() {
     let nodes = cluster().await;
     for node in &nodes {
-        let name = format!("by_{}", node.replica.id);
+        let name = format!("by_{}", node.raft.id);
         let mut client = node.milvus().await;
         let connected = client.connect(ConnectRequest::default()).await.unwrap().into_inner();
         assert_eq!(connected.status.unwrap().code, 0);
@@ -326,14 +330,14 @@ async fn a_call_outlives_its_leader_and_takes_effect_once() {
     let mut client = nodes[2].milvus().await;
     client.create_collection(new_collection("warm")).await.unwrap();
     // The leader executes the call, and its answer is lost. Then another node leads.
-    nodes[0].replica.lose_answers.store(true, Ordering::Relaxed);
+    nodes[0].raft.lose_replies.store(true, Ordering::Relaxed);
     let call = tokio::spawn({
         let mut client = client.clone();
         async move { client.create_collection(new_collection("once")).await }
     });
     tokio::time::sleep(Duration::from_millis(100)).await;
     for node in &nodes {
-        node.replica.follow(2, None);
+        node.raft.follow(2, None);
     }
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert!(!call.is_finished(), "it waits for a leader");
@@ -348,9 +352,9 @@ async fn without_a_leader_a_call_ends_in_time_with_a_milvus_error() {
     let nodes = cluster().await;
     let mut client = nodes[1].milvus().await;
     for node in &nodes {
-        node.replica.follow(2, None);
+        node.raft.follow(2, None);
     }
-    // The shortest time for which the server keeps its whole margin.
+    // The shortest timeout that still gets the full reply margin.
     let timeout = Duration::from_secs(1);
     for _ in 0..2 {
         let mut request = Request::new(new_collection("never"));
@@ -384,8 +388,8 @@ async fn a_collection_without_rows_has_no_segments_and_nothing_to_flush() {
     let created = client.describe_collection(describe("c")).await.unwrap().into_inner().created_timestamp;
     let flushed = client.flush_all(FlushAllRequest::default()).await.unwrap().into_inner();
     assert!(flushed.status.unwrap().code == 0 && flushed.flush_all_ts > created);
-    let asked = GetFlushAllStateRequest { flush_all_ts: flushed.flush_all_ts, ..Default::default() };
-    assert!(client.get_flush_all_state(asked).await.unwrap().into_inner().flushed);
+    let request = GetFlushAllStateRequest { flush_all_ts: flushed.flush_all_ts, ..Default::default() };
+    assert!(client.get_flush_all_state(request).await.unwrap().into_inner().flushed);
 }
 
 #[tokio::test(flavor = "multi_thread")]

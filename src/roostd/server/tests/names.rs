@@ -7,20 +7,19 @@ use super::*;
 
 type Milvus = MilvusServiceClient<Channel>;
 
-/// Returns the code and the text of a call's answer, whatever its type.
-macro_rules! verdict {
+/// Returns the status code and message of any reply type.
+macro_rules! outcome {
     ($call:expr) => {{
-        let status: common::Status = Answer::status($call.await.unwrap().into_inner());
+        let status: common::Status = HasStatus::status($call.await.unwrap().into_inner());
         (status.code, status.reason)
     }};
 }
 
-/// Returns the status in an answer.
-trait Answer {
+trait HasStatus {
     fn status(self) -> common::Status;
 }
 
-impl Answer for common::Status {
+impl HasStatus for common::Status {
     fn status(self) -> common::Status {
         self
     }
@@ -28,7 +27,7 @@ impl Answer for common::Status {
 
 macro_rules! answers {
     ($($answer:ty),*) => { $(
-        impl Answer for $answer {
+        impl HasStatus for $answer {
             fn status(self) -> common::Status {
                 self.status.unwrap()
             }
@@ -47,7 +46,7 @@ answers!(
     ShowPartitionsResponse
 );
 
-fn done() -> (i32, String) {
+fn success() -> (i32, String) {
     (0, String::new())
 }
 
@@ -124,8 +123,8 @@ fn drop_collection(name: &str) -> DropCollectionRequest {
     DropCollectionRequest { collection_name: name.into(), ..Default::default() }
 }
 
-/// Returns a call of a connection that uses this database.
-fn within<T>(database: &'static str, message: T) -> Request<T> {
+/// Returns a request whose metadata selects this database.
+fn in_database<T>(database: &'static str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("dbname", MetadataValue::from_static(database));
     request
@@ -139,7 +138,7 @@ async fn databases(client: &mut Milvus) -> ListDatabasesResponse {
 async fn a_database_lives_through_any_node() {
     let nodes = cluster().await;
     let (mut one, mut two, mut three) = (nodes[0].milvus().await, nodes[1].milvus().await, nodes[2].milvus().await);
-    assert_eq!(verdict!(three.create_database(new_database("shelf", &[("owner", "me")]))), done());
+    assert_eq!(outcome!(three.create_database(new_database("shelf", &[("owner", "me")]))), success());
     let listed = databases(&mut two).await;
     assert_eq!((listed.db_names.as_slice(), listed.db_ids[0]), (&["default".into(), "shelf".into()][..], 1));
     assert!(listed.created_timestamp.iter().all(|ts| *ts > 0) && listed.created_timestamp.len() == 2);
@@ -148,33 +147,33 @@ async fn a_database_lives_through_any_node() {
     assert_eq!((found.db_id, found.created_timestamp), (listed.db_ids[1], listed.created_timestamp[1]));
     assert_eq!(found.properties, properties(&[("owner", "me")]));
     let changed = alter_database("shelf", &[("database.max.collections", "1")], &[]);
-    assert_eq!(verdict!(two.alter_database(changed)), done());
-    assert_eq!(verdict!(two.alter_database(alter_database("shelf", &[], &["owner"]))), done());
+    assert_eq!(outcome!(two.alter_database(changed)), success());
+    assert_eq!(outcome!(two.alter_database(alter_database("shelf", &[], &["owner"]))), success());
     let mut coordinator = nodes[2].rootcoord().await;
-    let asked = rootcoord::DescribeDatabaseRequest { db_name: "shelf".into(), ..Default::default() };
-    let inside = coordinator.describe_database(asked).await.unwrap().into_inner();
+    let request = rootcoord::DescribeDatabaseRequest { db_name: "shelf".into(), ..Default::default() };
+    let inside = coordinator.describe_database(request).await.unwrap().into_inner();
     assert_eq!(inside.properties, properties(&[("database.max.collections", "1")]));
     assert_eq!((inside.db_name.as_str(), inside.db_id), ("shelf", found.db_id));
     // If no database is named, that of the connection is described.
-    let unnamed = one.describe_database(within("shelf", describe_database(""))).await.unwrap().into_inner();
+    let unnamed = one.describe_database(in_database("shelf", describe_database(""))).await.unwrap().into_inner();
     assert_eq!(unnamed.db_name, "shelf");
 
     // Each database has its own collection names, and its own limit.
-    assert_eq!(verdict!(three.create_collection(within("shelf", new_collection("c")))), done());
-    assert_eq!(verdict!(three.create_collection(new_collection("c"))), done());
-    assert_eq!(verdict!(three.create_collection(within("shelf", new_collection("d")))).0, 102);
-    assert_eq!(verdict!(one.drop_database(drop_database("shelf"))).0, 1100);
-    assert_eq!(verdict!(one.drop_collection(within("shelf", drop_collection("c")))), done());
-    assert_eq!(verdict!(one.drop_database(drop_database("shelf"))), done());
+    assert_eq!(outcome!(three.create_collection(in_database("shelf", new_collection("c")))), success());
+    assert_eq!(outcome!(three.create_collection(new_collection("c"))), success());
+    assert_eq!(outcome!(three.create_collection(in_database("shelf", new_collection("d")))).0, 102);
+    assert_eq!(outcome!(one.drop_database(drop_database("shelf"))).0, 1100);
+    assert_eq!(outcome!(one.drop_collection(in_database("shelf", drop_collection("c")))), success());
+    assert_eq!(outcome!(one.drop_database(drop_database("shelf"))), success());
     assert_eq!(databases(&mut three).await.db_names, ["default"]);
-    assert_eq!(verdict!(one.describe_collection(describe("c"))), done());
+    assert_eq!(outcome!(one.describe_collection(describe("c"))), success());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn databases_are_refused_in_milvus_words() {
     let nodes = cluster().await;
     let mut client = nodes[1].milvus().await;
-    assert_eq!(verdict!(client.create_database(new_database("a", &[]))), done());
+    assert_eq!(outcome!(client.create_database(new_database("a", &[]))), success());
     let expected = |code: i32, text: &str| (code, text.to_owned());
     for (name, code, text) in [
         ("a", 1100, "database already exist: a: invalid parameter"),
@@ -186,7 +185,7 @@ async fn databases_are_refused_in_milvus_words() {
             "database name can only contain numbers, letters and underscores: invalid database name[database=a-b]",
         ),
     ] {
-        assert_eq!(verdict!(client.create_database(new_database(name, &[]))), expected(code, text));
+        assert_eq!(outcome!(client.create_database(new_database(name, &[]))), expected(code, text));
     }
     for (pairs, code, text) in [
         ([("timezone", "Berlin")], 1100, "unknown or invalid IANA Time Zone ID: Berlin: invalid parameter"),
@@ -196,15 +195,15 @@ async fn databases_are_refused_in_milvus_words() {
             "failed to tidy database cipher properties: cipher plugin is missing: unsupported operation",
         ),
     ] {
-        assert_eq!(verdict!(client.create_database(new_database("b", &pairs))), expected(code, text));
+        assert_eq!(outcome!(client.create_database(new_database("b", &pairs))), expected(code, text));
     }
     for (name, code, text) in [
         ("", 802, "database name couldn't be empty: invalid database name[database=]"),
         ("default", 1100, "can not drop default database: invalid parameter"),
     ] {
-        assert_eq!(verdict!(client.drop_database(drop_database(name))), expected(code, text));
+        assert_eq!(outcome!(client.drop_database(drop_database(name))), expected(code, text));
     }
-    assert_eq!(verdict!(client.drop_database(drop_database("b"))), done(), "nothing is there to be dropped");
+    assert_eq!(outcome!(client.drop_database(drop_database("b"))), success(), "nothing is there to be dropped");
     for (request, code, text) in [
         (
             alter_database("", &[("k", "v")], &[]),
@@ -240,13 +239,13 @@ async fn databases_are_refused_in_milvus_words() {
             "failed to get database by name: database not found[database=b]",
         ),
     ] {
-        assert_eq!(verdict!(client.alter_database(request)), expected(code, text));
+        assert_eq!(outcome!(client.alter_database(request)), expected(code, text));
     }
     let missing = expected(800, "database not found[database=b]");
-    assert_eq!(verdict!(client.describe_database(describe_database("b"))), missing);
-    assert_eq!(verdict!(client.create_alias(within("b", new_alias("c", "x")))), missing);
-    assert_eq!(verdict!(client.drop_alias(within("b", drop_alias("x")))), missing);
-    assert_eq!(verdict!(client.show_partitions(within("b", show_partitions("c")))), missing);
+    assert_eq!(outcome!(client.describe_database(describe_database("b"))), missing);
+    assert_eq!(outcome!(client.create_alias(in_database("b", new_alias("c", "x")))), missing);
+    assert_eq!(outcome!(client.drop_alias(in_database("b", drop_alias("x")))), missing);
+    assert_eq!(outcome!(client.show_partitions(in_database("b", show_partitions("c")))), missing);
     assert_eq!(databases(&mut client).await.db_names, ["a", "default"]);
 }
 
@@ -254,11 +253,11 @@ async fn databases_are_refused_in_milvus_words() {
 async fn partitions_live_through_any_node() {
     let nodes = cluster().await;
     let (mut one, mut two, mut three) = (nodes[0].milvus().await, nodes[1].milvus().await, nodes[2].milvus().await);
-    assert_eq!(verdict!(one.create_collection(new_collection("c"))), done());
+    assert_eq!(outcome!(one.create_collection(new_collection("c"))), success());
     for again in ["p", "p"] {
-        assert_eq!(verdict!(three.create_partition(new_partition("c", again))), done());
+        assert_eq!(outcome!(three.create_partition(new_partition("c", again))), success());
     }
-    assert_eq!(verdict!(two.create_partition(new_partition("c", "2024-01"))), done());
+    assert_eq!(outcome!(two.create_partition(new_partition("c", "2024-01"))), success());
     let shown = one.show_partitions(show_partitions("c")).await.unwrap().into_inner();
     assert_eq!(shown.partition_names, ["_default", "p", "2024-01"]);
     assert!(shown.partition_i_ds.is_sorted() && shown.partition_i_ds.len() == 3);
@@ -279,7 +278,7 @@ async fn partitions_live_through_any_node() {
     let counted = two.get_partition_statistics(partition_statistics("c", "p")).await.unwrap().into_inner();
     assert_eq!(counted.stats, properties(&[("row_count", "0")]));
     for _ in 0..2 {
-        assert_eq!(verdict!(two.drop_partition(drop_partition("c", "p"))), done(), "dropping again is a success");
+        assert_eq!(outcome!(two.drop_partition(drop_partition("c", "p"))), success(), "dropping again is a success");
     }
     let left = one.show_partitions(show_partitions("c")).await.unwrap().into_inner();
     assert_eq!(left.partition_names, ["_default", "2024-01"]);
@@ -289,7 +288,7 @@ async fn partitions_live_through_any_node() {
 async fn partitions_are_refused_in_milvus_words() {
     let nodes = cluster().await;
     let mut client = nodes[2].milvus().await;
-    assert_eq!(verdict!(client.create_collection(new_collection("c"))), done());
+    assert_eq!(outcome!(client.create_collection(new_collection("c"))), success());
     let mut keyed = new_collection("keyed");
     let mut declared = CollectionSchema::decode(keyed.schema.as_slice()).unwrap();
     declared.fields.push(FieldSchema {
@@ -299,16 +298,16 @@ async fn partitions_are_refused_in_milvus_words() {
         ..FieldSchema::default()
     });
     keyed.schema = declared.encode_to_vec();
-    assert_eq!(verdict!(client.create_collection(keyed)), done());
+    assert_eq!(outcome!(client.create_collection(keyed)), success());
 
     let missing = (100, "collection not found[database=default][collection=none]".to_owned());
-    assert_eq!(verdict!(client.create_partition(new_partition("none", "p"))), missing);
-    assert_eq!(verdict!(client.drop_partition(drop_partition("none", "p"))), missing);
-    assert_eq!(verdict!(client.has_partition(has_partition("none", "p"))), missing);
-    assert_eq!(verdict!(client.show_partitions(show_partitions("none"))), missing);
-    assert_eq!(verdict!(client.get_partition_statistics(partition_statistics("none", "p"))), missing);
+    assert_eq!(outcome!(client.create_partition(new_partition("none", "p"))), missing);
+    assert_eq!(outcome!(client.drop_partition(drop_partition("none", "p"))), missing);
+    assert_eq!(outcome!(client.has_partition(has_partition("none", "p"))), missing);
+    assert_eq!(outcome!(client.show_partitions(show_partitions("none"))), missing);
+    assert_eq!(outcome!(client.get_partition_statistics(partition_statistics("none", "p"))), missing);
     let absent = (200, "partition not found[partition=p]".to_owned());
-    assert_eq!(verdict!(client.get_partition_statistics(partition_statistics("c", "p"))), absent);
+    assert_eq!(outcome!(client.get_partition_statistics(partition_statistics("c", "p"))), absent);
     for (name, text) in [
         ("", "Invalid partition name: . Partition name should not be empty.: invalid parameter"),
         (
@@ -322,20 +321,20 @@ async fn partitions_are_refused_in_milvus_words() {
              parameter",
         ),
     ] {
-        let refusal = (1100, text.to_owned());
-        assert_eq!(verdict!(client.create_partition(new_partition("c", name))), refusal);
-        assert_eq!(verdict!(client.drop_partition(drop_partition("c", name))), refusal);
-        assert_eq!(verdict!(client.has_partition(has_partition("c", name))), refusal);
+        let error = (1100, text.to_owned());
+        assert_eq!(outcome!(client.create_partition(new_partition("c", name))), error);
+        assert_eq!(outcome!(client.drop_partition(drop_partition("c", name))), error);
+        assert_eq!(outcome!(client.has_partition(has_partition("c", name))), error);
     }
     let nameless = (1100, "collection name should not be empty: invalid parameter".to_owned());
-    assert_eq!(verdict!(client.create_partition(new_partition("", "p"))), nameless);
-    assert_eq!(verdict!(client.show_partitions(show_partitions(""))), nameless);
+    assert_eq!(outcome!(client.create_partition(new_partition("", "p"))), nameless);
+    assert_eq!(outcome!(client.show_partitions(show_partitions(""))), nameless);
     let refused = |text: &str| (1100, format!("{text}: invalid parameter"));
-    let dropped = verdict!(client.drop_partition(drop_partition("c", "_default")));
+    let dropped = outcome!(client.drop_partition(drop_partition("c", "_default")));
     assert_eq!(dropped, refused("default partition cannot be deleted"));
-    let created = verdict!(client.create_partition(new_partition("keyed", "p")));
+    let created = outcome!(client.create_partition(new_partition("keyed", "p")));
     assert_eq!(created, refused("disable create partition if partition key mode is used"));
-    let dropped = verdict!(client.drop_partition(drop_partition("keyed", "_default_0")));
+    let dropped = outcome!(client.drop_partition(drop_partition("keyed", "_default_0")));
     assert_eq!(dropped, refused("disable drop partition if partition key mode is used"));
     let shown = client.show_partitions(show_partitions("keyed")).await.unwrap().into_inner();
     assert_eq!((shown.partition_names.len(), shown.partition_names[15].as_str()), (16, "_default_15"));
@@ -346,10 +345,10 @@ async fn aliases_live_through_any_node() {
     let nodes = cluster().await;
     let (mut one, mut two, mut three) = (nodes[0].milvus().await, nodes[1].milvus().await, nodes[2].milvus().await);
     for name in ["c", "d"] {
-        assert_eq!(verdict!(one.create_collection(new_collection(name))), done());
+        assert_eq!(outcome!(one.create_collection(new_collection(name))), success());
     }
     for alias in ["y", "x", "x"] {
-        assert_eq!(verdict!(three.create_alias(new_alias("c", alias))), done());
+        assert_eq!(outcome!(three.create_alias(new_alias("c", alias))), success());
     }
     let found = two.describe_alias(describe_alias("x")).await.unwrap().into_inner();
     assert_eq!((found.db_name, found.alias, found.collection), ("default".into(), "x".into(), "c".into()));
@@ -360,7 +359,7 @@ async fn aliases_live_through_any_node() {
     assert_eq!((listed.collection_name.as_str(), listed.aliases), ("c", vec!["x".into(), "y".into()]));
 
     // Every call that names a collection accepts an alias.
-    assert_eq!(verdict!(two.create_partition(new_partition("x", "p"))), done());
+    assert_eq!(outcome!(two.create_partition(new_partition("x", "p"))), success());
     let has = two.has_partition(has_partition("y", "p")).await.unwrap().into_inner();
     assert!(has.value);
     let there = HasCollectionRequest { collection_name: "x".into(), ..Default::default() };
@@ -370,19 +369,19 @@ async fn aliases_live_through_any_node() {
         properties: properties(&[("k", "v")]),
         ..Default::default()
     };
-    assert_eq!(verdict!(one.alter_collection(altered)), done());
+    assert_eq!(outcome!(one.alter_collection(altered)), success());
     let described = nodes[2].rootcoord().await.describe_collection(describe("y")).await.unwrap().into_inner();
     let set = properties(&[("k", "v"), ("timezone", "UTC")]);
     assert_eq!((described.properties, described.num_partitions), (set, 2));
 
-    assert_eq!(verdict!(two.alter_alias(alter_alias("d", "x"))), done());
+    assert_eq!(outcome!(two.alter_alias(alter_alias("d", "x"))), success());
     assert_eq!(three.describe_collection(describe("x")).await.unwrap().into_inner().schema.unwrap().name, "d");
     let all = three.list_aliases(list_aliases("")).await.unwrap().into_inner();
     assert_eq!(all.aliases, ["x", "y"]);
     for alias in ["x", "x", "never"] {
-        assert_eq!(verdict!(one.drop_alias(drop_alias(alias))), done(), "{alias}");
+        assert_eq!(outcome!(one.drop_alias(drop_alias(alias))), success(), "{alias}");
     }
-    assert_eq!(verdict!(two.drop_collection(drop_collection("d"))), done());
+    assert_eq!(outcome!(two.drop_collection(drop_collection("d"))), success());
     assert_eq!(two.list_aliases(list_aliases("")).await.unwrap().into_inner().aliases, ["y"]);
 }
 
@@ -391,9 +390,9 @@ async fn aliases_are_refused_in_milvus_words() {
     let nodes = cluster().await;
     let mut client = nodes[1].milvus().await;
     for name in ["c", "d"] {
-        assert_eq!(verdict!(client.create_collection(new_collection(name))), done());
+        assert_eq!(outcome!(client.create_collection(new_collection(name))), success());
     }
-    assert_eq!(verdict!(client.create_alias(new_alias("c", "x"))), done());
+    assert_eq!(outcome!(client.create_alias(new_alias("c", "x"))), success());
     for (collection, alias, code, text) in [
         ("c", "", 1100, "collection alias should not be empty: invalid parameter"),
         (
@@ -414,38 +413,38 @@ async fn aliases_are_refused_in_milvus_words() {
         ("c", "d", 1601, "alias and collection name conflict[database=default][alias=d]"),
     ] {
         let expected = (code, text.to_owned());
-        assert_eq!(verdict!(client.create_alias(new_alias(collection, alias))), expected);
-        assert_eq!(verdict!(client.alter_alias(alter_alias(collection, alias))), expected);
+        assert_eq!(outcome!(client.create_alias(new_alias(collection, alias))), expected);
+        assert_eq!(outcome!(client.alter_alias(alter_alias(collection, alias))), expected);
     }
     let none = |text: &str| (100, format!("collection not found{text}"));
-    let created = verdict!(client.create_alias(new_alias("none", "y")));
+    let created = outcome!(client.create_alias(new_alias("none", "y")));
     assert_eq!(created, none("[database=default][collection=none]"));
-    assert_eq!(verdict!(client.alter_alias(alter_alias("none", "y"))), none("[collection=none]"));
-    assert_eq!(verdict!(client.list_aliases(list_aliases("none"))), none("[collection=none]"));
+    assert_eq!(outcome!(client.alter_alias(alter_alias("none", "y"))), none("[collection=none]"));
+    assert_eq!(outcome!(client.list_aliases(list_aliases("none"))), none("[collection=none]"));
     // An alias stands for its collection.
-    assert_eq!(verdict!(client.create_alias(new_alias("x", "x"))), done());
+    assert_eq!(outcome!(client.create_alias(new_alias("x", "x"))), success());
     assert_eq!(client.list_aliases(list_aliases("x")).await.unwrap().into_inner().aliases, ["x"]);
     let taken = "x is alias to another collection: c: alias already exist[database=default][alias=x]";
-    assert_eq!(verdict!(client.create_alias(new_alias("d", "x"))), (1602, taken.to_owned()));
+    assert_eq!(outcome!(client.create_alias(new_alias("d", "x"))), (1602, taken.to_owned()));
     let missing = (1600, "alias not found[database=default][alias=y]".to_owned());
-    assert_eq!(verdict!(client.alter_alias(alter_alias("c", "y"))), missing);
-    assert_eq!(verdict!(client.describe_alias(describe_alias("y"))), missing);
+    assert_eq!(outcome!(client.alter_alias(alter_alias("c", "y"))), missing);
+    assert_eq!(outcome!(client.describe_alias(describe_alias("y"))), missing);
     let own = (1600, "alias not found[database=default][alias=c]".to_owned());
-    assert_eq!(verdict!(client.describe_alias(describe_alias("c"))), own);
-    assert_eq!(verdict!(client.describe_alias(describe_alias("-"))).0, 1100);
+    assert_eq!(outcome!(client.describe_alias(describe_alias("c"))), own);
+    assert_eq!(outcome!(client.describe_alias(describe_alias("-"))).0, 1100);
     for bad in ["", "9x", "no name"] {
-        assert_eq!(verdict!(client.drop_alias(drop_alias(bad))), done(), "{bad}");
+        assert_eq!(outcome!(client.drop_alias(drop_alias(bad))), success(), "{bad}");
     }
 
     let taken = "please choose a unique name: alias and collection name conflict[database=default][alias=x]";
-    assert_eq!(verdict!(client.create_collection(new_collection("x"))), (1601, taken.to_owned()));
+    assert_eq!(outcome!(client.create_collection(new_collection("x"))), (1601, taken.to_owned()));
     let refused = |text: &str| (1100, format!("{text}: invalid parameter"));
-    let renamed = verdict!(client.rename_collection(rename("x", "z")));
+    let renamed = outcome!(client.rename_collection(rename("x", "z")));
     assert_eq!(renamed, refused("unsupported use an alias to rename collection, alias:x"));
-    assert_eq!(verdict!(client.rename_collection(rename("d", "x"))).0, 1601);
-    let dropped = verdict!(client.drop_collection(drop_collection("x")));
+    assert_eq!(outcome!(client.rename_collection(rename("d", "x"))).0, 1601);
+    let dropped = outcome!(client.drop_collection(drop_collection("x")));
     assert_eq!(dropped, refused("cannot drop the collection via alias = x"));
-    let dropped = verdict!(client.drop_collection(drop_collection("c")));
+    let dropped = outcome!(client.drop_collection(drop_collection("c")));
     let text = "unable to drop the collection [c] because it has associated aliases [x], please remove all aliases \
                 before dropping the collection";
     assert_eq!(dropped, refused(text));
@@ -454,17 +453,17 @@ async fn aliases_are_refused_in_milvus_words() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_waits_until_the_cluster_supports_its_command() {
     let nodes = cluster().await;
-    let leader = &nodes[0].replica;
-    assert_eq!(verdict!(nodes[1].milvus().await.create_collection(new_collection("c"))), done());
+    let leader = &nodes[0].raft;
+    assert_eq!(outcome!(nodes[1].milvus().await.create_collection(new_collection("c"))), success());
     leader.outdated.store(true, Ordering::Relaxed);
     let mut client = nodes[1].milvus().await;
-    let asked = tokio::spawn(async move { verdict!(client.create_alias(new_alias("c", "x"))) });
-    while leader.refused.load(Ordering::Relaxed) < 3 {
+    let asked = tokio::spawn(async move { outcome!(client.create_alias(new_alias("c", "x"))) });
+    while leader.rejected_count.load(Ordering::Relaxed) < 3 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     assert!(!asked.is_finished());
     leader.outdated.store(false, Ordering::Relaxed);
-    assert_eq!(asked.await.unwrap(), done());
+    assert_eq!(asked.await.unwrap(), success());
 }
 
 /// Some calls check a name, others only look it up.
@@ -472,19 +471,19 @@ async fn a_call_waits_until_the_cluster_supports_its_command() {
 async fn names_that_cannot_exist_are_missing_or_refused() {
     let nodes = cluster().await;
     let mut client = nodes[1].milvus().await;
-    assert_eq!(verdict!(client.create_collection(new_collection("c"))), done());
+    assert_eq!(outcome!(client.create_collection(new_collection("c"))), success());
     let name = |name: &str| name.to_owned();
     let long = "x".repeat(300);
     for bad in ["1a", "a b", &long] {
         let missing = (100, format!("collection not found[database=default][collection={bad}]"));
         let statistics = GetCollectionStatisticsRequest { collection_name: name(bad), ..Default::default() };
-        assert_eq!(verdict!(client.get_collection_statistics(statistics)), missing);
+        assert_eq!(outcome!(client.get_collection_statistics(statistics)), missing);
         let properties = properties(&[("k", "v")]);
         let alter = AlterCollectionRequest { collection_name: name(bad), properties, ..Default::default() };
-        assert_eq!(verdict!(client.alter_collection(alter)), missing);
-        assert_eq!(verdict!(client.drop_collection(drop_collection(bad))), done());
+        assert_eq!(outcome!(client.alter_collection(alter)), missing);
+        assert_eq!(outcome!(client.drop_collection(drop_collection(bad))), success());
         let has = HasCollectionRequest { collection_name: name(bad), ..Default::default() };
-        let refused = verdict!(client.has_collection(has));
+        let refused = outcome!(client.has_collection(has));
         assert!(
             refused.0 == 1100 && refused.1.starts_with(&format!("Invalid collection name: {bad}. ")),
             "{refused:?}"
@@ -494,9 +493,9 @@ async fn names_that_cannot_exist_are_missing_or_refused() {
         assert_eq!(described.status.unwrap().reason, refused.1);
     }
     let nameless = (100, "collection not found[collection=0]".to_owned());
-    assert_eq!(verdict!(client.get_collection_statistics(GetCollectionStatisticsRequest::default())), nameless);
-    assert_eq!(verdict!(client.alter_collection(AlterCollectionRequest::default())), nameless);
-    assert_eq!(verdict!(client.drop_collection(drop_collection(""))), done());
+    assert_eq!(outcome!(client.get_collection_statistics(GetCollectionStatisticsRequest::default())), nameless);
+    assert_eq!(outcome!(client.alter_collection(AlterCollectionRequest::default())), nameless);
+    assert_eq!(outcome!(client.drop_collection(drop_collection(""))), success());
     // By id, the reply has no name, because the client sent none.
     let id = client.describe_collection(describe("c")).await.unwrap().into_inner().collection_id;
     let by_id = |collection_id| DescribeCollectionRequest { collection_id, ..Default::default() };
@@ -506,7 +505,7 @@ async fn names_that_cannot_exist_are_missing_or_refused() {
     assert_eq!(missing.status.unwrap().reason, "can't find collection[database=default][collection=]");
     // Real proxies get the answers of RootCoord, which looks names up.
     let mut coordinator = nodes[2].rootcoord().await;
-    let inside = verdict!(coordinator.describe_collection(describe("1a")));
+    let inside = outcome!(coordinator.describe_collection(describe("1a")));
     assert_eq!(inside, (100, "collection not found[database=default][collection=1a]".to_owned()));
 }
 
@@ -514,7 +513,7 @@ async fn names_that_cannot_exist_are_missing_or_refused() {
 async fn a_collection_moves_only_between_existing_databases() {
     let nodes = cluster().await;
     let mut client = nodes[1].milvus().await;
-    assert_eq!(verdict!(client.create_collection(new_collection("c"))), done());
+    assert_eq!(outcome!(client.create_collection(new_collection("c"))), success());
     let moved = |from: &str, to: &str| {
         let (db_name, new_db_name) = (from.to_owned(), to.to_owned());
         RenameCollectionRequest { db_name, new_db_name, ..rename("c", "c") }
@@ -526,6 +525,6 @@ async fn a_collection_moves_only_between_existing_databases() {
         (rename("c", ""), 1100, "collection name should not be empty: invalid parameter"),
         (rename("", "c"), 1100, "old collection name should not be empty: invalid parameter"),
     ] {
-        assert_eq!(verdict!(client.rename_collection(request)), (code, text.to_owned()));
+        assert_eq!(outcome!(client.rename_collection(request)), (code, text.to_owned()));
     }
 }

@@ -1,4 +1,4 @@
-//! Problems of the leader, and their times when it changes.
+//! Tests of the leader's problem reports, and that a problem's start time survives a leader change.
 
 use roost_core::pb::monitor::monitor_client::MonitorClient;
 use roost_core::pb::monitor::{LeaderReport, ReadLeaderReportRequest};
@@ -8,7 +8,7 @@ use roost_raft::kv::Space;
 use super::*;
 
 /// Waits for a report of this term that shows, or lacks, the denial. Returns the denial's time.
-async fn denied_since(node: &Running, term: u64, is_denied: bool) -> Option<u64> {
+async fn denied_since(node: &TestNode, term: u64, is_denied: bool) -> Option<u64> {
     let mut monitor = MonitorClient::new(dial(&node.internal).await);
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
@@ -23,7 +23,7 @@ async fn denied_since(node: &Running, term: u64, is_denied: bool) -> Option<u64>
     }
 }
 
-pub(super) async fn shows_problem(leader: &Running, kind: &str) {
+pub(super) async fn wait_for_problem(leader: &TestNode, kind: &str) {
     let mut monitor = MonitorClient::new(dial(&leader.internal).await);
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
@@ -43,22 +43,22 @@ pub(super) async fn shows_problem(leader: &Running, kind: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_stops_is_a_problem() {
     let nodes = cluster().await;
-    nodes[0].health.stopping();
-    shows_problem(&nodes[0], "leader_not_ready").await;
+    nodes[0].health.set_stopping();
+    wait_for_problem(&nodes[0], "leader_not_ready").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_oracle_that_cannot_open_is_a_problem() {
     let nodes = cluster().await;
-    nodes[0].replica.write(|txn| {
+    nodes[0].raft.write(|txn| {
         txn.put(Space::STATE, TSO_BOUND.key(&()), b"\xff".to_vec());
         Vec::new()
     });
     elect(&nodes, 2, 2);
-    shows_problem(&nodes[1], "no_timestamps").await;
+    wait_for_problem(&nodes[1], "no_timestamps").await;
 }
 
-fn deny(nodes: &[Running]) {
+fn deny(nodes: &[TestNode]) {
     reconfigure(nodes, |config| {
         config.quota.enabled = Some(true);
         config.quota.force_deny_ddl = true;
@@ -69,7 +69,7 @@ fn deny(nodes: &[Running]) {
 async fn a_problem_keeps_its_time_under_a_leader_that_had_not_heard_of_it() {
     let nodes = cluster().await;
     // A node that knows no leader fetches no report.
-    nodes[1].replica.follow(1, None);
+    nodes[1].raft.follow(1, None);
     deny(&nodes);
     let before = denied_since(&nodes[0], 1, true).await;
     elect(&nodes, 2, 2);

@@ -1,18 +1,18 @@
-//! Rates and denials as a client of three servers sees them.
+//! End-to-end tests of rate limits and quota denials.
 
 use roost_core::limits::Limits;
 use roost_core::pb::internal::GetQuotaMetricsRequest;
-use roost_core::proxies::report::Report;
+use roost_core::proxies::report::QuotaReport;
 
 use super::*;
 
-async fn limited(yaml: &str) -> Vec<Running> {
+async fn cluster_from_yaml(yaml: &str) -> Vec<TestNode> {
     let quota = serde_yaml_ng::from_str(yaml).unwrap();
-    cluster_limited(None, Security { bcrypt_cost: 4, ..Security::default() }, quota).await
+    cluster_with_quota(None, SecurityConfig { bcrypt_cost: 4, ..SecurityConfig::default() }, quota).await
 }
 
 /// Returns the quotas as the leader reports them.
-async fn report(node: &Running) -> Report {
+async fn report(node: &TestNode) -> QuotaReport {
     let answer =
         node.rootcoord().await.get_quota_metrics(GetQuotaMetricsRequest::default()).await.unwrap().into_inner();
     assert_eq!(answer.status.unwrap().code, 0);
@@ -22,10 +22,10 @@ async fn report(node: &Running) -> Report {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_above_the_rate_is_refused_before_anything_is_done() {
     // The rate is so low that no second call becomes due while the test runs.
-    let nodes = limited("{enabled: true, ddl: {enabled: true, collection: {cluster: 0.001}}}").await;
+    let nodes = cluster_from_yaml("{enabled: true, ddl: {enabled: true, collection: {cluster: 0.001}}}").await;
     for node in &nodes {
         let mut client = node.milvus().await;
-        let name = |word: &str| format!("{word}_{}", node.replica.id);
+        let name = |word: &str| format!("{word}_{}", node.raft.id);
         assert_eq!(client.create_collection(new_collection(&name("in"))).await.unwrap().into_inner().code, 0);
         let refused = client.create_collection(new_collection(&name("out"))).await.unwrap().into_inner();
         assert_eq!((refused.code, refused.retriable), (8, true), "{}", refused.reason);
@@ -51,7 +51,7 @@ async fn a_call_above_the_rate_is_refused_before_anything_is_done() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn denials_are_in_check_health_and_in_the_metrics() {
-    let nodes = limited("{enabled: true, force_deny_reading: true}").await;
+    let nodes = cluster_from_yaml("{enabled: true, force_deny_reading: true}").await;
     let mut client = nodes[1].milvus().await;
     let shelf = CreateDatabaseRequest {
         db_name: "shelf".into(),
@@ -71,7 +71,7 @@ async fn denials_are_in_check_health_and_in_the_metrics() {
         report(&nodes[1]).await.denials.into_iter().map(|line| (line.database, line.state)).collect();
     let expected = [("", "DenyToRead"), ("shelf", "DenyToDDL")].map(|(a, b)| (a.to_owned(), b.to_owned()));
     assert_eq!(seen, expected);
-    nodes[1].replica.disk_full.store(true, Ordering::Relaxed);
+    nodes[1].raft.disk_full.store(true, Ordering::Relaxed);
     let health = client.check_health(CheckHealthRequest::default()).await.unwrap().into_inner();
     let states = [QuotaState::DenyToRead, QuotaState::DenyToWrite, QuotaState::DenyToDdl].map(i32::from);
     assert_eq!(health.quota_states, states);
@@ -81,7 +81,7 @@ async fn denials_are_in_check_health_and_in_the_metrics() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_counts_the_flushes_through_all_nodes() {
     // The rate is so low that no second call becomes due while the test runs.
-    let nodes = limited("{flush: {collection: 0.001}}").await;
+    let nodes = cluster_from_yaml("{flush: {collection: 0.001}}").await;
     nodes[0].milvus().await.create_collection(new_collection("c")).await.unwrap();
     let mut codes = Vec::new();
     for node in nodes.iter().rev() {
@@ -95,7 +95,7 @@ async fn the_leader_counts_the_flushes_through_all_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changed_quotas_apply_to_the_next_call() {
-    let nodes = limited("{enabled: false, force_deny_ddl: true}").await;
+    let nodes = cluster_from_yaml("{enabled: false, force_deny_ddl: true}").await;
     let mut client = nodes[1].milvus().await;
     for (enabled, code, states) in [(false, 0, 0), (true, 9, 1), (false, 0, 0)] {
         reconfigure(&nodes, |config| config.quota.enabled = Some(enabled));
@@ -108,7 +108,7 @@ async fn changed_quotas_apply_to_the_next_call() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changed_limits_apply_to_new_objects() {
-    let nodes = limited("{}").await;
+    let nodes = cluster_from_yaml("{}").await;
     let mut client = nodes[1].milvus().await;
     assert_eq!(client.create_collection(new_collection("long_name")).await.unwrap().into_inner().code, 0);
     reconfigure(&nodes, |config| config.limits.max_collections = 1);
@@ -132,7 +132,7 @@ async fn changed_limits_apply_to_new_objects() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_default_partition_has_the_configured_name() {
-    let nodes = limited("{}").await;
+    let nodes = cluster_from_yaml("{}").await;
     reconfigure(&nodes, |config| config.milvus.default_partition_name = "main".to_owned());
     let mut client = nodes[1].milvus().await;
     assert_eq!(client.create_collection(new_collection("c")).await.unwrap().into_inner().code, 0);

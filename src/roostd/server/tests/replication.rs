@@ -1,6 +1,6 @@
 //! Replication between clusters is refused. A cluster that an older version made a secondary can leave that role.
 
-use roost_core::cluster::replica::{Proposal, Replica};
+use roost_core::cluster::raft_node::{Proposal, RaftNode};
 use roost_core::pb::common::{
     ConnectionParam, CrossClusterTopology, ImmutableMessage, MilvusCluster, ReplicateConfiguration,
 };
@@ -35,7 +35,7 @@ fn update(configuration: ReplicateConfiguration, force_promote: bool) -> UpdateR
 }
 
 /// Stores the configuration, as an older version did.
-async fn configured(leader: &Running, configuration: ReplicateConfiguration) {
+async fn store_configuration(leader: &TestNode, configuration: ReplicateConfiguration) {
     let update = UpdateReplication {
         configuration: configuration.encode_to_vec(),
         cluster_id: "by-dev".into(),
@@ -43,22 +43,22 @@ async fn configured(leader: &Running, configuration: ReplicateConfiguration) {
     };
     let entry = roost_core::state::testing::entry(1, None, Command::Broadcast(BroadcastCommand::Replicate(update)));
     let proposal = Proposal { command: entry.encode().unwrap().into(), min_apply_version: 1, urgent: true, term: None };
-    let reply = leader.replica.propose(proposal).await.unwrap().reply;
+    let reply = leader.raft.propose(proposal).await.unwrap().reply;
     Reply::decode(&reply).unwrap().into_result().unwrap();
 }
 
-fn short<T>(message: T) -> Request<T> {
+fn with_short_timeout<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(Duration::from_secs(1));
     request
 }
 
-fn shown(status: &common::Status) -> (i32, &str) {
+fn outcome(status: &common::Status) -> (i32, &str) {
     (status.code, status.reason.as_str())
 }
 
-/// Reports that the configuration was consumed from the log of one vchannel.
-fn consumed(configuration: &ReplicateConfiguration, number: u16) -> BroadcastAckRequest {
+/// Acknowledges that the configuration was consumed from the WAL of one vchannel.
+fn ack_request(configuration: &ReplicateConfiguration, number: u16) -> BroadcastAckRequest {
     let vchannels: Vec<String> = [0, 1].into_iter().map(pchannel_name).collect();
     let header = AlterReplicateConfigMessageHeader {
         replicate_configuration: Some(configuration.clone()),
@@ -66,7 +66,7 @@ fn consumed(configuration: &ReplicateConfiguration, number: u16) -> BroadcastAck
     };
     let broadcast = BroadcastHeader { broadcast_id: 3, vchannels, ..BroadcastHeader::default() };
     let added = [
-        (message::BROADCAST_HEADER.to_owned(), message::encoded(&broadcast)),
+        (message::BROADCAST_HEADER.to_owned(), message::encode_header(&broadcast)),
         (message::VCHANNEL.to_owned(), pchannel_name(number)),
         (message::REPLICATE_HEADER.to_owned(), String::new()),
     ];
@@ -88,11 +88,11 @@ async fn replication_is_refused_by_name_in_both_directions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_rejects_changes_on_every_listener() {
+async fn a_secondary_rejects_changes_on_every_listener() {
     let nodes = cluster().await;
     let (mut client, mut internal) = (nodes[1].milvus().await, nodes[2].rootcoord().await);
     assert_eq!(client.create_collection(new_collection("c")).await.unwrap().into_inner().code, 0);
-    configured(&nodes[0], configuration("b", "by-dev")).await;
+    store_configuration(&nodes[0], configuration("b", "by-dev")).await;
     let index = CreateIndexRequest {
         collection_name: "c".into(),
         field_name: "vector".into(),
@@ -126,7 +126,7 @@ async fn a_copy_rejects_changes_on_every_listener() {
         internal.create_role(role).await,
     ];
     for (at, answer) in answers.into_iter().enumerate() {
-        assert_eq!(shown(&answer.unwrap().into_inner()), NOT_PRIMARY, "call {at}");
+        assert_eq!(outcome(&answer.unwrap().into_inner()), NOT_PRIMARY, "call {at}");
     }
     let found = client.describe_collection(describe("c")).await.unwrap().into_inner();
     assert_eq!((found.status.unwrap().code, found.aliases.len()), (0, 0), "it can be read");
@@ -140,45 +140,48 @@ async fn roles_are_switched_by_what_comes_from_the_primary_and_by_force() {
     let mut client = nodes[1].milvus().await;
     let copy = configuration("b", "by-dev");
     let primary = ReplicateConfiguration { clusters: copy.clusters[..1].to_vec(), cross_cluster_topology: Vec::new() };
-    configured(&nodes[0], copy.clone()).await;
-    super::problems::shows_problem(&nodes[0], "replication_unsupported").await;
+    store_configuration(&nodes[0], copy.clone()).await;
+    super::problems::wait_for_problem(&nodes[0], "replication_unsupported").await;
     // An invalid configuration is rejected at once, although the primary decides on valid ones.
     let wrong = update(configuration("x", "b"), false);
     let refused = client.update_replicate_configuration(wrong).await.unwrap().into_inner();
     assert_eq!(refused.code, 1100, "{refused:?}");
-    let early =
-        client.update_replicate_configuration(short(update(primary.clone(), false))).await.unwrap().into_inner();
+    let early = client
+        .update_replicate_configuration(with_short_timeout(update(primary.clone(), false)))
+        .await
+        .unwrap()
+        .into_inner();
     assert_eq!(early.code, 2, "{early:?}");
     assert!(early.reason.contains("has not come from the primary"), "{}", early.reason);
     // Operators send the new configuration to both clusters, and this one follows the other.
     let waiting = tokio::spawn({
-        let (mut client, asked) = (client.clone(), update(primary.clone(), false));
-        async move { client.update_replicate_configuration(asked).await }
+        let (mut client, request) = (client.clone(), update(primary.clone(), false));
+        async move { client.update_replicate_configuration(request).await }
     });
     let mut logs = StreamingCoordBroadcastServiceClient::new(dial(&nodes[2].internal).await);
-    logs.ack(consumed(&primary, 0)).await.unwrap();
+    logs.ack(ack_request(&primary, 0)).await.unwrap();
     let still = client.create_collection(new_collection("c")).await.unwrap().into_inner();
-    assert_eq!(shown(&still), NOT_PRIMARY, "by one of two logs");
-    logs.ack(consumed(&primary, 1)).await.unwrap();
+    assert_eq!(outcome(&still), NOT_PRIMARY, "by one of two logs");
+    logs.ack(ack_request(&primary, 1)).await.unwrap();
     assert_eq!(waiting.await.unwrap().unwrap().into_inner(), common::Status::default());
     assert_eq!(client.create_collection(new_collection("c")).await.unwrap().into_inner().code, 0);
-    logs.ack(consumed(&primary, 1)).await.unwrap();
+    logs.ack(ack_request(&primary, 1)).await.unwrap();
     // A node reads the older configuration again whenever it opens the WAL.
     for log in 0..2 {
-        logs.ack(consumed(&copy, log)).await.unwrap();
+        logs.ack(ack_request(&copy, log)).await.unwrap();
     }
     assert_eq!(client.create_collection(new_collection("c")).await.unwrap().into_inner().code, 0);
     // The cluster is demoted again, and then promoted without the other one.
-    configured(&nodes[0], copy).await;
+    store_configuration(&nodes[0], copy).await;
     let still = client.create_collection(new_collection("d")).await.unwrap().into_inner();
-    assert_eq!(shown(&still), NOT_PRIMARY);
+    assert_eq!(outcome(&still), NOT_PRIMARY);
     let force = UpdateReplicateConfigurationRequest { replicate_configuration: None, force_promote: true };
     for _ in 0..2 {
         let promoted = client.update_replicate_configuration(force.clone()).await.unwrap().into_inner();
         assert_eq!(promoted, common::Status::default());
     }
     assert_eq!(client.create_collection(new_collection("d")).await.unwrap().into_inner().code, 0);
-    let shown = client.get_replicate_configuration(GetReplicateConfigurationRequest {}).await.unwrap().into_inner();
-    let shown = shown.configuration.unwrap();
-    assert_eq!((shown.clusters.len(), shown.cross_cluster_topology.len()), (1, 0));
+    let outcome = client.get_replicate_configuration(GetReplicateConfigurationRequest {}).await.unwrap().into_inner();
+    let outcome = outcome.configuration.unwrap();
+    assert_eq!((outcome.clusters.len(), outcome.cross_cluster_topology.len()), (1, 0));
 }

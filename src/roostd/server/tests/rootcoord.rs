@@ -5,7 +5,7 @@ use roost_core::pb::rootcoord::GetPChannelInfoRequest;
 
 use ::http::uri::PathAndQuery;
 
-use super::fuzz::Raw;
+use super::fuzz::RawCodec;
 use super::*;
 
 /// Every method of Milvus' RootCoord that is not deprecated, in its order.
@@ -85,7 +85,7 @@ async fn every_method_is_served_by_every_node() {
         for method in METHODS {
             let path = format!("/milvus.proto.rootcoord.RootCoord/{method}");
             grpc.ready().await.unwrap();
-            let asked = grpc.unary(Request::new(Vec::new()), PathAndQuery::try_from(path).unwrap(), Raw).await;
+            let asked = grpc.unary(Request::new(Vec::new()), PathAndQuery::try_from(path).unwrap(), RawCodec).await;
             assert_eq!(asked.map(drop).map_err(|status| status.code()), Ok(()), "{method}");
         }
     }
@@ -101,7 +101,7 @@ async fn a_node_shows_its_configuration() {
         assert_eq!(reply.status.unwrap().code, 0);
         reply.configuations.into_iter().map(|pair| (pair.key, pair.value)).collect::<Vec<_>>()
     };
-    assert_eq!(shown("").await.len(), Config::default().shown().len());
+    assert_eq!(shown("").await.len(), Config::default().list_settings().len());
     assert_eq!(shown("ROOTCOORD.MAXPARTITIONNUM").await, [("rootCoord.maxPartitionNum".to_owned(), "1024".to_owned())]);
     assert_eq!(shown("nothing").await, []);
 }

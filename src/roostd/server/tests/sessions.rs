@@ -1,4 +1,4 @@
-//! Worker nodes of three whole servers, through Roost's own API and through Milvus' keys.
+//! Tests of worker sessions, registered through Roost's own API and through Milvus' etcd keys.
 
 use futures::stream;
 use roost_core::client::{Coordinators, Registration, Standing, WorkerSession};
@@ -11,7 +11,7 @@ use tonic::Streaming;
 use super::etcd::kv;
 use super::*;
 
-async fn sessions(node: &Running) -> SessionClient<Channel> {
+async fn sessions(node: &TestNode) -> SessionClient<Channel> {
     SessionClient::new(dial(&node.internal).await)
 }
 
@@ -29,7 +29,7 @@ fn registration(request: &str, role: Role) -> RegisterRequest {
 }
 
 /// Registers as soon as the leader has committed the session prefix.
-async fn register(node: &Running, request: RegisterRequest) -> RegisterResponse {
+async fn register(node: &TestNode, request: RegisterRequest) -> RegisterResponse {
     let mut client = sessions(node).await;
     let registering = async {
         loop {
@@ -45,7 +45,7 @@ async fn register(node: &Running, request: RegisterRequest) -> RegisterResponse 
 }
 
 /// Returns the workers in the order of their server ids, with their loads if there are any.
-async fn list(node: &Running) -> Vec<Worker> {
+async fn list(node: &TestNode) -> Vec<Worker> {
     sessions(node).await.list(ListRequest::default()).await.unwrap().into_inner().workers
 }
 
@@ -74,19 +74,19 @@ async fn any_node_takes_any_worker() {
     for node in &nodes {
         let load = LoadReport { used: Some(Resources { cpu_millis: 250, ..Resources::default() }), load: None };
         let RegisterResponse { server_id, lease_id, .. } = registered;
-        let asked = [
+        let request = [
             KeepAliveRequest { server_id, lease_id, load: Some(load) },
             KeepAliveRequest { server_id: 5, lease_id: 7, load: None },
             KeepAliveRequest { server_id: 99, lease_id: 7, load: None },
             KeepAliveRequest { server_id: 99, lease_id: 99, load: None },
         ];
-        let mut answers = sessions(node).await.keep_alive(stream::iter(asked)).await.unwrap().into_inner();
-        let mut told = Vec::new();
+        let mut answers = sessions(node).await.keep_alive(stream::iter(request)).await.unwrap().into_inner();
+        let mut status = Vec::new();
         while let Some(answer) = answers.message().await.unwrap() {
-            told.push((answer.server_id, answer.lease_id, answer.alive, answer.ttl_s));
+            status.push((answer.server_id, answer.lease_id, answer.alive, answer.ttl_s));
         }
-        told.sort_unstable();
-        assert_eq!(told, [(1, lease_id, true, 60), (5, 7, true, 600), (99, 7, false, 0), (99, 99, false, 0)]);
+        status.sort_unstable();
+        assert_eq!(status, [(1, lease_id, true, 60), (5, 7, true, 600), (99, 7, false, 0), (99, 99, false, 0)]);
         let workers = list(node).await;
         assert_eq!(ids(&workers), [1, 5]);
         assert_eq!(workers[0].load, Some(LoadReport { load: Some(0.25), ..load }), "a quarter of its CPU");
@@ -137,29 +137,29 @@ async fn workers_are_drained_and_frozen_and_bad_requests_refused() {
 async fn a_watch_returns_each_change_and_continues_on_another_node() {
     let mut nodes = cluster().await;
     register(&nodes[0], registration("a", Role::DataNode)).await;
-    let watch = async |node: &Running, after_revision| {
+    let watch = async |node: &TestNode, after_revision| {
         sessions(node).await.watch(WatchRequest { after_revision }).await.unwrap().into_inner()
     };
     let mut first = watch(&nodes[1], 0).await;
     let all = next(&mut first).await;
     assert_eq!((all.reset, ids(&all.changed)), (true, vec![1]));
     register(&nodes[0], registration("b", Role::QueryNode)).await;
-    let told = next(&mut first).await;
-    assert_eq!((told.reset, ids(&told.changed), told.gone.len()), (false, vec![2], 0));
-    assert!(told.revision > all.revision);
+    let status = next(&mut first).await;
+    assert_eq!((status.reset, ids(&status.changed), status.gone.len()), (false, vec![2], 0));
+    assert!(status.revision > all.revision);
     // The node stops. The watcher is sent to another node and misses nothing.
     let stopping = nodes.remove(1);
     stopping.trigger.fire("test");
     let ended = tokio::time::timeout(Duration::from_secs(30), first.message()).await.unwrap().unwrap_err();
     assert_eq!(ended.code(), Code::Unavailable);
     sessions(&nodes[0]).await.leave(LeaveRequest { server_id: 1 }).await.unwrap();
-    let mut second = watch(&nodes[1], told.revision).await;
-    let told = next(&mut second).await;
-    assert_eq!((told.reset, ids(&told.changed)), (false, vec![]));
-    assert_eq!(told.gone, [Gone { server_id: 1, role: Role::DataNode.into() }]);
-    let mut third = watch(&nodes[0], told.revision).await;
+    let mut second = watch(&nodes[1], status.revision).await;
+    let status = next(&mut second).await;
+    assert_eq!((status.reset, ids(&status.changed)), (false, vec![]));
+    assert_eq!(status.gone, [Gone { server_id: 1, role: Role::DataNode.into() }]);
+    let mut third = watch(&nodes[0], status.revision).await;
     let nothing = next(&mut third).await;
-    assert_eq!((nothing.reset, nothing.revision, nothing.changed.len()), (false, told.revision, 0), "it has begun");
+    assert_eq!((nothing.reset, nothing.revision, nothing.changed.len()), (false, status.revision, 0), "it has begun");
     let unsaid = RegisterRequest { ttl_s: 0, ..registration("c", Role::Proxy) };
     assert_eq!(register(&nodes[0], unsaid).await.ttl_s, 10, "the default");
     stopping.serving.await.unwrap().unwrap();
@@ -226,10 +226,10 @@ async fn a_workers_client_registers_stays_and_registers_again() {
     assert_eq!(session.standing(), Standing::Live(first), "which it does not know");
     standing.mark_unchanged();
     session.pause(false);
-    let told = standing.wait_for(|now| *now != Standing::Live(first));
-    let told = tokio::time::timeout(within, told).await.unwrap().unwrap().clone();
+    let status = standing.wait_for(|now| *now != Standing::Live(first));
+    let status = tokio::time::timeout(within, status).await.unwrap().unwrap().clone();
     // The worker may already have registered again.
-    assert!(matches!(told, Standing::Joining { .. } | Standing::Live(_)), "{told:?}");
+    assert!(matches!(status, Standing::Joining { .. } | Standing::Live(_)), "{status:?}");
     let second = session.live(within).await.unwrap();
     assert_eq!(second.server_id, 2);
     session.leave(within).await.unwrap();

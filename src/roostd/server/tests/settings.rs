@@ -13,21 +13,21 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// Only a cluster whose members all know settings follows them.
-async fn upgraded_cluster() -> Vec<Running> {
+/// Replicated settings take effect only once all members support them.
+async fn upgraded_cluster() -> Vec<TestNode> {
     let nodes = cluster().await;
-    nodes[0].replica.raise_apply_version(roost_core::state::settings::SINCE);
+    nodes[0].raft.raise_apply_version(roost_core::state::settings::SINCE);
     nodes
 }
 
-async fn set(node: &Running, pairs: &[(&str, &str)]) -> Result<ChangeSettingsResponse, tonic::Status> {
+async fn set(node: &TestNode, pairs: &[(&str, &str)]) -> Result<ChangeSettingsResponse, tonic::Status> {
     let change = |(key, value): &(&str, &str)| Change { key: (*key).into(), value: Some((*value).into()) };
     let request = ChangeSettingsRequest { changes: pairs.iter().map(change).collect(), milvus_names: false };
     Ok(SettingsClient::new(dial(&node.internal).await).change_settings(request).await?.into_inner())
 }
 
 /// Returns the status and the body.
-async fn manage(node: &Running, method: &str, route: &str, body: &Value) -> (u16, Value) {
+async fn manage(node: &TestNode, method: &str, route: &str, body: &Value) -> (u16, Value) {
     let mut stream = TcpStream::connect(&node.http).await.unwrap();
     let body = body.to_string();
     let head = format!("Host: {}\r\nConnection: close\r\nContent-Length: {}", node.http, body.len());
@@ -67,7 +67,7 @@ async fn two_changes_at_once_do_not_make_an_invalid_configuration() {
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_of_the_etcd_api_take_effect_or_are_named() {
     let nodes = upgraded_cluster().await;
-    let mut changes = nodes[2].config.changes();
+    let mut changes = nodes[2].config.subscribe();
     let mut keys = KvClient::new(dial(&nodes[1].client).await);
     for (name, value) in [("minio/bucketName", "other"), ("rootCoord/maxPartitionNum", "55")] {
         let put = PutRequest { key: format!("by-dev/config/{name}").into(), value: value.into(), ..Default::default() };
@@ -117,7 +117,7 @@ async fn keys_of_the_etcd_api_wait_until_all_members_know_settings() {
         nodes[2].config.get().limits.max_partitions
     };
     assert_eq!(in_force().await, Config::default().limits.max_partitions);
-    nodes[0].replica.raise_apply_version(roost_core::state::settings::SINCE);
+    nodes[0].raft.raise_apply_version(roost_core::state::settings::SINCE);
     assert_eq!(in_force().await, 55);
 }
 

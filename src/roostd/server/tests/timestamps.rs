@@ -13,8 +13,8 @@ async fn ids_and_timestamps_come_from_one_place() {
         let ids = coordinator.alloc_id(ids).await.unwrap().into_inner();
         assert!(ids.id > last_id && ids.count == 1000);
         last_id = ids.id + 999;
-        let asked = CountedRequest { count: 10, ..CountedRequest::default() };
-        let first = coordinator.alloc_timestamp(asked).await.unwrap().into_inner().timestamp;
+        let request = CountedRequest { count: 10, ..CountedRequest::default() };
+        let first = coordinator.alloc_timestamp(request).await.unwrap().into_inner().timestamp;
         assert!(first > last_ts);
         let one = node.milvus().await.alloc_timestamp(AllocTimestampRequest::default()).await.unwrap().into_inner();
         assert!(one.timestamp >= first + 10);
@@ -33,8 +33,8 @@ async fn ids_and_timestamps_come_from_one_place() {
 async fn a_stream_of_timestamps_passes_through_a_follower() {
     let nodes = cluster().await;
     let mut client = tso::timestamp_client::TimestampClient::new(dial(&nodes[2].internal).await);
-    let asked = (1..=500).map(|id| tso::AllocateRequest { id, count: (id % 7) as u32 });
-    let mut answers = client.allocate(tokio_stream::iter(asked)).await.unwrap().into_inner();
+    let request = (1..=500).map(|id| tso::AllocateRequest { id, count: (id % 7) as u32 });
+    let mut answers = client.allocate(tokio_stream::iter(request)).await.unwrap().into_inner();
     let (mut next, mut seen) = (0, 0);
     while let Some(answer) = answers.message().await.unwrap() {
         seen += 1;

@@ -35,7 +35,7 @@ impl Fixture {
     async fn check_id(&self, id: i64) {
         let there = self.tables.view().unwrap().collection_by_id(id).unwrap();
         let request = DescribeCollectionRequest { collection_id: id, ..Default::default() };
-        let found = self.catalog.describe_collection(&ask(request), Lookup::Existing).await.ok();
+        let found = self.catalog.describe_collection(&with_context(request), LookupScope::Existing).await.ok();
         let seen = found.map(|found| (found.collection_name, found.db_name == "default"));
         assert_eq!(seen, there.map(|row| (row.name, row.database_id == 1)), "{id}");
     }
@@ -45,46 +45,48 @@ impl Fixture {
         let name = |at: &usize| NAMES[*at].to_owned();
         let catalog = &self.catalog;
         match change {
-            Change::Create(at) => drop(catalog.create_collection(&ask(new_collection(NAMES[*at]))).await),
+            Change::Create(at) => drop(catalog.create_collection(&with_context(new_collection(NAMES[*at]))).await),
             Change::Drop(at) => {
                 let request = DropCollectionRequest { collection_name: name(at), ..Default::default() };
-                drop(catalog.drop_collection(&ask(request)).await);
+                drop(catalog.drop_collection(&with_context(request)).await);
             }
             Change::Rename(from, to) => {
                 let (old_name, new_name) = (name(from), name(to));
                 let request = RenameCollectionRequest { old_name, new_name, ..Default::default() };
-                drop(catalog.rename_collection(&ask(request)).await);
+                drop(catalog.rename_collection(&with_context(request)).await);
             }
             Change::CreateAlias(alias, of) => {
                 let (alias, collection_name) = (name(alias), name(of));
                 let request = CreateAliasRequest { alias, collection_name, ..Default::default() };
-                drop(catalog.create_alias(&ask(request)).await);
+                drop(catalog.create_alias(&with_context(request)).await);
             }
             Change::AlterAlias(alias, of) => {
                 let (alias, collection_name) = (name(alias), name(of));
                 let request = AlterAliasRequest { alias, collection_name, ..Default::default() };
-                drop(catalog.alter_alias(&ask(request)).await);
+                drop(catalog.alter_alias(&with_context(request)).await);
             }
             Change::DropAlias(alias) => {
                 let request = DropAliasRequest { alias: name(alias), ..Default::default() };
-                drop(catalog.drop_alias(&ask(request)).await);
+                drop(catalog.drop_alias(&with_context(request)).await);
             }
             Change::CreatePartition(at) => {
                 let (collection_name, partition_name) = (name(at), "p".to_owned());
                 let request = CreatePartitionRequest { collection_name, partition_name, ..Default::default() };
-                drop(catalog.create_partition(&ask(request)).await);
+                drop(catalog.create_partition(&with_context(request)).await);
             }
             Change::DropPartition(at) => {
                 let (collection_name, partition_name) = (name(at), "p".to_owned());
                 let request = DropPartitionRequest { collection_name, partition_name, ..Default::default() };
-                drop(catalog.drop_partition(&ask(request)).await);
+                drop(catalog.drop_partition(&with_context(request)).await);
             }
-            Change::Set(at, value) => drop(catalog.alter_collection(&ask(set(NAMES[*at], *value))).await),
+            Change::Set(at, value) => {
+                drop(catalog.alter_collection(&with_context(set_property(NAMES[*at], *value))).await)
+            }
             Change::Describe(at, value) => {
                 let text = KeyValuePair { key: "collection.description".into(), value: value.to_string() };
                 let (collection_name, properties) = (name(at), vec![text]);
                 let request = AlterCollectionRequest { collection_name, properties, ..Default::default() };
-                drop(catalog.alter_collection(&ask(request)).await);
+                drop(catalog.alter_collection(&with_context(request)).await);
             }
             Change::AddField(at, number) => {
                 let field = FieldSchema {
@@ -95,11 +97,11 @@ impl Fixture {
                 };
                 let (collection_name, schema) = (name(at), field.encode_to_vec());
                 let request = AddCollectionFieldRequest { collection_name, schema, ..Default::default() };
-                drop(catalog.add_collection_field(&ask(request)).await);
+                drop(catalog.add_collection_field(&with_context(request)).await);
             }
             Change::Truncate(at) => {
                 let request = TruncateCollectionRequest { collection_name: name(at), ..Default::default() };
-                drop(catalog.delete_rows(&ask(request)).await);
+                drop(catalog.delete_rows(&with_context(request)).await);
             }
             Change::Move(at, back) => {
                 let (mut from, mut to) = ("default", OTHER);
@@ -110,18 +112,18 @@ impl Fixture {
                 let (old_name, new_name) = (name(at), name(at));
                 let request =
                     RenameCollectionRequest { db_name, old_name, new_db_name, new_name, ..Default::default() };
-                drop(catalog.rename_collection(&ask(request)).await);
+                drop(catalog.rename_collection(&with_context(request)).await);
             }
             Change::CreateDatabase => {
                 let request = CreateDatabaseRequest { db_name: OTHER.into(), ..Default::default() };
-                drop(catalog.create_database(&ask(request)).await);
+                drop(catalog.create_database(&with_context(request)).await);
             }
             Change::DropDatabase => {
                 let request = DropDatabaseRequest { db_name: OTHER.into(), ..Default::default() };
-                drop(catalog.drop_database(&ask(request)).await);
+                drop(catalog.drop_database(&with_context(request)).await);
             }
             // An installed snapshot may replace every row.
-            Change::Install => self.tables.installed(),
+            Change::Install => self.tables.notify_snapshot_installed(),
         }
     }
 }
@@ -153,16 +155,16 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
     #[test]
-    fn it_agrees_with_the_tables(changes in changes()) {
+    fn cache_agrees_with_the_tables(changes in changes()) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let fixture = fixture(config::Cache::default()).await;
+            let fixture = fixture(config::CacheConfig::default()).await;
             fixture.create("a").await;
             // The random changes may only drop the collection.
             fixture.check("a").await;
             let mut ids = BTreeSet::new();
             for change in &changes {
-                ids.extend(NAMES.iter().filter_map(|name| fixture.truth(name)).map(|row| row.internal.collection_id));
+                ids.extend(NAMES.iter().filter_map(|name| fixture.read_uncached(name)).map(|row| row.internal.collection_id));
                 fixture.change(change).await;
                 for name in NAMES {
                     fixture.check(name).await;
@@ -174,7 +176,7 @@ proptest! {
                     fixture.check_listing(database).await;
                 }
             }
-            assert!(fixture.cache.counts.hits.get() > 0 && fixture.cache.counts.listing_hits.get() > 0);
+            assert!(fixture.cache.metrics.hits.get() > 0 && fixture.cache.metrics.listing_hits.get() > 0);
         });
     }
 }

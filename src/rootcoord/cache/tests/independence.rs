@@ -1,58 +1,58 @@
 //! DDL on one collection never waits for DDL on another. The tests prove this without timing: proposals for one
-//! collection never complete, while every change of another collection succeeds. Changes of a single collection happen
-//! in the order of the log.
+//! collection never complete, while every change to another collection succeeds. Changes to a single collection apply
+//! in Raft log order.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use roost_core::cluster::replica::{Applied, ChangeFeed, Error, Peer, Proposal, Replica};
+use roost_core::cluster::raft_node::{AppliedCommand, ChangeFeed, ClusterMember, Proposal, RaftNode, RaftNodeError};
 use roost_core::config;
 use roost_core::pb::milvus::*;
 use roost_core::state::{Command, Entry, View};
-use roost_core::testing::SoloReplica;
+use roost_core::testing::SoloRaftNode;
 use roost_raft::types::Leadership;
 use tokio::sync::watch;
 
-use super::{Fixture, ask, desk_on, new_collection, set};
+use super::{Fixture, fixture_on, new_collection, set_property, with_context};
 
-/// A replica that never answers proposals for one collection and records all others.
-struct Holding {
-    inner: Arc<SoloReplica>,
-    held: &'static str,
+/// A Raft node that never completes proposals for one collection and records all others.
+struct BlockingRaftNode {
+    inner: Arc<SoloRaftNode>,
+    blocked: &'static str,
     arrived: watch::Sender<usize>,
-    /// The applied commands with their positions in the log.
+    /// The applied commands with their Raft log indexes.
     applied: Mutex<Vec<(u64, Command)>>,
 }
 
-impl Holding {
-    fn new(held: &'static str) -> Arc<Self> {
-        let inner = SoloReplica::new();
-        Arc::new(Holding { inner, held, arrived: watch::Sender::new(0), applied: Mutex::default() })
+impl BlockingRaftNode {
+    fn new(blocked: &'static str) -> Arc<Self> {
+        let inner = SoloRaftNode::new();
+        Arc::new(BlockingRaftNode { inner, blocked, arrived: watch::Sender::new(0), applied: Mutex::default() })
     }
 }
 
 #[tonic::async_trait]
-impl Replica for Holding {
+impl RaftNode for BlockingRaftNode {
     fn node_id(&self) -> u64 {
         self.inner.node_id()
     }
 
-    async fn propose(&self, proposal: Proposal) -> Result<Applied, Error> {
+    async fn propose(&self, proposal: Proposal) -> Result<AppliedCommand, RaftNodeError> {
         let command = Entry::decode(&proposal.command).unwrap().command;
-        if command.to_string().split(|c: char| !c.is_alphanumeric()).any(|word| word == self.held) {
+        if command.to_string().split(|c: char| !c.is_alphanumeric()).any(|word| word == self.blocked) {
             self.arrived.send_modify(|count| *count += 1);
             std::future::pending::<()>().await;
         }
-        // Concurrent proposals reach the log in any order.
+        // Concurrent proposals reach the Raft log in any order.
         tokio::task::yield_now().await;
         let applied = self.inner.propose(proposal).await?;
         self.applied.lock().push((applied.index, command));
         Ok(applied)
     }
 
-    async fn read_barrier(&self, deadline: Instant) -> Result<u64, Error> {
+    async fn read_barrier(&self, deadline: Instant) -> Result<u64, RaftNodeError> {
         self.inner.read_barrier(deadline).await
     }
 
@@ -72,11 +72,11 @@ impl Replica for Holding {
         self.inner.leadership()
     }
 
-    async fn confirm_leader(&self, term: u64) -> Result<(), Error> {
+    async fn confirm_leader(&self, term: u64) -> Result<(), RaftNodeError> {
         self.inner.confirm_leader(term).await
     }
 
-    fn members(&self) -> Vec<Peer> {
+    fn members(&self) -> Vec<ClusterMember> {
         self.inner.members()
     }
 
@@ -84,20 +84,20 @@ impl Replica for Holding {
         self.inner.alarms()
     }
 
-    fn disk_full(&self) -> bool {
-        self.inner.disk_full()
+    fn is_disk_full(&self) -> bool {
+        self.inner.is_disk_full()
     }
 
     fn cluster_id(&self) -> String {
         self.inner.cluster_id()
     }
 
-    async fn hand_over(&self) {
-        self.inner.hand_over().await;
+    async fn transfer_leadership(&self) {
+        self.inner.transfer_leadership().await;
     }
 
-    async fn failed(&self) -> String {
-        self.inner.failed().await
+    async fn wait_failed(&self) -> String {
+        self.inner.wait_failed().await
     }
 
     async fn close(&self) {
@@ -125,8 +125,8 @@ impl Fixture {
         let collection_name = name.to_owned();
         let alias = format!("alias_of_{name}");
         let outcome = match kind {
-            "create" => catalog.create_collection(&ask(new_collection(name))).await,
-            "alter" => catalog.alter_collection(&ask(set(name, 1))).await,
+            "create" => catalog.create_collection(&with_context(new_collection(name))).await,
+            "alter" => catalog.alter_collection(&with_context(set_property(name, 1))).await,
             "rename" => {
                 let (old_name, new_name) = (collection_name, format!("new_{name}"));
                 let request = RenameCollectionRequest {
@@ -135,55 +135,55 @@ impl Fixture {
                     ..Default::default()
                 };
                 let back = RenameCollectionRequest { old_name: new_name, new_name: old_name, ..Default::default() };
-                let done = catalog.rename_collection(&ask(request)).await;
-                done.and(catalog.rename_collection(&ask(back)).await)
+                let done = catalog.rename_collection(&with_context(request)).await;
+                done.and(catalog.rename_collection(&with_context(back)).await)
             }
             "truncate" => {
                 let request = TruncateCollectionRequest { collection_name, ..Default::default() };
-                catalog.delete_rows(&ask(request)).await.map(drop)
+                catalog.delete_rows(&with_context(request)).await.map(drop)
             }
             "create partition" | "drop partition" => {
                 let partition_name = "p".to_owned();
                 if kind == "create partition" {
                     let request = CreatePartitionRequest { collection_name, partition_name, ..Default::default() };
-                    catalog.create_partition(&ask(request)).await.map(drop)
+                    catalog.create_partition(&with_context(request)).await.map(drop)
                 } else {
                     let request = DropPartitionRequest { collection_name, partition_name, ..Default::default() };
-                    catalog.drop_partition(&ask(request)).await
+                    catalog.drop_partition(&with_context(request)).await
                 }
             }
             "create alias" => {
                 let request = CreateAliasRequest { collection_name, alias, ..Default::default() };
-                catalog.create_alias(&ask(request)).await
+                catalog.create_alias(&with_context(request)).await
             }
             "alter alias" => {
                 let request = AlterAliasRequest { collection_name, alias, ..Default::default() };
-                catalog.alter_alias(&ask(request)).await
+                catalog.alter_alias(&with_context(request)).await
             }
-            "drop alias" => catalog.drop_alias(&ask(DropAliasRequest { alias, ..Default::default() })).await,
+            "drop alias" => catalog.drop_alias(&with_context(DropAliasRequest { alias, ..Default::default() })).await,
             _ => {
                 let request = DropCollectionRequest { collection_name, ..Default::default() };
-                catalog.drop_collection(&ask(request)).await
+                catalog.drop_collection(&with_context(request)).await
             }
         };
         outcome.unwrap_or_else(|failure| panic!("{kind} {name}: {failure}"));
     }
 }
 
-async fn desk_of(holding: &Arc<Holding>) -> Arc<Fixture> {
-    Arc::new(desk_on(holding.inner.clone(), holding.clone(), config::Cache::default()).await)
+async fn blocking_fixture(blocking: &Arc<BlockingRaftNode>) -> Arc<Fixture> {
+    Arc::new(fixture_on(blocking.inner.clone(), blocking.clone(), config::CacheConfig::default()).await)
 }
 
 #[tokio::test]
 async fn ddl_does_not_wait_for_other_collections() {
-    let holding = Holding::new("held");
-    let fixture = desk_of(&holding).await;
+    let blocking = BlockingRaftNode::new("held");
+    let fixture = blocking_fixture(&blocking).await;
     let mut stuck = Vec::new();
     for kind in KINDS {
         let fixture = fixture.clone();
         stuck.push(tokio::spawn(async move { fixture.ddl(kind, "held").await }));
-        // All proposals have reached the log and stay there.
-        holding.arrived.subscribe().wait_for(|count| *count == stuck.len()).await.unwrap();
+        // Wait until all the blocked proposals have reached the Raft node.
+        blocking.arrived.subscribe().wait_for(|count| *count == stuck.len()).await.unwrap();
     }
     for kind in KINDS {
         fixture.ddl(kind, "free").await;
@@ -192,26 +192,28 @@ async fn ddl_does_not_wait_for_other_collections() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn changes_of_a_collection_happen_in_the_order_of_the_log() {
+async fn collection_changes_apply_in_raft_log_order() {
     const CHANGES: u64 = 64;
-    let holding = Holding::new("nothing");
-    let fixture = desk_of(&holding).await;
+    let blocking = BlockingRaftNode::new("nothing");
+    let fixture = blocking_fixture(&blocking).await;
     fixture.ddl("create", "books").await;
     let changes: Vec<_> = (0..CHANGES)
         .map(|value| {
             let fixture = fixture.clone();
-            tokio::spawn(async move { fixture.catalog.alter_collection(&ask(set("books", value))).await.unwrap() })
+            tokio::spawn(async move {
+                fixture.catalog.alter_collection(&with_context(set_property("books", value))).await.unwrap()
+            })
         })
         .collect();
     for change in changes {
         change.await.unwrap();
     }
-    let mut applied = std::mem::take(&mut *holding.applied.lock());
+    let mut applied = std::mem::take(&mut *blocking.applied.lock());
     applied.retain(|(_, command)| matches!(command, Command::AlterCollectionProperties(_)));
     assert_eq!(applied.len() as u64, CHANGES);
     let (index, last) = applied.into_iter().max_by_key(|(index, _)| *index).unwrap();
     let Command::AlterCollectionProperties(last) = last else { panic!("{last}") };
-    let view = holding.inner.view().unwrap();
+    let view = blocking.inner.view().unwrap();
     let row = view.collection(1, "books").unwrap().unwrap();
     let own = row.properties.iter().find(|property| property.key == "count").unwrap();
     assert_eq!((&own.value, row.revision()), (&last.set[0].1, index));

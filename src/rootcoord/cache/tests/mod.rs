@@ -9,47 +9,47 @@ use std::time::Instant;
 
 use roost_core::cluster::call::{Call, RequestId};
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
-use roost_core::cluster::leader::tso::{Oracle, PeerClocks, WindowExtender};
+use roost_core::cluster::leader::tso::{PeerClocks, TsoAllocator, WindowExtender};
 use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::proposer::Proposer;
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::milvus::*;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use roost_core::rpc::handler::CallContext;
-use roost_core::testing::SoloReplica;
+use roost_core::testing::SoloRaftNode;
 use tonic::Request;
 
 use super::*;
-use crate::{Catalog, Lookup};
+use crate::{Catalog, LookupScope};
 
 struct Fixture {
-    tables: Arc<SoloReplica>,
+    tables: Arc<SoloRaftNode>,
     catalog: Arc<Catalog>,
     cache: Arc<MetadataCache>,
 }
 
-async fn fixture(settings: config::Cache) -> Fixture {
-    let tables = SoloReplica::new();
-    desk_on(tables.clone(), tables, settings).await
+async fn fixture(settings: config::CacheConfig) -> Fixture {
+    let tables = SoloRaftNode::new();
+    fixture_on(tables.clone(), tables, settings).await
 }
 
-/// `replica` is `tables` or a wrapper around them.
-async fn desk_on(tables: Arc<SoloReplica>, replica: Arc<dyn Replica>, settings: config::Cache) -> Fixture {
+/// `raft` is `tables` itself or a wrapper around it.
+async fn fixture_on(tables: Arc<SoloRaftNode>, raft: Arc<dyn RaftNode>, settings: config::CacheConfig) -> Fixture {
     tables.lead(1);
     let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
-    clock.settled_for(1);
-    let oracle = Oracle::new(replica.clone(), clock.clone(), 3000);
-    let proposer = Proposer::new(replica.clone(), clock);
+    clock.mark_verified(1);
+    let oracle = TsoAllocator::new(raft.clone(), clock.clone(), 3000);
+    let proposer = Proposer::new(raft.clone(), clock);
     let peers = Arc::new(roost_core::cluster::peers::Peers::new(None));
-    let clocks = Arc::new(PeerClocks::new(replica.clone(), peers));
+    let clocks = Arc::new(PeerClocks::new(raft.clone(), peers));
     let keeper = WindowExtender::new(oracle.clone(), clocks);
     tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![Arc::new(keeper)]));
-    let metastore = Metastore::new(replica.clone(), proposer, oracle, Default::default());
-    let cache = MetadataCache::new(replica.clone(), &settings);
+    let metastore = Metastore::new(raft.clone(), proposer, oracle, Default::default());
+    let cache = MetadataCache::new(raft.clone(), &settings);
     Fixture { tables, catalog: Catalog::new(metastore, cache.clone(), &"by-dev".into()), cache }
 }
 
-fn ask<T>(message: T) -> CallContext<T> {
+fn with_context<T>(message: T) -> CallContext<T> {
     static SEQUENCE: AtomicU64 = AtomicU64::new(1);
     let sequence = SEQUENCE.fetch_add(1, Ordering::Relaxed);
     let mut request = Request::new(message);
@@ -59,7 +59,7 @@ fn ask<T>(message: T) -> CallContext<T> {
         source: String::new(),
         deadline: Instant::now() + Duration::from_secs(20),
     });
-    CallContext::of(request).unwrap()
+    CallContext::from_request(request).unwrap()
 }
 
 fn new_collection(name: &str) -> CreateCollectionRequest {
@@ -76,91 +76,95 @@ fn new_collection(name: &str) -> CreateCollectionRequest {
     CreateCollectionRequest { collection_name, schema, ..Default::default() }
 }
 
-fn set(name: &str, value: u64) -> AlterCollectionRequest {
+fn set_property(name: &str, value: u64) -> AlterCollectionRequest {
     let properties = vec![KeyValuePair { key: "count".into(), value: value.to_string() }];
     AlterCollectionRequest { collection_name: name.into(), properties, ..Default::default() }
 }
 
 impl Fixture {
     async fn create(&self, name: &str) {
-        self.catalog.create_collection(&ask(new_collection(name))).await.unwrap();
+        self.catalog.create_collection(&with_context(new_collection(name))).await.unwrap();
     }
 
     async fn describe(&self, name: &str) -> Option<DescribeCollectionResponse> {
         let request = DescribeCollectionRequest { collection_name: name.into(), ..Default::default() };
-        let found = self.catalog.describe_collection(&ask(request), Lookup::Existing).await.ok();
+        let found = self.catalog.describe_collection(&with_context(request), LookupScope::Existing).await.ok();
         // The replies differ in the time of the request.
         found.map(|reply| DescribeCollectionResponse { request_time: 0, ..reply })
     }
 
     /// Reads the description from the tables, without the cache.
-    fn truth(&self, name: &str) -> Option<Described> {
+    fn read_uncached(&self, name: &str) -> Option<CachedCollection> {
         let view = self.tables.view().unwrap();
         let row = view.collection(1, name).unwrap()?;
-        Some(Described::read(&view, row, &view.database_by_id(1).unwrap().unwrap()).unwrap())
+        Some(CachedCollection::read(&view, row, &view.database_by_id(1).unwrap().unwrap()).unwrap())
     }
 
-    async fn listed(&self, database: &str) -> Option<ShowCollectionsResponse> {
+    async fn list_collections(&self, database: &str) -> Option<ShowCollectionsResponse> {
         let request = ShowCollectionsRequest { db_name: database.into(), ..Default::default() };
-        self.catalog.show_collections(&ask(request)).await.ok()
+        self.catalog.show_collections(&with_context(request)).await.ok()
     }
 
     /// Checks a listing twice: the first may come from the tables, the second comes from the cache.
     async fn check_listing(&self, database: &str) {
-        let truth = {
+        let read_uncached = {
             let view = self.tables.view().unwrap();
             let rows = view.database(database).unwrap().map(|row| view.collections(row.id, None, 100).unwrap());
             rows.map(|rows| rows.into_iter().map(|row| (row.name, row.id, row.created_ts)).collect::<Vec<_>>())
         };
         for _ in 0..2 {
-            let found = self.listed(database).await.map(|list| {
+            let found = self.list_collections(database).await.map(|list| {
                 let names = list.collection_names.into_iter().zip(list.collection_ids);
                 names.zip(list.created_timestamps).map(|((name, id), ts)| (name, id, ts)).collect()
             });
-            assert_eq!(found, truth, "{database}");
+            assert_eq!(found, read_uncached, "{database}");
         }
         let request = ShowCollectionsRequest { db_name: database.into(), ..Default::default() };
-        let encoded = self.catalog.encoded_listing(&ask(request)).await;
-        assert_eq!(encoded.map(|listing| listing.reply().unwrap()), self.listed(database).await, "{database}");
+        let encoded = self.catalog.encoded_listing(&with_context(request)).await;
+        assert_eq!(
+            encoded.map(|listing| listing.decode().unwrap()),
+            self.list_collections(database).await,
+            "{database}"
+        );
     }
 
     async fn check(&self, name: &str) {
-        let truth = self.truth(name);
+        let read_uncached = self.read_uncached(name);
         // The first description may come from the tables, the second comes from the cache.
         for _ in 0..2 {
             let found = self.describe(name).await;
-            assert_eq!(found.as_ref(), truth.as_ref().map(Described::internal), "{name}");
-            let found = self.catalog.describe_to_client(&ask(()).call, "default", name, false).await.ok();
-            assert_eq!(found.as_ref(), truth.as_ref().map(Described::client), "{name}");
+            assert_eq!(found.as_ref(), read_uncached.as_ref().map(CachedCollection::internal), "{name}");
+            let found = self.catalog.describe_for_client(&with_context(()).call, "default", name, false).await.ok();
+            assert_eq!(found.as_ref(), read_uncached.as_ref().map(CachedCollection::client), "{name}");
         }
         let has = HasCollectionRequest { collection_name: name.into(), ..Default::default() };
-        assert_eq!(self.catalog.has_collection(&ask(has)).await.unwrap(), truth.is_some(), "{name}");
-        if let Some(truth) = truth {
+        assert_eq!(self.catalog.has_collection(&with_context(has)).await.unwrap(), read_uncached.is_some(), "{name}");
+        if let Some(read_uncached) = read_uncached {
             let request =
-                DescribeCollectionRequest { collection_id: truth.internal.collection_id, ..Default::default() };
-            let found = self.catalog.describe_collection(&ask(request), Lookup::Existing).await.unwrap();
-            assert_eq!(DescribeCollectionResponse { request_time: 0, ..found }, truth.internal);
+                DescribeCollectionRequest { collection_id: read_uncached.internal.collection_id, ..Default::default() };
+            let found = self.catalog.describe_collection(&with_context(request), LookupScope::Existing).await.unwrap();
+            assert_eq!(DescribeCollectionResponse { request_time: 0, ..found }, read_uncached.internal);
         }
     }
 }
 
 #[tokio::test]
 async fn descriptions_read_before_a_change_are_not_cached() {
-    let fixture = fixture(config::Cache::default()).await;
+    let fixture = fixture(config::CacheConfig::default()).await;
     fixture.create("a").await;
-    let reading = fixture.cache.reading();
-    let old = Arc::new(fixture.truth("a").unwrap());
-    fixture.catalog.alter_collection(&ask(set("a", 1))).await.unwrap();
-    assert!(!fixture.cache.keep(&reading, "a", &old), "its change came first");
-    let reading = fixture.cache.reading();
-    assert!(fixture.cache.keep(&reading, "a", &Arc::new(fixture.truth("a").unwrap())));
+    let token = fixture.cache.begin_read();
+    let old = Arc::new(fixture.read_uncached("a").unwrap());
+    fixture.catalog.alter_collection(&with_context(set_property("a", 1))).await.unwrap();
+    assert!(!fixture.cache.insert(&token, "a", &old), "its change came first");
+    let token = fixture.cache.begin_read();
+    assert!(fixture.cache.insert(&token, "a", &Arc::new(fixture.read_uncached("a").unwrap())));
     fixture.check("a").await;
     // The same holds if another reader has already applied the event.
-    let reading = fixture.cache.reading();
-    let old = Arc::new(fixture.truth("a").unwrap());
-    fixture.catalog.alter_collection(&ask(set("a", 2))).await.unwrap();
+    let token = fixture.cache.begin_read();
+    let old = Arc::new(fixture.read_uncached("a").unwrap());
+    fixture.catalog.alter_collection(&with_context(set_property("a", 2))).await.unwrap();
     fixture.check("a").await;
-    assert!(!fixture.cache.keep(&reading, "a", &old));
+    assert!(!fixture.cache.insert(&token, "a", &old));
     fixture.check("a").await;
 }
 
@@ -168,7 +172,7 @@ async fn descriptions_read_before_a_change_are_not_cached() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn acknowledged_changes_are_visible_to_all_readers() {
     const ROUNDS: u64 = 300;
-    let fixture = Arc::new(fixture(config::Cache::default()).await);
+    let fixture = Arc::new(fixture(config::CacheConfig::default()).await);
     fixture.create("a").await;
     let acknowledged = Arc::new(AtomicU64::new(0));
     let readers: Vec<_> = (0..3)
@@ -190,7 +194,7 @@ async fn acknowledged_changes_are_visible_to_all_readers() {
         })
         .collect();
     for round in 1..=ROUNDS {
-        fixture.catalog.alter_collection(&ask(set("a", round))).await.unwrap();
+        fixture.catalog.alter_collection(&with_context(set_property("a", round))).await.unwrap();
         acknowledged.store(round, Ordering::SeqCst);
         tokio::task::yield_now().await;
     }
@@ -201,7 +205,7 @@ async fn acknowledged_changes_are_visible_to_all_readers() {
 
 #[tokio::test]
 async fn listings_read_before_a_change_are_not_cached() {
-    let fixture = fixture(config::Cache::default()).await;
+    let fixture = fixture(config::CacheConfig::default()).await;
     fixture.create("a").await;
     let database = {
         let view = fixture.tables.view().unwrap();
@@ -209,20 +213,20 @@ async fn listings_read_before_a_change_are_not_cached() {
     };
     let of = |names: &[&str]| {
         let collection_names = names.iter().map(ToString::to_string).collect();
-        Listing::of(&ShowCollectionsResponse { collection_names, ..Default::default() }).unwrap()
+        EncodedListing::encode(&ShowCollectionsResponse { collection_names, ..Default::default() }).unwrap()
     };
-    let reading = fixture.cache.reading();
+    let token = fixture.cache.begin_read();
     fixture.create("b").await;
-    assert!(!fixture.cache.keep_listing(&reading, &database, of(&["a"])), "its change came first");
+    assert!(!fixture.cache.insert_listing(&token, &database, of(&["a"])), "its change came first");
     assert!(fixture.cache.listing("default").is_none());
     // Changes that do not affect listings do not prevent caching.
-    let reading = fixture.cache.reading();
-    fixture.catalog.alter_collection(&ask(set("a", 1))).await.unwrap();
-    assert!(fixture.cache.keep_listing(&reading, &database, of(&["a", "b"])));
-    fixture.catalog.alter_collection(&ask(set("a", 2))).await.unwrap();
+    let token = fixture.cache.begin_read();
+    fixture.catalog.alter_collection(&with_context(set_property("a", 1))).await.unwrap();
+    assert!(fixture.cache.insert_listing(&token, &database, of(&["a", "b"])));
+    fixture.catalog.alter_collection(&with_context(set_property("a", 2))).await.unwrap();
     assert!(fixture.cache.listing("default").is_some());
     let request = DropCollectionRequest { collection_name: "a".into(), ..Default::default() };
-    fixture.catalog.drop_collection(&ask(request)).await.unwrap();
+    fixture.catalog.drop_collection(&with_context(request)).await.unwrap();
     assert!(fixture.cache.listing("default").is_none());
     fixture.check_listing("default").await;
 }
@@ -230,7 +234,7 @@ async fn listings_read_before_a_change_are_not_cached() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn acknowledged_collections_are_listed_for_all_readers() {
     const CREATED: usize = 200;
-    let fixture = Arc::new(fixture(config::Cache::default()).await);
+    let fixture = Arc::new(fixture(config::CacheConfig::default()).await);
     let acknowledged = Arc::new(AtomicU64::new(0));
     let readers: Vec<_> = (0..3)
         .map(|_| {
@@ -239,7 +243,7 @@ async fn acknowledged_collections_are_listed_for_all_readers() {
                 loop {
                     let before = acknowledged.load(Ordering::SeqCst) as usize;
                     // The database may not exist before the first collection.
-                    let seen = fixture.listed("default").await.map_or(0, |list| list.collection_names.len());
+                    let seen = fixture.list_collections("default").await.map_or(0, |list| list.collection_names.len());
                     assert!(seen >= before, "{seen} after {before}");
                     if before == CREATED {
                         return;

@@ -4,51 +4,51 @@ mod stored;
 
 use tonic::Code;
 
-use crate::error::{Rejection, ok_status, undescribed_collection};
+use crate::error::{Rejection, describe_not_found_status, ok_status};
 use crate::pb::common::ErrorCode;
 
 fn text(value: &str) -> String {
     value.to_owned()
 }
 
-/// The expected properties of a rejection. The default is a permanent error of the server.
-struct Row {
+/// The expected properties of a rejection. The default is a permanent server error.
+struct Case {
     rejection: Rejection,
     code: i32,
     text: &'static str,
     retriable: bool,
     input: bool,
-    older: ErrorCode,
+    legacy: ErrorCode,
     grpc: Code,
 }
 
-fn row(rejection: Rejection, code: i32, text: &'static str) -> Row {
-    let (older, grpc) = (ErrorCode::UnexpectedError, Code::Internal);
-    Row { rejection, code, text, retriable: false, input: false, older, grpc }
+fn case(rejection: Rejection, code: i32, text: &'static str) -> Case {
+    let (legacy, grpc) = (ErrorCode::UnexpectedError, Code::Internal);
+    Case { rejection, code, text, retriable: false, input: false, legacy, grpc }
 }
 
-impl Row {
-    fn passing(self) -> Self {
-        Row { retriable: true, grpc: Code::Unavailable, ..self }
+impl Case {
+    fn transient(self) -> Self {
+        Case { retriable: true, grpc: Code::Unavailable, ..self }
     }
 
     /// Marks the error as caused by the caller's input.
     fn input(self) -> Self {
-        Row { input: true, grpc: Code::InvalidArgument, ..self }
+        Case { input: true, grpc: Code::InvalidArgument, ..self }
     }
 
-    fn older(self, older: ErrorCode) -> Self {
-        Row { older, ..self }
+    fn legacy(self, legacy: ErrorCode) -> Self {
+        Case { legacy, ..self }
     }
 
     fn grpc(self, grpc: Code) -> Self {
-        Row { grpc, ..self }
+        Case { grpc, ..self }
     }
 }
 
-/// One row for each variant.
+/// Returns one test case for each variant.
 #[allow(clippy::too_many_lines, reason = "a table: one row a variant")]
-fn table() -> Vec<Row> {
+fn cases() -> Vec<Case> {
     use Code::{
         AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument, PermissionDenied, ResourceExhausted,
         Unauthenticated, Unavailable, Unimplemented,
@@ -60,287 +60,300 @@ fn table() -> Vec<Row> {
     use Rejection as R;
     let d = || text("why");
     vec![
-        row(R::NotReady { detail: d() }, 1, "why: service not ready").passing().older(NotReadyServe),
-        row(R::Unavailable { detail: d() }, 2, "why: service unavailable").passing(),
-        row(R::TooManyRequests { detail: text("") }, 4, "too many concurrent requests, queue is full").passing(),
-        row(R::Internal { detail: d() }, 5, "why: service internal error"),
-        row(R::DiskFull { detail: d() }, 7, "why: disk limit exceeded")
-            .older(DiskQuotaExhausted)
+        case(R::NotReady { detail: d() }, 1, "why: service not ready").transient().legacy(NotReadyServe),
+        case(R::Unavailable { detail: d() }, 2, "why: service unavailable").transient(),
+        case(R::TooManyRequests { detail: text("") }, 4, "too many concurrent requests, queue is full").transient(),
+        case(R::Internal { detail: d() }, 5, "why: service internal error"),
+        case(R::DiskFull { detail: d() }, 7, "why: disk limit exceeded")
+            .legacy(DiskQuotaExhausted)
             .grpc(ResourceExhausted),
-        row(R::RateLimited { detail: d() }, 8, "why: rate limit exceeded").passing().older(RateLimit),
-        row(R::QuotaExceeded { detail: d() }, 9, "why: quota exceeded").older(ForceDeny).grpc(ResourceExhausted),
-        row(R::Unimplemented { detail: d() }, 10, "why: service unimplemented").grpc(Unimplemented),
-        row(R::TimestampRefused { detail: d() }, 2, "no timestamp: why: service unavailable").passing(),
-        row(R::OutcomeUnknown { detail: d() }, 10001, "why: deadline exceeded, the outcome is unknown")
+        case(R::RateLimited { detail: d() }, 8, "why: rate limit exceeded").transient().legacy(RateLimit),
+        case(R::QuotaExceeded { detail: d() }, 9, "why: quota exceeded").legacy(ForceDeny).grpc(ResourceExhausted),
+        case(R::Unimplemented { detail: d() }, 10, "why: service unimplemented").grpc(Unimplemented),
+        case(R::TimestampRefused { detail: d() }, 2, "no timestamp: why: service unavailable").transient(),
+        case(R::OutcomeUnknown { detail: d() }, 10001, "why: deadline exceeded, the outcome is unknown")
             .grpc(DeadlineExceeded),
-        row(R::Unfinished { detail: d(), step: 7 }, 2, "why: the change is committed, but cannot be used yet")
+        case(R::Unfinished { detail: d(), step: 7 }, 2, "why: the change is committed, but cannot be used yet")
             .grpc(tonic::Code::FailedPrecondition),
-        row(
+        case(
             R::CollectionNotFound { database: text("default"), collection: text("x") },
             100,
             "collection not found[database=default][collection=x]",
         )
         .input()
-        .older(CollectionNotExists),
-        row(R::CollectionIdNotFound { id: 7 }, 100, "collection not found[collection=7]")
+        .legacy(CollectionNotExists),
+        case(R::CollectionIdNotFound { id: 7 }, 100, "collection not found[collection=7]")
             .input()
-            .older(CollectionNotExists),
-        row(
+            .legacy(CollectionNotExists),
+        case(
             R::CollectionLimit { database: text("default"), limit: 2 },
             102,
             "exceeded the limit number of collections[dbName=default][limit=2]",
         )
         .input()
         .grpc(ResourceExhausted),
-        row(
+        case(
             R::IllegalSchema { collection: text("c"), detail: d() },
             105,
             "why: illegal collection schema[collection=c]",
         )
         .input(),
-        row(
+        case(
             R::VectorClusteringKey { collection: text("c"), detail: d() },
             107,
             "why: vector clustering key not allowed[collection=c]",
         )
         .input(),
-        row(
+        case(
             R::CollectionNameIsAlias { collection: text("c") },
             65535,
             "collection name [c] conflicts with an existing alias, please choose a unique name",
         )
         .input(),
-        row(
+        case(
             R::CollectionDiffers { collection: text("c") },
             1100,
             "create duplicate collection with different parameters, collection: c: invalid parameter",
         )
         .input()
-        .older(IllegalArgument),
-        row(R::DropViaAlias { alias: text("a") }, 1100, "cannot drop the collection via alias = a: invalid parameter")
+        .legacy(IllegalArgument),
+        case(R::DropViaAlias { alias: text("a") }, 1100, "cannot drop the collection via alias = a: invalid parameter")
             .input()
-            .older(IllegalArgument),
-        row(
+            .legacy(IllegalArgument),
+        case(
             R::DropWithAliases { collection: text("c"), aliases: vec![text("a"), text("b")] },
             1100,
             "unable to drop the collection [c] because it has associated aliases [a b], please remove all aliases \
              before dropping the collection: invalid parameter",
         )
         .input()
-        .older(IllegalArgument),
-        row(R::PartitionNotFound { partition: text("p") }, 200, "partition not found[partition=p]")
+        .legacy(IllegalArgument),
+        case(R::PartitionNotFound { partition: text("p") }, 200, "partition not found[partition=p]")
             .input()
-            .older(MetaFailed),
-        row(
+            .legacy(MetaFailed),
+        case(
             R::CapacityExceeded { limit: 9 },
             250,
             "failed checking constraint: sum_collections(parition*shard) exceeding the max general capacity:9: \
              general capacity exceeded",
         )
         .grpc(ResourceExhausted),
-        row(R::DatabaseNotFound { database: text("foo"), detail: text("") }, 800, "database not found[database=foo]")
+        case(R::DatabaseNotFound { database: text("foo"), detail: text("") }, 800, "database not found[database=foo]")
             .input(),
-        row(
+        case(
             R::DatabaseNotFound { database: text("foo"), detail: text("failed to create collection") },
             800,
             "failed to create collection: database not found[database=foo]",
         )
         .input(),
-        row(R::DatabaseLimit { limit: 64 }, 801, "exceeded the limit number of database[limit=64]")
+        case(R::DatabaseLimit { limit: 64 }, 801, "exceeded the limit number of database[limit=64]")
             .input()
             .grpc(ResourceExhausted),
-        row(R::DatabaseInvalidName { database: text("1"), detail: d() }, 802, "why: invalid database name[database=1]")
-            .input(),
-        row(R::NodeNotMatch { expected: 1, actual: 2 }, 904, "node not match[expectedNodeID=1][actualNodeID=2]")
-            .older(NodeIdNotMatch)
+        case(
+            R::DatabaseInvalidName { database: text("1"), detail: d() },
+            802,
+            "why: invalid database name[database=1]",
+        )
+        .input(),
+        case(R::NodeNotMatch { expected: 1, actual: 2 }, 904, "node not match[expectedNodeID=1][actualNodeID=2]")
+            .legacy(NodeIdNotMatch)
             .grpc(FailedPrecondition),
-        row(R::NodeNotFound { node: 7 }, 901, "node not found[node=7]").grpc(FailedPrecondition),
-        row(R::invalid("why"), 1100, "why: invalid parameter").input().older(IllegalArgument),
-        row(
+        case(R::NodeNotFound { node: 7 }, 901, "node not found[node=7]").grpc(FailedPrecondition),
+        case(R::invalid("why"), 1100, "why: invalid parameter").input().legacy(IllegalArgument),
+        case(
             R::ParameterUnexpected { expected: text("number"), actual: text("x"), detail: text("") },
             1100,
             "invalid parameter[expected=number][actual=x]",
         )
         .input()
-        .older(IllegalArgument),
-        row(
+        .legacy(IllegalArgument),
+        case(
             R::ParameterOutOfRange { value: text("9"), lower: text("-1"), upper: text("5"), detail: d() },
             1100,
             "why: invalid parameter[9 out of range -1 <= value <= 5]",
         )
         .input()
-        .older(IllegalArgument),
-        row(R::ParameterMissing { detail: d() }, 1101, "why: missing parameter").input().older(IllegalArgument),
-        row(R::ParameterTooLarge { detail: d() }, 1102, "why: parameter too large").input().older(IllegalArgument),
-        row(
+        .legacy(IllegalArgument),
+        case(R::ParameterMissing { detail: d() }, 1101, "why: missing parameter").input().legacy(IllegalArgument),
+        case(R::ParameterTooLarge { detail: d() }, 1102, "why: parameter too large").input().legacy(IllegalArgument),
+        case(
             R::AliasNotFound { database: text("default"), alias: text("a") },
             1600,
             "alias not found[database=default][alias=a]",
         )
         .input(),
-        row(
+        case(
             R::AliasIsCollection { database: text("default"), alias: text("a") },
             1601,
             "alias and collection name conflict[database=default][alias=a]",
         )
         .grpc(AlreadyExists),
-        row(
+        case(
             R::AliasExists { database: text("default"), alias: text("a"), collection: text("c") },
             1602,
             "a is alias to another collection: c: alias already exist[database=default][alias=a]",
         )
         .grpc(AlreadyExists),
-        row(R::FieldInvalidName { field: text("f-"), detail: d() }, 1701, "why: field name invalid[field=f-]")
+        case(R::FieldInvalidName { field: text("f-"), detail: d() }, 1701, "why: field name invalid[field=f-]")
             .grpc(InvalidArgument),
-        row(R::NotSupported { detail: d() }, 3000, "why: unsupported operation").grpc(Unimplemented),
-        row(R::IndexNotFound { index: text("i") }, 700, "index not found[indexName=i]")
-            .older(IndexNotExist)
+        case(R::NotSupported { detail: d() }, 3000, "why: unsupported operation").grpc(Unimplemented),
+        case(R::IndexNotFound { index: text("i") }, 700, "index not found[indexName=i]")
+            .legacy(IndexNotExist)
             .grpc(FailedPrecondition),
-        row(R::CollectionWithoutIndex { collection: text("c") }, 700, "index not found[collection=c]")
-            .older(IndexNotExist)
+        case(R::CollectionWithoutIndex { collection: text("c") }, 700, "index not found[collection=c]")
+            .legacy(IndexNotExist)
             .grpc(FailedPrecondition),
-        row(R::IndexAmbiguous { index: text("i") }, 702, "index duplicates[indexName=i]").input(),
-        row(
+        case(R::IndexAmbiguous { index: text("i") }, 702, "index duplicates[indexName=i]").input(),
+        case(
             R::RevisionDiffers { collection: text("c"), expected: 1, actual: 2 },
             1100,
             "collection c is at revision 2, not 1: invalid parameter",
         )
         .input()
-        .older(IllegalArgument),
-        row(R::MetricNotFound { metric: text("m") }, 1200, "metric not found[metric=m]").grpc(InvalidArgument),
-        row(R::IndexInTheWay { index: text("i"), detail: d() }, 702, "why: index duplicates[indexName=i]").input(),
-        row(
+        .legacy(IllegalArgument),
+        case(R::MetricNotFound { metric: text("m") }, 1200, "metric not found[metric=m]").grpc(InvalidArgument),
+        case(R::IndexConflict { index: text("i"), detail: d() }, 702, "why: index duplicates[indexName=i]").input(),
+        case(
             R::CollectionLoaded { collection: text("c"), detail: d() },
             104,
             "why: collection already loaded[collection=c]",
         )
         .input(),
-        row(
+        case(
             R::CollectionNotLoaded { collection: text("9"), detail: d() },
             101,
             "why: collection not loaded[collection=9]",
         )
         .grpc(FailedPrecondition),
-        row(R::PartitionNotLoaded { partition: text("9"), detail: d() }, 201, "why: partition not loaded[partition=9]")
+        case(
+            R::PartitionNotLoaded { partition: text("9"), detail: d() },
+            201,
+            "why: partition not loaded[partition=9]",
+        )
+        .grpc(FailedPrecondition),
+        case(R::FieldNotFound { field: text("f") }, 1700, "field not found[field=f]").input(),
+        case(R::ChannelNotFound { channel: text("v") }, 500, "channel not found[channel=v]").grpc(FailedPrecondition),
+        case(R::SegmentNotFound { segment: 7 }, 600, "segment not found[segment=7]")
+            .legacy(SegmentNotFound)
             .grpc(FailedPrecondition),
-        row(R::FieldNotFound { field: text("f") }, 1700, "field not found[field=f]").input(),
-        row(R::ChannelNotFound { channel: text("v") }, 500, "channel not found[channel=v]").grpc(FailedPrecondition),
-        row(R::SegmentNotFound { segment: 7 }, 600, "segment not found[segment=7]")
-            .older(SegmentNotFound)
-            .grpc(FailedPrecondition),
-        row(R::ResourceGroupNotFound { group: text("g") }, 300, "resource group not found[rg=g]").input(),
-        row(R::NotAuthenticated { detail: d() }, 1400, "why: not authenticated").input().grpc(Unauthenticated),
-        row(R::NotPermitted { detail: d() }, 1401, "why: privilege not permitted").input().grpc(PermissionDenied),
-        row(R::PrivilegeGroupInvalidName { detail: d() }, 1402, "invalid privilege group name[privilegeGroup=why]")
+        case(R::ResourceGroupNotFound { group: text("g") }, 300, "resource group not found[rg=g]").input(),
+        case(R::NotAuthenticated { detail: d() }, 1400, "why: not authenticated").input().grpc(Unauthenticated),
+        case(R::NotPermitted { detail: d() }, 1401, "why: privilege not permitted").input().grpc(PermissionDenied),
+        case(R::PrivilegeGroupInvalidName { detail: d() }, 1402, "invalid privilege group name[privilegeGroup=why]")
             .input(),
-        row(
+        case(
             R::RateExceeded { rate: text("0.1") },
             8,
             "request is rejected by grpc RateLimiter middleware, please retry later: rate limit exceeded[rate=0.1]",
         )
-        .passing()
-        .older(RateLimit),
-        row(R::NotPrimary, 65535, "cluster is not primary, cannot do any DDL/DCL").grpc(FailedPrecondition),
-        row(R::NotSecondary, 65535, "replicate message cannot be received in primary role").grpc(FailedPrecondition),
-        row(
+        .transient()
+        .legacy(RateLimit),
+        case(R::NotPrimary, 65535, "cluster is not primary, cannot do any DDL/DCL").grpc(FailedPrecondition),
+        case(R::NotSecondary, 65535, "replicate message cannot be received in primary role").grpc(FailedPrecondition),
+        case(
             R::TooFewStreamingNodes { replicas: 2, nodes: 1 },
             12,
             "when load 2 replica count: service resource insufficient[currentStreamingNode=1][expectedStreamingNode=2]",
         )
-        .passing(),
-        row(
+        .transient(),
+        case(
             R::TooFewNodes { group: text("g"), nodes: 0, wanted: 99 },
             304,
             "resource group node not enough[rg=g][currentNodeNum=0][expectedNodeNum=99]",
         )
         .grpc(FailedPrecondition),
-        row(R::CollectionNotFullyLoaded { collection: 9 }, 103, "collection not fully loaded[collection=9]").passing(),
-        row(R::CollectionRecovering { collection: 9 }, 106, "collection on recovering[collection=9]").passing(),
-        row(R::ChannelNotAvailable { channel: text("c") }, 503, "channel not available[channel=c]")
-            .older(NoReplicaAvailable)
+        case(R::CollectionNotFullyLoaded { collection: 9 }, 103, "collection not fully loaded[collection=9]")
+            .transient(),
+        case(R::CollectionRecovering { collection: 9 }, 106, "collection on recovering[collection=9]").transient(),
+        case(R::ChannelNotAvailable { channel: text("c") }, 503, "channel not available[channel=c]")
+            .legacy(NoReplicaAvailable)
             .grpc(Unavailable),
-        row(R::SegmentNotLoaded { segment: 9 }, 601, "segment not loaded[segment=9]").grpc(FailedPrecondition),
-        row(
+        case(R::SegmentNotLoaded { segment: 9 }, 601, "segment not loaded[segment=9]").grpc(FailedPrecondition),
+        case(
             R::ResourceGroupExists { group: text("g") },
             301,
             "resource group already exist, but create with different config[rg=g]",
         )
         .input(),
-        row(R::ResourceGroupLimit { group: text("g"), limit: 7 }, 302, "resource group num reach limit[rg=g][limit=7]")
-            .input(),
-        row(
+        case(
+            R::ResourceGroupLimit { group: text("g"), limit: 7 },
+            302,
+            "resource group num reach limit[rg=g][limit=7]",
+        )
+        .input(),
+        case(
             R::ResourceGroupConfig { group: text("g"), config: text("c"), detail: d() },
             303,
             "why: resource group illegal config[rg=g][config=c]",
         )
         .input(),
-        row(R::ChannelLack { channel: text("c") }, 501, "channel lacks[channel=c]")
-            .older(MetaFailed)
+        case(R::ChannelLack { channel: text("c") }, 501, "channel lacks[channel=c]")
+            .legacy(MetaFailed)
             .grpc(FailedPrecondition),
-        row(R::NodeNotAvailable { node: 9 }, 905, "node not available[node=9]")
-            .older(NoReplicaAvailable)
+        case(R::NodeNotAvailable { node: 9 }, 905, "node not available[node=9]")
+            .legacy(NoReplicaAvailable)
             .grpc(FailedPrecondition),
-        row(
+        case(
             R::SnapshotNotFound { snapshot: text("s"), collection: 9 },
             2600,
             "collection 9: snapshot not found[snapshot=s]",
         )
         .grpc(FailedPrecondition),
-        row(
+        case(
             R::SnapshotPinned { snapshot: text("s") },
             2601,
             "active pins exist, unpin before dropping: snapshot is pinned[snapshot=s]",
         )
         .grpc(FailedPrecondition),
-        row(
+        case(
             R::RestoreNotFound { job: 9 },
             2101,
             "restore job not found: jobID=9: importing data failed on server side",
         ),
-        row(R::SegmentLack { segment: 9 }, 602, "segment lacks[segment=9]").grpc(FailedPrecondition),
-        row(R::Denied { reason: d() }, 9, "quota exceeded[reason=why]").older(ForceDeny).grpc(ResourceExhausted),
-        row(R::Unexpected { detail: d() }, 65535, "why").grpc(FailedPrecondition),
-        row(R::Undecodable { detail: d() }, 1100, "why").input().older(IllegalArgument),
-        row(R::NamedCollectionNotFound { collection: text("c") }, 100, "collection not found[collection=c]")
+        case(R::SegmentLack { segment: 9 }, 602, "segment lacks[segment=9]").grpc(FailedPrecondition),
+        case(R::Denied { reason: d() }, 9, "quota exceeded[reason=why]").legacy(ForceDeny).grpc(ResourceExhausted),
+        case(R::Unexpected { detail: d() }, 65535, "why").grpc(FailedPrecondition),
+        case(R::Undecodable { detail: d() }, 1100, "why").input().legacy(IllegalArgument),
+        case(R::NamedCollectionNotFound { collection: text("c") }, 100, "collection not found[collection=c]")
             .input()
-            .older(CollectionNotExists),
-        row(
-            R::CollectionNotDescribed { database: text("d"), collection: text("c") },
+            .legacy(CollectionNotExists),
+        case(
+            R::DescribedCollectionNotFound { database: text("d"), collection: text("c") },
             100,
             "can't find collection[database=d][collection=c]",
         )
         .input()
-        .older(CollectionNotExists),
-        row(
-            R::invalid("why").within("inner").within("outer").with_old_code(ErrorCode::DropRoleFailure),
+        .legacy(CollectionNotExists),
+        case(
+            R::invalid("why").context("inner").context("outer").with_legacy_code(ErrorCode::DropRoleFailure),
             1100,
             "outer: inner: why: invalid parameter",
         )
         .input()
-        .older(ErrorCode::DropRoleFailure),
-        row(R::QueryPlan { detail: d(), cause: None }, 2201, "why: query plan failed").input(),
-        row(
+        .legacy(ErrorCode::DropRoleFailure),
+        case(R::QueryPlan { detail: d(), cause: None }, 2201, "why: query plan failed").input(),
+        case(
             R::QueryPlan { detail: d(), cause: Some(Box::new(R::invalid("deeper"))) },
             2201,
             "why: deeper: invalid parameter",
         )
         .input(),
-        row(R::IndexNotFound { index: text("i") }.within("step"), 700, "step: index not found[indexName=i]")
-            .older(IndexNotExist)
+        case(R::IndexNotFound { index: text("i") }.context("step"), 700, "step: index not found[indexName=i]")
+            .legacy(IndexNotExist)
             .grpc(FailedPrecondition),
-        row(R::ParameterAbsent { param: text("p"), detail: d() }, 1101, "why: missing parameter[missing_param=p]")
+        case(R::ParameterAbsent { param: text("p"), detail: d() }, 1101, "why: missing parameter[missing_param=p]")
             .input()
-            .older(IllegalArgument),
-        row(
+            .legacy(IllegalArgument),
+        case(
             R::ImportNotFound { job: 7 },
             2101,
             "import job does not exist, jobID=7: importing data failed on server side",
         ),
-        row(R::ImportJobMissing { job: 7 }, 2101, "job 7 not found: importing data failed on server side"),
-        row(R::Retired { reason: d() }, 2, "service unavailable: why").passing(),
-        row(R::NotImplemented { call: text("Call") }, 65535, "Call is not implemented").grpc(FailedPrecondition),
-        row(R::ImportInvalid { detail: d() }, 2100, "why: importing data failed").input(),
-        row(
+        case(R::ImportJobMissing { job: 7 }, 2101, "job 7 not found: importing data failed on server side"),
+        case(R::Retired { reason: d() }, 2, "service unavailable: why").transient(),
+        case(R::NotImplemented { call: text("Call") }, 65535, "Call is not implemented").grpc(FailedPrecondition),
+        case(R::ImportInvalid { detail: d() }, 2100, "why: importing data failed").input(),
+        case(
             R::ImportLimit,
             2101,
             "The number of jobs has reached the limit, please try again later. If your request is set to only import a \
@@ -352,13 +365,13 @@ fn table() -> Vec<Row> {
 
 #[test]
 fn each_rejection_has_milvus_code_text_and_flags() {
-    for Row { rejection, code, text: reason, retriable, input, older, grpc } in table() {
+    for Case { rejection, code, text: reason, retriable, input, legacy, grpc } in cases() {
         let status = rejection.to_status();
         assert_eq!((status.code, rejection.code()), (code, code), "{rejection:?}");
         assert_eq!(status.reason, reason);
         assert_eq!((status.detail.as_str(), rejection.to_string().as_str()), (reason, reason));
         assert_eq!((status.retriable, rejection.retriable()), (retriable, retriable), "{rejection:?}");
-        assert_eq!(status.error_code, i32::from(older), "{rejection:?}");
+        assert_eq!(status.error_code, i32::from(legacy), "{rejection:?}");
         let flag = status.extra_info.get("is_input_error").map(String::as_str);
         assert_eq!(flag, input.then_some("true"), "{rejection:?}");
         assert_eq!((rejection.to_tonic().code(), rejection.to_tonic().message()), (grpc, reason), "{rejection:?}");
@@ -368,13 +381,13 @@ fn each_rejection_has_milvus_code_text_and_flags() {
 #[test]
 fn success_is_all_zero_and_no_rejection_looks_like_it() {
     assert_eq!((ok_status().code, ok_status().error_code), (0, 0));
-    for Row { rejection, .. } in table() {
+    for Case { rejection, .. } in cases() {
         assert!(rejection.code() != 0 && rejection.to_status().error_code != 0, "{rejection:?}");
     }
 }
 
 #[test]
-fn only_nonsense_is_clipped_and_at_a_character() {
+fn only_oversized_values_are_truncated_at_a_char_boundary() {
     let name = "é".repeat(2000);
     let quoted = Rejection::PartitionNotFound { partition: name.clone() }.reason();
     assert_eq!(quoted, format!("partition not found[partition={name}]"));
@@ -388,7 +401,7 @@ fn only_nonsense_is_clipped_and_at_a_character() {
 
 #[test]
 fn a_missing_collection_is_described_with_the_old_code_alone() {
-    let status = undescribed_collection("d", "c");
+    let status = describe_not_found_status("d", "c");
     assert_eq!((status.code, status.error_code), (0, ErrorCode::CollectionNotExists.into()));
     assert_eq!(status.reason, "can't find collection[database=d][collection=c]");
     assert_eq!(status.extra_info["is_input_error"], "true");

@@ -1,12 +1,12 @@
-//! Rejections are stored in the log by number. New variants may only be appended.
+//! Pins the order of `Rejection` variants. They are stored by index, so new variants may only be appended.
 
 use std::collections::BTreeSet;
 
-use super::{Row, table};
+use super::{Case, cases};
 use crate::error::Rejection;
 
-/// The variants in the order of their numbers.
-const STORED: &[&str] = &[
+/// The variant names in index order.
+const VARIANT_ORDER: &[&str] = &[
     "NotReady",
     "Unavailable",
     "TooManyRequests",
@@ -98,14 +98,14 @@ const STORED: &[&str] = &[
 fn stored_rejections_keep_their_numbers_and_read_back_as_they_were() {
     let config = bincode::config::standard();
     let mut seen = BTreeSet::new();
-    for Row { rejection, .. } in table() {
+    for Case { rejection, .. } in cases() {
         let stored = bincode::serde::encode_to_vec(&rejection, config).unwrap();
-        let name = STORED[usize::from(stored[0])];
+        let name = VARIANT_ORDER[usize::from(stored[0])];
         let debug = format!("{rejection:?}");
         assert_eq!(debug.split_whitespace().next(), Some(name));
         seen.insert(name);
         let (read, _) = bincode::serde::decode_from_slice::<Rejection, _>(&stored, config).unwrap();
         assert_eq!(read, rejection);
     }
-    assert_eq!(seen.len(), STORED.len(), "every variant is in the table");
+    assert_eq!(seen.len(), VARIANT_ORDER.len(), "every variant is in the table");
 }

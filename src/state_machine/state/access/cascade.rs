@@ -1,6 +1,6 @@
-//! Updates grants when a collection is dropped or renamed, or a role is dropped. Up to a limit, one command changes all
-//! rows itself. Beyond it, the command writes a single shift or cut that applies to all of them. The users of a dropped
-//! role are treated alike.
+//! Cascades a collection drop, collection rename or role drop to the affected grants and user bindings. Up to a limit,
+//! the command updates every row itself. Beyond the limit, it writes a single marker row (a shift or a role cut, see
+//! the `shift` module) that covers all of them until they are swept.
 
 use std::io;
 
@@ -11,126 +11,125 @@ use super::{AccessView, origin, role};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::Event;
-use crate::state::context::{CommandContext, Refusal};
-use crate::state::limits::{BINDINGS_AT_ONCE, GRANTS_AT_ONCE, MAX_GRANT_SHIFTS, MAX_GRANT_SOURCES, scaled};
-use crate::state::table::Name;
+use crate::state::context::{ApplyError, CommandContext};
+use crate::state::limits::{BINDING_BATCH, GRANT_BATCH, MAX_GRANT_SHIFTS, MAX_GRANT_SOURCES, scaled};
+use crate::state::table::KeyName;
 use crate::state::tables::{GRANTS, OBJECT_GRANTS, ROLE_USERS};
 
-/// The first apply version in which a renamed grant is written at its new place before the old row is deleted. Another
-/// grant at the new place may itself have been moved to the old place, and would be written there if that were free.
-const MOVES_FIRST_SINCE: u32 = 9;
+/// The first apply version that writes a renamed grant under its new key before deleting the old row. A row stored at
+/// the new key may itself be pending a move to the old key, and would be written there if that key were free.
+const WRITE_BEFORE_DELETE_SINCE: u32 = 9;
 
-/// Returns the rejection for requests that must wait until more deleted grants are swept.
-pub(super) fn unswept() -> Rejection {
+/// Returns the retriable rejection for requests that must wait for the grant sweep to make progress.
+pub(super) fn sweep_pending_error() -> Rejection {
     Rejection::Unavailable { detail: "grants of what was dropped or renamed are being swept".to_owned() }
 }
 
-/// Returns the maximum number of grants that a command may change.
-fn most(ctx: &CommandContext<'_, '_>) -> usize {
-    if ctx.apply_version < SHIFTS_SINCE { usize::MAX } else { scaled(GRANTS_AT_ONCE) }
+fn max_grants_per_command(ctx: &CommandContext<'_, '_>) -> usize {
+    if ctx.apply_version < SHIFTS_SINCE { usize::MAX } else { scaled(GRANT_BATCH) }
 }
 
-/// Whether a role has grants. `counted` includes grants that are deleted but not swept.
-pub(super) fn has_any(ctx: &CommandContext<'_, '_>, role: &str, counted: u64) -> Result<bool, Refusal> {
-    if counted == 0 {
+/// Whether a role has visible grants. `stored_count` includes grants that are deleted but not yet swept.
+pub(super) fn has_grants(ctx: &CommandContext<'_, '_>, role: &str, stored_count: u64) -> Result<bool, ApplyError> {
+    if stored_count == 0 {
         return Ok(false);
     }
-    let page = GRANTS.page(ctx.txn, &Name::from(role.to_owned()), None, scaled(GRANTS_AT_ONCE))?;
-    let is_full = page.len() == scaled(GRANTS_AT_ONCE);
+    let page = GRANTS.page(ctx.txn, &KeyName::from(role.to_owned()), None, scaled(GRANT_BATCH))?;
+    let is_full = page.len() == scaled(GRANT_BATCH);
     let mut shifts = ShiftCache::read(ctx.txn)?;
     for (key, row) in page {
-        if !shifts.status(ctx.txn, &key, &row)?.is_gone() {
+        if !shifts.status(ctx.txn, &key, &row)?.is_deleted() {
             return Ok(true);
         }
     }
-    if is_full { Err(unswept().into()) } else { Ok(false) }
+    if is_full { Err(sweep_pending_error().into()) } else { Ok(false) }
 }
 
-/// Deletes every grant of a dropped role. Returns the visible grants, or `None` if there are too many to change each
-/// row.
+/// Deletes every grant of a dropped role. Returns the grants that were visible, or `None` if there are so many that
+/// their deletion is left to the sweep.
 pub(super) fn delete_role_grants(ctx: &mut CommandContext<'_, '_>, role: &str) -> io::Result<Option<Vec<GrantKey>>> {
-    let most = most(ctx);
-    let page = GRANTS.page(ctx.txn, &Name::from(role.to_owned()), None, most.saturating_add(1))?;
-    if page.len() > most {
-        shift::cut(ctx, role)?;
+    let limit = max_grants_per_command(ctx);
+    let page = GRANTS.page(ctx.txn, &KeyName::from(role.to_owned()), None, limit.saturating_add(1))?;
+    if page.len() > limit {
+        shift::cut_grants(ctx, role)?;
         return Ok(None);
     }
-    let (mut shifts, mut seen) = (ShiftCache::read(ctx.txn)?, Vec::new());
+    let (mut shifts, mut visible) = (ShiftCache::read(ctx.txn)?, Vec::new());
     for (key, row) in page {
         let status = shifts.status(ctx.txn, &key, &row)?;
         grant::remove(ctx, &key, &row, &status)?;
         match status {
-            GrantStatus::Current => seen.push(key),
-            GrantStatus::Moved { to, .. } => seen.push(key.on(&to)),
-            GrantStatus::Gone { .. } | GrantStatus::Cut => {}
+            GrantStatus::Current => visible.push(key),
+            GrantStatus::Moved { to, .. } => visible.push(key.with_object(&to)),
+            GrantStatus::Deleted { .. } | GrantStatus::RoleDropped => {}
         }
     }
-    Ok(Some(seen))
+    Ok(Some(visible))
 }
 
-/// Removes a dropped role from all users. Returns these users, or `None` if there are too many to change each row.
+/// Removes a dropped role from all users. Returns the users, or `None` if the unbinding is left to the sweep.
 pub(super) fn unbind_users(ctx: &mut CommandContext<'_, '_>, role: &str) -> io::Result<Option<Vec<String>>> {
-    let most = if ctx.apply_version < USERS_CUT_SINCE { usize::MAX } else { scaled(BINDINGS_AT_ONCE) };
-    let page = ROLE_USERS.page(ctx.txn, &Name::from(role.to_owned()), None, most.saturating_add(1))?;
-    if page.len() > most {
+    let limit = if ctx.apply_version < USERS_CUT_SINCE { usize::MAX } else { scaled(BINDING_BATCH) };
+    let page = ROLE_USERS.page(ctx.txn, &KeyName::from(role.to_owned()), None, limit.saturating_add(1))?;
+    if page.len() > limit {
         shift::cut_users(ctx, role)?;
         return Ok(None);
     }
-    let (mut shifts, mut had_it) = (ShiftCache::read(ctx.txn)?, Vec::new());
+    let (mut shifts, mut users) = (ShiftCache::read(ctx.txn)?, Vec::new());
     for ((_, user), row) in page {
         role::unbind(ctx, &user, role);
         if shifts.has_role(ctx.txn, role, &row)? {
             ctx.events.push(Event::Access(AccessEvent::User { name: user.clone() }));
-            had_it.push(user);
+            users.push(user);
         }
     }
-    Ok(Some(had_it))
+    Ok(Some(users))
 }
 
-/// Returns the stored grants on a collection with their status, or `None` if there are too many to change each row.
-fn lying_on(
+/// Returns the stored grants on a collection with their status, or `None` if there are too many for one command.
+fn stored_grants(
     ctx: &CommandContext<'_, '_>,
     shifts: &mut ShiftCache,
-    place: &ObjectName,
-) -> io::Result<Option<Vec<Lying>>> {
-    let most = most(ctx);
-    let page = OBJECT_GRANTS.page(ctx.txn, &place.name(), None, most.saturating_add(1))?;
-    if page.len() > most {
+    object: &ObjectName,
+) -> io::Result<Option<Vec<GrantWithStatus>>> {
+    let limit = max_grants_per_command(ctx);
+    let page = OBJECT_GRANTS.page(ctx.txn, &object.key_prefix(), None, limit.saturating_add(1))?;
+    if page.len() > limit {
         return Ok(None);
     }
-    let mut lying = Vec::with_capacity(page.len());
+    let mut grants = Vec::with_capacity(page.len());
     for ((_, key), _) in page {
         if shift::is_on_collection(&key) {
             let row = GRANTS.get(ctx.txn, &key)?.ok_or_else(|| GRANTS.missing(&key))?;
             let status = shifts.status(ctx.txn, &key, &row)?;
-            lying.push((key, row, status));
+            grants.push((key, row, status));
         }
     }
-    Ok(Some(lying))
+    Ok(Some(grants))
 }
 
-type Lying = (GrantKey, store::Grant, GrantStatus);
+type GrantWithStatus = (GrantKey, store::Grant, GrantStatus);
 
 /// Deletes every grant on a dropped collection.
 pub(in crate::state) fn delete_object_grants(
     ctx: &mut CommandContext<'_, '_>,
     database: &str,
     object: &str,
-) -> Result<(), Refusal> {
-    origin::follow_collection(ctx, (database, object), None)?;
-    let place = ObjectName::new(database, object);
-    match lying_on(ctx, &mut ShiftCache::read(ctx.txn)?, &place)? {
-        None => shift::record(ctx, &place, None)?,
-        Some(lying) => {
-            for (key, row, status) in lying {
+) -> Result<(), ApplyError> {
+    origin::on_collection_change(ctx, (database, object), None)?;
+    let name = ObjectName::new(database, object);
+    match stored_grants(ctx, &mut ShiftCache::read(ctx.txn)?, &name)? {
+        None => shift::record(ctx, &name, None)?,
+        Some(grants) => {
+            for (key, row, status) in grants {
                 if !matches!(status, GrantStatus::Moved { .. }) {
                     grant::remove(ctx, &key, &row, &status)?;
-                    role::changed(ctx, &key.role);
+                    role::emit_changed(ctx, &key.role);
                 }
             }
         }
     }
-    Ok(shift::redirect(ctx, &place, None)?)
+    Ok(shift::redirect(ctx, &name, None)?)
 }
 
 /// Moves every grant on a collection to its new name. An existing grant on the new name stays as it is.
@@ -138,36 +137,36 @@ pub(in crate::state) fn rename_object(
     ctx: &mut CommandContext<'_, '_>,
     from: (&str, &str),
     to: (&str, &str),
-) -> Result<(), Refusal> {
-    origin::follow_collection(ctx, from, (from.0 == to.0).then_some(to.1))?;
+) -> Result<(), ApplyError> {
+    origin::on_collection_change(ctx, from, (from.0 == to.0).then_some(to.1))?;
     let (from, to) = (ObjectName::new(from.0, from.1), ObjectName::new(to.0, to.1));
     let mut shifts = ShiftCache::read(ctx.txn)?;
-    match lying_on(ctx, &mut shifts, &from)? {
+    match stored_grants(ctx, &mut shifts, &from)? {
         None => {
             let sweeps = AccessView::new(ctx.txn).totals()?.sweeps;
-            let is_much = shift::sources(ctx.txn, &from)?.len() >= scaled(MAX_GRANT_SOURCES);
-            if is_much || sweeps >= scaled(MAX_GRANT_SHIFTS) {
-                return Err(unswept().into());
+            let too_many_sources = shift::sources(ctx.txn, &from)?.len() >= scaled(MAX_GRANT_SOURCES);
+            if too_many_sources || sweeps >= scaled(MAX_GRANT_SHIFTS) {
+                return Err(sweep_pending_error().into());
             }
             shift::redirect(ctx, &from, Some(&to))?;
             shift::record(ctx, &from, Some(&to))?;
         }
-        Some(lying) => {
-            for (key, row, status) in lying {
+        Some(grants) => {
+            for (key, row, status) in grants {
                 if matches!(status, GrantStatus::Moved { .. }) {
                     continue;
                 }
-                let leaves_first = ctx.apply_version < MOVES_FIRST_SINCE;
-                if leaves_first {
+                let delete_first = ctx.apply_version < WRITE_BEFORE_DELETE_SINCE;
+                if delete_first {
                     grant::remove(ctx, &key, &row, &status)?;
                 }
                 if status == GrantStatus::Current {
-                    grant::place(ctx, &mut shifts, &key.on(&to), row.clone(), 0)?;
+                    grant::put_ranked(ctx, &mut shifts, &key.with_object(&to), row.clone(), 0)?;
                 }
-                if !leaves_first {
+                if !delete_first {
                     grant::remove(ctx, &key, &row, &status)?;
                 }
-                role::changed(ctx, &key.role);
+                role::emit_changed(ctx, &key.role);
             }
             shift::redirect(ctx, &from, Some(&to))?;
         }

@@ -1,16 +1,16 @@
-//! The commands about access, and the events of their changes.
+//! Access control commands, and the events that they emit.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use super::grant::{Grant, Revoke, SetCondition};
-use super::group::{ChangeGroup, CreateGroup, DropGroup};
-use super::restore::Restore;
+use super::group::{AlterPrivilegeGroup, CreatePrivilegeGroup, DropPrivilegeGroup};
+use super::restore::RestoreRbac;
 use super::role::{AlterRole, BindRole, CreateRole, DropRole};
 use super::user::{CreateRoot, CreateUser, DropUser, UpdateUser};
 use super::{seed_built_in_roles, sweep};
-use crate::state::context::{CommandContext, Outcome};
+use crate::state::context::{CommandContext, CommandResult};
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,10 +27,10 @@ pub enum AccessCommand {
     Grant(Grant),
     Revoke(Revoke),
     SetCondition(SetCondition),
-    CreateGroup(CreateGroup),
-    DropGroup(DropGroup),
-    ChangeGroup(ChangeGroup),
-    Restore(Restore),
+    CreateGroup(CreatePrivilegeGroup),
+    DropGroup(DropPrivilegeGroup),
+    ChangeGroup(AlterPrivilegeGroup),
+    Restore(RestoreRbac),
     /// Proposed by the leader: sweeps some of the grants that drops and renames left in place. Since apply version 7.
     Sweep,
     /// Sets or removes the limit on a user's collections. Since apply version 9.
@@ -40,7 +40,7 @@ pub enum AccessCommand {
     },
 }
 
-/// A change by a command, with names only. Subscribers that need the rows read them at that revision or later.
+/// An access control change. It carries only names: subscribers read the rows at that revision or later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AccessEvent {
     /// The user was created or dropped, or its password, description or roles changed.
@@ -49,7 +49,7 @@ pub enum AccessEvent {
     Role { name: String },
     /// The members of a privilege group changed.
     Groups,
-    /// More changed than the event can list.
+    /// Too much changed to list, so subscribers must reload everything.
     Everything,
 }
 
@@ -76,7 +76,7 @@ impl AccessCommand {
         }
     }
 
-    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         seed_built_in_roles(ctx)?;
         match self {
             AccessCommand::CreateRoot(command) => command.apply(ctx),
@@ -100,7 +100,7 @@ impl AccessCommand {
     }
 }
 
-/// Prints one line without password hashes, because operators can read the log.
+/// Prints one line without password hashes, because operators can read the Raft log.
 impl fmt::Display for AccessCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |text: &str| text.escape_debug().to_string();

@@ -6,20 +6,20 @@ use std::io;
 use roost_raft::kv::Read;
 use serde::{Deserialize, Serialize};
 
-use super::cascade::unswept;
+use super::cascade::sweep_pending_error;
 use super::command::AccessEvent;
 use super::shift::{GrantStatus, ShiftCache, StoredGrant};
-use super::{ANY, AccessView, check_name, count, group, origin, role};
+use super::{ANY, AccessView, check_name, group, origin, role, update_totals};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::broadcast::outbox;
-use crate::state::context::{CommandContext, Outcome, Refusal};
-use crate::state::limits::{GRANTS_AT_ONCE, MAX_CONDITION_BYTES, MAX_GRANTS, scaled};
-use crate::state::table::{FixedKey, Key, Name};
+use crate::state::context::{ApplyError, CommandContext, CommandResult};
+use crate::state::limits::{GRANT_BATCH, MAX_CONDITION_BYTES, MAX_GRANTS, scaled};
+use crate::state::table::{FixedKey, Key, KeyName};
 use crate::state::tables::{GRANTS, GROUP_GRANTS, OBJECT_GRANTS, ROLES};
 use crate::state::{Event, Reply};
 
-/// The types of objects, stored with Milvus' numbers.
+/// The type of object that a grant applies to. Discriminants match Milvus' enum and are stored in keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum ObjectType {
     Collection,
@@ -38,11 +38,11 @@ impl ObjectType {
         }
     }
 
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|object_type| object_type.name() == name)
     }
 
-    pub fn numbered(number: i32) -> Option<Self> {
+    pub fn from_number(number: i32) -> Option<Self> {
         Self::ALL.get(usize::try_from(number).ok()?).copied()
     }
 }
@@ -52,7 +52,7 @@ impl Key for ObjectType {
         (*self as u8).write(out);
     }
     fn read(bytes: &mut &[u8]) -> Option<Self> {
-        Self::numbered(u8::read(bytes)?.into())
+        Self::from_number(u8::read(bytes)?.into())
     }
 }
 impl FixedKey for ObjectType {}
@@ -72,16 +72,16 @@ pub struct GrantKey {
 
 impl Key for GrantKey {
     fn write(&self, out: &mut Vec<u8>) {
-        Name::write_text(&self.role, out);
+        KeyName::write_text(&self.role, out);
         self.object_type.write(out);
-        Name::write_text(&self.database, out);
-        Name::write_text(&self.object, out);
+        KeyName::write_text(&self.database, out);
+        KeyName::write_text(&self.object, out);
         self.privilege.write(out);
     }
     fn read(bytes: &mut &[u8]) -> Option<Self> {
-        let role = Name::read(bytes)?.into();
+        let role = KeyName::read(bytes)?.into();
         let object_type = ObjectType::read(bytes)?;
-        let (database, object) = (Name::read(bytes)?.into(), Name::read(bytes)?.into());
+        let (database, object) = (KeyName::read(bytes)?.into(), KeyName::read(bytes)?.into());
         Some(GrantKey { role, object_type, database, object, privilege: String::read(bytes)? })
     }
 }
@@ -118,88 +118,89 @@ pub struct SetCondition {
 }
 
 impl Grant {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
-        role::must_be_there(ctx, &self.key.role)?;
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+        role::ensure_exists(ctx, &self.key.role)?;
         if self.of_group && AccessView::new(ctx.txn).group(&self.key.privilege)?.is_none() {
             return Err(Rejection::invalid(format!("not found the privilege name[{}]", self.key.privilege)).into());
         }
         if put(ctx, self)? {
             outbox::granted(ctx, self)?;
         } else {
-            origin::confirm(ctx, &self.key)?;
+            origin::add_direct(ctx, &self.key)?;
         }
         Ok(Reply::AccessChanged)
     }
 }
 
 /// Writes a grant to an existing role. Returns false if the grant exists already.
-pub(in crate::state) fn put(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<bool, Refusal> {
+pub(in crate::state) fn put(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<bool, ApplyError> {
     let Grant { key, grantor, of_group } = grant;
     let mut shifts = ShiftCache::read(ctx.txn)?;
-    if !shifts.seen_as(ctx.txn, key)?.is_empty() {
+    if !shifts.lookup(ctx.txn, key)?.is_empty() {
         return Ok(false);
     }
     let parts = [("database name", &key.database), ("object name", &key.object), ("privilege", &key.privilege)];
-    for (what, name) in parts.into_iter().chain([("grantor", grantor)]) {
-        check_name(what, name)?;
+    for (label, name) in parts.into_iter().chain([("grantor", grantor)]) {
+        check_name(label, name)?;
     }
     if AccessView::new(ctx.txn).totals()?.grants >= MAX_GRANTS {
         return Err(Rejection::QuotaExceeded { detail: format!("there are {MAX_GRANTS} grants already") }.into());
     }
     let row = store::Grant { grantor: grantor.clone(), of_group: *of_group, ..store::Grant::default() };
-    place(ctx, &mut shifts, key, row, 0)?;
-    role::changed(ctx, &key.role);
+    put_ranked(ctx, &mut shifts, key, row, 0)?;
+    role::emit_changed(ctx, &key.role);
     Ok(true)
 }
 
-/// Writes a grant at its key, unless readers see one there that takes precedence over a grant moved by shift `by`. If
-/// the row at this key was itself moved, writes that row at its new key. Returns the number of rows written.
-pub(super) fn place(
+/// Writes a grant at `key`, unless a visible grant there has a higher rank. `rank` is the number of the shift that
+/// moved the grant, or 0. A displaced row with a pending move is written at its own target in turn. Returns the number
+/// of rows written.
+pub(super) fn put_ranked(
     ctx: &mut CommandContext<'_, '_>,
     shifts: &mut ShiftCache,
     key: &GrantKey,
     row: store::Grant,
-    by: u64,
+    rank: u64,
 ) -> io::Result<usize> {
-    let (mut next, mut placed) = (Some((key.clone(), row, by)), 0);
-    while let Some((key, row, by)) = next.take() {
-        if shifts.is_taken(ctx.txn, &key, by)? {
+    let (mut next, mut rows_written) = (Some((key.clone(), row, rank)), 0);
+    while let Some((key, row, rank)) = next.take() {
+        if shifts.is_outranked(ctx.txn, &key, rank)? {
             break;
         }
-        if let Some(other) = GRANTS.get(ctx.txn, &key)? {
-            let status = shifts.status(ctx.txn, &key, &other)?;
-            remove(ctx, &key, &other, &status)?;
-            if let GrantStatus::Moved { to, by } = status {
-                next = Some((key.on(&to), other, by));
+        if let Some(existing) = GRANTS.get(ctx.txn, &key)? {
+            let status = shifts.status(ctx.txn, &key, &existing)?;
+            remove(ctx, &key, &existing, &status)?;
+            if let GrantStatus::Moved { to, seq: rank } = status {
+                next = Some((key.with_object(&to), existing, rank));
             }
         }
         insert(ctx, &key, row)?;
-        placed += 1;
+        rows_written += 1;
     }
-    Ok(placed)
+    Ok(rows_written)
 }
 
-/// Writes a grant with its indexes.
+/// Writes a grant and its index entries, and updates the counts.
 fn insert(ctx: &mut CommandContext<'_, '_>, key: &GrantKey, mut row: store::Grant) -> io::Result<()> {
-    count(ctx.txn, |totals| {
+    update_totals(ctx.txn, |totals| {
         totals.grants = totals.grants.checked_add(1)?;
         row.written = totals.shifts;
         Some(())
     })?;
-    let mut of = ROLES.get(ctx.txn, &key.role)?.ok_or_else(|| ROLES.missing(&key.role))?;
-    of.grants = of.grants.checked_add(1).ok_or_else(|| ROLES.corrupt(&ROLES.key(&key.role), "too many grants"))?;
-    ROLES.put(ctx.txn, &key.role, &of);
+    let mut role = ROLES.get(ctx.txn, &key.role)?.ok_or_else(|| ROLES.missing(&key.role))?;
+    role.grants = role.grants.checked_add(1).ok_or_else(|| ROLES.corrupt(&ROLES.key(&key.role), "too many grants"))?;
+    ROLES.put(ctx.txn, &key.role, &role);
     if key.object != ANY {
-        OBJECT_GRANTS.put(ctx.txn, &by_object(key), &store::Present {});
+        OBJECT_GRANTS.put(ctx.txn, &object_index_key(key), &store::Present {});
     }
     if row.of_group {
-        GROUP_GRANTS.put(ctx.txn, &by_group(key), &store::Present {});
+        GROUP_GRANTS.put(ctx.txn, &group_index_key(key), &store::Present {});
     }
     GRANTS.put(ctx.txn, key, &row);
     Ok(())
 }
 
-/// Deletes a grant with its indexes. The role does not count grants of an earlier role of the same name.
+/// Deletes a grant and its index entries. A role's count excludes the grants of a dropped role of the same name.
 pub(super) fn remove(
     ctx: &mut CommandContext<'_, '_>,
     key: &GrantKey,
@@ -208,100 +209,99 @@ pub(super) fn remove(
 ) -> io::Result<()> {
     GRANTS.delete(ctx.txn, key);
     if key.object != ANY {
-        OBJECT_GRANTS.delete(ctx.txn, &by_object(key));
+        OBJECT_GRANTS.delete(ctx.txn, &object_index_key(key));
     }
     if row.of_group {
-        GROUP_GRANTS.delete(ctx.txn, &by_group(key));
+        GROUP_GRANTS.delete(ctx.txn, &group_index_key(key));
     }
-    if *status != GrantStatus::Cut {
-        let mut of = ROLES.get(ctx.txn, &key.role)?.ok_or_else(|| ROLES.missing(&key.role))?;
-        of.grants = of.grants.checked_sub(1).ok_or_else(|| GRANTS.missing(key))?;
-        ROLES.put(ctx.txn, &key.role, &of);
+    if *status != GrantStatus::RoleDropped {
+        let mut role = ROLES.get(ctx.txn, &key.role)?.ok_or_else(|| ROLES.missing(&key.role))?;
+        role.grants = role.grants.checked_sub(1).ok_or_else(|| GRANTS.missing(key))?;
+        ROLES.put(ctx.txn, &key.role, &role);
     }
-    count(ctx.txn, |totals| {
+    update_totals(ctx.txn, |totals| {
         totals.grants = totals.grants.checked_sub(1)?;
         Some(())
     })
 }
 
 impl Revoke {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
-        role::must_be_there(ctx, &self.key.role)?;
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+        role::ensure_exists(ctx, &self.key.role)?;
         revoke(ctx, &self.key)?;
-        if let Some(renamed) = origin::forget(ctx, &self.key)? {
-            revoke(ctx, &renamed)?;
+        if let Some(imported_key) = origin::remove(ctx, &self.key)? {
+            revoke(ctx, &imported_key)?;
         }
         Ok(Reply::AccessChanged)
     }
 }
 
-fn revoke(ctx: &mut CommandContext<'_, '_>, key: &GrantKey) -> Result<(), Refusal> {
-    let found = ShiftCache::read(ctx.txn)?.seen_as(ctx.txn, key)?;
-    for one in &found {
-        remove(ctx, &one.key, &one.row, &GrantStatus::Current)?;
-        role::changed(ctx, &key.role);
+fn revoke(ctx: &mut CommandContext<'_, '_>, key: &GrantKey) -> Result<(), ApplyError> {
+    let grants = ShiftCache::read(ctx.txn)?.lookup(ctx.txn, key)?;
+    for grant in &grants {
+        remove(ctx, &grant.key, &grant.row, &GrantStatus::Current)?;
+        role::emit_changed(ctx, &key.role);
     }
-    if let Some(StoredGrant { row, .. }) = found.into_iter().next() {
-        let was = Grant { key: key.clone(), grantor: row.grantor, of_group: row.of_group };
-        outbox::revoked(ctx, &was)?;
+    if let Some(StoredGrant { row, .. }) = grants.into_iter().next() {
+        let revoked = Grant { key: key.clone(), grantor: row.grantor, of_group: row.of_group };
+        outbox::revoked(ctx, &revoked)?;
     }
     Ok(())
 }
 
 impl SetCondition {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         if self.condition.len() > MAX_CONDITION_BYTES {
             let detail = format!("a condition of {} bytes, at most {MAX_CONDITION_BYTES}", self.condition.len());
             return Err(Rejection::ParameterTooLarge { detail }.into());
         }
         let missing = || Rejection::invalid(format!("there is no grant of {}", self.key));
-        let found = ShiftCache::read(ctx.txn)?.seen_as(ctx.txn, &self.key)?;
-        let StoredGrant { key, mut row, .. } = found.into_iter().next().ok_or_else(missing)?;
+        let grants = ShiftCache::read(ctx.txn)?.lookup(ctx.txn, &self.key)?;
+        let StoredGrant { key, mut row, .. } = grants.into_iter().next().ok_or_else(missing)?;
         row.condition = self.condition.clone();
         GRANTS.put(ctx.txn, &key, &row);
-        role::changed(ctx, &self.key.role);
+        role::emit_changed(ctx, &self.key.role);
         Ok(Reply::AccessChanged)
     }
 }
 
 /// Database and object, then the grant's whole key.
-type ByObject = ((Name, Name), GrantKey);
+type ObjectIndexKey = ((KeyName, KeyName), GrantKey);
 
-fn by_object(key: &GrantKey) -> ByObject {
+fn object_index_key(key: &GrantKey) -> ObjectIndexKey {
     ((key.database.clone().into(), key.object.clone().into()), key.clone())
 }
 
-fn by_group(key: &GrantKey) -> (Name, GrantKey) {
+fn group_index_key(key: &GrantKey) -> (KeyName, GrantKey) {
     (key.privilege.clone().into(), key.clone())
 }
 
 /// Returns the visible grants of a role, in the order of their keys.
-pub(super) fn of_role(read: &dyn Read, role: &str) -> io::Result<Vec<(GrantKey, store::Grant)>> {
-    let rows = GRANTS.page(read, &Name::from(role.to_owned()), None, usize::MAX)?;
-    ShiftCache::read(read)?.seen(read, rows)
+pub(super) fn list_by_role(read: &dyn Read, role: &str) -> io::Result<Vec<(GrantKey, store::Grant)>> {
+    let rows = GRANTS.page(read, &KeyName::from(role.to_owned()), None, usize::MAX)?;
+    ShiftCache::read(read)?.resolve_visible(read, rows)
 }
 
 /// Returns a role that was granted the group, if any.
-pub(super) fn a_role_with(read: &dyn Read, group: &str) -> Result<Option<String>, Refusal> {
+pub(super) fn find_role_with_group(read: &dyn Read, group: &str) -> Result<Option<String>, ApplyError> {
     let mut shifts = ShiftCache::read(read)?;
-    let page = GROUP_GRANTS.page(read, &Name::from(group.to_owned()), None, scaled(GRANTS_AT_ONCE))?;
-    let is_full = page.len() == scaled(GRANTS_AT_ONCE);
+    let page = GROUP_GRANTS.page(read, &KeyName::from(group.to_owned()), None, scaled(GRANT_BATCH))?;
+    let is_full = page.len() == scaled(GRANT_BATCH);
     for ((_, key), _) in page {
         let row = GRANTS.get(read, &key)?.ok_or_else(|| GRANTS.missing(&key))?;
-        if !shifts.status(read, &key, &row)?.is_gone() {
+        if !shifts.status(read, &key, &row)?.is_deleted() {
             return Ok(Some(key.role));
         }
     }
-    if is_full { Err(unswept().into()) } else { Ok(None) }
+    if is_full { Err(sweep_pending_error().into()) } else { Ok(None) }
 }
 
-/// Emits the event that members of privilege groups changed.
-pub(super) fn groups_changed(ctx: &mut CommandContext<'_, '_>) {
+pub(super) fn emit_groups_changed(ctx: &mut CommandContext<'_, '_>) {
     ctx.events.push(Event::Access(AccessEvent::Groups));
 }
 
 /// Writes a restored grant unless it exists already.
-pub(super) fn restore(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<(), Refusal> {
+pub(super) fn restore(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<(), ApplyError> {
     if grant.of_group && group::lookup(ctx.txn, &grant.key.privilege)?.is_none() {
         return Err(Rejection::invalid(format!("privilege [{}] does not exist", grant.key.privilege)).into());
     }

@@ -10,7 +10,7 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::Reply;
 use crate::state::broadcast::outbox;
-use crate::state::context::{CommandContext, Outcome, Refusal};
+use crate::state::context::{ApplyError, CommandContext, CommandResult};
 use crate::state::limits::{MAX_GROUP_PRIVILEGES, MAX_PRIVILEGE_GROUPS, scaled};
 use crate::state::tables::PRIVILEGE_GROUPS;
 
@@ -23,13 +23,12 @@ pub enum PrivilegeLevel {
 }
 
 impl PrivilegeLevel {
-    /// Converts the number in a row.
-    pub fn numbered(number: u32) -> Option<Self> {
+    pub fn from_number(number: u32) -> Option<Self> {
         [Self::Cluster, Self::Database, Self::Collection].into_iter().find(|level| *level as u32 == number)
     }
 }
 
-/// A privilege or a group, by the name that the API shows.
+/// A member of a privilege group: a privilege or another group, under its API name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupMember {
     pub name: String,
@@ -38,138 +37,142 @@ pub struct GroupMember {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CreateGroup {
+pub struct CreatePrivilegeGroup {
     pub name: String,
 }
 
 /// Deletes a group. Succeeds if the group is missing; fails if a role was granted it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DropGroup {
+pub struct DropPrivilegeGroup {
     pub name: String,
 }
 
 /// Adds or removes members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChangeGroup {
+pub struct AlterPrivilegeGroup {
     pub name: String,
     pub members: Vec<GroupMember>,
     pub add: bool,
 }
 
-/// The first apply version in which a dropped group is removed from other groups. Otherwise a new group of that name
-/// would be their member.
-const LEAVES_SINCE: u32 = 6;
+/// The first apply version that removes a dropped group from the groups that contain it. Otherwise a new group with the
+/// same name would inherit the membership.
+const DROP_MEMBERSHIP_SINCE: u32 = 6;
 
 pub(in crate::state) fn lookup(read: &dyn Read, name: &str) -> io::Result<Option<store::PrivilegeGroup>> {
     PRIVILEGE_GROUPS.get(read, &name.to_owned())
 }
 
-/// Returns the number of groups, at most the limit.
+/// Returns the number of groups, capped at `MAX_PRIVILEGE_GROUPS`.
 pub(in crate::state) fn count(read: &dyn Read) -> io::Result<usize> {
     Ok(PRIVILEGE_GROUPS.page(read, &(), None, scaled(MAX_PRIVILEGE_GROUPS))?.len())
 }
 
-/// Writes a new group without members. The caller checked that the name is free and counted `present` other groups.
-pub(in crate::state) fn put_new(ctx: &mut CommandContext<'_, '_>, name: &str, present: usize) -> Result<(), Refusal> {
+/// Writes a new empty group. The caller has checked that the name is free, and passes the current number of groups.
+pub(in crate::state) fn insert(
+    ctx: &mut CommandContext<'_, '_>,
+    name: &str,
+    group_count: usize,
+) -> Result<(), ApplyError> {
     check_name("privilege group name", name)?;
-    if present >= scaled(MAX_PRIVILEGE_GROUPS) {
+    if group_count >= scaled(MAX_PRIVILEGE_GROUPS) {
         let detail = format!("there are {MAX_PRIVILEGE_GROUPS} privilege groups already");
         return Err(Rejection::QuotaExceeded { detail }.into());
     }
     PRIVILEGE_GROUPS.put(ctx.txn, &name.to_owned(), &store::PrivilegeGroup::default());
-    grant::groups_changed(ctx);
+    grant::emit_groups_changed(ctx);
     Ok(())
 }
 
-impl CreateGroup {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+impl CreatePrivilegeGroup {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         if lookup(ctx.txn, &self.name)?.is_some() {
             return Err(Rejection::invalid(format!("privilege group name [{}] is defined by users", self.name)).into());
         }
-        let present = count(ctx.txn)?;
-        put_new(ctx, &self.name, present)?;
+        let group_count = count(ctx.txn)?;
+        insert(ctx, &self.name, group_count)?;
         outbox::group_created(ctx, &self.name)?;
         Ok(Reply::AccessChanged)
     }
 }
 
-impl DropGroup {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+impl DropPrivilegeGroup {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         if lookup(ctx.txn, &self.name)?.is_none() {
             return Ok(Reply::AccessChanged);
         }
-        if let Some(role) = grant::a_role_with(ctx.txn, &self.name)? {
+        if let Some(role) = grant::find_role_with_group(ctx.txn, &self.name)? {
             let group = &self.name;
             let detail =
                 format!("privilege group [{group}] is used by role [{role}], Use REVOKE API to revoke it first");
             return Err(Rejection::invalid(detail).into());
         }
         PRIVILEGE_GROUPS.delete(ctx.txn, &self.name);
-        if ctx.apply_version >= LEAVES_SINCE {
-            for (other, mut row) in PRIVILEGE_GROUPS.page(ctx.txn, &(), None, scaled(MAX_PRIVILEGE_GROUPS))? {
+        if ctx.apply_version >= DROP_MEMBERSHIP_SINCE {
+            for (parent, mut row) in PRIVILEGE_GROUPS.page(ctx.txn, &(), None, scaled(MAX_PRIVILEGE_GROUPS))? {
                 if row.privileges.contains(&self.name) {
-                    remove(&mut row, &self.name);
-                    PRIVILEGE_GROUPS.put(ctx.txn, &other, &row);
-                    outbox::group_changed(ctx, &other, std::slice::from_ref(&self.name), false)?;
+                    remove_member(&mut row, &self.name);
+                    PRIVILEGE_GROUPS.put(ctx.txn, &parent, &row);
+                    outbox::group_changed(ctx, &parent, std::slice::from_ref(&self.name), false)?;
                 }
             }
         }
         outbox::group_dropped(ctx, &self.name)?;
-        grant::groups_changed(ctx);
+        grant::emit_groups_changed(ctx);
         Ok(Reply::AccessChanged)
     }
 }
 
-impl ChangeGroup {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+impl AlterPrivilegeGroup {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         self.write(ctx)?;
         let members: Vec<String> = self.members.iter().map(|member| member.name.clone()).collect();
         outbox::group_changed(ctx, &self.name, &members, self.add)?;
         Ok(Reply::AccessChanged)
     }
 
-    /// Changes the group without a message to streaming nodes.
-    pub(super) fn write(&self, ctx: &mut CommandContext<'_, '_>) -> Result<(), Refusal> {
-        let unknown = || {
+    /// Updates the group without broadcasting the change to the WAL.
+    pub(super) fn write(&self, ctx: &mut CommandContext<'_, '_>) -> Result<(), ApplyError> {
+        let not_found = || {
             let name = &self.name;
             Rejection::invalid(format!("there is no privilege group name [{name}] defined in system to operate"))
         };
-        let mut row = lookup(ctx.txn, &self.name)?.ok_or_else(unknown)?;
+        let mut row = lookup(ctx.txn, &self.name)?.ok_or_else(not_found)?;
         if self.members.is_empty() {
             return Err(Rejection::invalid("privileges is empty when alter the privilege group").into());
         }
         for member in &self.members {
             if self.add {
-                add(ctx, &self.name, &mut row, member)?;
+                add_member(ctx, &self.name, &mut row, member)?;
             } else {
-                remove(&mut row, &member.name);
+                remove_member(&mut row, &member.name);
             }
         }
         PRIVILEGE_GROUPS.put(ctx.txn, &self.name, &row);
-        grant::groups_changed(ctx);
+        grant::emit_groups_changed(ctx);
         Ok(())
     }
 }
 
 /// Removes a member. A group without members has no level.
-fn remove(row: &mut store::PrivilegeGroup, member: &str) {
+fn remove_member(row: &mut store::PrivilegeGroup, member: &str) {
     row.privileges.retain(|name| name != member);
     if row.privileges.is_empty() {
         row.level = 0;
     }
 }
 
-/// Adds a member, which must have the level of the others.
-fn add(
+/// Adds a member, which must have the same level as the existing members.
+fn add_member(
     ctx: &CommandContext<'_, '_>,
     name: &str,
     row: &mut store::PrivilegeGroup,
     member: &GroupMember,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     check_name("privilege", &member.name)?;
     let level = match member.level {
         Some(level) => level as u32,
-        None => level_of_group(ctx.txn, name, &member.name)?,
+        None => nested_group_level(ctx.txn, name, &member.name)?,
     };
     if row.level != 0 && level != row.level {
         return Err(Rejection::invalid("privileges are not the same privilege level").into());
@@ -188,13 +191,13 @@ fn add(
 
 /// Returns the level of a custom group that is added to another one. Rejects a group without members, which has no
 /// level, and the parent itself, which would have no effect.
-fn level_of_group(read: &dyn Read, parent: &str, name: &str) -> Result<u32, Refusal> {
-    let unknown = || {
+fn nested_group_level(read: &dyn Read, parent: &str, name: &str) -> Result<u32, ApplyError> {
+    let not_found = || {
         let text = "there is no privilege name or privilege group name";
         Rejection::invalid(format!("{text} [{name}] defined in system to operate"))
     };
     match lookup(read, name)? {
         Some(row) if row.level != 0 && name != parent => Ok(row.level),
-        _ => Err(unknown().into()),
+        _ => Err(not_found().into()),
     }
 }

@@ -20,9 +20,9 @@ use roost_raft::kv::{Read, Txn};
 
 pub use command::{AccessCommand, AccessEvent};
 pub use grant::{Grant, GrantKey, ObjectType, Revoke, SetCondition};
-pub use group::{ChangeGroup, CreateGroup, DropGroup, GroupMember, PrivilegeLevel};
-pub use restore::{Restore, RestoredUser};
-pub use role::{AlterRole, BindRole, CreateRole, DropRole, missing_role};
+pub use group::{AlterPrivilegeGroup, CreatePrivilegeGroup, DropPrivilegeGroup, GroupMember, PrivilegeLevel};
+pub use restore::{RestoreRbac, RestoredUser};
+pub use role::{AlterRole, BindRole, CreateRole, DropRole, role_not_found};
 pub use user::{CreateRoot, CreateUser, DropUser, UpdateUser};
 
 pub(super) use cascade::{delete_object_grants, rename_object};
@@ -31,22 +31,22 @@ use self::shift::ShiftCache;
 use super::Event;
 use super::context::CommandContext;
 use super::limits::MAX_NAME_BYTES;
-use super::table::Name;
+use super::table::KeyName;
 use super::tables::{ACCESS_TOTALS, PRIVILEGE_GROUPS, ROLE_USERS, ROLES, USER_ROLES, USERS};
 use crate::error::Rejection;
 use crate::pb::store;
 
-/// The user who passes every check. The first leader creates it, and it cannot be deleted.
+/// The superuser, who passes every check. The first leader creates this user, and it cannot be deleted.
 pub const ROOT: &str = "root";
 /// The role with all privileges.
 pub const ADMIN: &str = "admin";
-/// The role of every user.
+/// The role that every user implicitly has.
 pub const PUBLIC: &str = "public";
 /// Matches any object, any database or any privilege.
 pub const ANY: &str = "*";
 
-/// The first apply version whose rejections all have the texts of Milvus 2.6. Some had those of an older version.
-const TEXTS_SINCE: u32 = 8;
+/// The first apply version whose error messages all match Milvus 2.6. Before, some matched an older Milvus.
+const MILVUS_26_ERRORS_SINCE: u32 = 8;
 
 /// Whether the role always exists and can neither be altered nor dropped.
 pub fn is_built_in(role: &str) -> bool {
@@ -67,40 +67,39 @@ pub(super) fn seed_built_in_roles(ctx: &mut CommandContext<'_, '_>) -> io::Resul
     Ok(())
 }
 
-/// Writes the built-in roles into emptied tables. Generations go on, because nodes remember verified passwords by them.
-pub(super) fn begin_anew(ctx: &mut CommandContext<'_, '_>) -> io::Result<()> {
+/// Writes the built-in roles into cleared tables. Keeps the password generation, which keys the nodes' login caches.
+pub(super) fn reseed(ctx: &mut CommandContext<'_, '_>) -> io::Result<()> {
     let generation = ACCESS_TOTALS.get_or_default(ctx.txn, &())?.generation;
-    ACCESS_TOTALS.delete_if_there(ctx.txn, &())?;
+    ACCESS_TOTALS.delete_if_exists(ctx.txn, &())?;
     seed_built_in_roles(ctx)?;
-    count(ctx.txn, |totals| {
+    update_totals(ctx.txn, |totals| {
         totals.generation = generation;
         Some(())
     })
 }
 
-/// Changes the counts. Fails if one would fall below zero or overflow.
-fn count(txn: &mut Txn<'_>, with: impl FnOnce(&mut store::AccessTotals) -> Option<()>) -> io::Result<()> {
+/// Updates the counters. `update` returns `None` on overflow or underflow, which is reported as corruption.
+fn update_totals(txn: &mut Txn<'_>, update: impl FnOnce(&mut store::AccessTotals) -> Option<()>) -> io::Result<()> {
     let mut totals = ACCESS_TOTALS.get(txn, &())?.ok_or_else(|| ACCESS_TOTALS.missing(&()))?;
-    let wrong = || ACCESS_TOTALS.corrupt(&ACCESS_TOTALS.key(&()), "a count would leave its range");
-    with(&mut totals).ok_or_else(wrong)?;
+    let out_of_range = || ACCESS_TOTALS.corrupt(&ACCESS_TOTALS.key(&()), "a count would leave its range");
+    update(&mut totals).ok_or_else(out_of_range)?;
     ACCESS_TOTALS.put(txn, &(), &totals);
     Ok(())
 }
 
-/// Checks the length of a name: keys hold names behind one byte of length. The services check all other rules for
-/// names.
-pub(super) fn check_name(what: &str, name: &str) -> Result<(), Rejection> {
+/// Checks a name's length, which table keys store in one byte. The services check all other naming rules.
+pub(super) fn check_name(label: &str, name: &str) -> Result<(), Rejection> {
     match name.len() {
         1..=MAX_NAME_BYTES => Ok(()),
-        0 => Err(Rejection::invalid(format!("{what} is empty"))),
+        0 => Err(Rejection::invalid(format!("{label} is empty"))),
         length => {
-            let detail = format!("{what} of {length} bytes, at most {MAX_NAME_BYTES}");
+            let detail = format!("{label} of {length} bytes, at most {MAX_NAME_BYTES}");
             Err(Rejection::ParameterTooLarge { detail })
         }
     }
 }
 
-/// Queries over the access tables. The caller chooses the size of pages.
+/// Read-only queries over the access control tables. The caller chooses the page size.
 #[derive(Clone, Copy)]
 pub struct AccessView<'a> {
     read: &'a dyn Read,
@@ -111,12 +110,12 @@ impl<'a> AccessView<'a> {
         AccessView { read }
     }
 
-    /// Whether the privileges and groups are those of Milvus 3.0.
-    pub fn runs_3(&self) -> std::io::Result<bool> {
-        crate::state::worker::runs_3(self.read)
+    /// Whether Milvus 3.0's set of privileges and groups applies.
+    pub fn is_milvus3(&self) -> std::io::Result<bool> {
+        crate::state::worker::runs_milvus3(self.read)
     }
 
-    /// Whether some node knows the privilege ImportBinlog.
+    /// Whether any Milvus node supports the ImportBinlog privilege.
     pub fn has_import_binlog(&self) -> std::io::Result<bool> {
         crate::state::worker::PatchChange::ImportBinlogPrivilege.is_in_any_node(self.read)
     }
@@ -125,7 +124,7 @@ impl<'a> AccessView<'a> {
         USERS.get(self.read, &name.to_owned())
     }
 
-    /// Returns up to `limit` users by name, after the name `after`.
+    /// Returns up to `limit` users in name order, starting after `after`.
     pub fn users(&self, after: Option<&String>, limit: usize) -> io::Result<Vec<(String, store::User)>> {
         USERS.page(self.read, &(), after, limit)
     }
@@ -134,14 +133,14 @@ impl<'a> AccessView<'a> {
         ROLES.get(self.read, &name.to_owned())
     }
 
-    /// Returns up to `limit` roles by name, after the name `after`.
+    /// Returns up to `limit` roles in name order, starting after `after`.
     pub fn roles(&self, after: Option<&String>, limit: usize) -> io::Result<Vec<(String, store::Role)>> {
         ROLES.page(self.read, &(), after, limit)
     }
 
-    /// Returns the roles that were granted to a user, by name. Omits `public`, which every user has.
-    pub fn roles_of(&self, user: &str) -> io::Result<Vec<String>> {
-        let page = USER_ROLES.page(self.read, &Name::from(user.to_owned()), None, usize::MAX)?;
+    /// Returns a user's roles in name order. Omits `public`, which every user has.
+    pub fn user_roles(&self, user: &str) -> io::Result<Vec<String>> {
+        let page = USER_ROLES.page(self.read, &KeyName::from(user.to_owned()), None, usize::MAX)?;
         let (mut shifts, mut roles) = (ShiftCache::read(self.read)?, Vec::with_capacity(page.len()));
         for ((_, role), row) in page {
             if shifts.has_role(self.read, &role, &row)? {
@@ -151,9 +150,9 @@ impl<'a> AccessView<'a> {
         Ok(roles)
     }
 
-    /// Returns the users to whom a role was granted, by name.
-    pub fn users_of(&self, role: &str) -> io::Result<Vec<String>> {
-        let page = ROLE_USERS.page(self.read, &Name::from(role.to_owned()), None, usize::MAX)?;
+    /// Returns the users who have a role, in name order.
+    pub fn role_users(&self, role: &str) -> io::Result<Vec<String>> {
+        let page = ROLE_USERS.page(self.read, &KeyName::from(role.to_owned()), None, usize::MAX)?;
         let (mut shifts, mut users) = (ShiftCache::read(self.read)?, Vec::with_capacity(page.len()));
         for ((_, user), row) in page {
             if shifts.has_role(self.read, role, &row)? {
@@ -164,20 +163,20 @@ impl<'a> AccessView<'a> {
     }
 
     /// Returns the grants of a role, in the order of their keys.
-    pub fn grants_of(&self, role: &str) -> io::Result<Vec<(GrantKey, store::Grant)>> {
-        grant::of_role(self.read, role)
+    pub fn role_grants(&self, role: &str) -> io::Result<Vec<(GrantKey, store::Grant)>> {
+        grant::list_by_role(self.read, role)
     }
 
     /// Whether a grant has this key, or had it before an import from Milvus.
     pub fn has_grant(&self, key: &GrantKey) -> io::Result<bool> {
-        origin::is_known(self.read, key)
+        origin::grant_exists(self.read, key)
     }
 
     pub fn group(&self, name: &str) -> io::Result<Option<store::PrivilegeGroup>> {
         PRIVILEGE_GROUPS.get(self.read, &name.to_owned())
     }
 
-    /// Returns every custom privilege group, by name.
+    /// Returns all custom privilege groups in name order.
     pub fn groups(&self) -> io::Result<Vec<(String, store::PrivilegeGroup)>> {
         PRIVILEGE_GROUPS.page(self.read, &(), None, usize::MAX)
     }

@@ -1,5 +1,5 @@
-//! The old names of imported grants. An import stores a grant on the object to which Milvus applied it, which is not
-//! always the one that its grantor named. The grant remembers these names, and ends when the last of them is revoked.
+//! Origins of grants imported from Milvus. The import stores a grant on the object that Milvus enforced it on, which
+//! may differ from the object that the grantor named (its origin). Revoking the last origin deletes the grant.
 
 use std::io;
 
@@ -13,7 +13,7 @@ use crate::state::migration;
 use crate::state::tables::{GRANTS, ROLES};
 
 /// The first apply version that stores origins.
-const SINCE: u32 = 11;
+const ORIGINS_SINCE: u32 = 11;
 
 impl GrantKey {
     pub fn origin(&self) -> GrantOrigin {
@@ -27,7 +27,7 @@ pub(in crate::state) fn record(
     key: &GrantKey,
     origins: Vec<GrantOrigin>,
 ) -> io::Result<()> {
-    if ctx.apply_version >= SINCE && !origins.is_empty() {
+    if ctx.apply_version >= ORIGINS_SINCE && !origins.is_empty() {
         let mut row = GRANTS.get(ctx.txn, key)?.ok_or_else(|| GRANTS.missing(key))?;
         row.origins = origins;
         GRANTS.put(ctx.txn, key, &row);
@@ -35,26 +35,26 @@ pub(in crate::state) fn record(
     Ok(())
 }
 
-/// Lets an imported grant outlast its old names, because it was granted under its own.
-pub(super) fn confirm(ctx: &mut CommandContext<'_, '_>, key: &GrantKey) -> io::Result<()> {
-    for mut found in ShiftCache::read(ctx.txn)?.seen_as(ctx.txn, key)? {
-        if !found.row.origins.is_empty() && !found.row.origins.contains(&key.origin()) {
-            found.row.origins.push(key.origin());
-            GRANTS.put(ctx.txn, &found.key, &found.row);
+/// Adds an imported grant's own key to its origins after a direct grant, so that it survives revoking the others.
+pub(super) fn add_direct(ctx: &mut CommandContext<'_, '_>, key: &GrantKey) -> io::Result<()> {
+    for mut grant in ShiftCache::read(ctx.txn)?.lookup(ctx.txn, key)? {
+        if !grant.row.origins.is_empty() && !grant.row.origins.contains(&key.origin()) {
+            grant.row.origins.push(key.origin());
+            GRANTS.put(ctx.txn, &grant.key, &grant.row);
         }
     }
     Ok(())
 }
 
 /// Returns the grant that has `old` among its origins, with the key under which it is listed.
-fn renamed(read: &dyn Read, old: &GrantKey) -> io::Result<Option<(GrantKey, StoredGrant)>> {
+fn find_by_origin(read: &dyn Read, old: &GrantKey) -> io::Result<Option<(GrantKey, StoredGrant)>> {
     let mut shifts = ShiftCache::read(read)?;
     for object_type in ObjectType::ALL {
         for object in [old.object.as_str(), ANY] {
             let key = GrantKey { object_type, object: object.to_owned(), ..old.clone() };
-            let mut stored = shifts.seen_as(read, &key)?.into_iter();
-            if let Some(found) = stored.find(|found| found.row.origins.contains(&old.origin())) {
-                return Ok(Some((key, found)));
+            let mut stored = shifts.lookup(read, &key)?.into_iter();
+            if let Some(grant) = stored.find(|grant| grant.row.origins.contains(&old.origin())) {
+                return Ok(Some((key, grant)));
             }
         }
     }
@@ -62,26 +62,26 @@ fn renamed(read: &dyn Read, old: &GrantKey) -> io::Result<Option<(GrantKey, Stor
 }
 
 /// Whether a grant has this key, or had it in Milvus.
-pub(super) fn is_known(read: &dyn Read, key: &GrantKey) -> io::Result<bool> {
-    Ok(!ShiftCache::read(read)?.seen_as(read, key)?.is_empty() || renamed(read, key)?.is_some())
+pub(super) fn grant_exists(read: &dyn Read, key: &GrantKey) -> io::Result<bool> {
+    Ok(!ShiftCache::read(read)?.lookup(read, key)?.is_empty() || find_by_origin(read, key)?.is_some())
 }
 
-/// Takes an old name from its grant. Returns the grant's key if that was its last one.
-pub(super) fn forget(ctx: &mut CommandContext<'_, '_>, old: &GrantKey) -> io::Result<Option<GrantKey>> {
-    let Some((key, mut found)) = renamed(ctx.txn, old)? else { return Ok(None) };
-    found.row.origins.retain(|origin| *origin != old.origin());
-    GRANTS.put(ctx.txn, &found.key, &found.row);
-    Ok(found.row.origins.is_empty().then_some(key))
+/// Removes the origin `old` from its grant. Returns the grant's key if no origin remains.
+pub(super) fn remove(ctx: &mut CommandContext<'_, '_>, old: &GrantKey) -> io::Result<Option<GrantKey>> {
+    let Some((key, mut grant)) = find_by_origin(ctx.txn, old)? else { return Ok(None) };
+    grant.row.origins.retain(|origin| *origin != old.origin());
+    GRANTS.put(ctx.txn, &grant.key, &grant.row);
+    Ok(grant.row.origins.is_empty().then_some(key))
 }
 
-/// Lets an imported `*` on a collection end with it, or take its new name in the same database. The grant is stored on
-/// the database, so the index of objects does not lead to it.
-pub(super) fn follow_collection(
+/// Updates imported `*` grants when their origin collection is dropped, or renamed within its database. These grants
+/// are stored on the database, so the object index does not find them.
+pub(super) fn on_collection_change(
     ctx: &mut CommandContext<'_, '_>,
     (database, name): (&str, &str),
     new_name: Option<&str>,
 ) -> io::Result<()> {
-    if ctx.apply_version < SINCE || !migration::is_imported(ctx.txn)? {
+    if ctx.apply_version < ORIGINS_SINCE || !migration::is_imported(ctx.txn)? {
         return Ok(());
     }
     let origin = |name: &str| GrantOrigin { object_type: ObjectType::Collection as i32, object: name.to_owned() };
@@ -89,16 +89,16 @@ pub(super) fn follow_collection(
     for (role, _) in ROLES.page(ctx.txn, &(), None, usize::MAX)? {
         let (database, object, privilege) = (database.to_owned(), ANY.to_owned(), ANY.to_owned());
         let key = GrantKey { role, object_type: ObjectType::Global, database, object, privilege };
-        let mut stored = shifts.seen_as(ctx.txn, &key)?.into_iter();
-        let Some(mut found) = stored.find(|found| found.row.origins.contains(&old)) else { continue };
+        let mut stored = shifts.lookup(ctx.txn, &key)?.into_iter();
+        let Some(mut grant) = stored.find(|grant| grant.row.origins.contains(&old)) else { continue };
         let new = new_name.map(origin);
-        found.row.origins.retain(|origin| *origin != old && Some(origin) != new.as_ref());
-        found.row.origins.extend(new);
-        if found.row.origins.is_empty() {
-            grant::remove(ctx, &found.key, &found.row, &GrantStatus::Current)?;
-            role::changed(ctx, &key.role);
+        grant.row.origins.retain(|origin| *origin != old && Some(origin) != new.as_ref());
+        grant.row.origins.extend(new);
+        if grant.row.origins.is_empty() {
+            grant::remove(ctx, &grant.key, &grant.row, &GrantStatus::Current)?;
+            role::emit_changed(ctx, &key.role);
         } else {
-            GRANTS.put(ctx.txn, &found.key, &found.row);
+            GRANTS.put(ctx.txn, &grant.key, &grant.row);
         }
     }
     Ok(())

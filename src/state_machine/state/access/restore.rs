@@ -1,4 +1,4 @@
-//! RestoreRBAC: restores a whole backup or nothing. Fails if any part exists already, so nothing is merged.
+//! RestoreRBAC: atomically restores an RBAC backup. Fails if any part already exists, so nothing is merged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::command::AccessEvent;
 use super::grant::{self, Grant};
-use super::group::{self, ChangeGroup, GroupMember};
+use super::group::{self, AlterPrivilegeGroup, GroupMember};
 use super::{AccessView, ROOT, role, user};
 use crate::error::Rejection;
 use crate::state::broadcast::outbox;
-use crate::state::context::{CommandContext, Outcome, Refusal};
+use crate::state::context::{ApplyError, CommandContext, CommandResult};
 use crate::state::{Event, Reply};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ impl std::fmt::Debug for RestoredUser {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Restore {
+pub struct RestoreRbac {
     pub users: Vec<RestoredUser>,
     /// Names and descriptions.
     pub roles: Vec<(String, String)>,
@@ -38,20 +38,20 @@ pub struct Restore {
     pub max_roles: u64,
 }
 
-impl Restore {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+impl RestoreRbac {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         for (name, description) in &self.roles {
             if AccessView::new(ctx.txn).role(name)?.is_some() {
                 return Err(Rejection::invalid(format!("role [{name}] already exists")).into());
             }
-            role::put_new(ctx, name, description)?;
+            role::insert(ctx, name, description)?;
         }
-        let present = group::count(ctx.txn)?;
-        for (place, (name, _)) in self.groups.iter().enumerate() {
+        let group_count = group::count(ctx.txn)?;
+        for (index, (name, _)) in self.groups.iter().enumerate() {
             if group::lookup(ctx.txn, name)?.is_some() {
                 return Err(Rejection::invalid(format!("privilege group [{name}] already exists")).into());
             }
-            group::put_new(ctx, name, present.saturating_add(place))?;
+            group::insert(ctx, name, group_count.saturating_add(index))?;
         }
         self.fill_groups(ctx)?;
         for grant in &self.grants {
@@ -64,7 +64,7 @@ impl Restore {
             if restored.name == ROOT || AccessView::new(ctx.txn).user(&restored.name)?.is_some() {
                 return Err(Rejection::invalid(format!("user [{}] already exists", restored.name)).into());
             }
-            user::put_new(ctx, &restored.name, &restored.password_hash, "")?;
+            user::insert(ctx, &restored.name, &restored.password_hash, "")?;
             for name in &restored.roles {
                 if AccessView::new(ctx.txn).role(name)?.is_none() {
                     return Err(Rejection::invalid(format!("role [{name}] does not exist")).into());
@@ -77,46 +77,46 @@ impl Restore {
             let detail = "unable to restore: the number of users or roles would pass the limit".to_owned();
             return Err(Rejection::QuotaExceeded { detail }.into());
         }
-        outbox::restored(ctx, self)?;
+        outbox::rbac_restored(ctx, self)?;
         ctx.events.push(Event::Access(AccessEvent::Everything));
         Ok(Reply::AccessChanged)
     }
 }
 
-impl Restore {
-    /// Adds the members of the groups. A group may contain one that follows it in the backup, so each round fills the
-    /// groups whose members are complete.
-    fn fill_groups(&self, ctx: &mut CommandContext<'_, '_>) -> Result<(), Refusal> {
-        let mut waits: Vec<BTreeSet<&str>> = Vec::with_capacity(self.groups.len());
-        let mut waited_for: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
-        for (place, (_, members)) in self.groups.iter().enumerate() {
+impl RestoreRbac {
+    /// Adds the groups' members in dependency order. A group may contain a group that comes later in the backup, so
+    /// each round fills only the groups whose nested groups are already filled.
+    fn fill_groups(&self, ctx: &mut CommandContext<'_, '_>) -> Result<(), ApplyError> {
+        let mut deps: Vec<BTreeSet<&str>> = Vec::with_capacity(self.groups.len());
+        let mut dependents: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
+        for (index, (_, members)) in self.groups.iter().enumerate() {
             let custom = members.iter().filter(|member| member.level.is_none()).map(|member| member.name.as_str());
-            let mut unknown = BTreeSet::new();
+            let mut pending = BTreeSet::new();
             for name in custom.collect::<BTreeSet<&str>>() {
                 if group::lookup(ctx.txn, name)?.is_none_or(|row| row.level == 0) {
-                    unknown.insert(name);
-                    waited_for.entry(name).or_default().push(place);
+                    pending.insert(name);
+                    dependents.entry(name).or_default().push(index);
                 }
             }
-            waits.push(unknown);
+            deps.push(pending);
         }
-        let filled = |place: &usize| self.groups.get(*place).filter(|(_, members)| !members.is_empty());
-        let free = |waits: &[BTreeSet<&str>], place: &usize| waits.get(*place).is_some_and(BTreeSet::is_empty);
-        let mut ready: BTreeSet<usize> = (0..self.groups.len()).filter(|place| free(&waits, place)).collect();
-        let mut left = self.groups.iter().filter(|(_, members)| !members.is_empty()).count();
-        while left > 0 {
+        let non_empty_group = |index: &usize| self.groups.get(*index).filter(|(_, members)| !members.is_empty());
+        let is_ready = |deps: &[BTreeSet<&str>], index: &usize| deps.get(*index).is_some_and(BTreeSet::is_empty);
+        let mut ready: BTreeSet<usize> = (0..self.groups.len()).filter(|index| is_ready(&deps, index)).collect();
+        let mut remaining = self.groups.iter().filter(|(_, members)| !members.is_empty()).count();
+        while remaining > 0 {
             let mut next = BTreeSet::new();
-            let round: Vec<_> = ready.iter().filter_map(filled).collect();
+            let round: Vec<_> = ready.iter().filter_map(non_empty_group).collect();
             if round.is_empty() {
                 return Err(Rejection::invalid("privilege groups name groups that are not there").into());
             }
             for (name, members) in round {
-                ChangeGroup { name: name.clone(), members: members.clone(), add: true }.write(ctx)?;
-                left -= 1;
-                for place in waited_for.remove(name.as_str()).unwrap_or_default() {
-                    let unknown = waits.get_mut(place);
-                    if unknown.is_some_and(|unknown| unknown.remove(name.as_str()) && unknown.is_empty()) {
-                        next.insert(place);
+                AlterPrivilegeGroup { name: name.clone(), members: members.clone(), add: true }.write(ctx)?;
+                remaining -= 1;
+                for index in dependents.remove(name.as_str()).unwrap_or_default() {
+                    let pending = deps.get_mut(index);
+                    if pending.is_some_and(|pending| pending.remove(name.as_str()) && pending.is_empty()) {
+                        next.insert(index);
                     }
                 }
             }

@@ -1,4 +1,4 @@
-//! Roles, and the users who have them.
+//! Commands that create, alter and drop roles, and bind them to users.
 
 use std::io;
 
@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use super::command::AccessEvent;
 use super::shift::{ShiftCache, USERS_CUT_SINCE};
 use super::user::check_description;
-use super::{AccessView, TEXTS_SINCE, cascade, check_name, count, is_built_in};
+use super::{AccessView, MILVUS_26_ERRORS_SINCE, cascade, check_name, is_built_in, update_totals};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::broadcast::outbox;
-use crate::state::context::{CommandContext, Outcome, Refusal};
+use crate::state::context::{ApplyError, CommandContext, CommandResult};
 use crate::state::tables::{ROLE_USERS, ROLES, USER_ROLES, USERS};
 use crate::state::{Event, Reply};
 
@@ -44,46 +44,45 @@ pub struct BindRole {
     pub bind: bool,
 }
 
-/// The rejection of a change to a missing role.
-pub fn missing_role() -> Rejection {
+pub fn role_not_found() -> Rejection {
     Rejection::invalid("not found the role, maybe the role isn't existed or internal system error")
 }
 
 /// Returns the role, or a rejection if it is missing.
-pub(super) fn existing(ctx: &CommandContext<'_, '_>, name: &str) -> Result<store::Role, Refusal> {
-    Ok(ROLES.get(ctx.txn, &name.to_owned())?.ok_or_else(missing_role)?)
+pub(super) fn require(ctx: &CommandContext<'_, '_>, name: &str) -> Result<store::Role, ApplyError> {
+    Ok(ROLES.get(ctx.txn, &name.to_owned())?.ok_or_else(role_not_found)?)
 }
 
-/// Checks that the role of a grant exists.
-pub(in crate::state) fn must_be_there(ctx: &CommandContext<'_, '_>, name: &str) -> Result<(), Refusal> {
-    if ctx.apply_version < TEXTS_SINCE {
-        return existing(ctx, name).map(|_| ());
+/// Checks that the role named in a grant or revoke exists.
+pub(in crate::state) fn ensure_exists(ctx: &CommandContext<'_, '_>, name: &str) -> Result<(), ApplyError> {
+    if ctx.apply_version < MILVUS_26_ERRORS_SINCE {
+        return require(ctx, name).map(|_| ());
     }
     let missing = || Rejection::invalid(format!("the role {name:?} does not exist"));
     Ok(ROLES.get(ctx.txn, &name.to_owned())?.map(|_| ()).ok_or_else(missing)?)
 }
 
 /// Writes a new role. The caller checked that the name is free.
-pub(in crate::state) fn put_new(
+pub(in crate::state) fn insert(
     ctx: &mut CommandContext<'_, '_>,
     name: &str,
     description: &str,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     check_name("role name", name)?;
     check_description("role", description)?;
     ROLES.put(ctx.txn, &name.to_owned(), &store::Role { description: description.to_owned(), grants: 0 });
-    count(ctx.txn, |totals| {
+    update_totals(ctx.txn, |totals| {
         totals.roles = totals.roles.checked_add(1)?;
         Some(())
     })?;
-    changed(ctx, name);
+    emit_changed(ctx, name);
     Ok(())
 }
 
 /// Grants the role to the user. The caller checked that both exist.
 pub(in crate::state) fn bind(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) -> io::Result<()> {
-    let cuts = ctx.apply_version >= USERS_CUT_SINCE;
-    let row = store::Binding { written: if cuts { AccessView::new(ctx.txn).totals()?.shifts } else { 0 } };
+    let supports_cuts = ctx.apply_version >= USERS_CUT_SINCE;
+    let row = store::Binding { written: if supports_cuts { AccessView::new(ctx.txn).totals()?.shifts } else { 0 } };
     USER_ROLES.put(ctx.txn, &(user.to_owned().into(), role.to_owned()), &row);
     ROLE_USERS.put(ctx.txn, &(role.to_owned().into(), user.to_owned()), &row);
     Ok(())
@@ -95,16 +94,16 @@ pub(super) fn unbind(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) {
     ROLE_USERS.delete(ctx.txn, &(role.to_owned().into(), user.to_owned()));
 }
 
-/// Emits one event for consecutive changes of a role, which may lose thousands of grants with one command.
-pub(super) fn changed(ctx: &mut CommandContext<'_, '_>, name: &str) {
+/// Emits a role event. Skips consecutive duplicates, because one command may delete thousands of a role's grants.
+pub(super) fn emit_changed(ctx: &mut CommandContext<'_, '_>, name: &str) {
     let event = Event::Access(AccessEvent::Role { name: name.to_owned() });
     if ctx.events.last() != Some(&event) {
         ctx.events.push(event);
     }
 }
 
-/// Quotes the text like Go. Older apply versions hash it, so it must not follow the compiler's Unicode.
-fn quoted(text: &str) -> String {
+/// Quotes like Go. Older apply versions hash the result, so it must not depend on the compiler's Unicode tables.
+fn go_quote(text: &str) -> String {
     let mut quoted = String::from('"');
     for character in text.chars() {
         match character {
@@ -118,54 +117,54 @@ fn quoted(text: &str) -> String {
 }
 
 impl CreateRole {
-    /// Returns the role as Milvus prints its message.
-    fn shown(&self, ctx: &CommandContext<'_, '_>) -> String {
+    /// Formats the role as Milvus prints its `RoleEntity` in errors.
+    fn format_entity(&self, ctx: &CommandContext<'_, '_>) -> String {
         let CreateRole { name, description, .. } = self;
         match description.as_str() {
-            _ if ctx.apply_version < TEXTS_SINCE => name.clone(),
+            _ if ctx.apply_version < MILVUS_26_ERRORS_SINCE => name.clone(),
             "" => format!("name:{name:?}"),
-            description => format!("name:{name:?} description:{}", quoted(description)),
+            description => format!("name:{name:?} description:{}", go_quote(description)),
         }
     }
 
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         if ROLES.get(ctx.txn, &self.name)?.is_some() {
-            return Err(Rejection::invalid(format!("role [{}] already exists", self.shown(ctx))).into());
+            return Err(Rejection::invalid(format!("role [{}] already exists", self.format_entity(ctx))).into());
         }
         if AccessView::new(ctx.txn).totals()?.roles >= self.max_roles {
             let detail = "unable to create role because the number of roles has reached the limit".to_owned();
             return Err(Rejection::QuotaExceeded { detail }.into());
         }
-        put_new(ctx, &self.name, &self.description)?;
+        insert(ctx, &self.name, &self.description)?;
         outbox::role_set(ctx, &self.name, true)?;
         Ok(Reply::AccessChanged)
     }
 }
 
 impl AlterRole {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         if is_built_in(&self.name) {
             let detail = format!("the role[{}] is a builtin role, which can't be altered", self.name);
             return Err(Rejection::NotPermitted { detail }.into());
         }
-        let mut row = existing(ctx, &self.name)?;
+        let mut row = require(ctx, &self.name)?;
         check_description("role", &self.description)?;
         row.description = self.description.clone();
         ROLES.put(ctx.txn, &self.name, &row);
         outbox::role_set(ctx, &self.name, false)?;
-        changed(ctx, &self.name);
+        emit_changed(ctx, &self.name);
         Ok(Reply::AccessChanged)
     }
 }
 
 impl DropRole {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         if is_built_in(&self.name) {
             let detail = format!("the role[{}] is a builtin role, which can't be dropped", self.name);
             return Err(Rejection::NotPermitted { detail }.into());
         }
-        let row = existing(ctx, &self.name)?;
-        if !self.force && cascade::has_any(ctx, &self.name, row.grants)? {
+        let row = require(ctx, &self.name)?;
+        if !self.force && cascade::has_grants(ctx, &self.name, row.grants)? {
             let detail = "fail to drop the role that it has privileges. Use REVOKE API to revoke privileges";
             return Err(Rejection::invalid(detail).into());
         }
@@ -173,35 +172,36 @@ impl DropRole {
         let users = cascade::unbind_users(ctx, &self.name)?;
         outbox::role_dropped(ctx, &self.name, self.force, users.as_deref(), grants.as_deref())?;
         ROLES.delete(ctx.txn, &self.name);
-        count(ctx.txn, |totals| {
+        update_totals(ctx.txn, |totals| {
             totals.roles = totals.roles.checked_sub(1)?;
             Some(())
         })?;
-        changed(ctx, &self.name);
+        emit_changed(ctx, &self.name);
         Ok(Reply::AccessChanged)
     }
 }
 
 impl BindRole {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
-        existing(ctx, &self.role)?;
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+        require(ctx, &self.role)?;
         check_name("user name", &self.user)?;
-        let had_it = match USER_ROLES.get(ctx.txn, &(self.user.clone().into(), self.role.clone()))? {
+        let had_role = match USER_ROLES.get(ctx.txn, &(self.user.clone().into(), self.role.clone()))? {
             Some(row) => ShiftCache::read(ctx.txn)?.has_role(ctx.txn, &self.role, &row)?,
             None => false,
         };
         if self.bind {
             if USERS.get(ctx.txn, &self.user)?.is_none() {
-                let old = if ctx.apply_version < TEXTS_SINCE { ": failed to check user existence" } else { "" };
-                return Err(Rejection::invalid(format!("user {:?} not found{old}", self.user)).into());
+                let suffix =
+                    if ctx.apply_version < MILVUS_26_ERRORS_SINCE { ": failed to check user existence" } else { "" };
+                return Err(Rejection::invalid(format!("user {:?} not found{suffix}", self.user)).into());
             }
             bind(ctx, &self.user, &self.role)?;
         } else {
             unbind(ctx, &self.user, &self.role);
         }
-        match (had_it, self.bind) {
-            (false, true) => outbox::bound(ctx, &self.user, &self.role)?,
-            (true, false) => outbox::unbound(ctx, &self.user, &self.role)?,
+        match (had_role, self.bind) {
+            (false, true) => outbox::role_bound(ctx, &self.user, &self.role)?,
+            (true, false) => outbox::role_unbound(ctx, &self.user, &self.role)?,
             (true, true) | (false, false) => {}
         }
         ctx.events.push(Event::Access(AccessEvent::User { name: self.user.clone() }));

@@ -1,17 +1,17 @@
-//! Users: a name and the hash of a password.
+//! Commands that create, update and drop users. Only password hashes are stored.
 
 use serde::{Deserialize, Serialize};
 
 use super::command::AccessEvent;
 use super::grant::{self, Grant};
-use super::{AccessView, ROOT, check_name, count, role};
+use super::{AccessView, ROOT, check_name, role, update_totals};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::broadcast::outbox;
-use crate::state::context::{CommandContext, Outcome, Refusal};
+use crate::state::context::{ApplyError, CommandContext, CommandResult};
 use crate::state::limits::{MAX_DESCRIPTION_BYTES, MAX_HASH_BYTES};
-use crate::state::table::Name;
-use crate::state::tables::{USER_ROLES, USER_USE, USERS};
+use crate::state::table::KeyName;
+use crate::state::tables::{USER_ROLES, USER_USAGE, USERS};
 use crate::state::{Event, Reply};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,8 +37,8 @@ pub struct UpdateUser {
     pub name: String,
     pub password_hash: Option<String>,
     pub description: Option<String>,
-    /// The generation of the password that the caller proved to have. `None` if the caller needs no password.
-    pub known: Option<u64>,
+    /// The generation of the old password that the caller supplied. `None` if the caller need not supply one.
+    pub verified_generation: Option<u64>,
 }
 
 /// Deletes a user. Succeeds if the user is missing.
@@ -67,9 +67,9 @@ impl std::fmt::Debug for UpdateUser {
 }
 
 impl CreateRoot {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         if USERS.get(ctx.txn, &ROOT.to_owned())?.is_none() {
-            put_new(ctx, ROOT, &self.password_hash, "")?;
+            insert(ctx, ROOT, &self.password_hash, "")?;
             for grant in &self.grants {
                 grant::restore(ctx, grant)?;
             }
@@ -79,12 +79,12 @@ impl CreateRoot {
 }
 
 /// Writes a new user. The caller checked that the name is free.
-pub(in crate::state) fn put_new(
+pub(in crate::state) fn insert(
     ctx: &mut CommandContext<'_, '_>,
     name: &str,
     password_hash: &str,
     description: &str,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     check_name("user name", name)?;
     check_hash(password_hash)?;
     check_description("user", description)?;
@@ -97,7 +97,7 @@ pub(in crate::state) fn put_new(
         max_collections: None,
     };
     USERS.put(ctx.txn, &name.to_owned(), &row);
-    count(ctx.txn, |totals| {
+    update_totals(ctx.txn, |totals| {
         totals.users = totals.users.checked_add(1)?;
         Some(())
     })?;
@@ -106,8 +106,8 @@ pub(in crate::state) fn put_new(
 }
 
 impl CreateUser {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
-        // The first leader creates root, perhaps a moment later.
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+        // The name root is reserved even if the first leader has not created that user yet.
         if self.name == ROOT || USERS.get(ctx.txn, &self.name)?.is_some() {
             return Err(Rejection::invalid(format!("user already exists: {}", self.name)).into());
         }
@@ -115,13 +115,13 @@ impl CreateUser {
             let detail = "unable to add user because the number of users has reached the limit".to_owned();
             return Err(Rejection::QuotaExceeded { detail }.into());
         }
-        put_new(ctx, &self.name, &self.password_hash, &self.description)?;
+        insert(ctx, &self.name, &self.password_hash, &self.description)?;
         outbox::user_set(ctx, &self.name, true)?;
         Ok(Reply::AccessChanged)
     }
 }
 
-pub(super) fn limit_collections(ctx: &mut CommandContext<'_, '_>, name: &String, limit: Option<u64>) -> Outcome {
+pub(super) fn limit_collections(ctx: &mut CommandContext<'_, '_>, name: &String, limit: Option<u64>) -> CommandResult {
     let row = USERS.get(ctx.txn, name)?.ok_or_else(|| Rejection::invalid("user not found"))?;
     USERS.put(ctx.txn, name, &store::User { max_collections: limit, ..row });
     Ok(Reply::AccessChanged)
@@ -129,23 +129,24 @@ pub(super) fn limit_collections(ctx: &mut CommandContext<'_, '_>, name: &String,
 
 impl AccessView<'_> {
     /// Returns the number of existing collections that a user has created.
-    pub fn collections_of(&self, user: &str) -> std::io::Result<u64> {
-        Ok(USER_USE.get_or_default(self.read, &user.to_owned())?.collections)
+    pub fn user_collection_count(&self, user: &str) -> std::io::Result<u64> {
+        Ok(USER_USAGE.get_or_default(self.read, &user.to_owned())?.collections)
     }
 }
 
 impl UpdateUser {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
-        let stale = || Rejection::NotAuthenticated { detail: format!("old password not correct for {}", self.name) };
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+        let wrong_password =
+            || Rejection::NotAuthenticated { detail: format!("old password not correct for {}", self.name) };
         let Some(mut row) = USERS.get(ctx.txn, &self.name)? else {
-            return Err(match self.known {
-                Some(_) => stale().into(),
+            return Err(match self.verified_generation {
+                Some(_) => wrong_password().into(),
                 None => Rejection::invalid("user not found").into(),
             });
         };
-        // The password was changed after the caller had proved to have it.
-        if self.known.is_some_and(|known| known != row.generation) {
-            return Err(stale().into());
+        // The password changed after the caller's old password was verified.
+        if self.verified_generation.is_some_and(|verified_generation| verified_generation != row.generation) {
+            return Err(wrong_password().into());
         }
         if let Some(hash) = &self.password_hash {
             check_hash(hash)?;
@@ -164,7 +165,7 @@ impl UpdateUser {
 }
 
 impl DropUser {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         if self.name == ROOT {
             return Err(Rejection::NotPermitted { detail: "root user cannot be deleted".to_owned() }.into());
         }
@@ -172,12 +173,12 @@ impl DropUser {
             return Ok(Reply::AccessChanged);
         }
         USERS.delete(ctx.txn, &self.name);
-        let roles = AccessView::new(ctx.txn).roles_of(&self.name)?;
-        for ((_, role), _) in USER_ROLES.page(ctx.txn, &Name::from(self.name.clone()), None, usize::MAX)? {
+        let roles = AccessView::new(ctx.txn).user_roles(&self.name)?;
+        for ((_, role), _) in USER_ROLES.page(ctx.txn, &KeyName::from(self.name.clone()), None, usize::MAX)? {
             role::unbind(ctx, &self.name, &role);
         }
         outbox::user_dropped(ctx, &self.name, &roles)?;
-        count(ctx.txn, |totals| {
+        update_totals(ctx.txn, |totals| {
             totals.users = totals.users.checked_sub(1)?;
             Some(())
         })?;
@@ -187,14 +188,14 @@ impl DropUser {
 }
 
 /// Returns a number that identifies a password. It is never reused, so the result of a verification may be cached.
-fn next_generation(ctx: &mut CommandContext<'_, '_>) -> Result<u64, Refusal> {
-    let mut given = 0;
-    count(ctx.txn, |totals| {
+fn next_generation(ctx: &mut CommandContext<'_, '_>) -> Result<u64, ApplyError> {
+    let mut generation = 0;
+    update_totals(ctx.txn, |totals| {
         totals.generation = totals.generation.checked_add(1)?;
-        given = totals.generation;
+        generation = totals.generation;
         Some(())
     })?;
-    Ok(given)
+    Ok(generation)
 }
 
 pub(in crate::state) fn check_hash(hash: &str) -> Result<(), Rejection> {
@@ -204,11 +205,11 @@ pub(in crate::state) fn check_hash(hash: &str) -> Result<(), Rejection> {
     }
 }
 
-pub(in crate::state) fn check_description(of: &str, description: &str) -> Result<(), Rejection> {
+pub(in crate::state) fn check_description(entity: &str, description: &str) -> Result<(), Rejection> {
     match description.len() {
         0..=MAX_DESCRIPTION_BYTES => Ok(()),
         length => Err(Rejection::invalid(format!(
-            "invalid {of} description with length {length}, the length of {of} description must be less than or equal \
+            "invalid {entity} description with length {length}, the length of {entity} description must be less than or equal \
              to {MAX_DESCRIPTION_BYTES}"
         ))),
     }

@@ -1,5 +1,8 @@
-//! Backups: which ones are kept, and which one is being written. A backup has its row before its snapshot is taken, so
+//! Tracks the retained backups and the backup in progress. A backup's row is written before its snapshot is taken, so
 //! garbage collection knows in time which files to keep (`pins`).
+//!
+//! A cluster numbers its backups within a *series*. A restored cluster starts a new series, and the earlier series
+//! become its *ancestors*. All series that descend from one cluster form a *family*.
 
 mod pins;
 #[cfg(test)]
@@ -16,7 +19,7 @@ use roost_raft::kv::{Read, Txn};
 use serde::{Deserialize, Serialize};
 
 use super::collection_snapshot::SnapshotView;
-use super::context::{CommandContext, Outcome, Refusal};
+use super::context::{ApplyError, CommandContext, CommandResult};
 use super::limits::scaled;
 use super::reply::Reply;
 use super::table::Table;
@@ -26,41 +29,40 @@ use crate::error::Rejection;
 use crate::pb::common::SegmentState;
 use crate::pb::store;
 
-pub use pins::Pins;
+pub use pins::BackupPins;
 
-pub const BACKUP_BOOK: Table<(), store::BackupBook> = Table::new(0x0c, "backup book");
+pub const BACKUP_REGISTRY: Table<(), store::BackupBook> = Table::new(0x0c, "backup book");
 /// Keyed by name, which begins with the time.
 pub const BACKUPS: Table<String, store::Backup> = Table::new(0x0d, "backup");
 
-/// Maximum number of rows.
 pub const MAX_BACKUPS: u32 = 1000;
 /// Maximum length of a row's `open_ids`.
 const MAX_OPEN_IDS: usize = 16_384;
 const MAX_ROW_BYTES: usize = 256 << 10;
 const MAX_FAILURE_CHARS: usize = 500;
-/// The first apply version that keeps the backups of the whole family, and whose clock may go back.
-const RELATIVES_SINCE: u32 = 11;
+/// The first apply version that retains backups from any series of the family, and allows a clock rewind.
+const FAMILY_BACKUPS_SINCE: u32 = 11;
 
-/// The log stores variants by index: only append variants, never reorder, change or remove them.
+/// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupCommand {
-    /// An operator requests a backup that begins from now on.
-    Ask,
-    /// The leader will take a snapshot now. A backup that was being written is given up.
+    /// An operator requests a new backup. A backup that is already in progress does not satisfy the request.
+    Request,
+    /// The leader is about to take a snapshot. Aborts any backup in progress.
     Begin {
-        /// A random number, which becomes the series if the cluster has none.
+        /// A random number, which becomes the series id if the cluster has none.
         series: u32,
     },
-    /// An encoded `store::Backup`: the one that was being written is verified, or one of an ancestor was found.
+    /// Retains an encoded `store::Backup`: the backup in progress once it is verified, or a discovered ancestor backup.
     Keep(#[serde(with = "serde_bytes")] Vec<u8>),
-    /// A backup has failed. Gives up the one that is being written.
+    /// Records a failure, and aborts any backup in progress.
     Fail {
         reason: String,
     },
     Remove {
         name: String,
     },
-    /// Records the leader's setting.
+    /// Records the leader's configured drop tolerance.
     Configure {
         drop_tolerance_ms: u64,
     },
@@ -70,8 +72,8 @@ pub enum BackupCommand {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupReply {
     Done,
-    /// The lowest number of a backup that meets the request.
-    Asked {
+    /// The reply to `Request`: the lowest backup number that satisfies the request.
+    Requested {
         number: u64,
     },
     Begun {
@@ -83,7 +85,7 @@ impl BackupCommand {
     /// Returns the name for metrics and traces.
     pub fn name(&self) -> &'static str {
         match self {
-            BackupCommand::Ask => "request_backup",
+            BackupCommand::Request => "request_backup",
             BackupCommand::Begin { .. } => "begin_backup",
             BackupCommand::Keep(_) => "keep_backup",
             BackupCommand::Fail { .. } => "fail_backup",
@@ -92,22 +94,22 @@ impl BackupCommand {
         }
     }
 
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
-        let mut book = book(ctx.txn)?;
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+        let mut registry = registry(ctx.txn)?;
         let mut reply = BackupReply::Done;
         match self {
-            BackupCommand::Ask => {
-                book.wanted = book.number.saturating_add(1);
-                reply = BackupReply::Asked { number: book.wanted };
+            BackupCommand::Request => {
+                registry.wanted = registry.number.saturating_add(1);
+                reply = BackupReply::Requested { number: registry.wanted };
             }
-            BackupCommand::Begin { series } => reply = BackupReply::Begun { name: begin(ctx, &mut book, *series)? },
-            BackupCommand::Keep(row) => keep(ctx, &mut book, row)?,
-            BackupCommand::Fail { reason } => fail(ctx, &mut book, reason),
-            BackupCommand::Remove { name } => remove(ctx, &mut book, name)?,
-            BackupCommand::Configure { drop_tolerance_ms } => book.drop_tolerance_ms = Some(*drop_tolerance_ms),
+            BackupCommand::Begin { series } => reply = BackupReply::Begun { name: begin(ctx, &mut registry, *series)? },
+            BackupCommand::Keep(row) => retain(ctx, &mut registry, row)?,
+            BackupCommand::Fail { reason } => fail(ctx, &mut registry, reason),
+            BackupCommand::Remove { name } => remove(ctx, &mut registry, name)?,
+            BackupCommand::Configure { drop_tolerance_ms } => registry.drop_tolerance_ms = Some(*drop_tolerance_ms),
         }
-        book.revision = book.revision.wrapping_add(1);
-        BACKUP_BOOK.put(ctx.txn, &(), &book);
+        registry.revision = registry.revision.wrapping_add(1);
+        BACKUP_REGISTRY.put(ctx.txn, &(), &registry);
         Ok(Reply::Backup(reply))
     }
 }
@@ -115,7 +117,7 @@ impl BackupCommand {
 impl fmt::Display for BackupCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            BackupCommand::Ask => write!(f, "request backup"),
+            BackupCommand::Request => write!(f, "request backup"),
             BackupCommand::Begin { .. } => write!(f, "begin backup"),
             BackupCommand::Keep(row) => {
                 let name = store::Backup::decode(row.as_slice()).unwrap_or_default().name;
@@ -133,43 +135,45 @@ impl fmt::Display for BackupCommand {
 /// Returns the series and the number in a name such as `20260131T030000Z-5f3a09c1-000042`.
 pub fn parse_name(name: &str) -> Option<(&str, u64)> {
     let [time, series, number] = *name.split('-').collect::<Vec<_>>() else { return None };
-    let is_time = time.len() == 16 && time.chars().all(|letter| letter.is_ascii_digit() || "TZ".contains(letter));
-    let is_series = series.len() == 8 && series.chars().all(|letter| letter.is_ascii_hexdigit());
-    let is_number = number.len() <= 20 && number.chars().all(|letter| letter.is_ascii_digit());
+    let is_time = time.len() == 16 && time.chars().all(|ch| ch.is_ascii_digit() || "TZ".contains(ch));
+    let is_series = series.len() == 8 && series.chars().all(|ch| ch.is_ascii_hexdigit());
+    let is_number = number.len() <= 20 && number.chars().all(|ch| ch.is_ascii_digit());
     (is_time && is_series && is_number).then_some((series, number.parse().ok()?))
 }
 
-pub fn book(read: &dyn Read) -> io::Result<store::BackupBook> {
-    BACKUP_BOOK.get_or_default(read, &())
+pub fn registry(read: &dyn Read) -> io::Result<store::BackupBook> {
+    BACKUP_REGISTRY.get_or_default(read, &())
 }
 
-/// Returns the kept backups, the newest first, without their `open_ids`.
-pub fn kept(read: &dyn Read) -> io::Result<Vec<store::Backup>> {
-    let mut found = Vec::new();
-    BACKUPS.for_each(read, &(), |_, row| found.extend((row.ended_ms != 0).then(|| without_open_ids(row))))?;
-    newest_first(&mut found);
-    Ok(found)
+/// Returns the completed backups, newest first, without their `open_ids`.
+pub fn list_retained(read: &dyn Read) -> io::Result<Vec<store::Backup>> {
+    let mut backups = Vec::new();
+    BACKUPS.for_each(read, &(), |_, row| backups.extend((row.ended_ms != 0).then(|| without_open_ids(row))))?;
+    sort_newest_first(&mut backups);
+    Ok(backups)
 }
 
 pub fn without_open_ids(backup: store::Backup) -> store::Backup {
     store::Backup { open_ids: Vec::new(), lists_open_ids: false, ..backup }
 }
 
-/// Sorts by time. A clock may have been ahead, so no backup counts as newer than a later one of its series.
-pub fn newest_first(backups: &mut [store::Backup]) {
-    let place = |backup: &store::Backup| parse_name(&backup.name).map(|(series, number)| (series.to_owned(), number));
-    backups.sort_by_cached_key(|backup| Reverse(place(backup)));
-    let mut limits: BTreeMap<Option<String>, u64> = BTreeMap::new();
+/// Sorts by start time. The clock may have been ahead, so within a series the backup number takes precedence.
+pub fn sort_newest_first(backups: &mut [store::Backup]) {
+    let position =
+        |backup: &store::Backup| parse_name(&backup.name).map(|(series, number)| (series.to_owned(), number));
+    backups.sort_by_cached_key(|backup| Reverse(position(backup)));
+    let mut series_min_ms: BTreeMap<Option<String>, u64> = BTreeMap::new();
     let mut times = BTreeMap::new();
     for backup in backups.iter() {
-        let limit_ms = limits.entry(place(backup).map(|(series, _)| series)).or_insert(u64::MAX);
-        *limit_ms = backup.begun_ms.min(*limit_ms);
-        times.insert(backup.name.clone(), *limit_ms);
+        let min_ms = series_min_ms.entry(position(backup).map(|(series, _)| series)).or_insert(u64::MAX);
+        *min_ms = backup.begun_ms.min(*min_ms);
+        times.insert(backup.name.clone(), *min_ms);
     }
     backups.sort_by_key(|backup| Reverse(times.get(&backup.name).copied()));
 }
 
-/// Returns the `open_ids` of a backup with this state, or `None` if they are too many for its row.
+/// Returns the ids whose files may still be replaced: unflushed or importing segments, and partition stats versions.
+/// Returns `None` if there are too many for a backup row.
 pub fn open_ids(read: &dyn Read) -> io::Result<Option<Vec<i64>>> {
     let mut ids = Vec::new();
     SEGMENTS.for_each(read, &(), |id, row| {
@@ -185,9 +189,9 @@ pub fn open_ids(read: &dyn Read) -> io::Result<Option<Vec<i64>>> {
     Ok((ids.len() <= MAX_OPEN_IDS).then_some(ids))
 }
 
-/// Makes the backups in a restored state those of an ancestor. The backup that was being written is the restored one.
+/// After a restore, turns the current series into an ancestor. Completes the backup in progress: it was just restored.
 pub fn inherit(txn: &mut Txn<'_>) -> io::Result<()> {
-    let Some(mut old) = BACKUP_BOOK.get(txn, &())? else { return Ok(()) };
+    let Some(mut old) = BACKUP_REGISTRY.get(txn, &())? else { return Ok(()) };
     if let Some(row) = BACKUPS.get(txn, &old.writing)? {
         let (ended_ms, next_id) = (clock::now_ms(txn)?.max(1), id::next(txn)?);
         BACKUPS.put(txn, &old.writing, &store::Backup { ended_ms, next_id, ..row });
@@ -196,119 +200,129 @@ pub fn inherit(txn: &mut Txn<'_>) -> io::Result<()> {
         old.ancestors.insert(old.series, 0);
     }
     let store::BackupBook { family, ancestors, number, count, drop_tolerance_ms, .. } = old;
-    let book = store::BackupBook { family, ancestors, number, count, drop_tolerance_ms, ..Default::default() };
-    BACKUP_BOOK.put(txn, &(), &book);
+    let registry = store::BackupBook { family, ancestors, number, count, drop_tolerance_ms, ..Default::default() };
+    BACKUP_REGISTRY.put(txn, &(), &registry);
     Ok(())
 }
 
-/// Makes the own series an ancestor's, because a copy of this cluster has written to it too.
-pub(super) fn leave_series(txn: &mut Txn<'_>) -> io::Result<()> {
-    let Some(mut book) = BACKUP_BOOK.get(txn, &())?.filter(|book| !book.series.is_empty()) else { return Ok(()) };
-    give_up(txn, &mut book);
-    book.ancestors.insert(std::mem::take(&mut book.series), 0);
-    (book.first_ms, book.success_ms, book.revision) = (0, 0, book.revision.wrapping_add(1));
-    BACKUP_BOOK.put(txn, &(), &book);
+/// Turns this cluster's series into an ancestor, because a clone of the cluster has written to it too.
+pub(super) fn retire_series(txn: &mut Txn<'_>) -> io::Result<()> {
+    let Some(mut registry) = BACKUP_REGISTRY.get(txn, &())?.filter(|registry| !registry.series.is_empty()) else {
+        return Ok(());
+    };
+    abort_in_progress(txn, &mut registry);
+    registry.ancestors.insert(std::mem::take(&mut registry.series), 0);
+    (registry.first_ms, registry.success_ms, registry.revision) = (0, 0, registry.revision.wrapping_add(1));
+    BACKUP_REGISTRY.put(txn, &(), &registry);
     Ok(())
 }
 
-/// Follows the clock back to `to_ms`. A backup protects what is discarded after its beginning, so that must not stay in
-/// the future. The next scheduled one is due at once.
+/// Handles a clock rewind to `to_ms`. A backup protects the files discarded after its start time, so no start time may
+/// stay in the future. The next scheduled backup becomes due immediately.
 pub(super) fn rewind(txn: &mut Txn<'_>, to_ms: u64) -> io::Result<()> {
     for (name, row) in BACKUPS.page(txn, &(), None, usize::MAX)?.into_iter().filter(|(_, row)| row.begun_ms > to_ms) {
         BACKUPS.put(txn, &name, &store::Backup { begun_ms: to_ms, ..row });
     }
-    let Some(mut book) = BACKUP_BOOK.get(txn, &())? else { return Ok(()) };
-    if book.success_ms.max(book.failed_ms) > to_ms {
-        book.wanted = book.number.saturating_add(1);
+    let Some(mut registry) = BACKUP_REGISTRY.get(txn, &())? else { return Ok(()) };
+    if registry.success_ms.max(registry.failed_ms) > to_ms {
+        registry.wanted = registry.number.saturating_add(1);
     }
-    for time_ms in [&mut book.first_ms, &mut book.success_ms, &mut book.failed_ms] {
+    for time_ms in [&mut registry.first_ms, &mut registry.success_ms, &mut registry.failed_ms] {
         *time_ms = to_ms.min(*time_ms);
     }
-    BACKUP_BOOK.put(txn, &(), &book);
+    BACKUP_REGISTRY.put(txn, &(), &registry);
     Ok(())
 }
 
-fn begin(ctx: &mut CommandContext<'_, '_>, book: &mut store::BackupBook, series: u32) -> Result<String, Refusal> {
-    give_up(ctx.txn, book);
-    if book.series.is_empty() {
-        (book.series, book.first_ms) = (format!("{series:08x}"), ctx.now_ms);
+fn begin(
+    ctx: &mut CommandContext<'_, '_>,
+    registry: &mut store::BackupBook,
+    series: u32,
+) -> Result<String, ApplyError> {
+    abort_in_progress(ctx.txn, registry);
+    if registry.series.is_empty() {
+        (registry.series, registry.first_ms) = (format!("{series:08x}"), ctx.now_ms);
     }
-    if book.family.is_empty() {
-        book.family.clone_from(&book.series);
+    if registry.family.is_empty() {
+        registry.family.clone_from(&registry.series);
     }
-    book.number = book.number.saturating_add(1);
-    book.attempts = book.attempts.saturating_add(1);
+    registry.number = registry.number.saturating_add(1);
+    registry.attempts = registry.attempts.saturating_add(1);
     let time = i64::try_from(ctx.now_ms).ok().and_then(DateTime::from_timestamp_millis).unwrap_or_default();
-    let name = format!("{}-{}-{:06}", time.format("%Y%m%dT%H%M%SZ"), book.series, book.number);
-    let (family, begun_ms) = (book.family.clone(), ctx.now_ms);
-    put(ctx.txn, book, &store::Backup { name: name.clone(), family, begun_ms, ..store::Backup::default() })?;
-    book.writing.clone_from(&name);
+    let name = format!("{}-{}-{:06}", time.format("%Y%m%dT%H%M%SZ"), registry.series, registry.number);
+    let (family, begun_ms) = (registry.family.clone(), ctx.now_ms);
+    put(ctx.txn, registry, &store::Backup { name: name.clone(), family, begun_ms, ..store::Backup::default() })?;
+    registry.writing.clone_from(&name);
     Ok(name)
 }
 
-fn keep(ctx: &mut CommandContext<'_, '_>, book: &mut store::BackupBook, encoded: &[u8]) -> Result<(), Refusal> {
+fn retain(
+    ctx: &mut CommandContext<'_, '_>,
+    registry: &mut store::BackupBook,
+    encoded: &[u8],
+) -> Result<(), ApplyError> {
     let decoded = Some(encoded).filter(|row| row.len() <= MAX_ROW_BYTES).map(store::Backup::decode);
     let row = decoded.and_then(Result::ok).filter(|row| row.ended_ms != 0).unwrap_or_default();
     let (series, number) = parse_name(&row.name).ok_or_else(|| Rejection::invalid("not the record of a backup"))?;
     let mut begun_ms = row.begun_ms;
-    if ctx.apply_version >= RELATIVES_SINCE {
-        // The clock may have been taken back since the row was read, or written by an ancestor.
+    if ctx.apply_version >= FAMILY_BACKUPS_SINCE {
+        // The clock may have been rewound since the row was read, or since an ancestor wrote it.
         begun_ms = BACKUPS.get(ctx.txn, &row.name)?.map_or(ctx.now_ms, |stored| stored.begun_ms).min(begun_ms);
-        if series != book.series && !row.family.is_empty() && row.family == book.family {
-            book.ancestors.entry(series.to_owned()).or_insert(0);
+        if series != registry.series && !row.family.is_empty() && row.family == registry.family {
+            registry.ancestors.entry(series.to_owned()).or_insert(0);
         }
     }
-    if row.name == book.writing {
-        book.success_ms = begun_ms;
-        (book.writing, book.failure, book.attempts) = (String::new(), String::new(), 0);
-        book.wanted = if book.wanted > number { book.wanted } else { 0 };
-    } else if !book.ancestors.contains_key(series) {
+    if row.name == registry.writing {
+        registry.success_ms = begun_ms;
+        (registry.writing, registry.failure, registry.attempts) = (String::new(), String::new(), 0);
+        registry.wanted = if registry.wanted > number { registry.wanted } else { 0 };
+    } else if !registry.ancestors.contains_key(series) {
         return Err(Rejection::invalid(format!("backup {} is not being written", row.name)).into());
     }
-    put(ctx.txn, book, &store::Backup { begun_ms, ..row })
+    put(ctx.txn, registry, &store::Backup { begun_ms, ..row })
 }
 
-fn put(txn: &mut Txn<'_>, book: &mut store::BackupBook, row: &store::Backup) -> Result<(), Refusal> {
+fn put(txn: &mut Txn<'_>, registry: &mut store::BackupBook, row: &store::Backup) -> Result<(), ApplyError> {
     if BACKUPS.get(txn, &row.name)?.is_none() {
-        if book.count >= scaled(MAX_BACKUPS) {
+        if registry.count >= scaled(MAX_BACKUPS) {
             let detail = format!("{MAX_BACKUPS} backups are kept; remove some with `roostctl backup remove`");
             return Err(Rejection::QuotaExceeded { detail }.into());
         }
-        book.count += 1;
+        registry.count += 1;
     }
     BACKUPS.put(txn, &row.name, row);
     Ok(())
 }
 
-fn fail(ctx: &mut CommandContext<'_, '_>, book: &mut store::BackupBook, reason: &str) {
-    // One that failed before it had a row takes a number too, so that it answers a request.
-    if book.writing.is_empty() {
-        book.number = book.number.saturating_add(1);
+fn fail(ctx: &mut CommandContext<'_, '_>, registry: &mut store::BackupBook, reason: &str) {
+    // A backup that failed before `Begin` also consumes a number, so that a waiting request sees the failure.
+    if registry.writing.is_empty() {
+        registry.number = registry.number.saturating_add(1);
     }
-    give_up(ctx.txn, book);
-    book.failure = reason.chars().take(MAX_FAILURE_CHARS).collect();
-    (book.failed_number, book.failed_ms, book.attempts) = (book.number, ctx.now_ms, 0);
-    book.failures = book.failures.saturating_add(1);
-    book.wanted = if book.wanted > book.number { book.wanted } else { 0 };
+    abort_in_progress(ctx.txn, registry);
+    registry.failure = reason.chars().take(MAX_FAILURE_CHARS).collect();
+    (registry.failed_number, registry.failed_ms, registry.attempts) = (registry.number, ctx.now_ms, 0);
+    registry.failures = registry.failures.saturating_add(1);
+    registry.wanted = if registry.wanted > registry.number { registry.wanted } else { 0 };
 }
 
-fn give_up(txn: &mut Txn<'_>, book: &mut store::BackupBook) {
-    if !book.writing.is_empty() {
-        BACKUPS.delete(txn, &std::mem::take(&mut book.writing));
-        book.count = book.count.saturating_sub(1);
+fn abort_in_progress(txn: &mut Txn<'_>, registry: &mut store::BackupBook) {
+    if !registry.writing.is_empty() {
+        BACKUPS.delete(txn, &std::mem::take(&mut registry.writing));
+        registry.count = registry.count.saturating_sub(1);
     }
 }
 
-fn remove(ctx: &mut CommandContext<'_, '_>, book: &mut store::BackupBook, name: &String) -> Result<(), Refusal> {
-    if *name == book.writing || BACKUPS.get(ctx.txn, name)?.is_none() {
-        return Err(Rejection::invalid(format!("there is no kept backup {}", ctx.quoted(name))).into());
+fn remove(ctx: &mut CommandContext<'_, '_>, registry: &mut store::BackupBook, name: &String) -> Result<(), ApplyError> {
+    if *name == registry.writing || BACKUPS.get(ctx.txn, name)?.is_none() {
+        return Err(Rejection::invalid(format!("there is no kept backup {}", ctx.name_for_error(name))).into());
     }
     BACKUPS.delete(ctx.txn, name);
-    book.count = book.count.saturating_sub(1);
+    registry.count = registry.count.saturating_sub(1);
     if let Some((series, number)) = parse_name(name)
-        && let Some(removed) = book.ancestors.get_mut(series)
+        && let Some(max_removed) = registry.ancestors.get_mut(series)
     {
-        *removed = number.max(*removed);
+        *max_removed = number.max(*max_removed);
     }
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! The files that garbage collection keeps for backups.
 //!
-//! A snapshot needs the records that were created before it and discarded after it. A backup's row is in the log before
-//! its snapshot is taken, so a view that shows a later discard also shows the row. Files that are being deleted when a
-//! backup begins belong to records that were discarded earlier, which its snapshot does not need.
+//! A snapshot needs the records that were created before it and discarded after it. A backup's row is committed before
+//! its snapshot is taken, so any view that shows a later discard also shows the row. Files that are being deleted when
+//! a backup starts belong to records that were discarded earlier, which the snapshot does not need.
 
 use std::io;
 
@@ -12,43 +12,44 @@ use roost_raft::mutation;
 use super::BACKUPS;
 use crate::pb::store;
 
-/// The object store's clock may differ by this from the cluster's.
-const CLOCK_MS: u64 = 10 * 60 * 1000;
-/// The folders whose files may lose their record although their segment or partition stays.
-const REPLACEABLE: [&str; 3] = ["stats_log/", "delta_log/", "part_stats/"];
+/// Tolerated skew between the object store's clock and the cluster's.
+const MAX_CLOCK_SKEW_MS: u64 = 10 * 60 * 1000;
+/// Prefixes of files that can become unreferenced while their segment or partition still exists.
+const REPLACEABLE_PREFIXES: [&str; 3] = ["stats_log/", "delta_log/", "part_stats/"];
 
-/// The backups of one view. Read them from the view that has the record, or from a later one.
+/// The backups that pin files. Read them from the same view as the record to be checked, or from a later view.
 #[derive(Clone, Debug, Default)]
-pub struct Pins {
+pub struct BackupPins {
     backups: Vec<store::Backup>,
 }
 
-impl Pins {
+impl BackupPins {
     pub fn read(read: &dyn Read) -> io::Result<Self> {
         if mutation::active("collect-backed-up-files") {
-            return Ok(Pins::default());
+            return Ok(BackupPins::default());
         }
         let mut backups = Vec::new();
         BACKUPS.for_each(read, &(), |_, row| backups.push(row))?;
-        Ok(Pins { backups })
+        Ok(BackupPins { backups })
     }
 
-    /// Whether a backup names the files of a segment or of an index's build. `discarded_ms` is `u64::MAX` for a record
-    /// that is not discarded yet.
-    pub fn keeps_record(&self, id: i64, discarded_ms: u64) -> bool {
-        let has_id = |backup: &store::Backup| backup.ended_ms == 0 || id < backup.next_id;
-        // A later backup may be that of another restore, in which the record was never discarded.
-        self.backups.iter().any(|backup| (backup.later || backup.begun_ms <= discarded_ms) && has_id(backup))
+    /// Whether a backup references the files of a segment or index build. `discarded_ms` is `u64::MAX` for a record
+    /// that has not been discarded yet.
+    pub fn pins_record(&self, id: i64, discarded_ms: u64) -> bool {
+        let covers_id = |backup: &store::Backup| backup.ended_ms == 0 || id < backup.next_id;
+        // A backup marked `later` may come from another restored cluster, which never discarded the record.
+        self.backups.iter().any(|backup| (backup.later || backup.begun_ms <= discarded_ms) && covers_id(backup))
     }
 
-    /// Whether a backup may name a file that no record names now. The name is below the store's root path.
-    pub fn keeps_file(&self, name: &str, written_ms: u64) -> bool {
-        let is_replaceable = REPLACEABLE.iter().any(|folder| name.starts_with(folder));
+    /// Whether a backup may reference a file that no current record references. `name` is relative to the root path.
+    pub fn pins_file(&self, name: &str, written_ms: u64) -> bool {
+        let is_replaceable = REPLACEABLE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
         let ids = || name.split('/').filter_map(|part| part.parse::<i64>().ok());
         self.backups.iter().any(|backup| {
-            let is_old = backup.ended_ms == 0 || written_ms <= backup.ended_ms.saturating_add(CLOCK_MS);
-            // The files of a copied store have the time of the copy.
-            let existed = is_old || ids().max().is_some_and(|id| id < backup.next_id);
+            let predates_backup =
+                backup.ended_ms == 0 || written_ms <= backup.ended_ms.saturating_add(MAX_CLOCK_SKEW_MS);
+            // Copying an object store resets its modification times, so check the ids in the path too.
+            let existed = predates_backup || ids().max().is_some_and(|id| id < backup.next_id);
             match (backup.later, backup.lists_open_ids) {
                 (true, _) => existed,
                 (false, true) => is_replaceable && ids().any(|id| backup.open_ids.binary_search(&id).is_ok()),

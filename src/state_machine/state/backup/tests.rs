@@ -1,4 +1,4 @@
-//! The commands of backups, their stored bytes, and the files that they keep.
+//! Tests of the backup commands, their encoding, and the files that backups pin.
 
 use roost_raft::kv::MemTables;
 use roost_raft::machine::{ApplyContext, Machine};
@@ -7,11 +7,11 @@ use super::*;
 use crate::state::{Command, Entry, RewindClock, Roost, codec};
 
 #[derive(Default)]
-struct Site {
+struct Fixture {
     tables: MemTables,
 }
 
-impl Site {
+impl Fixture {
     fn run(&mut self, at_ms: u64, command: BackupCommand) -> Reply {
         self.apply(at_ms, 10, Command::Backup(command))
     }
@@ -21,7 +21,7 @@ impl Site {
         let context = ApplyContext { index: at_ms, term: 1, leader: 1, apply_version };
         let reply = self.write(|txn| Roost.apply(&context, &entry.encode().unwrap(), txn, &mut Vec::new()).unwrap());
         let rows = BACKUPS.page(&self.tables, &(), None, usize::MAX).unwrap();
-        assert_eq!(self.book().count as usize, rows.len());
+        assert_eq!(self.registry().count as usize, rows.len());
         Reply::decode(&reply).unwrap()
     }
 
@@ -39,121 +39,119 @@ impl Site {
         BACKUPS.get(&self.tables, &name).unwrap().unwrap()
     }
 
-    fn keep(&mut self, row: store::Backup) -> bool {
+    fn retain(&mut self, row: store::Backup) -> bool {
         let row = store::Backup { ended_ms: row.begun_ms + 1, ..row };
         self.run(row.ended_ms, BackupCommand::Keep(row.encode_to_vec())) == Reply::Backup(BackupReply::Done)
     }
 
-    fn book(&self) -> store::BackupBook {
-        book(&self.tables).unwrap()
+    fn registry(&self) -> store::BackupBook {
+        registry(&self.tables).unwrap()
     }
 
-    fn pins(&self) -> Pins {
-        Pins::read(&self.tables).unwrap()
+    fn pins(&self) -> BackupPins {
+        BackupPins::read(&self.tables).unwrap()
     }
 }
 
 #[test]
 fn a_backup_from_the_future_protects_what_is_discarded_after_the_clock_went_back() {
-    let mut site = Site::default();
-    let first = site.begin(1000);
-    site.keep(first);
-    site.apply(900_000, 11, Command::Backup(BackupCommand::Ask));
-    let early = site.begin(900_000);
+    let mut fixture = Fixture::default();
+    let first = fixture.begin(1000);
+    fixture.retain(first);
+    fixture.apply(900_000, 11, Command::Backup(BackupCommand::Request));
+    let early = fixture.begin(900_000);
     let rewind = |to_ms| Command::RewindClock(RewindClock { to_ms });
-    assert!(matches!(site.apply(999, 11, rewind(999)), Reply::Rejected(_)), "before the leap");
-    assert_eq!(site.apply(5000, 11, rewind(5000)), Reply::ClockRewound { now_ms: 5000 });
-    // The backup was under way, so its writer still has the wrong time.
+    assert!(matches!(fixture.apply(999, 11, rewind(999)), Reply::Rejected(_)), "before the leap");
+    assert_eq!(fixture.apply(5000, 11, rewind(5000)), Reply::ClockRewound { now_ms: 5000 });
+    // The backup was in progress during the rewind, so its writer still has the wrong time.
     let row = store::Backup { next_id: 50, ended_ms: 900_001, ..early.clone() };
-    site.apply(5001, 11, Command::Backup(BackupCommand::Keep(row.encode_to_vec())));
-    assert!(site.pins().keeps_record(49, 6000));
-    assert_eq!(site.book().success_ms, 5000);
+    fixture.apply(5001, 11, Command::Backup(BackupCommand::Keep(row.encode_to_vec())));
+    assert!(fixture.pins().pins_record(49, 6000));
+    assert_eq!(fixture.registry().success_ms, 5000);
 
     // The manifest keeps the wrong time, and a restore must still take the later backup.
-    let late = site.begin(7000);
+    let late = fixture.begin(7000);
     assert_eq!(late.begun_ms, 7000);
     let mut manifests = [early, late.clone()];
-    newest_first(&mut manifests);
+    sort_newest_first(&mut manifests);
     assert_eq!(manifests[0], late);
 }
 
 #[test]
 fn a_backup_keeps_the_records_that_existed_at_its_snapshot() {
-    let mut site = Site::default();
-    let row = site.begin(1000);
+    let mut fixture = Fixture::default();
+    let row = fixture.begin(1000);
     assert_eq!(row.name, "19700101T000001Z-000003e8-000001");
-    assert!(site.pins().keeps_record(i64::MAX, 1000), "the snapshot may still be taken");
-    assert!(!site.pins().keeps_record(5, 999));
-    assert!(site.keep(store::Backup { next_id: 50, ..row.clone() }));
-    let pins = site.pins();
-    assert!(pins.keeps_record(49, 1000) && pins.keeps_record(49, u64::MAX));
-    assert!(!pins.keeps_record(50, 2000) && !pins.keeps_record(49, 999));
-    site.run(3000, BackupCommand::Remove { name: row.name });
-    assert!(!site.pins().keeps_record(49, 1000));
+    assert!(fixture.pins().pins_record(i64::MAX, 1000), "the snapshot may still be taken");
+    assert!(!fixture.pins().pins_record(5, 999));
+    assert!(fixture.retain(store::Backup { next_id: 50, ..row.clone() }));
+    let pins = fixture.pins();
+    assert!(pins.pins_record(49, 1000) && pins.pins_record(49, u64::MAX));
+    assert!(!pins.pins_record(50, 2000) && !pins.pins_record(49, 999));
+    fixture.run(3000, BackupCommand::Remove { name: row.name });
+    assert!(!fixture.pins().pins_record(49, 1000));
 }
 
 #[test]
 fn a_backup_keeps_files_that_may_lose_their_record() {
-    let mut site = Site::default();
-    let row = site.begin(1000);
-    assert!(site.pins().keeps_file("part_stats/1/2/v/8", 0) && !site.pins().keeps_file("insert_log/1/2/3/0/4", 0));
-    assert!(site.keep(store::Backup { open_ids: vec![3, 7], lists_open_ids: true, ..row }));
-    let pins = site.pins();
-    assert!(pins.keeps_file("part_stats/1/2/v/7", 0) && pins.keeps_file("stats_log/1/2/3/100/9", 0));
-    assert!(!pins.keeps_file("part_stats/1/2/v/8", 0) && !pins.keeps_file("stats_log/1/2/4/100/9", 0));
+    let mut fixture = Fixture::default();
+    let row = fixture.begin(1000);
+    assert!(fixture.pins().pins_file("part_stats/1/2/v/8", 0) && !fixture.pins().pins_file("insert_log/1/2/3/0/4", 0));
+    assert!(fixture.retain(store::Backup { open_ids: vec![3, 7], lists_open_ids: true, ..row }));
+    let pins = fixture.pins();
+    assert!(pins.pins_file("part_stats/1/2/v/7", 0) && pins.pins_file("stats_log/1/2/3/100/9", 0));
+    assert!(!pins.pins_file("part_stats/1/2/v/8", 0) && !pins.pins_file("stats_log/1/2/4/100/9", 0));
 }
 
 #[test]
 fn a_later_backup_keeps_what_its_ids_cover_whatever_the_times_say() {
-    let mut site = Site::default();
+    let mut fixture = Fixture::default();
     let later = store::Backup { later: true, begun_ms: 5000, ended_ms: 6000, next_id: 50, ..Default::default() };
-    site.write(|txn| BACKUPS.put(txn, &later.name, &later));
-    let (pins, copied_ms) = (site.pins(), u64::MAX);
-    assert!(pins.keeps_record(49, 1000) && !pins.keeps_record(50, 1000));
-    assert!(
-        pins.keeps_file("insert_log/1/2/3/0/49", copied_ms) && !pins.keeps_file("insert_log/1/2/3/0/50", copied_ms)
-    );
+    fixture.write(|txn| BACKUPS.put(txn, &later.name, &later));
+    let (pins, copied_ms) = (fixture.pins(), u64::MAX);
+    assert!(pins.pins_record(49, 1000) && !pins.pins_record(50, 1000));
+    assert!(pins.pins_file("insert_log/1/2/3/0/49", copied_ms) && !pins.pins_file("insert_log/1/2/3/0/50", copied_ms));
 }
 
 #[test]
 fn an_interrupted_backup_is_given_up_and_its_request_stays() {
-    let mut site = Site::default();
-    assert_eq!(site.run(10, BackupCommand::Ask), Reply::Backup(BackupReply::Asked { number: 1 }));
-    let (first, second) = (site.begin(1000), site.begin(2000));
-    assert!(!site.keep(first), "a deposed leader's backup does not count");
-    assert_eq!((site.book().wanted, site.book().attempts), (1, 2));
-    assert!(matches!(site.run(2000, BackupCommand::Remove { name: second.name.clone() }), Reply::Rejected(_)));
+    let mut fixture = Fixture::default();
+    assert_eq!(fixture.run(10, BackupCommand::Request), Reply::Backup(BackupReply::Requested { number: 1 }));
+    let (first, second) = (fixture.begin(1000), fixture.begin(2000));
+    assert!(!fixture.retain(first), "a deposed leader's backup does not count");
+    assert_eq!((fixture.registry().wanted, fixture.registry().attempts), (1, 2));
+    assert!(matches!(fixture.run(2000, BackupCommand::Remove { name: second.name.clone() }), Reply::Rejected(_)));
     // This request came after the snapshot.
-    site.run(2000, BackupCommand::Ask);
-    assert!(site.keep(second));
-    assert_eq!((site.book().wanted, site.book().success_ms), (3, 2000));
-    site.begin(3000);
-    site.run(3001, BackupCommand::Fail { reason: "full".into() });
-    let book = site.book();
-    assert_eq!((book.wanted, book.failed_number, book.failures, book.count), (0, 3, 1, 1));
-    assert!(matches!(site.run(3002, BackupCommand::Keep(vec![0xff])), Reply::Rejected(_)));
+    fixture.run(2000, BackupCommand::Request);
+    assert!(fixture.retain(second));
+    assert_eq!((fixture.registry().wanted, fixture.registry().success_ms), (3, 2000));
+    fixture.begin(3000);
+    fixture.run(3001, BackupCommand::Fail { reason: "full".into() });
+    let registry = fixture.registry();
+    assert_eq!((registry.wanted, registry.failed_number, registry.failures, registry.count), (0, 3, 1, 1));
+    assert!(matches!(fixture.run(3002, BackupCommand::Keep(vec![0xff])), Reply::Rejected(_)));
 }
 
 #[test]
 fn a_restored_cluster_inherits_backups_and_begins_its_own_series() {
-    let mut site = Site::default();
-    let older = site.begin(1000);
-    assert!(site.keep(older.clone()));
-    let restored = site.begin(2000);
-    site.write(|txn| inherit(txn).unwrap());
-    let names: Vec<String> = kept(&site.tables).unwrap().into_iter().map(|row| row.name).collect();
+    let mut fixture = Fixture::default();
+    let older = fixture.begin(1000);
+    assert!(fixture.retain(older.clone()));
+    let restored = fixture.begin(2000);
+    fixture.write(|txn| inherit(txn).unwrap());
+    let names: Vec<String> = list_retained(&fixture.tables).unwrap().into_iter().map(|row| row.name).collect();
     assert_eq!(names, [restored.name.clone(), older.name.clone()]);
-    assert!(site.pins().keeps_record(id::next(&site.tables).unwrap() - 1, 2000));
+    assert!(fixture.pins().pins_record(id::next(&fixture.tables).unwrap() - 1, 2000));
     let name = "19700101T000003Z-000003e8-000003".to_owned();
-    assert!(site.keep(store::Backup { name, begun_ms: 3000, later: true, ..store::Backup::default() }));
-    assert!(site.pins().keeps_file("insert_log/1/2/3/0/4", 2500));
-    assert!(!site.pins().keeps_file("insert_log/1/2/3/0/4", 3_600_000));
+    assert!(fixture.retain(store::Backup { name, begun_ms: 3000, later: true, ..store::Backup::default() }));
+    assert!(fixture.pins().pins_file("insert_log/1/2/3/0/4", 2500));
+    assert!(!fixture.pins().pins_file("insert_log/1/2/3/0/4", 3_600_000));
     let name = "19700101T000003Z-0000aaaa-000003".to_owned();
-    assert!(!site.keep(store::Backup { name, begun_ms: 3000, ..store::Backup::default() }), "another cluster's");
-    let own = site.begin(4096);
+    assert!(!fixture.retain(store::Backup { name, begun_ms: 3000, ..store::Backup::default() }), "another cluster's");
+    let own = fixture.begin(4096);
     assert_eq!((parse_name(&own.name), own.family.as_str()), (Some(("00001000", 3)), "000003e8"));
-    site.run(5000, BackupCommand::Remove { name: restored.name });
-    assert_eq!(site.book().ancestors["000003e8"], 2);
+    fixture.run(5000, BackupCommand::Remove { name: restored.name });
+    assert_eq!(fixture.registry().ancestors["000003e8"], 2);
 }
 
 #[test]
@@ -168,7 +166,7 @@ fn a_name_cannot_be_a_path() {
 fn stored_bytes_are_pinned() {
     let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     for (command, golden) in [
-        (BackupCommand::Ask, "011a00"),
+        (BackupCommand::Request, "011a00"),
         (BackupCommand::Begin { series: 7 }, "011a0107"),
         (BackupCommand::Keep(vec![8, 9]), "011a02020809"),
         (BackupCommand::Fail { reason: "r".into() }, "011a030172"),
@@ -179,10 +177,10 @@ fn stored_bytes_are_pinned() {
     }
     for (reply, golden) in [
         (BackupReply::Done, "011d00"),
-        (BackupReply::Asked { number: 3 }, "011d0103"),
+        (BackupReply::Requested { number: 3 }, "011d0103"),
         (BackupReply::Begun { name: "n".into() }, "011d02016e"),
     ] {
         assert_eq!(hex(Reply::Backup(reply).encode().unwrap()), golden);
     }
-    assert_eq!([hex(BACKUP_BOOK.key(&())), hex(BACKUPS.key(&"n".to_owned()))], ["0c", "0d6e"]);
+    assert_eq!([hex(BACKUP_REGISTRY.key(&())), hex(BACKUPS.key(&"n".to_owned()))], ["0c", "0d6e"]);
 }

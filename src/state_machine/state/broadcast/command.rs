@@ -1,4 +1,4 @@
-//! The commands about broadcasts, and their replies.
+//! Broadcast commands and their replies.
 
 use std::fmt;
 
@@ -7,18 +7,18 @@ use serde::{Deserialize, Serialize};
 use super::lock::ResourceKey;
 use super::replicate::{self, ReplicatedUpdate, UpdateReplication};
 use super::{outbox, task};
-use crate::state::context::{CommandContext, Outcome};
+use crate::state::context::{CommandContext, CommandResult};
 use crate::state::reply::Reply;
 
-/// The log stores variants by index: only append variants, never reorder, change or remove them.
+/// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BroadcastCommand {
-    Submit(Submit),
+    Submit(SubmitBroadcast),
     /// Proposed by the leader before it appends any message of these tasks. Tasks that cannot start yet are skipped.
     Begin {
         ids: Vec<i64>,
     },
-    Acked(Acked),
+    Acked(AckBroadcast),
     /// Proposed by the leader when every vchannel has acknowledged and all callbacks have run.
     Finish {
         id: i64,
@@ -27,24 +27,24 @@ pub enum BroadcastCommand {
     Abandon {
         id: i64,
     },
-    /// Proposed by the leader: deletes finished tasks. Others are skipped.
+    /// Proposed by the leader: deletes finished tasks. Unfinished tasks are skipped.
     Sweep {
         ids: Vec<i64>,
     },
     Replicate(UpdateReplication),
-    /// Proposed by a streaming node of a secondary cluster: one log has delivered the primary's configuration.
+    /// Proposed by a streaming node of a secondary cluster: one WAL has delivered the primary's configuration.
     Replicated(ReplicatedUpdate),
-    /// Proposed by the leader: announces collections to the logs that are older than the first streaming node.
+    /// Proposed by the leader: broadcasts CreateCollection for collections that predate the first streaming node.
     Announce {
         ids: Vec<i64>,
-        /// Whether these are the last such collections.
+        /// Whether this is the last batch.
         is_all: bool,
     },
 }
 
-/// A message for several vchannels.
+/// Submits a message for broadcast to several vchannels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Submit {
+pub struct SubmitBroadcast {
     /// A `messages.MessageType`.
     pub message_type: i32,
     pub payload: Vec<u8>,
@@ -52,13 +52,13 @@ pub struct Submit {
     pub properties: Vec<(String, String)>,
     pub vchannels: Vec<String>,
     pub keys: Vec<ResourceKey>,
-    /// Whether vchannels acknowledge when a node has consumed the message, and not when it was appended.
+    /// Whether a vchannel acknowledges only once a node has consumed the message, rather than on append.
     pub ack_sync_up: bool,
 }
 
-/// Acknowledges that some vchannels have the message. Idempotent: the first checkpoint of a vchannel counts.
+/// Acknowledges that some vchannels have the message. Idempotent: a vchannel's first checkpoint wins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Acked {
+pub struct AckBroadcast {
     pub id: i64,
     /// Vchannels with their encoded `streaming.AckedCheckpoint`.
     pub checkpoints: Vec<(String, Vec<u8>)>,
@@ -96,7 +96,7 @@ pub enum BroadcastReply {
         changed: bool,
     },
     Announced {
-        /// The number of collections whose announcement was not pending already.
+        /// The number of CreateCollection broadcasts that were newly enqueued.
         count: u32,
     },
 }
@@ -117,17 +117,17 @@ impl BroadcastCommand {
         }
     }
 
-    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         match self {
             BroadcastCommand::Submit(command) => task::submit(ctx, command),
             BroadcastCommand::Begin { ids } => task::begin(ctx, ids),
-            BroadcastCommand::Acked(command) => task::acked(ctx, command),
+            BroadcastCommand::Acked(command) => task::ack(ctx, command),
             BroadcastCommand::Finish { id } => task::finish(ctx, *id),
             BroadcastCommand::Abandon { id } => task::abandon(ctx, *id),
             BroadcastCommand::Sweep { ids } => task::sweep(ctx, ids),
             BroadcastCommand::Replicate(command) => replicate::update(ctx, command),
-            BroadcastCommand::Replicated(command) => replicate::replicated(ctx, command),
-            BroadcastCommand::Announce { ids, is_all } => outbox::announce(ctx, ids, *is_all),
+            BroadcastCommand::Replicated(command) => replicate::apply_replicated(ctx, command),
+            BroadcastCommand::Announce { ids, is_all } => outbox::backfill(ctx, ids, *is_all),
         }
         .map(Reply::Broadcast)
     }
@@ -137,12 +137,12 @@ impl BroadcastCommand {
 impl fmt::Display for BroadcastCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            BroadcastCommand::Submit(Submit { message_type, vchannels, payload, .. }) => {
+            BroadcastCommand::Submit(SubmitBroadcast { message_type, vchannels, payload, .. }) => {
                 let (channels, bytes) = (vchannels.len(), payload.len());
                 write!(f, "submit broadcast type={message_type} vchannels={channels} bytes={bytes}")
             }
             BroadcastCommand::Begin { ids } => write!(f, "begin broadcasts ids={ids:?}"),
-            BroadcastCommand::Acked(Acked { id, checkpoints, finish }) => {
+            BroadcastCommand::Acked(AckBroadcast { id, checkpoints, finish }) => {
                 write!(f, "ack broadcast id={id}")?;
                 for (vchannel, _) in checkpoints {
                     write!(f, " vchannel={}", vchannel.escape_debug())?;
@@ -153,8 +153,8 @@ impl fmt::Display for BroadcastCommand {
             BroadcastCommand::Abandon { id } => write!(f, "abandon broadcast id={id}"),
             BroadcastCommand::Sweep { ids } => write!(f, "sweep broadcasts ids={ids:?}"),
             BroadcastCommand::Replicate(UpdateReplication { configuration, cluster_id, force_promote }) => {
-                let (bytes, own) = (configuration.len(), cluster_id.escape_debug());
-                write!(f, "replicate bytes={bytes} cluster={own} force_promote={force_promote}")
+                let (bytes, cluster) = (configuration.len(), cluster_id.escape_debug());
+                write!(f, "replicate bytes={bytes} cluster={cluster} force_promote={force_promote}")
             }
             BroadcastCommand::Announce { ids, is_all } => write!(f, "announce collections ids={ids:?} is_all={is_all}"),
             BroadcastCommand::Replicated(ReplicatedUpdate { broadcast_id, vchannel, .. }) => {

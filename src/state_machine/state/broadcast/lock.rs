@@ -1,5 +1,5 @@
-//! Conflicts between tasks. Every pending task has a row for each resource that it needs. A resource's rows sort by
-//! mode (exclusive first), then by id, so the first row of each mode shows whose turn it is.
+//! Resource locks, which order conflicting broadcast tasks. A pending task has one row per resource that it locks. A
+//! resource's rows sort by mode (exclusive first), then by task id, so the first row of each mode is its oldest task.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,19 +12,19 @@ use crate::pb::store;
 use crate::state::table::{FixedKey, Key};
 use crate::state::tables::BROADCAST_LOCKS;
 
-/// A resource that a task needs.
+/// A resource that a task locks.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ResourceKey {
-    /// Milvus' number, a `messages.ResourceDomain`.
+    /// A `messages.ResourceDomain` value.
     pub domain: u8,
     pub key: String,
-    /// Tasks that share a resource do not wait for each other.
+    /// Whether the lock is shared. Tasks with shared locks on a resource do not wait for each other.
     pub shared: bool,
 }
 
 impl ResourceKey {
     pub fn new(domain: ResourceDomain, key: impl Into<String>, shared: bool) -> Self {
-        // Milvus' numbers end at 127.
+        // Milvus' enum values are at most 127.
         ResourceKey { domain: u8::try_from(i32::from(domain)).unwrap_or(u8::MAX), key: key.into(), shared }
     }
 
@@ -36,7 +36,7 @@ impl ResourceKey {
         Self::new(ResourceDomain::DbName, name, shared)
     }
 
-    /// The resource of all users, roles, grants and privilege groups.
+    /// The exclusive lock that covers all users, roles, grants and privilege groups.
     pub fn access() -> Self {
         Self::new(ResourceDomain::Privilege, "", false)
     }
@@ -46,7 +46,7 @@ impl ResourceKey {
     }
 }
 
-/// A resource, the prefix of the keys of its locks.
+/// Identifies a resource. It is the key prefix of the resource's lock rows.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LockName {
     pub domain: u8,
@@ -63,7 +63,7 @@ impl From<&store::ResourceKey> for LockName {
 impl Key for LockName {
     fn write(&self, out: &mut Vec<u8>) {
         self.domain.write(out);
-        // Submissions limit the key's length.
+        // The key's length was checked when the task was submitted.
         u16::try_from(self.key.len()).unwrap_or(u16::MAX).write(out);
         out.extend_from_slice(self.key.as_bytes());
     }
@@ -86,25 +86,24 @@ fn mode(shared: bool) -> u8 {
     if shared { SHARED } else { EXCLUSIVE }
 }
 
-/// Returns each resource once, exclusive if it is named in both modes. As in Milvus, every task at least shares the
-/// cluster.
-pub(super) fn normal(keys: &[ResourceKey]) -> Vec<store::ResourceKey> {
+/// Deduplicates the keys; exclusive wins over shared. As in Milvus, every task holds at least a shared cluster lock.
+pub(super) fn normalize(keys: &[ResourceKey]) -> Vec<store::ResourceKey> {
     let cluster = ResourceKey::cluster(true);
-    let mut found = BTreeMap::from([((cluster.domain, ""), true)]);
+    let mut locks = BTreeMap::from([((cluster.domain, ""), true)]);
     for key in keys {
         // There is only one cluster, so its key is ignored.
         let name = if key.domain == cluster.domain { "" } else { key.key.as_str() };
-        found.entry((key.domain, name)).and_modify(|shared| *shared &= key.shared).or_insert(key.shared);
+        locks.entry((key.domain, name)).and_modify(|shared| *shared &= key.shared).or_insert(key.shared);
     }
-    let row = |((domain, key), shared): ((u8, &str), bool)| store::ResourceKey {
+    let to_row = |((domain, key), shared): ((u8, &str), bool)| store::ResourceKey {
         domain: domain.into(),
         key: key.to_owned(),
         shared,
     };
-    found.into_iter().map(row).collect()
+    locks.into_iter().map(to_row).collect()
 }
 
-pub(super) fn take(txn: &mut Txn<'_>, row: &store::BroadcastTask) {
+pub(super) fn acquire(txn: &mut Txn<'_>, row: &store::BroadcastTask) {
     for key in row.locks() {
         BROADCAST_LOCKS.put(txn, &(LockName::from(key), mode(key.shared), row.id), &store::Present {});
     }
@@ -117,7 +116,7 @@ pub(super) fn release(txn: &mut Txn<'_>, row: &store::BroadcastTask) {
 }
 
 /// Returns an earlier unfinished task that conflicts with this pending one.
-pub(super) fn ahead_of(read: &dyn Read, row: &store::BroadcastTask) -> io::Result<Option<i64>> {
+pub(super) fn find_blocker(read: &dyn Read, row: &store::BroadcastTask) -> io::Result<Option<i64>> {
     for key in row.locks() {
         let modes: &[u8] = if key.shared { &[EXCLUSIVE] } else { &[EXCLUSIVE, SHARED] };
         for mode in modes {

@@ -1,79 +1,79 @@
-//! Checks users, roles and grants. Rows of a dropped role stay until they are swept, and do not count for its name.
+//! Consistency checks for users, roles and grants. A dropped role's unswept rows do not count toward its successor.
 
 use std::io;
 
 use roost_raft::kv::Read;
 
-use super::checker::{Checker, listed};
+use super::checker::{Checker, index_entry};
 use crate::pb::store;
 use crate::state::access::{ANY, GrantKey};
-use crate::state::table::Name;
+use crate::state::table::KeyName;
 use crate::state::tables::*;
 
 pub(super) fn check(checker: &mut Checker<'_>) {
-    let (users, roles, grants) = (checker.count(&USERS), roles(checker), grants(checker));
-    let sweeps = checker.count(&ROLE_CUTS) + shifts(checker);
-    checker.only(&ACCESS_TOTALS, |row, totals| {
-        row.counts("users", totals.users, users);
-        row.counts("roles", totals.roles, roles);
-        row.counts("grants", totals.grants, grants);
-        row.counts("sweeps", totals.sweeps, sweeps);
+    let (users, roles, grants) = (checker.count(&USERS), check_roles(checker), check_grants(checker));
+    let sweeps = checker.count(&ROLE_CUTS) + check_shifts(checker);
+    checker.singleton(&ACCESS_TOTALS, |row, totals| {
+        row.require_count("users", totals.users, users);
+        row.require_count("roles", totals.roles, roles);
+        row.require_count("grants", totals.grants, grants);
+        row.require_count("sweeps", totals.sweeps, sweeps);
         Ok(())
     });
     checker.count(&PRIVILEGE_GROUPS);
-    bindings(checker);
+    check_bindings(checker);
 }
 
-fn cut_of(read: &dyn Read, role: &String) -> io::Result<store::RoleCut> {
+fn role_cut(read: &dyn Read, role: &String) -> io::Result<store::RoleCut> {
     ROLE_CUTS.get_or_default(read, role)
 }
 
 /// Returns the number of roles.
-fn roles(checker: &mut Checker<'_>) -> u64 {
-    checker.each(&ROLES, |row, name, role| {
-        let (cut, mut grants) = (cut_of(row.read, name)?, 0);
+fn check_roles(checker: &mut Checker<'_>) -> u64 {
+    checker.for_each(&ROLES, |row, name, role| {
+        let (cut, mut grants) = (role_cut(row.read, name)?, 0);
         let count = |_, grant: store::Grant| grants += u64::from(grant.written >= cut.before);
-        GRANTS.for_each(row.read, &Name::from(name.clone()), count)?;
-        row.counts("grants", role.grants, grants);
+        GRANTS.for_each(row.read, &KeyName::from(name.clone()), count)?;
+        row.require_count("grants", role.grants, grants);
         Ok(())
     })
 }
 
 /// Returns the number of grants.
-fn grants(checker: &mut Checker<'_>) -> u64 {
+fn check_grants(checker: &mut Checker<'_>) -> u64 {
     let by_object = |key: &GrantKey, _| {
         let object = (key.database.clone().into(), key.object.clone().into());
-        (key.object != ANY).then(|| listed((object, key.clone())))
+        (key.object != ANY).then(|| index_entry((object, key.clone())))
     };
-    checker.index((&GRANTS, &OBJECT_GRANTS), by_object, |(_, key), _| key.clone());
+    checker.check_index((&GRANTS, &OBJECT_GRANTS), by_object, |(_, key), _| key.clone());
     let by_group = |key: &GrantKey, grant: store::Grant| {
-        grant.of_group.then(|| listed((key.privilege.clone().into(), key.clone())))
+        grant.of_group.then(|| index_entry((key.privilege.clone().into(), key.clone())))
     };
-    checker.index((&GRANTS, &GROUP_GRANTS), by_group, |(_, key), _| key.clone());
-    checker.each(&GRANTS, |row, key, grant| match grant.written < cut_of(row.read, &key.role)?.before {
+    checker.check_index((&GRANTS, &GROUP_GRANTS), by_group, |(_, key), _| key.clone());
+    checker.for_each(&GRANTS, |row, key, grant| match grant.written < role_cut(row.read, &key.role)?.before {
         true => Ok(()),
-        false => row.needs(&ROLES, &key.role),
+        false => row.require_key(&ROLES, &key.role),
     })
 }
 
 /// Returns the number of shifts.
-fn shifts(checker: &mut Checker<'_>) -> u64 {
-    let name = |place: &store::GrantPlace| (Name::from(place.database.clone()), Name::from(place.object.clone()));
-    let source = |((database, object), number): &((Name, Name), u64), shift: store::GrantShift| {
+fn check_shifts(checker: &mut Checker<'_>) -> u64 {
+    let name = |place: &store::GrantPlace| (KeyName::from(place.database.clone()), KeyName::from(place.object.clone()));
+    let source = |((database, object), seq): &((KeyName, KeyName), u64), shift: store::GrantShift| {
         let from = store::GrantPlace { database: database.clone().into(), object: object.clone().into() };
-        shift.to.map(|to| ((name(&to), *number), from))
+        shift.to.map(|to| ((name(&to), *seq), from))
     };
-    checker.index((&GRANT_SHIFTS, &GRANT_SOURCES), source, |(_, number), from| (name(from), *number));
+    checker.check_index((&GRANT_SHIFTS, &GRANT_SOURCES), source, |(_, seq), from| (name(from), *seq));
     checker.count(&GRANT_SHIFTS)
 }
 
-fn bindings(checker: &mut Checker<'_>) {
-    let mirrored = |(first, second): &(Name, String)| (Name::from(second.clone()), String::from(first.clone()));
-    checker.index((&USER_ROLES, &ROLE_USERS), |key, binding| [(mirrored(key), binding)], |key, _| mirrored(key));
-    checker.each(&USER_ROLES, |row, (user, role), binding| {
-        if binding.written >= cut_of(row.read, role)?.users_before {
-            row.needs(&ROLES, role)?;
+fn check_bindings(checker: &mut Checker<'_>) {
+    let swap = |(first, second): &(KeyName, String)| (KeyName::from(second.clone()), String::from(first.clone()));
+    checker.check_index((&USER_ROLES, &ROLE_USERS), |key, binding| [(swap(key), binding)], |key, _| swap(key));
+    checker.for_each(&USER_ROLES, |row, (user, role), binding| {
+        if binding.written >= role_cut(row.read, role)?.users_before {
+            row.require_key(&ROLES, role)?;
         }
-        row.needs(&USERS, &user.clone().into())
+        row.require_key(&USERS, &user.clone().into())
     });
 }

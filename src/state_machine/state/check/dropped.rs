@@ -1,44 +1,44 @@
-//! Checks what is kept of dropped collections.
+//! Consistency checks for the dropped collections that are retained for undrop.
 
 use std::io;
 
 use roost_raft::kv::Read;
 
-use super::checker::{Checker, listed, rows_of};
-use super::segments::rows_in;
+use super::checker::{Checker, count_rows, index_entry};
+use super::segments::data_rows;
 use crate::pb::store::{DroppedCollection, DroppedState};
 use crate::state::collection::undrop::{DEFINITIONS, DROPPED, DUE, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS};
 use crate::state::tables::SEGMENTS;
 
 pub(super) fn check(checker: &mut Checker<'_>) {
-    let due = |id: &i64, row: DroppedCollection| row.due_since_ms.map(|since_ms| listed((since_ms, *id)));
-    checker.index((&DROPPED, &DUE), due, |(_, id), _| *id);
-    checker.each(&DROPPED, |row, id, dropped| {
+    let due = |id: &i64, row: DroppedCollection| row.due_since_ms.map(|since_ms| index_entry((since_ms, *id)));
+    checker.check_index((&DROPPED, &DUE), due, |(_, id), _| *id);
+    checker.for_each(&DROPPED, |row, id, dropped| {
         if matches!(dropped.state(), DroppedState::Expired | DroppedState::Returned) {
             return Ok(());
         }
-        row.counts("segments", dropped.segments.cast_unsigned(), rows_of(row.read, &KEPT_SEGMENTS, id)?);
-        row.counts("rows", dropped.rows.cast_unsigned(), kept_rows(row.read, *id)?);
-        row.needs(&DEFINITIONS, id)
+        row.require_count("segments", dropped.segments.cast_unsigned(), count_rows(row.read, &KEPT_SEGMENTS, id)?);
+        row.require_count("rows", dropped.rows.cast_unsigned(), retained_rows(row.read, *id)?);
+        row.require_key(&DEFINITIONS, id)
     });
-    checker.each(&DEFINITIONS, |row, id, _| row.needs(&DROPPED, id));
-    checker.each(&KEPT_PARTITIONS, |row, (id, _), _| row.needs(&DROPPED, id));
-    checker.each(&KEPT_INDEXES, |row, (id, _), _| row.needs(&DROPPED, id));
-    checker.each(&KEPT_SEGMENTS, |row, (id, segment), _| match row.refers(&DROPPED, id)? {
-        Some(dropped) if dropped.state() != DroppedState::Expired => row.needs(&SEGMENTS, segment),
+    checker.for_each(&DEFINITIONS, |row, id, _| row.require_key(&DROPPED, id));
+    checker.for_each(&KEPT_PARTITIONS, |row, (id, _), _| row.require_key(&DROPPED, id));
+    checker.for_each(&KEPT_INDEXES, |row, (id, _), _| row.require_key(&DROPPED, id));
+    checker.for_each(&KEPT_SEGMENTS, |row, (id, segment), _| match row.require_get(&DROPPED, id)? {
+        Some(dropped) if dropped.state() != DroppedState::Expired => row.require_key(&SEGMENTS, segment),
         _ => Ok(()),
     });
 }
 
-fn kept_rows(read: &dyn Read, collection_id: i64) -> io::Result<u64> {
+fn retained_rows(read: &dyn Read, collection_id: i64) -> io::Result<u64> {
     let mut rows = 0_u64;
     for ((_, id), _) in KEPT_SEGMENTS.page(read, &collection_id, None, usize::MAX)? {
-        rows = rows.saturating_add(SEGMENTS.get(read, &id)?.as_ref().map_or(0, rows_in));
+        rows = rows.saturating_add(SEGMENTS.get(read, &id)?.as_ref().map_or(0, data_rows));
     }
     Ok(rows)
 }
 
-/// Whether a collection has live segments before it exists again.
-pub(super) fn is_moving(read: &dyn Read, collection_id: i64) -> io::Result<bool> {
-    Ok(DROPPED.get(read, &collection_id)?.is_some_and(|row| row.is_moving()))
+/// Whether an undrop is in progress, during which segments are live although their collection does not exist yet.
+pub(super) fn is_undrop_in_progress(read: &dyn Read, collection_id: i64) -> io::Result<bool> {
+    Ok(DROPPED.get(read, &collection_id)?.is_some_and(|row| row.is_undropping()))
 }

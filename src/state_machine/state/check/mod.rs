@@ -1,10 +1,10 @@
-//! Checks that the tables agree with each other: references, counts, totals and secondary indexes. `roostctl doctor`
-//! runs them on a live cluster, and a test after each of many random commands. They only read.
+//! Read-only consistency checks across tables: references, counts, totals and secondary indexes. `roostctl doctor` runs
+//! them on a live cluster, and a randomized test runs them after every command.
 //!
-//! A new table gets its checks in the file of its subject.
+//! When you add a table, add its checks to the matching submodule.
 
 mod access;
-mod catalogue;
+mod catalog;
 mod checker;
 mod cluster;
 mod collection_snapshots;
@@ -21,31 +21,31 @@ use roost_raft::kv::Read;
 use checker::Checker;
 
 /// Maximum number of findings in a report. One missing row may leave thousands of references dangling.
-pub const SHOWN_FINDINGS: usize = 100;
+pub const MAX_FINDINGS: usize = 100;
 
-/// A row that disagrees with others.
+/// An inconsistency found in one row.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct CheckFinding {
     pub table: &'static str,
     pub key: String,
     pub problem: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Report {
-    /// The first findings.
-    pub findings: Vec<Finding>,
-    /// The number of further ones.
+pub struct CheckReport {
+    /// The first `MAX_FINDINGS` findings.
+    pub findings: Vec<CheckFinding>,
+    /// The number of findings beyond that limit.
     pub omitted: u64,
     /// False if the checks were stopped.
     pub is_complete: bool,
 }
 
-/// Runs all checks on a consistent view, until `must_stop` returns true. Fails only if the storage fails.
-pub fn run(read: &dyn Read, must_stop: &dyn Fn() -> bool) -> io::Result<Report> {
-    let mut checker = Checker::new(read, must_stop);
+/// Runs all checks on a consistent view, until `should_stop` returns true. Fails only if the storage fails.
+pub fn run(read: &dyn Read, should_stop: &dyn Fn() -> bool) -> io::Result<CheckReport> {
+    let mut checker = Checker::new(read, should_stop);
     cluster::check(&mut checker);
-    catalogue::check(&mut checker);
+    catalog::check(&mut checker);
     dropped::check(&mut checker);
     file_resources::check(&mut checker);
     collection_snapshots::check(&mut checker);

@@ -1,62 +1,63 @@
-//! Checks pchannels and broadcasts.
+//! Consistency checks for pchannels and broadcasts.
 
-use super::checker::{Checker, in_key, listed};
+use super::checker::{Checker, enum_key, index_entry};
 use crate::pb::store::{self, BroadcastTask, PChannelState};
 use crate::state::ChannelNames;
 use crate::state::broadcast::LockName;
 use crate::state::tables::*;
 
 pub(super) fn check(checker: &mut Checker<'_>) {
-    pchannels(checker);
-    broadcasts(checker);
-    checker.each(&REPLICATION, |_, (), replication| replication.decoded().map(drop));
+    check_pchannels(checker);
+    check_broadcasts(checker);
+    checker.for_each(&REPLICATION, |_, (), replication| replication.decode_config().map(drop));
 }
 
-fn pchannels(checker: &mut Checker<'_>) {
+fn check_pchannels(checker: &mut Checker<'_>) {
     checker.count(&STREAMING);
-    checker.each(&PCHANNEL_ROWS, |row, name, pchannel| {
+    checker.for_each(&PCHANNEL_ROWS, |row, name, pchannel| {
         row.require(pchannel.name == *name, "its name differs from its key");
         let count = STREAMING.get_or_default(row.read, &())?.pchannels;
         let number = ChannelNames::read(row.read)?.number(name);
         row.require(number.is_some_and(|number| u32::from(number) < count), "it is not among the counted pchannels");
         Ok(())
     });
-    let assigning =
-        |name: &String, row: store::PChannel| (row.state() == PChannelState::Assigning).then(|| listed(name.clone()));
-    checker.index((&PCHANNEL_ROWS, &PCHANNELS_ASSIGNING), assigning, |name, _| name.clone());
-    checker.each(&PCHANNEL_TERMS, |row, (name, term), _| {
-        let pchannel = row.refers(&PCHANNEL_ROWS, &name.clone().into())?;
+    let assigning = |name: &String, row: store::PChannel| {
+        (row.state() == PChannelState::Assigning).then(|| index_entry(name.clone()))
+    };
+    checker.check_index((&PCHANNEL_ROWS, &PCHANNELS_ASSIGNING), assigning, |name, _| name.clone());
+    checker.for_each(&PCHANNEL_TERMS, |row, (name, term), _| {
+        let pchannel = row.require_get(&PCHANNEL_ROWS, &name.clone().into())?;
         row.require(pchannel.is_none_or(|pchannel| *term <= pchannel.term), "the pchannel has not reached this term");
         Ok(())
     });
 }
 
-fn broadcasts(checker: &mut Checker<'_>) {
-    let state = |id: &i64, task: BroadcastTask| [listed((in_key(task.state), *id))];
-    checker.index((&BROADCASTS, &BROADCAST_STATES), state, |(_, id), _| *id);
+fn check_broadcasts(checker: &mut Checker<'_>) {
+    let state = |id: &i64, task: BroadcastTask| [index_entry((enum_key(task.state), *id))];
+    checker.check_index((&BROADCASTS, &BROADCAST_STATES), state, |(_, id), _| *id);
     let subject = |id: &i64, task: BroadcastTask| {
-        (task.is_pending() && task.subject_id != 0).then(|| listed((task.subject_id, *id)))
+        (task.is_pending() && task.subject_id != 0).then(|| index_entry((task.subject_id, *id)))
     };
-    checker.index((&BROADCASTS, &SUBJECT_BROADCASTS), subject, |(_, id), _| *id);
+    checker.check_index((&BROADCASTS, &SUBJECT_BROADCASTS), subject, |(_, id), _| *id);
     let locks = |id: &i64, task: BroadcastTask| {
         let held = task.locks().iter().filter(|_| task.is_pending());
-        held.map(|key| listed((LockName::from(key), u8::from(key.shared), *id))).collect::<Vec<_>>()
+        held.map(|key| index_entry((LockName::from(key), u8::from(key.shared), *id))).collect::<Vec<_>>()
     };
-    checker.index((&BROADCASTS, &BROADCAST_LOCKS), locks, |(_, _, id), _| *id);
-    checker.each(&BROADCAST_MESSAGES, |row, id, _| {
-        let task = row.refers(&BROADCASTS, id)?;
+    checker.check_index((&BROADCASTS, &BROADCAST_LOCKS), locks, |(_, _, id), _| *id);
+    checker.for_each(&BROADCAST_MESSAGES, |row, id, _| {
+        let task = row.require_get(&BROADCASTS, id)?;
         row.require(task.is_none_or(|task| task.is_pending()), "its broadcast has ended");
         Ok(())
     });
     let mut totals = store::BroadcastTotals::default();
-    checker.each(&BROADCASTS, |row, id, task| {
+    checker.for_each(&BROADCASTS, |row, id, task| {
         if !task.is_pending() {
             totals.tombstones += 1;
             return Ok(());
         }
         totals.pending += 1;
         totals.pending_bytes = totals.pending_bytes.saturating_add(task.bytes);
-        row.needs(&BROADCAST_MESSAGES, id)
+        row.require_key(&BROADCAST_MESSAGES, id)
     });
-    checker.sums(&BROADCAST_TOTALS, [((), totals)].into());
+    checker.compare_totals(&BROADCAST_TOTALS, [((), totals)].into());
 }

@@ -1,4 +1,4 @@
-//! Adds a field that a client has declared to an existing collection, and turns the dynamic field on or off.
+//! Adds a field to an existing collection, and enables or disables the dynamic field.
 
 use std::fmt;
 
@@ -6,12 +6,12 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use super::dialect;
-use super::edit::{self, Target};
-use super::field_ids::FieldIds;
+use super::edit::{self, EditTarget};
+use super::field_ids::FieldIdAllocator;
 use crate::error::Rejection;
 use crate::pb::schema::value_field::Data;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, ValueField};
-use crate::state::context::{CommandContext, Outcome};
+use crate::state::context::{CommandContext, CommandResult};
 use crate::state::name;
 use crate::state::system_field::{DYNAMIC_FIELD, FIRST_USER_ID, SYSTEM_NAMES};
 use crate::state::vector::is_vector_field;
@@ -25,8 +25,8 @@ pub struct FieldLimits {
 }
 
 impl From<&crate::limits::Limits> for FieldLimits {
-    fn from(configured: &crate::limits::Limits) -> Self {
-        FieldLimits { max_fields: configured.max_fields as u64, max_vector_fields: configured.max_vector_fields as u64 }
+    fn from(limits: &crate::limits::Limits) -> Self {
+        FieldLimits { max_fields: limits.max_fields as u64, max_vector_fields: limits.max_vector_fields as u64 }
     }
 }
 
@@ -36,8 +36,8 @@ pub struct AddField {
     /// Empty means the default database.
     pub database: String,
     pub collection: String,
-    /// The collection against which the field was validated.
-    pub judged_id: i64,
+    /// The id of the collection against which the proposer validated the field.
+    pub expected_id: i64,
     /// An encoded `FieldSchema`. Apply assigns its id.
     pub field: Vec<u8>,
     /// Hybrid timestamp of the change.
@@ -50,36 +50,41 @@ pub struct AddField {
 pub struct EnableDynamicField {
     pub database: String,
     pub collection: String,
-    /// Only Milvus 3.0 can drop it.
+    /// Disabling the dynamic field requires Milvus 3.0.
     pub enable: bool,
     /// Hybrid timestamp of the change.
     pub ts: u64,
 }
 
 impl AddField {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
-        let target =
-            Target { database: &self.database, collection: &self.collection, judged_id: self.judged_id, ts: self.ts };
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+        let target = EditTarget {
+            database: &self.database,
+            collection: &self.collection,
+            expected_id: self.expected_id,
+            ts: self.ts,
+        };
         let field = FieldSchema::decode(self.field.as_slice())
             .map_err(|error| Rejection::invalid(format!("failed to unmarshal field schema: {error}")))?;
-        edit::with_ids(ctx, &target, |schema, ids| {
+        edit::update_with_ids(ctx, &target, |schema, ids| {
             check_added_field(schema, &field, &self.limits)?;
-            check_free_name(schema, &field.name)?;
-            push(schema, field, ids)?;
+            check_unique_name(schema, &field.name)?;
+            append_field(schema, field, ids)?;
             Ok(true)
         })
     }
 }
 
 impl EnableDynamicField {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         let (database, collection, ts) = (&self.database, &self.collection, self.ts);
-        let target = Target { database, collection, judged_id: 0, ts };
-        let may_drop = !self.enable && ctx.apply_version >= dialect::SINCE && dialect::has_met_3(ctx.txn)?;
-        if may_drop && edit::judged(ctx, &target)?.decoded_schema()?.enable_dynamic_field {
-            worker::begin_use(ctx, Feature::DropField)?;
+        let target = EditTarget { database, collection, expected_id: 0, ts };
+        let may_drop =
+            !self.enable && ctx.apply_version >= dialect::MILVUS3_SINCE && dialect::has_seen_milvus3(ctx.txn)?;
+        if may_drop && edit::find_target(ctx, &target)?.decoded_schema()?.enable_dynamic_field {
+            worker::use_feature(ctx, Feature::DropField)?;
         }
-        edit::with_ids(ctx, &target, |schema, ids| {
+        edit::update_with_ids(ctx, &target, |schema, ids| {
             if schema.enable_dynamic_field == self.enable {
                 return Ok(false);
             }
@@ -100,13 +105,13 @@ impl EnableDynamicField {
                 default_value: Some(ValueField { data: Some(Data::BytesData(b"{}".to_vec())) }),
                 ..FieldSchema::default()
             };
-            push(schema, field, ids)?;
+            append_field(schema, field, ids)?;
             Ok(true)
         })
     }
 }
 
-/// Checks whether the field fits into the schema, in the order and with the texts of Milvus' proxy.
+/// Checks that the field can be added. The order of checks and the error messages match Milvus' proxy.
 pub fn check_added_field(
     schema: &CollectionSchema,
     field: &FieldSchema,
@@ -114,9 +119,9 @@ pub fn check_added_field(
 ) -> Result<(), Rejection> {
     let name = &field.name;
     let members = || schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
-    if declared_count(schema) as u64 >= limits.max_fields {
-        let most = limits.max_fields;
-        return Err(Rejection::invalid(format!("The number of fields has reached the maximum value {most}")));
+    if user_field_count(schema) as u64 >= limits.max_fields {
+        let max = limits.max_fields;
+        return Err(Rejection::invalid(format!("The number of fields has reached the maximum value {max}")));
     }
     let data_type = DataType::try_from(field.data_type).unwrap_or_default();
     if data_type == DataType::None {
@@ -127,10 +132,10 @@ pub fn check_added_field(
         });
     }
     if is_vector_field(field) {
-        let most = limits.max_vector_fields;
+        let max = limits.max_vector_fields;
         let vectors = schema.fields.iter().chain(members()).filter(|field| is_vector_field(field)).count();
-        if vectors as u64 >= most {
-            let detail = format!("maximum vector field's number should be limited to {most}");
+        if vectors as u64 >= max {
+            let detail = format!("maximum vector field's number should be limited to {max}");
             return Err(Rejection::invalid(detail));
         }
     }
@@ -147,27 +152,27 @@ pub fn check_added_field(
     if is_vector_field(field) && !sparse && field.type_params.is_empty() {
         return Err(Rejection::invalid(format!("vector field must have dimension specified, field name = {name}")));
     }
-    check_roles(schema, field, data_type)
+    check_key_flags(schema, field, data_type)
 }
 
 /// Returns the number of fields that clients see. A struct field counts as one, plus one for each member.
-pub fn declared_count(schema: &CollectionSchema) -> usize {
-    let declared = schema.fields.iter().filter(|field| field.field_id >= FIRST_USER_ID && !field.is_dynamic);
-    declared.count() + schema.struct_array_fields.iter().map(|parent| parent.fields.len() + 1).sum::<usize>()
+pub fn user_field_count(schema: &CollectionSchema) -> usize {
+    let user_fields = schema.fields.iter().filter(|field| field.field_id >= FIRST_USER_ID && !field.is_dynamic);
+    user_fields.count() + schema.struct_array_fields.iter().map(|parent| parent.fields.len() + 1).sum::<usize>()
 }
 
 /// Checks that no other field has this name.
-pub fn check_free_name(schema: &CollectionSchema, name: &str) -> Result<(), Rejection> {
+pub fn check_unique_name(schema: &CollectionSchema, name: &str) -> Result<(), Rejection> {
     let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
     let structs = schema.struct_array_fields.iter().map(|parent| &parent.name);
-    match schema.fields.iter().chain(members).map(|field| &field.name).chain(structs).any(|taken| taken == name) {
+    match schema.fields.iter().chain(members).map(|field| &field.name).chain(structs).any(|other| other == name) {
         true => Err(Rejection::invalid(format!("duplicate field name: {name}"))),
         false => Ok(()),
     }
 }
 
-/// Checks the special roles of an added field.
-fn check_roles(schema: &CollectionSchema, field: &FieldSchema, data_type: DataType) -> Result<(), Rejection> {
+/// Checks the auto id, partition key and clustering key flags of an added field.
+fn check_key_flags(schema: &CollectionSchema, field: &FieldSchema, data_type: DataType) -> Result<(), Rejection> {
     use DataType::{Double, Float, Int8, Int16, Int32, Int64, VarChar};
     let name = &field.name;
     if field.auto_id {
@@ -179,8 +184,8 @@ fn check_roles(schema: &CollectionSchema, field: &FieldSchema, data_type: DataTy
     }
     if field.is_clustering_key {
         if !matches!(data_type, Int8 | Int16 | Int32 | Int64 | Float | Double | VarChar) {
-            let what = type_name(field.data_type);
-            let detail = format!("clustering key field {name} has unsupported data type {what}");
+            let kind = type_name(field.data_type);
+            let detail = format!("clustering key field {name} has unsupported data type {kind}");
             return Err(Rejection::invalid(detail));
         }
         if schema.fields.iter().any(|field| field.is_clustering_key) {
@@ -193,12 +198,16 @@ fn check_roles(schema: &CollectionSchema, field: &FieldSchema, data_type: DataTy
 
 /// Returns the name of a type as Milvus prints it. An unknown type is printed as a number.
 fn type_name(data_type: i32) -> String {
-    DataType::try_from(data_type).map_or_else(|_| data_type.to_string(), |known| known.as_str_name().to_owned())
+    DataType::try_from(data_type).map_or_else(|_| data_type.to_string(), |kind| kind.as_str_name().to_owned())
 }
 
 /// Appends the field with the next id.
-fn push(schema: &mut CollectionSchema, field: FieldSchema, ids: &mut FieldIds) -> Result<(), Rejection> {
-    schema.fields.push(FieldSchema { field_id: ids.take()?, is_function_output: false, ..field });
+fn append_field(
+    schema: &mut CollectionSchema,
+    field: FieldSchema,
+    ids: &mut FieldIdAllocator,
+) -> Result<(), Rejection> {
+    schema.fields.push(FieldSchema { field_id: ids.alloc()?, is_function_output: false, ..field });
     Ok(())
 }
 

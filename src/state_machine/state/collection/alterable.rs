@@ -1,21 +1,21 @@
-//! Checks properties that cannot always change. The memory properties of a loaded collection are fixed, and so is the
-//! layout of an existing vector index. Some need Milvus 3.0.
+//! Checks whether collection properties may be altered right now. Mmap and warmup cannot change while the collection is
+//! loaded, nor partition key isolation while it has a vector index. Some properties need Milvus 3.0.
 
 use std::io;
 
-use super::{check_expiry, dialect, field_ids};
+use super::{check_ttl, dialect, field_ids};
 use crate::error::Rejection;
 use crate::pb::common::KeyValuePair;
 use crate::pb::store;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::param_key::{ISOLATION, MMAP, WARMUP};
-use crate::state::property::{Properties, pairs, switch};
+use crate::state::property::{Properties, parse_bool, to_pairs};
 use crate::state::tables::LOADS;
 use crate::state::vector::is_vector_field;
 use crate::state::{index, schema};
 
-/// Older apply versions accept every change.
-const SINCE: u32 = 5;
+/// The first apply version that checks for loads and vector indexes.
+const ALTER_CHECKS_SINCE: u32 = 5;
 
 /// Checks whether these properties may be set and deleted now.
 pub(in crate::state) fn check(
@@ -23,11 +23,11 @@ pub(in crate::state) fn check(
     row: &store::Collection,
     set: &Properties,
     delete: &[String],
-) -> Result<(), Refusal> {
-    let frozen = |key: &str| key == MMAP || key == WARMUP || key.starts_with("warmup.");
+) -> Result<(), ApplyError> {
+    let needs_release = |key: &str| key == MMAP || key == WARMUP || key.starts_with("warmup.");
     let kind = |key: &str| if key == MMAP { "mmap" } else { WARMUP };
-    let changed = set.iter().map(|(key, _)| key).find(|key| frozen(key));
-    let dropped = delete.iter().find(|key| frozen(key));
+    let changed = set.iter().map(|(key, _)| key).find(|key| needs_release(key));
+    let dropped = delete.iter().find(|key| needs_release(key));
     let detail = match (changed, dropped) {
         (Some(key), _) => Some(format!("can not alter {} properties if collection loaded", kind(key))),
         (None, Some(key)) if key == MMAP => Some("can not delete mmap properties if collection loaded".to_owned()),
@@ -39,60 +39,60 @@ pub(in crate::state) fn check(
     {
         return Err(Rejection::CollectionLoaded { collection: row.name.clone(), detail }.into());
     }
-    check_for_3(ctx, row, set, delete)?;
-    if ctx.apply_version < SINCE { Ok(()) } else { isolation(ctx, row, set, delete) }
+    check_v3_properties(ctx, row, set, delete)?;
+    if ctx.apply_version < ALTER_CHECKS_SINCE { Ok(()) } else { check_isolation(ctx, row, set, delete) }
 }
 
-/// Checks the properties to which Milvus 3.0 gives a meaning, and records the use of its features.
-fn check_for_3(
+/// Checks the properties that only Milvus 3.0 interprets, and records the use of 3.0 features.
+fn check_v3_properties(
     ctx: &mut CommandContext<'_, '_>,
     row: &store::Collection,
     set: &Properties,
     delete: &[String],
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     let pair = |(key, value): &(String, String)| KeyValuePair { key: key.clone(), value: value.clone() };
     let set: Vec<KeyValuePair> = set.iter().map(pair).collect();
-    dialect::begin_uses(ctx, &dialect::features_of_properties(&set))?;
-    if dialect::at(ctx)?.is_3() {
-        field_ids::check_unreserved(set.iter().map(|pair| &pair.key), delete)?;
-        check_expiry(&row.decoded_schema()?, &pairs(&row.properties), &set)?;
+    dialect::use_features(ctx, &dialect::property_features(&set))?;
+    if dialect::for_command(ctx)?.is_v3() {
+        field_ids::check_not_reserved(set.iter().map(|pair| &pair.key), delete)?;
+        check_ttl(&row.decoded_schema()?, &to_pairs(&row.properties), &set)?;
     }
     Ok(())
 }
 
 /// Whether any part of the collection is loaded. Always false for apply versions without this check.
 pub(super) fn is_loaded(ctx: &CommandContext<'_, '_>, row: &store::Collection) -> io::Result<bool> {
-    Ok(ctx.apply_version >= SINCE && LOADS.get(ctx.txn, &row.id)?.is_some())
+    Ok(ctx.apply_version >= ALTER_CHECKS_SINCE && LOADS.get(ctx.txn, &row.id)?.is_some())
 }
 
-/// Checks a change of isolation, with which a vector index is built separately for each partition key.
-fn isolation(
+/// Rejects a change of partition key isolation if a vector index exists, as isolation determines its layout.
+fn check_isolation(
     ctx: &CommandContext<'_, '_>,
     row: &store::Collection,
     set: &Properties,
     delete: &[String],
-) -> Result<(), Refusal> {
-    let on = |value: &str| switch(value).unwrap_or(false);
-    let before = row.properties.iter().find(|own| own.key == ISOLATION).is_some_and(|own| on(&own.value));
+) -> Result<(), ApplyError> {
+    let is_true = |value: &str| parse_bool(value).unwrap_or(false);
+    let before = row.properties.iter().find(|p| p.key == ISOLATION).is_some_and(|p| is_true(&p.value));
     let deleted = delete.iter().any(|key| key == ISOLATION);
-    // If a key is repeated, the last value counts.
+    // If a key is repeated, the last value wins.
     let after = match set.iter().rev().find(|(key, _)| key == ISOLATION) {
-        Some((_, value)) => on(value),
+        Some((_, value)) => is_true(value),
         None => before && !deleted,
     };
     if after == before {
         return Ok(());
     }
-    let declared = row.decoded_schema()?;
-    let of_vectors = |index: &store::Index| schema::field(&declared, index.field_id).is_some_and(is_vector_field);
-    match index::of_collection(ctx.txn, row.id)?.into_iter().find(of_vectors) {
+    let schema = row.decoded_schema()?;
+    let is_vector = |index: &store::Index| schema::find_field(&schema, index.field_id).is_some_and(is_vector_field);
+    match index::list(ctx.txn, row.id)?.into_iter().find(is_vector) {
         None => Ok(()),
         Some(index) => {
-            let what = if deleted { ISOLATION } else { "partition key isolation mode" };
+            let setting = if deleted { ISOLATION } else { "partition key isolation mode" };
             let detail = format!(
-                "can not alter {what} if the collection already has a vector index. Please drop the index first"
+                "can not alter {setting} if the collection already has a vector index. Please drop the index first"
             );
-            Err(Rejection::IndexInTheWay { index: index.name, detail }.into())
+            Err(Rejection::IndexConflict { index: index.name, detail }.into())
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The commands that change an existing collection. Each command's data, display and execution are in its own file.
+//! Dispatches the commands that change an existing collection. Each command is defined in a sibling module.
 
 use std::fmt;
 
@@ -12,10 +12,10 @@ use super::drop_field::DropField;
 use super::functions::ChangeFunction;
 use super::rename::RenameCollection;
 use super::settings::{AlterSettings, TruncateCollection};
-use super::undrop::{TendDropped, UndropCollection};
-use crate::state::context::{CommandContext, Outcome};
+use super::undrop::{AdvanceDropped, UndropCollection};
+use crate::state::context::{CommandContext, CommandResult};
 
-/// The log stores variants by index: only append variants, never reorder, change or remove them.
+/// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CollectionChange {
     Rename(RenameCollection),
@@ -27,7 +27,7 @@ pub enum CollectionChange {
     Settings(AlterSettings),
     Truncate(TruncateCollection),
     Undrop(UndropCollection),
-    TendDropped(TendDropped),
+    AdvanceDropped(AdvanceDropped),
     DropField(DropField),
     AddStructField(AddStructField),
 }
@@ -45,13 +45,13 @@ impl CollectionChange {
             CollectionChange::Settings(_) => "alter_collection_settings",
             CollectionChange::Truncate(_) => "truncate_collection",
             CollectionChange::Undrop(_) => "undrop_collection",
-            CollectionChange::TendDropped(_) => "tend_dropped_collection",
+            CollectionChange::AdvanceDropped(_) => "tend_dropped_collection",
             CollectionChange::DropField(_) => "drop_collection_field",
             CollectionChange::AddStructField(_) => "add_collection_struct_field",
         }
     }
 
-    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         match self {
             CollectionChange::Rename(command) => command.apply(ctx),
             CollectionChange::Erase(command) => command.apply(ctx),
@@ -62,14 +62,13 @@ impl CollectionChange {
             CollectionChange::Settings(command) => command.apply(ctx),
             CollectionChange::Truncate(command) => command.apply(ctx),
             CollectionChange::Undrop(command) => command.apply(ctx),
-            CollectionChange::TendDropped(command) => command.apply(ctx),
+            CollectionChange::AdvanceDropped(command) => command.apply(ctx),
             CollectionChange::DropField(command) => command.apply(ctx),
             CollectionChange::AddStructField(command) => command.apply(ctx),
         }
     }
 }
 
-/// Prints one human-readable line.
 impl fmt::Display for CollectionChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -82,7 +81,7 @@ impl fmt::Display for CollectionChange {
             CollectionChange::Settings(command) => command.fmt(f),
             CollectionChange::Truncate(command) => command.fmt(f),
             CollectionChange::Undrop(command) => command.fmt(f),
-            CollectionChange::TendDropped(command) => command.fmt(f),
+            CollectionChange::AdvanceDropped(command) => command.fmt(f),
             CollectionChange::DropField(command) => command.fmt(f),
             CollectionChange::AddStructField(command) => command.fmt(f),
         }

@@ -7,19 +7,19 @@ use serde::{Deserialize, Serialize};
 use super::{AlterSettings, CreateCollection, DropCollection, EnableDynamicField, resolve};
 use crate::error::Rejection;
 use crate::state::command::{AlterCollectionProperties, CollectionChange, Command};
-use crate::state::context::{CommandContext, Outcome};
+use crate::state::context::{CommandContext, CommandResult};
 use crate::state::database;
 
-/// Executes the change if the named collection is at this revision. An alias stands for its collection.
+/// Executes the change if the named collection is at this revision. An alias resolves to its collection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Conditional {
+pub struct ConditionalCommand {
     /// 0 means that the collection must not exist.
     pub revision: u64,
     pub change: ConditionalChange,
 }
 
-/// The changes that may have a condition. The log stores variants by index: only append variants, never reorder, change
-/// or remove them.
+/// The changes that can be made conditional. The Raft log stores variants by index: only append variants, never
+/// reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConditionalChange {
     Create(CreateCollection),
@@ -29,13 +29,13 @@ pub enum ConditionalChange {
     EnableDynamicField(EnableDynamicField),
 }
 
-impl Conditional {
-    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+impl ConditionalCommand {
+    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         let (database, collection) = self.change.target();
         let database = database::find(ctx, database)?;
         let actual = resolve(ctx.txn, database.id, collection)?.map_or(0, |row| row.revision());
         if actual != self.revision {
-            let (collection, expected) = (ctx.quoted(collection), self.revision);
+            let (collection, expected) = (ctx.name_for_error(collection), self.revision);
             return Err(Rejection::RevisionDiffers { collection, expected, actual }.into());
         }
         match &self.change {
@@ -72,7 +72,7 @@ impl ConditionalChange {
     }
 
     /// Returns the same change without the condition.
-    pub fn unconditional(self) -> Command {
+    pub fn into_command(self) -> Command {
         match self {
             ConditionalChange::Create(command) => Command::CreateCollection(command),
             ConditionalChange::Drop(command) => Command::DropCollection(command),
@@ -85,7 +85,7 @@ impl ConditionalChange {
     }
 }
 
-impl fmt::Display for Conditional {
+impl fmt::Display for ConditionalCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.change {
             ConditionalChange::Create(command) => command.fmt(f),

@@ -5,18 +5,18 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::field_ids::FieldIds;
+use super::field_ids::FieldIdAllocator;
 use super::{creator, dialect, edit, lookup, revision};
 use crate::error::Rejection;
 use crate::pb::common::ConsistencyLevel;
 use crate::pb::schema::CollectionSchema;
 use crate::pb::store;
 use crate::state::channel::{self, PCHANNELS};
-use crate::state::context::{CommandContext, Outcome, Refusal};
+use crate::state::context::{ApplyError, CommandContext, CommandResult};
 use crate::state::event::Event;
-use crate::state::limits::Limits;
+use crate::state::limits::DdlLimits;
 use crate::state::param_key::{MAX_FIELD_ID, NAMESPACE_SHARDING};
-use crate::state::property::{self, Properties, pairs};
+use crate::state::property::{self, Properties, to_pairs};
 use crate::state::reply::Reply;
 use crate::state::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS};
 use crate::state::{TIME_ZONE, alias, database, file_resource, id, name, partition, pchannel, schema, totals};
@@ -37,74 +37,74 @@ pub struct CreateCollection {
     pub partitions: Vec<String>,
     /// Hybrid timestamp of the creation.
     pub ts: u64,
-    pub limits: Limits,
+    pub limits: DdlLimits,
 }
 
 /// The first apply version in which every collection has a time zone: its own, its database's, or the default one.
-const INHERITED_SINCE: u32 = 4;
-const USUAL_TIME_ZONE: &str = "UTC";
-/// The first apply version in which equal declarations may have their parameters in a different order.
+const TIME_ZONE_SINCE: u32 = 4;
+const DEFAULT_TIME_ZONE: &str = "UTC";
+/// The first apply version that ignores parameter order when it compares a repeated create with the existing schema.
 const ANY_ORDER_SINCE: u32 = 4;
-/// The first apply version that ignores whether the dynamic field allows missing values. Older collections declared it
-/// differently.
-const ANY_DYNAMIC_SINCE: u32 = 9;
-/// The first apply version that ignores partitions created later when it compares declarations.
+/// The first apply version whose comparison ignores the dynamic field's nullability, which differs in older
+/// collections.
+const IGNORE_DYNAMIC_SINCE: u32 = 9;
+/// The first apply version whose comparison ignores partitions that were created later.
 const MORE_PARTITIONS_SINCE: u32 = 5;
-/// The first apply version in which the limits apply before the name is looked up, as in Milvus. A collection at the
-/// limit of its database cannot be created again, even if it is identical.
+/// The first apply version that checks the limits before it looks up the name, as Milvus does. So in a full database
+/// even an identical repeated create fails.
 const LIMITS_FIRST_SINCE: u32 = 9;
 
 impl CreateCollection {
-    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
-        let (mut declared, mut properties) = self.check(ctx.apply_version)?;
+    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+        let (mut schema, mut properties) = self.validate(ctx.apply_version)?;
         self.check_channels(ctx)?;
         let database = database::find(ctx, &self.database)?;
         let partitions = self.partitions.len() as u64;
         if ctx.apply_version >= LIMITS_FIRST_SINCE {
-            database::collections_below_limit(ctx, &database, &self.limits)?;
-            totals::collections_below_limit(ctx.txn, &database.name, &self.limits)?;
-            totals::capacity_below_limit(ctx.txn, partitions, self.shards, &self.limits)?;
+            database::check_collection_limit(ctx, &database, &self.limits)?;
+            totals::check_collection_limit(ctx.txn, &database.name, &self.limits)?;
+            totals::check_capacity(ctx.txn, partitions, self.shards, &self.limits)?;
         }
-        if alias::target(ctx.txn, database.id, &self.name)?.is_some() {
+        if alias::resolve(ctx.txn, database.id, &self.name)?.is_some() {
             return Err(Rejection::CollectionNameIsAlias { collection: self.name.clone() }.into());
         }
-        if ctx.apply_version >= INHERITED_SINCE {
-            inherit(&mut properties, &database.properties);
+        if ctx.apply_version >= TIME_ZONE_SINCE {
+            inherit_time_zone(&mut properties, &database.properties);
         }
         if let Some(row) = lookup(ctx.txn, database.id, &self.name)? {
-            return self.compare(ctx, &row, &declared, &properties);
+            return self.compare_existing(ctx, &row, &schema, &properties);
         }
-        complete_for_3(ctx, &declared, &mut properties)?;
+        add_v3_properties(ctx, &schema, &mut properties)?;
         totals::add_collection(ctx.txn, &database.name, &self.limits)?;
         database::add_collection(ctx, &database, &self.limits)?;
         totals::add_capacity(ctx.txn, partitions, self.shards, &self.limits)?;
 
-        let id = id::take(ctx, 1)?;
-        let placed = channel::place(ctx, id, self.shards)?;
+        let id = id::alloc(ctx, 1)?;
+        let channels = channel::allocate(ctx, id, self.shards)?;
         for partition in &self.partitions {
             partition::insert(ctx, id, partition, self.ts)?;
         }
-        let has_other_resources = file_resource::bind(ctx, id, &mut declared)?;
+        let resources_changed = file_resource::bind(ctx, id, &mut schema)?;
         let mut row = store::Collection {
             id,
             database_id: database.id,
             name: self.name.clone(),
-            schema: if has_other_resources { edit::encoded(&declared)? } else { self.schema.clone() },
+            schema: if resources_changed { edit::encode_schema(&schema)? } else { self.schema.clone() },
             shards: self.shards,
             consistency: self.consistency,
             properties,
             partitions: u32::try_from(partitions).unwrap_or(u32::MAX),
-            vchannels: placed.vchannels,
-            pchannels: placed.pchannels,
+            vchannels: channels.vchannels,
+            pchannels: channels.pchannels,
             created_ts: self.ts,
             updated_ts: self.ts,
-            schema_version: declared.version,
+            schema_version: schema.version,
             state: store::CollectionState::Created.into(),
             aliases: 0,
             truncated_ts: 0,
             revision: 0,
             start_positions: Vec::new(),
-            created_by: creator::add(ctx, &database.name)?,
+            created_by: creator::charge_caller(ctx, &database.name)?,
         };
         revision::save(ctx, &mut row);
         COLLECTION_NAMES.put(ctx.txn, &(database.id, row.name.clone()), &store::Reference { id });
@@ -113,9 +113,9 @@ impl CreateCollection {
         Ok(Reply::CollectionCreated { collection_id: id, existed: false })
     }
 
-    /// Checks everything that does not depend on other rows.
-    fn check(&self, apply_version: u32) -> Result<(CollectionSchema, Vec<store::Property>), Rejection> {
-        name::collection_name(&self.name)?;
+    /// Runs the checks that need no stored state. Returns the decoded schema and the properties to store.
+    fn validate(&self, apply_version: u32) -> Result<(CollectionSchema, Vec<store::Property>), Rejection> {
+        name::check_collection(&self.name)?;
         let (shards, max_shards) = (u64::from(self.shards), self.limits.max_shards);
         if shards == 0 {
             return Err(Rejection::invalid("shard num must be greater than 0"));
@@ -130,14 +130,14 @@ impl CreateCollection {
             return Err(Rejection::invalid(format!("invalid consistency level: {}", self.consistency)));
         }
         self.check_partitions()?;
-        let declared = schema::check(&self.schema, &self.name)?;
-        Ok((declared, property::stored(&self.properties, apply_version)?))
+        let schema = schema::check(&self.schema, &self.name)?;
+        Ok((schema, property::to_stored(&self.properties, apply_version)?))
     }
 
     /// Each shard needs its own pchannel.
-    fn check_channels(&self, ctx: &CommandContext<'_, '_>) -> Result<(), Refusal> {
+    fn check_channels(&self, ctx: &CommandContext<'_, '_>) -> Result<(), ApplyError> {
         let shards = self.shards;
-        // Every cluster has one, so most creations read nothing.
+        // Every cluster has at least one pchannel, so a single shard needs no read.
         let channels = if shards > 1 { pchannel::count(ctx.txn)? } else { 1 };
         if shards > u32::from(channels) {
             let detail = format!("shard num ({shards}) exceeds max configuration ({channels})");
@@ -153,7 +153,7 @@ impl CreateCollection {
         partition::check_count(self.partitions.len() as u64, &self.name, &self.limits)?;
         let mut seen = BTreeSet::new();
         for partition in &self.partitions {
-            name::partition_name(partition)?;
+            name::check_partition(partition)?;
             if !seen.insert(partition) {
                 return Err(Rejection::invalid(format!("duplicated partition name {partition} found")));
             }
@@ -161,44 +161,45 @@ impl CreateCollection {
         Ok(())
     }
 
-    /// Returns the reply if a collection with this name exists.
-    fn compare(
+    /// Handles a create for an existing name: succeeds only if the request matches the existing collection.
+    fn compare_existing(
         &self,
         ctx: &CommandContext<'_, '_>,
         row: &store::Collection,
-        declared: &CollectionSchema,
+        schema: &CollectionSchema,
         properties: &[store::Property],
-    ) -> Outcome {
+    ) -> CommandResult {
         let version = ctx.apply_version;
         let same_schema = match version {
-            ..ANY_ORDER_SINCE => schema::same,
-            ANY_ORDER_SINCE..ANY_DYNAMIC_SINCE => schema::same_in_any_order,
-            _ => schema::same_but_for_dynamic,
+            ..ANY_ORDER_SINCE => schema::is_same,
+            ANY_ORDER_SINCE..IGNORE_DYNAMIC_SINCE => schema::is_same_unordered,
+            _ => schema::is_same_except_dynamic,
         };
-        let own = |properties: &[store::Property]| -> Vec<store::Property> {
-            let is_added = |key: &str| version >= dialect::SINCE && [MAX_FIELD_ID, NAMESPACE_SHARDING].contains(&key);
-            properties.iter().filter(|property| !is_added(&property.key)).cloned().collect()
+        let user_properties = |properties: &[store::Property]| -> Vec<store::Property> {
+            let is_system =
+                |key: &str| version >= dialect::MILVUS3_SINCE && [MAX_FIELD_ID, NAMESPACE_SHARDING].contains(&key);
+            properties.iter().filter(|property| !is_system(&property.key)).cloned().collect()
         };
         let same = row.shards == self.shards
             && row.consistency == self.consistency
-            && same_properties(&own(&row.properties), &own(properties))
-            && same_schema(&row.decoded_schema()?, declared)
-            && self.same_partitions(ctx, row, declared)?;
+            && same_properties(&user_properties(&row.properties), &user_properties(properties))
+            && same_schema(&row.decoded_schema()?, schema)
+            && self.same_partitions(ctx, row, schema)?;
         if !same {
             return Err(Rejection::CollectionDiffers { collection: self.name.clone() }.into());
         }
         Ok(Reply::CollectionCreated { collection_id: row.id, existed: true })
     }
 
-    /// Compares the declared partitions with the existing ones. Those of a partition key never change. In other
-    /// collections clients may create and drop partitions, but the declared ones must exist.
+    /// Compares the requested partitions with the existing ones. With a partition key, partitions never change.
+    /// Otherwise clients may have created and dropped partitions, but the requested ones must exist.
     fn same_partitions(
         &self,
         ctx: &CommandContext<'_, '_>,
         row: &store::Collection,
-        declared: &CollectionSchema,
-    ) -> Result<bool, Refusal> {
-        if ctx.apply_version < MORE_PARTITIONS_SINCE || schema::has_partition_key(declared) {
+        schema: &CollectionSchema,
+    ) -> Result<bool, ApplyError> {
+        if ctx.apply_version < MORE_PARTITIONS_SINCE || schema::has_partition_key(schema) {
             return Ok(row.partitions as usize == self.partitions.len());
         }
         for name in &self.partitions {
@@ -210,37 +211,37 @@ impl CreateCollection {
     }
 }
 
-/// Records the use of features of Milvus 3.0, and adds the properties that it gives to every collection.
-fn complete_for_3(
+/// Records the use of Milvus 3.0 features, and adds the properties that 3.0 sets on every collection.
+fn add_v3_properties(
     ctx: &mut CommandContext<'_, '_>,
     schema: &CollectionSchema,
     properties: &mut Vec<store::Property>,
-) -> Result<(), Refusal> {
-    dialect::begin_uses(ctx, &dialect::features_of_schema(schema))?;
-    dialect::begin_uses(ctx, &dialect::features_of_properties(&pairs(properties)))?;
-    if !dialect::at(ctx)?.is_3() {
+) -> Result<(), ApplyError> {
+    dialect::use_features(ctx, &dialect::schema_features(schema))?;
+    dialect::use_features(ctx, &dialect::property_features(&to_pairs(properties)))?;
+    if !dialect::for_command(ctx)?.is_v3() {
         return Ok(());
     }
-    FieldIds::after(schema, properties).record(properties);
-    if let Err(place) = properties.binary_search_by(|property| property.key.as_str().cmp(NAMESPACE_SHARDING)) {
-        properties.insert(place, store::Property { key: NAMESPACE_SHARDING.to_owned(), value: false.to_string() });
+    FieldIdAllocator::new(schema, properties).record(properties);
+    if let Err(index) = properties.binary_search_by(|property| property.key.as_str().cmp(NAMESPACE_SHARDING)) {
+        properties.insert(index, store::Property { key: NAMESPACE_SHARDING.to_owned(), value: false.to_string() });
     }
     Ok(())
 }
 
-/// Adds properties from the database that the collection does not set. Keeps them sorted.
-fn inherit(properties: &mut Vec<store::Property>, database: &[store::Property]) {
-    let Err(place) = properties.binary_search_by(|property| property.key.as_str().cmp(TIME_ZONE)) else { return };
-    let own = database.iter().find(|property| property.key == TIME_ZONE);
-    let value = own.map_or(USUAL_TIME_ZONE, |property| &property.value).to_owned();
-    properties.insert(place, store::Property { key: TIME_ZONE.to_owned(), value });
+/// Adds the database's time zone, or the default, unless the collection sets its own. Keeps the properties sorted.
+fn inherit_time_zone(properties: &mut Vec<store::Property>, database: &[store::Property]) {
+    let Err(index) = properties.binary_search_by(|property| property.key.as_str().cmp(TIME_ZONE)) else { return };
+    let inherited = database.iter().find(|property| property.key == TIME_ZONE);
+    let value = inherited.map_or(DEFAULT_TIME_ZONE, |property| &property.value).to_owned();
+    properties.insert(index, store::Property { key: TIME_ZONE.to_owned(), value });
 }
 
-/// Compares properties. Collections older than [`INHERITED_SINCE`] may lack the inherited ones.
-fn same_properties(stored: &[store::Property], declared: &[store::Property]) -> bool {
-    let own = |property: &&store::Property| property.key != TIME_ZONE;
-    stored == declared
-        || (!stored.iter().any(|property| property.key == TIME_ZONE) && stored.iter().eq(declared.iter().filter(own)))
+/// Compares properties. Collections created before [`TIME_ZONE_SINCE`] may lack the time zone.
+fn same_properties(stored: &[store::Property], new: &[store::Property]) -> bool {
+    let not_tz = |property: &&store::Property| property.key != TIME_ZONE;
+    stored == new
+        || (!stored.iter().any(|property| property.key == TIME_ZONE) && stored.iter().eq(new.iter().filter(not_tz)))
 }
 
 impl fmt::Display for CreateCollection {

@@ -1,79 +1,79 @@
-//! Which version's rules apply to the declarations of collections, and which features of Milvus 3.0 they use.
+//! Decides whether the schema rules of Milvus 2.6 or 3.0 apply, and detects the 3.0 features that a collection uses.
 
 use std::io;
 
 use roost_raft::kv::Read;
 
 use crate::error::Rejection;
-use crate::limits::Dialect;
+use crate::limits::MilvusDialect;
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, FunctionType};
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::param_key::{TTL_FIELD, WARMUP, WARMUPS};
 use crate::state::worker::{self, Feature};
 
 /// The first apply version that knows the rules of Milvus 3.0.
-pub(in crate::state) const SINCE: u32 = 10;
-/// The policy that loads data in the background.
-const ASYNC: &str = "async";
+pub(in crate::state) const MILVUS3_SINCE: u32 = 10;
+/// The warmup policy that loads data in the background.
+const WARMUP_ASYNC: &str = "async";
 
-/// Returns the rules that apply now.
-pub fn dialect(read: &dyn Read) -> io::Result<Dialect> {
-    since(read, roost_raft::system::apply_version(read)?)
+/// Returns the cluster's current dialect.
+pub fn dialect(read: &dyn Read) -> io::Result<MilvusDialect> {
+    for_version(read, roost_raft::system::apply_version(read)?)
 }
 
-/// Returns the rules for the command that is being applied.
-pub(in crate::state) fn at(ctx: &CommandContext<'_, '_>) -> io::Result<Dialect> {
-    since(ctx.txn, ctx.apply_version)
+/// Returns the dialect for the command that is being applied.
+pub(in crate::state) fn for_command(ctx: &CommandContext<'_, '_>) -> io::Result<MilvusDialect> {
+    for_version(ctx.txn, ctx.apply_version)
 }
 
-fn since(read: &dyn Read, apply_version: u32) -> io::Result<Dialect> {
-    let is_3 = apply_version >= SINCE && worker::runs_3(read)?;
-    Ok(if is_3 { Dialect::Milvus3 } else { Dialect::Milvus2 })
+fn for_version(read: &dyn Read, apply_version: u32) -> io::Result<MilvusDialect> {
+    let is_v3 = apply_version >= MILVUS3_SINCE && worker::runs_milvus3(read)?;
+    Ok(if is_v3 { MilvusDialect::Milvus3 } else { MilvusDialect::Milvus2 })
 }
 
-/// Whether any node runs Milvus 3.0. Until then, its features are refused as Milvus 2.6 refuses them.
-pub fn has_met_3(read: &dyn Read) -> io::Result<bool> {
-    Ok(worker::has_way_back_ended(read)? || worker::all(read)?.iter().any(|node| worker::is_3(&node.version)))
+/// Whether a node runs Milvus 3.0, or rollback to 2.6 has ended. Until then, 3.0 features get Milvus 2.6's errors.
+pub fn has_seen_milvus3(read: &dyn Read) -> io::Result<bool> {
+    Ok(worker::is_rollback_blocked(read)? || worker::all(read)?.iter().any(|node| worker::is_milvus3(&node.version)))
 }
 
 /// Returns the features that the fields and functions use.
-pub fn features_of_schema(schema: &CollectionSchema) -> Vec<Feature> {
+pub fn schema_features(schema: &CollectionSchema) -> Vec<Feature> {
     let parents = &schema.struct_array_fields;
     let fields = schema.fields.iter().chain(parents.iter().flat_map(|parent| &parent.fields));
-    let of_parents = parents.iter().flat_map(|parent| &parent.type_params);
-    let mut params = fields.flat_map(|field| &field.type_params).chain(of_parents);
-    used([
+    let parent_params = parents.iter().flat_map(|parent| &parent.type_params);
+    let mut params = fields.flat_map(|field| &field.type_params).chain(parent_params);
+    filter_used([
         (Feature::NullableStruct, parents.iter().any(|parent| parent.nullable)),
         (Feature::MinHash, schema.functions.iter().any(|function| function.r#type() == FunctionType::MinHash)),
-        (Feature::NewSchemaRule, params.any(|pair| pair.key == WARMUP && pair.value == ASYNC)),
+        (Feature::NewSchemaRule, params.any(|pair| pair.key == WARMUP && pair.value == WARMUP_ASYNC)),
     ])
 }
 
 /// Returns the features that the properties of a collection use.
-pub fn features_of_properties(properties: &[KeyValuePair]) -> Vec<Feature> {
-    let is_async = |pair: &KeyValuePair| WARMUPS.contains(&pair.key.as_str()) && pair.value == ASYNC;
-    used([
+pub fn property_features(properties: &[KeyValuePair]) -> Vec<Feature> {
+    let is_async = |pair: &KeyValuePair| WARMUPS.contains(&pair.key.as_str()) && pair.value == WARMUP_ASYNC;
+    filter_used([
         (Feature::EntityTtl, properties.iter().any(|pair| pair.key == TTL_FIELD && !pair.value.is_empty())),
         (Feature::NewSchemaRule, properties.iter().any(is_async)),
     ])
 }
 
-fn used<const N: usize>(candidates: [(Feature, bool); N]) -> Vec<Feature> {
+fn filter_used<const N: usize>(candidates: [(Feature, bool); N]) -> Vec<Feature> {
     candidates.into_iter().filter(|(_, is_used)| *is_used).map(|(feature, _)| feature).collect()
 }
 
-/// Rejects the command unless all features are open, and records their first use.
-pub(super) fn begin_uses(ctx: &mut CommandContext<'_, '_>, features: &[Feature]) -> Result<(), Refusal> {
-    features.iter().try_for_each(|feature| worker::begin_use(ctx, *feature))
+/// Rejects the command unless all features are available, and records their first use.
+pub(super) fn use_features(ctx: &mut CommandContext<'_, '_>, features: &[Feature]) -> Result<(), ApplyError> {
+    features.iter().try_for_each(|feature| worker::use_feature(ctx, *feature))
 }
 
-/// Checks the policy for loading data into memory. The error shows it as `shown`.
-pub fn check_warmup_policy(policy: &str, shown: &str, dialect: Dialect) -> Result<(), Rejection> {
+/// Validates a warmup policy. The error message prints `label` for the policy.
+pub fn check_warmup_policy(policy: &str, label: &str, dialect: MilvusDialect) -> Result<(), Rejection> {
     let allowed = match (policy, dialect) {
-        ("sync" | "disable", _) | (ASYNC, Dialect::Milvus3) => return Ok(()),
-        (_, Dialect::Milvus2) => "'disable' or 'sync'",
-        (_, Dialect::Milvus3) => "'disable', 'sync' or 'async'",
+        ("sync" | "disable", _) | (WARMUP_ASYNC, MilvusDialect::Milvus3) => return Ok(()),
+        (_, MilvusDialect::Milvus2) => "'disable' or 'sync'",
+        (_, MilvusDialect::Milvus3) => "'disable', 'sync' or 'async'",
     };
-    Err(Rejection::invalid(format!("invalid warmup policy: {shown}, must be {allowed}")))
+    Err(Rejection::invalid(format!("invalid warmup policy: {label}, must be {allowed}")))
 }

@@ -1,5 +1,5 @@
 //! Drops a field, a struct field, or a function with its output. No segment is rewritten: nodes skip the columns that
-//! the schema lacks, and the next compaction leaves them out. The checks have the texts of Milvus' proxy.
+//! the schema lacks, and the next compaction omits them. Error messages match Milvus' proxy.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -7,12 +7,12 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::edit::{self, Target};
+use super::edit::{self, EditTarget};
 use super::field_ids;
-use crate::error::{Rejection, inserted};
+use crate::error::{Rejection, trim_for_error};
 use crate::pb::schema::{CollectionSchema, FieldSchema};
 use crate::pb::store;
-use crate::state::context::{CommandContext, Outcome, Refusal};
+use crate::state::context::{ApplyError, CommandContext, CommandResult};
 use crate::state::event::Event;
 use crate::state::param_key::{MULTI_ANALYZER_PARAMS, TTL_FIELD};
 use crate::state::system_field::FIRST_USER_ID;
@@ -32,13 +32,13 @@ pub struct DropField {
     pub ts: u64,
 }
 
-/// The log stores variants by index: only append variants, never reorder, change or remove them.
+/// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SchemaPart {
     /// A field or a struct field, by its name or by its id.
     Field(String),
     FieldId(i64),
-    /// It can only be dropped with its output fields.
+    /// A function. The drop is rejected unless `with_outputs` is set.
     Function {
         name: String,
         with_outputs: bool,
@@ -46,16 +46,16 @@ pub enum SchemaPart {
 }
 
 impl DropField {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
-        let target = Target { database: &self.database, collection: &self.collection, judged_id: 0, ts: self.ts };
-        let row = edit::judged(ctx, &target)?;
-        worker::begin_use(ctx, Feature::DropField)?;
-        edit::schema(ctx, &target, |schema| {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+        let target = EditTarget { database: &self.database, collection: &self.collection, expected_id: 0, ts: self.ts };
+        let row = edit::find_target(ctx, &target)?;
+        worker::use_feature(ctx, Feature::DropField)?;
+        edit::update(ctx, &target, |schema| {
             match &self.part {
-                SchemaPart::Field(name) => drop_named(schema, name, row.ttl_field())?,
+                SchemaPart::Field(name) => drop_by_name(schema, name, row.ttl_field())?,
                 SchemaPart::FieldId(id) => {
-                    let name = name_of(schema, *id)?;
-                    drop_named(schema, &name, row.ttl_field())?;
+                    let name = field_name(schema, *id)?;
+                    drop_by_name(schema, &name, row.ttl_field())?;
                 }
                 SchemaPart::Function { name, with_outputs } => drop_function(schema, name, *with_outputs)?,
             }
@@ -64,28 +64,31 @@ impl DropField {
     }
 }
 
-/// Clients see neither the system fields nor the dynamic one.
-fn is_declared(field: &FieldSchema) -> bool {
+/// Whether clients see the field, which excludes the system fields and the dynamic field.
+fn is_user_field(field: &FieldSchema) -> bool {
     field.field_id >= FIRST_USER_ID && !field.is_dynamic
 }
 
-fn name_of(schema: &CollectionSchema, id: i64) -> Result<String, Rejection> {
-    let fields = schema.fields.iter().filter(|field| is_declared(field)).map(|field| (field.field_id, &field.name));
+fn field_name(schema: &CollectionSchema, id: i64) -> Result<String, Rejection> {
+    let fields = schema.fields.iter().filter(|field| is_user_field(field)).map(|field| (field.field_id, &field.name));
     let parents = schema.struct_array_fields.iter().map(|parent| (parent.field_id, &parent.name));
-    if let Some((_, name)) = fields.chain(parents).find(|(own, _)| *own == id) {
+    if let Some((_, name)) = fields.chain(parents).find(|(other, _)| *other == id) {
         return Ok(name.clone());
     }
-    check_no_member(schema, |member, _| member.field_id == id)?;
+    reject_struct_member(schema, |member, _| member.field_id == id)?;
     Err(Rejection::invalid(format!("field not found with id: {id}")))
 }
 
-/// Rejects the drop of a struct field's member. `is_meant` gets each member with its short name.
-fn check_no_member(schema: &CollectionSchema, is_meant: impl Fn(&FieldSchema, &str) -> bool) -> Result<(), Rejection> {
+/// Rejects dropping a member of a struct field. `is_target` receives each member and its unqualified name.
+fn reject_struct_member(
+    schema: &CollectionSchema,
+    is_target: impl Fn(&FieldSchema, &str) -> bool,
+) -> Result<(), Rejection> {
     for parent in &schema.struct_array_fields {
         for member in &parent.fields {
-            let short = name::of_member(&parent.name, &member.name);
-            if is_meant(member, short) {
-                let detail = format!("cannot drop sub-field of struct array field: {}.{short}", parent.name);
+            let short_name = name::subfield_name(&parent.name, &member.name);
+            if is_target(member, short_name) {
+                let detail = format!("cannot drop sub-field of struct array field: {}.{short_name}", parent.name);
                 return Err(Rejection::invalid(detail));
             }
         }
@@ -93,19 +96,19 @@ fn check_no_member(schema: &CollectionSchema, is_meant: impl Fn(&FieldSchema, &s
     Ok(())
 }
 
-fn drop_named(schema: &mut CollectionSchema, name: &str, ttl_field: Option<&str>) -> Result<(), Rejection> {
+fn drop_by_name(schema: &mut CollectionSchema, name: &str, ttl_field: Option<&str>) -> Result<(), Rejection> {
     if name.is_empty() {
         return Err(Rejection::invalid("field name is empty"));
     }
-    if let Some(place) = schema.struct_array_fields.iter().position(|parent| parent.name == name) {
-        schema.struct_array_fields.remove(place);
-        return check_vector_is_left(schema, "struct array field", name);
+    if let Some(index) = schema.struct_array_fields.iter().position(|parent| parent.name == name) {
+        schema.struct_array_fields.remove(index);
+        return ensure_vector_remains(schema, "struct array field", name);
     }
-    let Some(place) = schema.fields.iter().position(|field| is_declared(field) && field.name == name) else {
-        check_no_member(schema, |_, short| short == name)?;
-        return Err(Rejection::invalid(format!("field not found: {}", inserted(name))));
+    let Some(index) = schema.fields.iter().position(|field| is_user_field(field) && field.name == name) else {
+        reject_struct_member(schema, |_, short| short == name)?;
+        return Err(Rejection::invalid(format!("field not found: {}", trim_for_error(name))));
     };
-    let field = schema.fields.remove(place);
+    let field = schema.fields.remove(index);
     let detail = match () {
         () if ttl_field == Some(name) => format!(
             "cannot drop field {name} because it is referenced by collection property {TTL_FIELD}, drop the property \
@@ -120,20 +123,20 @@ fn drop_named(schema: &mut CollectionSchema, name: &str, ttl_field: Option<&str>
     Err(Rejection::invalid(detail))
 }
 
-/// Checks that no function and no choice of analyzers needs the field.
+/// Checks that no function or multi-analyzer configuration references the field.
 fn check_unused(schema: &CollectionSchema, name: &str) -> Result<(), Rejection> {
     for function in &schema.functions {
         let roles = [("input", &function.input_field_names), ("output", &function.output_field_names)];
-        if let Some((role, _)) = roles.into_iter().find(|(_, names)| names.iter().any(|own| own == name)) {
+        if let Some((role, _)) = roles.into_iter().find(|(_, names)| names.iter().any(|other| other == name)) {
             let detail = format!("field is referenced by function {} as {role}, drop function first", function.name);
             return Err(Rejection::invalid(detail));
         }
     }
     let params = schema.fields.iter().flat_map(|field| &field.type_params);
-    let mut choices = params
+    let mut configs = params
         .filter(|pair| pair.key == MULTI_ANALYZER_PARAMS)
         .filter_map(|pair| serde_json::from_str::<Value>(&pair.value).ok());
-    if choices.any(|choice| choice.get("by_field").and_then(Value::as_str) == Some(name)) {
+    if configs.any(|config| config.get("by_field").and_then(Value::as_str) == Some(name)) {
         let detail = format!("multi analyzer dependent field {name:?} not exist in collection {}", schema.name);
         return Err(Rejection::invalid(detail));
     }
@@ -144,8 +147,8 @@ fn drop_function(schema: &mut CollectionSchema, name: &str, with_outputs: bool) 
     if name.is_empty() {
         return Err(Rejection::invalid("function name is empty"));
     }
-    let Some(place) = schema.functions.iter().position(|function| function.name == name) else {
-        return Err(Rejection::invalid(format!("function not found: {}", inserted(name))));
+    let Some(index) = schema.functions.iter().position(|function| function.name == name) else {
+        return Err(Rejection::invalid(format!("function not found: {}", trim_for_error(name))));
     };
     if !with_outputs {
         return Err(Rejection::invalid(format!(
@@ -153,12 +156,12 @@ fn drop_function(schema: &mut CollectionSchema, name: &str, with_outputs: bool) 
              the function together with its output field: {name}"
         )));
     }
-    let function = schema.functions.remove(place);
+    let function = schema.functions.remove(index);
     schema.fields.retain(|field| !function.output_field_names.contains(&field.name));
-    check_vector_is_left(schema, "function", name)
+    ensure_vector_remains(schema, "function", name)
 }
 
-fn check_vector_is_left(schema: &CollectionSchema, kind: &str, name: &str) -> Result<(), Rejection> {
+fn ensure_vector_remains(schema: &CollectionSchema, kind: &str, name: &str) -> Result<(), Rejection> {
     if vector_fields(schema).next().is_none() {
         let detail = format!("cannot drop {kind} {name}: it would leave no vector field in the collection");
         return Err(Rejection::invalid(detail));
@@ -166,13 +169,13 @@ fn check_vector_is_left(schema: &CollectionSchema, kind: &str, name: &str) -> Re
     Ok(())
 }
 
-/// Removes the indexes of the fields that `new` lacks, and removes these fields from the collection's load.
-pub(super) fn follow(
+/// Drops the indexes of the fields that `new` lacks, and removes these fields from the collection's load config.
+pub(super) fn cascade(
     ctx: &mut CommandContext<'_, '_>,
     row: &store::Collection,
     old: &CollectionSchema,
     new: &CollectionSchema,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     let dropped: BTreeSet<i64> = &field_ids::all(old) - &field_ids::all(new);
     if dropped.is_empty() {
         return Ok(());
@@ -180,10 +183,10 @@ pub(super) fn follow(
     let fields = old.fields.iter().map(|field| (field.field_id, &field.name));
     let parents = old.struct_array_fields.iter().map(|parent| (parent.field_id, &parent.name));
     for (id, name) in fields.chain(parents).filter(|(id, _)| dropped.contains(id)) {
-        let event = journal::event(journal::COLLECTION, "field dropped", &row.name).of(row.id);
+        let event = journal::event(journal::COLLECTION, "field dropped", &row.name).collection(row.id);
         event.detail(format!("{name} with id {id}")).write(ctx)?;
     }
-    index::drop_of_fields(ctx, row.id, &dropped)?;
+    index::drop_for_fields(ctx, row.id, &dropped)?;
     if let Some(mut load) = LOADS.get(ctx.txn, &row.id)? {
         load.fields.retain(|id| !dropped.contains(id));
         LOADS.put(ctx.txn, &row.id, &load);

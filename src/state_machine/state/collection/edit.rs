@@ -3,79 +3,82 @@
 
 use prost::Message;
 
-use super::field_ids::FieldIds;
+use super::field_ids::FieldIdAllocator;
 use super::{dialect, drop_field, find, revision};
 use crate::error::Rejection;
 use crate::pb::schema::CollectionSchema;
 use crate::pb::store;
 use crate::state::broadcast::outbox;
-use crate::state::context::{CommandContext, Outcome, Refusal};
+use crate::state::context::{ApplyError, CommandContext, CommandResult};
 use crate::state::event::Event;
 use crate::state::limits::MAX_SCHEMA_BYTES;
 use crate::state::reply::Reply;
 use crate::state::{file_resource, memory};
 
 /// The collection to change.
-pub(super) struct Target<'a> {
+pub(super) struct EditTarget<'a> {
     pub database: &'a str,
     pub collection: &'a str,
     /// The id of the collection against which the proposer validated the change, or 0 for none. A different collection
     /// with the same name is rejected, because the validated one was dropped during the call.
-    pub judged_id: i64,
+    pub expected_id: i64,
     /// Hybrid timestamp of the change.
     pub ts: u64,
 }
 
 /// Changes the schema. `edit` returns whether it changed anything.
-pub(super) fn schema(
+pub(super) fn update(
     ctx: &mut CommandContext<'_, '_>,
-    target: &Target<'_>,
+    target: &EditTarget<'_>,
     edit: impl FnOnce(&mut CollectionSchema) -> Result<bool, Rejection>,
-) -> Outcome {
-    with_ids(ctx, target, |schema, _| edit(schema))
+) -> CommandResult {
+    update_with_ids(ctx, target, |schema, _| edit(schema))
 }
 
-/// Like [`schema`], for changes that need ids for new fields.
-pub(super) fn with_ids(
+/// Like [`update`], for changes that need ids for new fields.
+pub(super) fn update_with_ids(
     ctx: &mut CommandContext<'_, '_>,
-    target: &Target<'_>,
-    edit: impl FnOnce(&mut CollectionSchema, &mut FieldIds) -> Result<bool, Rejection>,
-) -> Outcome {
-    let mut row = judged(ctx, target)?;
+    target: &EditTarget<'_>,
+    edit: impl FnOnce(&mut CollectionSchema, &mut FieldIdAllocator) -> Result<bool, Rejection>,
+) -> CommandResult {
+    let mut row = find_target(ctx, target)?;
     let old = row.decoded_schema()?;
     let mut schema = old.clone();
-    // For Milvus 2.6 the highest id is a property like any other.
-    let records_ids = dialect::at(ctx)?.is_3();
-    let mut ids = FieldIds::after(&old, if records_ids { &row.properties } else { &[] });
+    // Milvus 2.6 gives the `max_field_id` property no special meaning.
+    let records_ids = dialect::for_command(ctx)?.is_v3();
+    let mut ids = FieldIdAllocator::new(&old, if records_ids { &row.properties } else { &[] });
     if !edit(&mut schema, &mut ids)? {
         return Ok(Reply::CollectionAltered { collection_id: row.id, changed: false });
     }
     file_resource::bind(ctx, row.id, &mut schema)?;
     row.schema_version = row.schema_version.saturating_add(1);
     schema.version = row.schema_version;
-    row.schema = encoded(&schema)?;
-    memory::SCHEMA.check_growth(ctx.apply_version, memory::of_schema(&old), memory::of_schema(&schema))?;
+    row.schema = encode_schema(&schema)?;
+    memory::SCHEMA.check_growth(ctx.apply_version, memory::schema_size(&old), memory::schema_size(&schema))?;
     if records_ids {
         ids.record(&mut row.properties);
     }
-    let known = dialect::features_of_schema(&old);
-    let mut features = dialect::features_of_schema(&schema);
-    features.retain(|feature| !known.contains(feature));
-    dialect::begin_uses(ctx, &features)?;
-    drop_field::follow(ctx, &row, &old, &schema)?;
+    let old_features = dialect::schema_features(&old);
+    let mut features = dialect::schema_features(&schema);
+    features.retain(|feature| !old_features.contains(feature));
+    dialect::use_features(ctx, &features)?;
+    drop_field::cascade(ctx, &row, &old, &schema)?;
     write(ctx, row, target.ts)
 }
 
-pub(super) fn judged(ctx: &mut CommandContext<'_, '_>, target: &Target<'_>) -> Result<store::Collection, Refusal> {
+pub(super) fn find_target(
+    ctx: &mut CommandContext<'_, '_>,
+    target: &EditTarget<'_>,
+) -> Result<store::Collection, ApplyError> {
     let row = find(ctx, target.database, target.collection)?;
-    if target.judged_id != 0 && target.judged_id != row.id {
-        return Err(Rejection::CollectionIdNotFound { id: target.judged_id }.into());
+    if target.expected_id != 0 && target.expected_id != row.id {
+        return Err(Rejection::CollectionIdNotFound { id: target.expected_id }.into());
     }
     Ok(row)
 }
 
-/// Encodes a changed schema, which may not exceed the maximum length of a new one.
-pub(super) fn encoded(schema: &CollectionSchema) -> Result<Vec<u8>, Rejection> {
+/// Encodes a changed schema, and enforces the same size limit as for a new schema.
+pub(super) fn encode_schema(schema: &CollectionSchema) -> Result<Vec<u8>, Rejection> {
     let bytes = schema.encode_to_vec();
     if bytes.len() > MAX_SCHEMA_BYTES {
         let detail = format!("schema of {} bytes, at most {MAX_SCHEMA_BYTES}", bytes.len());
@@ -85,7 +88,7 @@ pub(super) fn encoded(schema: &CollectionSchema) -> Result<Vec<u8>, Rejection> {
 }
 
 /// Writes a changed row and emits the event.
-pub(super) fn write(ctx: &mut CommandContext<'_, '_>, mut row: store::Collection, ts: u64) -> Outcome {
+pub(super) fn write(ctx: &mut CommandContext<'_, '_>, mut row: store::Collection, ts: u64) -> CommandResult {
     row.updated_ts = row.updated_ts.max(ts);
     outbox::collection_altered(ctx, &row)?;
     revision::save(ctx, &mut row);

@@ -1,16 +1,16 @@
-//! TTL by entity: the property `ttl_field` names the field that says when each row expires. It excludes a TTL for the
-//! whole collection.
+//! Entity-level TTL: the `ttl_field` property names the field that holds each row's expiry time. It is mutually
+//! exclusive with a collection-level TTL.
 
-use crate::error::{Rejection, inserted};
+use crate::error::{Rejection, trim_for_error};
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, DataType};
 use crate::pb::store;
 use crate::state::param_key::{TTL_FIELD, TTL_SECONDS};
 
-/// Checks the properties that are `set` on a collection that has the `old` ones, with the texts of Milvus' proxy.
-pub fn check_expiry(schema: &CollectionSchema, old: &[KeyValuePair], set: &[KeyValuePair]) -> Result<(), Rejection> {
+/// Validates the TTL properties in `set` against the existing ones in `old`. Error messages match Milvus' proxy.
+pub fn check_ttl(schema: &CollectionSchema, old: &[KeyValuePair], set: &[KeyValuePair]) -> Result<(), Rejection> {
     for pair in set.iter().filter(|pair| pair.key == TTL_FIELD) {
-        let name = inserted(&pair.value);
+        let name = trim_for_error(&pair.value);
         let Some(field) = schema.fields.iter().find(|field| field.name == pair.value) else {
             return Err(Rejection::invalid(format!("ttl field name {name} not found in schema")));
         };
@@ -28,20 +28,20 @@ pub fn check_expiry(schema: &CollectionSchema, old: &[KeyValuePair], set: &[KeyV
 }
 
 impl store::Collection {
-    /// Returns the lifetime of all rows, as the user has written it.
+    /// Returns the collection-level TTL property, unparsed.
     pub fn ttl_seconds(&self) -> Option<&str> {
-        self.properties.iter().find(|property| property.key == TTL_SECONDS).map(|own| own.value.as_str())
+        self.properties.iter().find(|property| property.key == TTL_SECONDS).map(|p| p.value.as_str())
     }
 
-    /// Returns a text that changes with the rule by which rows expire. Without a property, the default applies.
+    /// Returns a string that identifies the TTL rule, for detecting changes. It is "default" if no TTL property is set.
     pub(in crate::state) fn expiry_rule(&self) -> String {
         let by_field = self.ttl_field().map(|name| format!("field {name}"));
         by_field.or_else(|| self.ttl_seconds().map(str::to_owned)).unwrap_or_else(|| "default".to_owned())
     }
 
-    /// Returns the name of the field that says when each row expires.
+    /// Returns the name of the field that holds each row's expiry time.
     pub fn ttl_field(&self) -> Option<&str> {
-        let own = self.properties.iter().find(|property| property.key == TTL_FIELD)?;
-        Some(own.value.as_str()).filter(|name| !name.is_empty())
+        let property = self.properties.iter().find(|property| property.key == TTL_FIELD)?;
+        Some(property.value.as_str()).filter(|name| !name.is_empty())
     }
 }

@@ -1,34 +1,33 @@
-//! Functions of an existing collection. The services validated the inputs and outputs against the given collection.
-//! Apply checks only what may have changed since: whether names and output fields are still free.
+//! Adds, alters and drops the functions of a collection. The services have validated the inputs and outputs. Apply
+//! rechecks only what may have changed since: that the name and the output fields are still unused.
 
 use std::fmt;
 
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use super::edit::{self, Target};
+use super::edit::{self, EditTarget};
 use crate::error::Rejection;
 use crate::pb::schema::{CollectionSchema, FunctionSchema, FunctionType};
-use crate::state::context::{CommandContext, Outcome};
+use crate::state::context::{CommandContext, CommandResult};
 use crate::state::name;
 
-/// The first id of functions.
 const FIRST_FUNCTION_ID: i64 = 100;
 
-/// One change of a collection's functions.
+/// Adds, alters or drops one function.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeFunction {
     /// Empty means the default database.
     pub database: String,
     pub collection: String,
-    /// The collection against which the function was validated, or 0 for none.
-    pub judged_id: i64,
+    /// The id of the collection against which the proposer validated the function, or 0 for none.
+    pub expected_id: i64,
     pub change: FunctionChange,
     /// Hybrid timestamp of the change.
     pub ts: u64,
 }
 
-/// The log stores variants by index: only append variants, never reorder, change or remove them.
+/// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FunctionChange {
     /// An encoded `FunctionSchema`. Apply assigns its ids. Not idempotent: an existing function name is rejected.
@@ -41,71 +40,75 @@ pub enum FunctionChange {
 }
 
 impl ChangeFunction {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
-        let target =
-            Target { database: &self.database, collection: &self.collection, judged_id: self.judged_id, ts: self.ts };
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+        let target = EditTarget {
+            database: &self.database,
+            collection: &self.collection,
+            expected_id: self.expected_id,
+            ts: self.ts,
+        };
         match &self.change {
             FunctionChange::Add(bytes) => {
-                let function = decoded(bytes)?;
-                edit::schema(ctx, &target, |schema| add(schema, function))
+                let function = decode_function(bytes)?;
+                edit::update(ctx, &target, |schema| add(schema, function))
             }
             FunctionChange::Alter(bytes) => {
-                let function = decoded(bytes)?;
-                edit::schema(ctx, &target, |schema| alter(schema, function))
+                let function = decode_function(bytes)?;
+                edit::update(ctx, &target, |schema| alter(schema, function))
             }
-            FunctionChange::Drop(name) => edit::schema(ctx, &target, |schema| remove(schema, name)),
+            FunctionChange::Drop(name) => edit::update(ctx, &target, |schema| remove(schema, name)),
         }
     }
 }
 
-fn decoded(bytes: &[u8]) -> Result<FunctionSchema, Rejection> {
+fn decode_function(bytes: &[u8]) -> Result<FunctionSchema, Rejection> {
     FunctionSchema::decode(bytes)
         .map_err(|error| Rejection::invalid(format!("failed to unmarshal function schema: {error}")))
 }
 
 fn add(schema: &mut CollectionSchema, mut function: FunctionSchema) -> Result<bool, Rejection> {
-    if schema.functions.iter().any(|own| own.name == function.name) {
+    if schema.functions.iter().any(|f| f.name == function.name) {
         return Err(Rejection::invalid(format!("function name already exists: {}", function.name)));
     }
-    let ids = schema.functions.iter().map(|own| own.id.saturating_add(1));
+    let ids = schema.functions.iter().map(|f| f.id.saturating_add(1));
     function.id = ids.max().unwrap_or_default().max(FIRST_FUNCTION_ID);
-    connect(schema, &mut function)?;
+    bind_fields(schema, &mut function)?;
     schema.functions.push(function);
     Ok(true)
 }
 
 fn alter(schema: &mut CollectionSchema, mut function: FunctionSchema) -> Result<bool, Rejection> {
-    let Some(place) = schema.functions.iter().position(|own| own.name == function.name) else {
+    let Some(index) = schema.functions.iter().position(|f| f.name == function.name) else {
         return Err(Rejection::invalid(format!("function {} not exists", function.name)));
     };
-    let old = schema.functions.remove(place);
-    refuse_bm25(&old, "alter")?;
-    disconnect(schema, &old);
+    let old = schema.functions.remove(index);
+    reject_bm25(&old, "alter")?;
+    unbind_fields(schema, &old);
     function.id = old.id;
-    connect(schema, &mut function)?;
+    bind_fields(schema, &mut function)?;
     let changed = function != old;
     schema.functions.push(function);
     Ok(changed)
 }
 
 fn remove(schema: &mut CollectionSchema, name: &str) -> Result<bool, Rejection> {
-    let Some(place) = schema.functions.iter().position(|own| own.name == name) else { return Ok(false) };
-    let old = schema.functions.remove(place);
-    refuse_bm25(&old, "droping")?;
-    disconnect(schema, &old);
+    let Some(index) = schema.functions.iter().position(|f| f.name == name) else { return Ok(false) };
+    let old = schema.functions.remove(index);
+    reject_bm25(&old, "droping")?;
+    unbind_fields(schema, &old);
     Ok(true)
 }
 
 /// Rejects changes of BM25 functions: the rows contain their results, which cannot be recomputed.
-fn refuse_bm25(function: &FunctionSchema, what: &str) -> Result<(), Rejection> {
+fn reject_bm25(function: &FunctionSchema, action: &str) -> Result<(), Rejection> {
     if function.r#type == i32::from(FunctionType::Bm25) {
-        return Err(Rejection::invalid(format!("currently does not support {what} BM25 function")));
+        return Err(Rejection::invalid(format!("currently does not support {action} BM25 function")));
     }
     Ok(())
 }
 
 /// Resolves the function's fields and marks its outputs.
-fn connect(schema: &mut CollectionSchema, function: &mut FunctionSchema) -> Result<(), Rejection> {
+fn bind_fields(schema: &mut CollectionSchema, function: &mut FunctionSchema) -> Result<(), Rejection> {
     function.input_field_ids.clear();
     function.output_field_ids.clear();
     for name in &function.input_field_names {
@@ -128,7 +131,7 @@ fn connect(schema: &mut CollectionSchema, function: &mut FunctionSchema) -> Resu
     Ok(())
 }
 
-fn disconnect(schema: &mut CollectionSchema, function: &FunctionSchema) {
+fn unbind_fields(schema: &mut CollectionSchema, function: &FunctionSchema) {
     for field in schema.fields.iter_mut().filter(|field| function.output_field_names.contains(&field.name)) {
         field.is_function_output = false;
     }

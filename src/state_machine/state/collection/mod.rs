@@ -25,21 +25,23 @@ use std::io;
 
 use roost_raft::kv::Read;
 
-use super::context::{CommandContext, Refusal};
+use super::context::{ApplyError, CommandContext};
 use super::tables::{COLLECTION_NAMES, COLLECTIONS};
 use super::{alias, database};
 use crate::error::Rejection;
 use crate::pb::store;
 
-pub use add_field::{AddField, EnableDynamicField, FieldLimits, check_added_field, check_free_name, declared_count};
+pub use add_field::{
+    AddField, EnableDynamicField, FieldLimits, check_added_field, check_unique_name, user_field_count,
+};
 pub use add_struct::AddStructField;
 pub use alter_field::{AlterField, ParamLimits};
 pub use change::CollectionChange;
-pub use conditional::{Conditional, ConditionalChange};
+pub use conditional::{ConditionalChange, ConditionalCommand};
 pub use create::CreateCollection;
 pub use drop::{DropCollection, EraseCollection};
 pub use drop_field::{DropField, SchemaPart};
-pub use expiry::check_expiry;
+pub use expiry::check_ttl;
 pub use functions::{ChangeFunction, FunctionChange};
 pub use rename::RenameCollection;
 pub use settings::{AlterSettings, TruncateCollection};
@@ -58,7 +60,7 @@ pub(super) fn resolve(read: &dyn Read, database_id: i64, name: &str) -> io::Resu
     if let Some(row) = lookup(read, database_id, name)? {
         return Ok(Some(row));
     }
-    let Some(id) = alias::target(read, database_id, name)? else { return Ok(None) };
+    let Some(id) = alias::resolve(read, database_id, name)? else { return Ok(None) };
     match COLLECTIONS.get(read, &id)? {
         Some(row) => Ok(Some(row)),
         None => Err(COLLECTIONS.missing(&id)),
@@ -66,7 +68,7 @@ pub(super) fn resolve(read: &dyn Read, database_id: i64, name: &str) -> io::Resu
 }
 
 /// Returns the collection with this id, which must exist and not be in state Dropping.
-pub(super) fn find_by_id(read: &dyn Read, id: i64) -> Result<store::Collection, Refusal> {
+pub(super) fn find_by_id(read: &dyn Read, id: i64) -> Result<store::Collection, ApplyError> {
     match COLLECTIONS.get(read, &id)? {
         Some(row) if row.state == i32::from(store::CollectionState::Created) => Ok(row),
         _ => Err(Rejection::CollectionIdNotFound { id }.into()),
@@ -74,10 +76,10 @@ pub(super) fn find_by_id(read: &dyn Read, id: i64) -> Result<store::Collection, 
 }
 
 /// Like [`resolve`], but takes the database's name and rejects a missing database or collection.
-pub(super) fn find(ctx: &CommandContext<'_, '_>, database: &str, name: &str) -> Result<store::Collection, Refusal> {
+pub(super) fn find(ctx: &CommandContext<'_, '_>, database: &str, name: &str) -> Result<store::Collection, ApplyError> {
     let database = database::find(ctx, database)?;
     resolve(ctx.txn, database.id, name)?.ok_or_else(|| {
-        let collection = ctx.quoted(name);
-        Refusal::from(Rejection::CollectionNotFound { database: database.name, collection })
+        let collection = ctx.name_for_error(name);
+        ApplyError::from(Rejection::CollectionNotFound { database: database.name, collection })
     })
 }

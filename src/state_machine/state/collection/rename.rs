@@ -9,15 +9,15 @@ use serde::{Deserialize, Serialize};
 use super::{find, lookup, revision};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::context::{CommandContext, Outcome};
+use crate::state::context::{CommandContext, CommandResult};
 use crate::state::event::Event;
-use crate::state::limits::Limits;
+use crate::state::limits::DdlLimits;
 use crate::state::reply::Reply;
 use crate::state::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS};
 use crate::state::{access, alias, database, name};
 
-/// The property of an encrypted database. Its collections cannot leave it, because the database has the key.
-const ENCRYPTED: &str = "cipher.enabled";
+/// Marks an encrypted database. Its collections cannot move elsewhere, because the key belongs to the database.
+const CIPHER_ENABLED: &str = "cipher.enabled";
 
 /// Not idempotent, as in Milvus: a repeated call does not find the old name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,12 +30,12 @@ pub struct RenameCollection {
     pub new_name: String,
     /// Hybrid timestamp of the change.
     pub ts: u64,
-    pub limits: Limits,
+    pub limits: DdlLimits,
 }
 
 impl RenameCollection {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
-        name::collection_name(&self.new_name)?;
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+        name::check_collection(&self.new_name)?;
         let from = database::find(ctx, &self.database)?;
         let to = match self.new_database.as_str() {
             "" => from.clone(),
@@ -54,11 +54,11 @@ impl RenameCollection {
             }
             .into());
         }
-        if alias::target(ctx.txn, from.id, &self.name)?.is_some() {
+        if alias::resolve(ctx.txn, from.id, &self.name)?.is_some() {
             let detail = format!("unsupported use an alias to rename collection, alias:{}", self.name);
             return Err(Rejection::invalid(detail).into());
         }
-        if alias::target(ctx.txn, to.id, &self.new_name)?.is_some() {
+        if alias::resolve(ctx.txn, to.id, &self.new_name)?.is_some() {
             return Err(Rejection::AliasIsCollection { database: to.name, alias: self.new_name.clone() }.into());
         }
         if lookup(ctx.txn, to.id, &self.new_name)?.is_some() {
@@ -80,7 +80,12 @@ impl RenameCollection {
         self.move_rows(ctx, row, &to)
     }
 
-    fn move_rows(&self, ctx: &mut CommandContext<'_, '_>, mut row: store::Collection, to: &store::Database) -> Outcome {
+    fn move_rows(
+        &self,
+        ctx: &mut CommandContext<'_, '_>,
+        mut row: store::Collection,
+        to: &store::Database,
+    ) -> CommandResult {
         let mut schema = row.decoded_schema()?;
         schema.name.clone_from(&self.new_name);
         let (id, old_database_id) = (row.id, row.database_id);
@@ -105,7 +110,7 @@ impl RenameCollection {
 }
 
 fn is_encrypted(database: &store::Database) -> bool {
-    database.properties.iter().any(|own| own.key == ENCRYPTED && own.value.eq_ignore_ascii_case("true"))
+    database.properties.iter().any(|p| p.key == CIPHER_ENABLED && p.value.eq_ignore_ascii_case("true"))
 }
 
 impl fmt::Display for RenameCollection {

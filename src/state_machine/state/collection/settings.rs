@@ -1,15 +1,15 @@
-//! Changes outside the schema: description, consistency level and properties. Also truncation, which sets the time
-//! before which rows do not count.
+//! Alters a collection's description, consistency level and properties. Also implements truncation, which records the
+//! timestamp before which all rows count as deleted.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::edit::{self, Target};
+use super::edit::{self, EditTarget};
 use super::{alterable, find, revision};
 use crate::error::Rejection;
 use crate::pb::common::ConsistencyLevel;
-use crate::state::context::{CommandContext, Outcome};
+use crate::state::context::{CommandContext, CommandResult};
 use crate::state::event::Event;
 use crate::state::limits::MAX_PROPERTY_BYTES;
 use crate::state::property::{self, Properties};
@@ -40,12 +40,12 @@ pub struct TruncateCollection {
 }
 
 impl AlterSettings {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         let (database, collection, ts) = (&self.database, &self.collection, self.ts);
-        let mut row = edit::judged(ctx, &Target { database, collection, judged_id: 0, ts })?;
+        let mut row = edit::find_target(ctx, &EditTarget { database, collection, expected_id: 0, ts })?;
         alterable::check(ctx, &row, &self.set, &[])?;
         let before = row.clone();
-        row.properties = property::changed(&row.properties, &self.set, &[], ctx.apply_version)?;
+        row.properties = property::apply_changes(&row.properties, &self.set, &[], ctx.apply_version)?;
         if let Some(description) = &self.description {
             if description.len() > MAX_PROPERTY_BYTES {
                 let detail = format!("description of {} bytes, at most {MAX_PROPERTY_BYTES}", description.len());
@@ -54,7 +54,7 @@ impl AlterSettings {
             let mut schema = row.decoded_schema()?;
             if schema.description != *description {
                 schema.description.clone_from(description);
-                row.schema = edit::encoded(&schema)?;
+                row.schema = edit::encode_schema(&schema)?;
             }
         }
         if let Some(level) = self.consistency {
@@ -67,13 +67,13 @@ impl AlterSettings {
             return Ok(Reply::CollectionAltered { collection_id: row.id, changed: false });
         }
         let reply = edit::write(ctx, row, ts)?;
-        load::follow(ctx, before.id, &self.set)?;
+        load::on_properties_set(ctx, before.id, &self.set)?;
         Ok(reply)
     }
 }
 
 impl TruncateCollection {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         let mut row = find(ctx, &self.database, &self.collection)?;
         let changed = row.truncated_ts < self.ts;
         if changed {
@@ -81,7 +81,7 @@ impl TruncateCollection {
             revision::save(ctx, &mut row);
             let (database_id, collection_id, name) = (row.database_id, row.id, row.name.clone());
             ctx.events.push(Event::CollectionTruncated { database_id, collection_id, name });
-            collection_snapshot::target_truncated(ctx, collection_id)?;
+            collection_snapshot::on_target_truncated(ctx, collection_id)?;
         }
         Ok(Reply::CollectionAltered { collection_id: row.id, changed })
     }

@@ -1,14 +1,14 @@
-//! The commands about snapshots of collections: those of clients first, then the leader's.
+//! Commands for collection snapshots. Client commands come first, then those that the leader proposes.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, AssignCopy, CreateSnapshot, JOBS, RestoreSnapshot, SNAPSHOTS, copy, life, restore};
-use crate::state::context::{CommandContext, Outcome};
+use super::{AssignCopy, CreateSnapshot, JOBS, RestoreSnapshot, SNAPSHOTS, SnapshotResult, copy, lifecycle, restore};
+use crate::state::context::{CommandContext, CommandResult};
 use crate::state::reply::Reply;
 
-/// The log stores variants by index: only append variants, never reorder, change or remove them.
+/// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotCommand {
     Create(CreateSnapshot),
@@ -20,16 +20,16 @@ pub enum SnapshotCommand {
     Pin {
         collection_id: i64,
         name: String,
-        /// 0: for ever.
+        /// The pin's TTL. 0 means that it never expires.
         for_ms: u64,
     },
-    /// Ending a missing pin succeeds.
+    /// Removing a missing pin succeeds.
     Unpin {
         pin: i64,
     },
     Restore(RestoreSnapshot),
-    /// The next step of a snapshot or of a restore. Succeeds if none is due.
-    Tend {
+    /// Advances a snapshot or restore job by one step. Succeeds if no step is due.
+    Advance {
         id: i64,
     },
     Assign(AssignCopy),
@@ -39,7 +39,7 @@ pub enum SnapshotCommand {
         task: u64,
         attempt: i64,
     },
-    /// Gives up a restore whose files are not all copied yet.
+    /// Aborts a restore whose files are not all copied yet.
     Fail {
         job: i64,
         reason: String,
@@ -50,7 +50,7 @@ pub enum SnapshotCommand {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotReply {
     Done,
-    /// The command changed nothing, because its subject does not exist or is past it.
+    /// The command changed nothing, because its target does not exist or has already moved to a later state.
     Gone,
     /// The id of the new snapshot or pin. A large snapshot is not ready yet.
     Created {
@@ -67,40 +67,40 @@ impl SnapshotCommand {
             SnapshotCommand::Pin { .. } => "pin_collection_snapshot",
             SnapshotCommand::Unpin { .. } => "unpin_collection_snapshot",
             SnapshotCommand::Restore(_) => "restore_collection_snapshot",
-            SnapshotCommand::Tend { .. } => "tend_collection_snapshot",
+            SnapshotCommand::Advance { .. } => "tend_collection_snapshot",
             SnapshotCommand::Assign(_) => "assign_restore_task",
             SnapshotCommand::Finish { .. } => "finish_restore_task",
             SnapshotCommand::Fail { .. } => "fail_restore",
         }
     }
 
-    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         match self {
             SnapshotCommand::Create(command) => command.apply(ctx),
-            SnapshotCommand::Drop { collection_id, name } => life::drop_named(ctx, *collection_id, name),
-            SnapshotCommand::Pin { collection_id, name, for_ms } => life::pin(ctx, *collection_id, name, *for_ms),
-            SnapshotCommand::Unpin { pin } => life::unpin(ctx, *pin),
-            // Its caller waits for the logs as after any creation.
+            SnapshotCommand::Drop { collection_id, name } => lifecycle::drop_by_name(ctx, *collection_id, name),
+            SnapshotCommand::Pin { collection_id, name, for_ms } => lifecycle::pin(ctx, *collection_id, name, *for_ms),
+            SnapshotCommand::Unpin { pin } => lifecycle::unpin(ctx, *pin),
+            // Replies like CreateCollection, so that the caller waits for the WALs in the same way.
             SnapshotCommand::Restore(command) => return command.apply(ctx),
-            SnapshotCommand::Tend { id } => tend(ctx, *id),
+            SnapshotCommand::Advance { id } => advance(ctx, *id),
             SnapshotCommand::Assign(command) => command.apply(ctx),
             SnapshotCommand::Finish { job, task, attempt } => copy::finish(ctx, *job, *task, *attempt),
-            SnapshotCommand::Fail { job, reason } => restore::give_up(ctx, *job, reason),
+            SnapshotCommand::Fail { job, reason } => restore::abort(ctx, *job, reason),
         }
         .map(Reply::CollectionSnapshot)
     }
 }
 
-fn tend(ctx: &mut CommandContext<'_, '_>, id: i64) -> Answer {
+fn advance(ctx: &mut CommandContext<'_, '_>, id: i64) -> SnapshotResult {
     if let Some(row) = SNAPSHOTS.get(ctx.txn, &id)? {
-        life::tend(ctx, row)?;
+        lifecycle::advance(ctx, row)?;
     } else if let Some(job) = JOBS.get(ctx.txn, &id)? {
-        restore::tend(ctx, job)?;
+        restore::advance(ctx, job)?;
     }
     Ok(SnapshotReply::Done)
 }
 
-/// Escapes the texts, because they come from clients and nodes.
+/// Escapes strings, because they come from clients and nodes.
 impl fmt::Display for SnapshotCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -122,7 +122,7 @@ impl fmt::Display for SnapshotCommand {
                     name.escape_debug()
                 )
             }
-            SnapshotCommand::Tend { id } => write!(f, "tend snapshot or restore id={id}"),
+            SnapshotCommand::Advance { id } => write!(f, "tend snapshot or restore id={id}"),
             SnapshotCommand::Assign(AssignCopy { job, task, node, .. }) => {
                 write!(f, "assign restore job={job} task={task} node={node}")
             }

@@ -1,39 +1,39 @@
-//! Snapshots of collections, as Milvus 3.0 has them. They have nothing to do with Raft's snapshots of the whole state.
+//! Collection snapshots, as in Milvus 3.0. They are unrelated to Raft snapshots.
 //!
-//! A snapshot is a copy of records: the collection's definition, and its segments with their files and indexes. No file
-//! is written. Each copy holds the ids that are in the names of its files, and garbage collection deletes no held file.
-//! A restore creates a collection, and data nodes copy the files into hidden segments of it.
+//! A snapshot copies only metadata: the collection's definition, and its segments with their file lists and indexes. It
+//! places a hold on each segment id and build id in its file paths, and garbage collection skips held files. A restore
+//! creates a new collection, and data nodes copy the files into hidden segments of that collection.
 //!
-//! - `command`: the commands; `take`: copies the records; `life`: pins, drops and expiry;
-//! - `restore`: a job from its beginning to its end; `copy`: the attempts of its tasks;
-//! - `view`: queries for services, for compactions and for garbage collection.
+//! - `command`: the commands; `create`: copies the metadata; `lifecycle`: pins, drops and expiry;
+//! - `restore`: the stages of a restore job; `copy`: the job's copy tasks;
+//! - `view`: queries for services, compaction and garbage collection.
 
 mod command;
 mod copy;
-mod life;
+mod create;
+mod lifecycle;
 mod restore;
-mod take;
 mod view;
 
 use std::io;
 
 use roost_raft::kv::Txn;
 
-use super::context::{CommandContext, Refusal};
+use super::context::{ApplyError, CommandContext};
 use super::event::Event;
 use super::table::Table;
 use crate::pb::store::{self, CollectionSnapshotState, RestoreStage};
 
 pub use command::{SnapshotCommand, SnapshotReply};
 pub use copy::AssignCopy;
-pub(super) use life::collection_dropped;
+pub use create::CreateSnapshot;
+pub(super) use create::before_segment_write;
+pub(super) use lifecycle::on_collection_dropped;
 pub use restore::RestoreSnapshot;
-pub(super) use restore::target_truncated;
-pub use take::CreateSnapshot;
-pub(super) use take::segment_changes;
-pub use view::{Protection, SnapshotView};
+pub(super) use restore::on_target_truncated;
+pub use view::{CompactionProtection, SnapshotView};
 
-/// The first apply version with snapshots of collections.
+/// The first apply version that supports collection snapshots.
 pub(super) const SINCE: u32 = 10;
 
 /// Keyed by id.
@@ -42,55 +42,56 @@ pub(super) const SNAPSHOTS: Table<i64, store::CollectionSnapshot> = Table::new(0
 pub(super) const NAMES: Table<(i64, String), store::Reference> = Table::new(0x45, "collection snapshot name");
 /// Keyed by snapshot.
 pub(super) const DEFINITIONS: Table<i64, store::SnapshotDefinition> = Table::new(0x46, "snapshot's definition");
-/// Keyed by snapshot, group, segment. The groups are [`DELETES`], [`ROWS`] and [`LEFT_OUT`].
-pub(super) const MEMBERS: Table<(i64, u8, i64), store::SnapshotSegment> = Table::new(0x47, "snapshot's segment");
-/// Keyed by the id of a segment or of an index's build, snapshot.
+/// Keyed by snapshot, group, segment. The groups are [`L0_GROUP`], [`DATA_GROUP`] and [`EXCLUDED_GROUP`].
+pub(super) const SNAPSHOT_SEGMENTS: Table<(i64, u8, i64), store::SnapshotSegment> =
+    Table::new(0x47, "snapshot's segment");
+/// The ids whose files garbage collection must keep. Keyed by segment id or index build id, snapshot.
 pub(super) const HOLDS: Table<(i64, i64), store::Present> = Table::new(0x48, "snapshot's hold");
-/// Keyed by collection.
-pub(super) const TAKING: Table<i64, store::SnapshotProgress> = Table::new(0x49, "snapshot's progress");
-/// Keyed by collection, snapshot. Contains the snapshots whose segments must not be merged.
+/// The progress of snapshots that are being created. Keyed by collection.
+pub(super) const IN_PROGRESS: Table<i64, store::SnapshotProgress> = Table::new(0x49, "snapshot's progress");
+/// The snapshots that protect their segments from compaction. Keyed by collection, snapshot.
 pub(super) const PROTECTING: Table<(i64, i64), store::Present> = Table::new(0x4a, "protecting snapshot");
-/// Keyed by id. Contains the pins of clients. Rows refer to the snapshot.
+/// Maps the id of a client's pin to its snapshot.
 pub(super) const PINS: Table<i64, store::Reference> = Table::new(0x4b, "snapshot's pin");
-/// Keyed by id, which is that of the new collection.
+/// Keyed by job id, which equals the id of the new collection.
 pub(super) const JOBS: Table<i64, store::RestoreJob> = Table::new(0x4c, "restore job");
-/// Keyed by job, number.
+/// Keyed by job, task number.
 pub(super) const TASKS: Table<(i64, u64), store::RestoreTask> = Table::new(0x4d, "restore task");
-/// Keyed by the time of the leader's next step or [`AT_ONCE`], snapshot or job.
+/// The leader's schedule. Keyed by the time of the next step (or [`DUE_NOW`]), snapshot id or job id.
 pub(super) const DUE: Table<(u64, i64), store::Present> = Table::new(0x4e, "due snapshot or restore");
 
-/// Segments of level 0. They come first, so that a restore never shows a row before the deletes that concern it.
-const DELETES: u8 = 0;
-const ROWS: u8 = 1;
-/// Empty rows for segments that changed while the snapshot was taken, and did not belong to it before.
-pub(super) const LEFT_OUT: u8 = 2;
+/// L0 segments. They sort first, so that a restore never exposes a row before the deletes that apply to it.
+const L0_GROUP: u8 = 0;
+const DATA_GROUP: u8 = 1;
+/// Empty markers for segments that changed during snapshot creation and were not part of the snapshot before.
+pub(super) const EXCLUDED_GROUP: u8 = 2;
 
-const AT_ONCE: u64 = 0;
-/// Maximum number of segments that one entry copies, plans or forgets.
-const STEP: usize = 256;
+const DUE_NOW: u64 = 0;
+/// Maximum number of segments that one Raft entry copies, plans or purges.
+const BATCH_SIZE: usize = 256;
 /// A restore fails if its files are not copied within this time, as in Milvus.
-const COPY_MS_MAX: u64 = 24 * 60 * 60 * 1000;
-/// How long an ended restore is listed, as in Milvus.
-const JOB_KEPT_MS: u64 = 3 * 60 * 60 * 1000;
+const COPY_TIMEOUT_MS: u64 = 24 * 60 * 60 * 1000;
+/// How long a finished restore job is still listed, as in Milvus.
+const JOB_RETENTION_MS: u64 = 3 * 60 * 60 * 1000;
 
-type Answer = Result<SnapshotReply, Refusal>;
+type SnapshotResult = Result<SnapshotReply, ApplyError>;
 
 impl store::CollectionSnapshot {
     pub fn is_ready(&self) -> bool {
         self.state() == CollectionSnapshotState::Ready
     }
 
-    /// Returns the timestamp before which it has all rows and deletes.
+    /// Returns the timestamp before which the snapshot contains all inserts and deletes.
     pub fn complete_until_ts(&self) -> u64 {
         self.positions.iter().map(|position| position.timestamp).min().unwrap_or_default()
     }
 
     pub(super) fn due_ms(&self) -> Option<u64> {
         if !self.is_ready() {
-            return Some(AT_ONCE);
+            return Some(DUE_NOW);
         }
-        let ends = self.pins.iter().map(|pin| pin.expires_ms).chain([self.protected_until_ms]);
-        ends.filter(|end_ms| *end_ms != 0).min()
+        let expiries = self.pins.iter().map(|pin| pin.expires_ms).chain([self.protected_until_ms]);
+        expiries.filter(|end_ms| *end_ms != 0).min()
     }
 
     pub(super) fn name_key(&self) -> Option<(i64, String)> {
@@ -103,9 +104,9 @@ impl store::CollectionSnapshot {
 }
 
 impl store::SnapshotSegment {
-    /// Returns the ids under which garbage collection finds its files.
+    /// Returns the segment id and index build ids by which garbage collection identifies the segment's files.
     pub(super) fn held_ids(&self) -> impl Iterator<Item = i64> {
-        self.segment.iter().map(|segment| segment.id).chain(self.indexes.iter().map(|built| built.build_id))
+        self.segment.iter().map(|segment| segment.id).chain(self.indexes.iter().map(|index| index.build_id))
     }
 }
 
@@ -114,16 +115,16 @@ impl store::RestoreJob {
         matches!(self.stage(), RestoreStage::Completed | RestoreStage::Failed)
     }
 
-    /// Whether it still reads the snapshot, and so has a pin on it.
+    /// Whether the job still reads the snapshot, and therefore pins it.
     pub(super) fn needs_snapshot(&self) -> bool {
         matches!(self.stage(), RestoreStage::Planning | RestoreStage::Copying)
     }
 
     pub(super) fn due_ms(&self) -> u64 {
         match self.stage() {
-            RestoreStage::Copying => self.begun_ms.saturating_add(COPY_MS_MAX),
-            RestoreStage::Completed | RestoreStage::Failed => self.ended_ms.saturating_add(JOB_KEPT_MS),
-            _ => AT_ONCE,
+            RestoreStage::Copying => self.begun_ms.saturating_add(COPY_TIMEOUT_MS),
+            RestoreStage::Completed | RestoreStage::Failed => self.ended_ms.saturating_add(JOB_RETENTION_MS),
+            _ => DUE_NOW,
         }
     }
 }
@@ -143,7 +144,7 @@ fn save(ctx: &mut CommandContext<'_, '_>, row: &store::CollectionSnapshot) -> io
     }
     row.client_pins().for_each(|pin| PINS.put(ctx.txn, &pin, &reference));
     SNAPSHOTS.put(ctx.txn, &row.id, row);
-    changed(ctx, row.collection_id);
+    emit_changed(ctx, row.collection_id);
     Ok(())
 }
 
@@ -166,7 +167,7 @@ fn save_job(ctx: &mut CommandContext<'_, '_>, job: &store::RestoreJob) -> io::Re
     remove_job(ctx.txn, job.id)?;
     DUE.put(ctx.txn, &(job.due_ms(), job.id), &store::Present {});
     JOBS.put(ctx.txn, &job.id, job);
-    changed(ctx, job.id);
+    emit_changed(ctx, job.id);
     Ok(())
 }
 
@@ -178,7 +179,7 @@ fn remove_job(txn: &mut Txn<'_>, id: i64) -> io::Result<()> {
     Ok(())
 }
 
-fn changed(ctx: &mut CommandContext<'_, '_>, collection_id: i64) {
+fn emit_changed(ctx: &mut CommandContext<'_, '_>, collection_id: i64) {
     let event = Event::CollectionSnapshotsChanged { collection_id };
     if !ctx.events.contains(&event) {
         ctx.events.push(event);

@@ -1,14 +1,16 @@
-//! Queries about snapshots of collections and their restores.
+//! Read-only queries about collection snapshots and restore jobs.
 
 use std::io;
 
 use roost_raft::kv::Read;
 
-use super::{DEFINITIONS, DELETES, DUE, HOLDS, JOBS, MEMBERS, NAMES, PROTECTING, ROWS, SNAPSHOTS, STEP, TAKING, TASKS};
+use super::{
+    BATCH_SIZE, DATA_GROUP, DEFINITIONS, DUE, HOLDS, IN_PROGRESS, JOBS, L0_GROUP, NAMES, PROTECTING, SNAPSHOT_SEGMENTS,
+    SNAPSHOTS, TASKS,
+};
 use crate::pb::common::SegmentState;
 use crate::pb::store::{self, CollectionSnapshotState};
 
-/// Queries over the tables of snapshots.
 #[derive(Clone, Copy)]
 pub struct SnapshotView<'a> {
     read: &'a dyn Read,
@@ -25,12 +27,12 @@ impl<'a> SnapshotView<'a> {
     }
 
     /// Returns a snapshot that is ready or being taken.
-    pub fn named(&self, collection_id: i64, name: &str) -> io::Result<Option<store::CollectionSnapshot>> {
+    pub fn get_by_name(&self, collection_id: i64, name: &str) -> io::Result<Option<store::CollectionSnapshot>> {
         let reference = NAMES.get(self.read, &(collection_id, name.to_owned()))?;
         reference.map_or(Ok(None), |reference| self.get(reference.id))
     }
 
-    /// Returns the ids of the snapshots of one collection or of all, oldest first.
+    /// Returns the snapshot ids of one collection, or of all collections, oldest first.
     pub fn ids(&self, collection_id: Option<i64>) -> io::Result<Vec<i64>> {
         let mut ids = Vec::new();
         match collection_id {
@@ -41,7 +43,7 @@ impl<'a> SnapshotView<'a> {
         Ok(ids)
     }
 
-    /// Returns the snapshots that can be restored, also those that have outlasted their collections.
+    /// Returns all restorable snapshots, including those whose collection was dropped.
     pub fn ready(&self) -> io::Result<Vec<store::CollectionSnapshot>> {
         let mut ready = Vec::new();
         SNAPSHOTS.for_each(self.read, &(), |_, row| ready.extend(row.is_ready().then_some(row)))?;
@@ -56,10 +58,10 @@ impl<'a> SnapshotView<'a> {
     ) -> io::Result<()> {
         let mut after = None;
         loop {
-            let page = MEMBERS.page(self.read, &id, after.as_ref(), STEP)?;
+            let page = SNAPSHOT_SEGMENTS.page(self.read, &id, after.as_ref(), BATCH_SIZE)?;
             let Some((last, _)) = page.last() else { return Ok(()) };
             after = Some(*last);
-            page.into_iter().try_for_each(|(_, member)| visit(member))?;
+            page.into_iter().try_for_each(|(_, segment)| visit(segment))?;
         }
     }
 
@@ -67,46 +69,46 @@ impl<'a> SnapshotView<'a> {
         Ok(!NAMES.page(self.read, &collection_id, None, 1)?.is_empty())
     }
 
-    pub fn is_taking(&self, collection_id: i64) -> io::Result<bool> {
-        Ok(TAKING.get(self.read, &collection_id)?.is_some())
+    pub fn is_creating(&self, collection_id: i64) -> io::Result<bool> {
+        Ok(IN_PROGRESS.get(self.read, &collection_id)?.is_some())
     }
 
     pub fn definition(&self, id: i64) -> io::Result<store::SnapshotDefinition> {
         DEFINITIONS.get(self.read, &id)?.ok_or_else(|| DEFINITIONS.missing(&id))
     }
 
-    /// Whether a snapshot names the files of this segment or of this build of an index. Only live records gain holds,
-    /// so a discarded one that has none never gets one.
-    pub fn holds(&self, id: i64) -> io::Result<bool> {
+    /// Whether a snapshot references the files of this segment or index build. Only live records can gain a hold, so
+    /// once this is false for a discarded record, it stays false.
+    pub fn is_held(&self, id: i64) -> io::Result<bool> {
         Ok(!HOLDS.page(self.read, &id, None, 1)?.is_empty())
     }
 
-    /// Returns the segments that were not flushed when a snapshot copied them. They may have replaced some logs since.
+    /// Returns the segments that were unflushed when a snapshot copied them. They may have replaced binlogs since.
     pub fn unflushed_segments(&self) -> io::Result<Vec<i64>> {
         let mut ids = Vec::new();
-        MEMBERS.for_each(self.read, &(), |_, member| {
-            ids.extend(member.segment.filter(|row| row.state() != SegmentState::Flushed).map(|row| row.id));
+        SNAPSHOT_SEGMENTS.for_each(self.read, &(), |_, segment| {
+            ids.extend(segment.segment.filter(|row| row.state() != SegmentState::Flushed).map(|row| row.id));
         })?;
         Ok(ids)
     }
 
-    /// Returns the segments of a collection that must not be merged.
-    pub fn protection(&self, collection_id: i64) -> io::Result<Protection<'a>> {
+    /// Returns the segments of a collection that must not be compacted.
+    pub fn protection(&self, collection_id: i64) -> io::Result<CompactionProtection<'a>> {
         let newest = PROTECTING.page(self.read, &collection_id, None, usize::MAX)?.pop().map(|((_, id), _)| id);
-        let is_taking = match newest {
-            Some(id) => TAKING.get(self.read, &collection_id)?.is_some_and(|progress| progress.snapshot_id == id),
+        let is_creating = match newest {
+            Some(id) => IN_PROGRESS.get(self.read, &collection_id)?.is_some_and(|progress| progress.snapshot_id == id),
             None => false,
         };
-        Ok(Protection { read: self.read, newest, is_taking })
+        Ok(CompactionProtection { read: self.read, newest, is_creating })
     }
 
-    /// Returns up to `limit` snapshots and restores whose next step is due at this time.
+    /// Returns the ids of up to `limit` snapshots and restore jobs whose next step is due at `now_ms`.
     pub fn due(&self, now_ms: u64, limit: usize) -> io::Result<Vec<i64>> {
         let keys = DUE.keys(self.read, &(0, i64::MIN), &(now_ms, i64::MAX), limit)?;
         Ok(keys.into_iter().map(|(_, id)| id).collect())
     }
 
-    /// Returns the restore into this collection. They have the same id.
+    /// Returns a restore job. Its id is the id of the target collection.
     pub fn job(&self, id: i64) -> io::Result<Option<store::RestoreJob>> {
         JOBS.get(self.read, &id)
     }
@@ -120,8 +122,8 @@ impl<'a> SnapshotView<'a> {
         Ok(self.job(collection_id)?.is_some_and(|job| !job.has_ended()))
     }
 
-    /// Whether the segment is a restore's, and not revealed yet. Others may only drop it.
-    pub fn hides(&self, segment: &store::Segment) -> io::Result<bool> {
+    /// Whether the segment belongs to a restore that has not revealed it yet. Other commands may only drop it.
+    pub fn is_hidden(&self, segment: &store::Segment) -> io::Result<bool> {
         Ok(segment.state() == SegmentState::Importing && self.is_restoring(segment.collection_id)?)
     }
 
@@ -129,31 +131,31 @@ impl<'a> SnapshotView<'a> {
         TASKS.get(self.read, &(job, number))
     }
 
-    /// Returns the records of one of a task's segments. Fails after the job has given up its pin.
+    /// Returns the metadata of a task's source segment. Fails after the job has released its pin.
     pub fn source(
         &self,
         job: &store::RestoreJob,
         task: &store::RestoreTask,
         segment_id: i64,
     ) -> io::Result<store::SnapshotSegment> {
-        let key = (job.snapshot_id, if task.of_deletes { DELETES } else { ROWS }, segment_id);
-        MEMBERS.get(self.read, &key)?.ok_or_else(|| MEMBERS.missing(&key))
+        let key = (job.snapshot_id, if task.of_deletes { L0_GROUP } else { DATA_GROUP }, segment_id);
+        SNAPSHOT_SEGMENTS.get(self.read, &key)?.ok_or_else(|| SNAPSHOT_SEGMENTS.missing(&key))
     }
 }
 
-/// The segments of one collection that snapshots protect from merges.
-pub struct Protection<'a> {
+/// The segments of one collection that snapshots protect from compaction.
+pub struct CompactionProtection<'a> {
     read: &'a dyn Read,
-    /// The newest snapshot that protects. It has every live segment that an older one has.
+    /// The newest protecting snapshot. It contains every live segment of the older snapshots.
     newest: Option<i64>,
-    /// Its segments are not all known yet.
-    is_taking: bool,
+    /// Whether that snapshot is still being created, so that its segments are not all known yet.
+    is_creating: bool,
 }
 
-impl Protection<'_> {
+impl CompactionProtection<'_> {
     pub fn covers(&self, segment_id: i64) -> io::Result<bool> {
         match self.newest {
-            Some(id) => Ok(self.is_taking || HOLDS.get(self.read, &(segment_id, id))?.is_some()),
+            Some(id) => Ok(self.is_creating || HOLDS.get(self.read, &(segment_id, id))?.is_some()),
             None => Ok(false),
         }
     }

@@ -1,5 +1,5 @@
-//! Moves unused records out of their tables, and deletes them after their files. The leader names the records, and the
-//! command checks again whether they are unused, because they may have changed since.
+//! Moves unused records to the discarded tables, and purges them once their files are deleted. The leader selects the
+//! records, and apply checks again that they are unused, because they may have changed in the meantime.
 
 use std::io;
 
@@ -13,26 +13,26 @@ use crate::pb::store::{self, TaskKind};
 use crate::state::LOGICAL_BITS;
 use crate::state::collection::undrop;
 use crate::state::collection_snapshot::SnapshotView;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
 use crate::state::segment;
 use crate::state::tables::{
-    CHECKPOINTS, COLLECTION_LINES, COLLECTION_SEGMENTS, COLLECTIONS, INDEXES, SEGMENT_FILES, SEGMENT_INDEXES,
+    CHECKPOINTS, COLLECTION_SEGMENTS, COLLECTION_SUMMARIES, COLLECTIONS, INDEXES, SEGMENT_FILES, SEGMENT_INDEXES,
     SEGMENT_TASKS, SEGMENTS,
 };
 use crate::state::task::TaskView;
 
-/// Maximum number of segments in one command. The lists of their files can be long.
-pub const SEGMENTS_AT_ONCE: usize = 64;
+/// Maximum number of segments in one command. Their file lists can be long.
+pub const SEGMENT_BATCH_SIZE: usize = 64;
 /// Maximum number of indexes or vchannels in one command.
-pub const INDEXES_AT_ONCE: usize = 256;
+pub const INDEX_BATCH_SIZE: usize = 256;
 
 /// Discards the records that are unused, and skips the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Discard {
-    /// Inputs of compactions before their results.
+pub struct DiscardRecords {
+    /// Ordered so that compaction inputs precede their results.
     pub segments: Vec<i64>,
-    /// Segment and index.
+    /// Pairs of segment id and index id.
     pub indexes: Vec<(i64, i64)>,
     /// Segments are kept for this time after they were dropped.
     pub drop_tolerance_ms: u64,
@@ -41,23 +41,23 @@ pub struct Discard {
 /// Deletes discarded records whose files are deleted, and the checkpoints of vchannels without a collection. Skips
 /// records that a snapshot holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Forget {
+pub struct PurgeRecords {
     pub segments: Vec<i64>,
     pub indexes: Vec<(i64, i64)>,
     pub vchannels: Vec<String>,
 }
 
-fn check(segments: usize, others: usize) -> Result<(), Rejection> {
-    if segments > SEGMENTS_AT_ONCE || others > INDEXES_AT_ONCE {
+fn check_batch_size(segments: usize, others: usize) -> Result<(), Rejection> {
+    if segments > SEGMENT_BATCH_SIZE || others > INDEX_BATCH_SIZE {
         let detail = format!("{segments} segments and {others} other records are too many for one command");
         return Err(Rejection::ParameterTooLarge { detail });
     }
     Ok(())
 }
 
-impl Discard {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<GarbageReply, Refusal> {
-        check(self.segments.len(), self.indexes.len())?;
+impl DiscardRecords {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<GarbageReply, ApplyError> {
+        check_batch_size(self.segments.len(), self.indexes.len())?;
         let (mut segments, mut indexes) = (0, 0);
         if GARBAGE.get_or_default(ctx.txn, &())?.held.is_empty() {
             for id in &self.segments {
@@ -72,17 +72,17 @@ impl Discard {
 
     fn discard_segment(&self, ctx: &mut CommandContext<'_, '_>, id: i64) -> io::Result<bool> {
         let Some(row) = SEGMENTS.get(ctx.txn, &id)? else { return Ok(false) };
-        if !is_unused(ctx.txn, &row, self.drop_tolerance_ms, ctx.now_ms, &|_| false)?
+        if !is_segment_unused(ctx.txn, &row, self.drop_tolerance_ms, ctx.now_ms, &|_| false)?
             || pause::is_paused(ctx.txn, row.collection_id, ctx.now_ms)?
         {
             return Ok(false);
         }
-        if !undrop::release(ctx.txn, &row)? {
+        if !undrop::release_to_gc(ctx.txn, &row)? {
             return Ok(false);
         }
         let files = SEGMENT_FILES.get_or_default(ctx.txn, &id)?;
         let indexes = TaskView::new(ctx.txn).indexes(id)?;
-        indexes.iter().for_each(|built| SEGMENT_INDEXES.delete(ctx.txn, &(id, built.index_id)));
+        indexes.iter().for_each(|index| SEGMENT_INDEXES.delete(ctx.txn, &(id, index.index_id)));
         segment::remove(ctx.txn, &row)?;
         COLLECTION_DISCARDED.put(ctx.txn, &(row.collection_id, row.partition_id, id), &store::Present {});
         let event = Event::SegmentsChanged { collection_id: row.collection_id };
@@ -105,9 +105,9 @@ fn discard_index(ctx: &mut CommandContext<'_, '_>, key: (i64, i64)) -> io::Resul
     Ok(true)
 }
 
-/// Lets the discarded records of a segment and of these indexes count as discarded now, because a snapshot has named
-/// their files until now. Backups that contain the snapshot then keep them.
-pub(in crate::state) fn discarded_anew(
+/// Sets the discard time of a segment and its indexes to now, because a snapshot referenced their files until now. The
+/// files are then retained for the backups that contain the snapshot.
+pub(in crate::state) fn reset_discard_time(
     ctx: &mut CommandContext<'_, '_>,
     segment_id: i64,
     indexes: &[store::SegmentIndex],
@@ -115,7 +115,7 @@ pub(in crate::state) fn discarded_anew(
     if let Some(row) = DISCARDED_SEGMENTS.get(ctx.txn, &segment_id)? {
         DISCARDED_SEGMENTS.put(ctx.txn, &segment_id, &store::DiscardedSegment { at_ms: ctx.now_ms, ..row });
     }
-    for key in indexes.iter().map(|built| (segment_id, built.index_id)) {
+    for key in indexes.iter().map(|index| (segment_id, index.index_id)) {
         if let Some(row) = DISCARDED_INDEXES.get(ctx.txn, &key)? {
             DISCARDED_INDEXES.put(ctx.txn, &key, &store::DiscardedIndex { at_ms: ctx.now_ms, ..row });
         }
@@ -123,62 +123,62 @@ pub(in crate::state) fn discarded_anew(
     Ok(())
 }
 
-/// Whether no record and no log position needs this segment. Query nodes may still use its files. `is_gone` tells which
-/// other segments count as discarded.
+/// Whether no record and no WAL position still needs this segment. Query nodes may still use its files. `is_discarded`
+/// says which other segments to treat as discarded.
 ///
-/// The inputs of a compaction are discarded before its result. While they exist, queries may return to them, and need
-/// the later deletes in the result's files. An import finds its new segments through those that they replaced, so all
-/// of them stay until it ends.
-pub(super) fn is_unused(
+/// Compaction inputs are discarded before their result: while they exist, queries may fall back to them, and then need
+/// the later deletes in the result's files. An import finds its current segments through the segments they replaced, so
+/// all of its segments are kept until the import ends.
+pub(super) fn is_segment_unused(
     read: &dyn Read,
     row: &store::Segment,
     drop_tolerance_ms: u64,
     now_ms: u64,
-    is_gone: &dyn Fn(i64) -> bool,
+    is_discarded: &dyn Fn(i64) -> bool,
 ) -> io::Result<bool> {
-    let is_young = now_ms.saturating_sub(row.dropped_at_ms) < drop_tolerance_ms;
-    if row.state() != SegmentState::Dropped || row.importing || is_young {
+    let is_recent = now_ms.saturating_sub(row.dropped_at_ms) < drop_tolerance_ms;
+    if row.state() != SegmentState::Dropped || row.importing || is_recent {
         return Ok(false);
     }
     for input in &row.compaction_from {
-        if !is_gone(*input) && SEGMENTS.get(read, input)?.is_some() {
+        if !is_discarded(*input) && SEGMENTS.get(read, input)?.is_some() {
             return Ok(false);
         }
     }
-    Ok(SEGMENT_TASKS.page(read, &row.id, None, 1)?.is_empty() && is_saved(read, row)?)
+    Ok(SEGMENT_TASKS.page(read, &row.id, None, 1)?.is_empty() && is_checkpointed(read, row)?)
 }
 
-/// Whether streaming nodes will never read the segment's rows from the log again. They would create a missing segment
-/// anew, with rows that are also in other segments.
-fn is_saved(read: &dyn Read, row: &store::Segment) -> io::Result<bool> {
-    if COLLECTION_LINES.get(read, &row.collection_id)?.is_none() {
+/// Whether streaming nodes will never replay the segment's rows from the WAL. A replay would recreate a missing
+/// segment, and so duplicate rows that are also in other segments.
+fn is_checkpointed(read: &dyn Read, row: &store::Segment) -> io::Result<bool> {
+    if COLLECTION_SUMMARIES.get(read, &row.collection_id)?.is_none() {
         return Ok(true);
     }
-    let saved = CHECKPOINTS.get(read, &row.vchannel)?.and_then(|row| row.position);
-    if saved.is_none() {
-        return Ok(COLLECTIONS.get(read, &row.collection_id)?.is_some_and(|own| own.has_retired(&row.vchannel)));
+    let checkpoint = CHECKPOINTS.get(read, &row.vchannel)?.and_then(|row| row.position);
+    if checkpoint.is_none() {
+        return Ok(COLLECTIONS.get(read, &row.collection_id)?.is_some_and(|meta| meta.has_retired(&row.vchannel)));
     }
-    // Without a position, the segment began at some time before it was dropped.
+    // For a segment without a position, use the drop time as an upper bound.
     let end = row.end_ts().unwrap_or(row.dropped_at_ms << LOGICAL_BITS);
-    Ok(saved.is_some_and(|saved| saved.timestamp >= end))
+    Ok(checkpoint.is_some_and(|checkpoint| checkpoint.timestamp >= end))
 }
 
-/// Whether the row belongs to a dropped index that no node builds. Indexes of dropped segments leave with the segment.
+/// Whether the row's index is dropped and not being built. A dropped segment's indexes are discarded along with it.
 pub(super) fn is_index_unused(read: &dyn Read, row: &store::SegmentIndex) -> io::Result<bool> {
     let kind = u8::try_from(i32::from(TaskKind::Index)).unwrap_or(u8::MAX);
     Ok(INDEXES.get(read, &(row.collection_id, row.index_id))?.is_none()
-        && !undrop::is_index_kept(read, row.collection_id, row.index_id)?
+        && !undrop::is_index_retained(read, row.collection_id, row.index_id)?
         && SEGMENT_TASKS.get(read, &(row.segment_id, kind, row.index_id))?.is_none())
 }
 
 /// Whether a vchannel's collection and all records of its segments are deleted.
 pub(super) fn is_channel_unused(read: &dyn Read, vchannel: &str) -> io::Result<bool> {
     let Some(collection_id) = segment::collection_of(vchannel) else { return Ok(false) };
-    Ok(COLLECTION_LINES.get(read, &collection_id)?.is_none() && is_clean(read, collection_id, None)?)
+    Ok(COLLECTION_SUMMARIES.get(read, &collection_id)?.is_none() && is_purged(read, collection_id, None)?)
 }
 
-/// Whether there are no records of segments, not even of discarded ones.
-pub(super) fn is_clean(read: &dyn Read, collection_id: i64, partition_id: Option<i64>) -> io::Result<bool> {
+/// Whether the collection or partition has no segment records left, including discarded records.
+pub(super) fn is_purged(read: &dyn Read, collection_id: i64, partition_id: Option<i64>) -> io::Result<bool> {
     Ok(match partition_id {
         Some(partition_id) => {
             let key = (collection_id, partition_id);
@@ -192,12 +192,12 @@ pub(super) fn is_clean(read: &dyn Read, collection_id: i64, partition_id: Option
     })
 }
 
-impl Forget {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<GarbageReply, Refusal> {
-        check(self.segments.len(), self.indexes.len().max(self.vchannels.len()))?;
+impl PurgeRecords {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<GarbageReply, ApplyError> {
+        check_batch_size(self.segments.len(), self.indexes.len().max(self.vchannels.len()))?;
         for id in &self.segments {
             let Some(row) = DISCARDED_SEGMENTS.get(ctx.txn, id)? else { continue };
-            if SnapshotView::new(ctx.txn).holds(*id)? {
+            if SnapshotView::new(ctx.txn).is_held(*id)? {
                 continue;
             }
             let store::Segment { collection_id, partition_id, .. } = row.segment.unwrap_or_default();
@@ -206,7 +206,7 @@ impl Forget {
         }
         for key in &self.indexes {
             let Some(row) = DISCARDED_INDEXES.get(ctx.txn, key)? else { continue };
-            if !SnapshotView::new(ctx.txn).holds(row.index.unwrap_or_default().build_id)? {
+            if !SnapshotView::new(ctx.txn).is_held(row.index.unwrap_or_default().build_id)? {
                 DISCARDED_INDEXES.delete(ctx.txn, key);
             }
         }

@@ -1,5 +1,5 @@
-//! Pauses, which protect files while they are copied. Several tickets may pause the same collection; the latest end
-//! counts.
+//! Garbage collection pauses, which protect files while they are being copied. Several tickets may pause the same
+//! collection, which then stays paused until the last pause expires.
 
 use std::io;
 
@@ -8,7 +8,7 @@ use roost_raft::kv::Read;
 use super::{GarbageReply, PAUSES};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
 use crate::state::limits::{MAX_NAME_BYTES, scaled};
 
@@ -19,14 +19,14 @@ pub(super) fn pause(
     ctx: &mut CommandContext<'_, '_>,
     collection_id: i64,
     ticket: &str,
-    for_ms: u64,
-) -> Result<GarbageReply, Refusal> {
+    duration_ms: u64,
+) -> Result<GarbageReply, ApplyError> {
     if ticket.len() > MAX_NAME_BYTES {
         let detail = format!("a ticket has at most {MAX_NAME_BYTES} bytes, got {}", ticket.len());
         return Err(Rejection::invalid(detail).into());
     }
     let key = (collection_id, ticket.to_owned());
-    let (mut others, mut until_ms) = (0, ctx.now_ms.saturating_add(for_ms));
+    let (mut others, mut until_ms) = (0, ctx.now_ms.saturating_add(duration_ms));
     for (other, row) in PAUSES.page(ctx.txn, &(), None, usize::MAX)? {
         if other == key {
             until_ms = until_ms.max(row.until_ms);
@@ -49,35 +49,35 @@ pub(super) fn resume(
     ctx: &mut CommandContext<'_, '_>,
     collection_id: i64,
     ticket: &str,
-) -> Result<GarbageReply, Refusal> {
-    PAUSES.delete_if_there(ctx.txn, &(collection_id, ticket.to_owned()))?;
+) -> Result<GarbageReply, ApplyError> {
+    PAUSES.delete_if_exists(ctx.txn, &(collection_id, ticket.to_owned()))?;
     ctx.events.push(Event::GarbageChanged);
     Ok(GarbageReply::Done)
 }
 
-/// Moves the ends of the current pauses back with the clock.
+/// Shifts the expiry of active pauses when the clock is rewound, so that they keep their remaining duration.
 pub(super) fn rewind(ctx: &mut CommandContext<'_, '_>, to_ms: u64) -> io::Result<()> {
-    for (collection_id, ticket, until_ms) in current(ctx.txn, ctx.now_ms)? {
+    for (collection_id, ticket, until_ms) in list_active(ctx.txn, ctx.now_ms)? {
         let until_ms = to_ms.saturating_add(until_ms.saturating_sub(ctx.now_ms));
         PAUSES.put(ctx.txn, &(collection_id, ticket), &store::GarbagePause { until_ms });
     }
     Ok(())
 }
 
-/// Returns the current pauses as collection, ticket and end.
-pub(super) fn current(read: &dyn Read, now_ms: u64) -> io::Result<Vec<(i64, String, u64)>> {
+/// Returns the active pauses as (collection id, ticket, expiry time).
+pub(super) fn list_active(read: &dyn Read, now_ms: u64) -> io::Result<Vec<(i64, String, u64)>> {
     let page = PAUSES.page(read, &(), None, usize::MAX)?.into_iter();
     let all = page.map(|((collection_id, ticket), row)| (collection_id, ticket, row.until_ms));
     Ok(all.filter(|(_, _, until_ms)| *until_ms > now_ms).collect())
 }
 
-/// Whether nothing of this collection may be deleted. For collection 0, which is unknown, every pause counts.
+/// Whether deletions are paused for the collection. Id 0 means an unknown collection, to which every pause applies.
 pub(super) fn is_paused(read: &dyn Read, collection_id: i64, now_ms: u64) -> io::Result<bool> {
-    let concerns = |paused: i64| paused == 0 || collection_id == 0 || paused == collection_id;
-    Ok(current(read, now_ms)?.iter().any(|(paused, _, _)| concerns(*paused)))
+    let applies = |paused: i64| paused == 0 || collection_id == 0 || paused == collection_id;
+    Ok(list_active(read, now_ms)?.iter().any(|(paused, _, _)| applies(*paused)))
 }
 
 /// Whether all collections are paused.
 pub(super) fn is_all_paused(read: &dyn Read, now_ms: u64) -> io::Result<bool> {
-    Ok(current(read, now_ms)?.iter().any(|(paused, _, _)| *paused == 0))
+    Ok(list_active(read, now_ms)?.iter().any(|(paused, _, _)| *paused == 0))
 }

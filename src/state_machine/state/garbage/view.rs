@@ -5,9 +5,9 @@ use std::io;
 
 use roost_raft::kv::Read;
 
-use super::discard::{is_channel_unused, is_clean, is_index_unused, is_unused};
+use super::discard::{is_channel_unused, is_index_unused, is_purged, is_segment_unused};
 use super::{
-    COLLECTION_DISCARDED, DISCARDED_INDEXES, DISCARDED_SEGMENTS, GARBAGE, OWNERSHIP, Ownership, RUNS, Schedule,
+    COLLECTION_DISCARDED, DISCARDED_INDEXES, DISCARDED_SEGMENTS, FileOwnership, GARBAGE, GcSchedule, OWNERSHIP, RUNS,
     ownership, pause, run,
 };
 use crate::pb::common::SegmentState;
@@ -16,10 +16,9 @@ use crate::state::clock;
 use crate::state::tables::{CHECKPOINTS, COLLECTION_SEGMENTS, COLLECTIONS, INDEXES, LOADS, SEGMENT_INDEXES, SEGMENTS};
 use crate::state::vector::vector_fields;
 
-/// A segment and its index.
-type IndexPlace = (i64, i64);
+/// A segment id and an index id.
+type SegmentIndexKey = (i64, i64);
 
-/// Queries over the tables of garbage collection.
 #[derive(Clone, Copy)]
 pub struct GarbageView<'a> {
     read: &'a dyn Read,
@@ -30,18 +29,18 @@ impl<'a> GarbageView<'a> {
         GarbageView { read }
     }
 
-    /// Returns the schedule, and why deletions are held back.
+    /// Returns the schedule state and the hold reason, if any.
     pub fn status(&self) -> io::Result<store::Garbage> {
         GARBAGE.get_or_default(self.read, &())
     }
 
-    /// Whether a copy of this cluster was seen since the last release.
-    pub fn has_twin(&self) -> io::Result<bool> {
-        Ok(self.status()?.held == run::TWIN)
+    /// Whether a clone of this cluster was detected since the hold was last released.
+    pub fn has_clone(&self) -> io::Result<bool> {
+        Ok(self.status()?.held == run::HOLD_CLONED)
     }
 
-    pub fn ownership(&self) -> io::Result<Ownership> {
-        Ownership::read(self.read)
+    pub fn ownership(&self) -> io::Result<FileOwnership> {
+        FileOwnership::read(self.read)
     }
 
     /// Returns the result of the latest comparison of the records with the object store.
@@ -49,9 +48,9 @@ impl<'a> GarbageView<'a> {
         Ok(OWNERSHIP.get_or_default(self.read, &())?.findings.unwrap_or_default())
     }
 
-    /// Returns why these findings forbid a release of deletions, and what to do about it.
-    pub fn objection(&self) -> io::Result<Option<String>> {
-        ownership::objection(self.read)
+    /// Returns why the latest findings prevent releasing the hold, with advice for the operator.
+    pub fn release_blocker(&self) -> io::Result<Option<String>> {
+        ownership::reason(self.read)
     }
 
     /// Whether Milvus' nodes have files in the object store, as far as the records tell.
@@ -59,22 +58,21 @@ impl<'a> GarbageView<'a> {
         Ok(!SEGMENTS.page(self.read, &(), None, 1)?.is_empty() || !self.discarded_segments(None, 1)?.is_empty())
     }
 
-    /// Returns the collections that have records of segments, including discarded ones. Reads two keys of each.
+    /// Returns the collections that have live or discarded segment records. Reads two keys per collection.
     pub fn collections_with_records(&self) -> io::Result<BTreeSet<i64>> {
-        let mut found = BTreeSet::new();
+        let mut ids = BTreeSet::new();
         for table in [COLLECTION_SEGMENTS, COLLECTION_DISCARDED] {
             let mut after = None;
             while let Some(((id, _, _), _)) = table.page(self.read, &(), after.as_ref(), 1)?.pop() {
-                found.insert(id);
+                ids.insert(id);
                 after = Some((id, i64::MAX, i64::MAX));
             }
         }
-        Ok(found)
+        Ok(ids)
     }
 
-    /// Returns up to `limit` keys of a collection's segments whose files are being deleted: collection, partition and
-    /// segment.
-    pub fn discarded_of(
+    /// Returns up to `limit` (collection, partition, segment) keys of the collection's discarded segments.
+    pub fn discarded_keys(
         &self,
         collection_id: i64,
         after: Option<(i64, i64, i64)>,
@@ -94,74 +92,74 @@ impl<'a> GarbageView<'a> {
         RUNS.get(self.read, &id)
     }
 
-    /// Returns the current pauses as collection (0: all), ticket, and end in milliseconds since 1970.
+    /// Returns the active pauses as (collection id or 0 for all, ticket, expiry in Unix milliseconds).
     pub fn pauses(&self) -> io::Result<Vec<(i64, String, u64)>> {
-        pause::current(self.read, clock::now_ms(self.read)?)
+        pause::list_active(self.read, clock::now_ms(self.read)?)
     }
 
-    /// Whether nothing of this collection may be deleted. Collection 0 means an unknown one.
+    /// Whether deletions are paused for the collection. Id 0 means an unknown collection.
     pub fn is_paused(&self, collection_id: i64) -> io::Result<bool> {
         pause::is_paused(self.read, collection_id, clock::now_ms(self.read)?)
     }
 
     /// Whether the leader should begin a run.
-    pub fn is_due(&self, schedule: Schedule) -> io::Result<bool> {
+    pub fn is_due(&self, schedule: GcSchedule) -> io::Result<bool> {
         run::is_due(self.read, schedule, clock::now_ms(self.read)?)
     }
 
-    /// Whether no record of a segment is left, not even one whose files are being deleted.
-    pub fn is_clean(&self, collection_id: i64, partition_id: Option<i64>) -> io::Result<bool> {
-        is_clean(self.read, collection_id, partition_id)
+    /// Whether the collection or partition has no segment records left, including discarded records.
+    pub fn is_purged(&self, collection_id: i64, partition_id: Option<i64>) -> io::Result<bool> {
+        is_purged(self.read, collection_id, partition_id)
     }
 
-    /// Returns the unused ones of the next `limit` segments after the id `after`, and the last id that was checked.
-    /// Segments in `gone` count as discarded, and unused ones are added to it.
+    /// Scans up to `limit` segments after the id `after`, and returns the unused segments and the last id scanned.
+    /// Segments in `discarded` are treated as already discarded, and the unused segments are added to that set.
     pub fn unused_segments(
         &self,
         after: Option<i64>,
         limit: usize,
         drop_tolerance_ms: u64,
-        gone: &mut BTreeSet<i64>,
+        discarded: &mut BTreeSet<i64>,
     ) -> io::Result<(Vec<store::Segment>, Option<i64>)> {
-        let (now_ms, mut found) = (clock::now_ms(self.read)?, Vec::new());
+        let (now_ms, mut unused) = (clock::now_ms(self.read)?, Vec::new());
         let page = SEGMENTS.page(self.read, &(), after.as_ref(), limit)?;
         let last = page.last().map(|(id, _)| *id);
         for (id, row) in page {
             if row.state() == SegmentState::Dropped
-                && is_unused(self.read, &row, drop_tolerance_ms, now_ms, &|id| gone.contains(&id))?
+                && is_segment_unused(self.read, &row, drop_tolerance_ms, now_ms, &|id| discarded.contains(&id))?
             {
-                gone.insert(id);
-                found.push(row);
+                discarded.insert(id);
+                unused.push(row);
             }
         }
-        Ok((found, last))
+        Ok((unused, last))
     }
 
-    /// Returns the unused ones of the next `limit` rows of segments' indexes, and the last key that was checked.
+    /// Scans up to `limit` segment indexes, and returns the unused indexes and the last key scanned.
     pub fn unused_indexes(
         &self,
         after: Option<(i64, i64)>,
         limit: usize,
-    ) -> io::Result<(Vec<store::SegmentIndex>, Option<IndexPlace>)> {
+    ) -> io::Result<(Vec<store::SegmentIndex>, Option<SegmentIndexKey>)> {
         let page = SEGMENT_INDEXES.page(self.read, &(), after.as_ref(), limit)?;
-        let (last, mut found) = (page.last().map(|(key, _)| *key), Vec::new());
+        let (last, mut unused) = (page.last().map(|(key, _)| *key), Vec::new());
         for (_, row) in page {
             if is_index_unused(self.read, &row)? {
-                found.push(row);
+                unused.push(row);
             }
         }
-        Ok((found, last))
+        Ok((unused, last))
     }
 
     /// Returns vchannels that have a checkpoint, but no collection and no records of segments.
     pub fn unused_channels(&self) -> io::Result<Vec<String>> {
-        let mut found = Vec::new();
+        let mut unused = Vec::new();
         for (vchannel, _) in CHECKPOINTS.page(self.read, &(), None, usize::MAX)? {
             if is_channel_unused(self.read, &vchannel)? {
-                found.push(vchannel);
+                unused.push(vchannel);
             }
         }
-        Ok(found)
+        Ok(unused)
     }
 
     /// Returns up to `limit` segments whose files are being deleted, after the id `after`.

@@ -1,4 +1,4 @@
-//! The commands about bulk imports, and their replies.
+//! The bulk import commands and their replies.
 
 use std::fmt;
 
@@ -6,16 +6,16 @@ use serde::{Deserialize, Serialize};
 
 use super::submit::SubmitImport;
 use super::task::{self, AssignImport, WriteImport};
-use super::{IMPORT_SEGMENTS_AT_ONCE, commit, end};
-use crate::state::context::{CommandContext, Outcome};
+use super::{IMPORT_SEGMENT_BATCH, commit, end};
+use crate::state::context::{CommandContext, CommandResult};
 use crate::state::limits::scaled;
 use crate::state::reply::Reply;
 
-/// The log stores variants by index: only append variants, never reorder, change or remove them.
+/// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImportCommand {
-    /// Deletes the rows of a job that ended long ago.
-    Forget {
+    /// Deletes the records of a job that ended long ago.
+    Purge {
         job: i64,
     },
     Submit(Box<SubmitImport>),
@@ -37,21 +37,21 @@ pub enum ImportCommand {
     },
     /// A node has written all rows of a task.
     Write(WriteImport),
-    /// Hands further segments of a finished task over to be sorted and indexed.
+    /// Releases the next batch of a finished task's segments for sorting and indexing.
     Release {
         job: i64,
         task: i64,
     },
-    /// Shows the rows of a job whose segments are ready.
+    /// Makes the imported rows visible, once the job's segments are ready.
     Complete {
         job: i64,
     },
-    /// Ends a job without showing any row. Operators abort jobs in this way too.
+    /// Ends a job without making any rows visible. Operators also use it to abort a job.
     Fail {
         job: i64,
         reason: String,
     },
-    /// Drops further segments of a failed job.
+    /// Drops the next batch of a failed job's segments.
     Drop {
         job: i64,
     },
@@ -60,17 +60,17 @@ pub enum ImportCommand {
         job: i64,
         segment_bytes: i64,
     },
-    /// An attempt of a task has failed, and the leader will make another one.
+    /// A task attempt has failed, and the leader will retry the task.
     Retry {
         job: i64,
         reason: String,
     },
-    /// Begins a job that waits for `Commit` before it shows its rows.
+    /// Starts a two-phase job, whose rows become visible only after `Commit`.
     SubmitInTwoPhases(Box<SubmitImport>),
     Commit {
         job: i64,
     },
-    /// The user ends a job in two phases without its rows.
+    /// The user aborts a two-phase job, which discards its rows.
     Abort {
         job: i64,
     },
@@ -83,7 +83,7 @@ pub enum ImportReply {
     Submitted {
         job: i64,
     },
-    /// The node has the task. Its row contains the details.
+    /// The task is assigned to the node. The task's row contains the details.
     Assigned {
         attempt: i64,
     },
@@ -99,7 +99,7 @@ impl ImportCommand {
     /// Returns the name for metrics and traces.
     pub fn name(&self) -> &'static str {
         match self {
-            ImportCommand::Forget { .. } => "import_forget",
+            ImportCommand::Purge { .. } => "import_forget",
             ImportCommand::Submit(_) => "import_submit",
             ImportCommand::Assign(_) => "import_give",
             ImportCommand::Scan { .. } => "import_scan",
@@ -117,21 +117,23 @@ impl ImportCommand {
         }
     }
 
-    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         match self {
-            ImportCommand::Forget { job } => end::forget(ctx, *job),
+            ImportCommand::Purge { job } => end::purge(ctx, *job),
             ImportCommand::Submit(command) => command.apply(ctx, false),
             ImportCommand::SubmitInTwoPhases(command) => command.apply(ctx, true),
             ImportCommand::Assign(command) => command.apply(ctx),
-            ImportCommand::Scan { job, task, attempt, files } => task::scan(ctx, (*job, *task), *attempt, files),
-            ImportCommand::Advance { job, task, attempt, rows } => task::advance(ctx, (*job, *task), *attempt, *rows),
+            ImportCommand::Scan { job, task, attempt, files } => task::finish_scan(ctx, (*job, *task), *attempt, files),
+            ImportCommand::Advance { job, task, attempt, rows } => {
+                task::set_progress(ctx, (*job, *task), *attempt, *rows)
+            }
             ImportCommand::Write(command) => command.apply(ctx),
-            ImportCommand::Release { job, task } => task::release(ctx, (*job, *task)),
+            ImportCommand::Release { job, task } => task::release_segments(ctx, (*job, *task)),
             ImportCommand::Complete { job } => end::complete(ctx, *job),
             ImportCommand::Fail { job, reason } => end::fail(ctx, *job, reason),
-            ImportCommand::Drop { job } => end::drop_segments(ctx, *job, scaled(IMPORT_SEGMENTS_AT_ONCE)),
-            ImportCommand::Size { job, segment_bytes } => task::size(ctx, *job, *segment_bytes),
-            ImportCommand::Retry { job, reason } => task::retry(ctx, *job, reason),
+            ImportCommand::Drop { job } => end::drop_segments(ctx, *job, scaled(IMPORT_SEGMENT_BATCH)),
+            ImportCommand::Size { job, segment_bytes } => task::set_segment_size(ctx, *job, *segment_bytes),
+            ImportCommand::Retry { job, reason } => task::record_retry(ctx, *job, reason),
             ImportCommand::Commit { job } => commit::begin(ctx, *job),
             ImportCommand::Abort { job } => commit::abort(ctx, *job),
         }
@@ -139,11 +141,11 @@ impl ImportCommand {
     }
 }
 
-/// Escapes texts, because they come from clients and nodes.
+/// Escapes strings, because they come from clients and nodes.
 impl fmt::Display for ImportCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ImportCommand::Forget { job } => write!(f, "import forget {job}"),
+            ImportCommand::Purge { job } => write!(f, "import forget {job}"),
             ImportCommand::Submit(submit) | ImportCommand::SubmitInTwoPhases(submit) => {
                 let SubmitImport { collection_id, files, .. } = submit.as_ref();
                 write!(f, "import submit collection={collection_id} files={}", files.len())

@@ -1,39 +1,39 @@
-//! The end of a job. All rows of a completed job become visible with one entry. A failed job never shows any row; the
-//! leader drops its segments in several steps.
+//! Completion, failure and cleanup of import jobs. A single Raft entry makes all rows of a completed job visible. A
+//! failed job never exposes any rows, and the leader drops its segments in batches.
 
 use std::io;
 
 use roost_raft::kv::Read;
 
 use super::command::ImportReply;
-use super::segment_counts::SegmentCounts;
+use super::segments::ImportSegments;
 use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
 use super::{MAX_IMPORT_TASKS, commit};
 use crate::pb::common::SegmentState;
 use crate::pb::messages::MessageType;
 use crate::pb::store::{self, CollectionState, ImportStage};
 use crate::state::broadcast::BroadcastView;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
 use crate::state::segment;
 use crate::state::tables::{COLLECTIONS, PARTITIONS, SEGMENTS, TRUNCATIONS};
 
-type Answer = Result<ImportReply, Refusal>;
+type ImportResult = Result<ImportReply, ApplyError>;
 
 /// Maximum length of a stored reason. Nodes may return long ones.
 const MAX_REASON_CHARS: usize = 4096;
-/// The first apply version in which no job completes beside an unfinished truncation.
-const AWAITS_TRUNCATION_SINCE: u32 = 11;
-pub(super) const LOST: &str = "segments of the import were dropped";
+/// The first apply version that fails a job instead of completing it during an unfinished truncation.
+const TRUNCATION_CHECK_SINCE: u32 = 11;
+pub(super) const SEGMENTS_LOST: &str = "segments of the import were dropped";
 
-/// Returns what was dropped or truncated since the job began, so that its rows have no place any more. A truncation
-/// drops only the segments that exist, and the job may add others.
-pub(super) fn dropped(read: &dyn Read, job: &store::ImportJob) -> io::Result<Option<String>> {
-    let created = |row: &store::Collection| row.state() == CollectionState::Created;
-    let Some(collection) = COLLECTIONS.get(read, &job.collection_id)?.filter(created) else {
+/// Returns a failure reason if the job's collection or partition was dropped or truncated after the job started. A
+/// truncation must fail the job, because it drops only existing segments, and the job may still add more.
+pub(super) fn dropped_reason(read: &dyn Read, job: &store::ImportJob) -> io::Result<Option<String>> {
+    let is_created = |row: &store::Collection| row.state() == CollectionState::Created;
+    let Some(collection) = COLLECTIONS.get(read, &job.collection_id)?.filter(is_created) else {
         return Ok(Some(format!("collection {} dropped", job.collection_id)));
     };
-    // The rows have no time until all logs have the import's message.
+    // `data_ts` is 0 until every WAL has the import message.
     if (1..=collection.truncated_ts).contains(&job.data_ts) {
         return Ok(Some(format!("collection {} truncated", job.collection_id)));
     }
@@ -45,14 +45,14 @@ pub(super) fn dropped(read: &dyn Read, job: &store::ImportJob) -> io::Result<Opt
     Ok(None)
 }
 
-/// Fails the job if its rows have no place any more. Returns whether it has failed.
-pub(super) fn fail_if_dropped(ctx: &mut CommandContext<'_, '_>, job: &store::ImportJob) -> Result<bool, Refusal> {
-    let Some(reason) = dropped(ctx.txn, job)? else { return Ok(false) };
+/// Fails the job if its target was dropped or truncated, and returns whether it did so.
+pub(super) fn fail_if_dropped(ctx: &mut CommandContext<'_, '_>, job: &store::ImportJob) -> Result<bool, ApplyError> {
+    let Some(reason) = dropped_reason(ctx.txn, job)? else { return Ok(false) };
     set_failed(ctx, job.clone(), &reason)?;
     Ok(true)
 }
 
-/// Whether a truncation has yet to drop segments. It goes by the times of their rows, which are old in a backup.
+/// Whether a truncation is still pending. It drops segments by row timestamp, and rows from a backup have old ones.
 fn is_being_truncated(read: &dyn Read, collection_id: i64) -> io::Result<bool> {
     for vchannel in &COLLECTIONS.get_or_default(read, &collection_id)?.vchannels {
         if TRUNCATIONS.get(read, vchannel)?.is_some() {
@@ -63,38 +63,38 @@ fn is_being_truncated(read: &dyn Read, collection_id: i64) -> io::Result<bool> {
     Ok(undelivered.iter().any(|task| task.kind() == MessageType::TruncateCollection))
 }
 
-pub(super) fn complete(ctx: &mut CommandContext<'_, '_>, id: i64) -> Answer {
+pub(super) fn complete(ctx: &mut CommandContext<'_, '_>, id: i64) -> ImportResult {
     let is_building = |job: &store::ImportJob| job.stage() == ImportStage::Building;
     let Some(job) = IMPORT_JOBS.get(ctx.txn, &id)?.filter(is_building) else { return Ok(ImportReply::Gone) };
     if fail_if_dropped(ctx, &job)? {
         return Ok(ImportReply::Gone);
     }
-    let standing = SegmentCounts::read(ctx.txn, &job)?;
-    if standing.lost {
-        set_failed(ctx, job, LOST)?;
+    let segments = ImportSegments::read(ctx.txn, &job)?;
+    if segments.has_lost {
+        set_failed(ctx, job, SEGMENTS_LOST)?;
         return Ok(ImportReply::Gone);
     }
-    if !standing.is_ready() {
+    if !segments.is_ready() {
         return Ok(ImportReply::NotReady);
     }
-    if ctx.apply_version >= AWAITS_TRUNCATION_SINCE && is_being_truncated(ctx.txn, job.collection_id)? {
+    if ctx.apply_version >= TRUNCATION_CHECK_SINCE && is_being_truncated(ctx.txn, job.collection_id)? {
         let reason = format!("collection {} is still being truncated; import again afterwards", job.collection_id);
         set_failed(ctx, job, &reason)?;
         return Ok(ImportReply::Gone);
     }
     if job.has_two_phases {
-        commit::hold(ctx, job)?;
+        commit::await_commit(ctx, job)?;
         return Ok(ImportReply::Done);
     }
-    for row in standing.live.into_iter().chain(standing.replaced) {
+    for row in segments.live.into_iter().chain(segments.replaced) {
         segment::write(ctx.txn, &store::Segment { importing: false, ..row })?;
     }
     ctx.events.push(Event::SegmentsChanged { collection_id: job.collection_id });
-    succeed(ctx, job)?;
+    set_completed(ctx, job)?;
     Ok(ImportReply::Done)
 }
 
-pub(super) fn succeed(ctx: &mut CommandContext<'_, '_>, mut job: store::ImportJob) -> Result<(), Refusal> {
+pub(super) fn set_completed(ctx: &mut CommandContext<'_, '_>, mut job: store::ImportJob) -> Result<(), ApplyError> {
     job.set_stage(ImportStage::Completed);
     job.ended_ms = ctx.now_ms;
     job.tasks_left = 0;
@@ -104,24 +104,24 @@ pub(super) fn succeed(ctx: &mut CommandContext<'_, '_>, mut job: store::ImportJo
     Ok(())
 }
 
-pub(super) fn fail(ctx: &mut CommandContext<'_, '_>, id: i64, reason: &str) -> Answer {
+pub(super) fn fail(ctx: &mut CommandContext<'_, '_>, id: i64, reason: &str) -> ImportResult {
     let Some(job) = IMPORT_JOBS.get(ctx.txn, &id)?.filter(|job| !job.has_ended()) else {
         return Ok(ImportReply::Gone);
     };
-    // Neither a time limit nor an operator takes a commit back.
-    if job.stage() == ImportStage::Committing && dropped(ctx.txn, &job)?.is_none() {
+    // Once a commit has started, neither a timeout nor an operator can cancel it.
+    if job.stage() == ImportStage::Committing && dropped_reason(ctx.txn, &job)?.is_none() {
         return Ok(ImportReply::Gone);
     }
     set_failed(ctx, job, reason)?;
     Ok(ImportReply::Done)
 }
 
-/// Ends a job that has not ended. It stays open until its segments are dropped.
+/// Marks an unfinished job as failed. The job stays in `OPEN_IMPORTS` until its segments are dropped.
 pub(super) fn set_failed(
     ctx: &mut CommandContext<'_, '_>,
     mut job: store::ImportJob,
     reason: &str,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     job.set_stage(ImportStage::Failed);
     job.reason = reason.chars().take(MAX_REASON_CHARS).collect();
     job.ended_ms = ctx.now_ms;
@@ -131,26 +131,26 @@ pub(super) fn set_failed(
     Ok(())
 }
 
-/// Drops up to `most` segments of a failed job, together with those that replaced them.
-pub(super) fn drop_segments(ctx: &mut CommandContext<'_, '_>, id: i64, most: usize) -> Answer {
+/// Drops up to `limit` segments of a failed job, including the segments they were compacted into.
+pub(super) fn drop_segments(ctx: &mut CommandContext<'_, '_>, id: i64, limit: usize) -> ImportResult {
     let has_failed = |job: &store::ImportJob| job.stage() == ImportStage::Failed;
     let Some(mut job) = IMPORT_JOBS.get(ctx.txn, &id)?.filter(has_failed) else { return Ok(ImportReply::Gone) };
-    let mut left = most;
+    let mut budget = limit;
     while let Some((_, task)) = IMPORT_TASKS.page(ctx.txn, &id, Some(&(id, job.dropped_task)), 1)?.pop() {
         for segment_id in (task.first_segment..).take(task.places.len()) {
-            let mut open = vec![segment_id];
-            while let Some(segment_id) = open.pop() {
+            let mut stack = vec![segment_id];
+            while let Some(segment_id) = stack.pop() {
                 let Some(row) = SEGMENTS.get(ctx.txn, &segment_id)? else { continue };
-                open.extend(&row.compacted_to);
+                stack.extend(&row.compacted_to);
                 if !row.importing {
                     continue;
                 }
-                if left == 0 {
+                if budget == 0 {
                     IMPORT_JOBS.put(ctx.txn, &id, &job);
                     return Ok(ImportReply::More);
                 }
-                left -= 1;
-                hide(ctx, row)?;
+                budget -= 1;
+                drop_hidden(ctx, row)?;
             }
         }
         job.dropped_task = task.id;
@@ -162,17 +162,17 @@ pub(super) fn drop_segments(ctx: &mut CommandContext<'_, '_>, id: i64, most: usi
 }
 
 /// Drops a segment that was never visible.
-fn hide(ctx: &mut CommandContext<'_, '_>, row: store::Segment) -> Result<(), Refusal> {
+fn drop_hidden(ctx: &mut CommandContext<'_, '_>, row: store::Segment) -> Result<(), ApplyError> {
     let row = store::Segment { importing: false, ..row };
     match row.state() {
         SegmentState::Dropped => segment::write(ctx.txn, &row)?,
-        _ => segment::drop_one(ctx, row)?,
+        _ => segment::drop_segment(ctx, row)?,
     }
     Ok(())
 }
 
-/// Deletes the rows of a job without open tasks. Its segments stay.
-pub(super) fn forget(ctx: &mut CommandContext<'_, '_>, id: i64) -> Answer {
+/// Deletes the records of a job that is no longer open. Its segments are kept.
+pub(super) fn purge(ctx: &mut CommandContext<'_, '_>, id: i64) -> ImportResult {
     let is_open = OPEN_IMPORTS.get(ctx.txn, &id)?.is_some();
     if is_open || IMPORT_JOBS.get(ctx.txn, &id)?.is_none() {
         return Ok(ImportReply::Gone);

@@ -1,21 +1,19 @@
 //! Bulk imports: jobs, their files and their tasks.
 //!
-//! A job begins with a message in the logs of its collection, whose time becomes the timestamp of all imported rows.
-//! Data nodes then count the rows of the files (scan), and write them into segments. The segments are sorted and
-//! indexed like all others (`task`), but stay hidden. One entry shows all of them at once when they are ready. If a
-//! part fails, the job fails, and its segments are dropped without having been visible.
-//! A job in two phases waits before that entry, until its user commits it.
+//! A job starts with a message in the collection's WALs, whose timestamp becomes that of all imported rows. Data nodes
+//! then count the rows in the files (a scan; Milvus' pre-import) and write them into segments. The segments are sorted
+//! and indexed as usual, but stay hidden until a single Raft entry makes them all visible. A two-phase job first waits
+//! for the user's commit. If any part fails, the job fails, and its segments are dropped without ever being visible.
 //!
-//! - `commit`: that second phase;
-//! - `command`: all commands; `submit`: the start of a job; `plan`: distributes files to tasks;
-//! - `task`: the tasks of data nodes and their results; `end`: completed, failed and old jobs;
-//! - `segment_counts`: how far the segments of a job are; `view`: queries for services; `tables`: the rows.
+//! - `command`: all commands; `submit`: starts a job; `plan`: distributes files to tasks;
+//! - `task`: data node tasks and their results; `commit`: two-phase commit; `end`: completion, failure and cleanup;
+//! - `segments`: the sort and index progress of a job's segments; `view`: queries for services; `tables`: the tables.
 
 mod command;
 mod commit;
 mod end;
 mod plan;
-mod segment_counts;
+mod segments;
 mod submit;
 pub(super) mod tables;
 mod task;
@@ -24,10 +22,10 @@ mod tests;
 mod view;
 
 pub use command::{ImportCommand, ImportReply};
-pub(super) use commit::committed;
-pub use segment_counts::SegmentCounts;
+pub(super) use commit::on_commit_acked;
+pub use segments::ImportSegments;
 pub use submit::SubmitImport;
-pub(super) use submit::{announced, begin_scans};
+pub(super) use submit::{create_scan_tasks, on_submit_acked};
 pub use task::{AssignImport, WriteImport, WrittenSegment};
 pub use view::ImportView;
 
@@ -37,13 +35,13 @@ use crate::pb::store::{self, ImportStage};
 pub const MAX_IMPORTS: usize = 1024;
 /// Maximum number of files of a job (Milvus: dataCoord.import.maxImportFileNumPerReq).
 pub const MAX_IMPORT_FILES: usize = 1024;
-/// Maximum number of tasks of a job. A file belongs to at most two.
+/// Maximum number of tasks of a job. A file belongs to at most one scan task and one write task.
 pub const MAX_IMPORT_TASKS: usize = 2 * MAX_IMPORT_FILES;
-/// Maximum number of segments of a job. One entry shows them all, which takes a fraction of a second for so many. It is
-/// as many as the largest collection has shards in all of its partitions.
+/// Maximum number of segments of a job: shards times partitions of the largest collection. A single Raft entry makes
+/// them all visible, which takes a fraction of a second at this size.
 pub const MAX_IMPORT_SEGMENTS: usize = 16_384;
-/// Maximum number of segments that other entries write.
-pub const IMPORT_SEGMENTS_AT_ONCE: usize = 256;
+/// Maximum number of segments that any other import command writes.
+pub const IMPORT_SEGMENT_BATCH: usize = 256;
 
 impl store::ImportJob {
     /// Whether the job has succeeded or failed.

@@ -1,43 +1,48 @@
-//! Distributes the files of a job to tasks that write them, and the rows of each task to segments.
+//! Plans the write tasks of an import job: groups its files into tasks, and allots segments to each task.
 
 use std::collections::BTreeMap;
 
 use crate::pb::store::{ImportPlace, ImportedFile};
 
-/// Size of a segment if the job has none.
-pub(super) const SEGMENT_BYTES: i64 = 1 << 30;
+/// The segment size for a job that has not set one.
+pub(super) const DEFAULT_SEGMENT_BYTES: i64 = 1 << 30;
 
-/// Files that one task writes, and its segments.
+/// The files of one write task, and in `places` the vchannel and partition of each of its segments.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Group {
+pub(super) struct TaskPlan {
     pub(super) files: Vec<ImportedFile>,
     pub(super) places: Vec<ImportPlace>,
 }
 
-/// Groups files so that the segments of a task are neither small nor above their maximum size. `shards` is the number
-/// of vchannels times that of partitions. A file above `task_bytes` has its own task.
-pub(super) fn groups(mut files: Vec<ImportedFile>, shards: usize, segment_bytes: i64, task_bytes: i64) -> Vec<Group> {
+/// Groups files so that a task's segments are neither too small nor above their maximum size. `shards` is the number of
+/// vchannels times the number of partitions. A file larger than `task_bytes` gets its own task.
+pub(super) fn plan_tasks(
+    mut files: Vec<ImportedFile>,
+    shards: usize,
+    segment_bytes: i64,
+    task_bytes: i64,
+) -> Vec<TaskPlan> {
     let shards = i64::try_from(shards).unwrap_or(i64::MAX);
-    let most = segment_bytes.saturating_mul(shards).min(task_bytes);
+    let max_bytes = segment_bytes.saturating_mul(shards).min(task_bytes);
     files.sort_by_key(|file| (file.memory_bytes, file.position));
     let mut groups: Vec<(i64, Vec<ImportedFile>)> = Vec::new();
     for file in files {
         match groups.last_mut() {
-            Some((bytes, group)) if bytes.saturating_add(file.memory_bytes) <= most => {
+            Some((bytes, group)) if bytes.saturating_add(file.memory_bytes) <= max_bytes => {
                 *bytes = bytes.saturating_add(file.memory_bytes);
                 group.push(file);
             }
             _ => groups.push((file.memory_bytes, vec![file])),
         }
     }
-    groups.into_iter().map(|(_, files)| group(files, segment_bytes)).collect()
+    groups.into_iter().map(|(_, files)| plan_task(files, segment_bytes)).collect()
 }
 
-fn group(mut files: Vec<ImportedFile>, segment_bytes: i64) -> Group {
+fn plan_task(mut files: Vec<ImportedFile>, segment_bytes: i64) -> TaskPlan {
     let mut sizes: BTreeMap<(u32, u32), i64> = BTreeMap::new();
-    for place in files.iter_mut().flat_map(|file| std::mem::take(&mut file.places)) {
-        let size = sizes.entry((place.vchannel, place.partition)).or_default();
-        *size = size.saturating_add(place.bytes.max(0));
+    for shard in files.iter_mut().flat_map(|file| std::mem::take(&mut file.places)) {
+        let size = sizes.entry((shard.vchannel, shard.partition)).or_default();
+        *size = size.saturating_add(shard.bytes.max(0));
     }
     let mut places = Vec::with_capacity(sizes.len());
     for ((vchannel, partition), bytes) in sizes {
@@ -46,7 +51,7 @@ fn group(mut files: Vec<ImportedFile>, segment_bytes: i64) -> Group {
         let segments = segments.min(super::MAX_IMPORT_SEGMENTS);
         places.extend(std::iter::repeat_n(ImportPlace { vchannel, partition, bytes: 0 }, segments));
     }
-    Group { files, places }
+    TaskPlan { files, places }
 }
 
 #[cfg(test)]
@@ -58,30 +63,30 @@ mod tests {
     fn file(position: u32, mib: i64, places: &[(u32, u32)]) -> ImportedFile {
         let bytes = mib << 20;
         let share = bytes / i64::try_from(places.len()).unwrap().max(1);
-        let place = |&(vchannel, partition): &(u32, u32)| ImportPlace { vchannel, partition, bytes: share };
-        let places = places.iter().map(place).collect();
+        let shard = |&(vchannel, partition): &(u32, u32)| ImportPlace { vchannel, partition, bytes: share };
+        let places = places.iter().map(shard).collect();
         ImportedFile { position, memory_bytes: bytes, rows: 1, places, ..ImportedFile::default() }
     }
 
-    fn positions(groups: &[Group]) -> Vec<Vec<u32>> {
+    fn positions(groups: &[TaskPlan]) -> Vec<Vec<u32>> {
         groups.iter().map(|group| group.files.iter().map(|file| file.position).collect()).collect()
     }
 
     #[test]
     fn small_files_share_a_task() {
         let all = vec![file(0, 900, &[(0, 0)]), file(1, 100, &[(1, 0)]), file(2, 700, &[(0, 0)])];
-        let made = groups(all.clone(), 1, SEGMENT_BYTES, TASK_BYTES);
+        let made = plan_tasks(all.clone(), 1, DEFAULT_SEGMENT_BYTES, TASK_BYTES);
         assert_eq!(positions(&made), [vec![1, 2], vec![0]]);
-        assert_eq!(made[0].places.iter().map(|place| place.vchannel).collect::<Vec<_>>(), [0, 1]);
+        assert_eq!(made[0].places.iter().map(|shard| shard.vchannel).collect::<Vec<_>>(), [0, 1]);
         assert!(made.iter().flat_map(|group| &group.files).all(|file| file.places.is_empty()));
-        assert_eq!(positions(&groups(all, 2, SEGMENT_BYTES, TASK_BYTES)), [vec![1, 2, 0]]);
+        assert_eq!(positions(&plan_tasks(all, 2, DEFAULT_SEGMENT_BYTES, TASK_BYTES)), [vec![1, 2, 0]]);
         let large = (0..3).map(|position| file(position, 10_000, &[(0, 0)])).collect();
-        assert_eq!(positions(&groups(large, 100, SEGMENT_BYTES, TASK_BYTES)), [vec![0], vec![1], vec![2]]);
+        assert_eq!(positions(&plan_tasks(large, 100, DEFAULT_SEGMENT_BYTES, TASK_BYTES)), [vec![0], vec![1], vec![2]]);
     }
 
     #[test]
     fn a_large_file_fills_several_segments() {
-        let made = groups(vec![file(0, 5000, &[(0, 0), (0, 1)])], 2, SEGMENT_BYTES, TASK_BYTES);
-        assert_eq!(made[0].places.iter().map(|place| place.partition).collect::<Vec<_>>(), [0, 0, 0, 1, 1, 1]);
+        let made = plan_tasks(vec![file(0, 5000, &[(0, 0), (0, 1)])], 2, DEFAULT_SEGMENT_BYTES, TASK_BYTES);
+        assert_eq!(made[0].places.iter().map(|shard| shard.partition).collect::<Vec<_>>(), [0, 0, 0, 1, 1, 1]);
     }
 }

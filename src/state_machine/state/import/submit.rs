@@ -1,4 +1,4 @@
-//! The start of a job: the user's request, and the message about it in the logs.
+//! Starts an import job: validates the request, broadcasts it to the WALs, and then creates the scan tasks.
 
 use prost::Message;
 use roost_raft::kv::Read;
@@ -13,7 +13,7 @@ use crate::pb::internal::ImportFile;
 use crate::pb::schema::CollectionSchema;
 use crate::pb::store::{self, CollectionState, ImportStage};
 use crate::state::broadcast::outbox;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
 use crate::state::id;
 use crate::state::limits::{MAX_BROADCAST_BYTES, MAX_PROPERTIES, scaled};
@@ -21,9 +21,9 @@ use crate::state::tables::{BROADCAST_MESSAGES, COLLECTIONS, PARTITIONS, REPLICAT
 use crate::state::task::TaskRules;
 use crate::state::worker::{self, Feature};
 
-/// The start of Milvus' texts if no import can begin at present.
-const NOT_NOW: &str = "failed to broadcast import: failed to validate import request";
-/// The id of all partitions together.
+/// The prefix of Milvus' error messages when an import cannot start right now.
+const ERROR_CONTEXT: &str = "failed to broadcast import: failed to validate import request";
+/// The partition id that stands for all partitions.
 const ALL_PARTITIONS: i64 = -1;
 
 /// Begins an import. The reply contains the id of the job.
@@ -39,32 +39,36 @@ pub struct SubmitImport {
     pub options: Vec<(String, String)>,
     /// Whether the files contain deletes.
     pub is_l0: bool,
-    /// How long the job may take; 0: no limit.
+    /// How long the job may take, or 0 for no limit.
     pub timeout_ms: u64,
 }
 
 impl SubmitImport {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>, has_two_phases: bool) -> Result<ImportReply, Refusal> {
-        self.check()?;
+    pub(super) fn apply(
+        &self,
+        ctx: &mut CommandContext<'_, '_>,
+        has_two_phases: bool,
+    ) -> Result<ImportReply, ApplyError> {
+        self.validate()?;
         if has_two_phases {
-            worker::begin_use(ctx, Feature::TwoPhaseImport)?;
+            worker::use_feature(ctx, Feature::TwoPhaseImport)?;
         }
-        check_alone(ctx.txn)?;
-        let created = |row: &store::Collection| row.state() == CollectionState::Created;
-        let collection = COLLECTIONS.get(ctx.txn, &self.collection_id)?.filter(created);
+        check_not_replicating(ctx.txn)?;
+        let is_created = |row: &store::Collection| row.state() == CollectionState::Created;
+        let collection = COLLECTIONS.get(ctx.txn, &self.collection_id)?.filter(is_created);
         let collection = collection.ok_or(Rejection::CollectionIdNotFound { id: self.collection_id })?;
         for partition in &self.partitions {
-            let of_all = self.is_l0 && *partition == ALL_PARTITIONS;
-            if !of_all && PARTITIONS.get(ctx.txn, &(self.collection_id, *partition))?.is_none() {
+            let is_wildcard = self.is_l0 && *partition == ALL_PARTITIONS;
+            if !is_wildcard && PARTITIONS.get(ctx.txn, &(self.collection_id, *partition))?.is_none() {
                 return Err(Rejection::PartitionNotFound { partition: partition.to_string() }.into());
             }
         }
         if OPEN_IMPORTS.page(ctx.txn, &(), None, scaled(MAX_IMPORTS))?.len() >= scaled(MAX_IMPORTS) {
-            return Err(Rejection::ImportLimit.within(NOT_NOW).into());
+            return Err(Rejection::ImportLimit.context(ERROR_CONTEXT).into());
         }
         // The ids of the files follow the id of the job.
         let count = u32::try_from(self.files.len()).unwrap_or(u32::MAX).saturating_add(1);
-        let job_id = id::take(ctx, count)?;
+        let job_id = id::alloc(ctx, count)?;
         let file = |(paths, id): (&Vec<String>, i64)| ImportFile { id, paths: paths.clone() };
         let files: Vec<ImportFile> = self.files.iter().zip(job_id.saturating_add(1)..).map(file).collect();
         let message = store::ImportMessage {
@@ -74,7 +78,7 @@ impl SubmitImport {
             partition_ids: self.partitions.clone(),
             options: self.options.iter().cloned().collect(),
             files: files.clone(),
-            schema: Some(decoded(&self.schema)?),
+            schema: Some(decode_schema(&self.schema)?),
             job_id,
             ..store::ImportMessage::default()
         };
@@ -101,8 +105,8 @@ impl SubmitImport {
         Ok(ImportReply::Submitted { job: job_id })
     }
 
-    /// Checks everything that does not depend on rows.
-    fn check(&self) -> Result<(), Rejection> {
+    /// Runs the checks that need no state.
+    fn validate(&self) -> Result<(), Rejection> {
         let count = self.files.len();
         if count == 0 || self.files.iter().any(|paths| paths.iter().all(String::is_empty)) {
             return Err(Rejection::invalid("import request is empty"));
@@ -125,29 +129,29 @@ impl SubmitImport {
     }
 }
 
-fn decoded(schema: &[u8]) -> Result<CollectionSchema, Rejection> {
+fn decode_schema(schema: &[u8]) -> Result<CollectionSchema, Rejection> {
     CollectionSchema::decode(schema).map_err(|error| Rejection::invalid(format!("the schema of an import: {error}")))
 }
 
-/// Rejects imports while logs are replicated, because other clusters do not have the files.
-fn check_alone(read: &dyn Read) -> Result<(), Refusal> {
+/// Rejects imports while the WAL is replicated, because the other clusters do not have the files.
+fn check_not_replicating(read: &dyn Read) -> Result<(), ApplyError> {
     let Some(row) = REPLICATION.get(read, &())? else { return Ok(()) };
     match ReplicateConfiguration::decode(row.configuration.as_slice()) {
         Ok(configuration) if configuration.clusters.len() <= 1 => Ok(()),
         _ => {
             let detail = "import in replicating cluster is not supported yet".to_owned();
-            Err(Rejection::NotSupported { detail }.within(NOT_NOW).into())
+            Err(Rejection::NotSupported { detail }.context(ERROR_CONTEXT).into())
         }
     }
 }
 
-/// Begins to count the rows of the files, once all logs have the message. `data_ts` is its largest timestamp. Without a
-/// timestamp the job fails, because its rows would have none.
-pub(in crate::state) fn announced(
+/// Starts the scan stage once every WAL has the import message. `data_ts` is the message's largest timestamp. If it is
+/// 0, the job fails, because its rows would have no timestamp.
+pub(in crate::state) fn on_submit_acked(
     ctx: &mut CommandContext<'_, '_>,
     broadcast: i64,
     data_ts: u64,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     let Some(message) = BROADCAST_MESSAGES.get(ctx.txn, &broadcast)? else { return Ok(()) };
     let Ok(store::ImportMessage { job_id, .. }) = store::ImportMessage::decode(message.payload.as_slice()) else {
         return Ok(());
@@ -158,21 +162,21 @@ pub(in crate::state) fn announced(
         super::end::fail(ctx, job_id, "the logs returned no time for the import")?;
         return Ok(());
     }
-    begin_scans(ctx, job, data_ts)
+    create_scan_tasks(ctx, job, data_ts)
 }
 
 /// Creates the tasks that count the rows of a job's files.
-pub(in crate::state) fn begin_scans(
+pub(in crate::state) fn create_scan_tasks(
     ctx: &mut CommandContext<'_, '_>,
     mut job: store::ImportJob,
     data_ts: u64,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     let job_id = job.id;
     let files = IMPORT_INPUTS.get_or_default(ctx.txn, &job_id)?.files.len();
     let positions: Vec<u32> = (0u32..).take(files).collect();
     let scans = positions.chunks(TaskRules::read(ctx.txn)?.files_per_scan as usize);
     job.tasks_left = u32::try_from(scans.len()).unwrap_or(u32::MAX);
-    let first = id::take(ctx, job.tasks_left)?;
+    let first = id::alloc(ctx, job.tasks_left)?;
     for (positions, id) in scans.zip(first..) {
         let file = |&position: &u32| store::ImportedFile { position, ..store::ImportedFile::default() };
         let files = positions.iter().map(file).collect();

@@ -4,13 +4,12 @@ use std::io;
 
 use roost_raft::kv::Read;
 
-use super::segment_counts::SegmentCounts;
+use super::segments::ImportSegments;
 use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
 use super::{MAX_IMPORTS, end};
 use crate::pb::store::{self, ImportStage};
 use crate::state::limits::scaled;
 
-/// Queries over the tables of imports.
 #[derive(Clone, Copy)]
 pub struct ImportView<'a> {
     read: &'a dyn Read,
@@ -32,7 +31,7 @@ impl<'a> ImportView<'a> {
     }
 
     /// Returns the ids of all jobs that have not ended, and of failed jobs whose segments are still to be dropped.
-    pub fn open(&self) -> io::Result<Vec<i64>> {
+    pub fn open_job_ids(&self) -> io::Result<Vec<i64>> {
         let page = OPEN_IMPORTS.page(self.read, &(), None, scaled(MAX_IMPORTS))?;
         Ok(page.into_iter().map(|(id, _)| id).collect())
     }
@@ -45,33 +44,33 @@ impl<'a> ImportView<'a> {
         IMPORT_TASKS.get(self.read, &(job, task))
     }
 
-    /// Returns the tasks of a job: those that count rows, and then those that write them.
+    /// Returns the tasks of a job: first the scan tasks, then the write tasks.
     pub fn tasks(&self, job: i64) -> io::Result<Vec<store::ImportTask>> {
         let page = IMPORT_TASKS.page(self.read, &job, None, usize::MAX)?;
         Ok(page.into_iter().map(|(_, task)| task).collect())
     }
 
-    /// Returns how far the segments of a job are.
-    pub fn standing(&self, job: &store::ImportJob) -> io::Result<SegmentCounts> {
-        SegmentCounts::read(self.read, job)
+    /// Returns the segments of a job, with their sort and index progress.
+    pub fn segments(&self, job: &store::ImportJob) -> io::Result<ImportSegments> {
+        ImportSegments::read(self.read, job)
     }
 
-    /// Returns what was dropped or truncated, so that the job cannot succeed.
-    pub fn dropped(&self, job: &store::ImportJob) -> io::Result<Option<String>> {
-        end::dropped(self.read, job)
+    /// Returns a failure reason if the job's collection or partition was dropped or truncated.
+    pub fn dropped_reason(&self, job: &store::ImportJob) -> io::Result<Option<String>> {
+        end::dropped_reason(self.read, job)
     }
 
-    /// Returns the timestamp from which on deletes in this vchannel must stay in level 0 segments. Later deletes may
-    /// concern rows that are still being imported. Returns 0 if that timestamp is not known yet.
-    pub fn holds_back(&self, vchannel: &str) -> io::Result<Option<u64>> {
+    /// Returns the timestamp from which deletes on this vchannel must stay in L0 segments, because they may apply to
+    /// rows that are still being imported. Returns 0 if that timestamp is not known yet.
+    pub fn l0_retention_ts(&self, vchannel: &str) -> io::Result<Option<u64>> {
         let mut earliest: Option<u64> = None;
-        for id in self.open()? {
+        for id in self.open_job_ids()? {
             let Some(job) = self.job(id)?.filter(|job| !job.has_ended()) else { continue };
-            // No delete before its commit affects the rows of a job in two phases.
+            // Deletes before the commit do not affect the rows of a two-phase job.
             if job.has_two_phases && job.stage() != ImportStage::Committing {
                 continue;
             }
-            if job.vchannels.iter().any(|own| own == vchannel) {
+            if job.vchannels.iter().any(|name| name == vchannel) {
                 earliest = Some(earliest.map_or(job.data_ts, |ts| ts.min(job.data_ts)));
             }
         }

@@ -1,4 +1,4 @@
-//! The commands about the key space, and their replies.
+//! The commands of the etcd key space, and their replies.
 
 use std::fmt;
 
@@ -8,17 +8,17 @@ use serde::{Deserialize, Serialize};
 
 use super::budget::Budget;
 use super::error::KeyspaceError;
-use super::query::QueryError;
+use super::query::MvccError;
 use super::write::Writer;
 use super::{history, lease, txn};
 use crate::pb::etcd::api::request_op::Request as Op;
 use crate::pb::etcd::{api, kv};
-use crate::state::context::{CommandContext, Outcome};
+use crate::state::context::{CommandContext, CommandResult};
 use crate::state::limits::MAX_SESSION_BYTES;
 use crate::state::{Event, Reply, worker};
 
-/// Requests are encoded as the wire messages and validated both by the proposer and by apply. The log stores variants
-/// by index: only append variants, never reorder, change or remove them.
+/// Requests are encoded as etcd's wire messages, and validated both by the proposer and by apply. The Raft log stores
+/// variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyspaceCommand {
     /// An encoded `etcdserverpb.PutRequest`.
@@ -39,8 +39,8 @@ pub enum KeyspaceCommand {
     RevokeLease {
         id: i64,
     },
-    /// Proposed by the leader: expires leases, each with the generation that has expired. One command deletes a bounded
-    /// number of keys. A lease with more keys is marked as expired, and later commands delete the rest.
+    /// Proposed by the leader: expires leases, given as (id, generation). One command deletes a bounded number of keys.
+    /// A lease with more keys is marked as expired, and later commands delete the rest.
     ExpireLeases {
         leases: Vec<(i64, u64)>,
     },
@@ -61,7 +61,7 @@ pub enum KeyspaceReply {
     Refused(KeyspaceError),
     /// The encoded response to Put, DeleteRange or Txn. Its header contains only the revision.
     Done(#[serde(with = "serde_bytes")] Vec<u8>),
-    /// The request was executed earlier, but its reply was too large to be kept for copies.
+    /// The request is a duplicate, and its original reply was too large to store.
     DoneBefore,
     /// `revision` is the current one, for the response's header.
     Compacted {
@@ -88,8 +88,8 @@ pub enum KeyspaceReply {
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeysChanged {
     pub revision: i64,
-    /// Contains `prev_kv` wherever there was one. `None` if the events are too large to be held for every subscriber;
-    /// use [`super::changes`] to read them.
+    /// Each event has `prev_kv` if the key existed before. `None` if the events are too large to buffer for every
+    /// subscriber; use [`super::changes`] to read them.
     pub events: Option<Vec<kv::Event>>,
 }
 
@@ -108,7 +108,7 @@ impl KeyspaceCommand {
         }
     }
 
-    /// Whether the command may be a step of a registration: Milvus takes a server id, a lease and a session key.
+    /// Whether the command may be part of a worker's registration: acquiring a server id, lease or session key.
     pub fn is_registration(&self) -> bool {
         match self {
             KeyspaceCommand::GrantLease { .. } => true,
@@ -124,35 +124,35 @@ impl KeyspaceCommand {
     }
 
     /// Executes the command. A rejected command leaves neither rows nor events.
-    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
-        let (mark, before) = (ctx.txn.mark(), ctx.events.len());
+    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+        let (savepoint, event_count) = (ctx.txn.savepoint(), ctx.events.len());
         let reply = match self.execute(ctx) {
             Ok(reply) => reply,
-            Err(QueryError::Storage(error)) => return Err(error.into()),
-            Err(QueryError::Refused(error)) => {
-                ctx.txn.rollback(mark);
-                ctx.events.truncate(before);
+            Err(MvccError::Storage(error)) => return Err(error.into()),
+            Err(MvccError::Rejected(error)) => {
+                ctx.txn.rollback(savepoint);
+                ctx.events.truncate(event_count);
                 KeyspaceReply::Refused(error)
             }
         };
         Ok(Reply::Keyspace(reply))
     }
 
-    fn execute(&self, ctx: &mut CommandContext<'_, '_>) -> Result<KeyspaceReply, QueryError> {
+    fn execute(&self, ctx: &mut CommandContext<'_, '_>) -> Result<KeyspaceReply, MvccError> {
         let CommandContext { txn, events, now_ms, apply_version, .. } = ctx;
         let now_ms = *now_ms;
         match self {
             KeyspaceCommand::Put(request) => {
                 let request = decode(request)?;
-                change(txn, events, now_ms, |writer, budget| writer.put(request, budget))
+                run_write(txn, events, now_ms, |writer, budget| writer.put(request, budget))
             }
             KeyspaceCommand::DeleteRange(request) => {
                 let request = decode(request)?;
-                change(txn, events, now_ms, |writer, budget| writer.delete_range(&request, budget))
+                run_write(txn, events, now_ms, |writer, budget| writer.delete_range(&request, budget))
             }
             KeyspaceCommand::Txn(request) => {
                 let request = decode(request)?;
-                change(txn, events, now_ms, |writer, budget| txn::write(writer, &request, budget))
+                run_write(txn, events, now_ms, |writer, budget| txn::write(writer, &request, budget))
             }
             KeyspaceCommand::Compact { revision } => history::compact(txn, events, *revision),
             KeyspaceCommand::GrantLease { id, ttl_s } => lease::grant(txn, events, *id, *ttl_s),
@@ -164,16 +164,16 @@ impl KeyspaceCommand {
     }
 }
 
-/// Whether a request is no longer than a session with its key and comparisons. Longer ones are not worth decoding.
+/// Whether a request is small enough to be a session write. Larger requests are not worth decoding.
 fn is_short(request: &[u8]) -> bool {
     request.len() <= 2 * MAX_SESSION_BYTES
 }
 
 fn is_session(put: &api::PutRequest) -> bool {
-    worker::is_below_sessions(&put.key)
+    worker::is_under_session_prefix(&put.key)
 }
 
-/// Whether the transaction puts no other keys than those in the folder of sessions.
+/// Whether every key that the transaction puts is under the session prefix.
 fn puts_sessions(txn: &api::TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).all(|op| match &op.request {
         Some(Op::RequestPut(put)) => is_session(put),
@@ -182,18 +182,18 @@ fn puts_sessions(txn: &api::TxnRequest) -> bool {
     })
 }
 
-fn decode<T: Message + Default>(request: &[u8]) -> Result<T, QueryError> {
+fn decode<T: Message + Default>(request: &[u8]) -> Result<T, MvccError> {
     T::decode(request).map_err(|_| KeyspaceError::Malformed.into())
 }
 
-fn change<T: Message>(
+fn run_write<T: Message>(
     txn: &mut Txn<'_>,
     events: &mut Vec<Event>,
     now_ms: u64,
-    with: impl FnOnce(&mut Writer<'_, '_>, &mut Budget) -> Result<T, QueryError>,
-) -> Result<KeyspaceReply, QueryError> {
+    write: impl FnOnce(&mut Writer<'_, '_>, &mut Budget) -> Result<T, MvccError>,
+) -> Result<KeyspaceReply, MvccError> {
     let mut writer = Writer::new(txn)?;
-    let response = with(&mut writer, &mut Budget::of_command())?;
+    let response = write(&mut writer, &mut Budget::for_command())?;
     writer.finish(events, now_ms)?;
     Ok(KeyspaceReply::Done(response.encode_to_vec()))
 }

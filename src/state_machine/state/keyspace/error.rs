@@ -1,4 +1,4 @@
-//! The reasons why the key space rejects a request. `etcd/error.rs` has the texts and gRPC codes of etcd.
+//! The reasons why the key space rejects a request. `etcd/error.rs` maps them to etcd's messages and gRPC codes.
 
 use serde::{Deserialize, Serialize};
 

@@ -5,8 +5,8 @@ use std::ops::ControlFlow;
 use roost_raft::kv::{KeyRange, Read, Space};
 
 use super::error::KeyspaceError;
-use super::query::{HashedKeys, QueryError, Revisions};
-use super::rows::{Revision, Span, decode_event, key_space, versions_of, walk_at};
+use super::query::{KeyspaceHash, MvccError, Revisions};
+use super::rows::{KeySpan, Revision, decode_change, key_space, version_prefix, walk_at};
 use crate::pb::etcd::kv;
 
 /// The name of the bucket in which etcd keeps its history.
@@ -15,8 +15,8 @@ const BUCKET: &[u8] = b"key";
 /// The compaction revision that etcd returns before the first compaction.
 const NEVER_COMPACTED: i64 = -1;
 
-pub(super) fn history(read: &dyn Read, revision: i64) -> Result<HashedKeys, QueryError> {
-    let Revisions { current, compacted } = Revisions::of(&key_space(read)?);
+pub(super) fn hash_kv(read: &dyn Read, revision: i64) -> Result<KeyspaceHash, MvccError> {
+    let Revisions { current, compacted } = Revisions::from_row(&key_space(read)?);
     if revision > 0 && revision <= compacted {
         return Err(KeyspaceError::Compacted.into());
     }
@@ -25,45 +25,45 @@ pub(super) fn history(read: &dyn Read, revision: i64) -> Result<HashedKeys, Quer
     }
     // As in etcd, a negative revision means a time before all changes.
     let until = if revision == 0 { current } else { revision.max(-1) };
-    // Of the compacted revisions, only those still readable at `until` count. If nothing is readable at `until`, etcd
-    // counts everything that compaction keeps.
-    let readable_at = if anything_at(read, until)? { until } else { compacted };
+    // Below the compaction revision, hash only the versions still readable at `until`. If no key exists at `until`,
+    // etcd hashes everything that compaction keeps.
+    let readable_at = if has_keys_at(read, until)? { until } else { compacted };
     let mut crc = Crc32c::default();
     crc.update(BUCKET);
     let end = Revision::new(until.saturating_add(1), 0).key();
     read.scan(Space::REVISIONS, KeyRange::new(&[], &end), false, &mut |key, row| {
-        let at = Revision::parse(key)?;
-        let change = decode_event(row)?;
-        let deletion = change.version == 0;
-        if at.main <= compacted && (deletion || !is_newest(read, &change, at, readable_at)?) {
+        let rev = Revision::parse(key)?;
+        let change = decode_change(row)?;
+        let is_tombstone = change.version == 0;
+        if rev.main <= compacted && (is_tombstone || !is_newest(read, &change, rev, readable_at)?) {
             return Ok(ControlFlow::Continue(()));
         }
-        crc.update(&at.main.to_be_bytes());
+        crc.update(&rev.main.to_be_bytes());
         crc.update(b"_");
-        crc.update(&at.sub.to_be_bytes());
-        if deletion {
+        crc.update(&rev.sub.to_be_bytes());
+        if is_tombstone {
             crc.update(b"t");
         }
         crc.update(row);
         Ok(ControlFlow::Continue(()))
     })?;
     let compact_revision = if compacted == 0 { NEVER_COMPACTED } else { compacted };
-    Ok(HashedKeys { hash: crc.value(), current_revision: current, compact_revision })
+    Ok(KeyspaceHash { hash: crc.value(), current_revision: current, compact_revision })
 }
 
-fn anything_at(read: &dyn Read, revision: i64) -> Result<bool, QueryError> {
+fn has_keys_at(read: &dyn Read, revision: i64) -> Result<bool, MvccError> {
     let mut found = false;
-    walk_at(read, Span::new(b"", b"\0"), revision, &mut |_, _| {
+    walk_at(read, KeySpan::new(b"", b"\0"), revision, &mut |_, _| {
         found = true;
-        Ok::<_, QueryError>(ControlFlow::Break(()))
+        Ok::<_, MvccError>(ControlFlow::Break(()))
     })?;
     Ok(found)
 }
 
 /// Whether the key has no later version up to `revision`.
-fn is_newest(read: &dyn Read, change: &kv::KeyValue, at: Revision, revision: i64) -> std::io::Result<bool> {
-    let prefix = versions_of(&change.key);
-    let after = [prefix.as_slice(), &Revision::new(at.main, at.sub + 1).key()].concat();
+fn is_newest(read: &dyn Read, change: &kv::KeyValue, rev: Revision, revision: i64) -> std::io::Result<bool> {
+    let prefix = version_prefix(&change.key);
+    let after = [prefix.as_slice(), &Revision::new(rev.main, rev.sub + 1).key()].concat();
     let end = [prefix.as_slice(), &Revision::new(revision.saturating_add(1), 0).key()].concat();
     let mut newest = true;
     read.scan(Space::VERSIONS, KeyRange::new(&after, &end), false, &mut |_, _| {

@@ -1,11 +1,11 @@
 //! The revision history: reads from a revision, and compaction.
 //!
-//! Compaction takes effect at once, and each node deletes its rows later (sweep.rs). Before apply version 10, commands
-//! delete them in steps. Their progress is part of the state hash, so every node must then have the same history.
+//! Compaction takes effect immediately, and each node deletes the compacted rows later (sweep.rs). Before apply version
+//! 10, `ReclaimHistory` commands delete them. Their progress is hashed, so all nodes must have the same history.
 //!
-//! A step processes the changes up to the compaction in order. Each change makes the previous version of its key
-//! unreadable, so that version is deleted. A deletion is deleted as well, unless it has the compaction's own revision,
-//! which watchers may still request. Up to the compaction, only the newest version of each existing key remains.
+//! Each such command processes changes in order, up to the compaction revision, and deletes the version that each
+//! change supersedes. Tombstones are deleted too, except at the compaction revision itself, which watchers may still
+//! request. In the end, only the newest version of each live key remains up to the compaction revision.
 
 use std::io;
 use std::ops::{Bound, ControlFlow};
@@ -14,9 +14,9 @@ use roost_raft::kv::{KeyRange, Read, Space, Txn};
 
 use super::command::KeyspaceReply;
 use super::error::KeyspaceError;
-use super::query::{QueryError, Revisions};
+use super::query::{MvccError, Revisions};
 use super::rows::{
-    Revision, Span, corrupt, decode_event, delete_history, event_row, key_space, version_before, versions_of,
+    KeySpan, Revision, corrupt, decode_change, delete_history, key_space, read_change, version_before, version_prefix,
 };
 use crate::pb::etcd::kv;
 use crate::pb::etcd::kv::event::EventType;
@@ -25,9 +25,9 @@ use crate::state::limits::{RECLAIM_BYTES, RECLAIM_ROWS, scaled};
 use crate::state::tables::KEY_SPACE;
 
 /// The first apply version at which each node deletes compacted history by itself.
-pub(super) const SWEPT_SINCE: u32 = 10;
+pub(super) const SWEEPER_SINCE: u32 = 10;
 
-pub(super) fn compact(txn: &mut Txn<'_>, events: &mut Vec<Event>, revision: i64) -> Result<KeyspaceReply, QueryError> {
+pub(super) fn compact(txn: &mut Txn<'_>, events: &mut Vec<Event>, revision: i64) -> Result<KeyspaceReply, MvccError> {
     let mut space = key_space(txn)?;
     if revision == 0 && space.compacted == 0 {
         // There is nothing below revision 0. etcd accepts this request as well.
@@ -45,7 +45,7 @@ pub(super) fn compact(txn: &mut Txn<'_>, events: &mut Vec<Event>, revision: i64)
     Ok(KeyspaceReply::Compacted { revision: space.revision })
 }
 
-/// For a new cluster from a backup: continues at a later revision and drops all history.
+/// After a restore from backup, advances the revision by `margin` and compacts all history.
 pub fn skip_revisions(txn: &mut Txn<'_>, margin: i64) -> io::Result<()> {
     let mut space = key_space(txn)?;
     let next = space.revision.checked_add(margin).ok_or_else(|| corrupt("no revisions left"))?;
@@ -58,26 +58,26 @@ pub fn skip_revisions(txn: &mut Txn<'_>, margin: i64) -> io::Result<()> {
 /// Executes one step of deleting compacted history.
 pub(super) fn reclaim(txn: &mut Txn<'_>, apply_version: u32) -> io::Result<KeyspaceReply> {
     let mut space = key_space(txn)?;
-    if apply_version >= SWEPT_SINCE || space.reclaimed >= space.compacted {
+    if apply_version >= SWEEPER_SINCE || space.reclaimed >= space.compacted {
         return Ok(KeyspaceReply::HistoryReclaimed { more: false });
     }
     let from = Revision::new(space.reclaim_main, space.reclaim_sub);
-    let page = changes_of(txn, from, space.compacted, scaled(RECLAIM_ROWS))?;
-    for (at, change) in &page.changes {
+    let page = read_page(txn, from, space.compacted, scaled(RECLAIM_ROWS))?;
+    for (rev, change) in &page.changes {
         if !is_creation(change)
-            && let Some((before, _)) = version_before(txn, &change.key, *at)?
+            && let Some((prev, _)) = version_before(txn, &change.key, *rev)?
         {
-            delete_history(txn, &change.key, before);
+            delete_history(txn, &change.key, prev);
         }
-        if is_deletion(change) && at.main < space.compacted {
-            delete_history(txn, &change.key, *at);
+        if is_tombstone(change) && rev.main < space.compacted {
+            delete_history(txn, &change.key, *rev);
         }
     }
     let next = match page.next {
         Some(next) => next,
         None => {
             space.reclaimed = space.compacted;
-            // The next compaction handles the deletions of that revision.
+            // Tombstones at this revision are left for the next compaction.
             Revision::new(space.compacted, 0)
         }
     };
@@ -86,7 +86,7 @@ pub(super) fn reclaim(txn: &mut Txn<'_>, apply_version: u32) -> io::Result<Keysp
     Ok(KeyspaceReply::HistoryReclaimed { more: page.next.is_some() })
 }
 
-pub(super) fn is_deletion(change: &kv::KeyValue) -> bool {
+pub(super) fn is_tombstone(change: &kv::KeyValue) -> bool {
     // A put increments the version, so the version is at least 1.
     change.version == 0
 }
@@ -96,26 +96,26 @@ pub(super) fn is_creation(change: &kv::KeyValue) -> bool {
     change.version == 1
 }
 
-pub(super) struct Page {
+pub(super) struct ChangePage {
     pub changes: Vec<(Revision, kv::KeyValue)>,
     /// The first change after the page, or `None` if the page reaches its last revision.
     pub next: Option<Revision>,
 }
 
 /// Returns the changes from `from` to revision `last` without their values, as many as one step may read.
-pub(super) fn changes_of(read: &dyn Read, from: Revision, last: i64, rows: usize) -> io::Result<Page> {
+pub(super) fn read_page(read: &dyn Read, from: Revision, last: i64, max_rows: usize) -> io::Result<ChangePage> {
     let (from, to) = (from.key(), Revision::new(last.saturating_add(1), 0).key());
-    let mut page = Page { changes: Vec::new(), next: None };
+    let mut page = ChangePage { changes: Vec::new(), next: None };
     let mut bytes = 0;
     read.scan(Space::REVISIONS, KeyRange::new(&from, &to), false, &mut |key, row| {
-        let at = Revision::parse(key)?;
-        if page.changes.len() >= rows || bytes >= RECLAIM_BYTES {
-            page.next = Some(at);
+        let rev = Revision::parse(key)?;
+        if page.changes.len() >= max_rows || bytes >= RECLAIM_BYTES {
+            page.next = Some(rev);
             return Ok(ControlFlow::Break(()));
         }
         bytes += row.len();
-        let change = decode_event(row)?;
-        page.changes.push((at, kv::KeyValue { value: Vec::new(), ..change }));
+        let change = decode_change(row)?;
+        page.changes.push((rev, kv::KeyValue { value: Vec::new(), ..change }));
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(page)
@@ -123,14 +123,14 @@ pub(super) fn changes_of(read: &dyn Read, from: Revision, last: i64, rows: usize
 
 /// The arguments of [`super::changes`].
 pub(super) struct ChangeQuery<'a> {
-    pub span: Span<'a>,
+    pub span: KeySpan<'a>,
     pub from: i64,
     pub with_prev: bool,
     pub max_bytes: usize,
 }
 
 /// Groups changes by revision, and stops after the revision that fills the page.
-struct Gatherer<'v> {
+struct EventBatcher<'v> {
     visit: &'v mut dyn FnMut(i64, Vec<kv::Event>),
     main: i64,
     events: Vec<kv::Event>,
@@ -138,9 +138,9 @@ struct Gatherer<'v> {
     max_bytes: usize,
 }
 
-impl Gatherer<'_> {
-    /// Whether the change belongs to the page. Returns `false` if the page was full before its revision.
-    fn enter(&mut self, main: i64) -> bool {
+impl EventBatcher<'_> {
+    /// Moves on to the revision `main`. Returns `false` if that starts a new revision and the page is already full.
+    fn advance_to(&mut self, main: i64) -> bool {
         if main != self.main {
             self.flush();
             if self.bytes >= self.max_bytes {
@@ -161,74 +161,74 @@ impl Gatherer<'_> {
 /// Returns the revision from which to continue.
 pub(super) fn changes(
     read: &dyn Read,
-    wanted: &ChangeQuery<'_>,
+    query: &ChangeQuery<'_>,
     visit: &mut dyn FnMut(i64, Vec<kv::Event>),
-) -> Result<i64, QueryError> {
-    let revisions = Revisions::of(&key_space(read)?);
-    if wanted.from < revisions.compacted {
+) -> Result<i64, MvccError> {
+    let revisions = Revisions::from_row(&key_space(read)?);
+    if query.from < revisions.compacted {
         return Err(KeyspaceError::Compacted.into());
     }
-    let max_bytes = wanted.max_bytes;
-    let mut gatherer = Gatherer { visit, main: wanted.from, events: Vec::new(), bytes: 0, max_bytes };
+    let max_bytes = query.max_bytes;
+    let mut batcher = EventBatcher { visit, main: query.from, events: Vec::new(), bytes: 0, max_bytes };
     let mut next = None;
-    let mut take = |at: Revision, change: &mut dyn FnMut() -> io::Result<Option<kv::KeyValue>>, bytes: usize| {
-        if !gatherer.enter(at.main) {
-            next = Some(at.main);
+    let mut add = |rev: Revision, change: &mut dyn FnMut() -> io::Result<Option<kv::KeyValue>>, bytes: usize| {
+        if !batcher.advance_to(rev.main) {
+            next = Some(rev.main);
             return Ok(ControlFlow::Break(()));
         }
-        gatherer.bytes += bytes;
+        batcher.bytes += bytes;
         if let Some(change) = change()? {
-            let prev_kv = match wanted.with_prev && at.main > revisions.compacted && !is_creation(&change) {
+            let prev_kv = match query.with_prev && rev.main > revisions.compacted && !is_creation(&change) {
                 // The value before the revision, not before an earlier change of the same command.
-                true => previous(read, &change.key, Revision::new(at.main, 0))?,
+                true => previous_kv(read, &change.key, Revision::new(rev.main, 0))?,
                 false => None,
             };
-            gatherer.bytes += prev_kv.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len());
-            gatherer.events.push(event(at, change, prev_kv));
+            batcher.bytes += prev_kv.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len());
+            batcher.events.push(event(rev, change, prev_kv));
         }
         Ok(ControlFlow::Continue(()))
     };
-    let from = Revision::new(wanted.from, 0).key();
-    match wanted.span.single() {
+    let from = Revision::new(query.from, 0).key();
+    match query.span.single_key() {
         // For a single key, scan its own versions instead of all changes.
         Some(key) => {
-            let prefix = versions_of(key);
+            let prefix = version_prefix(key);
             let start = [prefix.as_slice(), &from].concat();
             let end = [prefix.as_slice(), &[0xff; 16]].concat();
             read.scan(Space::VERSIONS, KeyRange::new(&start, &end), false, &mut |row, _| {
-                let at = Revision::parse(row.get(prefix.len()..).unwrap_or_default())?;
-                let change = event_row(read, at)?;
+                let rev = Revision::parse(row.get(prefix.len()..).unwrap_or_default())?;
+                let change = read_change(read, rev)?;
                 let bytes = change.key.len() + change.value.len();
                 let mut change = Some(change);
-                take(at, &mut || Ok(change.take()), bytes)
+                add(rev, &mut || Ok(change.take()), bytes)
             })?;
         }
         None => {
             let range = KeyRange { from: Bound::Included(&from), to: Bound::Unbounded };
             read.scan(Space::REVISIONS, range, false, &mut |row, value| {
-                let change = &mut || Ok(Some(decode_event(value)?).filter(|kv| wanted.span.contains(&kv.key)));
-                take(Revision::parse(row)?, change, value.len())
+                let change = &mut || Ok(Some(decode_change(value)?).filter(|kv| query.span.contains(&kv.key)));
+                add(Revision::parse(row)?, change, value.len())
             })?;
         }
     }
     if next.is_none() {
-        gatherer.flush();
+        batcher.flush();
     }
-    Ok(next.unwrap_or(revisions.current.saturating_add(1).max(wanted.from)))
+    Ok(next.unwrap_or(revisions.current.saturating_add(1).max(query.from)))
 }
 
-fn event(at: Revision, change: kv::KeyValue, prev_kv: Option<kv::KeyValue>) -> kv::Event {
-    let (kind, kv) = match is_deletion(&change) {
-        true => (EventType::Delete, kv::KeyValue { mod_revision: at.main, ..change }),
+fn event(rev: Revision, change: kv::KeyValue, prev_kv: Option<kv::KeyValue>) -> kv::Event {
+    let (kind, kv) = match is_tombstone(&change) {
+        true => (EventType::Delete, kv::KeyValue { mod_revision: rev.main, ..change }),
         false => (EventType::Put, change),
     };
     kv::Event { r#type: kind.into(), kv: Some(kv), prev_kv }
 }
 
 /// Returns the value of the key before a change.
-fn previous(read: &dyn Read, key: &[u8], at: Revision) -> io::Result<Option<kv::KeyValue>> {
-    match version_before(read, key, at)? {
-        Some((before, false)) => event_row(read, before).map(Some),
+fn previous_kv(read: &dyn Read, key: &[u8], rev: Revision) -> io::Result<Option<kv::KeyValue>> {
+    match version_before(read, key, rev)? {
+        Some((prev, false)) => read_change(read, prev).map(Some),
         _ => Ok(None),
     }
 }

@@ -6,13 +6,13 @@ use roost_raft::kv::{Read, Txn};
 
 use super::command::KeyspaceReply;
 use super::error::KeyspaceError;
-use super::query::{Lease, QueryError};
+use super::query::{Lease, MvccError};
 use super::rows::key_space;
 use super::write::Writer;
 use crate::pb::store;
 use crate::state::Event;
 use crate::state::limits::{
-    EXPIRE_KEYS, MAX_CHANGED_KEYS, MAX_DELETED_KEY_BYTES, MAX_LEASE_TTL_S, MAX_NAMED_LEASES, scaled,
+    MAX_CHANGED_KEYS, MAX_DELETED_KEY_BYTES, MAX_EXPIRED_KEYS, MAX_LEASE_BATCH, MAX_LEASE_TTL_S, scaled,
 };
 use crate::state::tables::{KEY_SPACE, LEASE_KEYS, LEASES};
 
@@ -24,7 +24,7 @@ pub(super) fn grant(
     events: &mut Vec<Event>,
     id: i64,
     ttl_s: i64,
-) -> Result<KeyspaceReply, QueryError> {
+) -> Result<KeyspaceReply, MvccError> {
     if id == 0 || !(1..=MAX_LEASE_TTL_S).contains(&ttl_s) {
         return Err(KeyspaceError::Malformed.into());
     }
@@ -46,35 +46,35 @@ pub(super) fn revoke(
     events: &mut Vec<Event>,
     now_ms: u64,
     id: i64,
-) -> Result<KeyspaceReply, QueryError> {
+) -> Result<KeyspaceReply, MvccError> {
     LEASES.get(txn, &id)?.ok_or(KeyspaceError::LeaseNotFound)?;
-    let doomed = doomed(txn, id, MAX_CHANGED_KEYS)?;
-    if !doomed.all {
+    let batch = next_key_batch(txn, id, MAX_CHANGED_KEYS)?;
+    if !batch.is_last {
         return Err(KeyspaceError::TooManyKeys.into());
     }
-    let revision = delete_keys(txn, events, now_ms, doomed.keys)?;
-    end(txn, events, id);
+    let revision = delete_keys(txn, events, now_ms, batch.keys)?;
+    remove(txn, events, id);
     Ok(KeyspaceReply::LeaseRevoked { revision })
 }
 
-/// Expires the given leases if their generation still matches. A lease with too many keys loses some of them and
-/// accepts no new keys.
+/// Expires the given leases if their generation still matches. If a lease has too many keys, deletes only some, and
+/// marks the lease as ending so that it accepts no new keys.
 pub(super) fn expire(
     txn: &mut Txn<'_>,
     events: &mut Vec<Event>,
     now_ms: u64,
     leases: &[(i64, u64)],
-) -> Result<KeyspaceReply, QueryError> {
-    bounded(leases)?;
-    let mut left = scaled(EXPIRE_KEYS);
+) -> Result<KeyspaceReply, MvccError> {
+    check_batch_size(leases)?;
+    let mut budget = scaled(MAX_EXPIRED_KEYS);
     let mut remaining = 0;
     for &(id, generation) in leases {
         let Some(lease) = LEASES.get(txn, &id)?.filter(|lease| lease.generation == generation) else { continue };
-        let doomed = doomed(txn, id, left)?;
-        left -= doomed.keys.len();
-        delete_keys(txn, events, now_ms, doomed.keys)?;
-        if doomed.all {
-            end(txn, events, id);
+        let batch = next_key_batch(txn, id, budget)?;
+        budget -= batch.keys.len();
+        delete_keys(txn, events, now_ms, batch.keys)?;
+        if batch.is_last {
+            remove(txn, events, id);
         } else {
             remaining += 1;
             LEASES.put(txn, &id, &store::Lease { ending: true, ..lease });
@@ -83,8 +83,8 @@ pub(super) fn expire(
     Ok(KeyspaceReply::LeasesExpired { remaining })
 }
 
-pub(super) fn checkpoint(txn: &mut Txn<'_>, leases: &[(i64, u64, i64)]) -> Result<KeyspaceReply, QueryError> {
-    bounded(leases)?;
+pub(super) fn checkpoint(txn: &mut Txn<'_>, leases: &[(i64, u64, i64)]) -> Result<KeyspaceReply, MvccError> {
+    check_batch_size(leases)?;
     for &(id, generation, remaining_ttl_s) in leases {
         let Some(lease) = LEASES.get(txn, &id)?.filter(|lease| lease.generation == generation) else { continue };
         let remaining_ttl_s = remaining_ttl_s.clamp(0, lease.granted_ttl_s);
@@ -95,39 +95,39 @@ pub(super) fn checkpoint(txn: &mut Txn<'_>, leases: &[(i64, u64, i64)]) -> Resul
     Ok(KeyspaceReply::LeasesCheckpointed)
 }
 
-fn bounded<T>(named: &[T]) -> Result<(), QueryError> {
-    if named.len() > MAX_NAMED_LEASES { Err(KeyspaceError::Malformed.into()) } else { Ok(()) }
+fn check_batch_size<T>(leases: &[T]) -> Result<(), MvccError> {
+    if leases.len() > MAX_LEASE_BATCH { Err(KeyspaceError::Malformed.into()) } else { Ok(()) }
 }
 
 /// The keys of a lease that are deleted at once.
 struct KeyBatch {
     keys: Vec<Vec<u8>>,
     /// Whether the lease has no other keys.
-    all: bool,
+    is_last: bool,
 }
 
-/// Returns up to `limit` keys, and fewer if they are so long that they would fill the memory.
-fn doomed(read: &dyn Read, id: i64, limit: usize) -> io::Result<KeyBatch> {
-    let mut doomed = KeyBatch { keys: Vec::new(), all: false };
+/// Returns up to `limit` keys of a lease, or fewer if their total size would exceed `MAX_DELETED_KEY_BYTES`.
+fn next_key_batch(read: &dyn Read, id: i64, limit: usize) -> io::Result<KeyBatch> {
+    let mut batch = KeyBatch { keys: Vec::new(), is_last: false };
     let mut bytes = 0;
     loop {
-        let page = keys(read, id, doomed.keys.last().map(Vec::as_slice), KEYS_PAGE)?;
-        let last = page.len() < KEYS_PAGE;
+        let page = keys(read, id, batch.keys.last().map(Vec::as_slice), KEYS_PAGE)?;
+        let is_last_page = page.len() < KEYS_PAGE;
         for key in page {
             bytes += key.len();
-            if doomed.keys.len() == limit || bytes > MAX_DELETED_KEY_BYTES {
-                return Ok(doomed);
+            if batch.keys.len() == limit || bytes > MAX_DELETED_KEY_BYTES {
+                return Ok(batch);
             }
-            doomed.keys.push(key);
+            batch.keys.push(key);
         }
-        if last {
-            return Ok(KeyBatch { all: true, ..doomed });
+        if is_last_page {
+            return Ok(KeyBatch { is_last: true, ..batch });
         }
     }
 }
 
 /// Deletes keys in one revision, in their order. Returns the current revision.
-fn delete_keys(txn: &mut Txn<'_>, events: &mut Vec<Event>, now_ms: u64, keys: Vec<Vec<u8>>) -> Result<i64, QueryError> {
+fn delete_keys(txn: &mut Txn<'_>, events: &mut Vec<Event>, now_ms: u64, keys: Vec<Vec<u8>>) -> Result<i64, MvccError> {
     let mut writer = Writer::new(txn)?;
     for key in keys {
         writer.delete_key(key)?;
@@ -135,13 +135,13 @@ fn delete_keys(txn: &mut Txn<'_>, events: &mut Vec<Event>, now_ms: u64, keys: Ve
     Ok(writer.finish(events, now_ms)?)
 }
 
-fn end(txn: &mut Txn<'_>, events: &mut Vec<Event>, id: i64) {
+fn remove(txn: &mut Txn<'_>, events: &mut Vec<Event>, id: i64) {
     LEASES.delete(txn, &id);
     events.push(Event::LeaseEnded { id });
 }
 
 /// Whether keys may be attached to the lease: it exists and has not expired.
-pub(super) fn may_be_joined(read: &dyn Read, id: i64) -> io::Result<bool> {
+pub(super) fn is_active(read: &dyn Read, id: i64) -> io::Result<bool> {
     Ok(LEASES.get(read, &id)?.is_some_and(|lease| !lease.ending))
 }
 
@@ -159,12 +159,12 @@ pub(super) fn attach(txn: &mut Txn<'_>, key: &[u8], from: i64, to: i64) {
 }
 
 pub(super) fn find(read: &dyn Read, id: i64) -> io::Result<Option<Lease>> {
-    Ok(LEASES.get(read, &id)?.map(|row| lease(id, row)))
+    Ok(LEASES.get(read, &id)?.map(|row| to_lease(id, row)))
 }
 
 pub(super) fn list(read: &dyn Read, after: Option<i64>, limit: usize) -> io::Result<Vec<Lease>> {
     let page = LEASES.page(read, &(), after.as_ref(), limit)?;
-    Ok(page.into_iter().map(|(id, row)| lease(id, row)).collect())
+    Ok(page.into_iter().map(|(id, row)| to_lease(id, row)).collect())
 }
 
 pub(super) fn keys(read: &dyn Read, id: i64, after: Option<&[u8]>, limit: usize) -> io::Result<Vec<Vec<u8>>> {
@@ -173,7 +173,7 @@ pub(super) fn keys(read: &dyn Read, id: i64, after: Option<&[u8]>, limit: usize)
     Ok(page.into_iter().map(|((_, key), _)| key).collect())
 }
 
-fn lease(id: i64, row: store::Lease) -> Lease {
+fn to_lease(id: i64, row: store::Lease) -> Lease {
     let store::Lease { generation, granted_ttl_s, remaining_ttl_s, ending } = row;
     Lease { id, generation, granted_ttl_s, remaining_ttl_s, ending }
 }

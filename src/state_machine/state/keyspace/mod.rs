@@ -5,7 +5,7 @@ mod command;
 mod error;
 mod hash;
 mod history;
-mod inside;
+mod internal;
 mod lease;
 mod query;
 mod range;
@@ -17,10 +17,10 @@ mod write;
 pub use command::{KeysChanged, KeyspaceCommand, KeyspaceReply};
 pub use error::KeyspaceError;
 pub use history::skip_revisions;
-pub(in crate::state) use inside::{change_all, current, grant_new, put_all, revoke};
+pub(in crate::state) use internal::{current_row, grant_lease, put_all, revoke, write_all};
 pub use query::{
-    HashedKeys, Lease, QueryError, Revisions, changes, get, has_below, hash, lease, lease_keys, leases, range,
-    range_up_to, read_txn, read_txn_up_to, reads_only, revisions,
+    KeyspaceHash, Lease, MvccError, Revisions, changes, get, has_prefix, hash, is_read_only, lease, lease_keys, leases,
+    range, range_bounded, read_txn, read_txn_bounded, revisions,
 };
 pub(in crate::state) use rows::is_superseded;
 pub use sweep::{HistorySweeper, SweepSizes};

@@ -7,20 +7,20 @@ use roost_raft::kv::{KeyRange, Read, Space, prefix_end};
 
 use super::budget::Budget;
 use super::error::KeyspaceError;
-use super::rows::{self, Span, key_space};
+use super::rows::{self, KeySpan, key_space};
 use super::{history, txn};
 use crate::pb::etcd::{api, kv};
 
-/// The reason why a read fails.
+/// The error of a key space read or write.
 #[derive(Debug, thiserror::Error)]
-pub enum QueryError {
+pub enum MvccError {
     #[error(transparent)]
-    Refused(#[from] KeyspaceError),
+    Rejected(#[from] KeyspaceError),
     #[error(transparent)]
     Storage(#[from] io::Error),
 }
 
-/// The revisions of the key space. An empty one is at revision 1, compacted at 0.
+/// The current and compacted revisions. An empty key space is at revision 1, compacted at 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Revisions {
     pub current: i64,
@@ -43,7 +43,7 @@ pub struct Lease {
 
 /// The result of [`hash`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HashedKeys {
+pub struct KeyspaceHash {
     pub hash: u32,
     pub current_revision: i64,
     /// -1 before the first compaction, as in etcd.
@@ -51,7 +51,7 @@ pub struct HashedKeys {
 }
 
 pub fn revisions(read: &dyn Read) -> io::Result<Revisions> {
-    Ok(Revisions::of(&key_space(read)?))
+    Ok(Revisions::from_row(&key_space(read)?))
 }
 
 /// Returns the current value of one key.
@@ -60,7 +60,7 @@ pub fn get(read: &dyn Read, key: &[u8]) -> io::Result<Option<kv::KeyValue>> {
 }
 
 /// Whether any key starts with `prefix`.
-pub fn has_below(read: &dyn Read, prefix: &[u8]) -> io::Result<bool> {
+pub fn has_prefix(read: &dyn Read, prefix: &[u8]) -> io::Result<bool> {
     let (mut found, end) = (false, prefix_end(prefix));
     let to = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
     let range = KeyRange { from: Bound::Included(prefix), to };
@@ -72,44 +72,44 @@ pub fn has_below(read: &dyn Read, prefix: &[u8]) -> io::Result<bool> {
 }
 
 /// Executes a range request. The response's header contains only the revision.
-pub fn range(read: &dyn Read, request: &api::RangeRequest) -> Result<api::RangeResponse, QueryError> {
-    range_up_to(read, request, usize::MAX)
+pub fn range(read: &dyn Read, request: &api::RangeRequest) -> Result<api::RangeResponse, MvccError> {
+    range_bounded(read, request, usize::MAX)
 }
 
-/// Fails with [`KeyspaceError::TooManyKeys`] if the reply would have more than `bytes`.
-pub fn range_up_to(
+/// Like [`range()`], but fails with [`KeyspaceError::TooManyKeys`] if the response would exceed `max_bytes`.
+pub fn range_bounded(
     read: &dyn Read,
     request: &api::RangeRequest,
-    bytes: usize,
-) -> Result<api::RangeResponse, QueryError> {
-    super::range::answer(read, revisions(read)?, request, &mut Budget::of_read(bytes))
+    max_bytes: usize,
+) -> Result<api::RangeResponse, MvccError> {
+    super::range::execute(read, revisions(read)?, request, &mut Budget::for_read(max_bytes))
 }
 
-/// Whether no branch of the transaction can change anything, so that it needs no log entry.
-pub fn reads_only(request: &api::TxnRequest) -> bool {
-    txn::reads_only(request)
+/// Whether no branch of the transaction writes, so that it needs no Raft log entry.
+pub fn is_read_only(request: &api::TxnRequest) -> bool {
+    txn::is_read_only(request)
 }
 
-/// Evaluates a transaction for which [`reads_only`] holds.
-pub fn read_txn(read: &dyn Read, request: &api::TxnRequest) -> Result<api::TxnResponse, QueryError> {
-    read_txn_up_to(read, request, usize::MAX)
+/// Evaluates a transaction for which [`is_read_only`] holds.
+pub fn read_txn(read: &dyn Read, request: &api::TxnRequest) -> Result<api::TxnResponse, MvccError> {
+    read_txn_bounded(read, request, usize::MAX)
 }
 
-/// Has the limit of [`range_up_to`] for all of its ranges together.
-pub fn read_txn_up_to(
+/// Like [`read_txn`], but limits the total size of all its ranges to `max_bytes`.
+pub fn read_txn_bounded(
     read: &dyn Read,
     request: &api::TxnRequest,
-    bytes: usize,
-) -> Result<api::TxnResponse, QueryError> {
-    txn::read(read, revisions(read)?, request, &mut Budget::of_read(bytes))
+    max_bytes: usize,
+) -> Result<api::TxnResponse, MvccError> {
+    txn::read(read, revisions(read)?, request, &mut Budget::for_read(max_bytes))
 }
 
 /// Visits changes from revision `from` on, in order, to the keys in `key..range_end`. As in etcd, an empty `range_end`
 /// means a single key and `\0` means no end.
 ///
-/// Visits only whole revisions, and stops after the one that reaches `max_bytes` of history. Returns the revision from
-/// which to continue; at the end it is beyond the current one. `with_prev` adds `prev_kv`, except at the compaction's
-/// revision, whose past is deleted.
+/// Visits only whole revisions, and stops after the revision at which `max_bytes` is reached. Returns the revision to
+/// continue from, which is past the current revision at the end. `with_prev` adds `prev_kv`, except at the compaction
+/// revision, whose previous values are deleted.
 pub fn changes(
     read: &dyn Read,
     key: &[u8],
@@ -118,9 +118,9 @@ pub fn changes(
     with_prev: bool,
     max_bytes: usize,
     visit: &mut dyn FnMut(i64, Vec<kv::Event>),
-) -> Result<i64, QueryError> {
-    let wanted = history::ChangeQuery { span: Span::new(key, range_end), from, with_prev, max_bytes };
-    history::changes(read, &wanted, visit)
+) -> Result<i64, MvccError> {
+    let query = history::ChangeQuery { span: KeySpan::new(key, range_end), from, with_prev, max_bytes };
+    history::changes(read, &query, visit)
 }
 
 pub fn lease(read: &dyn Read, id: i64) -> io::Result<Option<Lease>> {
@@ -138,6 +138,6 @@ pub fn lease_keys(read: &dyn Read, id: i64, after: Option<&[u8]>, limit: usize) 
 }
 
 /// Returns etcd's HashKV at `revision` (0 means the current one): CRC-32C over the history's rows in etcd's layout.
-pub fn hash(read: &dyn Read, revision: i64) -> Result<HashedKeys, QueryError> {
-    super::hash::history(read, revision)
+pub fn hash(read: &dyn Read, revision: i64) -> Result<KeyspaceHash, MvccError> {
+    super::hash::hash_kv(read, revision)
 }

@@ -1,4 +1,4 @@
-//! Range reads, with etcd's limits, orders and filters.
+//! Range reads, with etcd's limits, sort orders and filters.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -8,8 +8,8 @@ use roost_raft::kv::Read;
 
 use super::budget::Budget;
 use super::error::KeyspaceError;
-use super::query::{QueryError, Revisions};
-use super::rows::{Span, walk, walk_at};
+use super::query::{MvccError, Revisions};
+use super::rows::{KeySpan, walk, walk_at};
 use crate::pb::etcd::api::range_request::{SortOrder, SortTarget};
 use crate::pb::etcd::api::{RangeRequest, RangeResponse, ResponseHeader};
 use crate::pb::etcd::kv::KeyValue;
@@ -22,12 +22,12 @@ pub(super) fn header(revision: i64) -> Option<ResponseHeader> {
 }
 
 /// Executes `request` on a key space at `revisions`.
-pub(super) fn answer(
+pub(super) fn execute(
     read: &dyn Read,
     revisions: Revisions,
     request: &RangeRequest,
     budget: &mut Budget,
-) -> Result<RangeResponse, QueryError> {
+) -> Result<RangeResponse, MvccError> {
     if request.key.is_empty() {
         return Err(KeyspaceError::Malformed.into());
     }
@@ -38,11 +38,11 @@ pub(super) fn answer(
     if revision < revisions.compacted {
         return Err(KeyspaceError::Compacted.into());
     }
-    let plan = Plan::of(request, revision == revisions.current)?;
-    let mut rows = Rows { plan: &plan, request, kvs: Vec::new(), count: 0, budget };
-    let span = Span::new(&request.key, &request.range_end);
-    let visit: &mut super::rows::VisitKey<'_, QueryError> = &mut |_, load| {
-        rows.budget.take_key()?;
+    let plan = RangePlan::new(request, revision == revisions.current)?;
+    let mut rows = Collector { plan: &plan, request, kvs: Vec::new(), count: 0, budget };
+    let span = KeySpan::new(&request.key, &request.range_end);
+    let visit: &mut super::rows::VisitKey<'_, MvccError> = &mut |_, load| {
+        rows.budget.charge_key()?;
         rows.count += 1;
         if rows.wants_more() {
             rows.push(load()?)?;
@@ -60,22 +60,22 @@ pub(super) fn answer(
 }
 
 /// How the rows of a response are selected.
-struct Plan {
+struct RangePlan {
     /// `usize::MAX` without a limit.
     limit: usize,
     /// Whether the first rows are the result, so that the remaining ones need not be loaded.
-    first_come: bool,
+    stops_at_limit: bool,
     sort: Option<(SortTarget, bool)>,
     /// Whether to scan backwards instead of sorting by descending keys.
     reverse: bool,
 }
 
-impl Plan {
-    fn of(request: &RangeRequest, current: bool) -> Result<Self, QueryError> {
+impl RangePlan {
+    fn new(request: &RangeRequest, is_current: bool) -> Result<Self, MvccError> {
         let order = SortOrder::try_from(request.sort_order).map_err(|_| KeyspaceError::Malformed)?;
         let target = SortTarget::try_from(request.sort_target).map_err(|_| KeyspaceError::Malformed)?;
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-        let reverse = current && target == SortTarget::Key && order == SortOrder::Descend;
+        let reverse = is_current && target == SortTarget::Key && order == SortOrder::Descend;
         let sort = match (target, order) {
             _ if reverse => None,
             // Scans return keys in this order.
@@ -89,12 +89,12 @@ impl Plan {
             request.max_create_revision,
         ];
         // If the request has a sort target but no order, etcd takes the first keys up to the limit and then sorts them.
-        let cut_before_sort = order == SortOrder::None && filters == [0; 4];
-        Ok(Plan { limit, first_come: sort.is_none() || cut_before_sort, sort, reverse })
+        let limit_first = order == SortOrder::None && filters == [0; 4];
+        Ok(RangePlan { limit, stops_at_limit: sort.is_none() || limit_first, sort, reverse })
     }
 
     /// Returns the number of rows to keep. One more than the limit shows that there are more.
-    fn kept(&self) -> usize {
+    fn capacity(&self) -> usize {
         self.limit.saturating_add(1)
     }
 
@@ -112,21 +112,21 @@ impl Plan {
 }
 
 /// The rows collected for a response.
-struct Rows<'r> {
-    plan: &'r Plan,
+struct Collector<'r> {
+    plan: &'r RangePlan,
     request: &'r RangeRequest,
     kvs: Vec<KeyValue>,
     count: i64,
     budget: &'r mut Budget,
 }
 
-impl Rows<'_> {
+impl Collector<'_> {
     fn wants_more(&self) -> bool {
-        let complete = self.plan.first_come && self.kvs.len() >= self.plan.kept();
+        let complete = self.plan.stops_at_limit && self.kvs.len() >= self.plan.capacity();
         !self.request.count_only && !complete
     }
 
-    fn push(&mut self, mut kv: KeyValue) -> Result<(), QueryError> {
+    fn push(&mut self, mut kv: KeyValue) -> Result<(), MvccError> {
         let request = self.request;
         let outside = |revision: i64, min: i64, max: i64| (max != 0 && revision > max) || (min != 0 && revision < min);
         if outside(kv.mod_revision, request.min_mod_revision, request.max_mod_revision)
@@ -138,11 +138,11 @@ impl Rows<'_> {
         if request.keys_only && !by_value {
             kv.value = Vec::new();
         }
-        self.budget.take_bytes(weight(&kv))?;
+        self.budget.charge_bytes(wire_size(&kv))?;
         self.kvs.push(kv);
-        if self.kvs.len() >= self.plan.kept().saturating_mul(2).saturating_add(SORT_SLACK) {
+        if self.kvs.len() >= self.plan.capacity().saturating_mul(2).saturating_add(SORT_SLACK) {
             self.sort();
-            self.cut(self.plan.kept());
+            self.truncate(self.plan.capacity());
         }
         Ok(())
     }
@@ -150,15 +150,15 @@ impl Rows<'_> {
     fn sort(&mut self) {
         if self.plan.sort.is_some() {
             let plan = self.plan;
-            // The sort is stable: of equal rows the smaller key comes first, in both directions.
+            // The sort is stable, so ties stay in ascending key order in both directions.
             self.kvs.sort_by(|a, b| plan.compare(a, b));
         }
     }
 
-    fn cut(&mut self, length: usize) {
+    fn truncate(&mut self, length: usize) {
         while self.kvs.len() > length {
             if let Some(kv) = self.kvs.pop() {
-                self.budget.give_back(weight(&kv));
+                self.budget.refund(wire_size(&kv));
             }
         }
     }
@@ -167,7 +167,7 @@ impl Rows<'_> {
     fn finish(mut self) -> (Vec<KeyValue>, bool) {
         self.sort();
         let more = self.kvs.len() > self.plan.limit;
-        self.cut(self.plan.limit);
+        self.truncate(self.plan.limit);
         if self.request.keys_only {
             self.kvs.iter_mut().for_each(|kv| kv.value = Vec::new());
         }
@@ -176,6 +176,6 @@ impl Rows<'_> {
 }
 
 /// Returns the size of a row in the response, with its tag and length.
-fn weight(kv: &KeyValue) -> usize {
+fn wire_size(kv: &KeyValue) -> usize {
     kv.encoded_len() + 8
 }

@@ -1,48 +1,48 @@
-//! Deletes compacted history on one node, without the log and beside apply.
+//! Deletes compacted history locally on each node, concurrently with apply and without going through the Raft log.
 //!
-//! A change below the compaction is dead if its key has a later change up to the compaction, or if it is a deletion.
-//! No read, watch, hash or command depends on dead rows, so each node deletes them at its own pace.
+//! A change below the compaction revision is dead if it is a tombstone, or if its key changed again up to that
+//! revision. No read, watch, hash or command depends on dead rows, so each node deletes them at its own pace.
 //!
-//! The sweeper takes the changes in pages, each in three stages:
+//! The sweeper processes the changes in pages, each in three stages:
 //!
-//! 1. It reads the page from `REVISIONS`, and notes the last change of each key.
-//! 2. It deletes long runs of overwritten puts from `REVISIONS`, each as one range.
-//! 3. It passes through `VERSIONS` once, and deletes what precedes each key's last change. The rows of `REVISIONS` that
-//!    no run has covered go in the same batch.
+//! 1. It reads the page from `REVISIONS`, and records the last change of each key.
+//! 2. It deletes each long run of overwritten puts from `REVISIONS` with one range deletion.
+//! 3. It scans `VERSIONS` once, and deletes the versions before each key's last change. The same batch deletes their
+//!    rows in `REVISIONS`, unless a run covered them.
 //!
-//! A crash or a snapshot may cut this after any batch, and a new sweeper begins at the first revision. Two rules make
-//! that safe. A key's versions go oldest first, so that no put outlives the deletion that hides it. And no run contains
-//! a deletion or a key's last change, so that a row of `REVISIONS` still leads to every dead row of `VERSIONS`.
+//! A crash or a snapshot may interrupt this after any batch, and a new sweeper restarts at the first revision. Two
+//! rules make that safe. A key's versions are deleted oldest first, so no put outlives its tombstone. And no run
+//! contains a tombstone or a key's last change, so every dead row of `VERSIONS` is still reachable from `REVISIONS`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::{Bound, ControlFlow, Range};
 
 use roost_raft::kv::{Batch, KeyRange, Read, Space};
-use roost_raft::machine::Sweeper;
+use roost_raft::machine::RowSweeper;
 
-use super::history::{SWEPT_SINCE, changes_of, is_creation, is_deletion};
-use super::rows::{PASSED_ROWS, Revision, key_space, split_version, version_key, versions_of};
+use super::history::{SWEEPER_SINCE, is_creation, is_tombstone, read_page};
+use super::rows::{Revision, SEEK_THRESHOLD, key_space, split_version, version_key, version_prefix};
 use crate::pb::etcd::kv;
 
-/// The memory that a page takes for each change, and for each key in addition to its bytes.
+/// A page's estimated memory use per change, and per key in addition to the key's bytes.
 const CHANGE_BYTES: usize = 24;
 const KEY_BYTES: usize = 128;
 
-/// How a sweeper divides its work. Nodes may differ in this.
+/// A sweeper's batch sizes. They may differ between nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct SweepSizes {
     /// Rows that one step reads. Apply may have to wait while the step's batch is written.
     pub step_rows: usize,
-    /// The memory of a page. Each page costs a pass through the versions of its keys.
+    /// The memory limit of a page. Each page costs one scan over the versions of its keys.
     pub page_bytes: usize,
-    /// The shortest run that is deleted as a range. Many ranges slow RocksDB's reads down.
-    pub run_rows: usize,
+    /// The shortest run that gets a range deletion. Too many range tombstones slow down RocksDB's reads.
+    pub min_run_rows: usize,
 }
 
 impl Default for SweepSizes {
     fn default() -> Self {
-        SweepSizes { step_rows: 1024, page_bytes: 32 << 20, run_rows: 64 }
+        SweepSizes { step_rows: 1024, page_bytes: 32 << 20, min_run_rows: 64 }
     }
 }
 
@@ -50,14 +50,14 @@ impl Default for SweepSizes {
 #[derive(Default)]
 pub struct HistorySweeper {
     sizes: SweepSizes,
-    /// The first change that no page has taken.
+    /// The first change that has not been read into a page.
     from: Revision,
-    /// The compaction whose changes are being taken. A later one waits for it.
+    /// The compaction revision being swept. A later compaction waits until this sweep is done.
     sweeping: i64,
-    /// The last compaction whose changes were all taken.
+    /// The last compaction revision whose changes were all read.
     swept: i64,
     page: Page,
-    dead: Dead,
+    dead: DeadRows,
 }
 
 impl HistorySweeper {
@@ -65,29 +65,29 @@ impl HistorySweeper {
         HistorySweeper { sizes, ..HistorySweeper::default() }
     }
 
-    /// Adds changes to the page. A complete page becomes the rows to delete.
+    /// Reads more changes into the page. Once the page is complete, computes the dead rows from it.
     fn read_changes(&mut self, view: &dyn Read) -> io::Result<()> {
         let compacted = self.sweeping;
-        let read = changes_of(view, self.from, compacted, self.sizes.step_rows)?;
-        read.changes.into_iter().for_each(|(at, change)| self.page.add(at, change));
-        match read.next {
+        let chunk = read_page(view, self.from, compacted, self.sizes.step_rows)?;
+        chunk.changes.into_iter().for_each(|(rev, change)| self.page.add(rev, change));
+        match chunk.next {
             Some(next) => self.from = next,
             None => {
-                // Watchers may still request the changes of that revision. The next compaction takes them again.
+                // Watchers may still request the changes at this revision, so the next sweep reads them again.
                 self.from = Revision::new(compacted, 0);
                 self.swept = compacted;
             }
         }
-        if read.next.is_none() || self.page.bytes >= self.sizes.page_bytes {
-            self.dead = std::mem::take(&mut self.page).into_dead(compacted, self.sizes.run_rows);
+        if chunk.next.is_none() || self.page.bytes >= self.sizes.page_bytes {
+            self.dead = std::mem::take(&mut self.page).into_dead(compacted, self.sizes.min_run_rows);
         }
         Ok(())
     }
 }
 
-impl Sweeper for HistorySweeper {
+impl RowSweeper for HistorySweeper {
     fn step(&mut self, view: &dyn Read, apply_version: u32) -> io::Result<Option<Batch>> {
-        if apply_version < SWEPT_SINCE {
+        if apply_version < SWEEPER_SINCE {
             return Ok(None);
         }
         if self.dead.deleted_runs < self.dead.runs.len() {
@@ -116,57 +116,57 @@ struct Page {
 }
 
 struct Change {
-    at: Revision,
-    /// It is a put, and the page has a later change of its key.
+    rev: Revision,
+    /// Whether the change is a put whose key changes again later in the page.
     is_overwritten: bool,
 }
 
 struct LastChange {
-    /// Its place in the page.
-    place: usize,
-    is_deletion: bool,
-    /// False if the key's only change in the page has created it. Most such keys never need a look at their versions.
-    has_past: bool,
+    /// The index into `Page::changes`.
+    index: usize,
+    is_tombstone: bool,
+    /// False if the key's only change in the page created it. That spares most new keys a scan of their versions.
+    has_history: bool,
 }
 
 impl Page {
-    fn add(&mut self, at: Revision, change: kv::KeyValue) {
+    fn add(&mut self, rev: Revision, change: kv::KeyValue) {
         let last = LastChange {
-            place: self.changes.len(),
-            is_deletion: is_deletion(&change),
-            has_past: !is_creation(&change),
+            index: self.changes.len(),
+            is_tombstone: is_tombstone(&change),
+            has_history: !is_creation(&change),
         };
-        self.changes.push(Change { at, is_overwritten: false });
+        self.changes.push(Change { rev, is_overwritten: false });
         self.bytes += CHANGE_BYTES;
-        let Some(before) = self.keys.get_mut(&change.key) else {
+        let Some(prev) = self.keys.get_mut(&change.key) else {
             self.bytes += KEY_BYTES + 2 * change.key.len();
             self.keys.insert(change.key, last);
             return;
         };
-        self.changes[before.place].is_overwritten = !before.is_deletion;
-        *before = LastChange { has_past: true, ..last };
+        self.changes[prev.index].is_overwritten = !prev.is_tombstone;
+        *prev = LastChange { has_history: true, ..last };
     }
 
-    fn into_dead(self, compacted: i64, run_rows: usize) -> Dead {
+    fn into_dead(self, compacted: i64, min_run_rows: usize) -> DeadRows {
         let Page { changes, keys, .. } = self;
-        let kept = Revision::new(compacted, 0);
-        let fits_run = |change: &Change| change.is_overwritten && change.at < kept;
-        let runs = changes.chunk_by(|one, next| fits_run(one) && fits_run(next)).filter_map(|run| {
+        let cutoff = Revision::new(compacted, 0);
+        let fits_run = |change: &Change| change.is_overwritten && change.rev < cutoff;
+        let runs = changes.chunk_by(|prev, next| fits_run(prev) && fits_run(next)).filter_map(|run| {
             let (first, last) = (run.first()?, run.last()?);
-            (run.len() >= run_rows && fits_run(first)).then(|| first.at..last.at.next())
+            (run.len() >= min_run_rows && fits_run(first)).then(|| first.rev..last.rev.next())
         });
-        let versions = keys.into_iter().filter(|(_, last)| last.has_past).map(|(key, last)| {
-            let at = changes[last.place].at;
-            let end = if last.is_deletion { at.next() } else { at };
-            versions_of(&key)..version_key(&key, end.min(kept))
+        let versions = keys.into_iter().filter(|(_, last)| last.has_history).map(|(key, last)| {
+            let rev = changes[last.index].rev;
+            let end = if last.is_tombstone { rev.next() } else { rev };
+            version_prefix(&key)..version_key(&key, end.min(cutoff))
         });
-        Dead { runs: runs.collect(), deleted_runs: 0, versions: versions.collect() }
+        DeadRows { runs: runs.collect(), deleted_runs: 0, versions: versions.collect() }
     }
 }
 
-/// The rows that the changes of a page have made dead, in the order of each space.
+/// The rows that a page's changes have made dead, sorted in the key order of each space.
 #[derive(Default)]
-struct Dead {
+struct DeadRows {
     /// Ranges of `REVISIONS`.
     runs: Vec<Range<Revision>>,
     deleted_runs: usize,
@@ -174,47 +174,47 @@ struct Dead {
     versions: VecDeque<Range<Vec<u8>>>,
 }
 
-impl Dead {
+impl DeadRows {
     fn delete_runs(&mut self, sizes: SweepSizes) -> Batch {
         let mut batch = Batch::default();
         for run in self.runs.iter().skip(self.deleted_runs).take(sizes.step_rows) {
             batch.clear(Space::REVISIONS, run.start.key(), run.end.key());
         }
-        self.deleted_runs += batch.cleared.len();
+        self.deleted_runs += batch.range_deletes.len();
         batch
     }
 
-    fn is_in_run(&self, at: Revision) -> bool {
-        let place = self.runs.partition_point(|run| run.end <= at);
-        self.runs.get(place).is_some_and(|run| run.contains(&at))
+    fn is_in_run(&self, rev: Revision) -> bool {
+        let index = self.runs.partition_point(|run| run.end <= rev);
+        self.runs.get(index).is_some_and(|run| run.contains(&rev))
     }
 
     fn delete_versions(&mut self, view: &dyn Read, sizes: SweepSizes) -> io::Result<Batch> {
         let (mut rows, mut budget) = (Vec::new(), sizes.step_rows);
         while budget > 0 && !self.versions.is_empty() {
-            self.take_versions(view, &mut budget, &mut rows)?;
+            self.collect_versions(view, &mut budget, &mut rows)?;
         }
         let rows = rows.iter().map(|row| split_version(row)).collect::<io::Result<Vec<_>>>()?;
         let mut batch = Batch::default();
-        for of_key in rows.chunk_by(|(one, _), (next, _)| one == next) {
-            let (Some(&(escaped, first)), Some(&(_, last))) = (of_key.first(), of_key.last()) else { continue };
-            let row = |at: Revision| [escaped, &at.key()].concat();
-            if of_key.len() >= sizes.run_rows {
+        for versions in rows.chunk_by(|(prev, _), (next, _)| prev == next) {
+            let (Some(&(escaped, first)), Some(&(_, last))) = (versions.first(), versions.last()) else { continue };
+            let row = |rev: Revision| [escaped, &rev.key()].concat();
+            if versions.len() >= sizes.min_run_rows {
                 batch.clear(Space::VERSIONS, row(first), row(last.next()));
             } else {
-                of_key.iter().for_each(|(_, at)| batch.delete(Space::VERSIONS, row(*at)));
+                versions.iter().for_each(|(_, rev)| batch.delete(Space::VERSIONS, row(*rev)));
             }
         }
-        for (_, at) in rows.iter().filter(|(_, at)| !self.is_in_run(*at)) {
-            batch.delete(Space::REVISIONS, at.key());
+        for (_, rev) in rows.iter().filter(|(_, rev)| !self.is_in_run(*rev)) {
+            batch.delete(Space::REVISIONS, rev.key());
         }
         Ok(batch)
     }
 
-    /// Moves the keys of dead rows to `rows`, with one seek. Stops where another seek is cheaper than reading on.
-    fn take_versions(&mut self, view: &dyn Read, budget: &mut usize, rows: &mut Vec<Vec<u8>>) -> io::Result<()> {
+    /// Collects the keys of dead rows into `rows`, with one seek. Stops where another seek is cheaper than scanning on.
+    fn collect_versions(&mut self, view: &dyn Read, budget: &mut usize, rows: &mut Vec<Vec<u8>>) -> io::Result<()> {
         let Some(from) = self.versions.front().map(|first| first.start.clone()) else { return Ok(()) };
-        let (mut passed, mut is_cut) = (0, false);
+        let (mut skipped, mut stopped) = (0, false);
         let range = KeyRange { from: Bound::Included(&from), to: Bound::Unbounded };
         view.scan(Space::VERSIONS, range, false, &mut |row, _| {
             while self.versions.front().is_some_and(|dead| dead.end.as_slice() <= row) {
@@ -222,17 +222,17 @@ impl Dead {
             }
             let Some(dead) = self.versions.front_mut() else { return Ok(ControlFlow::Break(())) };
             if row < dead.start.as_slice() {
-                passed += 1;
+                skipped += 1;
             } else {
-                passed = 0;
+                skipped = 0;
                 rows.push(row.to_vec());
                 dead.start = [row, &[0]].concat();
             }
             *budget -= 1;
-            is_cut = passed > PASSED_ROWS || *budget == 0;
-            Ok(if is_cut { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+            stopped = skipped > SEEK_THRESHOLD || *budget == 0;
+            Ok(if stopped { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
-        if !is_cut {
+        if !stopped {
             self.versions.clear();
         }
         Ok(())

@@ -8,8 +8,8 @@ use roost_raft::kv::Read;
 
 use super::budget::Budget;
 use super::error::KeyspaceError;
-use super::query::{QueryError, Revisions};
-use super::rows::{self, Span, walk};
+use super::query::{MvccError, Revisions};
+use super::rows::{self, KeySpan, walk};
 use super::write::Writer;
 use super::{lease, range};
 use crate::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -21,36 +21,36 @@ use crate::pb::etcd::api::{
 use crate::pb::etcd::kv::KeyValue;
 use crate::state::limits::{MAX_KEYSPACE_REPLY_BYTES, MAX_TXN_DEPTH, MAX_TXN_OPS};
 
-/// A transaction whose compares have been evaluated.
-struct Chosen<'t> {
+/// The branch of a transaction that its compares have selected.
+struct Branch<'t> {
     succeeded: bool,
-    ops: Vec<ChosenOp<'t>>,
+    ops: Vec<BranchOp<'t>>,
 }
 
-enum ChosenOp<'t> {
+enum BranchOp<'t> {
     Leaf(&'t Request),
-    Txn(Chosen<'t>),
+    Txn(Branch<'t>),
 }
 
 /// Whether no branch can change anything.
-pub(super) fn reads_only(request: &TxnRequest) -> bool {
+pub(super) fn is_read_only(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(|op| match &op.request {
         Some(Request::RequestRange(_)) => true,
-        Some(Request::RequestTxn(nested)) => reads_only(nested),
+        Some(Request::RequestTxn(nested)) => is_read_only(nested),
         _ => false,
     })
 }
 
-/// Executes a transaction for which [`reads_only`] holds.
+/// Executes a transaction for which [`is_read_only`] holds.
 pub(super) fn read(
     read: &dyn Read,
     revisions: Revisions,
     request: &TxnRequest,
     budget: &mut Budget,
-) -> Result<TxnResponse, QueryError> {
-    let chosen = admit(read, revisions, request, budget)?;
-    let mut response = respond(&chosen, &mut |op| match op {
-        Request::RequestRange(range) => Ok(Response::ResponseRange(range::answer(read, revisions, range, budget)?)),
+) -> Result<TxnResponse, MvccError> {
+    let branch = prepare(read, revisions, request, budget)?;
+    let mut response = run_branch(&branch, &mut |op| match op {
+        Request::RequestRange(range) => Ok(Response::ResponseRange(range::execute(read, revisions, range, budget)?)),
         _ => Err(KeyspaceError::Malformed.into()),
     })?;
     response.header = range::header(revisions.current);
@@ -62,12 +62,12 @@ pub(super) fn write(
     writer: &mut Writer<'_, '_>,
     request: &TxnRequest,
     budget: &mut Budget,
-) -> Result<TxnResponse, QueryError> {
-    let chosen = admit(writer.read(), writer.revisions(), request, budget)?;
-    let mut response = respond(&chosen, &mut |op| {
+) -> Result<TxnResponse, MvccError> {
+    let branch = prepare(writer.read(), writer.revisions(), request, budget)?;
+    let mut response = run_branch(&branch, &mut |op| {
         Ok(match op {
             Request::RequestRange(range) => {
-                Response::ResponseRange(range::answer(writer.read(), writer.revisions(), range, budget)?)
+                Response::ResponseRange(range::execute(writer.read(), writer.revisions(), range, budget)?)
             }
             Request::RequestPut(put) => Response::ResponsePut(writer.put(put.clone(), budget)?),
             Request::RequestDeleteRange(delete) => Response::ResponseDeleteRange(writer.delete_range(delete, budget)?),
@@ -82,29 +82,29 @@ pub(super) fn write(
 }
 
 /// Evaluates the compares and checks the operations of the chosen branches.
-fn admit<'t>(
+fn prepare<'t>(
     read: &dyn Read,
     revisions: Revisions,
     request: &'t TxnRequest,
     budget: &mut Budget,
-) -> Result<Chosen<'t>, QueryError> {
+) -> Result<Branch<'t>, MvccError> {
     let mut ops = 0;
-    check_shape(request, 1, &mut ops)?;
-    let chosen = choose(read, request, budget)?;
-    each_leaf(&chosen, &mut |op| check_put(read, op, budget))?;
-    each_leaf(&chosen, &mut |op| check_range(revisions, op))?;
-    Ok(chosen)
+    check_limits(request, 1, &mut ops)?;
+    let branch = choose_branch(read, request, budget)?;
+    visit_leaves(&branch, &mut |op| check_put(read, op, budget))?;
+    visit_leaves(&branch, &mut |op| check_range(revisions, op))?;
+    Ok(branch)
 }
 
 /// Limits the depth and the number of operations, including branches that will not run.
-fn check_shape(request: &TxnRequest, depth: usize, ops: &mut usize) -> Result<(), QueryError> {
+fn check_limits(request: &TxnRequest, depth: usize, ops: &mut usize) -> Result<(), MvccError> {
     *ops += request.compare.len() + request.success.len() + request.failure.len();
     if depth > MAX_TXN_DEPTH || *ops > MAX_TXN_OPS || request.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(KeyspaceError::Malformed.into());
     }
     for op in request.success.iter().chain(&request.failure) {
         match &op.request {
-            Some(Request::RequestTxn(nested)) => check_shape(nested, depth + 1, ops)?,
+            Some(Request::RequestTxn(nested)) => check_limits(nested, depth + 1, ops)?,
             Some(_) => {}
             None => return Err(KeyspaceError::Malformed.into()),
         }
@@ -112,10 +112,10 @@ fn check_shape(request: &TxnRequest, depth: usize, ops: &mut usize) -> Result<()
     Ok(())
 }
 
-fn choose<'t>(read: &dyn Read, request: &'t TxnRequest, budget: &mut Budget) -> Result<Chosen<'t>, QueryError> {
+fn choose_branch<'t>(read: &dyn Read, request: &'t TxnRequest, budget: &mut Budget) -> Result<Branch<'t>, MvccError> {
     let mut succeeded = true;
     for compare in &request.compare {
-        if !holds(read, compare, budget)? {
+        if !eval_compare(read, compare, budget)? {
             succeeded = false;
             break;
         }
@@ -124,36 +124,39 @@ fn choose<'t>(read: &dyn Read, request: &'t TxnRequest, budget: &mut Budget) -> 
     let mut ops = Vec::with_capacity(branch.len());
     for op in branch {
         ops.push(match &op.request {
-            Some(Request::RequestTxn(nested)) => ChosenOp::Txn(choose(read, nested, budget)?),
-            Some(leaf) => ChosenOp::Leaf(leaf),
+            Some(Request::RequestTxn(nested)) => BranchOp::Txn(choose_branch(read, nested, budget)?),
+            Some(leaf) => BranchOp::Leaf(leaf),
             None => return Err(KeyspaceError::Malformed.into()),
         });
     }
-    Ok(Chosen { succeeded, ops })
+    Ok(Branch { succeeded, ops })
 }
 
-fn each_leaf(chosen: &Chosen<'_>, check: &mut dyn FnMut(&Request) -> Result<(), QueryError>) -> Result<(), QueryError> {
-    chosen.ops.iter().try_for_each(|op| match op {
-        ChosenOp::Leaf(leaf) => check(leaf),
-        ChosenOp::Txn(nested) => each_leaf(nested, check),
+fn visit_leaves(
+    branch: &Branch<'_>,
+    check: &mut dyn FnMut(&Request) -> Result<(), MvccError>,
+) -> Result<(), MvccError> {
+    branch.ops.iter().try_for_each(|op| match op {
+        BranchOp::Leaf(leaf) => check(leaf),
+        BranchOp::Txn(nested) => visit_leaves(nested, check),
     })
 }
 
 /// Checks a put before anything runs, against the state before the transaction.
-fn check_put(read: &dyn Read, op: &Request, budget: &mut Budget) -> Result<(), QueryError> {
+fn check_put(read: &dyn Read, op: &Request, budget: &mut Budget) -> Result<(), MvccError> {
     let Request::RequestPut(PutRequest { key, lease, ignore_value, ignore_lease, .. }) = op else { return Ok(()) };
     if *ignore_value || *ignore_lease {
-        budget.take_key()?;
+        budget.charge_key()?;
         rows::current(read, key)?.ok_or(KeyspaceError::KeyNotFound)?;
     }
-    if *lease != 0 && !lease::may_be_joined(read, *lease)? {
+    if *lease != 0 && !lease::is_active(read, *lease)? {
         return Err(KeyspaceError::LeaseNotFound.into());
     }
     Ok(())
 }
 
 /// Checks that a range of a transaction does not request the revision that the transaction creates.
-fn check_range(revisions: Revisions, op: &Request) -> Result<(), QueryError> {
+fn check_range(revisions: Revisions, op: &Request) -> Result<(), MvccError> {
     let Request::RequestRange(RangeRequest { revision, .. }) = op else { return Ok(()) };
     if *revision > revisions.current {
         return Err(KeyspaceError::FutureRevision.into());
@@ -164,41 +167,41 @@ fn check_range(revisions: Revisions, op: &Request) -> Result<(), QueryError> {
     Ok(())
 }
 
-fn respond(
-    chosen: &Chosen<'_>,
-    run: &mut dyn FnMut(&Request) -> Result<Response, QueryError>,
-) -> Result<TxnResponse, QueryError> {
-    let mut responses = Vec::with_capacity(chosen.ops.len());
-    for op in &chosen.ops {
+fn run_branch(
+    branch: &Branch<'_>,
+    run: &mut dyn FnMut(&Request) -> Result<Response, MvccError>,
+) -> Result<TxnResponse, MvccError> {
+    let mut responses = Vec::with_capacity(branch.ops.len());
+    for op in &branch.ops {
         let response = match op {
-            ChosenOp::Leaf(leaf) => run(leaf)?,
-            ChosenOp::Txn(nested) => Response::ResponseTxn(respond(nested, run)?),
+            BranchOp::Leaf(leaf) => run(leaf)?,
+            BranchOp::Txn(nested) => Response::ResponseTxn(run_branch(nested, run)?),
         };
         responses.push(ResponseOp { response: Some(response) });
     }
     // etcd leaves the header of a nested transaction empty.
-    Ok(TxnResponse { header: Some(ResponseHeader::default()), succeeded: chosen.succeeded, responses })
+    Ok(TxnResponse { header: Some(ResponseHeader::default()), succeeded: branch.succeeded, responses })
 }
 
 /// Whether a compare holds for all its keys.
-fn holds(read: &dyn Read, compare: &Compare, budget: &mut Budget) -> Result<bool, QueryError> {
+fn eval_compare(read: &dyn Read, compare: &Compare, budget: &mut Budget) -> Result<bool, MvccError> {
     let mut found = false;
-    let mut all = true;
-    walk(read, Span::new(&compare.key, &compare.range_end), false, &mut |_, load| {
-        budget.take_key()?;
+    let mut matched = true;
+    walk(read, KeySpan::new(&compare.key, &compare.range_end), false, &mut |_, load| {
+        budget.charge_key()?;
         found = true;
-        all = holds_for(compare, &load()?);
-        Ok::<_, QueryError>(if all { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        matched = compare_kv(compare, &load()?);
+        Ok::<_, MvccError>(if matched { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
     Ok(match found {
-        true => all,
+        true => matched,
         // A missing value cannot be distinguished from an empty one, so a compare of values does not hold.
-        false => compare.target() != CompareTarget::Value && holds_for(compare, &KeyValue::default()),
+        false => compare.target() != CompareTarget::Value && compare_kv(compare, &KeyValue::default()),
     })
 }
 
-fn holds_for(compare: &Compare, kv: &KeyValue) -> bool {
-    // A missing operand counts as zero, and so does one for another target.
+fn compare_kv(compare: &Compare, kv: &KeyValue) -> bool {
+    // An operand that is missing, or that belongs to a different target, counts as zero.
     let union = compare.target_union.as_ref();
     let ordering = match CompareTarget::try_from(compare.target) {
         Ok(CompareTarget::Version) => kv.version.cmp(&match union {

@@ -1,4 +1,4 @@
-//! Writes of the key space: all rows of puts and deletions under one main revision.
+//! The MVCC write path: applies puts and deletes under one main revision, and collects their watch events.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -11,9 +11,9 @@ use super::budget::Budget;
 use super::command::KeysChanged;
 use super::error::KeyspaceError;
 use super::lease;
-use super::query::{QueryError, Revisions};
+use super::query::{MvccError, Revisions};
 use super::range::header;
-use super::rows::{self, DELETED, Revision, Span, key_space, key_value, version_key, walk};
+use super::rows::{self, KeySpan, Revision, TOMBSTONE, key_space, key_value, version_key, walk};
 use crate::pb::etcd::api::{DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse};
 use crate::pb::etcd::kv;
 use crate::pb::store;
@@ -27,7 +27,7 @@ pub(super) struct Writer<'w, 't> {
     txn: &'w mut Txn<'t>,
     space: store::KeySpace,
     changed: i64,
-    /// `None` once the events are too large to be held.
+    /// `None` once the events are too large to buffer.
     events: Option<Vec<kv::Event>>,
     event_bytes: usize,
     /// Changed keys that may be sessions of worker nodes.
@@ -49,7 +49,7 @@ impl<'w, 't> Writer<'w, 't> {
 
     /// Returns the revisions of the key space, including the changes so far.
     pub fn revisions(&self) -> Revisions {
-        let Revisions { current, compacted } = Revisions::of(&self.space);
+        let Revisions { current, compacted } = Revisions::from_row(&self.space);
         Revisions { current: current + i64::from(self.changed > 0), compacted }
     }
 
@@ -63,16 +63,16 @@ impl<'w, 't> Writer<'w, 't> {
             events.push(Event::KeysChanged(Arc::new(changed)));
         }
         if !sessions.is_empty() {
-            worker::follow(txn, events, now_ms, &sessions)?;
+            worker::sync_sessions(txn, events, now_ms, &sessions)?;
         }
         if !settings.is_empty() {
-            settings::follow(txn, events, &settings)?;
+            settings::emit_changes(txn, events, &settings)?;
         }
         Ok(space.revision)
     }
 
-    /// Records a key that may be a worker's session or a setting, so that these follow the change.
-    fn touch(&mut self, key: &[u8]) {
+    /// Remembers a key that may be a worker's session or a setting, so that `finish` updates the derived rows.
+    fn track_key(&mut self, key: &[u8]) {
         if worker::may_be_session(key) {
             self.sessions.push(key.to_vec());
         }
@@ -81,53 +81,53 @@ impl<'w, 't> Writer<'w, 't> {
         }
     }
 
-    pub fn put(&mut self, request: PutRequest, budget: &mut Budget) -> Result<PutResponse, QueryError> {
+    pub fn put(&mut self, request: PutRequest, budget: &mut Budget) -> Result<PutResponse, MvccError> {
         let PutRequest { key, mut value, mut lease, prev_kv, ignore_value, ignore_lease } = request;
         if key.is_empty() {
             return Err(KeyspaceError::Malformed.into());
         }
-        if lease != 0 && !lease::may_be_joined(self.txn, lease)? {
+        if lease != 0 && !lease::is_active(self.txn, lease)? {
             return Err(KeyspaceError::LeaseNotFound.into());
         }
-        budget.take_key()?;
+        budget.charge_key()?;
         let old = rows::current(self.txn, &key)?;
         if ignore_value || ignore_lease {
             let old = old.as_ref().ok_or(KeyspaceError::KeyNotFound)?;
             if ignore_value {
-                budget.take_copy(old.value.len())?;
+                budget.charge_copy(old.value.len())?;
                 value.clone_from(&old.value);
             }
             if ignore_lease {
                 lease = old.lease;
             }
         }
-        let shown = match &old {
+        let previous = match &old {
             Some(old) if prev_kv => {
-                budget.take_bytes(key.len() + old.value.len() + 64)?;
+                budget.charge_bytes(key.len() + old.value.len() + 64)?;
                 Some(key_value(key.clone(), old.clone()))
             }
             _ => None,
         };
         self.set(key, value, lease, old)?;
-        Ok(PutResponse { header: header(self.revisions().current), prev_kv: shown })
+        Ok(PutResponse { header: header(self.revisions().current), prev_kv: previous })
     }
 
-    fn set(&mut self, key: Vec<u8>, value: Vec<u8>, lease: i64, old: Option<store::KeyRow>) -> Result<(), QueryError> {
-        let at = self.next_change()?;
-        self.touch(&key);
+    fn set(&mut self, key: Vec<u8>, value: Vec<u8>, lease: i64, old: Option<store::KeyRow>) -> Result<(), MvccError> {
+        let rev = self.next_revision()?;
+        self.track_key(&key);
         lease::attach(self.txn, &key, old.as_ref().map_or(0, |old| old.lease), lease);
         let row = store::KeyRow {
-            create_revision: old.as_ref().map_or(at.main, |old| old.create_revision),
-            mod_revision: at.main,
+            create_revision: old.as_ref().map_or(rev.main, |old| old.create_revision),
+            mod_revision: rev.main,
             version: old.as_ref().map_or(0, |old| old.version) + 1,
             value,
             lease,
         };
         self.txn.put(Space::KEYS, key.as_slice(), row.encode_to_vec());
-        self.txn.put(Space::VERSIONS, version_key(&key, at), Vec::new());
+        self.txn.put(Space::VERSIONS, version_key(&key, rev), Vec::new());
         let kv = key_value(key, row);
-        self.txn.put(Space::REVISIONS, at.key(), kv.encode_to_vec());
-        self.report(kv::event::EventType::Put, kv, old);
+        self.txn.put(Space::REVISIONS, rev.key(), kv.encode_to_vec());
+        self.push_event(kv::event::EventType::Put, kv, old);
         Ok(())
     }
 
@@ -135,15 +135,15 @@ impl<'w, 't> Writer<'w, 't> {
         &mut self,
         request: &DeleteRangeRequest,
         budget: &mut Budget,
-    ) -> Result<DeleteRangeResponse, QueryError> {
+    ) -> Result<DeleteRangeResponse, MvccError> {
         if request.key.is_empty() {
             return Err(KeyspaceError::Malformed.into());
         }
-        let span = Span::new(&request.key, &request.range_end);
-        let doomed = self.doomed(span, request.prev_kv, budget)?;
-        let deleted = i64::try_from(doomed.len()).unwrap_or(i64::MAX);
+        let span = KeySpan::new(&request.key, &request.range_end);
+        let rows = self.collect_range(span, request.prev_kv, budget)?;
+        let deleted = i64::try_from(rows.len()).unwrap_or(i64::MAX);
         let mut prev_kvs = Vec::new();
-        for (key, row, has_value) in doomed {
+        for (key, row, has_value) in rows {
             if request.prev_kv {
                 prev_kvs.push(key_value(key.clone(), row.clone()));
             }
@@ -154,47 +154,47 @@ impl<'w, 't> Writer<'w, 't> {
 
     /// Returns the keys to delete with their rows, and whether a row still has its value. A large deletion must not
     /// load all values into memory.
-    fn doomed(
+    fn collect_range(
         &self,
-        span: Span<'_>,
-        values: bool,
+        span: KeySpan<'_>,
+        with_values: bool,
         budget: &mut Budget,
-    ) -> Result<Vec<(Vec<u8>, store::KeyRow, bool)>, QueryError> {
-        let mut found = Vec::new();
+    ) -> Result<Vec<(Vec<u8>, store::KeyRow, bool)>, MvccError> {
+        let mut rows = Vec::new();
         let mut key_bytes = 0;
         let mut event_bytes = self.event_bytes;
         walk(self.txn, span, false, &mut |key, load| {
-            budget.take_key()?;
+            budget.charge_key()?;
             key_bytes += key.len();
-            if found.len() >= MAX_CHANGED_KEYS || key_bytes > MAX_DELETED_KEY_BYTES {
-                return Err(QueryError::Refused(KeyspaceError::TooManyKeys));
+            if rows.len() >= MAX_CHANGED_KEYS || key_bytes > MAX_DELETED_KEY_BYTES {
+                return Err(MvccError::Rejected(KeyspaceError::TooManyKeys));
             }
             let kv = load()?;
-            if values {
-                budget.take_bytes(kv.encoded_len() + 8)?;
+            if with_values {
+                budget.charge_bytes(kv.encoded_len() + 8)?;
             }
             event_bytes += 2 * key.len() + kv.value.len();
-            let keep = values || event_bytes <= MAX_EVENT_BYTES;
+            let keep = with_values || event_bytes <= MAX_EVENT_BYTES;
             let kv::KeyValue { key, create_revision, mod_revision, version, value, lease } = kv;
             let value = if keep { value } else { Vec::new() };
-            found.push((key, store::KeyRow { create_revision, mod_revision, version, value, lease }, keep));
+            rows.push((key, store::KeyRow { create_revision, mod_revision, version, value, lease }, keep));
             Ok(ControlFlow::Continue(()))
         })?;
-        Ok(found)
+        Ok(rows)
     }
 
     /// Deletes an existing key. Without `has_value` the old value was not loaded and cannot be reported.
-    fn delete(&mut self, key: Vec<u8>, old: store::KeyRow, has_value: bool) -> Result<(), QueryError> {
-        let at = self.next_change()?;
-        self.touch(&key);
+    fn delete(&mut self, key: Vec<u8>, old: store::KeyRow, has_value: bool) -> Result<(), MvccError> {
+        let rev = self.next_revision()?;
+        self.track_key(&key);
         lease::attach(self.txn, &key, old.lease, 0);
         self.txn.delete(Space::KEYS, key.as_slice());
-        self.txn.put(Space::VERSIONS, version_key(&key, at), DELETED);
-        let mut gone = kv::KeyValue { key, ..kv::KeyValue::default() };
-        self.txn.put(Space::REVISIONS, at.key(), gone.encode_to_vec());
-        gone.mod_revision = at.main;
+        self.txn.put(Space::VERSIONS, version_key(&key, rev), TOMBSTONE);
+        let mut tombstone = kv::KeyValue { key, ..kv::KeyValue::default() };
+        self.txn.put(Space::REVISIONS, rev.key(), tombstone.encode_to_vec());
+        tombstone.mod_revision = rev.main;
         if has_value {
-            self.report(kv::event::EventType::Delete, gone, Some(old));
+            self.push_event(kv::event::EventType::Delete, tombstone, Some(old));
         } else {
             self.events = None;
         }
@@ -202,23 +202,23 @@ impl<'w, 't> Writer<'w, 't> {
     }
 
     /// Deletes a key of a lease.
-    pub fn delete_key(&mut self, key: Vec<u8>) -> Result<(), QueryError> {
+    pub fn delete_key(&mut self, key: Vec<u8>) -> Result<(), MvccError> {
         match rows::current(self.txn, &key)? {
             Some(old) => self.delete(key, old, true),
             None => Err(rows::corrupt("a lease refers to a missing key").into()),
         }
     }
 
-    fn next_change(&mut self) -> Result<Revision, QueryError> {
-        let at = Revision::new(self.space.revision + 1, self.changed);
+    fn next_revision(&mut self) -> Result<Revision, MvccError> {
+        let rev = Revision::new(self.space.revision + 1, self.changed);
         self.changed += 1;
         if self.changed > MAX_CHANGED_KEYS as i64 {
             return Err(KeyspaceError::TooManyKeys.into());
         }
-        Ok(at)
+        Ok(rev)
     }
 
-    fn report(&mut self, kind: kv::event::EventType, kv: kv::KeyValue, old: Option<store::KeyRow>) {
+    fn push_event(&mut self, kind: kv::event::EventType, kv: kv::KeyValue, old: Option<store::KeyRow>) {
         let Some(events) = &mut self.events else { return };
         let old_bytes = old.as_ref().map_or(0, |old| kv.key.len() + old.value.len());
         self.event_bytes += kv.key.len() + kv.value.len() + old_bytes;

@@ -1,4 +1,4 @@
-//! A delegator gets the segments of level 0 only at its start. So it must not start while a job adds some.
+//! Rejects a load while a restore or import adds L0 segments, because a delegator loads them only when it starts.
 
 use std::io;
 
@@ -7,21 +7,21 @@ use roost_raft::kv::Read;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::collection_snapshot::SnapshotView;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::import::ImportView;
 
-/// The first apply version in which a first load waits for imports of deletes.
-const IMPORTS_SINCE: u32 = 11;
+/// The first apply version that rejects a first load during an L0 import.
+const L0_IMPORT_CHECK_SINCE: u32 = 11;
 
-pub(super) fn check_complete(
+pub(super) fn check_none_pending(
     ctx: &CommandContext<'_, '_>,
     collection: &store::Collection,
     is_first_load: bool,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     let name = &collection.name;
     let detail = if SnapshotView::new(ctx.txn).is_restoring(collection.id)? {
         format!("collection {name} is being restored: load it when its job has completed")
-    } else if is_first_load && ctx.apply_version >= IMPORTS_SINCE && imports_deletes(ctx.txn, collection.id)? {
+    } else if is_first_load && ctx.apply_version >= L0_IMPORT_CHECK_SINCE && has_l0_import(ctx.txn, collection.id)? {
         format!("deletes are being imported into {name}: load it when that job has ended")
     } else {
         return Ok(());
@@ -29,9 +29,9 @@ pub(super) fn check_complete(
     Err(Rejection::Unavailable { detail }.into())
 }
 
-fn imports_deletes(read: &dyn Read, collection_id: i64) -> io::Result<bool> {
+fn has_l0_import(read: &dyn Read, collection_id: i64) -> io::Result<bool> {
     let imports = ImportView::new(read);
-    for id in imports.open()? {
+    for id in imports.open_job_ids()? {
         if imports.job(id)?.is_some_and(|job| job.collection_id == collection_id && job.is_l0 && !job.has_ended()) {
             return Ok(true);
         }

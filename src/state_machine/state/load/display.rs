@@ -1,8 +1,8 @@
-//! The commands about loads in words.
+//! `Display` for the load commands.
 
 use std::fmt;
 
-use super::{GiveUpLoad, LoadCollection, LoadCommand, LoadPartitions, ReleaseCollection, ReleasePartitions};
+use super::{AbortLoad, LoadCollection, LoadCommand, LoadPartitions, ReleaseCollection, ReleasePartitions};
 
 impl fmt::Display for LoadCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -21,7 +21,7 @@ impl fmt::Display for LoadCommand {
             LoadCommand::ReleasePartitions(ReleasePartitions { collection_id, partitions, .. }) => {
                 write!(f, "release collection={collection_id} partitions={partitions:?}")
             }
-            LoadCommand::GiveUp(GiveUpLoad { collection_id, partitions, .. }) => {
+            LoadCommand::Abort(AbortLoad { collection_id, partitions, .. }) => {
                 write!(f, "give up load collection={collection_id} partitions={partitions:?}")
             }
         }

@@ -1,10 +1,10 @@
-//! The collections and partitions to load, with their fields and replicas. A collection has one row, and none if
-//! nothing of it is loaded.
+//! Load configs: which collections and partitions to load, with their fields and replicas. Each loaded collection has
+//! one row. Its `partitions` are the loaded partitions, or the released partitions if the load type is `Collection`.
 
+mod abort;
 mod deletes;
 mod display;
 mod replicas;
-mod requested;
 mod settings;
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use std::io;
 use roost_raft::kv::Txn;
 use serde::{Deserialize, Serialize};
 
-use super::context::{CommandContext, Outcome, Refusal};
+use super::context::{ApplyError, CommandContext, CommandResult};
 use super::event::Event;
 use super::limits::{MAX_LOADED_PARTITIONS, MAX_REPLICAS};
 use super::reply::Reply;
@@ -23,32 +23,32 @@ use crate::error::Rejection;
 use crate::pb::store::{self, LoadType};
 use crate::state::vector::is_vector_field;
 
+pub use abort::{AbortLoad, LOAD_ABORT_SINCE};
 pub(super) use replicas::change_replicas;
-pub use requested::{GIVE_UP_SINCE, GiveUpLoad};
-pub use settings::{ClusterReplicas, LoadSettings, SKIP_LOAD, usual_fields};
-pub(super) use settings::{configure, follow, preload};
+pub use settings::{ClusterReplicas, LoadSettings, SKIP_LOAD, default_load_fields};
+pub(super) use settings::{configure, on_properties_set, preload};
 
 /// The first apply version that records whether a load waits for new replicas, or for the whole collection.
 const AWAITED_SINCE: u32 = 11;
 
-/// The log stores variants by index: only append variants, never reorder, change or remove them.
+/// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LoadCommand {
     Collection(LoadCollection),
     Partitions(LoadPartitions),
     ReleaseCollection(ReleaseCollection),
     ReleasePartitions(ReleasePartitions),
-    /// Like `Collection` and `Partitions`, for a request that has named the number of replicas.
+    /// Like `Collection` and `Partitions`, for a request that sets the replica number explicitly.
     NumberedCollection(LoadCollection),
     NumberedPartitions(LoadPartitions),
-    GiveUp(GiveUpLoad),
+    Abort(AbortLoad),
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LoadReply {
     Loaded {
-        /// False if everything was loaded in the same way already.
+        /// False if everything was already loaded with the same config.
         changed: bool,
     },
     Released {
@@ -70,7 +70,7 @@ pub struct LoadCollection {
     pub ts: u64,
 }
 
-/// Loads further partitions. The number of replicas must be that of the loaded ones.
+/// Loads additional partitions. The replica number must match that of the partitions already loaded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadPartitions {
     pub collection_id: i64,
@@ -104,11 +104,11 @@ impl LoadCommand {
             LoadCommand::Partitions(_) | LoadCommand::NumberedPartitions(_) => "load_partitions",
             LoadCommand::ReleaseCollection(_) => "release_collection",
             LoadCommand::ReleasePartitions(_) => "release_partitions",
-            LoadCommand::GiveUp(_) => "give_up_load",
+            LoadCommand::Abort(_) => "give_up_load",
         }
     }
 
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         match self {
             LoadCommand::Collection(command) => command.apply(ctx, false),
             LoadCommand::Partitions(command) => command.apply(ctx, false),
@@ -116,17 +116,17 @@ impl LoadCommand {
             LoadCommand::NumberedPartitions(command) => command.apply(ctx, true),
             LoadCommand::ReleaseCollection(command) => command.apply(ctx),
             LoadCommand::ReleasePartitions(command) => {
-                requested::forget_failure(ctx.txn, command.collection_id)?;
+                abort::clear_failure(ctx.txn, command.collection_id)?;
                 command.apply(ctx)
             }
-            LoadCommand::GiveUp(command) => command.apply(ctx),
+            LoadCommand::Abort(command) => command.apply(ctx),
         }
         .map(Reply::Load)
     }
 }
 
 impl LoadCollection {
-    fn apply(&self, ctx: &mut CommandContext<'_, '_>, numbered: bool) -> Result<LoadReply, Refusal> {
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>, numbered: bool) -> Result<LoadReply, ApplyError> {
         let collection = collection::find_by_id(ctx.txn, self.collection_id)?;
         let old = LOADS.get(ctx.txn, &collection.id)?;
         let base = store::Load {
@@ -138,16 +138,16 @@ impl LoadCollection {
         let spec = LoadSpec { replicas: &self.replicas, fields: &self.fields, ts: self.ts };
         let reply = load(ctx, &collection, old.as_ref(), base, &spec)?;
         if ctx.apply_version >= AWAITED_SINCE {
-            serving::wait_for_whole(ctx.txn, collection.id)?;
+            serving::wait_for_collection(ctx.txn, collection.id)?;
         }
         Ok(reply)
     }
 }
 
 impl LoadPartitions {
-    fn apply(&self, ctx: &mut CommandContext<'_, '_>, numbered: bool) -> Result<LoadReply, Refusal> {
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>, numbered: bool) -> Result<LoadReply, ApplyError> {
         let collection = collection::find_by_id(ctx.txn, self.collection_id)?;
-        let wanted = existing(ctx.txn, collection.id, &self.partitions)?;
+        let requested = validate_partitions(ctx.txn, collection.id, &self.partitions)?;
         let old = LOADS.get(ctx.txn, &collection.id)?;
         if let Some(old) = &old
             && old.replicas.len() != self.replicas.len()
@@ -163,8 +163,8 @@ impl LoadPartitions {
         base.numbered |= numbered;
         let listed = base.partitions.iter().copied().collect::<BTreeSet<i64>>();
         base.partitions = match base.r#type() {
-            LoadType::Collection => listed.difference(&wanted).copied().collect(),
-            _ => listed.union(&wanted).copied().collect(),
+            LoadType::Collection => listed.difference(&requested).copied().collect(),
+            _ => listed.union(&requested).copied().collect(),
         };
         load(
             ctx,
@@ -177,7 +177,7 @@ impl LoadPartitions {
 }
 
 impl ReleaseCollection {
-    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<LoadReply, Refusal> {
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<LoadReply, ApplyError> {
         let collection = collection::find_by_id(ctx.txn, self.collection_id)?;
         let changed = LOADS.get(ctx.txn, &collection.id)?.is_some();
         if changed {
@@ -189,29 +189,29 @@ impl ReleaseCollection {
 }
 
 impl ReleasePartitions {
-    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<LoadReply, Refusal> {
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<LoadReply, ApplyError> {
         let collection = collection::find_by_id(ctx.txn, self.collection_id)?;
-        let released = existing(ctx.txn, collection.id, &self.partitions)?;
+        let released = validate_partitions(ctx.txn, collection.id, &self.partitions)?;
         let Some(mut row) = LOADS.get(ctx.txn, &collection.id)? else {
             return Ok(LoadReply::Released { changed: false });
         };
         let listed = row.partitions.iter().copied().collect::<BTreeSet<i64>>();
-        let left: Vec<i64> = match row.r#type() {
+        let partitions: Vec<i64> = match row.r#type() {
             LoadType::Collection => listed.union(&released).copied().collect(),
             _ => listed.difference(&released).copied().collect(),
         };
-        let changed = left != row.partitions;
+        let changed = partitions != row.partitions;
         if changed {
-            row.partitions = left;
+            row.partitions = partitions;
             row.updated_ts = row.updated_ts.max(self.ts);
-            save(ctx, &row, collection.partitions)?;
+            save_or_release(ctx, &row, collection.partitions)?;
         }
         Ok(LoadReply::Released { changed })
     }
 }
 
-/// The only apply version that tells a request for partitions from other changes of a load by its time.
-const REQUESTED_SINCE: u32 = 11;
+/// The only apply version that sets `requested_ts`, to distinguish a request for partitions from other load changes.
+const REQUESTED_TS_VERSION: u32 = 11;
 
 /// The fields and replicas of a load.
 struct LoadSpec<'a> {
@@ -226,36 +226,38 @@ fn load(
     collection: &store::Collection,
     old: Option<&store::Load>,
     mut row: store::Load,
-    way: &LoadSpec<'_>,
-) -> Result<LoadReply, Refusal> {
-    if way.replicas.is_empty() || way.replicas.len() > MAX_REPLICAS {
-        let detail = format!("the number of replicas must be in 1..={MAX_REPLICAS}, got {}", way.replicas.len());
+    spec: &LoadSpec<'_>,
+) -> Result<LoadReply, ApplyError> {
+    if spec.replicas.is_empty() || spec.replicas.len() > MAX_REPLICAS {
+        let detail = format!("the number of replicas must be in 1..={MAX_REPLICAS}, got {}", spec.replicas.len());
         return Err(Rejection::invalid(detail).into());
     }
     if row.partitions.len() > MAX_LOADED_PARTITIONS {
         let detail = format!("at most {MAX_LOADED_PARTITIONS} partitions of a collection may be loaded one by one");
         return Err(Rejection::invalid(detail).into());
     }
-    deletes::check_complete(ctx, collection, old.is_none())?;
+    deletes::check_none_pending(ctx, collection, old.is_none())?;
     row.collection_id = collection.id;
-    row.fields = checked_fields(ctx, collection, way.fields)?;
-    row.replicas = replicas::chosen(ctx, std::mem::take(&mut row.replicas), way.replicas)?;
-    requested::forget_failure(ctx.txn, collection.id)?;
+    row.fields = validate_fields(ctx, collection, spec.fields)?;
+    row.replicas = replicas::assign(ctx, std::mem::take(&mut row.replicas), spec.replicas)?;
+    abort::clear_failure(ctx.txn, collection.id)?;
     if old == Some(&row) {
         return Ok(LoadReply::Loaded { changed: false });
     }
     if old.is_none() {
-        row.created_ts = way.ts;
+        row.created_ts = spec.ts;
     }
-    row.updated_ts = row.updated_ts.max(way.ts);
-    let added = row.held(collection.partitions).saturating_sub(old.map_or(0, |old| old.held(collection.partitions)));
-    if added > 0 && ctx.apply_version == REQUESTED_SINCE {
+    row.updated_ts = row.updated_ts.max(spec.ts);
+    let added = row
+        .loaded_count(collection.partitions)
+        .saturating_sub(old.map_or(0, |old| old.loaded_count(collection.partitions)));
+    if added > 0 && ctx.apply_version == REQUESTED_TS_VERSION {
         row.requested_ts = row.updated_ts;
     }
     LOADS.put(ctx.txn, &collection.id, &row);
-    serving::wait_for(ctx.txn, collection.id, added)?;
-    if let Some(old) = old.filter(|_| added > 0 && ctx.apply_version >= GIVE_UP_SINCE) {
-        requested::record(ctx.txn, old, &row, collection.partitions)?;
+    serving::wait_for_partitions(ctx.txn, collection.id, added)?;
+    if let Some(old) = old.filter(|_| added > 0 && ctx.apply_version >= LOAD_ABORT_SINCE) {
+        abort::record_requested(ctx.txn, old, &row, collection.partitions)?;
     }
     if let Some(old) = old.filter(|_| ctx.apply_version >= AWAITED_SINCE) {
         serving::wait_for_replicas(ctx.txn, old, &row)?;
@@ -265,35 +267,36 @@ fn load(
 }
 
 /// Checks that every field exists and every vector field has an index.
-fn checked_fields(
+fn validate_fields(
     ctx: &mut CommandContext<'_, '_>,
     collection: &store::Collection,
     fields: &[i64],
-) -> Result<Vec<i64>, Refusal> {
-    let declared = collection.decoded_schema()?;
-    let indexes = index::of_collection(ctx.txn, collection.id)?;
+) -> Result<Vec<i64>, ApplyError> {
+    let schema = collection.decoded_schema()?;
+    let indexes = index::list(ctx.txn, collection.id)?;
     if indexes.is_empty() {
         return Err(Rejection::CollectionWithoutIndex { collection: collection.name.clone() }.into());
     }
     let fields = fields.iter().copied().collect::<BTreeSet<i64>>();
-    let mut bare = Vec::new();
+    let mut unindexed = Vec::new();
     for &id in &fields {
-        let Some(field) = schema::field(&declared, id) else {
+        let Some(field) = schema::find_field(&schema, id) else {
             return Err(Rejection::FieldNotFound { field: id.to_string() }.into());
         };
         if is_vector_field(field) && !indexes.iter().any(|index| index.field_id == id) {
-            bare.push(field.name.as_str());
+            unindexed.push(field.name.as_str());
         }
     }
-    if !bare.is_empty() {
-        let detail = format!("there is no vector index on field: [{}], please create index firstly", bare.join(" "));
+    if !unindexed.is_empty() {
+        let detail =
+            format!("there is no vector index on field: [{}], please create index firstly", unindexed.join(" "));
         return Err(Rejection::invalid(detail).into());
     }
     Ok(fields.into_iter().collect())
 }
 
 /// Returns the partitions, all of which must exist.
-fn existing(txn: &Txn<'_>, collection_id: i64, partitions: &[i64]) -> Result<BTreeSet<i64>, Refusal> {
+fn validate_partitions(txn: &Txn<'_>, collection_id: i64, partitions: &[i64]) -> Result<BTreeSet<i64>, ApplyError> {
     if partitions.is_empty() {
         return Err(Rejection::ParameterUnexpected {
             expected: "any partition".to_owned(),
@@ -311,14 +314,14 @@ fn existing(txn: &Txn<'_>, collection_id: i64, partitions: &[i64]) -> Result<BTr
     Ok(partitions)
 }
 
-/// Writes a row after partitions were removed. `count` is the number of the collection's partitions.
-fn save(ctx: &mut CommandContext<'_, '_>, row: &store::Load, count: u32) -> io::Result<()> {
+/// Saves a load after partitions were removed, or ends it if none is left. `count` is the collection's partition count.
+fn save_or_release(ctx: &mut CommandContext<'_, '_>, row: &store::Load, count: u32) -> io::Result<()> {
     let collection_id = row.collection_id;
-    let nothing = match row.r#type() {
+    let is_empty = match row.r#type() {
         LoadType::Collection => row.partitions.len() >= count as usize,
         _ => row.partitions.is_empty(),
     };
-    if nothing {
+    if is_empty {
         remove(ctx.txn, collection_id)?;
         ctx.events.push(Event::LoadEnded { collection_id });
     } else {
@@ -328,26 +331,26 @@ fn save(ctx: &mut CommandContext<'_, '_>, row: &store::Load, count: u32) -> io::
     Ok(())
 }
 
-/// Adds a new partition to a load that lists its partitions. A load of the whole collection has it already.
+/// Adds a new partition to a load of type `Partitions`. A load of the whole collection includes it implicitly.
 pub(super) fn add_partition(txn: &mut Txn<'_>, collection_id: i64, partition_id: i64) -> io::Result<()> {
     let Some(mut row) = LOADS.get(txn, &collection_id)? else { return Ok(()) };
-    if !row.holds(partition_id) && row.partitions.len() < MAX_LOADED_PARTITIONS {
+    if !row.includes(partition_id) && row.partitions.len() < MAX_LOADED_PARTITIONS {
         row.partitions.insert(row.partitions.partition_point(|id| *id < partition_id), partition_id);
         LOADS.put(txn, &collection_id, &row);
     }
     Ok(())
 }
 
-/// Removes a dropped partition, which was not loaded, from the load. The collection's row no longer counts it.
+/// Removes a dropped partition, which was not loaded, from the load. `collection.partitions` already excludes it.
 pub(super) fn remove_partition(
     ctx: &mut CommandContext<'_, '_>,
     collection: &store::Collection,
     partition_id: i64,
 ) -> io::Result<()> {
     let Some(mut row) = LOADS.get(ctx.txn, &collection.id)? else { return Ok(()) };
-    if let Ok(at) = row.partitions.binary_search(&partition_id) {
-        row.partitions.remove(at);
-        save(ctx, &row, collection.partitions)?;
+    if let Ok(index) = row.partitions.binary_search(&partition_id) {
+        row.partitions.remove(index);
+        save_or_release(ctx, &row, collection.partitions)?;
     }
     Ok(())
 }
@@ -355,12 +358,12 @@ pub(super) fn remove_partition(
 /// Deletes the load when the collection is released or dropped.
 pub(super) fn remove(txn: &mut Txn<'_>, collection_id: i64) -> io::Result<()> {
     LOADS.delete(txn, &collection_id);
-    SERVINGS.delete_if_there(txn, &collection_id)
+    SERVINGS.delete_if_exists(txn, &collection_id)
 }
 
 impl store::Load {
     /// Whether this partition of the collection is loaded.
-    pub fn holds(&self, partition_id: i64) -> bool {
+    pub fn includes(&self, partition_id: i64) -> bool {
         let listed = self.partitions.binary_search(&partition_id).is_ok();
         match self.r#type() {
             LoadType::Collection => !listed,
@@ -368,11 +371,11 @@ impl store::Load {
         }
     }
 
-    /// Returns how many of the collection's `all` partitions are loaded.
-    pub fn held(&self, all: u32) -> u32 {
+    /// Returns how many of the collection's `total` partitions are loaded.
+    pub fn loaded_count(&self, total: u32) -> u32 {
         let listed = u32::try_from(self.partitions.len()).unwrap_or(u32::MAX);
         match self.r#type() {
-            LoadType::Collection => all.saturating_sub(listed),
+            LoadType::Collection => total.saturating_sub(listed),
             _ => listed,
         }
     }

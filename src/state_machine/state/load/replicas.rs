@@ -1,25 +1,25 @@
-//! The replicas of a load. A replica keeps its id as long as it is in some resource group.
+//! Assigns the replicas of a load to resource groups, reusing existing replica ids where possible.
 
 use crate::pb::store;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
 use crate::state::id;
 use crate::state::tables::LOADS;
 
-/// Returns a replica for each of `groups`. Existing replicas stay if their group is requested; the others get new ids.
-pub(super) fn chosen(
+/// Returns a replica for each of `groups`. Reuses an existing replica of that group, or else allocates a new id.
+pub(super) fn assign(
     ctx: &mut CommandContext<'_, '_>,
-    mut present: Vec<store::Replica>,
+    mut existing: Vec<store::Replica>,
     groups: &[String],
-) -> Result<Vec<store::Replica>, Refusal> {
-    let mut chosen = Vec::with_capacity(groups.len());
+) -> Result<Vec<store::Replica>, ApplyError> {
+    let mut replicas = Vec::with_capacity(groups.len());
     for group in groups {
-        match present.iter().position(|replica| replica.resource_group == *group) {
-            Some(at) => chosen.push(present.remove(at)),
-            None => chosen.push(store::Replica { id: id::take(ctx, 1)?, resource_group: group.clone() }),
+        match existing.iter().position(|replica| replica.resource_group == *group) {
+            Some(index) => replicas.push(existing.remove(index)),
+            None => replicas.push(store::Replica { id: id::alloc(ctx, 1)?, resource_group: group.clone() }),
         }
     }
-    Ok(chosen)
+    Ok(replicas)
 }
 
 /// Sets one replica for each of `groups`. Surplus replicas move to groups without one, and the rest are removed.
@@ -29,33 +29,33 @@ pub(in crate::state) fn change_replicas(
     collection_id: i64,
     groups: &[String],
     ts: u64,
-) -> Result<bool, Refusal> {
+) -> Result<bool, ApplyError> {
     let Some(mut row) = LOADS.get(ctx.txn, &collection_id)? else { return Ok(false) };
     let old = row.replicas.clone();
-    let mut open: Vec<&String> = groups.iter().collect();
+    let mut unfilled: Vec<&String> = groups.iter().collect();
     let mut surplus = Vec::new();
-    let mut chosen = Vec::with_capacity(groups.len());
+    let mut replicas = Vec::with_capacity(groups.len());
     for replica in std::mem::take(&mut row.replicas) {
-        match open.iter().position(|group| **group == replica.resource_group) {
-            Some(at) => {
-                open.remove(at);
-                chosen.push(replica);
+        match unfilled.iter().position(|group| **group == replica.resource_group) {
+            Some(index) => {
+                unfilled.remove(index);
+                replicas.push(replica);
             }
             None => surplus.push(replica),
         }
     }
     let mut surplus = surplus.into_iter();
-    for group in open {
+    for group in unfilled {
         let id = match surplus.next() {
             Some(replica) => replica.id,
-            None => id::take(ctx, 1)?,
+            None => id::alloc(ctx, 1)?,
         };
-        chosen.push(store::Replica { id, resource_group: group.clone() });
+        replicas.push(store::Replica { id, resource_group: group.clone() });
     }
-    if chosen == old {
+    if replicas == old {
         return Ok(false);
     }
-    row.replicas = chosen;
+    row.replicas = replicas;
     row.updated_ts = row.updated_ts.max(ts);
     LOADS.put(ctx.txn, &collection_id, &row);
     ctx.events.push(Event::LoadChanged { collection_id });

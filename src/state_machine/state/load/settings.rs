@@ -6,91 +6,101 @@ use super::{LoadCollection, change_replicas};
 use crate::error::Rejection;
 use crate::pb::schema::{CollectionSchema, FieldSchema};
 use crate::pb::store;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::limits::{MAX_NAME_BYTES, MAX_REPLICAS};
-use crate::state::property::{Properties, switch};
+use crate::state::property::{Properties, parse_bool};
 use crate::state::system_field::FIRST_USER_ID;
 use crate::state::tables::{BALANCE, COLLECTIONS, DATABASES, LOADS};
 use crate::state::{DEFAULT_GROUP, LOGICAL_BITS, serving};
 
 /// The first apply version in which properties change loads.
 const SINCE: u32 = 9;
-/// The properties of a collection and of its database.
-const REPLICAS: [&str; 2] = ["collection.replica.number", "database.replica.number"];
-const GROUPS: [&str; 2] = ["collection.resource_groups", "database.resource_groups"];
+/// The property keys, first for a collection and then for its database.
+const REPLICA_KEYS: [&str; 2] = ["collection.replica.number", "database.replica.number"];
+const GROUP_KEYS: [&str; 2] = ["collection.resource_groups", "database.resource_groups"];
 const PRELOAD: &str = "preload";
-/// The parameter of a field that is loaded only on request.
+/// The type parameter that excludes a field from loads unless it is requested explicitly.
 pub const SKIP_LOAD: &str = "field.skipLoad";
 
-/// The requested replicas of a load. A number below 1 and an empty list mean that they are not given.
+/// The requested replicas of a load. A number below 1 or an empty list means unspecified.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadSettings {
     pub replicas: i32,
     pub groups: Vec<String>,
 }
 
-/// The replicas that the cluster's settings ask for.
+/// The cluster-level replica settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterReplicas {
     pub settings: LoadSettings,
-    /// Whether they replace what requests and properties name.
+    /// Whether these settings override requests and properties.
     pub forced: bool,
 }
 
 impl ClusterReplicas {
-    /// Returns the settings that a leader has applied last.
-    pub fn applied(row: store::Balance) -> Self {
+    /// Returns the settings that a leader most recently applied.
+    pub fn from_row(row: store::Balance) -> Self {
         let settings = LoadSettings { replicas: row.replicas, groups: row.resource_groups };
         ClusterReplicas { settings, forced: row.replicas_forced }
     }
 
-    /// Whether there are a number and groups that fit together. As in Milvus, only such settings change loaded
-    /// collections or are forced.
+    /// Whether the replica number and the groups are both set and consistent. As in Milvus, only complete settings
+    /// change loaded collections or can be forced.
     pub fn is_complete(&self) -> bool {
         self.settings.replicas > 0 && !self.settings.groups.is_empty() && self.settings.resolve(&[]).is_ok()
     }
 
-    pub fn overrides(&self) -> bool {
+    pub fn is_forced(&self) -> bool {
         self.forced && self.is_complete()
     }
 
-    /// Returns the settings of a load. A request without number and groups gets each from the properties of the
-    /// collection, or else from those of its database, or else from the cluster.
-    pub fn choose(&self, given: LoadSettings, row: &store::Collection, database: &store::Database) -> LoadSettings {
-        if self.overrides() {
+    /// Returns the effective settings of a load. If the request sets neither a number nor groups, each is taken from
+    /// the collection's properties, then the database's properties, then the cluster settings.
+    pub fn effective(
+        &self,
+        request: LoadSettings,
+        row: &store::Collection,
+        database: &store::Database,
+    ) -> LoadSettings {
+        if self.is_forced() {
             return self.settings.clone();
         }
-        if given != LoadSettings::default() {
-            return given;
+        if request != LoadSettings::default() {
+            return request;
         }
-        let own = LoadSettings::of(row, database);
+        let props = LoadSettings::from_properties(row, database);
         LoadSettings {
-            replicas: if own.replicas > 0 { own.replicas } else { self.settings.replicas },
-            groups: if own.groups.is_empty() { self.settings.groups.clone() } else { own.groups },
+            replicas: if props.replicas > 0 { props.replicas } else { self.settings.replicas },
+            groups: if props.groups.is_empty() { self.settings.groups.clone() } else { props.groups },
         }
     }
 }
 
-fn value<'p>(properties: &'p [store::Property], key: &str) -> Option<&'p str> {
+fn property_value<'p>(properties: &'p [store::Property], key: &str) -> Option<&'p str> {
     properties.iter().find(|property| property.key == key).map(|property| property.value.as_str())
 }
 
 impl LoadSettings {
     /// Returns the settings in the properties of a collection, or else in those of its database.
-    pub fn of(row: &store::Collection, database: &store::Database) -> Self {
-        let property = |[own, shared]: [&str; 2]| {
-            value(&row.properties, own).or_else(|| value(&database.properties, shared)).unwrap_or_default()
+    pub fn from_properties(row: &store::Collection, database: &store::Database) -> Self {
+        let property = |[key, db_key]: [&str; 2]| {
+            property_value(&row.properties, key)
+                .or_else(|| property_value(&database.properties, db_key))
+                .unwrap_or_default()
         };
-        let groups = property(GROUPS).split(',').map(str::trim).filter(|group| !group.is_empty());
-        LoadSettings { replicas: property(REPLICAS).parse().unwrap_or(0), groups: groups.map(str::to_owned).collect() }
+        let groups = property(GROUP_KEYS).split(',').map(str::trim).filter(|group| !group.is_empty());
+        LoadSettings {
+            replicas: property(REPLICA_KEYS).parse().unwrap_or(0),
+            groups: groups.map(str::to_owned).collect(),
+        }
     }
 
     /// Whether these properties contain any of the settings.
-    pub fn are_in(set: &Properties) -> bool {
-        set.iter().any(|(key, _)| REPLICAS.contains(&key.as_str()) || GROUPS.contains(&key.as_str()))
+    pub fn has_any_key(set: &Properties) -> bool {
+        set.iter().any(|(key, _)| REPLICA_KEYS.contains(&key.as_str()) || GROUP_KEYS.contains(&key.as_str()))
     }
 
-    /// Refuses a name that no group can have, before [`LoadSettings::resolve`] copies it for each replica.
+    /// Rejects an overlong group name before [`LoadSettings::resolve`] copies it for each replica.
     pub fn check_names(&self) -> Result<(), Rejection> {
         match self.groups.iter().find(|name| name.len() > MAX_NAME_BYTES) {
             Some(name) => Err(Rejection::ResourceGroupNotFound { group: name.clone() }),
@@ -98,9 +108,9 @@ impl LoadSettings {
         }
     }
 
-    /// Returns the resource group of each replica. What is not given stays as in the `present` replicas.
-    pub fn resolve(&self, present: &[store::Replica]) -> Result<Vec<String>, Rejection> {
-        let count = usize::try_from(self.replicas).ok().filter(|count| *count > 0).unwrap_or(present.len().max(1));
+    /// Returns the resource group of each replica. Unspecified settings are taken from the `existing` replicas.
+    pub fn resolve(&self, existing: &[store::Replica]) -> Result<Vec<String>, Rejection> {
+        let count = usize::try_from(self.replicas).ok().filter(|count| *count > 0).unwrap_or(existing.len().max(1));
         if count > MAX_REPLICAS {
             let detail = format!("the number of replicas must be in 1..={MAX_REPLICAS}, got {count}");
             return Err(Rejection::invalid(detail));
@@ -111,55 +121,59 @@ impl LoadSettings {
                 self.groups.join(",")
             )));
         }
-        let groups = match (self.groups.as_slice(), present) {
+        let groups = match (self.groups.as_slice(), existing) {
             ([], []) => vec![DEFAULT_GROUP.to_owned()],
-            ([], present) => present.iter().map(|replica| replica.resource_group.clone()).collect(),
-            (given, _) => given.to_vec(),
+            ([], existing) => existing.iter().map(|replica| replica.resource_group.clone()).collect(),
+            (names, _) => names.to_vec(),
         };
         Ok(groups.into_iter().cycle().take(count).collect())
     }
 }
 
-/// Returns the fields that a load contains unless it names others. System fields are always loaded and not listed.
-pub fn usual_fields(schema: &CollectionSchema) -> impl Iterator<Item = &FieldSchema> {
-    let skips = |field: &FieldSchema| {
-        field.type_params.iter().any(|param| param.key == SKIP_LOAD && switch(&param.value) == Some(true))
+/// Returns the fields to load if a request lists none. System fields are always loaded and are not included.
+pub fn default_load_fields(schema: &CollectionSchema) -> impl Iterator<Item = &FieldSchema> {
+    let is_skipped = |field: &FieldSchema| {
+        field.type_params.iter().any(|param| param.key == SKIP_LOAD && parse_bool(&param.value) == Some(true))
     };
-    let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
-    schema.fields.iter().chain(members).filter(move |field| field.field_id >= FIRST_USER_ID && !skips(field))
+    let subfields = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
+    schema.fields.iter().chain(subfields).filter(move |field| field.field_id >= FIRST_USER_ID && !is_skipped(field))
 }
 
-/// Changes the replicas of those collections that are loaded. Without `settings` each follows its properties. Returns
-/// whether any has changed.
+/// Updates the replicas of the loaded collections among `collections`. Without `settings`, each uses its own
+/// properties. Returns whether any load changed.
 pub(in crate::state) fn configure(
     ctx: &mut CommandContext<'_, '_>,
     collections: &[i64],
     settings: Option<&LoadSettings>,
-) -> Result<bool, Refusal> {
-    let (known, mut changed) = (serving::groups(ctx.txn)?, false);
+) -> Result<bool, ApplyError> {
+    let (all_groups, mut changed) = (serving::groups(ctx.txn)?, false);
     for id in collections {
         let (Some(load), Some(row)) = (LOADS.get(ctx.txn, id)?, COLLECTIONS.get(ctx.txn, id)?) else { continue };
-        let own = LoadSettings::of(&row, &DATABASES.get_or_default(ctx.txn, &row.database_id)?);
-        match settings.unwrap_or(&own).resolve(&load.replicas).and_then(|groups| existing(groups, &known)) {
+        let props = LoadSettings::from_properties(&row, &DATABASES.get_or_default(ctx.txn, &row.database_id)?);
+        match settings.unwrap_or(&props).resolve(&load.replicas).and_then(|groups| check_groups(groups, &all_groups)) {
             Ok(groups) => changed |= change_replicas(ctx, *id, &groups, ctx.now_ms << LOGICAL_BITS)?,
-            Err(why) if settings.is_some() => return Err(why.into()),
-            // As in Milvus, properties may name missing groups. The next request to load reports that.
+            Err(error) if settings.is_some() => return Err(error.into()),
+            // As in Milvus, properties may refer to missing groups. The next load request reports the error.
             Err(_) => {}
         }
     }
     Ok(changed)
 }
 
-fn existing(groups: Vec<String>, known: &serving::Groups) -> Result<Vec<String>, Rejection> {
-    match groups.iter().find(|name| !known.contains_key(*name)) {
+fn check_groups(groups: Vec<String>, all_groups: &serving::GroupMap) -> Result<Vec<String>, Rejection> {
+    match groups.iter().find(|name| !all_groups.contains_key(*name)) {
         Some(unknown) => Err(Rejection::ResourceGroupNotFound { group: unknown.clone() }),
         None => Ok(groups),
     }
 }
 
 /// Applies the properties that were just set on a collection to its load.
-pub(in crate::state) fn follow(ctx: &mut CommandContext<'_, '_>, id: i64, set: &Properties) -> Result<(), Refusal> {
-    if ctx.apply_version >= SINCE && LoadSettings::are_in(set) {
+pub(in crate::state) fn on_properties_set(
+    ctx: &mut CommandContext<'_, '_>,
+    id: i64,
+    set: &Properties,
+) -> Result<(), ApplyError> {
+    if ctx.apply_version >= SINCE && LoadSettings::has_any_key(set) {
         configure(ctx, &[id], None)?;
     }
     if set.iter().any(|(key, _)| key == PRELOAD) {
@@ -169,20 +183,22 @@ pub(in crate::state) fn follow(ctx: &mut CommandContext<'_, '_>, id: i64, set: &
 }
 
 /// Loads a collection with the property `preload`, if it can be loaded now.
-pub(in crate::state) fn preload(ctx: &mut CommandContext<'_, '_>, row: &store::Collection) -> Result<(), Refusal> {
-    let is_wanted = ctx.apply_version >= SINCE && value(&row.properties, PRELOAD).and_then(switch) == Some(true);
-    if !is_wanted || LOADS.get(ctx.txn, &row.id)?.is_some() {
+pub(in crate::state) fn preload(ctx: &mut CommandContext<'_, '_>, row: &store::Collection) -> Result<(), ApplyError> {
+    let is_enabled =
+        ctx.apply_version >= SINCE && property_value(&row.properties, PRELOAD).and_then(parse_bool) == Some(true);
+    if !is_enabled || LOADS.get(ctx.txn, &row.id)?.is_some() {
         return Ok(());
     }
-    let cluster = ClusterReplicas::applied(BALANCE.get_or_default(ctx.txn, &())?);
-    let settings = cluster.choose(LoadSettings::default(), row, &DATABASES.get_or_default(ctx.txn, &row.database_id)?);
-    let known = serving::groups(ctx.txn)?;
-    let Ok(replicas) = settings.resolve(&[]).and_then(|groups| existing(groups, &known)) else { return Ok(()) };
-    let fields = usual_fields(&row.decoded_schema()?).map(|field| field.field_id).collect();
+    let cluster = ClusterReplicas::from_row(BALANCE.get_or_default(ctx.txn, &())?);
+    let settings =
+        cluster.effective(LoadSettings::default(), row, &DATABASES.get_or_default(ctx.txn, &row.database_id)?);
+    let all = serving::groups(ctx.txn)?;
+    let Ok(replicas) = settings.resolve(&[]).and_then(|groups| check_groups(groups, &all)) else { return Ok(()) };
+    let fields = default_load_fields(&row.decoded_schema()?).map(|field| field.field_id).collect();
     let load = LoadCollection { collection_id: row.id, replicas, fields, ts: ctx.now_ms << LOGICAL_BITS };
     match load.apply(ctx, false) {
-        // An index is still missing. That is checked before anything is written.
-        Ok(_) | Err(Refusal::Rejected(_)) => Ok(()),
-        Err(failure) => Err(failure),
+        // A rejection, such as for a missing index, happens before any write, so it is safe to ignore.
+        Ok(_) | Err(ApplyError::Rejected(_)) => Ok(()),
+        Err(error) => Err(error),
     }
 }

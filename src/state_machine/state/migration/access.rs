@@ -1,4 +1,4 @@
-//! Writes the users, roles, grants and privilege groups of a migration. They exist already, so the configured limits on
+//! Writes migrated users, roles, grants and privilege groups. They already exist in Milvus, so the configured limits on
 //! users and roles do not apply.
 
 use std::collections::BTreeSet;
@@ -9,12 +9,12 @@ use crate::pb::migration::{self, AccessRecord, Membership};
 use crate::state::access::{
     AccessView, Grant, GrantKey, ObjectType, check_name, grant, group, origin, role, seed_built_in_roles, user,
 };
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::limits::MAX_GROUP_PRIVILEGES;
 use crate::state::tables::{PRIVILEGE_GROUPS, USER_ROLES};
 
-pub(super) fn put(ctx: &mut CommandContext<'_, '_>, record: AccessRecord) -> Result<(), Refusal> {
-    record.check()?;
+pub(super) fn put(ctx: &mut CommandContext<'_, '_>, record: AccessRecord) -> Result<(), ApplyError> {
+    record.validate()?;
     seed_built_in_roles(ctx)?;
     match record.kind {
         Some(Kind::User(record)) => put_user(ctx, &record),
@@ -26,22 +26,22 @@ pub(super) fn put(ctx: &mut CommandContext<'_, '_>, record: AccessRecord) -> Res
     }
 }
 
-fn put_user(ctx: &mut CommandContext<'_, '_>, record: &migration::User) -> Result<(), Refusal> {
+fn put_user(ctx: &mut CommandContext<'_, '_>, record: &migration::User) -> Result<(), ApplyError> {
     if AccessView::new(ctx.txn).user(&record.name)?.is_some() {
         return Err(duplicate(&format!("user {}", record.name)));
     }
-    user::put_new(ctx, &record.name, &record.password_hash, &record.description)
+    user::insert(ctx, &record.name, &record.password_hash, &record.description)
 }
 
-fn put_role(ctx: &mut CommandContext<'_, '_>, record: &migration::Role) -> Result<(), Refusal> {
+fn put_role(ctx: &mut CommandContext<'_, '_>, record: &migration::Role) -> Result<(), ApplyError> {
     if AccessView::new(ctx.txn).role(&record.name)?.is_some() {
         return Err(duplicate(&format!("role {}", record.name)));
     }
-    role::put_new(ctx, &record.name, &record.description)
+    role::insert(ctx, &record.name, &record.description)
 }
 
-fn put_membership(ctx: &mut CommandContext<'_, '_>, Membership { user, role }: &Membership) -> Result<(), Refusal> {
-    role::must_be_there(ctx, role)?;
+fn put_membership(ctx: &mut CommandContext<'_, '_>, Membership { user, role }: &Membership) -> Result<(), ApplyError> {
+    role::ensure_exists(ctx, role)?;
     if AccessView::new(ctx.txn).user(user)?.is_none() {
         return Err(Rejection::invalid(format!("there is no user {user}")).into());
     }
@@ -51,20 +51,20 @@ fn put_membership(ctx: &mut CommandContext<'_, '_>, Membership { user, role }: &
     Ok(role::bind(ctx, user, role)?)
 }
 
-fn put_group(ctx: &mut CommandContext<'_, '_>, record: migration::PrivilegeGroup) -> Result<(), Refusal> {
+fn put_group(ctx: &mut CommandContext<'_, '_>, record: migration::PrivilegeGroup) -> Result<(), ApplyError> {
     if group::lookup(ctx.txn, &record.name)?.is_some() {
         return Err(duplicate(&format!("privilege group {}", record.name)));
     }
-    let present = group::count(ctx.txn)?;
-    group::put_new(ctx, &record.name, present)?;
+    let count = group::count(ctx.txn)?;
+    group::insert(ctx, &record.name, count)?;
     PRIVILEGE_GROUPS.put(ctx.txn, &record.name, &record.row.unwrap_or_default());
     Ok(())
 }
 
-fn put_grant(ctx: &mut CommandContext<'_, '_>, record: migration::Grant) -> Result<(), Refusal> {
+fn put_grant(ctx: &mut CommandContext<'_, '_>, record: migration::Grant) -> Result<(), ApplyError> {
     let migration::Grant { role, object_type, database, object, privilege, of_group, grantor, origins } = record;
-    let object_type = ObjectType::numbered(object_type).ok_or_else(|| Rejection::invalid("unknown object type"))?;
-    role::must_be_there(ctx, &role)?;
+    let object_type = ObjectType::from_number(object_type).ok_or_else(|| Rejection::invalid("unknown object type"))?;
+    role::ensure_exists(ctx, &role)?;
     if of_group && group::lookup(ctx.txn, &privilege)?.is_none() {
         return Err(Rejection::invalid(format!("there is no privilege group {privilege}")).into());
     }
@@ -75,13 +75,13 @@ fn put_grant(ctx: &mut CommandContext<'_, '_>, record: migration::Grant) -> Resu
     Ok(origin::record(ctx, &new.key, origins)?)
 }
 
-fn duplicate(what: &str) -> Refusal {
+fn duplicate(what: &str) -> ApplyError {
     Rejection::invalid(format!("the {what} exists already")).into()
 }
 
 impl AccessRecord {
     /// Checks everything that does not depend on other records.
-    pub fn check(&self) -> Result<(), Rejection> {
+    pub fn validate(&self) -> Result<(), Rejection> {
         match &self.kind {
             Some(Kind::User(record)) => {
                 check_name("user name", &record.name)?;

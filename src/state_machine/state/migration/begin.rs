@@ -1,4 +1,4 @@
-//! The beginning of an import: the cluster must be empty, and gives up what it has made for itself.
+//! Starts a migration: checks that the cluster is empty, and clears the state that the cluster created by itself.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -6,79 +6,79 @@ use std::ops::ControlFlow;
 use roost_raft::kv::{Read, Space};
 use serde::{Deserialize, Serialize};
 
-use super::records::shown;
-use super::{Digest, clear, former};
+use super::records::format_key;
+use super::{BatchDigest, clear, stash};
 use crate::error::Rejection;
 use crate::pb::migration::{Former, Import, Phase};
 use crate::state::access::{ROOT, is_built_in};
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::limits::{MAX_DESCRIPTION_BYTES, MAX_NAME_BYTES};
-use crate::state::quarantine::WOODPECKER;
+use crate::state::quarantine::WOODPECKER_PREFIX;
 use crate::state::tables::{
     COLLECTIONS, DATABASES, MIGRATION, PRIVILEGE_GROUPS, RESOURCE_GROUPS, ROLES, STREAMING, USERS,
 };
 use crate::state::undrop::DROPPED;
 use crate::state::{DEFAULT_DATABASE_ID, DEFAULT_GROUP, Event, journal, keyspace, worker};
 
-/// Maximum number of rows that an empty cluster may have left from earlier use. One command deletes them.
-const MAX_LEFT_ROWS: usize = 1 << 18;
-/// The folder of the keys that Roost writes outside Milvus' root path.
-pub(super) const OWN_KEYS: &str = "roost/";
+/// Maximum number of leftover rows that an empty cluster may have from earlier use. One command deletes them all.
+const MAX_LEFTOVER_ROWS: usize = 1 << 18;
+/// The prefix of the keys that Roost writes outside Milvus' root path.
+pub(super) const ROOST_PREFIX: &str = "roost/";
 
-/// Opens an import. Changes nothing if the import with this digest is open or done.
+/// Starts a migration. Does nothing if the migration with this digest is in progress or done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Begin {
-    pub digest: Digest,
+pub struct BeginMigration {
+    pub digest: BatchDigest,
     pub batches: u64,
     /// The old cluster's root path.
     pub root: String,
     pub description: String,
 }
 
-impl Begin {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<(), Refusal> {
-        let earlier = super::import(ctx.txn)?;
-        if earlier.is_open() && (earlier.phase() == Phase::Aborting || !earlier.is_of(self.digest)) {
-            return Err(taken(&earlier).into());
+impl BeginMigration {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<(), ApplyError> {
+        let current = super::current(ctx.txn)?;
+        if current.is_in_progress() && (current.phase() == Phase::Aborting || !current.has_digest(self.digest)) {
+            return Err(conflict(&current).into());
         }
-        if earlier.is_exported() {
+        if current.is_exported() {
             return Err(Rejection::invalid("the cluster was exported: use `roostctl export undo` first").into());
         }
-        if earlier.is_of(self.digest) {
+        if current.has_digest(self.digest) {
             return Ok(());
         }
-        self.check(ctx.txn)?;
+        self.validate(ctx.txn)?;
         let mut import = Import {
             phase: Phase::Receiving.into(),
             digest: self.digest.to_vec(),
             batches: self.batches,
             description: self.description.clone(),
-            applied_digest: Digest::default().to_vec(),
+            applied_digest: BatchDigest::default().to_vec(),
             began_ms: ctx.now_ms,
             revision: keyspace::revisions(ctx.txn)?.current,
             root_path: self.root.clone(),
-            former: Some(remembered(ctx.txn)?),
+            former: Some(read_former_state(ctx.txn)?),
             ..Import::default()
         };
-        former::keep(ctx.txn)?;
-        if !clear::step(ctx, &mut import, MAX_LEFT_ROWS)? {
-            return Err(not_empty(&format!("more than {MAX_LEFT_ROWS} rows from earlier use")).into());
+        stash::save(ctx.txn)?;
+        if !clear::step(ctx, &mut import, MAX_LEFTOVER_ROWS)? {
+            return Err(not_empty(&format!("more than {MAX_LEFTOVER_ROWS} rows from earlier use")).into());
         }
         MIGRATION.put(ctx.txn, &(), &import);
         ctx.events.push(Event::MigrationChanged);
         Ok(journal::event(journal::MIGRATION, "began", self.digest).detail(self.description.clone()).write(ctx)?)
     }
 
-    /// Returns why a new import would be refused.
-    pub fn objection(&self, read: &dyn Read) -> io::Result<Option<Rejection>> {
-        match self.check(read) {
+    /// Returns the rejection that this command would get, if any, without applying it.
+    pub fn precheck(&self, read: &dyn Read) -> io::Result<Option<Rejection>> {
+        match self.validate(read) {
             Ok(()) => Ok(None),
-            Err(Refusal::Rejected(rejection)) => Ok(Some(rejection)),
-            Err(Refusal::Storage(error)) => Err(error),
+            Err(ApplyError::Rejected(rejection)) => Ok(Some(rejection)),
+            Err(ApplyError::Storage(error)) => Err(error),
         }
     }
 
-    fn check(&self, read: &dyn Read) -> Result<(), Refusal> {
+    fn validate(&self, read: &dyn Read) -> Result<(), ApplyError> {
         if !(1..=MAX_NAME_BYTES).contains(&self.root.len()) {
             return Err(Rejection::invalid(format!("a root path has 1 to {MAX_NAME_BYTES} bytes")).into());
         }
@@ -86,34 +86,34 @@ impl Begin {
             let detail = format!("a description is one line of at most {MAX_DESCRIPTION_BYTES} bytes");
             return Err(Rejection::invalid(detail).into());
         }
-        if let Some(own) = worker::root(read)? {
-            self.check_root(&own)?;
+        if let Some(root) = worker::root(read)? {
+            self.check_root(&root)?;
         }
         check_no_workers(read)?;
-        match content(read)?.or(foreign_key(read, &self.root)?) {
+        match find_user_data(read)?.or(find_foreign_key(read, &self.root)?) {
             Some(content) => Err(not_empty(&content).into()),
             None => Ok(()),
         }
     }
 
-    /// Checks that Milvus' processes will find their keys below this cluster's root path.
-    pub fn check_root(&self, own: &str) -> Result<(), Rejection> {
-        if self.root == own {
+    /// Checks that both clusters have the same root path, so that Milvus processes will find their keys.
+    pub fn check_root(&self, root: &str) -> Result<(), Rejection> {
+        if self.root == root {
             return Ok(());
         }
         Err(Rejection::invalid(format!(
-            "the old cluster's root path is {:?}, but this cluster's etcd.root_path is {own:?}: \
+            "the old cluster's root path is {:?}, but this cluster's etcd.root_path is {root:?}: \
              set it on all nodes and restart them",
             self.root
         )))
     }
 }
 
-fn taken(open: &Import) -> Rejection {
-    if open.phase() == Phase::Aborting {
-        return open.not_ready();
+fn conflict(current: &Import) -> Rejection {
+    if current.phase() == Phase::Aborting {
+        return current.not_ready();
     }
-    let Import { description, applied, batches, .. } = open;
+    let Import { description, applied, batches, .. } = current;
     Rejection::invalid(format!(
         "another import is open ({description}; {applied} of {batches} batches): go on with the same keys, \
          or empty the cluster with `roostctl import milvus --abort --yes`"
@@ -124,8 +124,8 @@ fn not_empty(content: &str) -> Rejection {
     Rejection::invalid(format!("an import needs an empty cluster, but this one has {content}"))
 }
 
-/// Fails if a process of Milvus is registered.
-pub(super) fn check_no_workers(read: &dyn Read) -> Result<(), Refusal> {
+/// Fails if any Milvus process is registered.
+pub(super) fn check_no_workers(read: &dyn Read) -> Result<(), ApplyError> {
     let workers = worker::all(read)?;
     let Some(first) = workers.first() else { return Ok(()) };
     let count = workers.len();
@@ -138,8 +138,8 @@ pub(super) fn check_no_workers(read: &dyn Read) -> Result<(), Refusal> {
     Err(Rejection::invalid(detail).into())
 }
 
-/// Names something that users have created.
-fn content(read: &dyn Read) -> io::Result<Option<String>> {
+/// Describes one object that users have created, if there is any.
+fn find_user_data(read: &dyn Read) -> io::Result<Option<String>> {
     if let Some((_, row)) = COLLECTIONS.page(read, &(), None, 1)?.pop() {
         return Ok(Some(format!("the collection {}", row.name)));
     }
@@ -161,24 +161,28 @@ fn content(read: &dyn Read) -> io::Result<Option<String>> {
     Ok(PRIVILEGE_GROUPS.page(read, &(), None, 1)?.pop().map(|(name, _)| format!("the privilege group {name}")))
 }
 
-/// Names a key of another user of the etcd API, such as a Milvus with its own coordinators. An import would delete it.
-fn foreign_key(read: &dyn Read, root: &str) -> io::Result<Option<String>> {
-    let folder = format!("{root}/");
-    let catalogue = format!("{root}/meta/root-coord/");
+/// Describes a key of another etcd client, such as a Milvus with its own coordinators. A migration would delete it.
+fn find_foreign_key(read: &dyn Read, root: &str) -> io::Result<Option<String>> {
+    let prefix = format!("{root}/");
+    let catalog = format!("{root}/meta/root-coord/");
     let mut found = None;
-    let mut seen = 0;
+    let mut scanned = 0;
     read.scan_prefix(Space::KEYS, &[], &mut |key, _| {
-        let is_below = |folder: &str| key.starts_with(folder.as_bytes());
-        if is_below(&catalogue) || ![folder.as_str(), WOODPECKER, OWN_KEYS].into_iter().any(is_below) {
-            found = Some(format!("the key {} of another client of its etcd API", shown(key)));
+        let has_prefix = |prefix: &str| key.starts_with(prefix.as_bytes());
+        if has_prefix(&catalog) || ![prefix.as_str(), WOODPECKER_PREFIX, ROOST_PREFIX].into_iter().any(has_prefix) {
+            found = Some(format!("the key {} of another client of its etcd API", format_key(key)));
         }
-        seen += 1;
-        Ok(if found.is_some() || seen > MAX_LEFT_ROWS { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        scanned += 1;
+        Ok(if found.is_some() || scanned > MAX_LEFTOVER_ROWS {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        })
     })?;
     Ok(found)
 }
 
-fn remembered(read: &dyn Read) -> io::Result<Former> {
+fn read_former_state(read: &dyn Read) -> io::Result<Former> {
     let streaming_revision = STREAMING.get_or_default(read, &())?.revision;
-    Ok(Former { founded_ms: super::founded_ms(read)?, streaming_revision })
+    Ok(Former { founded_ms: super::cluster_created_ms(read)?, streaming_revision })
 }

@@ -1,5 +1,5 @@
-//! Empties the cluster, before an import and after an aborted one. It deletes all that is not listed here, so a new
-//! table needs no care unless it must stay.
+//! Empties the cluster before a migration, and after an aborted migration. Every table not listed here is cleared, so a
+//! new table needs an entry only if it must be preserved.
 
 use std::io;
 use std::ops::{Bound, ControlFlow};
@@ -7,25 +7,25 @@ use std::ops::{Bound, ControlFlow};
 use prost::Message;
 use roost_raft::kv::{KeyRange, Read, Space};
 
-use super::records::{Kept, change_keys};
+use super::records::{PreservedKeys, write_keys};
 use crate::pb::migration::Import;
 use crate::pb::store::KeyRow;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::garbage::{GARBAGE, OWNERSHIP, PAUSES, RUNS};
 use crate::state::tables::{
-    ACCESS_TOTALS, BALANCE, DATABASES, KEY_SPACE, LEASE_KEYS, LEASES, TASK_RULES, TOTALS, WORKER_BOOK, WORKER_CHANGES,
+    ACCESS_TOTALS, BALANCE, DATABASES, KEY_SPACE, LEASE_KEYS, LEASES, TASK_RULES, TOTALS, WORKER_CHANGES, WORKER_META,
 };
 use crate::state::{access, clock};
 
-/// Lower tags are of the cluster itself: its clock, counters, events, settings, backups and stored replies.
+/// Tables with lower tags belong to the cluster itself: its clock, counters, events, settings, backups and replies.
 const FIRST_TAG: u8 = DATABASES.tag();
-/// The other tables that stay. They hold operators' orders, or revisions that must not go back.
-const KEPT: [u8; 12] = [
+/// The other tables to preserve. They hold operator settings, or revisions that must never decrease.
+const PRESERVED_TAGS: [u8; 12] = [
     ACCESS_TOTALS.tag(),
     KEY_SPACE.tag(),
     LEASES.tag(),
     LEASE_KEYS.tag(),
-    WORKER_BOOK.tag(),
+    WORKER_META.tag(),
     WORKER_CHANGES.tag(),
     BALANCE.tag(),
     TASK_RULES.tag(),
@@ -35,57 +35,57 @@ const KEPT: [u8; 12] = [
     OWNERSHIP.tag(),
 ];
 
-/// Deletes up to `limit` rows and as many keys. If none is left, writes the rows of a new cluster and returns true.
-/// `cleared_until` holds the space and the key of the last one, so that no step passes over earlier deletions.
-pub(super) fn step(ctx: &mut CommandContext<'_, '_>, import: &mut Import, limit: usize) -> Result<bool, Refusal> {
+/// Deletes up to `limit` rows and `limit` etcd keys. Once none are left, writes the initial rows and returns true.
+/// `cleared_until` is the cursor (space byte, last key), so that a step does not rescan earlier deletions.
+pub(super) fn step(ctx: &mut CommandContext<'_, '_>, import: &mut Import, limit: usize) -> Result<bool, ApplyError> {
     let cursor = std::mem::take(&mut import.cleared_until);
     let (space, after) = cursor.split_first().map_or((Space::STATE, &[][..]), |(space, key)| (Space(*space), key));
-    let rows = if space == Space::STATE { rows(ctx.txn, after, limit)? } else { Vec::new() };
+    let rows = if space == Space::STATE { next_rows(ctx.txn, after, limit)? } else { Vec::new() };
     rows.iter().for_each(|key| ctx.txn.delete(Space::STATE, key.as_slice()));
     if let Some(last) = rows.get(limit - 1) {
         import.cleared_until = [&[Space::STATE.0], last.as_slice()].concat();
         return Ok(false);
     }
-    let keys = keys(ctx.txn, import, if space == Space::KEYS { after } else { &[] }, limit)?;
+    let keys = next_keys(ctx.txn, import, if space == Space::KEYS { after } else { &[] }, limit)?;
     if let Some(last) = keys.get(limit - 1) {
         import.cleared_until = [&[Space::KEYS.0], last.as_slice()].concat();
     }
-    change_keys(ctx, keys.into_iter().map(|key| (key, None)).collect())?;
+    write_keys(ctx, keys.into_iter().map(|key| (key, None)).collect())?;
     if !import.cleared_until.is_empty() {
         return Ok(false);
     }
-    TOTALS.delete_if_there(ctx.txn, &())?;
-    clock::genesis(ctx.txn, import.former.unwrap_or_default().founded_ms);
-    access::begin_anew(ctx)?;
+    TOTALS.delete_if_exists(ctx.txn, &())?;
+    clock::write_initial_rows(ctx.txn, import.former.unwrap_or_default().founded_ms);
+    access::reseed(ctx)?;
     Ok(true)
 }
 
-fn until(found: &[Vec<u8>], limit: usize) -> ControlFlow<()> {
-    if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+fn stop_at_limit(keys: &[Vec<u8>], limit: usize) -> ControlFlow<()> {
+    if keys.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
 }
 
 /// Returns the keys of the next rows to delete.
-fn rows(read: &dyn Read, after: &[u8], limit: usize) -> io::Result<Vec<Vec<u8>>> {
-    let mut found = Vec::new();
+fn next_rows(read: &dyn Read, after: &[u8], limit: usize) -> io::Result<Vec<Vec<u8>>> {
+    let mut keys = Vec::new();
     let from = if after.is_empty() { Bound::Included(&[FIRST_TAG][..]) } else { Bound::Excluded(after) };
     read.scan(Space::STATE, KeyRange { from, to: Bound::Unbounded }, false, &mut |key, _| {
-        if key.first().is_some_and(|tag| !KEPT.contains(tag)) {
-            found.push(key.to_vec());
+        if key.first().is_some_and(|tag| !PRESERVED_TAGS.contains(tag)) {
+            keys.push(key.to_vec());
         }
-        Ok(until(&found, limit))
+        Ok(stop_at_limit(&keys, limit))
     })?;
-    Ok(found)
+    Ok(keys)
 }
 
 /// Returns the next keys of the key space to delete.
-fn keys(read: &dyn Read, import: &Import, after: &[u8], limit: usize) -> io::Result<Vec<Vec<u8>>> {
-    let kept = Kept::of(import);
-    let mut found = Vec::new();
+fn next_keys(read: &dyn Read, import: &Import, after: &[u8], limit: usize) -> io::Result<Vec<Vec<u8>>> {
+    let preserved = PreservedKeys::new(import);
+    let mut keys = Vec::new();
     read.scan(Space::KEYS, KeyRange { from: Bound::Excluded(after), to: Bound::Unbounded }, false, &mut |key, row| {
-        if key != kept.counter && !kept.is_setting(key, &KeyRow::decode(row)?) {
-            found.push(key.to_vec());
+        if key != preserved.counter && !preserved.is_setting(key, &KeyRow::decode(row)?) {
+            keys.push(key.to_vec());
         }
-        Ok(until(&found, limit))
+        Ok(stop_at_limit(&keys, limit))
     })?;
-    Ok(found)
+    Ok(keys)
 }

@@ -1,40 +1,40 @@
-//! The commands of an import and of an export.
+//! The commands that import metadata from Milvus and export it back.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Add, Begin, Digest, end};
-use crate::state::context::{CommandContext, Outcome};
+use super::{AddBatch, BatchDigest, BeginMigration, end};
+use crate::state::context::{CommandContext, CommandResult};
 use crate::state::reply::Reply;
 
-/// The log stores variants by index: only append variants, never reorder, change or remove them.
+/// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MigrationCommand {
-    Begin(Begin),
-    Add(Add),
+    Begin(BeginMigration),
+    Add(AddBatch),
     /// All batches were sent. Rejected if one is missing or differs.
     Verify {
-        digest: Digest,
+        digest: BatchDigest,
     },
-    /// The leader has checked all tables without a finding. The cluster serves again.
+    /// The leader's consistency check of all tables has passed. The cluster resumes serving.
     Finish {
-        digest: Digest,
+        digest: BatchDigest,
     },
-    /// The leader's check has findings.
+    /// The leader's consistency check has found problems.
     Fail {
-        digest: Digest,
+        digest: BatchDigest,
         problems: Vec<String>,
     },
-    /// Gives the open import up. Succeeds if there is none.
+    /// Aborts the migration in progress. Succeeds if there is none.
     Abort,
-    /// The leader deletes some rows of the aborted import. The cluster serves again after the last ones.
+    /// The leader deletes a batch of the aborted migration's rows. The cluster resumes serving after the last batch.
     Clear,
-    /// Holds garbage collection back, because Milvus is about to own the files.
+    /// Puts garbage collection on hold, because Milvus is about to own the files.
     PrepareExport,
-    /// Milvus is about to own the logs too, so the cluster serves nothing any more.
-    Close,
-    /// An operator takes that back.
+    /// Stops serving, because Milvus is about to own the WAL too.
+    CloseForExport,
+    /// An operator undoes `CloseForExport`.
     Reopen,
 }
 
@@ -50,12 +50,12 @@ impl MigrationCommand {
             MigrationCommand::Abort => "abort_migration",
             MigrationCommand::Clear => "clear_migration",
             MigrationCommand::PrepareExport => "prepare_export",
-            MigrationCommand::Close => "close_exported",
+            MigrationCommand::CloseForExport => "close_exported",
             MigrationCommand::Reopen => "reopen_exported",
         }
     }
 
-    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         match self {
             MigrationCommand::Begin(command) => command.apply(ctx),
             MigrationCommand::Add(command) => command.apply(ctx),
@@ -65,21 +65,21 @@ impl MigrationCommand {
             MigrationCommand::Abort => end::abort(ctx),
             MigrationCommand::Clear => end::clear(ctx),
             MigrationCommand::PrepareExport => end::prepare_export(ctx),
-            MigrationCommand::Close => end::prepare_export(ctx).and_then(|()| end::set_exported(ctx, true)),
+            MigrationCommand::CloseForExport => end::prepare_export(ctx).and_then(|()| end::set_exported(ctx, true)),
             MigrationCommand::Reopen => end::set_exported(ctx, false),
         }?;
-        Ok(Reply::Migrated)
+        Ok(Reply::MigrationAck)
     }
 }
 
-/// Leaves out the records, because they contain hashes of passwords.
+/// Omits the records, because they contain password hashes.
 impl fmt::Display for MigrationCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            MigrationCommand::Begin(Begin { digest, batches, .. }) => {
+            MigrationCommand::Begin(BeginMigration { digest, batches, .. }) => {
                 write!(f, "begin migration {digest} batches={batches}")
             }
-            MigrationCommand::Add(Add { digest, number, batch }) => {
+            MigrationCommand::Add(AddBatch { digest, number, batch }) => {
                 write!(f, "add to migration {digest} batch={number} bytes={}", batch.len())
             }
             MigrationCommand::Verify { digest } => write!(f, "verify migration {digest}"),
@@ -90,7 +90,7 @@ impl fmt::Display for MigrationCommand {
             MigrationCommand::Abort => write!(f, "abort migration"),
             MigrationCommand::Clear => write!(f, "clear aborted migration"),
             MigrationCommand::PrepareExport => write!(f, "prepare export"),
-            MigrationCommand::Close => write!(f, "close exported cluster"),
+            MigrationCommand::CloseForExport => write!(f, "close exported cluster"),
             MigrationCommand::Reopen => write!(f, "reopen exported cluster"),
         }
     }

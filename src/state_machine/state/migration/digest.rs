@@ -1,4 +1,4 @@
-//! The name of an import: a hash of its batches that can go on from any batch, so that the state can hold it.
+//! Identifies a migration by a hash of its batches. The hash is chained, so that it can be stored after each batch.
 
 use std::fmt;
 
@@ -6,15 +6,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Rejection;
 
-/// The chained BLAKE3 hash of some encoded batches. The default is that of no batch.
+/// The chained BLAKE3 hash of a sequence of encoded batches. The default is the digest of the empty sequence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Digest(pub [u8; 32]);
+pub struct BatchDigest(pub [u8; 32]);
 
-impl Digest {
+impl BatchDigest {
     /// Returns the digest with one more batch.
     #[must_use]
-    pub fn with(self, batch: &[u8]) -> Digest {
-        Digest(blake3::Hasher::new().update(&self.0).update(batch).finalize().into())
+    pub fn chain(self, batch: &[u8]) -> BatchDigest {
+        BatchDigest(blake3::Hasher::new().update(&self.0).update(batch).finalize().into())
     }
 
     pub fn to_vec(self) -> Vec<u8> {
@@ -22,17 +22,17 @@ impl Digest {
     }
 }
 
-impl TryFrom<&[u8]> for Digest {
+impl TryFrom<&[u8]> for BatchDigest {
     type Error = Rejection;
 
     fn try_from(bytes: &[u8]) -> Result<Self, Rejection> {
-        let wrong = |_| Rejection::invalid(format!("a digest has 32 bytes, got {}", bytes.len()));
-        bytes.try_into().map(Digest).map_err(wrong)
+        let bad_length = |_| Rejection::invalid(format!("a digest has 32 bytes, got {}", bytes.len()));
+        bytes.try_into().map(BatchDigest).map_err(bad_length)
     }
 }
 
-/// Prints the beginning, which tells imports apart.
-impl fmt::Display for Digest {
+/// Prints a short prefix, which is enough to distinguish migrations.
+impl fmt::Display for BatchDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().take(6).try_for_each(|byte| write!(f, "{byte:02x}"))
     }

@@ -1,31 +1,31 @@
-//! The two ends of an import, after which the cluster serves again, and the hand-over of the files for an export.
+//! Finishes or aborts a migration, after which the cluster serves again, and hands the cluster over for an export.
 
 use std::io;
 
 use super::begin::check_no_workers;
-use super::{Digest, clear, former};
+use super::{BatchDigest, clear, stash};
 use crate::error::Rejection;
 use crate::pb::migration::{Import, Phase};
 use crate::pb::store::TsoBound;
-use crate::state::check::SHOWN_FINDINGS;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::check::MAX_FINDINGS;
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::limits::scaled;
 use crate::state::tables::{MIGRATION, STREAMING, TSO_BOUND};
 use crate::state::{Event, garbage, id, journal, quarantine};
 
 /// Number of rows that one step of an abort deletes.
-const CLEARED_ROWS: usize = 1 << 14;
-/// For how long Milvus' nodes may have written after their coordinator's last timestamp. A later file without a record
-/// shows that Milvus still runs, as in a rehearsal with a snapshot, so it counts as foreign.
-const LAST_WRITES_MS: u64 = 60_000;
-/// Why garbage collection is held back. Until the release, Milvus can go on with the keys in its own etcd.
-const IMPORTED: &str = "the cluster was imported from Milvus, whose old metadata still names the files";
-const EXPORTED: &str = "the metadata was exported to Milvus, which may own the files now";
+const CLEAR_BATCH: usize = 1 << 14;
+/// How long Milvus nodes may have kept writing after their coordinator's last timestamp. A later orphan file shows that
+/// Milvus is still running, as in a trial migration from a snapshot, so it counts as foreign.
+const WRITE_GRACE_MS: u64 = 60_000;
+/// Reasons for a garbage collection hold. Until it is released, Milvus can resume from the keys in its own etcd.
+const HOLD_IMPORTED: &str = "the cluster was imported from Milvus, whose old metadata still names the files";
+const HOLD_EXPORTED: &str = "the metadata was exported to Milvus, which may own the files now";
 
-type Done = Result<(), Refusal>;
+type ApplyResult = Result<(), ApplyError>;
 
-pub(super) fn verify(ctx: &mut CommandContext<'_, '_>, digest: Digest) -> Done {
-    let import = super::named(ctx.txn, digest)?;
+pub(super) fn verify(ctx: &mut CommandContext<'_, '_>, digest: BatchDigest) -> ApplyResult {
+    let import = super::find(ctx.txn, digest)?;
     if import.phase() != Phase::Receiving {
         return Ok(());
     }
@@ -43,90 +43,94 @@ pub(super) fn verify(ctx: &mut CommandContext<'_, '_>, digest: Digest) -> Done {
     Ok(())
 }
 
-fn verifying(ctx: &CommandContext<'_, '_>, digest: Digest) -> Result<Import, Refusal> {
-    let import = super::named(ctx.txn, digest)?;
+fn find_verifying(ctx: &CommandContext<'_, '_>, digest: BatchDigest) -> Result<Import, ApplyError> {
+    let import = super::find(ctx.txn, digest)?;
     match import.phase() {
         Phase::Verifying => Ok(import),
         _ => Err(Rejection::invalid(format!("the import {digest} is not being verified")).into()),
     }
 }
 
-pub(super) fn fail(ctx: &mut CommandContext<'_, '_>, digest: Digest, problems: &[String]) -> Done {
-    let problems = problems.iter().take(SHOWN_FINDINGS).cloned().collect();
-    let import = Import { phase: Phase::Failed.into(), problems, ..verifying(ctx, digest)? };
+pub(super) fn fail(ctx: &mut CommandContext<'_, '_>, digest: BatchDigest, problems: &[String]) -> ApplyResult {
+    let problems = problems.iter().take(MAX_FINDINGS).cloned().collect();
+    let import = Import { phase: Phase::Failed.into(), problems, ..find_verifying(ctx, digest)? };
     MIGRATION.put(ctx.txn, &(), &import);
     Ok(())
 }
 
-pub(super) fn finish(ctx: &mut CommandContext<'_, '_>, digest: Digest) -> Done {
-    let import = Import { phase: Phase::Done.into(), ended_ms: ctx.now_ms, ..verifying(ctx, digest)? };
-    // No oracle serves while an import is open, and the next one starts at the bound.
+pub(super) fn finish(ctx: &mut CommandContext<'_, '_>, digest: BatchDigest) -> ApplyResult {
+    let import = Import { phase: Phase::Done.into(), ended_ms: ctx.now_ms, ..find_verifying(ctx, digest)? };
+    // The TSO does not serve during a migration, and restarts at this bound afterwards.
     let imported_ms = import.counters.unwrap_or_default().tso_bound_ms;
     let bound_ms = TSO_BOUND.get_or_default(ctx.txn, &())?.bound_ms.max(imported_ms);
     TSO_BOUND.put(ctx.txn, &(), &TsoBound { bound_ms });
-    garbage::take_over(ctx, import.first_id, imported_ms.saturating_add(LAST_WRITES_MS).min(import.began_ms))?;
-    garbage::hold_anew(ctx, IMPORTED)?;
-    former::forget(ctx.txn)?;
+    garbage::claim_migrated_files(
+        ctx,
+        import.first_id,
+        imported_ms.saturating_add(WRITE_GRACE_MS).min(import.began_ms),
+    )?;
+    garbage::replace_hold(ctx, HOLD_IMPORTED)?;
+    stash::discard(ctx.txn)?;
     quarantine::begin_after_handover(ctx)?;
     reopen(ctx, &import)?;
     let detail = format!("{} records of {}", import.records, import.description);
     Ok(journal::event(journal::MIGRATION, "finished", digest).detail(detail).write(ctx)?)
 }
 
-pub(super) fn abort(ctx: &mut CommandContext<'_, '_>) -> Done {
-    let import = super::import(ctx.txn)?;
+pub(super) fn abort(ctx: &mut CommandContext<'_, '_>) -> ApplyResult {
+    let import = super::current(ctx.txn)?;
     if import.phase() == Phase::Done {
         return Err(Rejection::invalid("the import has finished, so it cannot be aborted").into());
     }
-    if import.is_open() {
+    if import.is_in_progress() {
         MIGRATION.put(ctx.txn, &(), &Import { phase: Phase::Aborting.into(), ..import });
     }
     Ok(())
 }
 
-pub(super) fn clear(ctx: &mut CommandContext<'_, '_>) -> Done {
-    let mut import = super::import(ctx.txn)?;
+pub(super) fn clear(ctx: &mut CommandContext<'_, '_>) -> ApplyResult {
+    let mut import = super::current(ctx.txn)?;
     if import.phase() != Phase::Aborting {
         return Ok(());
     }
-    if !clear::step(ctx, &mut import, scaled(CLEARED_ROWS))? {
+    if !clear::step(ctx, &mut import, scaled(CLEAR_BATCH))? {
         MIGRATION.put(ctx.txn, &(), &import);
         return Ok(());
     }
-    former::put_back(ctx.txn)?;
+    stash::restore(ctx.txn)?;
     if import.counters.is_some() {
-        // The ids have leapt over those of the old cluster, whose files must not count as this one's.
+        // The id counter has jumped past the old cluster's ids, whose files must not count as this cluster's.
         let first_id = id::next(ctx.txn)?;
-        garbage::begin_at(ctx.txn, first_id)?;
+        garbage::set_first_id(ctx.txn, first_id)?;
     }
     reopen(ctx, &Import { ended_ms: ctx.now_ms, former: import.former, ..Import::default() })?;
-    let digest = Digest::try_from(import.digest.as_slice())?;
+    let digest = BatchDigest::try_from(import.digest.as_slice())?;
     Ok(journal::event(journal::MIGRATION, "aborted", digest).detail(import.description).write(ctx)?)
 }
 
 /// Lets the cluster serve again.
 fn reopen(ctx: &mut CommandContext<'_, '_>, import: &Import) -> io::Result<()> {
-    // Nodes publish the assignments only if they have not seen their revision.
-    let seen = import.former.unwrap_or_default().streaming_revision;
+    // Bump the revision, because nodes publish the pchannel assignments only for a revision they have not seen.
+    let old_revision = import.former.unwrap_or_default().streaming_revision;
     let mut streaming = STREAMING.get_or_default(ctx.txn, &())?;
-    streaming.revision = streaming.revision.max(seen).saturating_add(1);
+    streaming.revision = streaming.revision.max(old_revision).saturating_add(1);
     STREAMING.put(ctx.txn, &(), &streaming);
     MIGRATION.put(ctx.txn, &(), import);
     ctx.events.push(Event::MigrationChanged);
     Ok(())
 }
 
-pub(super) fn prepare_export(ctx: &mut CommandContext<'_, '_>) -> Done {
-    let import = super::import(ctx.txn)?;
-    if import.is_open() {
+pub(super) fn prepare_export(ctx: &mut CommandContext<'_, '_>) -> ApplyResult {
+    let import = super::current(ctx.txn)?;
+    if import.is_in_progress() {
         return Err(Rejection::invalid("an import is open, so the cluster has nothing to export").into());
     }
     check_no_workers(ctx.txn)?;
-    Ok(garbage::hold_anew(ctx, EXPORTED)?)
+    Ok(garbage::replace_hold(ctx, HOLD_EXPORTED)?)
 }
 
-pub(super) fn set_exported(ctx: &mut CommandContext<'_, '_>, exported: bool) -> Done {
-    let import = super::import(ctx.txn)?;
+pub(super) fn set_exported(ctx: &mut CommandContext<'_, '_>, exported: bool) -> ApplyResult {
+    let import = super::current(ctx.txn)?;
     if import.is_exported() == exported {
         return Ok(());
     }

@@ -1,5 +1,5 @@
-//! The import of a Milvus cluster's metadata into an empty cluster. `roostctl` makes records of Milvus' keys, and sends
-//! them in numbered batches. Each subject's file writes the rows of its records.
+//! Migration: imports a Milvus cluster's metadata into an empty cluster. `roostctl` converts Milvus' etcd keys into
+//! records and sends them in numbered batches. Each kind of record has a submodule that writes its rows.
 //!
 //! ```text
 //! Begin ──> RECEIVING ── Verify ──> VERIFYING ── Finish ──> DONE
@@ -7,116 +7,116 @@
 //! any open phase ── Abort ──> ABORTING (Clear..) ──> NONE
 //! ```
 //!
-//! While an import is open, `apply` rejects the commands of all other subjects. Records emit no events: subscribers
-//! read everything again when an import opens and when it ends.
+//! While a migration is in progress, `apply` rejects almost all other commands. Records emit no events: subscribers
+//! reload everything when a migration starts and when it ends.
 
 mod access;
 mod begin;
-mod catalogue;
+mod catalog;
 mod clear;
 mod command;
 mod data;
 mod digest;
 mod end;
-mod former;
 mod records;
 mod serving;
+mod stash;
 mod streaming;
 
 use std::io;
 
 use roost_raft::kv::Read;
 
-use super::context::Refusal;
+use super::context::ApplyError;
 use super::tables::{DATABASES, MIGRATION};
 use super::{Command, DEFAULT_DATABASE_ID};
 use crate::error::Rejection;
 use crate::pb::migration::{Import, Phase};
 
-pub use begin::Begin;
+pub use begin::BeginMigration;
 pub use command::MigrationCommand;
-pub use digest::Digest;
-pub use records::{Add, MAX_BATCH_BYTES};
+pub use digest::BatchDigest;
+pub use records::{AddBatch, MAX_BATCH_BYTES};
 
-const EXPORTED: &str = "the cluster serves nothing, because its metadata was exported to Milvus";
+const EXPORTED_MESSAGE: &str = "the cluster serves nothing, because its metadata was exported to Milvus";
 
-/// Returns the cluster's import. Its phase is `None` if there is none.
-pub fn import(read: &dyn Read) -> io::Result<Import> {
+/// Returns the cluster's migration state. Its phase is `None` if there is no migration.
+pub fn current(read: &dyn Read) -> io::Result<Import> {
     MIGRATION.get_or_default(read, &())
 }
 
-/// Whether the cluster has taken over the metadata of a Milvus.
+/// Whether a migration from Milvus has completed.
 pub fn is_imported(read: &dyn Read) -> io::Result<bool> {
-    Ok(import(read)?.phase() == Phase::Done)
+    Ok(current(read)?.phase() == Phase::Done)
 }
 
-/// Returns when this cluster was created, or 0 before its first entry. An import replaces the default database, which
-/// otherwise tells the time.
-pub fn founded_ms(read: &dyn Read) -> io::Result<u64> {
-    match import(read)?.former {
+/// Returns when this cluster was created, or 0 before its first entry. This is normally the creation time of the
+/// default database, but a migration replaces that row.
+pub fn cluster_created_ms(read: &dyn Read) -> io::Result<u64> {
+    match current(read)?.former {
         Some(former) => Ok(former.founded_ms),
         None => Ok(DATABASES.get(read, &DEFAULT_DATABASE_ID)?.map_or(0, |row| row.created_utc_ms())),
     }
 }
 
-/// Whether a command is executed while an import is open.
-pub(super) fn admits(command: &Command) -> bool {
+/// Whether a command may be applied while a migration is in progress.
+pub(super) fn allows(command: &Command) -> bool {
     match command {
-        // The oracle relies on an extension without a reply.
+        // `ExtendTso` must not be rejected: the TSO relies on the extension without seeing a reply.
         Command::Migration(_) | Command::ExtendTso(_) | Command::Disarm(_) | Command::Operator(_) => true,
-        // A setting may be what lets the disks recover. Those with Milvus' names are keys, which the import writes.
+        // Settings may be needed to recover from full disks, but Milvus settings are keys that the migration writes.
         Command::Settings(change) => change.milvus.is_empty(),
         _ => false,
     }
 }
 
 impl Import {
-    /// Whether the cluster serves nothing, because its state is incomplete.
-    pub fn is_open(&self) -> bool {
+    /// Whether a migration has started but not ended, so that the state is incomplete.
+    pub fn is_in_progress(&self) -> bool {
         !matches!(self.phase(), Phase::None | Phase::Done)
     }
 
-    /// Whether the cluster serves nothing, during an import or after an export.
-    pub fn is_closed(&self) -> bool {
-        self.is_open() || self.is_exported()
+    /// Whether the cluster rejects requests, which it does during a migration and after an export.
+    pub fn blocks_serving(&self) -> bool {
+        self.is_in_progress() || self.is_exported()
     }
 
     pub fn is_exported(&self) -> bool {
         self.closed_index != 0
     }
 
-    /// Returns a sentence for operators and callers while the cluster is closed.
-    pub fn progress(&self) -> Option<String> {
-        let stand = match self.phase() {
-            Phase::None | Phase::Done => return self.is_exported().then(|| EXPORTED.to_owned()),
+    /// Explains to operators and callers why the cluster is not serving. Returns `None` if it is serving.
+    pub fn status_message(&self) -> Option<String> {
+        let status = match self.phase() {
+            Phase::None | Phase::Done => return self.is_exported().then(|| EXPORTED_MESSAGE.to_owned()),
             Phase::Receiving => format!("{} of {} batches have arrived", self.applied, self.batches),
             Phase::Verifying => "the leader verifies it".to_owned(),
             Phase::Failed => "its verification has failed, so it must be aborted".to_owned(),
             Phase::Aborting => "it is being aborted".to_owned(),
         };
-        Some(format!("the cluster serves nothing while an import from Milvus is open: {stand}"))
+        Some(format!("the cluster serves nothing while an import from Milvus is open: {status}"))
     }
 
-    /// Returns the answer to a command or a call that the open import keeps out.
+    /// Returns the rejection for a command or call that the migration blocks.
     pub fn not_ready(&self) -> Rejection {
-        Rejection::NotReady { detail: self.progress().unwrap_or_default() }
+        Rejection::NotReady { detail: self.status_message().unwrap_or_default() }
     }
 
-    /// Whether the batch with this number belongs to this import, be it applied or not.
-    pub fn takes_batch(&self, digest: Digest, number: u64) -> bool {
-        self.is_of(digest) && self.phase() != Phase::Aborting && number < self.batches
+    /// Whether the batch with this number belongs to this migration, even if it is already applied.
+    pub fn accepts_batch(&self, digest: BatchDigest, number: u64) -> bool {
+        self.has_digest(digest) && self.phase() != Phase::Aborting && number < self.batches
     }
 
-    /// Whether this is the open or the finished import with this digest.
-    pub fn is_of(&self, digest: Digest) -> bool {
+    /// Whether a migration, running or finished, exists and has this digest.
+    pub fn has_digest(&self, digest: BatchDigest) -> bool {
         self.phase() != Phase::None && self.digest == digest.0
     }
 }
 
-/// Returns the import that a command names.
-fn named(read: &dyn Read, digest: Digest) -> Result<Import, Refusal> {
-    let import = import(read)?;
-    if !import.is_of(digest) || import.phase() == Phase::Aborting {
+/// Returns the migration with this digest. Fails if it has not started or was aborted.
+fn find(read: &dyn Read, digest: BatchDigest) -> Result<Import, ApplyError> {
+    let import = current(read)?;
+    if !import.has_digest(digest) || import.phase() == Phase::Aborting {
         return Err(Rejection::invalid(format!("the import {digest} has not begun, or was aborted")).into());
     }
     Ok(import)

@@ -1,44 +1,44 @@
-//! Applies a batch. Its records go to their subjects, except the counters and the keys of the etcd API.
+//! Applies one migration batch. Counters and etcd keys are written here, and other records by their own modules.
 
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use super::begin::OWN_KEYS;
-use super::{Digest, access, catalogue, data, serving, streaming};
+use super::begin::ROOST_PREFIX;
+use super::{BatchDigest, access, catalog, data, serving, streaming};
 use crate::error::Rejection;
 use crate::pb::migration::record::Subject;
 use crate::pb::migration::{Batch, Counters, Import, Key, Phase};
 use crate::pb::store::{IdCounter, KeyRow};
-use crate::state::context::{CommandContext, Refusal};
-use crate::state::keyspace::{self, QueryError};
+use crate::state::context::{ApplyError, CommandContext};
+use crate::state::keyspace::{self, MvccError};
 use crate::state::limits::{MAX_ENTRY_BYTES, MAX_NAME_BYTES, MAX_TSO_BOUND_MS};
 use crate::state::tables::{ID_COUNTER, MIGRATION};
 use crate::state::worker::Feature;
 use crate::state::{Event, file_resource, id, settings, worker};
 
-/// Maximum size of an encoded batch. The rest of its log entry names the caller.
+/// Maximum size of an encoded batch. It leaves space in the Raft log entry for the caller's identity.
 pub const MAX_BATCH_BYTES: usize = MAX_ENTRY_BYTES - (64 << 10);
-/// Counters beyond half of their range are damaged, and would leave the cluster no room.
+/// A counter beyond half of its range must be corrupt, and would leave the cluster too little headroom.
 const MAX_NEXT_ID: i64 = i64::MAX / 2;
 const MAX_BOUND_MS: u64 = MAX_TSO_BOUND_MS / 2;
-/// Maximum number of kept settings that the import names.
-const MAX_NAMED_SETTINGS: usize = 100;
-/// The setting that names the kind of Milvus' log. A leader writes it, and the old cluster's log decides.
+/// Maximum number of preserved settings that the migration reports.
+const MAX_REPORTED_SETTINGS: usize = 100;
+/// The setting for Milvus' WAL type. It is not preserved: a leader writes it, and the old cluster's value must win.
 const WAL_KIND: &str = "mqtype";
 
 /// Applies a batch if it is the next one. Otherwise nothing changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Add {
-    pub digest: Digest,
+pub struct AddBatch {
+    pub digest: BatchDigest,
     pub number: u64,
     /// An encoded `Batch`.
     #[serde(with = "serde_bytes")]
     pub batch: Vec<u8>,
 }
 
-impl Add {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<(), Refusal> {
-        let mut import = super::named(ctx.txn, self.digest)?;
+impl AddBatch {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<(), ApplyError> {
+        let mut import = super::find(ctx.txn, self.digest)?;
         if self.number >= import.batches {
             let detail = format!("the import has {} batches, and none with the number {}", import.batches, self.number);
             return Err(Rejection::invalid(detail).into());
@@ -46,40 +46,40 @@ impl Add {
         if self.number != import.applied || import.phase() != Phase::Receiving {
             return Ok(());
         }
-        let damaged = |error| Rejection::invalid(format!("batch {} does not decode: {error}", self.number));
-        let batch = Batch::decode(self.batch.as_slice()).map_err(damaged)?;
-        let kept = Kept::of(&import);
+        let malformed = |error| Rejection::invalid(format!("batch {} does not decode: {error}", self.number));
+        let batch = Batch::decode(self.batch.as_slice()).map_err(malformed)?;
+        let preserved = PreservedKeys::new(&import);
         let mut settings = Vec::new();
-        let before = ctx.events.len();
-        for (place, record) in batch.records.into_iter().enumerate() {
-            put(ctx, &mut import, &kept, record.subject).map_err(|refusal| self.located(place, refusal))?;
-            settings.extend(ctx.events.drain(before..).filter(is_of_setting));
+        let start = ctx.events.len();
+        for (index, record) in batch.records.into_iter().enumerate() {
+            put(ctx, &mut import, &preserved, record.subject).map_err(|error| self.add_location(index, error))?;
+            settings.extend(ctx.events.drain(start..).filter(is_setting_event));
             import.records = import.records.saturating_add(1);
         }
         ctx.events.extend(settings);
         import.applied += 1;
-        import.applied_digest = Digest::try_from(import.applied_digest.as_slice())?.with(&self.batch).to_vec();
+        import.applied_digest = BatchDigest::try_from(import.applied_digest.as_slice())?.chain(&self.batch).to_vec();
         MIGRATION.put(ctx.txn, &(), &import);
         Ok(())
     }
 
-    fn located(&self, place: usize, refusal: Refusal) -> Refusal {
-        let Refusal::Rejected(why) = refusal else { return refusal };
-        Rejection::invalid(format!("record {place} of batch {} is refused: {why}", self.number)).into()
+    fn add_location(&self, index: usize, error: ApplyError) -> ApplyError {
+        let ApplyError::Rejected(reason) = error else { return error };
+        Rejection::invalid(format!("record {index} of batch {} is refused: {reason}", self.number)).into()
     }
 }
 
 fn put(
     ctx: &mut CommandContext<'_, '_>,
     import: &mut Import,
-    kept: &Kept,
+    preserved: &PreservedKeys,
     subject: Option<Subject>,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     match subject {
         Some(Subject::Counters(counters)) => put_counters(ctx, import, counters),
-        Some(Subject::Key(key)) => put_key(ctx, import, kept, key),
+        Some(Subject::Key(key)) => put_key(ctx, import, preserved, key),
         Some(Subject::Streaming(record)) => streaming::put(ctx, record),
-        Some(Subject::Catalogue(record)) => catalogue::put(ctx, record),
+        Some(Subject::Catalogue(record)) => catalog::put(ctx, record),
         Some(Subject::Access(record)) => access::put(ctx, record),
         Some(Subject::Data(record)) => data::put(ctx, record),
         Some(Subject::Serving(record)) => serving::put(ctx, record),
@@ -89,15 +89,15 @@ fn put(
     }
 }
 
-fn put_first_use(ctx: &mut CommandContext<'_, '_>, name: &str) -> Result<(), Refusal> {
-    let mut features = Feature::OFFERED.into_iter().chain([Feature::LogBelowRootPath]);
+fn put_first_use(ctx: &mut CommandContext<'_, '_>, name: &str) -> Result<(), ApplyError> {
+    let mut features = Feature::USER_FACING.into_iter().chain([Feature::WalUnderRootPath]);
     let unknown = || Rejection::invalid("its feature is unknown: use the roostctl of this cluster's version");
     Ok(worker::record_use(ctx, features.find(|feature| feature.name() == name).ok_or_else(unknown)?)?)
 }
 
-/// Moves the ids at once, because later records may take some. The timestamps move at the end, so that an abort can
-/// leave them where they are.
-fn put_counters(ctx: &mut CommandContext<'_, '_>, import: &mut Import, counters: Counters) -> Result<(), Refusal> {
+/// Advances the id counter immediately, because later records may allocate ids. The TSO bound advances only when the
+/// migration finishes, so that an abort leaves it unchanged.
+fn put_counters(ctx: &mut CommandContext<'_, '_>, import: &mut Import, counters: Counters) -> Result<(), ApplyError> {
     if import.counters.is_some() {
         return Err(Rejection::invalid("the import has its counters already").into());
     }
@@ -106,85 +106,91 @@ fn put_counters(ctx: &mut CommandContext<'_, '_>, import: &mut Import, counters:
         let detail = format!("the next id {next_id} or the timestamp bound {tso_bound_ms} ms is too high");
         return Err(Rejection::invalid(detail).into());
     }
-    // Another import of the same keys has begun at an earlier time, and may have left files under its ids.
-    let of_time = id::of_time(ctx.now_ms).filter(|id| id::is_timed(*id)).unwrap_or_default();
-    let next = id::next(ctx.txn)?.max(next_id).max(of_time);
+    // Also seed from the clock: an earlier migration of the same keys may have left files under its own ids.
+    let time_based = id::from_time(ctx.now_ms).filter(|id| id::is_time_based(*id)).unwrap_or_default();
+    let next = id::next(ctx.txn)?.max(next_id).max(time_based);
     ID_COUNTER.put(ctx.txn, &(), &IdCounter { next, backup_ms: 0 });
     import.counters = Some(counters);
     import.first_id = next;
     Ok(())
 }
 
-fn put_key(ctx: &mut CommandContext<'_, '_>, import: &mut Import, kept: &Kept, record: Key) -> Result<(), Refusal> {
+fn put_key(
+    ctx: &mut CommandContext<'_, '_>,
+    import: &mut Import,
+    preserved: &PreservedKeys,
+    record: Key,
+) -> Result<(), ApplyError> {
     let Key { key, value } = record;
-    let present = keyspace::current(ctx.txn, &key)?;
-    let refusal = |why: &str| Err(Rejection::invalid(format!("the key {} {why}", shown(&key))).into());
-    if key == kept.counter {
-        let Some(imported) = worker::counted(&value) else { return refusal("holds no number") };
-        if present.and_then(|row| worker::counted(&row.value)).is_some_and(|own| own >= imported) {
+    let existing = keyspace::current_row(ctx.txn, &key)?;
+    let reject = |reason: &str| Err(Rejection::invalid(format!("the key {} {reason}", format_key(&key))).into());
+    if key == preserved.counter {
+        let Some(imported) = worker::parse_counter(&value) else { return reject("holds no number") };
+        if existing.and_then(|row| worker::parse_counter(&row.value)).is_some_and(|current| current >= imported) {
             return Ok(());
         }
-    } else if key.starts_with(kept.sessions.as_bytes()) {
-        return refusal("is the session of a process");
-    } else if key.starts_with(OWN_KEYS.as_bytes()) && !key.starts_with(kept.folder.as_bytes()) {
-        return refusal("is one of Roost's own");
-    } else if let Some(row) = present {
-        if !kept.is_setting(&key, &row) {
-            return refusal("exists already");
+    } else if key.starts_with(preserved.sessions.as_bytes()) {
+        return reject("is the session of a process");
+    } else if key.starts_with(ROOST_PREFIX.as_bytes()) && !key.starts_with(preserved.root_prefix.as_bytes()) {
+        return reject("is one of Roost's own");
+    } else if let Some(row) = existing {
+        if !preserved.is_setting(&key, &row) {
+            return reject("exists already");
         }
-        if row.value != value && import.kept_settings.len() < MAX_NAMED_SETTINGS {
+        if row.value != value && import.kept_settings.len() < MAX_REPORTED_SETTINGS {
             import.kept_settings.push(String::from_utf8_lossy(&key).into_owned());
         }
         return Ok(());
     }
-    change_keys(ctx, vec![(key, Some(value))])
+    write_keys(ctx, vec![(key, Some(value))])
 }
 
-/// Returns the beginning of a key as text.
-pub(super) fn shown(key: &[u8]) -> String {
+/// Returns a key as truncated, escaped text.
+pub(super) fn format_key(key: &[u8]) -> String {
     key.get(..MAX_NAME_BYTES).unwrap_or(key).escape_ascii().to_string()
 }
 
 /// Puts the keys that have a value and deletes the others. Watchers read these changes from the history.
-pub(super) fn change_keys(
+pub(super) fn write_keys(
     ctx: &mut CommandContext<'_, '_>,
     changes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     let mut events = Vec::new();
-    keyspace::change_all(ctx.txn, &mut events, ctx.now_ms, changes).map_err(|error| match error {
-        QueryError::Refused(error) => Refusal::Rejected(Rejection::invalid(error.to_string())),
-        QueryError::Storage(error) => Refusal::Storage(error),
+    keyspace::write_all(ctx.txn, &mut events, ctx.now_ms, changes).map_err(|error| match error {
+        MvccError::Rejected(error) => ApplyError::Rejected(Rejection::invalid(error.to_string())),
+        MvccError::Storage(error) => ApplyError::Storage(error),
     })?;
-    ctx.events.extend(events.into_iter().filter(is_of_setting));
+    ctx.events.extend(events.into_iter().filter(is_setting_event));
     Ok(())
 }
 
-/// Settings are in force at once, and operators see each among their events.
-fn is_of_setting(event: &Event) -> bool {
+/// Only setting events are kept, because settings take effect immediately and appear in the operators' journal.
+fn is_setting_event(event: &Event) -> bool {
     matches!(event, Event::SettingChanged { .. })
 }
 
-/// The keys that neither an import nor its abort takes away.
-pub(super) struct Kept {
-    /// The counter of server ids, which never goes back.
+/// The etcd keys that survive both a migration and its abort.
+pub(super) struct PreservedKeys {
+    /// The key of the server id counter, which must never decrease.
     pub counter: Vec<u8>,
     sessions: String,
     root: String,
-    /// The root path with its slash.
-    folder: String,
+    /// The root path with a trailing slash.
+    root_prefix: String,
     revision: i64,
 }
 
-impl Kept {
-    pub fn of(import: &Import) -> Self {
-        let sessions = worker::folder(&import.root_path);
+impl PreservedKeys {
+    pub fn new(import: &Import) -> Self {
+        let sessions = worker::session_prefix(&import.root_path);
         let counter = worker::counter_key(&sessions);
-        let folder = format!("{}/", import.root_path);
-        Kept { counter, sessions, root: import.root_path.clone(), folder, revision: import.revision }
+        let root_prefix = format!("{}/", import.root_path);
+        PreservedKeys { counter, sessions, root: import.root_path.clone(), root_prefix, revision: import.revision }
     }
 
-    /// Whether an operator has set this key before the import.
+    /// Whether the key is a setting that an operator created before the migration.
     pub fn is_setting(&self, key: &[u8], row: &KeyRow) -> bool {
-        row.create_revision <= self.revision && settings::name_in(&self.root, key).is_some_and(|name| name != WAL_KIND)
+        row.create_revision <= self.revision
+            && settings::setting_name(&self.root, key).is_some_and(|name| name != WAL_KIND)
     }
 }

@@ -1,22 +1,22 @@
-//! Writes the resource groups and the loads of an import. No node of the old cluster comes back, so none is recorded.
+//! Writes migrated resource groups and loads. Node assignments are dropped, because the old nodes never rejoin.
 
 use crate::error::Rejection;
 use crate::pb::migration::serving_record::Kind;
 use crate::pb::migration::{Load, ServingRecord};
 use crate::pb::store;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::limits::{MAX_LOADED_PARTITIONS, MAX_NAME_BYTES, MAX_REPLICAS, MAX_RESOURCE_GROUPS};
 use crate::state::tables::{LOADS, PARTITIONS, RESOURCE_GROUPS, SERVINGS};
 use crate::state::{DEFAULT_GROUP, collection, id};
 
-/// Older than every target that a leader makes.
-const FORMER_TARGET: i64 = 1;
+/// Lower than any target version that a leader creates.
+const MIGRATED_TARGET: i64 = 1;
 
 impl ServingRecord {
-    /// Checks what needs no state, so that `roostctl` can refuse a record before it sends any.
-    pub fn check(&self) -> Result<(), Rejection> {
+    /// Runs the checks that need no state, so that `roostctl` can reject a bad record before it sends anything.
+    pub fn validate(&self) -> Result<(), Rejection> {
         match &self.kind {
-            Some(Kind::Groups(all)) => check_groups(&all.groups),
+            Some(Kind::Groups(list)) => check_groups(&list.groups),
             Some(Kind::Load(Load { row: Some(row), .. })) => check_load(row),
             _ => Err(Rejection::invalid("the record is empty")),
         }
@@ -40,22 +40,22 @@ fn check_load(row: &store::Load) -> Result<(), Rejection> {
     if row.partitions.len() > MAX_LOADED_PARTITIONS {
         return Err(Rejection::invalid(format!("at most {MAX_LOADED_PARTITIONS} partitions are loaded one by one")));
     }
-    if ![&row.partitions, &row.fields].iter().all(|ids| ids.is_sorted_by(|one, next| one < next)) {
+    if ![&row.partitions, &row.fields].iter().all(|ids| ids.is_sorted_by(|prev, next| prev < next)) {
         return Err(Rejection::invalid("the partitions and the fields of a load must ascend"));
     }
     Ok(())
 }
 
-pub(super) fn put(ctx: &mut CommandContext<'_, '_>, record: ServingRecord) -> Result<(), Refusal> {
-    record.check()?;
+pub(super) fn put(ctx: &mut CommandContext<'_, '_>, record: ServingRecord) -> Result<(), ApplyError> {
+    record.validate()?;
     match record.kind {
-        Some(Kind::Groups(all)) => all.groups.into_iter().try_for_each(|group| put_group(ctx, group)),
+        Some(Kind::Groups(list)) => list.groups.into_iter().try_for_each(|group| put_group(ctx, group)),
         Some(Kind::Load(load)) => put_load(ctx, load.row.unwrap_or_default(), load.was_complete),
         None => Ok(()),
     }
 }
 
-fn put_group(ctx: &mut CommandContext<'_, '_>, group: store::ResourceGroup) -> Result<(), Refusal> {
+fn put_group(ctx: &mut CommandContext<'_, '_>, group: store::ResourceGroup) -> Result<(), ApplyError> {
     if RESOURCE_GROUPS.get(ctx.txn, &group.name)?.is_some() {
         return Err(Rejection::ResourceGroupExists { group: group.name }.into());
     }
@@ -64,41 +64,41 @@ fn put_group(ctx: &mut CommandContext<'_, '_>, group: store::ResourceGroup) -> R
     Ok(())
 }
 
-fn put_load(ctx: &mut CommandContext<'_, '_>, mut row: store::Load, was_complete: bool) -> Result<(), Refusal> {
+fn put_load(ctx: &mut CommandContext<'_, '_>, mut row: store::Load, was_complete: bool) -> Result<(), ApplyError> {
     let collection = collection::find_by_id(ctx.txn, row.collection_id)?;
     if LOADS.get(ctx.txn, &collection.id)?.is_some() {
         return Err(Rejection::invalid(format!("collection {} is loaded twice", collection.id)).into());
     }
-    let all = PARTITIONS.page(ctx.txn, &collection.id, None, usize::MAX)?;
-    let all: Vec<i64> = all.into_iter().map(|((_, id), _)| id).collect();
-    if let Some(unknown) = row.partitions.iter().find(|id| all.binary_search(id).is_err()) {
+    let ids = PARTITIONS.page(ctx.txn, &collection.id, None, usize::MAX)?;
+    let ids: Vec<i64> = ids.into_iter().map(|((_, id), _)| id).collect();
+    if let Some(unknown) = row.partitions.iter().find(|id| ids.binary_search(id).is_err()) {
         return Err(Rejection::PartitionNotFound { partition: unknown.to_string() }.into());
     }
     for replica in &mut row.replicas {
-        complete_replica(ctx, replica)?;
+        prepare_replica(ctx, replica)?;
     }
     LOADS.put(ctx.txn, &collection.id, &row);
     if was_complete {
-        let partitions = all.into_iter().filter(|id| row.holds(*id)).collect();
-        SERVINGS.put(ctx.txn, &collection.id, &served(&collection, partitions));
+        let partitions = ids.into_iter().filter(|id| row.includes(*id)).collect();
+        SERVINGS.put(ctx.txn, &collection.id, &build_serving(&collection, partitions));
     }
     Ok(())
 }
 
-fn complete_replica(ctx: &mut CommandContext<'_, '_>, replica: &mut store::Replica) -> Result<(), Refusal> {
+fn prepare_replica(ctx: &mut CommandContext<'_, '_>, replica: &mut store::Replica) -> Result<(), ApplyError> {
     let group = &replica.resource_group;
     if group != DEFAULT_GROUP && RESOURCE_GROUPS.get(ctx.txn, group)?.is_none() {
         return Err(Rejection::ResourceGroupNotFound { group: group.clone() }.into());
     }
     if replica.id == 0 {
-        replica.id = id::take(ctx, 1)?;
+        replica.id = id::alloc(ctx, 1)?;
     }
     Ok(())
 }
 
-fn served(collection: &store::Collection, partitions: Vec<i64>) -> store::Serving {
+fn build_serving(collection: &store::Collection, partitions: Vec<i64>) -> store::Serving {
     let mut channels = collection.vchannels.clone();
     channels.sort();
     let collection_id = collection.id;
-    store::Serving { collection_id, target_version: FORMER_TARGET, channels, partitions, ..Default::default() }
+    store::Serving { collection_id, target_version: MIGRATED_TARGET, channels, partitions, ..Default::default() }
 }

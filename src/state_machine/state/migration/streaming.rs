@@ -1,4 +1,4 @@
-//! Writes the pchannels of a migration, its configuration of replication, and the broadcasts that Milvus has begun.
+//! Writes migrated pchannels, the replication config, and the broadcasts that Milvus had started.
 
 use std::collections::BTreeSet;
 
@@ -9,17 +9,17 @@ use crate::pb::common::ReplicateConfiguration;
 use crate::pb::migration::streaming_record::Kind;
 use crate::pb::migration::{Broadcast, PChannel, PChannels, StreamingRecord};
 use crate::pb::store::{self, PChannelState};
-use crate::state::broadcast::{self, Acked, LockName, ResourceKey, Submit};
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::broadcast::{self, AckBroadcast, LockName, ResourceKey, SubmitBroadcast};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::limits::{MAX_PCHANNELS, MAX_PCHANNELS_ADDED, MAX_REPLICATION_BYTES};
 use crate::state::pchannel::{FIRST_TERM, GENERATION};
 use crate::state::tables::{PCHANNEL_ROWS, REPLICATION, STREAMING};
 use crate::state::{ChannelNames, PCHANNELS, channel, name};
 
-/// A higher term is damaged, and would leave the pchannel no room.
+/// A higher term must be corrupt, and would leave the pchannel too little headroom.
 const MAX_TERM: i64 = i64::MAX / 2;
 
-pub(super) fn put(ctx: &mut CommandContext<'_, '_>, record: StreamingRecord) -> Result<(), Refusal> {
+pub(super) fn put(ctx: &mut CommandContext<'_, '_>, record: StreamingRecord) -> Result<(), ApplyError> {
     match record.kind {
         Some(Kind::Pchannels(record)) => put_pchannels(ctx, record),
         Some(Kind::Replication(row)) => put_replication(ctx, row),
@@ -28,15 +28,15 @@ pub(super) fn put(ctx: &mut CommandContext<'_, '_>, record: StreamingRecord) -> 
     }
 }
 
-fn put_pchannels(ctx: &mut CommandContext<'_, '_>, record: PChannels) -> Result<(), Refusal> {
-    record.check()?;
-    if channel::are_fixed(ctx.txn)? {
+fn put_pchannels(ctx: &mut CommandContext<'_, '_>, record: PChannels) -> Result<(), ApplyError> {
+    record.validate()?;
+    if channel::is_layout_fixed(ctx.txn)? {
         return Err(Rejection::invalid("the cluster has its pchannels already").into());
     }
     let PChannels { prefix, pchannels, control_channel } = record;
     let count = u32::try_from(pchannels.len()).unwrap_or(u32::MAX);
     let topics = pchannels.iter().filter(|_| prefix.is_empty()).map(|pchannel| pchannel.name.clone()).collect();
-    let common = store::Streaming {
+    let streaming = store::Streaming {
         control_channel,
         ever_enabled: true,
         pchannels: count,
@@ -47,7 +47,7 @@ fn put_pchannels(ctx: &mut CommandContext<'_, '_>, record: PChannels) -> Result<
         topics,
         ..STREAMING.get_or_default(ctx.txn, &())?
     };
-    STREAMING.put(ctx.txn, &(), &common);
+    STREAMING.put(ctx.txn, &(), &streaming);
     for PChannel { name, term, last_assigned_ms } in pchannels {
         let state = if term == FIRST_TERM { PChannelState::Uninitialized } else { PChannelState::Unavailable };
         let row = store::PChannel {
@@ -63,7 +63,7 @@ fn put_pchannels(ctx: &mut CommandContext<'_, '_>, record: PChannels) -> Result<
     Ok(())
 }
 
-fn put_replication(ctx: &mut CommandContext<'_, '_>, row: store::Replication) -> Result<(), Refusal> {
+fn put_replication(ctx: &mut CommandContext<'_, '_>, row: store::Replication) -> Result<(), ApplyError> {
     row.check_standalone()?;
     if REPLICATION.get(ctx.txn, &())?.is_some() {
         return Err(Rejection::invalid("the cluster has its configuration of replication already").into());
@@ -73,9 +73,9 @@ fn put_replication(ctx: &mut CommandContext<'_, '_>, row: store::Replication) ->
     Ok(())
 }
 
-fn put_broadcast(ctx: &mut CommandContext<'_, '_>, record: Broadcast) -> Result<(), Refusal> {
+fn put_broadcast(ctx: &mut CommandContext<'_, '_>, record: Broadcast) -> Result<(), ApplyError> {
     let message = record.message.ok_or_else(|| Rejection::invalid("the broadcast has no message"))?;
-    let submit = Submit {
+    let submit = SubmitBroadcast {
         message_type: record.message_type,
         payload: message.payload,
         properties: message.properties.into_iter().map(|property| (property.key, property.value)).collect(),
@@ -85,7 +85,7 @@ fn put_broadcast(ctx: &mut CommandContext<'_, '_>, record: Broadcast) -> Result<
     };
     let acked = record.channels.into_iter().filter(|channel| channel.acked);
     let checkpoints = acked.map(|channel| (channel.vchannel, channel.checkpoint)).collect();
-    broadcast::adopt(ctx, &submit, record.collection_id, &Acked { id: record.id, checkpoints, finish: true })
+    broadcast::adopt(ctx, &submit, record.collection_id, &AckBroadcast { id: record.id, checkpoints, finish: true })
 }
 
 fn resource_key(row: &store::ResourceKey) -> ResourceKey {
@@ -95,17 +95,17 @@ fn resource_key(row: &store::ResourceKey) -> ResourceKey {
 
 impl PChannels {
     /// Checks everything that does not depend on other records.
-    pub fn check(&self) -> Result<(), Rejection> {
-        let most = if self.prefix.is_empty() { MAX_PCHANNELS_ADDED } else { MAX_PCHANNELS };
+    pub fn validate(&self) -> Result<(), Rejection> {
+        let max = if self.prefix.is_empty() { MAX_PCHANNELS_ADDED } else { MAX_PCHANNELS };
         let count = self.pchannels.len();
-        if !(1..=most).contains(&count) {
-            return Err(Rejection::invalid(format!("there are {count} pchannels, not 1 to {most}")));
+        if !(1..=max).contains(&count) {
+            return Err(Rejection::invalid(format!("there are {count} pchannels, not 1 to {max}")));
         }
         let mut names = BTreeSet::new();
         for (number, PChannel { name, term, .. }) in self.pchannels.iter().enumerate() {
-            let is_in_place = self.prefix.is_empty() || *name == format!("{}_{number}", self.prefix);
-            if !ChannelNames::is_topic(name) || !is_in_place || !names.insert(name) {
-                return Err(Rejection::invalid(format!("{:?} is no name of a further pchannel", name::shown(name))));
+            let is_in_order = self.prefix.is_empty() || *name == format!("{}_{number}", self.prefix);
+            if !ChannelNames::is_valid_topic(name) || !is_in_order || !names.insert(name) {
+                return Err(Rejection::invalid(format!("{:?} is no name of a further pchannel", name::truncate(name))));
             }
             if !(FIRST_TERM..=MAX_TERM).contains(term) {
                 return Err(Rejection::invalid(format!("the pchannel {name} has the term {term}")));
@@ -119,7 +119,7 @@ impl PChannels {
 }
 
 impl store::Replication {
-    /// Checks that the configuration asks for no replication, which Roost does not do.
+    /// Checks that the configuration enables no cross-cluster replication, which Roost does not support.
     pub fn check_standalone(&self) -> Result<(), Rejection> {
         if self.configuration.len() > MAX_REPLICATION_BYTES {
             return Err(Rejection::invalid(format!("the configuration has more than {MAX_REPLICATION_BYTES} bytes")));
@@ -131,8 +131,8 @@ impl store::Replication {
             None => Ok(()),
             Some(edge) => Err(Rejection::invalid(format!(
                 "the cluster {:?} is replicated to {:?}",
-                name::shown(&edge.source_cluster_id),
-                name::shown(&edge.target_cluster_id)
+                name::truncate(&edge.source_cluster_id),
+                name::truncate(&edge.target_cluster_id)
             ))),
         }
     }

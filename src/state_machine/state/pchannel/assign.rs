@@ -1,19 +1,19 @@
-//! The transitions between the states of a pchannel.
+//! Creates pchannels and applies their state transitions, as drawn in the parent module.
 
 use std::io;
 
 use roost_raft::kv::{Read, Txn};
 
-use super::command::{AssignOrder, PChannelReply};
-use super::read::{find, streaming, streaming_node};
-use super::restore::lowest_term;
+use super::command::{AssignPChannel, PChannelReply};
+use super::read::{find, streaming_meta, streaming_node};
+use super::restore::min_next_term;
 use crate::error::Rejection;
 use crate::pb::store::{self, PChannelState};
 use crate::state::channel::{self, ChannelNames, PCHANNELS};
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
 use crate::state::limits::{
-    MAX_CHANNEL_PREFIX_BYTES, MAX_PCHANNEL_ORDERS, MAX_PCHANNELS_ADDED, PCHANNEL_TERMS_KEPT, scaled,
+    MAX_CHANNEL_PREFIX_BYTES, MAX_PCHANNEL_BATCH, MAX_PCHANNEL_TERMS, MAX_PCHANNELS_ADDED, scaled,
 };
 use crate::state::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING, STREAMING};
 use crate::state::{journal, woodpecker, worker};
@@ -21,15 +21,15 @@ use crate::state::{journal, woodpecker, worker};
 /// The term of a pchannel that was never assigned.
 pub const FIRST_TERM: i64 = 1;
 
-type Answer = Result<PChannelReply, Refusal>;
+type PChannelResult = Result<PChannelReply, ApplyError>;
 
-pub(super) fn add(ctx: &mut CommandContext<'_, '_>, names: &[String]) -> Answer {
-    bounded(names.len(), MAX_PCHANNELS_ADDED)?;
-    let mut common = streaming(ctx.txn)?;
-    let (mut added, known) = (0, ChannelNames::read(ctx.txn)?);
+pub(super) fn add(ctx: &mut CommandContext<'_, '_>, names: &[String]) -> PChannelResult {
+    check_count(names.len(), MAX_PCHANNELS_ADDED)?;
+    let mut meta = streaming_meta(ctx.txn)?;
+    let (mut added, naming) = (0, ChannelNames::read(ctx.txn)?);
     for name in names {
-        let Some(number) = known.number(name) else {
-            return Err(Rejection::invalid(format!("{} is no name of a pchannel", shown(name))).into());
+        let Some(number) = naming.number(name) else {
+            return Err(Rejection::invalid(format!("{} is no name of a pchannel", display_name(name))).into());
         };
         if find(ctx.txn, name)?.is_some() {
             continue;
@@ -42,205 +42,209 @@ pub(super) fn add(ctx: &mut CommandContext<'_, '_>, names: &[String]) -> Answer 
             ..store::PChannel::default()
         };
         PCHANNEL_ROWS.put(ctx.txn, name, &row);
-        common.pchannels = common.pchannels.max(u32::from(number) + 1);
+        meta.pchannels = meta.pchannels.max(u32::from(number) + 1);
         added += 1;
     }
-    if common.control_channel.is_empty() {
-        common.control_channel = known.of(0);
+    if meta.control_channel.is_empty() {
+        meta.control_channel = naming.name(0);
     }
     if added > 0 {
-        publish(ctx, &mut common, true);
+        publish(ctx, &mut meta, true);
     }
     Ok(PChannelReply::Added { count: added })
 }
 
-/// The high half of the published version. Milvus puts a revision of its etcd there, which is lower. A process that has
-/// a version from Milvus therefore accepts every version from Roost.
+/// The high half of the published assignment version. Milvus stores an etcd revision there, which is always lower, so a
+/// process that has cached a version from Milvus accepts every version from Roost.
 pub(in crate::state) const GENERATION: i64 = 1 << 40;
 
-/// Sets the names of pchannels, once in a cluster's life. Existing names stay.
-pub(super) fn set_prefix(ctx: &mut CommandContext<'_, '_>, prefix: &str) -> Answer {
-    let sane = |byte: u8| byte.is_ascii_graphic();
-    if prefix.is_empty() || prefix.len() > MAX_CHANNEL_PREFIX_BYTES || !prefix.bytes().all(sane) {
-        return Err(Rejection::invalid(format!("{} is no name of channels", shown(prefix))).into());
+/// Sets the pchannel name prefix, once per cluster. Has no effect on naming if pchannels already exist.
+pub(super) fn set_prefix(ctx: &mut CommandContext<'_, '_>, prefix: &str) -> PChannelResult {
+    let is_printable = |byte: u8| byte.is_ascii_graphic();
+    if prefix.is_empty() || prefix.len() > MAX_CHANNEL_PREFIX_BYTES || !prefix.bytes().all(is_printable) {
+        return Err(Rejection::invalid(format!("{} is no name of channels", display_name(prefix))).into());
     }
-    let mut common = streaming(ctx.txn)?;
-    if common.generation > 0 {
+    let mut meta = streaming_meta(ctx.txn)?;
+    if meta.generation > 0 {
         return Ok(PChannelReply::Founded { changed: false });
     }
-    if common.pchannels == 0 && !channel::were_used(ctx.txn)? {
-        common.channel_prefix = prefix.to_owned();
+    if meta.pchannels == 0 && !channel::ever_allocated(ctx.txn)? {
+        meta.channel_prefix = prefix.to_owned();
     }
-    common.generation = GENERATION;
-    publish(ctx, &mut common, false);
+    meta.generation = GENERATION;
+    publish(ctx, &mut meta, false);
     Ok(PChannelReply::Founded { changed: true })
 }
 
-/// Sets the pchannels of a cluster that has used none yet. Later, a cluster with topics gets those that it lacks.
-pub(super) fn set_channels(ctx: &mut CommandContext<'_, '_>, count: u16, topics: &[String]) -> Answer {
-    bounded(topics.len(), MAX_PCHANNELS_ADDED)?;
+/// Sets the initial pchannels. Once pchannels are in use, only adds missing topics, and only if the cluster has topics.
+pub(super) fn set_channels(ctx: &mut CommandContext<'_, '_>, count: u16, topics: &[String]) -> PChannelResult {
+    check_count(topics.len(), MAX_PCHANNELS_ADDED)?;
     if !(1..=PCHANNELS).contains(&count) {
         return Err(Rejection::invalid(format!("a cluster begins with 1 to {PCHANNELS} pchannels, not {count}")).into());
     }
-    if let Some(topic) = topics.iter().find(|topic| !ChannelNames::is_topic(topic)) {
-        return Err(Rejection::invalid(format!("{} is no name of a pchannel", shown(topic))).into());
+    if let Some(topic) = topics.iter().find(|topic| !ChannelNames::is_valid_topic(topic)) {
+        return Err(Rejection::invalid(format!("{} is no name of a pchannel", display_name(topic))).into());
     }
-    let old = streaming(ctx.txn)?;
-    let mut common = old.clone();
-    if channel::are_fixed(ctx.txn)? {
-        if !common.topics.is_empty() {
-            add_missing(&mut common.topics, topics);
+    let old = streaming_meta(ctx.txn)?;
+    let mut meta = old.clone();
+    if channel::is_layout_fixed(ctx.txn)? {
+        if !meta.topics.is_empty() {
+            add_missing(&mut meta.topics, topics);
         }
     } else {
-        common.topics.clear();
-        add_missing(&mut common.topics, topics);
-        let named = u32::try_from(common.topics.len()).ok().filter(|named| *named > 0);
-        common.initial_pchannels = named.unwrap_or(count.into());
+        meta.topics.clear();
+        add_missing(&mut meta.topics, topics);
+        let len = u32::try_from(meta.topics.len()).ok().filter(|len| *len > 0);
+        meta.initial_pchannels = len.unwrap_or(count.into());
     }
-    let changed = common != old;
+    let changed = meta != old;
     if changed {
-        publish(ctx, &mut common, true);
+        publish(ctx, &mut meta, true);
     }
     Ok(PChannelReply::Founded { changed })
 }
 
-fn add_missing(present: &mut Vec<String>, topics: &[String]) {
+fn add_missing(existing: &mut Vec<String>, topics: &[String]) {
     for topic in topics {
-        if present.len() < MAX_PCHANNELS_ADDED && !present.contains(topic) {
-            present.push(topic.clone());
+        if existing.len() < MAX_PCHANNELS_ADDED && !existing.contains(topic) {
+            existing.push(topic.clone());
         }
     }
 }
 
-pub(super) fn assign(ctx: &mut CommandContext<'_, '_>, orders: &[AssignOrder]) -> Answer {
-    bounded(orders.len(), MAX_PCHANNEL_ORDERS)?;
-    let mut common = streaming(ctx.txn)?;
-    let mut terms = Vec::with_capacity(orders.len());
+pub(super) fn assign(ctx: &mut CommandContext<'_, '_>, assignments: &[AssignPChannel]) -> PChannelResult {
+    check_count(assignments.len(), MAX_PCHANNEL_BATCH)?;
+    let mut meta = streaming_meta(ctx.txn)?;
+    let mut terms = Vec::with_capacity(assignments.len());
     let mut changed = false;
-    for order in orders {
-        let done = assign_one(ctx, order)?;
-        changed |= matches!(done, Some(Assigned::New(_)));
-        terms.push(done.map(Assigned::term));
+    for assignment in assignments {
+        let outcome = assign_one(ctx, assignment)?;
+        changed |= matches!(outcome, Some(AssignOutcome::New(_)));
+        terms.push(outcome.map(AssignOutcome::term));
     }
     if changed {
-        common.ever_enabled = true;
-        publish(ctx, &mut common, false);
+        meta.ever_enabled = true;
+        publish(ctx, &mut meta, false);
     }
-    Ok(PChannelReply::Ordered { terms })
+    Ok(PChannelReply::Assigning { terms })
 }
 
-/// The result of an assignment order.
+/// The result of one assignment, with the pchannel's term.
 #[derive(Clone, Copy)]
-enum Assigned {
-    /// The node has the pchannel already.
-    Same(i64),
+enum AssignOutcome {
+    /// The node already owns the pchannel.
+    Unchanged(i64),
     New(i64),
 }
 
-impl Assigned {
+impl AssignOutcome {
     fn term(self) -> i64 {
         match self {
-            Assigned::Same(term) | Assigned::New(term) => term,
+            AssignOutcome::Unchanged(term) | AssignOutcome::New(term) => term,
         }
     }
 }
 
-/// Returns `None` if the order is obsolete.
-fn assign_one(ctx: &mut CommandContext<'_, '_>, order: &AssignOrder) -> Result<Option<Assigned>, Refusal> {
-    let (Some(mut row), Some(worker)) = (find(ctx.txn, &order.name)?, streaming_node(ctx.txn, order.node)?) else {
+/// Returns `None` if the assignment is stale.
+fn assign_one(
+    ctx: &mut CommandContext<'_, '_>,
+    assignment: &AssignPChannel,
+) -> Result<Option<AssignOutcome>, ApplyError> {
+    let (Some(mut row), Some(worker)) = (find(ctx.txn, &assignment.name)?, streaming_node(ctx.txn, assignment.node)?)
+    else {
         return Ok(None);
     };
-    if row.term != order.term {
+    if row.term != assignment.term {
         return Ok(None);
     }
-    let has_it = row.node.as_ref().is_some_and(|node| node.server_id == order.node);
-    if has_it && row.state() == PChannelState::Assigned {
-        return Ok(Some(Assigned::Same(row.term)));
+    let is_owner = row.node.as_ref().is_some_and(|node| node.server_id == assignment.node);
+    if is_owner && row.state() == PChannelState::Assigned {
+        return Ok(Some(AssignOutcome::Unchanged(row.term)));
     }
-    let lowest = lowest_term(ctx, &row)?;
+    let min_term = min_next_term(ctx, &row)?;
     let (txn, now_ms) = (&mut *ctx.txn, ctx.now_ms);
     if let Some(node) = row.node.take() {
-        let past = store::PChannelTerm { term: row.term, node: Some(node), ..store::PChannelTerm::default() };
-        row.histories.push(past);
+        let entry = store::PChannelTerm { term: row.term, node: Some(node), ..store::PChannelTerm::default() };
+        row.histories.push(entry);
     }
-    row.histories = still_there(txn, std::mem::take(&mut row.histories))?;
+    row.histories = prune_histories(txn, std::mem::take(&mut row.histories))?;
     let next = row.term.checked_add(1).ok_or_else(|| Rejection::Internal { detail: "no term is left".into() })?;
-    row.term = next.max(lowest);
+    row.term = next.max(min_term);
     row.node = Some(store::StreamingNode { server_id: worker.id, address: worker.address });
     row.set_state(PChannelState::Assigning);
     row.changed_ms = now_ms;
     if row.pinned != 0 && streaming_node(txn, row.pinned)?.is_none() {
         row.pinned = 0;
     }
-    let past = store::PChannelTerm {
+    let entry = store::PChannelTerm {
         term: row.term,
         node: row.node.clone(),
         access_mode: row.access_mode,
         ordered_ms: now_ms,
         assigned_ms: 0,
     };
-    PCHANNEL_TERMS.put(txn, &(row.name.clone().into(), row.term), &past);
-    PCHANNEL_TERMS.delete(txn, &(row.name.clone().into(), row.term.saturating_sub(scaled(PCHANNEL_TERMS_KEPT))));
+    PCHANNEL_TERMS.put(txn, &(row.name.clone().into(), row.term), &entry);
+    PCHANNEL_TERMS.delete(txn, &(row.name.clone().into(), row.term.saturating_sub(scaled(MAX_PCHANNEL_TERMS))));
     PCHANNELS_ASSIGNING.put(txn, &row.name, &store::Present {});
     PCHANNEL_ROWS.put(txn, &row.name, &row);
-    Ok(Some(Assigned::New(row.term)))
+    Ok(Some(AssignOutcome::New(row.term)))
 }
 
 /// Returns the newest term of each live node. A dead node cannot be notified, and a node that releases a term also
 /// releases all earlier ones.
-fn still_there(read: &dyn Read, histories: Vec<store::PChannelTerm>) -> io::Result<Vec<store::PChannelTerm>> {
-    let server = |past: &store::PChannelTerm| past.node.as_ref().map_or(0, |node| node.server_id);
-    let mut kept: Vec<store::PChannelTerm> = Vec::with_capacity(histories.len());
-    for past in histories {
-        if streaming_node(read, server(&past))?.is_some() {
-            kept.retain(|other| server(other) != server(&past));
-            kept.push(past);
+fn prune_histories(read: &dyn Read, histories: Vec<store::PChannelTerm>) -> io::Result<Vec<store::PChannelTerm>> {
+    let server_id = |entry: &store::PChannelTerm| entry.node.as_ref().map_or(0, |node| node.server_id);
+    let mut latest: Vec<store::PChannelTerm> = Vec::with_capacity(histories.len());
+    for entry in histories {
+        if streaming_node(read, server_id(&entry))?.is_some() {
+            latest.retain(|other| server_id(other) != server_id(&entry));
+            latest.push(entry);
         }
     }
-    Ok(kept)
+    Ok(latest)
 }
 
-pub(super) fn done(ctx: &mut CommandContext<'_, '_>, taken: &[(String, i64)]) -> Answer {
-    // The first node that opens a log chooses where Woodpecker keeps its keys.
-    let is_below = if ctx.apply_version >= woodpecker::ANY_PREFIX_SINCE {
-        woodpecker::is_below
+pub(super) fn mark_assigned(ctx: &mut CommandContext<'_, '_>, channels: &[(String, i64)]) -> PChannelResult {
+    // The first node to open a WAL decides where Woodpecker stores its keys.
+    let is_under_root = if ctx.apply_version >= woodpecker::ANY_PREFIX_SINCE {
+        woodpecker::is_under_root
     } else {
-        woodpecker::is_below_as_usual
+        woodpecker::has_default_under_root
     };
     if let Some(root) = worker::root(ctx.txn)?
-        && is_below(ctx.txn, &root)?
+        && is_under_root(ctx.txn, &root)?
     {
-        worker::record_use(ctx, worker::Feature::LogBelowRootPath)?;
+        worker::record_use(ctx, worker::Feature::WalUnderRootPath)?;
     }
-    mark(ctx, taken, PChannelState::Assigning, |txn, now_ms, row| {
+    transition(ctx, channels, PChannelState::Assigning, |txn, now_ms, row| {
         row.set_state(PChannelState::Assigned);
         row.histories.clear();
         row.last_assigned_ms = now_ms;
         PCHANNELS_ASSIGNING.delete(txn, &row.name);
         let key = (row.name.clone().into(), row.term);
-        if let Some(mut past) = PCHANNEL_TERMS.get(txn, &key)? {
-            past.assigned_ms = now_ms;
-            PCHANNEL_TERMS.put(txn, &key, &past);
+        if let Some(mut entry) = PCHANNEL_TERMS.get(txn, &key)? {
+            entry.assigned_ms = now_ms;
+            PCHANNEL_TERMS.put(txn, &key, &entry);
         }
         Ok(())
     })
 }
 
-pub(super) fn lost(ctx: &mut CommandContext<'_, '_>, lost: &[(String, i64)]) -> Answer {
-    mark(ctx, lost, PChannelState::Assigned, |_, _, row| {
+pub(super) fn mark_unavailable(ctx: &mut CommandContext<'_, '_>, channels: &[(String, i64)]) -> PChannelResult {
+    transition(ctx, channels, PChannelState::Assigned, |_, _, row| {
         row.set_state(PChannelState::Unavailable);
         Ok(())
     })
 }
 
-/// Changes the pchannels that are in state `from` under the given term.
-fn mark(
+/// Applies `change` to each listed pchannel that is still in state `from` and at the listed term.
+fn transition(
     ctx: &mut CommandContext<'_, '_>,
     channels: &[(String, i64)],
     from: PChannelState,
     change: impl Fn(&mut Txn<'_>, u64, &mut store::PChannel) -> io::Result<()>,
-) -> Answer {
-    bounded(channels.len(), MAX_PCHANNEL_ORDERS)?;
+) -> PChannelResult {
+    check_count(channels.len(), MAX_PCHANNEL_BATCH)?;
     let mut count = 0;
     for (name, term) in channels {
         let Some(mut row) = find(ctx.txn, name)? else { continue };
@@ -256,33 +260,33 @@ fn mark(
         count += 1;
     }
     if count > 0 {
-        let mut common = streaming(ctx.txn)?;
-        publish(ctx, &mut common, from == PChannelState::Assigned);
+        let mut meta = streaming_meta(ctx.txn)?;
+        publish(ctx, &mut meta, from == PChannelState::Assigned);
     }
     Ok(PChannelReply::Marked { count })
 }
 
-/// Publishes a change of other data that is sent with the assignments.
-pub(in crate::state) fn touch(ctx: &mut CommandContext<'_, '_>) -> io::Result<()> {
-    let mut common = streaming(ctx.txn)?;
-    publish(ctx, &mut common, false);
+/// Republishes the assignments after a change to other data that is sent along with them.
+pub(in crate::state) fn bump_revision(ctx: &mut CommandContext<'_, '_>) -> io::Result<()> {
+    let mut meta = streaming_meta(ctx.txn)?;
+    publish(ctx, &mut meta, false);
     Ok(())
 }
 
-/// Writes the common row with a new revision. `unsettled` means that a pchannel may need another node.
-pub(super) fn publish(ctx: &mut CommandContext<'_, '_>, common: &mut store::Streaming, unsettled: bool) {
-    common.revision = common.revision.saturating_add(1);
-    STREAMING.put(ctx.txn, &(), common);
-    ctx.events.push(Event::AssignmentsChanged { revision: common.revision, unsettled });
+/// Writes the streaming metadata with a new revision. `needs_balance` means that a pchannel may need reassignment.
+pub(super) fn publish(ctx: &mut CommandContext<'_, '_>, meta: &mut store::Streaming, needs_balance: bool) {
+    meta.revision = meta.revision.saturating_add(1);
+    STREAMING.put(ctx.txn, &(), meta);
+    ctx.events.push(Event::AssignmentsChanged { revision: meta.revision, needs_balance });
 }
 
-fn bounded(count: usize, most: usize) -> Result<(), Refusal> {
-    match count > most {
-        true => Err(Rejection::invalid(format!("{count} pchannels in one command, at most {most} may be")).into()),
+fn check_count(count: usize, limit: usize) -> Result<(), ApplyError> {
+    match count > limit {
+        true => Err(Rejection::invalid(format!("{count} pchannels in one command, at most {limit} may be")).into()),
         false => Ok(()),
     }
 }
 
-fn shown(name: &str) -> String {
-    crate::state::name::shown(name).escape_debug().to_string()
+fn display_name(name: &str) -> String {
+    crate::state::name::truncate(name).escape_debug().to_string()
 }

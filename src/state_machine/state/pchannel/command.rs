@@ -1,46 +1,45 @@
-//! The commands about pchannels, and their replies.
+//! Pchannel commands and their replies.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use super::{assign, policy};
-use crate::state::context::{CommandContext, Outcome};
+use crate::state::context::{CommandContext, CommandResult};
 use crate::state::reply::Reply;
 
-/// The log stores variants by index: only append variants, never reorder, change or remove them.
+/// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PChannelCommand {
     /// Creates the missing pchannels. Idempotent.
     Add {
         names: Vec<String>,
     },
-    /// Assigns pchannels to nodes, each under a new term. An order with an outdated term is ignored; the others are
-    /// executed.
+    /// Assigns pchannels to nodes, each under a new term. Assignments with a stale term are skipped.
     Assign {
-        orders: Vec<AssignOrder>,
+        assignments: Vec<AssignPChannel>,
     },
-    /// Nodes have opened these pchannels under these terms. Outdated terms are skipped.
+    /// Nodes have opened the WALs in `taken`, given as (pchannel, term). Stale terms are skipped.
     AssignDone {
-        taken: Vec<(String, i64)>,
+        accepted: Vec<(String, i64)>,
     },
-    /// Nodes do not serve these pchannels under these terms. Skips outdated terms and pchannels that are not ASSIGNED.
+    /// Nodes no longer serve `lost`, given as (pchannel, term). Skips stale terms and pchannels that are not ASSIGNED.
     MarkUnavailable {
         lost: Vec<(String, i64)>,
     },
-    SetPolicy(PolicyChange),
+    SetPolicy(BalancePolicyChange),
     /// Pins the pchannel to this node on an operator's request. `None` removes the pin.
     Pin {
         name: String,
         node: Option<i64>,
     },
-    /// Sets how pchannels are named. Proposed once by the first leader that can; existing names stay.
+    /// Sets the pchannel name prefix. Proposed once, by the first leader that can. Existing names do not change.
     SetPrefix {
         /// The part of the name before `_` and the number.
         prefix: String,
     },
-    /// Sets the pchannels with which a cluster begins: these topics, or else `count` with the usual names. Once a
-    /// pchannel is in use, it only adds topics to a cluster that has some. Idempotent.
+    /// Sets the initial pchannels: `topics`, or else `count` pchannels with generated names. Once a pchannel is in use,
+    /// this only adds topics, and only if the cluster already has some. Idempotent.
     SetChannels {
         count: u16,
         topics: Vec<String>,
@@ -49,17 +48,17 @@ pub enum PChannelCommand {
 
 /// Assigns one pchannel to one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AssignOrder {
+pub struct AssignPChannel {
     pub name: String,
-    /// The present term, as seen by the sender. If the term has changed, the order is ignored.
+    /// The current term as seen by the proposer. If the term has changed since, the assignment is skipped.
     pub term: i64,
     /// Server id of a live streaming node.
     pub node: i64,
 }
 
-/// The changes of the balance policy. Empty fields change nothing.
+/// A change to the WAL balance policy. Empty fields change nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PolicyChange {
+pub struct BalancePolicyChange {
     pub allow_rebalance: Option<bool>,
     /// Server ids of streaming nodes that must not get further pchannels.
     pub freeze: Vec<i64>,
@@ -74,8 +73,8 @@ pub enum PChannelReply {
         /// The number of new pchannels.
         count: u32,
     },
-    /// The new term for each order, or `None` if the order was ignored.
-    Ordered {
+    /// The reply to `Assign`: the new term for each assignment, or `None` if it was skipped.
+    Assigning {
         terms: Vec<Option<i64>>,
     },
     /// The reply to `AssignDone` and `MarkUnavailable`.
@@ -90,7 +89,7 @@ pub enum PChannelReply {
         changed: bool,
     },
     Founded {
-        /// False if the naming was set before.
+        /// Whether `SetPrefix` or `SetChannels`, which both get this reply, changed anything.
         changed: bool,
     },
 }
@@ -110,12 +109,12 @@ impl PChannelCommand {
         }
     }
 
-    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         match self {
             PChannelCommand::Add { names } => assign::add(ctx, names),
-            PChannelCommand::Assign { orders } => assign::assign(ctx, orders),
-            PChannelCommand::AssignDone { taken } => assign::done(ctx, taken),
-            PChannelCommand::MarkUnavailable { lost } => assign::lost(ctx, lost),
+            PChannelCommand::Assign { assignments } => assign::assign(ctx, assignments),
+            PChannelCommand::AssignDone { accepted } => assign::mark_assigned(ctx, accepted),
+            PChannelCommand::MarkUnavailable { lost } => assign::mark_unavailable(ctx, lost),
             PChannelCommand::SetPolicy(change) => policy::set(ctx, change),
             PChannelCommand::Pin { name, node } => policy::pin(ctx, name, *node),
             PChannelCommand::SetPrefix { prefix } => assign::set_prefix(ctx, prefix),
@@ -127,21 +126,21 @@ impl PChannelCommand {
 
 impl fmt::Display for PChannelCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let listed = |f: &mut fmt::Formatter<'_>, verb: &str, channels: &[(String, i64)]| {
+        let write_list = |f: &mut fmt::Formatter<'_>, verb: &str, channels: &[(String, i64)]| {
             write!(f, "{verb}")?;
             channels.iter().try_for_each(|(name, term)| write!(f, " {}@{term}", name.escape_debug()))
         };
         match self {
             PChannelCommand::Add { names } => write!(f, "add pchannels count={}", names.len()),
-            PChannelCommand::Assign { orders } => {
+            PChannelCommand::Assign { assignments } => {
                 write!(f, "assign pchannels")?;
-                orders.iter().try_for_each(|AssignOrder { name, term, node }| {
+                assignments.iter().try_for_each(|AssignPChannel { name, term, node }| {
                     write!(f, " {}@{term}->{node}", name.escape_debug())
                 })
             }
-            PChannelCommand::AssignDone { taken } => listed(f, "pchannels assigned", taken),
-            PChannelCommand::MarkUnavailable { lost } => listed(f, "pchannels unavailable", lost),
-            PChannelCommand::SetPolicy(PolicyChange { allow_rebalance, freeze, defreeze }) => {
+            PChannelCommand::AssignDone { accepted } => write_list(f, "pchannels assigned", accepted),
+            PChannelCommand::MarkUnavailable { lost } => write_list(f, "pchannels unavailable", lost),
+            PChannelCommand::SetPolicy(BalancePolicyChange { allow_rebalance, freeze, defreeze }) => {
                 write!(f, "set wal balance policy allow_rebalance={allow_rebalance:?}")?;
                 write!(f, " freeze={freeze:?} defreeze={defreeze:?}")
             }

@@ -1,4 +1,4 @@
-//! The physical channels: which exist, which node may append to each, and under which term.
+//! Physical channels (pchannels): which ones exist, which node may append to each, and under which term.
 //!
 //! ```text
 //! UNINITIALIZED ── Assign ──> ASSIGNING ── AssignDone ──> ASSIGNED ── MarkUnavailable ──> UNAVAILABLE
@@ -17,8 +17,8 @@ mod recovery;
 mod restore;
 
 pub use assign::FIRST_TERM;
-pub(super) use assign::{GENERATION, touch};
-pub use command::{AssignOrder, PChannelCommand, PChannelReply, PolicyChange};
-pub(super) use read::{all, assigning, count, find, may_be_learned, streaming, terms, version};
+pub(super) use assign::{GENERATION, bump_revision};
+pub use command::{AssignPChannel, BalancePolicyChange, PChannelCommand, PChannelReply};
+pub(super) use read::{all, assigning, count, find, may_have_fetched_collections, streaming_meta, terms, version};
 pub use recovery::{RecoveryCheckpoint, recovery_checkpoint};
 pub use restore::skip_terms;

@@ -1,12 +1,12 @@
-//! The operators' settings for the balance of pchannels.
+//! Operator controls for pchannel balancing: freezing nodes, pinning pchannels and disabling rebalancing.
 
 use std::collections::BTreeSet;
 
 use super::assign::publish;
-use super::command::{PChannelReply, PolicyChange};
-use super::read::{find, streaming, streaming_node};
+use super::command::{BalancePolicyChange, PChannelReply};
+use super::read::{find, streaming_meta, streaming_node};
 use crate::error::Rejection;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::limits::{MAX_WORKERS, scaled};
 use crate::state::name;
 use crate::state::reply::Reply;
@@ -14,54 +14,54 @@ use crate::state::tables::PCHANNEL_ROWS;
 use crate::state::worker::{WorkerCommand, WorkerReply};
 
 /// The first apply version that limits the number of nodes in one change.
-const BOUNDED_SINCE: u32 = 7;
+const NODE_LIMIT_SINCE: u32 = 7;
 
-pub(super) fn set(ctx: &mut CommandContext<'_, '_>, change: &PolicyChange) -> Result<PChannelReply, Refusal> {
-    let named = change.freeze.len().max(change.defreeze.len());
-    if ctx.apply_version >= BOUNDED_SINCE && named > scaled(MAX_WORKERS) {
-        return Err(Rejection::invalid(format!("{named} nodes are named, at most {MAX_WORKERS} may be")).into());
+pub(super) fn set(ctx: &mut CommandContext<'_, '_>, change: &BalancePolicyChange) -> Result<PChannelReply, ApplyError> {
+    let count = change.freeze.len().max(change.defreeze.len());
+    if ctx.apply_version >= NODE_LIMIT_SINCE && count > scaled(MAX_WORKERS) {
+        return Err(Rejection::invalid(format!("{count} nodes are named, at most {MAX_WORKERS} may be")).into());
     }
     let defreeze: BTreeSet<i64> = change.defreeze.iter().copied().collect();
-    if let Some(both) = change.freeze.iter().find(|id| defreeze.contains(id)) {
-        return Err(Rejection::invalid(format!("node {both} is to be frozen and not to be frozen")).into());
+    if let Some(node) = change.freeze.iter().find(|id| defreeze.contains(id)) {
+        return Err(Rejection::invalid(format!("node {node} is to be frozen and not to be frozen")).into());
     }
-    let mut common = streaming(ctx.txn)?;
-    let mut changed = freeze(ctx, &change.freeze, true)?;
-    // A node that has left is not frozen any more.
-    let mut there = Vec::new();
+    let mut meta = streaming_meta(ctx.txn)?;
+    let mut changed = set_frozen(ctx, &change.freeze, true)?;
+    // Skip nodes that have left, because they are no longer frozen.
+    let mut live_nodes = Vec::new();
     for id in &change.defreeze {
         if streaming_node(ctx.txn, *id)?.is_some() {
-            there.push(*id);
+            live_nodes.push(*id);
         }
     }
-    changed |= freeze(ctx, &there, false)?;
+    changed |= set_frozen(ctx, &live_nodes, false)?;
     if let Some(allow) = change.allow_rebalance {
-        changed |= common.rebalance_off == allow;
-        common.rebalance_off = !allow;
+        changed |= meta.rebalance_off == allow;
+        meta.rebalance_off = !allow;
     }
     if changed {
-        publish(ctx, &mut common, true);
+        publish(ctx, &mut meta, true);
     }
     Ok(PChannelReply::PolicySet { changed })
 }
 
 /// Freezes or unfreezes nodes. Returns whether anything changed.
-fn freeze(ctx: &mut CommandContext<'_, '_>, ids: &[i64], frozen: bool) -> Result<bool, Refusal> {
+fn set_frozen(ctx: &mut CommandContext<'_, '_>, ids: &[i64], frozen: bool) -> Result<bool, ApplyError> {
     if ids.is_empty() {
         return Ok(false);
     }
-    let done = WorkerCommand::Freeze { ids: ids.to_vec(), frozen }.apply(ctx)?;
-    Ok(matches!(done, Reply::Worker(WorkerReply::Altered { changed: true, .. })))
+    let reply = WorkerCommand::Freeze { ids: ids.to_vec(), frozen }.apply(ctx)?;
+    Ok(matches!(reply, Reply::Worker(WorkerReply::Altered { changed: true, .. })))
 }
 
 pub(super) fn pin(
     ctx: &mut CommandContext<'_, '_>,
     channel: &str,
     node: Option<i64>,
-) -> Result<PChannelReply, Refusal> {
-    let shown = || name::shown(channel).escape_debug().to_string();
+) -> Result<PChannelReply, ApplyError> {
+    let display_name = || name::truncate(channel).escape_debug().to_string();
     let Some(mut row) = find(ctx.txn, channel)? else {
-        return Err(Rejection::invalid(format!("there is no pchannel {}", shown())).into());
+        return Err(Rejection::invalid(format!("there is no pchannel {}", display_name())).into());
     };
     if let Some(id) = node
         && streaming_node(ctx.txn, id)?.is_none()
@@ -73,8 +73,8 @@ pub(super) fn pin(
     if changed {
         row.pinned = pinned;
         PCHANNEL_ROWS.put(ctx.txn, &row.name, &row);
-        let mut common = streaming(ctx.txn)?;
-        publish(ctx, &mut common, true);
+        let mut meta = streaming_meta(ctx.txn)?;
+        publish(ctx, &mut meta, true);
     }
     Ok(PChannelReply::Pinned { changed })
 }

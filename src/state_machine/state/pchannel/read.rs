@@ -1,11 +1,11 @@
-//! Queries about pchannels.
+//! Read-only queries over the pchannel tables.
 
 use std::io;
 
 use roost_raft::kv::Read;
 
 use crate::pb::store;
-use crate::state::limits::{MAX_NAME_BYTES, MAX_PCHANNELS, PCHANNEL_TERMS_KEPT, scaled};
+use crate::state::limits::{MAX_NAME_BYTES, MAX_PCHANNEL_TERMS, MAX_PCHANNELS, scaled};
 use crate::state::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING, STREAMING};
 use crate::state::worker;
 
@@ -16,13 +16,13 @@ pub(in crate::state) fn find(read: &dyn Read, name: &str) -> io::Result<Option<s
     }
 }
 
-/// Returns all pchannels by name.
+/// Returns all pchannels, ordered by name.
 pub(in crate::state) fn all(read: &dyn Read) -> io::Result<Vec<store::PChannel>> {
     let rows = PCHANNEL_ROWS.page(read, &(), None, MAX_PCHANNELS)?;
     Ok(rows.into_iter().map(|(_, row)| row).collect())
 }
 
-/// Returns the pchannels that are being assigned, by name.
+/// Returns the pchannels that are being assigned, ordered by name.
 pub(in crate::state) fn assigning(read: &dyn Read) -> io::Result<Vec<store::PChannel>> {
     let names = PCHANNELS_ASSIGNING.page(read, &(), None, MAX_PCHANNELS)?;
     let row = |name| PCHANNEL_ROWS.get(read, &name)?.ok_or_else(|| PCHANNEL_ROWS.missing(&name));
@@ -34,23 +34,27 @@ pub(in crate::state) fn terms(read: &dyn Read, name: &str) -> io::Result<Vec<sto
     if name.len() > MAX_NAME_BYTES {
         return Ok(Vec::new());
     }
-    let limit = usize::try_from(scaled(PCHANNEL_TERMS_KEPT)).unwrap_or(usize::MAX);
-    let name = crate::state::table::Name::from(name.to_owned());
+    let limit = usize::try_from(scaled(MAX_PCHANNEL_TERMS)).unwrap_or(usize::MAX);
+    let name = crate::state::table::KeyName::from(name.to_owned());
     Ok(PCHANNEL_TERMS.page(read, &name, None, limit)?.into_iter().map(|(_, row)| row).collect())
 }
 
-pub(in crate::state) fn streaming(read: &dyn Read) -> io::Result<store::Streaming> {
+pub(in crate::state) fn streaming_meta(read: &dyn Read) -> io::Result<store::Streaming> {
     STREAMING.get_or_default(read, &())
 }
 
 /// Returns the number of pchannels that carry collections.
 pub(in crate::state) fn count(read: &dyn Read) -> io::Result<u16> {
-    Ok(streaming(read)?.carrying_pchannels())
+    Ok(streaming_meta(read)?.pchannel_count())
 }
 
-/// Whether a node may have requested the collections of one of these pchannels since this time. Only the node that
-/// opens a log for the first time requests them. Times are those of the replicated clock.
-pub(in crate::state) fn may_be_learned(read: &dyn Read, names: &[String], since_ms: u64) -> io::Result<bool> {
+/// Whether a node may have fetched the collection list of any of these pchannels since `since_ms` on the replicated
+/// clock. A node fetches the list only when it opens a WAL that was never open before.
+pub(in crate::state) fn may_have_fetched_collections(
+    read: &dyn Read,
+    names: &[String],
+    since_ms: u64,
+) -> io::Result<bool> {
     for name in names {
         let Some(row) = find(read, name)? else { continue };
         let was_open = row.last_assigned_ms > 0 && row.last_assigned_ms < since_ms;
@@ -61,10 +65,10 @@ pub(in crate::state) fn may_be_learned(read: &dyn Read, names: &[String], since_
     Ok(false)
 }
 
-/// Returns the version of the published assignments, a sum of revisions that never fall. It rises with every change of
-/// pchannels, nodes and everything else that is published with them.
+/// Returns the version of the published assignments, a sum of monotonic revisions. It increases with every change to
+/// pchannels, nodes or anything else that is published with them.
 pub(in crate::state) fn version(read: &dyn Read) -> io::Result<u64> {
-    Ok(streaming(read)?.revision.saturating_add(worker::book(read)?.revision))
+    Ok(streaming_meta(read)?.revision.saturating_add(worker::meta(read)?.revision))
 }
 
 /// Returns the streaming node with this server id, if it is alive.

@@ -8,7 +8,7 @@ use roost_raft::kv::Read;
 use crate::pb::common::MessageId;
 use crate::state::keyspace;
 
-/// The part of a node's `WALCheckpoint` that says up to where it has read the log.
+/// The part of a streaming node's `WALCheckpoint` that records how far the node has consumed the WAL.
 #[derive(Clone, PartialEq, Message)]
 pub struct RecoveryCheckpoint {
     #[prost(message, optional, tag = "1")]
@@ -17,7 +17,7 @@ pub struct RecoveryCheckpoint {
     pub time_tick: u64,
 }
 
-/// A node writes it before its first Assign returns. `root` is Milvus' root path.
+/// Reads the checkpoint, which a node writes before its first Assign returns. `root` is Milvus' root path.
 pub fn recovery_checkpoint(read: &dyn Read, root: &str, pchannel: &str) -> io::Result<Option<RecoveryCheckpoint>> {
     let key = format!("{root}/meta/streamingnode-meta/wal/{pchannel}/consume-checkpoint");
     let row = keyspace::get(read, key.as_bytes())?;

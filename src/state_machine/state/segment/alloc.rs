@@ -1,13 +1,13 @@
-//! Records that a streaming node has started a segment in a log.
+//! Records a growing segment that a streaming node has created in its WAL.
 
 use serde::{Deserialize, Serialize};
 
-use super::channel::has_place;
+use super::channel::has_live_parents;
 use super::{SegmentReply, format, rows};
 use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::limits::MAX_NAME_BYTES;
 use crate::state::tables::SEGMENTS;
 
@@ -22,7 +22,7 @@ pub struct AllocSegment {
     pub created_by_streaming: bool,
 }
 
-/// What a node of Milvus 3.0 must get back with a growing segment.
+/// Extra fields that a Milvus 3.0 node expects to get back with a growing segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AllocDetails {
     pub schema_version: i32,
@@ -35,7 +35,7 @@ impl AllocSegment {
         &self,
         ctx: &mut CommandContext<'_, '_>,
         details: &AllocDetails,
-    ) -> Result<SegmentReply, Refusal> {
+    ) -> Result<SegmentReply, ApplyError> {
         self.check()?;
         if SEGMENTS.get(ctx.txn, &self.segment_id)?.is_some() {
             return Ok(SegmentReply::Done);
@@ -53,13 +53,13 @@ impl AllocSegment {
             manifest_path: details.manifest_path.clone(),
             ..store::Segment::default()
         };
-        if !has_place(ctx.txn, &row)? {
+        if !has_live_parents(ctx.txn, &row)? {
             rows::mark_dropped(&mut row, ctx.now_ms);
         }
         rows::write(ctx.txn, &row)?;
-        format::reported(ctx, &row)?;
-        rows::changed(ctx, &row);
-        rows::announce(ctx, &row)?;
+        format::track_v3(ctx, &row)?;
+        rows::emit_changed(ctx, &row);
+        rows::journal_state(ctx, &row)?;
         Ok(SegmentReply::Done)
     }
 
@@ -68,12 +68,12 @@ impl AllocSegment {
         if *segment_id == 0 || *collection_id == 0 || *partition_id == 0 || vchannel.is_empty() {
             return Err(Rejection::invalid("a segment has an id, a collection, a partition and a vchannel"));
         }
-        check_name(vchannel)
+        check_vchannel_name(vchannel)
     }
 }
 
-/// Checks a vchannel's name, which is a part of keys.
-pub(super) fn check_name(vchannel: &str) -> Result<(), Rejection> {
+/// Bounds the length of a vchannel name, because it becomes part of table keys.
+pub(super) fn check_vchannel_name(vchannel: &str) -> Result<(), Rejection> {
     if vchannel.len() > MAX_NAME_BYTES {
         let detail = format!("a vchannel's name has at most {MAX_NAME_BYTES} bytes, got {}", vchannel.len());
         return Err(Rejection::invalid(detail));

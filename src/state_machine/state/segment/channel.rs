@@ -1,33 +1,33 @@
-//! Vchannels: their owners, their checkpoints and their end.
+//! Vchannel state in DataCoord: ownership checks, checkpoints, and dropping a vchannel.
 
 use std::io;
 
 use roost_raft::kv::{Read, Txn};
 use serde::{Deserialize, Serialize};
 
-use super::alloc::check_name;
+use super::alloc::check_vchannel_name;
 use super::position::is_message_id;
-use super::{DROPPED_AT_ONCE, Position, SegmentReply, rows, state_key, sweep};
+use super::{DROP_BATCH_SIZE, SegmentReply, WalPosition, rows, state_key, sweep};
 use crate::error::Rejection;
 use crate::pb::common::SegmentState;
 use crate::pb::msg::MsgPosition;
 use crate::pb::store;
-use crate::state::broadcast::message::pchannel_of;
+use crate::state::broadcast::message::to_pchannel;
 use crate::state::collection::undrop;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
 use crate::state::limits::scaled;
-use crate::state::table::Name;
+use crate::state::table::KeyName;
 use crate::state::tables::{CHANNEL_SEGMENTS, CHECKPOINTS, COLLECTIONS, PARTITIONS, SEGMENTS, TRUNCATIONS};
 use crate::state::task;
 use crate::state::{pchannel, quarantine};
 
-/// The checkpoint's timestamp of a dropped vchannel, which is never read again.
+/// The checkpoint timestamp that marks a vchannel as dropped, so that it is never consumed again.
 const DROPPED_TS: u64 = u64::MAX;
-/// The first apply version that defers the reports of a node which may hold a pchannel under an older term.
+/// The first apply version that defers reports from a node that may still hold the pchannel under an older term.
 const RETURNING_OWNER_SINCE: u32 = 10;
 /// Every state except Dropped.
-pub(super) const LIVE: [SegmentState; 5] = [
+pub(super) const LIVE_STATES: [SegmentState; 5] = [
     SegmentState::Growing,
     SegmentState::Sealed,
     SegmentState::Flushed,
@@ -35,52 +35,57 @@ pub(super) const LIVE: [SegmentState; 5] = [
     SegmentState::Importing,
 ];
 
-/// Sets the checkpoints of vchannels: everything written before them is in files, so the log may be truncated there.
+/// Sets vchannel checkpoints. Everything before a checkpoint is flushed, so the WAL may be truncated up to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SaveCheckpoints {
-    /// Server id of the streaming node that sends the checkpoints. It must own the vchannels' logs.
+    /// Server id of the streaming node that sends the checkpoints. It must own the vchannels' WALs.
     pub node: i64,
     /// The positions, by vchannel.
-    pub positions: Vec<(String, Position)>,
+    pub positions: Vec<(String, WalPosition)>,
 }
 
 impl SaveCheckpoints {
-    /// Saves all checkpoints or none. A node truncates the log after success, even if another node owns it by then.
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<SegmentReply, Refusal> {
+    /// Saves all checkpoints or none. On success the node truncates the WAL, even if another node owns it by then.
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<SegmentReply, ApplyError> {
         for (vchannel, position) in &self.positions {
             if vchannel.is_empty() || !is_message_id(&position.message_id, position.wal) {
                 continue;
             }
-            check_name(vchannel)?;
+            check_vchannel_name(vchannel)?;
             check_owner(ctx, vchannel, self.node)?;
             self.save(ctx, vchannel, position)?;
         }
         Ok(SegmentReply::Done)
     }
 
-    fn save(&self, ctx: &mut CommandContext<'_, '_>, vchannel: &String, position: &Position) -> Result<(), Refusal> {
+    fn save(
+        &self,
+        ctx: &mut CommandContext<'_, '_>,
+        vchannel: &String,
+        position: &WalPosition,
+    ) -> Result<(), ApplyError> {
         let old = CHECKPOINTS.get(ctx.txn, vchannel)?.and_then(|row| row.position);
         let collection_id = collection_of(vchannel).unwrap_or_default();
-        let moves = match &old {
+        let should_update = match &old {
             Some(old) if is_dropped(old) => false,
             Some(old) if position.timestamp > old.timestamp => true,
-            // The creation of a collection may be in the log twice, and the later message may have been recorded first.
-            Some(old) if is_beginning(ctx.txn, collection_id, old)? => position.message_id != old.msg_id,
+            // CreateCollection may be in the WAL twice, and the later message may have been recorded first.
+            Some(old) if is_initial(ctx.txn, collection_id, old)? => position.message_id != old.msg_id,
             Some(old) => position.timestamp == old.timestamp && position.message_id != old.msg_id,
-            None => is_there(ctx.txn, collection_id, vchannel)?,
+            None => is_channel_live(ctx.txn, collection_id, vchannel)?,
         };
-        if !moves {
+        if !should_update {
             return Ok(());
         }
-        put(ctx.txn, vchannel, position.on(vchannel));
+        put(ctx.txn, vchannel, position.to_proto(vchannel));
         ctx.events.push(Event::CheckpointsChanged { collection_id });
-        sweep::reached(ctx, vchannel, position.timestamp)?;
+        sweep::on_checkpoint(ctx, vchannel, position.timestamp)?;
         Ok(())
     }
 }
 
-/// Whether the checkpoint is still the initial one, because no node has saved the vchannel yet.
-pub(super) fn is_beginning(read: &dyn Read, collection_id: i64, checkpoint: &MsgPosition) -> io::Result<bool> {
+/// Whether the checkpoint is still the collection's start position, because no node has saved one yet.
+pub(super) fn is_initial(read: &dyn Read, collection_id: i64, checkpoint: &MsgPosition) -> io::Result<bool> {
     let row = COLLECTIONS.get(read, &collection_id)?;
     Ok(row.is_some_and(|row| row.start_positions.contains(checkpoint)))
 }
@@ -89,8 +94,8 @@ fn put(txn: &mut Txn<'_>, vchannel: &String, position: MsgPosition) {
     CHECKPOINTS.put(txn, vchannel, &store::Checkpoint { position: Some(position) });
 }
 
-/// Sets the first checkpoint of a new vchannel: the position where its collection begins. An existing checkpoint stays.
-pub(in crate::state) fn begin_channel(txn: &mut Txn<'_>, position: &MsgPosition) -> io::Result<()> {
+/// Sets the checkpoint of a new vchannel to its collection's start position, unless a checkpoint exists.
+pub(in crate::state) fn init_checkpoint(txn: &mut Txn<'_>, position: &MsgPosition) -> io::Result<()> {
     if CHECKPOINTS.get(txn, &position.channel_name)?.is_none() {
         put(txn, &position.channel_name, position.clone());
     }
@@ -104,40 +109,40 @@ pub fn is_dropped(checkpoint: &MsgPosition) -> bool {
 
 /// Returns the collection of a vchannel `<pchannel>_<collection id>v<shard>`.
 pub fn collection_of(vchannel: &str) -> Option<i64> {
-    let (_, own) = vchannel.rsplit_once('_')?;
-    own.split_once('v')?.0.parse().ok()
+    let (_, suffix) = vchannel.rsplit_once('_')?;
+    suffix.split_once('v')?.0.parse().ok()
 }
 
 /// Whether the collection exists and its vchannel was not dropped.
-pub(super) fn is_there(read: &dyn Read, collection_id: i64, vchannel: &str) -> io::Result<bool> {
+pub(super) fn is_channel_live(read: &dyn Read, collection_id: i64, vchannel: &str) -> io::Result<bool> {
     let created = i32::from(store::CollectionState::Created);
     let row = COLLECTIONS.get(read, &collection_id)?;
     let Some(row) = row.filter(|row| row.state == created && !row.has_retired(vchannel)) else { return Ok(false) };
-    if !row.vchannels.iter().any(|own| own == vchannel) && quarantine::allows_for_replay(read)? {
+    if !row.vchannels.iter().any(|name| name == vchannel) && quarantine::expects_replay(read)? {
         return Ok(false);
     }
     let checkpoint = CHECKPOINTS.get(read, &vchannel.to_owned())?.and_then(|row| row.position);
     Ok(!checkpoint.as_ref().is_some_and(is_dropped))
 }
 
-/// Whether the collection and the partition of a new segment exist; partition -1 means all. Logs may be read again
-/// after a drop, and a segment created then would never be dropped.
-pub(super) fn has_place(read: &dyn Read, row: &store::Segment) -> io::Result<bool> {
-    let of_all = row.partition_id < 0;
-    Ok(is_there(read, row.collection_id, &row.vchannel)?
-        && (of_all || PARTITIONS.get(read, &(row.collection_id, row.partition_id))?.is_some()))
+/// Whether the collection and partition of a new segment exist; partition -1 means all partitions. A WAL may be
+/// replayed after a drop, and a segment created by that replay would never be dropped.
+pub(super) fn has_live_parents(read: &dyn Read, row: &store::Segment) -> io::Result<bool> {
+    let all_partitions = row.partition_id < 0;
+    Ok(is_channel_live(read, row.collection_id, &row.vchannel)?
+        && (all_partitions || PARTITIONS.get(read, &(row.collection_id, row.partition_id))?.is_some()))
 }
 
-/// Checks that the node owns the vchannel's log. A previous owner stops its work after this rejection, so it is
-/// returned only if the owner is certain.
+/// Checks that the node owns the vchannel's WAL. `ChannelNotFound` makes a previous owner stop, so it is returned only
+/// if the owner is known for certain.
 ///
-/// Reports carry no term. Until the node confirms the assignment, a report may come from an instance of any earlier
-/// term, which has forgotten the rows of rejected saves.
-pub(super) fn check_owner(ctx: &CommandContext<'_, '_>, vchannel: &str, node: i64) -> Result<(), Refusal> {
+/// Reports carry no term. Until the node confirms the assignment, a report may come from its WAL instance of any
+/// earlier term, which has discarded the rows of rejected saves.
+pub(super) fn check_owner(ctx: &CommandContext<'_, '_>, vchannel: &str, node: i64) -> Result<(), ApplyError> {
     if vchannel.is_empty() {
         return Ok(());
     }
-    let row = pchannel::find(ctx.txn, pchannel_of(vchannel))?.unwrap_or_default();
+    let row = pchannel::find(ctx.txn, to_pchannel(vchannel))?.unwrap_or_default();
     let Some(owner) = &row.node else {
         let detail = format!("no streaming node was given the log of vchannel {vchannel} yet");
         return Err(Rejection::NotReady { detail }.into());
@@ -153,32 +158,32 @@ pub(super) fn check_owner(ctx: &CommandContext<'_, '_>, vchannel: &str, node: i6
 }
 
 /// Drops a vchannel. A repeated call drops segments again, because delayed calls may have added some since.
-pub(super) fn drop_channel(ctx: &mut CommandContext<'_, '_>, vchannel: &str) -> Result<SegmentReply, Refusal> {
-    check_name(vchannel)?;
-    if is_there(ctx.txn, collection_of(vchannel).unwrap_or_default(), vchannel)? {
+pub(super) fn drop_channel(ctx: &mut CommandContext<'_, '_>, vchannel: &str) -> Result<SegmentReply, ApplyError> {
+    check_vchannel_name(vchannel)?;
+    if is_channel_live(ctx.txn, collection_of(vchannel).unwrap_or_default(), vchannel)? {
         let dropped =
             MsgPosition { channel_name: vchannel.to_owned(), timestamp: DROPPED_TS, ..MsgPosition::default() };
         put(ctx.txn, &vchannel.to_owned(), dropped);
     }
-    match drop_some(ctx, vchannel, scaled(DROPPED_AT_ONCE))? {
+    match drop_batch(ctx, vchannel, scaled(DROP_BATCH_SIZE))? {
         true => Ok(SegmentReply::More),
         false => Ok(SegmentReply::Done),
     }
 }
 
-/// Drops up to `most` live segments of a vchannel. Returns true if some may be left.
-pub(in crate::state) fn drop_some(ctx: &mut CommandContext<'_, '_>, vchannel: &str, most: usize) -> io::Result<bool> {
-    let name = Name::from(vchannel.to_owned());
-    let mut left = most;
-    for state in LIVE {
-        let page = CHANNEL_SEGMENTS.page(ctx.txn, &(name.clone(), state_key(state)), None, left)?;
+/// Drops up to `limit` live segments of a vchannel. Returns true if some may remain.
+pub(in crate::state) fn drop_batch(ctx: &mut CommandContext<'_, '_>, vchannel: &str, limit: usize) -> io::Result<bool> {
+    let name = KeyName::from(vchannel.to_owned());
+    let mut remaining = limit;
+    for state in LIVE_STATES {
+        let page = CHANNEL_SEGMENTS.page(ctx.txn, &(name.clone(), state_key(state)), None, remaining)?;
         for ((_, (_, id)), _) in &page {
             let row = SEGMENTS.get(ctx.txn, id)?.ok_or_else(|| SEGMENTS.missing(id))?;
-            undrop::keep_segment(ctx.txn, &row)?;
-            rows::drop_one(ctx, row)?;
+            undrop::retain_segment(ctx.txn, &row)?;
+            rows::drop_segment(ctx, row)?;
         }
-        left = left.saturating_sub(page.len());
-        if left == 0 {
+        remaining = remaining.saturating_sub(page.len());
+        if remaining == 0 {
             return Ok(true);
         }
     }
@@ -190,5 +195,5 @@ pub(in crate::state) fn delete_channel(txn: &mut Txn<'_>, vchannel: &str) -> io:
     let vchannel = vchannel.to_owned();
     CHECKPOINTS.delete(txn, &vchannel);
     TRUNCATIONS.delete(txn, &vchannel);
-    task::channel_deleted(txn, &vchannel)
+    task::on_channel_deleted(txn, &vchannel)
 }

@@ -1,11 +1,11 @@
-//! The files of a segment, each of which stays encoded. A save adds a few files to many, and would spend most of its
-//! time on decoding and encoding the others.
+//! A segment's binlog lists, with each binlog entry left encoded. A save appends a few entries to a long list, and
+//! would otherwise spend most of its time decoding and re-encoding the existing ones.
 
 use prost::{DecodeError, Message};
 
 use crate::pb::store;
 
-/// Has the same bytes as `store::SegmentFiles`.
+/// Wire-compatible with `store::SegmentFiles`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct EncodedFiles {
     #[prost(message, repeated, tag = "1")]
@@ -24,7 +24,7 @@ pub(super) struct EncodedFiles {
     pub expiry_quantiles: Vec<i64>,
 }
 
-/// Has the same bytes as `data::FieldBinlog`.
+/// Wire-compatible with `data::FieldBinlog`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct EncodedGroup {
     #[prost(int64, tag = "1")]
@@ -37,9 +37,9 @@ pub(super) struct EncodedGroup {
     pub format: String,
 }
 
-/// The sizes in a `data::Binlog`.
+/// The size fields of a `data::Binlog`.
 #[derive(Message)]
-struct Sizes {
+struct BinlogSizes {
     #[prost(int64, tag = "1")]
     entries_num: i64,
     #[prost(int64, tag = "5")]
@@ -48,10 +48,10 @@ struct Sizes {
     memory_size: i64,
 }
 
-/// The sums over the files of a segment.
+/// Row and byte totals over a segment's files.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Totals {
-    /// Every group of columns has the same rows.
+pub(super) struct FileTotals {
+    /// The maximum over the column groups, because every group holds the same rows.
     pub rows: i64,
     pub deleted_rows: i64,
     pub disk_bytes: u64,
@@ -59,19 +59,19 @@ pub(super) struct Totals {
 }
 
 impl EncodedFiles {
-    pub fn of(files: &store::SegmentFiles) -> Result<Self, DecodeError> {
+    pub fn from_files(files: &store::SegmentFiles) -> Result<Self, DecodeError> {
         Self::decode(files.encode_to_vec().as_slice())
     }
 
-    /// Removes what members before apply version 10 do not know, because all must store the same.
-    pub fn forget_newer_fields(&mut self) {
+    /// Clears the fields that are unknown before apply version 10, because all members must store identical rows.
+    pub fn clear_newer_fields(&mut self) {
         self.expiry_quantiles.clear();
         let lists = [&mut self.binlogs, &mut self.statslogs, &mut self.deltalogs, &mut self.bm25_logs];
         lists.into_iter().flatten().for_each(|group| group.format.clear());
     }
 
-    pub fn totals(&self) -> Result<Totals, DecodeError> {
-        let mut totals = Totals::default();
+    pub fn totals(&self) -> Result<FileTotals, DecodeError> {
+        let mut totals = FileTotals::default();
         for group in &self.binlogs {
             let rows = totals.add_bytes(group)?;
             totals.rows = totals.rows.max(rows);
@@ -87,13 +87,13 @@ impl EncodedFiles {
     }
 }
 
-impl Totals {
+impl FileTotals {
     /// Adds the bytes of a group, and returns its number of rows.
     fn add_bytes(&mut self, group: &EncodedGroup) -> Result<i64, DecodeError> {
         let bytes = |size: i64| u64::try_from(size).unwrap_or(0);
         let mut rows: i64 = 0;
-        for log in &group.binlogs {
-            let sizes = Sizes::decode(log.as_slice())?;
+        for binlog in &group.binlogs {
+            let sizes = BinlogSizes::decode(binlog.as_slice())?;
             rows = rows.saturating_add(sizes.entries_num);
             self.disk_bytes = self.disk_bytes.saturating_add(bytes(sizes.log_size));
             self.memory_bytes = self.memory_bytes.saturating_add(bytes(sizes.memory_size));
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn encoded_files_have_the_bytes_and_sums_of_decoded_ones() {
-        let log = |entries_num: &i64| Binlog {
+        let binlog = |entries_num: &i64| Binlog {
             entries_num: *entries_num,
             log_size: 10,
             log_id: 4,
@@ -123,7 +123,7 @@ mod tests {
         };
         let group = |field_id, rows: &[i64]| FieldBinlog {
             field_id,
-            binlogs: rows.iter().map(log).chain([Binlog::default()]).collect(),
+            binlogs: rows.iter().map(binlog).chain([Binlog::default()]).collect(),
             child_fields: vec![100, 0],
             format: "parquet".into(),
         };
@@ -137,9 +137,9 @@ mod tests {
             json_stats: [(104, JsonKeyStats { version: 2, ..Default::default() })].into(),
             expiry_quantiles: vec![1, 2, 3, 4, 5],
         };
-        let encoded = EncodedFiles::of(&files).unwrap();
+        let encoded = EncodedFiles::from_files(&files).unwrap();
         assert_eq!(encoded.encode_to_vec(), files.encode_to_vec());
-        assert_eq!(encoded.totals(), Ok(Totals { rows: 11, deleted_rows: 3, disk_bytes: 70, memory_bytes: 700 }));
+        assert_eq!(encoded.totals(), Ok(FileTotals { rows: 11, deleted_rows: 3, disk_bytes: 70, memory_bytes: 700 }));
     }
 
     /// A save would delete a field that is missing here.

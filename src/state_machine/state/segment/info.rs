@@ -1,11 +1,10 @@
-//! A segment as Milvus' message, in both directions.
+//! Conversions between stored segments and Milvus' `SegmentInfo`.
 
 use crate::pb::{data, store};
 
 const NS_PER_MS: u64 = 1_000_000;
 
-/// Converts a segment to Milvus' format.
-pub fn info(row: store::Segment, files: store::SegmentFiles) -> data::SegmentInfo {
+pub fn to_info(row: store::Segment, files: store::SegmentFiles) -> data::SegmentInfo {
     data::SegmentInfo {
         id: row.id,
         collection_id: row.collection_id,
@@ -40,7 +39,7 @@ pub fn info(row: store::Segment, files: store::SegmentFiles) -> data::SegmentInf
     }
 }
 
-/// Converts a segment from Milvus' format. It has no sizes yet, and does not know the segments that replaced it.
+/// Converts a segment from Milvus' format. The size totals and `compacted_to` are left unset.
 pub fn from_info(info: data::SegmentInfo) -> (store::Segment, store::SegmentFiles) {
     let row = store::Segment {
         id: info.id,

@@ -1,13 +1,13 @@
-//! Segments, their files, and the checkpoints of vchannels: the data of DataCoord.
+//! DataCoord's metadata: segments, their files, and vchannel checkpoints.
 //!
-//! - `rows`: writes a segment with its counts and indexes; `files`, `encoded`: changes of file lists;
-//! - `alloc`, `save`: reports of streaming nodes about segments; `channel`: their reports about vchannels;
-//! - `format`: segments of a storage format that Roost does not serve; `info`: Milvus' message of a segment;
-//! - `sweep`: segments of dropped partitions and truncated collections; `read`, `outline`: queries for services;
-//! - `position`: which positions name a place in a log; `returned`: collections that are back after a drop.
+//! - `rows`: writes a segment with its totals and secondary indexes; `files`, `encoded`: binlog list diffs;
+//! - `alloc`, `save`: segment reports from streaming nodes; `channel`: their vchannel reports;
+//! - `format`: storage format V3, which Roost does not support; `info`: conversion to and from `SegmentInfo`;
+//! - `sweep`: segments of dropped partitions and truncated collections; `read`, `summary`: queries for services;
+//! - `position`: which WAL positions are valid; `revival`: segments of undropped collections.
 //!
-//! Every command here may be repeated, even days later, because streaming nodes repeat their reports when they read a
-//! log again. So each command states facts and none increments a count.
+//! Every command here may be repeated, even days later, because streaming nodes resend their reports when they replay a
+//! WAL. So each command carries absolute values and none increments a count.
 
 mod alloc;
 mod channel;
@@ -15,14 +15,14 @@ mod encoded;
 mod files;
 mod format;
 mod info;
-mod outline;
 mod position;
 mod read;
-mod returned;
+mod revival;
 mod rows;
 mod save;
+mod summary;
 mod sweep;
-mod times;
+mod timestamps;
 
 use std::fmt;
 
@@ -30,49 +30,48 @@ use serde::{Deserialize, Serialize};
 
 pub use alloc::{AllocDetails, AllocSegment};
 pub use channel::{SaveCheckpoints, collection_of, is_dropped};
-pub(super) use channel::{begin_channel, delete_channel, drop_some};
-pub use files::{FilesChange, GroupChange};
-pub use format::{V3, first_manifest};
-pub use info::{from_info, info};
+pub(super) use channel::{delete_channel, drop_batch, init_checkpoint};
+pub use files::{BinlogGroupChange, FilesChange};
+pub use format::{V3, initial_manifest};
+pub use info::{from_info, to_info};
 pub use position::is_seekable;
-pub(super) use position::is_start;
+pub(super) use position::is_valid_start;
 pub use read::SegmentView;
-pub(super) use returned::{precedes, revive, shard_of};
+pub(super) use revival::{precedes, revive, shard_of};
 pub use rows::insert;
-pub(super) use rows::{changed, drop_one, remove, save_files, write};
+pub(super) use rows::{drop_segment, emit_changed, remove, save_files, write};
 pub use save::SaveSegment;
-pub use sweep::SetState;
-pub(super) use sweep::{partition_dropped, truncated};
+pub use sweep::SetSegmentState;
+pub(super) use sweep::{on_partition_dropped, on_truncated};
 
-use super::context::{CommandContext, Outcome};
+use super::context::{CommandContext, CommandResult};
 use super::reply::Reply;
 use crate::pb::common::SegmentState;
 use crate::pb::msg::MsgPosition;
 
 /// The first apply version with segments.
 pub(super) const SINCE: u32 = 9;
-/// Maximum number of segments that one entry drops. The leader continues with the others.
-const DROPPED_AT_ONCE: usize = 1024;
-/// Maximum number of segments in one command.
-pub const SEGMENTS_MARKED_AT_ONCE: usize = DROPPED_AT_ONCE;
+/// Maximum number of segments that one Raft entry drops. The leader proposes further commands for the rest.
+const DROP_BATCH_SIZE: usize = 1024;
+pub const MAX_SEGMENTS_PER_COMMAND: usize = DROP_BATCH_SIZE;
 
-/// The log stores variants by index: only append variants, never reorder, change or remove them.
+/// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SegmentCommand {
     Alloc(AllocSegment),
     Save(Box<SaveSegment>),
     Checkpoints(SaveCheckpoints),
-    /// Drops the vchannel for good, with everything on it.
+    /// Permanently drops the vchannel and all its segments.
     DropChannel {
         vchannel: String,
     },
-    SetState(SetState),
-    /// Drops further segments of a dropped partition.
+    SetState(SetSegmentState),
+    /// Drops the next batch of a dropped partition's segments.
     SweepPartition {
         collection_id: i64,
         partition_id: i64,
     },
-    /// Drops further segments of a truncated vchannel.
+    /// Drops the next batch of a truncated vchannel's segments.
     SweepChannel {
         vchannel: String,
     },
@@ -90,10 +89,10 @@ pub enum SegmentReply {
     More,
 }
 
-/// A position in a log.
+/// A `MsgPosition` without the channel name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Position {
-    /// The message id as this kind of log encodes it.
+pub struct WalPosition {
+    /// The message id, in the encoding of the WAL backend.
     #[serde(with = "serde_bytes")]
     pub message_id: Vec<u8>,
     pub group: String,
@@ -103,9 +102,9 @@ pub struct Position {
     pub wal: i32,
 }
 
-impl Position {
-    pub fn of(position: &MsgPosition) -> Self {
-        Position {
+impl WalPosition {
+    pub fn from_proto(position: &MsgPosition) -> Self {
+        WalPosition {
             message_id: position.msg_id.clone(),
             group: position.msg_group.clone(),
             timestamp: position.timestamp,
@@ -113,7 +112,7 @@ impl Position {
         }
     }
 
-    fn on(&self, vchannel: &str) -> MsgPosition {
+    fn to_proto(&self, vchannel: &str) -> MsgPosition {
         MsgPosition {
             channel_name: vchannel.to_owned(),
             msg_id: self.message_id.clone(),
@@ -138,7 +137,7 @@ impl SegmentCommand {
         }
     }
 
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         match self {
             SegmentCommand::Alloc(command) => command.apply(ctx, &AllocDetails::default()),
             SegmentCommand::AllocWithDetails(command, details) => command.apply(ctx, details),
@@ -147,9 +146,9 @@ impl SegmentCommand {
             SegmentCommand::DropChannel { vchannel } => channel::drop_channel(ctx, vchannel),
             SegmentCommand::SetState(command) => command.apply(ctx),
             SegmentCommand::SweepPartition { collection_id, partition_id } => {
-                sweep::partition(ctx, *collection_id, *partition_id)
+                sweep::resume_partition(ctx, *collection_id, *partition_id)
             }
-            SegmentCommand::SweepChannel { vchannel } => sweep::channel(ctx, vchannel),
+            SegmentCommand::SweepChannel { vchannel } => sweep::sweep_channel(ctx, vchannel),
         }
         .map(Reply::Segment)
     }
@@ -174,7 +173,7 @@ impl fmt::Display for SegmentCommand {
                 })
             }
             SegmentCommand::DropChannel { vchannel } => write!(f, "drop vchannel {}", vchannel.escape_debug()),
-            SegmentCommand::SetState(SetState { segments, state }) => {
+            SegmentCommand::SetState(SetSegmentState { segments, state }) => {
                 write!(f, "set segment state={state} ids={segments:?}")
             }
             SegmentCommand::SweepPartition { collection_id, partition_id } => {
@@ -185,7 +184,7 @@ impl fmt::Display for SegmentCommand {
     }
 }
 
-/// Returns the state as encoded in keys. Milvus' numbers are below 8.
+/// Returns the state as encoded in keys. Milvus' enum values are all below 8.
 pub(super) fn state_key(state: SegmentState) -> u8 {
     u8::try_from(i32::from(state)).unwrap_or(u8::MAX)
 }

@@ -1,22 +1,23 @@
-//! The one rule for whether a position names a place in a log.
+//! Decides whether a message id or position refers to a real location in a WAL.
 
 use crate::pb::common::WalName;
 use crate::pb::msg::MsgPosition;
 
-/// The first apply version in which a collection or a segment may begin at an empty id.
+/// The first apply version in which the start position of a collection or segment may have an empty message id.
 const EMPTY_ID_SINCE: u32 = 10;
 
-/// Whether this encoded id names a message. Woodpecker encodes the id of its first message as no bytes at all.
+/// Whether this encoded id identifies a message. Woodpecker encodes the id of its first message as an empty byte
+/// string.
 pub(in crate::state) fn is_message_id(id: &[u8], wal: i32) -> bool {
     !id.is_empty() || wal == i32::from(WalName::WoodPecker)
 }
 
-/// Whether this id may be recorded as the beginning of a collection or a segment.
-pub(in crate::state) fn is_start(id: &[u8], wal: i32, apply_version: u32) -> bool {
+/// Whether this id may be recorded as the start position of a collection or segment.
+pub(in crate::state) fn is_valid_start(id: &[u8], wal: i32, apply_version: u32) -> bool {
     is_message_id(id, wal) && (apply_version >= EMPTY_ID_SINCE || !id.is_empty())
 }
 
-/// Whether a node can read its log from this position. Milvus' nodes crash on any other.
+/// Whether a node can seek its WAL to this position. Milvus nodes crash on a position that is not seekable.
 pub fn is_seekable(position: &MsgPosition) -> bool {
     is_message_id(&position.msg_id, position.wal_name) && !super::is_dropped(position)
 }
@@ -33,6 +34,10 @@ mod tests {
         assert!(!is_seekable(&at(&[], WalName::Kafka)) && !is_seekable(&MsgPosition::default()));
         assert!(!is_seekable(&MsgPosition { timestamp: u64::MAX, ..at(&[], WalName::WoodPecker) }));
         let woodpecker = WalName::WoodPecker.into();
-        assert!(is_start(&[], woodpecker, 10) && is_start(&[1], woodpecker, 9) && !is_start(&[], woodpecker, 9));
+        assert!(
+            is_valid_start(&[], woodpecker, 10)
+                && is_valid_start(&[1], woodpecker, 9)
+                && !is_valid_start(&[], woodpecker, 9)
+        );
     }
 }

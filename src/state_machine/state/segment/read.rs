@@ -1,4 +1,4 @@
-//! Queries about segments, for services.
+//! Read-only segment and checkpoint queries for the services.
 
 use std::io;
 
@@ -6,21 +6,20 @@ use prost::Message;
 use roost_raft::kv::Read;
 use roost_raft::mutation;
 
-use super::channel::{is_beginning, is_dropped};
-use super::outline::Outline;
+use super::channel::{is_dropped, is_initial};
+use super::summary::SegmentSummary;
 use super::{rows, state_key};
 use crate::pb::common::SegmentState;
 use crate::pb::msg::MsgPosition;
 use crate::pb::store;
-use crate::state::table::{Key, Name};
+use crate::state::table::{Key, KeyName};
 use crate::state::tables::{
     CHANNEL_SEGMENTS, CHECKPOINTS, COLLECTION_SEGMENTS, SEGMENT_SWEEPS, SEGMENT_TOTALS, SEGMENTS, TRUNCATIONS,
     V3_SEGMENTS,
 };
 
-/// Number of keys that are read at once.
-const PAGE: usize = 1024;
-/// The first apply version in which the checkpoint bounds the rows of a segment without a position.
+const PAGE_SIZE: usize = 1024;
+/// The first apply version that uses the checkpoint as the earliest row timestamp of a segment without positions.
 const CHECKPOINT_BOUNDS_SINCE: u32 = 12;
 
 /// Queries over the tables of segments and checkpoints.
@@ -50,55 +49,53 @@ impl<'a> SegmentView<'a> {
     }
 
     /// Returns all segments of a collection or of one partition, including dropped ones, without their files.
-    pub fn of_collection(&self, collection_id: i64, partition_id: Option<i64>) -> io::Result<Vec<store::Segment>> {
-        let mut found = Vec::new();
+    pub fn by_collection(&self, collection_id: i64, partition_id: Option<i64>) -> io::Result<Vec<store::Segment>> {
+        let mut segments = Vec::new();
         let mut after = None;
         loop {
             let page = match partition_id {
                 Some(partition_id) => {
-                    COLLECTION_SEGMENTS.page(self.read, &(collection_id, partition_id), after.as_ref(), PAGE)?
+                    COLLECTION_SEGMENTS.page(self.read, &(collection_id, partition_id), after.as_ref(), PAGE_SIZE)?
                 }
-                None => COLLECTION_SEGMENTS.page(self.read, &collection_id, after.as_ref(), PAGE)?,
+                None => COLLECTION_SEGMENTS.page(self.read, &collection_id, after.as_ref(), PAGE_SIZE)?,
             };
-            let Some((last, _)) = page.last() else { return Ok(found) };
+            let Some((last, _)) = page.last() else { return Ok(segments) };
             after = Some(*last);
             for ((_, _, id), _) in page {
-                found.push(self.existing(id)?);
+                segments.push(self.get_required(id)?);
             }
         }
     }
 
     /// Returns all segments of a vchannel, including dropped ones, without their files.
-    pub fn of_channel(&self, vchannel: &str) -> io::Result<Vec<store::Segment>> {
-        let prefix = Name::from(vchannel.to_owned());
-        self.by_channel::<store::Segment>(&prefix)
+    pub fn by_channel(&self, vchannel: &str) -> io::Result<Vec<store::Segment>> {
+        let prefix = KeyName::from(vchannel.to_owned());
+        self.scan_channel::<store::Segment>(&prefix)
     }
 
-    /// Like [`Self::of_channel`] and quicker, but without the vchannel's name. Flushed segments above level 0 have
-    /// empty positions.
-    pub fn outlines(&self, vchannel: &str) -> io::Result<Vec<store::Segment>> {
-        self.by_channel::<Outline>(&Name::from(vchannel.to_owned()))
+    /// A faster [`Self::by_channel`] that omits the vchannel name, and the positions of flushed non-L0 segments.
+    pub fn summaries(&self, vchannel: &str) -> io::Result<Vec<store::Segment>> {
+        self.scan_channel::<SegmentSummary>(&KeyName::from(vchannel.to_owned()))
     }
 
     /// Returns the segments of a vchannel that are in one state.
-    pub fn of_channel_in(&self, vchannel: &str, state: SegmentState) -> io::Result<Vec<store::Segment>> {
-        let prefix = (Name::from(vchannel.to_owned()), state_key(state));
-        self.by_channel::<store::Segment>(&prefix)
+    pub fn by_channel_state(&self, vchannel: &str, state: SegmentState) -> io::Result<Vec<store::Segment>> {
+        let prefix = (KeyName::from(vchannel.to_owned()), state_key(state));
+        self.scan_channel::<store::Segment>(&prefix)
     }
 
     /// Returns up to `limit` live segments in the storage format V3.
-    pub fn of_storage_v3(&self, limit: usize) -> io::Result<Vec<store::Segment>> {
-        V3_SEGMENTS.page(self.read, &(), None, limit)?.into_iter().map(|(id, _)| self.existing(id)).collect()
+    pub fn v3_segments(&self, limit: usize) -> io::Result<Vec<store::Segment>> {
+        V3_SEGMENTS.page(self.read, &(), None, limit)?.into_iter().map(|(id, _)| self.get_required(id)).collect()
     }
 
-    /// Returns the checkpoint of a vchannel.
     pub fn checkpoint(&self, vchannel: &str) -> io::Result<Option<MsgPosition>> {
         Ok(CHECKPOINTS.get(self.read, &vchannel.to_owned())?.and_then(|row| row.position))
     }
 
-    /// Returns a time that no row of the segment precedes. A streaming node reports where a segment begins only with
-    /// its first files. Until then all its rows follow the checkpoint, which passes no unsaved row.
-    pub fn rows_from_ts(&self, row: &store::Segment, apply_version: u32) -> io::Result<u64> {
+    /// Returns a lower bound on the segment's row timestamps. A streaming node reports the start position only with the
+    /// first binlogs. Until then all rows are newer than the checkpoint, which never passes an unflushed row.
+    pub fn min_row_ts(&self, row: &store::Segment, apply_version: u32) -> io::Result<u64> {
         let is_unsaved = row.state() == SegmentState::Growing
             && !row.importing
             && (row.start_position.is_none() && row.dml_position.is_none() && row.rows == 0);
@@ -106,10 +103,8 @@ impl<'a> SegmentView<'a> {
             return Ok(row.begin_ts());
         }
         Ok(match self.checkpoint(&row.vchannel)? {
-            // The first checkpoint is not the node's own, and may follow rows.
-            Some(saved) if !is_dropped(&saved) && !is_beginning(self.read, row.collection_id, &saved)? => {
-                saved.timestamp
-            }
+            // The initial checkpoint was not reported by the node, and may be later than some rows.
+            Some(saved) if !is_dropped(&saved) && !is_initial(self.read, row.collection_id, &saved)? => saved.timestamp,
             _ => 0,
         })
     }
@@ -122,11 +117,11 @@ impl<'a> SegmentView<'a> {
 
     /// Returns the number of rows in these partitions, including deleted rows. Without partitions, counts the whole
     /// collection.
-    pub fn rows(&self, collection_id: i64, partitions: &[i64]) -> io::Result<i64> {
+    pub fn row_count(&self, collection_id: i64, partitions: &[i64]) -> io::Result<i64> {
         let page = SEGMENT_TOTALS.page(self.read, &collection_id, None, usize::MAX)?;
-        let is_asked = |partition: &i64| partitions.is_empty() || partitions.contains(partition);
-        let asked = page.iter().filter(|((_, partition), _)| is_asked(partition));
-        Ok(asked.map(|(_, totals)| totals.rows).fold(0, i64::saturating_add))
+        let is_selected = |partition: &i64| partitions.is_empty() || partitions.contains(partition);
+        let selected = page.iter().filter(|((_, partition), _)| is_selected(partition));
+        Ok(selected.map(|(_, totals)| totals.rows).fold(0, i64::saturating_add))
     }
 
     /// Returns the totals of every partition, with its collection and partition id.
@@ -134,7 +129,7 @@ impl<'a> SegmentView<'a> {
         SEGMENT_TOTALS.page(self.read, &(), None, usize::MAX)
     }
 
-    /// Whether there are no records of segments, not even of dropped ones.
+    /// Whether the collection or partition has no segment records, not even dropped ones.
     pub fn is_empty(&self, collection_id: i64, partition_id: Option<i64>) -> io::Result<bool> {
         let page = match partition_id {
             Some(partition_id) => COLLECTION_SEGMENTS.page(self.read, &(collection_id, partition_id), None, 1)?,
@@ -154,46 +149,45 @@ impl<'a> SegmentView<'a> {
         Ok(TRUNCATIONS.get(self.read, &vchannel.to_owned())?.is_some())
     }
 
-    /// Returns the time of a truncation whose segments may still exist.
-    pub fn truncation(&self, vchannel: &str) -> io::Result<Option<u64>> {
+    /// Returns the timestamp of a truncation whose segments may not all be dropped yet.
+    pub fn truncation_ts(&self, vchannel: &str) -> io::Result<Option<u64>> {
         Ok(TRUNCATIONS.get(self.read, &vchannel.to_owned())?.map(|row| row.until_ts))
     }
 
-    /// Returns up to `limit` truncated vchannels that are not swept although their checkpoint has passed the
-    /// truncation.
+    /// Returns up to `limit` truncated vchannels whose checkpoint has reached the truncation, and that await a sweep.
     pub fn channels_to_sweep(&self, limit: usize) -> io::Result<Vec<String>> {
-        let mut found = Vec::new();
+        let mut vchannels = Vec::new();
         for (vchannel, row) in TRUNCATIONS.page(self.read, &(), None, usize::MAX)? {
-            let saved = self.checkpoint(&vchannel)?.is_some_and(|position| position.timestamp >= row.until_ts);
-            if saved {
-                found.push(vchannel);
+            let is_reached = self.checkpoint(&vchannel)?.is_some_and(|position| position.timestamp >= row.until_ts);
+            if is_reached {
+                vchannels.push(vchannel);
             }
-            if found.len() == limit {
+            if vchannels.len() == limit {
                 break;
             }
         }
-        Ok(found)
+        Ok(vchannels)
     }
 
-    fn by_channel<Row: Message + Default + Into<store::Segment>>(
+    fn scan_channel<Row: Message + Default + Into<store::Segment>>(
         &self,
         prefix: &impl Key,
     ) -> io::Result<Vec<store::Segment>> {
-        let (mut found, mut growing) = (Vec::new(), Vec::new());
-        CHANNEL_SEGMENTS.read_as::<Row>().for_each(self.read, prefix, |(_, (_, id)), copy| {
-            let copy = copy.into();
-            if copy.id != id {
-                growing.push((found.len(), id));
+        let (mut segments, mut growing) = (Vec::new(), Vec::new());
+        CHANNEL_SEGMENTS.read_as::<Row>().for_each(self.read, prefix, |(_, (_, id)), row| {
+            let row = row.into();
+            if row.id != id {
+                growing.push((segments.len(), id));
             }
-            found.push(copy);
+            segments.push(row);
         })?;
-        for (place, id) in growing {
-            found[place] = self.existing(id)?;
+        for (index, id) in growing {
+            segments[index] = self.get_required(id)?;
         }
-        Ok(found)
+        Ok(segments)
     }
 
-    fn existing(&self, id: i64) -> io::Result<store::Segment> {
+    fn get_required(&self, id: i64) -> io::Result<store::Segment> {
         SEGMENTS.get(self.read, &id)?.ok_or_else(|| SEGMENTS.missing(&id))
     }
 }

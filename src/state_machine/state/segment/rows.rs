@@ -1,17 +1,17 @@
-//! Writes the rows of a segment together, so that its counts and indexes always agree with it.
+//! Writes all table rows of a segment together, so that the totals and secondary indexes always stay consistent.
 
 use std::io;
 
 use prost::DecodeError;
 use roost_raft::kv::{Read, Txn};
 
-use super::encoded::{EncodedFiles, Totals};
+use super::encoded::{EncodedFiles, FileTotals};
 use super::{format, state_key};
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
 use crate::state::context::CommandContext;
 use crate::state::event::Event;
-use crate::state::table::{Name, Table};
+use crate::state::table::{KeyName, Table};
 use crate::state::tables::{CHANNEL_SEGMENTS, COLLECTION_SEGMENTS, SEGMENT_FILES, SEGMENT_TOTALS, SEGMENTS};
 use crate::state::{collection_snapshot, journal, task};
 
@@ -27,31 +27,31 @@ pub(in crate::state) fn files(read: &dyn Read, id: i64) -> io::Result<store::Seg
     SEGMENT_FILES.get_or_default(read, &id)
 }
 
-/// Writes a new or changed segment with its indexes.
+/// Writes a new or changed segment and updates the secondary indexes.
 pub(in crate::state) fn write(txn: &mut Txn<'_>, row: &store::Segment) -> io::Result<()> {
     let old = SEGMENTS.get(txn, &row.id)?;
     if old.as_ref() == Some(row) {
         return Ok(());
     }
-    collection_snapshot::segment_changes(txn, old.as_ref(), row)?;
-    task::segment_written(txn, old.as_ref(), row)?;
-    count(txn, old.as_ref(), Some(row))?;
+    collection_snapshot::before_segment_write(txn, old.as_ref(), row)?;
+    task::on_segment_written(txn, old.as_ref(), row)?;
+    update_totals(txn, old.as_ref(), Some(row))?;
     if row.state() == SegmentState::Dropped {
-        task::segment_dropped(txn, row)?;
-        format::dropped(txn, row)?;
+        task::on_segment_dropped(txn, row)?;
+        format::untrack_v3(txn, row)?;
     }
-    let is_listed = |old: &store::Segment| {
-        (&old.vchannel, old.state(), by_collection(old)) == (&row.vchannel, row.state(), by_collection(row))
+    let has_same_keys = |old: &store::Segment| {
+        (&old.vchannel, old.state(), collection_key(old)) == (&row.vchannel, row.state(), collection_key(row))
     };
-    if !old.as_ref().is_some_and(is_listed) {
+    if !old.as_ref().is_some_and(has_same_keys) {
         if let Some(old) = &old {
-            unlist(txn, old);
+            remove_index_entries(txn, old);
         }
-        CHANNEL_SEGMENTS.put(txn, &by_channel(row), &store::Segment::default());
-        COLLECTION_SEGMENTS.put(txn, &by_collection(row), &store::Present {});
+        CHANNEL_SEGMENTS.put(txn, &channel_key(row), &store::Segment::default());
+        COLLECTION_SEGMENTS.put(txn, &collection_key(row), &store::Present {});
     }
     if row.state() != SegmentState::Growing {
-        CHANNEL_SEGMENTS.put(txn, &by_channel(row), row);
+        CHANNEL_SEGMENTS.put(txn, &channel_key(row), row);
     }
     SEGMENTS.put(txn, &row.id, row);
     Ok(())
@@ -63,15 +63,15 @@ pub(in crate::state) fn save_files(
     row: store::Segment,
     files: &store::SegmentFiles,
 ) -> io::Result<store::Segment> {
-    let mut files = EncodedFiles::of(files).map_err(|error| unreadable(row.id, &error))?;
+    let mut files = EncodedFiles::from_files(files).map_err(|error| decode_error(row.id, &error))?;
     if ctx.apply_version < format::SINCE {
-        files.forget_newer_fields();
+        files.clear_newer_fields();
     }
     let row = with_totals(row, &files)?;
     save_encoded(ctx, row, &files)
 }
 
-/// Returns the files of a segment without decoding each of them.
+/// Returns a segment's files without decoding the individual binlog entries.
 pub(super) fn encoded_files(read: &dyn Read, id: i64) -> io::Result<EncodedFiles> {
     ENCODED_FILES.get_or_default(read, &id)
 }
@@ -79,33 +79,32 @@ pub(super) fn encoded_files(read: &dyn Read, id: i64) -> io::Result<EncodedFiles
 /// Returns the segment with the totals of these files. Rows are counted from the files, because sorting a segment fails
 /// if the count is wrong. Without files, the reported count stays.
 pub(super) fn with_totals(row: store::Segment, files: &EncodedFiles) -> io::Result<store::Segment> {
-    let Totals { rows, deleted_rows, disk_bytes, memory_bytes } =
-        files.totals().map_err(|error| unreadable(row.id, &error))?;
+    let FileTotals { rows, deleted_rows, disk_bytes, memory_bytes } =
+        files.totals().map_err(|error| decode_error(row.id, &error))?;
     let rows = if rows > 0 { rows } else { row.rows };
     Ok(store::Segment { rows, deleted_rows, disk_bytes, memory_bytes, ..row })
 }
 
-/// Writes a segment with its files, whose totals it has already, and returns the segment.
+/// Writes a segment with its files, and returns the segment. `row` must already contain the totals of `files`.
 pub(super) fn save_encoded(
     ctx: &mut CommandContext<'_, '_>,
     mut row: store::Segment,
     files: &EncodedFiles,
 ) -> io::Result<store::Segment> {
     row.files_revision = ctx.index;
-    // In this order, because a snapshot that is being taken copies the old files with the old row.
+    // Write the row first: a collection snapshot in progress copies the old files along with the old row.
     write(ctx.txn, &row)?;
     ENCODED_FILES.put(ctx.txn, &row.id, files);
-    format::reported(ctx, &row)?;
-    changed(ctx, &row);
+    format::track_v3(ctx, &row)?;
+    emit_changed(ctx, &row);
     Ok(row)
 }
 
-fn unreadable(id: i64, error: &DecodeError) -> io::Error {
+fn decode_error(id: i64, error: &DecodeError) -> io::Error {
     SEGMENT_FILES.undecodable(&SEGMENT_FILES.key(&id), error)
 }
 
-/// Writes a finished segment with its files and indexes, and queues no task. For programs that prepare a state outside
-/// the log.
+/// Writes a finished segment with its files and indexes, without queuing tasks. For tools that bypass the Raft log.
 pub fn insert(
     txn: &mut Txn<'_>,
     row: &store::Segment,
@@ -117,13 +116,13 @@ pub fn insert(
     indexes.iter().try_for_each(|index| task::put_index(txn, index))
 }
 
-/// Drops a live segment. Its record and files stay until they are collected.
-pub(in crate::state) fn drop_one(ctx: &mut CommandContext<'_, '_>, mut row: store::Segment) -> io::Result<()> {
+/// Drops a live segment. Its record and files remain until garbage collection.
+pub(in crate::state) fn drop_segment(ctx: &mut CommandContext<'_, '_>, mut row: store::Segment) -> io::Result<()> {
     if row.state() != SegmentState::Dropped {
         mark_dropped(&mut row, ctx.now_ms);
         write(ctx.txn, &row)?;
-        changed(ctx, &row);
-        announce(ctx, &row)?;
+        emit_changed(ctx, &row);
+        journal_state(ctx, &row)?;
     }
     Ok(())
 }
@@ -139,27 +138,27 @@ pub(super) fn mark_dropped(row: &mut store::Segment, now_ms: u64) {
 /// Deletes all rows of a segment.
 pub(in crate::state) fn remove(txn: &mut Txn<'_>, row: &store::Segment) -> io::Result<()> {
     if let Some(old) = SEGMENTS.get(txn, &row.id)? {
-        count(txn, Some(&old), None)?;
-        unlist(txn, &old);
+        update_totals(txn, Some(&old), None)?;
+        remove_index_entries(txn, &old);
     }
     SEGMENT_FILES.delete(txn, &row.id);
     SEGMENTS.delete(txn, &row.id);
     Ok(())
 }
 
-/// Writes the event of a segment that has reached its state.
-pub(super) fn announce(ctx: &mut CommandContext<'_, '_>, row: &store::Segment) -> io::Result<()> {
+/// Records the segment's new state in the event journal.
+pub(super) fn journal_state(ctx: &mut CommandContext<'_, '_>, row: &store::Segment) -> io::Result<()> {
     let (action, detail) = match row.state() {
         SegmentState::Growing => ("created", String::new()),
-        SegmentState::Dropped if row.compacted => ("compacted", journal::ids("into", &row.compacted_to)),
+        SegmentState::Dropped if row.compacted => ("compacted", journal::format_ids("into", &row.compacted_to)),
         SegmentState::Dropped => ("dropped", String::new()),
         _ => ("flushed", format!("{} rows", row.rows)),
     };
-    journal::event(journal::SEGMENT, action, row.id).of(row.collection_id).detail(detail).write(ctx)
+    journal::event(journal::SEGMENT, action, row.id).collection(row.collection_id).detail(detail).write(ctx)
 }
 
-/// Emits the event of a segment that was written.
-pub(in crate::state) fn changed(ctx: &mut CommandContext<'_, '_>, row: &store::Segment) {
+/// Emits the change event for a segment that was written.
+pub(in crate::state) fn emit_changed(ctx: &mut CommandContext<'_, '_>, row: &store::Segment) {
     let collection_id = row.collection_id;
     let is_unsorted = row.level() == SegmentLevel::L1 && !row.sorted && !row.importing;
     match is_unsorted && row.state() != SegmentState::Dropped {
@@ -175,33 +174,33 @@ pub(super) fn emit_once(ctx: &mut CommandContext<'_, '_>, event: Event) {
     }
 }
 
-fn unlist(txn: &mut Txn<'_>, row: &store::Segment) {
-    CHANNEL_SEGMENTS.delete(txn, &by_channel(row));
-    COLLECTION_SEGMENTS.delete(txn, &by_collection(row));
+fn remove_index_entries(txn: &mut Txn<'_>, row: &store::Segment) {
+    CHANNEL_SEGMENTS.delete(txn, &channel_key(row));
+    COLLECTION_SEGMENTS.delete(txn, &collection_key(row));
 }
 
-fn by_channel(row: &store::Segment) -> (Name, (u8, i64)) {
-    (Name::from(row.vchannel.clone()), (state_key(row.state()), row.id))
+fn channel_key(row: &store::Segment) -> (KeyName, (u8, i64)) {
+    (KeyName::from(row.vchannel.clone()), (state_key(row.state()), row.id))
 }
 
-fn by_collection(row: &store::Segment) -> (i64, i64, i64) {
+fn collection_key(row: &store::Segment) -> (i64, i64, i64) {
     (row.collection_id, row.partition_id, row.id)
 }
 
 /// Subtracts the old segment from its partition's totals and adds the new one.
-fn count(txn: &mut Txn<'_>, old: Option<&store::Segment>, new: Option<&store::Segment>) -> io::Result<()> {
-    let (old, new) = (old.and_then(share), new.and_then(share));
+fn update_totals(txn: &mut Txn<'_>, old: Option<&store::Segment>, new: Option<&store::Segment>) -> io::Result<()> {
+    let (old, new) = (old.and_then(contribution), new.and_then(contribution));
     if old == new {
         return Ok(());
     }
-    for (share, sign) in [(old, -1), (new, 1)] {
-        let Some((key, share)) = share else { continue };
+    for (delta, sign) in [(old, -1), (new, 1)] {
+        let Some((key, delta)) = delta else { continue };
         let mut totals = SEGMENT_TOTALS.get_or_default(txn, &key)?;
         let add = |total: &mut i64, part: i64| *total = total.saturating_add(part.saturating_mul(sign));
-        add(&mut totals.segments, share.segments);
-        add(&mut totals.rows, share.rows);
-        add(&mut totals.deleted_rows, share.deleted_rows);
-        add(&mut totals.disk_bytes, share.disk_bytes);
+        add(&mut totals.segments, delta.segments);
+        add(&mut totals.rows, delta.rows);
+        add(&mut totals.deleted_rows, delta.deleted_rows);
+        add(&mut totals.disk_bytes, delta.disk_bytes);
         match totals.segments {
             0 => SEGMENT_TOTALS.delete(txn, &key),
             _ => SEGMENT_TOTALS.put(txn, &key, &totals),
@@ -211,7 +210,7 @@ fn count(txn: &mut Txn<'_>, old: Option<&store::Segment>, new: Option<&store::Se
 }
 
 /// Returns a segment's contribution to its partition's totals. A dropped segment has none.
-fn share(row: &store::Segment) -> Option<((i64, i64), store::SegmentTotals)> {
+fn contribution(row: &store::Segment) -> Option<((i64, i64), store::SegmentTotals)> {
     let totals = store::SegmentTotals {
         segments: 1,
         rows: row.rows,

@@ -1,19 +1,19 @@
-//! Drops segments together with their partition, or because their collection was truncated. One command drops a bounded
-//! number. A row records the rest, and the leader continues from it.
+//! Drops the segments of dropped partitions and truncated collections. Each command drops a bounded batch. A table row
+//! records the remaining work, which the leader resumes with further commands.
 
 use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DROPPED_AT_ONCE, SegmentReply, collection_of, rows, state_key};
+use super::{DROP_BATCH_SIZE, SegmentReply, collection_of, rows, state_key};
 use crate::error::Rejection;
 use crate::pb::common::SegmentState;
 use crate::pb::store;
 use crate::state::collection_snapshot::SnapshotView;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
 use crate::state::limits::scaled;
-use crate::state::table::Name;
+use crate::state::table::KeyName;
 use crate::state::tables::{
     CHANNEL_SEGMENTS, CHECKPOINTS, COLLECTION_SEGMENTS, SEGMENT_INDEXES, SEGMENT_SWEEPS, SEGMENTS, TRUNCATIONS,
 };
@@ -24,36 +24,36 @@ const STAYS_FLUSHED_SINCE: u32 = 10;
 
 /// Sets the state of segments. Unknown ids are skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetState {
+pub struct SetSegmentState {
     pub segments: Vec<i64>,
     /// A `common.SegmentState`.
     pub state: i32,
 }
 
-impl SetState {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<SegmentReply, Refusal> {
+impl SetSegmentState {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<SegmentReply, ApplyError> {
         let state = SegmentState::try_from(self.state)
             .map_err(|_| Rejection::invalid(format!("there is no segment state {}", self.state)))?;
         // Sweeps of a vchannel or a partition search only these states.
-        if state != SegmentState::Dropped && !super::channel::LIVE.contains(&state) {
+        if state != SegmentState::Dropped && !super::channel::LIVE_STATES.contains(&state) {
             return Err(Rejection::invalid(format!("no segment is {}", state.as_str_name())).into());
         }
-        if self.segments.len() > scaled(DROPPED_AT_ONCE) {
-            let detail = format!("{} segments, at most {DROPPED_AT_ONCE} at once", self.segments.len());
+        if self.segments.len() > scaled(DROP_BATCH_SIZE) {
+            let detail = format!("{} segments, at most {DROP_BATCH_SIZE} at once", self.segments.len());
             return Err(Rejection::ParameterTooLarge { detail }.into());
         }
         for id in &self.segments {
             let Some(mut row) = SEGMENTS.get(ctx.txn, id)? else { continue };
             match state {
-                SegmentState::Dropped => rows::drop_one(ctx, row)?,
+                SegmentState::Dropped => rows::drop_segment(ctx, row)?,
                 // A dropped segment stays dropped, because its files may be deleted.
                 _ if row.state() == SegmentState::Dropped => {}
-                _ if SnapshotView::new(ctx.txn).hides(&row)? => {}
+                _ if SnapshotView::new(ctx.txn).is_hidden(&row)? => {}
                 _ => {
                     check_unindexed(ctx, &row, state)?;
                     row.set_state(state);
                     rows::write(ctx.txn, &row)?;
-                    rows::changed(ctx, &row);
+                    rows::emit_changed(ctx, &row);
                 }
             }
         }
@@ -61,10 +61,10 @@ impl SetState {
     }
 }
 
-/// The progress of an index stops counting a segment that is no longer flushed, and would never count it again.
-fn check_unindexed(ctx: &CommandContext<'_, '_>, row: &store::Segment, state: SegmentState) -> Result<(), Refusal> {
-    let goes_back = row.state() == SegmentState::Flushed && state != SegmentState::Flushed;
-    if ctx.apply_version < STAYS_FLUSHED_SINCE || !goes_back {
+/// Keeps an indexed segment flushed. Index progress would otherwise stop counting it, and never count it again.
+fn check_unindexed(ctx: &CommandContext<'_, '_>, row: &store::Segment, state: SegmentState) -> Result<(), ApplyError> {
+    let leaves_flushed = row.state() == SegmentState::Flushed && state != SegmentState::Flushed;
+    if ctx.apply_version < STAYS_FLUSHED_SINCE || !leaves_flushed {
         return Ok(());
     }
     match SEGMENT_INDEXES.page(ctx.txn, &row.id, None, 1)?.is_empty() {
@@ -73,22 +73,22 @@ fn check_unindexed(ctx: &CommandContext<'_, '_>, row: &store::Segment, state: Se
     }
 }
 
-/// Drops the segments of a dropped partition. Deletes for all partitions stay.
-pub(in crate::state) fn partition_dropped(
+/// Drops the segments of a dropped partition. L0 segments that apply to all partitions are kept.
+pub(in crate::state) fn on_partition_dropped(
     ctx: &mut CommandContext<'_, '_>,
     collection_id: i64,
     partition_id: i64,
-) -> Result<(), Refusal> {
-    task::partition_dropped(ctx.txn, collection_id, partition_id)?;
+) -> Result<(), ApplyError> {
+    task::on_partition_dropped(ctx.txn, collection_id, partition_id)?;
     sweep_partition(ctx, (collection_id, partition_id), &store::SegmentSweep::default())?;
     Ok(())
 }
 
-pub(super) fn partition(
+pub(super) fn resume_partition(
     ctx: &mut CommandContext<'_, '_>,
     collection_id: i64,
     partition_id: i64,
-) -> Result<SegmentReply, Refusal> {
+) -> Result<SegmentReply, ApplyError> {
     let key = (collection_id, partition_id);
     match SEGMENT_SWEEPS.get(ctx.txn, &key)? {
         Some(sweep) => sweep_partition(ctx, key, &sweep),
@@ -100,15 +100,15 @@ fn sweep_partition(
     ctx: &mut CommandContext<'_, '_>,
     key: (i64, i64),
     sweep: &store::SegmentSweep,
-) -> Result<SegmentReply, Refusal> {
+) -> Result<SegmentReply, ApplyError> {
     let (collection_id, partition_id) = key;
     let after = (sweep.after != 0).then_some((collection_id, partition_id, sweep.after));
-    let page = COLLECTION_SEGMENTS.page(ctx.txn, &key, after.as_ref(), scaled(DROPPED_AT_ONCE))?;
+    let page = COLLECTION_SEGMENTS.page(ctx.txn, &key, after.as_ref(), scaled(DROP_BATCH_SIZE))?;
     for ((_, _, id), _) in &page {
         drop_by_id(ctx, *id)?;
     }
     match page.last() {
-        Some(((_, _, after), _)) if page.len() == scaled(DROPPED_AT_ONCE) => {
+        Some(((_, _, after), _)) if page.len() == scaled(DROP_BATCH_SIZE) => {
             SEGMENT_SWEEPS.put(ctx.txn, &key, &store::SegmentSweep { after: *after });
             Ok(SegmentReply::More)
         }
@@ -121,49 +121,49 @@ fn sweep_partition(
     }
 }
 
-/// Records that this vchannel's log contains the truncation of its collection at this time.
-pub(in crate::state) fn truncated(
+/// Records that the vchannel's WAL contains a truncation of its collection at `until_ts`.
+pub(in crate::state) fn on_truncated(
     ctx: &mut CommandContext<'_, '_>,
     vchannel: &str,
     until_ts: u64,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     let vchannel = vchannel.to_owned();
-    let earlier = TRUNCATIONS.get_or_default(ctx.txn, &vchannel)?.until_ts;
-    TRUNCATIONS.put(ctx.txn, &vchannel, &store::Truncation { until_ts: until_ts.max(earlier) });
-    channel(ctx, &vchannel)?;
+    let old_ts = TRUNCATIONS.get_or_default(ctx.txn, &vchannel)?.until_ts;
+    TRUNCATIONS.put(ctx.txn, &vchannel, &store::Truncation { until_ts: until_ts.max(old_ts) });
+    sweep_channel(ctx, &vchannel)?;
     Ok(())
 }
 
-/// Continues a truncation after the vchannel's checkpoint has reached this time.
-pub(super) fn reached(ctx: &mut CommandContext<'_, '_>, vchannel: &String, ts: u64) -> Result<(), Refusal> {
+/// Resumes a pending truncation once the vchannel's checkpoint, now at `ts`, has reached it.
+pub(super) fn on_checkpoint(ctx: &mut CommandContext<'_, '_>, vchannel: &String, ts: u64) -> Result<(), ApplyError> {
     if TRUNCATIONS.get(ctx.txn, vchannel)?.is_some_and(|row| row.until_ts <= ts) {
-        channel(ctx, vchannel)?;
+        sweep_channel(ctx, vchannel)?;
     }
     Ok(())
 }
 
-/// Drops the segments from before a truncation. Does nothing until the checkpoint has passed it, so that no such
-/// segment is added later.
-pub(super) fn channel(ctx: &mut CommandContext<'_, '_>, vchannel: &String) -> Result<SegmentReply, Refusal> {
+/// Drops the segments that are older than a truncation. Does nothing until the checkpoint has reached the truncation,
+/// so that no older segment can appear afterwards.
+pub(super) fn sweep_channel(ctx: &mut CommandContext<'_, '_>, vchannel: &String) -> Result<SegmentReply, ApplyError> {
     let Some(row) = TRUNCATIONS.get(ctx.txn, vchannel)? else { return Ok(SegmentReply::Done) };
-    let saved = CHECKPOINTS.get_or_default(ctx.txn, vchannel)?.position.unwrap_or_default();
-    if saved.timestamp < row.until_ts {
+    let checkpoint = CHECKPOINTS.get_or_default(ctx.txn, vchannel)?.position.unwrap_or_default();
+    if checkpoint.timestamp < row.until_ts {
         return Ok(SegmentReply::Done);
     }
     let mut dropped = 0;
-    for state in super::channel::LIVE {
-        let prefix = (Name::from(vchannel.clone()), state_key(state));
+    for state in super::channel::LIVE_STATES {
+        let prefix = (KeyName::from(vchannel.clone()), state_key(state));
         let mut after = None;
         loop {
-            let page = CHANNEL_SEGMENTS.page(ctx.txn, &prefix, after.as_ref(), scaled(DROPPED_AT_ONCE))?;
+            let page = CHANNEL_SEGMENTS.page(ctx.txn, &prefix, after.as_ref(), scaled(DROP_BATCH_SIZE))?;
             let Some((last, _)) = page.last().cloned() else { break };
             for ((_, (_, id)), _) in &page {
-                if dropped == scaled(DROPPED_AT_ONCE) {
+                if dropped == scaled(DROP_BATCH_SIZE) {
                     return Ok(SegmentReply::More);
                 }
                 let Some(segment) = SEGMENTS.get(ctx.txn, id)? else { return Err(SEGMENTS.missing(id).into()) };
                 if segment.end_ts().is_some_and(|end_ts| end_ts <= row.until_ts) {
-                    rows::drop_one(ctx, segment)?;
+                    rows::drop_segment(ctx, segment)?;
                     dropped += 1;
                 }
             }
@@ -178,5 +178,5 @@ pub(super) fn channel(ctx: &mut CommandContext<'_, '_>, vchannel: &String) -> Re
 
 fn drop_by_id(ctx: &mut CommandContext<'_, '_>, id: i64) -> io::Result<()> {
     let row = SEGMENTS.get(ctx.txn, &id)?.ok_or_else(|| SEGMENTS.missing(&id))?;
-    rows::drop_one(ctx, row)
+    rows::drop_segment(ctx, row)
 }

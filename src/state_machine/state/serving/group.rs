@@ -1,4 +1,4 @@
-//! Resource groups: the requested and maximum numbers of query nodes. Rules, codes and texts are those of Milvus.
+//! Creates, updates and drops resource groups of query nodes. Rules, error codes and messages match Milvus.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,29 +7,28 @@ use std::io;
 use roost_raft::kv::Read;
 use serde::{Deserialize, Serialize};
 
-use super::place::{Groups, place};
+use super::placement::{GroupMap, place_nodes};
 use super::{ServingReply, load};
 use crate::error::Rejection;
 use crate::pb::rg::{ResourceGroupConfig, ResourceGroupLimit, ResourceGroupNodeFilter, ResourceGroupTransfer};
 use crate::pb::store::{self, ResourceGroup};
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
 use crate::state::limits::{MAX_NAME_BYTES, MAX_REPLICAS, MAX_RESOURCE_GROUPS, scaled};
 use crate::state::tables::{LOADS, RESOURCE_GROUPS};
-use crate::state::{memory, pairs, worker};
+use crate::state::{memory, to_pairs, worker};
 
 /// The group that always exists.
 pub const DEFAULT_GROUP: &str = "__default_resource_group";
-/// The limit of a group without a configured one, and the capacity of the default group.
+/// The node limit of a group that has none configured, and the capacity of the default group.
 pub const UNBOUNDED: i32 = 1_000_000;
-/// The first apply version that records when a group was created, and checks a deletion in Milvus' order.
+/// The first apply version that records when a group was created, and validates a drop in the same order as Milvus.
 const CREATED_SINCE: u32 = 9;
 /// The first apply version in which a group that is emptied hands all its nodes to its successor.
 const SUCCESSORS_SINCE: u32 = 10;
-/// Number of loads that are read at once.
-const PAGE: usize = 1024;
+const PAGE_SIZE: usize = 1024;
 
-/// The configuration of a group by a user.
+/// A resource group's configuration, as supplied by the user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupConfig {
     pub requests: i32,
@@ -39,8 +38,7 @@ pub struct GroupConfig {
     pub node_labels: Vec<(String, String)>,
 }
 
-/// Changes the replicas of a loaded collection to one in each of `groups`. Existing replicas are kept, and moved if
-/// necessary.
+/// Gives a loaded collection one replica per entry of `groups`. Existing replicas are kept, and moved if necessary.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeReplicas {
     pub collection_id: i64,
@@ -49,11 +47,11 @@ pub struct ChangeReplicas {
     pub ts: u64,
 }
 
-type Applied = Result<ServingReply, Refusal>;
+type ServingResult = Result<ServingReply, ApplyError>;
 
 impl fmt::Display for GroupConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text(true, true))
+        f.write_str(&self.to_proto_text(true, true))
     }
 }
 
@@ -75,7 +73,7 @@ impl ResourceGroup {
     /// Returns the configuration in Milvus' form.
     pub fn config(&self) -> ResourceGroupConfig {
         let transfer = |name: &String| ResourceGroupTransfer { resource_group: name.clone() };
-        let labels = pairs(&self.node_labels);
+        let labels = to_pairs(&self.node_labels);
         ResourceGroupConfig {
             requests: Some(ResourceGroupLimit { node_num: self.requests }),
             limits: Some(ResourceGroupLimit { node_num: self.limits }),
@@ -87,8 +85,8 @@ impl ResourceGroup {
 }
 
 impl GroupConfig {
-    /// Prints the configuration as protobuf does, because Milvus shows it in this form. A request may lack the numbers.
-    pub fn text(&self, has_requests: bool, has_limits: bool) -> String {
+    /// Formats the configuration as protobuf text, as Milvus does. A request may omit `requests` or `limits`.
+    pub fn to_proto_text(&self, has_requests: bool, has_limits: bool) -> String {
         let nodes = |count: i32| if count == 0 { String::new() } else { format!("node_num:{count}") };
         let mut parts: Vec<String> = Vec::new();
         parts.extend(has_requests.then(|| format!("requests:{{{}}}", nodes(self.requests))));
@@ -100,7 +98,7 @@ impl GroupConfig {
     }
 
     /// Returns the row of a group with this configuration.
-    pub fn named(&self, name: &str) -> ResourceGroup {
+    pub fn to_row(&self, name: &str) -> ResourceGroup {
         let label = |(key, value): &(String, String)| store::Property { key: key.clone(), value: value.clone() };
         ResourceGroup {
             name: name.to_owned(),
@@ -113,67 +111,67 @@ impl GroupConfig {
         }
     }
 
-    fn check(&self, name: &str, groups: &Groups) -> Result<(), Rejection> {
-        let refused = |detail: String| {
+    fn check(&self, name: &str, groups: &GroupMap) -> Result<(), Rejection> {
+        let reject = |detail: String| {
             let (group, config) = (name.to_owned(), self.to_string());
             Err(Rejection::ResourceGroupConfig { group, config, detail })
         };
         if self.requests < 0 || self.limits < 0 {
-            return refused("node num in `requests` or `limits` should not less than 0".to_owned());
+            return reject("node num in `requests` or `limits` should not less than 0".to_owned());
         }
         if self.limits < self.requests {
-            return refused("limits node num should not less than requests node num".to_owned());
+            return reject("limits node num should not less than requests node num".to_owned());
         }
         for (field, others) in [("TransferFrom", &self.transfer_from), ("TransferTo", &self.transfer_to)] {
             for other in others {
                 if other == name {
-                    return refused(format!("resource group in `{field}` {other} should not be itself"));
+                    return reject(format!("resource group in `{field}` {other} should not be itself"));
                 }
                 if !groups.contains_key(other) {
-                    return refused(format!("resource group in `{field}` {other} not exist"));
+                    return reject(format!("resource group in `{field}` {other} not exist"));
                 }
             }
         }
-        let labels = self.node_labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
+        let label_bytes = self.node_labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
         if self.transfer_from.len() + self.transfer_to.len() > 2 * scaled(MAX_RESOURCE_GROUPS)
-            || labels > MAX_REPLICAS * 64
+            || label_bytes > MAX_REPLICAS * 64
         {
-            return refused("the configuration is too long".to_owned());
+            return reject("the configuration is too long".to_owned());
         }
         Ok(())
     }
 }
 
-pub(super) fn unbounded(name: &str) -> ResourceGroup {
+pub(super) fn unbounded_group(name: &str) -> ResourceGroup {
     ResourceGroup { name: name.to_owned(), limits: UNBOUNDED, ..Default::default() }
 }
 
-fn written(read: &dyn Read) -> io::Result<Groups> {
+fn stored_groups(read: &dyn Read) -> io::Result<GroupMap> {
     Ok(RESOURCE_GROUPS.page(read, &(), None, usize::MAX)?.into_iter().collect())
 }
 
 /// Returns the groups with their current nodes.
-pub fn all(read: &dyn Read) -> io::Result<Groups> {
-    let mut groups = written(read)?;
-    place(&mut groups, &worker::all(read)?);
+pub fn all(read: &dyn Read) -> io::Result<GroupMap> {
+    let mut groups = stored_groups(read)?;
+    place_nodes(&mut groups, &worker::all(read)?);
     Ok(groups)
 }
 
-/// Whether the recorded nodes of groups are outdated. No record is needed while there is only the default group.
-pub fn is_unplaced(read: &dyn Read) -> io::Result<bool> {
-    let (written, now) = (written(read)?, all(read)?);
-    Ok(written != now && !(written.is_empty() && now.len() == 1))
+/// Whether the stored node placement is stale. Nothing needs to be stored while there is only the default group.
+pub fn needs_placement(read: &dyn Read) -> io::Result<bool> {
+    let (stored, current) = (stored_groups(read)?, all(read)?);
+    Ok(stored != current && !(stored.is_empty() && current.len() == 1))
 }
 
-/// Writes all groups with their current nodes, after applying `changed`.
-pub(super) fn save(ctx: &mut CommandContext<'_, '_>, changed: Option<Groups>) -> Applied {
-    let old = written(ctx.txn)?;
-    if let Some(changed) = &changed {
-        let [before, after] = [&all(ctx.txn)?, changed].map(|groups| groups.values().map(memory::of_group).sum());
+/// Places the live nodes into the `updated` groups, or else into the stored ones, and writes the result.
+pub(super) fn save(ctx: &mut CommandContext<'_, '_>, updated: Option<GroupMap>) -> ServingResult {
+    let old = stored_groups(ctx.txn)?;
+    if let Some(updated) = &updated {
+        let [before, after] = [&all(ctx.txn)?, updated].map(|groups| groups.values().map(memory::group_size).sum());
         memory::GROUPS.check_growth(ctx.apply_version, before, after)?;
     }
-    let mut groups = changed.unwrap_or_else(|| old.clone());
-    place(&mut groups, &worker::all(ctx.txn)?);
+    let mut groups = updated.unwrap_or_else(|| old.clone());
+    place_nodes(&mut groups, &worker::all(ctx.txn)?);
     if groups == old {
         return Ok(ServingReply::Recorded { changed: false });
     }
@@ -189,7 +187,7 @@ pub(super) fn save(ctx: &mut CommandContext<'_, '_>, changed: Option<Groups>) ->
     Ok(ServingReply::Recorded { changed: true })
 }
 
-pub(super) fn create(ctx: &mut CommandContext<'_, '_>, name: &str, config: &GroupConfig) -> Applied {
+pub(super) fn create(ctx: &mut CommandContext<'_, '_>, name: &str, config: &GroupConfig) -> ServingResult {
     if name.is_empty() {
         return Err(Rejection::missing("resource group name couldn't be empty").into());
     }
@@ -198,7 +196,7 @@ pub(super) fn create(ctx: &mut CommandContext<'_, '_>, name: &str, config: &Grou
     }
     let mut groups = all(ctx.txn)?;
     if let Some(old) = groups.get(name) {
-        if (ResourceGroup { nodes: Vec::new(), created: 0, ..old.clone() }) == config.named(name) {
+        if (ResourceGroup { nodes: Vec::new(), created: 0, ..old.clone() }) == config.to_row(name) {
             return Ok(ServingReply::Recorded { changed: false });
         }
         return Err(Rejection::ResourceGroupExists { group: name.to_owned() }.into());
@@ -209,11 +207,11 @@ pub(super) fn create(ctx: &mut CommandContext<'_, '_>, name: &str, config: &Grou
     }
     config.check(name, &groups)?;
     let created = if ctx.apply_version >= CREATED_SINCE { ctx.index } else { 0 };
-    groups.insert(name.to_owned(), ResourceGroup { created, ..config.named(name) });
+    groups.insert(name.to_owned(), ResourceGroup { created, ..config.to_row(name) });
     save(ctx, Some(groups))
 }
 
-pub(super) fn update(ctx: &mut CommandContext<'_, '_>, changes: &[(String, GroupConfig)]) -> Applied {
+pub(super) fn update(ctx: &mut CommandContext<'_, '_>, changes: &[(String, GroupConfig)]) -> ServingResult {
     let mut groups = all(ctx.txn)?;
     for (name, config) in changes {
         if !groups.contains_key(name) {
@@ -222,46 +220,46 @@ pub(super) fn update(ctx: &mut CommandContext<'_, '_>, changes: &[(String, Group
         config.check(name, &groups)?;
     }
     if ctx.apply_version >= SUCCESSORS_SINCE {
-        hand_over(&mut groups, changes);
+        hand_over_nodes(&mut groups, changes);
     }
     for (name, config) in changes {
         if let Some(group) = groups.get_mut(name) {
             let (nodes, created) = (std::mem::take(&mut group.nodes), group.created);
-            *group = ResourceGroup { nodes, created, ..config.named(name) };
+            *group = ResourceGroup { nodes, created, ..config.to_row(name) };
         }
     }
     save(ctx, Some(groups))
 }
 
-/// An update that empties a group and gives its former numbers to one without nodes is a renaming. The nodes stay
-/// together, so that their replica can follow them without loading anything.
-fn hand_over(groups: &mut Groups, changes: &[(String, GroupConfig)]) {
+/// Treats an update that empties a group and gives its requests and limits to an empty group as a rename. The nodes
+/// move together, so that their replica can follow them without loading anything.
+fn hand_over_nodes(groups: &mut GroupMap, changes: &[(String, GroupConfig)]) {
     let changes: BTreeMap<&String, &GroupConfig> = changes.iter().map(|(name, config)| (name, config)).collect();
     for (name, _) in changes.iter().filter(|(_, config)| config.limits == 0) {
         let Some(old) = groups.get(*name).filter(|old| old.requests > 0).cloned() else { continue };
-        let succeeds = |(name, config): &(&&String, &&GroupConfig)| {
+        let is_successor = |(name, config): &(&&String, &&GroupConfig)| {
             config.requests == old.requests
                 && config.limits == old.limits
                 && groups.get(**name).is_some_and(|group| group.nodes.is_empty())
         };
-        let Some((successor, _)) = changes.iter().find(succeeds) else { continue };
+        let Some((successor, _)) = changes.iter().find(is_successor) else { continue };
         groups.entry(old.name).and_modify(|group| group.nodes.clear());
         groups.entry((*successor).clone()).and_modify(|group| group.nodes = old.nodes);
     }
 }
 
-pub(super) fn drop(ctx: &mut CommandContext<'_, '_>, name: &str) -> Applied {
+pub(super) fn drop(ctx: &mut CommandContext<'_, '_>, name: &str) -> ServingResult {
     let mut groups = all(ctx.txn)?;
     let Some(group) = groups.get(name) else { return Ok(ServingReply::Recorded { changed: false }) };
-    let refused = |expected: &str, detail: String| {
+    let reject = |expected: &str, detail: String| {
         let (expected, actual) = (expected.to_owned(), name.to_owned());
         Err(Rejection::ParameterUnexpected { expected, actual, detail }.into())
     };
-    let is_default = || refused("not default resource group", "default resource group is not deletable".to_owned());
+    let reject_default = || reject("not default resource group", "default resource group is not deletable".to_owned());
     if name == DEFAULT_GROUP && ctx.apply_version < CREATED_SINCE {
-        return is_default();
+        return reject_default();
     }
-    if let Some(collection) = replicas_of(ctx.txn, name)?.keys().next() {
+    if let Some(collection) = replica_counts(ctx.txn, name)?.keys().next() {
         return Err(Rejection::ParameterUnexpected {
             expected: "empty resource group".to_owned(),
             actual: format!("resource group {name} has collection {collection} loaded"),
@@ -270,20 +268,20 @@ pub(super) fn drop(ctx: &mut CommandContext<'_, '_>, name: &str) -> Applied {
         .into());
     }
     if name == DEFAULT_GROUP {
-        return is_default();
+        return reject_default();
     }
     if group.limits != 0 {
-        return refused("not empty resource group", "resource group's limits node num is not 0".to_owned());
+        return reject("not empty resource group", "resource group's limits node num is not 0".to_owned());
     }
     if let Some(node) = group.nodes.first() {
-        return refused("not empty resource group", format!("node {node} is still in the resource group"));
+        return reject("not empty resource group", format!("node {node} is still in the resource group"));
     }
     for other in groups.values() {
-        for (field, named) in [("TransferFrom", &other.transfer_from), ("TransferTo", &other.transfer_to)] {
-            if named.iter().any(|named| named == name) {
-                let used = format!("resource group {name} is used by {}'s `{field}`", other.name);
-                let detail = format!("{used}, remove that configuration first");
-                return refused(&format!("not `{field}` of resource group"), detail);
+        for (field, peers) in [("TransferFrom", &other.transfer_from), ("TransferTo", &other.transfer_to)] {
+            if peers.iter().any(|peers| peers == name) {
+                let message = format!("resource group {name} is used by {}'s `{field}`", other.name);
+                let detail = format!("{message}, remove that configuration first");
+                return reject(&format!("not `{field}` of resource group"), detail);
             }
         }
     }
@@ -291,12 +289,11 @@ pub(super) fn drop(ctx: &mut CommandContext<'_, '_>, name: &str) -> Applied {
     save(ctx, Some(groups))
 }
 
-/// Moves nodes as Milvus did before groups had configurations: reduces the request of one group and raises that of the
-/// other.
-pub(super) fn transfer(ctx: &mut CommandContext<'_, '_>, source: &str, target: &str, count: i32) -> Applied {
+/// Implements Milvus' legacy TransferNode: lowers the source group's `requests` and raises the target's.
+pub(super) fn transfer(ctx: &mut CommandContext<'_, '_>, source: &str, target: &str, count: i32) -> ServingResult {
     if source == target {
-        let both = "source resource group and target resource group should not be the same, resource group:";
-        return Err(Rejection::invalid(format!("{both} {source}")).into());
+        let message = "source resource group and target resource group should not be the same, resource group:";
+        return Err(Rejection::invalid(format!("{message} {source}")).into());
     }
     if count <= 0 {
         let (expected, actual) = ("NumNode > 0".to_owned(), format!("invalid NumNode {count}"));
@@ -308,15 +305,15 @@ pub(super) fn transfer(ctx: &mut CommandContext<'_, '_>, source: &str, target: &
             return Err(Rejection::ResourceGroupNotFound { group: name.to_owned() }.into());
         }
     }
-    let less = |number: i32| number.saturating_sub(count).max(0);
+    let reduce = |number: i32| number.saturating_sub(count).max(0);
     if let Some(group) = groups.get_mut(source) {
-        let (has, wanted) = (group.nodes.len() as u64, u64::from(count.unsigned_abs()));
-        if has < wanted {
-            return Err(Rejection::TooFewNodes { group: source.to_owned(), nodes: has, wanted }.into());
+        let (nodes, wanted) = (group.nodes.len() as u64, u64::from(count.unsigned_abs()));
+        if nodes < wanted {
+            return Err(Rejection::TooFewNodes { group: source.to_owned(), nodes, wanted }.into());
         }
-        group.requests = less(group.requests);
+        group.requests = reduce(group.requests);
         if source != DEFAULT_GROUP {
-            group.limits = less(group.limits);
+            group.limits = reduce(group.limits);
         }
     }
     if let Some(group) = groups.get_mut(target) {
@@ -327,7 +324,7 @@ pub(super) fn transfer(ctx: &mut CommandContext<'_, '_>, source: &str, target: &
 }
 
 impl ChangeReplicas {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Applied {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> ServingResult {
         let groups = all(ctx.txn)?;
         if let Some(unknown) = self.groups.iter().find(|name| !groups.contains_key(*name)) {
             return Err(Rejection::ResourceGroupNotFound { group: unknown.clone() }.into());
@@ -342,16 +339,16 @@ impl ChangeReplicas {
 }
 
 /// Returns the number of replicas in the group, by collection.
-pub fn replicas_of(read: &dyn Read, name: &str) -> io::Result<BTreeMap<i64, i32>> {
+pub fn replica_counts(read: &dyn Read, name: &str) -> io::Result<BTreeMap<i64, i32>> {
     let (mut after, mut counts) = (None, BTreeMap::new());
     loop {
-        let page = LOADS.page(read, &(), after.as_ref(), PAGE)?;
+        let page = LOADS.page(read, &(), after.as_ref(), PAGE_SIZE)?;
         let Some((last, _)) = page.last() else { return Ok(counts) };
         after = Some(*last);
         for (id, load) in page {
-            let here = load.replicas.iter().filter(|replica| replica.resource_group == name).count();
-            if here > 0 {
-                counts.insert(id, i32::try_from(here).unwrap_or(i32::MAX));
+            let count = load.replicas.iter().filter(|replica| replica.resource_group == name).count();
+            if count > 0 {
+                counts.insert(id, i32::try_from(count).unwrap_or(i32::MAX));
             }
         }
     }

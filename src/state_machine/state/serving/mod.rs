@@ -1,11 +1,11 @@
-//! What query nodes serve of loaded collections. The leader collects their reports and records what a new leader and
-//! the proxies need at once. This is the current target, the delegator of each vchannel, and the progress of loads.
+//! QueryCoord's replicated state. The leader collects the query nodes' reports and persists what a new leader and the
+//! proxies need immediately: the current target, the delegator of each vchannel, and the load progress.
 //!
-//! - `group`: the configured resource groups; `place`: the assignment of query nodes to groups;
-//! - `transfer`: moves of replicas between groups.
+//! - `group`: the configured resource groups; `placement`: the assignment of query nodes to groups;
+//! - `transfer`: replica transfers between groups.
 
 mod group;
-mod place;
+mod placement;
 mod transfer;
 
 use std::fmt;
@@ -14,7 +14,7 @@ use std::io;
 use roost_raft::kv::Txn;
 use serde::{Deserialize, Serialize};
 
-use super::context::{CommandContext, Outcome, Refusal};
+use super::context::{ApplyError, CommandContext, CommandResult};
 use super::event::Event;
 use super::journal;
 use super::load::{self, ClusterReplicas, LoadSettings};
@@ -22,14 +22,16 @@ use super::reply::Reply;
 use super::tables::{BALANCE, LOADS, SERVINGS};
 use crate::pb::store;
 
-pub use group::{ChangeReplicas, DEFAULT_GROUP, GroupConfig, UNBOUNDED, all as groups, is_unplaced, replicas_of};
-pub use place::{Groups, group_label, place};
+pub use group::{
+    ChangeReplicas, DEFAULT_GROUP, GroupConfig, UNBOUNDED, all as groups, needs_placement, replica_counts,
+};
+pub use placement::{GroupMap, group_label, place_nodes};
 pub use transfer::TransferReplicas;
 
-/// The first apply version that records which collections have switches with the long deadline.
+/// The first apply version that records which collections use the extended deadline for delegator switches.
 pub const SLOW_SWITCHES_SINCE: u32 = 12;
 
-/// The log stores variants by index: only append variants, never reorder, change or remove them.
+/// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServingCommand {
     Record(RecordServing),
@@ -46,7 +48,7 @@ pub enum ServingCommand {
     DropGroup {
         name: String,
     },
-    /// Reduces one group and enlarges the other.
+    /// Shrinks `source` and grows `target` by `count` nodes.
     TransferNodes {
         source: String,
         target: String,
@@ -55,7 +57,7 @@ pub enum ServingCommand {
     /// Proposed by the leader when nodes have joined or left: records the group of each node.
     PlaceNodes,
     ChangeReplicas(ChangeReplicas),
-    /// Changes the replicas of those collections that are loaded. Without settings each follows its properties.
+    /// Changes the replicas of the listed collections, if loaded. Without `settings`, each uses its own properties.
     ConfigureLoads {
         collections: Vec<i64>,
         settings: Option<LoadSettings>,
@@ -65,15 +67,15 @@ pub enum ServingCommand {
         policy: Option<String>,
         suspended: Option<bool>,
     },
-    /// Proposed by the leader when the loaded collections follow these settings. Loads by `preload` use them too.
+    /// Proposed by the leader once the loaded collections match these settings. `preload` uses them too.
     SetClusterReplicas(ClusterReplicas),
-    /// Proposed by the leader when the replicas that a load has added search. `load_ts` is as in [`RecordServing`].
+    /// Proposed by the leader once the replicas added by a load can serve. `load_ts` is as in [`RecordServing`].
     CompleteReplicas {
         collection_id: i64,
         load_ts: u64,
     },
     TransferReplicas(TransferReplicas),
-    /// Proposed by the leader before it gives a switch the long deadline, and when the last of those has passed.
+    /// Proposed by the leader before it extends a delegator switch's deadline, and after the last such deadline.
     SetSlowSwitches {
         collection_id: i64,
         are_slow: bool,
@@ -94,25 +96,25 @@ pub enum ServingReply {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordServing {
     pub collection_id: i64,
-    /// The time of the load's last change. If it differs, the command changes nothing.
+    /// The load's `updated_ts` as seen by the proposer. If the load has changed since, the command is a no-op.
     pub load_ts: u64,
     pub target: Option<ServedTarget>,
-    pub waiting: Option<Waiting>,
+    pub waiting: Option<PartitionProgress>,
     pub replicas: Option<Vec<ServedReplica>>,
 }
 
-/// The target that is served now.
+/// The collection's current target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServedTarget {
     pub version: i64,
-    /// Ascending, like the partitions.
+    /// Sorted in ascending order, as is `partitions`.
     pub channels: Vec<String>,
     pub partitions: Vec<i64>,
 }
 
-/// The partitions that are being loaded.
+/// The number of partitions that are still loading, and their progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Waiting {
+pub struct PartitionProgress {
     pub partitions: u32,
     pub percent: u32,
 }
@@ -147,7 +149,7 @@ impl ServingCommand {
         }
     }
 
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         match self {
             ServingCommand::Record(command) => command.apply(ctx),
             ServingCommand::CreateGroup { name, config } => group::create(ctx, name, config),
@@ -177,7 +179,7 @@ fn set_balance(
     ctx: &mut CommandContext<'_, '_>,
     policy: Option<&String>,
     suspended: Option<bool>,
-) -> Result<ServingReply, Refusal> {
+) -> Result<ServingReply, ApplyError> {
     let old = BALANCE.get_or_default(ctx.txn, &())?;
     let policy = policy.unwrap_or(&old.policy).clone();
     let new = store::Balance { policy, suspended: suspended.unwrap_or(old.suspended), ..old.clone() };
@@ -186,26 +188,29 @@ fn set_balance(
     Ok(ServingReply::Recorded { changed: new != old })
 }
 
-fn set_cluster_replicas(ctx: &mut CommandContext<'_, '_>, wanted: &ClusterReplicas) -> Result<ServingReply, Refusal> {
+fn set_cluster_replicas(
+    ctx: &mut CommandContext<'_, '_>,
+    config: &ClusterReplicas,
+) -> Result<ServingReply, ApplyError> {
     let old = BALANCE.get_or_default(ctx.txn, &())?;
     let new = store::Balance {
-        replicas: wanted.settings.replicas,
-        resource_groups: wanted.settings.groups.clone(),
-        replicas_forced: wanted.forced,
+        replicas: config.settings.replicas,
+        resource_groups: config.settings.groups.clone(),
+        replicas_forced: config.forced,
         ..old.clone()
     };
     BALANCE.put(ctx.txn, &(), &new);
     Ok(ServingReply::Recorded { changed: new != old })
 }
 
-/// Whether the load is still that of the given time.
-fn is_current(txn: &Txn<'_>, collection_id: i64, load_ts: u64) -> io::Result<bool> {
+/// Whether the load exists and has not changed since `load_ts`.
+fn is_load_current(txn: &Txn<'_>, collection_id: i64, load_ts: u64) -> io::Result<bool> {
     Ok(LOADS.get(txn, &collection_id)?.is_some_and(|load| load.updated_ts == load_ts))
 }
 
-fn complete_replicas(txn: &mut Txn<'_>, collection_id: i64, load_ts: u64) -> Result<ServingReply, Refusal> {
+fn complete_replicas(txn: &mut Txn<'_>, collection_id: i64, load_ts: u64) -> Result<ServingReply, ApplyError> {
     let mut row = SERVINGS.get_or_default(txn, &collection_id)?;
-    let changed = !row.awaited_replicas.is_empty() && is_current(txn, collection_id, load_ts)?;
+    let changed = !row.awaited_replicas.is_empty() && is_load_current(txn, collection_id, load_ts)?;
     if changed {
         row.awaited_replicas.clear();
         SERVINGS.put(txn, &collection_id, &row);
@@ -213,7 +218,7 @@ fn complete_replicas(txn: &mut Txn<'_>, collection_id: i64, load_ts: u64) -> Res
     Ok(ServingReply::Recorded { changed })
 }
 
-fn set_slow_switches(txn: &mut Txn<'_>, collection_id: i64, are_slow: bool) -> Result<ServingReply, Refusal> {
+fn set_slow_switches(txn: &mut Txn<'_>, collection_id: i64, are_slow: bool) -> Result<ServingReply, ApplyError> {
     let row = SERVINGS.get_or_default(txn, &collection_id)?;
     let changed = row.has_slow_switches != are_slow && LOADS.get(txn, &collection_id)?.is_some();
     if changed {
@@ -223,9 +228,9 @@ fn set_slow_switches(txn: &mut Txn<'_>, collection_id: i64, are_slow: bool) -> R
 }
 
 impl RecordServing {
-    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<ServingReply, Refusal> {
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<ServingReply, ApplyError> {
         let collection_id = self.collection_id;
-        if !is_current(ctx.txn, collection_id, self.load_ts)? {
+        if !is_load_current(ctx.txn, collection_id, self.load_ts)? {
             return Ok(ServingReply::Recorded { changed: false });
         }
         let old = SERVINGS.get_or_default(ctx.txn, &collection_id)?;
@@ -251,7 +256,10 @@ impl RecordServing {
         }
         if row.partitions != old.partitions {
             let detail = format!("{} partitions", row.partitions.len());
-            journal::event(journal::LOAD, "completed", collection_id).of(collection_id).detail(detail).write(ctx)?;
+            journal::event(journal::LOAD, "completed", collection_id)
+                .collection(collection_id)
+                .detail(detail)
+                .write(ctx)?;
         }
         // Progress is read on request, so it needs no event.
         if (&row.channels, &row.partitions, &row.replicas) != (&old.channels, &old.partitions, &old.replicas) {
@@ -278,7 +286,7 @@ impl From<&ServedReplica> for store::ServingReplica {
 }
 
 /// Records that more partitions of a loaded collection are to be loaded.
-pub(super) fn wait_for(txn: &mut Txn<'_>, collection_id: i64, partitions: u32) -> io::Result<()> {
+pub(super) fn wait_for_partitions(txn: &mut Txn<'_>, collection_id: i64, partitions: u32) -> io::Result<()> {
     if partitions > 0
         && let Some(mut row) = SERVINGS.get(txn, &collection_id)?
     {
@@ -289,19 +297,19 @@ pub(super) fn wait_for(txn: &mut Txn<'_>, collection_id: i64, partitions: u32) -
 }
 
 /// Records that a load of the whole collection waits for the partitions that are being loaded, if there are any.
-pub(super) fn wait_for_whole(txn: &mut Txn<'_>, collection_id: i64) -> io::Result<()> {
+pub(super) fn wait_for_collection(txn: &mut Txn<'_>, collection_id: i64) -> io::Result<()> {
     if let Some(row) = SERVINGS.get(txn, &collection_id)?.filter(|row| row.waiting > 0) {
         SERVINGS.put(txn, &collection_id, &store::Serving { is_whole_awaited: true, ..row });
     }
     Ok(())
 }
 
-/// Records the replicas that a load adds to a collection that is searched. A first load waits for all anyway.
+/// Records the replicas that a load adds to an already serving collection. A first load waits for all replicas anyway.
 pub(super) fn wait_for_replicas(txn: &mut Txn<'_>, old: &store::Load, new: &store::Load) -> io::Result<()> {
     let Some(mut row) = SERVINGS.get(txn, &new.collection_id)?.filter(|row| row.target_version != 0) else {
         return Ok(());
     };
-    let is_awaited = |one: &&store::Replica| !old.replicas.contains(one) || row.awaited_replicas.contains(&one.id);
+    let is_awaited = |r: &&store::Replica| !old.replicas.contains(r) || row.awaited_replicas.contains(&r.id);
     row.awaited_replicas = new.replicas.iter().filter(is_awaited).map(|replica| replica.id).collect();
     SERVINGS.put(txn, &new.collection_id, &row);
     Ok(())
@@ -315,7 +323,7 @@ impl fmt::Display for ServingCommand {
                 if let Some(target) = target {
                     write!(f, " target={}", target.version)?;
                 }
-                if let Some(Waiting { partitions, percent }) = waiting {
+                if let Some(PartitionProgress { partitions, percent }) = waiting {
                     write!(f, " waiting={partitions} percent={percent}")?;
                 }
                 replicas.as_ref().map_or(Ok(()), |replicas| write!(f, " replicas={}", replicas.len()))

@@ -1,13 +1,13 @@
-//! Moves replicas of a loaded collection to another resource group. Rules, codes and texts are those of Milvus.
+//! Moves replicas of a loaded collection to another resource group. Rules, error codes and messages match Milvus.
 
 use serde::{Deserialize, Serialize};
 
-use super::place::Groups;
+use super::placement::GroupMap;
 use super::{ChangeReplicas, ServingReply, group};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::collection;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::tables::LOADS;
 
 /// The replicas are chosen when the command is applied, so that concurrent changes do not undo each other.
@@ -25,16 +25,16 @@ impl TransferReplicas {
     /// The first apply version with this command.
     pub const SINCE: u32 = 11;
 
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<ServingReply, Refusal> {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<ServingReply, ApplyError> {
         let row = collection::find_by_id(ctx.txn, self.collection_id)?;
         let load = LOADS.get(ctx.txn, &row.id)?;
-        self.change(&group::all(ctx.txn)?, load.as_ref(), &row.name)?.apply(ctx)
+        self.to_change(&group::all(ctx.txn)?, load.as_ref(), &row.name)?.apply(ctx)
     }
 
-    /// Returns the change that does this to the given load. `collection` is its name.
-    pub fn change(
+    /// Converts this transfer into a replica change for `load`. `collection` is the name to use in errors.
+    pub fn to_change(
         &self,
-        groups: &Groups,
+        groups: &GroupMap,
         load: Option<&store::Load>,
         collection: &str,
     ) -> Result<ChangeReplicas, Rejection> {
@@ -43,31 +43,31 @@ impl TransferReplicas {
         let Some(load) = load else {
             return Err(Rejection::CollectionNotLoaded { collection: collection.to_owned(), detail: String::new() });
         };
-        let mut wanted: Vec<String> = load.replicas.iter().map(|replica| replica.resource_group.clone()).collect();
+        let mut assigned: Vec<String> = load.replicas.iter().map(|replica| replica.resource_group.clone()).collect();
         let count = usize::try_from(*count).unwrap_or(usize::MAX);
-        if count > wanted.len() {
+        if count > assigned.len() {
             let detail = "the number of replicas to transfer is greater than the number of replicas in the collection";
-            return Err(unexpected(&count.to_string(), wanted.len().to_string(), detail));
+            return Err(unexpected(&count.to_string(), assigned.len().to_string(), detail));
         }
-        let here: Vec<&mut String> = wanted.iter_mut().filter(|group| *group == source).collect();
-        if here.len() < count {
-            let found = format!("only found [{}] replicas of collection [{collection}]", here.len());
-            let actual = format!("{found} in source resource group [{source}], but {count} require");
+        let in_source: Vec<&mut String> = assigned.iter_mut().filter(|group| *group == source).collect();
+        if in_source.len() < count {
+            let message = format!("only found [{}] replicas of collection [{collection}]", in_source.len());
+            let actual = format!("{message} in source resource group [{source}], but {count} require");
             let expected = "NumReplica not greater than the number of replica in source resource group";
             return Err(unexpected(expected, actual, ""));
         }
-        here.into_iter().take(count).for_each(|group| target.clone_into(group));
-        Ok(ChangeReplicas { collection_id: self.collection_id, groups: wanted, ts: self.ts })
+        in_source.into_iter().take(count).for_each(|group| target.clone_into(group));
+        Ok(ChangeReplicas { collection_id: self.collection_id, groups: assigned, ts: self.ts })
     }
 
-    fn check(&self, groups: &Groups) -> Result<(), Rejection> {
+    fn check(&self, groups: &GroupMap) -> Result<(), Rejection> {
         let TransferReplicas { source, target, count, .. } = self;
         if let Some(group) = [source, target].into_iter().find(|group| !groups.contains_key(*group)) {
             return Err(Rejection::ResourceGroupNotFound { group: group.clone() });
         }
         if source == target {
-            let both = "source resource group and target resource group should not be the same, resource group:";
-            return Err(Rejection::invalid(format!("{both} {source}")));
+            let message = "source resource group and target resource group should not be the same, resource group:";
+            return Err(Rejection::invalid(format!("{message} {source}")));
         }
         if *count <= 0 {
             return Err(unexpected("NumReplica > 0", format!("invalid NumReplica {count}"), ""));

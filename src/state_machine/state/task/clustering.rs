@@ -1,5 +1,5 @@
-//! The statistics of clustered partitions. A data node writes them with the ids of its unsorted segments. The leader
-//! renames these in the file once they are sorted, and only then are delegators told to read it.
+//! Partition statistics from clustering compactions. A data node writes them with the ids of its unsorted output
+//! segments. Once those are sorted, the leader rewrites the ids in the file, and only then tells delegators to read it.
 
 use std::io;
 
@@ -8,27 +8,27 @@ use serde::{Deserialize, Serialize};
 
 use super::command::TaskReply;
 use crate::pb::store;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
-use crate::state::table::Name;
+use crate::state::table::KeyName;
 use crate::state::tables::{CLUSTERINGS, COLLECTIONS, PARTITION_STATS};
 
 /// The first apply version that records clusterings.
 const SINCE: u32 = 10;
 
-/// The segments of a clustering are sorted and indexed.
+/// Completes a clustering compaction whose output segments are sorted and indexed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndClustering {
     pub vchannel: String,
     pub partition_id: i64,
     pub version: i64,
-    /// Whether the file with the statistics exists, and names the sorted segments.
+    /// Whether the statistics file exists and refers to the sorted segments.
     pub has_statistics: bool,
 }
 
 impl EndClustering {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<TaskReply, Refusal> {
-        let key = (Name::from(self.vchannel.clone()), self.partition_id);
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<TaskReply, ApplyError> {
+        let key = (KeyName::from(self.vchannel.clone()), self.partition_id);
         let Some(clustering) = CLUSTERINGS.get(ctx.txn, &key)?.filter(|row| row.version == self.version) else {
             return Ok(TaskReply::Gone);
         };
@@ -42,8 +42,8 @@ impl EndClustering {
     }
 }
 
-/// Records the result of a clustering. It replaces an earlier one of the partition that has not ended.
-pub(super) fn written(ctx: &mut CommandContext<'_, '_>, task: &store::Task, segments: &[i64]) {
+/// Records the output of a clustering compaction, replacing any unfinished earlier clustering of the partition.
+pub(super) fn record_output(ctx: &mut CommandContext<'_, '_>, task: &store::Task, segments: &[i64]) {
     if ctx.apply_version < SINCE {
         return;
     }
@@ -55,20 +55,24 @@ pub(super) fn written(ctx: &mut CommandContext<'_, '_>, task: &store::Task, segm
         segments: segments.to_vec(),
         request: task.request,
     };
-    CLUSTERINGS.put(ctx.txn, &(Name::from(task.vchannel.clone()), task.partition_id), &clustering);
+    CLUSTERINGS.put(ctx.txn, &(KeyName::from(task.vchannel.clone()), task.partition_id), &clustering);
 }
 
-pub(in crate::state) fn partition_dropped(txn: &mut Txn<'_>, collection_id: i64, partition_id: i64) -> io::Result<()> {
+pub(in crate::state) fn on_partition_dropped(
+    txn: &mut Txn<'_>,
+    collection_id: i64,
+    partition_id: i64,
+) -> io::Result<()> {
     for vchannel in COLLECTIONS.get_or_default(txn, &collection_id)?.vchannels {
-        let key = (Name::from(vchannel), partition_id);
-        CLUSTERINGS.delete_if_there(txn, &key)?;
-        PARTITION_STATS.delete_if_there(txn, &key)?;
+        let key = (KeyName::from(vchannel), partition_id);
+        CLUSTERINGS.delete_if_exists(txn, &key)?;
+        PARTITION_STATS.delete_if_exists(txn, &key)?;
     }
     Ok(())
 }
 
-pub(in crate::state) fn channel_deleted(txn: &mut Txn<'_>, vchannel: &str) -> io::Result<()> {
-    let name = Name::from(vchannel.to_owned());
+pub(in crate::state) fn on_channel_deleted(txn: &mut Txn<'_>, vchannel: &str) -> io::Result<()> {
+    let name = KeyName::from(vchannel.to_owned());
     for (key, _) in CLUSTERINGS.page(txn, &name, None, usize::MAX)? {
         CLUSTERINGS.delete(txn, &key);
     }

@@ -1,21 +1,21 @@
-//! The leader's commands about the tasks of data nodes.
+//! The commands with which the leader queues, assigns and completes data node tasks, and their replies.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use super::clustering::EndClustering;
+use super::compaction::{self, CompactionSpec};
 use super::failure::FailAttempt;
-use super::order::{self, OrderCompaction};
+use super::manual::{self, DeferCompaction};
 use super::outcome::{self, TaskOutput};
-use super::record::{self, DeferCompaction};
 use super::rules::TaskRules;
-use super::{needs, queue, starts};
-use crate::state::context::{CommandContext, Outcome};
+use super::{backfill, queue, trigger};
+use crate::state::context::{CommandContext, CommandResult};
 use crate::state::reply::Reply;
-use crate::state::worker::{Feature, begin_use};
+use crate::state::worker::{Feature, use_feature};
 
-/// The log stores variants by index: only append variants, never reorder, change or remove them.
+/// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TaskCommand {
     Assign(AssignTask),
@@ -26,34 +26,34 @@ pub enum TaskCommand {
         attempt: i64,
         reason: String,
     },
-    /// Checks more of the segments that are older than an index.
+    /// Backfills an index: queues builds for the next batch of segments that predate it.
     Start {
         collection_id: i64,
         index_id: i64,
     },
     /// Queues compactions that the leader planned.
-    Compact(Vec<OrderCompaction>),
-    /// Queues the compactions that a user requested, and records them for questions about their state.
+    Compact(Vec<CompactionSpec>),
+    /// Queues the tasks of a manual compaction, and records it so that the user can query its state.
     BeginCompaction {
         collection_id: i64,
-        orders: Vec<OrderCompaction>,
+        plans: Vec<CompactionSpec>,
     },
-    /// No node has finished the compaction or the sort in several attempts.
-    GiveUp {
+    /// Aborts a compaction or sort that no node has finished in several attempts.
+    Abandon {
         id: i64,
         attempt: i64,
     },
     FailAttempt(FailAttempt),
-    /// Queues the statistics of texts and JSON that these segments lack.
+    /// Queues tasks for the text and JSON statistics that these segments lack.
     Statistics {
         segments: Vec<i64>,
     },
     EndClustering(EndClustering),
     Configure(TaskRules),
-    /// Ends the way back to Milvus 2.6, before a node builds an index in a version that 2.6 cannot read.
+    /// Rules out a rollback to Milvus 2.6, before a node builds an index in a version that 2.6 cannot read.
     UseNewIndexVersion,
     DeferCompaction(DeferCompaction),
-    /// The leader has ordered the tasks of this deferred compaction.
+    /// The leader has queued the tasks of this deferred compaction.
     EndDeferral {
         id: i64,
     },
@@ -62,44 +62,43 @@ pub enum TaskCommand {
 /// Variants are stored by index: only append them, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TaskReply {
-    /// The node has the task. Its row contains the details.
+    /// The task is assigned to the node. The task's row contains the details.
     Assigned { attempt: i64 },
     /// The task is finished, belongs to a later attempt, or is no longer needed.
     Gone,
     /// The result was accepted.
     Done,
     Started {
-        /// Whether some segments are still unchecked.
+        /// Whether the index backfill has segments left to check.
         more: bool,
     },
-    /// The ids of the tasks. 0 if an input is gone, busy or unfit.
-    Ordered { tasks: Vec<i64> },
-    /// The id of a user's compaction, and of its tasks as in `Ordered`. -1 if there is nothing to compact.
+    /// The id of each queued task, or 0 if one of its inputs is missing, busy or ineligible.
+    Planned { tasks: Vec<i64> },
+    /// The manual compaction's id (-1 if there is nothing to compact), and its task ids as in `Planned`.
     Begun { id: i64, tasks: Vec<i64> },
-    /// The task waits, because it must not run at the same time as another one.
+    /// The task stays queued, because it conflicts with another task.
     Held,
-    /// A segment has changed since the node got the task. The result was ignored, and the task is queued again.
+    /// A segment has changed since the task was assigned. The result was discarded and the task requeued.
     Outdated,
 }
 
-/// Assigns a task to a node as a new attempt, with its own ids for files. Results of earlier attempts are then
-/// rejected.
+/// Assigns a task to a node as a new attempt with fresh file ids. Results of earlier attempts are then rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignTask {
     pub id: i64,
     pub node: i64,
     /// The revision of the key space at which the node registered.
     pub node_revision: i64,
-    /// Maximum number of ids that the node may need for files.
-    pub logs: u32,
+    /// Maximum number of binlog ids that the node may need.
+    pub log_id_count: u32,
 }
 
-/// A node has finished a task.
+/// Reports that a node has finished a task. `made` is the task's output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FinishTask {
     pub id: i64,
     pub attempt: i64,
-    pub made: TaskOutput,
+    pub output: TaskOutput,
 }
 
 impl TaskCommand {
@@ -112,7 +111,7 @@ impl TaskCommand {
             TaskCommand::Start { .. } => "start_index",
             TaskCommand::Compact(_) => "order_compactions",
             TaskCommand::BeginCompaction { .. } => "begin_compaction",
-            TaskCommand::GiveUp { .. } => "give_up_work",
+            TaskCommand::Abandon { .. } => "give_up_work",
             TaskCommand::FailAttempt(_) => "fail_attempt",
             TaskCommand::Statistics { .. } => "order_statistics",
             TaskCommand::EndClustering(_) => "end_clustering",
@@ -123,22 +122,24 @@ impl TaskCommand {
         }
     }
 
-    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         match self {
             TaskCommand::Assign(command) => queue::assign(ctx, command),
-            TaskCommand::Finish(FinishTask { id, attempt, made }) => outcome::finish(ctx, *id, *attempt, made),
+            TaskCommand::Finish(FinishTask { id, attempt, output }) => outcome::finish(ctx, *id, *attempt, output),
             TaskCommand::Fail { id, attempt, reason } => outcome::fail(ctx, *id, *attempt, reason),
-            TaskCommand::Start { collection_id, index_id } => starts::go_on(ctx, *collection_id, *index_id),
-            TaskCommand::Compact(orders) => order::compact(ctx, orders),
-            TaskCommand::BeginCompaction { collection_id, orders } => order::begin(ctx, *collection_id, orders),
-            TaskCommand::GiveUp { id, attempt } => outcome::give_up(ctx, *id, *attempt),
+            TaskCommand::Start { collection_id, index_id } => backfill::step(ctx, *collection_id, *index_id),
+            TaskCommand::Compact(plans) => compaction::enqueue_all(ctx, plans),
+            TaskCommand::BeginCompaction { collection_id, plans } => {
+                compaction::begin_manual(ctx, *collection_id, plans)
+            }
+            TaskCommand::Abandon { id, attempt } => outcome::abort(ctx, *id, *attempt),
             TaskCommand::FailAttempt(command) => command.apply(ctx),
-            TaskCommand::Statistics { segments } => needs::order_statistics(ctx, segments),
+            TaskCommand::Statistics { segments } => trigger::enqueue_statistics(ctx, segments),
             TaskCommand::EndClustering(command) => command.apply(ctx),
             TaskCommand::Configure(rules) => rules.apply(ctx),
-            TaskCommand::UseNewIndexVersion => begin_use(ctx, Feature::NewIndexVersion).map(|()| TaskReply::Done),
+            TaskCommand::UseNewIndexVersion => use_feature(ctx, Feature::NewIndexVersion).map(|()| TaskReply::Done),
             TaskCommand::DeferCompaction(command) => command.apply(ctx),
-            TaskCommand::EndDeferral { id } => record::end_deferral(ctx.txn, *id),
+            TaskCommand::EndDeferral { id } => manual::end_deferral(ctx.txn, *id),
         }
         .map(Reply::Task)
     }
@@ -155,12 +156,12 @@ impl fmt::Display for TaskCommand {
             TaskCommand::Start { collection_id, index_id } => {
                 write!(f, "start index {index_id} collection={collection_id}")
             }
-            TaskCommand::Compact(orders) => order::describe(f, orders),
-            TaskCommand::BeginCompaction { collection_id, orders } => {
+            TaskCommand::Compact(plans) => compaction::fmt_specs(f, plans),
+            TaskCommand::BeginCompaction { collection_id, plans } => {
                 write!(f, "begin compaction collection={collection_id}: ")?;
-                order::describe(f, orders)
+                compaction::fmt_specs(f, plans)
             }
-            TaskCommand::GiveUp { id, attempt } => write!(f, "give up work {id} attempt={attempt}"),
+            TaskCommand::Abandon { id, attempt } => write!(f, "give up work {id} attempt={attempt}"),
             TaskCommand::FailAttempt(FailAttempt { id, attempt, reason, is_final }) => {
                 write!(f, "fail attempt {attempt} of work {id} is_final={is_final}: {}", reason.escape_debug())
             }

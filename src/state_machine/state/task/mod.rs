@@ -1,52 +1,52 @@
-//! The tasks of data nodes on segments: sorting, building indexes, statistics of texts and JSON, and compactions.
+//! Data node tasks on segments: sorts, index builds, text and JSON statistics, and compactions.
 //!
-//! Writing a segment or creating an index also queues the tasks that follow from it, so nothing searches for them. The
-//! leader assigns tasks to nodes (`datacoord/task`) and records their results.
+//! Writing a segment or creating an index also queues the resulting tasks, so nothing has to scan for work. The leader
+//! assigns tasks to nodes (`datacoord/task`) and records their results.
 //!
-//! - `command`: the leader's commands; `queue`: the ordered tasks; `needs`: the next task of a segment;
-//! - `order`: compactions that the leader or a user wants; `exclude`: which of them must not run at the same time;
-//! - `deletes`: the segments that deletes concern; `record`: the compactions of users;
-//! - `outcome`: the results of nodes; `replace`: new segments in place of their inputs;
-//! - `failure`: attempts that failed; `clustering`: the statistics of clustered partitions;
-//! - `worth`: which segments are large enough for an index; `starts`: segments that are older than an index;
-//! - `totals`: the progress of indexes; `view`: queries for services; `rules`: the replicated settings;
-//! - `covered`: whether queries can use a segment's files; `revive`: segments that return after a drop.
+//! - `command`: the leader's commands; `queue`: the task queue; `trigger`: queues a segment's next tasks;
+//! - `compaction`: queues planned and manual compactions; `exclusion`: which of them must not run concurrently;
+//! - `deletes`: the targets of L0 compactions; `manual`: the records of manual compactions;
+//! - `outcome`: task results; `replace`: replaces input segments with their outputs;
+//! - `failure`: failed attempts; `clustering`: the statistics of clustered partitions;
+//! - `threshold`: which segments are large enough for an index; `backfill`: segments that predate an index;
+//! - `totals`: index progress; `view`: queries for services; `rules`: the replicated settings;
+//! - `coverage`: whether a segment is indexed and can be served; `revive`: segments of undropped collections.
 
+mod backfill;
 mod clustering;
 mod command;
-mod covered;
+mod compaction;
+mod coverage;
 mod deletes;
-mod exclude;
+mod exclusion;
 mod failure;
-mod needs;
-mod order;
+mod manual;
 mod outcome;
 mod queue;
-mod record;
 mod replace;
 mod revive;
 mod rules;
-mod starts;
 #[cfg(test)]
 mod tests;
+mod threshold;
 mod totals;
+mod trigger;
 mod view;
-mod worth;
 
+pub(super) use backfill::on_index_created;
 pub use clustering::EndClustering;
-pub(super) use clustering::{channel_deleted, partition_dropped};
+pub(super) use clustering::{on_channel_deleted, on_partition_dropped};
 pub use command::{AssignTask, FinishTask, TaskCommand, TaskReply};
-pub use covered::Covered;
+pub use compaction::{CompactionSpec, QUEUED_L0_SINCE, QUEUED_MERGES_SINCE};
+pub use coverage::IndexCoverage;
 pub use failure::FailAttempt;
-pub(super) use failure::{segment_dropped, shortened};
-pub(super) use needs::follow;
-pub use needs::{STATISTICS_AT_ONCE, missing_statistics};
-pub use order::{OrderCompaction, QUEUED_DELETES_SINCE, QUEUED_MERGES_SINCE};
+pub(super) use failure::{on_segment_dropped, truncate_reason};
+pub use manual::{DEFERRED_SINCE, DeferCompaction};
 pub use outcome::{BuiltIndex, CompactedSegment, SortedSegment, TaskOutput, WrittenDeletes};
-pub use queue::{ASSIGNED, SORTS, is_compaction, place_of};
-pub use record::{DEFERRED_SINCE, DeferCompaction};
+pub use queue::{RANK_ASSIGNED, RANK_URGENT, is_compaction, kind_rank};
 pub(super) use revive::{end_tasks, revive_indexes};
 pub use rules::TaskRules;
-pub(super) use starts::index_created;
-pub(super) use totals::{counts as counts_for_indexes, put as put_index, segment_written};
+pub(super) use totals::{is_indexable as counts_for_indexes, on_segment_written, put as put_index};
+pub(super) use trigger::enqueue_next;
+pub use trigger::{STATISTICS_BATCH_SIZE, missing_statistics};
 pub use view::TaskView;

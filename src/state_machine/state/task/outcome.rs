@@ -1,33 +1,33 @@
-//! The results of nodes. A result is accepted only if it is from the latest attempt, its segments still exist, and
-//! their files have not changed since. The same entry then stores the result and removes the task.
+//! Applies task results from data nodes. A result is accepted only if it is from the latest attempt, its segments still
+//! exist, and their files are unchanged. The same Raft entry then stores the result and removes the task.
 
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use super::command::TaskReply;
-use super::queue::{is_compaction, remove, take_back, wanted};
-use super::{deletes, exclude, failure, record, replace, totals};
+use super::queue::{is_compaction, live_inputs, remove, unassign};
+use super::{deletes, exclusion, failure, manual, replace, totals};
 use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentState};
 use crate::pb::store::{self, CompactionPlanState, TaskKind};
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
 use crate::state::segment;
 use crate::state::tables::{COLLECTIONS, SEGMENT_FILES, SEGMENT_INDEXES, SEGMENTS, TASKS};
 
-/// The first apply version in which an attempt records by which rule its rows expire.
+/// The first apply version in which an attempt records the row expiry (TTL) rule that it uses.
 const EXPIRY_RULE_SINCE: u32 = 11;
 
-/// The log stores variants by index: only append variants, never reorder, change or remove them.
+/// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TaskOutput {
     Sorted(SortedSegment),
     Index(BuiltIndex),
-    /// An encoded [`store::SegmentFiles`] that contains only statistics of texts or JSON.
+    /// An encoded [`store::SegmentFiles`] that contains only text or JSON statistics.
     Statistics(Vec<u8>),
     /// The new segments of a merge.
     Compacted(Vec<CompactedSegment>),
-    /// The new files of the segments that contain deleted rows.
+    /// The new deltalogs of an L0 compaction's target segments.
     Deletes(Vec<WrittenDeletes>),
 }
 
@@ -42,16 +42,16 @@ pub struct SortedSegment {
     pub files: Vec<u8>,
 }
 
-/// A segment with rows of several others.
+/// An output segment of a merge or clustering compaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompactedSegment {
-    /// An id from the task's range.
+    /// An id from the range that was preallocated for the task.
     pub id: i64,
     pub is_sorted: bool,
     pub content: SortedSegment,
 }
 
-/// The deletes that concern one segment.
+/// The deltalogs that an L0 compaction wrote for one target segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WrittenDeletes {
     pub segment_id: i64,
@@ -73,29 +73,29 @@ pub(super) fn finish(
     ctx: &mut CommandContext<'_, '_>,
     id: i64,
     attempt: i64,
-    made: &TaskOutput,
-) -> Result<TaskReply, Refusal> {
+    output: &TaskOutput,
+) -> Result<TaskReply, ApplyError> {
     let is_current = |task: &store::Task| task.attempt == attempt && task.node != 0;
     let Some(task) = TASKS.get(ctx.txn, &id)?.filter(is_current) else { return Ok(TaskReply::Gone) };
-    let is_truncating = exclude::is_truncating(ctx.txn, task.kind(), &task.vchannel)?;
-    let Some(segments) = wanted(ctx.txn, &task)?.filter(|_| !is_truncating) else {
+    let is_truncating = exclusion::is_truncating(ctx.txn, task.kind(), &task.vchannel)?;
+    let Some(segments) = live_inputs(ctx.txn, &task)?.filter(|_| !is_truncating) else {
         end(ctx, &task, CompactionPlanState::Failed, Vec::new())?;
         return Ok(TaskReply::Gone);
     };
     if is_outdated(ctx, &task, &segments)? {
-        take_back(ctx, &task);
+        unassign(ctx, &task);
         return Ok(TaskReply::Outdated);
     }
     let mut targets = Vec::new();
-    match (task.kind(), made) {
-        (TaskKind::Sort, TaskOutput::Sorted(sorted)) => replace::sorted(ctx, &task, segments, sorted)?,
-        (TaskKind::Index, TaskOutput::Index(index)) => built(ctx, &task, index)?,
+    match (task.kind(), output) {
+        (TaskKind::Sort, TaskOutput::Sorted(sorted)) => replace::finish_sort(ctx, &task, segments, sorted)?,
+        (TaskKind::Index, TaskOutput::Index(index)) => finish_index(ctx, &task, index)?,
         (TaskKind::Text | TaskKind::Json, TaskOutput::Statistics(files)) => add_statistics(ctx, segments, files)?,
-        (TaskKind::Merge | TaskKind::Cluster, TaskOutput::Compacted(made)) => {
-            targets = replace::merged(ctx, &task, segments, made)?;
+        (TaskKind::Merge | TaskKind::Cluster, TaskOutput::Compacted(output)) => {
+            targets = replace::finish_merge(ctx, &task, segments, output)?;
         }
-        (TaskKind::L0Compaction, TaskOutput::Deletes(made)) => {
-            targets = add_deletes(ctx, &task, made)?;
+        (TaskKind::L0Compaction, TaskOutput::Deletes(output)) => {
+            targets = add_deletes(ctx, &task, output)?;
             drop_inputs(ctx, segments, &[])?;
         }
         _ => return Err(Rejection::invalid(format!("the result does not match the kind of work {id}")).into()),
@@ -104,8 +104,8 @@ pub(super) fn finish(
     Ok(TaskReply::Done)
 }
 
-/// Returns the rule by which an attempt of this task would leave out rows now.
-pub(super) fn expiry_rule(ctx: &CommandContext<'_, '_>, task: &store::Task) -> Result<String, Refusal> {
+/// Returns the expiry rule by which an attempt that starts now would discard rows.
+pub(super) fn expiry_rule(ctx: &CommandContext<'_, '_>, task: &store::Task) -> Result<String, ApplyError> {
     let rewrites = matches!(task.kind(), TaskKind::Sort | TaskKind::Merge | TaskKind::Cluster);
     if !rewrites || ctx.apply_version < EXPIRY_RULE_SINCE {
         return Ok(String::new());
@@ -113,19 +113,23 @@ pub(super) fn expiry_rule(ctx: &CommandContext<'_, '_>, task: &store::Task) -> R
     Ok(COLLECTIONS.get(ctx.txn, &task.collection_id)?.map(|row| row.expiry_rule()).unwrap_or_default())
 }
 
-/// Whether the result lacks deletes, or rows that deletes concern, because they were written after the node got the
-/// task. Or whether it may lack rows that no longer expire.
-fn is_outdated(ctx: &CommandContext<'_, '_>, task: &store::Task, segments: &[store::Segment]) -> Result<bool, Refusal> {
+/// Whether the result is stale: it misses deletes or target rows that were written after the task was assigned, or it
+/// may have discarded rows under an expiry rule that has since changed.
+fn is_outdated(
+    ctx: &CommandContext<'_, '_>,
+    task: &store::Task,
+    segments: &[store::Segment],
+) -> Result<bool, ApplyError> {
     let has_changed = |segment: &store::Segment| segment.files_revision > task.given_index;
     match task.kind() {
         TaskKind::Sort | TaskKind::Merge | TaskKind::Cluster => {
-            let has_other_rule = !task.expiry_rule.is_empty() && task.expiry_rule != expiry_rule(ctx, task)?;
-            Ok(has_other_rule || segments.iter().any(has_changed))
+            let rule_changed = !task.expiry_rule.is_empty() && task.expiry_rule != expiry_rule(ctx, task)?;
+            Ok(rule_changed || segments.iter().any(has_changed))
         }
         TaskKind::L0Compaction => {
-            Ok(segments.iter().any(has_changed) || !deletes::are_complete(ctx, segments, &task.targets)?)
+            Ok(segments.iter().any(has_changed) || !deletes::has_all_targets(ctx, segments, &task.targets)?)
         }
-        // Deletes change no index and no statistics.
+        // Deletes do not affect indexes or statistics.
         TaskKind::Index | TaskKind::Text | TaskKind::Json | TaskKind::Unspecified => Ok(false),
     }
 }
@@ -136,11 +140,11 @@ pub(super) fn end(
     task: &store::Task,
     state: CompactionPlanState,
     targets: Vec<i64>,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     remove(ctx.txn, task);
-    record::end(ctx.txn, task, state, targets)?;
+    manual::end_plan(ctx.txn, task, state, targets)?;
     let is_done = state == CompactionPlanState::Completed;
-    let failure = failure::of_task(ctx.txn, task)?.filter(|failure| !is_done && failure.task_id == task.id);
+    let failure = failure::for_task(ctx.txn, task)?.filter(|failure| !is_done && failure.task_id == task.id);
     let action = match task.kind() {
         TaskKind::Index if is_done => Some("built"),
         TaskKind::Index => Some("failed"),
@@ -150,57 +154,57 @@ pub(super) fn end(
     if let Some(action) = action {
         failure::event(task, action, failure.as_ref()).write(ctx)?;
     }
-    // The row of a failed index has the reason.
+    // A failed index build keeps its reason in the segment index row.
     if is_done || task.kind() == TaskKind::Index {
-        failure::forget(ctx.txn, task)?;
+        failure::clear(ctx.txn, task)?;
     }
     if is_compaction(task.kind()) || task.kind() == TaskKind::Sort {
-        // Tasks that were held may begin.
+        // Tasks that were blocked by this one may start now.
         ctx.events.push(Event::TasksChanged { collection_id: task.collection_id });
     }
     Ok(())
 }
 
-/// Drops segments whose content is now in others. Their records stay until their files are deleted.
+/// Drops the inputs of a finished compaction. Their records remain until their files are deleted.
 pub(super) fn drop_inputs(
     ctx: &mut CommandContext<'_, '_>,
     inputs: Vec<store::Segment>,
     new: &[i64],
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     for input in inputs {
-        segment::drop_one(ctx, store::Segment { compacted: true, compacted_to: new.to_vec(), ..input })?;
+        segment::drop_segment(ctx, store::Segment { compacted: true, compacted_to: new.to_vec(), ..input })?;
     }
     Ok(())
 }
 
-/// Adds deletes to the segments that they concern. Returns these segments.
+/// Appends the new deltalogs to their target segments, and returns the ids of these segments.
 fn add_deletes(
     ctx: &mut CommandContext<'_, '_>,
     task: &store::Task,
-    made: &[WrittenDeletes],
-) -> Result<Vec<i64>, Refusal> {
-    let mut changed = Vec::with_capacity(made.len());
-    for WrittenDeletes { segment_id, files } in made {
+    output: &[WrittenDeletes],
+) -> Result<Vec<i64>, ApplyError> {
+    let mut changed = Vec::with_capacity(output.len());
+    for WrittenDeletes { segment_id, files } in output {
         if task.targets.binary_search(segment_id).is_err() {
             let detail = format!("work {} has no segment {segment_id}", task.id);
             return Err(Rejection::invalid(detail).into());
         }
         let is_live = |row: &store::Segment| row.state() == SegmentState::Flushed;
         let Some(target) = SEGMENTS.get(ctx.txn, segment_id)?.filter(is_live) else { continue };
-        let mut files_now = SEGMENT_FILES.get_or_default(ctx.txn, segment_id)?;
+        let mut stored = SEGMENT_FILES.get_or_default(ctx.txn, segment_id)?;
         for group in decode(files)?.deltalogs {
-            match files_now.deltalogs.iter_mut().find(|known| known.field_id == group.field_id) {
-                Some(known) => known.binlogs.extend(group.binlogs),
-                None => files_now.deltalogs.push(group),
+            match stored.deltalogs.iter_mut().find(|old| old.field_id == group.field_id) {
+                Some(old) => old.binlogs.extend(group.binlogs),
+                None => stored.deltalogs.push(group),
             }
         }
-        segment::save_files(ctx, target, &files_now)?;
+        segment::save_files(ctx, target, &stored)?;
         changed.push(*segment_id);
     }
     Ok(changed)
 }
 
-fn built(ctx: &mut CommandContext<'_, '_>, task: &store::Task, made: &BuiltIndex) -> Result<(), Refusal> {
+fn finish_index(ctx: &mut CommandContext<'_, '_>, task: &store::Task, output: &BuiltIndex) -> Result<(), ApplyError> {
     let key = (task.segment_id, task.index_id);
     let Some(row) = SEGMENT_INDEXES.get(ctx.txn, &key)? else { return Err(SEGMENT_INDEXES.missing(&key).into()) };
     let row = store::SegmentIndex {
@@ -208,11 +212,11 @@ fn built(ctx: &mut CommandContext<'_, '_>, task: &store::Task, made: &BuiltIndex
         fail_reason: String::new(),
         build_id: task.task_id(),
         version: task.attempt,
-        files: made.files.clone(),
-        disk_bytes: made.disk_bytes,
-        memory_bytes: made.memory_bytes,
-        engine_version: made.engine_version,
-        scalar_engine_version: made.scalar_engine_version,
+        files: output.files.clone(),
+        disk_bytes: output.disk_bytes,
+        memory_bytes: output.memory_bytes,
+        engine_version: output.engine_version,
+        scalar_engine_version: output.scalar_engine_version,
         ..row
     };
     totals::put(ctx.txn, &row)?;
@@ -220,37 +224,41 @@ fn built(ctx: &mut CommandContext<'_, '_>, task: &store::Task, made: &BuiltIndex
     Ok(())
 }
 
-fn add_statistics(ctx: &mut CommandContext<'_, '_>, segments: Vec<store::Segment>, made: &[u8]) -> Result<(), Refusal> {
-    let made = decode(made)?;
+fn add_statistics(
+    ctx: &mut CommandContext<'_, '_>,
+    segments: Vec<store::Segment>,
+    stats: &[u8],
+) -> Result<(), ApplyError> {
+    let stats = decode(stats)?;
     for segment in segments {
         let mut files = SEGMENT_FILES.get_or_default(ctx.txn, &segment.id)?;
-        files.text_stats.extend(made.text_stats.clone());
-        files.json_stats.extend(made.json_stats.clone());
+        files.text_stats.extend(stats.text_stats.clone());
+        files.json_stats.extend(stats.json_stats.clone());
         SEGMENT_FILES.put(ctx.txn, &segment.id, &files);
         ctx.events.push(Event::SegmentsChanged { collection_id: segment.collection_id });
     }
     Ok(())
 }
 
-/// Records a failed task. A failed index is not retried, and users see the reason. Sorting is required, so it is tried
-/// again. Statistics only make searches faster, so the leader orders them again much later. The segments of a failed
-/// compaction are free for another one.
+/// Records a failed task. A failed index build is not retried, and users see the reason. A sort is mandatory, so it is
+/// retried. Statistics only speed up searches, so the leader requeues them much later. The inputs of a failed
+/// compaction become available to other compactions.
 pub(super) fn fail(
     ctx: &mut CommandContext<'_, '_>,
     id: i64,
     attempt: i64,
     reason: &str,
-) -> Result<TaskReply, Refusal> {
+) -> Result<TaskReply, ApplyError> {
     let Some(task) = TASKS.get(ctx.txn, &id)?.filter(|task| task.attempt == attempt) else {
         return Ok(TaskReply::Gone);
     };
-    let is_wanted = wanted(ctx.txn, &task)?.is_some();
-    if task.kind() == TaskKind::Sort && is_wanted {
+    let is_needed = live_inputs(ctx.txn, &task)?.is_some();
+    if task.kind() == TaskKind::Sort && is_needed {
         return Ok(TaskReply::Done);
     }
     end(ctx, &task, CompactionPlanState::Failed, Vec::new())?;
     let key = (task.segment_id, task.index_id);
-    if let Some(row) = SEGMENT_INDEXES.get(ctx.txn, &key)?.filter(|row| is_wanted && row.build_id == task.id) {
+    if let Some(row) = SEGMENT_INDEXES.get(ctx.txn, &key)?.filter(|row| is_needed && row.build_id == task.id) {
         let (state, fail_reason) = (IndexState::Failed.into(), reason.to_owned());
         totals::put(ctx.txn, &store::SegmentIndex { state, fail_reason, ..row })?;
         ctx.events.push(Event::TasksChanged { collection_id: task.collection_id });
@@ -258,13 +266,13 @@ pub(super) fn fail(
     Ok(TaskReply::Done)
 }
 
-/// Ends a compaction that no node has finished. A sort is required, so it returns to the queue. Deletes wait for the
-/// sorts that nodes have, and all other sorts wait for the deletes.
-pub(super) fn give_up(ctx: &mut CommandContext<'_, '_>, id: i64, attempt: i64) -> Result<TaskReply, Refusal> {
-    let is_meant = |task: &store::Task| task.attempt == attempt;
-    let Some(task) = TASKS.get(ctx.txn, &id)?.filter(is_meant) else { return Ok(TaskReply::Gone) };
+/// Aborts a compaction that no node has finished. A sort is mandatory, so it is requeued instead. While assigned, it
+/// would block L0 compactions, which in turn block all other sorts.
+pub(super) fn abort(ctx: &mut CommandContext<'_, '_>, id: i64, attempt: i64) -> Result<TaskReply, ApplyError> {
+    let is_current = |task: &store::Task| task.attempt == attempt;
+    let Some(task) = TASKS.get(ctx.txn, &id)?.filter(is_current) else { return Ok(TaskReply::Gone) };
     match task.kind() {
-        TaskKind::Sort if task.node != 0 => take_back(ctx, &task),
+        TaskKind::Sort if task.node != 0 => unassign(ctx, &task),
         kind if is_compaction(kind) => end(ctx, &task, CompactionPlanState::Timeout, Vec::new())?,
         _ => return Ok(TaskReply::Gone),
     }

@@ -1,53 +1,53 @@
-//! The queue of tasks: first those that nodes have, then the waiting ones by urgency and age. A segment has at most one
-//! task of each kind, and one for each index.
+//! The task queue, ordered by rank and then by age: assigned tasks first, then pending tasks by urgency. A segment has
+//! at most one task of each kind, except that it has one build per index.
 
 use std::io;
 
 use roost_raft::kv::{Read, Txn};
 
 use super::command::{AssignTask, TaskReply};
-use super::{deletes, exclude, needs, outcome, totals};
+use super::{deletes, exclusion, outcome, totals, trigger};
 use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentState};
 use crate::pb::store::{self, CollectionState, CompactionPlanState, TaskKind};
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
-use crate::state::limits::MAX_LOG_IDS;
+use crate::state::limits::MAX_BINLOG_IDS;
 use crate::state::tables::{COLLECTIONS, INDEXES, SEGMENT_INDEXES, SEGMENT_TASKS, SEGMENTS, TASK_QUEUE, TASKS};
 use crate::state::{garbage, id};
 
-/// The place in the queue of tasks that were assigned to a node.
-pub const ASSIGNED: u8 = 0;
-/// The last place in the queue of tasks that are urgent: sorts, and the deletes that sorts wait for.
-pub const SORTS: u8 = 1;
-/// The place of tasks that make searches faster.
-const INDEXING: u8 = 2;
-/// The number of ids for the new segments of a compaction.
-const NEW_SEGMENTS: u32 = 10_000;
+/// The queue rank of tasks that are assigned to a node.
+pub const RANK_ASSIGNED: u8 = 0;
+/// The queue rank of urgent tasks: sorts, and the L0 compactions that sorts wait for.
+pub const RANK_URGENT: u8 = 1;
+/// The queue rank of tasks that make searches faster.
+const RANK_INDEXING: u8 = 2;
+/// The number of ids preallocated for the output segments of a compaction.
+const OUTPUT_IDS: u32 = 10_000;
 
 impl store::Task {
-    /// Returns the id of the current attempt on its node. A node's answers do not say which attempt they belong to.
+    /// Returns the id under which the node knows the current attempt. Node responses carry no attempt number.
     pub fn task_id(&self) -> i64 {
         if self.plan_id == 0 { self.id } else { self.plan_id }
     }
 }
 
-/// Returns the kind as encoded in keys. The numbers are small.
+/// Returns the kind as encoded in keys. The enum values fit in a byte.
 pub(super) fn kind_key(kind: TaskKind) -> u8 {
     u8::try_from(i32::from(kind)).unwrap_or(u8::MAX)
 }
 
-/// Returns the place in the queue of waiting tasks of this kind. Tasks at the same place are ordered by age.
-pub fn place_of(kind: TaskKind) -> u8 {
+/// Returns the queue rank of pending tasks of this kind. Tasks of equal rank are ordered by age.
+pub fn kind_rank(kind: TaskKind) -> u8 {
     match kind {
-        TaskKind::Sort | TaskKind::L0Compaction => SORTS,
-        TaskKind::Index | TaskKind::Merge | TaskKind::Cluster => INDEXING,
+        TaskKind::Sort | TaskKind::L0Compaction => RANK_URGENT,
+        TaskKind::Index | TaskKind::Merge | TaskKind::Cluster => RANK_INDEXING,
         TaskKind::Text | TaskKind::Json | TaskKind::Unspecified => kind_key(kind),
     }
 }
 
-fn place(task: &store::Task) -> u8 {
-    if task.node == 0 { place_of(task.kind()) } else { ASSIGNED }
+fn rank(task: &store::Task) -> u8 {
+    if task.node == 0 { kind_rank(task.kind()) } else { RANK_ASSIGNED }
 }
 
 /// Whether tasks of this kind have several inputs.
@@ -61,17 +61,17 @@ pub(super) fn inputs(task: &store::Task) -> &[i64] {
 }
 
 /// Queues a task unless the segment has it already. Returns its id.
-pub(super) fn order(
+pub(super) fn enqueue(
     ctx: &mut CommandContext<'_, '_>,
     kind: TaskKind,
     segment: &store::Segment,
     index_id: i64,
-) -> Result<i64, Refusal> {
+) -> Result<i64, ApplyError> {
     if let Some(reference) = SEGMENT_TASKS.get(ctx.txn, &(segment.id, kind_key(kind), index_id))? {
         return Ok(reference.id);
     }
-    // The sorted segment gets the id after the task's id.
-    let id = id::take(ctx, if kind == TaskKind::Sort { 2 } else { 1 })?;
+    // A sort reserves a second id, task id + 1, for its output segment.
+    let id = id::alloc(ctx, if kind == TaskKind::Sort { 2 } else { 1 })?;
     let task = store::Task {
         id,
         kind: kind.into(),
@@ -97,9 +97,9 @@ pub(super) fn add(txn: &mut Txn<'_>, task: &store::Task) {
         SEGMENT_TASKS.put(txn, &key, &store::Reference { id: task.id });
     }
     if is_compaction(task.kind()) {
-        exclude::enter(txn, task);
+        exclusion::register(txn, task);
     }
-    TASK_QUEUE.put(txn, &(place(task), task.id), &store::Present {});
+    TASK_QUEUE.put(txn, &(rank(task), task.id), &store::Present {});
     TASKS.put(txn, &task.id, task);
 }
 
@@ -108,18 +108,18 @@ pub(super) fn remove(txn: &mut Txn<'_>, task: &store::Task) {
         SEGMENT_TASKS.delete(txn, &(*segment_id, kind_key(task.kind()), task.index_id));
     }
     if is_compaction(task.kind()) || (task.kind() == TaskKind::Sort && task.node != 0) {
-        exclude::leave(txn, task);
+        exclusion::unregister(txn, task);
     }
-    TASK_QUEUE.delete(txn, &(place(task), task.id));
+    TASK_QUEUE.delete(txn, &(rank(task), task.id));
     TASKS.delete(txn, &task.id);
 }
 
-/// Takes a task from its node. The next node gets it as a new attempt, so a late result of this one is rejected.
-pub(super) fn take_back(ctx: &mut CommandContext<'_, '_>, task: &store::Task) {
+/// Takes a task away from its node. The attempt number advances, so a late result from that node is rejected.
+pub(super) fn unassign(ctx: &mut CommandContext<'_, '_>, task: &store::Task) {
     requeue(ctx, task, task.attempt.saturating_add(1));
 }
 
-/// Lets a task wait for a node again. `attempt` is the number before that of its next attempt.
+/// Makes a task pending again. Its next assignment gets the number `attempt + 1`.
 pub(super) fn requeue(ctx: &mut CommandContext<'_, '_>, task: &store::Task, attempt: i64) {
     remove(ctx.txn, task);
     add(ctx.txn, &store::Task { node: 0, node_revision: 0, attempt, ..task.clone() });
@@ -127,11 +127,11 @@ pub(super) fn requeue(ctx: &mut CommandContext<'_, '_>, task: &store::Task, atte
 }
 
 /// Returns the segments that a task reads, or `None` if the task is no longer needed.
-pub(super) fn wanted(read: &dyn Read, task: &store::Task) -> io::Result<Option<Vec<store::Segment>>> {
-    let created = |row: store::Collection| row.state() == CollectionState::Created;
-    let is_known = COLLECTIONS.get(read, &task.collection_id)?.is_some_and(created)
+pub(super) fn live_inputs(read: &dyn Read, task: &store::Task) -> io::Result<Option<Vec<store::Segment>>> {
+    let is_created = |row: store::Collection| row.state() == CollectionState::Created;
+    let is_live = COLLECTIONS.get(read, &task.collection_id)?.is_some_and(is_created)
         && (task.kind() != TaskKind::Index || INDEXES.get(read, &(task.collection_id, task.index_id))?.is_some());
-    if !is_known || exclude::is_protected(read, task.kind(), task.collection_id, &task.inputs)? {
+    if !is_live || exclusion::is_protected(read, task.kind(), task.collection_id, &task.inputs)? {
         return Ok(None);
     }
     let mut segments = Vec::with_capacity(inputs(task).len());
@@ -144,20 +144,20 @@ pub(super) fn wanted(read: &dyn Read, task: &store::Task) -> io::Result<Option<V
     Ok(Some(segments))
 }
 
-pub(super) fn assign(ctx: &mut CommandContext<'_, '_>, command: &AssignTask) -> Result<TaskReply, Refusal> {
-    if command.node <= 0 || command.logs > MAX_LOG_IDS {
-        let detail = format!("work {} for node {} with {} ids", command.id, command.node, command.logs);
+pub(super) fn assign(ctx: &mut CommandContext<'_, '_>, command: &AssignTask) -> Result<TaskReply, ApplyError> {
+    if command.node <= 0 || command.log_id_count > MAX_BINLOG_IDS {
+        let detail = format!("work {} for node {} with {} ids", command.id, command.node, command.log_id_count);
         return Err(Rejection::invalid(detail).into());
     }
     let Some(mut task) = TASKS.get(ctx.txn, &command.id)? else { return Ok(TaskReply::Gone) };
-    let Some(segments) = wanted(ctx.txn, &task)? else {
+    let Some(segments) = live_inputs(ctx.txn, &task)? else {
         outcome::end(ctx, &task, CompactionPlanState::Failed, Vec::new())?;
         return Ok(TaskReply::Gone);
     };
-    if exclude::holds(ctx.txn, &task)? {
+    if exclusion::is_blocked(ctx.txn, &task)? {
         return Ok(TaskReply::Held);
     }
-    if needs::skip_index(ctx, &task, &segments)? {
+    if trigger::skip_index(ctx, &task, &segments)? {
         outcome::end(ctx, &task, CompactionPlanState::Completed, Vec::new())?;
         return Ok(TaskReply::Done);
     }
@@ -175,31 +175,31 @@ pub(super) fn assign(ctx: &mut CommandContext<'_, '_>, command: &AssignTask) -> 
             }
         }
     }
-    TASK_QUEUE.delete(ctx.txn, &(place(&task), task.id));
+    TASK_QUEUE.delete(ctx.txn, &(rank(&task), task.id));
     task.attempt = task.attempt.saturating_add(1);
     task.node = command.node;
     task.node_revision = command.node_revision;
     (task.given_index, task.given_ms) = (ctx.index, ctx.now_ms);
     task.expiry_rule = outcome::expiry_rule(ctx, &task)?;
-    task.logs = command.logs.into();
-    task.first_log = if command.logs == 0 { 0 } else { id::take(ctx, command.logs)? };
-    // The original of a restored cluster may have written files under the task's id.
-    let is_inherited = ctx.apply_version >= id::FIRST_KEPT_SINCE && task.id < garbage::first_id(ctx.txn)?;
+    task.logs = command.log_id_count.into();
+    task.first_log = if command.log_id_count == 0 { 0 } else { id::alloc(ctx, command.log_id_count)? };
+    // After a restore, the original cluster may already have written files under the task's id.
+    let is_inherited = ctx.apply_version >= id::FIRST_ID_SINCE && task.id < garbage::first_id(ctx.txn)?;
     if is_compaction(task.kind()) || task.kind() == TaskKind::Sort || task.attempt > 1 || is_inherited {
-        task.plan_id = id::take(ctx, 1)?;
+        task.plan_id = id::alloc(ctx, 1)?;
     }
     if matches!(task.kind(), TaskKind::Merge | TaskKind::Cluster) {
-        (task.first_segment, task.segments) = (id::take(ctx, NEW_SEGMENTS)?, NEW_SEGMENTS.into());
+        (task.first_segment, task.segments) = (id::alloc(ctx, OUTPUT_IDS)?, OUTPUT_IDS.into());
     }
     if task.kind() == TaskKind::Sort {
-        exclude::enter(ctx.txn, &task);
+        exclusion::register(ctx.txn, &task);
     }
-    TASK_QUEUE.put(ctx.txn, &(ASSIGNED, task.id), &store::Present {});
+    TASK_QUEUE.put(ctx.txn, &(RANK_ASSIGNED, task.id), &store::Present {});
     TASKS.put(ctx.txn, &task.id, &task);
     let key = (task.segment_id, task.index_id);
-    if let Some(mut built) = SEGMENT_INDEXES.get(ctx.txn, &key)?.filter(|built| built.build_id == task.id) {
-        built.state = IndexState::InProgress.into();
-        totals::put(ctx.txn, &built)?;
+    if let Some(mut row) = SEGMENT_INDEXES.get(ctx.txn, &key)?.filter(|row| row.build_id == task.id) {
+        row.state = IndexState::InProgress.into();
+        totals::put(ctx.txn, &row)?;
     }
     Ok(TaskReply::Assigned { attempt: task.attempt })
 }

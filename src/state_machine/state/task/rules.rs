@@ -1,4 +1,4 @@
-//! The settings that commands need when they queue tasks. The leader commits its own, so all nodes apply the same.
+//! The settings that apply needs to queue tasks. The leader replicates its values, so that all nodes use the same.
 
 use std::io;
 
@@ -7,25 +7,25 @@ use serde::{Deserialize, Serialize};
 
 use super::command::TaskReply;
 use crate::pb::store;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::limits::MIN_INDEXED_ROWS;
 use crate::state::tables::TASK_RULES;
 
 /// The rules for tasks that are queued from now on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskRules {
-    /// A segment with fewer values gets no index.
+    /// A segment with fewer rows gets no index.
     pub min_indexed_rows: i64,
-    /// The files of one task of an import that counts rows.
+    /// The number of files per pre-import (row counting) task.
     pub files_per_scan: u32,
-    /// The largest size of the files of one task that writes rows.
+    /// The maximum total file size of one import task.
     pub import_task_bytes: i64,
-    /// The ids that are reserved for each imported value.
+    /// The number of ids reserved for each imported value.
     pub ids_per_value: i64,
 }
 
 impl Default for TaskRules {
-    /// The rules of a log without this command. They must never change.
+    /// The rules that apply until the Raft log has a `Configure` command. They must never change.
     fn default() -> Self {
         Self { min_indexed_rows: MIN_INDEXED_ROWS, files_per_scan: 2, import_task_bytes: 16 << 30, ids_per_value: 10 }
     }
@@ -43,7 +43,7 @@ impl TaskRules {
         })
     }
 
-    pub(super) fn apply(self, ctx: &mut CommandContext<'_, '_>) -> Result<TaskReply, Refusal> {
+    pub(super) fn apply(self, ctx: &mut CommandContext<'_, '_>) -> Result<TaskReply, ApplyError> {
         let Self { min_indexed_rows, files_per_scan, import_task_bytes, ids_per_value } = self;
         let row = store::TaskRules { min_indexed_rows, files_per_scan, import_task_bytes, ids_per_value };
         TASK_RULES.put(ctx.txn, &(), &row);

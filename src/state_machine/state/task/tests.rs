@@ -34,11 +34,11 @@ impl World {
     }
 
     fn assign_task(&mut self, id: i64) -> TaskReply {
-        self.task_command(TaskCommand::Assign(AssignTask { id, node: 3, node_revision: 9, logs: 20_000 }))
+        self.task_command(TaskCommand::Assign(AssignTask { id, node: 3, node_revision: 9, log_id_count: 20_000 }))
     }
 
-    fn finish_task(&mut self, id: i64, attempt: i64, made: TaskOutput) -> TaskReply {
-        self.task_command(TaskCommand::Finish(FinishTask { id, attempt, made }))
+    fn finish_task(&mut self, id: i64, attempt: i64, output: TaskOutput) -> TaskReply {
+        self.task_command(TaskCommand::Finish(FinishTask { id, attempt, output }))
     }
 
     fn all_tasks(&self) -> Vec<store::Task> {
@@ -73,12 +73,12 @@ impl World {
     }
 }
 
-fn sorted(rows: i64, files: &store::SegmentFiles) -> TaskOutput {
+fn sort_output(rows: i64, files: &store::SegmentFiles) -> TaskOutput {
     let files = files.encode_to_vec();
     TaskOutput::Sorted(SortedSegment { rows, storage_version: 2, manifest_path: String::new(), files })
 }
 
-fn index() -> TaskOutput {
+fn index_output() -> TaskOutput {
     TaskOutput::Index(BuiltIndex {
         files: vec!["part_0".into()],
         disk_bytes: 5,
@@ -103,9 +103,9 @@ fn a_flushed_segment_is_sorted_and_then_indexed() {
     // The task goes to another node, and the result of the first one arrives late.
     assert_eq!(world.assign_task(sort.id), TaskReply::Assigned { attempt: 2 });
     let (_, files) = flushed(0, &collection, 2000);
-    assert_eq!(world.finish_task(sort.id, 1, sorted(2000, &files)), TaskReply::Gone);
+    assert_eq!(world.finish_task(sort.id, 1, sort_output(2000, &files)), TaskReply::Gone);
     let (_, files) = flushed(0, &collection, 1999);
-    assert_eq!(world.finish_task(sort.id, 2, sorted(1999, &files)), TaskReply::Done);
+    assert_eq!(world.finish_task(sort.id, 2, sort_output(1999, &files)), TaskReply::Done);
 
     let (old, new) = (world.view().segments().get(5000).unwrap(), world.view().segments().get(sort.id + 1).unwrap());
     let (old, new) = (old.unwrap(), new.unwrap());
@@ -117,13 +117,13 @@ fn a_flushed_segment_is_sorted_and_then_indexed() {
 
     let [build] = &world.all_tasks()[..] else { panic!("{:?}", world.all_tasks()) };
     assert_eq!((build.kind(), build.segment_id, build.index_id), (TaskKind::Index, new.id, index_id));
-    assert!(!world.view().tasks().covered(collection.id).unwrap().has(&new).unwrap());
+    assert!(!world.view().tasks().coverage(collection.id).unwrap().covers(&new).unwrap());
     world.assign_task(build.id);
     assert_eq!(world.view().tasks().index(new.id, index_id).unwrap().unwrap().state(), IndexState::InProgress);
-    assert_eq!(world.finish_task(build.id, 1, index()), TaskReply::Done);
+    assert_eq!(world.finish_task(build.id, 1, index_output()), TaskReply::Done);
     let row = world.view().tasks().index(new.id, index_id).unwrap().unwrap();
     assert_eq!((row.state(), row.version, &row.files[..]), (IndexState::Finished, 1, &["part_0".to_owned()][..]));
-    assert!(world.view().tasks().covered(collection.id).unwrap().has(&new).unwrap());
+    assert!(world.view().tasks().coverage(collection.id).unwrap().covers(&new).unwrap());
     assert!(world.all_tasks().is_empty());
     let whole = world.view();
     let tasks = whole.tasks();
@@ -137,27 +137,28 @@ fn a_new_index_reaches_existing_segments() {
     let mut world = World::default();
     let collection = world.new_collection();
     let early = world.new_index(collection.id, "v", "HNSW");
-    assert!(world.view().tasks().starts(9).unwrap().is_empty(), "no segment to check");
+    assert!(world.view().tasks().backfills(9).unwrap().is_empty(), "no segment to check");
     for (id, rows) in [(5000, 3000), (5001, 10)] {
         world.flush_rows(id, &collection, rows);
         let sort = world.all_tasks().into_iter().find(|task| task.kind() == TaskKind::Sort).unwrap();
         world.assign_task(sort.id);
-        world.finish_task(sort.id, 1, sorted(rows, &flushed(0, &collection, rows).1));
+        world.finish_task(sort.id, 1, sort_output(rows, &flushed(0, &collection, rows).1));
     }
     let drop = DropIndex { collection_id: collection.id, name: "v".into() };
     world.run(Command::Index(IndexCommand::Drop(drop)));
-    // The task for the dropped index ends when its turn comes.
+    // The task for the dropped index ends when it is next assigned.
     let [old] = &world.all_tasks()[..] else { panic!("{:?}", world.all_tasks()) };
     assert_eq!((old.index_id, world.assign_task(old.id)), (early, TaskReply::Gone));
     let index_id = world.new_index(collection.id, "v", "HNSW");
     let start = TaskCommand::Start { collection_id: collection.id, index_id };
-    while !world.view().tasks().starts(9).unwrap().is_empty() {
+    while !world.view().tasks().backfills(9).unwrap().is_empty() {
         world.task_command(start.clone());
     }
     let [task] = &world.all_tasks()[..] else { panic!("{:?}", world.all_tasks()) };
     assert_eq!((task.kind(), task.index_id), (TaskKind::Index, index_id));
     let states = |world: &World| -> Vec<IndexState> {
-        let segments = world.view().segments().of_channel_in(&collection.vchannels[0], SegmentState::Flushed).unwrap();
+        let segments =
+            world.view().segments().by_channel_state(&collection.vchannels[0], SegmentState::Flushed).unwrap();
         let row = |segment: &store::Segment| world.view().tasks().index(segment.id, index_id).unwrap().unwrap();
         segments.iter().map(|segment| row(segment).state()).collect()
     };
@@ -178,7 +179,7 @@ fn dropped_segments_need_no_task() {
     assert_eq!(world.task_command(failed.clone()), TaskReply::Done);
     assert_eq!(world.all_tasks().len(), 1, "sorting is retried");
     world.run(drop_collection("", "books"));
-    assert_eq!(world.finish_task(sort.id, 1, sorted(2000, &store::SegmentFiles::default())), TaskReply::Gone);
+    assert_eq!(world.finish_task(sort.id, 1, sort_output(2000, &store::SegmentFiles::default())), TaskReply::Gone);
     assert!(world.all_tasks().is_empty());
     assert_eq!(world.task_command(failed), TaskReply::Gone);
     assert_eq!(world.assign_task(sort.id), TaskReply::Gone);
@@ -191,7 +192,7 @@ fn a_result_of_the_wrong_kind_changes_nothing() {
     world.flush_rows(5000, &collection, 2000);
     let sort = world.all_tasks().remove(0);
     world.assign_task(sort.id);
-    let finish = FinishTask { id: sort.id, attempt: 1, made: index() };
-    assert_eq!(world.rejected(Command::Task(TaskCommand::Finish(finish))).code(), 1100);
+    let finish = FinishTask { id: sort.id, attempt: 1, output: index_output() };
+    assert_eq!(world.run_rejected(Command::Task(TaskCommand::Finish(finish))).code(), 1100);
     assert_eq!(world.all_tasks().len(), 1);
 }

@@ -1,20 +1,20 @@
-//! Queries about tasks and the indexes of segments, for services.
+//! Read-only task and segment index queries for the services.
 
 use std::io;
 
 use roost_raft::kv::Read;
 
-use super::covered::Covered;
+use super::coverage::IndexCoverage;
 use super::rules::TaskRules;
-use super::{exclude, failure, queue};
+use super::{exclusion, failure, queue};
 use crate::pb::store::{self, TaskKind};
-use crate::state::table::Name;
+use crate::state::table::KeyName;
 use crate::state::tables::{
-    CLUSTERINGS, COMPACTIONS, FLUSHED_TOTALS, INDEX_STARTS, INDEX_TOTALS, PARTITION_STATS, SEGMENT_INDEXES,
+    CLUSTERINGS, COMPACTIONS, FLUSHED_TOTALS, INDEX_BACKFILLS, INDEX_TOTALS, PARTITION_STATS, SEGMENT_INDEXES,
     SEGMENT_TASKS, TASK_FAILURES, TASK_QUEUE, TASKS,
 };
 
-/// Maximum number of indexes per segment, including some of dropped indexes.
+/// Maximum number of index rows per segment, including leftovers of dropped indexes.
 const MAX_SEGMENT_INDEXES: usize = 65_536;
 
 /// Queries over the tables of tasks and segment indexes.
@@ -28,8 +28,7 @@ impl<'a> TaskView<'a> {
         TaskView { read }
     }
 
-    /// Returns up to `limit` tasks in queue order as place and id, after the pair `after`. The tasks that nodes have
-    /// come first ([`super::ASSIGNED`]).
+    /// Returns up to `limit` (rank, id) pairs in queue order, after `after`. Assigned tasks come first.
     pub fn queue(&self, after: Option<(u8, i64)>, limit: usize) -> io::Result<Vec<(u8, i64)>> {
         let page = TASK_QUEUE.page(self.read, &(), after.as_ref(), limit)?;
         Ok(page.into_iter().map(|(key, _)| key).collect())
@@ -44,19 +43,19 @@ impl<'a> TaskView<'a> {
         Ok(TASKS.page(self.read, &(), Some(&after), limit)?.into_iter().map(|(_, task)| task).collect())
     }
 
-    /// Whether a task of this kind, other than the build of an index, waits for the segment or runs.
+    /// Whether the segment has a pending or running task of this kind. Does not work for index builds.
     pub fn has_task(&self, segment_id: i64, kind: TaskKind) -> io::Result<bool> {
         Ok(SEGMENT_TASKS.get(self.read, &(segment_id, queue::kind_key(kind), 0))?.is_some())
     }
 
-    /// Returns up to `limit` failures of all collections, after those of the collection `after`.
+    /// Returns up to `limit` task failures of the collections with ids above `after`.
     pub fn failures(&self, after: i64, limit: usize) -> io::Result<Vec<store::TaskFailure>> {
         let last = (after, i64::MAX, (i64::MAX, u8::MAX));
         Ok(TASK_FAILURES.page(self.read, &(), Some(&last), limit)?.into_iter().map(|(_, row)| row).collect())
     }
 
-    /// Returns up to `limit` failures to build an index. With index 0, returns those of all other tasks.
-    pub fn failures_of_index(
+    /// Returns up to `limit` build failures of an index. Index id 0 selects the failures of all other task kinds.
+    pub fn index_failures(
         &self,
         collection_id: i64,
         index_id: i64,
@@ -66,21 +65,21 @@ impl<'a> TaskView<'a> {
         Ok(page.into_iter().map(|(_, row)| row).collect())
     }
 
-    /// Returns the failures of a segment's tasks, without those of its indexes.
-    pub fn failures_of_segment(&self, segment: &store::Segment) -> io::Result<Vec<store::TaskFailure>> {
+    /// Returns a segment's task failures, except for index builds.
+    pub fn segment_failures(&self, segment: &store::Segment) -> io::Result<Vec<store::TaskFailure>> {
         let page = TASK_FAILURES.page(self.read, &(segment.collection_id, 0_i64, segment.id), None, usize::MAX)?;
         Ok(page.into_iter().map(|(_, row)| row).collect())
     }
 
     /// Returns the failures of a task, including those of earlier tasks of its kind on the same segments.
-    pub fn failure_of_task(&self, task: &store::Task) -> io::Result<Option<store::TaskFailure>> {
-        failure::of_task(self.read, task)
+    pub fn task_failure(&self, task: &store::Task) -> io::Result<Option<store::TaskFailure>> {
+        failure::for_task(self.read, task)
     }
 
-    /// Returns the clusterings that have not ended, of one vchannel or of all.
+    /// Returns the unfinished clustering compactions of one vchannel, or of all vchannels.
     pub fn clusterings(&self, vchannel: Option<&str>) -> io::Result<Vec<store::Clustering>> {
         let page = match vchannel {
-            Some(vchannel) => CLUSTERINGS.page(self.read, &Name::from(vchannel.to_owned()), None, usize::MAX)?,
+            Some(vchannel) => CLUSTERINGS.page(self.read, &KeyName::from(vchannel.to_owned()), None, usize::MAX)?,
             None => CLUSTERINGS.page(self.read, &(), None, usize::MAX)?,
         };
         Ok(page.into_iter().map(|(_, row)| row).collect())
@@ -88,45 +87,45 @@ impl<'a> TaskView<'a> {
 
     /// Returns the clustered partitions of a vchannel with the versions of their statistics.
     pub fn partition_stats(&self, vchannel: &str) -> io::Result<Vec<(i64, store::PartitionStats)>> {
-        let page = PARTITION_STATS.page(self.read, &Name::from(vchannel.to_owned()), None, usize::MAX)?;
+        let page = PARTITION_STATS.page(self.read, &KeyName::from(vchannel.to_owned()), None, usize::MAX)?;
         Ok(page.into_iter().map(|((_, partition_id), row)| (partition_id, row)).collect())
     }
 
-    /// Returns the indexes, as collection and index, that have failed for a segment. Some may be dropped.
+    /// Returns (collection id, index id) of every index with a failed build. Dropped indexes may be included.
     pub fn failed_indexes(&self) -> io::Result<Vec<(i64, i64)>> {
-        let mut found = Vec::new();
+        let mut failed = Vec::new();
         INDEX_TOTALS
-            .for_each(self.read, &(), |key, totals| found.extend((totals.failed_segments > 0).then_some(key)))?;
-        Ok(found)
+            .for_each(self.read, &(), |key, totals| failed.extend((totals.failed_segments > 0).then_some(key)))?;
+        Ok(failed)
     }
 
     /// Returns the segments that a task reads, or `None` if the task is no longer needed.
-    pub fn wanted(&self, task: &store::Task) -> io::Result<Option<Vec<store::Segment>>> {
-        queue::wanted(self.read, task)
+    pub fn live_inputs(&self, task: &store::Task) -> io::Result<Option<Vec<store::Segment>>> {
+        queue::live_inputs(self.read, task)
     }
 
     /// Whether a queued task must wait until another one has ended.
-    pub fn is_held(&self, task: &store::Task) -> io::Result<bool> {
-        exclude::holds(self.read, task)
+    pub fn is_blocked(&self, task: &store::Task) -> io::Result<bool> {
+        exclusion::is_blocked(self.read, task)
     }
 
     /// Whether a sort or a compaction will replace the segment.
     pub fn is_compacting(&self, segment_id: i64) -> io::Result<bool> {
-        exclude::is_compacting(self.read, segment_id)
+        exclusion::is_compacting(self.read, segment_id)
     }
 
     /// Returns the waiting and running compactions of a vchannel. Sorts are not included.
-    pub fn compactions_of_channel(&self, vchannel: &str) -> io::Result<Vec<store::Task>> {
-        exclude::of_channel(self.read, vchannel)
+    pub fn channel_compactions(&self, vchannel: &str) -> io::Result<Vec<store::Task>> {
+        exclusion::channel_compactions(self.read, vchannel)
     }
 
-    /// Whether a compaction of the collection that was ordered before this id has not ended. A user's request leaves
-    /// its segments to it, and so lasts as long.
+    /// Whether the collection has an unfinished compaction that was queued before `id`. A manual compaction skips the
+    /// inputs of that compaction, so it must wait for it.
     pub fn has_earlier_compaction(&self, collection_id: i64, id: i64) -> io::Result<bool> {
-        exclude::has_earlier(self.read, collection_id, id)
+        exclusion::has_earlier(self.read, collection_id, id)
     }
 
-    /// Returns a compaction that a user requested.
+    /// Returns the record of a manual compaction.
     pub fn compaction(&self, id: i64) -> io::Result<Option<store::Compaction>> {
         COMPACTIONS.get(self.read, &id)
     }
@@ -136,21 +135,21 @@ impl<'a> TaskView<'a> {
         Ok(COMPACTIONS.page(self.read, &(), Some(&id), usize::MAX)?.into_iter().map(|(_, row)| row).collect())
     }
 
-    /// Returns the recorded compactions of a collection. Reads those of all collections, which expire.
-    pub fn compactions_of_collection(&self, collection_id: i64) -> io::Result<Vec<store::Compaction>> {
+    /// Returns a collection's manual compactions. Scans the whole table, which stays small because records expire.
+    pub fn collection_compactions(&self, collection_id: i64) -> io::Result<Vec<store::Compaction>> {
         let rows = COMPACTIONS.page(self.read, &(), None, usize::MAX)?.into_iter().map(|(_, row)| row);
         Ok(rows.filter(|row| row.collection_id == collection_id).collect())
     }
 
-    /// Returns up to `limit` new indexes, as collection and index, with unchecked older segments.
-    pub fn starts(&self, limit: usize) -> io::Result<Vec<(i64, i64)>> {
-        let page = INDEX_STARTS.page(self.read, &(), None, limit)?;
+    /// Returns (collection id, index id) of up to `limit` indexes whose backfill is unfinished.
+    pub fn backfills(&self, limit: usize) -> io::Result<Vec<(i64, i64)>> {
+        let page = INDEX_BACKFILLS.page(self.read, &(), None, limit)?;
         Ok(page.into_iter().map(|(key, _)| key).collect())
     }
 
     /// Returns the rows of a segment's indexes, including dropped indexes.
     pub fn indexes(&self, segment_id: i64) -> io::Result<Vec<store::SegmentIndex>> {
-        indexes_of(self.read, segment_id)
+        segment_indexes(self.read, segment_id)
     }
 
     /// Returns the settings with which commands queue tasks.
@@ -172,13 +171,13 @@ impl<'a> TaskView<'a> {
         SEGMENT_INDEXES.get(self.read, &(segment_id, index_id))
     }
 
-    /// Returns a check of which segments of a collection queries can use.
-    pub fn covered(&self, collection_id: i64) -> io::Result<Covered<'a>> {
-        Covered::of(self.read, collection_id)
+    /// Returns a checker for whether the collection's segments are indexed and can be served.
+    pub fn coverage(&self, collection_id: i64) -> io::Result<IndexCoverage<'a>> {
+        IndexCoverage::new(self.read, collection_id)
     }
 }
 
-pub(super) fn indexes_of(read: &dyn Read, segment_id: i64) -> io::Result<Vec<store::SegmentIndex>> {
+pub(super) fn segment_indexes(read: &dyn Read, segment_id: i64) -> io::Result<Vec<store::SegmentIndex>> {
     let page = SEGMENT_INDEXES.page(read, &segment_id, None, MAX_SEGMENT_INDEXES)?;
     Ok(page.into_iter().map(|(_, row)| row).collect())
 }

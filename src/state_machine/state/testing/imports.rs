@@ -1,4 +1,4 @@
-//! The commands that start an import.
+//! Test helpers that build the commands to start a bulk import.
 
 use prost::Message;
 use roost_raft::kv::Txn;
@@ -6,14 +6,14 @@ use roost_raft::kv::Txn;
 use super::{World, schema};
 use crate::pb::store;
 use crate::pb::streaming::AckedCheckpoint;
-use crate::state::broadcast::Acked;
+use crate::state::broadcast::AckBroadcast;
 use crate::state::import::SubmitImport;
 use crate::state::tables::STREAMING;
 use crate::state::{BroadcastCommand, Command, RegisterWorker, View, WorkerCommand};
 
 pub const PATHS: [&str; 3] = ["/import/a.json", "/import/b.json", "/import/c.json"];
 
-/// Lets the catalogue send messages to the logs.
+/// Makes catalog changes broadcast messages to the WALs.
 pub fn enable_streaming(txn: &mut Txn<'_>) {
     let control_channel = "by-dev-rootcoord-dml_0".to_owned();
     let row = store::Streaming { ever_enabled: true, announced: true, control_channel, ..Default::default() };
@@ -32,19 +32,23 @@ pub fn submit(collection: &store::Collection, partitions: &[i64]) -> SubmitImpor
     }
 }
 
-/// Returns the acknowledgements of an import's message by all logs, with rising times.
-pub fn arrivals(view: &View<'_>, collection: &store::Collection, first_ts: u64) -> Vec<BroadcastCommand> {
-    let id = view.broadcasts().about(collection.id, 9).unwrap()[0];
+/// Returns every WAL's acknowledgement of an import message, with increasing timestamps.
+pub fn acks(view: &View<'_>, collection: &store::Collection, first_ts: u64) -> Vec<BroadcastCommand> {
+    let id = view.broadcasts().pending_ids_for(collection.id, 9).unwrap()[0];
     let checkpoint = |time_tick| AckedCheckpoint { time_tick, ..AckedCheckpoint::default() }.encode_to_vec();
     let ack = |(vchannel, ts): (&String, u64)| {
-        BroadcastCommand::Acked(Acked { id, checkpoints: vec![(vchannel.clone(), checkpoint(ts))], finish: true })
+        BroadcastCommand::Acked(AckBroadcast {
+            id,
+            checkpoints: vec![(vchannel.clone(), checkpoint(ts))],
+            finish: true,
+        })
     };
     let acks = collection.vchannels.iter().zip(first_ts..).map(ack);
     [BroadcastCommand::Begin { ids: vec![id] }].into_iter().chain(acks).collect()
 }
 
-/// Opens the features of Milvus 3.0: registers a data node of that version.
-pub fn register_node_of_3(world: &mut World) {
+/// Enables the Milvus 3.0 features by registering a data node of that version.
+pub fn register_milvus3_node(world: &mut World) {
     world.run(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() }));
     let node = RegisterWorker {
         request: "of 3.0".into(),

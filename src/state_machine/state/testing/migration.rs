@@ -1,4 +1,4 @@
-//! Imports records into a world, as `roostctl` and the leader do.
+//! Test helpers that import Milvus metadata into a `World`, as `roostctl` and the leader do.
 
 use prost::Message;
 
@@ -6,30 +6,31 @@ use super::World;
 use crate::error::Rejection;
 use crate::pb::migration::record::Subject;
 use crate::pb::migration::{Batch, Counters, Record};
-use crate::state::migration::{Add, Begin, Digest};
+use crate::state::migration::{AddBatch, BatchDigest, BeginMigration};
 use crate::state::{Command, MigrationCommand, check};
 
-/// Few, so that small tests have several batches.
+/// Small, so that even small tests have several batches.
 const RECORDS_PER_BATCH: usize = 16;
 
 /// The commands of one import.
-pub struct Prepared {
-    pub begin: Begin,
-    pub batches: Vec<Add>,
+pub struct PreparedImport {
+    pub begin: BeginMigration,
+    pub batches: Vec<AddBatch>,
 }
 
-impl Prepared {
+impl PreparedImport {
     pub fn new(root: &str, records: Vec<Subject>) -> Self {
         let records: Vec<_> = records.into_iter().map(|subject| Record { subject: Some(subject) }).collect();
         let encoded = |records: &[Record]| Batch { records: records.to_vec() }.encode_to_vec();
-        Prepared::of_batches(root, records.chunks(RECORDS_PER_BATCH).map(encoded).collect())
+        PreparedImport::from_batches(root, records.chunks(RECORDS_PER_BATCH).map(encoded).collect())
     }
 
-    pub fn of_batches(root: &str, batches: Vec<Vec<u8>>) -> Self {
-        let digest = batches.iter().fold(Digest::default(), |digest, batch| digest.with(batch));
-        let begin = Begin { digest, batches: batches.len() as u64, root: root.into(), description: "a test".into() };
-        let batches = (0..).zip(batches).map(|(number, batch)| Add { digest, number, batch }).collect();
-        Prepared { begin, batches }
+    pub fn from_batches(root: &str, batches: Vec<Vec<u8>>) -> Self {
+        let digest = batches.iter().fold(BatchDigest::default(), |digest, batch| digest.chain(batch));
+        let begin =
+            BeginMigration { digest, batches: batches.len() as u64, root: root.into(), description: "a test".into() };
+        let batches = (0..).zip(batches).map(|(number, batch)| AddBatch { digest, number, batch }).collect();
+        PreparedImport { begin, batches }
     }
 
     /// Returns the commands up to the verification.
@@ -45,13 +46,13 @@ pub fn run(world: &mut World, command: MigrationCommand) -> Result<(), Rejection
     world.run(Command::Migration(command)).into_result().map(drop)
 }
 
-/// Runs a whole import. Returns the first refusal, or the findings of the verification. Records without counters get
-/// those of a new cluster.
+/// Runs a whole import. Fails with the first rejection, or with the findings of the verification. If the records have
+/// no counters, those of a new cluster are added.
 pub fn import(world: &mut World, root: &str, mut records: Vec<Subject>) -> Result<(), Rejection> {
     if !records.iter().any(|record| matches!(record, Subject::Counters(_))) {
         records.insert(0, Subject::Counters(Counters::default()));
     }
-    let prepared = Prepared::new(root, records);
+    let prepared = PreparedImport::new(root, records);
     prepared.commands().into_iter().try_for_each(|command| run(world, command))?;
     let findings = check::run(&world.tables, &|| false).unwrap().findings;
     if !findings.is_empty() {

@@ -1,4 +1,4 @@
-//! A state machine on ordered maps, and commands with all fields set.
+//! Test support: an in-memory state machine (`World`), and builders for fully populated commands.
 
 pub mod imports;
 pub mod migration;
@@ -15,13 +15,13 @@ use crate::error::Rejection;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::state::*;
 
-/// The time at which worlds start. It is almost zero, so ids are small.
+/// The initial clock of a `World`. It is close to zero, so ids are small.
 pub const START_MS: u64 = 3_600_000;
 /// The physical part of [`TS`].
 pub const TS_MS: u64 = 1_732_245_423_000;
 pub const TS: u64 = TS_MS << 18;
 
-/// The state of one node, with its applied log index.
+/// The in-memory state of one node, with its applied Raft log index.
 #[derive(Clone)]
 pub struct World {
     pub tables: MemTables,
@@ -42,7 +42,7 @@ impl World {
         results.pop().unwrap()
     }
 
-    /// Applies entries in one transaction, as the host does. Panics if one of them meets a broken invariant.
+    /// Applies entries in one transaction, as the Raft host does. Panics if any of them hits a broken invariant.
     pub fn apply_batch(&mut self, entries: &[Entry]) -> Vec<(Vec<u8>, Vec<Event>)> {
         let mut txn = Txn::new(&self.tables);
         let mut results = Vec::new();
@@ -51,7 +51,7 @@ impl World {
             let context = ApplyContext { index: self.index, term: 1, leader: 1, apply_version: self.apply_version };
             let mut events = Vec::new();
             let reply = Roost.apply(&context, &entry.encode().unwrap(), &mut txn, &mut events).unwrap();
-            assert!(!txn.is_doubted(), "{entry}: {:?}", invariant::alarms(&txn));
+            assert!(!txn.is_suspect(), "{entry}: {:?}", invariant::alarms(&txn));
             results.push((reply, events));
         }
         let rows = txn.into_rows();
@@ -68,7 +68,7 @@ impl World {
         Reply::decode(&self.apply(&entry(at_ms, request, command)).0).unwrap()
     }
 
-    pub fn rejected(&mut self, command: Command) -> Rejection {
+    pub fn run_rejected(&mut self, command: Command) -> Rejection {
         match self.run(command) {
             Reply::Rejected(rejection) => rejection,
             reply => panic!("not rejected: {reply:?}"),
@@ -105,7 +105,7 @@ impl World {
     }
 
     /// Returns all rows except those of the clock, the events and the sessions.
-    pub fn facts(&self) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    pub fn data_rows(&self) -> BTreeMap<Vec<u8>, Vec<u8>> {
         let mut rows = self.rows();
         rows.retain(|key, _| !matches!(key[0], 0x01 | 0x05 | 0x06 | 0x10..=0x13));
         rows
@@ -144,12 +144,12 @@ pub fn create_collection(database: &str, name: &str) -> CreateCollection {
         properties: Vec::new(),
         partitions: vec![DEFAULT_PARTITION.into()],
         ts: TS,
-        limits: Limits::default(),
+        limits: DdlLimits::default(),
     }
 }
 
 pub fn create_database(name: &str) -> Command {
-    let (name, limits) = (name.into(), Limits::default());
+    let (name, limits) = (name.into(), DdlLimits::default());
     Command::CreateDatabase(CreateDatabase { name, properties: Vec::new(), ts: TS, limits })
 }
 
@@ -161,7 +161,7 @@ pub fn drop_collection(database: &str, name: &str) -> Command {
     Command::DropCollection(DropCollection { database: database.into(), name: name.into() })
 }
 
-/// Returns a rename within the default database.
+/// Builds a rename within the default database.
 pub fn rename_collection(name: &str, new_name: &str) -> RenameCollection {
     RenameCollection {
         database: String::new(),
@@ -169,7 +169,7 @@ pub fn rename_collection(name: &str, new_name: &str) -> RenameCollection {
         new_database: String::new(),
         new_name: new_name.into(),
         ts: TS + 1,
-        limits: Limits::default(),
+        limits: DdlLimits::default(),
     }
 }
 
@@ -181,11 +181,11 @@ pub fn erase_collection(collection_id: i64) -> Command {
     change(CollectionChange::Erase(EraseCollection { collection_id }))
 }
 
-/// Returns the addition of a field to a collection in the default database.
+/// Builds a command that adds a field to a collection in the default database.
 pub fn add_field(collection: &str, field: Vec<u8>) -> AddField {
     let (database, collection) = (String::new(), collection.to_owned());
     let limits = FieldLimits { max_fields: 64, max_vector_fields: 10 };
-    AddField { database, collection, judged_id: 0, field, ts: TS + 7, limits }
+    AddField { database, collection, expected_id: 0, field, ts: TS + 7, limits }
 }
 
 pub fn add_struct_field(collection: &str, field: Vec<u8>) -> Command {
@@ -216,7 +216,7 @@ pub fn alter_field(collection: &str, field: &str, set: &[(&str, &str)], delete: 
 
 pub fn change_function(collection: &str, function: FunctionChange) -> Command {
     let (database, collection) = (String::new(), collection.to_owned());
-    let command = ChangeFunction { database, collection, judged_id: 0, change: function, ts: TS + 7 };
+    let command = ChangeFunction { database, collection, expected_id: 0, change: function, ts: TS + 7 };
     change(CollectionChange::Function(command))
 }
 
@@ -241,7 +241,7 @@ pub fn create_partition(collection: &str, name: &str) -> Command {
         collection: collection.into(),
         name: name.into(),
         ts: TS,
-        limits: Limits::default(),
+        limits: DdlLimits::default(),
     })
 }
 
@@ -290,7 +290,7 @@ pub fn extend(bound_ms: u64) -> Command {
     Command::ExtendTso(ExtendTso { bound_ms, operator_override: false })
 }
 
-pub fn index_of(collection_id: i64, field_id: i64, name: &str) -> CreateIndex {
+pub fn index_command(collection_id: i64, field_id: i64, name: &str) -> CreateIndex {
     CreateIndex {
         collection_id,
         field_id,
@@ -305,7 +305,7 @@ pub fn index_of(collection_id: i64, field_id: i64, name: &str) -> CreateIndex {
     }
 }
 
-/// Returns the load of both fields of [`schema`] with one replica.
-pub fn load_of(collection_id: i64) -> LoadCollection {
+/// Builds a command that loads both fields of [`schema`] with one replica.
+pub fn load_command(collection_id: i64) -> LoadCollection {
     LoadCollection { collection_id, replicas: vec!["g".into()], fields: vec![100, 101], ts: TS }
 }

@@ -1,4 +1,4 @@
-//! Flushed segments, written directly to the tables.
+//! Test helpers that write flushed segments directly to the tables.
 
 use roost_raft::kv::Txn;
 use roost_raft::machine::Machine;
@@ -9,7 +9,7 @@ use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::store;
 use crate::state::context::CommandContext;
 use crate::state::tables::SEGMENT_FILES;
-use crate::state::task::follow;
+use crate::state::task::enqueue_next;
 use crate::state::{Event, Roost, segment};
 
 /// Returns a flushed segment with the given number of rows in two column groups, as a streaming node writes it.
@@ -64,6 +64,6 @@ pub fn write(txn: &mut Txn<'_>, segment: &store::Segment, files: &store::Segment
         source: "",
         events: &mut events,
     };
-    follow(&mut ctx, segment).unwrap();
+    enqueue_next(&mut ctx, segment).unwrap();
     events
 }

@@ -1,4 +1,4 @@
-//! Tests of the creators of collections, and their limits.
+//! Tests of recording a collection's creator, and of the per-user collection limit.
 
 use super::access::{access, root};
 use crate::state::access::AccessCommand;

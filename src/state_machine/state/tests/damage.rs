@@ -25,8 +25,8 @@ fn world() -> World {
     }
     world.run(create_partition("books", "p"));
     let books = books(&world);
-    world.run(Command::Index(IndexCommand::Create(index_of(books, 101, ""))));
-    world.run(Command::Load(LoadCommand::Collection(load_of(books))));
+    world.run(Command::Index(IndexCommand::Create(index_command(books, 101, ""))));
+    world.run(Command::Load(LoadCommand::Collection(load_command(books))));
     let partitions = vec![world.view().partition(books, "p").unwrap().unwrap().id];
     let release = ReleasePartitions { collection_id: books, partitions, ts: TS };
     world.run(Command::Load(LoadCommand::ReleasePartitions(release)));
@@ -90,10 +90,10 @@ fn commands(books: i64) -> Vec<Entry> {
         drop_alias("", "tomes"),
         drop_collection("", "tomes"),
         create_partition("tomes", "q"),
-        Command::Index(IndexCommand::Create(index_of(books, 101, "other"))),
-        Command::Index(IndexCommand::Create(index_of(books, 100, "key"))),
+        Command::Index(IndexCommand::Create(index_command(books, 101, "other"))),
+        Command::Index(IndexCommand::Create(index_command(books, 100, "key"))),
         Command::Index(IndexCommand::Drop(DropIndex { collection_id: books, name: String::new() })),
-        Command::Load(LoadCommand::Collection(LoadCollection { replicas: vec!["h".into()], ..load_of(books) })),
+        Command::Load(LoadCommand::Collection(LoadCollection { replicas: vec!["h".into()], ..load_command(books) })),
         Command::Load(LoadCommand::ReleaseCollection(ReleaseCollection { collection_id: books })),
         alloc(3),
         extend(START_MS + 9000),
@@ -114,7 +114,7 @@ fn commands(books: i64) -> Vec<Entry> {
         access(bind("a", "r", false)),
         access(AccessCommand::Grant(grant(key("r", "maps", "*"), false))),
         access(change_group("g", &[("Load", Some(PrivilegeLevel::Collection))], false)),
-        access(AccessCommand::DropGroup(DropGroup { name: "g".into() })),
+        access(AccessCommand::DropGroup(DropPrivilegeGroup { name: "g".into() })),
         access(AccessCommand::DropRole(DropRole { name: "r".into(), force: true })),
         access(AccessCommand::DropUser(DropUser { name: "a".into() })),
     ];
@@ -132,7 +132,7 @@ fn use_everything(world: &World, books: i64) {
     for name in ["", "shelf", "default"] {
         let _ = view.databases(Some(name), 10);
         if let Ok(Some(database)) = view.database(name) {
-            let _ = view.collections_in(database.id);
+            let _ = view.collection_count(database.id);
             let _ = view.collection_ids(database.id, None, 10);
             let _ = (view.aliases(database.id, None, 10), view.collection(database.id, "tomes"));
             if let Ok(Some(collection)) = view.collection(database.id, "books") {

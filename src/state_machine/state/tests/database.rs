@@ -1,4 +1,4 @@
-//! Examples of databases.
+//! Tests of creating, altering and dropping databases.
 
 use crate::state::testing::*;
 use crate::state::*;
@@ -12,20 +12,23 @@ fn the_first_apply_creates_the_default_database() {
     assert_eq!((row.id, row.name.as_str(), row.created_utc_ms()), (1, "default", START_MS));
     assert_eq!(world.view().database("default").unwrap().unwrap(), row);
     assert_eq!(world.view().totals().unwrap().databases, 0);
-    assert_eq!(world.rejected(drop_database("default")).reason(), "can not drop default database: invalid parameter");
-    assert_eq!(world.rejected(drop_database("")).code(), 1100);
+    assert_eq!(
+        world.run_rejected(drop_database("default")).reason(),
+        "can not drop default database: invalid parameter"
+    );
+    assert_eq!(world.run_rejected(drop_database("")).code(), 1100);
 }
 
 #[test]
 fn create_is_not_idempotent_and_drop_needs_it_empty() {
     let mut world = World::default();
     assert_eq!(world.run(create_database("a")), Reply::DatabaseCreated { database_id: 100 });
-    assert_eq!(world.rejected(create_database("a")).reason(), "database already exist: a: invalid parameter");
-    assert_eq!(world.rejected(drop_database("b")).code(), 800);
+    assert_eq!(world.run_rejected(create_database("a")).reason(), "database already exist: a: invalid parameter");
+    assert_eq!(world.run_rejected(drop_database("b")).code(), 800);
 
     world.run(Command::CreateCollection(create_collection("a", "books")));
-    let refusal = world.rejected(drop_database("a"));
-    assert!(refusal.reason().starts_with("database:a not empty, must drop all collections before drop database"));
+    let error = world.run_rejected(drop_database("a"));
+    assert!(error.reason().starts_with("database:a not empty, must drop all collections before drop database"));
     world.run(drop_collection("a", "books"));
     assert_eq!(world.run(drop_database("a")), Reply::DatabaseDropped { database_id: 100 });
     assert_eq!(world.view().database("a").unwrap(), None);
@@ -37,16 +40,16 @@ fn create_is_not_idempotent_and_drop_needs_it_empty() {
 fn names_and_numbers_are_limited() {
     let mut world = World::default();
     for bad in ["", "1a", "a-b", "ä", &"a".repeat(256)] {
-        assert_eq!(world.rejected(create_database(bad)).code(), 802, "{bad}");
+        assert_eq!(world.run_rejected(create_database(bad)).code(), 802, "{bad}");
     }
     world.run(create_database(&"a".repeat(255)));
-    let limits = Limits { max_databases: 2, ..Limits::default() };
+    let limits = DdlLimits { max_databases: 2, ..DdlLimits::default() };
     let create = |name: &str| {
         let name = name.into();
         Command::CreateDatabase(CreateDatabase { name, properties: Vec::new(), ts: TS, limits })
     };
     world.run(create("b"));
-    assert_eq!(world.rejected(create("c")).code(), 801);
+    assert_eq!(world.run_rejected(create("c")).code(), 801);
     world.run(drop_database("b"));
     assert_eq!(world.run(create("c")), Reply::DatabaseCreated { database_id: 102 });
 }
@@ -56,17 +59,17 @@ fn a_property_limits_the_number_of_collections() {
     let mut world = World::default();
     let create = |name: &str, value: &str| {
         let properties = vec![("database.max.collections".to_owned(), value.to_owned())];
-        let (name, limits) = (name.to_owned(), Limits::default());
+        let (name, limits) = (name.to_owned(), DdlLimits::default());
         Command::CreateDatabase(CreateDatabase { name, properties, ts: TS, limits })
     };
     world.run(create("a", "1"));
     world.run(Command::CreateCollection(create_collection("a", "one")));
-    let refusal = world.rejected(Command::CreateCollection(create_collection("a", "two")));
-    assert_eq!(refusal.reason(), "exceeded the limit number of collections[dbName=a][limit=1]");
+    let error = world.run_rejected(Command::CreateCollection(create_collection("a", "two")));
+    assert_eq!(error.reason(), "exceeded the limit number of collections[dbName=a][limit=1]");
     world.run(create("b", "many"));
-    let refusal = world.rejected(Command::CreateCollection(create_collection("b", "one")));
-    assert_eq!(refusal.code(), 5);
-    assert_eq!(world.view().collections_in(100).unwrap(), 1);
+    let error = world.run_rejected(Command::CreateCollection(create_collection("b", "one")));
+    assert_eq!(error.code(), 5);
+    assert_eq!(world.view().collection_count(100).unwrap(), 1);
 }
 
 #[test]
@@ -74,8 +77,8 @@ fn a_refused_creation_leaves_nothing() {
     let mut world = World::default();
     world.run(create_database("a"));
     let before = world.rows();
-    world.rejected(create_database("a"));
-    world.rejected(drop_database("missing"));
+    world.run_rejected(create_database("a"));
+    world.run_rejected(drop_database("missing"));
     assert_eq!(world.rows(), before);
 }
 
@@ -101,9 +104,9 @@ fn properties_are_set_or_deleted() {
         Reply::DatabaseAltered { database_id: 1, changed: true }
     );
 
-    let before = world.facts();
+    let before = world.data_rows();
     let refused = |world: &mut World, set: &[(&str, &str)], delete: &[&str]| {
-        world.rejected(alter_database("a", set, delete)).reason()
+        world.run_rejected(alter_database("a", set, delete)).reason()
     };
     assert_eq!(
         refused(&mut world, &[], &[]),
@@ -112,9 +115,9 @@ fn properties_are_set_or_deleted() {
     );
     let both = "alter database cannot modify properties and delete keys at the same time: invalid parameter";
     assert_eq!(refused(&mut world, &[("k", "2")], &["k"]), both);
-    assert_eq!(world.rejected(alter_database("missing", &[("k", "2")], &[])).code(), 800);
-    assert_eq!(world.rejected(alter_database("a", &[("k", &"x".repeat(70_000))], &[])).code(), 1102);
-    assert_eq!(world.facts(), before);
+    assert_eq!(world.run_rejected(alter_database("missing", &[("k", "2")], &[])).code(), 800);
+    assert_eq!(world.run_rejected(alter_database("a", &[("k", &"x".repeat(70_000))], &[])).code(), 1102);
+    assert_eq!(world.data_rows(), before);
 }
 
 #[test]
@@ -123,8 +126,8 @@ fn a_changed_limit_of_collections_holds_at_once() {
     world.run(create_database("a"));
     world.run(Command::CreateCollection(create_collection("a", "one")));
     world.run(alter_database("a", &[("database.max.collections", "1")], &[]));
-    assert_eq!(world.rejected(Command::CreateCollection(create_collection("a", "two"))).code(), 102);
+    assert_eq!(world.run_rejected(Command::CreateCollection(create_collection("a", "two"))).code(), 102);
     world.run(alter_database("a", &[], &["database.max.collections"]));
     world.run(Command::CreateCollection(create_collection("a", "two")));
-    assert_eq!(world.view().collections_in(100).unwrap(), 2);
+    assert_eq!(world.view().collection_count(100).unwrap(), 2);
 }

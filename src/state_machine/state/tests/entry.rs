@@ -1,4 +1,4 @@
-//! Tests of the encoding of entries: foreign bytes are rejected, and written entries are always readable.
+//! Tests of Raft entry encoding: invalid bytes are rejected, and encoded entries always decode.
 
 use proptest::prelude::*;
 use roost_raft::kv::{MemTables, Txn};
@@ -11,7 +11,7 @@ use crate::state::*;
 const CONTEXT: ApplyContext = ApplyContext { index: 9, term: 1, leader: 1, apply_version: 1 };
 
 /// Returns the message with which apply rejects these bytes.
-fn refused(bytes: &[u8]) -> String {
+fn apply_error(bytes: &[u8]) -> String {
     let tables = MemTables::default();
     let mut txn = Txn::new(&tables);
     let error = Roost.apply(&CONTEXT, bytes, &mut txn, &mut Vec::new()).unwrap_err();
@@ -22,18 +22,18 @@ fn refused(bytes: &[u8]) -> String {
 #[test]
 fn invalid_entries_stop_the_node_with_a_reason() {
     let good = entry(START_MS, Some(request(1)), alloc(1)).encode().unwrap();
-    assert_eq!(refused(&[]), "log entry 9: empty: the version byte is missing");
-    assert!(refused(&[2, 0, 0]).contains("version 2 is not supported, expected 1"));
-    assert!(refused(&good[..good.len() - 1]).contains("does not decode"));
-    assert!(refused(&[good.clone(), vec![0]].concat()).contains("1 bytes too many"));
-    assert!(refused(&vec![1; MAX_ENTRY_BYTES + 1]).contains("more than the"));
+    assert_eq!(apply_error(&[]), "log entry 9: empty: the version byte is missing");
+    assert!(apply_error(&[2, 0, 0]).contains("version 2 is not supported, expected 1"));
+    assert!(apply_error(&good[..good.len() - 1]).contains("does not decode"));
+    assert!(apply_error(&[good.clone(), vec![0]].concat()).contains("1 bytes too many"));
+    assert!(apply_error(&vec![1; MAX_ENTRY_BYTES + 1]).contains("more than the"));
     assert_eq!(Roost.describe(&[]), "unreadable entry of 0 bytes: empty: the version byte is missing");
 }
 
 #[test]
 fn long_commands_are_recognised() {
     use keyspace::KeyspaceCommand::*;
-    let is_long = |command| Roost.is_long(&entry(START_MS, Some(request(1)), command).encode().unwrap());
+    let is_long = |command| Roost.is_slow(&entry(START_MS, Some(request(1)), command).encode().unwrap());
     let long =
         [DeleteRange(vec![]), Txn(vec![]), RevokeLease { id: 1 }, ExpireLeases { leases: vec![] }, ReclaimHistory];
     assert!(long.into_iter().all(|command| is_long(Command::Keyspace(command))));
@@ -45,11 +45,11 @@ fn long_commands_are_recognised() {
         new_database: String::new(),
         new_name: "b".into(),
         ts: 1,
-        limits: Limits::default(),
+        limits: DdlLimits::default(),
     };
     let drop = DropCollection { database: String::new(), name: "a".into() };
     let (users, roles, grants, groups) = (vec![], vec![], vec![], vec![]);
-    let restore = access::Restore { users, roles, grants, groups, max_users: 1, max_roles: 1 };
+    let restore = access::RestoreRbac { users, roles, grants, groups, max_users: 1, max_roles: 1 };
     let drop_role = |force| access::DropRole { name: "r".into(), force };
     let drop_channel = SegmentCommand::DropChannel { vchannel: "v".into() };
     for command in [
@@ -60,7 +60,7 @@ fn long_commands_are_recognised() {
         Command::Garbage(GarbageCommand::Discard(Default::default())),
         erase_collection(1),
         Command::DropPartition(DropPartition { database: String::new(), collection: "a".into(), name: "p".into() }),
-        Command::Conditional(Conditional { revision: 1, change: ConditionalChange::Drop(drop.clone()) }),
+        Command::Conditional(ConditionalCommand { revision: 1, change: ConditionalChange::Drop(drop.clone()) }),
         Command::DropCollection(drop),
         Command::Collection(CollectionChange::Rename(rename)),
         Command::Access(AccessCommand::DropRole(drop_role(true))),
@@ -75,15 +75,15 @@ fn long_commands_are_recognised() {
     for command in [Command::CreateCollection(create_collection("", "a")), extend(1), drain] {
         assert!(!is_long(command.clone()), "{command}");
     }
-    assert!(!is_long(alloc(1)) && !Roost.is_long(&[]) && !Roost.is_long(&[1]));
+    assert!(!is_long(alloc(1)) && !Roost.is_slow(&[]) && !Roost.is_slow(&[1]));
 }
 
-/// A false length of a few bytes must not make the decoder reserve memory.
+/// A bogus length prefix in a short entry must not make the decoder allocate memory.
 #[test]
 fn false_lengths_are_rejected() {
     let mut bytes = vec![1, 0, 0, 253];
     bytes.extend_from_slice(&u64::MAX.to_le_bytes());
-    assert!(refused(&bytes).contains("does not decode"));
+    assert!(apply_error(&bytes).contains("does not decode"));
 }
 
 /// Regression: bincode counts eight bytes for a length that takes one. A limit equal to the length would have committed
@@ -98,7 +98,7 @@ fn encoded_entries_decode() {
     let schema = vec![0; MAX_ENTRY_BYTES];
     let command = CreateCollection { schema, ..create_collection("", "books") };
     let entry = Entry { command: Command::CreateCollection(command), ..entry };
-    assert!(matches!(entry.encode(), Err(codec::Error::TooLong { .. })));
+    assert!(matches!(entry.encode(), Err(codec::CodecError::TooLong { .. })));
 }
 
 #[test]

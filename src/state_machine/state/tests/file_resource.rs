@@ -8,9 +8,9 @@ use crate::error::Rejection;
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{DataType, FieldSchema};
 use crate::pb::store;
-use crate::state::broadcast::Acked;
-use crate::state::file_resource::{FILE_RESOURCE_BOOK, FILE_RESOURCE_USERS, FILE_RESOURCES};
-use crate::state::testing::imports::{enable_streaming, register_node_of_3};
+use crate::state::broadcast::AckBroadcast;
+use crate::state::file_resource::{FILE_RESOURCE_META, FILE_RESOURCE_USERS, FILE_RESOURCES};
+use crate::state::testing::imports::{enable_streaming, register_milvus3_node};
 use crate::state::testing::*;
 use crate::state::undrop::UndropCollection;
 use crate::state::*;
@@ -24,7 +24,7 @@ pub fn remove(name: &str) -> Command {
 }
 
 /// Returns a text field whose analyzer reads a resource.
-pub fn reading(resource: &str) -> FieldSchema {
+pub fn field_using(resource: &str) -> FieldSchema {
     let file = format!(r#"{{"type": "remote", "resource_name": "{resource}", "file_name": "a.txt"}}"#);
     let analyzer = format!(r#"{{"tokenizer": "standard", "filter": [{{"type": "stop", "stop_words_file": {file}}}]}}"#);
     let params = [("max_length", "9"), ("enable_analyzer", "true"), ("analyzer_params", analyzer.as_str())];
@@ -32,15 +32,15 @@ pub fn reading(resource: &str) -> FieldSchema {
     FieldSchema { type_params, nullable: true, ..field(102, &format!("of_{resource}"), DataType::VarChar) }
 }
 
-pub fn create_reading(name: &str, resource: &str) -> Command {
+pub fn create_using(name: &str, resource: &str) -> Command {
     let mut declared = schema(name);
-    declared.fields.push(reading(resource));
+    declared.fields.push(field_using(resource));
     Command::CreateCollection(CreateCollection { schema: declared.encode_to_vec(), ..create_collection("", name) })
 }
 
 fn with_words() -> World {
     let mut world = World::default();
-    register_node_of_3(&mut world);
+    register_milvus3_node(&mut world);
     assert_eq!(world.run(add("words", "a.txt")), Reply::FileResourceSet { changed: true });
     world
 }
@@ -55,45 +55,48 @@ fn used_by(world: &World, name: &str) -> Vec<i64> {
     row.decoded_schema().unwrap().file_resource_ids
 }
 
-/// Lets all logs acknowledge the next message about a collection, and returns its task.
+/// Makes all WALs acknowledge the next message about a collection, and returns its task.
 fn deliver(world: &mut World, collection_id: i64) -> store::BroadcastTask {
-    let id = world.view().broadcasts().about(collection_id, 1).unwrap()[0];
+    let id = world.view().broadcasts().pending_ids_for(collection_id, 1).unwrap()[0];
     let task = world.view().broadcasts().task(id).unwrap().unwrap();
     let checkpoints = task.channels.iter().map(|channel| (channel.vchannel.clone(), Vec::new())).collect();
     world.run(Command::Broadcast(BroadcastCommand::Begin { ids: vec![id] }));
-    world.run(Command::Broadcast(BroadcastCommand::Acked(Acked { id, checkpoints, finish: true })));
+    world.run(Command::Broadcast(BroadcastCommand::Acked(AckBroadcast { id, checkpoints, finish: true })));
     task
 }
 
 #[test]
 fn only_a_change_raises_the_version() {
-    assert!(World::default().rejected(add("words", "a.txt")).reason().contains("needs Milvus 3.0"));
+    assert!(World::default().run_rejected(add("words", "a.txt")).reason().contains("needs Milvus 3.0"));
     let mut world = with_words();
     let first = file_resource::version(&world.tables).unwrap();
     for repeated in [add("words", "a.txt"), remove("other")] {
         assert_eq!(world.run(repeated), Reply::FileResourceSet { changed: false });
     }
-    assert_eq!(world.rejected(add("words", "b.txt")).reason(), "file resource words already exists: invalid parameter");
-    assert_eq!(world.rejected(add("", "b.txt")).code(), 1101);
+    assert_eq!(
+        world.run_rejected(add("words", "b.txt")).reason(),
+        "file resource words already exists: invalid parameter"
+    );
+    assert_eq!(world.run_rejected(add("", "b.txt")).code(), 1101);
     assert_eq!(file_resource::version(&world.tables).unwrap(), first);
     world.run(remove("words"));
     assert!(file_resource::version(&world.tables).unwrap() > first && ids(&world).is_empty());
-    assert!(!worker::has_way_back_ended(&world.tables).unwrap());
+    assert!(!worker::is_rollback_blocked(&world.tables).unwrap());
 }
 
 #[test]
 fn a_resource_stays_while_a_collection_uses_it() {
     let mut world = with_words();
-    assert!(world.rejected(create_reading("a", "other")).reason().starts_with("file resource other not found"));
-    world.run(create_reading("a", "words"));
-    assert!(matches!(world.run(create_reading("a", "words")), Reply::CollectionCreated { existed: true, .. }));
+    assert!(world.run_rejected(create_using("a", "other")).reason().starts_with("file resource other not found"));
+    world.run(create_using("a", "words"));
+    assert!(matches!(world.run(create_using("a", "words")), Reply::CollectionCreated { existed: true, .. }));
     world.run(Command::CreateCollection(create_collection("", "b")));
-    world.run(change(CollectionChange::AddField(add_field("b", reading("words").encode_to_vec()))));
+    world.run(change(CollectionChange::AddField(add_field("b", field_using("words").encode_to_vec()))));
     assert_eq!([used_by(&world, "a"), used_by(&world, "b")], [ids(&world), ids(&world)]);
-    assert!(worker::has_way_back_ended(&world.tables).unwrap());
+    assert!(worker::is_rollback_blocked(&world.tables).unwrap());
     for (name, uses) in [("a", 2), ("b", 1)] {
         let expected = format!("file resource words is still in use: {uses}: invalid parameter");
-        assert_eq!(world.rejected(remove("words")).reason(), expected);
+        assert_eq!(world.run_rejected(remove("words")).reason(), expected);
         world.run(drop_collection("", name));
     }
     assert_eq!(world.run(remove("words")), Reply::FileResourceSet { changed: true });
@@ -106,10 +109,10 @@ fn a_resource_stays_until_the_nodes_have_read_the_drop() {
     enable_streaming(&mut txn);
     let rows = txn.into_rows();
     world.tables.commit(rows);
-    let Reply::CollectionCreated { collection_id, .. } = world.run(create_reading("a", "words")) else { panic!() };
+    let Reply::CollectionCreated { collection_id, .. } = world.run(create_using("a", "words")) else { panic!() };
     deliver(&mut world, collection_id);
     world.run(drop_collection("", "a"));
-    assert!(matches!(world.rejected(remove("words")), Rejection::Unavailable { .. }));
+    assert!(matches!(world.run_rejected(remove("words")), Rejection::Unavailable { .. }));
     assert!(file_resource::is_any_needed(&world.tables).unwrap());
     assert!(deliver(&mut world, collection_id).ack_sync_up);
     assert!(!file_resource::is_any_needed(&world.tables).unwrap());
@@ -119,12 +122,12 @@ fn a_resource_stays_until_the_nodes_have_read_the_drop() {
 #[test]
 fn a_dropped_collection_returns_only_with_its_resources() {
     let mut world = with_words();
-    let Reply::CollectionCreated { collection_id, .. } = world.run(create_reading("a", "words")) else { panic!() };
+    let Reply::CollectionCreated { collection_id, .. } = world.run(create_using("a", "words")) else { panic!() };
     world.run(drop_collection("", "a"));
     world.run(remove("words"));
-    let undrop = UndropCollection { collection_id, name: "a".into(), ts: TS + 9, limits: Limits::default() };
+    let undrop = UndropCollection { collection_id, name: "a".into(), ts: TS + 9, limits: DdlLimits::default() };
     let undrop = change(CollectionChange::Undrop(undrop));
-    assert!(world.rejected(undrop.clone()).reason().starts_with("file resource words not found"));
+    assert!(world.run_rejected(undrop.clone()).reason().starts_with("file resource words not found"));
     world.run(add("words", "a.txt"));
     world.run(undrop);
     assert_eq!(used_by(&world, "a"), ids(&world));
@@ -137,7 +140,7 @@ fn stored_bytes() {
         ("remove", codec::encode(&remove("a")).unwrap()),
         ("set", Reply::FileResourceSet { changed: true }.encode().unwrap()),
         ("resource", FILE_RESOURCES.key(&"a".into())),
-        ("book", FILE_RESOURCE_BOOK.key(&())),
+        ("book", FILE_RESOURCE_META.key(&())),
         ("user", FILE_RESOURCE_USERS.key(&(1, 2))),
     ];
     let pinned = [

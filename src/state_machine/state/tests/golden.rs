@@ -1,5 +1,5 @@
-//! The bytes of everything that is stored: entries, replies, keys and rows. A difference here is a difference on disk
-//! and in every log. It needs a new version, not a new constant.
+//! Golden bytes of everything that is stored: entries, replies, keys and rows. A difference here changes the format on
+//! disk and in every Raft log, so it needs a new version, not an updated constant.
 
 use prost::Message;
 use roost_raft::kv::Space;
@@ -13,12 +13,12 @@ use crate::state::keyspace::{KeyspaceCommand, KeyspaceError, KeyspaceReply};
 use crate::state::testing::*;
 use crate::state::*;
 
-/// Compares the bytes. On a difference, prints all of the current ones.
-pub fn check(found: &[(&str, Vec<u8>)], golden: &[(&str, &str)]) {
+/// Compares with the golden bytes, and prints all actual values on a mismatch.
+pub fn check(actual: &[(&str, Vec<u8>)], golden: &[(&str, &str)]) {
     let hex = |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("{byte:02x}")).collect() };
-    let found: Vec<_> = found.iter().map(|(name, bytes)| (*name, hex(bytes))).collect();
-    let lines: String = found.iter().map(|(name, hex)| format!("    (\"{name}\", \"{hex}\"),\n")).collect();
-    let same = found.iter().map(|(name, hex)| (*name, hex.as_str())).eq(golden.iter().copied());
+    let actual: Vec<_> = actual.iter().map(|(name, bytes)| (*name, hex(bytes))).collect();
+    let lines: String = actual.iter().map(|(name, hex)| format!("    (\"{name}\", \"{hex}\"),\n")).collect();
+    let same = actual.iter().map(|(name, hex)| (*name, hex.as_str())).eq(golden.iter().copied());
     assert!(same, "stored bytes changed; now:\n{lines}");
 }
 
@@ -27,7 +27,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         name: "a".into(),
         properties: vec![("k".into(), "v".into())],
         ts: 1 << 18,
-        limits: Limits::default(),
+        limits: DdlLimits::default(),
     };
     let mut collection = create_collection("a", "c");
     collection.schema = vec![1, 2, 255];
@@ -71,7 +71,7 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("add struct field", add_struct_field("a", vec![1])),
         ("if at a revision", {
             let drop = DropCollection { database: "a".into(), name: "c".into() };
-            Command::Conditional(Conditional { revision: 300, change: ConditionalChange::Drop(drop) })
+            Command::Conditional(ConditionalCommand { revision: 300, change: ConditionalChange::Drop(drop) })
         }),
     ]
     .into_iter()
@@ -94,7 +94,7 @@ fn access_commands() -> Vec<(&'static str, AccessCommand)> {
         name: name.clone(),
         password_hash: Some("h".into()),
         description: Some(description.clone()),
-        known: Some(7),
+        verified_generation: Some(7),
     };
     let create = CreateUser { name: name.clone(), password_hash: "h".into(), description, max_users: 100 };
     let (role, description) = user("r", "d");
@@ -102,7 +102,7 @@ fn access_commands() -> Vec<(&'static str, AccessCommand)> {
         GroupMember { name: "Load".into(), level: Some(PrivilegeLevel::Collection) },
         GroupMember { name: "h".into(), level: None },
     ];
-    let restore = Restore {
+    let restore = RestoreRbac {
         users: vec![RestoredUser { name: name.clone(), password_hash: "h".into(), roles: vec![role.clone()] }],
         roles: vec![(role.clone(), description.clone())],
         grants: vec![grant.clone()],
@@ -126,9 +126,9 @@ fn access_commands() -> Vec<(&'static str, AccessCommand)> {
         ("grant", A::Grant(grant)),
         ("revoke", A::Revoke(Revoke { key: key.clone() })),
         ("set condition", A::SetCondition(SetCondition { key, condition: "true".into() })),
-        ("create group", A::CreateGroup(CreateGroup { name: "g".into() })),
-        ("drop group", A::DropGroup(DropGroup { name: "g".into() })),
-        ("change group", A::ChangeGroup(ChangeGroup { name: "g".into(), members, add: true })),
+        ("create group", A::CreateGroup(CreatePrivilegeGroup { name: "g".into() })),
+        ("drop group", A::DropGroup(DropPrivilegeGroup { name: "g".into() })),
+        ("change group", A::ChangeGroup(AlterPrivilegeGroup { name: "g".into(), members, add: true })),
         ("restore", A::Restore(restore)),
         ("sweep grants", A::Sweep),
     ]
@@ -137,13 +137,13 @@ fn access_commands() -> Vec<(&'static str, AccessCommand)> {
 #[test]
 fn entries() {
     let request = RequestId { node: 1, boot: 300, sequence: 70_000, acked_below: 69_999 };
-    let found: Vec<_> = commands()
+    let actual: Vec<_> = commands()
         .into_iter()
         .map(|(name, command)| (name, entry(TS_MS, Some(request), command).encode().unwrap()))
         .chain([("without request", entry(1, None, alloc(1)).encode().unwrap())])
         .collect();
-    check(&found, ENTRIES);
-    for (_, bytes) in found {
+    check(&actual, ENTRIES);
+    for (_, bytes) in actual {
         assert_eq!(Entry::decode(&bytes).unwrap().encode().unwrap(), bytes);
     }
 }
@@ -153,23 +153,23 @@ fn entries_of_version_11() {
     use crate::state::migration::MigrationCommand;
     let commands = [
         ("rewind clock", Command::RewindClock(RewindClock { to_ms: 300 })),
-        ("close", Command::Migration(MigrationCommand::Close)),
+        ("close", Command::Migration(MigrationCommand::CloseForExport)),
         ("reopen", Command::Migration(MigrationCommand::Reopen)),
     ];
-    let mut found = commands.map(|(name, command)| (name, entry(1, None, command).encode().unwrap())).to_vec();
-    found.push(("clock rewound", Reply::ClockRewound { now_ms: 300 }.encode().unwrap()));
+    let mut actual = commands.map(|(name, command)| (name, entry(1, None, command).encode().unwrap())).to_vec();
+    actual.push(("clock rewound", Reply::ClockRewound { now_ms: 300 }.encode().unwrap()));
     let golden = [
         ("rewind clock", "01010004726f6f740f3132372e302e302e313a343030303020fb2c01"),
         ("close", "01010004726f6f740f3132372e302e302e313a34303030301c08"),
         ("reopen", "01010004726f6f740f3132372e302e302e313a34303030301c09"),
         ("clock rewound", "0123fb2c01"),
     ];
-    check(&found, &golden);
+    check(&actual, &golden);
 }
 
 #[test]
 fn replies() {
-    let found: Vec<_> = [
+    let actual: Vec<_> = [
         ("rejected", Reply::Rejected(Rejection::CollectionNotFound { database: "a".into(), collection: "c".into() })),
         ("expired", Reply::Expired),
         ("window full", Reply::WindowFull),
@@ -200,7 +200,7 @@ fn replies() {
     .into_iter()
     .map(|(name, reply)| (name, reply.encode().unwrap()))
     .collect();
-    check(&found, REPLIES);
+    check(&actual, REPLIES);
 }
 
 #[test]
@@ -212,17 +212,17 @@ fn keys() {
         object: "o".into(),
         privilege: "g".into(),
     };
-    let found = [
+    let actual = [
         ("clock", tables::CLOCK.key(&())),
         ("id counter", tables::ID_COUNTER.key(&())),
         ("tso bound", tables::TSO_BOUND.key(&())),
         ("totals", tables::TOTALS.key(&())),
         ("session", tables::SESSIONS.key(&3)),
         ("reply", tables::REPLIES.key(&(3, 7, 258))),
-        ("retired", tables::RETIRED.key(&(3, 7))),
+        ("retired", tables::RETIRED_REPLIES.key(&(3, 7))),
         ("database", tables::DATABASES.key(&1)),
         ("database name", tables::DATABASE_NAMES.key(&"ab".to_owned())),
-        ("database use", tables::DATABASE_USE.key(&1)),
+        ("database use", tables::DATABASE_USAGE.key(&1)),
         ("collection", tables::COLLECTIONS.key(&258)),
         ("collection name", tables::COLLECTION_NAMES.key(&(1, "ab".to_owned()))),
         ("database's collection", tables::DATABASE_COLLECTIONS.key(&(1, 258))),
@@ -231,9 +231,9 @@ fn keys() {
         ("collection's alias", tables::COLLECTION_ALIASES.key(&(258, "ab".to_owned()))),
         ("partition", tables::PARTITIONS.key(&(258, 259))),
         ("partition name", tables::PARTITION_NAMES.key(&(258, "ab".to_owned()))),
-        ("channel use", tables::CHANNEL_USE.key(&15)),
+        ("channel use", tables::CHANNEL_USAGE.key(&15)),
         ("channel order", tables::CHANNEL_ORDER.key(&())),
-        ("channel by use", tables::CHANNELS_BY_USE.key(&(2, 15))),
+        ("channel by use", tables::CHANNELS_BY_USAGE.key(&(2, 15))),
         ("key space", tables::KEY_SPACE.key(&())),
         ("lease", tables::LEASES.key(&7)),
         ("lease's key", tables::LEASE_KEYS.key(&(7, b"a\0".to_vec()))),
@@ -251,7 +251,7 @@ fn keys() {
         ("role cut", tables::ROLE_CUTS.key(&"r".to_owned())),
         ("below zero", tables::DATABASES.key(&-1)),
     ];
-    check(&found, KEYS);
+    check(&actual, KEYS);
 }
 
 #[test]
@@ -317,7 +317,7 @@ fn rows() {
     let shifted = store::AccessTotals { shifts: 300, sweeps: 2, ..totals };
     let to = store::GrantPlace { database: "d".into(), object: "o".into() };
     let shift = store::GrantShift { to: Some(to.clone()), after: vec![1, 2] };
-    let found = [
+    let actual = [
         ("clock", clock.encode_to_vec()),
         ("id counter", store::IdCounter { next: 100, backup_ms: 0 }.encode_to_vec()),
         ("tso bound", store::TsoBound { bound_ms: TS_MS }.encode_to_vec()),
@@ -355,7 +355,7 @@ fn rows() {
         ("user's role", store::Binding { written: 300 }.encode_to_vec()),
         ("user's role before cuts", store::Binding::default().encode_to_vec()),
     ];
-    check(&found, ROWS);
+    check(&actual, ROWS);
 }
 
 /// The rows in the key space's own spaces after a put, a second put with a lease, and a deletion.

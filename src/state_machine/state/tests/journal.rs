@@ -1,6 +1,6 @@
-//! Tests of the stored events.
+//! Tests of the event journal.
 
-use crate::state::journal::{self, DATABASE, KEPT};
+use crate::state::journal::{self, DATABASE, MAX_EVENTS};
 use crate::state::testing::*;
 
 #[test]
@@ -9,7 +9,7 @@ fn a_change_writes_one_event_and_a_rejection_or_a_repetition_none() {
     for _ in 0..2 {
         world.run_at(START_MS, Some(request(1)), create_database("a"));
     }
-    world.rejected(create_database("a"));
+    world.run_rejected(create_database("a"));
     world.run(drop_database("a"));
     let mut events = journal::page(&world.tables, 0, 100).unwrap();
     events.retain(|event| event.kind == DATABASE && event.subject == "a");
@@ -29,9 +29,9 @@ fn older_apply_versions_write_no_events() {
 fn only_the_latest_events_are_kept() {
     let mut world = World::default();
     world.run(create_database("a"));
-    for value in 0..KEPT {
+    for value in 0..MAX_EVENTS {
         world.run(alter_database("a", &[("k", &value.to_string())], &[]));
     }
     let (head, oldest) = (journal::head(&world.tables).unwrap(), journal::page(&world.tables, 0, 1).unwrap());
-    assert_eq!((head.last - head.deleted, oldest[0].id, &*oldest[0].action), (KEPT, head.deleted + 1, "altered"));
+    assert_eq!((head.last - head.deleted, oldest[0].id, &*oldest[0].action), (MAX_EVENTS, head.deleted + 1, "altered"));
 }

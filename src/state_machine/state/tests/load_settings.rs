@@ -9,7 +9,7 @@ fn preloaded(world: &mut World, name: &str) -> i64 {
     let created = world.run(Command::CreateCollection(CreateCollection { properties, ..create_collection("", name) }));
     let Reply::CollectionCreated { collection_id, .. } = created else { panic!("{created:?}") };
     assert_eq!(replicas(world, collection_id), 0);
-    world.run(Command::Index(IndexCommand::Create(index_of(collection_id, 101, "v"))));
+    world.run(Command::Index(IndexCommand::Create(index_command(collection_id, 101, "v"))));
     collection_id
 }
 
@@ -37,7 +37,7 @@ fn one_command_configures_several_loads_or_none() {
         let settings = Some(LoadSettings { replicas: 2, groups: vec![group.into()] });
         Command::Serving(ServingCommand::ConfigureLoads { collections: ids.into(), settings })
     };
-    assert_eq!(world.rejected(configure("missing")).code(), 300);
+    assert_eq!(world.run_rejected(configure("missing")).code(), 300);
     assert_eq!(ids.map(|id| replicas(&world, id)), [1, 1]);
     world.run(configure(DEFAULT_GROUP));
     assert_eq!(ids.map(|id| replicas(&world, id)), [2, 2]);
@@ -61,6 +61,6 @@ fn a_load_remembers_whether_its_last_request_named_the_number() {
         world.run(Command::Load(command));
         world.view().load(id).unwrap().unwrap().numbered
     };
-    assert!(is_numbered_after(LoadCommand::NumberedCollection(load_of(id))));
-    assert!(!is_numbered_after(LoadCommand::Collection(load_of(id))));
+    assert!(is_numbered_after(LoadCommand::NumberedCollection(load_command(id))));
+    assert!(!is_numbered_after(LoadCommand::Collection(load_command(id))));
 }

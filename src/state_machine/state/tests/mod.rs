@@ -1,4 +1,4 @@
-//! Tests of the state machine: examples for each subject, comparisons with a model, and the stored bytes.
+//! Tests of the state machine: examples for each subsystem, comparisons with a model, and the stored bytes.
 
 mod access;
 mod alias;

@@ -8,10 +8,10 @@ use crate::pb::schema::FieldSchema;
 use crate::state::*;
 
 /// Rejections are compared by their code.
-pub type Answer = Result<Reply, i32>;
+pub type ModelResult = Result<Reply, i32>;
 
 #[derive(Clone, Debug)]
-pub struct Collection {
+pub struct ModelCollection {
     pub id: i64,
     pub shards: u32,
     pub pchannels: Vec<usize>,
@@ -23,12 +23,12 @@ pub struct Collection {
 }
 
 #[derive(Clone, Debug)]
-pub struct Model {
+pub struct CatalogModel {
     pub databases: BTreeMap<String, i64>,
     pub database_properties: BTreeMap<String, BTreeMap<String, String>>,
     /// The collection's name, by database and alias.
     pub aliases: BTreeMap<(String, String), String>,
-    pub collections: BTreeMap<(String, String), Collection>,
+    pub collections: BTreeMap<(String, String), ModelCollection>,
     pub next_id: i64,
     pub bound_ms: u64,
 }
@@ -38,10 +38,10 @@ fn inherited() -> BTreeMap<String, String> {
     BTreeMap::from([("timezone".to_owned(), "UTC".to_owned())])
 }
 
-impl Default for Model {
+impl Default for CatalogModel {
     fn default() -> Self {
         let databases = BTreeMap::from([("default".to_owned(), 1)]);
-        Model {
+        CatalogModel {
             databases,
             database_properties: BTreeMap::new(),
             aliases: BTreeMap::new(),
@@ -52,8 +52,8 @@ impl Default for Model {
     }
 }
 
-impl Model {
-    pub fn apply(&mut self, command: &Command) -> Answer {
+impl CatalogModel {
+    pub fn apply(&mut self, command: &Command) -> ModelResult {
         match command {
             Command::CreateDatabase(command) => self.create_database(command),
             Command::DropDatabase(command) => self.drop_database(command),
@@ -108,24 +108,24 @@ impl Model {
         self.collections.keys().filter(|(of, _)| of == database).count() as u64
     }
 
-    fn take(&mut self, count: i64) -> i64 {
+    fn alloc_ids(&mut self, count: i64) -> i64 {
         self.next_id += count;
         self.next_id - count
     }
 
-    fn create_database(&mut self, command: &CreateDatabase) -> Answer {
+    fn create_database(&mut self, command: &CreateDatabase) -> ModelResult {
         if self.databases.contains_key(&command.name) {
             return Err(1100);
         }
         if self.databases.len() as u64 > command.limits.max_databases {
             return Err(801);
         }
-        let database_id = self.take(1);
+        let database_id = self.alloc_ids(1);
         self.databases.insert(command.name.clone(), database_id);
         Ok(Reply::DatabaseCreated { database_id })
     }
 
-    fn drop_database(&mut self, command: &DropDatabase) -> Answer {
+    fn drop_database(&mut self, command: &DropDatabase) -> ModelResult {
         let database_id = *self.databases.get(&command.name).ok_or(800)?;
         if command.name == "default" || self.collections_in(&command.name) > 0 {
             return Err(1100);
@@ -135,7 +135,7 @@ impl Model {
         Ok(Reply::DatabaseDropped { database_id })
     }
 
-    fn alter_database(&mut self, command: &AlterDatabase) -> Answer {
+    fn alter_database(&mut self, command: &AlterDatabase) -> ModelResult {
         if command.set.is_empty() == command.delete.is_empty() {
             return Err(1100);
         }
@@ -147,7 +147,7 @@ impl Model {
         Ok(Reply::DatabaseAltered { database_id, changed: before != *properties })
     }
 
-    fn alias(&mut self, command: &AliasCommand) -> Answer {
+    fn alias(&mut self, command: &AliasCommand) -> ModelResult {
         let (database, alias, collection, must_exist) = match command {
             AliasCommand::Create { database, alias, collection } => (database, alias, collection, false),
             AliasCommand::Alter { database, alias, collection } => (database, alias, collection, true),
@@ -175,7 +175,7 @@ impl Model {
         Ok(Reply::AliasSet { collection_id, changed })
     }
 
-    fn create_collection(&mut self, command: &CreateCollection) -> Answer {
+    fn create_collection(&mut self, command: &CreateCollection) -> ModelResult {
         let limits = command.limits;
         if command.partitions.len() as u64 > limits.max_partitions {
             return Err(1100);
@@ -205,19 +205,19 @@ impl Model {
             return if same { Ok(existed) } else { Err(1100) };
         }
         let mut channels: Vec<_> = self.channel_use().into_iter().zip(0..).collect();
-        // Names decide between equally used ones.
+        // Ties are broken by name.
         channels.sort_by_key(|(vchannels, number): &(u64, usize)| (*vchannels, number.to_string()));
         let pchannels = channels.into_iter().take(command.shards as usize).map(|(_, number)| number).collect();
-        let id = self.take(1);
-        let partitions = command.partitions.iter().map(|name| (name.clone(), self.take(1))).collect();
+        let id = self.alloc_ids(1);
+        let partitions = command.partitions.iter().map(|name| (name.clone(), self.alloc_ids(1))).collect();
         let properties = inherited();
         let (shards, fields) = (command.shards, Vec::new());
-        let collection = Collection { id, shards, pchannels, partitions, properties, fields, truncated_ts: 0 };
+        let collection = ModelCollection { id, shards, pchannels, partitions, properties, fields, truncated_ts: 0 };
         self.collections.insert(key, collection);
         Ok(Reply::CollectionCreated { collection_id: id, existed: false })
     }
 
-    fn drop_collection(&mut self, command: &DropCollection) -> Answer {
+    fn drop_collection(&mut self, command: &DropCollection) -> ModelResult {
         let key = (command.database.clone(), command.name.clone());
         let named = |(alias, name): (&(String, String), &String)| alias.0 == key.0 && *name == key.1;
         if self.aliases.contains_key(&key) || self.aliases.iter().any(named) {
@@ -227,7 +227,7 @@ impl Model {
         Ok(Reply::CollectionDropped { collection_id: old.map(|collection| collection.id) })
     }
 
-    fn collection(&mut self, database: &str, name: &str) -> Result<&mut Collection, i32> {
+    fn collection(&mut self, database: &str, name: &str) -> Result<&mut ModelCollection, i32> {
         if !self.databases.contains_key(database) {
             return Err(800);
         }
@@ -236,7 +236,7 @@ impl Model {
         self.collections.get_mut(&(key.0, name)).ok_or(100)
     }
 
-    fn create_partition(&mut self, command: &CreatePartition) -> Answer {
+    fn create_partition(&mut self, command: &CreatePartition) -> ModelResult {
         let (capacity, next_id, limits) = (self.capacity(), self.next_id, command.limits);
         let collection = self.collection(&command.database, &command.collection)?;
         if let Some(&partition_id) = collection.partitions.get(&command.name) {
@@ -249,11 +249,11 @@ impl Model {
             return Err(250);
         }
         collection.partitions.insert(command.name.clone(), next_id);
-        let partition_id = self.take(1);
+        let partition_id = self.alloc_ids(1);
         Ok(Reply::PartitionCreated { partition_id, existed: false })
     }
 
-    fn drop_partition(&mut self, command: &DropPartition) -> Answer {
+    fn drop_partition(&mut self, command: &DropPartition) -> ModelResult {
         let collection = self.collection(&command.database, &command.collection)?;
         if command.name == "_default" {
             return Err(1100);
@@ -261,7 +261,7 @@ impl Model {
         Ok(Reply::PartitionDropped { partition_id: collection.partitions.remove(&command.name) })
     }
 
-    fn alter(&mut self, command: &AlterCollectionProperties) -> Answer {
+    fn alter(&mut self, command: &AlterCollectionProperties) -> ModelResult {
         if command.set.is_empty() == command.delete.is_empty() {
             return Err(1100);
         }
@@ -272,7 +272,7 @@ impl Model {
         Ok(Reply::CollectionAltered { collection_id: collection.id, changed: before != collection.properties })
     }
 
-    fn change(&mut self, change: &CollectionChange) -> Answer {
+    fn change(&mut self, change: &CollectionChange) -> ModelResult {
         match change {
             CollectionChange::Rename(command) => self.rename(command),
             // The model's collections are small, so the first entry completes their drops.
@@ -283,7 +283,7 @@ impl Model {
         }
     }
 
-    fn rename(&mut self, command: &RenameCollection) -> Answer {
+    fn rename(&mut self, command: &RenameCollection) -> ModelResult {
         let to = if command.new_database.is_empty() { &command.database } else { &command.new_database };
         if !self.databases.contains_key(&command.database) || !self.databases.contains_key(to) {
             return Err(800);
@@ -319,7 +319,7 @@ impl Model {
         Ok(Reply::CollectionAltered { collection_id, changed: true })
     }
 
-    fn add_field(&mut self, command: &AddField) -> Answer {
+    fn add_field(&mut self, command: &AddField) -> ModelResult {
         let field = FieldSchema::decode(command.field.as_slice()).unwrap();
         let collection = self.collection(&command.database, &command.collection)?;
         // The declaration has two fields.
@@ -330,7 +330,7 @@ impl Model {
         Ok(Reply::CollectionAltered { collection_id: collection.id, changed: true })
     }
 
-    fn truncate(&mut self, command: &TruncateCollection) -> Answer {
+    fn truncate(&mut self, command: &TruncateCollection) -> ModelResult {
         let collection = self.collection(&command.database, &command.collection)?;
         let changed = collection.truncated_ts < command.ts;
         collection.truncated_ts = collection.truncated_ts.max(command.ts);
@@ -338,7 +338,7 @@ impl Model {
     }
 
     fn alloc(&mut self, command: &AllocId) -> Reply {
-        Reply::IdsAllocated { first: self.take(command.count.into()), count: command.count }
+        Reply::IdsAllocated { first: self.alloc_ids(command.count.into()), count: command.count }
     }
 
     fn extend(&mut self, command: &ExtendTso) -> Reply {

@@ -1,4 +1,4 @@
-//! Compares random logs with the model: every reply, table and count. The same log must always produce the same rows.
+//! Runs random Raft logs against the model, comparing every reply, table and count, and checks determinism.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,13 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use prost::Message;
 
-use super::model::Model;
+use super::model::CatalogModel;
 use crate::pb::schema::{DataType, FieldSchema};
 use crate::state::testing::*;
 use crate::state::*;
 
 /// Few names and tight limits, so that commands conflict.
-const LIMITS: Limits = Limits {
+const LIMITS: DdlLimits = DdlLimits {
     max_databases: 2,
     max_collections: 5,
     max_collections_per_database: 3,
@@ -95,13 +95,13 @@ fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// A log with requests of two nodes. Some requests are copies of earlier ones.
+/// A Raft log with requests from two nodes. Some requests are duplicates of earlier ones.
 fn log() -> impl Strategy<Value = Vec<Entry>> {
     vec((command(), 0_u64..2, any::<proptest::sample::Index>(), 0_u8..5), 1..60).prop_map(|steps| {
         let mut entries: Vec<Entry> = Vec::new();
-        for (sequence, (command, node, earlier, dice)) in steps.into_iter().enumerate() {
+        for (sequence, (command, node, earlier, picker)) in steps.into_iter().enumerate() {
             let request = RequestId { node, boot: 1, sequence: sequence as u64, acked_below: 0 };
-            match dice {
+            match picker {
                 0 if !entries.is_empty() => entries.push(earlier.get(&entries).clone()),
                 _ => entries.push(entry(START_MS + sequence as u64, Some(request), command)),
             }
@@ -111,7 +111,7 @@ fn log() -> impl Strategy<Value = Vec<Entry>> {
 }
 
 /// Compares every table with the model.
-fn compare(world: &World, model: &Model) {
+fn compare(world: &World, model: &CatalogModel) {
     let view = world.view();
     let databases: BTreeMap<_, _> = view.databases(None, 99).unwrap().into_iter().map(|d| (d.name, d.id)).collect();
     assert_eq!(databases, model.databases);
@@ -122,8 +122,8 @@ fn compare(world: &World, model: &Model) {
     assert_eq!(view.next_id().unwrap(), model.next_id);
     assert_eq!(view.tso_bound_ms().unwrap(), model.bound_ms);
     for (number, used) in model.channel_use().into_iter().enumerate() {
-        let row = tables::CHANNEL_USE.get_or_default(&world.tables, &(number as u16)).unwrap();
-        let ordered = tables::CHANNELS_BY_USE.get(&world.tables, &(row.vchannels, number as u16)).unwrap();
+        let row = tables::CHANNEL_USAGE.get_or_default(&world.tables, &(number as u16)).unwrap();
+        let ordered = tables::CHANNELS_BY_USAGE.get(&world.tables, &(row.vchannels, number as u16)).unwrap();
         let any = tables::CHANNEL_ORDER.get(&world.tables, &()).unwrap().is_some();
         assert_eq!(ordered.is_some(), any, "pchannel {number}");
         assert_eq!(row.vchannels, used, "pchannel {number}");
@@ -142,20 +142,20 @@ fn compare(world: &World, model: &Model) {
     assert!(world.count(0x22) <= databases);
 }
 
-fn compare_database(world: &World, model: &Model, name: &str, id: i64) {
+fn compare_database(world: &World, model: &CatalogModel, name: &str, id: i64) {
     let view = world.view();
     let row = view.database_by_id(id).unwrap().unwrap();
     let properties: BTreeMap<_, _> = row.properties.into_iter().map(|p| (p.key, p.value)).collect();
     assert_eq!(properties, model.database_properties.get(name).cloned().unwrap_or_default());
     assert_eq!(row.name, name);
-    let used = tables::DATABASE_USE.get_or_default(&world.tables, &id).unwrap();
+    let used = tables::DATABASE_USAGE.get_or_default(&world.tables, &id).unwrap();
     assert_eq!(used.aliases, model.aliases.keys().filter(|(of, _)| of == name).count() as u64);
     let aliases: Vec<_> = model.aliases.iter().filter(|((of, _), _)| of == name).collect();
     assert_eq!(view.aliases(id, None, 99).unwrap().len(), aliases.len());
     for ((_, alias), collection) in &aliases {
         assert_eq!(view.collection(id, alias).unwrap().unwrap().name, **collection);
     }
-    assert_eq!(view.collections_in(id).unwrap(), model.collections_in(name));
+    assert_eq!(view.collection_count(id).unwrap(), model.collections_in(name));
     let expected: Vec<_> = model.collections.iter().filter(|((of, _), _)| of == name).collect();
     let rows = view.collections(id, None, 99).unwrap();
     assert_eq!(rows.len(), expected.len());
@@ -190,10 +190,10 @@ proptest! {
 
     #[test]
     fn answers_and_tables_follow_the_model(log in log()) {
-        let (mut world, mut model) = (World::default(), Model::default());
+        let (mut world, mut model) = (World::default(), CatalogModel::default());
         let mut replies: BTreeMap<RequestId, Vec<u8>> = BTreeMap::new();
         for entry in &log {
-            let (facts, rows) = (world.facts(), world.rows());
+            let (facts, rows) = (world.data_rows(), world.rows());
             let (reply, events) = world.apply(entry);
             let request = entry.request.unwrap();
             if let Some(first) = replies.get(&request) {
@@ -205,7 +205,7 @@ proptest! {
             prop_assert_eq!(&answer, &model.apply(&entry.command));
             if answer.is_err() {
                 prop_assert!(events.is_empty());
-                prop_assert!(facts.is_empty() || world.facts() == facts, "a rejection left a row");
+                prop_assert!(facts.is_empty() || world.data_rows() == facts, "a rejection left a row");
             }
             replies.insert(request, reply);
             compare(&world, &model);

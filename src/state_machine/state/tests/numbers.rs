@@ -12,7 +12,7 @@ fn ids_grow_and_never_repeat() {
     assert_eq!(world.run(create_database("a")), Reply::DatabaseCreated { database_id: 200_101 });
     assert_eq!(world.run(alloc(MAX_IDS)), Reply::IdsAllocated { first: 200_102, count: MAX_IDS });
     for bad in [0, MAX_IDS + 1, u32::MAX] {
-        assert_eq!(world.rejected(alloc(bad)).code(), 1100);
+        assert_eq!(world.run_rejected(alloc(bad)).code(), 1100);
     }
     assert_eq!(world.view().next_id().unwrap(), 200_102 + i64::from(MAX_IDS));
 }
@@ -60,8 +60,8 @@ fn the_bound_only_rises() {
 #[test]
 fn a_runaway_bound_is_rejected() {
     let mut world = World::default();
-    assert_eq!(world.rejected(extend(START_MS + MAX_TSO_STEP_MS + 1)).code(), 1100);
-    assert_eq!(world.rejected(extend(MAX_TSO_BOUND_MS)).code(), 1100);
+    assert_eq!(world.run_rejected(extend(START_MS + MAX_TSO_STEP_MS + 1)).code(), 1100);
+    assert_eq!(world.run_rejected(extend(MAX_TSO_BOUND_MS)).code(), 1100);
     assert_eq!(world.view().tso_bound_ms().unwrap(), 0);
     world.run(extend(START_MS + MAX_TSO_STEP_MS));
     // A bound ahead of the clock can still advance by one window.
@@ -69,8 +69,8 @@ fn a_runaway_bound_is_rejected() {
 
     let vouched = |bound_ms| Command::ExtendTso(ExtendTso { bound_ms, operator_override: true });
     assert_eq!(world.run(vouched(START_MS * 2)), Reply::TsoExtended { bound_ms: START_MS * 2 });
-    assert_eq!(world.rejected(vouched(MAX_TSO_BOUND_MS)).code(), 1100);
-    assert_eq!(world.rejected(vouched(u64::MAX)).code(), 1100);
+    assert_eq!(world.run_rejected(vouched(MAX_TSO_BOUND_MS)).code(), 1100);
+    assert_eq!(world.run_rejected(vouched(u64::MAX)).code(), 1100);
 }
 
 #[test]

@@ -1,18 +1,18 @@
-//! Tests of the operators' accounts.
+//! Tests of operator accounts.
 
 use super::golden;
-use crate::state::migration::Begin;
-use crate::state::operator::{self, Change, ChangeOperator, Role};
+use crate::state::migration::BeginMigration;
+use crate::state::operator::{self, AccountChange, ChangeOperator, Role};
 use crate::state::tables::OPERATORS;
 use crate::state::testing::World;
 use crate::state::{Command, MigrationCommand, Reply, codec};
 
-fn of(name: &str, change: Change) -> Command {
+fn change_operator(name: &str, change: AccountChange) -> Command {
     Command::Operator(ChangeOperator { name: name.into(), change })
 }
 
 fn add(name: &str) -> Command {
-    of(name, Change::Add { role: Role::Viewer.into(), password_hash: "h".into() })
+    change_operator(name, AccountChange::Add { role: Role::Viewer.into(), password_hash: "h".into() })
 }
 
 #[test]
@@ -23,11 +23,11 @@ fn wrong_changes_are_refused_with_their_cause() {
         (add("olga"), "exists already"),
         (add("a:b"), "letters, digits"),
         (add(""), "letters, digits"),
-        (of("vera", Change::Remove), "there is no operator vera"),
-        (of("olga", Change::Role(4)), "viewer, operator or admin"),
-        (of("olga", Change::PasswordHash(String::new())), "hash"),
+        (change_operator("vera", AccountChange::Remove), "there is no operator vera"),
+        (change_operator("olga", AccountChange::Role(4)), "viewer, operator or admin"),
+        (change_operator("olga", AccountChange::PasswordHash(String::new())), "hash"),
     ] {
-        assert!(world.rejected(command).to_status().reason.contains(cause), "{cause}");
+        assert!(world.run_rejected(command).to_status().reason.contains(cause), "{cause}");
     }
 }
 
@@ -35,9 +35,10 @@ fn wrong_changes_are_refused_with_their_cause() {
 fn an_import_keeps_operators_and_lets_them_change() {
     let mut world = World::default();
     world.run(add("olga"));
-    let begin = Begin { digest: Default::default(), batches: 1, root: "by-dev".into(), description: String::new() };
-    assert_eq!(world.run(Command::Migration(MigrationCommand::Begin(begin))), Reply::Migrated);
-    assert_eq!(world.run(of("olga", Change::Role(Role::Admin.into()))), Reply::OperatorChanged);
+    let begin =
+        BeginMigration { digest: Default::default(), batches: 1, root: "by-dev".into(), description: String::new() };
+    assert_eq!(world.run(Command::Migration(MigrationCommand::Begin(begin))), Reply::MigrationAck);
+    assert_eq!(world.run(change_operator("olga", AccountChange::Role(Role::Admin.into()))), Reply::OperatorChanged);
     assert_eq!(operator::all(&world.tables).unwrap()[0].1.role(), Role::Admin);
 }
 
@@ -46,9 +47,9 @@ fn stored_bytes() {
     assert_eq!(add("a").to_string(), "add operator a: role viewer");
     let found = [
         ("add", codec::encode(&add("a")).unwrap()),
-        ("remove", codec::encode(&of("a", Change::Remove)).unwrap()),
-        ("role", codec::encode(&of("a", Change::Role(3))).unwrap()),
-        ("hash", codec::encode(&of("a", Change::PasswordHash("h".into()))).unwrap()),
+        ("remove", codec::encode(&change_operator("a", AccountChange::Remove)).unwrap()),
+        ("role", codec::encode(&change_operator("a", AccountChange::Role(3))).unwrap()),
+        ("hash", codec::encode(&change_operator("a", AccountChange::PasswordHash("h".into()))).unwrap()),
         ("changed", Reply::OperatorChanged.encode().unwrap()),
         ("key", OPERATORS.key(&"a".into())),
     ];

@@ -1,4 +1,4 @@
-//! Examples of partitions.
+//! Tests of creating and dropping partitions.
 
 use prost::Message;
 
@@ -32,30 +32,30 @@ fn create_and_drop_are_idempotent_and_counted() {
 }
 
 #[test]
-fn refusals() {
+fn invalid_commands_are_rejected() {
     let mut world = world();
     let before = world.rows();
-    assert_eq!(world.rejected(create_partition("missing", "p")).code(), 100);
-    assert_eq!(world.rejected(drop_partition("missing", "p")).code(), 100);
-    let refusal = world.rejected(drop_partition("books", "_default"));
-    assert_eq!(refusal.reason(), "default partition cannot be deleted: invalid parameter");
+    assert_eq!(world.run_rejected(create_partition("missing", "p")).code(), 100);
+    assert_eq!(world.run_rejected(drop_partition("missing", "p")).code(), 100);
+    let error = world.run_rejected(drop_partition("books", "_default"));
+    assert_eq!(error.reason(), "default partition cannot be deleted: invalid parameter");
     for bad in ["", " ", "p q", "-p", "p.q", &"p".repeat(256)] {
-        let refusal = world.rejected(create_partition("books", bad));
-        assert!(refusal.reason().starts_with("Invalid partition name: "), "{bad}");
+        let error = world.run_rejected(create_partition("books", bad));
+        assert!(error.reason().starts_with("Invalid partition name: "), "{bad}");
     }
     let limited = |limits| {
         let (database, collection, name) = ("default".into(), "books".into(), "p".into());
         Command::CreatePartition(CreatePartition { database, collection, name, ts: TS, limits })
     };
-    let few = Limits { max_partitions: 1, ..Limits::default() };
+    let few = DdlLimits { max_partitions: 1, ..DdlLimits::default() };
     for (apply_version, counted) in [(7, 2), (Roost::APPLY_VERSION, 1)] {
         world.apply_version = apply_version;
         let text =
             format!("partition number ({counted}) exceeds max configuration (1), collection: books: invalid parameter");
-        assert_eq!(world.rejected(limited(few)).reason(), text);
+        assert_eq!(world.run_rejected(limited(few)).reason(), text);
     }
-    let small = Limits { max_general_capacity: 1, ..Limits::default() };
-    assert_eq!(world.rejected(limited(small)).code(), 250);
+    let small = DdlLimits { max_general_capacity: 1, ..DdlLimits::default() };
+    assert_eq!(world.run_rejected(limited(small)).code(), 250);
     assert_eq!(world.rows(), before);
 }
 
@@ -66,10 +66,10 @@ fn users_cannot_manage_the_partitions_of_a_partition_key() {
     declared.fields[0] = FieldSchema { is_partition_key: true, ..declared.fields[0].clone() };
     let command = CreateCollection { schema: declared.encode_to_vec(), ..create_collection("", "books") };
     world.run(Command::CreateCollection(command));
-    let refusal = world.rejected(create_partition("books", "p"));
-    assert_eq!(refusal.reason(), "disable create partition if partition key mode is used: invalid parameter");
-    let refusal = world.rejected(drop_partition("books", "p"));
-    assert_eq!(refusal.reason(), "disable drop partition if partition key mode is used: invalid parameter");
+    let error = world.run_rejected(create_partition("books", "p"));
+    assert_eq!(error.reason(), "disable create partition if partition key mode is used: invalid parameter");
+    let error = world.run_rejected(drop_partition("books", "p"));
+    assert_eq!(error.reason(), "disable drop partition if partition key mode is used: invalid parameter");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn blanks_around_a_name_and_empty_keys_need_apply_version_9() {
     for command in [create_partition("books", " p "), alter("books", &[("", "x")], &[])] {
         let mut world = world();
         world.apply_version = 8;
-        assert_eq!(world.rejected(command.clone()).code(), 1100);
+        assert_eq!(world.run_rejected(command.clone()).code(), 1100);
         world.apply_version = 9;
         world.run(command).into_result().unwrap();
     }

@@ -1,4 +1,4 @@
-//! Examples of segments, and repeated reports of streaming nodes in any order.
+//! Tests of segments, including repeated and reordered reports from streaming nodes.
 
 use proptest::prelude::*;
 use roost_raft::kv::Txn;
@@ -8,14 +8,14 @@ use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::msg::MsgPosition;
 use crate::pb::store;
-use crate::state::segment::{AllocSegment, FilesChange, Position, SaveCheckpoints, SaveSegment, SetState};
+use crate::state::segment::{AllocSegment, FilesChange, SaveCheckpoints, SaveSegment, SetSegmentState, WalPosition};
 use crate::state::tables::PCHANNEL_ROWS;
 use crate::state::testing::*;
 use crate::state::*;
 
 const SEGMENT: i64 = 5000;
 
-/// A collection whose logs belong to one streaming node.
+/// A collection whose WALs are all owned by one streaming node.
 struct Cluster {
     world: World,
     node: i64,
@@ -76,12 +76,13 @@ impl Cluster {
 
     fn assign(&mut self, node: i64) {
         let store::PChannel { name, term, .. } = self.pchannel();
-        self.world.run(Command::PChannel(PChannelCommand::Assign { orders: vec![AssignOrder { name, term, node }] }));
+        self.world
+            .run(Command::PChannel(PChannelCommand::Assign { assignments: vec![AssignPChannel { name, term, node }] }));
     }
 
-    fn assigned(&mut self) {
+    fn confirm_assignment(&mut self) {
         let store::PChannel { name, term, .. } = self.pchannel();
-        self.world.run(Command::PChannel(PChannelCommand::AssignDone { taken: vec![(name, term)] }));
+        self.world.run(Command::PChannel(PChannelCommand::AssignDone { accepted: vec![(name, term)] }));
     }
 
     fn alloc(&mut self, segment_id: i64) {
@@ -112,13 +113,13 @@ impl Cluster {
             dropped: false,
             unsorted: true,
             files: FilesChange::between(base, &view.segments().files(segment_id).unwrap(), files),
-            saved: Some(position(ts)),
-            begins: vec![(segment_id, position(1))],
+            checkpoint: Some(position(ts)),
+            start_positions: vec![(segment_id, position(1))],
             manifest_path: String::new(),
         }
     }
 
-    fn tell(&mut self, save: SaveSegment) -> Result<SegmentReply, Rejection> {
+    fn report(&mut self, save: SaveSegment) -> Result<SegmentReply, Rejection> {
         self.run(SegmentCommand::Save(Box::new(save)))
     }
 
@@ -133,23 +134,23 @@ impl Cluster {
         let whole = self.world.view();
         let segments = whole.segments();
         let row = segments.get(id).unwrap().unwrap();
-        let mut listed = segments.of_channel(&row.vchannel).unwrap();
+        let mut listed = segments.by_channel(&row.vchannel).unwrap();
         listed.retain(|copy| copy.id == id);
         assert_eq!(listed, std::slice::from_ref(&row));
         row
     }
 
     fn rows(&self) -> i64 {
-        self.world.view().segments().rows(self.collection.id, &[]).unwrap()
+        self.world.view().segments().row_count(self.collection.id, &[]).unwrap()
     }
 
-    fn saved_ts(&self) -> Option<u64> {
+    fn checkpoint_ts(&self) -> Option<u64> {
         self.world.view().segments().checkpoint(&self.vchannel()).unwrap().map(|position| position.timestamp)
     }
 }
 
-fn position(ts: u64) -> Position {
-    Position::of(&MsgPosition { msg_id: vec![7], timestamp: ts, wal_name: 1, ..Default::default() })
+fn position(ts: u64) -> WalPosition {
+    WalPosition::from_proto(&MsgPosition { msg_id: vec![7], timestamp: ts, wal_name: 1, ..Default::default() })
 }
 
 /// Returns the files after this many saves of 10 rows in two groups. The last save merges the statistics.
@@ -190,23 +191,23 @@ fn a_segment_is_created_saved_and_flushed() {
     cluster.alloc(SEGMENT);
     assert_eq!(cluster.segment(SEGMENT).state(), SegmentState::Growing);
     let first = cluster.save(SEGMENT, &files(1, false), 10);
-    assert_eq!(cluster.tell(first.clone()), Ok(SegmentReply::Done));
-    assert_eq!(cluster.tell(first), Ok(SegmentReply::Conflict), "made of files that are not the last ones");
+    assert_eq!(cluster.report(first.clone()), Ok(SegmentReply::Done));
+    assert_eq!(cluster.report(first), Ok(SegmentReply::Conflict), "made of files that are not the last ones");
     let last = SaveSegment { flushed: true, ..cluster.save(SEGMENT, &files(3, true), 30) };
     assert!(last.files.binlogs.iter().all(|group| group.kept == 1), "the log has what is new");
-    assert_eq!(cluster.tell(last.clone()), Ok(SegmentReply::Done));
-    assert_eq!(cluster.tell(last), Ok(SegmentReply::Done), "the answer was lost");
+    assert_eq!(cluster.report(last.clone()), Ok(SegmentReply::Done));
+    assert_eq!(cluster.report(last), Ok(SegmentReply::Done), "the answer was lost");
     let row = cluster.segment(SEGMENT);
     assert_eq!((row.state(), row.rows, row.invisible, row.disk_bytes), (SegmentState::Flushed, 30, true, 1000));
     assert_eq!(cluster.world.view().segments().files(SEGMENT).unwrap(), files(3, true));
     assert_eq!(cluster.rows(), 30);
-    // Reading the log again changes nothing.
+    // Replaying the WAL changes nothing.
     cluster.alloc(SEGMENT);
     assert_eq!(cluster.segment(SEGMENT), row);
     // A segment without rows is dropped.
     cluster.alloc(SEGMENT + 1);
     let empty = SaveSegment { flushed: true, ..cluster.save(SEGMENT + 1, &files(0, false), 40) };
-    assert_eq!(cluster.tell(empty), Ok(SegmentReply::Done));
+    assert_eq!(cluster.report(empty), Ok(SegmentReply::Done));
     assert_eq!(cluster.segment(SEGMENT + 1).state(), SegmentState::Dropped);
 }
 
@@ -218,7 +219,7 @@ fn a_format_is_stored_only_once_all_members_know_the_field() {
         let mut cluster = Cluster::new();
         cluster.world.apply_version = apply_version;
         cluster.alloc(SEGMENT);
-        assert_eq!(cluster.tell(cluster.save(SEGMENT, &reported, 10)), Ok(SegmentReply::Done));
+        assert_eq!(cluster.report(cluster.save(SEGMENT, &reported, 10)), Ok(SegmentReply::Done));
         assert_eq!(cluster.world.view().segments().files(SEGMENT).unwrap(), stored);
     }
 }
@@ -228,20 +229,20 @@ fn only_the_owner_of_the_log_can_report() {
     let mut cluster = Cluster::new();
     cluster.alloc(SEGMENT);
     let foreign = SaveSegment { node: cluster.node + 1, ..cluster.save(SEGMENT, &files(1, false), 10) };
-    assert_eq!(cluster.tell(foreign).unwrap_err().code(), 500);
+    assert_eq!(cluster.report(foreign).unwrap_err().code(), 500);
     let positions = vec![(cluster.vchannel(), position(9))];
     let foreign = SaveCheckpoints { node: cluster.node + 1, positions };
     assert_eq!(cluster.run(SegmentCommand::Checkpoints(foreign)).unwrap_err().code(), 500);
     let unknown = cluster.save(SEGMENT + 1, &files(1, false), 10);
-    assert_eq!(cluster.tell(unknown.clone()).unwrap_err().code(), 600);
-    // A segment of deletes is created with its first files.
+    assert_eq!(cluster.report(unknown.clone()).unwrap_err().code(), 600);
+    // An L0 segment is created by its first save.
     let deletes = SaveSegment { level: SegmentLevel::L0.into(), partition_id: -1, flushed: true, ..unknown };
-    assert_eq!(cluster.tell(deletes), Ok(SegmentReply::Done));
+    assert_eq!(cluster.report(deletes), Ok(SegmentReply::Done));
     assert_eq!(cluster.segment(SEGMENT + 1).state(), SegmentState::Flushed);
-    assert_eq!(cluster.saved_ts(), None);
+    assert_eq!(cluster.checkpoint_ts(), None);
     for (ts, saved) in [(20, 20), (10, 20), (30, 30)] {
         cluster.checkpoint(ts);
-        assert_eq!(cluster.saved_ts(), Some(saved), "it never goes back");
+        assert_eq!(cluster.checkpoint_ts(), Some(saved), "it never goes back");
     }
 }
 
@@ -253,24 +254,24 @@ fn a_previous_owner_cannot_pass_its_rejected_save_when_the_channel_returns() {
     let (first, second) = (cluster.register(1), cluster.register(2));
     cluster.node = first;
     cluster.assign(first);
-    cluster.assigned();
+    cluster.confirm_assignment();
     cluster.checkpoint(5);
 
     cluster.assign(second);
     let save = cluster.save(SEGMENT, &files(1, false), 10);
-    assert_eq!(cluster.tell(save.clone()).unwrap_err().code(), 500);
+    assert_eq!(cluster.report(save.clone()).unwrap_err().code(), 500);
     cluster.assign(first);
     let past_the_save = SaveCheckpoints { node: first, positions: vec![(cluster.vchannel(), position(20))] };
     assert!(matches!(cluster.run(SegmentCommand::Checkpoints(past_the_save)), Err(Rejection::NotReady { .. })));
-    assert!(matches!(cluster.tell(save.clone()), Err(Rejection::NotReady { .. })));
-    assert_eq!(cluster.saved_ts(), Some(5));
+    assert!(matches!(cluster.report(save.clone()), Err(Rejection::NotReady { .. })));
+    assert_eq!(cluster.checkpoint_ts(), Some(5));
 
-    cluster.assigned();
-    assert_eq!(cluster.tell(save), Ok(SegmentReply::Done));
+    cluster.confirm_assignment();
+    assert_eq!(cluster.report(save), Ok(SegmentReply::Done));
 
-    // On a log that fences, a move also ends without the release by a silent owner.
+    // If the WAL supports fencing, a move completes even if the unresponsive owner never releases it.
     cluster.assign(second);
-    cluster.assigned();
+    cluster.confirm_assignment();
     cluster.assign(first);
     let from_old_instance = SaveCheckpoints { node: first, positions: vec![(cluster.vchannel(), position(20))] };
     assert!(matches!(cluster.run(SegmentCommand::Checkpoints(from_old_instance)), Err(Rejection::NotReady { .. })));
@@ -282,10 +283,10 @@ fn dropped_segments_keep_their_records() {
     let save = |cluster: &mut Cluster, id: i64, ts| {
         cluster.alloc(id);
         let save = SaveSegment { flushed: true, ..cluster.save(id, &files(1, true), ts) };
-        assert_eq!(cluster.tell(save), Ok(SegmentReply::Done));
+        assert_eq!(cluster.report(save), Ok(SegmentReply::Done));
     };
     save(&mut cluster, SEGMENT, 10);
-    let command = SetState { segments: vec![SEGMENT, 1], state: SegmentState::Dropped.into() };
+    let command = SetSegmentState { segments: vec![SEGMENT, 1], state: SegmentState::Dropped.into() };
     assert_eq!(cluster.run(SegmentCommand::SetState(command)), Ok(SegmentReply::Done));
     assert_eq!((cluster.segment(SEGMENT).state(), cluster.rows()), (SegmentState::Dropped, 0));
     cluster.world.run(create_partition("c", "p"));
@@ -297,7 +298,7 @@ fn dropped_segments_keep_their_records() {
     cluster.world.run(drop_partition("c", "p"));
     assert_eq!(cluster.segment(SEGMENT + 1).state(), SegmentState::Dropped);
     assert_eq!(cluster.rows(), 10, "the other partition's");
-    // The log is read again after the drop.
+    // The WAL is replayed after the drop.
     cluster.world.run(drop_collection("", "c"));
     cluster.alloc(SEGMENT + 3);
     let vchannel = cluster.vchannel();
@@ -306,7 +307,7 @@ fn dropped_segments_keep_their_records() {
     for id in SEGMENT..=SEGMENT + 3 {
         assert_eq!(cluster.segment(id).state(), SegmentState::Dropped, "{id}");
     }
-    assert_eq!((cluster.rows(), cluster.saved_ts()), (0, None));
+    assert_eq!((cluster.rows(), cluster.checkpoint_ts()), (0, None));
     let view = cluster.world.view();
     assert!(!view.segments().is_empty(cluster.collection.id, None).unwrap(), "their files are still there");
 }
@@ -335,10 +336,10 @@ proptest! {
                 early.get_or_insert((number, save));
                 continue;
             }
-            prop_assert_eq!(cluster.tell(save), Ok(SegmentReply::Done));
+            prop_assert_eq!(cluster.report(save), Ok(SegmentReply::Done));
             furthest = furthest.max(number);
             if let Some((number, save)) = early.take()
-                && cluster.tell(save) == Ok(SegmentReply::Done)
+                && cluster.report(save) == Ok(SegmentReply::Done)
             {
                 furthest = furthest.max(number);
             }

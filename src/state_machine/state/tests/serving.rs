@@ -156,7 +156,7 @@ fn nodes_join_the_groups_that_need_them_and_stay() {
     let both = vec![(DEFAULT.to_owned(), config(1, 5)), ("rg1".to_owned(), config(1, 1))];
     world.serve(ServingCommand::UpdateGroups { groups: both }).unwrap();
     assert_eq!((world.nodes_of("rg1"), world.nodes_of(DEFAULT)), (vec![first], vec![second]));
-    // A new node takes the free place. A node that is bound to a group creates that group.
+    // A new node fills the vacancy. A node that is bound to a group creates that group.
     let third = world.query_node(&[]);
     let pinned = world.query_node(&[("RESOURCE_GROUP", "own")]);
     assert_eq!((world.nodes_of(DEFAULT), world.nodes_of("own")), (vec![second, third], vec![pinned]));
@@ -174,8 +174,8 @@ fn transfers_of_replicas_build_on_each_other() {
     let mut world = World::default();
     let created = world.run(Command::CreateCollection(create_collection("", "c")));
     let Reply::CollectionCreated { collection_id: id, .. } = created else { panic!("{created:?}") };
-    world.run(Command::Index(IndexCommand::Create(index_of(id, 101, "v"))));
-    let load = LoadCollection { replicas: vec![DEFAULT.into(); 2], ..load_of(id) };
+    world.run(Command::Index(IndexCommand::Create(index_command(id, 101, "v"))));
+    let load = LoadCollection { replicas: vec![DEFAULT.into(); 2], ..load_command(id) };
     world.run(Command::Load(LoadCommand::Collection(load)));
     for group in ["a", "b"] {
         world.serve(create(group, config(0, 0))).unwrap();
@@ -197,7 +197,7 @@ fn records_apply_only_to_their_own_load() {
     };
     let record = |load_ts| {
         let target = Some(ServedTarget { version: 7, channels: vec!["v".into()], partitions: vec![1] });
-        let waiting = Some(Waiting { partitions: 0, percent: 0 });
+        let waiting = Some(PartitionProgress { partitions: 0, percent: 0 });
         ServingCommand::Record(RecordServing { collection_id, load_ts, target, waiting, replicas: None })
     };
     assert_eq!(world.serve(record(TS)), Ok(false), "it is not loaded");
@@ -240,7 +240,7 @@ proptest! {
         }
         let node = |id| Worker { id, role: WorkerRole::QueryNode.into(), ..Default::default() };
         let nodes: Vec<Worker> = (1..=count).map(node).collect();
-        serving::place(&mut groups, &nodes);
+        serving::place_nodes(&mut groups, &nodes);
         let placed: Vec<i64> = groups.values().flat_map(|group| &group.nodes).copied().collect();
         prop_assert_eq!(placed.len(), nodes.len());
         prop_assert_eq!(placed.into_iter().collect::<BTreeSet<_>>().len(), nodes.len());
@@ -251,7 +251,7 @@ proptest! {
         let overfull = groups.values().any(|group| group.name != DEFAULT && size(group) > group.limits);
         prop_assert!(!overfull, "{:?}", groups);
         let once = groups.clone();
-        serving::place(&mut groups, &nodes);
+        serving::place_nodes(&mut groups, &nodes);
         prop_assert_eq!(groups, once, "placed nodes stay");
     }
 }
@@ -264,7 +264,7 @@ fn commands_keep_their_bytes() {
         collection_id: 300,
         load_ts: 1,
         target: Some(ServedTarget { version: 2, channels: vec!["v".into()], partitions: vec![301] }),
-        waiting: Some(Waiting { partitions: 1, percent: 50 }),
+        waiting: Some(PartitionProgress { partitions: 1, percent: 50 }),
         replicas: Some(vec![served]),
     };
     let replicas = ChangeReplicas { collection_id: 300, groups: vec!["g".into()], ts: 1 };

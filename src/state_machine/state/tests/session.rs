@@ -1,7 +1,7 @@
-//! Tests of the deduplication of requests: copies, acknowledgements, restarts and idle nodes.
+//! Tests of request deduplication: duplicates, acknowledgements, restarts and idle nodes.
 
 use crate::state::limits::{
-    FORGET_BATCH, FORGET_STEP, MAX_PAGED_REPLY_BYTES, REPLIES_PER_PAGE, REQUEST_WINDOW, SESSION_IDLE_MS,
+    MAX_PAGED_REPLY_BYTES, REPLIES_PER_PAGE, REPLY_GC_BATCH, REPLY_GC_THRESHOLD, REQUEST_WINDOW, SESSION_IDLE_MS,
     SWEEP_INTERVAL_MS,
 };
 use crate::state::testing::*;
@@ -12,7 +12,7 @@ const RETIRED_TAG: u8 = 0x12;
 const PAGE_TAG: u8 = 0x13;
 
 /// Returns the number of rows with replies.
-fn kept(world: &World) -> usize {
+fn reply_rows(world: &World) -> usize {
     world.count(REPLY_TAG) + world.count(PAGE_TAG)
 }
 
@@ -31,7 +31,7 @@ fn run(world: &mut World, request: Option<RequestId>) -> Reply {
 }
 
 #[test]
-fn a_copy_gets_the_first_reply_and_changes_nothing() {
+fn a_duplicate_gets_the_first_reply_and_changes_nothing() {
     let mut world = World::default();
     for command in [alloc(5), create_database("a"), create_database("a"), drop_collection("", "x")] {
         let request = request(world.index);
@@ -47,7 +47,7 @@ fn a_copy_gets_the_first_reply_and_changes_nothing() {
 }
 
 #[test]
-fn copies_within_one_batch_are_found_too() {
+fn duplicates_within_one_batch_are_detected() {
     let mut world = World::default();
     let one = entry(START_MS, Some(request(0)), alloc(1));
     let replies = world.apply_batch(&[one.clone(), one.clone(), one]);
@@ -99,19 +99,19 @@ fn acknowledged_replies_are_deleted_in_batches() {
     let mut world = World::default();
     for sequence in 0..1000 {
         run(&mut world, id(7, sequence, sequence));
-        assert!(kept(&world) <= (FORGET_BATCH / REPLIES_PER_PAGE) as usize + 2);
+        assert!(reply_rows(&world) <= (REPLY_GC_THRESHOLD / REPLIES_PER_PAGE) as usize + 2);
     }
     // A gap of a million sequences costs no more than the rows in the gap.
     let far = 50_000;
     run(&mut world, id(7, far, far));
-    assert_eq!(kept(&world), 1);
+    assert_eq!(reply_rows(&world), 1);
 }
 
 #[test]
 fn long_replies_have_their_own_rows_and_are_deleted_too() {
     let mut world = World::default();
     let mut first = Vec::new();
-    for sequence in 0..FORGET_BATCH {
+    for sequence in 0..REPLY_GC_THRESHOLD {
         let reply = if sequence % 2 == 0 {
             run_long(&mut world, id(7, sequence, 0))
         } else {
@@ -119,12 +119,12 @@ fn long_replies_have_their_own_rows_and_are_deleted_too() {
         };
         first.push(reply);
     }
-    assert_eq!(world.count(REPLY_TAG), FORGET_BATCH as usize / 2);
-    assert_eq!(world.count(PAGE_TAG), (FORGET_BATCH / REPLIES_PER_PAGE) as usize);
-    for sequence in 0..FORGET_BATCH {
+    assert_eq!(world.count(REPLY_TAG), REPLY_GC_THRESHOLD as usize / 2);
+    assert_eq!(world.count(PAGE_TAG), (REPLY_GC_THRESHOLD / REPLIES_PER_PAGE) as usize);
+    for sequence in 0..REPLY_GC_THRESHOLD {
         assert_eq!(run(&mut world, id(7, sequence, 0)), first[sequence as usize], "{sequence}");
     }
-    run(&mut world, id(7, FORGET_BATCH, FORGET_BATCH));
+    run(&mut world, id(7, REPLY_GC_THRESHOLD, REPLY_GC_THRESHOLD));
     assert_eq!((world.count(REPLY_TAG), world.count(PAGE_TAG)), (0, 1));
 }
 
@@ -137,22 +137,22 @@ fn older_apply_versions_store_each_reply_in_its_own_row() {
     run(&mut world, id(7, 1, 0));
     assert_eq!((world.count(REPLY_TAG), world.count(PAGE_TAG)), (1, 1));
     assert_eq!(run(&mut world, id(7, 0, 0)), first);
-    run(&mut world, id(7, 2 * FORGET_BATCH, 2 * FORGET_BATCH));
-    assert_eq!(kept(&world), 1);
+    run(&mut world, id(7, 2 * REPLY_GC_THRESHOLD, 2 * REPLY_GC_THRESHOLD));
+    assert_eq!(reply_rows(&world), 1);
 }
 
 #[test]
 fn a_backlog_is_deleted_a_step_at_a_time() {
     let mut world = World::default();
-    let many = FORGET_STEP as u64 * 2 + FORGET_BATCH;
+    let many = REPLY_GC_BATCH as u64 * 2 + REPLY_GC_THRESHOLD;
     for sequence in 0..many {
         run_long(&mut world, id(7, sequence, 0));
     }
-    let mut left = kept(&world);
+    let mut left = reply_rows(&world);
     for sequence in many..many + 3 {
         run_long(&mut world, id(7, sequence, many));
-        let now = kept(&world);
-        assert!(left - now < FORGET_STEP);
+        let now = reply_rows(&world);
+        assert!(left - now < REPLY_GC_BATCH);
         left = now;
     }
     assert_eq!(left, 3);
@@ -174,7 +174,7 @@ fn the_window_is_bounded() {
 #[test]
 fn a_restart_expires_the_older_boot_and_deletes_its_replies() {
     let mut world = World::default();
-    let many = FORGET_STEP as u64 + 10;
+    let many = REPLY_GC_BATCH as u64 + 10;
     for sequence in 0..many {
         run_long(&mut world, id(7, sequence, 0));
     }
@@ -184,9 +184,9 @@ fn a_restart_expires_the_older_boot_and_deletes_its_replies() {
     assert_eq!(run(&mut world, id(8, 0, 0)), Reply::IdsAllocated { first: 101, count: 1 });
     assert_eq!(run(&mut world, id(7, 3, 0)), Reply::Expired);
     assert_eq!(run(&mut world, id(7, many + 1, 0)), Reply::Expired);
-    assert_eq!((kept(&world), world.count(RETIRED_TAG)), (11, 1));
+    assert_eq!((reply_rows(&world), world.count(RETIRED_TAG)), (11, 1));
     run(&mut world, id(8, 1, 0));
-    assert_eq!((kept(&world), world.count(RETIRED_TAG)), (1, 0));
+    assert_eq!((reply_rows(&world), world.count(RETIRED_TAG)), (1, 0));
     assert_eq!(run(&mut world, id(8, 0, 0)), Reply::IdsAllocated { first: 101, count: 1 });
 }
 
@@ -218,7 +218,7 @@ fn an_idle_session_loses_its_replies_but_keeps_its_row() {
     assert!(matches!(run(&mut world, id(7, 5, 0)), Reply::IdsAllocated { .. }));
     assert!(matches!(run(&mut world, id(7, 5, 0)), Reply::IdsAllocated { .. }));
     // The node whose request triggered the sweep is not idle.
-    assert_eq!(kept(&world), 2);
+    assert_eq!(reply_rows(&world), 2);
 }
 
 #[test]
@@ -233,12 +233,12 @@ fn many_idle_sessions_are_swept_a_few_at_a_time() {
         at_ms += SWEEP_INTERVAL_MS;
         world.run_at(at_ms, None, extend(1));
     }
-    assert_eq!((kept(&world), world.count(RETIRED_TAG), world.count(0x10)), (0, 0, 40));
+    assert_eq!((reply_rows(&world), world.count(RETIRED_TAG), world.count(0x10)), (0, 0, 40));
 }
 
 #[test]
 fn commands_without_a_request_leave_no_session() {
     let mut world = World::default();
     world.run(extend(START_MS + 1));
-    assert_eq!((world.count(0x10), kept(&world)), (0, 0));
+    assert_eq!((world.count(0x10), reply_rows(&world)), (0, 0));
 }

@@ -2,14 +2,14 @@
 
 use super::golden;
 use super::keyspace::support::put_command;
-use super::worker::{ROOT, found};
+use super::worker::{ROOT, set_root};
 use crate::pb::etcd::api::PutRequest;
-use crate::state::settings::{self, Change, ChangeSettings};
-use crate::state::tables::{SETTING_BOOK, SETTINGS};
+use crate::state::settings::{self, ChangeSettings, SettingUpdate};
+use crate::state::tables::{SETTINGS, SETTINGS_META};
 use crate::state::testing::*;
 use crate::state::{Command, Event, Reply, check, codec, journal};
 
-fn changes(all: &[(&str, Option<&str>)]) -> Vec<Change> {
+fn changes(all: &[(&str, Option<&str>)]) -> Vec<SettingUpdate> {
     all.iter().map(|(name, value)| ((*name).to_owned(), value.map(str::to_owned))).collect()
 }
 
@@ -21,9 +21,9 @@ fn put(key: &str) -> Command {
     Command::Keyspace(put_command(&PutRequest { key: key.into(), value: "v".into(), ..Default::default() }))
 }
 
-fn founded(apply_version: u32) -> World {
+fn world_with_root(apply_version: u32) -> World {
     let mut world = World::default();
-    world.run(found(ROOT));
+    world.run(set_root(ROOT));
     World { apply_version, ..world }
 }
 
@@ -40,7 +40,7 @@ fn events(world: &World) -> Vec<String> {
 
 #[test]
 fn values_of_both_kinds_are_read_in_the_order_of_their_writing() {
-    let mut world = founded(10);
+    let mut world = world_with_root(10);
     world.run(change(0, &[("z", Some("1")), ("gone", Some("2"))], &[("y", Some("3")), ("lost", Some("4"))]));
     world.run(put(&format!("{ROOT}/config/x/w")));
     world.run(change(1, &[("a", Some("5")), ("gone", None), ("never", None)], &[("lost", None), ("never", None)]));
@@ -52,18 +52,18 @@ fn values_of_both_kinds_are_read_in_the_order_of_their_writing() {
 
 #[test]
 fn a_change_that_was_checked_against_older_settings_changes_nothing() {
-    let mut world = founded(10);
+    let mut world = world_with_root(10);
     world.run(change(0, &[("a", Some("1"))], &[]));
-    world.rejected(change(0, &[("b", Some("2"))], &[("c", Some("3"))]));
-    world.rejected(change(1, &[("b", Some("2"))], &[("", Some("3"))]));
+    world.run_rejected(change(0, &[("b", Some("2"))], &[("c", Some("3"))]));
+    world.run_rejected(change(1, &[("b", Some("2"))], &[("", Some("3"))]));
     assert_eq!(values(&world), ["a=1"]);
 }
 
 #[test]
 fn other_keys_wake_no_subscriber_and_older_versions_write_no_event() {
-    let mut world = founded(9);
+    let mut world = world_with_root(9);
     let (_, emitted) = world.apply(&entry(START_MS, None, put("app/config/a")));
-    assert!(emitted.iter().all(Event::is_of_plain_keys));
+    assert!(emitted.iter().all(Event::is_non_session_key_change));
     let (_, emitted) = world.apply(&entry(START_MS, None, put(&format!("{ROOT}/config/a"))));
     assert!(emitted.contains(&Event::SettingChanged { name: "a".into(), is_set: true }));
     assert!(events(&world).is_empty());
@@ -77,7 +77,7 @@ fn stored_bytes() {
     let found = [
         ("change", codec::encode(&Command::Settings(command)).unwrap()),
         ("changed", Reply::SettingsChanged.encode().unwrap()),
-        ("book", SETTING_BOOK.key(&())),
+        ("book", SETTINGS_META.key(&())),
         ("setting", SETTINGS.key(&"a".into())),
     ];
     let pinned =

@@ -22,7 +22,7 @@ fn collections_by_name_and_by_id_a_page_at_a_time() {
     assert_eq!(view.collection_ids(1, None, 3).unwrap(), [101, 103, 105]);
     assert_eq!(view.collection_ids(1, Some(105), 3).unwrap(), [107]);
     assert_eq!(view.collection_ids(100, None, 3).unwrap(), [109]);
-    assert_eq!(view.collections_in(1).unwrap(), 4);
+    assert_eq!(view.collection_count(1).unwrap(), 4);
     assert_eq!(view.collection(100, "b").unwrap(), None);
     assert_eq!(view.collection_by_id(1).unwrap(), None);
     assert_eq!(view.partitions(1).unwrap(), []);

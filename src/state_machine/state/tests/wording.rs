@@ -1,16 +1,16 @@
-//! The wording of a rejection is kept for copies of its request, but is no part of the state hash.
+//! Tests that a rejection's message is stored for duplicate requests, but is not part of the state hash.
 
 use roost_raft::kv::{Space, Txn};
 use roost_raft::machine::{ApplyContext, Machine};
 
 use super::released_logs::state_hash;
-use crate::state::invariant::{Disarm, Guard, alarms, broken};
-use crate::state::limits::{FORGET_BATCH, SESSION_IDLE_MS};
+use crate::state::invariant::{ApplyGuard, DisarmAlarm, alarms, violation};
+use crate::state::limits::{REPLY_GC_THRESHOLD, SESSION_IDLE_MS};
 use crate::state::tables::REPLIES;
 use crate::state::testing::*;
 use crate::state::*;
 
-/// Returns a world that has rejected the name of a database. Two names stand for the wordings of two binaries.
+/// Returns a world that has rejected a database name. Two names simulate the differing messages of two binaries.
 fn after_rejecting(name: &str, apply_version: u32) -> World {
     let mut world = World { apply_version, ..World::default() };
     world.run_at(START_MS, Some(request(0)), create_database(name)).into_result().unwrap_err();
@@ -26,7 +26,7 @@ fn nodes_that_word_a_rejection_differently_have_one_hash() {
     assert_ne!(hash("a!", 11), hash("default", 11), "the codes differ");
 }
 
-/// The size of a shared entry decides how many of its commands are executed.
+/// The size of a batched entry decides how many of its commands are executed.
 #[test]
 fn the_length_of_a_wording_does_not_count_in_an_entry() {
     let counted = |name: &str| {
@@ -42,7 +42,7 @@ fn the_length_of_a_wording_does_not_count_in_an_entry() {
 
 #[test]
 fn copies_get_the_wording_of_either_version_until_it_is_deleted() {
-    let acknowledged = RequestId { acked_below: FORGET_BATCH, ..request(FORGET_BATCH) };
+    let acknowledged = RequestId { acked_below: REPLY_GC_THRESHOLD, ..request(REPLY_GC_THRESHOLD) };
     let restarted = RequestId { boot: 8, ..request(0) };
     for (at_ms, last) in [(START_MS, Some(acknowledged)), (START_MS, Some(restarted)), (3 * SESSION_IDLE_MS, None)] {
         let mut world = World::default();
@@ -65,8 +65,8 @@ fn an_alarm_keeps_its_wording_outside_the_hash() {
     let alarmed = |invariant: &str| {
         let mut world = World::default();
         let mut txn = Txn::new(&world.tables);
-        let mut guard = Guard { txn: &mut txn, events: &mut Vec::new(), index: 1, apply_version: 11 };
-        guard.run("a", |_| Err::<(), _>(broken(invariant.to_owned(), None))).unwrap().unwrap_err();
+        let mut guard = ApplyGuard { txn: &mut txn, events: &mut Vec::new(), index: 1, apply_version: 11 };
+        guard.run("a", |_| Err::<(), _>(violation(invariant.to_owned(), None))).unwrap().unwrap_err();
         let rows = txn.into_rows();
         world.tables.commit(rows);
         world
@@ -74,12 +74,12 @@ fn an_alarm_keeps_its_wording_outside_the_hash() {
     let mut world = alarmed("one wording");
     assert_eq!(state_hash(&world), state_hash(&alarmed("another")));
     assert_eq!(alarms(&world.tables).unwrap()[0].1.invariant, "one wording");
-    world.run(Command::Disarm(Disarm { command: "a".into() }));
+    world.run(Command::Disarm(DisarmAlarm { command: "a".into() }));
     assert_eq!(world.tables.len(Space::VERSIONS), 0);
 }
 
 #[test]
-fn the_doctor_finds_a_code_or_a_wording_that_is_alone() {
+fn the_checks_detect_an_orphaned_code_or_message() {
     let sound = after_rejecting("a!", 11);
     let findings = |world: &World| check::run(&world.tables, &|| false).unwrap().findings.len();
     assert_eq!(findings(&sound), 0);

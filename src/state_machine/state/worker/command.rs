@@ -1,25 +1,25 @@
-//! The commands about workers, and their replies.
+//! Worker commands and their replies.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::of_server;
-use super::register::{RegisterWorker, refused};
-use super::rows::{Rows, must_drain};
+use super::by_server_id;
+use super::register::{RegisterWorker, to_apply_error};
+use super::rows::{RegistryWriter, must_drain};
 use super::version::VersionRange;
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::context::{CommandContext, Outcome, Refusal};
+use crate::state::context::{ApplyError, CommandContext, CommandResult};
 use crate::state::keyspace;
 use crate::state::limits::{MAX_NAME_BYTES, MAX_WORKERS, scaled};
 use crate::state::reply::Reply;
 
-/// The log stores variants by index: only append variants, never reorder, change or remove them.
+/// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkerCommand {
-    /// Proposed by the leader: sets Milvus' root path, which contains the sessions. Existing keys are applied.
+    /// Proposed by the leader: sets Milvus' root path, and registers the sessions that already exist under it.
     SetPrefix {
         root: String,
     },
@@ -38,10 +38,10 @@ pub enum WorkerCommand {
     Leave {
         id: i64,
     },
-    /// Proposed by the leader: like `SetPrefix`, and drains all workers whose versions are not served, now and later.
+    /// Proposed by the leader: like `SetPrefix`, but also drains current and future workers of unsupported versions.
     Configure {
         root: String,
-        /// `None`: all versions get work.
+        /// The supported Milvus versions. `None` allows all versions.
         served: Option<VersionRange>,
     },
 }
@@ -50,7 +50,7 @@ pub enum WorkerCommand {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkerReply {
     Founded {
-        /// False if nothing changed.
+        /// Whether the root path changed. This is the reply to `SetPrefix` and `Configure`.
         changed: bool,
     },
     Registered {
@@ -85,7 +85,7 @@ impl WorkerCommand {
         }
     }
 
-    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         match self {
             WorkerCommand::SetPrefix { root } => set_prefix(ctx, root),
             WorkerCommand::Register(command) => command.apply(ctx),
@@ -100,53 +100,54 @@ impl WorkerCommand {
             WorkerCommand::Leave { id } => leave(ctx, *id),
             WorkerCommand::Configure { root, served } => {
                 let reply = set_prefix(ctx, root)?;
-                Rows::set_served(ctx.txn, ctx.events, ctx.now_ms, *served)?;
+                RegistryWriter::set_supported(ctx.txn, ctx.events, ctx.now_ms, *served)?;
                 Ok(reply)
             }
         }
     }
 }
 
-fn set_prefix(ctx: &mut CommandContext<'_, '_>, root: &str) -> Outcome {
+fn set_prefix(ctx: &mut CommandContext<'_, '_>, root: &str) -> CommandResult {
     if root.is_empty() || root.len() > MAX_NAME_BYTES {
         return Err(Rejection::invalid(format!("the root path has {} bytes", root.len())).into());
     }
-    let changed = Rows::set_prefix(ctx.txn, ctx.events, ctx.now_ms, root)?;
+    let changed = RegistryWriter::set_prefix(ctx.txn, ctx.events, ctx.now_ms, root)?;
     Ok(Reply::Worker(WorkerReply::Founded { changed }))
 }
 
-/// Changes every role of the servers.
-fn alter(ctx: &mut CommandContext<'_, '_>, ids: &[i64], with: impl Fn(&mut store::Worker)) -> Outcome {
+/// Applies `edit` to every role of the given servers.
+fn alter(ctx: &mut CommandContext<'_, '_>, ids: &[i64], edit: impl Fn(&mut store::Worker)) -> CommandResult {
     if ids.is_empty() || ids.len() > scaled(MAX_WORKERS) {
         let detail = format!("{} nodes are named, expected 1 to {MAX_WORKERS}", ids.len());
         return Err(Rejection::invalid(detail).into());
     }
     let mut workers = Vec::new();
     for id in ids.iter().copied().collect::<BTreeSet<i64>>() {
-        let of_server = of_server(ctx.txn, id)?;
-        if of_server.is_empty() {
+        let roles = by_server_id(ctx.txn, id)?;
+        if roles.is_empty() {
             return Err(Rejection::NodeNotFound { node: id }.into());
         }
-        workers.extend(of_server);
+        workers.extend(roles);
     }
-    let unfounded = || Refusal::from(Rejection::Internal { detail: "there are workers and no place of theirs".into() });
-    let mut rows = Rows::open(ctx.txn, ctx.events, ctx.now_ms)?.ok_or_else(unfounded)?;
+    let no_prefix =
+        || ApplyError::from(Rejection::Internal { detail: "there are workers and no place of theirs".into() });
+    let mut registry = RegistryWriter::open(ctx.txn, ctx.events, ctx.now_ms)?.ok_or_else(no_prefix)?;
     let mut changed = false;
     for worker in workers {
         let mut altered = worker.clone();
-        with(&mut altered);
+        edit(&mut altered);
         if altered != worker {
             changed = true;
-            rows.put(altered);
+            registry.put(altered);
         }
     }
-    Ok(Reply::Worker(WorkerReply::Altered { revision: rows.close(), changed }))
+    Ok(Reply::Worker(WorkerReply::Altered { revision: registry.finish(), changed }))
 }
 
-fn leave(ctx: &mut CommandContext<'_, '_>, id: i64) -> Outcome {
-    let leases: BTreeSet<i64> = of_server(ctx.txn, id)?.into_iter().map(|worker| worker.lease).collect();
+fn leave(ctx: &mut CommandContext<'_, '_>, id: i64) -> CommandResult {
+    let leases: BTreeSet<i64> = by_server_id(ctx.txn, id)?.into_iter().map(|worker| worker.lease).collect();
     for lease in &leases {
-        keyspace::revoke(ctx.txn, ctx.events, ctx.now_ms, *lease).map_err(refused)?;
+        keyspace::revoke(ctx.txn, ctx.events, ctx.now_ms, *lease).map_err(to_apply_error)?;
     }
     Ok(Reply::Worker(WorkerReply::Left { existed: !leases.is_empty() }))
 }

@@ -1,5 +1,5 @@
-//! The features of Milvus 3.0. Each opens when all nodes that it needs run that version. Most leave data that older
-//! nodes would misread, so their first use is recorded: from then on the leader gives such nodes no work.
+//! Feature gates for Milvus 3.0. A feature becomes available once all nodes that it needs run 3.0. Most features write
+//! data that older nodes would misread, so the first use is recorded, and older nodes get no work from then on.
 
 use std::io;
 
@@ -8,13 +8,13 @@ use roost_raft::kv::Read;
 use super::{all, parse_version, role_name};
 use crate::error::Rejection;
 use crate::pb::store::{self, WorkerRole};
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::journal;
 use crate::state::tables::{FIRST_USES, WORKERS};
 
 /// The first apply version that knows these features.
 const SINCE: u32 = 10;
-/// The first version of Milvus that has them.
+/// The first Milvus version with these features.
 pub const MILVUS_3: [u32; 3] = [3, 0, 0];
 
 /// A feature that nodes of Milvus 2.6 lack.
@@ -28,21 +28,21 @@ pub enum Feature {
     NewSchemaRule,
     NewIndexVersion,
     NewIndexKind,
-    /// Adding and removing them.
+    /// Adding and removing file resources.
     FileResources,
-    /// A collection whose analyzers read them.
+    /// A collection whose analyzers read file resources.
     FileResourcesInSchema,
     Snapshots,
     TwoPhaseImport,
-    /// Roost never chooses it, but a node's own settings can.
+    /// Roost never enables this format, but a node's own settings can.
     StorageV3,
-    /// Where Woodpecker keeps its keys in a cluster that began with 3.0. Nodes of 2.6 would begin empty logs.
-    LogBelowRootPath,
+    /// Woodpecker's keys are under the root path, as in clusters created by 3.0. 2.6 nodes would start empty WALs.
+    WalUnderRootPath,
 }
 
 impl Feature {
-    /// The features that users can ask for.
-    pub const OFFERED: [Feature; 12] = [
+    /// The features that users can request.
+    pub const USER_FACING: [Feature; 12] = [
         Feature::DropField,
         Feature::AddStructField,
         Feature::NullableStruct,
@@ -57,7 +57,7 @@ impl Feature {
         Feature::TwoPhaseImport,
     ];
 
-    /// Returns the name for people. It is also the key of the first use, and so must not change.
+    /// Returns the display name. It is also the key of the first-use record, so it must not change.
     pub fn name(self) -> &'static str {
         match self {
             Feature::DropField => "dropping a field",
@@ -73,17 +73,17 @@ impl Feature {
             Feature::Snapshots => "a snapshot",
             Feature::TwoPhaseImport => "an import in two phases",
             Feature::StorageV3 => "Storage V3",
-            Feature::LogBelowRootPath => "Woodpecker below the root path",
+            Feature::WalUnderRootPath => "Woodpecker below the root path",
         }
     }
 
-    /// Whether nodes of 2.6 cannot serve the cluster after its use.
-    pub fn ends_way_back(self) -> bool {
+    /// Whether Milvus 2.6 nodes can no longer serve the cluster once the feature has been used.
+    pub fn blocks_rollback(self) -> bool {
         !matches!(self, Feature::FileResources | Feature::Snapshots)
     }
 
-    /// Whether nodes of this role must run 3.0. A use that ends the way back would drain any that do not.
-    fn needs(self, role: WorkerRole) -> bool {
+    /// Whether nodes of this role must run 3.0. A feature that blocks rollback would drain every older node.
+    fn needs_role(self, role: WorkerRole) -> bool {
         match self {
             Feature::Snapshots => role == WorkerRole::DataNode,
             Feature::FileResources => role != WorkerRole::Proxy,
@@ -92,87 +92,87 @@ impl Feature {
     }
 }
 
-/// Whether a node's version is 3.0 or later. An unreadable one is not.
-pub fn is_3(version: &str) -> bool {
+/// Whether a node's version is 3.0 or later. False if the version cannot be parsed.
+pub fn is_milvus3(version: &str) -> bool {
     parse_version(version).is_some_and(|version| version >= MILVUS_3)
 }
 
-/// Whether the cluster as a whole is one of Milvus 3.0: all its nodes run that version, or the way back has ended.
-pub fn runs_3(read: &dyn Read) -> io::Result<bool> {
-    if has_way_back_ended(read)? {
+/// Whether the whole cluster is on Milvus 3.0: all nodes run that version, or rollback is already blocked.
+pub fn runs_milvus3(read: &dyn Read) -> io::Result<bool> {
+    if is_rollback_blocked(read)? {
         return Ok(true);
     }
-    // A cluster of 2.6 pays for one row.
-    if !WORKERS.page(read, &(), None, 1)?.iter().any(|(_, first)| is_3(&first.version)) {
+    // Fast path: a 2.6 cluster reads only one row.
+    if !WORKERS.page(read, &(), None, 1)?.iter().any(|(_, first)| is_milvus3(&first.version)) {
         return Ok(false);
     }
-    Ok(all(read)?.iter().all(|worker| is_3(&worker.version)))
+    Ok(all(read)?.iter().all(|worker| is_milvus3(&worker.version)))
 }
 
-/// Whether any node runs 3.0, or the way back has ended. Other clusters answer as if its features did not exist.
-pub fn knows_3(read: &dyn Read) -> io::Result<bool> {
-    Ok(has_way_back_ended(read)? || all(read)?.iter().any(|worker| is_3(&worker.version)))
+/// Whether any node runs 3.0, or rollback is blocked. If not, the cluster acts as if 3.0 features did not exist.
+pub fn has_milvus3(read: &dyn Read) -> io::Result<bool> {
+    Ok(is_rollback_blocked(read)? || all(read)?.iter().any(|worker| is_milvus3(&worker.version)))
 }
 
-/// Whether the cluster has used a feature after which nodes of 2.6 cannot serve it.
-pub fn has_way_back_ended(read: &dyn Read) -> io::Result<bool> {
+/// Whether the cluster has used a feature that rules out a rollback to Milvus 2.6.
+pub fn is_rollback_blocked(read: &dyn Read) -> io::Result<bool> {
     Ok(!FIRST_USES.page(read, &(), None, 1)?.is_empty())
 }
 
-/// Returns the first use of each feature that ends the way back, by the feature's name.
+/// Returns the first use of each feature that blocks rollback, by feature name.
 pub fn first_uses(read: &dyn Read) -> io::Result<Vec<(String, store::FirstUse)>> {
     FIRST_USES.page(read, &(), None, usize::MAX)
 }
 
-/// Returns what a feature waits for, or `None` if it is open.
-pub fn obstacle(read: &dyn Read, feature: Feature) -> io::Result<Option<String>> {
+/// Returns why a feature is unavailable, or `None` if it is available.
+pub fn blocker(read: &dyn Read, feature: Feature) -> io::Result<Option<String>> {
     if roost_raft::system::apply_version(read)? < SINCE {
         return Ok(Some("not all nodes of Roost are upgraded".to_owned()));
     }
-    obstacle_in_milvus(read, feature)
+    milvus_blocker(read, feature)
 }
 
-fn obstacle_in_milvus(read: &dyn Read, feature: Feature) -> io::Result<Option<String>> {
+fn milvus_blocker(read: &dyn Read, feature: Feature) -> io::Result<Option<String>> {
     let workers = all(read)?;
-    let is_too_old = |worker: &&store::Worker| feature.needs(worker.role()) && !is_3(&worker.version);
-    let has_ended = has_way_back_ended(read)?;
-    // A node that came back too late gets no work, and so holds nothing up. A proxy serves all the same.
-    let counts = |worker: &&store::Worker| !(has_ended && worker.refused) || worker.role() == WorkerRole::Proxy;
-    if let Some(old) = workers.iter().filter(counts).find(is_too_old) {
+    let is_too_old = |worker: &&store::Worker| feature.needs_role(worker.role()) && !is_milvus3(&worker.version);
+    let no_rollback = is_rollback_blocked(read)?;
+    // An old node that joined after rollback was blocked gets no work, so it is ignored. An old proxy still serves.
+    let is_relevant = |worker: &&store::Worker| !(no_rollback && worker.refused) || worker.role() == WorkerRole::Proxy;
+    if let Some(old) = workers.iter().filter(is_relevant).find(is_too_old) {
         let version = if old.version.is_empty() { "an unknown version" } else { &old.version };
         return Ok(Some(format!("{} {} runs {}", role_name(old.role()), old.id, version.escape_debug())));
     }
-    // While all nodes of 2.6 are down, a new proxy alone must not end the way back.
-    let is_witness = |worker: &store::Worker| worker.role() != WorkerRole::Proxy && is_3(&worker.version);
-    let is_proven = has_ended || workers.iter().any(is_witness);
-    Ok((!is_proven).then(|| "no streaming, query or data node of that version runs".to_owned()))
+    // While all 2.6 nodes are down, a 3.0 proxy alone must not be enough to block rollback.
+    let is_new_node = |worker: &store::Worker| worker.role() != WorkerRole::Proxy && is_milvus3(&worker.version);
+    let is_upgraded = no_rollback || workers.iter().any(is_new_node);
+    Ok((!is_upgraded).then(|| "no streaming, query or data node of that version runs".to_owned()))
 }
 
-fn closed(feature: Feature, obstacle: &str) -> Rejection {
-    Rejection::Unimplemented { detail: format!("{} needs Milvus 3.0, but {obstacle}", feature.name()) }
+fn unavailable(feature: Feature, blocker: &str) -> Rejection {
+    Rejection::Unimplemented { detail: format!("{} needs Milvus 3.0, but {blocker}", feature.name()) }
 }
 
-/// Fails with code 10 unless the feature is open. For handlers: the command checks again with `begin_use`.
-pub fn check_open(read: &dyn Read, feature: Feature) -> Result<(), Rejection> {
-    let unreadable = |error| Rejection::Internal { detail: format!("cannot read the tables: {error}") };
-    obstacle(read, feature).map_err(unreadable)?.map_or(Ok(()), |obstacle| Err(closed(feature, &obstacle)))
+/// Fails with `Unimplemented` if the feature is unavailable. For RPC handlers; apply checks again with `use_feature`.
+pub fn check_available(read: &dyn Read, feature: Feature) -> Result<(), Rejection> {
+    let read_error = |error| Rejection::Internal { detail: format!("cannot read the tables: {error}") };
+    blocker(read, feature).map_err(read_error)?.map_or(Ok(()), |blocker| Err(unavailable(feature, &blocker)))
 }
 
-/// Rejects the command unless the feature is open, and records its first use. Earlier apply versions knew no features.
-pub(in crate::state) fn begin_use(ctx: &mut CommandContext<'_, '_>, feature: Feature) -> Result<(), Refusal> {
+/// Rejects the command if the feature is unavailable, else records its first use. A no-op in older apply versions.
+pub(in crate::state) fn use_feature(ctx: &mut CommandContext<'_, '_>, feature: Feature) -> Result<(), ApplyError> {
     if ctx.apply_version < SINCE {
         return Ok(());
     }
-    if let Some(obstacle) = obstacle_in_milvus(ctx.txn, feature)? {
-        return Err(closed(feature, &obstacle).into());
+    if let Some(reason) = milvus_blocker(ctx.txn, feature)? {
+        return Err(unavailable(feature, &reason).into());
     }
     Ok(record_use(ctx, feature)?)
 }
 
-/// Records a use that has happened, whatever the nodes' versions are: by a node's own settings, or before an import.
+/// Records a use without checking node versions, because it already happened: by a node's settings or before an import.
 pub(in crate::state) fn record_use(ctx: &mut CommandContext<'_, '_>, feature: Feature) -> io::Result<()> {
     let name = feature.name().to_owned();
-    if ctx.apply_version < SINCE || !feature.ends_way_back() || FIRST_USES.get(ctx.txn, &name)?.is_some() {
+    if ctx.apply_version < SINCE || !feature.blocks_rollback() || FIRST_USES.get(ctx.txn, &name)?.is_some() {
         return Ok(());
     }
     FIRST_USES.put(ctx.txn, &name, &store::FirstUse { time_ms: ctx.now_ms, user: ctx.principal.to_owned() });

@@ -1,8 +1,8 @@
 //! Worker nodes: query, data and streaming nodes, and proxies.
 //!
-//! A worker is defined by its session key in the key space. Nodes that write the key with the etcd API and nodes that
-//! register with Roost's own API are therefore treated alike. The worker's row contains the key's data and the
-//! operators' orders. The same apply that puts or deletes the key updates the row.
+//! A worker is defined by its session key in the key space, so nodes that write the key through the etcd API and nodes
+//! that register through Roost's own API are treated alike. The worker's row holds the session data and the operator's
+//! drain and freeze flags. The same apply that puts or deletes the key updates the row.
 //!
 //! One process may have several roles under one server id, each with its own session.
 
@@ -20,18 +20,20 @@ use std::io;
 use roost_raft::kv::Read;
 
 use super::limits::{MAX_WORKERS, scaled};
-use super::tables::{WORKER_BOOK, WORKER_CHANGES, WORKERS};
+use super::tables::{WORKER_CHANGES, WORKER_META, WORKERS};
 use crate::pb::store::{self, WorkerRole};
 
 pub use command::{WorkerCommand, WorkerReply};
-pub use feature::{Feature, MILVUS_3, check_open, first_uses, has_way_back_ended, is_3, knows_3, obstacle, runs_3};
-pub(super) use feature::{begin_use, record_use};
-pub use patch::{PatchChange, exact_version, tested_before};
-pub use register::{Capacity, RegisterWorker, counted, counter_key};
-pub(super) use rows::follow;
-pub use rows::{forget_all, skip_revisions};
-pub use session::{SessionValue, folder, role_name, role_named};
-pub(super) use session::{is_below_sessions, may_be_session};
+pub use feature::{
+    Feature, MILVUS_3, blocker, check_available, first_uses, has_milvus3, is_milvus3, is_rollback_blocked, runs_milvus3,
+};
+pub(super) use feature::{record_use, use_feature};
+pub use patch::{PatchChange, exact_version, last_tested_before};
+pub use register::{NodeCapacity, RegisterWorker, counter_key, parse_counter};
+pub(super) use rows::sync_sessions;
+pub use rows::{revoke_all, skip_revisions};
+pub use session::{SessionValue, parse_role, role_name, session_prefix};
+pub(super) use session::{is_under_session_prefix, may_be_session};
 pub use version::{VersionRange, parse_version};
 
 /// The changes of workers since a revision.
@@ -44,60 +46,60 @@ pub struct WorkerChanges {
     /// Sorted by id and role.
     pub changed: Vec<store::Worker>,
     /// Server ids and roles of the removed workers.
-    pub gone: Vec<(i64, WorkerRole)>,
+    pub removed: Vec<(i64, WorkerRole)>,
 }
 
 /// Returns the live worker with this id and role.
 pub fn find(read: &dyn Read, id: i64, role: WorkerRole) -> io::Result<Option<store::Worker>> {
-    WORKERS.get(read, &(id, number(role)))
+    WORKERS.get(read, &(id, role_key(role)))
 }
 
-/// Returns every role of a server id, in the order of their numbers.
-pub fn of_server(read: &dyn Read, id: i64) -> io::Result<Vec<store::Worker>> {
+/// Returns a server's workers, one per role, in role order.
+pub fn by_server_id(read: &dyn Read, id: i64) -> io::Result<Vec<store::Worker>> {
     let page = WORKERS.page(read, &id, None, scaled(MAX_WORKERS))?;
     Ok(page.into_iter().map(|(_, row)| row).collect())
 }
 
-/// Returns all workers by id and role.
+/// Returns all workers, ordered by id and role.
 pub fn all(read: &dyn Read) -> io::Result<Vec<store::Worker>> {
     let page = WORKERS.page(read, &(), None, scaled(MAX_WORKERS))?;
     Ok(page.into_iter().map(|(_, row)| row).collect())
 }
 
-/// Returns the session prefix, the revision and the number of the workers.
-pub fn book(read: &dyn Read) -> io::Result<store::WorkerBook> {
-    WORKER_BOOK.get_or_default(read, &())
+/// Returns the worker registry's session prefix, revision and worker count.
+pub fn meta(read: &dyn Read) -> io::Result<store::WorkerBook> {
+    WORKER_META.get_or_default(read, &())
 }
 
 /// Returns Milvus' root path, once a leader has set it.
 pub(super) fn root(read: &dyn Read) -> io::Result<Option<String>> {
-    Ok(session::root_of(&book(read)?.session_prefix).map(str::to_owned))
+    Ok(session::root_path(&meta(read)?.session_prefix).map(str::to_owned))
 }
 
 /// Returns the changes after the revision `after`. Revision 0 requests all workers.
 pub fn changes(read: &dyn Read, after: u64) -> io::Result<WorkerChanges> {
-    let book = book(read)?;
-    let revision = book.revision;
+    let meta = meta(read)?;
+    let revision = meta.revision;
     if after == revision && after > 0 {
         return Ok(WorkerChanges { revision, ..WorkerChanges::default() });
     }
-    let known = after > 0 && after < revision && after.saturating_add(1) >= book.changes_from;
-    if !known {
-        return Ok(WorkerChanges { revision, reset: true, changed: all(read)?, gone: Vec::new() });
+    let has_history = after > 0 && after < revision && after.saturating_add(1) >= meta.changes_from;
+    if !has_history {
+        return Ok(WorkerChanges { revision, reset: true, changed: all(read)?, removed: Vec::new() });
     }
-    let named = WORKER_CHANGES.page(read, &(), Some(&after), scaled(rows::KEPT_CHANGES))?;
-    let named: BTreeSet<(i64, u8)> = named.into_iter().map(|(_, name)| (name.id, number(name.role()))).collect();
+    let keys = WORKER_CHANGES.page(read, &(), Some(&after), scaled(rows::HISTORY_LEN))?;
+    let keys: BTreeSet<(i64, u8)> = keys.into_iter().map(|(_, name)| (name.id, role_key(name.role()))).collect();
     let mut changes = WorkerChanges { revision, ..WorkerChanges::default() };
-    for (id, role) in named {
+    for (id, role) in keys {
         match WORKERS.get(read, &(id, role))? {
             Some(row) => changes.changed.push(row),
-            None => changes.gone.push((id, WorkerRole::try_from(i32::from(role)).unwrap_or_default())),
+            None => changes.removed.push((id, WorkerRole::try_from(i32::from(role)).unwrap_or_default())),
         }
     }
     Ok(changes)
 }
 
 /// Returns the role as encoded in keys.
-fn number(role: WorkerRole) -> u8 {
+fn role_key(role: WorkerRole) -> u8 {
     u8::try_from(i32::from(role)).unwrap_or_default()
 }

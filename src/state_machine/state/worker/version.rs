@@ -1,4 +1,4 @@
-//! The versions of Milvus whose nodes get work.
+//! The range of supported Milvus versions. Nodes outside the range get no work.
 
 use std::fmt;
 
@@ -10,11 +10,11 @@ use crate::pb::store;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionRange {
     pub oldest: [u32; 3],
-    /// All patches of this minor version count.
+    /// All patches of this minor version are included.
     pub newest_minor: [u32; 2],
 }
 
-/// Reads a version such as `2.6.20`, `v2.6` or `3.0.0-beta`. A missing patch is the newest.
+/// Parses a version such as `2.6.20`, `v2.6` or `3.0.0-beta`. A missing patch number is treated as the newest.
 pub fn parse_version(text: &str) -> Option<[u32; 3]> {
     let numbers = text.trim_start_matches('v').split(['-', '+']).next()?;
     let mut parts = numbers.split('.').map(|part| part.parse().ok());
@@ -22,7 +22,7 @@ pub fn parse_version(text: &str) -> Option<[u32; 3]> {
 }
 
 impl VersionRange {
-    /// Whether the version lies outside. A node that reports no readable version is taken to lie inside.
+    /// Whether the version is outside the range. An unparsable version is treated as supported.
     pub fn excludes(&self, version: &str) -> bool {
         let [major, minor] = self.newest_minor;
         parse_version(version).is_some_and(|version| version < self.oldest || version > [major, minor, u32::MAX])
@@ -38,15 +38,15 @@ impl fmt::Display for VersionRange {
 }
 
 impl store::WorkerBook {
-    /// Returns the versions outside which nodes get no work, or `None` if all get work.
-    pub fn served(&self) -> Option<VersionRange> {
+    /// Returns the supported versions, or `None` if all versions are allowed.
+    pub fn supported(&self) -> Option<VersionRange> {
         let oldest = self.oldest_served.as_slice().try_into().ok()?;
         Some(VersionRange { oldest, newest_minor: self.newest_served.as_slice().try_into().ok()? })
     }
 
-    pub(super) fn set_served(&mut self, served: Option<VersionRange>) {
-        self.oldest_served = served.map(|range| range.oldest.into()).unwrap_or_default();
-        self.newest_served = served.map(|range| range.newest_minor.into()).unwrap_or_default();
+    pub(super) fn set_supported(&mut self, supported: Option<VersionRange>) {
+        self.oldest_served = supported.map(|range| range.oldest.into()).unwrap_or_default();
+        self.newest_served = supported.map(|range| range.newest_minor.into()).unwrap_or_default();
     }
 }
 

@@ -1,12 +1,12 @@
 //! The balancer's main loop while this node leads. Decisions are proposed under the leader's term. Assignments in
 //! progress are in the replicated state, so the next leader continues them.
 
+mod channel_setup;
 mod events;
-mod names;
-mod reachable;
+mod reachability;
 mod reconcile;
-mod returns;
 mod settings;
+mod stale_instances;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,13 +15,13 @@ use std::time::{Duration, Instant};
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
-use roost_core::cluster::replica::{Change, ChangeFeed};
+use roost_core::cluster::raft_node::{ChangeFeed, StateChange};
 use roost_core::config::Config;
 use roost_core::error::Rejection;
 use roost_core::nodes::streaming::NodeError;
 use roost_core::pb::roost_streaming::PlanResponse;
 use roost_core::pb::store::{self, PChannelState};
-use roost_core::state::limits::MAX_PCHANNEL_ORDERS;
+use roost_core::state::limits::MAX_PCHANNEL_BATCH;
 use roost_core::state::{Command, PChannelCommand, PChannelReply, Reply, quarantine};
 use roost_raft::mutation;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -30,100 +30,100 @@ use tokio::time::sleep_until;
 use tracing::Instrument;
 
 use super::channel_collections::ChannelCollections;
-use super::exits::Exits;
-use super::failures::Failures;
-use super::health::Health;
-use super::metrics::Cause;
-use super::operation::{Ended, Operation, Outcome, assign_before_commit};
-use super::planning::{Planned, examined};
+use super::exits::ExitMonitor;
+use super::failures::FailureTracker;
+use super::health::HealthChecker;
+use super::metrics::PlanTrigger;
+use super::operation::{AssignOperation, AssignResult, Outcome, assign_before_commit};
+use super::planning::{ReviewedPlan, review_plan};
 use super::previous_owners::PreviousOwners;
-use super::snapshot::{ClusterSnapshot, Known, streaming_nodes};
+use super::snapshot::{ClusterSnapshot, SnapshotContext, streaming_nodes};
 use super::{Balancer, report};
 use crate::policy::Policy;
 
-/// The balancer collects events for this long before it plans.
-const BALANCER_GATHER: Duration = Duration::from_millis(5);
-/// How often the balancer of a restored cluster checks whether it may begin.
-const BALANCER_QUARANTINE_CHECK: Duration = Duration::from_millis(200);
+/// How long the balancer batches events before it plans.
+const PLAN_DEBOUNCE: Duration = Duration::from_millis(5);
+/// How often the balancer of a restored cluster checks whether the quarantine has ended.
+const QUARANTINE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// An operator's request.
-pub(super) struct PlanOrder {
+/// An operator's request to compute a plan and optionally execute it.
+pub(super) struct PlanCommand {
     pub execute: bool,
     pub force: bool,
-    pub answer: oneshot::Sender<Result<PlanResponse, CallError>>,
+    pub reply: oneshot::Sender<Result<PlanResponse, CallError>>,
 }
 
 /// The state of one leader term. Dropping it aborts all operations in progress.
-pub(super) struct LeaderState<'b> {
+pub(super) struct ControlLoop<'b> {
     balancer: &'b Balancer,
     leader: &'b Leader,
-    /// The settings as of their last change, and the policy that they name.
+    /// The latest configuration, and the balance policy that it selects.
     config: Arc<Config>,
     policy: Arc<dyn Policy>,
     collections: ChannelCollections,
-    failures: Failures,
-    former: PreviousOwners,
-    health: Health,
-    exits: Exits,
-    operations: JoinSet<Ended>,
-    /// Requests for the load of nodes.
-    measurements: JoinSet<()>,
-    running: BTreeMap<String, Running>,
-    /// Channels that were not taken under this term, and wait to be assigned again.
+    failures: FailureTracker,
+    previous_owners: PreviousOwners,
+    health: HealthChecker,
+    exits: ExitMonitor,
+    operations: JoinSet<AssignResult>,
+    /// In-flight requests for node load.
+    load_probes: JoinSet<()>,
+    running: BTreeMap<String, RunningOperation>,
+    /// Channels whose assignment failed, with the failed term. They wait to be reassigned.
     failed: BTreeMap<String, i64>,
-    /// Channels that nodes have taken, but that are not committed as taken yet.
-    taken: Vec<(String, i64)>,
+    /// Channels, with their terms, that nodes have opened but whose `AssignDone` is not committed yet.
+    opened: Vec<(String, i64)>,
     /// The reasons to plan now; empty if no plan is due.
-    due: BTreeSet<Cause>,
+    triggers: BTreeSet<PlanTrigger>,
     /// When a delayed assignment may be retried.
     retry_at: Option<Instant>,
     /// When to plan for the vchannels of created and dropped collections.
-    vchannels_at: Option<Instant>,
-    /// Since when the channels of a plan are being assigned.
+    vchannels_due_at: Option<Instant>,
+    /// When the current rebalance started.
     moving_since: Option<Instant>,
-    /// Whether the prefix of channels is settled, and whether their topics and their number are too.
+    /// Whether the channel name prefix is committed, and whether the topics and the channel count are as well.
     has_prefix: bool,
-    named: bool,
+    channels_configured: bool,
 }
 
-struct Running {
+struct RunningOperation {
     term: i64,
     task: AbortHandle,
 }
 
-impl Drop for Running {
+impl Drop for RunningOperation {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl<'b> LeaderState<'b> {
+impl<'b> ControlLoop<'b> {
     /// Creates the state, and reads the collections of all channels.
-    pub(super) async fn begin(balancer: &'b Balancer, leader: &'b Leader) -> Result<Self, CallError> {
+    pub(super) async fn new(balancer: &'b Balancer, leader: &'b Leader) -> Result<Self, CallError> {
         let config = balancer.config.get();
-        let mut state = LeaderState {
+        let mut state = ControlLoop {
             balancer,
             leader,
             policy: settings::policy(balancer, &config),
             config,
             collections: ChannelCollections::default(),
-            failures: Failures::default(),
-            former: PreviousOwners::default(),
-            health: Health::default(),
-            exits: Exits::default(),
+            failures: FailureTracker::default(),
+            previous_owners: PreviousOwners::default(),
+            health: HealthChecker::default(),
+            exits: ExitMonitor::default(),
             operations: JoinSet::new(),
-            measurements: JoinSet::new(),
+            load_probes: JoinSet::new(),
             running: BTreeMap::new(),
             failed: BTreeMap::new(),
-            taken: Vec::new(),
-            due: BTreeSet::from([Cause::Begin]),
+            opened: Vec::new(),
+            triggers: BTreeSet::from([PlanTrigger::Begin]),
             retry_at: None,
-            vchannels_at: None,
+            vchannels_due_at: None,
             moving_since: None,
             has_prefix: false,
-            named: false,
+            channels_configured: false,
         };
-        state.read_collections().await?;
+        state.load_collections().await?;
         Ok(state)
     }
 
@@ -131,117 +131,121 @@ impl<'b> LeaderState<'b> {
         &mut self,
         mut changes: ChangeFeed,
         mut settings: watch::Receiver<()>,
-        asks: &mut mpsc::Receiver<PlanOrder>,
+        requests: &mut mpsc::Receiver<PlanCommand>,
     ) -> Result<(), CallError> {
-        let mut check = self.check_interval();
+        let mut ticker = self.new_ticker();
         loop {
             self.advance().await?;
-            let (retry_at, vchannels_at) = (self.retry_at, self.vchannels_at);
+            let (retry_at, vchannels_due_at) = (self.retry_at, self.vchannels_due_at);
             tokio::select! {
                 change = changes.next() => match change {
-                    Change::Events(events) => self.handle_events(&events)?,
-                    Change::Reset => self.read_collections().await?,
+                    StateChange::Events(events) => self.handle_events(&events)?,
+                    StateChange::Reset => self.load_collections().await?,
                 },
-                Some(ended) = self.operations.join_next(), if !self.operations.is_empty() => self.ended(ended),
-                Ok(()) = settings.changed() => self.adopt_settings(&mut check),
-                Some(ask) = asks.recv() => self.answer(ask).await?,
-                answer = self.health.answer() => self.examine(answer).await?,
-                () = self.exits.changed() => { self.due.insert(Cause::Nodes); }
-                () = self.balancer.triggered.notified() => { self.due.insert(Cause::Operator); }
-                () = due(retry_at), if retry_at.is_some() => {
+                Some(result) = self.operations.join_next(), if !self.operations.is_empty() => self.finish_operation(result),
+                Ok(()) = settings.changed() => self.reload_settings(&mut ticker),
+                Some(request) = requests.recv() => self.handle_request(request).await?,
+                report = self.health.next_report() => self.handle_health_report(report).await?,
+                () = self.exits.changed() => { self.triggers.insert(PlanTrigger::Nodes); }
+                () = self.balancer.wake.notified() => { self.triggers.insert(PlanTrigger::Operator); }
+                () = sleep_until_some(retry_at), if retry_at.is_some() => {
                     self.retry_at = None;
-                    self.due.insert(Cause::Retry);
+                    self.triggers.insert(PlanTrigger::Retry);
                 }
-                () = due(vchannels_at), if vchannels_at.is_some() => {
-                    self.vchannels_at = None;
-                    self.due.insert(Cause::VChannels);
+                () = sleep_until_some(vchannels_due_at), if vchannels_due_at.is_some() => {
+                    self.vchannels_due_at = None;
+                    self.triggers.insert(PlanTrigger::VChannels);
                 }
-                _ = check.tick() => {
-                    self.due.insert(Cause::Timer);
-                    self.ask_health()?;
+                _ = ticker.tick() => {
+                    self.triggers.insert(PlanTrigger::Timer);
+                    self.start_health_checks()?;
                 }
             }
         }
     }
 
-    /// Commits the channels that nodes have taken, and plans if a plan is due.
+    /// Commits completed assignments, then plans if a trigger is pending.
     async fn advance(&mut self) -> Result<(), CallError> {
-        while let Some(ended) = self.operations.try_join_next() {
-            self.ended(ended);
+        while let Some(result) = self.operations.try_join_next() {
+            self.finish_operation(result);
         }
-        while !self.taken.is_empty() {
-            let taken = self.taken.drain(..self.taken.len().min(MAX_PCHANNEL_ORDERS)).collect();
-            self.propose(PChannelCommand::AssignDone { taken }).await?;
+        while !self.opened.is_empty() {
+            let opened = self.opened.drain(..self.opened.len().min(MAX_PCHANNEL_BATCH)).collect();
+            self.propose(PChannelCommand::AssignDone { accepted: opened }).await?;
         }
-        if !self.due.is_empty() {
-            // Events that occur together lead to one plan.
-            tokio::time::sleep(BALANCER_GATHER).await;
-            self.balancer.metrics.triggered(&std::mem::take(&mut self.due));
-            self.round(false, true).await?;
+        if !self.triggers.is_empty() {
+            // Debounce, so that a burst of events yields a single plan.
+            tokio::time::sleep(PLAN_DEBOUNCE).await;
+            self.balancer.metrics.record_triggers(&std::mem::take(&mut self.triggers));
+            self.run_round(false, true).await?;
         }
         Ok(())
     }
 
     /// Makes a plan, and executes it if `execute` is set. Returns `None` if there is nothing to plan.
-    async fn round(&mut self, force: bool, execute: bool) -> Result<Option<Planned>, CallError> {
-        if execute && quarantine::length(self.leader.view()?.as_ref())?.is_some() {
-            self.retry_at = Some(Instant::now() + BALANCER_QUARANTINE_CHECK);
+    async fn run_round(&mut self, force: bool, execute: bool) -> Result<Option<ReviewedPlan>, CallError> {
+        if execute && quarantine::duration(self.leader.view()?.as_ref())?.is_some() {
+            self.retry_at = Some(Instant::now() + QUARANTINE_POLL_INTERVAL);
             return Ok(None);
         }
-        if execute && !(self.name_channels().await? && self.add_channels().await?) {
+        if execute && !(self.configure_channels().await? && self.add_channels().await?) {
             return Ok(None);
         }
         if execute {
             self.start_operations()?;
         }
         let (started, now) = (Instant::now(), Instant::now());
-        let picture = self.picture(force, now)?;
-        if let Some(wait) = picture.wait_for_nodes.filter(|_| execute) {
+        let snapshot = self.snapshot(force, now)?;
+        if let Some(wait) = snapshot.assign_delay.filter(|_| execute) {
             self.retry_at = Some(now + wait);
             return Ok(None);
         }
         let policy = self.policy.clone();
-        let planning = tokio::task::spawn_blocking(move || (policy.plan(&picture.view, &picture.settings), picture));
-        let (plan, picture) = planning.await.map_err(|error| io::Error::other(error.to_string()))?;
+        let planning = tokio::task::spawn_blocking(move || (policy.plan(&snapshot.view, &snapshot.settings), snapshot));
+        let (plan, snapshot) = planning.await.map_err(|error| io::Error::other(error.to_string()))?;
         let interceptors = &self.balancer.interceptors;
         let name = self.policy.name();
-        let planned = examined(name, plan, picture, &self.failures, interceptors, now, !execute);
+        let reviewed = review_plan(name, plan, snapshot, &self.failures, interceptors, now, !execute);
         if !execute {
-            return Ok(Some(planned));
+            return Ok(Some(reviewed));
         }
-        let orders = self.reachable(planned.orders()).await?;
-        let orders = self.released(orders).await?;
-        self.retry_at = self.failures.next_due(now).or(self.retry_at.filter(|_| !self.named));
-        self.balancer.metrics.planned(started.elapsed(), planned.vetoes.len(), !orders.is_empty());
-        for chunk in orders.chunks(MAX_PCHANNEL_ORDERS) {
+        let assignments = self.filter_reachable(reviewed.assignments()).await?;
+        let assignments = self.release_old_instances(assignments).await?;
+        self.retry_at = self.failures.next_retry_at(now).or(self.retry_at.filter(|_| !self.channels_configured));
+        self.balancer.metrics.record_plan(started.elapsed(), reviewed.vetoes.len(), !assignments.is_empty());
+        for chunk in assignments.chunks(MAX_PCHANNEL_BATCH) {
             if mutation::active("assign-before-commit") {
-                assign_before_commit(&self.balancer.nodes, self.leader.replica().as_ref(), chunk).await?;
+                assign_before_commit(&self.balancer.nodes, self.leader.raft().as_ref(), chunk).await?;
             }
-            self.propose(PChannelCommand::Assign { orders: chunk.to_vec() }).await?;
+            self.propose(PChannelCommand::Assign { assignments: chunk.to_vec() }).await?;
         }
-        if !orders.is_empty() {
+        if !assignments.is_empty() {
             self.moving_since.get_or_insert(started);
-            tracing::info!(channels = orders.len(), cost = planned.plan.cost_after, "assigning channels to nodes");
+            tracing::info!(
+                channels = assignments.len(),
+                cost = reviewed.plan.cost_after,
+                "assigning channels to nodes"
+            );
             self.start_operations()?;
         }
-        Ok(Some(planned))
+        Ok(Some(reviewed))
     }
 
-    fn picture(&mut self, force: bool, now: Instant) -> io::Result<ClusterSnapshot> {
+    fn snapshot(&mut self, force: bool, now: Instant) -> io::Result<ClusterSnapshot> {
         let view = self.leader.view()?;
         let rows = view.pchannels()?;
-        self.former.update(&view, &rows)?;
+        self.previous_owners.update(&view, &rows)?;
         for row in rows.iter().filter(|row| row.state() == PChannelState::Unavailable) {
             let node = row.node.as_ref().map_or(0, |node| node.server_id);
-            self.failures.lost(&row.name, row.term, node, now);
+            self.failures.record_lost(&row.name, row.term, node, now);
         }
-        let running = |channel: &str, term: i64| self.running.get(channel).is_some_and(|one| one.term == term);
-        let known = Known {
+        let running = |channel: &str, term: i64| self.running.get(channel).is_some_and(|op| op.term == term);
+        let ctx = SnapshotContext {
             collections: &self.collections,
             failures: &self.failures,
             exited: &self.balancer.nodes.exited(),
-            former: &self.former,
-            running: &running,
+            former: &self.previous_owners,
+            is_running: &running,
             lagging: self.health.lagging(),
             loads: &self.balancer.loads,
             config: &self.config.streaming,
@@ -249,7 +253,7 @@ impl<'b> LeaderState<'b> {
             now,
             force,
         };
-        ClusterSnapshot::take(&view, rows, &known)
+        ClusterSnapshot::build(&view, rows, &ctx)
     }
 
     /// Starts the assignments that the replicated state contains, and aborts all others.
@@ -260,48 +264,49 @@ impl<'b> LeaderState<'b> {
             self.exits.watch(self.balancer, watched);
             (view.pchannels_assigning()?, streaming_nodes(&view, &self.balancer.nodes.exited())?)
         };
-        let lives = |row: &store::PChannel| row.node.as_ref().is_some_and(|node| workers.contains_key(&node.server_id));
-        let wanted: BTreeMap<&str, i64> =
-            rows.iter().filter(|row| lives(row)).map(|row| (row.name.as_str(), row.term)).collect();
-        self.running.retain(|name, running| wanted.get(name.as_str()) == Some(&running.term));
-        self.failed.retain(|name, term| wanted.get(name.as_str()) == Some(&*term));
-        self.failures.keep_only(|node| workers.contains_key(&node), Instant::now());
-        self.balancer.nodes.keep_only(&workers.keys().copied().collect());
-        for row in rows.iter().filter(|row| lives(row)) {
+        let has_live_node =
+            |row: &store::PChannel| row.node.as_ref().is_some_and(|node| workers.contains_key(&node.server_id));
+        let desired: BTreeMap<&str, i64> =
+            rows.iter().filter(|row| has_live_node(row)).map(|row| (row.name.as_str(), row.term)).collect();
+        self.running.retain(|name, running| desired.get(name.as_str()) == Some(&running.term));
+        self.failed.retain(|name, term| desired.get(name.as_str()) == Some(&*term));
+        self.failures.prune(|node| workers.contains_key(&node), Instant::now());
+        self.balancer.nodes.retain(&workers.keys().copied().collect());
+        for row in rows.iter().filter(|row| has_live_node(row)) {
             if !self.running.contains_key(&row.name) && !self.failed.contains_key(&row.name) {
-                self.start(row.clone());
+                self.start_operation(row.clone());
             }
         }
         Ok(())
     }
 
-    fn start(&mut self, row: store::PChannel) {
-        // The node has the channel already; only the commit is missing.
-        if self.taken.iter().any(|(name, term)| *name == row.name && *term == row.term) {
+    fn start_operation(&mut self, row: store::PChannel) {
+        // The node has already opened the channel; only the commit is missing.
+        if self.opened.iter().any(|(name, term)| *name == row.name && *term == row.term) {
             return;
         }
         let (name, term) = (row.name.clone(), row.term);
         let node = row.node.as_ref().map_or(0, |node| node.server_id);
         let span = tracing::info_span!("assignment", pchannel = name, term, node);
-        let operation = Operation {
+        let operation = AssignOperation {
             nodes: self.balancer.nodes.clone(),
             leader: self.leader.clone(),
             root: self.balancer.root.clone(),
-            wait: Duration::from_millis(self.config.streaming.balancer_operation_timeout_ms),
+            timeout: Duration::from_millis(self.config.streaming.balancer_operation_timeout_ms),
             row,
         };
         let task = self.operations.spawn(operation.run().instrument(span));
-        self.running.insert(name, Running { term, task });
+        self.running.insert(name, RunningOperation { term, task });
     }
 
-    fn ended(&mut self, ended: Result<Ended, JoinError>) {
-        let Ended { channel, term, node, outcome, took } = match ended {
-            Ok(ended) => ended,
+    fn finish_operation(&mut self, result: Result<AssignResult, JoinError>) {
+        let AssignResult { channel, term, node, outcome, elapsed } = match result {
+            Ok(result) => result,
             Err(error) if error.is_cancelled() => return,
             Err(error) => {
                 tracing::error!(%error, "assignment aborted");
                 self.running.retain(|_, running| !running.task.is_finished());
-                self.due.insert(Cause::Retry);
+                self.triggers.insert(PlanTrigger::Retry);
                 return;
             }
         };
@@ -309,40 +314,40 @@ impl<'b> LeaderState<'b> {
             return;
         }
         self.running.remove(&channel);
-        self.balancer.interceptors.after(&channel, term, node, &outcome, took);
+        self.balancer.interceptors.after(&channel, term, node, &outcome, elapsed);
         match outcome {
             Outcome::Taken => {
-                self.balancer.metrics.ended("assigned", took);
-                self.failures.answered(node);
-                self.failures.taken(&channel, Instant::now());
-                self.taken.push((channel, term));
+                self.balancer.metrics.record_assignment("assigned", elapsed);
+                self.failures.record_reachable(node);
+                self.failures.record_success(&channel, Instant::now());
+                self.opened.push((channel, term));
                 if self.running.is_empty() {
                     // Once all channels are placed, they can be balanced.
-                    self.due.insert(Cause::Settled);
+                    self.triggers.insert(PlanTrigger::Settled);
                     let since = self.moving_since.take();
-                    since.into_iter().for_each(|since| self.balancer.metrics.rebalanced(since.elapsed()));
+                    since.into_iter().for_each(|since| self.balancer.metrics.record_rebalance(since.elapsed()));
                 }
             }
             Outcome::Failed(error) => {
-                self.balancer.metrics.ended("failed", took);
-                let (now, why) = (Instant::now(), error.to_string());
+                self.balancer.metrics.record_assignment("failed", elapsed);
+                let (now, reason) = (Instant::now(), error.to_string());
                 if matches!(error, NodeError::Unreachable(_)) {
-                    self.failures.unreachable(node, now, &why);
+                    self.failures.record_unreachable(node, now, &reason);
                 }
-                self.failures.not_taken(&channel, node, now, &why);
+                self.failures.record_failure(&channel, node, now, &reason);
                 self.failed.insert(channel, term);
-                self.retry_at = self.failures.next_due(now);
+                self.retry_at = self.failures.next_retry_at(now);
             }
         }
     }
 
-    async fn answer(&mut self, ask: PlanOrder) -> Result<(), CallError> {
-        if ask.execute {
-            self.balancer.metrics.triggered(&BTreeSet::from([Cause::Operator]));
+    async fn handle_request(&mut self, request: PlanCommand) -> Result<(), CallError> {
+        if request.execute {
+            self.balancer.metrics.record_triggers(&BTreeSet::from([PlanTrigger::Operator]));
         }
-        let planned = self.round(ask.force, ask.execute).await?;
+        let reviewed = self.run_round(request.force, request.execute).await?;
         // The operator may have stopped waiting.
-        let _ = ask.answer.send(Ok(planned.map(|planned| report::planned(&planned)).unwrap_or_default()));
+        let _ = request.reply.send(Ok(reviewed.map(|reviewed| report::to_proto(&reviewed)).unwrap_or_default()));
         Ok(())
     }
 
@@ -355,7 +360,7 @@ impl<'b> LeaderState<'b> {
     }
 }
 
-async fn due(at: Option<Instant>) {
+async fn sleep_until_some(at: Option<Instant>) {
     match at {
         Some(at) => sleep_until(at.into()).await,
         None => std::future::pending().await,

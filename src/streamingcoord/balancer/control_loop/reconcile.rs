@@ -4,52 +4,55 @@ use std::io;
 use std::time::Instant;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::loads::Loads;
+use roost_core::cluster::loads::WorkerLoads;
 use roost_core::limits;
-use roost_core::nodes::streaming::Nodes;
+use roost_core::nodes::streaming::StreamingNodeClients;
 use roost_core::pb::session::Resources;
 use roost_core::pb::store::{self, WorkerRole};
 use roost_core::quota::load;
 use roost_core::state::PChannelCommand;
-use roost_core::state::limits::MAX_PCHANNEL_ORDERS;
+use roost_core::state::limits::MAX_PCHANNEL_BATCH;
 use tokio::time::timeout;
 
-use super::LeaderState;
-use crate::balancer::health::Answer;
+use super::ControlLoop;
+use crate::balancer::health::NodeHealthReport;
 use crate::balancer::snapshot::streaming_nodes;
 
-impl LeaderState<'_> {
-    pub(super) fn ask_health(&mut self) -> io::Result<()> {
+impl ControlLoop<'_> {
+    pub(super) fn start_health_checks(&mut self) -> io::Result<()> {
         let view = self.leader.view()?;
         let workers = streaming_nodes(&view, &self.balancer.nodes.exited())?;
-        self.health.ask(&self.balancer.nodes, &workers, &view.pchannels()?);
-        // Milvus' own streaming nodes do not report their load. Each is also a query node at another address, which
-        // reports it.
+        self.health.start_checks(&self.balancer.nodes, &workers, &view.pchannels()?);
+        // Milvus' streaming nodes do not report their load, so query their embedded query node, which has its own
+        // address.
         for worker in workers.into_values().filter(|worker| worker.capacity.is_none()) {
-            if let Some(asked) = view.worker_as(worker.id, WorkerRole::QueryNode)? {
+            if let Some(query_node) = view.worker_with_role(worker.id, WorkerRole::QueryNode)? {
                 let (nodes, loads) = (self.balancer.nodes.clone(), self.balancer.loads.clone());
-                self.measurements.spawn(async move { measure(&nodes, &loads, &asked).await });
+                self.load_probes.spawn(async move { probe_load(&nodes, &loads, &query_node).await });
             }
         }
-        while self.measurements.try_join_next().is_some() {}
+        while self.load_probes.try_join_next().is_some() {}
         Ok(())
     }
 
-    pub(super) async fn examine(&mut self, answer: Answer) -> Result<(), CallError> {
+    pub(super) async fn handle_health_report(&mut self, report: NodeHealthReport) -> Result<(), CallError> {
         let rows = self.leader.view()?.pchannels()?;
-        let findings = self.health.take(&answer, &rows, self.config.streaming.balancer_max_recovery_lag_ms);
-        self.balancer.metrics.nodes_silent.set(i64::try_from(self.health.silent()).unwrap_or(i64::MAX));
-        let node = answer.node;
-        match answer.result {
-            Ok(_) => self.failures.answered(node.server_id),
+        let mismatches = self.health.evaluate(&report, &rows, self.config.streaming.balancer_max_recovery_lag_ms);
+        self.balancer
+            .metrics
+            .unresponsive_nodes
+            .set(i64::try_from(self.health.unresponsive_count()).unwrap_or(i64::MAX));
+        let node = report.node;
+        match report.result {
+            Ok(_) => self.failures.record_reachable(node.server_id),
             Err(error) => {
                 tracing::warn!(node = node.server_id, %error, "streaming node did not answer the health check");
                 let now = Instant::now();
-                self.failures.unreachable(node.server_id, now, &error.to_string());
-                self.retry_at = self.failures.next_due(now);
+                self.failures.record_unreachable(node.server_id, now, &error.to_string());
+                self.retry_at = self.failures.next_retry_at(now);
             }
         }
-        for info in findings.stale {
+        for info in mismatches.stale {
             tracing::warn!(
                 node = node.server_id,
                 pchannel = info.name,
@@ -58,9 +61,9 @@ impl LeaderState<'_> {
             );
             let (nodes, node) = (self.balancer.nodes.clone(), node.clone());
             // The next check finds the channel again if this fails.
-            tokio::spawn(async move { nodes.remove(&node, info, limits::NODE_STATUS_WAIT).await });
+            tokio::spawn(async move { nodes.remove(&node, info, limits::NODE_STATUS_TIMEOUT).await });
         }
-        for lost in findings.lost.chunks(MAX_PCHANNEL_ORDERS) {
+        for lost in mismatches.lost.chunks(MAX_PCHANNEL_BATCH) {
             tracing::warn!(node = node.server_id, channels = lost.len(), "node does not have its assigned channels");
             self.propose(PChannelCommand::MarkUnavailable { lost: lost.to_vec() }).await?;
         }
@@ -69,20 +72,20 @@ impl LeaderState<'_> {
 }
 
 /// Records the capacity and load of a node. A node that does not report them counts as average.
-async fn measure(nodes: &Nodes, loads: &Loads, worker: &store::Worker) {
+async fn probe_load(nodes: &StreamingNodeClients, loads: &WorkerLoads, worker: &store::Worker) {
     let Ok(channel) = nodes.dial(worker) else { return };
-    let reported = match timeout(limits::NODE_STATUS_WAIT, load::ask(channel, WorkerRole::QueryNode)).await {
-        Ok(Ok(reported)) => reported,
+    let usage = match timeout(limits::NODE_STATUS_TIMEOUT, load::fetch_metrics(channel, WorkerRole::QueryNode)).await {
+        Ok(Ok(usage)) => usage,
         Ok(Err(error)) => return tracing::debug!(node = worker.id, error, "node did not report its load"),
         Err(_) => return,
     };
-    let cpu_millis = reported.cpu_cores.saturating_mul(1000);
+    let cpu_millis = usage.cpu_cores.saturating_mul(1000);
     let used = Resources {
-        cpu_millis: (cpu_millis as f64 * (reported.cpu_percent / 100.0).clamp(0.0, 1.0)) as u64,
-        memory_bytes: reported.memory_used,
+        cpu_millis: (cpu_millis as f64 * (usage.cpu_percent / 100.0).clamp(0.0, 1.0)) as u64,
+        memory_bytes: usage.memory_used,
         ..Resources::default()
     };
     let capacity =
-        store::WorkerCapacity { cpu_millis, memory_bytes: reported.memory_total, ..store::WorkerCapacity::default() };
-    loads.measured(worker.id, capacity, used);
+        store::WorkerCapacity { cpu_millis, memory_bytes: usage.memory_total, ..store::WorkerCapacity::default() };
+    loads.record_measured(worker.id, capacity, used);
 }

@@ -1,4 +1,4 @@
-//! Follows changes of the settings while the balancer runs.
+//! Applies configuration changes while the balancer runs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,13 +6,13 @@ use std::time::Duration;
 use roost_core::config::Config;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-use super::LeaderState;
+use super::ControlLoop;
 use crate::balancer::Balancer;
-use crate::balancer::metrics::Cause;
+use crate::balancer::metrics::PlanTrigger;
 use crate::policy::{Policy, VChannelFair};
 
-/// Returns the configured policy. Another node may have accepted a name that this program lacks, and channels must be
-/// assigned all the same.
+/// Returns the configured policy, or the default if this binary lacks it. Another node may have accepted that name, and
+/// channels must still be assigned.
 pub(super) fn policy(balancer: &Balancer, config: &Config) -> Arc<dyn Policy> {
     let name = &config.streaming.balancer_policy;
     let Some(policy) = balancer.policies.get(name) else {
@@ -22,23 +22,23 @@ pub(super) fn policy(balancer: &Balancer, config: &Config) -> Arc<dyn Policy> {
     policy
 }
 
-impl LeaderState<'_> {
-    /// Returns the timer of the periodic checks. Its first tick is at once.
-    pub(super) fn check_interval(&self) -> Interval {
-        let mut check = interval(Duration::from_millis(self.config.streaming.balancer_check_interval_ms));
-        check.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        check
+impl ControlLoop<'_> {
+    /// Returns the timer for the periodic checks. Its first tick fires immediately.
+    pub(super) fn new_ticker(&self) -> Interval {
+        let mut ticker = interval(Duration::from_millis(self.config.streaming.balancer_check_interval_ms));
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        ticker
     }
 
-    pub(super) fn adopt_settings(&mut self, check: &mut Interval) {
-        let before = std::mem::replace(&mut self.config, self.balancer.config.get());
-        let (old, new) = (&before.streaming, &self.config.streaming);
+    pub(super) fn reload_settings(&mut self, ticker: &mut Interval) {
+        let previous = std::mem::replace(&mut self.config, self.balancer.config.get());
+        let (old, new) = (&previous.streaming, &self.config.streaming);
         if old == new {
             return;
         }
-        self.named &= old.pchannels == new.pchannels && old.topics == new.topics;
+        self.channels_configured &= old.pchannels == new.pchannels && old.topics == new.topics;
         self.policy = policy(self.balancer, &self.config);
-        *check = self.check_interval();
-        self.due.insert(Cause::Settings);
+        *ticker = self.new_ticker();
+        self.triggers.insert(PlanTrigger::Settings);
     }
 }

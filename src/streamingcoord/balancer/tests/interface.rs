@@ -8,54 +8,56 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
 use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::raft_node::{self, RaftNode};
 use roost_core::cluster::relay::Relay;
-use roost_core::cluster::replica::{self, Replica};
-use roost_core::nodes::streaming::Nodes;
+use roost_core::nodes::streaming::StreamingNodeClients;
 use roost_core::pb::streaming::PChannelInfo;
 use roost_core::process::metrics::Metrics;
 use roost_core::state::worker::RegisterWorker;
-use roost_core::state::{AssignOrder, Command, PChannelCommand, Reply, WorkerCommand, WorkerReply, pchannel_name};
-use roost_core::testing::{SoloReplica, call, holds_soon};
+use roost_core::state::{AssignPChannel, Command, PChannelCommand, Reply, WorkerCommand, WorkerReply, pchannel_name};
+use roost_core::testing::{SoloRaftNode, call, eventually};
 
 use super::*;
-use crate::balancer::{Balancer, Parts};
-use crate::discovery::Assignments;
-use crate::policy::Registry;
+use crate::balancer::{Balancer, BalancerDeps};
+use crate::discovery::AssignmentPublisher;
+use crate::policy::PolicyRegistry;
 
 /// A leader of term 1 without streaming nodes, and its balancer, which is not running yet.
-struct Leader {
-    replica: Arc<SoloReplica>,
+struct Fixture {
+    raft: Arc<SoloRaftNode>,
     proposer: Arc<Proposer>,
-    assignments: Arc<Assignments>,
+    assignments: Arc<AssignmentPublisher>,
     balancer: Arc<Balancer>,
 }
 
-impl Leader {
+impl Fixture {
     async fn new() -> Self {
-        let replica = SoloReplica::new();
+        let raft = SoloRaftNode::new();
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
-        let proposer = Proposer::new(replica.clone(), clock.clone());
-        let lessor = roost_core::cluster::lessor::Lessor::new(replica.clone(), Arc::new(SystemClock::default()));
-        let (peers, requests) =
-            (Arc::new(roost_core::cluster::peers::Peers::new(None)), roost_core::cluster::call::Requests::new(1, 1));
-        let (loads, metrics) = (Arc::<Loads>::default(), Arc::new(Metrics::new()));
-        let relay = Relay::new(replica.clone(), proposer.clone(), lessor, loads.clone(), peers, requests, metrics);
-        clock.settled_for(1);
-        replica.lead(1);
-        let assignments = Assignments::new(replica.clone());
-        let balancer = Balancer::new(Parts {
-            replica: replica.clone(),
+        let proposer = Proposer::new(raft.clone(), clock.clone());
+        let lessor = roost_core::cluster::lessor::Lessor::new(raft.clone(), Arc::new(SystemClock::default()));
+        let (peers, requests) = (
+            Arc::new(roost_core::cluster::peers::Peers::new(None)),
+            roost_core::cluster::call::RequestTracker::new(1, 1),
+        );
+        let (loads, metrics) = (Arc::<WorkerLoads>::default(), Arc::new(Metrics::new()));
+        let relay = Relay::new(raft.clone(), proposer.clone(), lessor, loads.clone(), peers, requests, metrics);
+        clock.mark_verified(1);
+        raft.lead(1);
+        let assignments = AssignmentPublisher::new(raft.clone());
+        let balancer = Balancer::new(BalancerDeps {
+            raft: raft.clone(),
             relay,
             clock: Arc::new(SystemClock::default()),
-            nodes: Arc::new(Nodes::new("by-dev".into())),
+            nodes: Arc::new(StreamingNodeClients::new("by-dev".into())),
             loads,
             assignments: assignments.clone(),
             config: config::LiveConfig::default(),
             channel_prefix: "by-dev-rootcoord-dml".into(),
             root: "by-dev".into(),
-            policies: Registry::default(),
+            policies: PolicyRegistry::default(),
         });
-        let leader = Leader { replica, proposer, assignments, balancer };
+        let leader = Fixture { raft, proposer, assignments, balancer };
         leader.propose(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
         leader
     }
@@ -85,128 +87,129 @@ impl Leader {
     async fn assign(&self, node: i64) {
         let name = pchannel_name(0);
         self.propose(Command::PChannel(PChannelCommand::Add { names: vec![name.clone()] })).await;
-        let orders = vec![AssignOrder { name: name.clone(), term: 1, node }];
-        self.propose(Command::PChannel(PChannelCommand::Assign { orders })).await;
-        self.propose(Command::PChannel(PChannelCommand::AssignDone { taken: vec![(name, 2)] })).await;
+        let assignments = vec![AssignPChannel { name: name.clone(), term: 1, node }];
+        self.propose(Command::PChannel(PChannelCommand::Assign { assignments })).await;
+        self.propose(Command::PChannel(PChannelCommand::AssignDone { accepted: vec![(name, 2)] })).await;
         self.assignments.refresh().unwrap();
     }
 
-    fn located(&self) -> Option<(i64, i64)> {
+    fn location(&self) -> Option<(i64, i64)> {
         self.balancer.latest_wal_located(&pchannel_name(0)).unwrap()
     }
 }
 
-async fn until(holds: impl Fn() -> bool) {
-    assert!(holds_soon(async || holds()).await);
+async fn wait_until(condition: impl Fn() -> bool) {
+    assert!(eventually(async || condition()).await);
 }
 
 #[tokio::test]
 async fn notifiers_are_called_once_when_a_node_was_given_a_channel() {
-    let leader = Leader::new().await;
+    let leader = Fixture::new().await;
     let calls: Arc<[AtomicUsize; 2]> = Arc::default();
-    let notify = |which: usize| {
+    let notify = |lookup: usize| {
         let calls = calls.clone();
-        leader.balancer.register_streaming_enabled_notifier(move || _ = calls[which].fetch_add(1, Ordering::SeqCst));
+        leader.balancer.register_streaming_enabled_notifier(move || _ = calls[lookup].fetch_add(1, Ordering::SeqCst));
     };
-    let called = |which: usize| calls[which].load(Ordering::SeqCst);
+    let called = |lookup: usize| calls[lookup].load(Ordering::SeqCst);
     notify(0);
     let node = leader.join().await;
     leader.assignments.refresh().unwrap();
     tokio::task::yield_now().await;
     assert_eq!(called(0), 0, "a node alone is not enough");
     leader.assign(node).await;
-    until(|| called(0) == 1).await;
+    wait_until(|| called(0) == 1).await;
     leader.assignments.refresh().unwrap();
     // A streaming node already has a channel.
     notify(1);
-    until(|| called(1) == 1).await;
+    wait_until(|| called(1) == 1).await;
     assert_eq!(called(0), 1);
 }
 
 #[tokio::test]
 async fn channels_are_located_and_marked_as_lost_under_their_term() {
-    let leader = Leader::new().await;
+    let leader = Fixture::new().await;
     let mut told = leader.balancer.watch_channel_assignments();
     let node = leader.join().await;
-    assert_eq!((leader.located(), leader.balancer.latest_wal_located("nonsense").unwrap()), (None, None));
+    assert_eq!((leader.location(), leader.balancer.latest_wal_located("nonsense").unwrap()), (None, None));
     leader.assign(node).await;
-    assert_eq!(leader.located(), Some((node, 2)));
+    assert_eq!(leader.location(), Some((node, 2)));
     assert!(told.has_changed().unwrap());
     let version = told.borrow_and_update().version;
     let lost = |term| PChannelInfo { name: pchannel_name(0), term, access_mode: 0 };
     leader.balancer.mark_as_unavailable(&call(), &[lost(1)]).await.unwrap();
-    assert_eq!(leader.located(), Some((node, 2)), "that term is over");
+    assert_eq!(leader.location(), Some((node, 2)), "that term is over");
     leader.balancer.mark_as_unavailable(&call(), &[lost(2)]).await.unwrap();
-    assert_eq!(leader.located(), None);
+    assert_eq!(leader.location(), None);
     leader.assignments.refresh().unwrap();
     assert!(told.has_changed().unwrap() && told.borrow().version > version);
 }
 
 fn is_not_leader(failure: &CallError) -> bool {
-    matches!(failure, CallError::Retry(replica::Error::NotLeader))
+    matches!(failure, CallError::Retry(raft_node::RaftNodeError::NotLeader))
 }
 
 #[tokio::test]
 async fn the_balancer_runs_while_it_leads_until_it_is_closed() {
-    let leader = Leader::new().await;
+    let leader = Fixture::new().await;
     assert!(leader.balancer.trigger().is_err_and(|failure| is_not_leader(&failure)), "it is not running");
     let tasks: Vec<Arc<dyn LeaderTask>> = vec![leader.balancer.clone()];
     let running = tokio::spawn(roost_core::cluster::leader::run(leader.proposer.clone(), tasks));
-    until(|| leader.balancer.trigger().is_ok()).await;
+    wait_until(|| leader.balancer.trigger().is_ok()).await;
     assert!(leader.balancer.plan(&call(), true).await.unwrap().moves.is_empty());
     leader.balancer.close();
-    until(|| leader.balancer.trigger().is_err()).await;
+    wait_until(|| leader.balancer.trigger().is_err()).await;
     assert!(leader.balancer.plan(&call(), true).await.is_err_and(|failure| is_not_leader(&failure)));
     // The balancer stays closed in the next leader term as well.
-    leader.replica.follow(1, None);
-    leader.replica.lead(2);
-    tokio::time::sleep(limits::BALANCER_RETRY * 2).await;
+    leader.raft.follow(1, None);
+    leader.raft.lead(2);
+    tokio::time::sleep(limits::BALANCER_RESTART_DELAY * 2).await;
     assert!(leader.balancer.trigger().is_err());
     running.abort();
 }
 
 #[tokio::test]
 async fn a_request_waits_while_the_balancer_restarts() {
-    let leader = Leader::new().await;
+    let leader = Fixture::new().await;
     leader.join().await;
     // The balancer fails when it cannot create the channels.
-    leader.replica.outdated.store(true, Ordering::SeqCst);
+    leader.raft.outdated.store(true, Ordering::SeqCst);
     let tasks: Vec<Arc<dyn LeaderTask>> = vec![leader.balancer.clone()];
     let running = tokio::spawn(roost_core::cluster::leader::run(leader.proposer.clone(), tasks));
-    until(|| leader.replica.refused.load(Ordering::SeqCst) > 4).await;
-    leader.replica.outdated.store(false, Ordering::SeqCst);
+    wait_until(|| leader.raft.rejected_count.load(Ordering::SeqCst) > 4).await;
+    leader.raft.outdated.store(false, Ordering::SeqCst);
     leader.balancer.plan(&call(), true).await.unwrap();
     running.abort();
 }
 
 #[tokio::test]
 async fn the_running_balancer_follows_its_settings() {
-    let leader = Leader::new().await;
+    let leader = Fixture::new().await;
     let configure = |pchannels, policy: &str| {
-        let streaming = config::Streaming { pchannels, balancer_policy: policy.into(), ..Default::default() };
+        let streaming = config::StreamingConfig { pchannels, balancer_policy: policy.into(), ..Default::default() };
         leader.balancer.config.replace(config::Config { streaming, ..Default::default() });
     };
-    let stored = || leader.replica.view().unwrap().streaming().unwrap();
+    let stored = || leader.raft.view().unwrap().streaming().unwrap();
     let tasks: Vec<Arc<dyn LeaderTask>> = vec![leader.balancer.clone()];
     let running = tokio::spawn(roost_core::cluster::leader::run(leader.proposer.clone(), tasks));
-    until(|| stored().generation > 0).await;
+    wait_until(|| stored().generation > 0).await;
     configure(2, "vchannelFair");
-    until(|| stored().first_pchannels() == 2).await;
+    wait_until(|| stored().initial_pchannel_count() == 2).await;
     leader.join().await;
-    until(|| stored().pchannels == 2).await;
+    wait_until(|| stored().pchannels == 2).await;
     configure(3, "pchannelCountFair");
-    until(|| stored().pchannels == 3).await;
+    wait_until(|| stored().pchannels == 3).await;
     assert_eq!(leader.balancer.plan(&call(), true).await.unwrap().policy, "pchannelCountFair");
     running.abort();
 }
 
 #[test]
 fn the_number_of_listeners_is_limited() {
-    let assignments = Assignments::new(SoloReplica::new());
-    let mut held: Vec<_> = (0..limits::ASSIGNMENT_LISTENERS_MAX).map(|_| assignments.listen().unwrap()).collect();
-    assert_eq!(assignments.listeners(), limits::ASSIGNMENT_LISTENERS_MAX);
-    let refused = assignments.listen().unwrap_err();
+    let assignments = AssignmentPublisher::new(SoloRaftNode::new());
+    let mut held: Vec<_> =
+        (0..limits::ASSIGNMENT_LISTENERS_MAX).map(|_| assignments.reserve_listener().unwrap()).collect();
+    assert_eq!(assignments.listener_count(), limits::ASSIGNMENT_LISTENERS_MAX);
+    let refused = assignments.reserve_listener().unwrap_err();
     assert_eq!((refused.code(), refused.message()), (tonic::Code::ResourceExhausted, "10000 listeners on this node"));
     held.pop();
-    assert!(assignments.listen().is_ok(), "one has gone");
+    assert!(assignments.reserve_listener().is_ok(), "one has gone");
 }

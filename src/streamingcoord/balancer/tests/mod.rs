@@ -5,7 +5,7 @@ mod interface;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::loads::Loads;
+use roost_core::cluster::loads::WorkerLoads;
 use roost_core::config;
 use roost_core::pb::store::{self, PChannelState, WorkerCapacity, WorkerRole};
 use roost_core::state::View;
@@ -13,21 +13,21 @@ use roost_core::state::tables::{PCHANNEL_ROWS, WORKERS};
 use roost_raft::kv::{MemTables, Txn};
 
 use super::channel_collections::ChannelCollections;
-use super::failures::Failures;
-use super::interceptor::{Intended, Interceptor, Interceptors};
+use super::failures::FailureTracker;
+use super::interceptor::{Intended, Interceptor, InterceptorChain};
 use super::operation::Outcome;
-use super::planning::examined;
+use super::planning::review_plan;
 use super::previous_owners::PreviousOwners;
-use super::snapshot::{ClusterSnapshot, Known};
+use super::snapshot::{ClusterSnapshot, SnapshotContext};
 use crate::limits;
 use crate::policy::{Move, Plan};
 
-/// Node 1 has `a`, node 2 is taking `b`, and `c` has no owner.
+/// Node 1 owns `a`, node 2 is opening `b`, and `c` has no owner.
 struct Cluster {
     tables: MemTables,
-    failures: Failures,
+    failures: FailureTracker,
     running: BTreeSet<(String, i64)>,
-    config: config::Streaming,
+    config: config::StreamingConfig,
     force: bool,
     now: Instant,
 }
@@ -38,9 +38,9 @@ impl Cluster {
     fn new() -> Self {
         let mut cluster = Cluster {
             tables: MemTables::default(),
-            failures: Failures::default(),
+            failures: FailureTracker::default(),
             running: BTreeSet::from([("b".to_owned(), 3)]),
-            config: config::Streaming::default(),
+            config: config::StreamingConfig::default(),
             force: false,
             now: Instant::now(),
         };
@@ -62,31 +62,31 @@ impl Cluster {
         self.tables.commit(rows);
     }
 
-    fn picture(&self) -> ClusterSnapshot {
+    fn snapshot(&self) -> ClusterSnapshot {
         let running = |name: &str, term: i64| self.running.contains(&(name.to_owned(), term));
-        let known = Known {
+        let known = SnapshotContext {
             exited: &std::collections::BTreeSet::new(),
             collections: &ChannelCollections::default(),
             failures: &self.failures,
             former: &PreviousOwners::default(),
-            running: &running,
+            is_running: &running,
             lagging: &BTreeSet::new(),
-            loads: &Loads::default(),
+            loads: &WorkerLoads::default(),
             config: &self.config,
             now_ms: NOW_MS,
             now: self.now,
             force: self.force,
         };
         let view = View::new(&self.tables);
-        ClusterSnapshot::take(&view, view.pchannels().unwrap(), &known).unwrap()
+        ClusterSnapshot::build(&view, view.pchannels().unwrap(), &known).unwrap()
     }
 
     fn owners(&self) -> Vec<Option<i64>> {
-        self.picture().view.channels.iter().map(|channel| channel.owner).collect()
+        self.snapshot().view.channels.iter().map(|channel| channel.owner).collect()
     }
 
     fn frozen(&self) -> Vec<i64> {
-        self.picture().view.nodes.iter().filter(|node| node.frozen).map(|node| node.id).collect()
+        self.snapshot().view.nodes.iter().filter(|node| node.frozen).map(|node| node.id).collect()
     }
 }
 
@@ -117,7 +117,7 @@ fn only_nodes_of_the_primary_group_keep_channels_or_else_those_of_the_largest() 
     cluster.write(|txn| put_worker(txn, &store::Worker { labels, ..worker(3) }));
     for (primary, expected) in [("", vec![]), ("logs", vec![1, 2]), ("missing", vec![3])] {
         cluster.config.primary_resource_group = primary.into();
-        let nodes = cluster.picture().view.nodes;
+        let nodes = cluster.snapshot().view.nodes;
         let draining: Vec<i64> = nodes.iter().filter(|node| node.draining).map(|node| node.id).collect();
         assert_eq!(draining, expected, "{primary}");
     }
@@ -127,18 +127,18 @@ fn only_nodes_of_the_primary_group_keep_channels_or_else_those_of_the_largest() 
 fn the_settings_can_turn_the_balance_off() {
     let mut cluster = Cluster::new();
     cluster.write(|txn| put_channel(txn, "b", 3, 2, PChannelState::Assigned));
-    assert!(cluster.picture().settings.allow_rebalance);
+    assert!(cluster.snapshot().settings.allow_rebalance);
     cluster.config.auto_balance = false;
-    assert!(!cluster.picture().settings.allow_rebalance);
+    assert!(!cluster.snapshot().settings.allow_rebalance);
 }
 
 #[test]
 fn an_assigned_channel_has_an_owner_until_its_retry_is_due() {
     let mut cluster = Cluster::new();
     assert_eq!(cluster.owners(), [Some(1), Some(2), None]);
-    assert_eq!(cluster.picture().no_rebalance.as_deref(), Some("1 channels are being assigned"));
+    assert_eq!(cluster.snapshot().no_rebalance.as_deref(), Some("1 channels are being assigned"));
     cluster.running.clear();
-    cluster.failures.not_taken("b", 2, cluster.now, "no");
+    cluster.failures.record_failure("b", 2, cluster.now, "no");
     assert_eq!(cluster.owners(), [Some(1), Some(2), None], "it waits for the next attempt");
     cluster.now += limits::ASSIGN_RETRY_MIN;
     assert_eq!(cluster.owners(), [Some(1), None, None]);
@@ -148,22 +148,23 @@ fn an_assigned_channel_has_an_owner_until_its_retry_is_due() {
 }
 
 #[test]
-fn silent_nodes_get_nothing_new_unless_all_are_silent() {
+fn unreachable_nodes_get_no_channels_unless_all_are_unreachable() {
     let mut cluster = Cluster::new();
-    cluster.failures.unreachable(1, cluster.now, "gone");
-    cluster.failures.unreachable(2, cluster.now, "gone");
+    cluster.failures.record_unreachable(1, cluster.now, "gone");
+    cluster.failures.record_unreachable(2, cluster.now, "gone");
     assert_eq!(cluster.frozen(), [1, 2]);
-    assert_eq!(cluster.picture().suspicions.get(&2).map(String::as_str), Some("gone"));
+    assert_eq!(cluster.snapshot().suspects.get(&2).map(String::as_str), Some("gone"));
     cluster.write(|txn| put_worker(txn, &store::Worker { frozen: true, ..worker(3) }));
     assert_eq!(cluster.frozen(), [3], "only what an operator ordered: one of the others may answer again");
-    cluster.now += limits::NODE_AVOIDED_MIN;
+    cluster.now += limits::NODE_BACKOFF_MIN;
     assert_eq!(cluster.frozen(), [3]);
 }
 
 #[test]
-fn a_channel_stays_for_a_while_and_nodes_weigh_what_they_have() {
+fn recent_channels_stay_and_nodes_are_weighted_by_capacity() {
     let mut cluster = Cluster::new();
-    let movable = |cluster: &Cluster| cluster.picture().view.channels.iter().map(|one| one.movable).collect::<Vec<_>>();
+    let movable =
+        |cluster: &Cluster| cluster.snapshot().view.channels.iter().map(|one| one.movable).collect::<Vec<_>>();
     assert_eq!(movable(&cluster), [false, false, false], "it was assigned a second ago");
     cluster.force = true;
     assert_eq!(movable(&cluster), [true, false, false]);
@@ -172,10 +173,10 @@ fn a_channel_stays_for_a_while_and_nodes_weigh_what_they_have() {
         put_worker(txn, &store::Worker { capacity: Some(capacity(3000, 100)), ..worker(1) });
         put_worker(txn, &store::Worker { capacity: Some(capacity(1000, 300)), ..worker(2) });
     });
-    let weights: Vec<f64> = cluster.picture().view.nodes.iter().map(|node| node.weight).collect();
+    let weights: Vec<f64> = cluster.snapshot().view.nodes.iter().map(|node| node.weight).collect();
     assert_eq!(weights, [1.0, 1.0, 1.0], "three times the one, a third of the other; the last one reports nothing");
     cluster.write(|txn| put_worker(txn, &store::Worker { capacity: Some(capacity(3000, 0)), ..worker(1) }));
-    let weights: Vec<f64> = cluster.picture().view.nodes.iter().map(|node| node.weight).collect();
+    let weights: Vec<f64> = cluster.snapshot().view.nodes.iter().map(|node| node.weight).collect();
     assert_eq!(weights, [1.5, 0.75, 1.0]);
 }
 
@@ -193,7 +194,7 @@ impl Interceptor for Veto {
     fn after(&self, _: &str, _: i64, _: i64, _: &Outcome, _: Duration) {}
 }
 
-fn to_of(channel: &str, from: Option<i64>, to: i64) -> Move {
+fn new_move(channel: &str, from: Option<i64>, to: i64) -> Move {
     Move { channel: channel.into(), from, to, reason: "test".into() }
 }
 
@@ -206,34 +207,35 @@ fn a_pin_to_a_rejecting_node_is_ignored_for_a_while() {
         row.pinned = 3;
         PCHANNEL_ROWS.put(txn, &"a".to_owned(), &row);
     });
-    let pinned = |cluster: &Cluster| cluster.picture().view.channels[0].pinned;
+    let pinned = |cluster: &Cluster| cluster.snapshot().view.channels[0].pinned;
     assert_eq!(pinned(&cluster), Some(3));
-    cluster.failures.not_taken("a", 3, cluster.now, "no");
-    cluster.failures.taken("a", cluster.now);
+    cluster.failures.record_failure("a", 3, cluster.now, "no");
+    cluster.failures.record_success("a", cluster.now);
     assert_eq!(pinned(&cluster), None, "also when another has taken it");
-    cluster.now += limits::NODE_AVOIDED_MIN;
+    cluster.now += limits::NODE_BACKOFF_MIN;
     assert_eq!(pinned(&cluster), Some(3));
 }
 
 #[test]
 fn rejecting_nodes_are_avoided_and_vetoes_hold() {
     let mut cluster = Cluster::new();
-    cluster.failures.not_taken("c", 1, cluster.now, "no");
-    let waits = Plan { moves: vec![to_of("c", None, 1)], ..Plan::default() };
-    let interceptors = Interceptors::default();
-    let waiting = examined("test", waits, cluster.picture(), &cluster.failures, &interceptors, cluster.now, false);
-    assert!(waiting.orders().is_empty());
+    cluster.failures.record_failure("c", 1, cluster.now, "no");
+    let waits = Plan { moves: vec![new_move("c", None, 1)], ..Plan::default() };
+    let interceptors = InterceptorChain::default();
+    let waiting = review_plan("test", waits, cluster.snapshot(), &cluster.failures, &interceptors, cluster.now, false);
+    assert!(waiting.assignments().is_empty());
     assert_eq!(waiting.plan.notes, ["1 channels wait before they are assigned again"]);
     cluster.now += limits::ASSIGN_RETRY_MIN;
-    let plan = Plan { moves: vec![to_of("a", Some(1), 2), to_of("c", None, 1)], ..Plan::default() };
+    let plan = Plan { moves: vec![new_move("a", Some(1), 2), new_move("c", None, 1)], ..Plan::default() };
     interceptors.add(std::sync::Arc::new(Veto));
-    let planned = examined("test", plan, cluster.picture(), &cluster.failures, &interceptors, cluster.now, false);
+    let planned = review_plan("test", plan, cluster.snapshot(), &cluster.failures, &interceptors, cluster.now, false);
     assert_eq!(planned.plan.moves[1].to, 3, "node 2 will have two");
     assert!(planned.plan.moves[1].reason.contains("node 1 did not take it: no"));
     assert_eq!(planned.vetoes, BTreeMap::from([("a".to_owned(), "veto: not today".to_owned())]));
-    let orders: Vec<_> = planned.orders().into_iter().map(|order| (order.name, order.term, order.node)).collect();
-    assert_eq!(orders, [("c".to_owned(), 4, 3)]);
-    let shown = super::report::planned(&planned);
+    let assignments: Vec<_> =
+        planned.assignments().into_iter().map(|order| (order.name, order.term, order.node)).collect();
+    assert_eq!(assignments, [("c".to_owned(), 4, 3)]);
+    let shown = super::report::to_proto(&planned);
     let counts: Vec<_> = shown.nodes.iter().map(|node| (node.channels_before, node.channels_after)).collect();
     assert_eq!(counts, [(1, 1), (1, 1), (0, 1)], "what is vetoed stays");
     assert_eq!(shown.moves[0].veto, "veto: not today");
@@ -242,11 +244,11 @@ fn rejecting_nodes_are_avoided_and_vetoes_hold() {
 #[test]
 fn a_channel_stays_while_the_better_node_rejects_it() {
     let mut cluster = Cluster::new();
-    cluster.failures.not_taken("a", 3, cluster.now, "no");
-    cluster.failures.taken("a", cluster.now);
-    let plan = Plan { moves: vec![to_of("a", Some(1), 3)], ..Plan::default() };
-    let interceptors = Interceptors::default();
-    let planned = examined("test", plan, cluster.picture(), &cluster.failures, &interceptors, cluster.now, false);
+    cluster.failures.record_failure("a", 3, cluster.now, "no");
+    cluster.failures.record_success("a", cluster.now);
+    let plan = Plan { moves: vec![new_move("a", Some(1), 3)], ..Plan::default() };
+    let interceptors = InterceptorChain::default();
+    let planned = review_plan("test", plan, cluster.snapshot(), &cluster.failures, &interceptors, cluster.now, false);
     assert_eq!(planned.plan.moves, []);
-    assert_eq!(cluster.failures.next_due(cluster.now), Some(cluster.now + limits::NODE_AVOIDED_MIN));
+    assert_eq!(cluster.failures.next_retry_at(cluster.now), Some(cluster.now + limits::NODE_BACKOFF_MIN));
 }

@@ -1,24 +1,24 @@
-//! Broadcasts of a leader over streaming nodes that serve gRPC, with logs in memory.
+//! Test fixture for broadcasts: a leader and fake gRPC streaming nodes with in-memory WALs.
 
-mod follow;
-mod life;
+mod change_barrier;
+mod faults;
+mod lifecycle;
 mod node;
-mod trouble;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use roost_core::cluster::call::{Call, OpenRequest, Requests};
+use roost_core::cluster::call::{Call, OpenRequest, RequestTracker};
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
-use roost_core::cluster::leader::tso::Oracle;
+use roost_core::cluster::leader::tso::TsoAllocator;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::raft_node::RaftNode;
 use roost_core::config;
-use roost_core::nodes::streaming::Nodes;
+use roost_core::nodes::streaming::StreamingNodeClients;
 use roost_core::pb::messages::{BroadcastHeader, Message, MessageType, ResourceKey as WireKey};
 use roost_core::pb::store::{self, WorkerRole};
 use roost_core::pb::streaming::streaming_coord_broadcast_service_server::StreamingCoordBroadcastService;
@@ -27,70 +27,79 @@ use roost_core::process::metrics::Metrics;
 use roost_core::state::broadcast::message;
 use roost_core::state::worker::RegisterWorker;
 use roost_core::state::{
-    AssignOrder, BroadcastCommand, Command, PChannelCommand, PChannelReply, Reply, WorkerCommand, WorkerReply,
+    AssignPChannel, BroadcastCommand, Command, PChannelCommand, PChannelReply, Reply, WorkerCommand, WorkerReply,
 };
-use roost_core::testing::{SoloReplica, call, soon};
+use roost_core::testing::{SoloRaftNode, call, wait_until};
 use tokio::task::JoinHandle;
 
 use super::*;
-use node::{Logs, StreamingNode};
+use node::{StreamingNode, Wals};
 
 /// A leader of term 1 with streaming nodes.
-struct World {
-    replica: Arc<SoloReplica>,
+struct Fixture {
+    raft: Arc<SoloRaftNode>,
     proposer: Arc<Proposer>,
     clock: Arc<GuardedClock>,
     service: BroadcastService,
-    settings: config::Broadcast,
-    logs: Arc<Logs>,
+    settings: config::BroadcastConfig,
+    wals: Arc<Wals>,
     leading: JoinHandle<()>,
-    requests: Arc<Requests>,
+    requests: Arc<RequestTracker>,
     /// Keeps all requests open, because some calls are sent again.
-    open: Mutex<Vec<OpenRequest>>,
+    open_requests: Mutex<Vec<OpenRequest>>,
 }
 
-impl World {
-    async fn new(settings: config::Broadcast) -> Self {
-        let replica = SoloReplica::new();
+impl Fixture {
+    async fn new(settings: config::BroadcastConfig) -> Self {
+        let raft = SoloRaftNode::new();
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
-        let proposer = Proposer::new(replica.clone(), clock.clone());
-        let oracle = Oracle::new(replica.clone(), clock.clone(), 3000);
-        let metastore = Metastore::new(replica.clone(), proposer.clone(), oracle, Default::default());
-        let board = Arc::<BroadcastProgress>::default();
-        let service = BroadcastService { metastore, replica: replica.clone(), board, cluster: "by-dev".into() };
+        let proposer = Proposer::new(raft.clone(), clock.clone());
+        let oracle = TsoAllocator::new(raft.clone(), clock.clone(), 3000);
+        let metastore = Metastore::new(raft.clone(), proposer.clone(), oracle, Default::default());
+        let progress = Arc::<BroadcastProgress>::default();
+        let service = BroadcastService { metastore, raft: raft.clone(), progress, cluster: "by-dev".into() };
         let leading = tokio::spawn(async {});
-        let (logs, requests) = (Arc::<Logs>::default(), Requests::new(1, 1));
-        let mut world =
-            World { replica, proposer, clock, service, settings, logs, leading, requests, open: Mutex::default() };
-        world.lead(1);
-        world.propose(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
-        world
+        let (wals, requests) = (Arc::<Wals>::default(), RequestTracker::new(1, 1));
+        let mut fixture = Fixture {
+            raft,
+            proposer,
+            clock,
+            service,
+            settings,
+            wals,
+            leading,
+            requests,
+            open_requests: Mutex::default(),
+        };
+        fixture.lead(1);
+        fixture.propose(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
+        fixture
     }
 
     /// Begins a new leader term and ends the previous one.
     fn lead(&mut self, term: u64) {
         self.leading.abort();
-        self.clock.settled_for(term);
-        self.replica.lead(term);
-        let metrics = BroadcastMetrics::new(&Metrics::new(), self.replica.clone());
+        self.clock.mark_verified(term);
+        self.raft.lead(term);
+        let metrics = BroadcastMetrics::new(&Metrics::new(), self.raft.clone());
         let broadcaster = Arc::new(Broadcaster {
-            board: self.service.board.clone(),
+            progress: self.service.progress.clone(),
             metrics,
             config: config::LiveConfig::new(config::Config { broadcast: self.settings, ..Default::default() }),
-            nodes: Arc::new(Nodes::new("by-dev".into())),
+            nodes: Arc::new(StreamingNodeClients::new("by-dev".into())),
         });
         let tasks: Vec<Arc<dyn LeaderTask>> = vec![broadcaster];
         self.leading = tokio::spawn(roost_core::cluster::leader::run(self.proposer.clone(), tasks));
     }
 
     async fn propose(&self, command: Command) -> Reply {
-        let term = self.replica.leadership().borrow().term;
+        let term = self.raft.leadership().borrow().term;
         self.proposer.propose_internal(term, command).await.unwrap()
     }
 
     /// Starts and registers a streaming node.
     async fn node(&self) -> StreamingNode {
-        let mut node = StreamingNode::start(self.logs.clone()).await;
+        let mut node = StreamingNode::start(self.wals.clone()).await;
         let register = RegisterWorker {
             request: node.address.clone().into_bytes(),
             role: WorkerRole::StreamingNode.into(),
@@ -113,27 +122,27 @@ impl World {
         let names: Vec<String> = numbers.iter().map(|number| pchannel(*number)).collect();
         self.propose(Command::PChannel(PChannelCommand::Add { names: names.clone() })).await;
         let term = |name: &str| {
-            let view = self.replica.view().unwrap();
+            let view = self.raft.view().unwrap();
             view.pchannel(name).unwrap().unwrap().term
         };
-        let order = |name: &String| AssignOrder { name: name.clone(), term: term(name), node: node.server_id };
-        let orders = names.iter().map(order).collect();
-        let reply = self.propose(Command::PChannel(PChannelCommand::Assign { orders })).await;
-        let Reply::PChannel(PChannelReply::Ordered { terms }) = reply else { panic!("{reply:?}") };
+        let order = |name: &String| AssignPChannel { name: name.clone(), term: term(name), node: node.server_id };
+        let assignments = names.iter().map(order).collect();
+        let reply = self.propose(Command::PChannel(PChannelCommand::Assign { assignments })).await;
+        let Reply::PChannel(PChannelReply::Assigning { terms }) = reply else { panic!("{reply:?}") };
         let taken: Vec<(String, i64)> =
             names.into_iter().zip(terms).map(|(name, term)| (name, term.unwrap())).collect();
         for (name, term) in &taken {
-            self.logs.fence(name, *term);
+            self.wals.fence(name, *term);
         }
         let term = taken[0].1;
-        self.propose(Command::PChannel(PChannelCommand::AssignDone { taken })).await;
+        self.propose(Command::PChannel(PChannelCommand::AssignDone { accepted: taken })).await;
         term
     }
 
     fn call(&self) -> Call {
-        let open = self.requests.begin();
-        let request = Some(open.id);
-        self.open.lock().push(open);
+        let open_requests = self.requests.begin();
+        let request = Some(open_requests.id);
+        self.open_requests.lock().push(open_requests);
         Call { request, ..call() }
     }
 
@@ -147,7 +156,7 @@ impl World {
         self.service.broadcast(request).await.map(tonic::Response::into_inner)
     }
 
-    fn asked(&self, message: Message) -> JoinHandle<Result<BroadcastResponse, tonic::Status>> {
+    fn spawn_broadcast(&self, message: Message) -> JoinHandle<Result<BroadcastResponse, tonic::Status>> {
         let (service, call) = (self.service.clone(), self.call());
         tokio::spawn(async move {
             let mut request = tonic::Request::new(BroadcastRequest { message: Some(message) });
@@ -163,22 +172,22 @@ impl World {
     }
 
     fn task(&self, id: i64) -> Option<store::BroadcastTask> {
-        let view = self.replica.view().unwrap();
+        let view = self.raft.view().unwrap();
         view.broadcasts().task(id).unwrap()
     }
 
     fn tasks(&self) -> Vec<store::BroadcastTask> {
-        let view = self.replica.view().unwrap();
+        let view = self.raft.view().unwrap();
         view.broadcasts().tasks(None, usize::MAX).unwrap()
     }
 
     fn totals(&self) -> store::BroadcastTotals {
-        let view = self.replica.view().unwrap();
+        let view = self.raft.view().unwrap();
         view.broadcasts().totals().unwrap()
     }
 }
 
-impl Drop for World {
+impl Drop for Fixture {
     fn drop(&mut self) {
         self.leading.abort();
     }
@@ -201,11 +210,11 @@ fn message(numbers: &[u16], collection: &str) -> Message {
         resource_keys: vec![key],
         ack_sync_up: false,
     };
-    carrying(header)
+    message_with_header(header)
 }
 
-fn carrying(header: BroadcastHeader) -> Message {
+fn message_with_header(header: BroadcastHeader) -> Message {
     let own = message::properties(MessageType::CreateCollection, &header);
-    let header = (message::BROADCAST_HEADER.to_owned(), message::encoded(&header));
+    let header = (message::BROADCAST_HEADER.to_owned(), message::encode_header(&header));
     Message { payload: vec![1, 2, 3], properties: own.into_iter().chain([header]).collect() }
 }

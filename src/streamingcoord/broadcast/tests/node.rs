@@ -1,5 +1,4 @@
-//! A streaming node for tests: it serves Produce over gRPC and writes to logs that all nodes share and that terms
-//! fence.
+//! A fake streaming node that serves Produce over gRPC. It writes to WALs shared by all nodes and fenced by term.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -11,7 +10,7 @@ use base64::prelude::BASE64_STANDARD;
 use futures::Stream;
 use parking_lot::Mutex;
 use prost::Message as _;
-use roost_core::nodes::streaming_error::refusal;
+use roost_core::nodes::streaming_error::streaming_status;
 use roost_core::pb::common::MessageId;
 use roost_core::pb::messages::{BroadcastHeader, Message};
 use roost_core::pb::streaming::produce_message_response::Response as Outcome;
@@ -29,7 +28,7 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
-/// One message in a log.
+/// One message in a WAL.
 #[derive(Clone, Debug)]
 pub struct Record {
     pub vchannel: String,
@@ -39,31 +38,31 @@ pub struct Record {
 
 /// By pchannel: the latest term, and the appended messages.
 #[derive(Default)]
-pub struct Logs(Mutex<BTreeMap<String, (i64, Vec<Record>)>>);
+pub struct Wals(Mutex<BTreeMap<String, (i64, Vec<Record>)>>);
 
-impl Logs {
+impl Wals {
     /// Rejects appends under older terms from now on.
     pub fn fence(&self, pchannel: &str, term: i64) {
         self.0.lock().entry(pchannel.to_owned()).or_default().0 = term;
     }
 
     fn append(&self, pchannel: &str, term: i64, message: Message) -> Result<i64, StreamingError> {
-        let mut logs = self.0.lock();
-        let (latest, records) = logs.entry(pchannel.to_owned()).or_default();
+        let mut wals = self.0.lock();
+        let (latest, records) = wals.entry(pchannel.to_owned()).or_default();
         if *latest != term {
             let cause = format!("term {latest} has it, not {term}");
             return Err(StreamingError { code: StreamingCode::ChannelFenced.into(), cause });
         }
-        let header: BroadcastHeader = message::decoded(&message.properties[message::BROADCAST_HEADER]).unwrap();
+        let header: BroadcastHeader = message::decode_header(&message.properties[message::BROADCAST_HEADER]).unwrap();
         let vchannel = message.properties[message::VCHANNEL].clone();
         records.push(Record { vchannel, broadcast_id: header.broadcast_id, message });
         Ok(records.len() as i64)
     }
 
-    /// Returns the broadcasts in a vchannel in the order of its log, including repeated ones.
-    pub fn of(&self, vchannel: &str) -> Vec<u64> {
-        let logs = self.0.lock();
-        let records = logs.values().flat_map(|(_, records)| records);
+    /// Returns the broadcast ids of a vchannel in WAL order, including duplicates.
+    pub fn broadcast_ids(&self, vchannel: &str) -> Vec<u64> {
+        let wals = self.0.lock();
+        let records = wals.values().flat_map(|(_, records)| records);
         records.filter(|record| record.vchannel == vchannel).map(|record| record.broadcast_id).collect()
     }
 
@@ -73,74 +72,75 @@ impl Logs {
 }
 
 #[derive(Default)]
-pub struct Switches {
+pub struct Faults {
     /// The node appends messages and does not answer.
     pub hangs: AtomicBool,
     /// The node ignores messages.
-    pub deaf: AtomicBool,
+    pub drops_messages: AtomicBool,
     /// The node denies having any channel.
-    pub denies: AtomicBool,
+    pub denies_ownership: AtomicBool,
     pub streams: AtomicU64,
 }
 
 pub struct StreamingNode {
     pub server_id: i64,
     pub address: String,
-    pub switches: Arc<Switches>,
+    pub faults: Arc<Faults>,
     serving: AbortHandle,
 }
 
 impl StreamingNode {
-    pub async fn start(logs: Arc<Logs>) -> Self {
+    pub async fn start(wals: Arc<Wals>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let switches = Arc::<Switches>::default();
-        let service = StreamingNodeHandlerServiceServer::new(Handler { logs, switches: switches.clone() });
+        let faults = Arc::<Faults>::default();
+        let service = StreamingNodeHandlerServiceServer::new(Handler { wals, faults: faults.clone() });
         let serving = Server::builder().add_service(service).serve_with_incoming(TcpListenerStream::new(listener));
         let serving = tokio::spawn(serving).abort_handle();
-        StreamingNode { server_id: 0, address, switches, serving }
+        StreamingNode { server_id: 0, address, faults, serving }
     }
 
-    pub fn die(&self) {
+    pub fn kill(&self) {
         self.serving.abort();
     }
 }
 
 struct Handler {
-    logs: Arc<Logs>,
-    switches: Arc<Switches>,
+    wals: Arc<Wals>,
+    faults: Arc<Faults>,
 }
 
-type Answers = Pin<Box<dyn Stream<Item = Result<ProduceResponse, Status>> + Send>>;
-type Consumed = Pin<Box<dyn Stream<Item = Result<ConsumeResponse, Status>> + Send>>;
+type ProduceResponses = Pin<Box<dyn Stream<Item = Result<ProduceResponse, Status>> + Send>>;
+type ConsumeResponses = Pin<Box<dyn Stream<Item = Result<ConsumeResponse, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl StreamingNodeHandlerService for Handler {
-    type ProduceStream = Answers;
-    type ConsumeStream = Consumed;
+    type ProduceStream = ProduceResponses;
+    type ConsumeStream = ConsumeResponses;
 
-    async fn produce(&self, request: Request<Streaming<ProduceRequest>>) -> Result<Response<Answers>, Status> {
+    async fn produce(&self, request: Request<Streaming<ProduceRequest>>) -> Result<Response<ProduceResponses>, Status> {
         let create = request.metadata().get("create-producer").unwrap().as_bytes();
         let create = CreateProducerRequest::decode(BASE64_STANDARD.decode(create).unwrap().as_slice()).unwrap();
         let PChannelInfo { name, term, .. } = create.pchannel.unwrap();
         assert_eq!(request.metadata().get("cluster").unwrap(), "by-dev");
-        if self.switches.denies.load(Ordering::Relaxed) {
-            return Err(refusal(StreamingCode::ChannelNotExist, "it is not here"));
+        if self.faults.denies_ownership.load(Ordering::Relaxed) {
+            return Err(streaming_status(StreamingCode::ChannelNotExist, "it is not here"));
         }
-        self.switches.streams.fetch_add(1, Ordering::Relaxed);
+        self.faults.streams.fetch_add(1, Ordering::Relaxed);
         let (send, answers) = mpsc::channel(16);
-        let (logs, switches, mut asked) = (self.logs.clone(), self.switches.clone(), request.into_inner());
+        let (wals, faults, mut request) = (self.wals.clone(), self.faults.clone(), request.into_inner());
         tokio::spawn(async move {
             let created = CreateProducerResponse { producer_server_id: 1, ..Default::default() };
             let _ = send.send(Ok(ProduceResponse { response: Some(Answer::Create(created)) })).await;
             let mut ids = BTreeSet::new();
-            while let Ok(Some(ProduceRequest { request: Some(RequestKind::Produce(produce)) })) = asked.message().await
+            while let Ok(Some(ProduceRequest { request: Some(RequestKind::Produce(produce)) })) =
+                request.message().await
             {
                 assert!(ids.insert(produce.request_id), "a number is used twice");
-                if switches.deaf.load(Ordering::Relaxed) {
+                if faults.drops_messages.load(Ordering::Relaxed) {
                     continue;
                 }
-                let outcome = match logs.append(&name, term, produce.message.unwrap()) {
+                let outcome = match wals.append(&name, term, produce.message.unwrap()) {
                     Ok(place) => Outcome::Result(ProduceMessageResponseResult {
                         id: Some(MessageId { id: place.to_string(), wal_name: 1 }),
                         timetick: place as u64,
@@ -148,7 +148,7 @@ impl StreamingNodeHandlerService for Handler {
                     }),
                     Err(error) => Outcome::Error(error),
                 };
-                if switches.hangs.load(Ordering::Relaxed) {
+                if faults.hangs.load(Ordering::Relaxed) {
                     continue;
                 }
                 let response = ProduceMessageResponse { request_id: produce.request_id, response: Some(outcome) };
@@ -158,7 +158,7 @@ impl StreamingNodeHandlerService for Handler {
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
     }
 
-    async fn consume(&self, _: Request<Streaming<ConsumeRequest>>) -> Result<Response<Consumed>, Status> {
+    async fn consume(&self, _: Request<Streaming<ConsumeRequest>>) -> Result<Response<ConsumeResponses>, Status> {
         Err(Status::unimplemented("no consumers in these tests"))
     }
 

@@ -1,7 +1,7 @@
 //! Tests of the policies: examples, properties, and the distance from the best plan.
 
-mod best;
 mod examples;
+mod optimality;
 mod properties;
 mod settings;
 
@@ -13,9 +13,9 @@ fn node(id: i64) -> NodeView {
     NodeView { id, labels: BTreeMap::new(), weight: 1.0, load: None, frozen: false, draining: false }
 }
 
-/// `of` contains the collection of each vchannel.
-fn channel(number: usize, of: &[i64], owner: Option<i64>) -> ChannelView {
-    let mut collections = of.to_vec();
+/// `collections` contains the collection of each vchannel.
+fn channel(number: usize, collections: &[i64], owner: Option<i64>) -> ChannelView {
+    let mut collections = collections.to_vec();
     collections.sort_unstable();
     ChannelView { name: name(number), collections, owner, former: Vec::new(), movable: true, pinned: None }
 }
@@ -33,7 +33,7 @@ fn plan(view: &ClusterView) -> Plan {
 }
 
 /// Returns the cluster after the plan was executed.
-fn after(view: &ClusterView, plan: &Plan) -> ClusterView {
+fn apply_plan(view: &ClusterView, plan: &Plan) -> ClusterView {
     let mut view = view.clone();
     for step in &plan.moves {
         let channel = view.channels.iter_mut().find(|channel| channel.name == step.channel).unwrap();
@@ -43,7 +43,7 @@ fn after(view: &ClusterView, plan: &Plan) -> ClusterView {
 }
 
 /// Puts `counts` channels on the nodes 1, 2, ...; each channel serves its own collection.
-fn laid_out(counts: &[usize]) -> ClusterView {
+fn cluster_with_counts(counts: &[usize]) -> ClusterView {
     let owners = counts.iter().enumerate().flat_map(|(index, count)| vec![index as i64 + 1; *count]);
     let channels = owners.enumerate().map(|(number, owner)| channel(number, &[number as i64], Some(owner)));
     cluster((1..=counts.len() as i64).map(node), channels)
@@ -56,6 +56,6 @@ fn orphan(view: &mut ClusterView, node: i64) {
 
 /// Returns how many channels each node has.
 fn counts(view: &ClusterView) -> Vec<usize> {
-    let of = |node: &NodeView| view.channels.iter().filter(|channel| channel.owner == Some(node.id)).count();
-    view.nodes.iter().map(of).collect()
+    let collections = |node: &NodeView| view.channels.iter().filter(|channel| channel.owner == Some(node.id)).count();
+    view.nodes.iter().map(collections).collect()
 }

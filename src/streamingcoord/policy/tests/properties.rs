@@ -29,7 +29,7 @@ fn any_channel() -> impl Strategy<Value = ChannelView> {
     )
 }
 
-/// At most nodes 0 to 6, so that some owners and orders refer to dead nodes.
+/// Uses at most nodes 0 to 6, so that some owners and pins refer to dead nodes.
 pub fn any_cluster() -> impl Strategy<Value = ClusterView> {
     let nodes = proptest::collection::vec(any_node(), 0..7);
     (nodes, proptest::collection::vec(any_channel(), 0..24)).prop_map(|(mut nodes, mut channels)| {
@@ -72,7 +72,7 @@ pub fn find(view: &ClusterView, id: i64) -> Option<&NodeView> {
 }
 
 /// Counts the moves that are made only for balance.
-pub fn for_balance(view: &ClusterView, plan: &Plan) -> usize {
+pub fn count_rebalance_moves(view: &ClusterView, plan: &Plan) -> usize {
     let of_balance = |step: &&Move| {
         let channel = view.channels.iter().find(|channel| channel.name == step.channel).unwrap();
         let stays = channel.owner.and_then(|owner| find(view, owner)).is_some_and(|node| !node.draining);
@@ -88,7 +88,7 @@ proptest! {
     fn every_channel_is_placed_where_it_may_be(view in any_cluster(), settings in any_settings()) {
         for policy in policies() {
             let plan = policy.plan(&view, &settings);
-            let result = after(&view, &plan);
+            let result = apply_plan(&view, &plan);
             let takes = view.nodes.iter().any(|node| !node.frozen && !node.draining);
             let mut unplaced = BTreeSet::new();
             for (before, channel) in view.channels.iter().zip(&result.channels) {
@@ -112,7 +112,7 @@ proptest! {
             prop_assert!(plan.moves.iter().is_sorted_by(|a, b| a.channel < b.channel));
             prop_assert!(plan.moves.iter().all(|step| step.from != Some(step.to) && !step.reason.is_empty()));
             let allowed = if settings.allow_rebalance { settings.max_step } else { 0 };
-            prop_assert!(for_balance(&view, &plan) <= allowed, "{:?}", plan.moves);
+            prop_assert!(count_rebalance_moves(&view, &plan) <= allowed, "{:?}", plan.moves);
             for step in &plan.moves {
                 let channel = view.channels.iter().find(|channel| channel.name == step.channel).unwrap();
                 let from = channel.owner.filter(|owner| find(&view, *owner).is_some());
@@ -144,8 +144,8 @@ proptest! {
                     break;
                 }
                 prop_assert!(plan.moves.is_empty() || round == 0 || plan.cost_after < plan.cost_before, "{plan:?}");
-                settled = for_balance(&view, &plan) == 0;
-                view = after(&view, &plan);
+                settled = count_rebalance_moves(&view, &plan) == 0;
+                view = apply_plan(&view, &plan);
             }
             prop_assert!(settled, "{} does not settle", policy.name());
         }
@@ -157,7 +157,7 @@ proptest! {
         view.channels.iter_mut().for_each(|channel| channel.owner = None);
         for policy in policies() {
             let first = policy.plan(&view, &Settings::default());
-            let second = policy.plan(&after(&view, &first), &Settings::default());
+            let second = policy.plan(&apply_plan(&view, &first), &Settings::default());
             prop_assert!(second.moves.is_empty(), "{} plans again: {:?}", policy.name(), second.moves);
         }
     }

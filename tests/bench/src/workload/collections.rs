@@ -1,4 +1,4 @@
-//! Collections of 16 fields, as Milvus' clients declare them.
+//! Creates collections with 16 fields through the Milvus client API.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,11 +13,11 @@ use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::connect::Share;
-use crate::load::{self, Amount, Client};
-use crate::milvus::accepted;
+use crate::connect::ClientPool;
+use crate::load::{self, Client, RunLength};
+use crate::milvus::check_status;
 
-/// With a key and a vector, there are 16 fields.
+/// Together with the primary key and the vector, this makes 16 fields.
 const VARCHARS: usize = 14;
 const CREATORS: usize = 16;
 
@@ -25,18 +25,18 @@ pub fn name(collection: usize) -> String {
     format!("bench_{collection:08}")
 }
 
-/// Creates collections, each under the next name.
+/// Creates sequentially numbered collections.
 pub struct Creator {
-    clients: Share<MilvusServiceClient<Channel>>,
+    clients: ClientPool<MilvusServiceClient<Channel>>,
     next: Arc<AtomicUsize>,
 }
 
 impl Creator {
-    /// Returns `count` callers that share the names from `first` on.
-    pub fn many(count: usize, channels: &[Channel], first: usize) -> Vec<Self> {
+    /// Returns `count` clients that share one name counter, which starts at `first`.
+    pub fn new_many(count: usize, channels: &[Channel], first: usize) -> Vec<Self> {
         let next = Arc::new(AtomicUsize::new(first));
         let creator = |index| Creator {
-            clients: Share::of(channels, index, count, MilvusServiceClient::new),
+            clients: ClientPool::new(channels, index, count, MilvusServiceClient::new),
             next: next.clone(),
         };
         (0..count).map(creator).collect()
@@ -52,14 +52,14 @@ impl Client for Creator {
             shards_num: 1,
             ..Default::default()
         };
-        accepted(&self.clients.next().create_collection(request).await?.into_inner())
+        check_status(&self.clients.next().create_collection(request).await?.into_inner())
     }
 }
 
 /// Creates the first `count` collections.
 pub async fn create(channels: &[Channel], count: usize) -> Result<()> {
-    let creators = Creator::many(CREATORS, channels, 0);
-    load::run(creators, Amount::Calls(count as u64), || Ok(Duration::ZERO)).await?;
+    let creators = Creator::new_many(CREATORS, channels, 0);
+    load::run(creators, RunLength::Calls(count as u64), || Ok(Duration::ZERO)).await?;
     Ok(())
 }
 

@@ -1,34 +1,34 @@
-//! CreateCollection as clients call it: at Roost's nodes, or at the proxy of Milvus.
+//! Measures CreateCollection from a client's point of view: through Roost's nodes, or through the Milvus proxy.
 
 use anyhow::Result;
 
 use crate::cluster::Side;
-use crate::deployment::{Deployment, Plan};
-use crate::lab::Lab;
-use crate::load::{self, Amount};
+use crate::deployment::{Deployment, Topology};
+use crate::env::BenchEnv;
+use crate::load::{self, RunLength};
 use crate::milvus::creators;
 use crate::report::{Goal, Metric, Sample};
 
 const TARGETS: [(usize, Goal); 2] = [(1, Goal::None), (16, Goal::RatioAtLeast(10.0))];
-/// One for each physical channel, whose first append opens a stream.
-const WARM_UP: u64 = 16;
-/// Without logs to wait for, some seconds would exceed the limit of collections.
-const WITHOUT_NODES: u64 = 2000;
+/// One call per pchannel, because the first append to a pchannel opens a stream.
+const WARM_UP_CALLS: u64 = 16;
+/// Without Milvus nodes there is no WAL to wait for, so a timed run would exceed the collection limit within seconds.
+const CALLS_WITHOUT_NODES: u64 = 2000;
 
-pub async fn run(lab: &Lab, side: Side) -> Result<Vec<Sample>> {
-    let deployment = Deployment::start(lab, side, Plan { full_log: true, ..Plan::ONE_OF_EACH }).await?;
-    let entries = deployment.entries();
-    load::run(creators(&entries, 4, "warm").await?, Amount::Calls(WARM_UP), || deployment.cpu()).await?;
-    let amount = match lab.milvus {
-        Some(_) => Amount::For { warm_up: lab.warm_up(), measured: lab.measured() },
-        None => Amount::Calls(WITHOUT_NODES),
+pub async fn run(env: &BenchEnv, side: Side) -> Result<Vec<Sample>> {
+    let deployment = Deployment::start(env, side, Topology { full_log: true, ..Topology::ONE_OF_EACH }).await?;
+    let endpoints = deployment.endpoints();
+    load::run(creators(&endpoints, 4, "warm").await?, RunLength::Calls(WARM_UP_CALLS), || deployment.cpu()).await?;
+    let length = match env.milvus {
+        Some(_) => RunLength::Timed { warm_up: env.warm_up(), duration: env.duration() },
+        None => RunLength::Calls(CALLS_WITHOUT_NODES),
     };
     let mut samples = Vec::new();
     for (clients, goal) in TARGETS {
-        let creators = creators(&entries, clients, &format!("c{clients}")).await?;
-        let seen = load::run(creators, amount, || deployment.cpu()).await?;
+        let creators = creators(&endpoints, clients, &format!("c{clients}")).await?;
+        let stats = load::run(creators, length, || deployment.cpu()).await?;
         let metric = Metric { workload: "CreateCollection of a client", clients: clients as u64, unit: "/s", goal };
-        samples.push(Sample::speed(metric, &seen));
+        samples.push(Sample::throughput(metric, &stats));
     }
     deployment.finish(samples)
 }

@@ -1,5 +1,5 @@
-//! Calls about rows through a node of Roost, compared with the same calls directly to the proxy. The proxy is
-//! simulated: it reads each request completely and answers at once. Roost only.
+//! Compares searches and inserts through a Roost node with the same requests sent directly to the proxy. The proxy is a
+//! stub that reads each request completely and responds immediately. Roost only.
 
 use std::time::Duration;
 
@@ -15,21 +15,21 @@ use tonic_prost::ProstCodec;
 
 use crate::cluster::{Cluster, Side};
 use crate::connect::connect;
-use crate::lab::{Lab, Size};
-use crate::load::{self, Amount, Client, Outcome};
-use crate::milvus::accepted;
+use crate::env::{BenchEnv, Size};
+use crate::load::{self, Client, LoadStats, RunLength};
+use crate::milvus::check_status;
 use crate::report::{Goal, Metric, Sample};
-use crate::stand_in;
+use crate::stub_server;
 
 /// A vector of 768 dimensions.
 const SEARCH_BYTES: usize = 3 << 10;
 const INSERT_BYTES: usize = 8 << 20;
-const INSERTING: usize = 4;
-/// Number of rounds with and without Roost, in turn.
+const INSERT_CLIENTS: usize = 4;
+/// Number of rounds. Each round measures both with and without Roost.
 const ROUNDS_FULL: usize = 9;
 const ROUNDS_QUICK: usize = 5;
-const ROUND: Duration = Duration::from_secs(1);
-const READY_IN: Duration = Duration::from_secs(30);
+const ROUND_TIME: Duration = Duration::from_secs(1);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 const SEARCH: Metric = Metric {
     workload: "search through Roost: added to the proxy's own time, median",
@@ -39,49 +39,49 @@ const SEARCH: Metric = Metric {
 };
 const INSERT: Metric = Metric {
     workload: "inserts of 8 MiB through Roost, as a part of those made directly",
-    clients: INSERTING as u64,
+    clients: INSERT_CLIENTS as u64,
     unit: "",
     goal: Goal::OursAtLeast(0.8),
 };
 
-struct Searching(MilvusServiceClient<Channel>, SearchRequest);
+struct SearchClient(MilvusServiceClient<Channel>, SearchRequest);
 
-impl Client for Searching {
+impl Client for SearchClient {
     async fn call(&mut self) -> Result<(), Status> {
         self.0.search(self.1.clone()).await.map(drop)
     }
 }
 
-/// Does without the generated client, whose further copy of each request would hide a part of Roost's cost.
-struct Inserting(Grpc<Channel>, InsertRequest);
+/// Avoids the generated client, whose extra copy of each request would mask part of Roost's overhead.
+struct InsertClient(Grpc<Channel>, InsertRequest);
 
-impl Client for Inserting {
+impl Client for InsertClient {
     async fn call(&mut self) -> Result<(), Status> {
         self.0.ready().await.map_err(|error| Status::from_error(error.into()))?;
         let path = PathAndQuery::from_static("/milvus.proto.milvus.MilvusService/Insert");
-        let answer = self.0.unary(Request::new(self.1.clone()), path, ProstCodec::<_, MutationResult>::default());
-        let status = answer.await?.into_inner().status;
-        accepted(&status.unwrap_or_default())
+        let response = self.0.unary(Request::new(self.1.clone()), path, ProstCodec::<_, MutationResult>::default());
+        let status = response.await?.into_inner().status;
+        check_status(&status.unwrap_or_default())
     }
 }
 
-pub async fn run(lab: &Lab) -> Result<Vec<Sample>> {
+pub async fn run(env: &BenchEnv) -> Result<Vec<Sample>> {
     // An empty message is a successful status.
-    let proxy = stand_in::serve(&Handle::current(), |_, _| Ok(Vec::new()))?;
+    let proxy = stub_server::serve(&Handle::current(), |_, _| Ok(Vec::new()))?;
     let settings = format!("milvus: {{ proxy_addresses: [\"{proxy}\"] }}\n");
-    let cluster = Cluster::start_with(lab, Side::Roost, &settings).await?;
+    let cluster = Cluster::start_with(env, Side::Roost, &settings).await?;
     let node = cluster.endpoints()[0].clone();
-    tokio::time::timeout(READY_IN, found(&node)).await.context("the node did not find the proxy")??;
+    tokio::time::timeout(READY_TIMEOUT, wait_for_proxy(&node)).await.context("the node did not find the proxy")??;
 
-    let rounds = if lab.size == Size::Quick { ROUNDS_QUICK } else { ROUNDS_FULL };
-    let (mut added, mut parts) = (Vec::new(), Vec::new());
+    let rounds = if env.size == Size::Quick { ROUNDS_QUICK } else { ROUNDS_FULL };
+    let (mut overheads, mut ratios) = (Vec::new(), Vec::new());
     for _ in 0..rounds {
-        let (directly, through) = (searches(&proxy).await?, searches(&node).await?);
-        added.push(through.latency_ms(0.5) - directly.latency_ms(0.5));
-        let (directly, through) = (inserts(&proxy).await?, inserts(&node).await?);
-        parts.push(through.per_second() / directly.per_second());
+        let (direct, via_roost) = (run_searches(&proxy).await?, run_searches(&node).await?);
+        overheads.push(via_roost.latency_ms(0.5) - direct.latency_ms(0.5));
+        let (direct, via_roost) = (run_inserts(&proxy).await?, run_inserts(&node).await?);
+        ratios.push(via_roost.per_second() / direct.per_second());
     }
-    Ok(vec![Sample::new(SEARCH, median(added)), Sample::new(INSERT, median(parts))])
+    Ok(vec![Sample::new(SEARCH, median(overheads)), Sample::new(INSERT, median(ratios))])
 }
 
 fn median(mut values: Vec<f64>) -> f64 {
@@ -90,34 +90,34 @@ fn median(mut values: Vec<f64>) -> f64 {
 }
 
 /// Waits until the node forwards a search. Before that it rejects the call, because the collection does not exist.
-async fn found(node: &str) -> Result<()> {
+async fn wait_for_proxy(node: &str) -> Result<()> {
     let mut client = MilvusServiceClient::new(connect(node).await?);
-    while client.search(search()).await?.into_inner().status.is_some_and(|status| status.code != 0) {
+    while client.search(search_request()).await?.into_inner().status.is_some_and(|status| status.code != 0) {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     Ok(())
 }
 
-fn search() -> SearchRequest {
+fn search_request() -> SearchRequest {
     SearchRequest { collection_name: "x".repeat(SEARCH_BYTES), ..SearchRequest::default() }
 }
 
-async fn searches(address: &str) -> Result<Outcome> {
-    measured(vec![Searching(MilvusServiceClient::new(connect(address).await?), search())]).await
+async fn run_searches(address: &str) -> Result<LoadStats> {
+    measure(vec![SearchClient(MilvusServiceClient::new(connect(address).await?), search_request())]).await
 }
 
-async fn inserts(address: &str) -> Result<Outcome> {
+async fn run_inserts(address: &str) -> Result<LoadStats> {
     let request = InsertRequest { collection_name: "x".repeat(INSERT_BYTES), ..InsertRequest::default() };
     let mut clients = Vec::new();
-    for _ in 0..INSERTING {
-        clients.push(Inserting(Grpc::new(connect(address).await?), request.clone()));
+    for _ in 0..INSERT_CLIENTS {
+        clients.push(InsertClient(Grpc::new(connect(address).await?), request.clone()));
     }
-    measured(clients).await
+    measure(clients).await
 }
 
-async fn measured<C: Client>(clients: Vec<C>) -> Result<Outcome> {
-    let amount = Amount::For { warm_up: ROUND / 4, measured: ROUND };
-    let outcome = load::run(clients, amount, || Ok(Duration::ZERO)).await?;
-    ensure!(outcome.per_second() > 1.0, "fewer than one call a second");
-    Ok(outcome)
+async fn measure<C: Client>(clients: Vec<C>) -> Result<LoadStats> {
+    let length = RunLength::Timed { warm_up: ROUND_TIME / 4, duration: ROUND_TIME };
+    let stats = load::run(clients, length, || Ok(Duration::ZERO)).await?;
+    ensure!(stats.per_second() > 1.0, "fewer than one call a second");
+    Ok(stats)
 }

@@ -1,4 +1,4 @@
-//! CreateCollection: one call of Roost compared with the transactions that Milvus makes for it in its etcd.
+//! Compares one CreateCollection call to Roost with the etcd transactions that Milvus issues to create a collection.
 
 use anyhow::Result;
 use roost_core::pb::etcd::api::kv_client::KvClient;
@@ -12,48 +12,48 @@ use tonic::transport::Channel;
 
 use super::collections;
 use crate::cluster::Side;
-use crate::connect::{Share, connect_all};
+use crate::connect::{ClientPool, connect_all};
+use crate::env::{BenchEnv, Size};
 use crate::full_log;
-use crate::lab::{Lab, Size};
-use crate::load::{Amount, Client};
+use crate::load::{Client, RunLength};
 use crate::report::{Goal, Metric, Sample};
 
 const CONNECTIONS: usize = 8;
 const TARGETS: [(usize, f64); 3] = [(1, 7.0), (64, 5.0), (256, 5.0)];
-/// Short, because a cluster accepts 65,536 collections.
+/// Runs are short because a cluster accepts at most 65,536 collections.
 const WARM_UP: Duration = Duration::from_secs(1);
-const MEASURED_FULL: Duration = Duration::from_secs(6);
-const MEASURED_QUICK: Duration = Duration::from_secs(4);
+const DURATION_FULL: Duration = Duration::from_secs(6);
+const DURATION_QUICK: Duration = Duration::from_secs(4);
 
-pub async fn run(lab: &Lab, side: Side) -> Result<Vec<Sample>> {
-    let measured = if lab.size == Size::Quick { MEASURED_QUICK } else { MEASURED_FULL };
-    let amount = Amount::For { warm_up: WARM_UP, measured };
+pub async fn run(env: &BenchEnv, side: Side) -> Result<Vec<Sample>> {
+    let duration = if env.size == Size::Quick { DURATION_QUICK } else { DURATION_FULL };
+    let length = RunLength::Timed { warm_up: WARM_UP, duration };
     let mut samples = Vec::new();
-    for (clients, least) in TARGETS {
-        let cluster = full_log::start(lab, side).await?;
+    for (clients, min_ratio) in TARGETS {
+        let cluster = full_log::start(env, side).await?;
         let channels = connect_all(cluster.endpoints(), CONNECTIONS).await?;
-        let outcome = match side {
+        let stats = match side {
             Side::Roost => {
-                let creators = collections::Creator::many(clients, &channels, 0);
-                full_log::run(&cluster, creators, amount).await?
+                let creators = collections::Creator::new_many(clients, &channels, 0);
+                full_log::run(&cluster, creators, length).await?
             }
-            Side::Etcd => full_log::run(&cluster, Proposer::many(clients, &channels), amount).await?,
+            Side::Etcd => full_log::run(&cluster, Proposer::new_many(clients, &channels), length).await?,
         };
         let metric = Metric {
             workload: "CreateCollection, 16 fields",
             clients: clients as u64,
             unit: "/s",
-            goal: Goal::RatioAtLeast(least),
+            goal: Goal::RatioAtLeast(min_ratio),
         };
-        samples.push(Sample::speed(metric, &outcome));
+        samples.push(Sample::throughput(metric, &stats));
     }
     Ok(samples)
 }
 
-/// Makes a collection's seven proposals one after the other. They reproduce the writes of Milvus 2.3.5 for a collection
-/// with 16 fields and one shard: the number of keys, and the form and length of names and values.
+/// Sends the seven etcd proposals that Milvus 2.3.5 makes, in sequence, for a collection with 16 fields and one shard.
+/// They match Milvus in the number of keys and in the format and length of keys and values.
 struct Proposer {
-    clients: Share<KvClient<Channel>>,
+    clients: ClientPool<KvClient<Channel>>,
     next: Arc<AtomicU64>,
 }
 
@@ -64,14 +64,14 @@ const FIELD_IDS: std::ops::Range<u64> = 100..116;
 const SYSTEM_FIELD_IDS: std::ops::Range<u64> = 0..2;
 
 impl Proposer {
-    fn many(count: usize, channels: &[Channel]) -> Vec<Self> {
+    fn new_many(count: usize, channels: &[Channel]) -> Vec<Self> {
         let next = Arc::new(AtomicU64::new(FIRST_ID));
         let proposer =
-            |index| Proposer { clients: Share::of(channels, index, count, KvClient::new), next: next.clone() };
+            |index| Proposer { clients: ClientPool::new(channels, index, count, KvClient::new), next: next.clone() };
         (0..count).map(proposer).collect()
     }
 
-    /// A single key is a put, several are a transaction.
+    /// Writes a single key with a put, and several keys with a transaction.
     async fn propose(&mut self, mut puts: Vec<PutRequest>) -> Result<(), Status> {
         let client = self.clients.next();
         if puts.len() == 1 {
@@ -99,7 +99,7 @@ fn put(key: String, value_bytes: usize) -> PutRequest {
     PutRequest { key: key.into_bytes(), value: vec![b'v'; value_bytes], ..Default::default() }
 }
 
-/// Returns a key and the copy that Milvus keeps for each timestamp.
+/// Returns the puts for a key and for the timestamped snapshot copy that Milvus keeps of it.
 fn with_snapshot(key: &str, ts: u64, value_bytes: usize) -> [PutRequest; 2] {
     [
         put(format!("by-dev/meta/root-coord/{key}"), value_bytes),
@@ -111,13 +111,13 @@ fn proposals(id: u64) -> [Vec<PutRequest>; 7] {
     let (partition, ts) = (id + 1, id);
     let collection = format!("database/collection-info/1/{id}");
     let channel = format!("by-dev-rootcoord-dml_{}_{id}v0", id % 16);
-    let mut parts = with_snapshot(&format!("partitions/{id}/{partition}"), ts, 40).to_vec();
+    let mut children = with_snapshot(&format!("partitions/{id}/{partition}"), ts, 40).to_vec();
     for field in FIELD_IDS.chain(SYSTEM_FIELD_IDS) {
-        parts.extend(with_snapshot(&format!("fields/{id}/{field}"), ts, 33));
+        children.extend(with_snapshot(&format!("fields/{id}/{field}"), ts, 33));
     }
     [
         with_snapshot(&collection, ts, 142).to_vec(),
-        parts,
+        children,
         vec![put(format!("by-dev/meta/channelwatch/1/{channel}"), 721)],
         vec![put(format!("by-dev/meta/datacoord-meta/channel-removal/{channel}"), 11)],
         with_snapshot(&collection, ts, 140).to_vec(),

@@ -5,9 +5,9 @@ use anyhow::Result;
 use super::puts::{self, Putter};
 use crate::cluster::{Cluster, Side};
 use crate::connect::connect_all;
+use crate::env::BenchEnv;
 use crate::full_log;
-use crate::lab::Lab;
-use crate::load::{Amount, Outcome};
+use crate::load::{LoadStats, RunLength};
 use crate::report::{Goal, Metric, Sample};
 
 const CLIENTS: usize = 256;
@@ -23,23 +23,23 @@ const fn metric(workload: &'static str, unit: &'static str, goal: Goal) -> Metri
     Metric { workload, clients: CLIENTS as u64, unit, goal }
 }
 
-pub async fn run(lab: &Lab, side: Side) -> Result<Vec<Sample>> {
-    let cluster = full_log::start(lab, side).await?;
+pub async fn run(env: &BenchEnv, side: Side) -> Result<Vec<Sample>> {
+    let cluster = full_log::start(env, side).await?;
     puts::fill(&cluster, 0, FEW_KEYS).await?;
-    let small = measure(lab, &cluster, FEW_KEYS).await?;
-    puts::fill(&cluster, FEW_KEYS, lab.many_keys()).await?;
-    let large = measure(lab, &cluster, lab.many_keys()).await?;
-    let note = format!("{} keys", lab.many_keys());
+    let small = measure(env, &cluster, FEW_KEYS).await?;
+    puts::fill(&cluster, FEW_KEYS, env.large_key_count()).await?;
+    let large = measure(env, &cluster, env.large_key_count()).await?;
+    let note = format!("{} keys", env.large_key_count());
     Ok(vec![
-        Sample::speed(SMALL, &small),
-        Sample::speed(LARGE, &large).with_note(&note),
+        Sample::throughput(SMALL, &small),
+        Sample::throughput(LARGE, &large).with_note(&note),
         Sample::new(LARGE_P99, large.latency_ms(0.99)),
         Sample::new(GROWTH, large.per_second() / small.per_second()).with_note(&note),
     ])
 }
 
-async fn measure(lab: &Lab, cluster: &Cluster, keys: u64) -> Result<Outcome> {
+async fn measure(env: &BenchEnv, cluster: &Cluster, keys: u64) -> Result<LoadStats> {
     let channels = connect_all(cluster.endpoints(), CONNECTIONS).await?;
-    let amount = Amount::For { warm_up: lab.warm_up(), measured: lab.measured() };
-    full_log::run(cluster, Putter::many(CLIENTS, &channels, keys), amount).await
+    let length = RunLength::Timed { warm_up: env.warm_up(), duration: env.duration() };
+    full_log::run(cluster, Putter::new_many(CLIENTS, &channels, keys), length).await
 }

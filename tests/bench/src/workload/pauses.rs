@@ -1,19 +1,19 @@
-//! The longest pauses of inserts and of strongly consistent counts after a process is killed or hangs.
-//! Each fault meets a new cluster, in which another process can take over. The failed one does not return.
+//! Measures the longest pause in inserts and in strongly consistent count queries after a process is killed or hangs.
+//! Each fault is injected into a fresh cluster with a spare process to take over. The failed process stays down.
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::cluster::Side;
-use crate::deployment::{Deployment, Plan};
-use crate::lab::Lab;
+use crate::deployment::{Deployment, Topology};
+use crate::env::BenchEnv;
 use crate::report::{Goal, Metric, Sample};
 
 const ROLES: &[&str] = &["streamingnode", "streamingnode", "querynode", "querynode", "datanode", "proxy"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Log {
+pub enum Wal {
     Woodpecker,
     Kafka,
 }
@@ -27,92 +27,94 @@ enum Victim {
 
 #[derive(Clone, Copy)]
 struct Fault {
-    log: Log,
+    wal: Wal,
     victim: Victim,
     hangs: bool,
 }
 
 /// The result of `tests/bench/nodes/outage.py`. Pauses are in seconds.
 #[derive(Deserialize)]
-struct Seen {
+struct Outage {
     writes: f64,
     counts: f64,
-    /// Number of counts that were below the rows acknowledged before them.
+    /// Number of count queries that returned fewer rows than had been acknowledged before the query.
     short_counts: u32,
     /// Absent if the outage did not end.
-    rows: Option<Rows>,
+    rows: Option<RowErrors>,
 }
 
 #[derive(Clone, Copy, Default, Deserialize)]
-struct Rows {
+struct RowErrors {
     duplicate: u32,
     lost: u32,
 }
 
-pub async fn run(lab: &Lab, side: Side, log: Log) -> Result<Vec<Sample>> {
+pub async fn run(env: &BenchEnv, side: Side, wal: Wal) -> Result<Vec<Sample>> {
     let mut samples = Vec::new();
     for victim in [Victim::Coordinator, Victim::QueryNode, Victim::StreamingNode] {
         for hangs in [false, true] {
-            let fault = Fault { log, victim, hangs };
-            samples.extend(fault.measure(lab, side).await.with_context(|| fault.name())?);
+            let fault = Fault { wal, victim, hangs };
+            samples.extend(fault.measure(env, side).await.with_context(|| fault.name())?);
         }
     }
     Ok(samples)
 }
 
 impl Fault {
-    async fn measure(self, lab: &Lab, side: Side) -> Result<Vec<Sample>> {
+    async fn measure(self, env: &BenchEnv, side: Side) -> Result<Vec<Sample>> {
         eprintln!("    {}", self.name());
-        let log = if self.log == Log::Kafka { "kafka" } else { "woodpecker" };
-        let plan = Plan { log, roles: ROLES, standby: true, ..Plan::ONE_OF_EACH };
-        let mut deployment = Deployment::start(lab, side, plan).await?;
+        let wal = if self.wal == Wal::Kafka { "kafka" } else { "woodpecker" };
+        let topology = Topology { wal, roles: ROLES, standby: true, ..Topology::ONE_OF_EACH };
+        let mut deployment = Deployment::start(env, side, topology).await?;
         let victim = match self.victim {
-            Victim::Coordinator => json!(deployment.coordinator_process().await?),
+            Victim::Coordinator => json!(deployment.coordinator_pid().await?),
             Victim::QueryNode => json!("querynode"),
             Victim::StreamingNode => json!("streamingnode"),
         };
-        let arguments = json!({ "entry": deployment.entry().await?, "victim": victim, "hangs": self.hangs });
-        let seen: Seen = deployment.call("outage", arguments)?;
-        Ok(deployment.attribute(self.samples(side, &seen)?))
+        let arguments = json!({ "entry": deployment.endpoint().await?, "victim": victim, "hangs": self.hangs });
+        let outage: Outage = deployment.call("outage", arguments)?;
+        Ok(deployment.label_samples(self.samples(side, &outage)?))
     }
 
-    fn samples(self, side: Side, seen: &Seen) -> Result<Vec<Sample>> {
-        // A lower bound of Milvus' pause can only make a ratio worse. One of Roost's could meet a target.
-        ensure!(seen.rows.is_some() || side == Side::Etcd, "the outage does not end");
-        let note = if seen.rows.is_some() { "" } else { "or more: the outage did not end" };
-        let metric = |what: &str, unit, goal| Metric {
-            workload: format!("{}: {what}", self.name()).leak(),
+    fn samples(self, side: Side, outage: &Outage) -> Result<Vec<Sample>> {
+        // An unfinished outage gives only a lower bound. That is conservative for Milvus, but would flatter Roost.
+        ensure!(outage.rows.is_some() || side == Side::Etcd, "the outage does not end");
+        let note = if outage.rows.is_some() { "" } else { "or more: the outage did not end" };
+        let metric = |label: &str, unit, goal| Metric {
+            workload: format!("{}: {label}", self.name()).leak(),
             clients: 1,
             unit,
             goal,
         };
-        // Inserts do not pass a query node, so their ratio is noise.
-        let of_writes = if self.victim == Victim::QueryNode { Goal::None } else { self.goal() };
-        let Rows { duplicate, lost } = seen.rows.unwrap_or_default();
-        let wrong =
-            Sample::new(metric("wrong results", "errors", Goal::Never), (duplicate + lost + seen.short_counts).into());
-        let kinds = format!("{duplicate} duplicate rows, {lost} lost rows, {} short counts", seen.short_counts);
+        // Inserts do not go through a query node, so their ratio is noise.
+        let write_goal = if self.victim == Victim::QueryNode { Goal::None } else { self.goal() };
+        let RowErrors { duplicate, lost } = outage.rows.unwrap_or_default();
+        let errors = Sample::new(
+            metric("wrong results", "errors", Goal::AlwaysZero),
+            (duplicate + lost + outage.short_counts).into(),
+        );
+        let kinds = format!("{duplicate} duplicate rows, {lost} lost rows, {} short counts", outage.short_counts);
         Ok(vec![
-            Sample::new(metric("pause of writes", "s", of_writes), seen.writes).with_note(note),
-            Sample::new(metric("pause of counts", "s", self.goal()), seen.counts).with_note(note),
-            wrong.with_note(if seen.rows.is_some() { &kinds } else { "the rows could not be read" }),
+            Sample::new(metric("pause of writes", "s", write_goal), outage.writes).with_note(note),
+            Sample::new(metric("pause of counts", "s", self.goal()), outage.counts).with_note(note),
+            errors.with_note(if outage.rows.is_some() { &kinds } else { "the rows could not be read" }),
         ])
     }
 
-    /// Woodpecker fences a log, so its next owner need not wait for the end of a session.
+    /// Woodpecker fences a WAL, so the next owner need not wait for the previous owner's session to expire.
     fn goal(self) -> Goal {
-        let fenced = self.log == Log::Woodpecker && self.victim == Victim::StreamingNode;
+        let fenced = self.wal == Wal::Woodpecker && self.victim == Victim::StreamingNode;
         Goal::RatioAtMost(if fenced { 0.2 } else { 1.0 })
     }
 
     fn name(self) -> String {
-        let log = if self.log == Log::Kafka { "Kafka" } else { "Woodpecker" };
+        let wal = if self.wal == Wal::Kafka { "Kafka" } else { "Woodpecker" };
         let victim = match self.victim {
             Victim::Coordinator => "coordinator",
             Victim::QueryNode => "query node",
             Victim::StreamingNode => "streaming node",
         };
-        format!("{log}, {victim} {}", if self.hangs { "hangs" } else { "killed" })
+        format!("{wal}, {victim} {}", if self.hangs { "hangs" } else { "killed" })
     }
 }
 
@@ -122,8 +124,8 @@ mod tests {
 
     #[test]
     fn only_an_outage_of_milvus_may_be_cut_short() {
-        let fault = Fault { log: Log::Kafka, victim: Victim::Coordinator, hangs: true };
-        let endless = Seen { writes: 120.0, counts: 120.0, short_counts: 0, rows: None };
+        let fault = Fault { wal: Wal::Kafka, victim: Victim::Coordinator, hangs: true };
+        let endless = Outage { writes: 120.0, counts: 120.0, short_counts: 0, rows: None };
         assert!(fault.samples(Side::Roost, &endless).is_err());
         assert!(fault.samples(Side::Etcd, &endless).unwrap()[0].to_string().contains("120 s (or more"));
     }

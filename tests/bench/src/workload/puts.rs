@@ -1,4 +1,4 @@
-//! Callers that put keys, and the initial filling of a key space.
+//! Clients that put keys, both for measurements and to pre-populate the key space.
 
 use anyhow::Result;
 use rand::rngs::SmallRng;
@@ -10,12 +10,12 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::cluster::Cluster;
-use crate::connect::{Share, connect_all};
-use crate::load::{self, Amount, Client};
+use crate::connect::{ClientPool, connect_all};
+use crate::load::{self, Client, RunLength};
 
 pub const VALUE_BYTES: usize = 256;
-/// Puts in one transaction of the filling. etcd accepts up to 128.
-const FILL_AT_ONCE: u64 = 100;
+/// Number of puts per transaction when pre-populating. etcd accepts up to 128.
+const FILL_BATCH: u64 = 100;
 const FILLERS: usize = 16;
 
 pub fn key(index: u64) -> Vec<u8> {
@@ -28,19 +28,19 @@ fn put(index: u64, value: &[u8]) -> PutRequest {
 
 /// Overwrites random keys among the first `keys`.
 pub struct Putter {
-    clients: Share<KvClient<Channel>>,
+    clients: ClientPool<KvClient<Channel>>,
     keys: u64,
-    random: SmallRng,
+    rng: SmallRng,
     value: Vec<u8>,
 }
 
 impl Putter {
     /// Returns `count` callers that use the given connections.
-    pub fn many(count: usize, channels: &[Channel], keys: u64) -> Vec<Self> {
+    pub fn new_many(count: usize, channels: &[Channel], keys: u64) -> Vec<Self> {
         let putter = |index| Putter {
-            clients: Share::of(channels, index, count, KvClient::new),
+            clients: ClientPool::new(channels, index, count, KvClient::new),
             keys,
-            random: SmallRng::seed_from_u64(index as u64),
+            rng: SmallRng::seed_from_u64(index as u64),
             value: vec![0; VALUE_BYTES],
         };
         (0..count).map(putter).collect()
@@ -49,9 +49,9 @@ impl Putter {
 
 impl Client for Putter {
     async fn call(&mut self) -> Result<(), Status> {
-        let key = self.random.random_range(0..self.keys);
-        // Data that cannot be compressed is as large in the log's tables as in the log.
-        self.random.fill(&mut self.value[..]);
+        let key = self.rng.random_range(0..self.keys);
+        // Random data does not compress, so the Raft log takes its nominal size on disk.
+        self.rng.fill(&mut self.value[..]);
         self.clients.next().put(put(key, &self.value)).await?;
         Ok(())
     }
@@ -68,7 +68,7 @@ struct Filler {
 
 impl Client for Filler {
     async fn call(&mut self) -> Result<(), Status> {
-        let keys = self.next..(self.next + FILL_AT_ONCE).min(self.end);
+        let keys = self.next..(self.next + FILL_BATCH).min(self.end);
         self.next += self.step;
         let operation = |key| RequestOp { request: Some(Request::RequestPut(put(key, &self.value))) };
         let success: Vec<RequestOp> = keys.map(operation).collect();
@@ -82,24 +82,24 @@ impl Client for Filler {
 /// Puts the keys `from..to`.
 pub async fn fill(cluster: &Cluster, from: u64, to: u64) -> Result<()> {
     let channels = connect_all(cluster.endpoints(), FILLERS).await?;
-    let step = FILL_AT_ONCE * FILLERS as u64;
-    // Each caller writes every 16th piece, and makes as many calls as its share has pieces.
+    let step = FILL_BATCH * FILLERS as u64;
+    // Each client writes every 16th batch, with one call per batch.
     let calls = (to - from).div_ceil(step);
     let mut tasks = tokio::task::JoinSet::new();
     for (index, channel) in channels.into_iter().enumerate() {
         let filler = Filler {
             client: KvClient::new(channel),
-            next: from + FILL_AT_ONCE * index as u64,
+            next: from + FILL_BATCH * index as u64,
             step,
             end: to,
             value: vec![b'v'; VALUE_BYTES],
         };
         tasks.spawn(async move {
-            load::run(vec![filler], Amount::Calls(calls), || Ok(std::time::Duration::ZERO)).await.map(drop)
+            load::run(vec![filler], RunLength::Calls(calls), || Ok(std::time::Duration::ZERO)).await.map(drop)
         });
     }
-    while let Some(done) = tasks.join_next().await {
-        done??;
+    while let Some(result) = tasks.join_next().await {
+        result??;
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! QueryCoord with 10,000 loaded collections and a million segments, or a tenth of both, on 50 query nodes and 10
-//! streaming nodes. The nodes have their data from the start, as after a change of leader. Roost only.
+//! Measures QueryCoord with 10,000 loaded collections and a million segments (a tenth with `--quick`) on 50 query nodes
+//! and 10 streaming nodes. The nodes start with their data loaded, as after a leader change. Roost only.
 
 mod nodes;
 
@@ -18,30 +18,30 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::data_coord::fixture::{self, Home};
-use super::data_coord::writer::{Segments, Writer};
-use super::data_coord::{OF_EACH, collections, metric};
+use super::data_coord::fixture::{self, CollectionMeta};
+use super::data_coord::writer::{Writer, WriterContext};
+use super::data_coord::{SEGMENTS_EACH, collection_count, metric};
 use crate::connect::connect;
-use crate::lab::Lab;
-use crate::load::{self, Amount, Client, Outcome};
-use crate::milvus::accepted;
-use crate::offline::{State, VECTOR_FIELD};
+use crate::env::BenchEnv;
+use crate::load::{self, Client, LoadStats, RunLength};
+use crate::milvus::check_status;
+use crate::offline::{OfflineState, VECTOR_FIELD};
 use crate::report::{Metric, Sample};
-use crate::{metrics, stand_in};
-use nodes::Nodes;
+use crate::{metrics, stub_server};
+use nodes::SimNodes;
 
-/// The workers have the server ids from 1. The streaming nodes follow, and then one data node.
+/// Server ids start at 1 with the workers (query nodes), followed by the streaming nodes and one data node.
 const WORKERS: i64 = 50;
 const STREAMERS: i64 = 10;
 const CLIENTS: [u64; 2] = [1, 4];
 const REPEATS: usize = 9;
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 const ROUND: Metric = metric("round over all loaded collections, median", 0, "ms", 300.0);
-const FLUSHED: Metric = metric("segment flushed, until it is sorted, loaded and searched, slowest", 1, "s", 1.0);
-const REPLANNED: Metric = metric("query node killed, until all its segments are planned anew", 0, "s", 1.0);
+const FLUSH: Metric = metric("segment flushed, until it is sorted, loaded and searched, slowest", 1, "s", 1.0);
+const REPLAN: Metric = metric("query node killed, until all its segments are planned anew", 0, "s", 1.0);
 
-/// The runtime of the node that is killed. Its connections end with it.
+/// The runtime of the node to be killed. Dropping it closes the node's connections.
 struct Victim(Option<Runtime>);
 
 impl Drop for Victim {
@@ -50,49 +50,49 @@ impl Drop for Victim {
     }
 }
 
-pub async fn run(lab: &Lab) -> Result<Vec<Sample>> {
-    let (mut state, homes) = fixture::prepare(&vec![OF_EACH; collections(lab)], 1)?;
-    let (nodes, count) = (Nodes::default(), homes.len() * OF_EACH);
+pub async fn run(env: &BenchEnv) -> Result<Vec<Sample>> {
+    let (mut state, metas) = fixture::prepare(&vec![SEGMENTS_EACH; collection_count(env)], 1)?;
+    let (nodes, count) = (SimNodes::default(), metas.len() * SEGMENTS_EACH);
     let victim = register(&mut state, &nodes)?;
-    homes.iter().zip(0..).try_for_each(|(home, number)| load(&mut state, &nodes, home, number))?;
+    metas.iter().zip(0..).try_for_each(|(meta, number)| load_collection(&mut state, &nodes, meta, number))?;
     let streaming = store::Streaming { ever_enabled: true, announced: true, ..state.view().streaming()? };
     state.write(|txn| {
         STREAMING.put(txn, &(), &streaming);
         Ok(())
     })?;
-    let mut cluster = fixture::start(lab, "", state).await?;
-    let (began, leader) = (Instant::now(), cluster.leader().await?);
+    let mut cluster = fixture::start(env, "", state).await?;
+    let (started, leader) = (Instant::now(), cluster.leader().await?);
     let (http, channel) = (cluster.http()[leader].clone(), connect(&cluster.internal()[leader]).await?);
-    rounds_beyond(&http, 1.0).await?;
-    eprintln!("    the leader has checked {count} segments after {:.0?}", began.elapsed());
-    fixture::rest(&cluster).await?;
+    wait_for_round(&http, 1.0).await?;
+    eprintln!("    the leader has checked {count} segments after {:.0?}", started.elapsed());
+    fixture::wait_until_idle(&cluster).await?;
 
-    let segments = Arc::new(Segments { homes, owner: fixture::OWNER, next: count.into() });
+    let ctx = Arc::new(WriterContext { collections: metas, owner: fixture::OWNER, next: count.into() });
     let mut samples = Vec::new();
     for clients in CLIENTS {
-        let proxies = (0..clients).map(|_| Proxy(QueryCoordClient::new(channel.clone()), segments.clone())).collect();
-        let amount = Amount::For { warm_up: lab.warm_up(), measured: lab.measured() };
-        let asked = load::run(proxies, amount, || cluster.cpu()).await?;
-        let sample = Sample::new(metric("GetShardLeaders, p99", clients, "ms", 2.0), asked.latency_ms(0.99));
-        samples.push(sample.with_note(&format!("{:.0}/s", asked.per_second())));
+        let proxies = (0..clients).map(|_| ProxyClient(QueryCoordClient::new(channel.clone()), ctx.clone())).collect();
+        let length = RunLength::Timed { warm_up: env.warm_up(), duration: env.duration() };
+        let stats = load::run(proxies, length, || cluster.cpu()).await?;
+        let sample = Sample::new(metric("GetShardLeaders, p99", clients, "ms", 2.0), stats.latency_ms(0.99));
+        samples.push(sample.with_note(&format!("{:.0}/s", stats.per_second())));
     }
-    let round = rounds(&http, ServingClient::new(channel.clone())).await?;
-    let flushed = flushes(&nodes, Writer::new(channel.clone(), segments)).await?;
-    let replanned = kill(victim, ServingClient::new(channel)).await?;
+    let round = measure_rounds(&http, ServingClient::new(channel.clone())).await?;
+    let flush = measure_flushes(&nodes, Writer::new(channel.clone(), ctx)).await?;
+    let replan = measure_failover(victim, ServingClient::new(channel)).await?;
     let note = format!("{count} segments; the leader used {} MiB", cluster.server(leader).peak_bytes()? >> 20);
-    samples.extend([round.with_note(&note), flushed, replanned]);
+    samples.extend([round.with_note(&note), flush, replan]);
     Ok(samples)
 }
 
-/// Starts the nodes, and writes their sessions.
-fn register(state: &mut State, nodes: &Nodes) -> Result<Victim> {
+/// Starts the simulated nodes and registers their sessions.
+fn register(state: &mut OfflineState, nodes: &SimNodes) -> Result<Victim> {
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let (own, victim) = (runtime.handle().clone(), Victim(Some(runtime)));
+    let (victim_rt, victim) = (runtime.handle().clone(), Victim(Some(runtime)));
     state.apply(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".to_owned() }))?;
     for id in 1..=WORKERS + STREAMERS + 1 {
-        let (nodes, runtime) = (nodes.clone(), if id == 1 { own.clone() } else { Handle::current() });
-        let address = stand_in::serve(&runtime, move |method, request| {
-            nodes.lock().answer(id, method, request).map_err(|error| Status::invalid_argument(error.to_string()))
+        let (nodes, runtime) = (nodes.clone(), if id == 1 { victim_rt.clone() } else { Handle::current() });
+        let address = stub_server::serve(&runtime, move |method, request| {
+            nodes.lock().handle(id, method, request).map_err(|error| Status::invalid_argument(error.to_string()))
         })?;
         let role = if id > WORKERS + STREAMERS { WorkerRole::DataNode } else { WorkerRole::QueryNode };
         let label = (id > WORKERS).then(|| ("STREAMING-EMBEDDED".to_owned(), "1".to_owned()));
@@ -111,98 +111,98 @@ fn register(state: &mut State, nodes: &Nodes) -> Result<Victim> {
 }
 
 /// Loads a collection as the default policy does: each of its two vchannels on one half of the workers.
-fn load(state: &mut State, nodes: &Nodes, home: &Home, number: i64) -> Result<()> {
-    let (collection_id, delegator) = (home.collection_id, |shard: i64| WORKERS + 1 + (2 * number + shard) % STREAMERS);
-    for (&segment_id, own) in home.segments.iter().zip(0_i64..) {
+fn load_collection(state: &mut OfflineState, nodes: &SimNodes, meta: &CollectionMeta, number: i64) -> Result<()> {
+    let (collection_id, delegator) = (meta.collection_id, |shard: i64| WORKERS + 1 + (2 * number + shard) % STREAMERS);
+    for (&segment_id, ordinal) in meta.segments.iter().zip(0_i64..) {
         let (insert_channel, index_infos) =
-            (home.vchannels[own as usize % 2].clone(), vec![nodes::index(home.index_id, segment_id + 1)]);
+            (meta.vchannels[ordinal as usize % 2].clone(), vec![nodes::index(meta.index_id, segment_id + 1)]);
         let info = SegmentLoadInfo { segment_id, collection_id, insert_channel, index_infos, ..Default::default() };
-        nodes.lock().load(delegator(own % 2), 1 + (number + own) % WORKERS, info);
+        nodes.lock().load(delegator(ordinal % 2), 1 + (number + ordinal) % WORKERS, info);
     }
     let (replicas, fields) = (vec![DEFAULT_GROUP.to_owned()], vec![100, VECTOR_FIELD]);
     state.apply(Command::Load(LoadCommand::Collection(LoadCollection { collection_id, replicas, fields, ts: 1 })))?;
     let id = state.view().load(collection_id)?.context("not loaded")?.replicas[0].id;
     let mut delegators: Vec<_> =
-        home.vchannels.iter().zip(0..).map(|(name, at)| (name.clone(), delegator(at), true)).collect();
+        meta.vchannels.iter().zip(0..).map(|(name, shard)| (name.clone(), delegator(shard), true)).collect();
     delegators.sort();
     let channels = delegators.iter().map(|(name, ..)| name.clone()).collect();
     state.apply(Command::Serving(ServingCommand::Record(RecordServing {
         collection_id,
         load_ts: 1,
-        target: Some(ServedTarget { version: 1, channels, partitions: vec![home.partition_id] }),
+        target: Some(ServedTarget { version: 1, channels, partitions: vec![meta.partition_id] }),
         waiting: None,
         replicas: Some(vec![ServedReplica { id, delegators, ..Default::default() }]),
     })))?;
     Ok(())
 }
 
-async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
-    let began = Instant::now();
-    while began.elapsed() < PATIENCE {
+async fn poll_until<T>(what: &str, mut poll: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
+    let started = Instant::now();
+    while started.elapsed() < TIMEOUT {
         tokio::time::sleep(Duration::from_millis(400)).await;
-        if let Some(found) = look().await? {
-            return Ok(found);
+        if let Some(value) = poll().await? {
+            return Ok(value);
         }
     }
-    bail!("{what}: not within {PATIENCE:?}")
+    bail!("{what}: not within {TIMEOUT:?}")
 }
 
-/// Waits until more rounds than these have ended and no order is open. Returns their number and the last duration.
-async fn rounds_beyond(http: &str, known: f64) -> Result<(f64, Duration)> {
-    until("a round", async || {
+/// Waits for more than `baseline` completed rounds and no pending task. Returns the round count and the last duration.
+async fn wait_for_round(http: &str, baseline: f64) -> Result<(f64, Duration)> {
+    poll_until("a round", async || {
         let text = metrics::read(http).await?;
         let value = |name: &str| metrics::value(&text, &format!("roost_serving_{name}"));
-        let (rounds, took) = (value("rounds_total")?, Duration::from_secs_f64(value("round_seconds")?));
-        Ok((rounds > known && value("orders")? == 0.0).then_some((rounds, took)))
+        let (rounds, elapsed) = (value("rounds_total")?, Duration::from_secs_f64(value("round_seconds")?));
+        Ok((rounds > baseline && value("orders")? == 0.0).then_some((rounds, elapsed)))
     })
     .await
 }
 
-/// A round begins when the balance is resumed.
-async fn rounds(http: &str, mut operator: ServingClient<Channel>) -> Result<Sample> {
+/// Triggers each round by suspending and then resuming the balancer.
+async fn measure_rounds(http: &str, mut operator: ServingClient<Channel>) -> Result<Sample> {
     let mut durations = Vec::new();
     for _ in 0..REPEATS {
         operator.set_balance(SetBalanceRequest { policy: None, suspended: Some(true) }).await?;
-        let (known, _) = rounds_beyond(http, 0.0).await?;
+        let (baseline, _) = wait_for_round(http, 0.0).await?;
         operator.set_balance(SetBalanceRequest { policy: None, suspended: Some(false) }).await?;
-        durations.push(rounds_beyond(http, known).await?.1);
+        durations.push(wait_for_round(http, baseline).await?.1);
     }
-    Ok(Sample::new(ROUND, Outcome::of(durations, Duration::ZERO).latency_ms(0.5)))
+    Ok(Sample::new(ROUND, LoadStats::new(durations, Duration::ZERO).latency_ms(0.5)))
 }
 
-async fn flushes(nodes: &Nodes, mut writer: Writer) -> Result<Sample> {
+async fn measure_flushes(nodes: &SimNodes, mut writer: Writer) -> Result<Sample> {
     let mut delays = Vec::new();
     for _ in 0..REPEATS {
-        writer.create().await?;
-        let began = Instant::now();
+        writer.alloc_segment().await?;
+        let started = Instant::now();
         writer.save(fixture::SAVES).await?;
-        delays.push(until("a new target", async || Ok(nodes.lock().grew_at.take())).await? - began);
+        delays.push(poll_until("a new target", async || Ok(nodes.lock().target_grew_at.take())).await? - started);
     }
-    let delays = Outcome::of(delays, Duration::ZERO);
+    let delays = LoadStats::new(delays, Duration::ZERO);
     let note = format!("median {:.0} ms", delays.latency_ms(0.5));
-    Ok(Sample::new(FLUSHED, delays.latency_ms(1.0) / 1000.0).with_note(&note))
+    Ok(Sample::new(FLUSH, delays.latency_ms(1.0) / 1000.0).with_note(&note))
 }
 
-async fn kill(victim: Victim, mut operator: ServingClient<Channel>) -> Result<Sample> {
+async fn measure_failover(victim: Victim, mut operator: ServingClient<Channel>) -> Result<Sample> {
     let killed_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64;
     drop(victim);
-    let recovery = until("the recovery", async || {
-        let all = operator.list_recoveries(ListRecoveriesRequest {}).await?.into_inner().recoveries;
-        Ok(all.into_iter().find(|one| one.node == 1 && one.completed_ms >= killed_ms))
+    let recovery = poll_until("the recovery", async || {
+        let recoveries = operator.list_recoveries(ListRecoveriesRequest {}).await?.into_inner().recoveries;
+        Ok(recoveries.into_iter().find(|recovery| recovery.node == 1 && recovery.completed_ms >= killed_ms))
     });
     let recovery = recovery.await?;
     ensure!(recovery.planned_ms >= killed_ms, "{recovery:?}");
     let seconds = |ms: u64| (ms - killed_ms) as f64 / 1000.0;
     let note = format!("{} segments, all searched after {:.1} s", recovery.segments, seconds(recovery.completed_ms));
-    Ok(Sample::new(REPLANNED, seconds(recovery.planned_ms)).with_note(&note))
+    Ok(Sample::new(REPLAN, seconds(recovery.planned_ms)).with_note(&note))
 }
 
-struct Proxy(QueryCoordClient<Channel>, Arc<Segments>);
+struct ProxyClient(QueryCoordClient<Channel>, Arc<WriterContext>);
 
-impl Client for Proxy {
+impl Client for ProxyClient {
     async fn call(&mut self) -> Result<(), Status> {
-        let collection_id = self.1.homes[rand::random_range(0..self.1.homes.len())].collection_id;
-        let found = self.0.get_shard_leaders(GetShardLeadersRequest { collection_id, ..Default::default() }).await?;
-        accepted(&found.into_inner().status.unwrap_or_default())
+        let collection_id = self.1.collections[rand::random_range(0..self.1.collections.len())].collection_id;
+        let response = self.0.get_shard_leaders(GetShardLeadersRequest { collection_id, ..Default::default() }).await?;
+        check_status(&response.into_inner().status.unwrap_or_default())
     }
 }

@@ -1,4 +1,4 @@
-//! A node that is killed under load and restarted, and the memory use of a large key space.
+//! Measures how long a node that was killed under load takes to catch up, and the memory use of a large key space.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,21 +13,20 @@ use tonic::transport::Channel;
 use super::puts::{self, VALUE_BYTES};
 use crate::cluster::{Cluster, Side};
 use crate::connect::{connect, connect_all};
-use crate::lab::{Lab, Size};
+use crate::env::{BenchEnv, Size};
 use crate::report::{Goal, Metric, Sample};
 
 /// Both sides get the same load, well below the limits of either: a faster side must not have more to catch up with.
 const PUTS_PER_SECOND: u32 = 1000;
 const WRITERS: u32 = 20;
-/// The prefix of the keys that are written during the absence.
-const MARKS: &str = "bench-mark/";
-/// How long the node is down.
-const AWAY_FULL: Duration = Duration::from_secs(10);
-const AWAY_QUICK: Duration = Duration::from_secs(3);
-const BACK_IN: Duration = Duration::from_secs(120);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// The prefix of the counter keys, which are written while the node is down.
+const COUNTER_PREFIX: &str = "bench-mark/";
+const DOWNTIME_FULL: Duration = Duration::from_secs(10);
+const DOWNTIME_QUICK: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Pause between the last write and the measurement of memory.
-const SETTLES_IN: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 const RESTART: Metric = Metric {
     workload: "restart: kill -9 under load, to caught up",
@@ -43,30 +42,30 @@ const MEMORY: Metric = Metric {
     goal: Goal::RatioAtMost(0.5),
 };
 
-pub async fn run(lab: &Lab, side: Side) -> Result<Vec<Sample>> {
-    let mut cluster = Cluster::start(lab, side).await?;
-    puts::fill(&cluster, 0, lab.many_keys()).await?;
-    tokio::time::sleep(SETTLES_IN).await;
+pub async fn run(env: &BenchEnv, side: Side) -> Result<Vec<Sample>> {
+    let mut cluster = Cluster::start(env, side).await?;
+    puts::fill(&cluster, 0, env.large_key_count()).await?;
+    tokio::time::sleep(SETTLE_TIME).await;
     let resident_mib = cluster.resident_bytes()? as f64 / f64::from(1 << 20);
 
     // A follower, because the fail-over workload covers the leader.
     let node = (cluster.leader().await? + 1) % cluster.endpoints().len();
     let mut others = cluster.endpoints().to_vec();
-    let asked = others.remove(node);
+    let endpoint = others.remove(node);
     let mut load = Load::start(&others).await?;
-    load.runs_for(Duration::from_secs(1)).await?;
+    load.run_for(Duration::from_secs(1)).await?;
     cluster.server(node).kill()?;
-    load.runs_for(if lab.size == Size::Quick { AWAY_QUICK } else { AWAY_FULL }).await?;
-    cluster.server(node).start_again()?;
+    load.run_for(if env.size == Size::Quick { DOWNTIME_QUICK } else { DOWNTIME_FULL }).await?;
+    cluster.server(node).restart()?;
     let (started, acknowledged) = (Instant::now(), load.acknowledged.clone());
     tokio::select! {
-        ended = load.ended() => bail!("the load ended: {ended:#}"),
-        caught_up = tokio::time::timeout(BACK_IN, caught_up(&asked, &acknowledged)) => {
-            caught_up.with_context(|| format!("the node did not catch up within {BACK_IN:?}"))??;
+        error = load.first_error() => bail!("the load ended: {error:#}"),
+        result = tokio::time::timeout(TIMEOUT, wait_for_catch_up(&endpoint, &acknowledged)) => {
+            result.with_context(|| format!("the node did not catch up within {TIMEOUT:?}"))??;
         }
     }
     let seconds = started.elapsed().as_secs_f64();
-    let note = format!("{} keys", lab.many_keys());
+    let note = format!("{} keys", env.large_key_count());
     Ok(vec![
         Sample::new(RESTART, seconds).with_note(&note),
         Sample::new(RESTART_BOUND, seconds),
@@ -81,12 +80,12 @@ struct Load {
     acknowledged: Arc<Vec<AtomicU64>>,
 }
 
-fn mark(writer: usize) -> Vec<u8> {
-    format!("{MARKS}{writer:04}").into_bytes()
+fn counter_key(writer: usize) -> Vec<u8> {
+    format!("{COUNTER_PREFIX}{writer:04}").into_bytes()
 }
 
-/// Returns a value of the same length as those in the key space.
-fn numbered(number: u64) -> Vec<u8> {
+/// Pads a number to the length of the other values in the key space.
+fn padded(number: u64) -> Vec<u8> {
     format!("{number:0VALUE_BYTES$}").into_bytes()
 }
 
@@ -99,10 +98,10 @@ impl Load {
             let acknowledged = acknowledged.clone();
             writers.spawn(async move {
                 let mut client = KvClient::new(channel);
-                let mut beat = tokio::time::interval(Duration::from_secs(1) * WRITERS / PUTS_PER_SECOND);
+                let mut ticker = tokio::time::interval(Duration::from_secs(1) * WRITERS / PUTS_PER_SECOND);
                 for number in 1.. {
-                    beat.tick().await;
-                    let request = PutRequest { key: mark(writer), value: numbered(number), ..Default::default() };
+                    ticker.tick().await;
+                    let request = PutRequest { key: counter_key(writer), value: padded(number), ..Default::default() };
                     client.put(request).await?;
                     acknowledged[writer].store(number, Ordering::Release);
                 }
@@ -112,15 +111,15 @@ impl Load {
         Ok(Load { writers, acknowledged })
     }
 
-    /// Waits for this time, during which no write may fail.
-    async fn runs_for(&mut self, time: Duration) -> Result<()> {
-        match tokio::time::timeout(time, self.ended()).await {
+    /// Lets the writers run for `time`, and fails if any write fails.
+    async fn run_for(&mut self, time: Duration) -> Result<()> {
+        match tokio::time::timeout(time, self.first_error()).await {
             Err(_) => Ok(()),
             Ok(error) => Err(error.context("a write failed while one of three nodes was away")),
         }
     }
 
-    async fn ended(&mut self) -> anyhow::Error {
+    async fn first_error(&mut self) -> anyhow::Error {
         match self.writers.join_next().await {
             Some(Ok(Err(error))) => error,
             other => anyhow::anyhow!("a writer ended: {other:?}"),
@@ -128,18 +127,18 @@ impl Load {
     }
 }
 
-/// Waits until the node at `endpoint` answers a linearizable read. To do so, it must have applied everything that was
-/// acknowledged before. Checks that it has.
-async fn caught_up(endpoint: &str, acknowledged: &[AtomicU64]) -> Result<()> {
+/// Waits until the node at `endpoint` serves a linearizable read, and checks that the read reflects every write that
+/// was acknowledged before it.
+async fn wait_for_catch_up(endpoint: &str, acknowledged: &[AtomicU64]) -> Result<()> {
     loop {
         let before: Vec<u64> = acknowledged.iter().map(|number| number.load(Ordering::Acquire)).collect();
-        let Ok(found) = marks(endpoint).await else {
-            tokio::time::sleep(LOOK_EVERY).await;
+        let Ok(counters) = read_counters(endpoint).await else {
+            tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         };
         for (writer, number) in before.into_iter().enumerate() {
-            if number > 0 && found.get(writer).is_none_or(|found| *found < number) {
-                bail!("a linearizable read lacks write {number} of writer {writer}: {found:?}");
+            if number > 0 && counters.get(writer).is_none_or(|counters| *counters < number) {
+                bail!("a linearizable read lacks write {number} of writer {writer}: {counters:?}");
             }
         }
         return Ok(());
@@ -147,12 +146,12 @@ async fn caught_up(endpoint: &str, acknowledged: &[AtomicU64]) -> Result<()> {
 }
 
 /// Returns the number under each writer's key.
-async fn marks(endpoint: &str) -> Result<Vec<u64>> {
+async fn read_counters(endpoint: &str) -> Result<Vec<u64>> {
     let channel: Channel = connect(endpoint).await?;
-    let mut end = MARKS.as_bytes().to_vec();
+    let mut end = COUNTER_PREFIX.as_bytes().to_vec();
     end.pop();
     end.push(b'0'); // follows '/'
-    let request = RangeRequest { key: MARKS.as_bytes().to_vec(), range_end: end, ..Default::default() };
+    let request = RangeRequest { key: COUNTER_PREFIX.as_bytes().to_vec(), range_end: end, ..Default::default() };
     let reply = KvClient::new(channel).range(request).await?.into_inner();
     let number = |value: &[u8]| Ok(std::str::from_utf8(value)?.parse()?);
     reply.kvs.iter().map(|pair| number(&pair.value)).collect()

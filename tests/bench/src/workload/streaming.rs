@@ -1,6 +1,6 @@
-//! Physical channels and the streaming nodes that own them. Measures the duration of a plan, the time until a dead
-//! node's channels are served elsewhere, the time until all clients are notified, and the log entries for keep-alives.
-//! Roost only; the nodes are simulated.
+//! Measures pchannel assignment: planning time, the time until a dead node's channels are served elsewhere, the time
+//! until all clients learn of a move, and the Raft log entries that keep-alives cause. Roost only; the streaming nodes
+//! are simulated.
 
 mod layout;
 
@@ -20,7 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::cluster::{Cluster, Side};
 use crate::connect::{connect, connect_all};
-use crate::lab::{Lab, Size};
+use crate::env::{BenchEnv, Size};
 use crate::ports;
 use crate::report::{Goal, Metric, Sample};
 use crate::support::sim::Sim;
@@ -30,94 +30,93 @@ const CHANNELS: usize = 1000;
 const NODES: u32 = 10;
 const TTL: Duration = Duration::from_secs(3);
 const LISTENERS: usize = 10_000;
-/// Number of listeners on one connection.
-const LISTENERS_AT_ONCE: usize = 100;
+const LISTENERS_PER_CONNECTION: usize = 100;
 const KEEP_ALIVES_FULL: u64 = 1_000_000;
 const KEEP_ALIVES_QUICK: u64 = 100_000;
 /// Number of keep-alives in flight.
 const IN_FLIGHT: usize = 256;
 /// Timeout for each step; reached only if something is broken.
-const PATIENCE: Duration = Duration::from_secs(120);
-const ASK_EVERY: Duration = Duration::from_millis(20);
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-const fn metric(workload: &'static str, clients: u64, unit: &'static str, most: f64) -> Metric {
-    Metric { workload, clients, unit, goal: Goal::OursAtMost(most) }
+const fn metric(workload: &'static str, clients: u64, unit: &'static str, max: f64) -> Metric {
+    Metric { workload, clients, unit, goal: Goal::OursAtMost(max) }
 }
 
-const DEATH: Metric = metric("node death, 1,000 pchannels on 10: served elsewhere, beyond the TTL", 0, "s", 1.0);
-const NOTIFIED: Metric = metric("a pchannel moved to told, 16 pchannels", LISTENERS as u64, "s", 1.0);
-const KEPT: Metric = metric("log entries for 1,000 keep-alives", 1, "entries", 1.0);
+const FAILOVER: Metric = metric("node death, 1,000 pchannels on 10: served elsewhere, beyond the TTL", 0, "s", 1.0);
+const NOTIFICATION: Metric = metric("a pchannel moved to told, 16 pchannels", LISTENERS as u64, "s", 1.0);
+const KEEP_ALIVE_COST: Metric = metric("log entries for 1,000 keep-alives", 1, "entries", 1.0);
 
-pub async fn run(lab: &Lab) -> Result<Vec<Sample>> {
+pub async fn run(env: &BenchEnv) -> Result<Vec<Sample>> {
     let mut samples = tokio::task::block_in_place(layout::run)?;
-    samples.push(death(lab).await.context("node death")?);
-    samples.push(notified(lab).await.context("listeners")?);
-    samples.push(kept(lab).await.context("keep-alives")?);
+    samples.push(measure_failover(env).await.context("node death")?);
+    samples.push(measure_notification(env).await.context("listeners")?);
+    samples.push(measure_keep_alives(env).await.context("keep-alives")?);
     Ok(samples)
 }
 
 /// Starts a cluster with its simulated nodes, and waits until each of them has its share of the channels.
-async fn start(lab: &Lab, channels: usize, nodes: u32) -> Result<(Cluster, Sim, Assignment)> {
+async fn start(env: &BenchEnv, channels: usize, nodes: u32) -> Result<(Cluster, Sim, Assignment)> {
     let settings = format!("streaming: {{ pchannels: {channels} }}\n");
-    let cluster = Cluster::start_with(lab, Side::Roost, &settings).await?;
+    let cluster = Cluster::start_with(env, Side::Roost, &settings).await?;
     let mut arguments = vec![format!("--nodes={nodes}"), format!("--ttl={}", TTL.as_secs())];
     arguments.extend(cluster.internal().iter().map(|internal| format!("--endpoint={internal}")));
-    let control = format!("127.0.0.1:{}", ports::free()?);
-    let sim = Sim::start(&lab.roost_sim, cluster.home(), &control, &arguments)?;
-    let deadline = Instant::now() + PATIENCE;
+    let control = format!("127.0.0.1:{}", ports::allocate()?);
+    let sim = Sim::start(&env.roost_sim, cluster.dir(), &control, &arguments)?;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let serving = sim.nodes().await.unwrap_or_default();
-        let all = serving.len() == nodes as usize && serving.iter().all(|node| !node.channels.is_empty());
-        let assignment = Discovery::once(&cluster.internal()[0]).await.unwrap_or_default();
-        if all && assignment.owners.len() == channels {
+        let all_serving = serving.len() == nodes as usize && serving.iter().all(|node| !node.channels.is_empty());
+        let assignment = Discovery::fetch(&cluster.internal()[0]).await.unwrap_or_default();
+        if all_serving && assignment.owners.len() == channels {
             return Ok((cluster, sim, assignment));
         }
-        ensure!(Instant::now() < deadline, "{} of {channels} channels after {PATIENCE:?}", assignment.owners.len());
-        tokio::time::sleep(ASK_EVERY).await;
+        ensure!(Instant::now() < deadline, "{} of {channels} channels after {TIMEOUT:?}", assignment.owners.len());
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Measures the time from a crash until all channels are announced at other nodes, minus the TTL during which the crash
 /// cannot be detected.
-async fn death(lab: &Lab) -> Result<Sample> {
-    let (cluster, sim, before) = start(lab, CHANNELS, NODES).await?;
+async fn measure_failover(env: &BenchEnv) -> Result<Sample> {
+    let (cluster, sim, before) = start(env, CHANNELS, NODES).await?;
     let dead = sim.nodes().await?.into_iter().next().context("no node")?;
     ensure!(before.owners.values().any(|owner| owner.server_id == dead.server_id), "it had channels");
     let mut discovery = Discovery::open(&cluster.internal()[1]).await?;
     sim.power(dead.number, Power::Crashed).await?;
-    let crashed = Instant::now();
+    let crashed_at = Instant::now();
     loop {
         let assignment =
-            tokio::time::timeout(PATIENCE, discovery.next()).await.context("no assignment was received")??;
-        let elsewhere = assignment.owners.values().all(|owner| owner.server_id != dead.server_id);
-        if elsewhere && assignment.owners.len() == CHANNELS {
+            tokio::time::timeout(TIMEOUT, discovery.next()).await.context("no assignment was received")??;
+        let all_moved = assignment.owners.values().all(|owner| owner.server_id != dead.server_id);
+        if all_moved && assignment.owners.len() == CHANNELS {
             break;
         }
     }
-    let took = crashed.elapsed();
-    let note = format!("{:.2} s after the crash, TTL {TTL:?}, {} channels", took.as_secs_f64(), dead.channels.len());
-    Ok(Sample::new(DEATH, took.saturating_sub(TTL).as_secs_f64()).with_note(&note))
+    let elapsed = crashed_at.elapsed();
+    let note = format!("{:.2} s after the crash, TTL {TTL:?}, {} channels", elapsed.as_secs_f64(), dead.channels.len());
+    Ok(Sample::new(FAILOVER, elapsed.saturating_sub(TTL).as_secs_f64()).with_note(&note))
 }
 
-/// Measures the time from an operator's order until the last of many listeners, spread over all nodes, receives the new
+/// Measures the time from a MoveChannel request until the last of many listeners, spread over all nodes, learns the new
 /// owner.
-async fn notified(lab: &Lab) -> Result<Sample> {
-    let (cluster, _sim, before) = start(lab, 16, 2).await?;
+async fn measure_notification(env: &BenchEnv) -> Result<Sample> {
+    let (cluster, _sim, before) = start(env, 16, 2).await?;
     let (name, owner) = before.owners.iter().next().context("no channel")?;
-    let to = before.owners.values().find(|other| other.server_id != owner.server_id).context("one node only")?;
+    let target = before.owners.values().find(|other| other.server_id != owner.server_id).context("one node only")?;
     let mut listeners = JoinSet::new();
-    let (ready, mut readies) = mpsc::channel(LISTENERS);
-    for channel in connect_all(cluster.internal(), LISTENERS / LISTENERS_AT_ONCE).await? {
-        for _ in 0..LISTENERS_AT_ONCE {
-            let (channel, name, to, ready) = (channel.clone(), name.clone(), to.server_id, ready.clone());
+    let (ready_tx, mut ready_rx) = mpsc::channel(LISTENERS);
+    for channel in connect_all(cluster.internal(), LISTENERS / LISTENERS_PER_CONNECTION).await? {
+        for _ in 0..LISTENERS_PER_CONNECTION {
+            let (channel, name, target, ready_tx) = (channel.clone(), name.clone(), target.server_id, ready_tx.clone());
             listeners.spawn(async move {
-                let mut discovery = Discovery::over(channel).await?;
+                let mut discovery = Discovery::with_channel(channel).await?;
                 discovery.next().await?;
                 // After an error, the receiver is gone.
-                let _ = ready.send(()).await;
+                let _ = ready_tx.send(()).await;
                 loop {
                     let assignment = discovery.next().await?;
-                    if assignment.owners.get(&name).is_some_and(|owner| owner.server_id == to) {
+                    if assignment.owners.get(&name).is_some_and(|owner| owner.server_id == target) {
                         return Ok::<Instant, tonic::Status>(Instant::now());
                     }
                 }
@@ -125,23 +124,23 @@ async fn notified(lab: &Lab) -> Result<Sample> {
         }
     }
     for _ in 0..LISTENERS {
-        tokio::time::timeout(PATIENCE, readies.recv()).await.context("some listeners received no assignment")?;
+        tokio::time::timeout(TIMEOUT, ready_rx.recv()).await.context("some listeners received no assignment")?;
     }
     let mut client = StreamingClient::new(connect(&cluster.internal()[0]).await?);
-    let ordered = Instant::now();
-    client.move_channel(MoveChannelRequest { channel: name.clone(), server_id: to.server_id }).await?;
-    let mut last = ordered;
-    while let Some(heard) =
-        tokio::time::timeout(PATIENCE, listeners.join_next()).await.context("some listeners were not notified")?
+    let requested_at = Instant::now();
+    client.move_channel(MoveChannelRequest { channel: name.clone(), server_id: target.server_id }).await?;
+    let mut last = requested_at;
+    while let Some(notified_at) =
+        tokio::time::timeout(TIMEOUT, listeners.join_next()).await.context("some listeners were not notified")?
     {
-        last = last.max(heard??);
+        last = last.max(notified_at??);
     }
-    Ok(Sample::new(NOTIFIED, (last - ordered).as_secs_f64()))
+    Ok(Sample::new(NOTIFICATION, (last - requested_at).as_secs_f64()))
 }
 
-/// Measures how many log entries are written while one node's session is renewed repeatedly.
-async fn kept(lab: &Lab) -> Result<Sample> {
-    let cluster = Cluster::start(lab, Side::Roost).await?;
+/// Measures how many Raft log entries are written while one node's session is renewed repeatedly.
+async fn measure_keep_alives(env: &BenchEnv) -> Result<Sample> {
+    let cluster = Cluster::start(env, Side::Roost).await?;
     let channel = connect(&cluster.internal()[0]).await?;
     let mut client = SessionClient::new(channel.clone());
     let request = RegisterRequest {
@@ -151,27 +150,27 @@ async fn kept(lab: &Lab) -> Result<Sample> {
         ttl_s: 60,
         ..RegisterRequest::default()
     };
-    let registered = client.register(request).await?.into_inner();
-    let (server_id, lease_id) = (registered.server_id, registered.lease_id);
-    let count = if lab.size == Size::Quick { KEEP_ALIVES_QUICK } else { KEEP_ALIVES_FULL };
-    let (requests, sent) = mpsc::channel(IN_FLIGHT);
-    let mut answers = client.keep_alive(ReceiverStream::new(sent)).await?.into_inner();
-    let (before, began) = (log_index(&cluster).await?, Instant::now());
+    let session = client.register(request).await?.into_inner();
+    let (server_id, lease_id) = (session.server_id, session.lease_id);
+    let count = if env.size == Size::Quick { KEEP_ALIVES_QUICK } else { KEEP_ALIVES_FULL };
+    let (requests, rx) = mpsc::channel(IN_FLIGHT);
+    let mut responses = client.keep_alive(ReceiverStream::new(rx)).await?.into_inner();
+    let (before, started) = (log_index(&cluster).await?, Instant::now());
     tokio::spawn(async move {
         for _ in 0..count {
-            // An error on the other side shows the reason.
+            // If the stream breaks, the response side reports the error.
             let _ = requests.send(KeepAliveRequest { server_id, lease_id, load: None }).await;
         }
     });
     for _ in 0..count {
-        match tokio::time::timeout(PATIENCE, answers.message()).await.context("no answer")?? {
-            Some(answer) if answer.alive => {}
+        match tokio::time::timeout(TIMEOUT, responses.message()).await.context("no answer")?? {
+            Some(response) if response.alive => {}
             other => bail!("not renewed: {other:?}"),
         }
     }
-    let (entries, took) = (log_index(&cluster).await? - before, began.elapsed());
-    let note = format!("{entries} entries, {count} keep-alives in {:.1} s", took.as_secs_f64());
-    Ok(Sample::new(KEPT, entries as f64 * 1000.0 / count as f64).with_note(&note))
+    let (entries, elapsed) = (log_index(&cluster).await? - before, started.elapsed());
+    let note = format!("{entries} entries, {count} keep-alives in {:.1} s", elapsed.as_secs_f64());
+    Ok(Sample::new(KEEP_ALIVE_COST, entries as f64 * 1000.0 / count as f64).with_note(&note))
 }
 
 async fn log_index(cluster: &Cluster) -> Result<u64> {

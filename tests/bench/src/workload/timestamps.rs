@@ -1,4 +1,4 @@
-//! Timestamps of Roost's oracle: through single calls, over the shared stream, and directly from the window.
+//! Measures Roost's timestamp oracle: through unary calls, over the shared stream, and on its in-memory window alone.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, bail};
 use roost_core::client::Timestamps;
-use roost_core::cluster::leader::tso::Window;
+use roost_core::cluster::leader::tso::TsoWindow;
 use roost_core::pb::rootcoord::AllocTimestampRequest;
 use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
 use tonic::Status;
@@ -15,17 +15,17 @@ use tonic::transport::Channel;
 use super::machine::Pinger;
 use crate::cluster::Cluster;
 use crate::cluster::Side;
-use crate::connect::{Share, connect_all};
-use crate::lab::Lab;
-use crate::load::{self, Amount, Client};
-use crate::milvus::accepted;
+use crate::connect::{ClientPool, connect_all};
+use crate::env::BenchEnv;
+use crate::load::{self, Client, RunLength};
+use crate::milvus::check_status;
 use crate::report::{Goal, Metric, Sample};
 
 const CLIENTS: usize = 256;
 const CONNECTIONS: usize = 8;
 /// Number of callers that share one stream.
 const STREAM_CLIENTS: usize = 4096;
-const ANSWER_IN: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 const ALLOCATIONS: u64 = 20_000_000;
 
 const UNARY: Metric = metric("timestamps: AllocTimestamp of 1", "/s", Goal::None);
@@ -41,102 +41,102 @@ const fn metric(workload: &'static str, unit: &'static str, goal: Goal) -> Metri
     Metric { workload, clients: CLIENTS as u64, unit, goal }
 }
 
-pub async fn run(lab: &Lab) -> Result<Vec<Sample>> {
-    let cluster = Cluster::start(lab, Side::Roost).await?;
-    let amount = Amount::For { warm_up: lab.warm_up(), measured: lab.measured() };
+pub async fn run(env: &BenchEnv) -> Result<Vec<Sample>> {
+    let cluster = Cluster::start(env, Side::Roost).await?;
+    let length = RunLength::Timed { warm_up: env.warm_up(), duration: env.duration() };
     let leader = cluster.internal()[cluster.leader().await?].clone();
     let channels = connect_all(&[leader], CONNECTIONS).await?;
-    let empty = load::run(Pinger::many(CLIENTS, &channels), amount, || cluster.cpu()).await?;
-    let unary = load::run(UnaryCaller::many(CLIENTS, &channels), amount, || cluster.cpu()).await?;
+    let empty = load::run(Pinger::new_many(CLIENTS, &channels), length, || cluster.cpu()).await?;
+    let unary = load::run(UnaryCaller::new_many(CLIENTS, &channels), length, || cluster.cpu()).await?;
     drop(channels);
     let timestamps = Timestamps::new(cluster.internal().to_vec(), None);
-    let sharers = StreamCaller::many(STREAM_CLIENTS, &timestamps);
-    let stream = load::run(sharers, amount, || cluster.cpu()).await?;
+    let callers = StreamCaller::new_many(STREAM_CLIENTS, &timestamps);
+    let stream = load::run(callers, length, || cluster.cpu()).await?;
     Ok(vec![
-        Sample::speed(EMPTY, &empty),
-        Sample::speed(UNARY, &unary),
+        Sample::throughput(EMPTY, &empty),
+        Sample::throughput(UNARY, &unary),
         Sample::new(UNARY_OVER_EMPTY, unary.per_second() / empty.per_second()),
-        Sample::speed(STREAM, &stream),
-        Sample::new(ALLOCATOR, tokio::task::spawn_blocking(allocate).await??),
+        Sample::throughput(STREAM, &stream),
+        Sample::new(ALLOCATOR, tokio::task::spawn_blocking(measure_window).await??),
     ])
 }
 
 /// Requests one timestamp after the other from the leader.
 struct UnaryCaller {
-    clients: Share<RootCoordClient<Channel>>,
-    order: Order,
+    clients: ClientPool<RootCoordClient<Channel>>,
+    checker: OrderChecker,
 }
 
 impl UnaryCaller {
-    fn many(count: usize, channels: &[Channel]) -> Vec<Self> {
-        let order = Order::default();
-        let asker = |index| UnaryCaller {
-            clients: Share::of(channels, index, count, RootCoordClient::new),
-            order: order.clone(),
+    fn new_many(count: usize, channels: &[Channel]) -> Vec<Self> {
+        let checker = OrderChecker::default();
+        let caller = |index| UnaryCaller {
+            clients: ClientPool::new(channels, index, count, RootCoordClient::new),
+            checker: checker.clone(),
         };
-        (0..count).map(asker).collect()
+        (0..count).map(caller).collect()
     }
 }
 
 impl Client for UnaryCaller {
     async fn call(&mut self) -> Result<(), Status> {
-        let before = self.order.answered();
+        let before = self.checker.latest();
         let request = AllocTimestampRequest { count: 1, ..Default::default() };
         let reply = self.clients.next().alloc_timestamp(request).await?.into_inner();
-        accepted(&reply.status.unwrap_or_default())?;
-        self.order.check(before, reply.timestamp)
+        check_status(&reply.status.unwrap_or_default())?;
+        self.checker.check(before, reply.timestamp)
     }
 }
 
 /// Takes one timestamp after the other from a stream that it shares with other callers.
 struct StreamCaller {
     timestamps: Timestamps,
-    order: Order,
+    checker: OrderChecker,
 }
 
 impl StreamCaller {
-    fn many(count: usize, timestamps: &Timestamps) -> Vec<Self> {
-        let order = Order::default();
-        (0..count).map(|_| StreamCaller { timestamps: timestamps.clone(), order: order.clone() }).collect()
+    fn new_many(count: usize, timestamps: &Timestamps) -> Vec<Self> {
+        let checker = OrderChecker::default();
+        (0..count).map(|_| StreamCaller { timestamps: timestamps.clone(), checker: checker.clone() }).collect()
     }
 }
 
 impl Client for StreamCaller {
     async fn call(&mut self) -> Result<(), Status> {
-        let before = self.order.answered();
-        let given = self.timestamps.allocate(1, ANSWER_IN).await;
-        self.order.check(before, given.map_err(|error| Status::unknown(error.to_string()))?)
+        let before = self.checker.latest();
+        let ts = self.timestamps.allocate(1, TIMEOUT).await;
+        self.checker.check(before, ts.map_err(|error| Status::unknown(error.to_string()))?)
     }
 }
 
 /// The largest timestamp that any caller has received. A later request must get a larger one.
 #[derive(Clone, Default)]
-struct Order {
+struct OrderChecker {
     largest: Arc<AtomicU64>,
 }
 
-impl Order {
-    fn answered(&self) -> u64 {
+impl OrderChecker {
+    fn latest(&self) -> u64 {
         self.largest.load(Ordering::Acquire)
     }
 
-    fn check(&self, before: u64, given: u64) -> Result<(), Status> {
-        if given <= before {
-            return Err(Status::data_loss(format!("received {given} after {before}")));
+    fn check(&self, before: u64, ts: u64) -> Result<(), Status> {
+        if ts <= before {
+            return Err(Status::data_loss(format!("received {ts} after {before}")));
         }
-        self.largest.fetch_max(given, Ordering::AcqRel);
+        self.largest.fetch_max(ts, Ordering::AcqRel);
         Ok(())
     }
 }
 
-/// Returns the timestamps per second of one thread that takes them singly and reads the clock each time.
-fn allocate() -> Result<f64> {
+/// Returns the rate of one thread that allocates timestamps one at a time and reads the clock for each.
+fn measure_window() -> Result<f64> {
     let now_ms = || SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64);
-    let window = Window::new(1, now_ms(), now_ms() + 3_600_000);
+    let window = TsoWindow::new(1, now_ms(), now_ms() + 3_600_000);
     let (started, mut last) = (Instant::now(), 0);
     for _ in 0..ALLOCATIONS {
-        match window.take(now_ms(), 1) {
-            Ok(given) if given > last => last = given,
+        match window.reserve(now_ms(), 1) {
+            Ok(ts) if ts > last => last = ts,
             other => bail!("{other:?} after {last}"),
         }
     }

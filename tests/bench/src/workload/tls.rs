@@ -1,4 +1,4 @@
-//! The cost of TLS for puts. A plain and an encrypted cluster take short turns, so that both meet the same machine.
+//! Measures the cost of TLS for puts. A plaintext and a TLS cluster alternate rapidly, so both see the same noise.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,26 +11,25 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::puts::Putter;
 use crate::cluster::{Cluster, Side};
-use crate::lab::Lab;
-use crate::load::{self, Amount};
+use crate::env::BenchEnv;
+use crate::load::{self, RunLength};
 use crate::report::{Goal, Metric, Sample};
 
 const CLIENTS: [usize; 3] = [1, 64, 256];
 const CONNECTIONS: usize = 9;
 const KEYS: u64 = 1000;
-const TURNS: u32 = 10;
+const SLICES: u32 = 10;
 
-pub async fn run(lab: &Lab) -> Result<Vec<Sample>> {
-    let folder = tempfile::tempdir_in(&lab.data)?;
-    let (settings, connector) = certificates(lab, folder.path())?;
-    let sides =
-        [Loaded::start(lab, "", &Connector::default()).await?, Loaded::start(lab, &settings, &connector).await?];
+pub async fn run(env: &BenchEnv) -> Result<Vec<Sample>> {
+    let dir = tempfile::tempdir_in(&env.data_dir)?;
+    let (settings, connector) = set_up_tls(env, dir.path())?;
+    let sides = [Bench::start(env, "", &Connector::default()).await?, Bench::start(env, &settings, &connector).await?];
     let mut samples = Vec::new();
     for clients in CLIENTS {
         let mut rates = [0.0; 2];
-        for turn in 0..TURNS as usize {
-            for side in [turn % 2, 1 - turn % 2] {
-                rates[side] += sides[side].rate(clients, lab.measured() / TURNS).await? / f64::from(TURNS);
+        for slice in 0..SLICES as usize {
+            for side in [slice % 2, 1 - slice % 2] {
+                rates[side] += sides[side].rate(clients, env.duration() / SLICES).await? / f64::from(SLICES);
             }
         }
         let [plain, encrypted] = rates;
@@ -44,36 +43,38 @@ pub async fn run(lab: &Lab) -> Result<Vec<Sample>> {
     Ok(samples)
 }
 
-/// Returns the nodes' settings and the clients' connector. The check that a node is ready has no TLS.
-fn certificates(lab: &Lab, folder: &Path) -> Result<(String, Connector)> {
-    let mut roostctl = Command::new(lab.roostd.with_file_name("roostctl"));
-    let made = roostctl.args(["cert", "create", "node", "--dir"]).arg(folder).output()?;
-    ensure!(made.status.success(), "roostctl cert create: {made:?}");
-    let [certificate, key, authority] = ["node/node.crt", "node/node.key", "ca.crt"].map(|name| folder.join(name));
-    let files = format!("certificate: {certificate:?}, key: {key:?}, authority: {authority:?}");
-    let connector = Connector::new(PemFile { path: authority, setting: "authority".to_owned() }, None, None)?;
+/// Returns the nodes' settings and the clients' connector. Plaintext clients stay allowed for the readiness check.
+fn set_up_tls(env: &BenchEnv, dir: &Path) -> Result<(String, Connector)> {
+    let mut roostctl = Command::new(env.roostd.with_file_name("roostctl"));
+    let output = roostctl.args(["cert", "create", "node", "--dir"]).arg(dir).output()?;
+    ensure!(output.status.success(), "roostctl cert create: {output:?}");
+    let [certificate, key, ca] = ["node/node.crt", "node/node.key", "ca.crt"].map(|name| dir.join(name));
+    let files = format!("certificate: {certificate:?}, key: {key:?}, authority: {ca:?}");
+    let connector = Connector::new(PemFile { path: ca, setting: "authority".to_owned() }, None, None)?;
     Ok((format!("tls: {{ mode: require, client: {{ mode: allow }}, {files} }}\n"), connector))
 }
 
-/// A cluster with the connections of its load.
-struct Loaded {
+/// A cluster and the load generator's connections to it.
+struct Bench {
     cluster: Cluster,
     channels: Vec<Channel>,
 }
 
-impl Loaded {
-    async fn start(lab: &Lab, settings: &str, connector: &Connector) -> Result<Self> {
-        let cluster = Cluster::start_with(lab, Side::Roost, settings).await?;
+impl Bench {
+    async fn start(env: &BenchEnv, settings: &str, connector: &Connector) -> Result<Self> {
+        let cluster = Cluster::start_with(env, Side::Roost, settings).await?;
         let mut channels = Vec::new();
         for address in cluster.endpoints().iter().cycle().take(CONNECTIONS) {
             let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
             channels.push(endpoint.connect_with_connector(connector.peer_service()).await?);
         }
-        Ok(Loaded { cluster, channels })
+        Ok(Bench { cluster, channels })
     }
 
-    async fn rate(&self, clients: usize, measured: Duration) -> Result<f64> {
-        let amount = Amount::For { warm_up: measured / 5, measured };
-        Ok(load::run(Putter::many(clients, &self.channels, KEYS), amount, || self.cluster.cpu()).await?.per_second())
+    async fn rate(&self, clients: usize, duration: Duration) -> Result<f64> {
+        let length = RunLength::Timed { warm_up: duration / 5, duration };
+        Ok(load::run(Putter::new_many(clients, &self.channels, KEYS), length, || self.cluster.cpu())
+            .await?
+            .per_second())
     }
 }

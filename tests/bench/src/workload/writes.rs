@@ -1,4 +1,4 @@
-//! Replicated writes: puts, and Roost's own changes of a collection compared with etcd's puts of the same size.
+//! Measures replicated writes. Both puts and AlterCollection are compared with etcd's puts of the same size.
 
 use anyhow::Result;
 use roost_core::pb::common::KeyValuePair;
@@ -10,11 +10,11 @@ use tonic::transport::Channel;
 use super::collections;
 use super::puts::{Putter, VALUE_BYTES};
 use crate::cluster::Side;
-use crate::connect::{Share, connect_all};
+use crate::connect::{ClientPool, connect_all};
+use crate::env::BenchEnv;
 use crate::full_log;
-use crate::lab::Lab;
-use crate::load::{Amount, Client};
-use crate::milvus::accepted;
+use crate::load::{Client, RunLength};
+use crate::milvus::check_status;
 use crate::report::{Goal, Metric, Sample};
 
 pub const CONNECTIONS: usize = 8;
@@ -26,7 +26,7 @@ const PUT: &str = "put of 256 B";
 const PUT_P99: &str = "put of 256 B: p99";
 const PUT_CPU: &str = "put of 256 B: servers' CPU";
 const CLIENTS: [usize; 3] = [1, 64, 256];
-const NATIVE: Metric = Metric {
+const ALTER: Metric = Metric {
     workload: "AlterCollection of a 256 B property over put",
     clients: 256,
     unit: "calls/s",
@@ -34,47 +34,47 @@ const NATIVE: Metric = Metric {
 };
 
 /// Returns the target for the rate of puts. A single client mostly waits for syncs, which take as long on both sides.
-pub fn least_ratio(clients: usize) -> Goal {
+pub fn put_goal(clients: usize) -> Goal {
     Goal::RatioAtLeast(if clients == 1 { 1.3 } else { 1.5 })
 }
 
-pub async fn run(lab: &Lab, side: Side) -> Result<Vec<Sample>> {
-    let cluster = full_log::start(lab, side).await?;
+pub async fn run(env: &BenchEnv, side: Side) -> Result<Vec<Sample>> {
+    let cluster = full_log::start(env, side).await?;
     let channels = connect_all(cluster.endpoints(), CONNECTIONS).await?;
-    let amount = Amount::For { warm_up: lab.warm_up(), measured: lab.measured() };
+    let length = RunLength::Timed { warm_up: env.warm_up(), duration: env.duration() };
     let mut samples = Vec::new();
     for clients in CLIENTS {
-        let outcome = full_log::run(&cluster, Putter::many(clients, &channels, KEYS), amount).await?;
-        let speed = Metric { workload: PUT, clients: clients as u64, unit: "puts/s", goal: least_ratio(clients) };
-        let p99 = Metric { workload: PUT_P99, unit: "ms", goal: Goal::RatioAtMost(1.0), ..speed };
-        samples.push(Sample::speed(speed, &outcome));
-        samples.push(Sample::cpu(PUT_CPU, speed, &outcome));
-        samples.push(Sample::new(p99, outcome.latency_ms(0.99)));
-        if side == Side::Etcd && clients as u64 == NATIVE.clients {
-            samples.push(Sample::speed(NATIVE, &outcome));
+        let stats = full_log::run(&cluster, Putter::new_many(clients, &channels, KEYS), length).await?;
+        let rate = Metric { workload: PUT, clients: clients as u64, unit: "puts/s", goal: put_goal(clients) };
+        let p99 = Metric { workload: PUT_P99, unit: "ms", goal: Goal::RatioAtMost(1.0), ..rate };
+        samples.push(Sample::throughput(rate, &stats));
+        samples.push(Sample::cpu(PUT_CPU, rate, &stats));
+        samples.push(Sample::new(p99, stats.latency_ms(0.99)));
+        if side == Side::Etcd && clients as u64 == ALTER.clients {
+            samples.push(Sample::throughput(ALTER, &stats));
         }
     }
     if side == Side::Roost {
         collections::create(&channels, COLLECTIONS).await?;
-        let clients = NATIVE.clients as usize;
-        let outcome = full_log::run(&cluster, Alterer::many(clients, &channels), amount).await?;
-        samples.push(Sample::speed(NATIVE, &outcome));
+        let clients = ALTER.clients as usize;
+        let stats = full_log::run(&cluster, Alterer::new_many(clients, &channels), length).await?;
+        samples.push(Sample::throughput(ALTER, &stats));
     }
     Ok(samples)
 }
 
 /// Sets a property of one collection after the other, to a new value each time.
 struct Alterer {
-    clients: Share<MilvusServiceClient<Channel>>,
+    clients: ClientPool<MilvusServiceClient<Channel>>,
     index: usize,
     callers: usize,
     calls: usize,
 }
 
 impl Alterer {
-    fn many(count: usize, channels: &[Channel]) -> Vec<Self> {
+    fn new_many(count: usize, channels: &[Channel]) -> Vec<Self> {
         let alterer = |index| Alterer {
-            clients: Share::of(channels, index, count, MilvusServiceClient::new),
+            clients: ClientPool::new(channels, index, count, MilvusServiceClient::new),
             index,
             callers: count,
             calls: 0,
@@ -94,6 +94,6 @@ impl Client for Alterer {
             properties: vec![KeyValuePair { key: "bench".to_owned(), value }],
             ..Default::default()
         };
-        accepted(&self.clients.next().alter_collection(request).await?.into_inner())
+        check_status(&self.clients.next().alter_collection(request).await?.into_inner())
     }
 }

@@ -1,5 +1,5 @@
-//! Draws the bytes of requests from their descriptors: mostly plausible ones, so that they get past the first checks,
-//! and some that are huge, deep or damaged.
+//! Generates random encoded requests from protobuf descriptors. Most are plausible, so that they pass the initial
+//! validation; some are huge, deeply nested or corrupt.
 
 use prost::encoding::{WireType, encode_key, encode_varint};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
@@ -8,13 +8,13 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
 const DEPTH_MAX: usize = 6;
-/// Just below the largest message that a node takes.
+/// Just below the maximum message size that a node accepts.
 const HUGE_BYTES: usize = 15 << 20;
 
-/// An item of a list that takes the most memory for its length, once it is parsed.
+/// The JSON array element that uses the most memory per input byte once parsed.
 const COSTLY_JSON: &str = "{\"a\":0},";
 
-/// Few names, so that calls meet the objects of earlier ones.
+/// A small set, so that requests hit objects created by earlier requests.
 const NAMES: &[&str] = &["a", "a", "a", "b", "c", "id", "vector", "default", "_default", "", "*"];
 const KEYS: &[&str] = &[
     "dim",
@@ -37,7 +37,7 @@ const KEYS: &[&str] = &[
     "enable_analyzer",
     "dynamicfield.enabled",
 ];
-/// No text names another machine.
+/// None of these strings refers to a remote host.
 const TEXTS: &[&str] = &[
     "0",
     "8",
@@ -69,64 +69,65 @@ const TEXTS: &[&str] = &[
 const NUMBERS: &[u64] =
     &[0, 1, 1, 2, 3, 5, 21, 23, 100, 101, 65_536, i32::MAX as u64, i64::MAX as u64, 1 << 63, u64::MAX];
 
-pub fn draw(dice: &mut StdRng, request: &MessageDescriptor) -> Vec<u8> {
-    let mut drawing = Drawing { huge_left: usize::from(dice.random_ratio(1, 40)), dice };
-    let mut bytes = drawing.message(request, 0);
-    if !bytes.is_empty() && dice.random_ratio(1, 10) {
-        let place = dice.random_range(0..bytes.len());
-        if dice.random() { bytes[place] = dice.random() } else { bytes.truncate(place) }
+pub fn generate(rng: &mut StdRng, request: &MessageDescriptor) -> Vec<u8> {
+    let mut generator = Generator { huge_budget: usize::from(rng.random_ratio(1, 40)), rng };
+    let mut bytes = generator.message(request, 0);
+    if !bytes.is_empty() && rng.random_ratio(1, 10) {
+        let index = rng.random_range(0..bytes.len());
+        if rng.random() { bytes[index] = rng.random() } else { bytes.truncate(index) }
     }
     bytes
 }
 
-struct Drawing<'d> {
-    dice: &'d mut StdRng,
-    huge_left: usize,
+struct Generator<'d> {
+    rng: &'d mut StdRng,
+    huge_budget: usize,
 }
 
-impl Drawing<'_> {
+impl Generator<'_> {
     fn message(&mut self, message: &MessageDescriptor, depth: usize) -> Vec<u8> {
         let mut bytes = Vec::new();
         for field in message.fields().filter(|_| depth < DEPTH_MAX) {
             let is_name = field.name().ends_with("name") && field.name() != "db_name";
             let count = match field.is_list() || field.is_map() {
-                true => self.dice.random_range(0..3),
-                false => usize::from(self.dice.random_ratio(if is_name { 9 } else { 4 }, 10)),
+                true => self.rng.random_range(0..3),
+                false => usize::from(self.rng.random_ratio(if is_name { 9 } else { 4 }, 10)),
             };
             for _ in 0..count {
                 bytes.extend(self.field(&field, depth));
             }
-            // A field that is no list may be repeated too.
-            if (field.is_list() || is_name) && self.is_huge() {
-                let item = if self.dice.random() { self.field(&field, DEPTH_MAX) } else { delimited(&field, &[]) };
+            // The wire format allows a singular field to repeat too.
+            if (field.is_list() || is_name) && self.choose_huge() {
+                let item =
+                    if self.rng.random() { self.field(&field, DEPTH_MAX) } else { encode_delimited(&field, &[]) };
                 bytes.extend(item.repeat(self.huge_bytes() / item.len()));
             }
         }
         bytes
     }
 
-    fn is_huge(&mut self) -> bool {
-        let is_huge = self.huge_left > 0 && self.dice.random_ratio(1, 3);
-        self.huge_left -= usize::from(is_huge);
+    fn choose_huge(&mut self) -> bool {
+        let is_huge = self.huge_budget > 0 && self.rng.random_ratio(1, 3);
+        self.huge_budget -= usize::from(is_huge);
         is_huge
     }
 
     fn huge_bytes(&mut self) -> usize {
-        HUGE_BYTES >> self.dice.random_range(0..10)
+        HUGE_BYTES >> self.rng.random_range(0..10)
     }
 
     fn field(&mut self, field: &FieldDescriptor, depth: usize) -> Vec<u8> {
         let mut bytes = Vec::new();
         let (wire_type, width) = match field.kind() {
-            Kind::Message(inner) => return delimited(field, &self.message(&inner, depth + 1)),
-            Kind::Bytes if field.name() == "schema" => return delimited(field, &self.schema(field, depth)),
-            Kind::String | Kind::Bytes => return delimited(field, self.text(field).as_bytes()),
+            Kind::Message(inner) => return encode_delimited(field, &self.message(&inner, depth + 1)),
+            Kind::Bytes if field.name() == "schema" => return encode_delimited(field, &self.schema(field, depth)),
+            Kind::String | Kind::Bytes => return encode_delimited(field, self.text(field).as_bytes()),
             Kind::Float | Kind::Fixed32 | Kind::Sfixed32 => (WireType::ThirtyTwoBit, 4),
             Kind::Double | Kind::Fixed64 | Kind::Sfixed64 => (WireType::SixtyFourBit, 8),
             _ => (WireType::Varint, 0),
         };
         encode_key(field.number(), wire_type, &mut bytes);
-        let number = NUMBERS.choose(self.dice).copied().unwrap_or(0);
+        let number = NUMBERS.choose(self.rng).copied().unwrap_or(0);
         if width == 0 {
             encode_varint(number, &mut bytes)
         } else {
@@ -143,24 +144,24 @@ impl Drawing<'_> {
     }
 
     fn text(&mut self, field: &FieldDescriptor) -> String {
-        let usual = match field.name() {
+        let candidates = match field.name() {
             "key" => KEYS,
             name if name.contains("name") => NAMES,
             _ => TEXTS,
         };
-        let pool = if self.dice.random_ratio(1, 10) { TEXTS } else { usual };
-        let text = pool.choose(self.dice).copied().unwrap_or_default();
-        if !self.is_huge() {
+        let pool = if self.rng.random_ratio(1, 10) { TEXTS } else { candidates };
+        let text = pool.choose(self.rng).copied().unwrap_or_default();
+        if !self.choose_huge() {
             return text.to_owned();
         }
-        match self.dice.random() {
+        match self.rng.random() {
             true => text.repeat(self.huge_bytes() / text.len().max(1)),
             false => format!("{{\"a\":[{}0]}}", COSTLY_JSON.repeat(self.huge_bytes() / COSTLY_JSON.len())),
         }
     }
 }
 
-fn delimited(field: &FieldDescriptor, content: &[u8]) -> Vec<u8> {
+fn encode_delimited(field: &FieldDescriptor, content: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode_key(field.number(), WireType::LengthDelimited, &mut bytes);
     encode_varint(content.len() as u64, &mut bytes);

@@ -4,27 +4,27 @@ use std::collections::BTreeSet;
 
 use crate::history::{Checker, Violation};
 
-/// The outcome of each creation.
+/// Collection names, grouped by the outcome of their create request.
 #[derive(Clone, Debug, Default)]
-pub struct Names {
+pub struct CreateOutcomes {
     pub acknowledged: BTreeSet<String>,
     pub rejected: BTreeSet<String>,
-    /// Every requested name.
     pub requested: BTreeSet<String>,
 }
 
-/// Compares the answers with the names that a node lists.
-pub fn listed(names: &Names, shown: &BTreeSet<String>, by: &str) -> Vec<Violation> {
-    let complain = |what: &str, some: Vec<&String>| {
-        (!some.is_empty()).then(|| Checker::Ddl.found(format!("{by} lists collections wrongly: {what}: {some:?}")))
+/// Checks the collections that a node lists against the recorded outcomes.
+pub fn check_listing(names: &CreateOutcomes, listed: &BTreeSet<String>, node: &str) -> Vec<Violation> {
+    let report = |problem: &str, offenders: Vec<&String>| {
+        (!offenders.is_empty())
+            .then(|| Checker::Ddl.violation(format!("{node} lists collections wrongly: {problem}: {offenders:?}")))
     };
-    let lost = names.acknowledged.difference(shown).collect();
-    let applied = names.rejected.intersection(shown).collect();
-    let strange = shown.difference(&names.requested).collect();
+    let lost = names.acknowledged.difference(listed).collect();
+    let applied = names.rejected.intersection(listed).collect();
+    let unexpected = listed.difference(&names.requested).collect();
     [
-        complain("acknowledged but missing", lost),
-        complain("rejected but present", applied),
-        complain("never requested", strange),
+        report("acknowledged but missing", lost),
+        report("rejected but present", applied),
+        report("never requested", unexpected),
     ]
     .into_iter()
     .flatten()
@@ -41,14 +41,15 @@ mod tests {
 
     #[test]
     fn lost_wrongly_applied_and_unknown_names_are_reported() {
-        let names = Names { acknowledged: set(&["a"]), rejected: set(&["r"]), requested: set(&["a", "r", "u"]) };
-        assert!(listed(&names, &set(&["a"]), "n").is_empty());
-        assert!(listed(&names, &set(&["a", "u"]), "n").is_empty(), "an unknown creation may have happened");
-        for (shown, expected) in
+        let names =
+            CreateOutcomes { acknowledged: set(&["a"]), rejected: set(&["r"]), requested: set(&["a", "r", "u"]) };
+        assert!(check_listing(&names, &set(&["a"]), "n").is_empty());
+        assert!(check_listing(&names, &set(&["a", "u"]), "n").is_empty(), "an unknown creation may have happened");
+        for (listed, expected) in
             [(set(&[]), "missing"), (set(&["a", "r"]), "rejected"), (set(&["a", "x"]), "never requested")]
         {
-            let found = listed(&names, &shown, "n");
-            assert!(found.len() == 1 && found[0].what.contains(expected), "{found:?}");
+            let found = check_listing(&names, &listed, "n");
+            assert!(found.len() == 1 && found[0].message.contains(expected), "{found:?}");
         }
     }
 }

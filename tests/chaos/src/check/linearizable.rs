@@ -1,8 +1,8 @@
-//! Checks the linearizability of one object, with the algorithm of Wing and Gong and Lowe's improvements. It searches
-//! for an order of the calls that respects real time and the object's model. It caches every visited pair of executed
-//! calls and state. If a call that has returned cannot be placed, it reverts the last choice.
+//! Checks the linearizability of one object, using the Wing and Gong algorithm with Lowe's improvements. It searches
+//! for an order of the calls that respects real time and the object's model, and caches every visited pair of
+//! linearized calls and state. It backtracks when a completed call cannot be linearized.
 //!
-//! An open call may be placed anywhere after its start. The search ends when all answered calls are placed.
+//! An open (unanswered) call may take effect any time after its start. Only completed calls must be linearized.
 
 use std::collections::HashSet;
 use std::hash::Hash;
@@ -23,7 +23,7 @@ pub trait Model {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Linearizable,
-    /// The call that cannot be placed, as its position in the history.
+    /// The history index of the call that cannot be linearized.
     Violated(usize),
     /// The maximum number of steps was reached.
     Undecided,
@@ -32,9 +32,9 @@ pub enum Verdict {
 /// Marks a missing entry and the two ends of the list.
 const NONE: usize = usize::MAX;
 
-/// Calls and returns in the order of time, as a linked list. Placed calls are removed and can be restored.
+/// A linked list of call and return events in time order. Linearized calls are unlinked, and relinked on backtracking.
 struct Events {
-    /// The number of the call, and whether this entry is its return.
+    /// The index of the call, and whether this entry is its return.
     entries: Vec<(usize, bool)>,
     next: Vec<usize>,
     previous: Vec<usize>,
@@ -44,31 +44,31 @@ struct Events {
 }
 
 impl Events {
-    fn of<I, O>(calls: &[Call<I, O>]) -> Self {
+    fn new<I, O>(calls: &[Call<I, O>]) -> Self {
         let mut times = Vec::with_capacity(calls.len() * 2);
-        for (place, call) in calls.iter().enumerate() {
-            times.push((call.called, false, place));
+        for (index, call) in calls.iter().enumerate() {
+            times.push((call.called, false, index));
             if call.answer.is_some() {
-                times.push((call.returned(), true, place));
+                times.push((call.returned(), true, index));
             }
         }
-        // At the same time, calls come before returns, so calls that touch count as concurrent.
+        // On equal timestamps calls sort before returns, so adjacent calls count as concurrent.
         times.sort_unstable();
         let count = times.len();
         let mut returns = vec![NONE; calls.len()];
-        for (at, (_, is_return, place)) in times.iter().enumerate() {
-            if *is_return && let Some(slot) = returns.get_mut(*place) {
-                *slot = at;
+        for (pos, (_, is_return, index)) in times.iter().enumerate() {
+            if *is_return && let Some(slot) = returns.get_mut(*index) {
+                *slot = pos;
             }
         }
-        let entries = times.into_iter().map(|(_, is_return, place)| (place, is_return)).collect();
-        let next = (1..=count).map(|at| if at == count { NONE } else { at }).collect();
-        let previous = (0..count).map(|at| at.checked_sub(1).unwrap_or(NONE)).collect();
+        let entries = times.into_iter().map(|(_, is_return, index)| (index, is_return)).collect();
+        let next = (1..=count).map(|pos| if pos == count { NONE } else { pos }).collect();
+        let previous = (0..count).map(|pos| pos.checked_sub(1).unwrap_or(NONE)).collect();
         Events { entries, next, previous, returns, first: if count == 0 { NONE } else { 0 } }
     }
 
-    fn unlink(&mut self, at: usize) {
-        let (previous, next) = (self.previous[at], self.next[at]);
+    fn unlink(&mut self, pos: usize) {
+        let (previous, next) = (self.previous[pos], self.next[pos]);
         match previous {
             NONE => self.first = next,
             _ => self.next[previous] = next,
@@ -78,90 +78,90 @@ impl Events {
         }
     }
 
-    fn relink(&mut self, at: usize) {
-        let (previous, next) = (self.previous[at], self.next[at]);
+    fn relink(&mut self, pos: usize) {
+        let (previous, next) = (self.previous[pos], self.next[pos]);
         match previous {
-            NONE => self.first = at,
-            _ => self.next[previous] = at,
+            NONE => self.first = pos,
+            _ => self.next[previous] = pos,
         }
         if next != NONE {
-            self.previous[next] = at;
+            self.previous[next] = pos;
         }
     }
 
     /// Removes a call and its return.
-    fn lift(&mut self, at: usize, call: usize) {
-        self.unlink(at);
+    fn lift(&mut self, pos: usize, call: usize) {
+        self.unlink(pos);
         if self.returns[call] != NONE {
             self.unlink(self.returns[call]);
         }
     }
 
-    /// Restores them in the opposite order.
-    fn put_back(&mut self, at: usize, call: usize) {
+    /// Undoes `lift`, in reverse order.
+    fn unlift(&mut self, pos: usize, call: usize) {
         if self.returns[call] != NONE {
             self.relink(self.returns[call]);
         }
-        self.relink(at);
+        self.relink(pos);
     }
 }
 
 /// Searches for a linearization of the calls, all of one object, in at most `budget` steps.
 pub fn check<M: Model>(calls: &[Call<M::Input, M::Output>], budget: u64) -> Verdict {
-    let mut events = Events::of(calls);
-    let mut unplaced = calls.iter().filter(|call| call.answer.is_some()).count();
+    let mut events = Events::new(calls);
+    let mut remaining = calls.iter().filter(|call| call.answer.is_some()).count();
     let mut state = M::State::default();
-    let mut placed: Vec<u64> = vec![0; calls.len().div_ceil(64)];
-    let mut reached: HashSet<(Vec<u64>, M::State)> = HashSet::new();
-    let mut choices: Vec<(usize, M::State)> = Vec::new();
-    // The return at which the search got furthest, which is the best evidence.
+    let mut linearized: Vec<u64> = vec![0; calls.len().div_ceil(64)];
+    let mut visited: HashSet<(Vec<u64>, M::State)> = HashSet::new();
+    let mut stack: Vec<(usize, M::State)> = Vec::new();
+    // One plus the index of the latest-returning call that blocked the search, which is the best one to report.
     let mut furthest = 0;
-    let mut at = events.first;
+    let mut pos = events.first;
     let mut steps = 0;
-    while unplaced > 0 {
+    while remaining > 0 {
         steps += 1;
         if steps > budget {
             return Verdict::Undecided;
         }
-        // At the end of the list only open calls are left. They cannot help the answered calls, which come earlier.
-        let entry = if at == NONE { None } else { Some(events.entries[at]) };
+        // Only open calls remain at the end of the list. They cannot affect the completed calls, which come earlier.
+        let entry = if pos == NONE { None } else { Some(events.entries[pos]) };
         match entry {
-            Some((place, false)) => {
-                let call = &calls[place];
-                let stepped = M::step(&state, &call.input, call.output());
+            Some((index, false)) => {
+                let call = &calls[index];
+                let next_state = M::step(&state, &call.input, call.output());
                 let mut advanced = false;
-                if let Some(after) = stepped {
-                    placed[place / 64] |= 1 << (place % 64);
-                    if reached.insert((placed.clone(), after.clone())) {
-                        choices.push((at, std::mem::replace(&mut state, after)));
-                        events.lift(at, place);
-                        unplaced -= usize::from(call.answer.is_some());
-                        at = events.first;
+                if let Some(after) = next_state {
+                    linearized[index / 64] |= 1 << (index % 64);
+                    if visited.insert((linearized.clone(), after.clone())) {
+                        stack.push((pos, std::mem::replace(&mut state, after)));
+                        events.lift(pos, index);
+                        remaining -= usize::from(call.answer.is_some());
+                        pos = events.first;
                         advanced = true;
                     } else {
-                        placed[place / 64] &= !(1 << (place % 64));
+                        linearized[index / 64] &= !(1 << (index % 64));
                     }
                 }
                 if !advanced {
-                    at = events.next[at];
+                    pos = events.next[pos];
                 }
             }
-            // A call that has returned is not placed yet: revert the last choice.
-            found => {
-                if let Some((place, _)) = found
-                    && (furthest == 0 || calls[place].returned() > calls[furthest - 1].returned())
+            // Reached the return of a call that is not linearized yet, so backtrack.
+            blocker => {
+                if let Some((index, _)) = blocker
+                    && (furthest == 0 || calls[index].returned() > calls[furthest - 1].returned())
                 {
-                    furthest = place + 1;
+                    furthest = index + 1;
                 }
-                let Some((chosen, before)) = choices.pop() else {
+                let Some((chosen, before)) = stack.pop() else {
                     return Verdict::Violated(furthest.saturating_sub(1));
                 };
-                let place = events.entries[chosen].0;
+                let index = events.entries[chosen].0;
                 state = before;
-                placed[place / 64] &= !(1 << (place % 64));
-                events.put_back(chosen, place);
-                unplaced += usize::from(calls[place].answer.is_some());
-                at = events.next[chosen];
+                linearized[index / 64] &= !(1 << (index % 64));
+                events.unlift(chosen, index);
+                remaining += usize::from(calls[index].answer.is_some());
+                pos = events.next[chosen];
             }
         }
     }
@@ -173,7 +173,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::check::key::{Input, Key, Output};
+    use crate::check::key::{Input, KeyModel, Output};
 
     fn call(called: u64, returned: u64, input: Input, output: Output) -> Call<Input, Output> {
         Call { called, answer: Some((returned, output)), input, by: String::new() }
@@ -184,7 +184,7 @@ mod tests {
     }
 
     fn verdict(calls: &[Call<Input, Output>]) -> Verdict {
-        check::<Key>(calls, 1_000_000)
+        check::<KeyModel>(calls, 1_000_000)
     }
 
     #[test]
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn a_lost_update_is_detected() {
-        let taken = |found| Output::Swapped { done: true, found };
+        let taken = |blocker| Output::Swapped { done: true, found: blocker };
         let swaps = [
             call(0, 1, Input::Put(1), Output::Done),
             call(2, 9, Input::Swap { expected: Some(1), new: 2 }, taken(None)),
@@ -227,20 +227,20 @@ mod tests {
     fn a_search_without_a_result_ends() {
         let mut calls: Vec<_> = (0..40).map(|n| open(0, Input::Put(n))).collect();
         calls.push(call(1, 2, Input::Get, Output::Got(Some(99))));
-        assert_eq!(check::<Key>(&calls, 10_000), Verdict::Undecided);
+        assert_eq!(check::<KeyModel>(&calls, 10_000), Verdict::Undecided);
     }
 
     /// Tries every order.
     fn by_brute_force(calls: &[Call<Input, Output>], done: &mut Vec<usize>, state: Option<u64>) -> bool {
-        let left = |place: &usize| !done.contains(place);
-        if (0..calls.len()).filter(left).all(|place| calls[place].answer.is_none()) {
+        let left = |index: &usize| !done.contains(index);
+        if (0..calls.len()).filter(left).all(|index| calls[index].answer.is_none()) {
             return true;
         }
         let candidates: Vec<usize> = (0..calls.len()).filter(left).collect();
-        for place in &candidates {
-            let first = candidates.iter().all(|other| calls[*other].returned() >= calls[*place].called);
-            if first && let Some(after) = Key::step(&state, &calls[*place].input, calls[*place].output()) {
-                done.push(*place);
+        for index in &candidates {
+            let first = candidates.iter().all(|other| calls[*other].returned() >= calls[*index].called);
+            if first && let Some(after) = KeyModel::step(&state, &calls[*index].input, calls[*index].output()) {
+                done.push(*index);
                 if by_brute_force(calls, done, after) {
                     return true;
                 }
@@ -250,54 +250,54 @@ mod tests {
         false
     }
 
-    fn some_call() -> impl Strategy<Value = Call<Input, Output>> {
+    fn arb_call() -> impl Strategy<Value = Call<Input, Output>> {
         let value = || 1..4u64;
         let maybe = || proptest::option::of(1..4u64);
         let kinds = prop_oneof![
-            maybe().prop_map(|found| (Input::Get, Output::Got(found))),
+            maybe().prop_map(|blocker| (Input::Get, Output::Got(blocker))),
             (value(), maybe()).prop_map(|(new, old)| (Input::Put(new), Output::Was(old))),
             maybe().prop_map(|old| (Input::Delete, Output::Was(old))),
-            (maybe(), value(), any::<bool>(), maybe()).prop_map(|(expected, new, done, found)| (
+            (maybe(), value(), any::<bool>(), maybe()).prop_map(|(expected, new, done, blocker)| (
                 Input::Swap { expected, new },
-                Output::Swapped { done, found }
+                Output::Swapped { done, found: blocker }
             )),
         ];
         (0..20u64, 1..8u64, kinds, proptest::bool::weighted(0.8)).prop_map(|(called, took, (input, output), known)| {
-            let answer = known.then_some((called + took, output));
-            Call { called, answer, input, by: String::new() }
+            let response = known.then_some((called + took, output));
+            Call { called, answer: response, input, by: String::new() }
         })
     }
 
-    /// A history that is correct by construction: calls take effect one after the other, each at a moment within it.
+    /// A history that is correct by construction: calls take effect in sequence, each within its own interval.
     fn correct_history() -> impl Strategy<Value = Vec<Call<Input, Output>>> {
         let one = (0..4u8, 1..6u64, 0..5u64, 0..5u64, proptest::bool::weighted(0.9), proptest::option::of(1..6u64));
         proptest::collection::vec(one, 1..60).prop_map(|made| {
             let mut state: Option<u64> = None;
             let mut calls = Vec::new();
-            for (place, (kind, new, before, after, known, expected)) in made.into_iter().enumerate() {
-                let moment = place as u64 * 2 + 10;
-                let found = state;
+            for (index, (kind, new, before, after, known, expected)) in made.into_iter().enumerate() {
+                let moment = index as u64 * 2 + 10;
+                let blocker = state;
                 let (input, output) = match kind {
-                    0 => (Input::Get, Output::Got(found)),
+                    0 => (Input::Get, Output::Got(blocker)),
                     1 => {
                         state = Some(new);
-                        (Input::Put(new), Output::Was(found))
+                        (Input::Put(new), Output::Was(blocker))
                     }
                     2 => {
                         state = None;
-                        (Input::Delete, Output::Was(found))
+                        (Input::Delete, Output::Was(blocker))
                     }
                     _ => {
-                        let done = found == expected;
-                        state = if done { Some(new) } else { found };
+                        let done = blocker == expected;
+                        state = if done { Some(new) } else { blocker };
                         (
                             Input::Swap { expected, new },
-                            Output::Swapped { done, found: if done { None } else { found } },
+                            Output::Swapped { done, found: if done { None } else { blocker } },
                         )
                     }
                 };
-                let answer = known.then_some((moment + after, output));
-                calls.push(Call { called: moment - before, answer, input, by: String::new() });
+                let response = known.then_some((moment + after, output));
+                calls.push(Call { called: moment - before, answer: response, input, by: String::new() });
             }
             calls
         })
@@ -310,7 +310,7 @@ mod tests {
         }
 
         #[test]
-        fn small_histories_get_the_verdict_of_brute_force(calls in proptest::collection::vec(some_call(), 1..6)) {
+        fn small_histories_get_the_verdict_of_brute_force(calls in proptest::collection::vec(arb_call(), 1..6)) {
             let expected = by_brute_force(&calls, &mut Vec::new(), None);
             prop_assert_eq!(verdict(&calls) == Verdict::Linearizable, expected);
         }

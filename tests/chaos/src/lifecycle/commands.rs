@@ -1,4 +1,4 @@
-//! Every command of `roostctl` only reads, is part of a step, or is excused. So a new feature cannot stay outside.
+//! Checks that every `roostctl` command is read-only, used by a step, or exempt, so that no new feature goes untested.
 
 use std::path::Path;
 
@@ -7,8 +7,7 @@ use anyhow::{Result, ensure};
 use super::routines::ROUTINES;
 use crate::ctl::Roostctl;
 
-/// The last words of the commands that change nothing.
-const READING: &[&str] = &[
+const READ_ONLY_VERBS: &[&str] = &[
     "bundle",
     "completion",
     "decode",
@@ -34,8 +33,8 @@ const READING: &[&str] = &[
     "version",
 ];
 
-/// The commands of steps other than the routines.
-const IN_STEPS: &[&str] = &[
+/// Commands used by steps other than the routines.
+const USED_BY_STEPS: &[&str] = &[
     "backup now",
     "backup restore",
     "cluster recover",
@@ -56,8 +55,8 @@ const IN_STEPS: &[&str] = &[
     "member remove",
 ];
 
-/// The beginnings of commands, with the reason why no step gives them.
-const EXCUSED: &[(&str, &str)] = &[
+/// Command prefixes, each with the reason why no step runs it.
+const EXEMPT: &[(&str, &str)] = &[
     ("backup remove", "the rotation of backups proposes the same command"),
     ("backup skip-wal", "it gives up rows on purpose, after which the model would be wrong"),
     ("broadcast cancel", "it gives up a message on purpose, after which the model would be wrong"),
@@ -80,24 +79,24 @@ const EXCUSED: &[(&str, &str)] = &[
     ("tso now", "it only takes a timestamp"),
 ];
 
-fn is_known(command: &str) -> bool {
-    let begins = |line: &str, start: &str| format!("{line} ").starts_with(&format!("{start} "));
-    command.rsplit(' ').next().is_some_and(|verb| READING.contains(&verb))
-        || IN_STEPS.contains(&command)
-        || ROUTINES.iter().copied().flatten().any(|[line, ..]| begins(line, command))
-        || EXCUSED.iter().any(|(start, _)| begins(command, start))
+fn is_covered(command: &str) -> bool {
+    let has_prefix = |line: &str, prefix: &str| format!("{line} ").starts_with(&format!("{prefix} "));
+    command.rsplit(' ').next().is_some_and(|verb| READ_ONLY_VERBS.contains(&verb))
+        || USED_BY_STEPS.contains(&command)
+        || ROUTINES.iter().copied().flatten().any(|[line, ..]| has_prefix(line, command))
+        || EXEMPT.iter().any(|(prefix, _)| has_prefix(command, prefix))
 }
 
-pub fn check_all_are_known(roostd: &Path) -> Result<()> {
-    let roostctl = Roostctl::beside(roostd, Vec::new());
+pub fn check_all_covered(roostd: &Path) -> Result<()> {
+    let roostctl = Roostctl::next_to(roostd, Vec::new());
     let mut commands = Vec::new();
     for noun in roostctl.subcommands(&[])? {
         let verbs = roostctl.subcommands(&[&noun])?;
         commands.extend(verbs.is_empty().then(|| noun.clone()));
         commands.extend(verbs.iter().map(|verb| format!("{noun} {verb}")));
     }
-    ensure!(commands.len() > IN_STEPS.len(), "the help of roostctl lists only {commands:?}");
-    commands.retain(|command| !is_known(command));
+    ensure!(commands.len() > USED_BY_STEPS.len(), "the help of roostctl lists only {commands:?}");
+    commands.retain(|command| !is_covered(command));
     ensure!(commands.is_empty(), "make steps of these commands, or excuse them in {}: {commands:?}", file!());
     Ok(())
 }

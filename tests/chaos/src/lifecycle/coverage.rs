@@ -1,5 +1,5 @@
-//! Counts the runs that have reached each kind of problem, and each rare branch. A rare branch is one that logs a
-//! warning or an error, so the list follows the sources.
+//! Counts how many runs hit each problem kind and each rare branch. A rare branch is one that logs a warning or an
+//! error, so the list is extracted from the source code.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,8 +7,8 @@ use std::path::Path;
 
 use anyhow::Result;
 
-const CHECKOUT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
-/// A shorter part of a message could be found in others.
+const REPO_ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+/// A shorter fragment could also match other messages.
 const MESSAGE_BYTES_MIN: usize = 12;
 
 pub struct Coverage {
@@ -17,12 +17,12 @@ pub struct Coverage {
 }
 
 impl Coverage {
-    pub fn of_sources() -> Result<Self> {
-        let page = fs::read_to_string(Path::new(CHECKOUT).join("docs/reference/problems.md"))?;
+    pub fn from_sources() -> Result<Self> {
+        let page = fs::read_to_string(Path::new(REPO_ROOT).join("docs/reference/problems.md"))?;
         let kinds = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
         let problems = kinds.map(|kind| (kind.to_owned(), 0)).collect();
         let mut coverage = Coverage { problems, branches: BTreeMap::new() };
-        ["src", "raft/src"].iter().try_for_each(|folder| coverage.find_branches(&Path::new(CHECKOUT).join(folder)))?;
+        ["src", "raft/src"].iter().try_for_each(|dir| coverage.find_branches(&Path::new(REPO_ROOT).join(dir)))?;
         Ok(coverage)
     }
 
@@ -49,20 +49,20 @@ impl Coverage {
         let lines = self.problems.iter().chain(&self.branches).map(|(name, runs)| format!("{runs:6} {name}\n"));
         fs::write(file, lines.collect::<String>())?;
         let [problems, branches] = [&self.problems, &self.branches]
-            .map(|all| format!("{} of {}", all.values().filter(|runs| **runs > 0).count(), all.len()));
+            .map(|counts| format!("{} of {}", counts.values().filter(|runs| **runs > 0).count(), counts.len()));
         println!("lifecycle: reached {problems} problems and {branches} rare branches; see {}", file.display());
         Ok(())
     }
 }
 
-/// Returns the longest fixed part of each warning and error in a source.
+/// Returns the longest constant fragment of each warning and error message in a source file.
 fn messages(source: &str) -> impl Iterator<Item = &str> {
     let calls = ["tracing::warn!(", "tracing::error!("].into_iter().flat_map(|start| source.split(start).skip(1));
     let longest_parts = calls.filter_map(|call| {
         let end = [");", "\")"].iter().filter_map(|end| call.find(end)).min()?;
         let literals = call[..end].split('"').skip(1).step_by(2);
         literals
-            .flat_map(|text| text.split(|at: char| at.is_numeric() || "{}\\".contains(at)))
+            .flat_map(|text| text.split(|ch: char| ch.is_numeric() || "{}\\".contains(ch)))
             .map(str::trim)
             .max_by_key(|part| part.len())
     });

@@ -1,4 +1,4 @@
-//! The steps after which another cluster owns the state: restores, recoveries, drills and exports.
+//! Lifecycle steps that hand the state over to another cluster: restores, recoveries, restore drills and exports.
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -12,33 +12,34 @@ use roost_core::pb::sim::Power;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::checks::{EXIT_DISK, PAUSE, Promise, has_shipped_timeouts, insist, items};
-use super::clients::{read_keys, write_aside};
-use super::disks::copy_folder;
+use super::checks::{EXIT_DISK, Promise, RETRY_DELAY, insist, items, uses_default_timeouts};
+use super::clients::{read_keys, write_untracked};
+use super::disks::copy_dir;
 use super::runner::is_simulated;
-use super::site::{Impairment, SharedPlaces, Site};
-use super::world::{KnownBackup, World};
-use crate::load::rows::NAME;
+use super::site::{Impairment, Site, StorageDirs};
+use super::world::{TrackedBackup, World};
 use crate::support::ports::Addresses;
+use crate::workload::rows::COLLECTION;
 
-/// The time of an election and some writes.
-const CHANCE: Duration = Duration::from_secs(6);
-const SHIPPED_MARKER_TIME: Duration = Duration::from_secs(150);
-const ETCD_PORTS: u64 = 8;
+/// Long enough for an election and a few writes.
+const SETTLE_TIME: Duration = Duration::from_secs(6);
+const DEFAULT_MARKER_EXPIRY: Duration = Duration::from_secs(150);
+const ETCD_PORT_SLOT: u64 = 8;
 
 impl World<'_> {
-    pub async fn back_up(&mut self) -> Result<KnownBackup> {
-        let made = self.site.command("backup now").await?;
-        let name = made["name"].as_str().with_context(|| format!("no name in {made}"))?.to_owned();
+    pub async fn back_up(&mut self) -> Result<TrackedBackup> {
+        let output = self.site.command("backup now").await?;
+        let name = output["name"].as_str().with_context(|| format!("no name in {output}"))?.to_owned();
         let backup =
-            KnownBackup { name, keys: self.model.keys.clone(), later_rows: BTreeSet::new(), dropped_rows: None };
+            TrackedBackup { name, keys: self.model.keys.clone(), later_imports: BTreeSet::new(), dropped_rows: None };
         Ok(self.backup.insert(backup).clone())
     }
 
-    /// Returns a backup that the model can follow and that is still kept.
-    async fn usable_backup(&mut self) -> Result<KnownBackup> {
-        let is_kept = |backup: &KnownBackup| self.site.places.backups.join(format!("{}.json", backup.name)).exists();
-        match self.backup.clone().filter(is_kept) {
+    /// Returns the tracked backup if it is still retained, and otherwise takes a new one.
+    async fn usable_backup(&mut self) -> Result<TrackedBackup> {
+        let is_retained =
+            |backup: &TrackedBackup| self.site.dirs.backups.join(format!("{}.json", backup.name)).exists();
+        match self.backup.clone().filter(is_retained) {
             Some(backup) => Ok(backup),
             None => self.back_up().await,
         }
@@ -48,39 +49,39 @@ impl World<'_> {
         self.site.is_whole() && self.older.is_empty()
     }
 
-    /// With `left_out`, that node misses the restore, and returns with its old disk.
-    pub async fn restore(&mut self, left_out: Option<usize>) -> Result<()> {
+    /// The `skipped` node is not restored, and restarts with its old disk.
+    pub async fn restore(&mut self, skipped: Option<usize>) -> Result<()> {
         if !self.may_hand_over() {
             return Ok(());
         }
         let backup = self.usable_backup().await?;
-        self.power_workers(Power::Crashed).await?;
+        self.set_worker_power(Power::Crashed).await?;
         self.site.kill_all()?;
-        for node in self.site.all().filter(|node| Some(*node) != left_out) {
-            self.site.offline(node, &format!("backup restore {}", backup.name)).await?;
+        for node in self.site.indexes().filter(|node| Some(*node) != skipped) {
+            self.site.offline_command(node, &format!("backup restore {}", backup.name)).await?;
         }
-        left_out.inspect(|node| self.site.impairments[*node] = Some(Impairment::Foreign));
+        skipped.inspect(|node| self.site.impairments[*node] = Some(Impairment::ForeignDisk));
         self.site.start_all()?;
-        // Its clock stands in the future, so another restore would repeat the terms of the channels.
-        self.backup.take_if(|_| self.have_clocks_leapt);
+        // The backup's clock is in the future, so restoring it again would reuse channel terms.
+        self.backup.take_if(|_| self.have_clocks_jumped);
         self.model.keys = backup.keys.clone();
-        self.model.rows = backup.dropped_rows.clone().unwrap_or_else(|| &self.model.rows - &backup.later_rows);
-        self.go_on_as_new_cluster(backup.dropped_rows.is_some()).await
+        self.model.rows = backup.dropped_rows.clone().unwrap_or_else(|| &self.model.rows - &backup.later_imports);
+        self.resume_as_new_cluster(backup.dropped_rows.is_some()).await
     }
 
-    async fn go_on_as_new_cluster(&mut self, is_dropped: bool) -> Result<()> {
-        self.volumes.clear();
+    async fn resume_as_new_cluster(&mut self, is_dropped: bool) -> Result<()> {
+        self.volume_copies.clear();
         self.check_keys().await?;
         self.site.expect_problem(&["gc_held"]).await?;
-        self.power_workers(Power::Running).await?;
+        self.set_worker_power(Power::Running).await?;
         if is_dropped {
             self.undrop().await?;
         }
-        self.describe().await?;
+        self.refresh_schema().await?;
         self.check_rows().await
     }
 
-    /// The logs keep the drop, so the manual says to drop and undrop the collection afterwards.
+    /// The drop is still in the WALs after the restore, so the manual says to drop and undrop the collection.
     pub async fn restore_dropped(&mut self) -> Result<()> {
         if !self.may_hand_over() || self.has_troubled_workers {
             return Ok(());
@@ -88,20 +89,20 @@ impl World<'_> {
         self.check_snapshot().await?;
         self.flush().await?;
         self.back_up().await?;
-        self.site.command(&format!("collection drop {NAME}")).await?;
+        self.site.command(&format!("collection drop {COLLECTION}")).await?;
         self.restore(None).await?;
         self.renew_channels(false).await
     }
 
-    /// The others must go on.
+    /// Restores a backup on one node only. The other nodes must keep serving.
     pub async fn restore_only(&mut self, node: usize) -> Result<()> {
         if !self.may_hand_over() {
             return Ok(());
         }
         let backup = self.usable_backup().await?;
         self.site.nodes[node].kill()?;
-        self.site.offline(node, &format!("backup restore {}", backup.name)).await?;
-        self.site.impairments[node] = Some(Impairment::Foreign);
+        self.site.offline_command(node, &format!("backup restore {}", backup.name)).await?;
+        self.site.impairments[node] = Some(Impairment::ForeignDisk);
         self.site.nodes[node].start()?;
         self.site.expect_problem(&["member_foreign", "member_down"]).await?;
         self.put().await
@@ -111,58 +112,61 @@ impl World<'_> {
         if !self.may_hand_over() {
             return Ok(());
         }
-        self.power_workers(Power::Crashed).await?;
+        self.set_worker_power(Power::Crashed).await?;
         self.check_keys_at(survivor).await?;
         self.recover_stopped(survivor).await
     }
 
     pub async fn recover_stopped(&mut self, survivor: usize) -> Result<()> {
         self.site.kill_all()?;
-        self.site.offline(survivor, "cluster recover").await?;
-        self.site.impairments = self.site.all().map(|node| (node != survivor).then_some(Impairment::Foreign)).collect();
+        self.site.offline_command(survivor, "cluster recover").await?;
+        self.site.impairments =
+            self.site.indexes().map(|node| (node != survivor).then_some(Impairment::ForeignDisk)).collect();
         self.site.nodes[survivor].start()?;
         self.backup = None;
-        self.go_on_as_new_cluster(false).await?;
-        let old = self.site.all().filter(|node| *node != survivor);
+        self.resume_as_new_cluster(false).await?;
+        let old = self.site.indexes().filter(|node| *node != survivor);
         old.clone().try_for_each(|node| self.site.nodes[node].start())?;
-        let began = Instant::now();
+        let started = Instant::now();
         for node in old {
-            while self.site.nodes[node].runs()? && began.elapsed() < CHANCE {
-                let written = timeout(CHANCE, write_aside(&self.site.at(node))).await;
-                let is_refused = !matches!(written, Ok(Ok(())));
-                Promise::OneOwner.require(is_refused, || format!("the old node {} takes writes", node + 1))?;
-                sleep(PAUSE).await;
+            while self.site.nodes[node].is_running()? && started.elapsed() < SETTLE_TIME {
+                let result = timeout(SETTLE_TIME, write_untracked(&self.site.addrs(node))).await;
+                let is_refused = !matches!(result, Ok(Ok(())));
+                Promise::SingleOwner.require(is_refused, || format!("the old node {} takes writes", node + 1))?;
+                sleep(RETRY_DELAY).await;
             }
-            self.expect_exit(node, EXIT_DISK, Promise::OneOwner).await?;
+            self.expect_exit(node, EXIT_DISK, Promise::SingleOwner).await?;
         }
         self.site.expect_problem(&["few_voters"]).await?;
-        self.cure_and_check().await
+        self.heal_and_check().await
     }
 
-    /// The operator of the copy does what its problems advise, and then tries everything that deletes.
+    /// Restores a backup at a second site, applies the suggested remedies there, and tries everything that deletes
+    /// files.
     pub async fn drill(&mut self, has_own_bucket: bool) -> Result<()> {
         if !self.older.is_empty() {
             return Ok(());
         }
         let backup = self.usable_backup().await?;
-        let name = self.model.name();
+        let name = self.model.next_name();
         let home = self.home().join(format!("drill-{name}"));
-        let mut places: SharedPlaces = self.site.places.clone();
+        let mut dirs: StorageDirs = self.site.dirs.clone();
         if has_own_bucket {
-            places.store = home.join("store");
-            copy_folder(&self.site.places.store, &places.store)?;
+            dirs.store = home.join("store");
+            copy_dir(&self.site.dirs.store, &dirs.store)?;
         }
-        let mut copy = Site::new(&home, &self.tools.program, places, self.site.nodes.len(), Some(&self.site))?;
-        for node in copy.all() {
-            copy.offline(node, &format!("backup restore {}", backup.name)).await?;
+        let mut copy = Site::new(&home, &self.env.program, dirs, self.site.nodes.len(), Some(&self.site))?;
+        for node in copy.indexes() {
+            copy.offline_command(node, &format!("backup restore {}", backup.name)).await?;
         }
         let (manifests, listed) = (self.manifests()?, self.listed_manifests().await?);
         copy.start_all()?;
-        let keys = insist(Promise::Progress, async || read_keys(&copy.serving()).await).await?;
+        let keys = insist(Promise::Progress, async || read_keys(&copy.any_healthy()).await).await?;
         Promise::Keys.require(keys == backup.keys, || "the copy has other keys than its backup".to_owned())?;
-        let is_released = try_to_release(&copy).await?;
-        Promise::OneOwner.require(has_own_bucket || !is_released, || "two clusters delete in one bucket".to_owned())?;
-        copy.command(&format!("collection drop {NAME}")).await?;
+        let is_released = try_release_gc(&copy).await?;
+        Promise::SingleOwner
+            .require(has_own_bucket || !is_released, || "two clusters delete in one bucket".to_owned())?;
+        copy.command(&format!("collection drop {COLLECTION}")).await?;
         for _ in 0..3 {
             copy.command("backup now").await?;
             let _ = copy.try_command("gc run --wait").await;
@@ -171,7 +175,7 @@ impl World<'_> {
         copy.check_no_panic()?;
         drop(copy);
         insist(Promise::Backups, async || {
-            // The original may make a backup meanwhile, and remove one itself.
+            // The original cluster may take a backup in the meantime, and rotate out an old one.
             let removed = &listed - &self.listed_manifests().await.map_err(|error| error.to_string())?;
             let deleted = manifests.iter().find(|manifest| !manifest.exists() && !removed.contains(*manifest));
             deleted.map_or(Ok(()), |manifest| Err(format!("the copy has deleted {manifest:?} of the original")))
@@ -180,113 +184,114 @@ impl World<'_> {
         self.site.check_files().await
     }
 
-    /// A trial of one node on the machine of a member that is down. The others must go on.
+    /// Restores a single-node trial cluster on the machine of a member that is down. The other nodes must keep serving.
     pub async fn drill_on_spare(&mut self, node: usize) -> Result<()> {
         if !self.may_hand_over() {
             return Ok(());
         }
         let backup = self.usable_backup().await?;
         self.kill(node).await?;
-        let name = self.model.name();
+        let name = self.model.next_name();
         let home = self.home().join(format!("spare-{name}"));
-        let mut trial = Site::lone_node(&self.site.at(node), &home, &self.site.places.backups, &self.tools.program)?;
+        let mut trial =
+            Site::standalone_node(&self.site.addrs(node), &home, &self.site.dirs.backups, &self.env.program)?;
         let config = format!("--config={}", trial.config_file().display());
-        let restored = self.site.roostctl(&[]).json(&["--yes", "backup", "restore", &backup.name, &config]).await;
-        restored.map_err(|failed| Promise::Progress.broken(failed.text))?;
-        // They would take the trial for their cluster.
-        self.power_workers(Power::Crashed).await?;
+        let result = self.site.roostctl(&[]).run_json(&["--yes", "backup", "restore", &backup.name, &config]).await;
+        result.map_err(|err| Promise::Progress.violation(err.text))?;
+        // The workers would mistake the trial cluster for their own.
+        self.set_worker_power(Power::Crashed).await?;
         trial.start()?;
-        insist(Promise::Progress, async || read_keys(&self.site.at(node)).await).await?;
-        // Nothing shows that a roll call has let the nodes be. They make one each second.
-        sleep(CHANCE / 2).await;
+        insist(Promise::Progress, async || read_keys(&self.site.addrs(node)).await).await?;
+        // Nodes probe their peers every second. A probe that has no effect cannot be observed, so just wait.
+        sleep(SETTLE_TIME / 2).await;
         trial.kill()?;
-        self.power_workers(Power::Running).await?;
+        self.set_worker_power(Power::Running).await?;
         self.check_running()?;
         self.put().await?;
         self.check_rows().await
     }
 
-    /// Returns the manifests of the backups that the original keeps, even if they are missing.
+    /// Returns the manifest paths of the backups that the original cluster lists, even if the files are missing.
     async fn listed_manifests(&self) -> Result<BTreeSet<PathBuf>> {
         let listed = self.site.command("backup list").await?;
         let names = items(&listed["backups"]).iter().filter_map(|backup| backup["name"].as_str());
-        Ok(names.map(|name| self.site.places.backups.join(format!("{name}.json"))).collect())
+        Ok(names.map(|name| self.site.dirs.backups.join(format!("{name}.json"))).collect())
     }
 
-    /// Returns the manifests of the backups at the original's URL.
+    /// Returns the manifest files in the original cluster's backup directory.
     fn manifests(&self) -> Result<Vec<PathBuf>> {
-        let files = fs::read_dir(&self.site.places.backups)?.map(|entry| Ok(entry?.path()));
+        let files = fs::read_dir(&self.site.dirs.backups)?.map(|entry| Ok(entry?.path()));
         let mut files = files.collect::<Result<Vec<_>>>()?;
         files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
         Ok(files)
     }
 
-    pub async fn export(&mut self, imports: bool) -> Result<()> {
+    pub async fn export(&mut self, reimport: bool) -> Result<()> {
         if !self.older.is_empty() || self.has_troubled_workers {
             return Ok(());
         }
-        self.power_workers(Power::Stopped).await?;
-        let at = self.site.ports.of(ETCD_PORTS);
-        let name = self.model.name();
+        self.set_worker_power(Power::Stopped).await?;
+        let addrs = self.site.ports.addrs(ETCD_PORT_SLOT);
+        let name = self.model.next_name();
         let data = self.home().join(format!("etcd-{name}"));
-        let etcd = self.start_etcd(&at, &data)?;
-        insist(Promise::Progress, async || read_keys(&at).await).await?;
-        let export = format!("export milvus --etcd {}", at.client);
+        let etcd = self.start_etcd(&addrs, &data)?;
+        insist(Promise::Progress, async || read_keys(&addrs).await).await?;
+        let export = format!("export milvus --etcd {}", addrs.client);
         if self.site.try_command(&export).await.is_err() {
-            // Unfinished work is a reason to refuse, but only until the remedies have ended it.
+            // Unfinished work may block the export, but only until the remedies have been applied.
             self.site.command("export undo").await?;
-            self.cure_and_check().await?;
-            self.power_workers(Power::Stopped).await?;
+            self.heal_and_check().await?;
+            self.set_worker_power(Power::Stopped).await?;
             self.site.command(&export).await?;
         }
         let is_refused = self.site.try_command(&format!("db create {name}")).await.is_err();
-        Promise::OneOwner.require(is_refused, || "the exported cluster creates databases".to_owned())?;
+        Promise::SingleOwner.require(is_refused, || "the exported cluster creates databases".to_owned())?;
         self.site.expect_problem(&["exported"]).await?;
-        if imports && self.site.is_whole() && self.snapshot.is_none() {
-            return self.import_into_empty_cluster(&at).await;
+        if reimport && self.site.is_whole() && self.snapshot.is_none() {
+            return self.import_into_empty_cluster(&addrs).await;
         }
         drop(etcd);
         self.site.command("export undo").await?;
-        self.power_workers(Power::Running).await?;
+        self.set_worker_power(Power::Running).await?;
         self.put().await?;
         self.check_rows().await
     }
 
-    /// It ends when the result is dropped. Go bypasses libc, so the simulation takes a node of Roost in its place.
-    fn start_etcd(&self, at: &Addresses, data: &Path) -> Result<Box<dyn Any>> {
+    /// etcd stops when the result is dropped. Go bypasses libc, so the simulation substitutes a Roost node.
+    fn start_etcd(&self, addrs: &Addresses, data: &Path) -> Result<Box<dyn Any>> {
         if is_simulated() {
-            let mut node = Site::lone_node(at, data, &data.join("backups"), &self.tools.program)?;
+            let mut node = Site::standalone_node(addrs, data, &data.join("backups"), &self.env.program)?;
             node.variables.push(("ROOST_ETCD_ROOT_PATH", "unused".to_owned()));
             node.start()?;
             return Ok(Box::new(node));
         }
         let mut etcd = Command::new("etcd");
-        etcd.arg("--data-dir").arg(data).arg(format!("--initial-cluster=default=http://{}", at.peer));
-        etcd.args(["listen-client", "advertise-client"].map(|flag| format!("--{flag}-urls=http://{}", at.client)));
-        etcd.args(["listen-peer", "initial-advertise-peer"].map(|flag| format!("--{flag}-urls=http://{}", at.peer)));
+        etcd.arg("--data-dir").arg(data).arg(format!("--initial-cluster=default=http://{}", addrs.peer));
+        etcd.args(["listen-client", "advertise-client"].map(|flag| format!("--{flag}-urls=http://{}", addrs.client)));
+        etcd.args(["listen-peer", "initial-advertise-peer"].map(|flag| format!("--{flag}-urls=http://{}", addrs.peer)));
         etcd.stdout(Stdio::null()).stderr(File::create(data.with_extension("log"))?).kill_on_drop(true);
         Ok(Box::new(etcd.spawn().context("starting etcd")?))
     }
 
-    /// An export has only Milvus' keys.
+    /// An export contains only Milvus metadata, so the test's own etcd keys are lost.
     async fn import_into_empty_cluster(&mut self, etcd: &Addresses) -> Result<()> {
         self.writers.abort_all();
-        self.site.all().try_for_each(|node| self.site.wipe(node))?;
+        self.site.indexes().try_for_each(|node| self.site.wipe(node))?;
         self.site.start_all()?;
         self.check_members().await?;
         self.site.command(&format!("import milvus --etcd {}", etcd.client)).await?;
         self.model.keys.clear();
         self.backup = None;
-        self.go_on_as_new_cluster(false).await
+        self.resume_as_new_cluster(false).await
     }
 }
 
-/// Returns whether garbage collection was released in the time in which a marker becomes stale.
-async fn try_to_release(copy: &Site) -> Result<bool> {
-    let began = Instant::now();
-    let lasting = if has_shipped_timeouts() { SHIPPED_MARKER_TIME } else { CHANCE };
-    while began.elapsed() < lasting {
-        sleep(began.elapsed() / 8).await;
+/// Retries `gc release` for as long as the bucket's owner marker takes to expire. Returns whether it succeeded.
+async fn try_release_gc(copy: &Site) -> Result<bool> {
+    let started = Instant::now();
+    let limit = if uses_default_timeouts() { DEFAULT_MARKER_EXPIRY } else { SETTLE_TIME };
+    while started.elapsed() < limit {
+        sleep(started.elapsed() / 8).await;
         copy.command("gc run --dry-run --wait").await?;
         if copy.try_command("gc release").await.is_ok() {
             return Ok(true);

@@ -1,4 +1,4 @@
-//! The troubles of the machines that Roost runs on, and the passing of time.
+//! Lifecycle steps that inject machine faults (crashes, freezes, partitions, power loss) or let time pass.
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ use super::site::Impairment;
 use super::world::World;
 use crate::support::client::channel;
 
-/// The machine of the clients, of `roostctl` and of Milvus' nodes. Those of Roost follow.
-const CALLERS_HOST: usize = 0;
-const SLOW_CALL_TIME: Duration = Duration::from_secs(60);
+/// The simulated host of the clients, `roostctl` and the Milvus nodes. Roost hosts are numbered from 1.
+const CLIENT_HOST: usize = 0;
+const SLOW_CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 #[allow(unsafe_code, reason = "the function exists only under lockstep")]
-fn set_cut(from: usize, to: usize, is_cut: bool) -> Result<()> {
+fn set_link_cut(from: usize, to: usize, is_cut: bool) -> Result<()> {
     // SAFETY: The name is a C string.
     let function = unsafe { libc::dlsym(libc::RTLD_DEFAULT, c"lockstep_cut".as_ptr()) };
     ensure!(!function.is_null(), "only the simulation cuts links");
@@ -30,10 +30,10 @@ fn set_cut(from: usize, to: usize, is_cut: bool) -> Result<()> {
     Ok(())
 }
 
-/// A call whose message never comes.
-async fn call_slowly(address: &str) {
+/// Opens a call and never sends its request message.
+async fn send_stalled_call(address: &str) {
     let mut request = tonic::Request::new(futures::stream::pending::<CreateCollectionRequest>());
-    request.set_timeout(SLOW_CALL_TIME);
+    request.set_timeout(SLOW_CALL_TIMEOUT);
     let path = http::uri::PathAndQuery::from_static("/milvus.proto.milvus.MilvusService/CreateCollection");
     let mut grpc = Grpc::new(channel(address));
     if grpc.ready().await.is_ok() {
@@ -47,7 +47,7 @@ impl World<'_> {
             return Ok(());
         }
         self.site.nodes[node].kill()?;
-        self.do_without(node, Impairment::Down, &["member_down"]).await
+        self.expect_tolerated(node, Impairment::Down, &["member_down"]).await
     }
 
     pub async fn freeze(&mut self, node: usize) -> Result<()> {
@@ -55,33 +55,35 @@ impl World<'_> {
             return Ok(());
         }
         self.site.nodes[node].pause()?;
-        self.do_without(node, Impairment::Unreachable, &["member_down"]).await
+        self.expect_tolerated(node, Impairment::Unreachable, &["member_down"]).await
     }
 
-    /// The variant chooses the directions, and whether callers are cut off too.
-    pub async fn cut(&mut self, node: usize, variant: usize) -> Result<()> {
+    /// `variant` selects which directions are cut, and whether clients are cut off too.
+    pub async fn isolate(&mut self, node: usize, variant: usize) -> Result<()> {
         if !self.site.can_spare(node) || !is_simulated() {
             return Ok(());
         }
-        let peers = self.site.all().filter(|other| *other != node).map(|other| other + 1);
-        for other in peers.chain(variant.is_multiple_of(4).then_some(CALLERS_HOST)) {
+        let peers = self.site.indexes().filter(|other| *other != node).map(|other| other + 1);
+        for other in peers.chain(variant.is_multiple_of(4).then_some(CLIENT_HOST)) {
             let directions = [(node + 1, other), (other, node + 1)].into_iter().enumerate();
-            directions.filter(|(at, _)| *at != variant % 3).try_for_each(|(_, (from, to))| set_cut(from, to, true))?;
+            directions
+                .filter(|(index, _)| *index != variant % 3)
+                .try_for_each(|(_, (from, to))| set_link_cut(from, to, true))?;
         }
-        self.do_without(node, Impairment::Unreachable, &["member_down", "member_behind"]).await
+        self.expect_tolerated(node, Impairment::Unreachable, &["member_down", "member_behind"]).await
     }
 
     pub fn reconnect(&mut self, node: usize) -> Result<()> {
-        for other in (CALLERS_HOST..=self.site.nodes.len()).filter(|_| is_simulated()) {
-            set_cut(node + 1, other, false)?;
-            set_cut(other, node + 1, false)?;
+        for other in (CLIENT_HOST..=self.site.nodes.len()).filter(|_| is_simulated()) {
+            set_link_cut(node + 1, other, false)?;
+            set_link_cut(other, node + 1, false)?;
         }
         self.site.nodes[node].resume()
     }
 
-    async fn do_without(&mut self, node: usize, impairment: Impairment, problems: &[&str]) -> Result<()> {
+    async fn expect_tolerated(&mut self, node: usize, impairment: Impairment, problems: &[&str]) -> Result<()> {
         self.site.impairments[node] = Some(impairment);
-        self.expect_service().await?;
+        self.expect_available().await?;
         self.site.expect_problem_of(Some(self.site.id_of(node).await?), problems).await
     }
 
@@ -104,16 +106,16 @@ impl World<'_> {
         .await
     }
 
-    /// With `hits_all`, this node returns first, and alone for a while.
-    pub async fn lose_power(&mut self, node: usize, hits_all: bool) -> Result<()> {
+    /// With `all_nodes`, every node loses power, and `node` restarts first and runs alone for a while.
+    pub async fn lose_power(&mut self, node: usize, all_nodes: bool) -> Result<()> {
         if !self.site.is_whole() {
             return Ok(());
         }
-        for hit in self.site.all().filter(|other| hits_all || *other == node) {
-            self.site.nodes[hit].lose_power(true)?;
+        for victim in self.site.indexes().filter(|other| all_nodes || *other == node) {
+            self.site.nodes[victim].lose_power(true)?;
         }
         self.site.nodes[node].start()?;
-        if hits_all {
+        if all_nodes {
             self.site.expect_problem(&["no_quorum"]).await?;
         }
         self.site.start_all()?;
@@ -121,18 +123,18 @@ impl World<'_> {
         self.check_rows().await
     }
 
-    pub fn call_slowly(&mut self) -> Result<()> {
-        for address in self.site.all().map(|node| self.site.at(node).client) {
+    pub fn spawn_stalled_calls(&mut self) -> Result<()> {
+        for address in self.site.indexes().map(|node| self.site.addrs(node).client) {
             self.writers.spawn(async move {
                 loop {
-                    tokio::join!(call_slowly(&address), sleep(Duration::from_millis(200)));
+                    tokio::join!(send_stalled_call(&address), sleep(Duration::from_millis(200)));
                 }
             });
         }
         Ok(())
     }
 
-    /// The longer waits outlast the timeout of a load, and the retention of dropped files.
+    /// The longer waits exceed the collection load timeout and the retention period of dropped files.
     pub async fn wait(&mut self, variant: usize) -> Result<()> {
         let seconds = match variant {
             _ if !is_simulated() => 2,
@@ -141,9 +143,9 @@ impl World<'_> {
             92..100 => 660,
             _ => 15_000,
         };
-        let until = Instant::now() + Duration::from_secs(seconds);
-        while Instant::now() < until {
-            sleep(CHECK_INTERVAL.min(until - Instant::now())).await;
+        let deadline = Instant::now() + Duration::from_secs(seconds);
+        while Instant::now() < deadline {
+            sleep(CHECK_INTERVAL.min(deadline - Instant::now())).await;
             self.check_running()?;
             self.check_rows().await?;
         }

@@ -1,20 +1,21 @@
-//! The life of a cluster: the work of clients and operators, their mistakes, and troubles that last, in seeded order.
+//! The lifecycle test: a seeded random sequence of client and operator actions, mistakes and persistent faults.
 //!
-//! A run is a list of [`step`]s on a new cluster. Each step checks its own promises at the moment of the answer, and
-//! does nothing if it makes no sense where it stands. So any part of a list is a list, and a failing one is shrunk by
-//! leaving steps out. `tests/chaos/cases` has such lists.
+//! A run executes a list of [`step`]s on a new cluster. Each step checks its guarantees as soon as it gets a response,
+//! and is a no-op if its preconditions do not hold. Any subsequence is therefore a valid run, and a failing run is
+//! shrunk by removing steps. `tests/chaos/cases` contains saved step lists.
 //!
-//! - [`runner`]: takes the steps in real or in simulated time; [`coverage`]: counts what the runs have reached;
-//! - [`site`]: the nodes with one `cluster.join`; [`world`]: two sites, Milvus' nodes and the model;
-//! - the steps: [`clients`], [`routines`], [`snapshots`], [`serving`], [`machines`], [`disks`], [`troubles`],
+//! - [`runner`]: executes the steps in real or simulated time; [`coverage`]: counts what the runs have hit;
+//! - [`site`]: the nodes of one Roost cluster; [`world`]: the cluster, the Milvus nodes and the model;
+//! - the steps: [`clients`], [`routines`], [`snapshots`], [`serving`], [`machines`], [`disks`], [`faults`],
 //!   [`problems`] and [`handovers`];
-//! - [`checks`]: what must hold; [`commands`]: makes sure that no command of `roostctl` is forgotten.
+//! - [`checks`]: the guarantees; [`commands`]: checks that every `roostctl` command is covered.
 
 mod checks;
 mod clients;
 mod commands;
 mod coverage;
 mod disks;
+mod faults;
 mod handovers;
 mod machines;
 mod problems;
@@ -24,7 +25,6 @@ mod serving;
 mod site;
 mod snapshots;
 mod step;
-mod troubles;
 mod world;
 
 use std::cell::Cell;
@@ -36,17 +36,17 @@ use anyhow::{Context, Result};
 use futures::StreamExt;
 use tokio::time::Instant;
 
-use crate::node::Program;
+use crate::node::LaunchConfig;
 use coverage::Coverage;
-use runner::{Failure, Runner};
+use runner::{RunFailure, Runner};
 use step::Step;
 
-/// The runs in real time that may go on at once. They mostly wait.
-const CASES_AT_ONCE: usize = 3;
+/// Number of concurrent real-time runs. They are idle most of the time.
+const CONCURRENT_CASES: usize = 3;
 
 #[derive(clap::Args, Debug)]
 #[group(skip)]
-pub struct Options {
+pub struct LifecycleOptions {
     /// Random steps of clients and operators on two clusters, in place of the faults under load.
     #[arg(long)]
     lifecycle: bool,
@@ -93,12 +93,12 @@ const FAULTS: [&str; 11] = [
     "reset-load-timer",
 ];
 
-impl Options {
-    pub fn is_chosen(&self) -> bool {
-        self.lifecycle || self.has_given_steps() || self.lockstep.is_some()
+impl LifecycleOptions {
+    pub fn is_enabled(&self) -> bool {
+        self.lifecycle || self.has_explicit_steps() || self.lockstep.is_some()
     }
 
-    fn has_given_steps(&self) -> bool {
+    fn has_explicit_steps(&self) -> bool {
         !self.case.is_empty() || self.steps.is_some()
     }
 
@@ -108,33 +108,33 @@ impl Options {
     }
 }
 
-/// The programs of a run, and the folder for its disks.
-pub struct Tools {
-    pub program: Program,
-    /// The `roostd` of a release. Without it, the one under test offers an older apply version.
+/// The binaries that a run uses, and its data directory.
+pub struct TestEnv {
+    pub program: LaunchConfig,
+    /// A released `roostd`. If unset, the binary under test stands in by advertising an older apply version.
     pub released: Option<PathBuf>,
     pub sim: PathBuf,
     pub has_real_nodes: bool,
     pub data: PathBuf,
 }
 
-pub async fn run(options: &Options, tools: &Tools, seed: u64, lasting: Duration) -> Result<ExitCode> {
-    checks::choose_timeouts(tools);
+pub async fn run(options: &LifecycleOptions, env: &TestEnv, seed: u64, duration: Duration) -> Result<ExitCode> {
+    checks::choose_timeouts(env);
     if runner::is_simulated() {
-        return runner::report_to_parent(tools, &step::parse(options.steps.as_deref().unwrap_or_default())?).await;
+        return runner::report_to_parent(env, &step::parse(options.steps.as_deref().unwrap_or_default())?).await;
     }
-    let runner = Runner { tools, lockstep: options.lockstep.as_deref(), repeats: options.twice };
-    let searches = options.lifecycle || !options.has_given_steps();
-    if searches {
-        commands::check_all_are_known(&tools.program.roostd)?;
+    let runner = Runner { env, lockstep: options.lockstep.as_deref(), run_twice: options.twice };
+    let should_search = options.lifecycle || !options.has_explicit_steps();
+    if should_search {
+        commands::check_all_covered(&env.program.roostd)?;
     }
-    let searching = async { if searches { search(options, &runner, seed, lasting).await } else { Ok(0) } };
-    let failed = tokio::try_join!(run_cases(options, &runner, seed), searching)?;
+    let random_runs = async { if should_search { search(options, &runner, seed, duration).await } else { Ok(0) } };
+    let failed = tokio::try_join!(run_cases(options, &runner, seed), random_runs)?;
     Ok(if failed == (0, 0) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Returns the number of cases that have failed.
-async fn run_cases(options: &Options, runner: &Runner<'_>, first_seed: u64) -> Result<usize> {
+async fn run_cases(options: &LifecycleOptions, runner: &Runner<'_>, first_seed: u64) -> Result<usize> {
     let mut cases = Vec::from_iter(options.steps.clone().map(|text| ("the steps".to_owned(), text)));
     for file in &options.case {
         let text = std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()))?;
@@ -144,56 +144,59 @@ async fn run_cases(options: &Options, runner: &Runner<'_>, first_seed: u64) -> R
         let steps = step::parse(&text).with_context(|| format!("in {name}"))?;
         let outcome = runner.execute(seed, &steps, None).await?;
         println!("lifecycle: {name}: {outcome}");
-        outcome.failure.iter().for_each(|failure| println!("{}", runner.command(seed, &failure.steps)));
+        outcome.failure.iter().for_each(|failure| println!("{}", runner.repro_command(seed, &failure.steps)));
         Ok::<_, anyhow::Error>(usize::from(outcome.failure.is_some()))
     };
-    let jobs = options.simulated_jobs().unwrap_or(if options.real_nodes { 1 } else { CASES_AT_ONCE });
+    let jobs = options.simulated_jobs().unwrap_or(if options.real_nodes { 1 } else { CONCURRENT_CASES });
     let runs = futures::stream::iter(cases.into_iter().zip(first_seed..)).map(run_case).buffer_unordered(jobs);
     runs.collect::<Vec<_>>().await.into_iter().sum()
 }
 
-/// Begins runs with consecutive seeds until these have lasted long enough. Returns the number that have failed.
-async fn search(options: &Options, runner: &Runner<'_>, first_seed: u64, lasting: Duration) -> Result<usize> {
-    let (began, lasted) = (Instant::now(), Cell::new(Duration::ZERO));
-    let run_seed = async |seed| (seed, runner.execute(seed, &step::draw(seed), began.checked_add(lasting)).await);
-    let seeds = (first_seed..).take_while(|_| lasted.get() < lasting);
+/// Runs consecutive seeds until their total run time reaches `duration`. Returns the number of failed runs.
+async fn search(options: &LifecycleOptions, runner: &Runner<'_>, first_seed: u64, duration: Duration) -> Result<usize> {
+    let (started, run_time) = (Instant::now(), Cell::new(Duration::ZERO));
+    let run_seed =
+        async |seed| (seed, runner.execute(seed, &step::generate(seed), started.checked_add(duration)).await);
+    let seeds = (first_seed..).take_while(|_| run_time.get() < duration);
     let mut runs = futures::stream::iter(seeds).map(run_seed).buffer_unordered(options.simulated_jobs().unwrap_or(1));
-    let (mut coverage, mut count, mut failures) = (Coverage::of_sources()?, 0, Vec::new());
+    let (mut coverage, mut count, mut failures) = (Coverage::from_sources()?, 0, Vec::new());
     while (failures.is_empty() || options.keep_going)
         && let Some((seed, outcome)) = runs.next().await
     {
         let outcome = outcome?;
         println!("lifecycle: seed {seed}: {outcome}");
         count += 1;
-        lasted.update(|lasted| lasted + outcome.lasted);
+        run_time.update(|run_time| run_time + outcome.lasted);
         coverage.add(&outcome.reached);
         failures.extend(outcome.failure.map(|failure| (seed, failure)));
     }
     drop(runs);
-    coverage.report(&runner.tools.data.join(format!("roost-coverage-{first_seed}.txt")))?;
-    let (failed, lasted, took) = (failures.len(), lasted.get().as_secs(), began.elapsed().as_secs());
-    println!("lifecycle: {failed} of {count} runs from seed {first_seed} failed; their {lasted} s took {took} s");
+    coverage.report(&runner.env.data.join(format!("roost-coverage-{first_seed}.txt")))?;
+    let (failed, run_time, wall_time) = (failures.len(), run_time.get().as_secs(), started.elapsed().as_secs());
+    println!(
+        "lifecycle: {failed} of {count} runs from seed {first_seed} failed; their {run_time} s took {wall_time} s"
+    );
     for (seed, failure) in failures {
         let shortest = shrink(runner, seed, failure, Duration::from_secs(options.shrink_seconds)).await?;
-        println!("lifecycle: this repeats the failure:\n{}", runner.command(seed, &shortest));
+        println!("lifecycle: this repeats the failure:\n{}", runner.repro_command(seed, &shortest));
     }
     Ok(failed)
 }
 
-/// Leaves out ever smaller parts of the steps, as long as the same promise is broken.
-async fn shrink(runner: &Runner<'_>, seed: u64, failure: Failure, lasting: Duration) -> Result<Vec<Step>> {
-    let (began, mut steps) = (Instant::now(), failure.steps.clone());
+/// Minimizes a failing run by removing ever smaller chunks of steps, as long as the same promise is violated.
+async fn shrink(runner: &Runner<'_>, seed: u64, failure: RunFailure, duration: Duration) -> Result<Vec<Step>> {
+    let (started, mut steps) = (Instant::now(), failure.steps.clone());
     let mut length = steps.len().div_ceil(2);
     while length > 0 {
         let mut start = 0;
-        while start < steps.len() && began.elapsed() < lasting {
-            let mut fewer = steps.clone();
-            fewer.drain(start..steps.len().min(start + length));
-            eprintln!("==> trying {}", step::listed(&fewer));
-            let found = runner.execute(seed, &fewer, None).await?.failure;
-            found.iter().filter_map(|found| found.kept.as_ref()).try_for_each(std::fs::remove_dir_all)?;
-            match found.filter(|found| found.promise() == failure.promise()) {
-                Some(found) => steps = found.steps,
+        while start < steps.len() && started.elapsed() < duration {
+            let mut candidate = steps.clone();
+            candidate.drain(start..steps.len().min(start + length));
+            eprintln!("==> trying {}", step::format_list(&candidate));
+            let retry = runner.execute(seed, &candidate, None).await?.failure;
+            retry.iter().filter_map(|retry| retry.kept.as_ref()).try_for_each(std::fs::remove_dir_all)?;
+            match retry.filter(|retry| retry.promise() == failure.promise()) {
+                Some(retry) => steps = retry.steps,
                 None => start += length,
             }
         }

@@ -81,23 +81,23 @@ impl World<'_> {
     }
 
     async fn fill_data_node(&mut self) -> Result<&'static str> {
-        self.sim.turn(DATA_NODE, Knobs { full_disk: true, ..Knobs::default() }).await?;
+        self.sim.set_knobs(DATA_NODE, Knobs { full_disk: true, ..Knobs::default() }).await?;
         let job = self.submit_import("import").await?;
         if job.is_some() {
             self.site.expect_problem(&["import_failing"]).await?;
         }
-        self.sim.turn(DATA_NODE, Knobs::default()).await?;
+        self.sim.set_knobs(DATA_NODE, Knobs::default()).await?;
         self.await_import(job).await?;
         Ok("import_failing")
     }
 
     async fn delay_tasks(&mut self) -> Result<&'static str> {
         self.site.command("config set compaction.task_wait_max_ms=10000").await?;
-        self.sim.turn(DATA_NODE, Knobs { slow_ms: 8_000, ..Knobs::default() }).await?;
+        self.sim.set_knobs(DATA_NODE, Knobs { slow_ms: 8_000, ..Knobs::default() }).await?;
         self.insert().await?;
         self.flush().await?;
         let kind = self.reported("tasks_late").await?;
-        self.sim.turn(DATA_NODE, Knobs::default()).await?;
+        self.sim.set_knobs(DATA_NODE, Knobs::default()).await?;
         self.site.command("config unset compaction.task_wait_max_ms").await?;
         Ok(kind)
     }

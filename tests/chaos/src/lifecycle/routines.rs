@@ -1,4 +1,4 @@
-//! The everyday commands of `roostctl`. Each is given twice, and must have done what it said.
+//! Sequences of everyday `roostctl` commands. Each command is run twice, and its effect is checked both times.
 
 use anyhow::Result;
 use serde_json::Value;
@@ -6,13 +6,13 @@ use serde_json::Value;
 use super::checks::{Promise, items};
 use super::world::World;
 
-/// A command, the command that shows its effect, and a text that this prints then. With `!` in front it must not.
+/// A command, a query that shows its effect, and text that the query must print (or must not, if prefixed with `!`).
 ///
 /// NAME stands for a new name, FILE for a file with a password, and WORKER for the id of a query node.
-pub type Action = [&'static str; 3];
+pub type RoutineAction = [&'static str; 3];
 
-/// Each routine leaves nothing behind.
-pub const ROUTINES: &[&[Action]] = &[
+/// Each routine cleans up after itself.
+pub const ROUTINES: &[&[RoutineAction]] = &[
     &[
         ["db create NAME", "db list", "NAME"],
         ["db alter NAME --set colour=green", "db describe NAME", "green"],
@@ -79,44 +79,45 @@ const SCHEMA: &str = r#"{"fields": [
     {"name": "id", "type": "INT64", "is_primary": true}, {"name": "vector", "type": "FLOAT_VECTOR", "dim": 8}]}"#;
 
 impl World<'_> {
-    pub async fn routine(&mut self, variant: usize) -> Result<()> {
+    pub async fn run_routine(&mut self, variant: usize) -> Result<()> {
         if self.has_troubled_workers {
             return Ok(());
         }
-        let words = self.words_for_routine().await?;
-        let filled = |text: &str| words.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to));
+        let placeholders = self.placeholders().await?;
+        let expand = |text: &str| placeholders.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to));
         for action in ROUTINES[variant % ROUTINES.len()] {
-            let [command, showing, shown] = action.map(filled);
+            let [command, query, expected] = action.map(expand);
             self.site.command(&command).await?;
-            self.check_effect(&command, &showing, &shown).await?;
-            // The second one may be refused.
+            self.check_effect(&command, &query, &expected).await?;
+            // The repeated command may be rejected.
             let _ = self.site.try_command(&command).await;
-            self.check_effect(&command, &showing, &shown).await?;
+            self.check_effect(&command, &query, &expected).await?;
         }
-        // A restore would undo changes that the logs have.
+        // Restoring the earlier backup would undo changes that are already in the WALs.
         self.backup = None;
         self.check_rows().await
     }
 
-    async fn words_for_routine(&mut self) -> Result<[(&'static str, String); 4]> {
+    async fn placeholders(&mut self) -> Result<[(&'static str, String); 4]> {
         let schema = self.home().join("schema.json");
         std::fs::write(&schema, SCHEMA)?;
         let workers = self.site.command("node list --role querynode").await?;
         let worker = items(&workers["nodes"]).first().map_or(&Value::Null, |node| &node["id"]);
         Ok([
-            ("NAME", format!("{}x", self.model.name())),
+            ("NAME", format!("{}x", self.model.next_name())),
             ("FILE", self.password_file()?),
             ("SCHEMA", schema.display().to_string()),
             ("WORKER", worker.to_string()),
         ])
     }
 
-    async fn check_effect(&self, command: &str, showing: &str, shown: &str) -> Result<()> {
-        if showing.is_empty() {
+    async fn check_effect(&self, command: &str, query: &str, expected: &str) -> Result<()> {
+        if query.is_empty() {
             return Ok(());
         }
-        let printed = self.site.command(showing).await?.to_string();
-        let holds = shown.strip_prefix('!').map_or_else(|| printed.contains(shown), |gone| !printed.contains(gone));
-        Promise::Commands.require(holds, || format!("after `{command}`, `{showing}` prints {printed}"))
+        let output = self.site.command(query).await?.to_string();
+        let holds =
+            expected.strip_prefix('!').map_or_else(|| output.contains(expected), |absent| !output.contains(absent));
+        Promise::Commands.require(holds, || format!("after `{command}`, `{query}` prints {output}"))
     }
 }

@@ -1,4 +1,4 @@
-//! The steps of a run, their text, and how they are drawn.
+//! The steps of a lifecycle run: their definition, text format and random generation.
 
 use std::fmt;
 
@@ -9,10 +9,9 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
 
-/// The length of a random run.
-const STEPS: usize = 30;
+const STEPS_PER_RUN: usize = 30;
 const NODES_MAX: usize = 5;
-/// One run in so many ends with a wait of hours.
+/// One in this many runs ends with a wait of several hours.
 const RUNS_PER_LONGEST_WAIT: u64 = 200;
 
 /// What a step does. Those about one node take the step's node, and some take its variant.
@@ -122,12 +121,12 @@ pub enum Verb {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
     pub verb: Verb,
-    /// From 0. The text counts from 1.
+    /// Zero-based, whereas the text format counts from 1.
     pub node: usize,
     pub variant: usize,
 }
 
-/// Verbs whose features meet. A run with a theme always has its first verb.
+/// Groups of verbs whose features interact. A run that uses a theme always includes the theme's first verb.
 const THEMES: [&[Verb]; 4] = {
     use Verb::*;
     [
@@ -139,7 +138,7 @@ const THEMES: [&[Verb]; 4] = {
 };
 
 impl Verb {
-    /// Real nodes have no knobs, one version, and clocks of their own.
+    /// Real Milvus nodes have no fault injection, run a fixed version, and use their own clocks.
     pub fn needs_simulated_nodes(self) -> bool {
         use Verb::*;
         matches!(
@@ -156,11 +155,11 @@ impl fmt::Display for Step {
     }
 }
 
-pub fn listed(steps: &[Step]) -> String {
+pub fn format_list(steps: &[Step]) -> String {
     steps.iter().map(Step::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Reads steps of the form `VERB [NODE [VARIANT]]`, which lines or commas separate. A `#` begins a remark.
+/// Parses steps of the form `VERB [NODE [VARIANT]]`, separated by newlines or commas. `#` starts a comment.
 pub fn parse(text: &str) -> Result<Vec<Step>> {
     let lines = text.lines().filter_map(|line| line.split('#').next());
     let lines = lines.flat_map(|line| line.split(',')).filter(|line| !line.trim().is_empty());
@@ -175,15 +174,15 @@ pub fn parse(text: &str) -> Result<Vec<Step>> {
     lines.map(|line| step(line).ok_or_else(|| anyhow!("`{line}` is not VERB [NODE [VARIANT]]"))).collect()
 }
 
-/// Draws a run. It uses only some of the verbs, mostly of one theme, so that these meet each other often.
-pub fn draw(seed: u64) -> Vec<Step> {
-    let dice = &mut StdRng::seed_from_u64(seed);
-    let theme = THEMES.get(dice.random_range(0..=THEMES.len())).copied().unwrap_or(Verb::value_variants());
-    let mut verbs = Vec::from_iter(theme[1..].sample(dice, 4).chain(&theme[..1]).copied()).repeat(2);
-    verbs.extend(Verb::value_variants().sample(dice, 4));
+/// Generates a random run. It uses only a few verbs, mostly from one theme, so that they interact often.
+pub fn generate(seed: u64) -> Vec<Step> {
+    let rng = &mut StdRng::seed_from_u64(seed);
+    let theme = THEMES.get(rng.random_range(0..=THEMES.len())).copied().unwrap_or(Verb::value_variants());
+    let mut verbs = Vec::from_iter(theme[1..].sample(rng, 4).chain(&theme[..1]).copied()).repeat(2);
+    verbs.extend(Verb::value_variants().sample(rng, 4));
     verbs.retain(|verb| ![Verb::BeginOlder, Verb::BeginFive, Verb::Upgrade, Verb::Downgrade].contains(verb));
     verbs.extend([Verb::Put, Verb::Insert, Verb::Flush]);
-    let first = match dice.random_range(0..8) {
+    let first = match rng.random_range(0..8) {
         0 => Verb::BeginOlder,
         1 => Verb::BeginFive,
         2..5 => Verb::SetReplicas,
@@ -192,9 +191,10 @@ pub fn draw(seed: u64) -> Vec<Step> {
     if first == Verb::BeginOlder {
         verbs.extend([Verb::Upgrade; 6].into_iter().chain([Verb::Downgrade]));
     }
-    let chosen = Vec::from_iter([first].into_iter().chain((1..STEPS).filter_map(|_| verbs.choose(dice).copied())));
+    let chosen =
+        Vec::from_iter([first].into_iter().chain((1..STEPS_PER_RUN).filter_map(|_| verbs.choose(rng).copied())));
     let nodes = if first == Verb::BeginFive { NODES_MAX } else { 3 };
-    let step = |verb| Step { verb, node: dice.random_range(0..nodes), variant: dice.random_range(0..100) };
+    let step = |verb| Step { verb, node: rng.random_range(0..nodes), variant: rng.random_range(0..100) };
     let mut steps: Vec<Step> = chosen.into_iter().map(step).collect();
     let longest_wait = Step { verb: Verb::Wait, node: 0, variant: 100 };
     steps.extend((seed % RUNS_PER_LONGEST_WAIT == RUNS_PER_LONGEST_WAIT - 1).then_some(longest_wait));
@@ -207,8 +207,8 @@ mod tests {
 
     #[test]
     fn a_printed_run_is_read_back() {
-        let steps = draw(1);
-        assert_eq!(parse(&format!("# remark\n\n{}", listed(&steps))).unwrap(), steps);
+        let steps = generate(1);
+        assert_eq!(parse(&format!("# remark\n\n{}", format_list(&steps))).unwrap(), steps);
         assert!(parse("kill 6").is_err() && parse("fly").is_err());
     }
 }

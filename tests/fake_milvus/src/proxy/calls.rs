@@ -1,4 +1,4 @@
-//! Clients' calls about rows: from the request to the answer or the refusal.
+//! The proxy's DML and DQL handlers: insert, upsert, delete, query, search and hybrid search.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,22 +6,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost::Message;
 use tokio::time::Instant;
 
-use super::collection::{Collection, failed, unserved};
+use super::collection::{Collection, rpc_error, unsupported};
 use super::filter::Filter;
 use super::fusion::Fusion;
-use super::insert::complete;
-use super::output::{COUNT, Output, integers};
+use super::insert::validate_rows;
+use super::output::{COUNT, OutputFields, int64_column};
 use super::predicate::Predicate;
 use super::rows::{
     DeleteRequest, HybridSearchRequest, MutationResult, QueryRequest, QueryResults, SearchRequest, SearchResultData,
     SearchResults, TemplateValue, WriteRequest,
 };
-use super::search::{Hit, Metric, Page, Search, invalid, number};
-use super::{PROXY_WAIT, Proxy};
-use crate::expiry::Expiry;
+use super::search::{Hit, Metric, Page, Search, int_param, invalid};
+use super::{Proxy, RETRY_TIMEOUT};
+use crate::advice::with_advice;
+use crate::expiry::RowExpiry;
 use crate::limits;
-use crate::reads::{Refusal, code, status};
-use crate::refusals::with_advice;
+use crate::query_state::{MilvusError, code, to_status};
 use crate::shards::NewRows;
 use crate::store::Row;
 use roost_core::error::{Rejection, ok_status};
@@ -32,81 +32,92 @@ use roost_core::pb::sim::Rows;
 /// Milvus' code for a client with an outdated schema. The client then reads the schema and tries again.
 const SCHEMA_MISMATCH: i32 = 109;
 
-fn parsed<'c>(
+fn parse_filter<'c>(
     collection: &'c Collection,
     text: &str,
     templates: &BTreeMap<String, TemplateValue>,
 ) -> Result<Predicate<'c>, Status> {
-    Predicate::of(&collection.schema, Filter::parse(text, templates).map_err(|what| unserved(&what))?)
+    Predicate::new(&collection.schema, Filter::parse(text, templates).map_err(|what| unsupported(&what))?)
 }
 
 impl Proxy {
     /// Describes a collection. The database of the call takes precedence over that of the connection.
-    pub(super) async fn collection(&self, own: &str, connected: &str, name: &str) -> Result<Collection, Status> {
-        Collection::describe(&self.world, &self.caches, if own.is_empty() { connected } else { own }, name).await
+    pub(super) async fn collection(
+        &self,
+        request_db: &str,
+        connection_db: &str,
+        name: &str,
+    ) -> Result<Collection, Status> {
+        Collection::describe(
+            &self.world,
+            &self.caches,
+            if request_db.is_empty() { connection_db } else { request_db },
+            name,
+        )
+        .await
     }
 
-    /// Serves Insert, and with `replacing` Upsert.
-    pub async fn put(&self, database: &str, sent: &WriteRequest, replacing: bool) -> Result<MutationResult, Status> {
-        let collection = self.collection(&sent.db_name, database, &sent.collection_name).await?;
-        if sent.schema_timestamp != 0 && sent.schema_timestamp != collection.changed {
-            return Err(status(Err(Refusal(SCHEMA_MISMATCH, "collection schema mismatch".to_owned()))));
+    /// Serves Insert and Upsert.
+    pub async fn put(&self, database: &str, request: &WriteRequest, is_upsert: bool) -> Result<MutationResult, Status> {
+        let collection = self.collection(&request.db_name, database, &request.collection_name).await?;
+        if request.schema_timestamp != 0 && request.schema_timestamp != collection.update_ts {
+            return Err(to_status(Err(MilvusError(SCHEMA_MISMATCH, "collection schema mismatch".to_owned()))));
         }
-        if sent.partial_update || !sent.field_ops.is_empty() || sent.namespace.is_some() {
-            return Err(unserved("partial updates or namespaces"));
+        if request.partial_update || !request.field_ops.is_empty() || request.namespace.is_some() {
+            return Err(unsupported("partial updates or namespaces"));
         }
-        if replacing && collection.primary.auto_id {
-            return Err(unserved("upserts in collections that make their keys"));
+        if is_upsert && collection.primary.auto_id {
+            return Err(unsupported("upserts in collections that make their keys"));
         }
-        if sent.num_rows == 0 {
+        if request.num_rows == 0 {
             return Err(invalid("num_rows should be greater than 0"));
         }
-        let partition_id = collection.partition(&sent.partition_name)?;
-        self.rates.admit(RateType::DmlInsert, &collection, partition_id, sent.encoded_len())?;
-        let numbers = self.world.ids(sent.num_rows).await.map_err(failed)?;
-        let complete = complete(&collection, sent, &numbers)?;
-        let keys = complete.keys;
-        if replacing && keys.iter().collect::<BTreeSet<_>>().len() != keys.len() {
+        let partition_id = collection.partition(&request.partition_name)?;
+        self.rates.admit(RateType::DmlInsert, &collection, partition_id, request.encoded_len())?;
+        let row_ids = self.world.alloc_ids(request.num_rows).await.map_err(rpc_error)?;
+        let validated = validate_rows(&collection, request, &row_ids)?;
+        let keys = validated.keys;
+        if is_upsert && keys.iter().collect::<BTreeSet<_>>().len() != keys.len() {
             return Err(invalid("duplicate primary keys are not allowed in the same batch"));
         }
-        if !self.world.fields.put(collection.id, numbers.clone(), complete.columns) {
+        if !self.world.fields.put(collection.id, row_ids.clone(), validated.columns) {
             let detail = with_advice("the simulated nodes have no memory left for rows: drop a collection");
             return Err(Rejection::QuotaExceeded { detail }.to_status());
         }
-        let written = keys.iter().zip(numbers.clone()).map(|(key, id)| Row { time_tick: 0, key: *key, id });
+        let written = keys.iter().zip(row_ids.clone()).map(|(key, id)| Row { time_tick: 0, key: *key, id });
         let ids = collection.keys().ids(&written.collect::<Vec<_>>())?;
-        let rows = Rows { keys, row_ids: numbers.collect() };
-        let new = NewRows { partition_id, rows, replacing };
-        let timestamp = self.insert(&collection.channels, &new).await.map_err(failed)?;
-        let count = i64::from(sent.num_rows);
+        let rows = Rows { keys, row_ids: row_ids.collect() };
+        let new_rows = NewRows { partition_id, rows, is_upsert };
+        let timestamp = self.insert(&collection.channels, &new_rows).await.map_err(rpc_error)?;
+        let count = i64::from(request.num_rows);
         Ok(MutationResult {
             status: Some(ok_status()),
             i_ds: Some(ids),
-            succ_index: (0..sent.num_rows).collect(),
+            succ_index: (0..request.num_rows).collect(),
             acknowledged: true,
             insert_cnt: count,
-            upsert_cnt: if replacing { count } else { 0 },
+            upsert_cnt: if is_upsert { count } else { 0 },
             timestamp,
             ..MutationResult::default()
         })
     }
 
     /// Deletes listed keys without a search, like Milvus. Any other filter needs a loaded collection.
-    pub async fn remove(&self, database: &str, sent: &DeleteRequest) -> Result<MutationResult, Status> {
-        let collection = self.collection(&sent.db_name, database, &sent.collection_name).await?;
-        self.rates.admit(RateType::DmlDelete, &collection, 0, sent.encoded_len())?;
-        let filter = parsed(&collection, &sent.expr, &sent.expr_template_values)?;
+    pub async fn remove(&self, database: &str, request: &DeleteRequest) -> Result<MutationResult, Status> {
+        let collection = self.collection(&request.db_name, database, &request.collection_name).await?;
+        self.rates.admit(RateType::DmlDelete, &collection, 0, request.encoded_len())?;
+        let filter = parse_filter(&collection, &request.expr, &request.expr_template_values)?;
         if filter.is_empty() {
-            return Err(invalid(format!("delete plan can't be empty or always true : {}", sent.expr)));
+            return Err(invalid(format!("delete plan can't be empty or always true : {}", request.expr)));
         }
-        if !sent.partition_name.is_empty() {
-            return Err(unserved("deletes in one partition"));
+        if !request.partition_name.is_empty() {
+            return Err(unsupported("deletes in one partition"));
         }
         let keys = match filter.keys(&collection.primary) {
             Some(keys) => keys,
-            None => self.filtered(&collection, &filter, &[]).await?.iter().map(|row| row.key).collect(),
+            None => self.matching_rows(&collection, &filter, &[]).await?.iter().map(|row| row.key).collect(),
         };
-        let timestamp = self.delete(&collection.channels, &keys).await.map_err(failed)?;
+        let timestamp = self.delete(&collection.channels, &keys).await.map_err(rpc_error)?;
         Ok(MutationResult {
             status: Some(ok_status()),
             i_ds: Some(collection.keys().ids(&[])?),
@@ -118,104 +129,104 @@ impl Proxy {
     }
 
     /// Returns the rows that pass a filter. `names` are the partitions to read; empty means all.
-    async fn filtered(
+    async fn matching_rows(
         &self,
         collection: &Collection,
         filter: &Predicate<'_>,
         names: &[String],
     ) -> Result<Vec<Row>, Status> {
         let partitions = collection.partitions(names)?;
-        let (since, mut found) = (Instant::now(), Vec::new());
+        let (start, mut matches) = (Instant::now(), Vec::new());
         let mut rows = loop {
             match self.rows(collection, &partitions).await {
-                // Like a real proxy, it asks again while channels and segments move.
-                Err(refusal) if is_temporary(&refusal) && since.elapsed() < PROXY_WAIT => {
-                    tokio::time::sleep(limits::DRAIN_LOOK).await;
+                // Like a real proxy, retry while channels and segments move.
+                Err(error) if is_transient(&error) && start.elapsed() < RETRY_TIMEOUT => {
+                    tokio::time::sleep(limits::POLL_INTERVAL).await;
                 }
-                answer => break answer?,
+                result => break result?,
             }
         };
-        let expiry = Expiry::of(&collection.schema, &self.world.fields);
-        rows.retain(|row| !expiry.has_passed(row));
+        let expiry = RowExpiry::new(&collection.schema, &self.world.fields);
+        rows.retain(|row| !expiry.is_expired(row));
         for row in rows {
-            if filter.passes(&self.world.fields, &row)? {
-                found.push(row);
+            if filter.matches(&self.world.fields, &row)? {
+                matches.push(row);
             }
         }
-        Ok(found)
+        Ok(matches)
     }
 
-    pub async fn query(&self, database: &str, asked: &QueryRequest) -> Result<QueryResults, Status> {
-        let collection = self.collection(&asked.db_name, database, &asked.collection_name).await?;
+    pub async fn query(&self, database: &str, request: &QueryRequest) -> Result<QueryResults, Status> {
+        let collection = self.collection(&request.db_name, database, &request.collection_name).await?;
         self.rates.admit(RateType::DqlQuery, &collection, 0, 1)?;
-        let followed = |pair: &&KeyValuePair| match pair.key.as_str() {
+        let is_supported = |pair: &&KeyValuePair| match pair.key.as_str() {
             "limit" | "offset" | "collection_id" => true,
             "ignore_growing" | "reduce_stop_for_best" | "iterator" => pair.value.eq_ignore_ascii_case("false"),
             _ => false,
         };
-        if let Some(other) = asked.query_params.iter().find(|pair| !followed(pair)) {
-            return Err(unserved(&format!("queries with {}", other.key)));
+        if let Some(other) = request.query_params.iter().find(|pair| !is_supported(pair)) {
+            return Err(unsupported(&format!("queries with {}", other.key)));
         }
-        let filter = parsed(&collection, &asked.expr, &asked.expr_template_values)?;
-        let limited = number(&asked.query_params, "limit")?.is_some_and(|limit| limit >= 0);
-        let page = if limited { Some(Page::of(&asked.query_params, "limit")?) } else { None };
+        let filter = parse_filter(&collection, &request.expr, &request.expr_template_values)?;
+        let has_limit = int_param(&request.query_params, "limit")?.is_some_and(|limit| limit >= 0);
+        let page = if has_limit { Some(Page::parse(&request.query_params, "limit")?) } else { None };
         let (status, collection_name) = (Some(ok_status()), collection.name.clone());
         let primary_field_name = collection.primary.name.clone();
-        let answer = QueryResults { status, collection_name, primary_field_name, ..QueryResults::default() };
-        if asked.output_fields == [COUNT] {
-            if limited {
+        let result = QueryResults { status, collection_name, primary_field_name, ..QueryResults::default() };
+        if request.output_fields == [COUNT] {
+            if has_limit {
                 return Err(invalid("count entities with pagination is not allowed"));
             }
-            let count = self.filtered(&collection, &filter, &asked.partition_names).await?.len();
-            let counted = integers(COUNT, 0, vec![i64::try_from(count).unwrap_or(i64::MAX)]);
-            return Ok(QueryResults { fields_data: vec![counted], output_fields: vec![COUNT.to_owned()], ..answer });
+            let count = self.matching_rows(&collection, &filter, &request.partition_names).await?.len();
+            let column = int64_column(COUNT, 0, vec![i64::try_from(count).unwrap_or(i64::MAX)]);
+            return Ok(QueryResults { fields_data: vec![column], output_fields: vec![COUNT.to_owned()], ..result });
         }
-        if filter.is_empty() && !limited {
+        if filter.is_empty() && !has_limit {
             return Err(invalid("empty expression should be used with limit"));
         }
-        let output = Output::of(&collection, &asked.output_fields)?.with_key(&collection.primary);
-        let mut rows = self.filtered(&collection, &filter, &asked.partition_names).await?;
+        let output = OutputFields::new(&collection, &request.output_fields)?.with_key(&collection.primary);
+        let mut rows = self.matching_rows(&collection, &filter, &request.partition_names).await?;
         // Only the newest row of each key is returned.
-        rows.sort_by_cached_key(|row| (collection.keys().rank(row), Reverse(row.time_tick)));
+        rows.sort_by_cached_key(|row| (collection.keys().sort_key(row), Reverse(row.time_tick)));
         rows.dedup_by_key(|row| row.key);
         if let Some(Page { offset, limit, .. }) = page {
             rows = rows.into_iter().skip(offset).take(limit).collect();
         }
         let fields_data = output.columns(&self.world.fields, &rows)?;
-        Ok(QueryResults { fields_data, output_fields: output.names, ..answer })
+        Ok(QueryResults { fields_data, output_fields: output.names, ..result })
     }
 
-    pub async fn search(&self, database: &str, asked: &SearchRequest) -> Result<SearchResults, Status> {
-        let collection = self.collection(&asked.db_name, database, &asked.collection_name).await?;
-        self.rates.admit(RateType::DqlSearch, &collection, 0, asked.nq as usize)?;
-        let (_, hits) = self.hits(&collection, asked, &asked.partition_names).await?;
-        let limit = number(&asked.search_params, "topk")?.unwrap_or_default();
-        self.found(&collection, &hits, limit, &asked.output_fields)
+    pub async fn search(&self, database: &str, request: &SearchRequest) -> Result<SearchResults, Status> {
+        let collection = self.collection(&request.db_name, database, &request.collection_name).await?;
+        self.rates.admit(RateType::DqlSearch, &collection, 0, request.nq as usize)?;
+        let (_, hits) = self.run_search(&collection, request, &request.partition_names).await?;
+        let limit = int_param(&request.search_params, "topk")?.unwrap_or_default();
+        self.build_results(&collection, &hits, limit, &request.output_fields)
     }
 
     /// Runs one search. Returns the metric, and the hits of each query.
-    async fn hits(
+    async fn run_search(
         &self,
         collection: &Collection,
-        asked: &SearchRequest,
+        request: &SearchRequest,
         names: &[String],
     ) -> Result<(Metric, Vec<Vec<Hit>>), Status> {
-        let filter = parsed(collection, &asked.dsl, &asked.expr_template_values)?;
-        // The rows come first, because a collection that is not loaded may have no index either.
-        let rows = self.filtered(collection, &filter, names).await?;
-        let search = Search::of(collection, asked).await?;
+        let filter = parse_filter(collection, &request.dsl, &request.expr_template_values)?;
+        // Read the rows first, so that "not loaded" is reported rather than a missing index.
+        let rows = self.matching_rows(collection, &filter, names).await?;
+        let search = Search::parse(collection, request).await?;
         let hits = search.run(&self.world.fields, &rows)?;
-        Ok((search.metric, hits.into_iter().map(|hits| search.page.cut(hits)).collect()))
+        Ok((search.metric, hits.into_iter().map(|hits| search.page.apply(hits)).collect()))
     }
 
-    fn found(
+    fn build_results(
         &self,
         collection: &Collection,
         hits: &[Vec<Hit>],
         top_k: i64,
-        wanted: &[String],
+        output_fields: &[String],
     ) -> Result<SearchResults, Status> {
-        let output = Output::of(collection, wanted)?;
+        let output = OutputFields::new(collection, output_fields)?;
         let (rows, scores): (Vec<Row>, Vec<f32>) = hits.iter().flatten().copied().unzip();
         let count = |hits: usize| i64::try_from(hits).unwrap_or(i64::MAX);
         let results = SearchResultData {
@@ -235,31 +246,31 @@ impl Proxy {
         })
     }
 
-    /// Joins the hits of several searches, each with one query.
-    pub async fn hybrid_search(&self, database: &str, asked: &HybridSearchRequest) -> Result<SearchResults, Status> {
-        let collection = self.collection(&asked.db_name, database, &asked.collection_name).await?;
-        let vectors = asked.requests.iter().map(|part| part.nq as usize).sum();
+    /// Fuses the hits of several searches, each with one query vector.
+    pub async fn hybrid_search(&self, database: &str, request: &HybridSearchRequest) -> Result<SearchResults, Status> {
+        let collection = self.collection(&request.db_name, database, &request.collection_name).await?;
+        let vectors = request.requests.iter().map(|part| part.nq as usize).sum();
         self.rates.admit(RateType::DqlSearch, &collection, 0, vectors)?;
-        if asked.function_score.is_some() || asked.namespace.is_some() {
-            return Err(unserved("hybrid searches with functions or namespaces"));
+        if request.function_score.is_some() || request.namespace.is_some() {
+            return Err(unsupported("hybrid searches with functions or namespaces"));
         }
-        let fusion = Fusion::of(&asked.rank_params, asked.requests.len())?;
-        let page = Page::of(&asked.rank_params, "limit")?;
+        let fusion = Fusion::parse(&request.rank_params, request.requests.len())?;
+        let page = Page::parse(&request.rank_params, "limit")?;
         let mut searches = Vec::new();
-        for search in &asked.requests {
-            let (metric, mut found) = self.hits(&collection, search, &asked.partition_names).await?;
-            match (found.pop(), found.is_empty()) {
+        for search in &request.requests {
+            let (metric, mut results) = self.run_search(&collection, search, &request.partition_names).await?;
+            match (results.pop(), results.is_empty()) {
                 (Some(hits), true) => searches.push((metric, hits)),
-                _ => return Err(unserved("hybrid searches for several queries")),
+                _ => return Err(unsupported("hybrid searches for several queries")),
             }
         }
         let limit = i64::try_from(page.limit).unwrap_or(i64::MAX);
-        let joined = fusion.join(&searches, |row| collection.keys().rank(row));
-        self.found(&collection, &[page.cut(joined)], limit, &asked.output_fields)
+        let fused = fusion.fuse(&searches, |row| collection.keys().sort_key(row));
+        self.build_results(&collection, &[page.apply(fused)], limit, &request.output_fields)
     }
 }
 
-/// Whether a repeated call may succeed: a node or a channel is just being replaced.
-fn is_temporary(refusal: &Status) -> bool {
-    refusal.retriable || [code::CHANNEL_NOT_AVAILABLE, code::NODE_NOT_FOUND].contains(&refusal.code)
+/// Whether a retry may succeed, because a node or a channel is being replaced.
+fn is_transient(error: &Status) -> bool {
+    error.retriable || [code::CHANNEL_NOT_AVAILABLE, code::NODE_NOT_FOUND].contains(&error.code)
 }

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::caches::{GivenName, ProxyCaches};
+use super::caches::{ProxyCaches, QualifiedName};
 use super::keys::ClientKeys;
 use super::search::invalid;
+use crate::advice::with_advice;
 use crate::columns::parameter;
-use crate::coordinator::{Said, ask, said};
-use crate::refusals::with_advice;
+use crate::coordinator::{StatusClass, call, classify_status};
 use crate::world::World;
 use roost_core::error::Rejection;
 use roost_core::pb::common::Status;
@@ -22,82 +22,81 @@ use roost_core::state::DEFAULT_DATABASE;
 
 /// The partition of new rows if the client names none.
 const DEFAULT_PARTITION: &str = "_default";
-/// Fields of Milvus itself have lower ids.
-const USER_FIELDS_FROM: i64 = 100;
+/// System fields have lower ids.
+const FIRST_USER_FIELD_ID: i64 = 100;
 
 /// The collection that a call names.
 pub struct Collection {
-    pub given: GivenName,
-    description: Arc<Description>,
+    pub cache_key: QualifiedName,
+    description: Arc<CollectionInfo>,
     world: Arc<World>,
 }
 
 impl Deref for Collection {
-    type Target = Description;
+    type Target = CollectionInfo;
 
-    fn deref(&self) -> &Description {
+    fn deref(&self) -> &CollectionInfo {
         &self.description
     }
 }
 
-/// What a proxy must know of a collection to serve a call.
-pub struct Description {
+/// The cached metadata of a collection.
+pub struct CollectionInfo {
     pub id: i64,
     pub database_id: i64,
     pub name: String,
     pub schema: CollectionSchema,
     pub primary: FieldSchema,
     pub channels: Vec<String>,
-    /// The time of the last change of the schema.
-    pub changed: u64,
-    /// When the coordinator got the request for it.
-    pub requested: u64,
+    /// The timestamp of the last schema change.
+    pub update_ts: u64,
+    /// The timestamp at which the coordinator received the DescribeCollection request.
+    pub request_ts: u64,
     partitions: BTreeMap<String, i64>,
 }
 
-/// Returns the status as an error if it is a refusal.
-pub fn accepted(status: Option<&Status>) -> Result<(), Status> {
-    match said(status) {
-        Said::Yes => Ok(()),
-        Said::NotNow | Said::No(_) => Err(status.cloned().unwrap_or_default()),
+pub fn check_status(status: Option<&Status>) -> Result<(), Status> {
+    match classify_status(status) {
+        StatusClass::Success => Ok(()),
+        StatusClass::Retriable | StatusClass::Failure(_) => Err(status.cloned().unwrap_or_default()),
     }
 }
 
-/// The refusal after a failed call.
-pub fn failed(status: tonic::Status) -> Status {
+/// Converts a gRPC error into a Milvus status.
+pub fn rpc_error(status: tonic::Status) -> Status {
     Rejection::Unavailable { detail: status.message().to_owned() }.to_status()
 }
 
-/// The refusal of something that only a real proxy supports.
-pub fn unserved(what: &str) -> Status {
+/// The error for a feature that only a real proxy supports.
+pub fn unsupported(what: &str) -> Status {
     Rejection::Unimplemented { detail: with_advice(&format!("the simulated proxy does not serve {what}")) }.to_status()
 }
 
-impl Description {
-    async fn read(world: &World, name: &GivenName) -> Result<Self, Status> {
+impl CollectionInfo {
+    async fn fetch(world: &World, name: &QualifiedName) -> Result<Self, Status> {
         let (db_name, collection_name) = name.clone();
         let request = DescribeCollectionRequest { db_name, collection_name, ..DescribeCollectionRequest::default() };
-        let answer = ask!(world.coordinator, RootCoordClient, describe_collection, request).await.map_err(failed)?;
-        accepted(answer.status.as_ref())?;
-        let mut schema = answer.schema.unwrap_or_default();
-        schema.fields.retain(|field| field.field_id >= USER_FIELDS_FROM);
+        let reply = call!(world.coordinator, RootCoordClient, describe_collection, request).await.map_err(rpc_error)?;
+        check_status(reply.status.as_ref())?;
+        let mut schema = reply.schema.unwrap_or_default();
+        schema.fields.retain(|field| field.field_id >= FIRST_USER_FIELD_ID);
         if !schema.functions.is_empty() || !schema.struct_array_fields.is_empty() {
-            return Err(unserved("collections with functions or struct fields"));
+            return Err(unsupported("collections with functions or struct fields"));
         }
         let primary = schema.fields.iter().find(|field| field.is_primary_key).cloned().unwrap_or_default();
-        let request = ShowPartitionsRequest { collection_id: answer.collection_id, ..ShowPartitionsRequest::default() };
-        let shown = ask!(world.coordinator, RootCoordClient, show_partitions, request).await.map_err(failed)?;
-        accepted(shown.status.as_ref())?;
-        Ok(Description {
-            id: answer.collection_id,
-            database_id: answer.db_id,
-            name: answer.collection_name,
+        let request = ShowPartitionsRequest { collection_id: reply.collection_id, ..ShowPartitionsRequest::default() };
+        let listing = call!(world.coordinator, RootCoordClient, show_partitions, request).await.map_err(rpc_error)?;
+        check_status(listing.status.as_ref())?;
+        Ok(CollectionInfo {
+            id: reply.collection_id,
+            database_id: reply.db_id,
+            name: reply.collection_name,
             schema,
             primary,
-            channels: answer.virtual_channel_names,
-            changed: answer.update_timestamp,
-            requested: answer.request_time,
-            partitions: shown.partition_names.into_iter().zip(shown.partition_i_ds).collect(),
+            channels: reply.virtual_channel_names,
+            update_ts: reply.update_timestamp,
+            request_ts: reply.request_time,
+            partitions: listing.partition_names.into_iter().zip(listing.partition_i_ds).collect(),
         })
     }
 }
@@ -110,16 +109,16 @@ impl Collection {
         name: &str,
     ) -> Result<Self, Status> {
         let database = if database.is_empty() { DEFAULT_DATABASE } else { database };
-        let given = (database.to_owned(), name.to_owned());
-        let description = match caches.description(&given) {
+        let cache_key = (database.to_owned(), name.to_owned());
+        let description = match caches.description(&cache_key) {
             Some(description) => description,
             None => {
-                let description = Arc::new(Description::read(world, &given).await?);
-                caches.keep_description(&given, &description);
+                let description = Arc::new(CollectionInfo::fetch(world, &cache_key).await?);
+                caches.put_description(&cache_key, &description);
                 description
             }
         };
-        Ok(Collection { given, description, world: world.clone() })
+        Ok(Collection { cache_key, description, world: world.clone() })
     }
 
     pub fn field(&self, name: &str) -> Option<&FieldSchema> {
@@ -139,7 +138,7 @@ impl Collection {
     /// Returns the id of the partition for new rows.
     pub fn partition(&self, name: &str) -> Result<i64, Status> {
         if self.schema.fields.iter().any(|field| field.is_partition_key) {
-            return Err(unserved("collections with a partition key"));
+            return Err(unsupported("collections with a partition key"));
         }
         let partition = if name.is_empty() { DEFAULT_PARTITION } else { name }.to_owned();
         self.partitions.get(&partition).copied().ok_or_else(|| Rejection::PartitionNotFound { partition }.to_status())
@@ -148,9 +147,9 @@ impl Collection {
     /// Returns the metric of a vector field's index.
     pub async fn metric(&self, field_id: i64) -> Result<String, Status> {
         let request = DescribeIndexRequest { collection_id: self.id, ..DescribeIndexRequest::default() };
-        let answer = ask!(self.world.coordinator, DataCoordClient, describe_index, request).await.map_err(failed)?;
-        accepted(answer.status.as_ref())?;
-        let index = answer.index_infos.iter().find(|index| index.field_id == field_id);
+        let reply = call!(self.world.coordinator, DataCoordClient, describe_index, request).await.map_err(rpc_error)?;
+        check_status(reply.status.as_ref())?;
+        let index = reply.index_infos.iter().find(|index| index.field_id == field_id);
         let metric = index.and_then(|index| parameter(&index.index_params, "metric_type"));
         Ok(metric.unwrap_or_default().to_owned())
     }

@@ -1,9 +1,9 @@
-//! Joins the hits of several searches, by their ranks or by their weighted scores.
+//! Reranks a hybrid search: fuses the hits of several searches by rank (RRF) or by weighted score.
 
 use std::collections::BTreeMap;
 use std::f64::consts::PI;
 
-use super::collection::unserved;
+use super::collection::unsupported;
 use super::search::{Hit, Metric, invalid};
 use crate::columns::parameter;
 use crate::store::Row;
@@ -11,64 +11,64 @@ use roost_core::pb::common::{KeyValuePair, Status};
 
 /// The default constant of reciprocal rank fusion.
 const RANK_CONSTANT: f64 = 60.0;
-/// The supported parameters. A search with any other one is refused.
-const KNOWN: [&str; 5] = ["strategy", "params", "limit", "offset", "round_decimal"];
+/// A search with any other parameter is rejected.
+const SUPPORTED_PARAMS: [&str; 5] = ["strategy", "params", "limit", "offset", "round_decimal"];
 
 /// The method by which a hybrid search scores its hits.
 pub enum Fusion {
     /// The score of a hit is 1 / (constant + rank).
-    Ranks(f64),
+    Rrf(f64),
     /// The score of a hit is multiplied by the weight of its search.
-    Weights(Vec<f64>),
+    Weighted(Vec<f64>),
 }
 
 impl Fusion {
     /// Reads the parameters of a hybrid search.
-    pub fn of(parameters: &[KeyValuePair], searches: usize) -> Result<Self, Status> {
-        if let Some(other) = parameters.iter().find(|pair| !KNOWN.contains(&pair.key.as_str())) {
-            return Err(unserved(&format!("hybrid searches with {}", other.key)));
+    pub fn parse(parameters: &[KeyValuePair], searches: usize) -> Result<Self, Status> {
+        if let Some(other) = parameters.iter().find(|pair| !SUPPORTED_PARAMS.contains(&pair.key.as_str())) {
+            return Err(unsupported(&format!("hybrid searches with {}", other.key)));
         }
         let text = parameter(parameters, "params").unwrap_or("{}");
         let params: serde_json::Value =
             serde_json::from_str(text).map_err(|error| invalid(format!("rank params in wrong format: {error}")))?;
         let strategy = parameter(parameters, "strategy").unwrap_or_default().trim_matches('"');
         match strategy {
-            "rrf" => Ok(Fusion::Ranks(params["k"].as_f64().unwrap_or(RANK_CONSTANT))),
+            "rrf" => Ok(Fusion::Rrf(params["k"].as_f64().unwrap_or(RANK_CONSTANT))),
             "weighted" if params["norm_score"] == true => {
                 let weights = params["weights"].as_array().map(Vec::as_slice).unwrap_or_default();
                 let weights: Vec<f64> = weights.iter().filter_map(serde_json::Value::as_f64).collect();
                 match weights.len() == searches {
-                    true => Ok(Fusion::Weights(weights)),
+                    true => Ok(Fusion::Weighted(weights)),
                     false => Err(invalid(format!("{} weights for {searches} searches", weights.len()))),
                 }
             }
-            _ => Err(unserved(&format!("hybrid searches with the strategy {strategy} and {text}"))),
+            _ => Err(unsupported(&format!("hybrid searches with the strategy {strategy} and {text}"))),
         }
     }
 
     /// Adds up the scores of each key, and returns the best first. `by_key` orders rows with the same score.
-    pub fn join<K: Ord>(&self, searches: &[(Metric, Vec<Hit>)], by_key: impl Fn(&Row) -> K) -> Vec<Hit> {
+    pub fn fuse<K: Ord>(&self, searches: &[(Metric, Vec<Hit>)], by_key: impl Fn(&Row) -> K) -> Vec<Hit> {
         let mut scores: BTreeMap<i64, (Row, f64)> = BTreeMap::new();
         for (index, (metric, hits)) in searches.iter().enumerate() {
             for ((row, score), rank) in hits.iter().zip(1_u32..) {
                 let part = match self {
-                    Fusion::Ranks(constant) => 1.0 / (constant + f64::from(rank)),
-                    Fusion::Weights(weights) => {
-                        weights.get(index).copied().unwrap_or_default() * normal(*metric, (*score).into())
+                    Fusion::Rrf(constant) => 1.0 / (constant + f64::from(rank)),
+                    Fusion::Weighted(weights) => {
+                        weights.get(index).copied().unwrap_or_default() * normalize(*metric, (*score).into())
                     }
                 };
                 scores.entry(row.key).or_insert((*row, 0.0)).1 += part;
             }
         }
-        let mut joined: Vec<(Row, f64)> = scores.into_values().collect();
-        joined.sort_by(|one, other| other.1.total_cmp(&one.1).then_with(|| by_key(&one.0).cmp(&by_key(&other.0))));
+        let mut fused: Vec<(Row, f64)> = scores.into_values().collect();
+        fused.sort_by(|a, b| b.1.total_cmp(&a.1).then_with(|| by_key(&a.0).cmp(&by_key(&b.0))));
         #[allow(clippy::cast_possible_truncation, reason = "scores have single precision on the wire")]
-        joined.into_iter().map(|(row, score)| (row, score as f32)).collect()
+        fused.into_iter().map(|(row, score)| (row, score as f32)).collect()
     }
 }
 
 /// Maps a score to 0..1, where a higher value is better.
-fn normal(metric: Metric, score: f64) -> f64 {
+fn normalize(metric: Metric, score: f64) -> f64 {
     match metric {
         Metric::L2 => 1.0 - 2.0 * score.atan() / PI,
         Metric::Ip => 0.5 + score.atan() / PI,
@@ -84,17 +84,17 @@ mod tests {
         scores.iter().map(|(key, score)| (Row { time_tick: 1, key: *key, id: *key }, *score)).collect()
     }
 
-    fn joined(fusion: &Fusion) -> Vec<(i64, f32)> {
-        // These hits and the expected scores are answers of a real Milvus.
+    fn fused(fusion: &Fusion) -> Vec<(i64, f32)> {
+        // These hits and the expected scores were recorded from a real Milvus.
         let near = hits(&[(3, 0.04), (4, 0.64), (2, 1.44), (5, 3.24)]);
         let alike = hits(&[(6, 1.0), (7, 0.999_7), (5, 0.999_5), (8, 0.999_1)]);
-        let joined = fusion.join(&[(Metric::L2, near), (Metric::Cosine, alike)], |row| row.key);
-        joined.into_iter().take(3).map(|(row, score)| (row.key, (score * 1e4).round() / 1e4)).collect()
+        let fused = fusion.fuse(&[(Metric::L2, near), (Metric::Cosine, alike)], |row| row.key);
+        fused.into_iter().take(3).map(|(row, score)| (row.key, (score * 1e4).round() / 1e4)).collect()
     }
 
     #[test]
-    fn hits_are_joined_as_milvus_joins_them() {
-        assert_eq!(joined(&Fusion::Ranks(60.0)), [(5, 0.0315), (3, 0.0164), (6, 0.0164)]);
-        assert_eq!(joined(&Fusion::Weights(vec![0.5, 0.5])), [(5, 0.5952), (6, 0.5), (7, 0.4999)]);
+    fn fusion_matches_milvus() {
+        assert_eq!(fused(&Fusion::Rrf(60.0)), [(5, 0.0315), (3, 0.0164), (6, 0.0164)]);
+        assert_eq!(fused(&Fusion::Weighted(vec![0.5, 0.5])), [(5, 0.5952), (6, 0.5), (7, 0.4999)]);
     }
 }

@@ -2,55 +2,58 @@
 
 use std::ops::Range;
 
-use super::collection::{Collection, unserved};
-use super::keys::stored;
+use super::collection::{Collection, unsupported};
+use super::keys::stored_key;
 use super::rows::WriteRequest;
 use super::search::invalid;
-use crate::columns::{add, copy, empty, fill, parameter, value};
+use crate::columns::{copy_value, empty_column, parameter, push_default, push_null, value_at};
 use roost_core::pb::common::Status;
 use roost_core::pb::schema::field_data::Field;
 use roost_core::pb::schema::scalar_field::Data;
 use roost_core::pb::schema::{FieldData, FieldSchema, ScalarField};
 
-/// Checked rows.
-pub struct Complete {
+pub struct ValidatedRows {
     /// The keys in the form that the nodes store.
     pub keys: Vec<i64>,
     /// One column for each field of the schema, with one value for each row.
     pub columns: Vec<FieldData>,
 }
 
-/// Checks and completes rows. `ids` are their row ids, which are also the keys if the collection generates keys.
-pub fn complete(collection: &Collection, request: &WriteRequest, ids: &Range<i64>) -> Result<Complete, Status> {
+/// Validates rows and fills in missing values. `ids` are the row ids, which are also the keys with auto id.
+pub fn validate_rows(
+    collection: &Collection,
+    request: &WriteRequest,
+    ids: &Range<i64>,
+) -> Result<ValidatedRows, Status> {
     let rows = usize::try_from(request.num_rows).unwrap_or_default();
-    let known = |column: &FieldData| column.is_dynamic || collection.field(&column.field_name).is_some();
-    if let Some(stray) = request.fields_data.iter().find(|column| !known(column)) {
-        return Err(invalid(format!("field {} is not in the schema of {}", stray.field_name, collection.name)));
+    let in_schema = |column: &FieldData| column.is_dynamic || collection.field(&column.field_name).is_some();
+    if let Some(unknown) = request.fields_data.iter().find(|column| !in_schema(column)) {
+        return Err(invalid(format!("field {} is not in the schema of {}", unknown.field_name, collection.name)));
     }
     let mut columns = Vec::new();
     for field in &collection.schema.fields {
-        let fits = |column: &&FieldData| match field.is_dynamic {
+        let is_for_field = |column: &&FieldData| match field.is_dynamic {
             true => column.is_dynamic,
             false => column.field_name == field.name,
         };
-        let column = match request.fields_data.iter().find(fits) {
-            Some(sent) => taken(field, sent, rows)?,
-            None if field.is_primary_key && field.auto_id => generated(field, ids)?,
-            None => absent(field, rows)?,
+        let column = match request.fields_data.iter().find(is_for_field) {
+            Some(input) => copy_column(field, input, rows)?,
+            None if field.is_primary_key && field.auto_id => auto_id_column(field, ids)?,
+            None => default_column(field, rows)?,
         };
         columns.push(column);
     }
     let primary = columns.iter().find(|column| column.field_id == collection.primary.field_id);
-    let key = |row| primary.and_then(|column| stored(&value(column, row)));
+    let key = |row| primary.and_then(|column| stored_key(&value_at(column, row)));
     let keys = (0..rows).filter_map(key).collect();
-    Ok(Complete { keys, columns })
+    Ok(ValidatedRows { keys, columns })
 }
 
 fn new_column(field: &FieldSchema) -> Result<FieldData, Status> {
-    empty(field).ok_or_else(|| unserved(&format!("fields of type {:?}", field.data_type())))
+    empty_column(field).ok_or_else(|| unsupported(&format!("fields of type {:?}", field.data_type())))
 }
 
-fn generated(field: &FieldSchema, ids: &Range<i64>) -> Result<FieldData, Status> {
+fn auto_id_column(field: &FieldSchema, ids: &Range<i64>) -> Result<FieldData, Status> {
     let mut column = new_column(field)?;
     if let Some(Field::Scalars(ScalarField { data: Some(data) })) = &mut column.field {
         match data {
@@ -63,22 +66,22 @@ fn generated(field: &FieldSchema, ids: &Range<i64>) -> Result<FieldData, Status>
 }
 
 /// Copies a column and fills its gaps. Clients send no value for a row whose `valid_data` is false.
-fn taken(field: &FieldSchema, sent: &FieldData, rows: usize) -> Result<FieldData, Status> {
+fn copy_column(field: &FieldSchema, input: &FieldData, rows: usize) -> Result<FieldData, Status> {
     let mut column = new_column(field)?;
-    if !sent.valid_data.is_empty() && sent.valid_data.len() != rows {
-        let said = sent.valid_data.len();
-        return Err(invalid(format!("the length of valid_data of field({}) is {said} and not {rows}", field.name)));
+    if !input.valid_data.is_empty() && input.valid_data.len() != rows {
+        let len = input.valid_data.len();
+        return Err(invalid(format!("the length of valid_data of field({}) is {len} and not {rows}", field.name)));
     }
     let mut next = 0;
     for row in 0..rows {
-        if sent.valid_data.get(row) == Some(&false) {
-            gap(field, &mut column)?;
+        if input.valid_data.get(row) == Some(&false) {
+            push_missing(field, &mut column)?;
             continue;
         }
-        if !copy(&mut column, sent, next) {
-            return Err(invalid(match (dim(&column), dim(sent)) {
-                (Some(due), Some(dim)) if due != dim => {
-                    format!("the dim ({dim}) of field data({}) is not equal to schema dim ({due})", field.name)
+        if !copy_value(&mut column, input, next) {
+            return Err(invalid(match (dim(&column), dim(input)) {
+                (Some(expected), Some(dim)) if expected != dim => {
+                    format!("the dim ({dim}) of field data({}) is not equal to schema dim ({expected})", field.name)
                 }
                 _ => format!("field {} has no value of its type for row {row} of {rows}", field.name),
             }));
@@ -88,7 +91,7 @@ fn taken(field: &FieldSchema, sent: &FieldData, rows: usize) -> Result<FieldData
             column.valid_data.push(true);
         }
     }
-    if copy(&mut new_column(field)?, sent, next) {
+    if copy_value(&mut new_column(field)?, input, next) {
         return Err(invalid(format!("field {} has more cells than the {rows} rows", field.name)));
     }
     check_lengths(field, &column)?;
@@ -102,28 +105,28 @@ fn dim(column: &FieldData) -> Option<i64> {
     }
 }
 
-fn absent(field: &FieldSchema, rows: usize) -> Result<FieldData, Status> {
+fn default_column(field: &FieldSchema, rows: usize) -> Result<FieldData, Status> {
     let mut column = new_column(field)?;
     for _ in 0..rows {
         match field.is_dynamic {
-            true => nothing_dynamic(&mut column),
-            false => gap(field, &mut column)?,
+            true => push_empty_json(&mut column),
+            false => push_missing(field, &mut column)?,
         }
     }
     Ok(column)
 }
 
-fn nothing_dynamic(column: &mut FieldData) {
+fn push_empty_json(column: &mut FieldData) {
     if let Some(Field::Scalars(ScalarField { data: Some(Data::JsonData(json)) })) = &mut column.field {
         json.data.push(b"{}".to_vec());
     }
 }
 
 /// Adds the default value, or null.
-fn gap(field: &FieldSchema, column: &mut FieldData) -> Result<(), Status> {
+fn push_missing(field: &FieldSchema, column: &mut FieldData) -> Result<(), Status> {
     let filled = match &field.default_value {
-        Some(value) => add(column, value),
-        None => field.nullable && fill(column),
+        Some(value) => push_default(column, value),
+        None => field.nullable && push_null(column),
     };
     if !filled {
         return Err(invalid(format!("fieldSchema({}) has no corresponding fieldData pass in", field.name)));
@@ -135,15 +138,15 @@ fn gap(field: &FieldSchema, column: &mut FieldData) -> Result<(), Status> {
 }
 
 fn check_lengths(field: &FieldSchema, column: &FieldData) -> Result<(), Status> {
-    let most = parameter(&field.type_params, "max_length").and_then(|most| most.parse::<usize>().ok());
-    let (Some(most), Some(Field::Scalars(ScalarField { data: Some(Data::StringData(texts)) }))) = (most, &column.field)
+    let max = parameter(&field.type_params, "max_length").and_then(|max| max.parse::<usize>().ok());
+    let (Some(max), Some(Field::Scalars(ScalarField { data: Some(Data::StringData(texts)) }))) = (max, &column.field)
     else {
         return Ok(());
     };
-    match texts.data.iter().position(|text| text.len() > most) {
+    match texts.data.iter().position(|text| text.len() > max) {
         None => Ok(()),
         Some(row) => Err(invalid(format!(
-            "length of varchar field {} exceeds max length, row number: {row}, length: {}, max length: {most}",
+            "length of varchar field {} exceeds max length, row number: {row}, length: {}, max length: {max}",
             field.name,
             texts.data.get(row).map_or(0, String::len)
         ))),

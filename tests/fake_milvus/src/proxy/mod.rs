@@ -1,35 +1,35 @@
-//! A simulated Milvus proxy. It writes rows to the logs, has them flushed, and reads them from the shard leaders that
-//! the coordinator returns. Tests use it through the control API with rows that are only keys. Milvus' clients use it
+//! A simulated Milvus proxy. It writes rows to the WALs, flushes them, and reads them from the shard leaders that the
+//! coordinator returns. Tests use it through the control API, with rows that have only a key. Milvus clients use it
 //! like a real proxy.
 
 mod caches;
 mod calls;
 mod collection;
 mod filter;
+mod forward;
 mod fusion;
 mod insert;
+mod internal_service;
 mod keys;
 mod leaders;
 mod output;
-mod passed;
 mod predicate;
 mod rates;
 mod rows;
 mod search;
 mod server;
-mod told;
 
 use std::sync::Arc;
 
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::channels::Open;
-use super::coordinator::{Said, ask, said};
-use super::message::own;
+use super::channels::OpenChannel;
+use super::coordinator::{StatusClass, call, classify_status};
+use super::message::new_message;
 use super::node::Node;
-use super::shards::{NewRows, Owner};
-use super::wal::Refused;
+use super::shards::{NewRows, WalOwner};
+use super::wal::WalError;
 use super::world::World;
 use crate::limits;
 use roost_core::pb::data::data_coord_client::DataCoordClient;
@@ -41,75 +41,79 @@ use std::time::Duration;
 pub use caches::ProxyCaches;
 pub use server::routes;
 
-/// How long a proxy tries.
-const PROXY_WAIT: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Writes, flushes and reads rows on behalf of clients.
 pub struct Proxy {
     pub world: Arc<World>,
-    /// The node whose calls it serves; `None` for the control API, which has no caches.
+    /// The node that runs this proxy; `None` for the control API, which has no caches.
     node: Option<Arc<Node>>,
-    rates: Arc<rates::Rates>,
+    rates: Arc<rates::RateLimiter>,
     caches: Arc<ProxyCaches>,
 }
 
 impl Proxy {
-    /// Returns a proxy that has not been sent any limits.
-    pub fn new(world: Arc<World>) -> Self {
+    /// Returns a proxy without rate limits.
+    pub fn batch(world: Arc<World>) -> Self {
         Proxy { world, node: None, rates: Arc::default(), caches: Arc::default() }
     }
 
-    /// Returns the channels of the collection's latest creation that the logs know.
+    /// Returns the vchannels of the collection's latest CreateCollection message in the WALs.
     fn channels(&self, collection_id: i64) -> Result<Vec<String>, Status> {
-        let mut known = Vec::new();
+        let mut candidates = Vec::new();
         for wal in self.world.wals.names().iter().filter_map(|name| self.world.wals.get(name).ok()) {
             let shards = wal.shards();
-            let found =
-                shards.all().filter(|(name, shard)| shard.collection_id == collection_id && !shards.is_dropped(name));
-            known.extend(found.map(|(name, shard)| (shard.created.clone(), name.clone())));
+            let live =
+                shards.iter().filter(|(name, shard)| shard.collection_id == collection_id && !shards.is_dropped(name));
+            candidates.extend(live.map(|(name, shard)| (shard.created.clone(), name.clone())));
         }
-        let latest = known.iter().max().map(|((_, named), _)| named.clone()).unwrap_or_default();
+        let latest = candidates.iter().max().map(|((_, vchannels), _)| vchannels.clone()).unwrap_or_default();
         let channels: Vec<String> =
-            known.into_iter().map(|(_, name)| name).filter(|name| latest.contains(name)).collect();
+            candidates.into_iter().map(|(_, name)| name).filter(|name| latest.contains(name)).collect();
         if channels.is_empty() {
             return Err(Status::not_found(format!("no log knows collection {collection_id}")));
         }
         Ok(channels)
     }
 
-    /// Returns the current owner of a channel's log, and waits until there is one.
-    async fn owner(&self, vchannel: &str) -> Result<Arc<Open>, Status> {
-        let since = Instant::now();
+    /// Waits until a node serves the vchannel's pchannel, and returns the one opened with the highest term.
+    async fn owner(&self, vchannel: &str) -> Result<Arc<OpenChannel>, Status> {
+        let start = Instant::now();
         loop {
-            let served = |node: &Arc<Node>| {
+            let find_pchannel = |node: &Arc<Node>| {
                 let channels = node.channels().filter(|_| node.is_running())?;
-                let info = channels.served().into_iter().find(|info| super::message::is_on(vchannel, &info.name))?;
+                let info =
+                    channels.served().into_iter().find(|info| super::message::belongs_to(vchannel, &info.name))?;
                 channels.get(&info).ok()
             };
-            let newest = self.world.nodes().iter().filter_map(served).max_by_key(|open| open.info.term);
+            let newest = self.world.nodes().iter().filter_map(find_pchannel).max_by_key(|pchannel| pchannel.info.term);
             match newest {
-                Some(open) => return Ok(open),
-                None if since.elapsed() > PROXY_WAIT => {
+                Some(pchannel) => return Ok(pchannel),
+                None if start.elapsed() > RETRY_TIMEOUT => {
                     return Err(Status::unavailable(format!("no node has {vchannel}")));
                 }
-                None => tokio::time::sleep(limits::DRAIN_LOOK).await,
+                None => tokio::time::sleep(limits::POLL_INTERVAL).await,
             }
         }
     }
 
-    /// Writes to a channel, again where it was fenced.
-    async fn on<T>(&self, vchannel: &str, write: impl Fn(&Open, Owner) -> Result<T, Refused>) -> Result<T, Status> {
-        let since = Instant::now();
+    /// Writes to a vchannel, and retries with the new owner if the write is fenced.
+    async fn write_to<T>(
+        &self,
+        vchannel: &str,
+        write: impl Fn(&OpenChannel, WalOwner) -> Result<T, WalError>,
+    ) -> Result<T, Status> {
+        let start = Instant::now();
         loop {
-            let open = self.owner(vchannel).await?;
-            match write(&open, Owner { term: open.info.term, server_id: open.server_id }) {
-                Ok(done) => return Ok(done),
-                Err(refused)
-                    if refused.code == streaming::StreamingCode::ChannelFenced && since.elapsed() < PROXY_WAIT =>
+            let pchannel = self.owner(vchannel).await?;
+            match write(&pchannel, WalOwner { term: pchannel.info.term, server_id: pchannel.server_id }) {
+                Ok(result) => return Ok(result),
+                Err(error)
+                    if error.code == streaming::StreamingCode::ChannelFenced && start.elapsed() < RETRY_TIMEOUT =>
                 {
-                    tokio::time::sleep(limits::DRAIN_LOOK).await;
+                    tokio::time::sleep(limits::POLL_INTERVAL).await;
                 }
-                Err(refused) => return Err(refused.into()),
+                Err(error) => return Err(error.into()),
             }
         }
     }
@@ -118,64 +122,71 @@ impl Proxy {
         let WriteRequest { collection_id, partition_id, inserts, deletes } = request;
         let rows = Rows { keys: inserts.clone(), row_ids: vec![0; inserts.len()] };
         let channels = self.channels(*collection_id)?;
-        self.insert(&channels, &NewRows { partition_id: *partition_id, rows, replacing: false }).await?;
+        self.insert(&channels, &NewRows { partition_id: *partition_id, rows, is_upsert: false }).await?;
         self.delete(&channels, deletes).await.map(drop)
     }
 
     /// Writes each row to the channel of its key. Returns the time of the last write.
-    async fn insert(&self, channels: &[String], new: &NewRows) -> Result<u64, Status> {
-        let mut written = 0;
+    async fn insert(&self, channels: &[String], batch: &NewRows) -> Result<u64, Status> {
+        let mut time_tick = 0;
         for (index, vchannel) in channels.iter().enumerate() {
-            let here = |(key, _): &(i64, i64)| belongs(*key, index, channels.len());
-            let rows = new.rows.keys.iter().copied().zip(new.rows.row_ids.iter().copied()).filter(here);
+            let in_shard = |(key, _): &(i64, i64)| is_in_shard(*key, index, channels.len());
+            let rows = batch.rows.keys.iter().copied().zip(batch.rows.row_ids.iter().copied()).filter(in_shard);
             let (keys, row_ids): (Vec<i64>, Vec<i64>) = rows.unzip();
             if keys.is_empty() {
                 continue;
             }
-            let new = NewRows { rows: Rows { keys, row_ids }, ..*new };
-            let fresh = self.world.id().await?;
-            written = self.on(vchannel, |open, by| open.wal.insert(by, vchannel, &new, fresh)).await?;
+            let batch = NewRows { rows: Rows { keys, row_ids }, ..*batch };
+            let segment_id = self.world.alloc_id().await?;
+            time_tick = self
+                .write_to(vchannel, |pchannel, owner| pchannel.wal.insert(owner, vchannel, &batch, segment_id))
+                .await?;
         }
-        Ok(written)
+        Ok(time_tick)
     }
 
     async fn delete(&self, channels: &[String], keys: &[i64]) -> Result<u64, Status> {
-        let mut written = 0;
+        let mut time_tick = 0;
         for (index, vchannel) in channels.iter().enumerate() {
-            let here: Vec<i64> = keys.iter().copied().filter(|key| belongs(*key, index, channels.len())).collect();
-            if !here.is_empty() {
-                written = self.on(vchannel, |open, by| open.wal.delete(by, vchannel, here.clone())).await?;
+            let keys_in_shard: Vec<i64> =
+                keys.iter().copied().filter(|key| is_in_shard(*key, index, channels.len())).collect();
+            if !keys_in_shard.is_empty() {
+                time_tick = self
+                    .write_to(vchannel, |pchannel, owner| pchannel.wal.delete(owner, vchannel, keys_in_shard.clone()))
+                    .await?;
             }
         }
-        Ok(written)
+        Ok(time_tick)
     }
 
     /// Appends the latest broadcast of each channel once more.
     pub async fn repeat_broadcast(&self, collection_id: i64) -> Result<(), Status> {
         for vchannel in self.channels(collection_id)? {
-            let repeat =
-                |open: &Open, by| open.wal.latest_broadcast(&vchannel).map(|copy| open.wal.take(by, copy)).transpose();
-            self.on(&vchannel, repeat).await?;
+            let repeat = |pchannel: &OpenChannel, owner| {
+                pchannel.wal.latest_broadcast(&vchannel).map(|copy| pchannel.wal.produce(owner, copy)).transpose()
+            };
+            self.write_to(&vchannel, repeat).await?;
         }
         Ok(())
     }
 
-    /// Seals what grows and waits until the coordinator says that it is flushed.
+    /// Seals the growing segments, and waits until the coordinator reports them as flushed.
     pub async fn flush(&self, collection_id: i64) -> Result<Vec<i64>, Status> {
         let mut sealed = Vec::new();
         let flush_ts = self.world.wals.tick();
         for vchannel in self.channels(collection_id)? {
             let header = ManualFlushMessageHeader { collection_id, flush_ts, segment_ids: Vec::new() };
-            let message = own(MessageType::ManualFlush, &vchannel, &header, Vec::new());
-            let (_, segments) = self.on(&vchannel, |open, by| open.wal.take(by, message.clone())).await?;
+            let message = new_message(MessageType::ManualFlush, &vchannel, &header, Vec::new());
+            let (_, segments) =
+                self.write_to(&vchannel, |pchannel, owner| pchannel.wal.produce(owner, message.clone())).await?;
             sealed.extend(segments);
         }
         let request = data::FlushRequest { collection_id, ..data::FlushRequest::default() };
-        let answer = ask!(self.world.coordinator, DataCoordClient, flush, request).await?;
-        if let Said::No(code) = said(answer.status.as_ref()) {
+        let response = call!(self.world.coordinator, DataCoordClient, flush, request).await?;
+        if let StatusClass::Failure(code) = classify_status(response.status.as_ref()) {
             return Err(Status::internal(format!("Flush: {code}")));
         }
-        let since = Instant::now();
+        let start = Instant::now();
         loop {
             let request = data::GetFlushStateRequest {
                 segment_i_ds: sealed.clone(),
@@ -183,20 +194,20 @@ impl Proxy {
                 collection_id,
                 ..data::GetFlushStateRequest::default()
             };
-            let answer = ask!(self.world.coordinator, DataCoordClient, get_flush_state, request).await?;
-            if answer.flushed && said(answer.status.as_ref()) == Said::Yes {
+            let response = call!(self.world.coordinator, DataCoordClient, get_flush_state, request).await?;
+            if response.flushed && classify_status(response.status.as_ref()) == StatusClass::Success {
                 return Ok(sealed);
             }
-            if since.elapsed() > PROXY_WAIT {
-                return Err(Status::deadline_exceeded(format!("not flushed: {:?}", answer.status)));
+            if start.elapsed() > RETRY_TIMEOUT {
+                return Err(Status::deadline_exceeded(format!("not flushed: {:?}", response.status)));
             }
-            tokio::time::sleep(limits::DRAIN_LOOK).await;
+            tokio::time::sleep(limits::POLL_INTERVAL).await;
         }
     }
 }
 
 /// Whether rows with this key belong to the channel with this index.
-fn belongs(key: i64, index: usize, channels: usize) -> bool {
+fn is_in_shard(key: i64, index: usize, channels: usize) -> bool {
     let channels = i64::try_from(channels).unwrap_or(1);
     usize::try_from(key.rem_euclid(channels)) == Ok(index)
 }

@@ -1,9 +1,9 @@
 //! Returns the requested fields of rows, in columns.
 
-use super::collection::{Collection, unserved};
+use super::collection::{Collection, unsupported};
 use super::search::invalid;
-use crate::columns::{add, copy, empty, fill};
-use crate::fields::{Fields, Place};
+use crate::columns::{copy_value, empty_column, push_default, push_null};
+use crate::fields::{FieldStore, RowRef};
 use crate::store::Row;
 use roost_core::error::Rejection;
 use roost_core::pb::common::Status;
@@ -17,37 +17,37 @@ pub const COUNT: &str = "count(*)";
 const ALL: &str = "*";
 
 /// The fields that a client requested.
-pub struct Output<'c> {
+pub struct OutputFields<'c> {
     fields: Vec<&'c FieldSchema>,
-    /// The requested names. Clients read in them which keys of the dynamic field to show.
+    /// The requested names, which tell the client which keys of the dynamic field to show.
     pub names: Vec<String>,
 }
 
-impl<'c> Output<'c> {
-    pub fn of(collection: &'c Collection, wanted: &[String]) -> Result<Self, Status> {
+impl<'c> OutputFields<'c> {
+    pub fn new(collection: &'c Collection, requested: &[String]) -> Result<Self, Status> {
         let schema = &collection.schema;
         let (mut fields, mut names): (Vec<&FieldSchema>, Vec<String>) = (Vec::new(), Vec::new());
-        for name in wanted.iter().map(|name| name.trim()) {
+        for name in requested.iter().map(|name| name.trim()) {
             if name != ALL && !name.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '$')) {
                 return Err(invalid(format!("parse output field name failed: {name}")));
             }
             let dynamic = || schema.fields.iter().find(|field| field.is_dynamic);
-            let found: Vec<&FieldSchema> = match collection.field(name).or_else(dynamic) {
+            let selected: Vec<&FieldSchema> = match collection.field(name).or_else(dynamic) {
                 _ if name == ALL => schema.fields.iter().collect(),
                 Some(field) => vec![field],
                 None => return Err(invalid(format!("field {name} not exist"))),
             };
             match name == ALL {
-                true => names.extend(found.iter().map(|field| field.name.clone())),
+                true => names.extend(selected.iter().map(|field| field.name.clone())),
                 false => names.push(name.to_owned()),
             }
-            fields.extend(found);
+            fields.extend(selected);
         }
         fields.sort_by_key(|field| field.field_id);
         fields.dedup_by_key(|field| field.field_id);
         names.sort();
         names.dedup();
-        Ok(Output { fields, names })
+        Ok(OutputFields { fields, names })
     }
 
     /// Adds the primary key, if it was not requested.
@@ -60,13 +60,13 @@ impl<'c> Output<'c> {
     }
 
     /// Returns one column for each field, with one value for each row.
-    pub fn columns(&self, fields: &Fields, rows: &[Row]) -> Result<Vec<FieldData>, Status> {
-        let mut columns = self.fields.iter().map(|field| column(field)).collect::<Result<Vec<_>, _>>()?;
+    pub fn columns(&self, fields: &FieldStore, rows: &[Row]) -> Result<Vec<FieldData>, Status> {
+        let mut columns = self.fields.iter().map(|field| new_column(field)).collect::<Result<Vec<_>, _>>()?;
         for row in rows {
-            let place = fields.find(row.id);
+            let row_ref = fields.find(row.id);
             for (field, column) in self.fields.iter().zip(&mut columns) {
-                if !cell(field, column, row, place.as_ref()) {
-                    return Err(lost(&field.name, row));
+                if !push_cell(field, column, row, row_ref.as_ref()) {
+                    return Err(missing_field(&field.name, row));
                 }
             }
         }
@@ -74,36 +74,37 @@ impl<'c> Output<'c> {
     }
 }
 
-fn column(field: &FieldSchema) -> Result<FieldData, Status> {
-    empty(field).ok_or_else(|| unserved(&format!("fields of type {:?}", field.data_type())))
+fn new_column(field: &FieldSchema) -> Result<FieldData, Status> {
+    empty_column(field).ok_or_else(|| unsupported(&format!("fields of type {:?}", field.data_type())))
 }
 
-/// The refusal for a row without this field. Rows that tests write through the control API have only keys.
-pub fn lost(field: &str, row: &Row) -> Status {
+/// The error for a row without this field. Rows that tests write through the control API have only keys.
+pub fn missing_field(field: &str, row: &Row) -> Status {
     Rejection::Internal { detail: format!("row {} has no field {field}", row.key) }.to_status()
 }
 
-fn cell(field: &FieldSchema, column: &mut FieldData, row: &Row, place: Option<&Place>) -> bool {
+fn push_cell(field: &FieldSchema, column: &mut FieldData, row: &Row, row_ref: Option<&RowRef>) -> bool {
     if field.is_primary_key && field.data_type() == DataType::Int64 {
-        return copy(column, &integers(&field.name, field.field_id, vec![row.key]), 0);
+        return copy_value(column, &int64_column(&field.name, field.field_id, vec![row.key]), 0);
     }
-    let Some(place) = place else { return false };
-    let (valid, done) = match place.column(field.field_id) {
-        Some(found) => (found.valid_data.get(place.index) != Some(&false), copy(column, found, place.index)),
+    let Some(row_ref) = row_ref else { return false };
+    let (valid, pushed) = match row_ref.column(field.field_id) {
+        Some(source) => {
+            (source.valid_data.get(row_ref.index) != Some(&false), copy_value(column, source, row_ref.index))
+        }
         // The field was added after the row.
         None => match &field.default_value {
-            Some(value) => (true, add(column, value)),
-            None => (false, field.nullable && fill(column)),
+            Some(value) => (true, push_default(column, value)),
+            None => (false, field.nullable && push_null(column)),
         },
     };
     if field.nullable {
         column.valid_data.push(valid);
     }
-    done
+    pushed
 }
 
-/// Creates a column of integers.
-pub fn integers(name: &str, field_id: i64, data: Vec<i64>) -> FieldData {
+pub fn int64_column(name: &str, field_id: i64, data: Vec<i64>) -> FieldData {
     FieldData {
         r#type: DataType::Int64.into(),
         field_name: name.to_owned(),

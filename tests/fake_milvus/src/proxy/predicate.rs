@@ -2,27 +2,27 @@
 
 use serde_json::{Number, Value};
 
-use super::collection::unserved;
+use super::collection::unsupported;
 use super::filter::{FieldPath, Filter, ValueCheck};
-use super::keys::stored;
-use super::output::lost;
+use super::keys::stored_key;
+use super::output::missing_field;
 use super::search::invalid;
-use crate::fields::Fields;
+use crate::fields::FieldStore;
 use crate::store::Row;
 use roost_core::pb::common::Status;
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
 
-/// A filter that fits a schema.
+/// A filter that has been type-checked against a schema.
 pub struct Predicate<'a> {
     schema: &'a CollectionSchema,
     filter: Filter,
 }
 
 impl<'a> Predicate<'a> {
-    pub fn of(schema: &'a CollectionSchema, mut filter: Filter) -> Result<Self, Status> {
+    pub fn new(schema: &'a CollectionSchema, mut filter: Filter) -> Result<Self, Status> {
         for (path, check) in filter.tests_mut() {
             let field = resolve(schema, path)?;
-            let data_type = compared_type(field, path, check)?;
+            let data_type = operand_type(field, path, check)?;
             for constant in check.constants_mut() {
                 cast(constant, data_type, field)?;
             }
@@ -36,10 +36,10 @@ impl<'a> Predicate<'a> {
 
     /// Returns the stored keys of the rows that pass, if the filter lists them.
     pub fn keys(&self, primary: &FieldSchema) -> Option<Vec<i64>> {
-        self.filter.keys(&primary.name)?.into_iter().map(stored).collect()
+        self.filter.keys(&primary.name)?.into_iter().map(stored_key).collect()
     }
 
-    pub fn passes(&self, fields: &Fields, row: &Row) -> Result<bool, Status> {
+    pub fn matches(&self, fields: &FieldStore, row: &Row) -> Result<bool, Status> {
         let read = |name: &str| {
             let value = self.schema.fields.iter().find(|field| field.name == name).and_then(|field| {
                 match field.is_primary_key && field.data_type() == DataType::Int64 {
@@ -47,13 +47,13 @@ impl<'a> Predicate<'a> {
                     false => Some(fields.find(row.id)?.value(field)),
                 }
             });
-            value.ok_or_else(|| lost(name, row))
+            value.ok_or_else(|| missing_field(name, row))
         };
-        Ok(self.filter.truth(&read)? == Some(true))
+        Ok(self.filter.evaluate(&read)? == Some(true))
     }
 }
 
-/// Returns the field that a path reads. A path with an unknown name is led through the dynamic field.
+/// Returns the field that a path reads. An unknown name is rewritten as a key of the dynamic field.
 fn resolve<'s>(schema: &'s CollectionSchema, path: &mut FieldPath) -> Result<&'s FieldSchema, Status> {
     if let Some(field) = schema.fields.iter().find(|field| field.name == path.field) {
         return Ok(field);
@@ -64,33 +64,33 @@ fn resolve<'s>(schema: &'s CollectionSchema, path: &mut FieldPath) -> Result<&'s
     Ok(dynamic)
 }
 
-/// Returns the type that the constants of a test must have. Refuses a test that does not suit the field.
-fn compared_type(field: &FieldSchema, path: &FieldPath, check: &ValueCheck) -> Result<DataType, Status> {
+/// Returns the type that the constants of a test must have. Fails if the field does not support the test.
+fn operand_type(field: &FieldSchema, path: &FieldPath, check: &ValueCheck) -> Result<DataType, Status> {
     use DataType::{Array, Bool, Double, Float, Int8, Int16, Int32, Int64, Json, VarChar};
     let name = &field.name;
-    let found = match (field.data_type(), path.steps.as_slice()) {
+    let value_type = match (field.data_type(), path.steps.as_slice()) {
         (Json, _) => Json,
         (Array, [index]) if index.parse::<usize>().is_ok() => field.element_type(),
-        (own @ (Array | Bool | Int8 | Int16 | Int32 | Int64 | Float | Double | VarChar), []) => own,
-        (other, []) => return Err(unserved(&format!("filters by {name}, a field of type {other:?}"))),
+        (field_type @ (Array | Bool | Int8 | Int16 | Int32 | Int64 | Float | Double | VarChar), []) => field_type,
+        (other, []) => return Err(unsupported(&format!("filters by {name}, a field of type {other:?}"))),
         (other, _) => return Err(invalid(format!("field {name} of type {other:?} has no such key or index"))),
     };
     let is_contains = matches!(check, ValueCheck::ContainsAll(_) | ValueCheck::ContainsAny(_));
-    match found {
+    match value_type {
         Array | Json if path.is_length => Ok(Int64),
         Json => Ok(Json),
         Array if is_contains => Ok(field.element_type()),
         _ if is_contains || path.is_length => Err(invalid(format!("field {name} is neither an array nor JSON"))),
-        _ if found != VarChar && matches!(check, ValueCheck::Like(_)) => {
+        _ if value_type != VarChar && matches!(check, ValueCheck::Like(_)) => {
             Err(invalid(format!("like operation on non-string or no-json field {name} is unsupported")))
         }
-        _ => Ok(found),
+        _ => Ok(value_type),
     }
 }
 
-/// Gives a constant the type of a field. As in Milvus, an integer can become a float, but not the other way round.
+/// Casts a constant to a field's type. As in Milvus, an integer can become a float, but not the other way round.
 fn cast(constant: &mut Value, data_type: DataType, field: &FieldSchema) -> Result<(), Status> {
-    let fits = match data_type {
+    let is_compatible = match data_type {
         DataType::Json => true,
         DataType::Bool => constant.is_boolean(),
         DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => constant.is_i64(),
@@ -98,7 +98,7 @@ fn cast(constant: &mut Value, data_type: DataType, field: &FieldSchema) -> Resul
         DataType::VarChar => constant.is_string(),
         _ => false,
     };
-    if !fits {
+    if !is_compatible {
         return Err(invalid(format!("field {} is compared with a constant of another type", field.name)));
     }
     // Otherwise a stored 1.2 would be greater than the constant 1.2.

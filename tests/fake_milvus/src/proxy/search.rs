@@ -1,29 +1,29 @@
-//! Searches compare every row with every query, so they always find the best rows.
+//! Brute-force vector search: every row is compared with every query vector, so results are exact.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 
-use super::collection::{Collection, unserved};
+use super::collection::{Collection, unsupported};
 use super::keys::ClientKeys;
-use super::output::lost;
+use super::output::missing_field;
 use super::rows::{PlaceholderGroup, SearchRequest};
-use crate::columns::{parameter, vector};
-use crate::fields::Fields;
+use crate::columns::{parameter, vector_at};
+use crate::fields::FieldStore;
 use crate::store::Row;
 use roost_core::error::Rejection;
 use roost_core::pb::common::{KeyValuePair, Status};
 use roost_core::pb::schema::{DataType, FieldSchema};
 
-/// Milvus' limit for the hits of a query, and for the queries of a search.
+/// Milvus' limit for both topk and nq.
 const HITS_MAX: usize = 16_384;
 const METRIC: &str = "metric_type";
-/// The supported parameters. A search with any other one is refused.
-const KNOWN: [&str; 7] = ["anns_field", "ignore_growing", "metric_type", "offset", "params", "round_decimal", "topk"];
-/// The supported keys of the parameter `params`. All but the metric make an index search more or less thorough, which
-/// has no effect here.
-const KNOWN_INSIDE: [&str; 9] =
+/// A search with any other parameter is rejected.
+const SUPPORTED_PARAMS: [&str; 7] =
+    ["anns_field", "ignore_growing", "metric_type", "offset", "params", "round_decimal", "topk"];
+/// The supported keys inside `params`. All but the metric tune the recall of an index, and have no effect here.
+const SUPPORTED_INDEX_PARAMS: [&str; 9] =
     ["ef", "itopk_size", "level", METRIC, "nprobe", "reorder_k", "search_list", "search_width", "team_size"];
 
 /// A row and its score.
@@ -45,7 +45,7 @@ pub struct Search<'c> {
     pub page: Page,
 }
 
-/// The part of the hits that the client wants.
+/// The pagination and score rounding that the client requested.
 #[derive(Clone, Copy, Debug)]
 pub struct Page {
     pub offset: usize,
@@ -54,36 +54,36 @@ pub struct Page {
     decimals: Option<i32>,
 }
 
-/// The refusal of an invalid parameter.
+/// The error for an invalid parameter.
 pub fn invalid(detail: impl Into<String>) -> Status {
     Rejection::invalid(detail).to_status()
 }
 
 /// Parses a numeric parameter; `None` if it is missing.
-pub fn number(parameters: &[KeyValuePair], key: &str) -> Result<Option<i64>, Status> {
+pub fn int_param(parameters: &[KeyValuePair], key: &str) -> Result<Option<i64>, Status> {
     let parse = |text: &str| text.parse().map_err(|_| invalid(format!("{key} [{text}] is invalid")));
     parameter(parameters, key).map(parse).transpose()
 }
 
 impl Page {
     /// `limit` is the name of the parameter with the number of hits.
-    pub fn of(parameters: &[KeyValuePair], limit: &str) -> Result<Self, Status> {
-        let offset = number(parameters, "offset")?.unwrap_or_default();
-        let most = number(parameters, limit)?.unwrap_or_default();
-        let range = |what: &str, value: i64, least: i64| match usize::try_from(value) {
-            Ok(number) if value >= least && number <= HITS_MAX => Ok(number),
+    pub fn parse(parameters: &[KeyValuePair], limit: &str) -> Result<Self, Status> {
+        let offset = int_param(parameters, "offset")?.unwrap_or_default();
+        let count = int_param(parameters, limit)?.unwrap_or_default();
+        let check_range = |what: &str, value: i64, min: i64| match usize::try_from(value) {
+            Ok(number) if value >= min && number <= HITS_MAX => Ok(number),
             _ => Err(invalid(format!(
-                "{what} [{value}] is invalid, it should be in range [{least}, {HITS_MAX}], but got {value}"
+                "{what} [{value}] is invalid, it should be in range [{min}, {HITS_MAX}], but got {value}"
             ))),
         };
-        let decimals = number(parameters, "round_decimal")?.filter(|decimals| *decimals >= 0);
+        let decimals = int_param(parameters, "round_decimal")?.filter(|decimals| *decimals >= 0);
         let decimals = decimals.map(|decimals| i32::try_from(decimals).unwrap_or(i32::MAX));
-        let page = Page { offset: range("offset", offset, 0)?, limit: range(limit, most, 1)?, decimals };
-        range("offset+limit", offset.saturating_add(most), 1)?;
+        let page = Page { offset: check_range("offset", offset, 0)?, limit: check_range(limit, count, 1)?, decimals };
+        check_range("offset+limit", offset.saturating_add(count), 1)?;
         Ok(page)
     }
 
-    pub fn cut(&self, hits: Vec<Hit>) -> Vec<Hit> {
+    pub fn apply(&self, hits: Vec<Hit>) -> Vec<Hit> {
         let rounded = |score: f32| match self.decimals {
             Some(decimals) => (score * 10_f32.powi(decimals)).round() / 10_f32.powi(decimals),
             None => score,
@@ -93,25 +93,24 @@ impl Page {
 }
 
 impl Metric {
-    fn named(name: &str) -> Result<Self, Status> {
+    fn from_name(name: &str) -> Result<Self, Status> {
         match name.to_ascii_uppercase().as_str() {
             "L2" => Ok(Metric::L2),
             "IP" => Ok(Metric::Ip),
             "COSINE" => Ok(Metric::Cosine),
-            _ => Err(unserved(&format!("searches by the metric {name}"))),
+            _ => Err(unsupported(&format!("searches by the metric {name}"))),
         }
     }
 
     /// The score as Milvus returns it. For L2 this is the squared distance.
-    fn score(self, one: &[f32], other: &[f32]) -> f32 {
-        let sum =
-            |of: fn(f64, f64) -> f64| -> f64 { one.iter().zip(other).map(|(a, b)| of((*a).into(), (*b).into())).sum() };
+    fn score(self, x: &[f32], y: &[f32]) -> f32 {
+        let sum = |op: fn(f64, f64) -> f64| -> f64 { x.iter().zip(y).map(|(a, b)| op((*a).into(), (*b).into())).sum() };
         let score = match self {
             Metric::L2 => sum(|a, b| (a - b) * (a - b)),
             Metric::Ip => sum(|a, b| a * b),
             Metric::Cosine => {
-                let lengths = (sum(|a, _| a * a) * sum(|_, b| b * b)).sqrt();
-                if lengths == 0.0 { 0.0 } else { sum(|a, b| a * b) / lengths }
+                let norms = (sum(|a, _| a * a) * sum(|_, b| b * b)).sqrt();
+                if norms == 0.0 { 0.0 } else { sum(|a, b| a * b) / norms }
             }
         };
         #[allow(clippy::cast_possible_truncation, reason = "scores have single precision on the wire")]
@@ -119,78 +118,79 @@ impl Metric {
         score
     }
 
-    fn better(self, one: f32, other: f32) -> Ordering {
+    fn compare(self, a: f32, b: f32) -> Ordering {
         match self {
-            Metric::L2 => one.total_cmp(&other),
-            Metric::Ip | Metric::Cosine => other.total_cmp(&one),
+            Metric::L2 => a.total_cmp(&b),
+            Metric::Ip | Metric::Cosine => b.total_cmp(&a),
         }
     }
 }
 
 impl<'c> Search<'c> {
-    pub async fn of(collection: &'c Collection, request: &SearchRequest) -> Result<Self, Status> {
+    pub async fn parse(collection: &'c Collection, request: &SearchRequest) -> Result<Self, Status> {
         let parameters = &request.search_params;
-        let inner = known(request)?;
-        let field = searched(collection, parameter(parameters, "anns_field").unwrap_or_default())?;
-        let built = collection.metric(field.field_id).await?;
-        let metric = Metric::named(&built)?;
-        for asked in [parameter(parameters, METRIC), inner.get(METRIC).and_then(|value| value.as_str())] {
-            if let Some(asked) = asked.filter(|asked| !asked.is_empty() && !asked.eq_ignore_ascii_case(&built)) {
-                let (expected, actual) = (built.clone(), asked.to_owned());
+        let inner = validate_params(request)?;
+        let field = anns_field(collection, parameter(parameters, "anns_field").unwrap_or_default())?;
+        let index_metric = collection.metric(field.field_id).await?;
+        let metric = Metric::from_name(&index_metric)?;
+        for name in [parameter(parameters, METRIC), inner.get(METRIC).and_then(|value| value.as_str())] {
+            if let Some(name) = name.filter(|name| !name.is_empty() && !name.eq_ignore_ascii_case(&index_metric)) {
+                let (expected, actual) = (index_metric.clone(), name.to_owned());
                 let detail = "metric type not match".to_owned();
                 return Err(Rejection::ParameterUnexpected { expected, actual, detail }.to_status());
             }
         }
         let dim = parameter(&field.type_params, "dim").and_then(|dim| dim.parse().ok()).unwrap_or_default();
-        let queries = queries(&request.placeholder_group, dim)?;
-        Ok(Search { field, keys: collection.keys(), metric, queries, page: Page::of(parameters, "topk")? })
+        let queries = decode_queries(&request.placeholder_group, dim)?;
+        Ok(Search { field, keys: collection.keys(), metric, queries, page: Page::parse(parameters, "topk")? })
     }
 
     /// Returns the rows for each query, best first. Each key appears once.
-    pub fn run(&self, fields: &Fields, rows: &[Row]) -> Result<Vec<Vec<Hit>>, Status> {
-        let places: Vec<_> = rows.iter().map(|row| fields.find(row.id)).collect();
-        let one = |query: &Vec<f32>| -> Result<Vec<Hit>, Status> {
+    pub fn run(&self, fields: &FieldStore, rows: &[Row]) -> Result<Vec<Vec<Hit>>, Status> {
+        let row_refs: Vec<_> = rows.iter().map(|row| fields.find(row.id)).collect();
+        let a = |query: &Vec<f32>| -> Result<Vec<Hit>, Status> {
             let mut hits = Vec::new();
-            for (row, place) in rows.iter().zip(&places) {
-                let column = place.as_ref().and_then(|place| Some((place.column(self.field.field_id)?, place.index)));
-                let found = column.and_then(|(column, index)| vector(column, index));
-                let found = found.ok_or_else(|| lost(&self.field.name, row))?;
-                hits.push((*row, self.metric.score(query, found)));
+            for (row, row_ref) in rows.iter().zip(&row_refs) {
+                let column =
+                    row_ref.as_ref().and_then(|row_ref| Some((row_ref.column(self.field.field_id)?, row_ref.index)));
+                let stored = column.and_then(|(column, index)| vector_at(column, index));
+                let stored = stored.ok_or_else(|| missing_field(&self.field.name, row))?;
+                hits.push((*row, self.metric.score(query, stored)));
             }
-            let rank = |hit: &Hit| self.keys.rank(&hit.0);
-            hits.sort_by(|one, other| self.metric.better(one.1, other.1).then_with(|| rank(one).cmp(&rank(other))));
+            let rank = |hit: &Hit| self.keys.sort_key(&hit.0);
+            hits.sort_by(|a, b| self.metric.compare(a.1, b.1).then_with(|| rank(a).cmp(&rank(b))));
             let mut keys = BTreeSet::new();
             hits.retain(|(row, _)| keys.insert(row.key));
             Ok(hits)
         };
-        self.queries.iter().map(one).collect()
+        self.queries.iter().map(a).collect()
     }
 }
 
 /// Returns the contents of the parameter `params`. Refuses a search with unsupported parameters.
-fn known(request: &SearchRequest) -> Result<BTreeMap<String, serde_json::Value>, Status> {
+fn validate_params(request: &SearchRequest) -> Result<BTreeMap<String, serde_json::Value>, Status> {
     let parameters = &request.search_params;
-    if let Some(other) = parameters.iter().find(|pair| !KNOWN.contains(&pair.key.as_str())) {
-        return Err(unserved(&format!("searches with {}", other.key)));
+    if let Some(other) = parameters.iter().find(|pair| !SUPPORTED_PARAMS.contains(&pair.key.as_str())) {
+        return Err(unsupported(&format!("searches with {}", other.key)));
     }
     if parameter(parameters, "ignore_growing").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
-        return Err(unserved("searches with ignore_growing"));
+        return Err(unsupported("searches with ignore_growing"));
     }
     let text = parameter(parameters, "params").filter(|text| !text.is_empty()).unwrap_or("{}");
     let inner: BTreeMap<String, serde_json::Value> =
         serde_json::from_str(text).map_err(|error| invalid(format!("search params in wrong format: {error}")))?;
-    if let Some(other) = inner.keys().find(|key| !KNOWN_INSIDE.contains(&key.as_str())) {
-        return Err(unserved(&format!("searches with {other}")));
+    if let Some(other) = inner.keys().find(|key| !SUPPORTED_INDEX_PARAMS.contains(&key.as_str())) {
+        return Err(unsupported(&format!("searches with {other}")));
     }
     let SearchRequest { function_score, highlighter, ids, namespace, .. } = request;
-    let more = function_score.is_some() || highlighter.is_some() || ids.is_some() || namespace.is_some();
-    if more || !request.sub_reqs.is_empty() {
-        return Err(unserved("searches with rankers, highlighters, ids or namespaces"));
+    let has_extras = function_score.is_some() || highlighter.is_some() || ids.is_some() || namespace.is_some();
+    if has_extras || !request.sub_reqs.is_empty() {
+        return Err(unsupported("searches with rankers, highlighters, ids or namespaces"));
     }
     Ok(inner)
 }
 
-fn searched<'c>(collection: &'c Collection, name: &str) -> Result<&'c FieldSchema, Status> {
+fn anns_field<'c>(collection: &'c Collection, name: &str) -> Result<&'c FieldSchema, Status> {
     let mut vectors = collection.schema.fields.iter().filter(|field| field.data_type() >= DataType::BinaryVector);
     let field = match name {
         "" => match (vectors.next(), vectors.next()) {
@@ -204,15 +204,15 @@ fn searched<'c>(collection: &'c Collection, name: &str) -> Result<&'c FieldSchem
         scalar if scalar < DataType::BinaryVector => {
             Err(invalid(format!("field ({name}) to search is not of vector data type")))
         }
-        other => Err(unserved(&format!("searches in fields of type {other:?}"))),
+        other => Err(unsupported(&format!("searches in fields of type {other:?}"))),
     }
 }
 
-fn queries(placeholders: &[u8], dim: usize) -> Result<Vec<Vec<f32>>, Status> {
+fn decode_queries(placeholders: &[u8], dim: usize) -> Result<Vec<Vec<f32>>, Status> {
     let group = PlaceholderGroup::decode(placeholders).map_err(|error| invalid(error.to_string()))?;
     let [vectors] = group.placeholders.as_slice() else { return Err(invalid("there is not one list of vectors")) };
     if vectors.r#type != i32::from(DataType::FloatVector) {
-        return Err(unserved("searches for anything but vectors of floats"));
+        return Err(unsupported("searches for anything but vectors of floats"));
     }
     if vectors.values.is_empty() || vectors.values.len() > HITS_MAX {
         return Err(invalid(format!(
@@ -222,7 +222,7 @@ fn queries(placeholders: &[u8], dim: usize) -> Result<Vec<Vec<f32>>, Status> {
     }
     let query = |bytes: &Vec<u8>| {
         let floats: Vec<f32> =
-            bytes.chunks_exact(4).filter_map(|four| Some(f32::from_le_bytes(four.try_into().ok()?))).collect();
+            bytes.chunks_exact(4).filter_map(|chunk| Some(f32::from_le_bytes(chunk.try_into().ok()?))).collect();
         match floats.len() == dim && bytes.len() == dim * 4 {
             true => Ok(floats),
             false => {

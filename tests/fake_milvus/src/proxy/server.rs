@@ -1,5 +1,5 @@
-//! The listener of the simulated proxy. It serves the calls of MilvusService that Roost forwards to proxies, and the
-//! coordinator's calls to proxies. It refuses what it does not support, and never returns a wrong answer.
+//! The gRPC server of the simulated proxy. It serves the MilvusService calls that Roost forwards to proxies, and the
+//! coordinator's calls to proxies. It rejects unsupported features rather than return a wrong result.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,22 +13,22 @@ use tonic::{Request, Response, Status};
 use tower::util::MapResponseLayer;
 
 use super::Proxy;
-use super::collection::unserved;
+use super::collection::unsupported;
+use super::internal_service::ProxyService;
 use super::rows::milvus_service_server::{MilvusService, MilvusServiceServer};
 use super::rows::{
     Connected, DeleteRequest, Health, HybridSearchRequest, ImportFiles, ImportStarted, ImportTask, ImportTaskId,
     ImportTasks, MutationResult, QueryRequest, QueryResults, Refused, SearchRequest, SearchResults, State, States,
     Unread, Version, WriteRequest,
 };
-use super::told::Told;
-use crate::component::Answer;
+use crate::advice::with_advice;
+use crate::component::RpcResult;
 use crate::node::Node;
-use crate::refusals::with_advice;
 use roost_core::error::{Rejection, ok_status};
 use roost_core::pb::common::{self, ServerInfo, StateCode};
 use roost_core::pb::milvus::{ListImportTasksRequest, RunAnalyzerRequest, RunAnalyzerResponse};
 use roost_core::pb::proxy::proxy_server::ProxyServer;
-use roost_core::rpc::handler::{Reply, connection_database};
+use roost_core::rpc::handler::{StatusResponse, connection_database};
 
 /// The maximum size of a request: the default of Milvus' `proxy.grpc.serverMaxRecvSize`.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
@@ -41,12 +41,12 @@ struct Server {
 
 /// The services of a simulated proxy.
 pub fn routes(node: &Arc<Node>) -> Routes {
-    let proxy = Proxy { node: Some(node.clone()), caches: node.caches.clone(), ..Proxy::new(node.world.clone()) };
-    let told = Told::new(node.clone(), proxy.rates.clone());
+    let proxy = Proxy { node: Some(node.clone()), caches: node.caches.clone(), ..Proxy::batch(node.world.clone()) };
+    let internal = ProxyService::new(node.clone(), proxy.rates.clone());
     let server = Server { node: node.clone(), proxy };
     let clients = MilvusServiceServer::new(server).max_decoding_message_size(REQUEST_BYTES_MAX);
-    let routes = Routes::new(clients).add_service(ProxyServer::new(told));
-    routes.into_axum_router().fallback(refuse).layer(MapResponseLayer::new(status_in_trailers)).into()
+    let routes = Routes::new(clients).add_service(ProxyServer::new(internal));
+    routes.into_axum_router().fallback(reject_unknown).layer(MapResponseLayer::new(status_in_trailers)).into()
 }
 
 /// A real proxy shares its port with the REST API, whose server sends even an error's status after the headers.
@@ -56,8 +56,8 @@ where
     B::Error: Into<tonic::codegen::StdError>,
 {
     let (mut parts, body) = response.into_parts();
-    let moved = ["grpc-status", "grpc-message"].map(HeaderName::from_static).into_iter();
-    let trailers: HeaderMap = moved.filter_map(|name| Some((name.clone(), parts.headers.remove(name)?))).collect();
+    let names = ["grpc-status", "grpc-message"].map(HeaderName::from_static).into_iter();
+    let trailers: HeaderMap = names.filter_map(|name| Some((name.clone(), parts.headers.remove(name)?))).collect();
     if trailers.is_empty() {
         return http::Response::from_parts(parts, Body::new(body));
     }
@@ -65,14 +65,14 @@ where
     http::Response::from_parts(parts, Body::new(StreamBody::new(frames)))
 }
 
-/// Refuses unknown calls: those of the REST API in its own form.
-async fn refuse(uri: Uri) -> http::Response<String> {
+/// Rejects an unknown gRPC method with a gRPC status, and a REST request with a JSON error.
+async fn reject_unknown(uri: Uri) -> http::Response<String> {
     let path = uri.path();
     if path.starts_with("/milvus.proto.") {
         let detail = format!("the simulated proxy does not serve {path}; Roost may, at its own client port");
         return Status::unimplemented(with_advice(&detail)).into_http();
     }
-    let status = unserved("the REST API");
+    let status = unsupported("the REST API");
     let text = serde_json::json!({ "code": status.code, "message": status.reason }).to_string();
     let mut response = http::Response::new(text);
     response.headers_mut().insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static("application/json"));
@@ -81,9 +81,9 @@ async fn refuse(uri: Uri) -> http::Response<String> {
 
 macro_rules! replies {
     ($($reply:ty),*) => { $(
-        impl Reply for $reply {
+        impl StatusResponse for $reply {
             #[allow(clippy::needless_update, reason = "one of them has no other field")]
-            fn refused(status: common::Status) -> Self {
+            fn from_status(status: common::Status) -> Self {
                 Self { status: Some(status), ..Self::default() }
             }
         }
@@ -102,21 +102,21 @@ replies!(
     SearchResults
 );
 
-fn answer<T: Reply>(outcome: Result<T, common::Status>) -> Answer<T> {
-    Ok(Response::new(outcome.unwrap_or_else(T::refused)))
+fn respond<T: StatusResponse>(outcome: Result<T, common::Status>) -> RpcResult<T> {
+    Ok(Response::new(outcome.unwrap_or_else(T::from_status)))
 }
 
 impl Server {
-    /// Refuses calls until the proxy is registered, and while it is paused waits.
+    /// Waits while the node is paused, and fails unless it is registered.
     async fn ready(&self) -> Result<(), common::Status> {
-        self.node.awake().await;
+        self.node.inject_delay().await;
         let detail = || "the simulated proxy is not registered".to_owned();
         self.node.server_id().map(drop).ok_or_else(|| Rejection::NotReady { detail: detail() }.to_status())
     }
 }
 
-async fn refused(call: &str) -> Result<Refused, common::Status> {
-    Err(unserved(call))
+async fn reject(call: &str) -> Result<Refused, common::Status> {
+    Err(unsupported(call))
 }
 
 /// Defines handlers in one line each: `|proxy, database, message|`, with the database of the client's connection. The
@@ -127,19 +127,19 @@ macro_rules! handlers {
         fn $name<'s, 'async_trait>(
             &'s self,
             request: Request<$request>,
-        ) -> Pin<Box<dyn Future<Output = Answer<$reply>> + Send + 'async_trait>>
+        ) -> Pin<Box<dyn Future<Output = RpcResult<$reply>> + Send + 'async_trait>>
         where
             's: 'async_trait,
             Self: 'async_trait,
         {
             Box::pin(async move {
                 if let Err(refusal) = self.ready().await {
-                    return answer(Err(refusal));
+                    return respond(Err(refusal));
                 }
                 let $proxy = &self.proxy;
                 let $database = connection_database(request.metadata().as_ref());
                 let $message = request.get_ref();
-                answer($work.await)
+                respond($work.await)
             })
         }
     )* };
@@ -147,43 +147,43 @@ macro_rules! handlers {
 
 #[tonic::async_trait]
 impl MilvusService for Server {
-    async fn connect(&self, _: Request<Unread>) -> Answer<Connected> {
+    async fn connect(&self, _: Request<Unread>) -> RpcResult<Connected> {
         let server_info = ServerInfo { build_tags: self.node.version(), ..ServerInfo::default() };
         let identifier = i64::try_from(self.proxy.world.wals.tick()).unwrap_or_default();
         let connected = Connected { status: Some(ok_status()), server_info: Some(server_info), identifier };
-        answer(self.ready().await.map(|()| connected))
+        respond(self.ready().await.map(|()| connected))
     }
 
-    async fn get_version(&self, _: Request<Unread>) -> Answer<Version> {
-        self.node.awake().await;
+    async fn get_version(&self, _: Request<Unread>) -> RpcResult<Version> {
+        self.node.inject_delay().await;
         Ok(Response::new(Version { status: Some(ok_status()), version: self.node.version() }))
     }
 
-    async fn get_component_states(&self, _: Request<Unread>) -> Answer<States> {
+    async fn get_component_states(&self, _: Request<Unread>) -> RpcResult<States> {
         let state_code = if self.ready().await.is_ok() { StateCode::Healthy } else { StateCode::Initializing };
         let (node_id, role) = (self.node.server_id().unwrap_or_default(), self.node.role_name().to_owned());
         let state = State { node_id, role, state_code: state_code.into() };
         Ok(Response::new(States { state: Some(state), status: Some(ok_status()) }))
     }
 
-    async fn check_health(&self, _: Request<Unread>) -> Answer<Health> {
-        answer(self.ready().await.map(|()| Health { status: Some(ok_status()), is_healthy: true }))
+    async fn check_health(&self, _: Request<Unread>) -> RpcResult<Health> {
+        respond(self.ready().await.map(|()| Health { status: Some(ok_status()), is_healthy: true }))
     }
 
     handlers! {
-        insert(WriteRequest) -> MutationResult = |proxy, database, sent| proxy.put(database, sent, false);
-        upsert(WriteRequest) -> MutationResult = |proxy, database, sent| proxy.put(database, sent, true);
-        delete(DeleteRequest) -> MutationResult = |proxy, database, sent| proxy.remove(database, sent);
-        search(SearchRequest) -> SearchResults = |proxy, database, asked| proxy.search(database, asked);
+        insert(WriteRequest) -> MutationResult = |proxy, database, request| proxy.put(database, request, false);
+        upsert(WriteRequest) -> MutationResult = |proxy, database, request| proxy.put(database, request, true);
+        delete(DeleteRequest) -> MutationResult = |proxy, database, request| proxy.remove(database, request);
+        search(SearchRequest) -> SearchResults = |proxy, database, request| proxy.search(database, request);
         hybrid_search(HybridSearchRequest) -> SearchResults =
-            |proxy, database, asked| proxy.hybrid_search(database, asked);
-        query(QueryRequest) -> QueryResults = |proxy, database, asked| proxy.query(database, asked);
-        run_analyzer(RunAnalyzerRequest) -> RunAnalyzerResponse = |proxy, _, asked| proxy.analyze(asked);
+            |proxy, database, request| proxy.hybrid_search(database, request);
+        query(QueryRequest) -> QueryResults = |proxy, database, request| proxy.query(database, request);
+        run_analyzer(RunAnalyzerRequest) -> RunAnalyzerResponse = |proxy, _, request| proxy.analyze(request);
         list_import_tasks(ListImportTasksRequest) -> ImportTasks =
-            |proxy, database, asked| proxy.imports(database, asked);
-        import(ImportFiles) -> ImportStarted = |proxy, database, sent| proxy.import(database, sent);
-        get_import_state(ImportTaskId) -> ImportTask = |proxy, _, asked| proxy.import_state(asked);
+            |proxy, database, request| proxy.list_imports(database, request);
+        import(ImportFiles) -> ImportStarted = |proxy, database, request| proxy.import(database, request);
+        get_import_state(ImportTaskId) -> ImportTask = |proxy, _, request| proxy.import_state(request);
 
-        calc_distance(Unread) -> Refused = |_, _, _| refused("CalcDistance");
+        calc_distance(Unread) -> Refused = |_, _, _| reject("CalcDistance");
     }
 }

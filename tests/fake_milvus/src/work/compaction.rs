@@ -1,4 +1,4 @@
-//! Compactions as Milvus' data node does them, from the plan and the files that it names alone.
+//! Runs compactions as a Milvus data node does, using only the plan and the files that it names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -6,44 +6,44 @@ use std::ops::Range;
 use serde_json::json;
 
 use super::statistics;
-use crate::expiry::Expiry;
-use crate::fields::Fields;
+use crate::advice::with_advice;
+use crate::expiry::RowExpiry;
+use crate::fields::FieldStore;
 use crate::manifest;
-use crate::refusals::with_advice;
-use crate::store::{Row, Store, committed};
-use roost_core::objects::files::{Kind, Place, with_paths};
+use crate::store::{Row, SimStore, with_commit_ts};
+use roost_core::objects::files::{BinlogKind, SegmentPath, with_paths};
 use roost_core::pb::data::{
     CompactionPlan, CompactionSegment, CompactionSegmentBinlogs, CompactionType, FieldBinlog, IdRange, SegmentLevel,
 };
 use roost_core::pb::schema::CollectionSchema;
 use roost_core::state::physical_ms;
 
-/// What a row takes in one file.
+/// The nominal size of a row in one binlog.
 const ROW_BYTES: i64 = 16;
-/// More sorted segments than this are merged into unsorted ones.
-const SORTED_MAX: usize = 30;
+/// A merge of more segments than this produces unsorted output.
+const MERGE_SORT_INPUTS_MAX: usize = 30;
 const STORAGE_VERSION: i64 = 2;
 
-/// What a plan says beside its segments.
+/// A compaction in progress.
 struct Task<'p> {
-    store: &'p Store,
+    store: &'p SimStore,
     plan: &'p CompactionPlan,
     schema: &'p CollectionSchema,
-    expiry: Expiry<'p>,
-    /// Where all files begin.
+    expiry: RowExpiry<'p>,
+    /// The root path of the object store.
     root: String,
-    /// Ids for files that were not taken yet.
-    logs: Range<i64>,
+    /// The preallocated log ids that are still unused.
+    log_ids: Range<i64>,
 }
 
-/// The segments of the result: new ones, or those that got deletes.
-pub fn segments(store: &Store, fields: &Fields, plan: &CompactionPlan) -> Result<Vec<CompactionSegment>, String> {
+/// Runs the plan. Returns the new segments or, for an L0 compaction, the segments that received deletes.
+pub fn run(store: &SimStore, fields: &FieldStore, plan: &CompactionPlan) -> Result<Vec<CompactionSegment>, String> {
     let settings = serde_json::from_str::<serde_json::Value>(&plan.json_params).map_err(|error| error.to_string())?;
     if !settings["storage_config"].is_object() {
         return Err("no storage_config".to_owned());
     }
-    let logs = range(plan.pre_allocated_log_i_ds.as_ref(), "logs")?;
-    if plan.begin_log_id != logs.start || plan.slot_usage <= 0 || plan.start_time <= 0 {
+    let log_ids = id_range(plan.pre_allocated_log_i_ds.as_ref(), "logs")?;
+    if plan.begin_log_id != log_ids.start || plan.slot_usage <= 0 || plan.start_time <= 0 {
         return Err("the first log, the slots or the time are wrong".to_owned());
     }
     if let Some(foreign) = plan.segment_binlogs.iter().find(|input| input.insert_channel != plan.channel) {
@@ -54,36 +54,36 @@ pub fn segments(store: &Store, fields: &Fields, plan: &CompactionPlan) -> Result
         return Err(format!("there are no files below {root:?}"));
     }
     let schema = plan.schema.as_ref().ok_or("no schema")?;
-    let task = Task { store, plan, schema, expiry: Expiry::of(schema, fields), root, logs };
+    let task = Task { store, plan, schema, expiry: RowExpiry::new(schema, fields), root, log_ids };
     match plan.r#type() {
         CompactionType::SortCompaction => task.sort(),
         CompactionType::MixCompaction => task.merge(),
         CompactionType::ClusteringCompaction => task.cluster(),
-        CompactionType::Level0DeleteCompaction => task.delete(),
+        CompactionType::Level0DeleteCompaction => task.compact_l0(),
         other => Err(with_advice(&format!("no simulated node does {other:?}"))),
     }
 }
 
-fn range(ids: Option<&IdRange>, of: &str) -> Result<Range<i64>, String> {
+fn id_range(ids: Option<&IdRange>, purpose: &str) -> Result<Range<i64>, String> {
     let ids = ids.map(|ids| ids.begin..ids.end).filter(|ids| ids.start > 0 && !ids.is_empty());
-    ids.ok_or_else(|| format!("no ids for {of}"))
+    ids.ok_or_else(|| format!("no ids for {purpose}"))
 }
 
 impl Task<'_> {
     fn sort(mut self) -> Result<Vec<CompactionSegment>, String> {
         let [input] = self.plan.segment_binlogs.as_slice() else { return Err("a sort takes one segment".to_owned()) };
-        let rows = self.left()?;
-        let id = range(self.plan.pre_allocated_segment_i_ds.as_ref(), "segments")?.start;
+        let rows = self.live_rows()?;
+        let id = id_range(self.plan.pre_allocated_segment_i_ds.as_ref(), "segments")?.start;
         Ok(vec![self.write(input, id, rows, true)?])
     }
 
     fn merge(mut self) -> Result<Vec<CompactionSegment>, String> {
         let inputs = &self.plan.segment_binlogs;
-        let is_sorted = inputs.len() <= SORTED_MAX && inputs.iter().all(|input| input.is_sorted);
+        let is_sorted = inputs.len() <= MERGE_SORT_INPUTS_MAX && inputs.iter().all(|input| input.is_sorted);
         self.rewrite(is_sorted)
     }
 
-    /// Like a merge: which row comes to which segment is of no interest here.
+    /// Works like a merge, because the simulation does not care which row lands in which segment.
     fn cluster(mut self) -> Result<Vec<CompactionSegment>, String> {
         let key = self.plan.clustering_key_field;
         let is_key = self.schema.fields.iter().any(|field| field.field_id == key && field.is_clustering_key);
@@ -95,13 +95,13 @@ impl Task<'_> {
         Ok(segments)
     }
 
-    /// Names the unsorted segments, as Milvus' node does. The ranges of their keys are left out.
+    /// The statistics list the unsorted output segments, as in Milvus. Their key ranges are omitted.
     fn write_partition_stats(&self, segments: &[CompactionSegment]) {
         let Some(first) = self.plan.segment_binlogs.first() else { return };
-        let of_segment = |segment: &CompactionSegment| {
+        let to_stats = |segment: &CompactionSegment| {
             (segment.segment_id, json!({ "fieldStats": [], "NumRows": segment.num_of_rows }))
         };
-        let stats: BTreeMap<_, _> = segments.iter().map(of_segment).collect();
+        let stats: BTreeMap<_, _> = segments.iter().map(to_stats).collect();
         let CompactionPlan { channel, plan_id, .. } = self.plan;
         let name = format!("part_stats/{}/{}/{channel}/{plan_id}", first.collection_id, first.partition_id);
         self.store.put_text(&name, &json!({ "segmentStats": stats, "Version": plan_id }).to_string());
@@ -115,22 +115,22 @@ impl Task<'_> {
         if self.plan.max_size <= 0 {
             return Err("no max_size".to_owned());
         }
-        let mut ids = range(self.plan.pre_allocated_segment_i_ds.as_ref(), "segments")?;
-        let rows = self.left()?;
-        let most = usize::try_from(self.plan.max_size / ROW_BYTES).unwrap_or(usize::MAX).max(1);
+        let mut ids = id_range(self.plan.pre_allocated_segment_i_ds.as_ref(), "segments")?;
+        let rows = self.live_rows()?;
+        let max_rows = usize::try_from(self.plan.max_size / ROW_BYTES).unwrap_or(usize::MAX).max(1);
         // Without rows, there is still one segment in the result.
-        let parts: Vec<&[Row]> = if rows.is_empty() { vec![&[]] } else { rows.chunks(most).collect() };
-        let mut new = Vec::new();
+        let parts: Vec<&[Row]> = if rows.is_empty() { vec![&[]] } else { rows.chunks(max_rows).collect() };
+        let mut outputs = Vec::new();
         for part in parts {
             let id = ids.next().ok_or("too few ids for segments")?;
-            new.push(self.write(first, id, part.to_vec(), is_sorted)?);
+            outputs.push(self.write(first, id, part.to_vec(), is_sorted)?);
         }
-        Ok(new)
+        Ok(outputs)
     }
 
     /// The rows of all inputs that are neither deleted nor expired.
-    fn left(&self) -> Result<Vec<Row>, String> {
-        let (mut all, mut left) = (0, BTreeSet::new());
+    fn live_rows(&self) -> Result<Vec<Row>, String> {
+        let (mut total, mut live) = (0, BTreeSet::new());
         for input in &self.plan.segment_binlogs {
             if input.level() == SegmentLevel::L0 {
                 return Err(format!("segment {} has no rows", input.segment_id));
@@ -138,29 +138,29 @@ impl Task<'_> {
             if !manifest::exists(self.store, &input.manifest) {
                 return Err(format!("segment {} has lost its manifest", input.segment_id));
             }
-            // With a manifest, a node reads only the deletes that it names.
+            // With a manifest, a node reads only the deletes that the manifest lists.
             let deltalogs = if input.manifest.is_empty() { input.deltalogs.as_slice() } else { &[] };
             let mut deleted = BTreeMap::new();
-            for row in self.read(Kind::Deltas, input, deltalogs)? {
+            for row in self.read(BinlogKind::Deltas, input, deltalogs)? {
                 let last = deleted.entry(row.key).or_insert(row.time_tick);
                 *last = row.time_tick.max(*last);
             }
-            // Every group of columns has all rows.
+            // Every column group has all rows.
             let first = input.field_binlogs.first().map_or(&[][..], std::slice::from_ref);
-            let rows = committed(self.read(Kind::Insert, input, first)?, input.commit_timestamp);
+            let rows = with_commit_ts(self.read(BinlogKind::Insert, input, first)?, input.commit_timestamp);
             for group in &input.field_binlogs {
-                if self.read(Kind::Insert, input, std::slice::from_ref(group))?.len() != rows.len() {
+                if self.read(BinlogKind::Insert, input, std::slice::from_ref(group))?.len() != rows.len() {
                     return Err(format!("segment {}: the groups of columns differ in length", input.segment_id));
                 }
             }
-            all += rows.len();
-            let is_deleted = |row: &Row| deleted.get(&row.key).is_some_and(|at| row.time_tick < *at);
-            left.extend(rows.into_iter().filter(|row| !is_deleted(row) && !self.is_expired(row)));
+            total += rows.len();
+            let is_deleted = |row: &Row| deleted.get(&row.key).is_some_and(|tick| row.time_tick < *tick);
+            live.extend(rows.into_iter().filter(|row| !is_deleted(row) && !self.is_expired(row)));
         }
-        if i64::try_from(all) != Ok(self.plan.total_rows) {
-            return Err(format!("there are {all} rows and not {}", self.plan.total_rows));
+        if i64::try_from(total) != Ok(self.plan.total_rows) {
+            return Err(format!("there are {total} rows and not {}", self.plan.total_rows));
         }
-        Ok(left.into_iter().collect())
+        Ok(live.into_iter().collect())
     }
 
     fn is_expired(&self, row: &Row) -> bool {
@@ -168,11 +168,16 @@ impl Task<'_> {
         let ttl_ms = u64::try_from(self.plan.collection_ttl / NS_PER_MS).unwrap_or(0);
         let now_ms = u64::try_from(self.plan.start_time).unwrap_or(0).saturating_mul(1000);
         let is_old = ttl_ms > 0 && physical_ms(row.time_tick).saturating_add(ttl_ms) <= now_ms;
-        is_old || self.expiry.has_passed(row)
+        is_old || self.expiry.is_expired(row)
     }
 
-    fn read(&self, kind: Kind, of: &CompactionSegmentBinlogs, groups: &[FieldBinlog]) -> Result<Vec<Row>, String> {
-        self.store.read(kind, place(of, of.segment_id), groups)
+    fn read(
+        &self,
+        kind: BinlogKind,
+        input: &CompactionSegmentBinlogs,
+        groups: &[FieldBinlog],
+    ) -> Result<Vec<Row>, String> {
+        self.store.read(kind, location_of(input, input.segment_id), groups)
     }
 
     fn write(
@@ -196,43 +201,43 @@ impl Task<'_> {
         if rows.is_empty() {
             return Ok(common);
         }
-        let place = place(input, id);
-        let files = self.store.write(place, self.schema, &rows, || self.logs.next().unwrap_or_default());
-        if self.logs.is_empty() {
+        let location = location_of(input, id);
+        let files = self.store.write(location, self.schema, &rows, || self.log_ids.next().unwrap_or_default());
+        if self.log_ids.is_empty() {
             return Err("too few ids for logs".to_owned());
         }
-        let build = statistics::Build {
+        let build = statistics::StatsBuilder {
             store: self.store,
             root: &self.root,
             schema: self.schema,
-            place,
+            location,
             id: self.plan.plan_id,
             version: 0,
         };
         Ok(CompactionSegment {
             text_stats_logs: if is_sorted {
-                build.texts(self.plan.current_scalar_index_version)
+                build.text_indexes(self.plan.current_scalar_index_version)
             } else {
                 BTreeMap::new()
             },
-            insert_logs: self.named(Kind::Insert, place, &files.inserts),
-            field2_statslog_paths: self.named(Kind::Stats, place, &files.stats),
+            insert_logs: self.to_report(BinlogKind::Insert, location, &files.inserts),
+            field2_statslog_paths: self.to_report(BinlogKind::Stats, location, &files.stats),
             ..common
         })
     }
 
-    /// As Milvus' node tells files: by name. Only a sort tells their numbers.
-    fn named(&self, kind: Kind, place: Place, groups: &[FieldBinlog]) -> Vec<FieldBinlog> {
+    /// Milvus reports binlogs by path, except after a sort compaction, which reports log ids.
+    fn to_report(&self, kind: BinlogKind, location: SegmentPath, groups: &[FieldBinlog]) -> Vec<FieldBinlog> {
         if self.plan.r#type() == CompactionType::SortCompaction {
             return groups.to_vec();
         }
-        let mut named = with_paths(&self.root, kind, place, groups);
-        named.iter_mut().flat_map(|group| &mut group.binlogs).for_each(|log| log.log_id = 0);
-        named
+        let mut reported = with_paths(&self.root, kind, location, groups);
+        reported.iter_mut().flat_map(|group| &mut group.binlogs).for_each(|binlog| binlog.log_id = 0);
+        reported
     }
 
-    /// Every delete goes to each segment that may have its key.
-    fn delete(mut self) -> Result<Vec<CompactionSegment>, String> {
+    /// Writes each delete to every target segment that may contain its key.
+    fn compact_l0(mut self) -> Result<Vec<CompactionSegment>, String> {
         let segments = &self.plan.segment_binlogs;
         let (inputs, targets): (Vec<_>, Vec<_>) =
             segments.iter().partition(|segment| segment.level() == SegmentLevel::L0);
@@ -241,7 +246,7 @@ impl Task<'_> {
         }
         let mut deletes = Vec::new();
         for input in inputs {
-            deletes.extend(self.read(Kind::Deltas, input, &input.deltalogs)?);
+            deletes.extend(self.read(BinlogKind::Deltas, input, &input.deltalogs)?);
         }
         if i64::try_from(deletes.len()) != Ok(self.plan.total_rows) {
             return Err(format!("there are {} deletes and not {}", deletes.len(), self.plan.total_rows));
@@ -251,18 +256,19 @@ impl Task<'_> {
             if target.field2_statslog_paths.iter().all(|group| group.binlogs.is_empty()) {
                 return Err(format!("segment {} has no statistics of its keys", target.segment_id));
             }
-            let statistics = self.read(Kind::Stats, target, &target.field2_statslog_paths)?;
+            let statistics = self.read(BinlogKind::Stats, target, &target.field2_statslog_paths)?;
             let keys: BTreeSet<i64> = statistics.iter().map(|row| row.key).collect();
-            let own: Vec<Row> = deletes.iter().filter(|row| keys.contains(&row.key)).copied().collect();
-            if own.is_empty() {
+            let matching: Vec<Row> = deletes.iter().filter(|row| keys.contains(&row.key)).copied().collect();
+            if matching.is_empty() {
                 continue;
             }
-            let (log_id, place) = (self.logs.next().ok_or("too few ids for logs")?, place(target, target.segment_id));
-            let group = self.store.write_log(Kind::Deltas, place, 0, log_id, &own);
+            let (log_id, location) =
+                (self.log_ids.next().ok_or("too few ids for logs")?, location_of(target, target.segment_id));
+            let group = self.store.write_binlog(BinlogKind::Deltas, location, 0, log_id, &matching);
             changed.push(CompactionSegment {
                 plan_id: self.plan.plan_id,
                 segment_id: target.segment_id,
-                deltalogs: self.named(Kind::Deltas, place, &[group]),
+                deltalogs: self.to_report(BinlogKind::Deltas, location, &[group]),
                 channel: self.plan.channel.clone(),
                 ..CompactionSegment::default()
             });
@@ -271,6 +277,6 @@ impl Task<'_> {
     }
 }
 
-fn place(segment: &CompactionSegmentBinlogs, segment_id: i64) -> Place {
-    Place { collection_id: segment.collection_id, partition_id: segment.partition_id, segment_id }
+fn location_of(segment: &CompactionSegmentBinlogs, segment_id: i64) -> SegmentPath {
+    SegmentPath { collection_id: segment.collection_id, partition_id: segment.partition_id, segment_id }
 }

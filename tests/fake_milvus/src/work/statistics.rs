@@ -1,30 +1,30 @@
-//! Text indexes and statistics of JSON fields: one empty file for each field, under Milvus' names.
+//! Builds text indexes and JSON key statistics: one empty file per field, at Milvus' paths.
 
 use std::collections::BTreeMap;
 
-use crate::store::Store;
-use roost_core::objects::files::{Place, below};
+use crate::store::SimStore;
+use roost_core::objects::files::{SegmentPath, join_root};
 use roost_core::pb::data::{JsonKeyStats, TextIndexStats};
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use roost_core::state::switch;
+use roost_core::state::parse_bool;
 
 /// The only format of JSON statistics that a node builds.
 pub const JSON_FORMAT: i64 = 3;
 const FILE_BYTES: i64 = 512;
 
-/// The statistics of one segment, as one task builds them.
-pub struct Build<'a> {
-    pub store: &'a Store,
+/// One stats task on one segment.
+pub struct StatsBuilder<'a> {
+    pub store: &'a SimStore,
     pub root: &'a str,
     pub schema: &'a CollectionSchema,
-    pub place: Place,
+    pub location: SegmentPath,
     pub id: i64,
     pub version: i64,
 }
 
-impl Build<'_> {
-    /// A node tells the files of a text index by their full names.
-    pub fn texts(&self, scalar_version: i32) -> BTreeMap<i64, TextIndexStats> {
+impl StatsBuilder<'_> {
+    /// Nodes report the files of a text index by their full paths.
+    pub fn text_indexes(&self, scalar_version: i32) -> BTreeMap<i64, TextIndexStats> {
         let build = |field_id| TextIndexStats {
             field_id,
             version: self.version,
@@ -37,15 +37,15 @@ impl Build<'_> {
         self.schema
             .fields
             .iter()
-            .filter(|field| finds_words(field))
+            .filter(|field| has_text_match(field))
             .map(|field| (field.field_id, build(field.field_id)))
             .collect()
     }
 
-    /// A node tells the files of JSON statistics by their names in the field's folder.
-    pub fn json(&self) -> BTreeMap<i64, JsonKeyStats> {
+    /// Nodes report the files of JSON key statistics relative to the field's prefix.
+    pub fn json_key_stats(&self) -> BTreeMap<i64, JsonKeyStats> {
         const FILE: &str = "meta.json";
-        let mut all = BTreeMap::new();
+        let mut by_field = BTreeMap::new();
         for field in self.schema.fields.iter().filter(|field| field.data_type() == DataType::Json) {
             self.write(&format!("json_stats/{JSON_FORMAT}"), field.field_id, FILE);
             let stats = JsonKeyStats {
@@ -57,19 +57,21 @@ impl Build<'_> {
                 memory_size: FILE_BYTES,
                 json_key_stats_data_format: JSON_FORMAT,
             };
-            all.insert(field.field_id, stats);
+            by_field.insert(field.field_id, stats);
         }
-        all
+        by_field
     }
 
-    fn write(&self, folder: &str, field_id: i64, file: &str) -> String {
-        let path = below(self.root, &format!("{folder}/{}/{}/{}/{field_id}/{file}", self.id, self.version, self.place));
+    fn write(&self, prefix: &str, field_id: i64, file: &str) -> String {
+        let path =
+            join_root(self.root, &format!("{prefix}/{}/{}/{}/{field_id}/{file}", self.id, self.version, self.location));
         self.store.put(&path, &[]);
         path
     }
 }
 
-fn finds_words(field: &FieldSchema) -> bool {
-    let is_on = field.type_params.iter().any(|param| param.key == "enable_match" && switch(&param.value) == Some(true));
+fn has_text_match(field: &FieldSchema) -> bool {
+    let is_on =
+        field.type_params.iter().any(|param| param.key == "enable_match" && parse_bool(&param.value) == Some(true));
     is_on && field.data_type() == DataType::VarChar
 }

@@ -10,10 +10,10 @@ use roost::pb::milvus::{
 };
 use roost::pb::schema::{DataType, FieldSchema};
 
-use super::super::RECOVERY;
+use super::super::TIMEOUT;
 use super::super::leader::ask;
 use super::super::life::NAME;
-use super::{MANY_ROWS, Model, SHORT};
+use super::{MANY_ROWS, Model, SHORT_STEPS};
 use crate::support::eventually;
 
 const FIELD: &str = "passing";
@@ -25,17 +25,17 @@ impl Model {
         let extra_params = vec![KeyValuePair { key: "index_type".into(), value: "INVERTED".into() }];
         let (collection_name, field_name) = (NAME.to_owned(), FIELD.to_owned());
         let request = CreateIndexRequest { collection_name, field_name, extra_params, ..Default::default() };
-        ask!(self.life, milvus.create_index(request));
-        let keys = self.new_keys(MANY_ROWS, self.lasting);
-        self.life.insert(keys, self.lasting).await;
+        ask!(self.env, milvus.create_index(request));
+        let keys = self.new_keys(MANY_ROWS, self.default_partition);
+        self.env.insert(keys, self.default_partition).await;
         self.flush().await;
-        eventually("the field is indexed", RECOVERY, async || {
+        eventually("the field is indexed", TIMEOUT, async || {
             let is_built = |index: &IndexDescription| index.state() == IndexState::Finished;
             self.indexes().await.iter().all(is_built).then_some(())
         })
         .await;
-        self.meanwhile(&SHORT).await;
-        // The drop meets growing segments, and the tasks of this flush.
+        self.interleave(&SHORT_STEPS).await;
+        // The drop overlaps with growing segments and with the tasks that this flush triggers.
         self.flush().await;
         self.write().await;
         self.drop_field().await;
@@ -51,7 +51,7 @@ impl Model {
         let info = FieldInfo { field_schema: Some(field.encode_to_vec()), ..Default::default() };
         self.alter_schema(Op::AddRequest(AddRequest { field_infos: vec![info], ..Default::default() })).await;
         let request = DescribeCollectionRequest { collection_name: NAME.into(), ..Default::default() };
-        let schema = ask!(self.life, milvus.describe_collection(request)).schema.unwrap();
+        let schema = ask!(self.env, milvus.describe_collection(request)).schema.unwrap();
         schema.fields.iter().find(|field| field.name == FIELD).unwrap().field_id
     }
 
@@ -63,11 +63,11 @@ impl Model {
     async fn alter_schema(&mut self, op: Op) {
         let action = Some(Action { op: Some(op) });
         let request = AlterCollectionSchemaRequest { collection_name: NAME.into(), action, ..Default::default() };
-        ask!(self.life, milvus.alter_collection_schema(request));
+        ask!(self.env, milvus.alter_collection_schema(request));
     }
 
     async fn indexes(&mut self) -> Vec<IndexDescription> {
         let request = DescribeIndexRequest { collection_name: NAME.into(), ..Default::default() };
-        ask!(self.life, milvus.describe_index(request)).index_descriptions
+        ask!(self.env, milvus.describe_index(request)).index_descriptions
     }
 }

@@ -1,12 +1,12 @@
-//! The timestamp oracle. A timestamp has 64 bits: milliseconds since 1970 << 18 | logical counter.
+//! The timestamp oracle (TSO). A timestamp has 64 bits: Unix milliseconds << 18 | logical counter.
 //!
 //! Invariants:
-//! 1. A replicated bound covers every timestamp ever served. A leader serves only in [bound found, bound committed),
-//!    so the ranges of two leaders never overlap. One compare-exchange takes a range, so the ranges of two callers
-//!    never overlap either.
+//! 1. A replicated bound covers every timestamp ever served. A leader serves only between the previous leader's bound
+//!    and its own committed bound, so the ranges of two leaders never overlap. A range is reserved with one
+//!    compare-exchange, so the ranges of two callers never overlap either.
 //! 2. The bound in memory moves only after the leader's own commit, fenced by its term.
-//! 3. After taking a range and before answering, the leader proves that it still leads its term. So a range answered
-//!    before another request began is always the smaller one, despite pauses, partitions and clock steps.
+//! 3. Between reserving a range and responding, the leader confirms that it still leads its term. A range returned
+//!    before another request began is therefore always the lower one, despite pauses, partitions and clock jumps.
 
 mod metrics;
 mod oracle;
@@ -16,9 +16,9 @@ mod tests;
 mod window;
 mod window_extender;
 
-pub use oracle::{Error, Oracle};
+pub use oracle::{TsoAllocator, TsoError};
 pub use service::TimestampService;
-pub use window::Window;
+pub use window::TsoWindow;
 pub use window_extender::{PeerClocks, VoterClocks, WindowExtender};
 
 pub use crate::state::{LOGICAL_BITS, physical_ms};

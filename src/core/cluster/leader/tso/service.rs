@@ -1,4 +1,4 @@
-//! Timestamps over a stream. Requests that arrive together are answered after one leadership check.
+//! The streaming gRPC service for timestamps. Requests that arrive together share one leadership check.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -7,9 +7,9 @@ use std::time::Instant;
 use futures::{Stream, StreamExt, stream};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::oracle::{Error, Oracle};
-use crate::cluster::method_table::{Api, MethodTable, Row};
-use crate::cluster::{replica, retry};
+use super::oracle::{TsoAllocator, TsoError};
+use crate::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use crate::cluster::{raft_node, retry};
 use crate::limits;
 use crate::pb::tso::timestamp_server::Timestamp;
 use crate::pb::tso::{AllocateRequest, AllocateResponse, ClockRequest, ClockResponse};
@@ -20,59 +20,61 @@ const TIMESTAMP_BATCH_MAX: usize = 256;
 /// The timestamp service; cheap to clone.
 #[derive(Clone)]
 pub struct TimestampService {
-    oracle: Arc<Oracle>,
+    oracle: Arc<TsoAllocator>,
 }
 
-type Answers = Vec<Result<AllocateResponse, Status>>;
+type Responses = Vec<Result<AllocateResponse, Status>>;
 
 impl TimestampService {
-    pub fn new(oracle: Arc<Oracle>) -> Self {
+    pub fn new(oracle: Arc<TsoAllocator>) -> Self {
         TimestampService { oracle }
     }
 
-    /// Takes all ranges of the batch, proves leadership once, then answers.
-    async fn answer(oracle: Arc<Oracle>, batch: Vec<Result<AllocateRequest, Status>>) -> Answers {
-        let deadline = Instant::now() + limits::CALL_TIME_DEFAULT;
-        let mut answers = Answers::with_capacity(batch.len());
+    /// Reserves a range for each request of the batch, and confirms leadership once before responding.
+    async fn allocate_batch(oracle: Arc<TsoAllocator>, batch: Vec<Result<AllocateRequest, Status>>) -> Responses {
+        let deadline = Instant::now() + limits::CALL_TIMEOUT_DEFAULT;
+        let mut responses = Responses::with_capacity(batch.len());
         let mut term = None;
         for request in batch {
             let AllocateRequest { id, count } = match request {
                 Ok(request) => request,
-                Err(broken) => {
-                    answers.push(Err(broken));
+                Err(status) => {
+                    responses.push(Err(status));
                     break;
                 }
             };
-            match oracle.take(count, deadline).await {
-                // The batch has ranges of two terms. The earlier term is over, so its ranges must not be answered.
-                Ok((_, taken)) if term.is_some_and(|earlier| earlier != taken) => return vec![Err(moved())],
-                Ok((first, taken)) => {
-                    term = Some(taken);
-                    answers.push(Ok(AllocateResponse { id, first, count, error: String::new() }));
+            match oracle.reserve(count, deadline).await {
+                // The batch spans two terms. The earlier term is over, so its ranges must not be returned.
+                Ok((_, range_term)) if term.is_some_and(|earlier| earlier != range_term) => {
+                    return vec![Err(not_leader())];
                 }
-                Err(Error::NotLeader) => return vec![Err(moved())],
+                Ok((first, range_term)) => {
+                    term = Some(range_term);
+                    responses.push(Ok(AllocateResponse { id, first, count, error: String::new() }));
+                }
+                Err(TsoError::NotLeader) => return vec![Err(not_leader())],
                 Err(error) => {
-                    answers.push(Ok(AllocateResponse { id, first: 0, count: 0, error: error.to_string() }));
+                    responses.push(Ok(AllocateResponse { id, first: 0, count: 0, error: error.to_string() }));
                 }
             }
         }
         match term {
-            Some(term) if oracle.confirm(term).await.is_err() => vec![Err(moved())],
-            _ => answers,
+            Some(term) if oracle.confirm_leader(term).await.is_err() => vec![Err(not_leader())],
+            _ => responses,
         }
     }
 }
 
-/// Ends the stream. The caller opens another one, which goes to the new leader.
-fn moved() -> Status {
-    retry::status(&replica::Error::NotLeader)
+/// Returns the status that ends the stream. The client then opens a new stream, which goes to the new leader.
+fn not_leader() -> Status {
+    retry::to_status(&raft_node::RaftNodeError::NotLeader)
 }
 
 impl TimestampService {
     pub const METHODS: MethodTable = MethodTable {
         service: "roost.tso.v1.Timestamp",
-        api: Api::Internal,
-        rows: &[Row::leader("Allocate").unaudited(), Row::here("Clock").unaudited()],
+        api: ApiKind::Internal,
+        methods: &[MethodSpec::leader("Allocate").unaudited(), MethodSpec::local("Clock").unaudited()],
     };
 }
 
@@ -85,12 +87,12 @@ impl Timestamp for TimestampService {
         request: Request<Streaming<AllocateRequest>>,
     ) -> Result<Response<Self::AllocateStream>, Status> {
         let oracle = self.oracle.clone();
-        let answers = request
+        let responses = request
             .into_inner()
             .ready_chunks(TIMESTAMP_BATCH_MAX)
-            .then(move |batch| Self::answer(oracle.clone(), batch))
+            .then(move |batch| Self::allocate_batch(oracle.clone(), batch))
             .flat_map(stream::iter);
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn clock(&self, _request: Request<ClockRequest>) -> Result<Response<ClockResponse>, Status> {

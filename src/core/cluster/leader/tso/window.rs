@@ -1,4 +1,4 @@
-//! The range from which a leader may serve in its term. All timestamps are taken here.
+//! The range of timestamps that a leader may serve in its term. Every timestamp is reserved from this window.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -6,7 +6,7 @@ use super::{compose, physical_ms};
 
 /// Serves [first, bound) in ascending order, each timestamp once.
 #[derive(Debug)]
-pub struct Window {
+pub struct TsoWindow {
     term: u64,
     /// The smallest timestamp not yet served.
     next: AtomicU64,
@@ -16,14 +16,13 @@ pub struct Window {
 
 /// The committed bound is used up, or the clock has passed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Exhausted;
+pub struct WindowExhausted;
 
-impl Window {
-    /// Creates the window of `term`, from the bound that its leader found to the one that it committed, in
-    /// milliseconds.
-    pub fn new(term: u64, found_ms: u64, committed_ms: u64) -> Self {
-        let (next, bound) = (AtomicU64::new(compose(found_ms)), AtomicU64::new(compose(committed_ms)));
-        Window { term, next, bound }
+impl TsoWindow {
+    /// Creates the window of `term`, from `start_ms` up to the bound that its leader has committed.
+    pub fn new(term: u64, start_ms: u64, committed_ms: u64) -> Self {
+        let (next, bound) = (AtomicU64::new(compose(start_ms)), AtomicU64::new(compose(committed_ms)));
+        TsoWindow { term, next, bound }
     }
 
     pub fn term(&self) -> u64 {
@@ -34,22 +33,22 @@ impl Window {
         physical_ms(self.bound.load(Ordering::Acquire))
     }
 
-    /// Returns the smallest timestamp that [`Window::take`] could return at `now_ms`.
-    pub fn upcoming(&self, now_ms: u64) -> u64 {
+    /// Returns the smallest timestamp that [`TsoWindow::reserve`] could return at `now_ms`.
+    pub fn peek_next(&self, now_ms: u64) -> u64 {
         self.next.load(Ordering::Acquire).max(compose(now_ms))
     }
 
-    /// Takes `count` consecutive timestamps and returns the first. Timestamps follow the clock but never go back. While
-    /// the clock stands still or goes back, the logical part carries into the milliseconds.
-    pub fn take(&self, now_ms: u64, count: u32) -> Result<u64, Exhausted> {
+    /// Reserves `count` consecutive timestamps and returns the first. Timestamps follow the clock but never go back.
+    /// While the clock stands still or goes back, the logical part overflows into the physical part.
+    pub fn reserve(&self, now_ms: u64, count: u32) -> Result<u64, WindowExhausted> {
         let mut next = self.next.load(Ordering::Acquire);
         loop {
             let first = next.max(compose(now_ms));
-            let after = first.checked_add(u64::from(count)).ok_or(Exhausted)?;
-            if after > self.bound.load(Ordering::Acquire) {
-                return Err(Exhausted);
+            let end = first.checked_add(u64::from(count)).ok_or(WindowExhausted)?;
+            if end > self.bound.load(Ordering::Acquire) {
+                return Err(WindowExhausted);
             }
-            match self.next.compare_exchange_weak(next, after, Ordering::AcqRel, Ordering::Acquire) {
+            match self.next.compare_exchange_weak(next, end, Ordering::AcqRel, Ordering::Acquire) {
                 Ok(_) => return Ok(first),
                 Err(current) => next = current,
             }
@@ -57,13 +56,13 @@ impl Window {
     }
 
     /// Raises the bound. Exactly this bound must have been committed in this window's term.
-    pub fn raise(&self, committed_ms: u64) {
+    pub fn raise_bound(&self, committed_ms: u64) {
         self.bound.fetch_max(compose(committed_ms), Ordering::AcqRel);
     }
 
     /// Returns whether less than half of `window_ms` is left, so that the window must be extended.
-    pub fn half_used(&self, now_ms: u64, window_ms: u64) -> bool {
-        let used = physical_ms(self.upcoming(now_ms));
+    pub fn is_half_used(&self, now_ms: u64, window_ms: u64) -> bool {
+        let used = physical_ms(self.peek_next(now_ms));
         self.bound_ms().saturating_sub(used) < window_ms.div_ceil(2)
     }
 }

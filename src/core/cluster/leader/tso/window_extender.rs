@@ -6,12 +6,12 @@ use std::time::Duration;
 use roost_raft::mutation;
 use tokio::time::Instant;
 
-use super::oracle::Oracle;
-use super::window::Window;
+use super::oracle::TsoAllocator;
+use super::window::TsoWindow;
 use crate::cluster::call_error::CallError;
 use crate::cluster::leader::{Leader, LeaderTask};
 use crate::cluster::peers::{MemberAddress, Peers};
-use crate::cluster::replica::Replica;
+use crate::cluster::raft_node::RaftNode;
 use crate::limits;
 use crate::pb::tso::ClockRequest;
 use crate::pb::tso::timestamp_client::TimestampClient;
@@ -19,35 +19,34 @@ use crate::process::backoff::Backoff;
 use crate::state::{Command, ExtendTso, Reply, RewindClock, migration};
 
 /// How long a new leader waits for each other voter's clock if its own is suspect.
-const CLOCK_ANSWER_WAIT: Duration = Duration::from_millis(500);
+const PEER_CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Pause after a failed attempt to open or extend the window. It is short because callers are waiting.
+/// Delay after a failed attempt to open or extend the window. It is short because callers are waiting.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(320);
-/// The largest extension, in windows, that needs only a commit. For a larger one, the leader waits for the reply.
+/// The largest extension, in windows, that only needs to be committed. A larger one must also be applied before use.
 const STEP_WINDOWS_MAX: u64 = 4;
 /// Interval between two clock checks while this node's clock stays suspect.
-const SETTLE_AGAIN: Duration = Duration::from_secs(10);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Reads the wall clocks of the other voters.
 #[tonic::async_trait]
 pub trait VoterClocks: Send + Sync + 'static {
-    /// Returns the milliseconds since 1970 from each other voter that answered. `None` means that there is no other
-    /// voter.
-    async fn others_ms(&self) -> Option<Vec<u64>>;
+    /// Returns the Unix time in milliseconds of each other voter that responded, or `None` if there is no other voter.
+    async fn peer_times_ms(&self) -> Option<Vec<u64>>;
 }
 
-/// Opens, extends and closes the window of an [`Oracle`].
+/// Opens, extends and closes the window of an [`TsoAllocator`].
 pub struct WindowExtender {
-    oracle: Arc<Oracle>,
+    oracle: Arc<TsoAllocator>,
     clocks: Arc<dyn VoterClocks>,
 }
 
 /// Why a window was not opened or extended.
 #[derive(Debug, thiserror::Error)]
-enum Error {
+enum ExtendError {
     #[error(transparent)]
-    Replica(#[from] crate::cluster::replica::Error),
+    Raft(#[from] crate::cluster::raft_node::RaftNodeError),
     #[error(transparent)]
     Propose(#[from] CallError),
     #[error("cannot read the stored bound: {0}")]
@@ -57,11 +56,11 @@ enum Error {
     #[error("most voters have another time than this node, or do not answer")]
     ClocksDisagree,
     #[error("unexpected reply to ExtendTso")]
-    Reply,
+    UnexpectedReply,
 }
 
 /// Closes the window when the term ends, for whatever reason.
-struct CloseOnDrop<'a>(&'a Oracle, u64);
+struct CloseOnDrop<'a>(&'a TsoAllocator, u64);
 
 impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
@@ -75,33 +74,35 @@ impl LeaderTask for WindowExtender {
         "tso"
     }
 
-    /// It is this task that settles the clock.
+    /// This task verifies the clock, so it cannot wait for the verification.
     fn starts_at_election(&self) -> bool {
         true
     }
 
     async fn run(&self, leader: &Leader) {
-        let _closing = CloseOnDrop(&self.oracle, leader.term());
-        let window = self.open_until_done(leader).await;
-        let check_every = Duration::from_millis((self.oracle.window_ms / 8).max(1));
-        let mut settled: Option<Instant> = None;
-        let mut rewound: Option<Instant> = None;
+        let _guard = CloseOnDrop(&self.oracle, leader.term());
+        let window = self.open_with_retry(leader).await;
+        let interval = Duration::from_millis((self.oracle.window_ms / 8).max(1));
+        let mut last_check: Option<Instant> = None;
+        let mut last_rewind: Option<Instant> = None;
         loop {
-            // The timeout serves idle clusters, whose first timestamp must not wait for a commit.
-            let _ = tokio::time::timeout(check_every, self.oracle.low.notified()).await;
-            if self.oracle.clock.suspect() && settled.is_none_or(|last| last.elapsed() > SETTLE_AGAIN) {
-                settled = Some(Instant::now());
-                if let Err(error) = self.settle_clock().await {
+            // The timeout also extends an idle cluster's window, so that the next request need not wait for a commit.
+            let _ = tokio::time::timeout(interval, self.oracle.window_low.notified()).await;
+            if self.oracle.clock.is_suspect() && last_check.is_none_or(|last| last.elapsed() > CLOCK_CHECK_INTERVAL) {
+                last_check = Some(Instant::now());
+                if let Err(error) = self.verify_clock().await {
                     tracing::warn!(%error, "cannot check the clock; using trusted time");
                 }
             }
-            if rewound.is_none_or(|last| last.elapsed() > SETTLE_AGAIN) && self.is_log_ahead(leader).unwrap_or(false) {
-                rewound = Some(Instant::now());
+            if last_rewind.is_none_or(|last| last.elapsed() > CLOCK_CHECK_INTERVAL)
+                && self.is_state_clock_ahead(leader).unwrap_or(false)
+            {
+                last_rewind = Some(Instant::now());
                 if let Err(error) = self.rewind_clock(leader).await {
                     tracing::warn!(%error, "the replicated clock is ahead, and cannot be taken back");
                 }
             }
-            if !window.half_used(self.oracle.clock.now_ms(), self.oracle.window_ms) {
+            if !window.is_half_used(self.oracle.clock.now_ms(), self.oracle.window_ms) {
                 continue;
             }
             if let Err(error) = self.extend(leader, &window).await {
@@ -113,11 +114,11 @@ impl LeaderTask for WindowExtender {
 }
 
 impl WindowExtender {
-    pub fn new(oracle: Arc<Oracle>, clocks: Arc<dyn VoterClocks>) -> Self {
+    pub fn new(oracle: Arc<TsoAllocator>, clocks: Arc<dyn VoterClocks>) -> Self {
         WindowExtender { oracle, clocks }
     }
 
-    async fn open_until_done(&self, leader: &Leader) -> Arc<Window> {
+    async fn open_with_retry(&self, leader: &Leader) -> Arc<TsoWindow> {
         let mut backoff = Backoff::new(RETRY_DELAY, RETRY_DELAY_MAX);
         loop {
             match self.open(leader).await {
@@ -126,76 +127,76 @@ impl WindowExtender {
                     tracing::warn!(term = leader.term(), %error, "cannot open the timestamp window; retrying")
                 }
             }
-            tokio::time::sleep(backoff.pause()).await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
-    async fn open(&self, leader: &Leader) -> Result<Arc<Window>, Error> {
-        leader.replica().read_barrier((Instant::now() + limits::CALL_TIME_DEFAULT).into_std()).await?;
-        // Read first, because the end of an import raises the bound.
-        let is_importing = migration::import(leader.view()?.as_ref())?.is_closed();
+    async fn open(&self, leader: &Leader) -> Result<Arc<TsoWindow>, ExtendError> {
+        leader.raft().read_barrier((Instant::now() + limits::CALL_TIMEOUT_DEFAULT).into_std()).await?;
+        // Read the migration state before the bound, because finishing a migration raises the bound.
+        let is_importing = migration::current(leader.view()?.as_ref())?.blocks_serving();
         let found_ms = leader.view()?.tso_bound_ms()?;
         // Replicated time is trusted. If this node's clock is far ahead of it, the other voters must confirm the clock.
         let clock = &self.oracle.clock;
         let clock_ms = leader.view()?.clock_ms()?;
-        // The bound stays ahead when the replicated clock is taken back.
+        // The bound stays in the future after the replicated clock was rewound, so trust the clock in that case.
         clock.trust(if clock_ms > 0 && clock.is_far_ahead(found_ms, clock_ms) { clock_ms } else { found_ms });
-        if self.oracle.clock.suspect() {
-            self.settle_clock().await?;
+        if self.oracle.clock.is_suspect() {
+            self.verify_clock().await?;
         }
-        self.oracle.clock.settled_for(leader.term());
+        self.oracle.clock.mark_verified(leader.term());
         if is_importing {
-            // The import brings its own bound. This task starts anew at its end.
+            // The migration imports its own bound. This task is restarted when the migration ends.
             return std::future::pending().await;
         }
         let reused = mutation::active("reuse-tso-window");
         let from_ms = self.oracle.clock.now_ms().max(if reused { 0 } else { found_ms });
-        let committed_ms = self.execute(leader, from_ms + self.oracle.window_ms).await?;
-        let window = Arc::new(Window::new(leader.term(), from_ms, committed_ms));
+        let committed_ms = self.propose_bound(leader, from_ms + self.oracle.window_ms).await?;
+        let window = Arc::new(TsoWindow::new(leader.term(), from_ms, committed_ms));
         self.oracle.open(window.clone());
         tracing::info!(term = leader.term(), found_ms, from_ms, committed_ms, "timestamp oracle opened");
         Ok(window)
     }
 
-    async fn extend(&self, leader: &Leader, window: &Window) -> Result<(), Error> {
-        let used_ms = super::physical_ms(window.upcoming(self.oracle.clock.now_ms()));
+    async fn extend(&self, leader: &Leader, window: &TsoWindow) -> Result<(), ExtendError> {
+        let used_ms = super::physical_ms(window.peek_next(self.oracle.clock.now_ms()));
         let bound_ms = used_ms + self.oracle.window_ms;
         if bound_ms > window.bound_ms() + STEP_WINDOWS_MAX * self.oracle.window_ms {
-            // The clock jumped ahead, so apply decides on the bound.
-            window.raise(self.execute(leader, bound_ms).await?);
+            // The clock jumped ahead, so let the state machine decide the bound.
+            window.raise_bound(self.propose_bound(leader, bound_ms).await?);
         } else {
-            // A commit is enough. The next leader executes all entries of earlier terms before it reads the bound, and
-            // apply never rejects a step this small. Timestamps must not wait while this node executes a long command,
-            // such as the deletion of half a million keys.
-            leader.commit(extended(bound_ms)).await?;
-            window.raise(bound_ms);
+            // A commit is enough. The next leader applies all entries of earlier terms before it reads the bound, and
+            // the state machine never rejects a step this small. Timestamps must not wait while this node applies a
+            // slow command, such as the deletion of half a million keys.
+            leader.commit(extend_command(bound_ms)).await?;
+            window.raise_bound(bound_ms);
         }
-        self.oracle.announce();
+        self.oracle.notify_changed();
         Ok(())
     }
 
-    /// Proposes a new bound and returns the one in force.
-    async fn execute(&self, leader: &Leader, bound_ms: u64) -> Result<u64, Error> {
-        match leader.propose(extended(bound_ms)).await? {
+    /// Proposes a new bound, and returns the bound that took effect.
+    async fn propose_bound(&self, leader: &Leader, bound_ms: u64) -> Result<u64, ExtendError> {
+        match leader.propose(extend_command(bound_ms)).await? {
             Reply::TsoExtended { bound_ms } => Ok(bound_ms),
-            _ => Err(Error::Reply),
+            _ => Err(ExtendError::UnexpectedReply),
         }
     }
 
-    fn is_log_ahead(&self, leader: &Leader) -> Result<bool, Error> {
+    fn is_state_clock_ahead(&self, leader: &Leader) -> Result<bool, ExtendError> {
         let clock = &self.oracle.clock;
         Ok(clock.is_far_ahead(leader.view()?.clock_ms()?, clock.wall_ms()))
     }
 
-    /// Takes the replicated clock back to this node's, if that of most voters agrees with it.
-    async fn rewind_clock(&self, leader: &Leader) -> Result<(), Error> {
-        let others = self.clocks.others_ms().await.unwrap_or_default();
+    /// Rewinds the replicated clock to this node's time, provided that a majority of the voters agrees with that time.
+    async fn rewind_clock(&self, leader: &Leader) -> Result<(), ExtendError> {
+        let others = self.clocks.peer_times_ms().await.unwrap_or_default();
         let clock = &self.oracle.clock;
         let to_ms = clock.now_ms();
         let agrees = |other_ms: &&u64| !clock.is_far_ahead(**other_ms, to_ms) && !clock.is_far_ahead(to_ms, **other_ms);
-        let voters = leader.replica().members().iter().filter(|member| member.voter).count();
+        let voters = leader.raft().members().iter().filter(|member| member.voter).count();
         if others.iter().filter(agrees).count() < voters / 2 {
-            return Err(Error::ClocksDisagree);
+            return Err(ExtendError::ClocksDisagree);
         }
         leader.propose(Command::RewindClock(RewindClock { to_ms })).await?;
         clock.trust(to_ms);
@@ -203,14 +204,14 @@ impl WindowExtender {
         Ok(())
     }
 
-    async fn settle_clock(&self) -> Result<(), Error> {
-        let others = match self.clocks.others_ms().await {
+    async fn verify_clock(&self) -> Result<(), ExtendError> {
+        let others = match self.clocks.peer_times_ms().await {
             None => Vec::new(),
-            Some(others) if others.is_empty() => return Err(Error::ClocksUnknown),
+            Some(others) if others.is_empty() => return Err(ExtendError::ClocksUnknown),
             Some(others) => others,
         };
         let clock = &self.oracle.clock;
-        if !clock.settle(&others) {
+        if !clock.verify(&others) {
             let (own_ms, trusted_ms) = (clock.wall_ms(), clock.trusted_ms());
             tracing::error!(own_ms, trusted_ms, "this node's clock is far ahead of the other voters'; ignoring it");
         }
@@ -218,37 +219,37 @@ impl WindowExtender {
     }
 }
 
-fn extended(bound_ms: u64) -> Command {
+fn extend_command(bound_ms: u64) -> Command {
     Command::ExtendTso(ExtendTso { bound_ms, operator_override: false })
 }
 
 /// Reads the clocks of the other voters over their peer listeners.
 pub struct PeerClocks {
-    replica: Arc<dyn Replica>,
+    raft: Arc<dyn RaftNode>,
     peers: Arc<Peers>,
 }
 
 impl PeerClocks {
-    pub fn new(replica: Arc<dyn Replica>, peers: Arc<Peers>) -> Self {
-        PeerClocks { replica, peers }
+    pub fn new(raft: Arc<dyn RaftNode>, peers: Arc<Peers>) -> Self {
+        PeerClocks { raft, peers }
     }
 
-    async fn ask(&self, address: &str) -> Option<u64> {
+    async fn fetch_time(&self, address: &str) -> Option<u64> {
         let call = |channel| async move { TimestampClient::new(channel).clock(ClockRequest {}).await };
-        Some(self.peers.ask(MemberAddress::Peer(address), CLOCK_ANSWER_WAIT, call).await.ok()?.now_ms)
+        Some(self.peers.call(MemberAddress::Peer(address), PEER_CLOCK_TIMEOUT, call).await.ok()?.now_ms)
     }
 }
 
 #[tonic::async_trait]
 impl VoterClocks for PeerClocks {
-    async fn others_ms(&self) -> Option<Vec<u64>> {
-        let own = self.replica.node_id();
+    async fn peer_times_ms(&self) -> Option<Vec<u64>> {
+        let node_id = self.raft.node_id();
         let others: Vec<String> =
-            self.replica.members().into_iter().filter(|m| m.voter && m.id != own).map(|m| m.peer).collect();
+            self.raft.members().into_iter().filter(|m| m.voter && m.id != node_id).map(|m| m.peer).collect();
         if others.is_empty() {
             return None;
         }
-        let answers = futures::future::join_all(others.iter().map(|address| self.ask(address))).await;
-        Some(answers.into_iter().flatten().collect())
+        let times = futures::future::join_all(others.iter().map(|address| self.fetch_time(address))).await;
+        Some(times.into_iter().flatten().collect())
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of full scopes with tables in memory: what proxies receive, and what an import may add.
+//! Tests of disk quotas on an in-memory state: the limits that proxies receive, and how much an import may add.
 
 mod order;
 
@@ -8,23 +8,23 @@ use std::sync::Arc;
 use super::*;
 use crate::cluster::leader::LeaderTask;
 use crate::cluster::leader::clock::fake::FakeClock;
-use crate::cluster::replica::Replica;
+use crate::cluster::raft_node::RaftNode;
 use crate::config::{Config, LiveConfig};
 use crate::error::Rejection;
 use crate::pb::common::ErrorCode;
 use crate::pb::internal::RateType;
 use crate::pb::milvus::QuotaState;
 use crate::pb::proxy::LimiterNode;
-use crate::quota::load::{Collector, Factor, NodeLoads, WriteLimits};
-use crate::quota::tree::{self, TreeInput};
-use crate::quota::{DISK_QUOTA_USED, Level};
+use crate::quota::load::{LoadCollector, NodeLoads, RateFactor, WriteLimits};
+use crate::quota::tree::{self, LimiterTreeInput};
+use crate::quota::{DISK_QUOTA_DENIAL, RateScope};
 use crate::state::Event;
 use crate::state::tables::{COLLECTIONS, DATABASE_COLLECTIONS, DATABASE_NAMES, DATABASES};
-use crate::testing::{SoloReplica, soon};
+use crate::testing::{SoloRaftNode, wait_until};
 
 const MIB: i64 = 1 << 20;
 
-fn settings(disk: &str) -> Arc<Quota> {
+fn settings(disk: &str) -> Arc<QuotaConfig> {
     let yaml = format!(
         "{{enabled: true, collect_interval_ms: 5, flush: {{enabled: false}}, protections: {{disk: {{{disk}}}, \
          level0_rows: {{enabled: true, low: 100, high: 200}}}}}}"
@@ -33,10 +33,10 @@ fn settings(disk: &str) -> Arc<Quota> {
 }
 
 fn config(disk: &str) -> Config {
-    Config { quota: Quota::clone(&settings(disk)), ..Config::default() }
+    Config { quota: QuotaConfig::clone(&settings(disk)), ..Config::default() }
 }
 
-/// A change of the tables, with the event of the command that makes it.
+/// A state change, which is applied together with the event that its command would emit.
 #[derive(Clone, Debug)]
 enum Change {
     /// Sets the size in MiB and the deleted rows of a collection's partition.
@@ -67,12 +67,12 @@ enum Change {
 
 type Properties = Vec<(&'static str, String)>;
 
-fn stored(properties: &Properties) -> Vec<store::Property> {
+fn to_properties(properties: &Properties) -> Vec<store::Property> {
     properties.iter().map(|(key, value)| store::Property { key: (*key).into(), value: value.clone() }).collect()
 }
 
-fn apply(replica: &SoloReplica, change: &Change) {
-    replica.write(|txn| {
+fn apply(raft: &SoloRaftNode, change: &Change) {
+    raft.write(|txn| {
         let event = match change.clone() {
             Change::Size { collection, partition, mib, deleted } => {
                 let totals = store::SegmentTotals {
@@ -89,7 +89,8 @@ fn apply(replica: &SoloReplica, change: &Change) {
             }
             Change::Database { id, properties } => {
                 let name = format!("d{id}");
-                let row = store::Database { id, name: name.clone(), properties: stored(&properties), created_ts: 1 };
+                let row =
+                    store::Database { id, name: name.clone(), properties: to_properties(&properties), created_ts: 1 };
                 DATABASES.put(txn, &id, &row);
                 DATABASE_NAMES.put(txn, &name, &store::Reference { id });
                 Event::DatabaseAltered { database_id: id, name }
@@ -103,7 +104,7 @@ fn apply(replica: &SoloReplica, change: &Change) {
             Change::Collection { id, database, properties } => {
                 let old = COLLECTIONS.get(txn, &id).unwrap();
                 old.iter().for_each(|old| DATABASE_COLLECTIONS.delete(txn, &(old.database_id, id)));
-                let (name, properties) = (format!("c{id}"), stored(&properties));
+                let (name, properties) = (format!("c{id}"), to_properties(&properties));
                 let row = store::Collection { id, database_id: database, properties, ..store::Collection::default() };
                 COLLECTIONS.put(txn, &id, &row);
                 DATABASE_COLLECTIONS.put(txn, &(database, id), &store::Present {});
@@ -131,30 +132,30 @@ fn apply(replica: &SoloReplica, change: &Change) {
 }
 
 /// Two databases, with the collections 10 and 11 in the first and 20 in the second.
-fn site() -> Arc<SoloReplica> {
-    let replica = SoloReplica::new();
-    replica.lead(1);
+fn fixture() -> Arc<SoloRaftNode> {
+    let raft = SoloRaftNode::new();
+    raft.lead(1);
     for id in [1, 2] {
-        apply(&replica, &Change::Database { id, properties: vec![] });
+        apply(&raft, &Change::Database { id, properties: vec![] });
     }
     for (id, database) in [(10, 1), (11, 1), (20, 2)] {
-        apply(&replica, &Change::Collection { id, database, properties: vec![] });
+        apply(&raft, &Change::Collection { id, database, properties: vec![] });
     }
-    replica
+    raft
 }
 
 fn size(collection: i64, partition: i64, mib: i64) -> Change {
     Change::Size { collection, partition, mib, deleted: 0 }
 }
 
-fn build(replica: &SoloReplica, quota: &Quota, factors: &WriteLimits) -> LimiterNode {
-    let view = replica.view().unwrap();
-    let catalogue = tree::read(&view, quota).unwrap();
-    tree::build(TreeInput { quota, disk_full: false, proxies: 1, factors }, &catalogue)
+fn build(raft: &SoloRaftNode, quota: &QuotaConfig, factors: &WriteLimits) -> LimiterNode {
+    let view = raft.view().unwrap();
+    let catalog = tree::read(&view, quota).unwrap();
+    tree::build(LimiterTreeInput { quota, disk_full: false, proxies: 1, factors }, &catalog)
 }
 
 /// Returns the paths of the nodes that deny writes, with the text for clients.
-fn denied(root: &LimiterNode) -> Vec<(Vec<i64>, String)> {
+fn denied_paths(root: &LimiterNode) -> Vec<(Vec<i64>, String)> {
     let (mut found, mut open) = (Vec::new(), vec![(Vec::new(), root)]);
     while let Some((path, node)) = open.pop() {
         let limiter = node.limiter.as_ref().unwrap();
@@ -173,27 +174,27 @@ fn denied(root: &LimiterNode) -> Vec<(Vec<i64>, String)> {
     found
 }
 
-fn usage(replica: &SoloReplica, quota: &Quota) -> Usage {
-    Usage::read(replica.view().unwrap().as_ref(), &quota.protections).unwrap()
+fn usage(raft: &SoloRaftNode, quota: &QuotaConfig) -> DiskQuotaUsage {
+    DiskQuotaUsage::read(raft.view().unwrap().as_ref(), &quota.protections).unwrap()
 }
 
 #[test]
 fn a_scope_is_full_from_its_quota_on() {
-    let denied = |disk: &str, changes: &[Change]| {
-        let (replica, quota) = (site(), settings(disk));
-        changes.iter().for_each(|change| apply(&replica, change));
-        let full = usage(&replica, &quota).full().clone();
-        let found = denied(&build(&replica, &quota, &WriteLimits::new(BTreeMap::new(), full)));
+    let denied_paths = |disk: &str, changes: &[Change]| {
+        let (raft, quota) = (fixture(), settings(disk));
+        changes.iter().for_each(|change| apply(&raft, change));
+        let full = usage(&raft, &quota).full().clone();
+        let found = denied_paths(&build(&raft, &quota, &WriteLimits::new(BTreeMap::new(), full)));
         found.into_iter().map(|(path, reason)| (path, reason == "disk quota exceeded")).collect::<Vec<_>>()
     };
     let sizes = [size(10, 100, 3), size(10, 101, 2), size(11, 110, 4), size(20, 200, 1)];
-    assert!(denied("", &sizes).is_empty());
-    assert_eq!(denied("cluster: 10", &sizes), [(vec![], false)], "with the text for the cluster");
-    assert!(denied("cluster: 10.001", &sizes).is_empty());
-    assert_eq!(denied("database: 9", &sizes), [(vec![1], true)]);
-    assert_eq!(denied("collection: 5", &sizes), [(vec![1, 10], true)]);
-    assert_eq!(denied("partition: 4", &sizes), [(vec![1, 11, 110], true)]);
-    assert!(denied("enabled: false, cluster: 1, database: 1, collection: 1, partition: 1", &sizes).is_empty());
+    assert!(denied_paths("", &sizes).is_empty());
+    assert_eq!(denied_paths("cluster: 10", &sizes), [(vec![], false)], "with the text for the cluster");
+    assert!(denied_paths("cluster: 10.001", &sizes).is_empty());
+    assert_eq!(denied_paths("database: 9", &sizes), [(vec![1], true)]);
+    assert_eq!(denied_paths("collection: 5", &sizes), [(vec![1, 10], true)]);
+    assert_eq!(denied_paths("partition: 4", &sizes), [(vec![1, 11, 110], true)]);
+    assert!(denied_paths("enabled: false, cluster: 1, database: 1, collection: 1, partition: 1", &sizes).is_empty());
     // Properties override the settings in both directions, and invalid ones do not count.
     let with = |key: &'static str, value: &str| {
         let properties = vec![(key, value.to_owned())];
@@ -203,63 +204,66 @@ fn a_scope_is_full_from_its_quota_on() {
         };
         [&sizes[..], &[own]].concat()
     };
-    assert_eq!(denied("", &with("database.diskQuota.mb", "9")), [(vec![1], true)]);
-    assert!(denied("database: 9", &with("database.diskQuota.mb", "9.5")).is_empty());
-    assert_eq!(denied("database: 9", &with("database.diskQuota.mb", "much")), [(vec![1], true)]);
-    assert_eq!(denied("", &with("collection.diskProtection.diskQuota.mb", "5")), [(vec![1, 10], true)]);
-    assert!(denied("collection: 5", &with("collection.diskProtection.diskQuota.mb", "6")).is_empty());
-    assert_eq!(denied("", &with("partition.diskProtection.diskQuota.mb", "3")), [(vec![1, 10, 100], true)]);
+    assert_eq!(denied_paths("", &with("database.diskQuota.mb", "9")), [(vec![1], true)]);
+    assert!(denied_paths("database: 9", &with("database.diskQuota.mb", "9.5")).is_empty());
+    assert_eq!(denied_paths("database: 9", &with("database.diskQuota.mb", "much")), [(vec![1], true)]);
+    assert_eq!(denied_paths("", &with("collection.diskProtection.diskQuota.mb", "5")), [(vec![1, 10], true)]);
+    assert!(denied_paths("collection: 5", &with("collection.diskProtection.diskQuota.mb", "6")).is_empty());
+    assert_eq!(denied_paths("", &with("partition.diskProtection.diskQuota.mb", "3")), [(vec![1, 10, 100], true)]);
     // The files of a dropped collection count for the cluster until they are dropped too.
     let dropped = [&sizes[..], &[Change::DropCollection { id: 11 }]].concat();
-    assert_eq!(denied("cluster: 10, database: 6, collection: 4.5", &dropped), [(vec![], false), (vec![1, 10], true)]);
+    assert_eq!(
+        denied_paths("cluster: 10, database: 6, collection: 4.5", &dropped),
+        [(vec![], false), (vec![1, 10], true)]
+    );
 }
 
 #[test]
 fn texts_are_those_of_milvus() {
-    assert_eq!(DISK_QUOTA_USED.reason(), "disk quota exceeded, please allocate more resources");
-    assert_eq!(DISK_QUOTA_USED.detail(Level::Cluster), "cluster disk quota exceeded");
-    let Rejection::Denied { reason } = DISK_QUOTA_USED.rejection() else { panic!("not a denial") };
-    assert_eq!(reason, DISK_QUOTA_USED.reason());
-    let status = DISK_QUOTA_USED.rejection().to_status();
+    assert_eq!(DISK_QUOTA_DENIAL.reason(), "disk quota exceeded, please allocate more resources");
+    assert_eq!(DISK_QUOTA_DENIAL.detail(RateScope::Cluster), "cluster disk quota exceeded");
+    let Rejection::Denied { reason } = DISK_QUOTA_DENIAL.rejection() else { panic!("not a denial") };
+    assert_eq!(reason, DISK_QUOTA_DENIAL.reason());
+    let status = DISK_QUOTA_DENIAL.rejection().to_status();
     let text = "quota exceeded[reason=disk quota exceeded, please allocate more resources]";
     assert_eq!((status.code, status.reason.as_str()), (9, text));
 }
 
-/// The leader's task publishes what follows from segments and properties, also without any node of Milvus.
+/// The collector publishes the limits derived from segments and properties, even if no Milvus node is registered.
 #[tokio::test]
 async fn writes_are_denied_above_the_quota_and_go_on_below_it() {
-    let (replica, quota, loads) = (site(), settings("collection: 5"), Arc::<NodeLoads>::default());
-    apply(&replica, &size(10, 100, 6));
+    let (raft, quota, loads) = (fixture(), settings("collection: 5"), Arc::<NodeLoads>::default());
+    apply(&raft, &size(10, 100, 6));
     let clock = FakeClock::at(1);
     let collector =
-        Collector::new(clock, LiveConfig::new(config("collection: 5")), "by-dev", &"by-dev".into(), loads.clone());
-    let leader = replica.leader(1);
+        LoadCollector::new(clock, LiveConfig::new(config("collection: 5")), "by-dev", &"by-dev".into(), loads.clone());
+    let leader = raft.leader(1);
     let task = tokio::spawn(async move { collector.run(&leader).await });
     let now = || {
         let latest = loads.latest()?;
-        Some(denied(&build(&replica, &quota, &latest.factors)).into_iter().map(|(path, _)| path).collect::<Vec<_>>())
+        Some(denied_paths(&build(&raft, &quota, &latest.factors)).into_iter().map(|(path, _)| path).collect::<Vec<_>>())
     };
-    soon("a full collection", || now() == Some(vec![vec![1, 10]])).await;
-    assert_eq!(loads.denials(), [DISK_QUOTA_USED]);
-    let none = Factor { value: 0.0, why: ErrorCode::DiskQuotaExhausted };
+    wait_until("a full collection", || now() == Some(vec![vec![1, 10]])).await;
+    assert_eq!(loads.denials(), [DISK_QUOTA_DENIAL]);
+    let none = RateFactor { value: 0.0, code: ErrorCode::DiskQuotaExhausted };
     let shown: Vec<_> = loads.latest().unwrap().factors.iter().map(|(id, factor)| (*id, *factor)).collect();
     assert_eq!(shown, [(10, none)]);
 
-    apply(&replica, &size(10, 100, 4));
-    soon("space again", || now() == Some(vec![])).await;
+    apply(&raft, &size(10, 100, 4));
+    wait_until("space again", || now() == Some(vec![])).await;
     assert!(loads.denials().is_empty());
     let properties = vec![("database.diskQuota.mb", "4".to_owned())];
-    apply(&replica, &Change::Database { id: 1, properties });
-    soon("a full database", || now() == Some(vec![vec![1]])).await;
+    apply(&raft, &Change::Database { id: 1, properties });
+    wait_until("a full database", || now() == Some(vec![vec![1]])).await;
 
     // Deletes that are not applied yet slow all writes down.
-    let slow = || loads.latest().unwrap().factors.lowered.get(&20).copied();
+    let slow = || loads.latest().unwrap().factors.throttled.get(&20).copied();
     assert_eq!(slow(), None);
-    apply(&replica, &Change::Size { collection: 20, partition: 200, mib: 1, deleted: 150 });
-    soon("half of the rate", || slow().is_some_and(|factor| factor.value == 0.5)).await;
-    apply(&replica, &Change::Size { collection: 20, partition: 200, mib: 1, deleted: 200 });
-    let denied = Factor { value: 0.0, why: ErrorCode::MemoryQuotaExhausted };
-    soon("no writes", || slow() == Some(denied)).await;
+    apply(&raft, &Change::Size { collection: 20, partition: 200, mib: 1, deleted: 150 });
+    wait_until("half of the rate", || slow().is_some_and(|factor| factor.value == 0.5)).await;
+    apply(&raft, &Change::Size { collection: 20, partition: 200, mib: 1, deleted: 200 });
+    let denied_paths = RateFactor { value: 0.0, code: ErrorCode::MemoryQuotaExhausted };
+    wait_until("no writes", || slow() == Some(denied_paths)).await;
     task.abort();
     assert!(task.await.is_err());
     assert!(loads.latest().is_none(), "only a leader knows");
@@ -267,8 +271,8 @@ async fn writes_are_denied_above_the_quota_and_go_on_below_it() {
 
 #[tokio::test]
 async fn changed_quotas_apply_to_sizes_that_have_not_changed() {
-    let replica = site();
-    apply(&replica, &size(10, 100, 6));
+    let raft = fixture();
+    apply(&raft, &size(10, 100, 6));
     let changed = |disk: &str, enabled: bool| {
         let mut config = config(disk);
         config.quota.enabled = Some(enabled);
@@ -278,55 +282,55 @@ async fn changed_quotas_apply_to_sizes_that_have_not_changed() {
     };
     let live = LiveConfig::new(changed("collection: 5", false));
     let loads = Arc::<NodeLoads>::default();
-    let collector = Collector::new(FakeClock::at(1), live.clone(), "by-dev", &"by-dev".into(), loads.clone());
-    let leader = replica.leader(1);
+    let collector = LoadCollector::new(FakeClock::at(1), live.clone(), "by-dev", &"by-dev".into(), loads.clone());
+    let leader = raft.leader(1);
     let task = tokio::spawn(async move { collector.run(&leader).await });
     tokio::task::yield_now().await;
     live.replace(changed("collection: 5", true));
-    soon("a denial", || loads.denials() == [DISK_QUOTA_USED]).await;
+    wait_until("a denial", || loads.denials() == [DISK_QUOTA_DENIAL]).await;
     live.replace(changed("collection: 7", true));
-    soon("more space", || loads.latest().is_some() && loads.denials().is_empty()).await;
+    wait_until("more space", || loads.latest().is_some() && loads.denials().is_empty()).await;
     live.replace(changed("database: 5", true));
-    soon("a full database", || loads.denials() == [DISK_QUOTA_USED]).await;
+    wait_until("a full database", || loads.denials() == [DISK_QUOTA_DENIAL]).await;
     live.replace(changed("database: 5", false));
-    soon("no quotas", || loads.latest().is_none()).await;
+    wait_until("no quotas", || loads.latest().is_none()).await;
     task.abort();
 }
 
 #[tokio::test]
 async fn missed_changes_are_read_again() {
-    let (replica, quota) = (site(), settings("collection: 5"));
-    let mut tracker = DiskUsageTracker::new(replica.clone());
+    let (raft, quota) = (fixture(), settings("collection: 5"));
+    let mut tracker = DiskUsageTracker::new(raft.clone());
     tracker.update(&quota.protections).await.unwrap();
     assert!(tracker.usage().full().is_empty());
     // More changes than a subscriber may fall behind.
     for mib in 0..200 {
-        apply(&replica, &size(10, 100, mib));
+        apply(&raft, &size(10, 100, mib));
     }
-    tracker.during(ready(())).await;
+    tracker.track_during(ready(())).await;
     tracker.update(&quota.protections).await.unwrap();
-    assert_eq!(tracker.usage(), &usage(&replica, &quota));
+    assert_eq!(tracker.usage(), &usage(&raft, &quota));
     assert!(tracker.usage().full().collections.contains(&10));
     // A snapshot replaces rows without their events.
-    replica.write(|txn| {
+    raft.write(|txn| {
         SEGMENT_TOTALS.delete(txn, &(10, 100));
         vec![Event::GarbageChanged]
     });
-    replica.installed();
-    tracker.during(ready(())).await;
+    raft.notify_snapshot_installed();
+    tracker.track_during(ready(())).await;
     tracker.update(&quota.protections).await.unwrap();
     assert!(tracker.usage().full().is_empty());
 }
 
 #[test]
 fn an_import_learns_how_much_space_is_left() {
-    let replica = site();
+    let raft = fixture();
     for change in [size(10, 100, 3), size(10, 101, 1), size(11, 110, 4), size(20, 200, 2)] {
-        apply(&replica, &change);
+        apply(&raft, &change);
     }
     let left = |disk: &str, collection: i64, partitions: &[i64]| {
-        let view = replica.view().unwrap();
-        let left = disk_left(view.as_ref(), &settings(disk), collection, partitions).unwrap();
+        let view = raft.view().unwrap();
+        let left = remaining_disk_quota(view.as_ref(), &settings(disk), collection, partitions).unwrap();
         left.map(|bytes| bytes as f64 / MIB as f64)
     };
     assert_eq!(left("", 10, &[]), None);

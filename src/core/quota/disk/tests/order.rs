@@ -1,15 +1,15 @@
-//! Whatever changes in whatever order, the tree for proxies is the one that the tables define.
+//! Property test: the limiter tree for proxies depends only on the final state, not on the order of changes.
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::cluster::replica;
-use crate::quota::disk::usage::Stale;
+use crate::cluster::raft_node;
+use crate::quota::disk::usage::StaleScopes;
 
 const SETTINGS: &str = "cluster: 14, database: 8, collection: 5, partition: 3";
 
-/// Calculates the full scopes from the definition: compares each quota with the sum of all rows that belong to it.
-fn defined(read: &dyn Read, quota: &Quota) -> FullScopes {
+/// The reference implementation: compares each quota with the sum of all rows in its scope.
+fn expected_full_scopes(read: &dyn Read, quota: &QuotaConfig) -> ExhaustedScopes {
     let totals = SEGMENT_TOTALS.page(read, &(), None, usize::MAX).unwrap();
     let collections: BTreeMap<i64, store::Collection> =
         COLLECTIONS.page(read, &(), None, usize::MAX).unwrap().into_iter().collect();
@@ -22,21 +22,21 @@ fn defined(read: &dyn Read, quota: &Quota) -> FullScopes {
     };
     let disk = &quota.protections.disk;
     let cluster = is_full(&[], "", disk.cluster.bytes(), &|_, _| true);
-    let mut full = FullScopes { cluster, ..FullScopes::default() };
+    let mut full = ExhaustedScopes { cluster, ..ExhaustedScopes::default() };
     for (id, database) in DATABASES.page(read, &(), None, usize::MAX).unwrap() {
         let belongs = |collection, _| collections.get(&collection).is_some_and(|row| row.database_id == id);
-        if is_full(&database.properties, OF_DATABASE, disk.database.bytes(), &belongs) {
+        if is_full(&database.properties, DATABASE_QUOTA_KEY, disk.database.bytes(), &belongs) {
             full.databases.insert(id);
         }
     }
     for (id, row) in &collections {
-        if is_full(&row.properties, OF_COLLECTION, disk.collection.bytes(), &|collection, _| collection == *id) {
+        if is_full(&row.properties, COLLECTION_QUOTA_KEY, disk.collection.bytes(), &|collection, _| collection == *id) {
             full.collections.insert(*id);
         }
     }
     for ((id, partition), _) in &totals {
         let Some(row) = collections.get(id) else { continue };
-        if is_full(&row.properties, OF_PARTITION, disk.partition.bytes(), &|one, other| {
+        if is_full(&row.properties, PARTITION_QUOTA_KEY, disk.partition.bytes(), &|one, other| {
             (one, other) == (*id, *partition)
         }) {
             full.partitions.entry(*id).or_default().insert(*partition);
@@ -59,10 +59,10 @@ fn change() -> impl Strategy<Value = Change> {
     prop_oneof![
         8 => (collections.clone(), 100..103_i64, 0..7_i64, 0..300_i64)
             .prop_map(|(collection, partition, mib, deleted)| Change::Size { collection, partition, mib, deleted }),
-        2 => (databases.clone(), properties(&[OF_DATABASE]))
+        2 => (databases.clone(), properties(&[DATABASE_QUOTA_KEY]))
             .prop_map(|(id, properties)| Change::Database { id, properties }),
         1 => databases.clone().prop_map(|id| Change::DropDatabase { id }),
-        4 => (collections.clone(), databases, properties(&[OF_COLLECTION, OF_PARTITION]))
+        4 => (collections.clone(), databases, properties(&[COLLECTION_QUOTA_KEY, PARTITION_QUOTA_KEY]))
             .prop_map(|(id, database, properties)| Change::Collection { id, database, properties }),
         1 => collections.prop_map(|id| Change::DropCollection { id }),
     ]
@@ -74,21 +74,21 @@ proptest! {
     fn the_order_of_changes_does_not_matter(batches in proptest::collection::vec(
         proptest::collection::vec(change(), 0..6), 1..10,
     )) {
-        let (replica, quota) = (SoloReplica::new(), settings(SETTINGS));
-        let mut changes = replica.changes();
-        let mut kept = Usage::default();
+        let (raft, quota) = (SoloRaftNode::new(), settings(SETTINGS));
+        let mut changes = raft.changes();
+        let mut kept = DiskQuotaUsage::default();
         for batch in &batches {
-            batch.iter().for_each(|change| apply(&replica, change));
-            let mut stale = Stale::default();
-            while let Some(replica::Change::Events(events)) = changes.try_next() {
+            batch.iter().for_each(|change| apply(&raft, change));
+            let mut stale = StaleScopes::default();
+            while let Some(raft_node::StateChange::Events(events)) = changes.try_next() {
                 events.iter().for_each(|event| stale.record(event));
             }
-            kept.update(replica.view().unwrap().as_ref(), &stale, &quota.protections).unwrap();
+            kept.update(raft.view().unwrap().as_ref(), &stale, &quota.protections).unwrap();
         }
-        prop_assert_eq!(&kept, &usage(&replica, &quota));
-        let defined = defined(replica.view().unwrap().as_ref(), &quota);
-        prop_assert_eq!(kept.full(), &defined);
-        let tree = |full: &FullScopes| build(&replica, &quota, &WriteLimits::new(BTreeMap::new(), full.clone()));
-        prop_assert_eq!(tree(kept.full()), tree(&defined));
+        prop_assert_eq!(&kept, &usage(&raft, &quota));
+        let expected_full_scopes = expected_full_scopes(raft.view().unwrap().as_ref(), &quota);
+        prop_assert_eq!(kept.full(), &expected_full_scopes);
+        let tree = |full: &ExhaustedScopes| build(&raft, &quota, &WriteLimits::new(BTreeMap::new(), full.clone()));
+        prop_assert_eq!(tree(kept.full()), tree(&expected_full_scopes));
     }
 }

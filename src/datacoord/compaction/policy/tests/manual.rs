@@ -1,31 +1,31 @@
-//! The forms of a user's request.
+//! Tests for each kind of manual compaction.
 
 use roost_core::error::Rejection;
 use roost_core::pb::milvus::ManualCompactionRequest;
 
-use super::super::manual::{self, Chosen, ManualRequest, Room};
+use super::super::manual::{self, ManualPlan, ManualRequest, NodeCapacity};
 use super::*;
 use TaskKind::{Cluster, Merge};
 
-fn chosen(collection: &Collection, wanted: &ManualRequest) -> Result<Chosen, Rejection> {
-    manual::chosen(collection, wanted, &Compaction::default())
+fn plan_with_defaults(collection: &Collection, request: &ManualRequest) -> Result<ManualPlan, Rejection> {
+    manual::plan_manual(collection, request, &CompactionConfig::default())
 }
 
 /// Two partitions with segments of all kinds.
 fn full_collection() -> Collection {
     let clustered = Segment { clustered: true, ..segment(4, 800) };
     let one = vec![segment(1, 900), segment(2, 300), segment(3, 100), clustered, segment(5, 1000)];
-    let deletes = vec![deletes(8, 5, 1, 1), deletes(9, 4, 1, 1)];
-    let two = Group { deletes, ..group(8, vec![segment(6, 700)]) };
-    Collection { key: ClusteringKey::Scalar, ..collection(vec![group(7, one), two]) }
+    let deletes = vec![l0_segment(8, 5, 1, 1), l0_segment(9, 4, 1, 1)];
+    let two = Group { l0: deletes, ..group(8, vec![segment(6, 700)]) };
+    Collection { clustering_key: ClusteringKey::Scalar, ..collection(vec![group(7, one), two]) }
 }
 
-fn ask(collection: &Collection, request: ManualCompactionRequest) -> Result<Chosen, Rejection> {
-    chosen(collection, &ManualRequest::of(&request))
+fn plan_request(collection: &Collection, request: ManualCompactionRequest) -> Result<ManualPlan, Rejection> {
+    plan_with_defaults(collection, &ManualRequest::from_proto(&request))
 }
 
-fn done(collection: &Collection, request: ManualCompactionRequest) -> Vec<(TaskKind, i64, Vec<i64>)> {
-    outline(&ask(collection, request).unwrap().orders)
+fn plan_summary(collection: &Collection, request: ManualCompactionRequest) -> Vec<(TaskKind, i64, Vec<i64>)> {
+    summarize(&plan_request(collection, request).unwrap().specs)
 }
 
 #[test]
@@ -33,77 +33,78 @@ fn without_conditions_everything_is_rewritten() {
     let (all, request) = (full_collection(), ManualCompactionRequest::default());
     let first = [(Merge, 7, vec![5]), (Merge, 7, vec![1, 3]), (Merge, 7, vec![2])];
     let second = (Merge, 8, vec![6]);
-    assert_eq!(done(&all, request.clone()), [&first[..], std::slice::from_ref(&second)].concat());
-    assert_eq!(done(&all, ManualCompactionRequest { partition_id: 8, ..request.clone() }), [second]);
-    assert_eq!(done(&all, ManualCompactionRequest { channel: "other".into(), ..request.clone() }), []);
+    assert_eq!(plan_summary(&all, request.clone()), [&first[..], std::slice::from_ref(&second)].concat());
+    assert_eq!(plan_summary(&all, ManualCompactionRequest { partition_id: 8, ..request.clone() }), [second]);
+    assert_eq!(plan_summary(&all, ManualCompactionRequest { channel: "other".into(), ..request.clone() }), []);
     let some = ManualCompactionRequest { segment_ids: vec![1, 2], ..request.clone() };
-    assert_eq!(done(&all, some), [(Merge, 7, vec![1]), (Merge, 7, vec![2])]);
-    // The leader would not do it, a user may.
-    let without_index = Collection { automatic: false, indexed: false, ..full_collection() };
-    assert_eq!(done(&without_index, request).len(), 4);
+    assert_eq!(plan_summary(&all, some), [(Merge, 7, vec![1]), (Merge, 7, vec![2])]);
+    // Automatic compaction would skip this collection, but a manual one does not.
+    let without_index = Collection { auto_compaction: false, indexed: false, ..full_collection() };
+    assert_eq!(plan_summary(&without_index, request).len(), 4);
 }
 
 #[test]
 fn requested_segments_must_all_be_usable() {
     for segment_ids in [vec![1, 77], vec![4], vec![8]] {
         let request = ManualCompactionRequest { segment_ids, ..Default::default() };
-        let refusal = ask(&full_collection(), request).unwrap_err();
+        let refusal = plan_request(&full_collection(), request).unwrap_err();
         let text = "not all segment ids provided could be compacted: service internal error";
         assert_eq!((refusal.code(), refusal.reason().as_str()), (5, text));
     }
 }
 
 #[test]
-fn level_0_and_major_compactions_need_no_reason() {
+fn l0_and_major_compactions_ignore_thresholds() {
     let request = ManualCompactionRequest { l0_compaction: true, ..Default::default() };
-    assert_eq!(done(&full_collection(), request), [(TaskKind::L0Compaction, 8, vec![8, 9])]);
+    assert_eq!(plan_summary(&full_collection(), request), [(TaskKind::L0Compaction, 8, vec![8, 9])]);
     let request = ManualCompactionRequest { major_compaction: true, ..Default::default() };
     let expected = [(Cluster, 7, vec![1, 2, 3, 4, 5]), (Cluster, 8, vec![6])];
-    assert_eq!(done(&full_collection(), request.clone()), expected);
-    let without_key = Collection { key: ClusteringKey::None, ..full_collection() };
-    assert_eq!(done(&without_key, request.clone()), []);
-    let by_vector = Collection { key: ClusteringKey::Vector, ..full_collection() };
-    assert_eq!(ask(&by_vector, request).unwrap_err().code(), 3000);
+    assert_eq!(plan_summary(&full_collection(), request.clone()), expected);
+    let without_key = Collection { clustering_key: ClusteringKey::None, ..full_collection() };
+    assert_eq!(plan_summary(&without_key, request.clone()), []);
+    let by_vector = Collection { clustering_key: ClusteringKey::Vector, ..full_collection() };
+    assert_eq!(plan_request(&by_vector, request).unwrap_err().code(), 3000);
 }
 
 #[test]
 fn segments_are_merged_up_to_a_requested_size() {
     let of = |target_size| ManualCompactionRequest { target_size, ..Default::default() };
-    assert_eq!(done(&full_collection(), of(2048)), [(Merge, 7, vec![1, 3, 5])]);
-    assert_eq!(done(&full_collection(), of(4096)), [(Merge, 7, vec![1, 2, 3, 5])]);
-    assert_eq!(ask(&full_collection(), of(4096)).unwrap().orders[0].max_bytes, 4096 << 20);
+    assert_eq!(plan_summary(&full_collection(), of(2048)), [(Merge, 7, vec![1, 3, 5])]);
+    assert_eq!(plan_summary(&full_collection(), of(4096)), [(Merge, 7, vec![1, 2, 3, 5])]);
+    assert_eq!(plan_request(&full_collection(), of(4096)).unwrap().specs[0].max_bytes, 4096 << 20);
     for too_small in [-1, 1, 1023] {
-        assert_eq!(ask(&full_collection(), of(too_small)).unwrap_err().code(), 1100, "{too_small}");
+        assert_eq!(plan_request(&full_collection(), of(too_small)).unwrap_err().code(), 1100, "{too_small}");
     }
 }
 
 #[test]
-fn a_request_waits_for_what_excludes_it() {
+fn a_request_waits_for_conflicting_compactions() {
     let mut all = full_collection();
-    all.channels[0].groups[1].deleting = 1;
-    let rewrite = ask(&all, ManualCompactionRequest::default()).unwrap();
-    assert_eq!((rewrite.orders.len(), rewrite.waits), (4, false), "merges wait in the queue");
-    let upgrading = ManualRequest { queues_merges: false, ..ManualRequest::of(&ManualCompactionRequest::default()) };
-    let rewrite = chosen(&all, &upgrading).unwrap();
-    assert_eq!((rewrite.orders.len(), rewrite.waits), (3, true), "the log would discard the merge");
-    all.channels[0].groups[1].merging = 1;
-    let deletes = ManualRequest::of(&ManualCompactionRequest { l0_compaction: true, ..Default::default() });
-    let queued = chosen(&all, &deletes).unwrap();
-    assert_eq!((queued.orders.len(), queued.waits), (1, false), "deletes wait in the queue too");
-    let upgrading = ManualRequest { queues_deletes: false, ..deletes };
-    assert_eq!(chosen(&all, &upgrading).unwrap(), Chosen { orders: vec![], waits: true });
+    all.channels[0].groups[1].l0_tasks = 1;
+    let rewrite = plan_request(&all, ManualCompactionRequest::default()).unwrap();
+    assert_eq!((rewrite.specs.len(), rewrite.should_wait), (4, false), "merges wait in the queue");
+    let upgrading =
+        ManualRequest { can_queue_merges: false, ..ManualRequest::from_proto(&ManualCompactionRequest::default()) };
+    let rewrite = plan_with_defaults(&all, &upgrading).unwrap();
+    assert_eq!((rewrite.specs.len(), rewrite.should_wait), (3, true), "the log would discard the merge");
+    all.channels[0].groups[1].merge_tasks = 1;
+    let deletes = ManualRequest::from_proto(&ManualCompactionRequest { l0_compaction: true, ..Default::default() });
+    let queued = plan_with_defaults(&all, &deletes).unwrap();
+    assert_eq!((queued.specs.len(), queued.should_wait), (1, false), "deletes wait in the queue too");
+    let upgrading = ManualRequest { can_queue_l0: false, ..deletes };
+    assert_eq!(plan_with_defaults(&all, &upgrading).unwrap(), ManualPlan { specs: vec![], should_wait: true });
     let to_size = ManualCompactionRequest { target_size: 4096, ..Default::default() };
-    assert!(ask(&all, to_size).unwrap().waits, "it is to take the result of the running merge");
+    assert!(plan_request(&all, to_size).unwrap().should_wait, "it is to take the result of the running merge");
     // Nothing else in this partition needs a compaction.
-    let of_other = ManualCompactionRequest { l0_compaction: true, partition_id: 7, ..Default::default() };
-    assert_eq!(ask(&all, of_other).unwrap(), Chosen::default());
+    let other_partition = ManualCompactionRequest { l0_compaction: true, partition_id: 7, ..Default::default() };
+    assert_eq!(plan_request(&all, other_partition).unwrap(), ManualPlan::default());
 }
 
 #[test]
-fn a_request_does_not_continue_with_its_own_results() {
-    let wanted = ManualRequest { below: 3, ..ManualRequest::of(&ManualCompactionRequest::default()) };
+fn a_request_does_not_compact_its_own_output() {
+    let request = ManualRequest { id_limit: 3, ..ManualRequest::from_proto(&ManualCompactionRequest::default()) };
     assert_eq!(
-        outline(&chosen(&full_collection(), &wanted).unwrap().orders),
+        summarize(&plan_with_defaults(&full_collection(), &request).unwrap().specs),
         [(Merge, 7, vec![1]), (Merge, 7, vec![2])]
     );
 }
@@ -113,7 +114,7 @@ fn many_small_segments_become_one() {
     let all = collection(vec![group(7, segments(&[1; 100]))]);
     for target_size in [0, 2048] {
         let request = ManualCompactionRequest { target_size, partition_id: -1, ..Default::default() };
-        assert_eq!(done(&all, request), [(Merge, 7, (1..=100).collect())]);
+        assert_eq!(plan_summary(&all, request), [(Merge, 7, (1..=100).collect())]);
     }
 }
 
@@ -121,8 +122,14 @@ fn many_small_segments_become_one() {
 fn the_nodes_limit_the_requested_size() {
     let all = collection(vec![group(7, segments(&[500; 16]))]);
     let sizes = |mib: u64, nodes| {
-        let request = ManualRequest::of(&ManualCompactionRequest { target_size: i64::MAX, ..Default::default() });
-        let orders = chosen(&all, &ManualRequest { room: Room { bytes: mib * MIB, nodes }, ..request }).unwrap().orders;
+        let request =
+            ManualRequest::from_proto(&ManualCompactionRequest { target_size: i64::MAX, ..Default::default() });
+        let orders = plan_with_defaults(
+            &all,
+            &ManualRequest { capacity: NodeCapacity { segment_bytes: mib * MIB, query_nodes: nodes }, ..request },
+        )
+        .unwrap()
+        .specs;
         orders.iter().map(|order| order.max_bytes >> 20).collect::<Vec<_>>()
     };
     assert_eq!(sizes(16_384, 1), [16_384]);

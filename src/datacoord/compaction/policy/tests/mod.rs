@@ -1,15 +1,15 @@
-//! The policies, by example and by property.
+//! Fixtures for the example and property tests of the compaction policies.
 
 mod examples;
 mod manual;
 mod properties;
 
 use super::*;
-use crate::compaction::picture::{ClusteringKey, Deletes, Group, NEVER, Segment};
+use crate::compaction::summary::{ClusteringKey, Group, L0Segment, NEVER, Segment};
 
 pub const MIB: u64 = 1 << 20;
 /// The size of a full segment.
-pub const FULL: u64 = 1024 * MIB;
+pub const FULL_BYTES: u64 = 1024 * MIB;
 pub const NOW_MS: u64 = 1_800_000_000_000;
 
 /// Returns an indexed segment of a given size, without deletes.
@@ -23,11 +23,11 @@ pub fn segments(sizes: &[u64]) -> Vec<Segment> {
 }
 
 /// Returns a level 0 segment whose last delete was some seconds ago.
-pub fn deletes(id: i64, age_s: u64, logs: u64, mib: u64) -> Deletes {
-    Deletes { id, until_ts: ago(age_s), logs, bytes: mib * MIB }
+pub fn l0_segment(id: i64, age_s: u64, logs: u64, mib: u64) -> L0Segment {
+    L0Segment { id, max_ts: ts_ago(age_s), deltalogs: logs, bytes: mib * MIB }
 }
 
-pub fn ago(age_s: u64) -> u64 {
+pub fn ts_ago(age_s: u64) -> u64 {
     (NOW_MS - age_s * 1000) << roost_core::state::LOGICAL_BITS
 }
 
@@ -38,24 +38,24 @@ pub fn group(partition_id: i64, segments: Vec<Segment>) -> Group {
 pub fn collection(groups: Vec<Group>) -> Collection {
     Collection {
         id: 1,
-        automatic: true,
+        auto_compaction: true,
         indexed: true,
-        key: ClusteringKey::None,
-        full_bytes: FULL,
+        clustering_key: ClusteringKey::None,
+        full_bytes: FULL_BYTES,
         channels: vec![Channel { name: "c_1v0".into(), truncating: false, groups }],
     }
 }
 
 /// Returns the kind, the partition and the ascending inputs of each compaction.
-pub fn outline(orders: &[OrderCompaction]) -> Vec<(TaskKind, i64, Vec<i64>)> {
-    let outline = |order: &OrderCompaction| {
-        let mut inputs = order.inputs.clone();
+pub fn summarize(specs: &[CompactionSpec]) -> Vec<(TaskKind, i64, Vec<i64>)> {
+    let summarize = |spec: &CompactionSpec| {
+        let mut inputs = spec.inputs.clone();
         inputs.sort_unstable();
-        (TaskKind::try_from(order.kind).unwrap(), order.partition_id, inputs)
+        (TaskKind::try_from(spec.kind).unwrap(), spec.partition_id, inputs)
     };
-    orders.iter().map(outline).collect()
+    specs.iter().map(summarize).collect()
 }
 
-pub fn planned(collection: &Collection) -> Vec<(TaskKind, i64, Vec<i64>)> {
-    outline(&due(collection, Compaction::default(), NOW_MS))
+pub fn auto_plan(collection: &Collection) -> Vec<(TaskKind, i64, Vec<i64>)> {
+    summarize(&plan(collection, CompactionConfig::default(), NOW_MS))
 }

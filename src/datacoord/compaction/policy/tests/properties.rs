@@ -1,4 +1,4 @@
-//! Properties of all plans, for collections with random segments.
+//! Property tests of compaction plans over collections with random segments.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use proptest::prelude::*;
 
 use super::super::merge::{self, is_small};
-use super::super::pack::expanded;
+use super::super::pack::expanded_size;
 use super::*;
 
 fn any_segment() -> impl Strategy<Value = Segment> {
@@ -25,29 +25,29 @@ fn any_segment() -> impl Strategy<Value = Segment> {
 }
 
 fn has_many_deletes(segment: &Segment) -> bool {
-    merge::has_many_deletes(segment, &Compaction::default())
+    merge::has_many_deletes(segment, &CompactionConfig::default())
 }
 
-fn any_deletes() -> impl Strategy<Value = Deletes> {
-    (0..100u64, 1..700u64, 0..70u64).prop_map(|(age_s, logs, mib)| deletes(0, age_s, logs, mib))
+fn any_l0_segment() -> impl Strategy<Value = L0Segment> {
+    (0..100u64, 1..700u64, 0..70u64).prop_map(|(age_s, logs, mib)| l0_segment(0, age_s, logs, mib))
 }
 
 fn any_group() -> impl Strategy<Value = Group> {
     let (segments, all_deletes) =
-        (prop::collection::vec(any_segment(), 0..40), prop::collection::vec(any_deletes(), 0..4));
-    let unsaved_from = prop_oneof![2 => Just(NEVER), 1 => (0..100u64).prop_map(ago)];
+        (prop::collection::vec(any_segment(), 0..40), prop::collection::vec(any_l0_segment(), 0..4));
+    let unsaved_from = prop_oneof![2 => Just(NEVER), 1 => (0..100u64).prop_map(ts_ago)];
     (segments, all_deletes, unsaved_from, prop_oneof![5 => Just(0usize), 1 => 1..3usize]).prop_map(
         |(segments, deletes, unsaved_from, merging)| Group {
             segments,
-            deletes,
-            unsaved_from,
-            merging,
+            l0: deletes,
+            unflushed_ts: unsaved_from,
+            merge_tasks: merging,
             ..Group::new(0)
         },
     )
 }
 
-/// The first partition is that of deletes for all partitions. It has no rows.
+/// The first group holds the deletes that apply to all partitions, and has no rows.
 fn any_collection() -> impl Strategy<Value = Collection> {
     (prop::collection::vec(any_group(), 1..4), any::<bool>()).prop_map(|(mut groups, of_all)| {
         let mut ids = 1..;
@@ -55,16 +55,16 @@ fn any_collection() -> impl Strategy<Value = Collection> {
             group.partition_id = partition_id;
             if partition_id < 0 {
                 group.segments.clear();
-                group.merging = 0;
+                group.merge_tasks = 0;
             }
             group.segments.iter_mut().for_each(|segment| segment.id = ids.next().unwrap());
-            group.deletes.iter_mut().for_each(|deletes| deletes.id = ids.next().unwrap());
+            group.l0.iter_mut().for_each(|deletes| deletes.id = ids.next().unwrap());
         }
         collection(groups)
     })
 }
 
-fn of_partition(collection: &Collection, partition_id: i64) -> &Group {
+fn find_group(collection: &Collection, partition_id: i64) -> &Group {
     collection.groups().find(|group| group.partition_id == partition_id).unwrap()
 }
 
@@ -72,36 +72,36 @@ fn of_partition(collection: &Collection, partition_id: i64) -> &Group {
 fn needs_merge(group: &Group) -> bool {
     let usable: Vec<&Segment> = group.segments.iter().filter(|segment| segment.indexed).collect();
     let must = |segment: &&Segment| has_many_deletes(segment) || (!segment.clustered && segment.expires_ms <= NOW_MS);
-    let small = usable
-        .iter()
-        .filter(|segment| !must(segment) && !segment.clustered && is_small(segment, FULL, &Compaction::default()));
+    let small = usable.iter().filter(|segment| {
+        !must(segment) && !segment.clustered && is_small(segment, FULL_BYTES, &CompactionConfig::default())
+    });
     let mut sizes: Vec<u64> = small.map(|segment| segment.bytes).collect();
     sizes.sort_unstable();
-    let two_fill = sizes.iter().rev().take(2).sum::<u64>() * 100 >= FULL * 85;
-    let fit = |three: &[u64]| three[2] <= three[0] + three[1] && three.iter().sum::<u64>() <= FULL;
+    let two_fill = sizes.iter().rev().take(2).sum::<u64>() * 100 >= FULL_BYTES * 85;
+    let fit = |three: &[u64]| three[2] <= three[0] + three[1] && three.iter().sum::<u64>() <= FULL_BYTES;
     let three_fit = sizes.windows(3).next().is_some_and(fit);
     usable.iter().any(must) || (sizes.len() >= 2 && two_fill) || three_fit
 }
 
-/// Returns the collection after a compaction has ended. New segments are indexed, and have no more useless rows.
-fn apply(mut collection: Collection, order: &OrderCompaction, next_id: &mut i64) -> Collection {
-    let rows = of_partition(&collection, order.partition_id).segments.iter();
-    let used = rows.filter(|segment| order.inputs.contains(&segment.id)).collect::<Vec<_>>();
+/// Simulates a finished compaction. The output segments are indexed and have no deleted or expired rows.
+fn apply(mut collection: Collection, spec: &CompactionSpec, next_id: &mut i64) -> Collection {
+    let rows = find_group(&collection, spec.partition_id).segments.iter();
+    let used = rows.filter(|segment| spec.inputs.contains(&segment.id)).collect::<Vec<_>>();
     let useful = |segment: &&Segment| segment.bytes / 1000 * (1000 - segment.deleted_rows.min(1000));
     let (mut bytes, clustered) = (used.iter().map(useful).sum::<u64>(), used.iter().all(|segment| segment.clustered));
-    collection.retain(|id| !order.inputs.contains(&id));
+    collection.retain(|id| !spec.inputs.contains(&id));
     let groups = &mut collection.channels[0].groups;
-    let group = groups.iter_mut().find(|group| group.partition_id == order.partition_id).unwrap();
+    let group = groups.iter_mut().find(|group| group.partition_id == spec.partition_id).unwrap();
     while bytes > 0 {
-        let part = bytes.min(u64::try_from(order.max_bytes).unwrap());
+        let part = bytes.min(u64::try_from(spec.max_bytes).unwrap());
         group.segments.push(Segment { bytes: part, clustered, ..segment(*next_id, 0) });
         *next_id += 1;
         bytes -= part;
     }
-    if order.kind == i32::from(TaskKind::L0Compaction) {
-        for group in groups.iter_mut().filter(|group| group.overlaps(order.partition_id)) {
+    if spec.kind == i32::from(TaskKind::L0Compaction) {
+        for group in groups.iter_mut().filter(|group| group.overlaps(spec.partition_id)) {
             group.segments.iter_mut().for_each(|segment| {
-                segment.delete_logs += 1;
+                segment.deltalogs += 1;
                 segment.deleted_rows += 30;
             });
         }
@@ -114,75 +114,75 @@ proptest! {
 
     #[test]
     fn plans_follow_the_rules(collection in any_collection()) {
-        let orders = due(&collection, Compaction::default(), NOW_MS);
+        let specs = plan(&collection, CompactionConfig::default(), NOW_MS);
         let mut seen = BTreeSet::new();
-        for order in &orders {
-            let group = of_partition(&collection, order.partition_id);
-            prop_assert!(!order.inputs.is_empty());
-            prop_assert!(order.inputs.iter().all(|id| seen.insert(*id)), "in two plans: {order:?}");
-            if order.kind == i32::from(TaskKind::L0Compaction) {
-                let all = group.deletes.iter().filter(|deletes| order.inputs.contains(&deletes.id)).collect::<Vec<_>>();
-                prop_assert_eq!(all.len(), order.inputs.len());
-                for other in collection.groups().filter(|other| other.overlaps(order.partition_id)) {
-                    prop_assert!(all.iter().all(|deletes| deletes.until_ts <= other.unsaved_from));
-                    prop_assert_eq!(other.merging, 0);
+        for spec in &specs {
+            let group = find_group(&collection, spec.partition_id);
+            prop_assert!(!spec.inputs.is_empty());
+            prop_assert!(spec.inputs.iter().all(|id| seen.insert(*id)), "in two plans: {spec:?}");
+            if spec.kind == i32::from(TaskKind::L0Compaction) {
+                let all = group.l0.iter().filter(|deletes| spec.inputs.contains(&deletes.id)).collect::<Vec<_>>();
+                prop_assert_eq!(all.len(), spec.inputs.len());
+                for other in collection.groups().filter(|other| other.overlaps(spec.partition_id)) {
+                    prop_assert!(all.iter().all(|deletes| deletes.max_ts <= other.unflushed_ts));
+                    prop_assert_eq!(other.merge_tasks, 0);
                 }
-                let logs: u64 = all.iter().map(|deletes| deletes.logs).sum();
+                let logs: u64 = all.iter().map(|deletes| deletes.deltalogs).sum();
                 let bytes: u64 = all.iter().map(|deletes| deletes.bytes).sum();
                 prop_assert!(all.len() == 1 || (logs <= 1000 && bytes <= 64 * MIB));
             } else {
-                let is_input = |segment: &&Segment| order.inputs.contains(&segment.id);
+                let is_input = |segment: &&Segment| spec.inputs.contains(&segment.id);
                 let all = group.segments.iter().filter(is_input).collect::<Vec<_>>();
-                prop_assert_eq!(all.len(), order.inputs.len());
+                prop_assert_eq!(all.len(), spec.inputs.len());
                 prop_assert!(all.iter().all(|segment| segment.indexed));
                 prop_assert!(all.len() == 1 || all.iter().all(|segment| !segment.clustered));
                 let bytes = all.iter().map(|segment| segment.bytes).sum::<u64>();
-                prop_assert!(all.len() == 1 || bytes <= expanded(FULL, &Compaction::default()));
+                prop_assert!(all.len() == 1 || bytes <= expanded_size(FULL_BYTES, &CompactionConfig::default()));
                 prop_assert!(all.len() <= 30);
                 let must = |segment: &&Segment| has_many_deletes(segment) || segment.expires_ms <= NOW_MS;
                 let is_doubled = all.iter().all(|segment| must(segment) || segment.bytes <= bytes / 2);
-                prop_assert!(is_doubled || bytes >= FULL / 100 * 85, "not worth it: {all:?}");
+                prop_assert!(is_doubled || bytes >= FULL_BYTES / 100 * 85, "not worth it: {all:?}");
                 prop_assert!(all.len() > 1 || has_many_deletes(all[0]) || all[0].expires_ms <= NOW_MS);
             }
         }
-        // Deletes and merges of a partition are never ordered together.
-        for order in orders.iter().filter(|order| order.kind == i32::from(TaskKind::L0Compaction)) {
-            let group = of_partition(&collection, order.partition_id);
-            let is_merge = |order: &OrderCompaction| order.kind == i32::from(TaskKind::Merge);
-            prop_assert!(!orders.iter().any(|order| is_merge(order) && group.overlaps(order.partition_id)));
+        // An L0 compaction and a merge are never planned together for one partition.
+        for spec in specs.iter().filter(|spec| spec.kind == i32::from(TaskKind::L0Compaction)) {
+            let group = find_group(&collection, spec.partition_id);
+            let is_merge = |spec: &CompactionSpec| spec.kind == i32::from(TaskKind::Merge);
+            prop_assert!(!specs.iter().any(|spec| is_merge(spec) && group.overlaps(spec.partition_id)));
         }
     }
 
     #[test]
     fn what_a_rule_requires_is_planned(mut collection in any_collection()) {
-        collection.channels[0].groups.iter_mut().for_each(|group| group.deletes.clear());
-        let orders = due(&collection, Compaction::default(), NOW_MS);
+        collection.channels[0].groups.iter_mut().for_each(|group| group.l0.clear());
+        let specs = plan(&collection, CompactionConfig::default(), NOW_MS);
         for group in collection.groups() {
-            let is_merged = orders.iter().any(|order| order.partition_id == group.partition_id);
+            let is_merged = specs.iter().any(|spec| spec.partition_id == group.partition_id);
             prop_assert!(is_merged || !needs_merge(group), "partition {}", group.partition_id);
         }
     }
 
     #[test]
     fn planning_comes_to_an_end(mut collection in any_collection()) {
-        collection.channels[0].groups.iter_mut().for_each(|group| group.merging = 0);
+        collection.channels[0].groups.iter_mut().for_each(|group| group.merge_tasks = 0);
         let (mut next_id, mut rounds) = (1_000_000, 0);
         loop {
-            let orders = due(&collection, Compaction::default(), NOW_MS);
-            if orders.is_empty() {
+            let specs = plan(&collection, CompactionConfig::default(), NOW_MS);
+            if specs.is_empty() {
                 break;
             }
-            for order in &orders {
-                collection = apply(collection, order, &mut next_id);
+            for spec in &specs {
+                collection = apply(collection, spec, &mut next_id);
             }
             rounds += 1;
-            prop_assert!(rounds < 40, "{orders:?}");
+            prop_assert!(rounds < 40, "{specs:?}");
         }
     }
 }
 
-/// Returns the bytes that merges write for flushes of one size beside a first segment, and the segments that are left.
-fn after_flushes(first: u64, flushes: u64, flushed: u64) -> (u64, usize) {
+/// Simulates equal-sized flushes next to an initial segment. Returns (bytes written by merges, final segment count).
+fn simulate_flushes(first: u64, flushes: u64, flushed: u64) -> (u64, usize) {
     let sized = |id, bytes| Segment { bytes, ..segment(id, 0) };
     let mut collection = collection(vec![group(7, vec![sized(1, first)])]);
     let mut next_id = 2;
@@ -190,21 +190,21 @@ fn after_flushes(first: u64, flushes: u64, flushed: u64) -> (u64, usize) {
     for _ in 0..flushes {
         collection.channels[0].groups[0].segments.push(sized(next_id, flushed));
         next_id += 1;
-        while let Some(order) = due(&collection, Compaction::default(), NOW_MS).pop() {
-            let all = of_partition(&collection, 7).segments.iter();
-            written += all.filter(|segment| order.inputs.contains(&segment.id)).map(|input| input.bytes).sum::<u64>();
-            collection = apply(collection, &order, &mut next_id);
+        while let Some(spec) = plan(&collection, CompactionConfig::default(), NOW_MS).pop() {
+            let all = find_group(&collection, 7).segments.iter();
+            written += all.filter(|segment| spec.inputs.contains(&segment.id)).map(|input| input.bytes).sum::<u64>();
+            collection = apply(collection, &spec, &mut next_id);
         }
     }
-    (written, of_partition(&collection, 7).segments.len())
+    (written, find_group(&collection, 7).segments.len())
 }
 
 #[test]
 fn small_flushes_rewrite_each_row_a_few_times() {
-    const ROW: u64 = 1000;
+    const ROW_BYTES: u64 = 1000;
     for (flushes, rewrites_max, segments_max) in [(10, 2, 4), (1000, 7, 12), (10_000, 10, 16)] {
-        let (written, segments) = after_flushes(20_000 * ROW, flushes, 10 * ROW);
-        let inserted = flushes * 10 * ROW;
+        let (written, segments) = simulate_flushes(20_000 * ROW_BYTES, flushes, 10 * ROW_BYTES);
+        let inserted = flushes * 10 * ROW_BYTES;
         assert!(written <= rewrites_max * inserted, "{flushes} flushes: {written} bytes for {inserted}");
         assert!(segments <= segments_max, "{flushes} flushes leave {segments} segments");
     }
@@ -217,8 +217,8 @@ fn a_million_segments_are_planned_quickly() {
     let one = collection(vec![group(7, segments(&sizes))]);
     let all: Vec<Collection> = (1..=10_000).map(|id| Collection { id, ..one.clone() }).collect();
     let started = Instant::now();
-    let orders: usize = all.iter().map(|collection| due(collection, Compaction::default(), NOW_MS).len()).sum();
+    let specs: usize = all.iter().map(|collection| plan(collection, CompactionConfig::default(), NOW_MS).len()).sum();
     let took = started.elapsed();
-    assert_eq!(orders, 10_000);
+    assert_eq!(specs, 10_000);
     assert!(cfg!(debug_assertions) || took < Duration::from_millis(300), "{took:?}");
 }

@@ -1,11 +1,11 @@
-//! One Watch stream: its watchers, the responses that are ready, and the watchers that read history.
+//! The state of one Watch stream: its watchers, its pending responses, and catch-up for unsynced watchers.
 //!
-//! All work happens in turns, one after the other, when the client can receive more: requests, queued changes, one
-//! piece of history, and progress notices.
+//! The stream advances one step at a time, whenever the client can receive more. A step handles requests, queued
+//! changes, one chunk of history and progress notifications.
 //!
-//! The change from history back to the queue is exact, because nothing is taken from the queue while history is read.
-//! An interest is added to the hub's index before the read takes its view. So every change that is newer than the view
-//! is in the queue, or is recorded as lost.
+//! Switching from history back to the queue neither loses nor repeats events, because nothing is dequeued during a
+//! history read. An interest (a watched key or range) is added to the hub's index before the read takes its view, so
+//! every newer change is either queued or recorded as lost.
 
 mod requests;
 
@@ -17,72 +17,72 @@ use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior};
 use tonic::Status;
 
-use super::counts::Counted;
-use super::deliver::{Frame, Watcher, deliver};
+use super::deliver::{WatchFrame, Watcher, deliver};
 use super::history::HistoryError;
-use super::hub::Registration;
-use super::queue::{Gap, Item, Matches, Taken};
-use super::selector::Selector;
-use super::{Inbound, change::Change};
-use crate::budget::Charge;
-use crate::etcd::{Headers, error};
+use super::hub::WatchRegistration;
+use super::metrics::StreamMetrics;
+use super::queue::{Dequeued, EventMatches, WatchGap, WatchItem};
+use super::selector::KeySelector;
+use super::{Inbound, change::WatchChange};
+use crate::budget::MemoryCharge;
+use crate::etcd::{HeaderBuilder, error};
 use crate::limits;
 
 /// The watch id in the responses for rejected watchers and progress requests.
 const NO_WATCH_ID: i64 = -1;
 /// One client's stream.
 pub struct WatchStream<I> {
-    headers: Headers,
-    registration: Registration,
+    headers: HeaderBuilder,
+    registration: WatchRegistration,
     position: watch::Receiver<i64>,
     /// `None` once the client has closed its side of the stream.
     inbound: Option<I>,
     interests: HashMap<u64, Interest>,
-    by_selector: HashMap<Selector, u64>,
+    by_selector: HashMap<KeySelector, u64>,
     /// The interest to which each watch id belongs.
     ids: HashMap<i64, u64>,
     next_id: i64,
     key_bytes: usize,
-    /// For the watchers and their keys.
-    charge: Charge,
-    /// Interests with watchers that read history.
-    behind: VecDeque<u64>,
-    ready: VecDeque<Frame>,
+    /// The memory budget charged for the watchers and their keys.
+    charge: MemoryCharge,
+    /// The interests that have watchers catching up from history.
+    unsynced: VecDeque<u64>,
+    ready: VecDeque<WatchFrame>,
     /// The number of unanswered progress requests, and the revision that must be reached before they are answered.
-    asked: (usize, i64),
-    notices: Interval,
-    noticed: usize,
-    over: bool,
-    counted: Counted,
+    progress_requests: (usize, i64),
+    progress_timer: Interval,
+    notify_count: usize,
+    done: bool,
+    metrics: StreamMetrics,
 }
 
 /// Watchers of one stream with the same keys.
 struct Interest {
-    selector: Selector,
+    selector: KeySelector,
     watchers: Vec<Watcher>,
-    /// Whether the interest is in [`WatchStream::behind`].
+    /// Whether the interest is in [`WatchStream::unsynced`].
     queued: bool,
 }
 
 impl Interest {
     /// Returns the history that the watchers still need: the keys, the first revision, and whether to read previous
     /// values.
-    fn missing(&self) -> Option<(&Selector, i64, bool)> {
-        let behind = || self.watchers.iter().filter(|watcher| watcher.behind);
-        let from = behind().map(|watcher| watcher.next).min()?;
-        Some((&self.selector, from, behind().any(|watcher| watcher.wants.prev_kv)))
+    fn missing_history(&self) -> Option<(&KeySelector, i64, bool)> {
+        let unsynced = || self.watchers.iter().filter(|watcher| watcher.unsynced);
+        let from = unsynced().map(|watcher| watcher.next_rev).min()?;
+        Some((&self.selector, from, unsynced().any(|watcher| watcher.filter.prev_kv)))
     }
 }
 
 impl<I: Inbound> WatchStream<I> {
-    pub fn new(headers: Headers, registration: Registration, inbound: I, charge: Charge) -> Self {
+    pub fn new(headers: HeaderBuilder, registration: WatchRegistration, inbound: I, charge: MemoryCharge) -> Self {
         let period = registration.hub().progress_interval();
-        let mut notices = tokio::time::interval_at(tokio::time::Instant::now() + period, period);
-        notices.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut progress_timer = tokio::time::interval_at(tokio::time::Instant::now() + period, period);
+        progress_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         WatchStream {
             headers,
             position: registration.hub().position(),
-            counted: Counted::new(registration.hub().counts()),
+            metrics: StreamMetrics::new(registration.hub().metrics()),
             registration,
             inbound: Some(inbound),
             interests: HashMap::new(),
@@ -91,31 +91,31 @@ impl<I: Inbound> WatchStream<I> {
             next_id: 0,
             key_bytes: 0,
             charge,
-            behind: VecDeque::new(),
+            unsynced: VecDeque::new(),
             ready: VecDeque::new(),
-            asked: (0, 0),
-            notices,
-            noticed: 0,
-            over: false,
+            progress_requests: (0, 0),
+            progress_timer,
+            notify_count: 0,
+            done: false,
         }
     }
 
     /// Returns the next response. The stream ends with `None` or an error.
-    pub async fn next(&mut self) -> Option<Result<Frame, Status>> {
+    pub async fn next(&mut self) -> Option<Result<WatchFrame, Status>> {
         loop {
             if let Some(frame) = self.ready.pop_front() {
                 return Some(Ok(frame));
             }
-            if self.over {
+            if self.done {
                 return None;
             }
-            let turned = self.turn().await;
-            self.counted.now(self.ids.len(), self.behind.len());
-            match turned {
+            let result = self.step().await;
+            self.metrics.set(self.ids.len(), self.unsynced.len());
+            match result {
                 Ok(true) => {}
-                Ok(false) => self.over = true,
+                Ok(false) => self.done = true,
                 Err(status) => {
-                    self.over = true;
+                    self.done = true;
                     return Some(Err(status));
                 }
             }
@@ -123,30 +123,30 @@ impl<I: Inbound> WatchStream<I> {
     }
 
     /// Does a bounded part of each kind of pending work, or waits. Returns false if the client has disconnected.
-    async fn turn(&mut self) -> Result<bool, Status> {
-        for _ in 0..limits::WATCH_REQUESTS_PER_TURN {
+    async fn step(&mut self) -> Result<bool, Status> {
+        for _ in 0..limits::WATCH_REQUEST_BATCH {
             match self.inbound.as_mut().map(|inbound| inbound.next().now_or_never()) {
                 Some(Some(message)) => {
-                    if !self.take_request(message)? {
+                    if !self.handle_request(message)? {
                         return Ok(false);
                     }
                 }
                 None | Some(None) => break,
             }
         }
-        let took = self.registration.queue.take();
-        let mut busy = !matches!(took, Taken::Nothing);
-        match took {
-            Taken::Items(items) => self.live(items),
-            Taken::Lost(gap) => self.fall_behind(&gap),
-            Taken::Nothing => {}
-            Taken::Closed => return Err(error::STOPPED.status()),
+        let dequeued = self.registration.queue.take();
+        let mut busy = !matches!(dequeued, Dequeued::Empty);
+        match dequeued {
+            Dequeued::Items(items) => self.deliver_live(items),
+            Dequeued::Lost(gap) => self.mark_unsynced(&gap),
+            Dequeued::Empty => {}
+            Dequeued::Closed => return Err(error::STOPPED.status()),
         }
-        if let Some(interest) = self.behind.front().copied() {
+        if let Some(interest) = self.unsynced.front().copied() {
             busy = true;
             self.catch_up(interest).await?;
         }
-        self.answer_progress();
+        self.respond_to_progress();
         if busy || !self.ready.is_empty() {
             return Ok(true);
         }
@@ -154,115 +154,119 @@ impl<I: Inbound> WatchStream<I> {
     }
 
     async fn wait(&mut self) -> Result<bool, Status> {
-        let (asked, target) = self.asked;
+        let (pending, target) = self.progress_requests;
         let message = tokio::select! {
-            message = next_of(&mut self.inbound) => Some(message),
+            message = next_request(&mut self.inbound) => Some(message),
             () = self.registration.queue.changed() => return Ok(true),
-            () = reached(&mut self.position, target), if asked > 0 => return Ok(true),
-            _ = self.notices.tick(), if self.noticed > 0 => None,
+            () = wait_for_revision(&mut self.position, target), if pending > 0 => return Ok(true),
+            _ = self.progress_timer.tick(), if self.notify_count > 0 => None,
         };
         match message {
-            Some(message) => self.take_request(message),
+            Some(message) => self.handle_request(message),
             None => {
-                self.notice();
+                self.notify_progress();
                 Ok(true)
             }
         }
     }
 
     fn respond(&mut self, response: WatchResponse) {
-        self.ready.push_back(Frame::whole(&response));
+        self.ready.push_back(WatchFrame::whole(&response));
     }
 
-    fn current(&self) -> Result<i64, Status> {
-        Ok(self.registration.hub().revisions().map_err(unreadable)?.current)
+    fn current_revision(&self) -> Result<i64, Status> {
+        Ok(self.registration.hub().revisions().map_err(storage_error)?.current)
     }
 
-    /// Delivers queued changes to the watchers that are not behind.
-    fn live(&mut self, mut items: Vec<Item>) {
+    /// Delivers queued changes to the synced watchers.
+    fn deliver_live(&mut self, mut items: Vec<WatchItem>) {
         // The sort is stable, so the items of an interest keep the order of their revisions.
         items.sort_by_key(|item| item.interest);
-        for items in items.chunk_by(|one, other| one.interest == other.interest) {
-            let Some(number) = items.first().map(|item| item.interest) else { continue };
-            if let Some(interest) = self.interests.get_mut(&number) {
+        for items in items.chunk_by(|a, b| a.interest == b.interest) {
+            let Some(id) = items.first().map(|item| item.interest) else { continue };
+            if let Some(interest) = self.interests.get_mut(&id) {
                 let sent = deliver(&self.headers, items, &mut interest.watchers, false, None, &mut self.ready);
-                self.counted.sent(sent);
-                self.queue_if_behind(number);
+                self.metrics.record_sent(sent);
+                self.queue_if_unsynced(id);
             }
         }
     }
 
-    fn fall_behind(&mut self, gap: &Gap) {
-        let numbers: Vec<u64> = match gap.all {
+    fn mark_unsynced(&mut self, gap: &WatchGap) {
+        let ids: Vec<u64> = match gap.all {
             Some(_) => self.interests.keys().copied().collect(),
             None => gap.interests.keys().copied().collect(),
         };
-        for number in numbers {
-            let lost = [gap.interests.get(&number).copied(), gap.all].into_iter().flatten().min();
-            let (Some(interest), Some(lost)) = (self.interests.get_mut(&number), lost) else { continue };
-            for watcher in interest.watchers.iter_mut().filter(|watcher| !watcher.behind) {
-                watcher.next = watcher.next.max(lost);
-                watcher.behind = true;
+        for id in ids {
+            let lost = [gap.interests.get(&id).copied(), gap.all].into_iter().flatten().min();
+            let (Some(interest), Some(lost)) = (self.interests.get_mut(&id), lost) else { continue };
+            for watcher in interest.watchers.iter_mut().filter(|watcher| !watcher.unsynced) {
+                watcher.next_rev = watcher.next_rev.max(lost);
+                watcher.unsynced = true;
             }
-            self.queue_if_behind(number);
+            self.queue_if_unsynced(id);
         }
     }
 
-    fn queue_if_behind(&mut self, number: u64) {
-        let Some(interest) = self.interests.get_mut(&number) else { return };
-        if !interest.queued && interest.watchers.iter().any(|watcher| watcher.behind) {
+    fn queue_if_unsynced(&mut self, id: u64) {
+        let Some(interest) = self.interests.get_mut(&id) else { return };
+        if !interest.queued && interest.watchers.iter().any(|watcher| watcher.unsynced) {
             interest.queued = true;
-            self.behind.push_back(number);
+            self.unsynced.push_back(id);
         }
     }
 
-    /// Reads a piece of history for the first interest in `behind`. The interest leaves that queue only after the read,
-    /// so that nothing is lost if the read is cancelled.
-    async fn catch_up(&mut self, number: u64) -> Result<(), Status> {
-        let wanted = self.interests.get(&number).and_then(Interest::missing);
-        let read = match wanted {
+    /// Reads a chunk of history for the first interest in `unsynced`. The interest is dequeued only after the read, so
+    /// that nothing is lost if the read is cancelled.
+    async fn catch_up(&mut self, id: u64) -> Result<(), Status> {
+        let missing = self.interests.get(&id).and_then(Interest::missing_history);
+        let read = match missing {
             Some((selector, from, with_prev)) => {
                 Some((from, with_prev, self.registration.hub().read(selector, from, with_prev).await))
             }
             None => None,
         };
-        self.behind.pop_front();
-        let Some(interest) = self.interests.get_mut(&number) else { return Ok(()) };
+        self.unsynced.pop_front();
+        let Some(interest) = self.interests.get_mut(&id) else { return Ok(()) };
         interest.queued = false;
         let Some((from, with_prev, chunk)) = read else { return Ok(()) };
         let chunk = match chunk {
             Ok(chunk) => chunk,
-            Err(HistoryError::Compacted(begin)) => {
-                self.cancel_compacted(number, from, begin);
-                self.queue_if_behind(number);
+            Err(HistoryError::Compacted(oldest)) => {
+                self.cancel_compacted(id, from, oldest);
+                self.queue_if_unsynced(id);
                 return Ok(());
             }
-            Err(HistoryError::Failed(error)) => return Err(unreadable(error)),
+            Err(HistoryError::Failed(error)) => return Err(storage_error(error)),
         };
-        let item =
-            |source| Item { change: Change::new(source, with_prev).into(), interest: number, hits: Matches::All };
-        let items: Vec<Item> = chunk.changes.into_iter().map(item).collect();
+        let item = |source| WatchItem {
+            change: WatchChange::new(source, with_prev).into(),
+            interest: id,
+            hits: EventMatches::All,
+        };
+        let items: Vec<WatchItem> = chunk.changes.into_iter().map(item).collect();
         let complete = chunk.next > chunk.current;
         let current = if complete { chunk.current } else { chunk.next - 1 };
         let sent = deliver(&self.headers, &items, &mut interest.watchers, true, Some(current), &mut self.ready);
-        self.counted.sent(sent);
-        for watcher in interest.watchers.iter_mut().filter(|watcher| watcher.behind) {
-            watcher.next = watcher.next.max(chunk.next);
-            watcher.behind = watcher.next <= chunk.current;
+        self.metrics.record_sent(sent);
+        for watcher in interest.watchers.iter_mut().filter(|watcher| watcher.unsynced) {
+            watcher.next_rev = watcher.next_rev.max(chunk.next);
+            watcher.unsynced = watcher.next_rev <= chunk.current;
         }
-        self.queue_if_behind(number);
+        self.queue_if_unsynced(id);
         Ok(())
     }
 
     /// Cancels the watchers whose changes were compacted. At least the watcher that needs `from` is among them.
-    fn cancel_compacted(&mut self, number: u64, from: i64, begin: i64) {
-        let Some(interest) = self.interests.get(&number) else { return };
-        let gone = |watcher: &&Watcher| watcher.behind && (watcher.next < begin || watcher.next == from);
-        let ids: Vec<i64> = interest.watchers.iter().filter(gone).map(|watcher| watcher.id).collect();
+    fn cancel_compacted(&mut self, id: u64, from: i64, oldest: i64) {
+        let Some(interest) = self.interests.get(&id) else { return };
+        let is_compacted =
+            |watcher: &&Watcher| watcher.unsynced && (watcher.next_rev < oldest || watcher.next_rev == from);
+        let ids: Vec<i64> = interest.watchers.iter().filter(is_compacted).map(|watcher| watcher.id).collect();
         for watch_id in ids {
             self.remove(watch_id);
             // etcd's header has no revision here.
-            let (header, canceled, compact_revision) = (Some(self.headers.stamp(0)), true, begin);
+            let (header, canceled, compact_revision) = (Some(self.headers.build(0)), true, oldest);
             self.respond(WatchResponse { header, watch_id, canceled, compact_revision, ..Default::default() });
         }
     }
@@ -274,47 +278,47 @@ impl<I: Inbound> WatchStream<I> {
         self.registration.queue.is_idle().then_some(position)
     }
 
-    fn answer_progress(&mut self) {
-        let (asked, target) = self.asked;
-        if asked == 0 || !self.behind.is_empty() {
+    fn respond_to_progress(&mut self) {
+        let (pending, target) = self.progress_requests;
+        if pending == 0 || !self.unsynced.is_empty() {
             return;
         }
         if let Some(position) = self.progress().filter(|position| *position >= target) {
-            self.asked = (0, 0);
-            let header = Some(self.headers.stamp(position));
-            for _ in 0..asked {
+            self.progress_requests = (0, 0);
+            let header = Some(self.headers.build(position));
+            for _ in 0..pending {
                 self.respond(WatchResponse { header, watch_id: NO_WATCH_ID, ..Default::default() });
             }
         }
     }
 
-    /// Sends the current revision to idle watchers that requested progress notices.
-    fn notice(&mut self) {
+    /// Sends the current revision to idle watchers that requested progress notifications.
+    fn notify_progress(&mut self) {
         let Some(position) = self.progress() else { return };
-        let header = Some(self.headers.stamp(position));
+        let header = Some(self.headers.build(position));
         for watcher in self.interests.values_mut().flat_map(|interest| &mut interest.watchers) {
-            if watcher.progress_notify && watcher.quiet && !watcher.behind {
+            if watcher.progress_notify && watcher.is_idle && !watcher.unsynced {
                 let response = WatchResponse { header, watch_id: watcher.id, ..Default::default() };
-                self.ready.push_back(Frame::whole(&response));
+                self.ready.push_back(WatchFrame::whole(&response));
             }
-            watcher.quiet = true;
+            watcher.is_idle = true;
         }
     }
 }
 
-async fn next_of<I: Inbound>(inbound: &mut Option<I>) -> Option<Result<WatchRequest, Status>> {
+async fn next_request<I: Inbound>(inbound: &mut Option<I>) -> Option<Result<WatchRequest, Status>> {
     match inbound {
         Some(inbound) => inbound.next().await,
         None => std::future::pending().await,
     }
 }
 
-async fn reached(position: &mut watch::Receiver<i64>, target: i64) {
+async fn wait_for_revision(position: &mut watch::Receiver<i64>, target: i64) {
     // The hub, which holds the sender, lives as long as its streams.
     let _ = position.wait_for(|position| *position >= target).await;
 }
 
-fn unreadable(error: std::io::Error) -> Status {
+fn storage_error(error: std::io::Error) -> Status {
     tracing::error!(%error, "cannot read the key space");
     error::STOPPED.status()
 }

@@ -8,7 +8,7 @@ use super::*;
 #[derive(Clone, Debug)]
 enum Step {
     Write(Vec<(u8, bool)>),
-    /// Writes many revisions without giving the hub a turn: more than it may fall behind.
+    /// Writes more revisions than the hub may lag by, without yielding to it.
     Burst(u8, usize),
     /// The stream, the first key, the length of the range, the start (back from now), and the wanted events. Length 0
     /// means one key, and 20 means no end.
@@ -37,7 +37,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 /// What one watcher requested and received.
-struct Watched {
+struct WatcherRecord {
     request: WatchCreateRequest,
     start: i64,
     got: Vec<kv::Event>,
@@ -51,19 +51,19 @@ struct Watched {
 struct Reader {
     client: Client,
     asked: std::collections::VecDeque<WatchCreateRequest>,
-    watched: BTreeMap<i64, Watched>,
-    ended: Vec<Watched>,
+    watched: BTreeMap<i64, WatcherRecord>,
+    ended: Vec<WatcherRecord>,
 }
 
 impl Reader {
-    fn take(&mut self, response: WatchResponse) {
+    fn record(&mut self, response: WatchResponse) {
         let id = response.watch_id;
         if response.created {
             let request = self.asked.pop_front().unwrap();
             assert!(!response.canceled, "{response:?}");
             let start = if request.start_revision == 0 { revision(&response) + 1 } else { request.start_revision };
             let (got, last, in_fragment, compacted, canceled) = (Vec::new(), 0, false, None, false);
-            let watched = Watched { request, start, got, last, in_fragment, compacted, canceled };
+            let watched = WatcherRecord { request, start, got, last, in_fragment, compacted, canceled };
             assert!(self.watched.insert(id, watched).is_none());
             return;
         }
@@ -84,8 +84,8 @@ impl Reader {
     }
 }
 
-impl Watched {
-    fn wanted(&self, node: &Node) -> Vec<kv::Event> {
+impl WatcherRecord {
+    fn expected(&self, node: &Node) -> Vec<kv::Event> {
         let request = &self.request;
         let selects = |key: &[u8]| match request.range_end.as_slice() {
             [] => key == request.key,
@@ -112,20 +112,20 @@ impl Watched {
             };
             events.into_iter().map(forget).collect()
         };
-        let (mut wanted, got) = (forget(self.wanted(node)), forget(self.got.clone()));
+        let (mut expected, got) = (forget(self.expected(node)), forget(self.got.clone()));
         if let Some(compacted) = self.compacted {
             let known = got.last().map_or(self.start - 1, |event| event.kv.as_ref().unwrap().mod_revision);
             assert!(known < compacted || compacted == -1, "canceled though nothing was lost: {known} {compacted}");
         }
         if self.canceled {
-            wanted.truncate(got.len());
+            expected.truncate(got.len());
         }
-        assert_eq!(got, wanted, "{:?} from {}", self.request, self.start);
+        assert_eq!(got, expected, "{:?} from {}", self.request, self.start);
     }
 }
 
 async fn run(steps: Vec<Step>) {
-    let bounds = Bounds { queue_changes: 8, queue_bytes: 4096, history_bytes: 600, ..Default::default() };
+    let bounds = WatchLimits { queue_changes: 8, queue_bytes: 4096, history_bytes: 600, ..Default::default() };
     let mut node = Node::start(bounds).await;
     let mut readers: Vec<Reader> = (0..3)
         .map(|_| Reader { client: node.open(), asked: Default::default(), watched: BTreeMap::new(), ended: Vec::new() })
@@ -151,7 +151,7 @@ async fn run(steps: Vec<Step>) {
                 };
                 let start_revision = back.map_or(0, |back| (node.revision - back).max(1));
                 let mut filters = Vec::new();
-                // Both are rarely combined, so that most watchers receive something.
+                // The two filters are rarely combined, so that most watchers receive something.
                 if no_put && !no_delete {
                     filters.push(0);
                 }
@@ -175,11 +175,11 @@ async fn run(steps: Vec<Step>) {
             Step::Read(stream, count) => {
                 for _ in 0..count {
                     let reader = &mut readers[stream];
-                    // The test waits for a read of history, but not for a silent stream.
+                    // Wait long enough for a history read, but do not block on an idle stream.
                     let waited = timeout(Duration::from_millis(2), reader.client.stream.next()).await;
                     let Ok(frame) = waited else { break };
-                    let response = decoded(frame.unwrap().unwrap());
-                    reader.take(response);
+                    let response = decode(frame.unwrap().unwrap());
+                    reader.record(response);
                 }
             }
             Step::Compact(back) => {
@@ -201,7 +201,7 @@ async fn run(steps: Vec<Step>) {
                 assert!(revision(&response) >= node.revision);
                 break;
             }
-            reader.take(response);
+            reader.record(response);
         }
         assert!(reader.asked.is_empty());
         reader.watched.values().chain(&reader.ended).for_each(|watched| watched.check(&node, &compactions));

@@ -1,4 +1,4 @@
-//! Each test has its own node, reads the streams when it chooses to, and checks what they received.
+//! Fixtures for the watch tests. Each test has its own node and controls when its streams are read.
 
 mod exact;
 mod protocol;
@@ -10,34 +10,33 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures::FutureExt;
 use prost::Message;
-use roost_core::cluster::replica::{Proposal, Replica};
+use roost_core::cluster::raft_node::{Proposal, RaftNode};
 use roost_core::pb::etcd::api::request_op::Request as Op;
 use roost_core::pb::etcd::api::watch_request::RequestUnion;
 use roost_core::pb::etcd::api::*;
 use roost_core::pb::etcd::kv;
-use roost_core::process::shutdown::{self, Trigger};
-use roost_core::rpc::encoded::Encoded;
+use roost_core::process::shutdown::{self, ShutdownTrigger};
+use roost_core::rpc::encoded::EncodedMessage;
 use roost_core::state::keyspace::{KeyspaceCommand, KeyspaceReply};
 use roost_core::state::{Command, Entry, Reply};
-use roost_core::testing::SoloReplica;
+use roost_core::testing::SoloRaftNode;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Status;
 
-use super::hub::{Bounds, Hub};
+use super::hub::{WatchHub, WatchLimits};
 use super::stream::WatchStream;
-use crate::budget::{Activity, Budget, Charge, Group};
-use crate::etcd::Headers;
+use crate::budget::{CallGuard, CallerGroup, MemoryBudget, MemoryCharge};
+use crate::etcd::HeaderBuilder;
 
-/// Longer than anything takes here, unless it hangs.
-const HANGS: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One node, its hub, and all changes that the node made.
 struct Node {
-    replica: Arc<SoloReplica>,
-    hub: Arc<Hub>,
-    stop: Trigger,
+    raft: Arc<SoloRaftNode>,
+    hub: Arc<WatchHub>,
+    stop: ShutdownTrigger,
     rows: BTreeMap<Vec<u8>, kv::KeyValue>,
     revision: i64,
     /// Changes by revision, with previous values.
@@ -46,14 +45,14 @@ struct Node {
 }
 
 impl Node {
-    async fn start(bounds: Bounds) -> Self {
-        let replica = SoloReplica::new();
-        replica.lead(1);
-        let hub = Hub::bounded(replica.clone(), bounds);
+    async fn start(bounds: WatchLimits) -> Self {
+        let raft = SoloRaftNode::new();
+        raft.lead(1);
+        let hub = WatchHub::with_limits(raft.clone(), bounds);
         let (stop, stopped) = shutdown::channel();
         tokio::spawn(hub.clone().run(stopped));
         let (rows, changes) = (BTreeMap::new(), BTreeMap::new());
-        Node { replica, hub, stop, rows, revision: 1, changes, written: 0 }
+        Node { raft, hub, stop, rows, revision: 1, changes, written: 0 }
     }
 
     async fn submit(&self, command: KeyspaceCommand) -> KeyspaceReply {
@@ -61,7 +60,7 @@ impl Node {
         let entry = Entry { at_ms: 1, request, principal, source, command: Command::Keyspace(command) };
         let command = entry.encode().unwrap().into();
         let proposal = Proposal { command, min_apply_version: 0, urgent: false, term: None };
-        let applied = self.replica.propose(proposal).await.unwrap();
+        let applied = self.raft.propose(proposal).await.unwrap();
         match Reply::decode(&applied.reply).unwrap() {
             Reply::Keyspace(reply) => reply,
             other => panic!("{other:?}"),
@@ -117,58 +116,58 @@ impl Node {
     async fn compact(&self, revision: i64) {
         let reply = self.submit(KeyspaceCommand::Compact { revision }).await;
         assert!(matches!(reply, KeyspaceReply::Compacted { .. }), "{reply:?}");
-        self.replica.swept(u64::MAX).await;
+        self.raft.wait_compacted(u64::MAX).await;
     }
 
     fn open(&self) -> Client {
-        self.open_within(&Budget::new(1 << 30, u64::MAX))
+        self.open_with_budget(&MemoryBudget::new(1 << 30, u64::MAX))
     }
 
-    fn open_within(&self, budget: &Arc<Budget>) -> Client {
-        let account = budget.open(Group::Milvus, None);
-        let charge = Charge::new(&account, 0);
-        let (ask, asked) = mpsc::unbounded_channel();
+    fn open_with_budget(&self, budget: &Arc<MemoryBudget>) -> Client {
+        let account = budget.open_account(CallerGroup::Milvus, None);
+        let charge = MemoryCharge::new(&account, 0);
+        let (send, request) = mpsc::unbounded_channel();
         let registration = self.hub.register().unwrap();
-        let inbound = UnboundedReceiverStream::new(asked);
-        let stream = WatchStream::new(Headers::new(self.replica.clone()), registration, inbound, charge);
-        Client { ask, stream, _call: Activity::call(&account) }
+        let inbound = UnboundedReceiverStream::new(request);
+        let stream = WatchStream::new(HeaderBuilder::new(self.raft.clone()), registration, inbound, charge);
+        Client { send, stream, _call: CallGuard::new(&account) }
     }
 
     /// Waits until the hub has passed on all changes.
     async fn settle(&self) {
         let mut position = self.hub.position();
         let reached = position.wait_for(|position| *position >= self.revision);
-        timeout(HANGS, reached).await.unwrap().unwrap();
+        timeout(TIMEOUT, reached).await.unwrap().unwrap();
     }
 }
 
 /// One client's stream.
 struct Client {
-    ask: mpsc::UnboundedSender<Result<WatchRequest, Status>>,
+    send: mpsc::UnboundedSender<Result<WatchRequest, Status>>,
     stream: WatchStream<UnboundedReceiverStream<Result<WatchRequest, Status>>>,
-    _call: Activity,
+    _call: CallGuard,
 }
 
 impl Client {
-    fn ask(&self, union: RequestUnion) {
-        self.ask.send(Ok(WatchRequest { request_union: Some(union) })).unwrap();
+    fn send(&self, union: RequestUnion) {
+        self.send.send(Ok(WatchRequest { request_union: Some(union) })).unwrap();
     }
 
     fn create(&self, request: WatchCreateRequest) {
-        self.ask(RequestUnion::CreateRequest(request));
+        self.send(RequestUnion::CreateRequest(request));
     }
 
     fn cancel(&self, watch_id: i64) {
-        self.ask(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+        self.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
     }
 
     fn progress(&self) {
-        self.ask(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
     }
 
     async fn next(&mut self) -> WatchResponse {
-        let frame = timeout(HANGS, self.stream.next()).await.expect("nothing came").unwrap().unwrap();
-        decoded(frame)
+        let frame = timeout(TIMEOUT, self.stream.next()).await.expect("nothing came").unwrap().unwrap();
+        decode(frame)
     }
 
     /// Creates a watcher and reads the answer.
@@ -178,7 +177,7 @@ impl Client {
     }
 
     /// Returns whether no response is ready.
-    async fn is_silent(&mut self) -> bool {
+    async fn is_idle(&mut self) -> bool {
         for _ in 0..10 {
             tokio::task::yield_now().await;
         }
@@ -186,15 +185,15 @@ impl Client {
     }
 }
 
-fn decoded(frame: super::deliver::Frame) -> WatchResponse {
+fn decode(frame: super::deliver::WatchFrame) -> WatchResponse {
     let length = frame.encoded_len();
     let mut buffer = BytesMut::new();
-    frame.put(&mut buffer);
+    frame.write_to(&mut buffer);
     assert_eq!(buffer.len(), length);
     WatchResponse::decode(buffer).unwrap()
 }
 
-fn on(key: &[u8], range_end: &[u8], start_revision: i64) -> WatchCreateRequest {
+fn create_request(key: &[u8], range_end: &[u8], start_revision: i64) -> WatchCreateRequest {
     let (key, range_end) = (key.to_vec(), range_end.to_vec());
     WatchCreateRequest { key, range_end, start_revision, ..Default::default() }
 }

@@ -1,7 +1,7 @@
-//! Turns an encoded request into JSON, by the compiled descriptors.
+//! Renders an encoded request as JSON for the audit log, using the compiled protobuf descriptors.
 //!
-//! The request is not decoded as a whole, which could take a hundred times its size. Only lists and texts are
-//! shortened, so a caller cannot hide one argument by inflating another.
+//! A full decode could take a hundred times the request's size, so it is avoided. Only lists and strings are truncated,
+//! so a caller cannot hide one argument by inflating another.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 
 /// Messages that are nested deeper are left empty.
 const DEPTH_MAX: usize = 8;
-/// Items of all lists together.
+/// Maximum total number of list items in the output.
 const ITEMS_MAX: usize = 512;
 /// The header of Milvus' requests, which says nothing about the change.
 const HEADER_TYPE: &str = ".milvus.proto.common.MsgBase";
@@ -25,18 +25,17 @@ struct Field {
     is_list: bool,
 }
 
-/// The types of all requests.
 #[derive(Default)]
-pub struct Types {
+pub struct RequestSchemas {
     /// The request's type by the path of its method.
     requests: HashMap<String, String>,
     messages: HashMap<String, Vec<Field>>,
     enums: HashMap<String, HashMap<i64, String>>,
 }
 
-impl Types {
-    pub fn of(set: &FileDescriptorSet) -> Self {
-        let mut types = Types::default();
+impl RequestSchemas {
+    pub fn new(set: &FileDescriptorSet) -> Self {
+        let mut types = RequestSchemas::default();
         for file in &set.file {
             types.add(&format!(".{}", file.package()), &file.message_type, &file.enum_type);
             for service in &file.service {
@@ -50,9 +49,9 @@ impl Types {
     }
 
     fn add(&mut self, scope: &str, messages: &[DescriptorProto], enums: &[EnumDescriptorProto]) {
-        for one in enums {
-            let names = one.value.iter().map(|value| (i64::from(value.number()), value.name().to_owned()));
-            self.enums.insert(format!("{scope}.{}", one.name()), names.collect());
+        for descriptor in enums {
+            let names = descriptor.value.iter().map(|value| (i64::from(value.number()), value.name().to_owned()));
+            self.enums.insert(format!("{scope}.{}", descriptor.name()), names.collect());
         }
         for message in messages {
             let fields = message.field.iter().filter(|field| field.type_name() != HEADER_TYPE).map(|field| Field {
@@ -68,17 +67,17 @@ impl Types {
         }
     }
 
-    /// Returns the fields of a request to `path`, with at most `list_items` of each list. Of a damaged request, which
-    /// its service rejects, it returns those before the damage.
-    pub fn arguments(&self, path: &str, message: &[u8], list_items: usize) -> Value {
+    /// Returns the fields of a request to `path`, with at most `list_limit` items per list. For a malformed request,
+    /// which its service rejects, it returns the fields before the error.
+    pub fn arguments(&self, path: &str, message: &[u8], list_limit: usize) -> Value {
         let mut object = Map::new();
         if let Some(request) = self.requests.get(path) {
-            Reader { types: self, list_items, items_left: ITEMS_MAX }.merge(request, message, &mut object, 0);
+            JsonDecoder { types: self, list_limit, items_left: ITEMS_MAX }.merge(request, message, &mut object, 0);
         }
         Value::Object(object)
     }
 
-    fn integer(&self, field: &Field, raw: u64) -> Value {
+    fn integer_to_json(&self, field: &Field, raw: u64) -> Value {
         // Decoders keep the low half of a 32-bit field.
         let low = raw as u32;
         match field.kind {
@@ -96,20 +95,19 @@ impl Types {
     }
 }
 
-/// One value as it is encoded.
 #[derive(Clone, Copy)]
-enum Raw<'m> {
+enum WireValue<'m> {
     Integer(u64),
     Bytes(&'m [u8]),
 }
 
-struct Reader<'t> {
-    types: &'t Types,
-    list_items: usize,
+struct JsonDecoder<'t> {
+    types: &'t RequestSchemas,
+    list_limit: usize,
     items_left: usize,
 }
 
-impl Reader<'_> {
+impl JsonDecoder<'_> {
     /// Follows protobuf's rules for a field that occurs twice, so that the log shows what the service executes.
     fn merge(&mut self, type_name: &str, mut message: &[u8], object: &mut Map<String, Value>, depth: usize) {
         let types = self.types;
@@ -117,7 +115,7 @@ impl Reader<'_> {
         let mut omitted = BTreeMap::<&str, u64>::new();
         while let Some((number, raw)) = next_field(&mut message) {
             let (Some(field), Some(raw)) = (fields.iter().find(|field| field.number == number), raw) else { continue };
-            for raw in unpacked(field, raw) {
+            for raw in unpack(field, raw) {
                 if !self.put(field, raw, object, depth) {
                     *omitted.entry(&field.name).or_default() += 1;
                 }
@@ -127,55 +125,55 @@ impl Reader<'_> {
             let total = object.entry(format!("{name}_omitted")).or_insert(Value::Null);
             *total = (total.as_u64().unwrap_or(0) + count).into();
         }
-        // The first value of an enum, such as Grant, is not encoded.
+        // An enum's default value, such as Grant, is omitted on the wire.
         for field in fields.iter().filter(|field| field.kind == Type::Enum && !field.is_list) {
-            object.entry(field.name.as_str()).or_insert_with(|| types.integer(field, 0));
+            object.entry(field.name.as_str()).or_insert_with(|| types.integer_to_json(field, 0));
         }
     }
 
-    /// Returns false if the value belongs to a list that has no room for it.
-    fn put(&mut self, field: &Field, raw: Raw<'_>, object: &mut Map<String, Value>, depth: usize) -> bool {
+    /// Returns false if the value is dropped because its list is full.
+    fn put(&mut self, field: &Field, raw: WireValue<'_>, object: &mut Map<String, Value>, depth: usize) -> bool {
         let length = object.get(&field.name).and_then(Value::as_array).map_or(0, Vec::len);
-        if field.is_list && (length >= self.list_items || self.items_left == 0) {
+        if field.is_list && (length >= self.list_limit || self.items_left == 0) {
             return false;
         }
         let slot = object.entry(field.name.as_str()).or_insert(if field.is_list { json!([]) } else { Value::Null });
         match slot {
             Value::Array(items) => {
                 self.items_left -= 1;
-                items.push(self.value(field, raw, Value::Null, depth));
+                items.push(self.to_json(field, raw, Value::Null, depth));
             }
-            single => *single = self.value(field, raw, single.take(), depth),
+            single => *single = self.to_json(field, raw, single.take(), depth),
         }
         true
     }
 
-    fn value(&mut self, field: &Field, raw: Raw<'_>, before: Value, depth: usize) -> Value {
+    fn to_json(&mut self, field: &Field, raw: WireValue<'_>, previous: Value, depth: usize) -> Value {
         match (field.kind, raw) {
-            (Type::Double, Raw::Integer(bits)) => f64::from_bits(bits).into(),
-            (Type::Float, Raw::Integer(bits)) => f32::from_bits(bits as u32).into(),
-            (_, Raw::Integer(raw)) => self.types.integer(field, raw),
-            (Type::String, Raw::Bytes(text)) => String::from_utf8_lossy(text).into(),
-            (Type::Message, Raw::Bytes(message)) => {
-                let mut object = if let Value::Object(object) = before { object } else { Map::new() };
+            (Type::Double, WireValue::Integer(bits)) => f64::from_bits(bits).into(),
+            (Type::Float, WireValue::Integer(bits)) => f32::from_bits(bits as u32).into(),
+            (_, WireValue::Integer(raw)) => self.types.integer_to_json(field, raw),
+            (Type::String, WireValue::Bytes(text)) => String::from_utf8_lossy(text).into(),
+            (Type::Message, WireValue::Bytes(message)) => {
+                let mut object = if let Value::Object(object) = previous { object } else { Map::new() };
                 self.merge(&field.type_name, message, &mut object, depth + 1);
                 Value::Object(object)
             }
-            (_, Raw::Bytes(bytes)) => format!("({} bytes)", bytes.len()).into(),
+            (_, WireValue::Bytes(bytes)) => format!("({} bytes)", bytes.len()).into(),
         }
     }
 }
 
-/// Returns the next field's number and value, or `None` at the end and at damage. A group has no value.
-fn next_field<'m>(message: &mut &'m [u8]) -> Option<(u32, Option<Raw<'m>>)> {
+/// Returns the next field's number and value, or `None` at the end or on malformed input. A group has no value.
+fn next_field<'m>(message: &mut &'m [u8]) -> Option<(u32, Option<WireValue<'m>>)> {
     let (number, wire_type) = decode_key(message).ok()?;
     let raw = match wire_type {
-        WireType::Varint => Raw::Integer(decode_varint(message).ok()?),
-        WireType::ThirtyTwoBit => Raw::Integer(u32::from_le_bytes(take(message, 4)?.try_into().ok()?).into()),
-        WireType::SixtyFourBit => Raw::Integer(u64::from_le_bytes(take(message, 8)?.try_into().ok()?)),
+        WireType::Varint => WireValue::Integer(decode_varint(message).ok()?),
+        WireType::ThirtyTwoBit => WireValue::Integer(u32::from_le_bytes(take(message, 4)?.try_into().ok()?).into()),
+        WireType::SixtyFourBit => WireValue::Integer(u64::from_le_bytes(take(message, 8)?.try_into().ok()?)),
         WireType::LengthDelimited => {
             let length = usize::try_from(decode_varint(message).ok()?).ok()?;
-            Raw::Bytes(take(message, length)?)
+            WireValue::Bytes(take(message, length)?)
         }
         WireType::StartGroup | WireType::EndGroup => {
             skip_field(wire_type, number, message, DecodeContext::default()).ok()?;
@@ -192,12 +190,12 @@ fn take<'m>(message: &mut &'m [u8], length: usize) -> Option<&'m [u8]> {
 }
 
 /// Returns the items of a packed list of integers, or else the value itself.
-fn unpacked<'m>(field: &Field, raw: Raw<'m>) -> impl Iterator<Item = Raw<'m>> + use<'m> {
+fn unpack<'m>(field: &Field, raw: WireValue<'m>) -> impl Iterator<Item = WireValue<'m>> + use<'m> {
     let is_integer = matches!(field.kind, Type::Int32 | Type::Int64 | Type::Uint32 | Type::Uint64 | Type::Enum);
     let (single, mut packed) = match raw {
-        Raw::Bytes(packed) if field.is_list && is_integer => (None, packed),
+        WireValue::Bytes(packed) if field.is_list && is_integer => (None, packed),
         _ => (Some(raw), &[][..]),
     };
     let items = std::iter::from_fn(move || if packed.is_empty() { None } else { decode_varint(&mut packed).ok() });
-    single.into_iter().chain(items.map(Raw::Integer))
+    single.into_iter().chain(items.map(WireValue::Integer))
 }

@@ -4,7 +4,7 @@
 //! - `arguments`, `secrets`: a request as JSON, and what is removed from it
 //! - `outcome`: how a call ended
 //!
-//! Every text from a caller is shortened and quoted, so it can forge neither a line nor a field.
+//! All caller-supplied strings are truncated and quoted, so a caller cannot forge a log line or a field.
 
 mod arguments;
 mod outcome;
@@ -22,118 +22,120 @@ use prost::Message;
 use prost_types::FileDescriptorSet;
 use roost_core::access::AccessRequest;
 use roost_core::cluster::call::Call;
-use roost_core::cluster::peers::OPERATOR;
+use roost_core::cluster::peers::OPERATOR_KEY;
 use roost_core::pb;
 use roost_core::process::metrics::Metrics;
-use roost_core::process::throttle::Throttle;
-use roost_core::rpc::{Proof, fields};
+use roost_core::process::throttle::LogThrottle;
+use roost_core::rpc::{AuthProof, fields};
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
-use super::methods::Method;
-use arguments::Types;
-use outcome::{Outcome, Pending};
+use super::methods::MethodInfo;
+use arguments::RequestSchemas;
+use outcome::{AuditOutcome, PendingAudit};
 use secrets::printable;
 
-pub(super) use outcome::observed;
+pub(super) use outcome::audit_response;
 pub(super) use scope::is_rest_audited;
-pub(super) use secrets::Secrets;
+pub(super) use secrets::AuditRedactor;
 
 const NAME_BYTES_MAX: usize = 256;
 const REASON_BYTES_MAX: usize = 1024;
 const ARGUMENTS_BYTES_MAX: usize = 8 << 10;
-/// Items of a list and bytes of a text. The first pair with which the arguments fit is used.
-const DETAIL: [(usize, usize); 3] = [(64, 2048), (8, 256), (1, 256)];
-/// A longer request of the REST API is not parsed. The proxy's call to its coordinator shows the arguments.
+/// Pairs of (items per list, bytes per string). The first pair that makes the arguments fit is used.
+const TRUNCATION_LEVELS: [(usize, usize); 3] = [(64, 2048), (8, 256), (1, 256)];
+/// Larger REST requests are not parsed. Their arguments are logged with the proxy's call to the coordinator.
 const REST_BYTES_MAX: usize = 64 << 10;
 
-/// Lines about wrong passwords in each period: for one address, and for all.
+/// Rate limits for logging authentication failures: lines per period for one address, and in total.
 const DENIAL_PERIOD: Duration = Duration::from_secs(10);
 const DENIALS_PER_ADDRESS: u32 = 10;
 const DENIALS_MAX: u32 = 100;
 
-/// Makes the lines about callers that were authenticated, or need not be.
-pub(super) struct Audit {
-    types: Types,
+/// Writes the audit entries of callers that are authenticated or need no authentication.
+pub(super) struct AuditLog {
+    types: RequestSchemas,
 }
 
-/// A line without its outcome.
+/// An audit entry without its outcome.
 #[derive(Default)]
 struct Entry {
     user: String,
-    proof: Proof,
+    proof: AuthProof,
     source: String,
     method: String,
     database: String,
     object: String,
     arguments: String,
-    secrets: Secrets,
+    secrets: AuditRedactor,
 }
 
-/// A call with its whole request, or with none if it streams its requests.
+/// A call with its buffered request. The body is empty for a client-streaming call.
 #[derive(Clone, Copy)]
-pub(super) struct Audited<'a> {
-    pub method: Method,
+pub(super) struct CallRequest<'a> {
+    pub method: MethodInfo,
     pub call: &'a Call,
     pub parts: &'a Parts,
     pub body: &'a [u8],
 }
 
-impl Audit {
+impl AuditLog {
     pub fn new() -> Result<Self, prost::DecodeError> {
-        Ok(Audit { types: Types::of(&FileDescriptorSet::decode(pb::FILE_DESCRIPTOR_SET)?) })
+        Ok(AuditLog { types: RequestSchemas::new(&FileDescriptorSet::decode(pb::FILE_DESCRIPTOR_SET)?) })
     }
 
-    /// Begins the line of a call that is about to be executed. Returns `None` if the call leaves none.
-    pub fn begin(&self, audited: Audited<'_>, asking: Option<&AccessRequest<'_>>) -> Option<Pending> {
-        (audited.method.audited && is_on()).then(|| Pending::new(self.entry(audited, asking), Some(audited.method)))
+    /// Starts the entry of a call that is about to run. Returns `None` if the call is not audited.
+    pub fn begin(&self, request: CallRequest<'_>, access: Option<&AccessRequest<'_>>) -> Option<PendingAudit> {
+        (request.method.audited && is_enabled())
+            .then(|| PendingAudit::new(self.build_entry(request, access), Some(request.method)))
     }
 
     /// Records a call for which its user lacks the privilege.
-    pub fn denied(&self, audited: Audited<'_>, asking: Option<&AccessRequest<'_>>, status: &Status) {
-        let outcome = Outcome { name: "denied", code: -(status.code() as i64), reason: status.message().to_owned() };
-        self.entry(audited, asking).write(&outcome);
+    pub fn record_denial(&self, request: CallRequest<'_>, access: Option<&AccessRequest<'_>>, status: &Status) {
+        let outcome =
+            AuditOutcome { name: "denied", code: -(status.code() as i64), reason: status.message().to_owned() };
+        self.build_entry(request, access).write(&outcome);
     }
 
-    fn entry(&self, audited: Audited<'_>, asking: Option<&AccessRequest<'_>>) -> Entry {
-        let Audited { method, call, parts, body } = audited;
-        let operator = || parts.headers.get(OPERATOR).and_then(|name| name.to_str().ok()).unwrap_or_default();
+    fn build_entry(&self, request: CallRequest<'_>, access: Option<&AccessRequest<'_>>) -> Entry {
+        let CallRequest { method, call, parts, body } = request;
+        let operator = || parts.headers.get(OPERATOR_KEY).and_then(|name| name.to_str().ok()).unwrap_or_default();
         let user = if call.principal.is_empty() { operator() } else { &call.principal };
         let mut entry = Entry {
-            user: name(user),
-            proof: parts.extensions.get::<Proof>().copied().unwrap_or_default(),
+            user: sanitize(user),
+            proof: parts.extensions.get::<AuthProof>().copied().unwrap_or_default(),
             source: call.source.clone(),
             method: method_name(parts.uri.path()),
-            database: name(asking.map_or("", |asking| asking.database)),
-            object: name(asking.map_or("", AccessRequest::subject)),
+            database: sanitize(access.map_or("", |access| access.database)),
+            object: sanitize(access.map_or("", AccessRequest::subject)),
             ..Entry::default()
         };
-        // Other requests may contain rows.
-        let message = fields::message(body).filter(|_| method.audited).unwrap_or_default();
-        entry.show(|list_items| self.types.arguments(parts.uri.path(), message, list_items));
+        // The requests of unaudited methods may contain user rows, so they are not logged.
+        let message = fields::unframe(body).filter(|_| method.audited).unwrap_or_default();
+        entry.set_arguments(|list_limit| self.types.arguments(parts.uri.path(), message, list_limit));
         entry
     }
 }
 
-/// Begins the line of a request of the REST API. `user` is empty if Roost has not verified one.
-pub(super) fn begin_rest(user: &str, source: &str, path: &str, body: &[u8]) -> Option<Pending> {
-    if !is_on() {
+/// Starts the entry of a REST request. `user` is empty if Roost has not authenticated the caller.
+pub(super) fn begin_rest(user: &str, source: &str, path: &str, body: &[u8]) -> Option<PendingAudit> {
+    if !is_enabled() {
         return None;
     }
     let parsed = (body.len() <= REST_BYTES_MAX).then(|| serde_json::from_slice::<Value>(body).ok()).flatten();
     let arguments = parsed.filter(Value::is_object).unwrap_or_else(|| json!({}));
-    let field = |key: &str| name(arguments[key].as_str().unwrap_or_default());
+    let field = |key: &str| sanitize(arguments[key].as_str().unwrap_or_default());
     let mut entry = Entry {
-        user: name(user),
-        proof: if user.is_empty() { Proof::None } else { Proof::Password },
+        user: sanitize(user),
+        proof: if user.is_empty() { AuthProof::None } else { AuthProof::Password },
         source: source.to_owned(),
-        method: name(path),
+        method: sanitize(path),
         database: field("dbName"),
         object: field("collectionName"),
         ..Entry::default()
     };
-    entry.show(|_| arguments.clone());
-    Some(Pending::new(entry, None))
+    entry.set_arguments(|_| arguments.clone());
+    Some(PendingAudit::new(entry, None))
 }
 
 /// Writes an entry at this level.
@@ -156,11 +158,11 @@ macro_rules! audit_line {
 }
 
 impl Entry {
-    /// Sets the arguments. `arguments` returns them with a number of items in each list.
-    fn show(&mut self, arguments: impl Fn(usize) -> Value) {
-        for (list_items, text_bytes) in DETAIL {
-            let mut value = arguments(list_items);
-            self.secrets.clean(&mut value, text_bytes);
+    /// Stores the redacted arguments. `arguments` renders them with the given limit on items per list.
+    fn set_arguments(&mut self, arguments: impl Fn(usize) -> Value) {
+        for (list_limit, text_bytes) in TRUNCATION_LEVELS {
+            let mut value = arguments(list_limit);
+            self.secrets.redact_json(&mut value, text_bytes);
             self.arguments = value.to_string();
             if self.arguments.len() <= ARGUMENTS_BYTES_MAX {
                 break;
@@ -169,14 +171,14 @@ impl Entry {
         self.arguments = printable(&self.arguments, ARGUMENTS_BYTES_MAX);
     }
 
-    fn write(&self, outcome: &Outcome) {
+    fn write(&self, outcome: &AuditOutcome) {
         let reason = self.secrets.scrub(&outcome.reason, REASON_BYTES_MAX);
         let proof = match self.proof {
-            Proof::None => "none",
-            Proof::Password => "password",
-            Proof::Secret => "secret",
-            Proof::Milvus => "milvus",
-            Proof::Address => "address",
+            AuthProof::None => "none",
+            AuthProof::Password => "password",
+            AuthProof::Secret => "secret",
+            AuthProof::Milvus => "milvus",
+            AuthProof::Address => "address",
         };
         match outcome.name {
             "denied" => audit_line!(warn, self, outcome, proof, reason),
@@ -185,17 +187,16 @@ impl Entry {
     }
 }
 
-/// Counts the callers of one listener whose password or secret is missing or wrong, and makes the lines about them.
-/// Anybody can cause those, so their rate is limited.
-pub struct Denials {
-    lines: Throttle<Option<IpAddr>>,
+/// Counts and logs one listener's authentication failures. Anybody can cause them, so logging is rate-limited.
+pub struct DenialLog {
+    throttle: LogThrottle<Option<IpAddr>>,
     failures: Counter,
 }
 
-impl Denials {
+impl DenialLog {
     pub fn new(metrics: &Metrics, listener: &'static str) -> Self {
-        let lines = Throttle::new(DENIAL_PERIOD, DENIALS_PER_ADDRESS, DENIALS_MAX);
-        Denials { lines, failures: metrics.auth_failures(listener) }
+        let throttle = LogThrottle::new(DENIAL_PERIOD, DENIALS_PER_ADDRESS, DENIALS_MAX);
+        DenialLog { throttle, failures: metrics.auth_failures(listener) }
     }
 
     /// `user` is the name that the caller claims.
@@ -204,7 +205,7 @@ impl Denials {
         self.log(user, source, path, reason);
     }
 
-    /// A login also fails without a quorum, which is no failure of its caller.
+    /// Always logs, but does not count errors unrelated to the credential, such as a lost quorum.
     pub fn record_status(&self, user: &str, source: Option<SocketAddr>, path: &str, status: &Status) {
         if !matches!(status.code(), Code::Unavailable | Code::PermissionDenied) {
             self.failures.inc();
@@ -213,10 +214,10 @@ impl Denials {
     }
 
     fn log(&self, user: &str, source: Option<SocketAddr>, path: &str, reason: &str) {
-        let Some(omitted) = self.lines.allow(source.map(|source| source.ip()), Instant::now()) else { return };
+        let Some(omitted) = self.throttle.allow(source.map(|source| source.ip()), Instant::now()) else { return };
         tracing::warn!(
             target: "audit",
-            user = name(user).as_str(),
+            user = sanitize(user).as_str(),
             proof = "none",
             source = %source.map(|source| source.to_string()).unwrap_or_default(),
             method = method_name(path).as_str(),
@@ -227,15 +228,15 @@ impl Denials {
     }
 }
 
-fn is_on() -> bool {
+fn is_enabled() -> bool {
     tracing::enabled!(target: "audit", tracing::Level::INFO)
 }
 
-fn name(text: &str) -> String {
+fn sanitize(text: &str) -> String {
     printable(text, NAME_BYTES_MAX)
 }
 
 /// Returns the method of `/package.Service/Method`, and any other path as it is.
 fn method_name(path: &str) -> String {
-    name(path.rsplit_once('/').filter(|(service, _)| service.contains('.')).map_or(path, |(_, method)| method))
+    sanitize(path.rsplit_once('/').filter(|(service, _)| service.contains('.')).map_or(path, |(_, method)| method))
 }

@@ -1,28 +1,28 @@
-//! Makes callers' values fit for the log: without secrets, short, and on one line.
+//! Sanitizes caller-supplied values for the audit log: redacts secrets, truncates, and strips control characters.
 
 use std::collections::BTreeSet;
 
-use roost_core::config::secrecy::{HIDDEN, is_secret, without_logins};
+use roost_core::config::redact::{REDACTED, is_secret, redact_urls};
 use serde_json::Value;
 
-/// A shorter secret is not looked for in other texts, where it would match ordinary words.
-const REPEATED_BYTES_MIN: usize = 4;
-/// Each secret costs one pass through a text. A text that would cost more is hidden as a whole.
+/// Shorter secrets are not searched for in other strings, where they would match ordinary words.
+const SECRET_BYTES_MIN: usize = 4;
+/// Limit on string length times number of secrets. A string that exceeds it is redacted entirely.
 const SEARCHED_BYTES_MAX: usize = 1 << 20;
 
-/// Removes the secrets of one call, and remembers them: the call's error may repeat one.
+/// Redacts the secrets of one call and remembers them, because the call's error message may echo one.
 #[derive(Clone, Default)]
-pub struct Secrets {
-    found: BTreeSet<String>,
+pub struct AuditRedactor {
+    secrets: BTreeSet<String>,
 }
 
-impl Secrets {
-    /// Hides the secrets in `value`, and shortens its texts to `text_bytes`.
-    pub fn clean(&mut self, value: &mut Value, text_bytes: usize) {
+impl AuditRedactor {
+    /// Redacts the secrets in `value` and truncates its strings to `text_bytes`.
+    pub fn redact_json(&mut self, value: &mut Value, text_bytes: usize) {
         match value {
             Value::String(text) if is_json_with_secret(text) => self.hide(value),
-            Value::String(text) => *text = printable(&without_logins(text), text_bytes),
-            Value::Array(items) => items.iter_mut().for_each(|item| self.clean(item, text_bytes)),
+            Value::String(text) => *text = printable(&redact_urls(text), text_bytes),
+            Value::Array(items) => items.iter_mut().for_each(|item| self.redact_json(item, text_bytes)),
             Value::Object(fields) => {
                 // An option is a pair of `key` and `value`.
                 let key = fields.get("key").and_then(Value::as_str);
@@ -30,7 +30,7 @@ impl Secrets {
                 for (name, field) in fields {
                     match is_secret(name) || is_secret_option && name != "key" {
                         true => self.hide(field),
-                        false => self.clean(field, text_bytes),
+                        false => self.redact_json(field, text_bytes),
                     }
                 }
             }
@@ -42,39 +42,39 @@ impl Secrets {
         if value.is_boolean() {
             return;
         }
-        if let Value::String(text) = std::mem::replace(value, HIDDEN.into())
-            && text.len() >= REPEATED_BYTES_MIN
+        if let Value::String(text) = std::mem::replace(value, REDACTED.into())
+            && text.len() >= SECRET_BYTES_MIN
         {
-            self.found.insert(text);
+            self.secrets.insert(text);
         }
     }
 
-    /// Returns the first `bytes` of the text, printable, and without the secrets that were hidden.
-    pub fn scrub(&self, text: &str, bytes: usize) -> String {
-        if self.found.len().saturating_mul(text.len()) > SEARCHED_BYTES_MAX {
-            return HIDDEN.to_owned();
+    /// Masks the remembered secrets in `text`, makes it printable and truncates it to `bytes_max`.
+    pub fn scrub(&self, text: &str, bytes_max: usize) -> String {
+        if self.secrets.len().saturating_mul(text.len()) > SEARCHED_BYTES_MAX {
+            return REDACTED.to_owned();
         }
-        printable(&without_logins(&self.replaced(text)), bytes)
+        printable(&redact_urls(&self.mask_secrets(text)), bytes_max)
     }
 
-    /// Searches only the original text. The caller chooses the secrets, so they may be parts of [`HIDDEN`].
-    fn replaced(&self, text: &str) -> String {
+    /// Searches only the original text. The caller chooses the secrets, so they may be parts of [`REDACTED`].
+    fn mask_secrets(&self, text: &str) -> String {
         let mut is_hidden = vec![false; text.len()];
-        for (start, secret) in self.found.iter().flat_map(|secret| text.match_indices(secret.as_str())) {
+        for (start, secret) in self.secrets.iter().flat_map(|secret| text.match_indices(secret.as_str())) {
             is_hidden.iter_mut().skip(start).take(secret.len()).for_each(|byte| *byte = true);
         }
-        let mut shown = String::new();
+        let mut output = String::new();
         let mut was_hidden = false;
-        for (place, letter) in text.char_indices() {
-            let hides = is_hidden.get(place) == Some(&true);
-            match (hides, was_hidden) {
-                (false, _) => shown.push(letter),
-                (true, false) => shown.push_str(HIDDEN),
+        for (index, ch) in text.char_indices() {
+            let is_masked = is_hidden.get(index) == Some(&true);
+            match (is_masked, was_hidden) {
+                (false, _) => output.push(ch),
+                (true, false) => output.push_str(REDACTED),
                 (true, true) => {}
             }
-            was_hidden = hides;
+            was_hidden = is_masked;
         }
-        shown
+        output
     }
 }
 
@@ -83,12 +83,12 @@ fn is_json_with_secret(text: &str) -> bool {
     text.trim_start().starts_with(['{', '[']) && text.split('"').any(is_secret)
 }
 
-/// Returns the first `bytes` of the text, without characters that end a line or steer a terminal.
-pub fn printable(text: &str, bytes: usize) -> String {
-    let is_steering = |one: char| one.is_control() || matches!(one, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    let kept = (0..=bytes.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default();
-    let end = if kept.len() < text.len() { "..." } else { "" };
-    kept.chars().map(|one| if is_steering(one) { '?' } else { one }).chain(end.chars()).collect()
+/// Truncates `text` to `bytes_max`, and replaces line breaks and terminal control characters.
+pub fn printable(text: &str, bytes_max: usize) -> String {
+    let is_control = |ch: char| ch.is_control() || matches!(ch, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let prefix = (0..=bytes_max.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default();
+    let end = if prefix.len() < text.len() { "..." } else { "" };
+    prefix.chars().map(|ch| if is_control(ch) { '?' } else { ch }).chain(end.chars()).collect()
 }
 
 #[cfg(test)]
@@ -97,20 +97,20 @@ mod tests {
 
     use super::*;
 
-    fn knowing(secrets: impl IntoIterator<Item = String>) -> Secrets {
-        Secrets { found: secrets.into_iter().collect() }
+    fn redactor_with(secrets: impl IntoIterator<Item = String>) -> AuditRedactor {
+        AuditRedactor { secrets: secrets.into_iter().collect() }
     }
 
     #[test]
     fn secrets_that_overlap_are_hidden_together() {
-        let secrets = knowing(["abcd", "abcdef", "efgé"].map(String::from));
+        let secrets = redactor_with(["abcd", "abcdef", "efgé"].map(String::from));
         assert_eq!(secrets.scrub("x abcdefgé, abcd", 100), "x (secret), (secret)");
     }
 
     #[test]
     fn a_text_that_takes_too_long_to_search_is_hidden() {
-        let secrets = knowing((1000..2000).map(|number| number.to_string()));
-        assert_eq!(secrets.scrub(&"a".repeat(2000), 100), HIDDEN);
+        let secrets = redactor_with((1000..2000).map(|number| number.to_string()));
+        assert_eq!(secrets.scrub(&"a".repeat(2000), 100), REDACTED);
     }
 
     proptest! {
@@ -119,10 +119,10 @@ mod tests {
             secrets in prop::collection::vec("\\(sec|ret\\)|secr|[ab]{4}", 0..60),
             text in "[ab ]{0,200}",
         ) {
-            let secrets = knowing(secrets);
-            let shown = secrets.scrub(&text, usize::MAX);
-            prop_assert!(shown.len() <= 2 * text.len());
-            prop_assert!(!secrets.found.iter().any(|secret| !HIDDEN.contains(secret) && shown.contains(secret)));
+            let secrets = redactor_with(secrets);
+            let output = secrets.scrub(&text, usize::MAX);
+            prop_assert!(output.len() <= 2 * text.len());
+            prop_assert!(!secrets.secrets.iter().any(|secret| !REDACTED.contains(secret) && output.contains(secret)));
         }
     }
 }

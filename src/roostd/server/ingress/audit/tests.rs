@@ -1,4 +1,4 @@
-//! The lines of all audited methods, made from the descriptors.
+//! Tests the audit entries of all audited methods, with requests generated from the descriptors.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::milvus::*;
 use roost_core::rpc::body::grpc_reply;
 
-use super::super::methods::{Methods, Route};
+use super::super::methods::{MethodRegistry, MethodRoute};
 use super::*;
 use crate::gateway::Gateway;
 use crate::server::tests::tables;
@@ -21,9 +21,9 @@ const MILVUS: &str = Gateway::METHODS.service;
 const SECRET: &str = "hunter2";
 
 #[derive(Clone, Default)]
-struct Written(Arc<Mutex<Vec<u8>>>);
+struct LogBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl std::io::Write for Written {
+impl std::io::Write for LogBuffer {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.0.lock().extend_from_slice(bytes);
         Ok(bytes.len())
@@ -35,16 +35,16 @@ impl std::io::Write for Written {
 }
 
 struct Fixture {
-    audit: Audit,
-    methods: Methods,
+    audit: AuditLog,
+    methods: MethodRegistry,
 }
 
 impl Fixture {
     fn new() -> Self {
-        Fixture { audit: Audit::new().unwrap(), methods: Methods::known().unwrap() }
+        Fixture { audit: AuditLog::new().unwrap(), methods: MethodRegistry::for_tests().unwrap() }
     }
 
-    /// Returns the log of one call. Without a response, its caller leaves. One without a type is of the REST API.
+    /// Returns one call's log output. No response simulates a disconnect; one without a content type simulates REST.
     fn log(
         &self,
         path: &str,
@@ -52,7 +52,7 @@ impl Fixture {
         message: &[u8],
         response: Option<http::Response<tonic::body::Body>>,
     ) -> String {
-        let written = Written::default();
+        let written = LogBuffer::default();
         let writer = written.clone();
         let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish();
         let _on = tracing::subscriber::set_default(subscriber);
@@ -60,26 +60,26 @@ impl Fixture {
         let call =
             Call { request: None, principal: user.into(), source: "10.0.0.1:5".into(), deadline: Instant::now() };
         let body = [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), message].concat();
-        let audited = Audited { method: self.methods.get(path).unwrap(), call: &call, parts: &parts, body: &body };
-        // Not by `begin`, whose check of the level other tests' threads can influence.
+        let audited = CallRequest { method: self.methods.get(path).unwrap(), call: &call, parts: &parts, body: &body };
+        // Avoid `begin`, because other tests' threads can affect its log level check.
         let is_json = response.as_ref().is_some_and(|response| !response.headers().contains_key("content-type"));
-        let pending = Pending::new(self.audit.entry(audited, None), (!is_json).then_some(audited.method));
+        let pending = PendingAudit::new(self.audit.build_entry(audited, None), (!is_json).then_some(audited.method));
         match response {
             Some(response) => {
-                futures::executor::block_on(observed(Some(pending), response).into_body().collect()).unwrap();
+                futures::executor::block_on(audit_response(Some(pending), response).into_body().collect()).unwrap();
             }
             None => drop(pending),
         }
         String::from_utf8(written.0.lock().clone()).unwrap()
     }
 
-    fn done(&self, path: &str, message: &[u8]) -> String {
+    fn log_success(&self, path: &str, message: &[u8]) -> String {
         self.log(path, "alice", message, Some(grpc_reply(Bytes::from_static(&[0; 5]))))
     }
 }
 
-/// Fills every text of a message with a mark of its own, and those that hold secrets with [`SECRET`].
-fn filled(descriptor: &MessageDescriptor, marks: &mut Vec<String>, depth: usize) -> DynamicMessage {
+/// Fills each string field with a unique marker, and each secret field with [`SECRET`].
+fn fill_message(descriptor: &MessageDescriptor, markers: &mut Vec<String>, depth: usize) -> DynamicMessage {
     let mut message = DynamicMessage::new(descriptor.clone());
     for field in descriptor.fields().filter(|field| field.containing_oneof().is_none() && field.name() != "base") {
         let name = field.name().to_lowercase();
@@ -88,8 +88,8 @@ fn filled(descriptor: &MessageDescriptor, marks: &mut Vec<String>, depth: usize)
                 Field::String(SECRET.into())
             }
             Kind::String => {
-                marks.push(format!("mark{}.", marks.len()));
-                Field::String(marks.last().unwrap().clone())
+                markers.push(format!("mark{}.", markers.len()));
+                Field::String(markers.last().unwrap().clone())
             }
             Kind::Bytes => Field::Bytes(SECRET.into()),
             Kind::Message(entry) if field.is_map() && entry.map_entry_value_field().kind() == Kind::String => {
@@ -97,7 +97,9 @@ fn filled(descriptor: &MessageDescriptor, marks: &mut Vec<String>, depth: usize)
                 let option = is_named.then(|| (MapKey::String("api_key".into()), Field::String(SECRET.into())));
                 Field::Map(option.into_iter().collect())
             }
-            Kind::Message(inner) if !field.is_map() && depth < 4 => Field::Message(filled(&inner, marks, depth + 1)),
+            Kind::Message(inner) if !field.is_map() && depth < 4 => {
+                Field::Message(fill_message(&inner, markers, depth + 1))
+            }
             _ => continue,
         };
         message.set_field(&field, if field.is_list() { Field::List(vec![value]) } else { value });
@@ -115,11 +117,11 @@ fn every_audited_method_leaves_one_line_with_its_arguments_and_no_secret() {
             if !fixture.methods.get(&path).is_some_and(|method| method.audited) {
                 continue;
             }
-            let mut marks = Vec::new();
-            let log = fixture.done(&path, &filled(&method.input(), &mut marks, 0).encode_to_vec());
+            let mut markers = Vec::new();
+            let log = fixture.log_success(&path, &fill_message(&method.input(), &mut markers, 0).encode_to_vec());
             let head = format!(r#"user="alice" proof="none" source=10.0.0.1:5 method="{}""#, method.name());
             assert!(log.lines().count() == 1 && log.contains(&head) && log.contains(r#"outcome="done""#), "{log}");
-            assert!(marks.iter().all(|mark| log.contains(mark)) && !log.contains(SECRET), "{marks:?}: {log}");
+            assert!(markers.iter().all(|mark| log.contains(mark)) && !log.contains(SECRET), "{markers:?}: {log}");
             count += 1;
         }
     }
@@ -128,12 +130,12 @@ fn every_audited_method_leaves_one_line_with_its_arguments_and_no_secret() {
 
 #[test]
 fn writes_are_audited_and_routine_calls_are_not() {
-    let methods = Methods::known().unwrap();
+    let methods = MethodRegistry::for_tests().unwrap();
     let is_listed = |path: &str| methods.get(path).unwrap().audited;
-    // In these two services, reads have the route of writes.
+    // These two services route reads like writes.
     let mixed = ["milvus.proto.data.DataCoord", "milvus.proto.query.QueryCoord"];
     for table in tables().iter().filter(|table| !mixed.contains(&table.service)) {
-        for row in table.rows.iter().filter(|row| matches!(row.route, Route::Log | Route::Once)) {
+        for row in table.methods.iter().filter(|row| matches!(row.route, MethodRoute::Write | MethodRoute::Once)) {
             assert!(row.audited || ["AllocID", "Broadcast", "Ack"].contains(&row.name), "{}", table.path(row));
         }
     }
@@ -170,8 +172,8 @@ fn options_and_errors_show_no_secret() {
     ];
     let properties = properties.map(|(key, value)| KeyValuePair { key: key.into(), value }).into();
     let request = AlterCollectionRequest { properties, ..Default::default() }.encode_to_vec();
-    let refusal = fixture.methods.get(&path).unwrap().refuse(&Rejection::invalid(format!("{SECRET} is wrong")));
-    let log = fixture.log(&path, "alice", &request, Some(refusal));
+    let error = fixture.methods.get(&path).unwrap().reject(&Rejection::invalid(format!("{SECRET} is wrong")));
+    let log = fixture.log(&path, "alice", &request, Some(error));
     for shown in [r#"outcome="refused" code=1100 reason="(secret) is wrong"#, "cipher.key", "@bucket/path", "jieba"] {
         assert!(log.contains(shown) && !log.contains(SECRET), "{shown}: {log}");
     }
@@ -189,15 +191,15 @@ fn code_200_of_the_rest_api_is_a_success_or_a_missing_partition() {
     }
 }
 
-/// Each of these secrets is a part of what replaces the other.
+/// Each of these secrets is a substring of the redaction placeholder.
 #[test]
 fn what_replaces_a_secret_is_not_searched_for_secrets() {
     let (fixture, path) = (Fixture::new(), format!("/{MILVUS}/AlterCollection"));
     let values = std::iter::once("permission").chain(["(sec", "ret)"].into_iter().cycle().take(20));
     let properties = values.map(|value| KeyValuePair { key: "token".into(), value: value.into() }).collect();
     let request = AlterCollectionRequest { properties, ..Default::default() }.encode_to_vec();
-    let refusal = fixture.methods.get(&path).unwrap().refuse(&Rejection::invalid("no permission"));
-    let log = fixture.log(&path, "alice", &request, Some(refusal));
+    let error = fixture.methods.get(&path).unwrap().reject(&Rejection::invalid("no permission"));
+    let log = fixture.log(&path, "alice", &request, Some(error));
     assert!(log.contains(r#"reason="no (secret): invalid parameter""#), "{log}");
 }
 

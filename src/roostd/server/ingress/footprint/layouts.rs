@@ -1,4 +1,4 @@
-//! What the fields of each message take in memory, estimated from the compiled descriptors.
+//! Estimates the decoded size of each protobuf field from the compiled descriptors.
 
 use std::collections::HashMap;
 
@@ -8,12 +8,12 @@ use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 /// The sizes of a number, and of a `Vec` or a `String` without its content.
 pub(super) const NUMBER_BYTES: usize = 8;
 const LIST_BYTES: usize = 24;
-/// A text is a name if its field has one of these words.
+/// A string field is treated as a name if its field name contains one of these words.
 const NAME_WORDS: [&str; 7] = ["name", "alias", "collection", "database", "field", "group", "role"];
-/// A message that contains itself is boxed, so its size has an end.
+/// Recursion limit for size estimates. Recursive messages are boxed, so their inline size is finite.
 const INLINE_DEPTH_MAX: usize = 4;
 
-/// The place of a message in [`Layouts`].
+/// An index into [`MessageLayouts`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LayoutId(usize);
 
@@ -25,44 +25,43 @@ pub(super) enum FieldLayout {
         layout: LayoutId,
         item_bytes: usize,
     },
-    Texts,
-    /// A name, or a list of them. Handlers copy names for the items of other lists.
+    Strings,
+    /// A name or a list of names. Handlers may clone a name once per item of another list.
     Name {
         item_bytes: usize,
     },
-    /// Numbers of variable length, which may be packed.
-    Numbers,
+    /// A repeated varint field, which may be packed.
+    Varints,
 }
 
 impl FieldLayout {
-    /// Returns what one occurrence with a length adds.
+    /// Returns the memory that one length-delimited occurrence adds.
     pub fn item_bytes(self) -> usize {
         match self {
             FieldLayout::Message { item_bytes, .. } | FieldLayout::Name { item_bytes } => item_bytes,
-            FieldLayout::Texts => LIST_BYTES,
-            FieldLayout::Numbers => 0,
+            FieldLayout::Strings => LIST_BYTES,
+            FieldLayout::Varints => 0,
         }
     }
 }
 
-/// The layouts of all messages.
 #[derive(Debug)]
-pub struct Layouts {
+pub struct MessageLayouts {
     ids: HashMap<String, LayoutId>,
-    /// Each sorted by the fields' numbers.
+    /// The fields of each message, sorted by field number.
     fields: Vec<Vec<(u64, FieldLayout)>>,
 }
 
-impl Layouts {
+impl MessageLayouts {
     pub fn new(set: &FileDescriptorSet) -> Self {
-        let mut named = Vec::new();
+        let mut by_name = Vec::new();
         for file in &set.file {
-            collect(&format!(".{}", file.package()), &file.message_type, &mut named);
+            collect(&format!(".{}", file.package()), &file.message_type, &mut by_name);
         }
-        let ids = named.iter().enumerate().map(|(place, (name, _))| (name.clone(), LayoutId(place))).collect();
-        let known = Known { ids, messages: named.into_iter().map(|(_, message)| message).collect() };
-        let fields = known.messages.iter().map(|message| known.fields(message)).collect();
-        Layouts { ids: known.ids, fields }
+        let ids = by_name.iter().enumerate().map(|(index, (name, _))| (name.clone(), LayoutId(index))).collect();
+        let builder = LayoutBuilder { ids, messages: by_name.into_iter().map(|(_, message)| message).collect() };
+        let fields = builder.messages.iter().map(|message| builder.fields(message)).collect();
+        MessageLayouts { ids: builder.ids, fields }
     }
 
     /// `name` is the full name, with a dot in front.
@@ -72,16 +71,16 @@ impl Layouts {
 
     pub(super) fn field(&self, message: LayoutId, number: u64) -> Option<FieldLayout> {
         let fields = self.fields.get(message.0)?;
-        let place = fields.binary_search_by_key(&number, |(number, _)| *number).ok()?;
-        fields.get(place).map(|(_, layout)| *layout)
+        let index = fields.binary_search_by_key(&number, |(number, _)| *number).ok()?;
+        fields.get(index).map(|(_, layout)| *layout)
     }
 }
 
-fn collect<'d>(scope: &str, messages: &'d [DescriptorProto], named: &mut Vec<(String, &'d DescriptorProto)>) {
+fn collect<'d>(scope: &str, messages: &'d [DescriptorProto], by_name: &mut Vec<(String, &'d DescriptorProto)>) {
     for message in messages {
         let name = format!("{scope}.{}", message.name());
-        collect(&name, &message.nested_type, named);
-        named.push((name, message));
+        collect(&name, &message.nested_type, by_name);
+        by_name.push((name, message));
     }
 }
 
@@ -90,15 +89,16 @@ fn is_name(field: &FieldDescriptorProto) -> bool {
     NAME_WORDS.iter().any(|word| name.contains(word))
 }
 
-struct Known<'d> {
+struct LayoutBuilder<'d> {
     ids: HashMap<String, LayoutId>,
     messages: Vec<&'d DescriptorProto>,
 }
 
-impl Known<'_> {
+impl LayoutBuilder<'_> {
     fn fields(&self, message: &DescriptorProto) -> Vec<(u64, FieldLayout)> {
-        let numbered = |field: &FieldDescriptorProto| Some((u64::try_from(field.number()).ok()?, self.layout(field)?));
-        let mut fields: Vec<_> = message.field.iter().filter_map(numbered).collect();
+        let with_number =
+            |field: &FieldDescriptorProto| Some((u64::try_from(field.number()).ok()?, self.layout(field)?));
+        let mut fields: Vec<_> = message.field.iter().filter_map(with_number).collect();
         fields.sort_by_key(|(number, _)| *number);
         fields
     }
@@ -112,9 +112,9 @@ impl Known<'_> {
                 Some(FieldLayout::Message { layout, item_bytes })
             }
             Type::String if is_name(field) => Some(FieldLayout::Name { item_bytes: usize::from(is_list) * LIST_BYTES }),
-            Type::String | Type::Bytes => is_list.then_some(FieldLayout::Texts),
+            Type::String | Type::Bytes => is_list.then_some(FieldLayout::Strings),
             Type::Double | Type::Float | Type::Fixed32 | Type::Fixed64 | Type::Sfixed32 | Type::Sfixed64 => None,
-            _ => is_list.then_some(FieldLayout::Numbers),
+            _ => is_list.then_some(FieldLayout::Varints),
         }
     }
 

@@ -1,7 +1,7 @@
-//! Bounds the memory that a request takes once it is decoded, before any of it is.
+//! Limits the decoded size (footprint) of a request before it is decoded.
 //!
-//! An empty item of a list has two bytes on the wire, and up to hundreds in memory. So the size of a message says
-//! little. Each request passes through a scan that adds up the items of its lists, and keeps none of its bytes.
+//! An empty list item takes two bytes on the wire but up to hundreds in memory, so the encoded size is a poor bound. A
+//! streaming scan adds up the list items of each request without buffering it.
 
 mod layouts;
 mod scan;
@@ -16,17 +16,17 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::budget::{Account, Charge};
-pub(super) use layouts::{LayoutId, Layouts};
+use crate::budget::{MemoryAccount, MemoryCharge};
+pub(super) use layouts::{LayoutId, MessageLayouts};
 use scan::FootprintScan;
 
 /// Maximum size of the lists of one decoded message. That is about two million names, or 200,000 grants.
 const FOOTPRINT_MAX: usize = 64 << 20;
 
-/// Returns the request with a body that fails if a message would take too much. The call holds its footprint in the
-/// budget for as long as it has the request's extensions.
-pub(super) fn bounded(mut request: Request<Body>, layouts: &Arc<Layouts>, layout: LayoutId) -> Request<Body> {
-    let charge = Arc::new(Charge::new(Account::of(request.extensions()), 0));
+/// Wraps the body so that it fails if a decoded message would be too large. The footprint stays charged to the memory
+/// budget as long as the request's extensions live.
+pub(super) fn limit(mut request: Request<Body>, layouts: &Arc<MessageLayouts>, layout: LayoutId) -> Request<Body> {
+    let charge = Arc::new(MemoryCharge::new(MemoryAccount::for_request(request.extensions()), 0));
     request.extensions_mut().insert(charge.clone());
     request.map(|body| Body::new(BoundedBody { body, scan: FootprintScan::new(layouts.clone(), layout), charge }))
 }
@@ -34,15 +34,15 @@ pub(super) fn bounded(mut request: Request<Body>, layouts: &Arc<Layouts>, layout
 struct BoundedBody {
     body: Body,
     scan: FootprintScan,
-    charge: Arc<Charge>,
+    charge: Arc<MemoryCharge>,
 }
 
 impl BoundedBody {
     fn admit(&mut self, data: &[u8]) -> Result<(), Status> {
         let footprint = self.scan.feed(data);
         if footprint > FOOTPRINT_MAX {
-            let why = format!("the request has too many items, or too long a name: more than {FOOTPRINT_MAX} bytes");
-            return Err(Status::resource_exhausted(why));
+            let reason = format!("the request has too many items, or too long a name: more than {FOOTPRINT_MAX} bytes");
+            return Err(Status::resource_exhausted(reason));
         }
         match self.charge.try_set(footprint) {
             true => Ok(()),

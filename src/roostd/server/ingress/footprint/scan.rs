@@ -1,27 +1,27 @@
-//! Follows gRPC's frames and the fields of their messages, in pieces of any size.
+//! An incremental scanner over gRPC frames and protobuf fields that estimates each message's decoded size.
 
 use std::sync::Arc;
 
 use roost_core::limits::MAX_NAME_BYTES;
 
-use super::layouts::{FieldLayout, LayoutId, Layouts, NUMBER_BYTES};
+use super::layouts::{FieldLayout, LayoutId, MessageLayouts, NUMBER_BYTES};
 
 const HEADER_BYTES: u32 = 5;
-/// A message this small cannot take much, and most are.
+/// Messages up to this size are skipped. They are the common case and cannot decode to much.
 const UNSCANNED_BYTES_MAX: u64 = 512;
-/// What a byte counts for once the scan cannot follow the message. The decoder may get further before it rejects it.
+/// Estimated memory per byte once the scanner cannot parse a message. The decoder may get further before it fails.
 const UNREADABLE_FACTOR: usize = 256;
 /// The decoder's own limit.
 const DEPTH_MAX: usize = 100;
 
-/// What the next bytes are.
+/// What the scanner expects next.
 #[derive(Clone, Copy, Debug)]
-enum Expected {
+enum ScanState {
     Header,
     Tag,
-    Number,
+    Varint,
     Length(Option<FieldLayout>),
-    /// Each of these runs lasts up to a place in the stream.
+    /// These three states last until the given stream offset.
     Skipped(u64),
     Packed(u64),
     Unreadable(u64),
@@ -29,20 +29,19 @@ enum Expected {
 
 /// Estimates the memory of the lists in each message of a request.
 pub(super) struct FootprintScan {
-    layouts: Arc<Layouts>,
+    layouts: Arc<MessageLayouts>,
     request: LayoutId,
-    /// The number of bytes so far.
-    place: u64,
-    expected: Expected,
-    /// The header or the number that is being read, and how many bytes of it have come.
+    offset: u64,
+    state: ScanState,
+    /// The partially read header or varint, and how many of its bytes have been read.
     value: u64,
     value_bytes: u32,
-    /// The open messages with their ends, the outermost first.
-    open: Vec<(LayoutId, u64)>,
+    /// The enclosing messages and their end offsets, outermost first.
+    stack: Vec<(LayoutId, u64)>,
     footprint: Footprint,
 }
 
-/// What is known of one message.
+/// The running totals of one message.
 #[derive(Clone, Copy, Default)]
 struct Footprint {
     list_bytes: usize,
@@ -51,7 +50,7 @@ struct Footprint {
 }
 
 impl Footprint {
-    /// A name that no valid request has counts once for each item, because a handler may copy it before it refuses it.
+    /// An overlong name counts once per item, because a handler may clone it that often before rejecting it.
     fn bytes(self) -> usize {
         let copies = self.longest_name.saturating_sub(MAX_NAME_BYTES).saturating_mul(self.items);
         self.list_bytes.saturating_add(copies)
@@ -59,128 +58,128 @@ impl Footprint {
 }
 
 impl FootprintScan {
-    pub fn new(layouts: Arc<Layouts>, request: LayoutId) -> Self {
-        let (expected, footprint) = (Expected::Header, Footprint::default());
-        FootprintScan { layouts, request, place: 0, expected, value: 0, value_bytes: 0, open: Vec::new(), footprint }
+    pub fn new(layouts: Arc<MessageLayouts>, request: LayoutId) -> Self {
+        let (state, footprint) = (ScanState::Header, Footprint::default());
+        FootprintScan { layouts, request, offset: 0, state, value: 0, value_bytes: 0, stack: Vec::new(), footprint }
     }
 
     /// Returns the largest footprint so far of the messages that these bytes belong to.
     pub fn feed(&mut self, mut data: &[u8]) -> usize {
         let mut largest = 0;
         while !data.is_empty() {
-            let taken = self.take(data);
-            data = data.get(taken..).unwrap_or_default();
+            let consumed = self.consume(data);
+            data = data.get(consumed..).unwrap_or_default();
             largest = self.footprint.bytes().max(largest);
         }
         largest
     }
 
-    /// Returns the number of bytes that it has used.
-    fn take(&mut self, data: &[u8]) -> usize {
-        let (Expected::Skipped(end) | Expected::Packed(end) | Expected::Unreadable(end)) = self.expected else {
-            self.place += 1;
-            data.first().inspect(|byte| self.take_byte(**byte));
+    /// Returns the number of bytes consumed.
+    fn consume(&mut self, data: &[u8]) -> usize {
+        let (ScanState::Skipped(end) | ScanState::Packed(end) | ScanState::Unreadable(end)) = self.state else {
+            self.offset += 1;
+            data.first().inspect(|byte| self.consume_byte(**byte));
             return 1;
         };
-        let left = usize::try_from(end.saturating_sub(self.place)).unwrap_or(usize::MAX);
-        let run = data.get(..left).unwrap_or(data);
-        match self.expected {
-            Expected::Packed(_) => self.add(run.iter().filter(|byte| **byte < 0x80).count(), NUMBER_BYTES),
-            Expected::Unreadable(_) => self.add(run.len(), UNREADABLE_FACTOR),
+        let remaining = usize::try_from(end.saturating_sub(self.offset)).unwrap_or(usize::MAX);
+        let run = data.get(..remaining).unwrap_or(data);
+        match self.state {
+            ScanState::Packed(_) => self.add(run.iter().filter(|byte| **byte < 0x80).count(), NUMBER_BYTES),
+            ScanState::Unreadable(_) => self.add(run.len(), UNREADABLE_FACTOR),
             _ => {}
         }
-        self.place += run.len() as u64;
-        if self.place >= end {
+        self.offset += run.len() as u64;
+        if self.offset >= end {
             self.end_field();
         }
         run.len()
     }
 
-    fn take_byte(&mut self, byte: u8) {
-        if matches!(self.expected, Expected::Header) {
-            return self.take_header(byte);
+    fn consume_byte(&mut self, byte: u8) {
+        if matches!(self.state, ScanState::Header) {
+            return self.consume_header(byte);
         }
         self.value |= u64::from(byte & 0x7f).checked_shl(7 * self.value_bytes).unwrap_or(0);
         self.value_bytes += 1;
         if byte < 0x80 {
             let value = self.take_value();
-            match self.expected {
-                Expected::Tag => self.begin_field(value),
-                Expected::Length(field) => self.begin_content(field, value),
+            match self.state {
+                ScanState::Tag => self.begin_field(value),
+                ScanState::Length(field) => self.begin_content(field, value),
                 _ => return self.end_field(),
             }
         }
-        let is_inside = matches!(self.expected, Expected::Number | Expected::Length(_)) || self.value_bytes > 0;
-        if is_inside && (self.value_bytes >= 10 || self.place >= self.innermost_end()) {
-            self.give_up();
+        let is_mid_field = matches!(self.state, ScanState::Varint | ScanState::Length(_)) || self.value_bytes > 0;
+        if is_mid_field && (self.value_bytes >= 10 || self.offset >= self.innermost_end()) {
+            self.mark_unreadable();
         }
     }
 
-    fn take_header(&mut self, byte: u8) {
+    fn consume_header(&mut self, byte: u8) {
         self.value = self.value << 8 | u64::from(byte);
         self.value_bytes += 1;
         if self.value_bytes < HEADER_BYTES {
             return;
         }
         let length = self.take_value() & u64::from(u32::MAX);
-        let end = self.place + length;
+        let end = self.offset + length;
         self.footprint = Footprint::default();
         if length <= UNSCANNED_BYTES_MAX {
-            self.expected = Expected::Skipped(end);
+            self.state = ScanState::Skipped(end);
         } else {
-            self.open.push((self.request, end));
-            self.expected = Expected::Tag;
+            self.stack.push((self.request, end));
+            self.state = ScanState::Tag;
         }
     }
 
     fn begin_field(&mut self, tag: u64) {
-        let field = self.open.last().and_then(|(message, _)| self.layouts.field(*message, tag >> 3));
+        let field = self.stack.last().and_then(|(message, _)| self.layouts.field(*message, tag >> 3));
         match tag & 7 {
             0 => {
-                self.add(usize::from(matches!(field, Some(FieldLayout::Numbers))), NUMBER_BYTES);
-                self.expected = Expected::Number;
+                self.add(usize::from(matches!(field, Some(FieldLayout::Varints))), NUMBER_BYTES);
+                self.state = ScanState::Varint;
             }
             1 => self.begin_content(None, 8),
-            2 => self.expected = Expected::Length(field),
+            2 => self.state = ScanState::Length(field),
             5 => self.begin_content(None, 4),
-            _ => self.give_up(),
+            _ => self.mark_unreadable(),
         }
     }
 
     fn begin_content(&mut self, field: Option<FieldLayout>, length: u64) {
-        let end = self.place.saturating_add(length);
-        if end > self.innermost_end() || self.open.len() > DEPTH_MAX {
-            return self.give_up();
+        let end = self.offset.saturating_add(length);
+        if end > self.innermost_end() || self.stack.len() > DEPTH_MAX {
+            return self.mark_unreadable();
         }
         let item_bytes = field.map_or(0, FieldLayout::item_bytes);
         self.add(usize::from(item_bytes > 0), item_bytes);
         match field {
             Some(FieldLayout::Message { layout, .. }) => {
-                self.open.push((layout, end));
+                self.stack.push((layout, end));
                 self.end_field();
             }
-            Some(FieldLayout::Numbers) => self.expected = Expected::Packed(end),
+            Some(FieldLayout::Varints) => self.state = ScanState::Packed(end),
             Some(FieldLayout::Name { .. }) => {
                 let length = usize::try_from(length).unwrap_or(usize::MAX);
                 self.footprint.longest_name = self.footprint.longest_name.max(length);
-                self.expected = Expected::Skipped(end);
+                self.state = ScanState::Skipped(end);
             }
-            Some(FieldLayout::Texts) | None => self.expected = Expected::Skipped(end),
+            Some(FieldLayout::Strings) | None => self.state = ScanState::Skipped(end),
         }
     }
 
     fn end_field(&mut self) {
-        while self.open.pop_if(|(_, end)| *end <= self.place).is_some() {}
-        self.expected = if self.open.is_empty() { Expected::Header } else { Expected::Tag };
+        while self.stack.pop_if(|(_, end)| *end <= self.offset).is_some() {}
+        self.state = if self.stack.is_empty() { ScanState::Header } else { ScanState::Tag };
     }
 
-    fn give_up(&mut self) {
+    fn mark_unreadable(&mut self) {
         self.take_value();
-        self.expected = Expected::Unreadable(self.open.first().map_or(self.place, |(_, end)| *end));
+        self.state = ScanState::Unreadable(self.stack.first().map_or(self.offset, |(_, end)| *end));
     }
 
     fn innermost_end(&self) -> u64 {
-        self.open.last().map_or(self.place, |(_, end)| *end)
+        self.stack.last().map_or(self.offset, |(_, end)| *end)
     }
 
     fn take_value(&mut self) -> u64 {
@@ -207,22 +206,22 @@ mod tests {
 
     use super::*;
 
-    static LAYOUTS: LazyLock<Arc<Layouts>> =
-        LazyLock::new(|| Arc::new(Layouts::new(&FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap())));
+    static LAYOUTS: LazyLock<Arc<MessageLayouts>> =
+        LazyLock::new(|| Arc::new(MessageLayouts::new(&FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap())));
 
-    fn framed(message: &[u8]) -> Vec<u8> {
+    fn frame(message: &[u8]) -> Vec<u8> {
         [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), message].concat()
     }
 
-    fn footprint(name: &str, stream: &[u8], piece: usize) -> usize {
+    fn footprint(name: &str, stream: &[u8], chunk: usize) -> usize {
         let layout = LAYOUTS.id(&format!(".milvus.proto.milvus.{name}")).unwrap();
         let mut scan = FootprintScan::new(LAYOUTS.clone(), layout);
-        stream.chunks(piece).map(|piece| scan.feed(piece)).max().unwrap_or(0)
+        stream.chunks(chunk).map(|chunk| scan.feed(chunk)).max().unwrap_or(0)
     }
 
     #[allow(deprecated, reason = "clients may still send the field")]
     fn names(count: usize) -> Vec<u8> {
-        framed(
+        frame(
             &ShowCollectionsRequest { collection_names: vec![String::new(); count], ..Default::default() }
                 .encode_to_vec(),
         )
@@ -232,10 +231,10 @@ mod tests {
     fn items_count_with_their_size_in_memory() {
         assert_eq!(footprint("ShowCollectionsRequest", &names(1000), 7), 1000 * size_of::<String>());
         let pairs = AlterCollectionRequest { properties: vec![KeyValuePair::default(); 1000], ..Default::default() };
-        let pairs = framed(&pairs.encode_to_vec());
+        let pairs = frame(&pairs.encode_to_vec());
         assert_eq!(footprint("AlterCollectionRequest", &pairs, 7), 1000 * size_of::<KeyValuePair>());
         let ids = GetFlushStateRequest { segment_i_ds: (0..1000).collect(), ..Default::default() };
-        assert_eq!(footprint("GetFlushStateRequest", &framed(&ids.encode_to_vec()), 7), 1000 * size_of::<i64>());
+        assert_eq!(footprint("GetFlushStateRequest", &frame(&ids.encode_to_vec()), 7), 1000 * size_of::<i64>());
     }
 
     #[test]
@@ -243,7 +242,7 @@ mod tests {
         let with = |length: usize| {
             let (db_name, segment_i_ds) = ("d".repeat(length), (0..1000).collect());
             let request = GetFlushStateRequest { db_name, segment_i_ds, ..Default::default() };
-            footprint("GetFlushStateRequest", &framed(&request.encode_to_vec()), 7)
+            footprint("GetFlushStateRequest", &frame(&request.encode_to_vec()), 7)
         };
         assert_eq!(with(MAX_NAME_BYTES), with(0));
         assert_eq!(with(MAX_NAME_BYTES + 5000), with(0) + 1000 * 5000);
@@ -251,7 +250,7 @@ mod tests {
 
     #[test]
     fn a_group_does_not_hide_the_items_behind_it() {
-        let hidden = framed(&[&[0x7b, 0x7c], &names(1000)[5..]].concat());
+        let hidden = frame(&[&[0x7b, 0x7c], &names(1000)[5..]].concat());
         assert!(footprint("ShowCollectionsRequest", &hidden, 100) >= 1000 * size_of::<String>());
     }
 
@@ -259,10 +258,10 @@ mod tests {
         #[test]
         fn no_message_changes_the_count_of_the_next(
             junk in prop::collection::vec(prop_oneof![any::<u8>(), Just(0x0a), Just(0x08), 0..4_u8], 0..700),
-            piece in 1..2000_usize,
+            chunk in 1..2000_usize,
         ) {
-            let stream = [framed(&junk), framed(&[]), names(10_000)].concat();
-            prop_assert_eq!(footprint("ShowCollectionsRequest", &stream, piece), 10_000 * size_of::<String>());
+            let stream = [frame(&junk), frame(&[]), names(10_000)].concat();
+            prop_assert_eq!(footprint("ShowCollectionsRequest", &stream, chunk), 10_000 * size_of::<String>());
         }
     }
 }

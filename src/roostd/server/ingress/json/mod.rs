@@ -17,15 +17,15 @@ use prost_reflect::DescriptorPool;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 use roost_core::pb;
 use roost_core::rpc::json::JsonMethod;
-use roost_core::rpc::{Handling, HttpService, Middleware};
+use roost_core::rpc::{Dispatch, HttpService, Middleware};
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::ServiceExt;
 
-use super::anonymous::{LOGINS, read_login};
+use super::anonymous::{LOGIN_PATHS, read_login};
 use super::dispatch::Ingress;
-use crate::budget::{Account, Charge, Group};
-use crate::etcd::access::Guard;
+use crate::budget::{CallerGroup, MemoryAccount, MemoryCharge};
+use crate::etcd::access::EtcdGuard;
 use paths::PATHS;
 use request::Converter;
 
@@ -33,28 +33,29 @@ const PREFIX: &str = "/v3/";
 /// The prefix before etcd 3.4. etcd still accepts it.
 const OLD_PREFIX: &str = "/v3beta/";
 /// Packages of the etcd v3 API.
-const ETCD: [&str; 3] = ["etcdserverpb", "v3lockpb", "v3electionpb"];
+const ETCD_PACKAGES: [&str; 3] = ["etcdserverpb", "v3lockpb", "v3electionpb"];
 /// Packages with messages that the API's services use.
 const ETCD_MESSAGES: [&str; 2] = ["mvccpb", "authpb"];
 /// The prefix of HTTP headers that are metadata of the call.
-const METADATA: &str = "grpc-metadata-";
+const METADATA_PREFIX: &str = "grpc-metadata-";
 /// HTTP headers that are passed on to the call.
-const SHARED: [&str; 3] = ["authorization", "grpc-timeout", "traceparent"];
+const FORWARDED_HEADERS: [&str; 3] = ["authorization", "grpc-timeout", "traceparent"];
 
 /// Translates JSON requests into gRPC calls of the etcd API, and passes them to the ingress.
 pub struct JsonGateway {
     methods: HashMap<&'static str, Arc<JsonMethod>>,
     ingress: Arc<Ingress>,
-    guard: Guard,
+    guard: EtcdGuard,
     converter: Converter,
 }
 
 impl JsonGateway {
-    pub fn new(ingress: Arc<Ingress>, guard: Guard) -> Result<Arc<Self>, crate::server::Error> {
+    pub fn new(ingress: Arc<Ingress>, guard: EtcdGuard) -> Result<Arc<Self>, crate::server::ServerError> {
         // The descriptors of Milvus' messages would take megabytes of memory.
-        let of_etcd = |file: &FileDescriptorProto| ETCD.iter().chain(&ETCD_MESSAGES).any(|of| *of == file.package());
+        let is_etcd =
+            |file: &FileDescriptorProto| ETCD_PACKAGES.iter().chain(&ETCD_MESSAGES).any(|name| *name == file.package());
         let all = FileDescriptorSet::decode(pb::FILE_DESCRIPTOR_SET)?;
-        let file = all.file.into_iter().filter(of_etcd).collect();
+        let file = all.file.into_iter().filter(is_etcd).collect();
         let pool = DescriptorPool::from_file_descriptor_set(FileDescriptorSet { file })?;
         let method = |(path, service, name): &(&'static str, &str, &str)| {
             Some((*path, Arc::new(JsonMethod::find(&pool, service, name)?)))
@@ -65,61 +66,61 @@ impl JsonGateway {
 
     async fn serve(self: Arc<Self>, inner: impl HttpService, request: Request<Body>) -> Response<Body> {
         let path = request.uri().path();
-        let found = match path.strip_prefix(OLD_PREFIX) {
+        let method = match path.strip_prefix(OLD_PREFIX) {
             Some(rest) => self.methods.get(format!("{PREFIX}{rest}").as_str()),
             None => self.methods.get(path),
         };
-        let Some(method) = found else { return text(StatusCode::NOT_FOUND) };
+        let Some(method) = method else { return status_response(StatusCode::NOT_FOUND) };
         if request.method() != Method::POST {
-            return text(StatusCode::METHOD_NOT_ALLOWED);
+            return status_response(StatusCode::METHOD_NOT_ALLOWED);
         }
         if request.headers().contains_key(header::ORIGIN) && self.guard.is_open() {
             // Otherwise every web page that is open on this machine could write keys.
-            let why = "etcdserver: web pages may not call an API that requires no secret";
-            return reply::refusal(&Status::permission_denied(why));
+            let reason = "etcdserver: web pages may not call an API that requires no secret";
+            return reply::error_response(&Status::permission_denied(reason));
         }
-        let wrong = Arc::new(OnceLock::new());
-        let account = Account::of(request.extensions()).clone();
+        let parse_error = Arc::new(OnceLock::new());
+        let account = MemoryAccount::for_request(request.extensions()).clone();
         let (mut parts, body) = request.into_parts();
         parts.headers = metadata(&parts.headers);
-        let body = match self.convert(method, &parts.headers, &account, body, &wrong).await {
+        let body = match self.convert(method, &parts.headers, &account, body, &parse_error).await {
             Ok(body) => body,
-            Err(status) => return reply::refusal(&status),
+            Err(status) => return reply::error_response(&status),
         };
-        let Ok(target) = PathAndQuery::try_from(method.path()) else { return text(StatusCode::NOT_FOUND) };
+        let Ok(target) = PathAndQuery::try_from(method.path()) else { return status_response(StatusCode::NOT_FOUND) };
         parts.uri = Uri::from(target);
         parts.version = Version::HTTP_2;
-        let answer = match inner.oneshot(Request::from_parts(parts, body)).await {
-            Ok(answer) => answer,
+        let response = match inner.oneshot(Request::from_parts(parts, body)).await {
+            Ok(response) => response,
             Err(impossible) => match impossible {},
         };
-        match method.streams() {
-            true => reply::stream(method.clone(), answer, &account, &wrong).await,
-            false => reply::whole(method.clone(), answer, &account).await,
+        match method.is_streaming() {
+            true => reply::stream(method.clone(), response, &account, &parse_error).await,
+            false => reply::unary(method.clone(), response, &account).await,
         }
     }
 
-    /// Returns the body of the gRPC call. That of a caller without a token is not read: the ingress refuses the call.
+    /// Returns the gRPC request body. Without a valid token the body is not read, and the ingress rejects the call.
     async fn convert(
         &self,
         method: &Arc<JsonMethod>,
         metadata: &HeaderMap,
-        account: &Arc<Account>,
+        account: &Arc<MemoryAccount>,
         body: Body,
-        wrong: &Arc<OnceLock<Status>>,
+        parse_error: &Arc<OnceLock<Status>>,
     ) -> Result<Body, Status> {
-        if LOGINS.contains(&method.path().as_str()) {
+        if LOGIN_PATHS.contains(&method.path().as_str()) {
             let request = self.converter.convert(method, read_login(&self.ingress, body).await?).await?;
             return Ok(Body::new(http_body_util::Full::new(request)));
         }
         if self.guard.admit(metadata).is_err() {
             return Ok(Body::empty());
         }
-        account.move_to(Group::Milvus);
-        let (charge, converter) = (Charge::new(account, 0), self.converter.clone());
-        match method.client_streaming() {
-            true => Ok(request::stream(converter, method.clone(), body, charge, wrong.clone())),
-            false => request::whole(&converter, method, body, &charge).await,
+        account.move_to(CallerGroup::Milvus);
+        let (charge, converter) = (MemoryCharge::new(account, 0), self.converter.clone());
+        match method.is_client_streaming() {
+            true => Ok(request::stream(converter, method.clone(), body, charge, parse_error.clone())),
+            false => request::unary(&converter, method, body, &charge).await,
         }
     }
 }
@@ -128,9 +129,9 @@ impl JsonGateway {
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
-        let name = match name.as_str().strip_prefix(METADATA) {
-            Some(own) => HeaderName::try_from(own).ok(),
-            None => SHARED.contains(&name.as_str()).then(|| name.clone()),
+        let name = match name.as_str().strip_prefix(METADATA_PREFIX) {
+            Some(key) => HeaderName::try_from(key).ok(),
+            None => FORWARDED_HEADERS.contains(&name.as_str()).then(|| name.clone()),
         };
         if let Some(name) = name {
             metadata.append(name, value.clone());
@@ -142,9 +143,9 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
 }
 
 /// Returns a response with the name of its status as text.
-fn text(status: StatusCode) -> Response<Body> {
-    let words = format!("{}\n", status.canonical_reason().unwrap_or_default());
-    let mut response = Response::new(Body::new(http_body_util::Full::new(bytes::Bytes::from(words))));
+fn status_response(status: StatusCode) -> Response<Body> {
+    let text = format!("{}\n", status.canonical_reason().unwrap_or_default());
+    let mut response = Response::new(Body::new(http_body_util::Full::new(bytes::Bytes::from(text))));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     response
@@ -155,33 +156,33 @@ fn text(status: StatusCode) -> Response<Body> {
 pub struct JsonLayer(pub Option<Arc<JsonGateway>>);
 
 impl Middleware for JsonLayer {
-    fn handle(&self, inner: &impl HttpService, request: Request<Body>) -> Handling {
+    fn handle(&self, inner: &impl HttpService, request: Request<Body>) -> Dispatch {
         let path = request.uri().path();
         if !path.starts_with(PREFIX) && !path.starts_with(OLD_PREFIX) {
-            return Handling::Pass(request);
+            return Dispatch::Pass(request);
         }
         let (gateway, inner) = (self.0.clone(), inner.clone());
-        Handling::Answer(Box::pin(async move {
+        Dispatch::Respond(Box::pin(async move {
             match gateway {
                 Some(gateway) => gateway.serve(inner, request).await,
-                None => reply::refusal(&Status::new(Code::Unimplemented, OFF)),
+                None => reply::error_response(&Status::new(Code::Unimplemented, API_DISABLED)),
             }
         }))
     }
 }
 
-const OFF: &str = "the etcd API is off at this node: etcd.enabled turns it on";
+const API_DISABLED: &str = "the etcd API is off at this node: etcd.enabled turns it on";
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::super::methods::Methods;
+    use super::super::methods::MethodRegistry;
     use super::*;
 
     #[test]
     fn every_call_of_the_api_has_a_path() {
-        let methods = Methods::known().unwrap();
+        let methods = MethodRegistry::for_tests().unwrap();
         let known: BTreeSet<String> =
             methods.iter().filter(|(_, method)| method.etcd.is_some()).map(|(path, _)| path.to_owned()).collect();
         let reached: BTreeSet<String> = PATHS.iter().map(|(_, service, name)| format!("/{service}/{name}")).collect();

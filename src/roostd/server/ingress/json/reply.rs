@@ -1,4 +1,4 @@
-//! Converts the replies of gRPC to JSON. A reply counts in the budget while it is converted.
+//! Converts gRPC replies to JSON. A reply is charged to the memory budget during the conversion.
 
 use std::sync::{Arc, OnceLock};
 
@@ -6,30 +6,33 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
-use roost_core::rpc::fields::FRAME_HEADER;
+use roost_core::rpc::fields::FRAME_HEADER_LEN;
 use roost_core::rpc::json::JsonMethod;
 use serde_json::json;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::budget::{Account, Charge};
+use crate::budget::{MemoryAccount, MemoryCharge};
 use crate::etcd::error::TOO_MANY_REQUESTS;
 
 /// Longer replies take milliseconds to convert, so a blocking thread converts them.
-const LONG_REPLY_BYTES: usize = 1 << 20;
+const LARGE_REPLY_BYTES: usize = 1 << 20;
 
-/// Converts the response of a call with one reply.
-pub(super) async fn whole(method: Arc<JsonMethod>, answer: Response<Body>, account: &Arc<Account>) -> Response<Body> {
-    let mut replies = Replies::of(answer, account);
+pub(super) async fn unary(
+    method: Arc<JsonMethod>,
+    response: Response<Body>,
+    account: &Arc<MemoryAccount>,
+) -> Response<Body> {
+    let mut replies = ReplyReader::new(response, account);
     let text = async {
-        let message = replies.next().await?.ok_or_else(broken_off)?;
+        let message = replies.next().await?.ok_or_else(truncated_error)?;
         // The status follows the reply.
         replies.next().await?;
-        write(&method, "", message, "").await
+        render(&method, "", message, "").await
     };
     match text.await {
-        Ok(text) => json(StatusCode::OK, Body::new(Full::new(text))),
-        Err(status) => refusal(&status),
+        Ok(text) => json_response(StatusCode::OK, Body::new(Full::new(text))),
+        Err(status) => error_response(&status),
     }
 }
 
@@ -37,40 +40,40 @@ pub(super) async fn whole(method: Arc<JsonMethod>, answer: Response<Body>, accou
 /// reply, so that an error before it determines the status.
 pub(super) async fn stream(
     method: Arc<JsonMethod>,
-    answer: Response<Body>,
-    account: &Arc<Account>,
-    wrong: &OnceLock<Status>,
+    response: Response<Body>,
+    account: &Arc<MemoryAccount>,
+    parse_error: &OnceLock<Status>,
 ) -> Response<Body> {
-    let mut lines = Lines { method, replies: Replies::of(answer, account) };
+    let mut lines = LineReader { method, replies: ReplyReader::new(response, account) };
     let first = lines.next().await;
-    if let Some(status) = wrong.get() {
-        return refusal(status);
+    if let Some(status) = parse_error.get() {
+        return error_response(status);
     }
     let first = match first {
         Ok(first) => first,
-        Err(status) => return json(http_status(status.code()), Body::new(Full::new(last_line(&status)))),
+        Err(status) => return json_response(http_status(status.code()), Body::new(Full::new(error_line(&status)))),
     };
     let rest = futures::stream::unfold(Some(lines), async |lines| {
         let mut lines = lines?;
         match lines.next().await {
             Ok(line) => Some((line?, Some(lines))),
-            Err(status) => Some((last_line(&status), None)),
+            Err(status) => Some((error_line(&status), None)),
         }
     });
     let all = futures::StreamExt::chain(futures::stream::iter(first), rest);
     let frames = futures::StreamExt::map(all, |line| Ok::<_, Status>(Frame::data(line)));
-    json(StatusCode::OK, Body::new(StreamBody::new(frames)))
+    json_response(StatusCode::OK, Body::new(StreamBody::new(frames)))
 }
 
 /// Returns etcd's response for a gRPC status.
-pub(super) fn refusal(status: &Status) -> Response<Body> {
+pub(super) fn error_response(status: &Status) -> Response<Body> {
     let (code, message) = (status.code() as i32, status.message());
     let text = json!({ "error": message, "code": code, "message": message }).to_string();
-    json(http_status(status.code()), Body::new(Full::new(Bytes::from(text))))
+    json_response(http_status(status.code()), Body::new(Full::new(Bytes::from(text))))
 }
 
 /// Returns the last line of a stream that fails.
-fn last_line(status: &Status) -> Bytes {
+fn error_line(status: &Status) -> Bytes {
     let http = http_status(status.code());
     let error = json!({
         "grpc_code": status.code() as i32,
@@ -81,7 +84,7 @@ fn last_line(status: &Status) -> Bytes {
     Bytes::from(json!({ "error": error }).to_string())
 }
 
-fn json(status: StatusCode, body: Body) -> Response<Body> {
+fn json_response(status: StatusCode, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -106,78 +109,83 @@ fn http_status(code: Code) -> StatusCode {
     }
 }
 
-fn broken_off() -> Status {
+fn truncated_error() -> Status {
     Status::unavailable("etcdserver: the answer broke off")
 }
 
-/// Converts a reply, and puts it between two texts.
-async fn write(method: &Arc<JsonMethod>, before: &str, message: Bytes, behind: &str) -> Result<Bytes, Status> {
-    let long = message.len() > LONG_REPLY_BYTES;
-    let mut text = before.as_bytes().to_vec();
-    let (method, behind) = (method.clone(), behind.to_owned());
-    let write = move || {
-        method.reply(message, &mut text).map_err(Status::internal)?;
-        text.extend_from_slice(behind.as_bytes());
+/// Renders a reply as JSON between `prefix` and `suffix`.
+async fn render(method: &Arc<JsonMethod>, prefix: &str, message: Bytes, suffix: &str) -> Result<Bytes, Status> {
+    let is_large = message.len() > LARGE_REPLY_BYTES;
+    let mut text = prefix.as_bytes().to_vec();
+    let (method, suffix) = (method.clone(), suffix.to_owned());
+    let render = move || {
+        method.reply_to_json(message, &mut text).map_err(Status::internal)?;
+        text.extend_from_slice(suffix.as_bytes());
         Ok(Bytes::from(text))
     };
-    match long {
-        true => tokio::task::spawn_blocking(write).await.unwrap_or_else(|_| Err(broken_off())),
-        false => write(),
+    match is_large {
+        true => tokio::task::spawn_blocking(render).await.unwrap_or_else(|_| Err(truncated_error())),
+        false => render(),
     }
 }
 
-struct Lines {
+struct LineReader {
     method: Arc<JsonMethod>,
-    replies: Replies,
+    replies: ReplyReader,
 }
 
-impl Lines {
+impl LineReader {
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let Some(message) = self.replies.next().await? else { return Ok(None) };
-        write(&self.method, "{\"result\":", message, "}\n").await.map(Some)
+        render(&self.method, "{\"result\":", message, "}\n").await.map(Some)
     }
 }
 
 /// The messages of a reply's body.
-struct Replies {
+struct ReplyReader {
     /// The status of a response without a body.
-    refused: Option<Status>,
+    error: Option<Status>,
     body: Body,
     buffer: BytesMut,
-    /// For the last message and its JSON.
-    charge: Charge,
+    /// Covers the latest message and its JSON form.
+    charge: MemoryCharge,
 }
 
-impl Replies {
-    fn of(answer: Response<Body>, account: &Arc<Account>) -> Self {
-        let (parts, body) = answer.into_parts();
-        Replies { refused: refused(&parts.headers), body, buffer: BytesMut::new(), charge: Charge::new(account, 0) }
+impl ReplyReader {
+    fn new(response: Response<Body>, account: &Arc<MemoryAccount>) -> Self {
+        let (parts, body) = response.into_parts();
+        ReplyReader {
+            error: error_status(&parts.headers),
+            body,
+            buffer: BytesMut::new(),
+            charge: MemoryCharge::new(account, 0),
+        }
     }
 
     /// Returns `None` at the end of a successful call.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        if let Some(status) = self.refused.take() {
+        if let Some(status) = self.error.take() {
             return Err(status);
         }
         loop {
-            if let Some(&[_, length @ ..]) = self.buffer.first_chunk::<FRAME_HEADER>() {
+            if let Some(&[_, length @ ..]) = self.buffer.first_chunk::<FRAME_HEADER_LEN>() {
                 let length = u32::from_be_bytes(length) as usize;
                 if !self.charge.try_set(2 * length) {
                     return Err(TOO_MANY_REQUESTS.status());
                 }
-                if self.buffer.len() - FRAME_HEADER >= length {
-                    self.buffer.advance(FRAME_HEADER);
+                if self.buffer.len() - FRAME_HEADER_LEN >= length {
+                    self.buffer.advance(FRAME_HEADER_LEN);
                     return Ok(Some(self.buffer.split_to(length).freeze()));
                 }
-                self.buffer.reserve(FRAME_HEADER + length - self.buffer.len());
+                self.buffer.reserve(FRAME_HEADER_LEN + length - self.buffer.len());
             }
             match self.body.frame().await {
                 None if self.buffer.is_empty() => return Ok(None),
-                None => return Err(broken_off()),
+                None => return Err(truncated_error()),
                 Some(frame) => match frame?.into_data() {
                     Ok(data) => self.buffer.extend_from_slice(&data),
                     Err(frame) => {
-                        if let Some(status) = frame.trailers_ref().and_then(refused) {
+                        if let Some(status) = frame.trailers_ref().and_then(error_status) {
                             return Err(status);
                         }
                     }
@@ -187,6 +195,6 @@ impl Replies {
     }
 }
 
-fn refused(headers: &HeaderMap) -> Option<Status> {
+fn error_status(headers: &HeaderMap) -> Option<Status> {
     Status::from_header_map(headers).filter(|status| status.code() != Code::Ok)
 }

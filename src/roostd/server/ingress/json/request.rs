@@ -1,16 +1,16 @@
-//! Converts JSON requests to the bodies of gRPC calls. Buffered JSON counts in the same budget as requests of gRPC.
+//! Converts JSON requests to gRPC request bodies. Buffered JSON is charged to the same budget as gRPC requests.
 
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
-use roost_core::rpc::json::{JsonMethod, JsonObjects};
+use roost_core::rpc::json::{JsonMethod, JsonSplitter};
 use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::budget::Charge;
+use crate::budget::MemoryCharge;
 use crate::etcd::error::{REQUEST_TOO_LARGE, STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
 use crate::limits;
 
@@ -18,11 +18,11 @@ use crate::limits;
 const JSON_BYTES_MAX: usize = limits::ETCD_MESSAGE_BYTES_MAX / 3 * 4;
 
 /// Longer requests may take milliseconds to convert, which would delay keep-alives on the same thread.
-const SHORT_BYTES_MAX: usize = 16 << 10;
-/// Long requests that are converted at the same time. Each may take forty times its size in memory.
+const INLINE_BYTES_MAX: usize = 16 << 10;
+/// Maximum number of concurrent large conversions. Each may take forty times its size in memory.
 const CONVERSIONS_MAX: usize = 2;
 
-/// Converts single requests, the long ones on threads that may block. Cheap to clone.
+/// Converts individual requests, using a blocking thread for large ones. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Converter(Arc<Semaphore>);
 
@@ -34,44 +34,43 @@ impl Default for Converter {
 
 impl Converter {
     pub(super) async fn convert(&self, method: &Arc<JsonMethod>, text: Bytes) -> Result<Bytes, Status> {
-        if text.len() <= SHORT_BYTES_MAX {
-            return method.request(&text).map_err(Status::invalid_argument);
+        if text.len() <= INLINE_BYTES_MAX {
+            return method.request_from_json(&text).map_err(Status::invalid_argument);
         }
-        let (turn, method) = (self.0.clone().acquire_owned().await.map_err(|_| STOPPED.status())?, method.clone());
-        // The thread keeps its turn even if the caller is gone.
-        let converting = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
-            method.request(&text)
+        let (permit, method) = (self.0.clone().acquire_owned().await.map_err(|_| STOPPED.status())?, method.clone());
+        // The thread holds the permit even if the caller disconnects.
+        let task = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            method.request_from_json(&text)
         });
-        converting.await.map_err(|_| STOPPED.status())?.map_err(Status::invalid_argument)
+        task.await.map_err(|_| STOPPED.status())?.map_err(Status::invalid_argument)
     }
 }
 
-/// Converts the body of a call with one request.
-pub(super) async fn whole(
+pub(super) async fn unary(
     converter: &Converter,
     method: &Arc<JsonMethod>,
     body: Body,
-    charge: &Charge,
+    charge: &MemoryCharge,
 ) -> Result<Body, Status> {
     let reading = read(body, charge);
-    let text = tokio::time::timeout(limits::CALL_TIME_DEFAULT, reading).await.map_err(|_| TIMEOUT.status())??;
+    let text = tokio::time::timeout(limits::CALL_TIMEOUT_DEFAULT, reading).await.map_err(|_| TIMEOUT.status())??;
     let request = converter.convert(method, text.into()).await?;
     Ok(Body::new(Full::new(request)))
 }
 
-async fn read(mut body: Body, charge: &Charge) -> Result<Vec<u8>, Status> {
+async fn read(mut body: Body, charge: &MemoryCharge) -> Result<Vec<u8>, Status> {
     let mut text = Vec::new();
     while let Some(frame) = body.frame().await {
         if let Ok(data) = frame?.into_data() {
             text.extend_from_slice(&data);
-            room(text.len(), charge)?;
+            reserve(text.len(), charge)?;
         }
     }
     Ok(text)
 }
 
-fn room(bytes: usize, charge: &Charge) -> Result<(), Status> {
+fn reserve(bytes: usize, charge: &MemoryCharge) -> Result<(), Status> {
     match bytes > JSON_BYTES_MAX {
         true => Err(REQUEST_TOO_LARGE.status()),
         false if charge.try_set(bytes) => Ok(()),
@@ -79,29 +78,30 @@ fn room(bytes: usize, charge: &Charge) -> Result<(), Status> {
     }
 }
 
-/// Converts the body of a call with a stream of requests. An invalid first request fails the call, with the reason in
-/// `wrong`. A later invalid one only ends the requests, as in etcd.
+/// Converts a client-streaming body. An invalid first request fails the call and sets `parse_error`. A later invalid
+/// request only ends the request stream, as in etcd.
 pub(super) fn stream(
     converter: Converter,
     method: Arc<JsonMethod>,
     body: Body,
-    charge: Charge,
-    wrong: Arc<OnceLock<Status>>,
+    charge: MemoryCharge,
+    parse_error: Arc<OnceLock<Status>>,
 ) -> Body {
-    let requests = Requests { converter, method, body, charge, objects: JsonObjects::default(), any: false };
+    let requests =
+        RequestReader { converter, method, body, charge, objects: JsonSplitter::default(), has_started: false };
     let frames = futures::stream::unfold(Some(requests), move |requests| {
-        let wrong = wrong.clone();
+        let parse_error = parse_error.clone();
         async move {
             let mut requests = requests?;
             match requests.next().await {
                 Ok(request) => {
-                    requests.any = true;
+                    requests.has_started = true;
                     Some((Ok(Frame::data(request?)), Some(requests)))
                 }
-                Err(_) if requests.any => None,
+                Err(_) if requests.has_started => None,
                 Err(status) => {
-                    // Nothing else sets it.
-                    let _ = wrong.set(status.clone());
+                    // This cannot fail, because there is no other writer.
+                    let _ = parse_error.set(status.clone());
                     Some((Err(status), None))
                 }
             }
@@ -110,28 +110,28 @@ pub(super) fn stream(
     Body::new(StreamBody::new(frames))
 }
 
-struct Requests {
+struct RequestReader {
     converter: Converter,
     method: Arc<JsonMethod>,
     body: Body,
-    charge: Charge,
-    objects: JsonObjects,
-    any: bool,
+    charge: MemoryCharge,
+    objects: JsonSplitter,
+    has_started: bool,
 }
 
-impl Requests {
+impl RequestReader {
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(object) = self.objects.take_next().map_err(Status::invalid_argument)? {
                 let request = self.converter.convert(&self.method, object).await?;
-                room(self.objects.len(), &self.charge)?;
+                reserve(self.objects.len(), &self.charge)?;
                 return Ok(Some(request));
             }
             match self.body.frame().await {
                 Some(frame) => {
                     if let Ok(data) = frame?.into_data() {
                         self.objects.push(&data);
-                        room(self.objects.len(), &self.charge)?;
+                        reserve(self.objects.len(), &self.charge)?;
                     }
                 }
                 None if self.objects.is_empty() => return Ok(None),

@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use tracing::Dispatch;
 use tracing::subscriber::NoSubscriber;
 
-use super::garbage::paused;
+use super::garbage::paused_collections;
 use super::*;
 
 const PAUSE: &str = "datacoord/garbage_collection/pause?pause_seconds=60";
@@ -14,17 +14,17 @@ async fn a_web_page_changes_nothing() {
     let nodes = cluster().await;
     for header in ["Origin: null", "Referer: http://page.test/", "Sec-Fetch-Site: cross-site", "User-Agent: Mozilla/5"]
     {
-        assert_refused(ask(&nodes[1], "GET", PAUSE, &format!("{header}\r\n"), "").await, 403, "browsers");
+        assert_rejected(http_request(&nodes[1], "GET", PAUSE, &format!("{header}\r\n"), "").await, 403, "browsers");
     }
-    assert!(paused(&nodes[0]).await.is_empty());
-    assert_eq!(ask(&nodes[1], "GET", PAUSE, "User-Agent: req/v3\r\n", "").await.0, 200);
-    assert_eq!(paused(&nodes[0]).await, [0]);
+    assert!(paused_collections(&nodes[0]).await.is_empty());
+    assert_eq!(http_request(&nodes[1], "GET", PAUSE, "User-Agent: req/v3\r\n", "").await.0, 200);
+    assert_eq!(paused_collections(&nodes[0]).await, [0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_body_has_a_limit() {
     let nodes = cluster().await;
-    assert_refused(ask(&nodes[1], "PUT", "data_gc", "", &" ".repeat((256 << 10) + 1)).await, 413, "at most");
+    assert_rejected(http_request(&nodes[1], "PUT", "data_gc", "", &" ".repeat((256 << 10) + 1)).await, 413, "at most");
 }
 
 #[derive(Clone, Default)]
@@ -73,7 +73,7 @@ fn the_audit_log_names_the_caller_and_its_proof() {
     let log = Log::default();
     log.runtime().block_on(async {
         let nodes = cluster().await;
-        assert_eq!(ask(&nodes[1], "GET", PAUSE, "Origin: null\r\n", "").await.0, 403);
+        assert_eq!(http_request(&nodes[1], "GET", PAUSE, "Origin: null\r\n", "").await.0, 403);
         let denied = log.line_with("outcome=\"denied\"").await;
         assert!(denied.contains("/management/datacoord/garbage_collection/pause"), "{denied}");
 

@@ -10,11 +10,17 @@ use serde_json::{Value, json};
 use super::*;
 
 /// Returns the status and the JSON of the answer to a request with these headers.
-pub(super) async fn ask(node: &Running, verb: &str, route: &str, headers: &str, body: &str) -> (u16, Value) {
+pub(super) async fn http_request(
+    node: &TestNode,
+    method: &str,
+    route: &str,
+    headers: &str,
+    body: &str,
+) -> (u16, Value) {
     let mut stream = TcpStream::connect(&node.http).await.unwrap();
     let length = body.len();
     let request = format!(
-        "{verb} /management/{route} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {length}\r\n\
+        "{method} /management/{route} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {length}\r\n\
          {headers}\r\n{body}"
     );
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -25,30 +31,30 @@ pub(super) async fn ask(node: &Running, verb: &str, route: &str, headers: &str, 
     (head.split(' ').nth(1).unwrap().parse().unwrap(), serde_json::from_str(body).unwrap())
 }
 
-pub(super) async fn send(node: &Running, verb: &str, route: &str, body: Value) -> (u16, Value) {
-    ask(node, verb, route, "", &body.to_string()).await
+pub(super) async fn send(node: &TestNode, method: &str, route: &str, body: Value) -> (u16, Value) {
+    http_request(node, method, route, "", &body.to_string()).await
 }
 
 /// Returns the answer to a GET, which must succeed.
-pub(super) async fn read(node: &Running, route: &str) -> Value {
-    let (status, answer) = ask(node, "GET", route, "", "").await;
-    assert_eq!(status, 200, "{route}: {answer}");
-    answer
+pub(super) async fn read(node: &TestNode, route: &str) -> Value {
+    let (status, body) = http_request(node, "GET", route, "", "").await;
+    assert_eq!(status, 200, "{route}: {body}");
+    body
 }
 
-pub(super) fn done() -> (u16, Value) {
+pub(super) fn success() -> (u16, Value) {
     (200, json!({ "msg": "OK" }))
 }
 
 #[track_caller]
-fn assert_refused((status, answer): (u16, Value), expected: u16, cause: &str) {
-    assert!(status == expected && answer["msg"].as_str().unwrap().contains(cause), "{status} {answer}, not {cause}");
+fn assert_rejected((status, body): (u16, Value), expected: u16, cause: &str) {
+    assert!(status == expected && body["msg"].as_str().unwrap().contains(cause), "{status} {body}, not {cause}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_refusal_names_its_cause() {
     let nodes = cluster().await;
-    for (verb, route, body, status, cause) in [
+    for (method, route, body, status, cause) in [
         ("POST", "wal/alter", r#"{"target_wal_name":"kafka"}"#, 501, "cannot change the log"),
         ("GET", "wal/alter", "", 405, "use POST"),
         ("GET", "stop?role=mixcoord", "", 501, "SIGTERM"),
@@ -75,23 +81,23 @@ async fn every_refusal_names_its_cause() {
         ("GET", "querycoord/transfer/channel?source_node_id=7&copy_mode=maybe", "", 400, "copy_mode"),
         ("PUT", "replica/loadconfig/compliance", "", 405, "use GET"),
     ] {
-        assert_refused(ask(&nodes[1], verb, route, "", body).await, status, cause);
+        assert_rejected(http_request(&nodes[1], method, route, "", body).await, status, cause);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_a_leader_is_not_ready() {
     let nodes = cluster().await;
-    assert_eq!(read(&nodes[1], "check/ready?role=mixcoord").await, done().1);
-    nodes[1].replica.follow(2, None);
-    assert_refused(ask(&nodes[1], "GET", "check/ready?role=mixcoord", "", "").await, 500, "no leader");
+    assert_eq!(read(&nodes[1], "check/ready?role=mixcoord").await, success().1);
+    nodes[1].raft.follow(2, None);
+    assert_rejected(http_request(&nodes[1], "GET", "check/ready?role=mixcoord", "", "").await, 500, "no leader");
 }
 
 /// A proxy of Milvus passes on what its coordinator answers.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_topology_has_every_member_also_one_that_cannot_be_asked() {
     let nodes = cluster().await;
-    nodes[0].replica.members.lock()[2].internal = "no address".into();
+    nodes[0].raft.members.lock()[2].internal = "no address".into();
     let request = GetMetricsRequest { request: r#"{"metric_type":"system_info"}"#.into(), ..Default::default() };
     let reply = nodes[0].rootcoord().await.get_metrics(request).await.unwrap().into_inner();
     let topology: Value = serde_json::from_str(&reply.response).unwrap();

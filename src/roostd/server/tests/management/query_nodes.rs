@@ -8,10 +8,10 @@ use super::*;
 
 const FORM: &str = "Content-Type: application/x-www-form-urlencoded\r\n";
 /// An empty distribution would make a script stop a node that may still serve.
-const UNHEARD: &str = "node 1 has not reported its data";
+const NOT_REPORTED: &str = "node 1 has not reported its data";
 
-/// Registers a query node as Milvus' do, and returns its address. The server there serves no call of a query node.
-async fn join(nodes: &[Running], id: i64) -> String {
+/// Registers a query node as Milvus does and returns its address, where no QueryNode method is implemented.
+async fn join(nodes: &[TestNode], id: i64) -> String {
     let node = &nodes[usize::try_from(id).unwrap()];
     let address = node.client.clone();
     LeaseClient::new(dial(&node.client).await).lease_grant(LeaseGrantRequest { id, ttl: 600 }).await.unwrap();
@@ -20,7 +20,7 @@ async fn join(nodes: &[Running], id: i64) -> String {
     let put = PutRequest { key: key.into(), value: value.to_string().into(), lease: id, ..PutRequest::default() };
     kv(node).await.put(put).await.unwrap();
     let listed = async {
-        while ask(node, "GET", &format!("batch/nodes/status?node_id={id}"), "", "").await.0 != 200 {
+        while http_request(node, "GET", &format!("batch/nodes/status?node_id={id}"), "", "").await.0 != 200 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -45,17 +45,17 @@ async fn query_nodes_are_listed_suspended_and_resumed() {
     };
     for route in ["batch/nodes/status", "streaming/nodes/status"] {
         for state in ["suspended", "active"] {
-            assert_eq!(send(follower, "PUT", route, json!({ "node_id": 1, "status": state })).await, done());
+            assert_eq!(send(follower, "PUT", route, json!({ "node_id": 1, "status": state })).await, success());
             assert_state(state).await;
         }
     }
-    assert_eq!(ask(follower, "POST", "querycoord/node/suspend", FORM, "node_id=1").await, done());
+    assert_eq!(http_request(follower, "POST", "querycoord/node/suspend", FORM, "node_id=1").await, success());
     assert_state("suspended").await;
-    assert_eq!(read(follower, "querycoord/node/resume?node_id=1").await, done().1);
+    assert_eq!(read(follower, "querycoord/node/resume?node_id=1").await, success().1);
     assert_state("active").await;
     let routes = ["batch/nodes/distribution?node_id=1", "querycoord/distribution/get?node_id=1"];
-    for answer in futures::future::join_all(routes.map(|route| ask(follower, "GET", route, "", ""))).await {
-        assert_refused(answer, 500, UNHEARD);
+    for answer in futures::future::join_all(routes.map(|route| http_request(follower, "GET", route, "", ""))).await {
+        assert_rejected(answer, 500, NOT_REPORTED);
     }
     assert_eq!(read(follower, "streaming/nodes").await["nodeInfos"][0]["ID"], 1, "it may hold channels");
 }
@@ -64,13 +64,13 @@ async fn query_nodes_are_listed_suspended_and_resumed() {
 async fn the_balance_of_segments_is_suspended_and_resumed() {
     let nodes = cluster().await;
     for status in ["suspended", "active"] {
-        // curl calls its JSON a form.
+        // curl labels JSON bodies as forms by default.
         let body = json!({ "status": status }).to_string();
-        assert_eq!(ask(&nodes[1], "PUT", "batch/balance/status", FORM, &body).await, done());
+        assert_eq!(http_request(&nodes[1], "PUT", "batch/balance/status", FORM, &body).await, success());
         assert_eq!(read(&nodes[2], "querycoord/balance/status").await, json!({ "msg": "OK", "status": status }));
     }
     for (route, status) in [("querycoord/balance/suspend", "suspended"), ("querycoord/balance/resume", "active")] {
-        assert_eq!(read(&nodes[1], route).await, done().1);
+        assert_eq!(read(&nodes[1], route).await, success().1);
         assert_eq!(read(&nodes[2], "batch/balance/status").await, json!({ "msg": "OK", "status": status }));
     }
 }
@@ -87,7 +87,7 @@ async fn querycoord_checks_each_transfer() {
             (json!({ "source_node_id": 1, "target_node_id": 7 }), "target node is invalid"),
             (json!({ "source_node_id": 1, "copy_mode": true }), copy),
         ] {
-            assert_refused(send(&nodes[1], "POST", route, body).await, 500, cause);
+            assert_rejected(send(&nodes[1], "POST", route, body).await, 500, cause);
         }
     }
     for (route, cause) in [
@@ -95,9 +95,9 @@ async fn querycoord_checks_each_transfer() {
         ("querycoord/transfer/segment?source_node_id=1&target_node_id=7", "target node is invalid"),
         ("querycoord/transfer/channel?source_node_id=1&copy_mode=true", copy),
         ("querycoord/distribution/check?source_node_id=1&target_node_id=7", "node not found[node=7]"),
-        ("querycoord/distribution/check?source_node_id=1&target_node_id=2", UNHEARD),
+        ("querycoord/distribution/check?source_node_id=1&target_node_id=2", NOT_REPORTED),
     ] {
-        assert_refused(ask(&nodes[1], "GET", route, "", "").await, 500, cause);
+        assert_rejected(http_request(&nodes[1], "GET", route, "", "").await, 500, cause);
     }
 }
 

@@ -1,11 +1,11 @@
-//! The path from the reports of nodes to the rates that proxies admit.
+//! Tests that node load reports determine the rate limits that are sent to proxies.
 
 use std::convert::Infallible;
 use std::future::Ready;
 use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
-use roost_core::quota::load::NodeLine;
+use roost_core::quota::load::NodeLoadInfo;
 use tonic::body::Body;
 use tonic::server::{Grpc, NamedService, UnaryService};
 use tonic_prost::ProstCodec;
@@ -54,21 +54,21 @@ impl UnaryService<GetMetricsRequest> for FakeNode {
     }
 }
 
-async fn report(node: &Running) -> Report {
+async fn report(node: &TestNode) -> QuotaReport {
     let answer = node.rootcoord().await.get_quota_metrics(GetQuotaMetricsRequest::default()).await.unwrap();
     serde_json::from_str(&answer.into_inner().metrics_info).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_node_stops_writes_to_its_collections_and_an_empty_one_lets_them_go_on() {
-    let quota: Quota = serde_yaml_ng::from_str("{enabled: true, collect_interval_ms: 20}").unwrap();
-    let nodes = cluster_limited(Some(Guard::open()), Security::default(), quota).await;
+    let quota: QuotaConfig = serde_yaml_ng::from_str("{enabled: true, collect_interval_ms: 20}").unwrap();
+    let nodes = cluster_with_quota(Some(EtcdGuard::open()), SecurityConfig::default(), quota).await;
     let mut client = nodes[1].milvus().await;
     for name in ["full", "other"] {
-        done(client.create_collection(new_collection(name))).await;
+        assert_ok(client.create_collection(new_collection(name))).await;
     }
     let id = client.describe_collection(describe("full")).await.unwrap().into_inner().collection_id;
-    let says = |used: u64| {
+    let metrics_json = |used: u64| {
         format!(
             "{{\"quota_metrics\":{{\"Hms\":{{\"memory\":1000,\"memory_usage\":{used}}},\
              \"Effect\":{{\"NodeID\":61,\"CollectionIDs\":[{id}]}}}}}}"
@@ -76,27 +76,30 @@ async fn a_full_node_stops_writes_to_its_collections_and_an_empty_one_lets_them_
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let said = Arc::new(Mutex::new(says(990)));
+    let metrics = Arc::new(Mutex::new(metrics_json(990)));
     let incoming = TcpListenerStream::new(listener);
-    tokio::spawn(Server::builder().add_service(FakeNode(said.clone())).serve_with_incoming(incoming));
+    tokio::spawn(Server::builder().add_service(FakeNode(metrics.clone())).serve_with_incoming(incoming));
     LeaseClient::new(dial(&nodes[0].client).await).lease_grant(LeaseGrantRequest { id: 61, ttl: 600 }).await.unwrap();
     put(&nodes[0], "querynode-61", &session("querynode", 61, &address), 61).await;
-    let (told, proxy) = serving().await;
+    let (told, proxy) = start_proxy().await;
     register(&nodes[0], 62, &proxy).await;
 
-    let codes = |told: &Told| {
+    let codes = |told: &ProxyRecorder| {
         let rates = told.rates.lock();
         let node = rates.as_ref()?.children.get(&1)?.children.get(&id)?.limiter.clone()?;
         let insert = node.rates.iter().find(|rate| rate.rt() == RateType::DmlInsert)?.r;
         Some((insert, node.codes))
     };
     let denied = (0.0, vec![common::ErrorCode::MemoryQuotaExhausted.into()]);
-    soon("a denial", || codes(&told) == Some(denied.clone())).await;
+    wait_until("a denial", || codes(&told) == Some(denied.clone())).await;
     // Every node returns what the leader denies.
-    let shown = report(&nodes[2]).await;
-    assert_eq!(shown.factors.iter().map(|line| (line.collection_id, line.factor)).collect::<Vec<_>>(), [(id, 0.0)]);
-    let full = |line: &NodeLine| line.id == 61 && line.role == "querynode" && line.memory_ratio == Some(0.99);
-    assert!(shown.loads.iter().any(full), "{:?}", shown.loads);
+    let quota_report = report(&nodes[2]).await;
+    assert_eq!(
+        quota_report.factors.iter().map(|line| (line.collection_id, line.factor)).collect::<Vec<_>>(),
+        [(id, 0.0)]
+    );
+    let full = |line: &NodeLoadInfo| line.id == 61 && line.role == "querynode" && line.memory_ratio == Some(0.99);
+    assert!(quota_report.loads.iter().any(full), "{:?}", quota_report.loads);
     for node in &nodes {
         let health = node.milvus().await.check_health(CheckHealthRequest {}).await.unwrap().into_inner();
         assert_eq!(health.quota_states, [i32::from(QuotaState::DenyToWrite)]);
@@ -104,13 +107,13 @@ async fn a_full_node_stops_writes_to_its_collections_and_an_empty_one_lets_them_
         assert!(health.reasons[0].starts_with("memory quota exceeded"), "{:?}", health.reasons);
     }
 
-    *said.lock() = says(500);
+    *metrics.lock() = metrics_json(500);
     let free = (f64::MAX, vec![]);
-    soon("writing goes on", || codes(&told) == Some(free.clone())).await;
+    wait_until("writing goes on", || codes(&told) == Some(free.clone())).await;
     assert!(report(&nodes[1]).await.factors.is_empty());
-    // The last report of a silent node stays valid for a while. The end of its session ends the report too.
-    *said.lock() = says(990);
-    soon("a denial again", || codes(&told) == Some(denied.clone())).await;
+    // An unresponsive node's last report stays valid for a while, but is dropped when its session ends.
+    *metrics.lock() = metrics_json(990);
+    wait_until("a denial again", || codes(&told) == Some(denied.clone())).await;
     leave(&nodes[0], 61).await;
-    soon("nobody is full", || codes(&told) == Some(free.clone())).await;
+    wait_until("nobody is full", || codes(&told) == Some(free.clone())).await;
 }

@@ -1,4 +1,4 @@
-//! Milvus' proxies of a cluster of three whole servers: real Proxy services that record the calls they receive.
+//! Tests of cache invalidation and rate limits, using fake Milvus proxies that record the calls they receive.
 
 mod loads;
 mod upgrade;
@@ -6,17 +6,17 @@ mod upgrade;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
-use roost_core::cluster::replica::Replica;
+use roost_core::cluster::raft_node::RaftNode;
 use roost_core::pb::etcd::api::lease_client::LeaseClient;
 use roost_core::pb::etcd::api::{DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
 use roost_core::pb::internal::{GetQuotaMetricsRequest, RateType};
 use roost_core::pb::milvus::ReleaseCollectionRequest;
 use roost_core::pb::proxy::proxy_server::{Proxy, ProxyServer};
 use roost_core::pb::proxy::*;
-use roost_core::proxies::ProxyLine;
-use roost_core::proxies::report::Report;
+use roost_core::proxies::ProxyStatus;
+use roost_core::proxies::report::QuotaReport;
 use roost_core::state::access::ROOT;
-use roost_core::testing::soon;
+use roost_core::testing::wait_until;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
@@ -26,22 +26,22 @@ use super::etcd::kv;
 use super::*;
 
 #[derive(Default)]
-struct Told {
+struct ProxyRecorder {
     lines: Mutex<Vec<String>>,
     rates: Mutex<Option<LimiterNode>>,
     /// The proxy answers that it is not ready.
     unready: AtomicBool,
     /// The proxy does not answer.
     hangs: AtomicBool,
-    /// Invalidations of collections wait for a lock, as in Milvus 3.0 during a description.
+    /// Collection invalidations block on a lock, as they do in Milvus 3.0 during DescribeCollection.
     is_locked: AtomicBool,
-    /// It has so many grants that reading them takes longer than other calls may.
+    /// The proxy has so many grants that reloading them exceeds the normal call timeout.
     has_many_grants: AtomicBool,
     introductions: Mutex<Vec<(String, String)>>,
 }
 
-impl Told {
-    async fn take<T>(&self, request: &Request<T>, line: String) -> Result<Response<common::Status>, Status> {
+impl ProxyRecorder {
+    async fn record<T>(&self, request: &Request<T>, line: String) -> Result<Response<common::Status>, Status> {
         if self.hangs.load(Ordering::Relaxed) {
             std::future::pending::<()>().await;
         }
@@ -56,20 +56,20 @@ impl Told {
     }
 
     /// Waits until the proxy has received this call.
-    async fn hears(&self, line: &str) {
-        soon(line, || self.lines.lock().iter().any(|told| told == line)).await;
+    async fn wait_for(&self, line: &str) {
+        wait_until(line, || self.lines.lock().iter().any(|recorder| recorder == line)).await;
     }
 
     fn count(&self, line: &str) -> usize {
-        self.lines.lock().iter().filter(|told| *told == line).count()
+        self.lines.lock().iter().filter(|recorder| *recorder == line).count()
     }
 
-    fn forget(&self) {
+    fn clear(&self) {
         self.lines.lock().clear();
     }
 }
 
-struct FakeProxy(Arc<Told>);
+struct FakeProxy(Arc<ProxyRecorder>);
 
 #[tonic::async_trait]
 impl Proxy for FakeProxy {
@@ -87,24 +87,24 @@ impl Proxy for FakeProxy {
         if self.0.is_locked.load(Ordering::Relaxed) {
             std::future::pending::<()>().await;
         }
-        let why = base.msg_type().as_str_name();
+        let reason = base.msg_type().as_str_name();
         let id = if message.collection_id == 0 { "-" } else { "id" };
-        let line = format!("{why} {}.{} {id} {}", message.db_name, message.collection_name, message.partition_name);
-        self.0.take(&request, line.trim_end().to_owned()).await
+        let line = format!("{reason} {}.{} {id} {}", message.db_name, message.collection_name, message.partition_name);
+        self.0.record(&request, line.trim_end().to_owned()).await
     }
 
     async fn invalidate_shard_leader_cache(
         &self,
         request: Request<InvalidateShardLeaderCacheRequest>,
     ) -> Result<Response<common::Status>, Status> {
-        self.0.take(&request, format!("leaders {:?}", request.get_ref().collection_i_ds)).await
+        self.0.record(&request, format!("leaders {:?}", request.get_ref().collection_i_ds)).await
     }
 
     async fn invalidate_credential_cache(
         &self,
         request: Request<InvalidateCredCacheRequest>,
     ) -> Result<Response<common::Status>, Status> {
-        self.0.take(&request, format!("user {}", request.get_ref().username)).await
+        self.0.record(&request, format!("user {}", request.get_ref().username)).await
     }
 
     async fn refresh_policy_info_cache(
@@ -112,16 +112,16 @@ impl Proxy for FakeProxy {
         request: Request<RefreshPolicyInfoCacheRequest>,
     ) -> Result<Response<common::Status>, Status> {
         if self.0.has_many_grants.load(Ordering::Relaxed) {
-            tokio::time::sleep(roost_core::limits::PROXY_CALL_WAIT + Duration::from_millis(300)).await;
+            tokio::time::sleep(roost_core::limits::PROXY_CALL_TIMEOUT + Duration::from_millis(300)).await;
         }
-        self.0.take(&request, format!("policy {}", request.get_ref().op_type)).await
+        self.0.record(&request, format!("policy {}", request.get_ref().op_type)).await
     }
 
     async fn set_rates(&self, request: Request<SetRatesRequest>) -> Result<Response<common::Status>, Status> {
         let tree = request.get_ref().root_limiter.clone();
         // A tree without databases only lifts earlier limits.
         let answer = match tree.as_ref().filter(|root| !root.children.is_empty()) {
-            Some(_) => self.0.take(&request, "rates".to_owned()).await,
+            Some(_) => self.0.record(&request, "rates".to_owned()).await,
             None => Ok(Response::new(common::Status::default())),
         };
         *self.0.rates.lock() = tree;
@@ -130,13 +130,13 @@ impl Proxy for FakeProxy {
 }
 
 /// Starts a proxy and returns it with its address.
-async fn serving() -> (Arc<Told>, String) {
+async fn start_proxy() -> (Arc<ProxyRecorder>, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let told = Arc::new(Told::default());
-    let service = ProxyServer::new(FakeProxy(told.clone()));
+    let recorder = Arc::new(ProxyRecorder::default());
+    let service = ProxyServer::new(FakeProxy(recorder.clone()));
     tokio::spawn(Server::builder().add_service(service).serve_with_incoming(TcpListenerStream::new(listener)));
-    (told, address)
+    (recorder, address)
 }
 
 fn session(role: &str, id: i64, address: &str) -> String {
@@ -147,32 +147,32 @@ fn session(role: &str, id: i64, address: &str) -> String {
 }
 
 /// Registers a proxy as Milvus does: by a key with a lease, whose id is the proxy's.
-pub(super) async fn register(node: &Running, id: i64, address: &str) {
+pub(super) async fn register(node: &TestNode, id: i64, address: &str) {
     // The creation of root invalidates whole caches, which would replace the single invalidations that tests expect.
-    let has_root = || node.replica.view().unwrap().access().user(ROOT).unwrap().is_some();
-    soon("root exists", has_root).await;
+    let has_root = || node.raft.view().unwrap().access().user(ROOT).unwrap().is_some();
+    wait_until("root exists", has_root).await;
     LeaseClient::new(dial(&node.client).await).lease_grant(LeaseGrantRequest { id, ttl: 600 }).await.unwrap();
     put(node, &format!("proxy-{id}"), &session("proxy", id, address), id).await;
 }
 
-async fn put(node: &Running, name: &str, value: &str, lease: i64) {
+async fn put(node: &TestNode, name: &str, value: &str, lease: i64) {
     let key = format!("by-dev/meta/session/{name}");
     let request = PutRequest { key: key.into(), value: value.into(), lease, ..Default::default() };
     kv(node).await.put(request).await.unwrap();
 }
 
-async fn leave(node: &Running, id: i64) {
+async fn leave(node: &TestNode, id: i64) {
     LeaseClient::new(dial(&node.client).await).lease_revoke(LeaseRevokeRequest { id }).await.unwrap();
 }
 
-async fn proxies(node: &Running) -> Vec<ProxyLine> {
+async fn proxies(node: &TestNode) -> Vec<ProxyStatus> {
     let answer =
         node.rootcoord().await.get_quota_metrics(GetQuotaMetricsRequest::default()).await.unwrap().into_inner();
-    serde_json::from_str::<Report>(&answer.metrics_info).unwrap().proxies
+    serde_json::from_str::<QuotaReport>(&answer.metrics_info).unwrap().proxies
 }
 
-/// Waits until exactly these are registered.
-async fn until_registered(node: &Running, ids: &[i64]) {
+/// Waits until exactly these proxies are registered.
+async fn wait_for_proxies(node: &TestNode, ids: &[i64]) {
     let waiting = async {
         while proxies(node).await.iter().map(|line| line.id).collect::<Vec<_>>() != ids {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -181,150 +181,151 @@ async fn until_registered(node: &Running, ids: &[i64]) {
     tokio::time::timeout(Duration::from_secs(30), waiting).await.unwrap();
 }
 
-async fn done(status: impl Future<Output = Result<Response<common::Status>, Status>>) {
+async fn assert_ok(status: impl Future<Output = Result<Response<common::Status>, Status>>) {
     assert_eq!(status.await.unwrap().into_inner(), common::Status::default());
 }
 
 /// Starts nodes that send proxies no rates between the invalidations.
-async fn without_quotas() -> Vec<Running> {
-    let off = Quota { enabled: Some(false), ..Quota::default() };
-    cluster_limited(Some(Guard::open()), Security { bcrypt_cost: 4, ..Security::default() }, off).await
+async fn without_quotas() -> Vec<TestNode> {
+    let off = QuotaConfig { enabled: Some(false), ..QuotaConfig::default() };
+    cluster_with_quota(Some(EtcdGuard::open()), SecurityConfig { bcrypt_cost: 4, ..SecurityConfig::default() }, off)
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalidations_reach_a_proxy_while_others_are_dead_or_not_ready() {
     let nodes = without_quotas().await;
     let mut client = nodes[2].milvus().await;
-    done(client.create_collection(new_collection("c"))).await;
-    done(client.create_database(CreateDatabaseRequest { db_name: "other".into(), ..Default::default() })).await;
-    let (unready, at) = serving().await;
+    assert_ok(client.create_collection(new_collection("c"))).await;
+    assert_ok(client.create_database(CreateDatabaseRequest { db_name: "other".into(), ..Default::default() })).await;
+    let (unready, at) = start_proxy().await;
     unready.unready.store(true, Ordering::Relaxed);
     register(&nodes[1], 11, &at).await;
     register(&nodes[1], 12, "127.0.0.1:1").await;
     register(&nodes[1], 13, "no address").await;
-    let (told, address) = serving().await;
+    let (recorder, address) = start_proxy().await;
     register(&nodes[1], 14, &address).await;
     // A proxy that registers must invalidate everything.
-    told.hears("DropDatabase default. -").await;
-    told.hears("policy 7").await;
-    told.hears("user root").await;
-    told.forget();
+    recorder.wait_for("DropDatabase default. -").await;
+    recorder.wait_for("policy 7").await;
+    recorder.wait_for("user root").await;
+    recorder.clear();
     let alias =
         |name: &str| CreateAliasRequest { alias: name.into(), collection_name: "c".into(), ..Default::default() };
-    done(client.create_alias(alias("a"))).await;
-    told.hears("AlterAlias default.a id").await;
-    done(client.drop_alias(DropAliasRequest { alias: "a".into(), ..Default::default() })).await;
-    told.hears("DropAlias default.a id").await;
+    assert_ok(client.create_alias(alias("a"))).await;
+    recorder.wait_for("AlterAlias default.a id").await;
+    assert_ok(client.drop_alias(DropAliasRequest { alias: "a".into(), ..Default::default() })).await;
+    recorder.wait_for("DropAlias default.a id").await;
     let partition = |name: &str| CreatePartitionRequest {
         collection_name: "c".into(),
         partition_name: name.into(),
         ..Default::default()
     };
-    done(client.create_partition(partition("p"))).await;
-    assert_eq!(told.count("CreatePartition default.c id p"), 1, "before its maker is answered");
+    assert_ok(client.create_partition(partition("p"))).await;
+    assert_eq!(recorder.count("CreatePartition default.c id p"), 1, "before its maker is answered");
     let rename = RenameCollectionRequest { old_name: "c".into(), new_name: "d".into(), ..Default::default() };
-    done(client.rename_collection(rename)).await;
-    told.hears("RenameCollection default.c id").await;
+    assert_ok(client.rename_collection(rename)).await;
+    recorder.wait_for("RenameCollection default.c id").await;
     let drop = DropCollectionRequest { collection_name: "d".into(), ..Default::default() };
-    done(client.drop_collection(drop)).await;
-    told.hears("DropCollection default.d id").await;
+    assert_ok(client.drop_collection(drop)).await;
+    recorder.wait_for("DropCollection default.d id").await;
     let user =
         CreateCredentialRequest { username: "alice".into(), password: "cGFzc3dvcmQ=".into(), ..Default::default() };
-    done(client.create_credential(user)).await;
-    told.hears("user alice").await;
-    told.hears("policy 7").await;
-    let shown: Vec<_> = told.introductions.lock().clone();
+    assert_ok(client.create_credential(user)).await;
+    recorder.wait_for("user alice").await;
+    recorder.wait_for("policy 7").await;
+    let shown: Vec<_> = recorder.introductions.lock().clone();
     assert!(shown.iter().all(|(cluster, id)| cluster == "by-dev" && id == "14"), "{shown:?}");
-    assert!(!told.lines.lock().iter().any(|line| line.starts_with("CreateCollection") || line == "rates"));
+    assert!(!recorder.lines.lock().iter().any(|line| line.starts_with("CreateCollection") || line == "rates"));
     // The other proxies still have pending invalidations, and the reason is shown.
-    until_registered(&nodes[0], &[11, 12, 13, 14]).await;
+    wait_for_proxies(&nodes[0], &[11, 12, 13, 14]).await;
     let lines = proxies(&nodes[0]).await;
     assert!(lines[2].error.is_some() && lines[2].stale > 0, "{lines:?}");
     assert_eq!((lines[3].stale, lines[3].error.as_deref(), lines[3].version.as_str()), (0, None, "2.6.18"));
     assert_eq!(unready.lines.lock().len(), 0);
     // The proxy receives all of them as soon as it answers, and the next change waits for it again.
     unready.unready.store(false, Ordering::Relaxed);
-    done(client.drop_database(DropDatabaseRequest { db_name: "other".into(), ..Default::default() })).await;
+    assert_ok(client.drop_database(DropDatabaseRequest { db_name: "other".into(), ..Default::default() })).await;
     assert!(unready.count("DropDatabase default. -") > 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_may_take_long_to_read_all_grants() {
     let nodes = without_quotas().await;
-    let (told, address) = serving().await;
-    told.has_many_grants.store(true, Ordering::Relaxed);
+    let (recorder, address) = start_proxy().await;
+    recorder.has_many_grants.store(true, Ordering::Relaxed);
     register(&nodes[0], 11, &address).await;
-    told.hears("policy 7").await;
+    recorder.wait_for("policy 7").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_waits_for_a_proxy_that_hangs_until_its_session_ends() {
     let nodes = without_quotas().await;
     let mut client = nodes[2].milvus().await;
-    done(client.create_collection(new_collection("c"))).await;
-    let (hanging, address) = serving().await;
+    assert_ok(client.create_collection(new_collection("c"))).await;
+    let (hanging, address) = start_proxy().await;
     register(&nodes[1], 11, &address).await;
-    hanging.hears("policy 7").await;
+    hanging.wait_for("policy 7").await;
     hanging.hangs.store(true, Ordering::Relaxed);
     let alias = CreateAliasRequest { alias: "a".into(), collection_name: "c".into(), ..Default::default() };
     let mut request = Request::new(alias.clone());
     request.set_timeout(Duration::from_secs(2));
     let status = client.create_alias(request).await.unwrap().into_inner();
     assert_eq!(status.reason, "proxy 11 has not confirmed it: the change is committed, but cannot be used yet");
-    tokio::join!(done(client.create_alias(alias)), leave(&nodes[0], 11));
+    tokio::join!(assert_ok(client.create_alias(alias)), leave(&nodes[0], 11));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_that_answers_other_calls_is_not_given_up() {
     let nodes = without_quotas().await;
     let mut client = nodes[0].milvus().await;
-    done(client.create_collection(new_collection("c"))).await;
-    let (locked, address) = serving().await;
+    assert_ok(client.create_collection(new_collection("c"))).await;
+    let (locked, address) = start_proxy().await;
     register(&nodes[0], 11, &address).await;
-    locked.hears("policy 7").await;
+    locked.wait_for("policy 7").await;
     locked.is_locked.store(true, Ordering::Relaxed);
     let mut request =
         Request::new(CreateAliasRequest { alias: "a".into(), collection_name: "c".into(), ..Default::default() });
-    request.set_timeout(roost_core::limits::PROXIES_CONFIRM_WAIT + Duration::from_secs(4));
+    request.set_timeout(roost_core::limits::PROXY_ACK_TIMEOUT + Duration::from_secs(4));
     assert_eq!(client.create_alias(request).await.unwrap().into_inner().code, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn creations_alterations_and_releases_reach_a_proxy_before_their_answers() {
     let nodes = without_quotas().await;
-    let (told, address) = serving().await;
+    let (recorder, address) = start_proxy().await;
     register(&nodes[0], 16, &address).await;
-    told.hears("policy 7").await;
+    recorder.wait_for("policy 7").await;
     let mut client = nodes[0].milvus().await;
-    done(client.create_database(CreateDatabaseRequest { db_name: "shelf".into(), ..Default::default() })).await;
-    assert_eq!(told.count("DropDatabase shelf. -"), 1);
-    done(client.create_collection(new_collection("c"))).await;
-    assert_eq!(told.count("RenameCollection default.c id"), 1);
+    assert_ok(client.create_database(CreateDatabaseRequest { db_name: "shelf".into(), ..Default::default() })).await;
+    assert_eq!(recorder.count("DropDatabase shelf. -"), 1);
+    assert_ok(client.create_collection(new_collection("c"))).await;
+    assert_eq!(recorder.count("RenameCollection default.c id"), 1);
     let properties = vec![KeyValuePair { key: "collection.ttl.seconds".into(), value: "60".into() }];
     let alter = AlterCollectionRequest { collection_name: "c".into(), properties, ..Default::default() };
-    done(client.alter_collection(alter)).await;
-    assert_eq!(told.count("AlterCollection default.c id"), 1);
-    assert_eq!(told.count("RenameCollection default.c id"), 2, "only this one discards a late description");
+    assert_ok(client.alter_collection(alter)).await;
+    assert_eq!(recorder.count("AlterCollection default.c id"), 1);
+    assert_eq!(recorder.count("RenameCollection default.c id"), 2, "only this one discards a late description");
 
     let id = client.describe_collection(describe("c")).await.unwrap().into_inner().collection_id;
     let leaders = format!("leaders [{id}]");
-    done(client.create_index(super::client_calls::create_index("c", "vector", "", &[]))).await;
-    done(client.load_collection(super::client_calls::load("c"))).await;
-    told.hears(&leaders).await;
-    told.forget();
+    assert_ok(client.create_index(super::client_calls::create_index("c", "vector", "", &[]))).await;
+    assert_ok(client.load_collection(super::client_calls::load("c"))).await;
+    recorder.wait_for(&leaders).await;
+    recorder.clear();
     let release = ReleaseCollectionRequest { collection_name: "c".into(), ..Default::default() };
-    done(client.release_collection(release)).await;
-    assert_eq!((told.count("ReleaseCollection . id"), told.count(&leaders)), (1, 1));
+    assert_ok(client.release_collection(release)).await;
+    assert_eq!((recorder.count("ReleaseCollection . id"), recorder.count(&leaders)), (1, 1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_coordinator_invalidates_caches_through_any_node() {
     let nodes = without_quotas().await;
-    let (told, address) = serving().await;
+    let (recorder, address) = start_proxy().await;
     register(&nodes[0], 17, &address).await;
-    told.hears("policy 7").await;
+    recorder.wait_for("policy 7").await;
     for (node, id) in nodes.iter().zip(1_i64..) {
-        told.forget();
+        recorder.clear();
         let request = |name: &str| InvalidateCollMetaCacheRequest {
             base: Some(common::MsgBase { msg_type: common::MsgType::LoadCollection.into(), ..Default::default() }),
             db_name: "sales".into(),
@@ -333,8 +334,8 @@ async fn a_coordinator_invalidates_caches_through_any_node() {
             partition_name: "p".into(),
         };
         let mut client = node.rootcoord().await;
-        done(client.invalidate_collection_meta_cache(request("books"))).await;
-        told.hears("LoadCollection sales.books id p").await;
+        assert_ok(client.invalidate_collection_meta_cache(request("books"))).await;
+        recorder.wait_for("LoadCollection sales.books id p").await;
         let refused = client.invalidate_collection_meta_cache(request(&"x".repeat(256))).await.unwrap().into_inner();
         assert_eq!(refused.code, 1102, "{}", refused.reason);
     }
@@ -343,30 +344,30 @@ async fn a_coordinator_invalidates_caches_through_any_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_invalidations_are_repeated_until_the_proxy_leaves() {
     let nodes = without_quotas().await;
-    let (told, address) = serving().await;
-    told.unready.store(true, Ordering::Relaxed);
+    let (recorder, address) = start_proxy().await;
+    recorder.unready.store(true, Ordering::Relaxed);
     register(&nodes[0], 21, &address).await;
-    until_registered(&nodes[0], &[21]).await;
+    wait_for_proxies(&nodes[0], &[21]).await;
     let failing = async || proxies(&nodes[0]).await.iter().any(|line| line.error.is_some());
     while !failing().await {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    told.unready.store(false, Ordering::Relaxed);
-    told.hears("DropDatabase default. -").await;
-    told.hears("policy 7").await;
+    recorder.unready.store(false, Ordering::Relaxed);
+    recorder.wait_for("DropDatabase default. -").await;
+    recorder.wait_for("policy 7").await;
     leave(&nodes[2], 21).await;
-    until_registered(&nodes[0], &[]).await;
-    told.forget();
+    wait_for_proxies(&nodes[0], &[]).await;
+    recorder.clear();
     // Another proxy receives the next change, and this one does not.
-    let (next, address) = serving().await;
+    let (next, address) = start_proxy().await;
     register(&nodes[0], 22, &address).await;
-    next.hears("policy 7").await;
+    next.wait_for("policy 7").await;
     let shelf = |db_name: &str| CreateDatabaseRequest { db_name: db_name.into(), ..Default::default() };
     let mut client = nodes[0].milvus().await;
-    done(client.create_database(shelf("shelf"))).await;
-    done(client.drop_database(DropDatabaseRequest { db_name: "shelf".into(), ..Default::default() })).await;
-    next.hears("DropDatabase shelf. -").await;
-    assert_eq!(told.lines.lock().len(), 0);
+    assert_ok(client.create_database(shelf("shelf"))).await;
+    assert_ok(client.drop_database(DropDatabaseRequest { db_name: "shelf".into(), ..Default::default() })).await;
+    next.wait_for("DropDatabase shelf. -").await;
+    assert_eq!(recorder.lines.lock().len(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -374,26 +375,26 @@ async fn the_next_leader_invalidates_everything_including_dropped_names() {
     let nodes = without_quotas().await;
     let mut client = nodes[0].milvus().await;
     for name in ["gone", "kept"] {
-        done(client.create_database(CreateDatabaseRequest { db_name: name.into(), ..Default::default() })).await;
+        assert_ok(client.create_database(CreateDatabaseRequest { db_name: name.into(), ..Default::default() })).await;
     }
-    let (told, address) = serving().await;
+    let (recorder, address) = start_proxy().await;
     register(&nodes[0], 31, &address).await;
-    told.hears("DropDatabase gone. -").await;
-    told.hears("policy 7").await;
+    recorder.wait_for("DropDatabase gone. -").await;
+    recorder.wait_for("policy 7").await;
     // The proxy accepts none of this from the current leader.
-    told.unready.store(true, Ordering::Relaxed);
+    recorder.unready.store(true, Ordering::Relaxed);
     let user =
         CreateCredentialRequest { username: "eve".into(), password: "cGFzc3dvcmQ=".into(), ..Default::default() };
-    done(client.create_credential(user)).await;
-    done(client.delete_credential(DeleteCredentialRequest { username: "eve".into(), ..Default::default() })).await;
-    done(client.drop_database(DropDatabaseRequest { db_name: "gone".into(), ..Default::default() })).await;
-    told.forget();
+    assert_ok(client.create_credential(user)).await;
+    assert_ok(client.delete_credential(DeleteCredentialRequest { username: "eve".into(), ..Default::default() })).await;
+    assert_ok(client.drop_database(DropDatabaseRequest { db_name: "gone".into(), ..Default::default() })).await;
+    recorder.clear();
     elect(&nodes, 2, 3);
-    told.unready.store(false, Ordering::Relaxed);
+    recorder.unready.store(false, Ordering::Relaxed);
     for line in ["DropDatabase gone. -", "DropDatabase kept. -", "DropDatabase default. -", "user eve", "policy 7"] {
-        told.hears(line).await;
+        recorder.wait_for(line).await;
     }
-    until_registered(&nodes[1], &[31]).await;
+    wait_for_proxies(&nodes[1], &[31]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -402,64 +403,69 @@ async fn a_proxy_of_3_0_forgets_the_shard_leaders_of_all_collections() {
     let mut client = nodes[0].milvus().await;
     let mut ids = Vec::new();
     for name in ["first", "second"] {
-        done(client.create_collection(new_collection(name))).await;
-        done(client.create_index(super::client_calls::create_index(name, "vector", "", &[]))).await;
-        done(client.load_collection(super::client_calls::load(name))).await;
+        assert_ok(client.create_collection(new_collection(name))).await;
+        assert_ok(client.create_index(super::client_calls::create_index(name, "vector", "", &[]))).await;
+        assert_ok(client.load_collection(super::client_calls::load(name))).await;
         ids.push(client.describe_collection(describe(name)).await.unwrap().into_inner().collection_id);
     }
     // An earlier leader may have failed before it told the proxy of this.
     let release = ReleaseCollectionRequest { collection_name: "second".into(), ..Default::default() };
-    done(client.release_collection(release)).await;
-    let (told, address) = serving().await;
+    assert_ok(client.release_collection(release)).await;
+    let (recorder, address) = start_proxy().await;
     LeaseClient::new(dial(&nodes[0].client).await).lease_grant(LeaseGrantRequest { id: 31, ttl: 600 }).await.unwrap();
     put(&nodes[0], "proxy-31", &session("proxy", 31, &address).replace("2.6.18", "3.0.0"), 31).await;
-    told.hears(&format!("leaders {ids:?}")).await;
+    recorder.wait_for(&format!("leaders {ids:?}")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_leased_sessions_of_our_own_proxies_count() {
     let nodes = without_quotas().await;
-    let (told, address) = serving().await;
+    let (recorder, address) = start_proxy().await;
     register(&nodes[0], 41, &address).await;
     put(&nodes[0], "proxy-42", "garbage", 41).await;
     put(&nodes[0], "proxy-43", &session("proxy", 43, &address), 0).await;
     put(&nodes[0], "querynode-44", &session("querynode", 44, &address), 41).await;
-    until_registered(&nodes[0], &[41]).await;
-    told.hears("policy 7").await;
+    wait_for_proxies(&nodes[0], &[41]).await;
+    recorder.wait_for("policy 7").await;
     // This cluster's own coordinator may be registered too. The proxies of another coordinator are ignored.
     put(&nodes[0], "rootcoord", &session("rootcoord", 1, &nodes[1].internal), 41).await;
-    until_registered(&nodes[0], &[41]).await;
+    wait_for_proxies(&nodes[0], &[41]).await;
     put(&nodes[0], "mixcoord", &session("mixcoord", 2, "elsewhere:53100"), 41).await;
-    until_registered(&nodes[0], &[]).await;
+    wait_for_proxies(&nodes[0], &[]).await;
     let gone = DeleteRangeRequest { key: "by-dev/meta/session/mixcoord".into(), ..Default::default() };
     kv(&nodes[0]).await.delete_range(gone).await.unwrap();
-    until_registered(&nodes[0], &[41]).await;
-    soon("a proxy that comes back forgets anew", || told.count("policy 7") > 1).await;
+    wait_for_proxies(&nodes[0], &[41]).await;
+    wait_until("a proxy that comes back forgets anew", || recorder.count("policy 7") > 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proxies_share_the_rates_and_learn_of_changes() {
     let yaml = "{enabled: true, collect_interval_ms: 100, dql: {enabled: true, search: {cluster: 100, database: 80}}}";
     let quota = serde_yaml_ng::from_str(yaml).unwrap();
-    let nodes = cluster_limited(Some(Guard::open()), Security { bcrypt_cost: 4, ..Security::default() }, quota).await;
+    let nodes = cluster_with_quota(
+        Some(EtcdGuard::open()),
+        SecurityConfig { bcrypt_cost: 4, ..SecurityConfig::default() },
+        quota,
+    )
+    .await;
     let mut client = nodes[1].milvus().await;
-    done(client.create_collection(new_collection("c"))).await;
+    assert_ok(client.create_collection(new_collection("c"))).await;
     let id = client.describe_collection(describe("c")).await.unwrap().into_inner().collection_id;
-    let (told, address) = serving().await;
+    let (recorder, address) = start_proxy().await;
     register(&nodes[0], 51, &address).await;
-    let rate = |told: &Told, path: &[i64], kind: RateType| {
-        let rates = told.rates.lock();
+    let rate = |recorder: &ProxyRecorder, path: &[i64], kind: RateType| {
+        let rates = recorder.rates.lock();
         let node = path.iter().try_fold(rates.as_ref()?, |node, id| node.children.get(id))?;
         node.limiter.as_ref()?.rates.iter().find(|rate| rate.rt() == kind).map(|rate| rate.r)
     };
-    soon("one has all of it", || rate(&told, &[], RateType::DqlSearch) == Some(100.0)).await;
-    assert_eq!(rate(&told, &[1], RateType::DqlSearch), Some(80.0));
-    assert_eq!(rate(&told, &[1, id], RateType::DdlFlush), Some(0.1));
-    assert_eq!(rate(&told, &[1, id], RateType::DmlInsert), Some(f64::MAX));
-    let (second, address) = serving().await;
+    wait_until("one has all of it", || rate(&recorder, &[], RateType::DqlSearch) == Some(100.0)).await;
+    assert_eq!(rate(&recorder, &[1], RateType::DqlSearch), Some(80.0));
+    assert_eq!(rate(&recorder, &[1, id], RateType::DdlFlush), Some(0.1));
+    assert_eq!(rate(&recorder, &[1, id], RateType::DmlInsert), Some(f64::MAX));
+    let (second, address) = start_proxy().await;
     register(&nodes[0], 52, &address).await;
-    soon("two have half each", || {
-        [&told, &second].iter().all(|told| rate(told, &[], RateType::DqlSearch) == Some(50.0))
+    wait_until("two have half each", || {
+        [&recorder, &second].iter().all(|recorder| rate(recorder, &[], RateType::DqlSearch) == Some(50.0))
     })
     .await;
     let property = |key: &str, value: &str| KeyValuePair { key: key.into(), value: value.into() };
@@ -468,38 +474,40 @@ async fn proxies_share_the_rates_and_learn_of_changes() {
         properties: vec![property("collection.insertRate.max.mb", "4")],
         ..Default::default()
     };
-    done(client.alter_collection(slower)).await;
-    soon("a collection's own rate", || rate(&second, &[1, id], RateType::DmlInsert) == Some(2_097_152.0)).await;
+    assert_ok(client.alter_collection(slower)).await;
+    wait_until("a collection's own rate", || rate(&second, &[1, id], RateType::DmlInsert) == Some(2_097_152.0)).await;
     let closed = AlterDatabaseRequest {
         db_name: "default".into(),
         properties: vec![property("database.force.deny.writing", "true")],
         ..Default::default()
     };
-    done(client.alter_database(closed)).await;
-    soon("a denied database", || rate(&told, &[1], RateType::DmlInsert) == Some(0.0)).await;
-    let rates = told.rates.lock().clone().unwrap();
+    assert_ok(client.alter_database(closed)).await;
+    wait_until("a denied database", || rate(&recorder, &[1], RateType::DmlInsert) == Some(0.0)).await;
+    let rates = recorder.rates.lock().clone().unwrap();
     assert_eq!(rates.children[&1].limiter.as_ref().unwrap().states, [i32::from(QuotaState::DenyToWrite)]);
-    done(client.drop_collection(DropCollectionRequest { collection_name: "c".into(), ..Default::default() })).await;
-    soon("a dropped collection", || rate(&told, &[1, id], RateType::DdlFlush).is_none()).await;
+    assert_ok(client.drop_collection(DropCollectionRequest { collection_name: "c".into(), ..Default::default() }))
+        .await;
+    wait_until("a dropped collection", || rate(&recorder, &[1, id], RateType::DdlFlush).is_none()).await;
     assert!(proxies(&nodes[2]).await.iter().all(|line| line.rates_set));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proxies_follow_the_main_switch_and_changed_rates() {
     let nodes = without_quotas().await;
-    let (told, address) = serving().await;
+    let (recorder, address) = start_proxy().await;
     register(&nodes[0], 53, &address).await;
-    let root = || told.rates.lock().clone().and_then(|root| root.limiter);
-    soon("the denials of an earlier leader are lifted", || root() == Some(Limiter::default())).await;
+    let root = || recorder.rates.lock().clone().and_then(|root| root.limiter);
+    wait_until("the denials of an earlier leader are lifted", || root() == Some(Limiter::default())).await;
 
     let set = |yaml: &str| reconfigure(&nodes, |config| config.quota = serde_yaml_ng::from_str(yaml).unwrap());
     set("{collect_interval_ms: 100, force_deny_writing: true}");
-    soon("a denial", || root().is_some_and(|root| root.states == [i32::from(QuotaState::DenyToWrite)])).await;
+    wait_until("a denial", || root().is_some_and(|root| root.states == [i32::from(QuotaState::DenyToWrite)])).await;
     set("{collect_interval_ms: 100, dql: {enabled: true, search: {cluster: 7}}}");
     let is_search = |rate: &roost_core::pb::internal::Rate| rate.rt() == RateType::DqlSearch && rate.r == 7.0;
-    soon("a rate", || root().is_some_and(|root| root.states.is_empty() && root.rates.iter().any(is_search))).await;
+    wait_until("a rate", || root().is_some_and(|root| root.states.is_empty() && root.rates.iter().any(is_search)))
+        .await;
     set("{collect_interval_ms: 100, force_deny_reading: true}");
-    soon("another denial", || root().is_some_and(|root| !root.states.is_empty())).await;
+    wait_until("another denial", || root().is_some_and(|root| !root.states.is_empty())).await;
     set("{collect_interval_ms: 100, force_deny_reading: true, enabled: false}");
-    soon("no limits", || root() == Some(Limiter::default())).await;
+    wait_until("no limits", || root() == Some(Limiter::default())).await;
 }

@@ -1,4 +1,4 @@
-//! Streaming nodes of a cluster of three whole servers: real manager services that share one log for each channel.
+//! Tests of channel assignment, using fake streaming nodes that serve the manager API and share one WAL per channel.
 
 mod management;
 mod starts;
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
-use roost_core::nodes::streaming_error::refusal;
+use roost_core::nodes::streaming_error::streaming_status;
 use roost_core::pb::etcd::api::lease_client::LeaseClient;
 use roost_core::pb::etcd::api::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
 use roost_core::pb::roost_streaming::streaming_client::StreamingClient;
@@ -34,7 +34,7 @@ use super::*;
 
 /// The actions of all nodes in order, e.g. `assign 3 by-dev-rootcoord-dml_0@2`.
 #[derive(Default)]
-struct Deeds {
+struct ActionLog {
     lines: Mutex<Vec<String>>,
 }
 
@@ -42,29 +42,29 @@ struct Deeds {
 #[derive(Default)]
 struct FakeNode {
     id: i64,
-    deeds: Arc<Deeds>,
+    actions: Arc<ActionLog>,
     /// Channels with their terms.
-    has: Mutex<BTreeMap<String, i64>>,
+    channels: Mutex<BTreeMap<String, i64>>,
     rejects: AtomicBool,
     hangs: AtomicBool,
-    /// It answers no health check either.
-    is_silent: AtomicBool,
+    /// The node does not even respond to health checks.
+    is_unresponsive: AtomicBool,
     /// The node could not open these channels under the first term, and ignores that term from then on.
     broken: AtomicBool,
-    /// The node is still closing its logs, and ignores repeated removals.
-    closes: AtomicBool,
+    /// The node is still closing its WALs, and ignores repeated removals.
+    is_closing: AtomicBool,
 }
 
 impl FakeNode {
-    async fn asked<T>(&self, request: &Request<T>, what: &str, info: &PChannelInfo) -> Result<(), Status> {
+    async fn record_call<T>(&self, request: &Request<T>, action: &str, info: &PChannelInfo) -> Result<(), Status> {
         let shown = |key: &str| request.metadata().get(key).unwrap().to_str().unwrap().to_owned();
         assert_eq!((shown("cluster"), shown("serverid")), ("by-dev".to_owned(), self.id.to_string()));
-        self.deeds.lines.lock().push(format!("{what} {} {}@{}", self.id, info.name, info.term));
-        while self.hangs.load(Ordering::Relaxed) || self.is_silent.load(Ordering::Relaxed) {
+        self.actions.lines.lock().push(format!("{action} {} {}@{}", self.id, info.name, info.term));
+        while self.hangs.load(Ordering::Relaxed) || self.is_unresponsive.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         match self.rejects.load(Ordering::Relaxed) {
-            true => Err(refusal(StreamingCode::Inner, "it does not want to")),
+            true => Err(streaming_status(StreamingCode::Inner, "it does not want to")),
             false => Ok(()),
         }
     }
@@ -79,12 +79,12 @@ impl StreamingNodeManagerService for Manager {
         request: Request<StreamingNodeManagerAssignRequest>,
     ) -> Result<Response<StreamingNodeManagerAssignResponse>, Status> {
         let info = request.get_ref().pchannel.clone().unwrap();
-        self.0.asked(&request, "assign", &info).await?;
+        self.0.record_call(&request, "assign", &info).await?;
         if self.0.broken.load(Ordering::Relaxed) && info.term == 2 {
-            return Err(refusal(StreamingCode::IgnoredOperation, "it has heard of the term"));
+            return Err(streaming_status(StreamingCode::IgnoredOperation, "it has heard of the term"));
         }
-        match self.0.has.lock().insert(info.name, info.term) {
-            Some(before) if before >= info.term => Err(refusal(StreamingCode::IgnoredOperation, "it has it")),
+        match self.0.channels.lock().insert(info.name, info.term) {
+            Some(before) if before >= info.term => Err(streaming_status(StreamingCode::IgnoredOperation, "it has it")),
             _ => Ok(Response::new(StreamingNodeManagerAssignResponse {})),
         }
     }
@@ -94,13 +94,13 @@ impl StreamingNodeManagerService for Manager {
         request: Request<StreamingNodeManagerRemoveRequest>,
     ) -> Result<Response<StreamingNodeManagerRemoveResponse>, Status> {
         let info = request.get_ref().pchannel.clone().unwrap();
-        self.0.asked(&request, "remove", &info).await?;
-        if self.0.closes.load(Ordering::Relaxed) {
-            return Err(refusal(StreamingCode::IgnoredOperation, "it was told before"));
+        self.0.record_call(&request, "remove", &info).await?;
+        if self.0.is_closing.load(Ordering::Relaxed) {
+            return Err(streaming_status(StreamingCode::IgnoredOperation, "it was told before"));
         }
-        match self.0.has.lock().remove(&info.name) {
+        match self.0.channels.lock().remove(&info.name) {
             Some(_) => Ok(Response::new(StreamingNodeManagerRemoveResponse {})),
-            None => Err(refusal(StreamingCode::ChannelNotExist, "it has it not")),
+            None => Err(streaming_status(StreamingCode::ChannelNotExist, "it has it not")),
         }
     }
 
@@ -108,21 +108,21 @@ impl StreamingNodeManagerService for Manager {
         &self,
         _: Request<StreamingNodeManagerCollectStatusRequest>,
     ) -> Result<Response<StreamingNodeManagerCollectStatusResponse>, Status> {
-        while self.0.is_silent.load(Ordering::Relaxed) {
+        while self.0.is_unresponsive.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         let wal = |(name, term): (&String, &i64)| StreamingNodeWalMetrics {
             info: Some(PChannelInfo { name: name.clone(), term: *term, access_mode: 0 }),
             metrics: None,
         };
-        let wals = self.0.has.lock().iter().map(wal).collect();
+        let wals = self.0.channels.lock().iter().map(wal).collect();
         Ok(Response::new(StreamingNodeManagerCollectStatusResponse { metrics: Some(StreamingNodeMetrics { wals }) }))
     }
 }
 
 /// Returns the settings of a balancer that does not wait.
-fn eager() -> roost_core::config::Streaming {
-    roost_core::config::Streaming {
+fn eager_config() -> roost_core::config::StreamingConfig {
+    roost_core::config::StreamingConfig {
         balancer_check_interval_ms: 100,
         balancer_operation_timeout_ms: 500,
         balancer_min_interval_ms: 0,
@@ -131,28 +131,28 @@ fn eager() -> roost_core::config::Streaming {
 }
 
 /// Servers and streaming nodes.
-struct Site {
-    nodes: Vec<Running>,
-    deeds: Arc<Deeds>,
+struct TestCluster {
+    nodes: Vec<TestNode>,
+    actions: Arc<ActionLog>,
 }
 
-impl Site {
-    /// Starts a site whose logs fence.
-    async fn start(streaming: roost_core::config::Streaming) -> Self {
-        let site = Site::start_without_logs(streaming).await;
-        site.record_logs(roost_core::pb::common::WalName::WoodPecker).await;
-        site
+impl TestCluster {
+    /// Starts a cluster whose WALs support fencing.
+    async fn start(streaming: roost_core::config::StreamingConfig) -> Self {
+        let cluster = TestCluster::start_without_wals(streaming).await;
+        cluster.record_wals(roost_core::pb::common::WalName::WoodPecker).await;
+        cluster
     }
 
-    async fn start_without_logs(streaming: roost_core::config::Streaming) -> Self {
-        let security = Security { bcrypt_cost: 4, ..Security::default() };
-        let nodes = cluster_balanced(Some(Guard::open()), security, Quota::default(), streaming).await;
-        Site { nodes, deeds: Arc::default() }
+    async fn start_without_wals(streaming: roost_core::config::StreamingConfig) -> Self {
+        let security = SecurityConfig { bcrypt_cost: 4, ..SecurityConfig::default() };
+        let nodes = cluster_with_balancer(Some(EtcdGuard::open()), security, QuotaConfig::default(), streaming).await;
+        TestCluster { nodes, actions: Arc::default() }
     }
 
-    /// Starts a streaming node, which registers as Milvus' do. The id of its lease is its own.
+    /// Starts a streaming node and registers it as Milvus does, with the node id as the lease id.
     async fn join(&self, id: i64) -> Arc<FakeNode> {
-        let fake = Arc::new(FakeNode { id, deeds: self.deeds.clone(), ..FakeNode::default() });
+        let fake = Arc::new(FakeNode { id, actions: self.actions.clone(), ..FakeNode::default() });
         self.register(&fake).await;
         fake
     }
@@ -173,7 +173,7 @@ impl Site {
     }
 
     /// Ends the node's lease.
-    async fn dies(&self, id: i64) {
+    async fn expire_session(&self, id: i64) {
         let client = dial(&self.nodes[1].client).await;
         LeaseClient::new(client).lease_revoke(LeaseRevokeRequest { id }).await.unwrap();
     }
@@ -187,16 +187,19 @@ impl Site {
     }
 
     /// Waits until all channels are assigned to these nodes, each of which has some, and returns the channels.
-    async fn settled(&self, owners: &[i64]) -> Vec<ChannelLine> {
-        self.settled_as(owners, |_| true).await
+    async fn wait_assigned(&self, owners: &[i64]) -> Vec<ChannelLine> {
+        self.wait_assigned_with(owners, |_| true).await
     }
 
     /// Waits until the balancer, which moves a few channels at a time, has nothing left to move.
-    async fn halved(&self, owners: [i64; 2]) -> Vec<ChannelLine> {
-        self.settled_as(&owners, |channels| channels.iter().filter(|one| one.server_id == owners[0]).count() == 8).await
+    async fn wait_balanced(&self, owners: [i64; 2]) -> Vec<ChannelLine> {
+        self.wait_assigned_with(&owners, |channels| {
+            channels.iter().filter(|one| one.server_id == owners[0]).count() == 8
+        })
+        .await
     }
 
-    async fn settled_as(&self, owners: &[i64], is_wanted: impl Fn(&[ChannelLine]) -> bool) -> Vec<ChannelLine> {
+    async fn wait_assigned_with(&self, owners: &[i64], condition: impl Fn(&[ChannelLine]) -> bool) -> Vec<ChannelLine> {
         let owners: BTreeSet<i64> = owners.iter().copied().collect();
         let waiting = async {
             loop {
@@ -205,7 +208,7 @@ impl Site {
                 if channels.len() == 16
                     && channels.iter().all(|one| one.state == "assigned")
                     && have == owners
-                    && is_wanted(&channels)
+                    && condition(&channels)
                 {
                     return channels;
                 }
@@ -218,16 +221,16 @@ impl Site {
         }
     }
 
-    async fn listen(&self, server: usize) -> Listener {
+    async fn listen(&self, server: usize) -> AssignmentWatcher {
         let (requests, stream) = mpsc::unbounded_channel();
         let mut client = StreamingCoordAssignmentServiceClient::new(dial(&self.nodes[server].internal).await);
         let told = client.assignment_discover(UnboundedReceiverStream::new(stream)).await.unwrap().into_inner();
-        Listener { requests, told, version: 0 }
+        AssignmentWatcher { requests, told, version: 0 }
     }
 }
 
 /// A client of AssignmentDiscover.
-struct Listener {
+struct AssignmentWatcher {
     requests: mpsc::UnboundedSender<AssignmentDiscoverRequest>,
     told: Streaming<AssignmentDiscoverResponse>,
     version: i64,
@@ -235,14 +238,14 @@ struct Listener {
 
 type ClusterSnapshot = BTreeMap<i64, BTreeMap<String, i64>>;
 
-impl Listener {
+impl AssignmentWatcher {
     async fn next(&mut self) -> Option<assignment_discover_response::Response> {
         let message = tokio::time::timeout(Duration::from_secs(30), self.told.message()).await.unwrap();
         message.unwrap().map(|message| message.response.unwrap())
     }
 
     /// Returns the next snapshot: channels with their terms, by node. Its version must be above all earlier ones.
-    async fn picture(&mut self) -> ClusterSnapshot {
+    async fn next_snapshot(&mut self) -> ClusterSnapshot {
         let full = match self.next().await {
             Some(assignment_discover_response::Response::FullAssignment(full)) => full,
             other => panic!("no picture: {other:?}"),
@@ -260,88 +263,88 @@ impl Listener {
     }
 
     /// Reads snapshots until one meets the condition.
-    async fn until(&mut self, holds: impl Fn(&ClusterSnapshot) -> bool) -> ClusterSnapshot {
+    async fn until(&mut self, condition: impl Fn(&ClusterSnapshot) -> bool) -> ClusterSnapshot {
         loop {
-            let picture = self.picture().await;
-            if holds(&picture) {
-                return picture;
+            let snapshot = self.next_snapshot().await;
+            if condition(&snapshot) {
+                return snapshot;
             }
         }
     }
 
-    fn say(&self, command: assignment_discover_request::Command) {
+    fn send(&self, command: assignment_discover_request::Command) {
         self.requests.send(AssignmentDiscoverRequest { command: Some(command) }).unwrap();
     }
 
     fn report(&self, name: &str, term: i64) {
         let pchannel = Some(PChannelInfo { name: name.into(), term, access_mode: 0 });
         let err = Some(StreamingError { code: StreamingCode::ChannelFenced.into(), cause: "test".into() });
-        self.say(assignment_discover_request::Command::ReportError(ReportAssignmentErrorRequest { pchannel, err }));
+        self.send(assignment_discover_request::Command::ReportError(ReportAssignmentErrorRequest { pchannel, err }));
     }
 }
 
-fn count(picture: &ClusterSnapshot) -> usize {
-    picture.values().map(BTreeMap::len).sum()
+fn count(snapshot: &ClusterSnapshot) -> usize {
+    snapshot.values().map(BTreeMap::len).sum()
 }
 
-fn told_of(channels: &[ChannelLine]) -> ClusterSnapshot {
-    let mut picture = ClusterSnapshot::new();
+fn to_snapshot(channels: &[ChannelLine]) -> ClusterSnapshot {
+    let mut snapshot = ClusterSnapshot::new();
     for one in channels {
-        picture.entry(one.server_id).or_default().insert(one.name.clone(), one.term);
+        snapshot.entry(one.server_id).or_default().insert(one.name.clone(), one.term);
     }
-    picture
+    snapshot
 }
 
 /// Returns whether the recorded assignments match what the nodes hold.
-fn agrees(channels: &[ChannelLine], nodes: &[&Arc<FakeNode>]) -> bool {
+fn matches_nodes(channels: &[ChannelLine], nodes: &[&Arc<FakeNode>]) -> bool {
     nodes.iter().all(|node| {
         let given = channels.iter().filter(|one| one.server_id == node.id).map(|one| (one.name.clone(), one.term));
-        *node.has.lock() == given.collect::<BTreeMap<_, _>>()
+        *node.channels.lock() == given.collect::<BTreeMap<_, _>>()
     })
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn channels_are_spread_over_nodes_and_leave_one_that_dies() {
-    let site = Site::start(eager()).await;
-    let mut listener = site.listen(1).await;
-    assert_eq!(listener.picture().await, ClusterSnapshot::new(), "nothing yet, and said at once");
-    let one = site.join(901).await;
-    let first = site.settled(&[901]).await;
-    assert!(agrees(&first, &[&one]) && first.iter().all(|channel| channel.term == 2));
-    let told = listener.until(|picture| count(picture) == 16).await;
-    assert_eq!(told, told_of(&first));
+    let cluster = TestCluster::start(eager_config()).await;
+    let mut listener = cluster.listen(1).await;
+    assert_eq!(listener.next_snapshot().await, ClusterSnapshot::new(), "nothing yet, and said at once");
+    let one = cluster.join(901).await;
+    let first = cluster.wait_assigned(&[901]).await;
+    assert!(matches_nodes(&first, &[&one]) && first.iter().all(|channel| channel.term == 2));
+    let told = listener.until(|snapshot| count(snapshot) == 16).await;
+    assert_eq!(told, to_snapshot(&first));
     // The balancer moves three channels at a time.
-    let two = site.join(902).await;
-    let second = site.halved([901, 902]).await;
-    assert!(agrees(&second, &[&one, &two]), "{second:#?}");
-    let told = listener.until(|picture| *picture == told_of(&second)).await;
+    let two = cluster.join(902).await;
+    let second = cluster.wait_balanced([901, 902]).await;
+    assert!(matches_nodes(&second, &[&one, &two]), "{second:#?}");
+    let told = listener.until(|snapshot| *snapshot == to_snapshot(&second)).await;
     assert_eq!(told.len(), 2);
-    site.dies(901).await;
-    let third = site.settled(&[902]).await;
-    assert!(agrees(&third, &[&two]));
-    listener.until(|picture| *picture == told_of(&third)).await;
+    cluster.expire_session(901).await;
+    let third = cluster.wait_assigned(&[902]).await;
+    assert!(matches_nodes(&third, &[&two]));
+    listener.until(|snapshot| *snapshot == to_snapshot(&third)).await;
     for channel in &third {
         let before = second.iter().find(|one| one.name == channel.name).unwrap();
         assert_eq!(channel.term > before.term, before.server_id == 901, "only what moved has a new term");
     }
-    let metrics = get(&site.nodes[0].http, "/metrics").await;
+    let metrics = get(&cluster.nodes[0].http, "/metrics").await;
     for line in ["roost_streaming_channels{state=\"assigned\"} 16", "roost_streaming_nodes_silent 0"] {
         assert!(metrics.contains(line), "{line} is not in {metrics}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_old_owner_lets_go_before_the_new_one_takes_and_an_order_lasts() {
-    let site = Site::start(eager()).await;
-    let (one, two) = (site.join(911).await, site.join(912).await);
-    let settled = site.halved([911, 912]).await;
-    let channel = settled.iter().find(|channel| channel.server_id == 911).unwrap();
-    let mut operator = site.operator().await;
+async fn the_old_owner_releases_first_and_a_manual_move_persists() {
+    let cluster = TestCluster::start(eager_config()).await;
+    let (one, two) = (cluster.join(911).await, cluster.join(912).await);
+    let wait_assigned = cluster.wait_balanced([911, 912]).await;
+    let channel = wait_assigned.iter().find(|channel| channel.server_id == 911).unwrap();
+    let mut operator = cluster.operator().await;
     let order = |server_id| MoveChannelRequest { channel: channel.name.clone(), server_id };
     assert!(operator.move_channel(order(912)).await.unwrap().into_inner().changed);
     let moved = loop {
-        let asked = DescribeChannelRequest { name: channel.name.clone() };
-        let found = operator.describe_channel(asked).await.unwrap().into_inner();
+        let request = DescribeChannelRequest { name: channel.name.clone() };
+        let found = operator.describe_channel(request).await.unwrap().into_inner();
         let now = found.channel.clone().unwrap();
         if (now.server_id, now.state.as_str()) == (912, "assigned") {
             break found;
@@ -351,11 +354,11 @@ async fn an_old_owner_lets_go_before_the_new_one_takes_and_an_order_lasts() {
     let now = moved.channel.unwrap();
     assert_eq!((now.pinned, now.removing.len()), (912, 0));
     assert_eq!(moved.terms.last().unwrap().term, now.term);
-    let lines = site.deeds.lines.lock().clone();
+    let lines = cluster.actions.lines.lock().clone();
     let place = |line: String| lines.iter().position(|other| *other == line).unwrap_or_else(|| panic!("{line}"));
     let removed = place(format!("remove 911 {}@{}", channel.name, channel.term));
     assert!(removed < place(format!("assign 912 {}@{}", channel.name, now.term)));
-    site.settled_as(&[911, 912], |channels| agrees(channels, &[&one, &two])).await;
+    cluster.wait_assigned_with(&[911, 912], |channels| matches_nodes(channels, &[&one, &two])).await;
     assert!(!operator.move_channel(order(912)).await.unwrap().into_inner().changed);
     assert!(operator.move_channel(order(0)).await.unwrap().into_inner().changed);
     let refused = operator.move_channel(order(999)).await.unwrap_err();
@@ -364,65 +367,69 @@ async fn an_old_owner_lets_go_before_the_new_one_takes_and_an_order_lasts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_rejects_or_hangs_is_avoided() {
-    let site = Site::start(eager()).await;
-    let (rejecting, hanging) = (site.join(921).await, site.join(922).await);
-    site.settled(&[921, 922]).await;
+    let cluster = TestCluster::start(eager_config()).await;
+    let (rejecting, hanging) = (cluster.join(921).await, cluster.join(922).await);
+    cluster.wait_assigned(&[921, 922]).await;
     rejecting.rejects.store(true, Ordering::Relaxed);
     hanging.hangs.store(true, Ordering::Relaxed);
-    let good = site.join(923).await;
+    let good = cluster.join(923).await;
     // The channels of both nodes are lost, and neither node takes them again.
-    let mut listener = site.listen(0).await;
-    let picture = listener.picture().await;
-    for (name, term) in picture.values().flatten() {
+    let mut listener = cluster.listen(0).await;
+    let snapshot = listener.next_snapshot().await;
+    for (name, term) in snapshot.values().flatten() {
         listener.report(name, *term);
     }
-    let settled = site.settled(&[923]).await;
-    assert!(agrees(&settled, &[&good]));
+    let wait_assigned = cluster.wait_assigned(&[923]).await;
+    assert!(matches_nodes(&wait_assigned, &[&good]));
     rejecting.rejects.store(false, Ordering::Relaxed);
     hanging.hangs.store(false, Ordering::Relaxed);
-    let spread = site.settled(&[921, 922, 923]).await;
+    let spread = cluster.wait_assigned(&[921, 922, 923]).await;
     assert_eq!(spread.len(), 16);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_leader_continues_where_the_last_one_stopped() {
-    let site = Site::start(roost_core::config::Streaming { balancer_operation_timeout_ms: 60_000, ..eager() }).await;
-    let mut listener = site.listen(2).await;
-    let node = Arc::new(FakeNode { id: 931, deeds: site.deeds.clone(), ..FakeNode::default() });
+    let cluster = TestCluster::start(roost_core::config::StreamingConfig {
+        balancer_operation_timeout_ms: 60_000,
+        ..eager_config()
+    })
+    .await;
+    let mut listener = cluster.listen(2).await;
+    let node = Arc::new(FakeNode { id: 931, actions: cluster.actions.clone(), ..FakeNode::default() });
     node.hangs.store(true, Ordering::Relaxed);
-    site.register(&node).await;
-    let asked = |line: &str| site.deeds.lines.lock().iter().filter(|other| *other == line).count();
+    cluster.register(&node).await;
+    let asked = |line: &str| cluster.actions.lines.lock().iter().filter(|other| *other == line).count();
     let line = format!("assign 931 {}@2", pchannel_name(3));
     while asked(&line) == 0 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    elect(&site.nodes, 2, 3);
+    elect(&cluster.nodes, 2, 3);
     while asked(&line) == 1 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     node.hangs.store(false, Ordering::Relaxed);
-    let settled = site.settled(&[931]).await;
-    assert!(settled.iter().all(|channel| channel.term == 2), "no term was wasted");
-    listener.until(|picture| count(picture) == 16).await;
+    let wait_assigned = cluster.wait_assigned(&[931]).await;
+    assert!(wait_assigned.iter().all(|channel| channel.term == 2), "no term was wasted");
+    listener.until(|snapshot| count(snapshot) == 16).await;
     let told = listener.version;
-    elect(&site.nodes, 3, 1);
-    site.join(932).await;
-    site.settled(&[931, 932]).await;
+    elect(&cluster.nodes, 3, 1);
+    cluster.join(932).await;
+    cluster.wait_assigned(&[931, 932]).await;
     // The versions are checked as the snapshots arrive.
-    listener.until(|picture| picture.len() == 2 && picture[&932].len() == 8).await;
-    let mut other = site.listen(0).await;
-    other.picture().await;
+    listener.until(|snapshot| snapshot.len() == 2 && snapshot[&932].len() == 8).await;
+    let mut other = cluster.listen(0).await;
+    other.next_snapshot().await;
     assert!(told < listener.version && other.version >= listener.version, "the same versions on every node");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_report_moves_a_channel_once_and_a_listener_says_goodbye() {
-    let site = Site::start(eager()).await;
-    site.join(941).await;
-    site.settled(&[941]).await;
-    let (mut listener, second) = (site.listen(1).await, site.listen(1).await);
+    let cluster = TestCluster::start(eager_config()).await;
+    cluster.join(941).await;
+    cluster.wait_assigned(&[941]).await;
+    let (mut listener, second) = (cluster.listen(1).await, cluster.listen(1).await);
     let channel = pchannel_name(5);
-    listener.until(|picture| count(picture) == 16).await;
+    listener.until(|snapshot| count(snapshot) == 16).await;
     // Reports about other terms and other channels have no effect.
     listener.report(&channel, 1);
     listener.report(&channel, 3);
@@ -431,10 +438,10 @@ async fn a_report_moves_a_channel_once_and_a_listener_says_goodbye() {
         listener.report(&channel, 2);
         second.report(&channel, 2);
     }
-    let picture = listener.until(|picture| count(picture) == 16 && picture[&941][&channel] > 2).await;
-    assert_eq!(picture[&941][&channel], 3);
-    assert!(picture[&941].iter().all(|(name, term)| *name == channel || *term == 2));
-    listener.say(assignment_discover_request::Command::Close(CloseAssignmentDiscoverRequest {}));
+    let snapshot = listener.until(|snapshot| count(snapshot) == 16 && snapshot[&941][&channel] > 2).await;
+    assert_eq!(snapshot[&941][&channel], 3);
+    assert!(snapshot[&941].iter().all(|(name, term)| *name == channel || *term == 2));
+    listener.send(assignment_discover_request::Command::Close(CloseAssignmentDiscoverRequest {}));
     loop {
         match listener.next().await {
             Some(assignment_discover_response::Response::Close(_)) => break,
@@ -443,26 +450,28 @@ async fn a_report_moves_a_channel_once_and_a_listener_says_goodbye() {
         }
     }
     assert!(listener.next().await.is_none());
-    let mut rude = site.listen(1).await;
-    rude.picture().await;
+    let mut rude = cluster.listen(1).await;
+    rude.next_snapshot().await;
     rude.requests.send(AssignmentDiscoverRequest { command: None }).unwrap();
     let refused = tokio::time::timeout(Duration::from_secs(30), rude.told.message()).await.unwrap().unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
     // A stopping node sends its listeners to other nodes.
-    let mut last = site.listen(2).await;
-    last.picture().await;
-    site.nodes[2].trigger.fire("test");
+    let mut last = cluster.listen(2).await;
+    last.next_snapshot().await;
+    cluster.nodes[2].trigger.fire("test");
     let refused = tokio::time::timeout(Duration::from_secs(30), last.told.message()).await.unwrap().unwrap_err();
     assert_eq!(refused.code(), Code::Unavailable);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn operators_see_plans_and_set_the_policy() {
-    let site = Site::start(roost_core::config::Streaming { balancer_min_interval_ms: 600_000, ..eager() }).await;
-    site.join(951).await;
-    site.settled(&[951]).await;
-    site.join_as_old(952).await;
-    let mut operator = site.operator().await;
+    let cluster =
+        TestCluster::start(roost_core::config::StreamingConfig { balancer_min_interval_ms: 600_000, ..eager_config() })
+            .await;
+    cluster.join(951).await;
+    cluster.wait_assigned(&[951]).await;
+    cluster.join_as_old(952).await;
+    let mut operator = cluster.operator().await;
     let plan = async |operator: &mut StreamingClient<_>, force| {
         operator.plan(PlanRequest { force }).await.unwrap().into_inner()
     };
@@ -476,12 +485,12 @@ async fn operators_see_plans_and_set_the_policy() {
     assert!(forced.moves.iter().all(|one| (one.from, one.to) == (951, 952) && !one.reason.is_empty()));
     assert!(forced.cost_after < forced.cost_before);
     assert_eq!((forced.nodes[0].channels_before, forced.nodes[0].channels_after), (16, 13));
-    assert!(site.channels().await.iter().all(|one| one.server_id == 951), "nothing was done");
+    assert!(cluster.channels().await.iter().all(|one| one.server_id == 951), "nothing was done");
     let done = operator.balance(BalanceRequest::default()).await.unwrap().into_inner().plan.unwrap();
     assert_eq!(done.moves, forced.moves);
-    site.settled(&[951, 952]).await;
+    cluster.wait_assigned(&[951, 952]).await;
     // This is Milvus' own call, on a node that does not lead.
-    let mut milvus = StreamingCoordAssignmentServiceClient::new(dial(&site.nodes[1].internal).await);
+    let mut milvus = StreamingCoordAssignmentServiceClient::new(dial(&cluster.nodes[1].internal).await);
     let policy = |allow: bool, paths: &[&str], freeze: &[i64], defreeze: &[i64]| UpdateWalBalancePolicyRequest {
         config: Some(WalBalancePolicyConfig { allow_rebalance: allow }),
         nodes: Some(WalBalancePolicyNodes { freeze_node_ids: freeze.into(), defreeze_node_ids: defreeze.into() }),
@@ -502,29 +511,32 @@ async fn operators_see_plans_and_set_the_policy() {
     assert!(set(policy(true, &[], &[999], &[])).await.is_err());
 }
 
-/// Real nodes give the same answer for a log that is open and for one that they could not open.
+/// Real nodes return the same reply for an open WAL and for one that they failed to open.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_ignored_term_is_followed_by_another() {
-    let site = Site::start(eager()).await;
-    let node = Arc::new(FakeNode { id: 971, deeds: site.deeds.clone(), ..FakeNode::default() });
+    let cluster = TestCluster::start(eager_config()).await;
+    let node = Arc::new(FakeNode { id: 971, actions: cluster.actions.clone(), ..FakeNode::default() });
     node.broken.store(true, Ordering::Relaxed);
-    site.register(&node).await;
-    let settled = site.settled(&[971]).await;
-    assert!(agrees(&settled, &[&node]) && settled.iter().all(|channel| channel.term > 2), "{settled:#?}");
+    cluster.register(&node).await;
+    let wait_assigned = cluster.wait_assigned(&[971]).await;
+    assert!(
+        matches_nodes(&wait_assigned, &[&node]) && wait_assigned.iter().all(|channel| channel.term > 2),
+        "{wait_assigned:#?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_channel_that_its_node_lost_is_assigned_again() {
-    let site = Site::start(eager()).await;
-    let node = site.join(961).await;
-    site.settled(&[961]).await;
+    let cluster = TestCluster::start(eager_config()).await;
+    let node = cluster.join(961).await;
+    cluster.wait_assigned(&[961]).await;
     let channel = pchannel_name(7);
-    node.has.lock().remove(&channel);
-    node.has.lock().insert(pchannel_name(8), 1);
+    node.channels.lock().remove(&channel);
+    node.channels.lock().insert(pchannel_name(8), 1);
     let healed = async || {
-        let channels = site.channels().await;
+        let channels = cluster.channels().await;
         let anew = channels.iter().find(|one| one.name == channel).is_some_and(|one| one.term > 2);
-        anew && channels.iter().all(|one| one.state == "assigned") && agrees(&channels, &[&node])
+        anew && channels.iter().all(|one| one.state == "assigned") && matches_nodes(&channels, &[&node])
     };
     let waiting = async {
         while !healed().await {

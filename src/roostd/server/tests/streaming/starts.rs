@@ -5,12 +5,12 @@ use roost_core::state::tables::{STREAMING, WORKERS};
 
 use super::*;
 
-impl Site {
-    /// Starts a node that the balancer does not take for a new one, so that the minimum stay of channels holds.
+impl TestCluster {
+    /// Starts a node that the balancer does not consider new, so that the minimum channel residency applies.
     pub(super) async fn join_as_old(&self, id: i64) {
-        let replica = &self.nodes[0].replica;
+        let raft = &self.nodes[0].raft;
         let turn_balance_off = |rebalance_off| {
-            replica.write(|txn| {
+            raft.write(|txn| {
                 let common = STREAMING.get_or_default(txn, &()).unwrap();
                 STREAMING.put(txn, &(), &store::Streaming { rebalance_off, ..common });
                 Vec::new()
@@ -18,7 +18,7 @@ impl Site {
         };
         turn_balance_off(true);
         self.join(id).await;
-        replica.write(|txn| {
+        raft.write(|txn| {
             let key = (id, store::WorkerRole::StreamingNode as u8);
             let worker = WORKERS.get(txn, &key).unwrap().unwrap();
             WORKERS.put(txn, &key, &store::Worker { registered_ms: 0, ..worker });
@@ -27,65 +27,65 @@ impl Site {
         turn_balance_off(false);
     }
 
-    async fn shared_by(&self, owners: [i64; 3]) {
+    async fn wait_shared_by(&self, owners: [i64; 3]) {
         let is_even = |channels: &[ChannelLine]| {
             owners.iter().all(|owner| channels.iter().filter(|one| one.server_id == *owner).count() >= 5)
         };
-        self.settled_as(&owners, is_even).await;
+        self.wait_assigned_with(&owners, is_even).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_share_the_channels_although_the_first_had_taken_all() {
-    let site = Site::start(roost_core::config::Streaming::default()).await;
-    site.join(1101).await;
-    site.settled(&[1101]).await;
-    site.join(1102).await;
-    site.join(1103).await;
-    site.shared_by([1101, 1102, 1103]).await;
+    let cluster = TestCluster::start(roost_core::config::StreamingConfig::default()).await;
+    cluster.join(1101).await;
+    cluster.wait_assigned(&[1101]).await;
+    cluster.join(1102).await;
+    cluster.join(1103).await;
+    cluster.wait_shared_by([1101, 1102, 1103]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_not_ready_at_first_gets_its_share() {
-    let site = Site::start(roost_core::config::Streaming::default()).await;
+    let cluster = TestCluster::start(roost_core::config::StreamingConfig::default()).await;
     let rejects = AtomicBool::new(true);
-    let late = Arc::new(FakeNode { id: 1111, deeds: site.deeds.clone(), rejects, ..FakeNode::default() });
-    site.register(&late).await;
-    site.join(1112).await;
-    site.join(1113).await;
+    let late = Arc::new(FakeNode { id: 1111, actions: cluster.actions.clone(), rejects, ..FakeNode::default() });
+    cluster.register(&late).await;
+    cluster.join(1112).await;
+    cluster.join(1113).await;
     let is_given_to_others = async {
         let is_elsewhere = |one: &ChannelLine| [1112, 1113].contains(&one.server_id);
-        while site.channels().await.into_iter().filter(is_elsewhere).count() < 16 {
+        while cluster.channels().await.into_iter().filter(is_elsewhere).count() < 16 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     tokio::time::timeout(Duration::from_secs(30), is_given_to_others).await.unwrap();
     late.rejects.store(false, Ordering::Relaxed);
-    site.shared_by([1111, 1112, 1113]).await;
+    cluster.wait_shared_by([1111, 1112, 1113]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_node_that_returns_does_not_open_all_channels() {
-    let site = Site::start(roost_core::config::Streaming::default()).await;
+    let cluster = TestCluster::start(roost_core::config::StreamingConfig::default()).await;
     let mut killed = Vec::new();
     for id in 1121..=1123 {
-        killed.push(site.join(id).await);
+        killed.push(cluster.join(id).await);
     }
-    site.shared_by([1121, 1122, 1123]).await;
+    cluster.wait_shared_by([1121, 1122, 1123]).await;
     killed.iter().for_each(|node| node.rejects.store(true, Ordering::Relaxed));
     for node in &killed {
-        site.dies(node.id).await;
+        cluster.expire_session(node.id).await;
     }
     let returned = std::time::Instant::now();
-    site.join(1124).await;
-    let mut operator = site.operator().await;
+    cluster.join(1124).await;
+    let mut operator = cluster.operator().await;
     while operator.plan(PlanRequest::default()).await.unwrap().into_inner().nodes.len() != 1 {}
     // The balancer plans for the node before it answers again.
     operator.plan(PlanRequest::default()).await.unwrap();
-    site.join(1125).await;
-    site.join(1126).await;
+    cluster.join(1125).await;
+    cluster.join(1126).await;
     let were_in_time = returned.elapsed() < Duration::from_secs(1);
-    site.shared_by([1124, 1125, 1126]).await;
-    let opened = site.deeds.lines.lock().iter().filter(|line| line.starts_with("assign 1124 ")).count();
+    cluster.wait_shared_by([1124, 1125, 1126]).await;
+    let opened = cluster.actions.lines.lock().iter().filter(|line| line.starts_with("assign 1124 ")).count();
     assert!(opened <= 6 || !were_in_time, "{opened}");
 }

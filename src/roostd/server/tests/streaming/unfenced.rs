@@ -1,11 +1,11 @@
-//! Channels whose logs do not fence, and channels that return to a previous owner.
+//! Tests of channels whose WAL has no fencing, and of channels that return to a previous owner.
 
 use prost::Message;
 use roost_core::pb::common::{MessageId, WalName};
 
 use super::*;
 
-/// With the pauses between them, this many removals outlast the timeout of [`eager`].
+/// Including their backoff, this many removal attempts outlast the timeout of [`eager_config`].
 const REMOVALS: usize = 9;
 
 #[derive(Clone, PartialEq, Message)]
@@ -14,9 +14,9 @@ struct WalCheckpoint {
     message_id: Option<MessageId>,
 }
 
-impl Site {
+impl TestCluster {
     /// Writes the recovery state that a node leaves when it first opens a channel.
-    pub(super) async fn record_logs(&self, kind: WalName) {
+    pub(super) async fn record_wals(&self, kind: WalName) {
         let message_id = Some(MessageId { id: "1".into(), wal_name: kind.into() });
         let value = WalCheckpoint { message_id }.encode_to_vec();
         let mut client = kv(&self.nodes[1]).await;
@@ -36,9 +36,9 @@ impl Site {
     }
 
     /// Waits until the node was asked many more times to release the channel. It must not be opened meanwhile.
-    async fn keeps_asking(&self, held: &ChannelLine) {
+    async fn wait_for_removal_retries(&self, held: &ChannelLine) {
         let line = format!("remove {} {}@{}", held.server_id, held.name, held.term);
-        let asked = || self.deeds.lines.lock().iter().filter(|other| **other == line).count();
+        let asked = || self.actions.lines.lock().iter().filter(|other| **other == line).count();
         let enough = asked() + REMOVALS;
         let waiting = async {
             while asked() < enough {
@@ -52,52 +52,52 @@ impl Site {
 }
 
 /// Returns a channel that the node owns.
-fn one_of(channels: Vec<ChannelLine>, node: i64) -> ChannelLine {
+fn channel_owned_by(channels: Vec<ChannelLine>, node: i64) -> ChannelLine {
     channels.into_iter().find(|channel| channel.server_id == node).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_leader_waits_until_the_owner_of_a_kafka_log_has_closed_it() {
-    let site = Site::start_without_logs(eager()).await;
-    site.record_logs(WalName::Kafka).await;
-    let (old, new) = (site.join(1101).await, site.join(1102).await);
-    let held = one_of(site.halved([1101, 1102]).await, 1101);
-    old.closes.store(true, Ordering::Relaxed);
-    site.pin(&held.name, 1102).await;
-    site.keeps_asking(&held).await;
-    elect(&site.nodes, 2, 3);
-    site.keeps_asking(&held).await;
-    assert!(!new.has.lock().contains_key(&held.name));
-    assert!(site.channel(&held.name).await.waits_for.starts_with("the release by node 1101"));
-    old.closes.store(false, Ordering::Relaxed);
-    site.settled_as(&[1101, 1102], |_| new.has.lock().contains_key(&held.name)).await;
-    assert_eq!(site.channel(&held.name).await.waits_for, "");
+    let cluster = TestCluster::start_without_wals(eager_config()).await;
+    cluster.record_wals(WalName::Kafka).await;
+    let (old, new) = (cluster.join(1101).await, cluster.join(1102).await);
+    let held = channel_owned_by(cluster.wait_balanced([1101, 1102]).await, 1101);
+    old.is_closing.store(true, Ordering::Relaxed);
+    cluster.pin(&held.name, 1102).await;
+    cluster.wait_for_removal_retries(&held).await;
+    elect(&cluster.nodes, 2, 3);
+    cluster.wait_for_removal_retries(&held).await;
+    assert!(!new.channels.lock().contains_key(&held.name));
+    assert!(cluster.channel(&held.name).await.waits_for.starts_with("the release by node 1101"));
+    old.is_closing.store(false, Ordering::Relaxed);
+    cluster.wait_assigned_with(&[1101, 1102], |_| new.channels.lock().contains_key(&held.name)).await;
+    assert_eq!(cluster.channel(&held.name).await.waits_for, "");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unknown_log_moves_when_the_session_of_its_owner_ends() {
-    let site = Site::start_without_logs(eager()).await;
-    let (old, new) = (site.join(1111).await, site.join(1112).await);
-    let held = one_of(site.halved([1111, 1112]).await, 1111);
+    let cluster = TestCluster::start_without_wals(eager_config()).await;
+    let (old, new) = (cluster.join(1111).await, cluster.join(1112).await);
+    let held = channel_owned_by(cluster.wait_balanced([1111, 1112]).await, 1111);
     old.rejects.store(true, Ordering::Relaxed);
-    site.pin(&held.name, 1112).await;
-    site.keeps_asking(&held).await;
-    assert!(!new.has.lock().contains_key(&held.name));
-    site.dies(1111).await;
-    site.settled(&[1112]).await;
+    cluster.pin(&held.name, 1112).await;
+    cluster.wait_for_removal_retries(&held).await;
+    assert!(!new.channels.lock().contains_key(&held.name));
+    cluster.expire_session(1111).await;
+    cluster.wait_assigned(&[1112]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_channel_returns_to_a_node_only_after_its_old_instance_is_closed() {
-    let site = Site::start_without_logs(eager()).await;
-    let (old, _new) = (site.join(1121).await, site.join(1122).await);
-    let held = one_of(site.halved([1121, 1122]).await, 1121);
-    old.closes.store(true, Ordering::Relaxed);
-    site.pin(&held.name, 1122).await;
-    site.keeps_asking(&held).await;
-    site.dies(1122).await;
-    site.keeps_asking(&held).await;
-    assert_eq!(site.channel(&held.name).await.server_id, 1122, "the reports of the old instance are still rejected");
-    old.closes.store(false, Ordering::Relaxed);
-    site.settled(&[1121]).await;
+    let cluster = TestCluster::start_without_wals(eager_config()).await;
+    let (old, _new) = (cluster.join(1121).await, cluster.join(1122).await);
+    let held = channel_owned_by(cluster.wait_balanced([1121, 1122]).await, 1121);
+    old.is_closing.store(true, Ordering::Relaxed);
+    cluster.pin(&held.name, 1122).await;
+    cluster.wait_for_removal_retries(&held).await;
+    cluster.expire_session(1122).await;
+    cluster.wait_for_removal_retries(&held).await;
+    assert_eq!(cluster.channel(&held.name).await.server_id, 1122, "the reports of the old instance are still rejected");
+    old.is_closing.store(false, Ordering::Relaxed);
+    cluster.wait_assigned(&[1121]).await;
 }

@@ -1,12 +1,12 @@
-//! Messages about users, roles, grants and privilege groups. They go only to the control channel, one after the other.
-//! Milvus has no message for a grant's condition.
+//! WAL messages for users, roles, grants and privilege groups. They go only to the control channel, in order. Milvus
+//! has no message for a grant's condition.
 //!
-//! While nodes are away, the number of existing objects bounds the pending messages. If an object is dropped before its
-//! creation was sent, nodes receive neither message.
+//! If an object is dropped before its create message was sent, neither message is sent. So while streaming nodes are
+//! down, the number of existing objects bounds the pending messages.
 
 use std::collections::BTreeSet;
 
-use super::{FULL_SINCE, Outgoing, cancel_unbegun, control_channel};
+use super::{FULL_OUTBOX_SINCE, Outgoing, cancel_unstarted, control_channel};
 use crate::pb::internal::CredentialInfo;
 use crate::pb::messages::{
     AlterPrivilegeGroupMessageBody, AlterPrivilegeGroupMessageHeader, AlterPrivilegeMessageBody,
@@ -20,21 +20,21 @@ use crate::pb::milvus::{
     GrantEntity, GrantorEntity, ObjectEntity, PrivilegeEntity, PrivilegeGroupInfo, RbacMeta, RoleEntity, UserEntity,
     UserInfo,
 };
-use crate::state::access::{Grant, GrantKey, GroupMember, Restore};
+use crate::state::access::{Grant, GrantKey, GroupMember, RestoreRbac};
 use crate::state::broadcast::lock::ResourceKey;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::limits::MAX_GROUP_PRIVILEGES;
 use crate::state::tables::{PRIVILEGE_GROUPS, ROLES, USERS};
 
-/// The kinds of subjects, which are part of the hash.
+/// The kinds of subject. They are hashed into the subject id.
 const USER: &str = "user";
 const ROLE: &str = "role";
 const BINDING: &str = "binding";
 const GRANT: &str = "grant";
 const GROUP: &str = "group";
 
-/// Returns a negative id that is equal for equal names (FNV-1a). Hashes may collide, so a message is compared before it
-/// is cancelled.
+/// Hashes the names into a negative subject id (FNV-1a). Hashes may collide, so callers compare a message's header
+/// before they cancel it.
 fn subject(kind: &str, names: &[&str]) -> i64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     for name in [kind].iter().chain(names) {
@@ -47,14 +47,19 @@ fn subject(kind: &str, names: &[&str]) -> i64 {
 }
 
 /// Returns the control channel, or `None` if no message is sent.
-fn control(ctx: &CommandContext<'_, '_>) -> Result<Option<String>, Refusal> {
-    if ctx.apply_version < FULL_SINCE {
+fn target_channel(ctx: &CommandContext<'_, '_>) -> Result<Option<String>, ApplyError> {
+    if ctx.apply_version < FULL_OUTBOX_SINCE {
         return Ok(None);
     }
     Ok(control_channel(ctx.txn)?)
 }
 
-fn send(ctx: &mut CommandContext<'_, '_>, control: String, subject_id: i64, outgoing: Outgoing) -> Result<(), Refusal> {
+fn send(
+    ctx: &mut CommandContext<'_, '_>,
+    control: String,
+    subject_id: i64,
+    outgoing: Outgoing,
+) -> Result<(), ApplyError> {
     let (vchannels, keys) = (vec![control], vec![ResourceKey::access()]);
     Outgoing { vchannels, keys, subject_id, ..outgoing }.send(ctx)
 }
@@ -68,10 +73,12 @@ fn role_entity(name: &str, description: &str) -> RoleEntity {
 }
 
 /// Announces a new user, or a new password or description.
-pub(in crate::state) fn user_set(ctx: &mut CommandContext<'_, '_>, name: &str, is_new: bool) -> Result<(), Refusal> {
-    let (Some(control), Some(row)) = (control(ctx)?, USERS.get(ctx.txn, &name.to_owned())?) else { return Ok(()) };
+pub(in crate::state) fn user_set(ctx: &mut CommandContext<'_, '_>, name: &str, is_new: bool) -> Result<(), ApplyError> {
+    let (Some(control), Some(row)) = (target_channel(ctx)?, USERS.get(ctx.txn, &name.to_owned())?) else {
+        return Ok(());
+    };
     let (id, user_entity) = (subject(USER, &[name]), user_entity(name));
-    cancel_unbegun(ctx, id, &[MessageType::AlterUser], |task, header: &AlterUserMessageHeader| {
+    cancel_unstarted(ctx, id, &[MessageType::AlterUser], |task, header: &AlterUserMessageHeader| {
         !task.creates && header.user_entity == user_entity
     })?;
     let credential = CredentialInfo {
@@ -83,57 +90,59 @@ pub(in crate::state) fn user_set(ctx: &mut CommandContext<'_, '_>, name: &str, i
     let header = AlterUserMessageHeader { user_entity };
     let body = AlterUserMessageBody { credential_info: Some(credential) };
     let outgoing = Outgoing::new(MessageType::AlterUser, &header, &body);
-    send(ctx, control, id, Outgoing { creates: is_new, ..outgoing })
+    send(ctx, control, id, Outgoing { is_create: is_new, ..outgoing })
 }
 
-/// `roles` are the roles that the user had.
+/// Announces a dropped user. `roles` are the roles that the user had.
 pub(in crate::state) fn user_dropped(
     ctx: &mut CommandContext<'_, '_>,
     name: &str,
     roles: &[String],
-) -> Result<(), Refusal> {
-    let Some(control) = control(ctx)? else { return Ok(()) };
+) -> Result<(), ApplyError> {
+    let Some(control) = target_channel(ctx)? else { return Ok(()) };
     for role in roles {
         cancel_binding(ctx, name, role)?;
     }
     let (id, user_entity) = (subject(USER, &[name]), user_entity(name));
-    let taken = cancel_unbegun(ctx, id, &[MessageType::AlterUser], |_, header: &AlterUserMessageHeader| {
+    let cancelled = cancel_unstarted(ctx, id, &[MessageType::AlterUser], |_, header: &AlterUserMessageHeader| {
         header.user_entity == user_entity
     })?;
-    if taken.iter().any(|(task, _)| task.creates) {
+    if cancelled.iter().any(|(task, _)| task.creates) {
         return Ok(());
     }
     let header = DropUserMessageHeader { user_name: name.to_owned() };
     let outgoing = Outgoing::new(MessageType::DropUser, &header, &DropUserMessageBody {});
-    send(ctx, control, id, Outgoing { takes_away: true, ..outgoing })
+    send(ctx, control, id, Outgoing { is_drop: true, ..outgoing })
 }
 
 /// Announces a new role or a new description.
-pub(in crate::state) fn role_set(ctx: &mut CommandContext<'_, '_>, name: &str, is_new: bool) -> Result<(), Refusal> {
-    let (Some(control), Some(row)) = (control(ctx)?, ROLES.get(ctx.txn, &name.to_owned())?) else { return Ok(()) };
+pub(in crate::state) fn role_set(ctx: &mut CommandContext<'_, '_>, name: &str, is_new: bool) -> Result<(), ApplyError> {
+    let (Some(control), Some(row)) = (target_channel(ctx)?, ROLES.get(ctx.txn, &name.to_owned())?) else {
+        return Ok(());
+    };
     let id = subject(ROLE, &[name]);
-    cancel_unbegun(ctx, id, &[MessageType::AlterRole], |task, header: &AlterRoleMessageHeader| {
+    cancel_unstarted(ctx, id, &[MessageType::AlterRole], |task, header: &AlterRoleMessageHeader| {
         !task.creates && is_role(header, name)
     })?;
     let header = AlterRoleMessageHeader { role_entity: Some(role_entity(name, &row.description)) };
     let outgoing = Outgoing::new(MessageType::AlterRole, &header, &AlterRoleMessageBody {});
-    send(ctx, control, id, Outgoing { creates: is_new, ..outgoing })
+    send(ctx, control, id, Outgoing { is_create: is_new, ..outgoing })
 }
 
 fn is_role(header: &AlterRoleMessageHeader, name: &str) -> bool {
     header.role_entity.as_ref().is_some_and(|role| role.name == name)
 }
 
-/// `users` and `grants` are those that the role had. `None` means too many to cancel their pending messages, which are
-/// then sent before this one.
+/// Announces a dropped role, given its former `users` and `grants`. `None` means that there were too many to cancel
+/// their pending messages, which are then sent before the drop.
 pub(in crate::state) fn role_dropped(
     ctx: &mut CommandContext<'_, '_>,
     name: &str,
     force: bool,
     users: Option<&[String]>,
     grants: Option<&[GrantKey]>,
-) -> Result<(), Refusal> {
-    let Some(control) = control(ctx)? else { return Ok(()) };
+) -> Result<(), ApplyError> {
+    let Some(control) = target_channel(ctx)? else { return Ok(()) };
     for user in users.into_iter().flatten() {
         cancel_binding(ctx, user, name)?;
     }
@@ -142,16 +151,16 @@ pub(in crate::state) fn role_dropped(
     }
     let id = subject(ROLE, &[name]);
     if users.is_some() && grants.is_some() {
-        let taken = cancel_unbegun(ctx, id, &[MessageType::AlterRole], |_, header: &AlterRoleMessageHeader| {
+        let cancelled = cancel_unstarted(ctx, id, &[MessageType::AlterRole], |_, header: &AlterRoleMessageHeader| {
             is_role(header, name)
         })?;
-        if taken.iter().any(|(task, _)| task.creates) {
+        if cancelled.iter().any(|(task, _)| task.creates) {
             return Ok(());
         }
     }
     let header = DropRoleMessageHeader { role_name: name.to_owned(), force_drop: force };
     let outgoing = Outgoing::new(MessageType::DropRole, &header, &DropRoleMessageBody {});
-    send(ctx, control, id, Outgoing { takes_away: true, ..outgoing })
+    send(ctx, control, id, Outgoing { is_drop: true, ..outgoing })
 }
 
 fn binding(user: &str, role: &str) -> Option<RoleBinding> {
@@ -159,35 +168,40 @@ fn binding(user: &str, role: &str) -> Option<RoleBinding> {
 }
 
 /// Cancels pending messages about a binding. Returns whether one of them would have created it.
-fn cancel_binding(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) -> Result<bool, Refusal> {
-    // Both kinds of header have the same encoding.
+fn cancel_binding(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) -> Result<bool, ApplyError> {
+    // The alter and drop headers have the same encoding.
     let (id, role_binding) = (subject(BINDING, &[user, role]), binding(user, role));
-    let taken = cancel_unbegun(ctx, id, &[MessageType::AlterUserRole], |_, header: &AlterUserRoleMessageHeader| {
-        header.role_binding == role_binding
-    })?;
-    Ok(taken.iter().any(|(task, _)| task.creates))
+    let cancelled =
+        cancel_unstarted(ctx, id, &[MessageType::AlterUserRole], |_, header: &AlterUserRoleMessageHeader| {
+            header.role_binding == role_binding
+        })?;
+    Ok(cancelled.iter().any(|(task, _)| task.creates))
 }
 
 /// Announces that the user has a new role.
-pub(in crate::state) fn bound(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) -> Result<(), Refusal> {
-    let Some(control) = control(ctx)? else { return Ok(()) };
+pub(in crate::state) fn role_bound(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) -> Result<(), ApplyError> {
+    let Some(control) = target_channel(ctx)? else { return Ok(()) };
     let header = AlterUserRoleMessageHeader { role_binding: binding(user, role) };
     let outgoing = Outgoing::new(MessageType::AlterUserRole, &header, &AlterUserRoleMessageBody {});
-    send(ctx, control, subject(BINDING, &[user, role]), Outgoing { creates: true, ..outgoing })
+    send(ctx, control, subject(BINDING, &[user, role]), Outgoing { is_create: true, ..outgoing })
 }
 
 /// Announces that the user has lost a role.
-pub(in crate::state) fn unbound(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) -> Result<(), Refusal> {
-    let Some(control) = control(ctx)? else { return Ok(()) };
+pub(in crate::state) fn role_unbound(
+    ctx: &mut CommandContext<'_, '_>,
+    user: &str,
+    role: &str,
+) -> Result<(), ApplyError> {
+    let Some(control) = target_channel(ctx)? else { return Ok(()) };
     if cancel_binding(ctx, user, role)? {
         return Ok(());
     }
     let header = DropUserRoleMessageHeader { role_binding: binding(user, role) };
     let outgoing = Outgoing::new(MessageType::DropUserRole, &header, &DropUserRoleMessageBody {});
-    send(ctx, control, subject(BINDING, &[user, role]), Outgoing { takes_away: true, ..outgoing })
+    send(ctx, control, subject(BINDING, &[user, role]), Outgoing { is_drop: true, ..outgoing })
 }
 
-/// Milvus' grants have a prefix before the names of custom groups.
+/// Converts a grant to Milvus' form, which prefixes custom group names with `PrivilegeGroup`.
 fn grant_entity(key: &GrantKey, grantor: &str, of_group: bool) -> GrantEntity {
     let privilege = if of_group { format!("PrivilegeGroup{}", key.privilege) } else { key.privilege.clone() };
     let grantor = GrantorEntity { user: user_entity(grantor), privilege: Some(PrivilegeEntity { name: privilege }) };
@@ -200,42 +214,42 @@ fn grant_entity(key: &GrantKey, grantor: &str, of_group: bool) -> GrantEntity {
     }
 }
 
-fn of_grant(key: &GrantKey) -> i64 {
+fn grant_subject(key: &GrantKey) -> i64 {
     let GrantKey { role, object_type, database, object, privilege } = key;
     subject(GRANT, &[role, object_type.name(), database, object, privilege])
 }
 
 /// Like [`cancel_binding`], for a grant.
-fn cancel_grant(ctx: &mut CommandContext<'_, '_>, key: &GrantKey) -> Result<bool, Refusal> {
-    // Grantor and type of the privilege are ignored.
-    let taken = cancel_unbegun(ctx, of_grant(key), &[MessageType::AlterPrivilege], |_, header| {
+fn cancel_grant(ctx: &mut CommandContext<'_, '_>, key: &GrantKey) -> Result<bool, ApplyError> {
+    // Match regardless of the grantor, and of whether the privilege is a group.
+    let cancelled = cancel_unstarted(ctx, grant_subject(key), &[MessageType::AlterPrivilege], |_, header| {
         let AlterPrivilegeMessageHeader { entity: Some(entity) } = header else { return false };
         let grantor = entity.grantor.as_ref();
-        let by = grantor.and_then(|grantor| grantor.user.as_ref()).map_or("", |user| user.name.as_str());
-        [false, true].into_iter().any(|of_group| *entity == grant_entity(key, by, of_group))
+        let name = grantor.and_then(|grantor| grantor.user.as_ref()).map_or("", |user| user.name.as_str());
+        [false, true].into_iter().any(|of_group| *entity == grant_entity(key, name, of_group))
     })?;
-    Ok(taken.iter().any(|(task, _)| task.creates))
+    Ok(cancelled.iter().any(|(task, _)| task.creates))
 }
 
 /// Announces a new grant.
-pub(in crate::state) fn granted(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<(), Refusal> {
-    let Some(control) = control(ctx)? else { return Ok(()) };
+pub(in crate::state) fn granted(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<(), ApplyError> {
+    let Some(control) = target_channel(ctx)? else { return Ok(()) };
     let entity = grant_entity(&grant.key, &grant.grantor, grant.of_group);
     let header = AlterPrivilegeMessageHeader { entity: Some(entity) };
     let outgoing = Outgoing::new(MessageType::AlterPrivilege, &header, &AlterPrivilegeMessageBody {});
-    send(ctx, control, of_grant(&grant.key), Outgoing { creates: true, ..outgoing })
+    send(ctx, control, grant_subject(&grant.key), Outgoing { is_create: true, ..outgoing })
 }
 
-/// Announces that the grant of this grantor was revoked.
-pub(in crate::state) fn revoked(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<(), Refusal> {
-    let Some(control) = control(ctx)? else { return Ok(()) };
+/// Announces a revoked grant.
+pub(in crate::state) fn revoked(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<(), ApplyError> {
+    let Some(control) = target_channel(ctx)? else { return Ok(()) };
     if cancel_grant(ctx, &grant.key)? {
         return Ok(());
     }
     let entity = grant_entity(&grant.key, &grant.grantor, grant.of_group);
     let header = DropPrivilegeMessageHeader { entity: Some(entity) };
     let outgoing = Outgoing::new(MessageType::DropPrivilege, &header, &DropPrivilegeMessageBody {});
-    send(ctx, control, of_grant(&grant.key), Outgoing { takes_away: true, ..outgoing })
+    send(ctx, control, grant_subject(&grant.key), Outgoing { is_drop: true, ..outgoing })
 }
 
 fn group_info(name: &str, privileges: impl IntoIterator<Item = String>) -> PrivilegeGroupInfo {
@@ -244,40 +258,40 @@ fn group_info(name: &str, privileges: impl IntoIterator<Item = String>) -> Privi
 }
 
 /// Announces a new group, without members, as in Milvus.
-pub(in crate::state) fn group_created(ctx: &mut CommandContext<'_, '_>, name: &str) -> Result<(), Refusal> {
-    let Some(control) = control(ctx)? else { return Ok(()) };
-    let outgoing = group_altered(name, BTreeSet::new());
-    send(ctx, control, subject(GROUP, &[name]), Outgoing { creates: true, ..outgoing })
+pub(in crate::state) fn group_created(ctx: &mut CommandContext<'_, '_>, name: &str) -> Result<(), ApplyError> {
+    let Some(control) = target_channel(ctx)? else { return Ok(()) };
+    let outgoing = alter_group_message(name, BTreeSet::new());
+    send(ctx, control, subject(GROUP, &[name]), Outgoing { is_create: true, ..outgoing })
 }
 
-fn group_altered(name: &str, added: BTreeSet<String>) -> Outgoing {
+fn alter_group_message(name: &str, added: BTreeSet<String>) -> Outgoing {
     let header = AlterPrivilegeGroupMessageHeader { privilege_group_info: Some(group_info(name, added)) };
     Outgoing::new(MessageType::AlterPrivilegeGroup, &header, &AlterPrivilegeGroupMessageBody {})
 }
 
-fn group_reduced(name: &str, removed: BTreeSet<String>) -> Outgoing {
+fn drop_group_message(name: &str, removed: BTreeSet<String>) -> Outgoing {
     let header = DropPrivilegeGroupMessageHeader { privilege_group_info: Some(group_info(name, removed)) };
     let outgoing = Outgoing::new(MessageType::DropPrivilegeGroup, &header, &DropPrivilegeGroupMessageBody {});
-    Outgoing { takes_away: true, ..outgoing }
+    Outgoing { is_drop: true, ..outgoing }
 }
 
-/// Cancels pending messages of this type about the group. Returns their members, and whether one would have created the
-/// group.
+/// Cancels the group's pending messages of this type whose member count satisfies `should_cancel`. Returns their
+/// members, and whether any of them would have created the group.
 fn cancel_members(
     ctx: &mut CommandContext<'_, '_>,
     name: &str,
     kind: MessageType,
-    gives_way: impl Fn(usize) -> bool,
-) -> Result<(BTreeSet<String>, bool), Refusal> {
-    // Both kinds of header have the same encoding.
+    should_cancel: impl Fn(usize) -> bool,
+) -> Result<(BTreeSet<String>, bool), ApplyError> {
+    // The alter and drop headers have the same encoding.
     let info = |header: &AlterPrivilegeGroupMessageHeader| header.privilege_group_info.clone().unwrap_or_default();
-    let taken =
-        cancel_unbegun(ctx, subject(GROUP, &[name]), &[kind], |_, header: &AlterPrivilegeGroupMessageHeader| {
+    let cancelled =
+        cancel_unstarted(ctx, subject(GROUP, &[name]), &[kind], |_, header: &AlterPrivilegeGroupMessageHeader| {
             let info = info(header);
-            info.group_name == name && gives_way(info.privileges.len())
+            info.group_name == name && should_cancel(info.privileges.len())
         })?;
-    let creates = taken.iter().any(|(task, _)| task.creates);
-    let members = taken.iter().flat_map(|(_, header)| info(header).privileges);
+    let creates = cancelled.iter().any(|(task, _)| task.creates);
+    let members = cancelled.iter().flat_map(|(_, header)| info(header).privileges);
     Ok((members.map(|member| member.name).collect(), creates))
 }
 
@@ -288,40 +302,43 @@ pub(in crate::state) fn group_changed(
     name: &str,
     members: &[String],
     added: bool,
-) -> Result<(), Refusal> {
-    let Some(control) = control(ctx)? else { return Ok(()) };
+) -> Result<(), ApplyError> {
+    let Some(control) = target_channel(ctx)? else { return Ok(()) };
     let Some(row) = PRIVILEGE_GROUPS.get(ctx.txn, &name.to_owned())? else { return Ok(()) };
-    // The list of removed members could grow without limit; the list of present members cannot.
-    let some = |count: usize| (1..MAX_GROUP_PRIVILEGES).contains(&count);
-    let (mut gone, _) = cancel_members(ctx, name, MessageType::DropPrivilegeGroup, some)?;
-    let (mut there, _) = cancel_members(ctx, name, MessageType::AlterPrivilegeGroup, |count| count > 0)?;
-    let list = if added { &mut there } else { &mut gone };
+    // Merge only short removal lists: unlike the list of current members, they could grow without bound.
+    let is_mergeable = |count: usize| (1..MAX_GROUP_PRIVILEGES).contains(&count);
+    let (mut to_remove, _) = cancel_members(ctx, name, MessageType::DropPrivilegeGroup, is_mergeable)?;
+    let (mut to_add, _) = cancel_members(ctx, name, MessageType::AlterPrivilegeGroup, |count| count > 0)?;
+    let list = if added { &mut to_add } else { &mut to_remove };
     list.extend(members.iter().cloned());
-    gone.retain(|member| !row.privileges.contains(member));
-    there.retain(|member| row.privileges.contains(member));
+    to_remove.retain(|member| !row.privileges.contains(member));
+    to_add.retain(|member| row.privileges.contains(member));
     let id = subject(GROUP, &[name]);
-    if !gone.is_empty() {
-        send(ctx, control.clone(), id, group_reduced(name, gone))?;
+    if !to_remove.is_empty() {
+        send(ctx, control.clone(), id, drop_group_message(name, to_remove))?;
     }
-    match there.is_empty() {
+    match to_add.is_empty() {
         true => Ok(()),
-        false => send(ctx, control, id, group_altered(name, there)),
+        false => send(ctx, control, id, alter_group_message(name, to_add)),
     }
 }
 
-pub(in crate::state) fn group_dropped(ctx: &mut CommandContext<'_, '_>, name: &str) -> Result<(), Refusal> {
-    let Some(control) = control(ctx)? else { return Ok(()) };
+pub(in crate::state) fn group_dropped(ctx: &mut CommandContext<'_, '_>, name: &str) -> Result<(), ApplyError> {
+    let Some(control) = target_channel(ctx)? else { return Ok(()) };
     cancel_members(ctx, name, MessageType::DropPrivilegeGroup, |count| count > 0)?;
     let (_, never_sent) = cancel_members(ctx, name, MessageType::AlterPrivilegeGroup, |_| true)?;
     match never_sent {
         true => Ok(()),
-        false => send(ctx, control, subject(GROUP, &[name]), group_reduced(name, BTreeSet::new())),
+        false => send(ctx, control, subject(GROUP, &[name]), drop_group_message(name, BTreeSet::new())),
     }
 }
 
 /// Announces a whole restored backup with one message.
-pub(in crate::state) fn restored(ctx: &mut CommandContext<'_, '_>, restore: &Restore) -> Result<(), Refusal> {
-    let Some(control) = control(ctx)? else { return Ok(()) };
+pub(in crate::state) fn rbac_restored(
+    ctx: &mut CommandContext<'_, '_>,
+    restore: &RestoreRbac,
+) -> Result<(), ApplyError> {
+    let Some(control) = target_channel(ctx)? else { return Ok(()) };
     let users = restore.users.iter().map(|user| UserInfo {
         user: user.name.clone(),
         password: user.password_hash.clone(),
@@ -333,7 +350,7 @@ pub(in crate::state) fn restored(ctx: &mut CommandContext<'_, '_>, restore: &Res
     let meta = RbacMeta {
         users: users.collect(),
         roles: restore.roles.iter().map(|(name, description)| role_entity(name, description)).collect(),
-        grants: restore.grants.iter().map(|one| grant_entity(&one.key, &one.grantor, one.of_group)).collect(),
+        grants: restore.grants.iter().map(|g| grant_entity(&g.key, &g.grantor, g.of_group)).collect(),
         privilege_groups: restore.groups.iter().map(group).collect(),
     };
     let body = RestoreRbacMessageBody { rbac_meta: Some(meta) };

@@ -1,4 +1,4 @@
-//! Messages about collections and partitions. They go to every vchannel of the collection.
+//! WAL messages for collection and partition changes. They go to every vchannel of the collection.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -7,7 +7,8 @@ use prost_types::FieldMask;
 use roost_raft::kv::Read;
 
 use super::{
-    FULL_SINCE, Outgoing, PendingTasks, cancel_creation, control_channel, database_name, is_of, pending, supersede,
+    FULL_OUTBOX_SINCE, Outgoing, PendingTasks, cancel_create, control_channel, database_name, has_type, pending_tasks,
+    supersede,
 };
 use crate::error::Rejection;
 use crate::pb::common::{ConsistencyLevel, KeyValuePair, MsgBase, MsgType};
@@ -22,14 +23,14 @@ use crate::pb::msg::{CreateCollectionRequest, CreatePartitionRequest, DropCollec
 use crate::pb::schema::CollectionSchema;
 use crate::pb::store;
 use crate::state::broadcast::lock::ResourceKey;
-use crate::state::broadcast::{message, start, task};
+use crate::state::broadcast::{message, start_position, task};
 use crate::state::collection::{dialect, field_ids};
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::quarantine;
 use crate::state::tables::{COLLECTIONS, PARTITIONS};
-use crate::state::{file_resource, pairs, pchannel};
+use crate::state::{file_resource, pchannel, to_pairs};
 
-/// Milvus' names for the changed parts of a collection.
+/// Paths in the update mask of Milvus' AlterCollection message.
 const MASK_DATABASE: &str = "db";
 const MASK_NAME: &str = "name";
 const MASK_DESCRIPTION: &str = "description";
@@ -37,30 +38,29 @@ const MASK_CONSISTENCY: &str = "consistency_level";
 const MASK_PROPERTIES: &str = "properties";
 const MASK_SCHEMA: &str = "schema";
 
-/// The first apply version that sends schemas with everything that nodes read, and masks and cache expirations as
-/// secondary clusters expect.
-const WHOLE_SINCE: u32 = 9;
-/// The first apply version without a copy for the control channel. Nodes ignore it, but lock that channel for a sync of
-/// the log. On Woodpecker that would limit the whole cluster to five changes a second.
+/// The first apply version that sends every schema field that nodes read, and the update masks and cache expirations
+/// that secondary clusters expect.
+const FULL_SCHEMA_SINCE: u32 = 9;
+/// The first apply version that sends no copy to the control channel. Nodes ignore the copy, but lock that channel for
+/// a WAL sync. On Woodpecker that would limit the whole cluster to five changes per second.
 const ONLY_SHARDS_SINCE: u32 = 10;
 /// The first apply version in which a rename locks its two names instead of whole databases, and is never cancelled.
 const NAME_LOCKS_SINCE: u32 = 11;
-/// The changed name of a collection, as other Milvus clusters call it in a mask.
+/// The update mask path that other Milvus clusters expect for a rename.
 const MASK_COLLECTION_NAME: &str = "collection_name";
 
-/// Returns the schema as nodes read it. They look for the time zone, memory maps and more in the schema's own
-/// properties.
-fn whole_schema(apply_version: u32, row: &store::Collection, database: &str) -> io::Result<CollectionSchema> {
+/// Returns the schema to send to nodes. They read the time zone, mmap and other settings from the schema's properties.
+fn full_schema(apply_version: u32, row: &store::Collection, database: &str) -> io::Result<CollectionSchema> {
     let mut schema = row.decoded_schema()?;
-    if apply_version >= WHOLE_SINCE {
+    if apply_version >= FULL_SCHEMA_SINCE {
         schema.db_name = database.to_owned();
-        schema.properties = pairs(&row.properties);
+        schema.properties = to_pairs(&row.properties);
     }
     Ok(schema)
 }
 
 /// Addresses the message to the collection's vchannels. Locks the collection exclusively and its database as shared.
-fn addressed(
+fn to_shards(
     ctx: &CommandContext<'_, '_>,
     mut outgoing: Outgoing,
     control: &str,
@@ -76,40 +76,40 @@ fn addressed(
     outgoing
 }
 
-fn base(kind: MsgType) -> Option<MsgBase> {
+fn msg_base(kind: MsgType) -> Option<MsgBase> {
     Some(MsgBase { msg_type: kind.into(), ..MsgBase::default() })
 }
 
-pub(super) fn created(ctx: &mut CommandContext<'_, '_>, control: &str, id: i64) -> Result<(), Refusal> {
+pub(super) fn created(ctx: &mut CommandContext<'_, '_>, control: &str, id: i64) -> Result<(), ApplyError> {
     let Some(row) = COLLECTIONS.get(ctx.txn, &id)? else { return Ok(()) };
     let database = database_name(ctx.txn, row.database_id)?;
-    let outgoing = creation(ctx.txn, ctx.apply_version, &row, &database)?;
-    addressed(ctx, outgoing, control, &database, &row).send(ctx)
+    let outgoing = build_create(ctx.txn, ctx.apply_version, &row, &database)?;
+    to_shards(ctx, outgoing, control, &database, &row).send(ctx)
 }
 
-/// Announces a collection that is older than the first streaming node.
-pub(super) fn created_earlier(
+/// Sends CreateCollection for a collection that predates the first streaming node.
+pub(super) fn backfill_create(
     ctx: &mut CommandContext<'_, '_>,
     control: &str,
     row: &store::Collection,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     let database = database_name(ctx.txn, row.database_id)?;
-    let outgoing = creation(ctx.txn, ctx.apply_version, row, &database)?;
-    let is_belated = ctx.apply_version >= start::EARLY_SINCE;
-    Outgoing { is_belated, ..addressed(ctx, outgoing, control, &database, row) }.send(ctx)
+    let outgoing = build_create(ctx.txn, ctx.apply_version, row, &database)?;
+    let is_backfill = ctx.apply_version >= start_position::EARLY_START_SINCE;
+    Outgoing { is_backfill, ..to_shards(ctx, outgoing, control, &database, row) }.send(ctx)
 }
 
-pub(in crate::state::broadcast) fn present_creation(
+pub(in crate::state::broadcast) fn create_collection_message(
     read: &dyn Read,
     row: &store::Collection,
 ) -> io::Result<store::BroadcastMessage> {
     let database = database_name(read, row.database_id)?;
-    let Outgoing { payload, properties, .. } = creation(read, WHOLE_SINCE, row, &database)?;
+    let Outgoing { payload, properties, .. } = build_create(read, FULL_SCHEMA_SINCE, row, &database)?;
     let properties = properties.into_iter().map(|(key, value)| store::Property { key, value }).collect();
     Ok(store::BroadcastMessage { payload, properties })
 }
 
-fn creation(read: &dyn Read, apply_version: u32, row: &store::Collection, database: &str) -> io::Result<Outgoing> {
+fn build_create(read: &dyn Read, apply_version: u32, row: &store::Collection, database: &str) -> io::Result<Outgoing> {
     let id = row.id;
     let partitions = PARTITIONS.page(read, &id, None, row.partitions as usize)?;
     let partition_ids: Vec<i64> = partitions.iter().map(|(_, partition)| partition.id).collect();
@@ -118,13 +118,13 @@ fn creation(read: &dyn Read, apply_version: u32, row: &store::Collection, databa
         partition_ids: partition_ids.clone(),
         db_id: row.database_id,
     };
-    let mut schema = whole_schema(apply_version, row, database)?;
-    if apply_version >= WHOLE_SINCE {
-        // A secondary cluster reads the level only here.
+    let mut schema = full_schema(apply_version, row, database)?;
+    if apply_version >= FULL_SCHEMA_SINCE {
+        // A secondary cluster reads the consistency level only from the schema's properties.
         schema.properties.push(KeyValuePair { key: MASK_CONSISTENCY.to_owned(), value: row.consistency.to_string() });
     }
     let body = CreateCollectionRequest {
-        base: base(MsgType::CreateCollection),
+        base: msg_base(MsgType::CreateCollection),
         db_name: database.to_owned(),
         collection_name: row.name.clone(),
         db_id: row.database_id,
@@ -139,28 +139,29 @@ fn creation(read: &dyn Read, apply_version: u32, row: &store::Collection, databa
     Ok(Outgoing::new(MessageType::CreateCollection, &header, &body))
 }
 
-/// Announces a drop, before the rows are deleted. Pending messages are cancelled; if one is the creation, no drop is
-/// sent.
-pub(in crate::state) fn dropped(ctx: &mut CommandContext<'_, '_>, row: &store::Collection) -> Result<(), Refusal> {
+/// Announces a drop. Must be called before the rows are deleted. Cancels the collection's pending messages, and sends
+/// nothing if no node can have learned of the collection.
+pub(in crate::state) fn dropped(ctx: &mut CommandContext<'_, '_>, row: &store::Collection) -> Result<(), ApplyError> {
     let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
-    // A message that nodes refuse for good would keep the drop behind it.
-    let PendingTasks { rows, is_all } = pending(ctx, row.id, quarantine::has_closed_vchannel(ctx.txn, row)?)?;
-    let is_creation = |earlier: &store::BroadcastTask| is_of(earlier, &[MessageType::CreateCollection]);
-    let created_ms = rows.iter().find(|earlier| is_creation(earlier)).map(|creation| creation.created_ms);
-    let never_seen = match created_ms.filter(|_| is_all) {
-        // Nodes also receive the list of collections when they open a log.
-        Some(since_ms) if ctx.apply_version >= WHOLE_SINCE => {
-            !pchannel::may_be_learned(ctx.txn, &row.pchannels, since_ms)?
+    // Nodes permanently reject messages for a closed vchannel, which would block the drop, so cancel begun tasks too.
+    let PendingTasks { rows, is_complete } =
+        pending_tasks(ctx, row.id, quarantine::has_closed_vchannel(ctx.txn, row)?)?;
+    let is_create = |task: &store::BroadcastTask| has_type(task, &[MessageType::CreateCollection]);
+    let created_ms = rows.iter().find(|task| is_create(task)).map(|task| task.created_ms);
+    let never_seen = match created_ms.filter(|_| is_complete) {
+        // Nodes also receive the list of collections when they open a WAL.
+        Some(since_ms) if ctx.apply_version >= FULL_SCHEMA_SINCE => {
+            !pchannel::may_have_fetched_collections(ctx.txn, &row.pchannels, since_ms)?
         }
-        found => found.is_some(),
+        since_ms => since_ms.is_some(),
     };
-    for earlier in rows {
-        // Unchecked messages may need the creation. A drop does not list aliases, so nodes still need their removal.
-        // A rename keeps the drop behind the messages that have locked the old name.
+    for task in rows {
+        // Keep the create, which tasks beyond the scan limit may need. Keep alias drops, as the drop lists no aliases.
+        // Keep renames, which order the drop after the messages that locked the old name.
         let is_needed =
-            is_creation(&earlier) || is_of(&earlier, &[MessageType::DropAlias]) || is_lasting_rename(ctx, &earlier)?;
-        if never_seen || !is_needed || ctx.apply_version < FULL_SINCE {
-            task::remove(ctx, &earlier)?;
+            is_create(&task) || has_type(&task, &[MessageType::DropAlias]) || is_uncancellable_rename(ctx, &task)?;
+        if never_seen || !is_needed || ctx.apply_version < FULL_OUTBOX_SINCE {
+            task::remove(ctx, &task)?;
         }
     }
     if never_seen {
@@ -169,63 +170,63 @@ pub(in crate::state) fn dropped(ctx: &mut CommandContext<'_, '_>, row: &store::C
     let database = database_name(ctx.txn, row.database_id)?;
     let header = DropCollectionMessageHeader { collection_id: row.id, db_id: row.database_id };
     let body = DropCollectionRequest {
-        base: base(MsgType::DropCollection),
+        base: msg_base(MsgType::DropCollection),
         db_name: database.clone(),
         collection_name: row.name.clone(),
         db_id: row.database_id,
         collection_id: row.id,
     };
     let outgoing = Outgoing::new(MessageType::DropCollection, &header, &body);
-    // The collection's file resources must stay until the nodes have read its logs to their end.
+    // The collection's file resources must be kept until the nodes have consumed its WALs to the end.
     let ack_sync_up = ctx.apply_version >= file_resource::SINCE && !row.decoded_schema()?.file_resource_ids.is_empty();
-    Outgoing { takes_away: true, ack_sync_up, ..addressed(ctx, outgoing, &control, &database, row) }.send(ctx)
+    Outgoing { is_drop: true, ack_sync_up, ..to_shards(ctx, outgoing, &control, &database, row) }.send(ctx)
 }
 
-fn is_lasting_rename(ctx: &CommandContext<'_, '_>, task: &store::BroadcastTask) -> io::Result<bool> {
-    let is_alteration = ctx.apply_version >= NAME_LOCKS_SINCE && is_of(task, &[MessageType::AlterCollection]);
-    Ok(is_alteration && renames(&message::header(ctx.txn, task.id)?))
+fn is_uncancellable_rename(ctx: &CommandContext<'_, '_>, task: &store::BroadcastTask) -> io::Result<bool> {
+    let is_alter = ctx.apply_version >= NAME_LOCKS_SINCE && has_type(task, &[MessageType::AlterCollection]);
+    Ok(is_alter && is_rename(&message::read_header(ctx.txn, task.id)?))
 }
 
 pub(in crate::state::broadcast) fn changes_schema(header: &AlterCollectionMessageHeader) -> bool {
     header.update_mask.as_ref().is_some_and(|mask| mask.paths.iter().any(|path| path == MASK_SCHEMA))
 }
 
-fn renames(header: &AlterCollectionMessageHeader) -> bool {
+fn is_rename(header: &AlterCollectionMessageHeader) -> bool {
     let paths = header.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
     paths.iter().any(|path| [MASK_NAME, MASK_COLLECTION_NAME, MASK_DATABASE].contains(&path.as_str()))
 }
 
-/// Announces the changes of a row, before the old row is overwritten.
-pub(in crate::state) fn altered(ctx: &mut CommandContext<'_, '_>, row: &store::Collection) -> Result<(), Refusal> {
+/// Announces how `row` differs from the stored row. Must be called before the stored row is overwritten.
+pub(in crate::state) fn altered(ctx: &mut CommandContext<'_, '_>, row: &store::Collection) -> Result<(), ApplyError> {
     let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
     let old = COLLECTIONS.get(ctx.txn, &row.id)?.unwrap_or_default();
     let (old_schema, schema) = (old.decoded_schema()?, row.decoded_schema()?);
-    // Nodes read the field for expiry only from a schema, and take one of the same version.
-    let has_other_expiry = old.ttl_field() != row.ttl_field() && dialect::at(ctx)?.is_3();
+    // Nodes read the TTL field only from the schema, and accept a schema whose version is unchanged.
+    let ttl_field_changed = old.ttl_field() != row.ttl_field() && dialect::for_command(ctx)?.is_v3();
     let changes = [
         (MASK_DESCRIPTION, old_schema.description != schema.description),
         (MASK_CONSISTENCY, old.consistency != row.consistency),
         (MASK_PROPERTIES, old.properties != row.properties),
-        (MASK_SCHEMA, old.schema_version != row.schema_version || has_other_expiry),
+        (MASK_SCHEMA, old.schema_version != row.schema_version || ttl_field_changed),
     ];
     let changed = changes.into_iter().filter(|(_, changed)| *changed);
     let paths: Vec<String> = changed.map(|(path, _)| path.to_owned()).collect();
     let dropped_fields = &field_ids::all(&old_schema) - &field_ids::all(&schema);
     match paths.is_empty() {
         true => Ok(()),
-        false => alteration(ctx, &control, row, paths, dropped_fields, Vec::new()),
+        false => send_alter(ctx, &control, row, paths, dropped_fields, Vec::new()),
     }
 }
 
-/// Announces a new name. It locks the old one too, so that later messages follow the earlier ones.
+/// Announces a rename. Also locks the old name, so that messages stay ordered across the rename.
 pub(super) fn renamed(
     ctx: &mut CommandContext<'_, '_>,
     control: &str,
     (old_database_id, old_name): (i64, &str),
     id: i64,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     let Some(row) = COLLECTIONS.get(ctx.txn, &id)? else { return Ok(()) };
-    let name = if ctx.apply_version >= WHOLE_SINCE { MASK_COLLECTION_NAME } else { MASK_NAME };
+    let name = if ctx.apply_version >= FULL_SCHEMA_SINCE { MASK_COLLECTION_NAME } else { MASK_NAME };
     let mut paths = vec![name.to_owned()];
     if old_database_id != row.database_id {
         paths.push(MASK_DATABASE.to_owned());
@@ -237,12 +238,12 @@ pub(super) fn renamed(
         let database = database_name(ctx.txn, row.database_id)?;
         vec![ResourceKey::database(&old_database, false), ResourceKey::database(&database, false)]
     };
-    alteration(ctx, control, &row, paths, BTreeSet::new(), locks)
+    send_alter(ctx, control, &row, paths, BTreeSet::new(), locks)
 }
 
 /// Returns the caches that proxies of a secondary cluster must invalidate. The leader notifies this cluster's own
 /// proxies.
-fn expired(row: &store::Collection, database: &str) -> CacheExpirations {
+fn cache_expirations(row: &store::Collection, database: &str) -> CacheExpirations {
     let cache = LegacyProxyCollectionMetaCache {
         db_name: database.to_owned(),
         collection_name: row.name.clone(),
@@ -255,38 +256,38 @@ fn expired(row: &store::Collection, database: &str) -> CacheExpirations {
     }
 }
 
-/// Proxies wait for alterations and truncations, so one that is never delivered would stop the collection's searches.
-fn check_open(ctx: &CommandContext<'_, '_>, row: &store::Collection) -> Result<(), Refusal> {
+/// Proxies wait for alter and truncate messages, so an undeliverable message would block the collection's searches.
+fn ensure_vchannels_open(ctx: &CommandContext<'_, '_>, row: &store::Collection) -> Result<(), ApplyError> {
     if quarantine::has_closed_vchannel(ctx.txn, row)? {
-        let why = "its log has a drop from after the restored backup; drop and undrop it with roostctl";
-        return Err(Rejection::invalid(format!("collection {} cannot be changed: {why}", row.name)).into());
+        let reason = "its log has a drop from after the restored backup; drop and undrop it with roostctl";
+        return Err(Rejection::invalid(format!("collection {} cannot be changed: {reason}", row.name)).into());
     }
     Ok(())
 }
 
-/// Sends the present state of the collection. Also covers the changes of earlier messages, which are cancelled.
-fn alteration(
+/// Sends AlterCollection with the collection's current state. Merges and cancels earlier unsent alter messages.
+fn send_alter(
     ctx: &mut CommandContext<'_, '_>,
     control: &str,
     row: &store::Collection,
     mut paths: Vec<String>,
     mut dropped_fields: BTreeSet<i64>,
-    further_locks: Vec<ResourceKey>,
-) -> Result<(), Refusal> {
-    check_open(ctx, row)?;
-    // A change of names locked other resources, so its message is not merged.
-    let earlier = supersede(ctx, row.id, &[MessageType::AlterCollection], |header| !renames(header))?;
-    dropped_fields.extend(earlier.iter().flat_map(|header| &header.dropped_field_ids));
-    paths.extend(earlier.into_iter().filter_map(|header| header.update_mask).flat_map(|mask| mask.paths));
+    extra_locks: Vec<ResourceKey>,
+) -> Result<(), ApplyError> {
+    ensure_vchannels_open(ctx, row)?;
+    // A rename holds different locks, so its message is not merged.
+    let superseded = supersede(ctx, row.id, &[MessageType::AlterCollection], |header| !is_rename(header))?;
+    dropped_fields.extend(superseded.iter().flat_map(|header| &header.dropped_field_ids));
+    paths.extend(superseded.into_iter().filter_map(|header| header.update_mask).flat_map(|mask| mask.paths));
     paths.sort_unstable();
     paths.dedup();
     let database = database_name(ctx.txn, row.database_id)?;
-    let schema = whole_schema(ctx.apply_version, row, &database)?;
+    let schema = full_schema(ctx.apply_version, row, &database)?;
     let header = AlterCollectionMessageHeader {
         db_id: row.database_id,
         collection_id: row.id,
         update_mask: Some(FieldMask { paths }),
-        cache_expirations: (ctx.apply_version >= WHOLE_SINCE).then(|| expired(row, &database)),
+        cache_expirations: (ctx.apply_version >= FULL_SCHEMA_SINCE).then(|| cache_expirations(row, &database)),
         dropped_field_ids: dropped_fields.into_iter().collect(),
         ..AlterCollectionMessageHeader::default()
     };
@@ -297,27 +298,27 @@ fn alteration(
         description: schema.description.clone(),
         schema: Some(schema),
         consistency_level: ConsistencyLevel::try_from(row.consistency).unwrap_or_default().into(),
-        properties: pairs(&row.properties),
+        properties: to_pairs(&row.properties),
         alter_load_config: None,
     };
     let body = AlterCollectionMessageBody { updates: Some(updates) };
     let outgoing = Outgoing::new(MessageType::AlterCollection, &header, &body);
-    let mut outgoing = addressed(ctx, outgoing, control, &database, row);
-    outgoing.keys.extend(further_locks);
+    let mut outgoing = to_shards(ctx, outgoing, control, &database, row);
+    outgoing.keys.extend(extra_locks);
     outgoing.send(ctx)
 }
 
-pub(super) fn truncated(ctx: &mut CommandContext<'_, '_>, control: &str, id: i64) -> Result<(), Refusal> {
+pub(super) fn truncated(ctx: &mut CommandContext<'_, '_>, control: &str, id: i64) -> Result<(), ApplyError> {
     let Some(row) = COLLECTIONS.get(ctx.txn, &id)? else { return Ok(()) };
-    check_open(ctx, &row)?;
+    ensure_vchannels_open(ctx, &row)?;
     let kinds = [MessageType::TruncateCollection];
     supersede(ctx, id, &kinds, |_: &TruncateCollectionMessageHeader| true)?;
     let database = database_name(ctx.txn, row.database_id)?;
     let header = TruncateCollectionMessageHeader { db_id: row.database_id, collection_id: id, segment_ids: Vec::new() };
     let outgoing = Outgoing::new(MessageType::TruncateCollection, &header, &TruncateCollectionMessageBody {});
-    // As in Milvus, the task ends when nodes have consumed the message, not when it is in the logs.
-    let ack_sync_up = ctx.apply_version >= FULL_SINCE;
-    Outgoing { ack_sync_up, ..addressed(ctx, outgoing, control, &database, &row) }.send(ctx)
+    // As in Milvus, the task ends when nodes have consumed the message, not when it is appended to the WALs.
+    let ack_sync_up = ctx.apply_version >= FULL_OUTBOX_SINCE;
+    Outgoing { ack_sync_up, ..to_shards(ctx, outgoing, control, &database, &row) }.send(ctx)
 }
 
 pub(super) fn partition_created(
@@ -326,12 +327,12 @@ pub(super) fn partition_created(
     collection_id: i64,
     partition_id: i64,
     name: &str,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     let Some(row) = COLLECTIONS.get(ctx.txn, &collection_id)? else { return Ok(()) };
     let database = database_name(ctx.txn, row.database_id)?;
     let header = CreatePartitionMessageHeader { collection_id, partition_id };
     let body = CreatePartitionRequest {
-        base: base(MsgType::CreatePartition),
+        base: msg_base(MsgType::CreatePartition),
         db_name: database.clone(),
         collection_name: row.name.clone(),
         partition_name: name.to_owned(),
@@ -339,7 +340,7 @@ pub(super) fn partition_created(
         collection_id,
         partition_id,
     };
-    addressed(ctx, Outgoing::new(MessageType::CreatePartition, &header, &body), control, &database, &row).send(ctx)
+    to_shards(ctx, Outgoing::new(MessageType::CreatePartition, &header, &body), control, &database, &row).send(ctx)
 }
 
 pub(super) fn partition_dropped(
@@ -348,16 +349,16 @@ pub(super) fn partition_dropped(
     collection_id: i64,
     partition_id: i64,
     name: &str,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     let Some(row) = COLLECTIONS.get(ctx.txn, &collection_id)? else { return Ok(()) };
-    let creation = |header: &CreatePartitionMessageHeader| header.partition_id == partition_id;
-    if cancel_creation(ctx, collection_id, MessageType::CreatePartition, creation)? {
+    let is_match = |header: &CreatePartitionMessageHeader| header.partition_id == partition_id;
+    if cancel_create(ctx, collection_id, MessageType::CreatePartition, is_match)? {
         return Ok(());
     }
     let database = database_name(ctx.txn, row.database_id)?;
     let header = DropPartitionMessageHeader { collection_id, partition_id };
     let body = DropPartitionRequest {
-        base: base(MsgType::DropPartition),
+        base: msg_base(MsgType::DropPartition),
         db_name: database.clone(),
         collection_name: row.name.clone(),
         partition_name: name.to_owned(),
@@ -366,5 +367,5 @@ pub(super) fn partition_dropped(
         partition_id,
     };
     let outgoing = Outgoing::new(MessageType::DropPartition, &header, &body);
-    Outgoing { takes_away: true, ..addressed(ctx, outgoing, control, &database, &row) }.send(ctx)
+    Outgoing { is_drop: true, ..to_shards(ctx, outgoing, control, &database, &row) }.send(ctx)
 }

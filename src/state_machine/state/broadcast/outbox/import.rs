@@ -1,18 +1,18 @@
-//! The messages that begin and commit a bulk import. They go to every vchannel of the collection, and the time of the
-//! last one becomes that of the imported rows.
+//! WAL messages that start and commit a bulk import. They go to every vchannel of the collection, and the last
+//! message's time tick becomes the timestamp of the imported rows.
 
 use super::{Outgoing, control_channel, database_name};
 use crate::error::Rejection;
 use crate::pb::messages::{CommitImportMessageHeader, MessageType};
 use crate::pb::store;
 use crate::state::broadcast::lock::ResourceKey;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 
 pub(in crate::state) fn import_submitted(
     ctx: &mut CommandContext<'_, '_>,
     collection: &store::Collection,
     message: store::ImportMessage,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     if control_channel(ctx.txn)?.is_none() {
         let detail = "no streaming node was ever there, so there are no logs for the time of an import".to_owned();
         return Err(Rejection::Unavailable { detail }.into());
@@ -27,7 +27,7 @@ pub(in crate::state) fn import_committed(
     ctx: &mut CommandContext<'_, '_>,
     collection: &store::Collection,
     job_id: i64,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     let database = database_name(ctx.txn, collection.database_id)?;
     let header = CommitImportMessageHeader { collection_id: collection.id, job_id };
     send(ctx, &database, collection, Outgoing::new(MessageType::CommitImport, &header, &()))
@@ -38,7 +38,7 @@ fn send(
     database: &str,
     collection: &store::Collection,
     mut outgoing: Outgoing,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     outgoing.vchannels.clone_from(&collection.vchannels);
     outgoing.keys = vec![ResourceKey::database(database, true), ResourceKey::collection(database, &collection.name)];
     outgoing.subject_id = collection.id;

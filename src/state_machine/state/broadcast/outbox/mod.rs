@@ -1,13 +1,13 @@
-//! Notifies streaming nodes of catalogue changes by broadcasts. The change itself writes the broadcast, so both are
-//! committed or neither is. No change waits for a node. Nothing is written before the first streaming node was assigned
-//! a channel.
+//! A transactional outbox that announces catalog changes to streaming nodes. Each change writes its broadcast task in
+//! the same transaction, so both commit or neither does, and no change waits for a node. Nothing is written until the
+//! first streaming node has been assigned a channel.
 //!
-//! A message that has not begun is cancelled if a newer one repeats its content, or if its subject is dropped. Even if
-//! nodes are away for long, the pending messages reflect the catalogue's size, not its history.
+//! A message that has not begun is cancelled if a newer message supersedes it, or if its subject is dropped. So even
+//! during a long node outage, the backlog grows with the catalog's size, not with its history.
 
-mod about;
 mod access;
 mod collection;
+mod control;
 mod import;
 mod index;
 
@@ -15,42 +15,49 @@ use std::io;
 
 use roost_raft::kv::Read;
 
-use super::command::{BroadcastReply, Submit};
+use super::command::{BroadcastReply, SubmitBroadcast};
 use super::lock::ResourceKey;
 use super::message;
-use super::task::{self, Origin};
+use super::task::{self, TaskOrigin};
 use crate::pb::messages::MessageType;
 use crate::pb::store;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
-use crate::state::limits::{MAX_LOOKED_AT_BROADCASTS, scaled};
+use crate::state::limits::{MAX_SCANNED_BROADCASTS, scaled};
 use crate::state::tables::{BROADCASTS, COLLECTIONS, DATABASES, STREAMING, SUBJECT_BROADCASTS};
 
 pub(in crate::state) use access::{
-    bound, granted, group_changed, group_created, group_dropped, restored, revoked, role_dropped, role_set, unbound,
-    user_dropped, user_set,
+    granted, group_changed, group_created, group_dropped, rbac_restored, revoked, role_bound, role_dropped, role_set,
+    role_unbound, user_dropped, user_set,
 };
 pub(in crate::state) use collection::{altered as collection_altered, dropped as collection_dropped};
-pub(super) use collection::{changes_schema, present_creation};
+pub(super) use collection::{changes_schema, create_collection_message};
 pub(in crate::state) use import::{import_committed, import_submitted};
 
-/// The first apply version that announces indexes and access, and that does not assume unchecked messages were sent.
-const FULL_SINCE: u32 = 7;
-/// The first apply version in which no message overtakes the announcement of an older collection.
+/// The first apply version that announces index and RBAC changes, and allows for unsent tasks beyond the scan limit.
+const FULL_OUTBOX_SINCE: u32 = 7;
+/// The first apply version in which no message overtakes a backfilled CreateCollection.
 const CREATION_FIRST_SINCE: u32 = 11;
 
-/// Writes the messages of a successful command. Its events start at index `before`.
-pub(in crate::state) fn follow(ctx: &mut CommandContext<'_, '_>, before: usize) -> Result<(), Refusal> {
-    let events: Vec<Event> = ctx.events.iter().skip(before).filter(|event| concerns(event)).cloned().collect();
+/// Enqueues the messages for a successful command, whose events start at index `first_event`.
+pub(in crate::state) fn enqueue_events(ctx: &mut CommandContext<'_, '_>, first_event: usize) -> Result<(), ApplyError> {
+    let events: Vec<Event> =
+        ctx.events.iter().skip(first_event).filter(|event| needs_message(event)).cloned().collect();
     if events.is_empty() {
         return Ok(());
     }
     let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
     for event in &events {
         match event {
-            Event::DatabaseCreated { database_id, name } => about::database_created(ctx, &control, *database_id, name)?,
-            Event::DatabaseAltered { database_id, name } => about::database_altered(ctx, &control, *database_id, name)?,
-            Event::DatabaseDropped { database_id, name } => about::database_dropped(ctx, &control, *database_id, name)?,
+            Event::DatabaseCreated { database_id, name } => {
+                control::database_created(ctx, &control, *database_id, name)?
+            }
+            Event::DatabaseAltered { database_id, name } => {
+                control::database_altered(ctx, &control, *database_id, name)?
+            }
+            Event::DatabaseDropped { database_id, name } => {
+                control::database_dropped(ctx, &control, *database_id, name)?
+            }
             Event::CollectionCreated { collection_id, .. } => collection::created(ctx, &control, *collection_id)?,
             Event::CollectionTruncated { collection_id, .. } => collection::truncated(ctx, &control, *collection_id)?,
             Event::CollectionRenamed { old_database_id, old_name, collection_id, .. } => {
@@ -63,14 +70,14 @@ pub(in crate::state) fn follow(ctx: &mut CommandContext<'_, '_>, before: usize) 
                 collection::partition_dropped(ctx, &control, *collection_id, *partition_id, name)?;
             }
             Event::AliasSet { database_id, collection_id, name } => {
-                about::alias_set(ctx, &control, *database_id, *collection_id, name)?;
+                control::alias_set(ctx, &control, *database_id, *collection_id, name)?;
             }
             Event::AliasDropped { database_id, collection_id, name } => {
-                about::alias_dropped(ctx, &control, *database_id, *collection_id, name)?;
+                control::alias_dropped(ctx, &control, *database_id, *collection_id, name)?;
             }
-            Event::LoadChanged { collection_id } => about::load_changed(ctx, &control, *collection_id)?,
-            Event::LoadEnded { collection_id } => about::load_ended(ctx, &control, *collection_id)?,
-            _ if ctx.apply_version < FULL_SINCE => {}
+            Event::LoadChanged { collection_id } => control::load_changed(ctx, &control, *collection_id)?,
+            Event::LoadEnded { collection_id } => control::load_ended(ctx, &control, *collection_id)?,
+            _ if ctx.apply_version < FULL_OUTBOX_SINCE => {}
             Event::IndexCreated { collection_id, index_id } => {
                 index::created(ctx, &control, *collection_id, *index_id)?;
             }
@@ -86,57 +93,61 @@ pub(in crate::state) fn follow(ctx: &mut CommandContext<'_, '_>, before: usize) 
     Ok(())
 }
 
-/// Announces collections whose beginning is missing in some log, unless their creation is pending already.
-pub(super) fn announce(ctx: &mut CommandContext<'_, '_>, ids: &[i64], is_all: bool) -> Result<BroadcastReply, Refusal> {
-    task::check_count(ids)?;
+/// Sends CreateCollection for the collections that lack a start position in some WAL, unless it is already pending.
+pub(super) fn backfill(
+    ctx: &mut CommandContext<'_, '_>,
+    ids: &[i64],
+    is_last: bool,
+) -> Result<BroadcastReply, ApplyError> {
+    task::check_batch_size(ids)?;
     let mut count = 0;
     let Some(control) = control_channel(ctx.txn)? else { return Ok(BroadcastReply::Announced { count }) };
     for &id in ids {
         let Some(row) = COLLECTIONS.get(ctx.txn, &id)? else { continue };
-        if lacks_creation(ctx, &row)? {
-            collection::created_earlier(ctx, &control, &row)?;
+        if needs_backfill(ctx, &row)? {
+            collection::backfill_create(ctx, &control, &row)?;
             count += 1;
         }
     }
-    if is_all {
-        let common = STREAMING.get_or_default(ctx.txn, &())?;
-        STREAMING.put(ctx.txn, &(), &store::Streaming { announced: true, ..common });
+    if is_last {
+        let streaming = STREAMING.get_or_default(ctx.txn, &())?;
+        STREAMING.put(ctx.txn, &(), &store::Streaming { announced: true, ..streaming });
     }
     Ok(BroadcastReply::Announced { count })
 }
 
-/// Announces a collection ahead of another message, if the leader has not come to it yet. A node refuses a new schema
-/// or a truncation of a collection that it does not know, and the creation would wait behind that for ever.
-fn announce_first(ctx: &mut CommandContext<'_, '_>, collection_id: i64) -> Result<(), Refusal> {
+/// Backfills CreateCollection ahead of another message, if the leader has not done so yet. A node rejects a schema
+/// change or truncation of an unknown collection, and the create would be blocked behind that message forever.
+fn ensure_backfilled(ctx: &mut CommandContext<'_, '_>, collection_id: i64) -> Result<(), ApplyError> {
     if ctx.apply_version < CREATION_FIRST_SINCE || STREAMING.get_or_default(ctx.txn, &())?.announced {
         return Ok(());
     }
     let (Some(control), Some(row)) = (control_channel(ctx.txn)?, COLLECTIONS.get(ctx.txn, &collection_id)?) else {
         return Ok(());
     };
-    if lacks_creation(ctx, &row)? && !row.has_text_field()? {
-        collection::created_earlier(ctx, &control, &row)?;
+    if needs_backfill(ctx, &row)? && !row.has_text_field()? {
+        collection::backfill_create(ctx, &control, &row)?;
     }
     Ok(())
 }
 
-fn lacks_creation(ctx: &CommandContext<'_, '_>, row: &store::Collection) -> io::Result<bool> {
-    let is_there = row.state == i32::from(store::CollectionState::Created);
-    Ok(is_there && row.start_positions.len() < row.vchannels.len() && !is_announced(ctx, row.id)?)
+fn needs_backfill(ctx: &CommandContext<'_, '_>, row: &store::Collection) -> io::Result<bool> {
+    let is_live = row.state == i32::from(store::CollectionState::Created);
+    Ok(is_live && row.start_positions.len() < row.vchannels.len() && !has_pending_create(ctx, row.id)?)
 }
 
-fn is_announced(ctx: &CommandContext<'_, '_>, collection_id: i64) -> io::Result<bool> {
-    for ((_, id), _) in SUBJECT_BROADCASTS.page(ctx.txn, &collection_id, None, scaled(MAX_LOOKED_AT_BROADCASTS))? {
-        if BROADCASTS.get(ctx.txn, &id)?.is_some_and(|row| is_of(&row, &[MessageType::CreateCollection])) {
+fn has_pending_create(ctx: &CommandContext<'_, '_>, collection_id: i64) -> io::Result<bool> {
+    for ((_, id), _) in SUBJECT_BROADCASTS.page(ctx.txn, &collection_id, None, scaled(MAX_SCANNED_BROADCASTS))? {
+        if BROADCASTS.get(ctx.txn, &id)?.is_some_and(|row| has_type(&row, &[MessageType::CreateCollection])) {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
-/// Whether the announcement is written after the change, from its result. Alterations and drops of collections and
-/// changes of access are announced during the change, because they need the previous state.
-fn concerns(event: &Event) -> bool {
+/// Whether the event's message is enqueued after the command has run. Collection alters, collection drops and RBAC
+/// changes enqueue their messages during the command instead, because they need the previous state.
+fn needs_message(event: &Event) -> bool {
     matches!(
         event,
         Event::DatabaseCreated { .. }
@@ -170,11 +181,11 @@ struct Outgoing {
     payload: Vec<u8>,
     vchannels: Vec<String>,
     keys: Vec<ResourceKey>,
-    /// The subject of the message, as in `store.BroadcastTask`.
+    /// The id of the object that the message is about, as in `store.BroadcastTask`.
     subject_id: i64,
-    takes_away: bool,
-    creates: bool,
-    is_belated: bool,
+    is_drop: bool,
+    is_create: bool,
+    is_backfill: bool,
     ack_sync_up: bool,
 }
 
@@ -187,101 +198,100 @@ impl Outgoing {
             vchannels: Vec::new(),
             keys: Vec::new(),
             subject_id: 0,
-            takes_away: false,
-            creates: false,
-            is_belated: false,
+            is_drop: false,
+            is_create: false,
+            is_backfill: false,
             ack_sync_up: false,
         }
     }
 
-    /// Whether nodes must know its collection.
-    fn needs_creation(&self) -> bool {
-        let goes_to_shards = self.vchannels.iter().any(|vchannel| !message::is_control_channel(vchannel));
-        goes_to_shards && !matches!(self.kind, MessageType::CreateCollection | MessageType::DropCollection)
+    /// Whether nodes must already know the collection to accept this message.
+    fn requires_collection(&self) -> bool {
+        let targets_shards = self.vchannels.iter().any(|vchannel| !message::is_control_channel(vchannel));
+        targets_shards && !matches!(self.kind, MessageType::CreateCollection | MessageType::DropCollection)
     }
 
-    fn send(self, ctx: &mut CommandContext<'_, '_>) -> Result<(), Refusal> {
-        if self.needs_creation() {
-            announce_first(ctx, self.subject_id)?;
+    fn send(self, ctx: &mut CommandContext<'_, '_>) -> Result<(), ApplyError> {
+        if self.requires_collection() {
+            ensure_backfilled(ctx, self.subject_id)?;
         }
-        let Outgoing { subject_id, takes_away, creates, is_belated, .. } = self;
+        let Outgoing { subject_id, is_drop, is_create, is_backfill, .. } = self;
         let Outgoing { kind, properties, payload, vchannels, keys, ack_sync_up, .. } = self;
-        let submit = Submit { message_type: kind.into(), payload, properties, vchannels, keys, ack_sync_up };
-        task::insert(ctx, &submit, &Origin::Own { subject_id, takes_away, creates, is_belated })?;
+        let submit = SubmitBroadcast { message_type: kind.into(), payload, properties, vchannels, keys, ack_sync_up };
+        task::insert(ctx, &submit, &TaskOrigin::Catalog { subject_id, is_drop, is_create, is_backfill })?;
         Ok(())
     }
 }
 
-/// The tasks about a subject that have not begun, the earliest first.
+/// A subject's pending tasks, oldest first.
 struct PendingTasks {
     rows: Vec<store::BroadcastTask>,
-    /// Whether all tasks about the subject were checked.
-    is_all: bool,
+    /// False if the scan hit its limit, so the subject may have more tasks.
+    is_complete: bool,
 }
 
-fn unbegun(ctx: &CommandContext<'_, '_>, subject_id: i64) -> io::Result<PendingTasks> {
-    pending(ctx, subject_id, false)
+fn unstarted_tasks(ctx: &CommandContext<'_, '_>, subject_id: i64) -> io::Result<PendingTasks> {
+    pending_tasks(ctx, subject_id, false)
 }
 
-fn pending(ctx: &CommandContext<'_, '_>, subject_id: i64, with_begun: bool) -> io::Result<PendingTasks> {
-    let page = SUBJECT_BROADCASTS.page(ctx.txn, &subject_id, None, scaled(MAX_LOOKED_AT_BROADCASTS))?;
-    let is_all = page.len() < scaled(MAX_LOOKED_AT_BROADCASTS) || ctx.apply_version < FULL_SINCE;
+fn pending_tasks(ctx: &CommandContext<'_, '_>, subject_id: i64, include_begun: bool) -> io::Result<PendingTasks> {
+    let page = SUBJECT_BROADCASTS.page(ctx.txn, &subject_id, None, scaled(MAX_SCANNED_BROADCASTS))?;
+    let is_complete = page.len() < scaled(MAX_SCANNED_BROADCASTS) || ctx.apply_version < FULL_OUTBOX_SINCE;
     let mut rows = Vec::new();
     for ((_, id), _) in page {
         let row = BROADCASTS.get(ctx.txn, &id)?.ok_or_else(|| BROADCASTS.missing(&id))?;
-        if with_begun || !row.begun {
+        if include_begun || !row.begun {
             rows.push(row);
         }
     }
-    Ok(PendingTasks { rows, is_all })
+    Ok(PendingTasks { rows, is_complete })
 }
 
-fn is_of(row: &store::BroadcastTask, kinds: &[MessageType]) -> bool {
+fn has_type(row: &store::BroadcastTask, kinds: &[MessageType]) -> bool {
     kinds.iter().any(|kind| i32::from(*kind) == row.message_type)
 }
 
 /// Cancels tasks of these types that have not begun. Returns the tasks and their messages' headers.
-fn cancel_unbegun<H: prost::Message + Default>(
+fn cancel_unstarted<H: prost::Message + Default>(
     ctx: &mut CommandContext<'_, '_>,
     subject_id: i64,
     kinds: &[MessageType],
-    gives_way: impl Fn(&store::BroadcastTask, &H) -> bool,
-) -> Result<Vec<(store::BroadcastTask, H)>, Refusal> {
-    let mut taken = Vec::new();
-    for row in unbegun(ctx, subject_id)?.rows {
-        if !is_of(&row, kinds) {
+    should_cancel: impl Fn(&store::BroadcastTask, &H) -> bool,
+) -> Result<Vec<(store::BroadcastTask, H)>, ApplyError> {
+    let mut cancelled = Vec::new();
+    for row in unstarted_tasks(ctx, subject_id)?.rows {
+        if !has_type(&row, kinds) {
             continue;
         }
-        let header = message::header(ctx.txn, row.id)?;
-        if gives_way(&row, &header) {
+        let header = message::read_header(ctx.txn, row.id)?;
+        if should_cancel(&row, &header) {
             task::remove(ctx, &row)?;
-            taken.push((row, header));
+            cancelled.push((row, header));
         }
     }
-    Ok(taken)
+    Ok(cancelled)
 }
 
-/// Like [`cancel_unbegun`], but decides by the header alone and returns only the headers.
+/// Like [`cancel_unstarted`], but decides by the header alone and returns only the headers.
 fn supersede<H: prost::Message + Default>(
     ctx: &mut CommandContext<'_, '_>,
     subject_id: i64,
     kinds: &[MessageType],
-    gives_way: impl Fn(&H) -> bool,
-) -> Result<Vec<H>, Refusal> {
-    let taken = cancel_unbegun(ctx, subject_id, kinds, |_, header: &H| gives_way(header))?;
-    Ok(taken.into_iter().map(|(_, header)| header).collect())
+    should_cancel: impl Fn(&H) -> bool,
+) -> Result<Vec<H>, ApplyError> {
+    let cancelled = cancel_unstarted(ctx, subject_id, kinds, |_, header: &H| should_cancel(header))?;
+    Ok(cancelled.into_iter().map(|(_, header)| header).collect())
 }
 
-/// Cancels the announcement of a creation that has not begun. If that succeeds, nodes need no message about the
-/// removal.
-fn cancel_creation<H: prost::Message + Default>(
+/// Cancels a create message that has not begun. Returns true on success, in which case no drop message is needed.
+fn cancel_create<H: prost::Message + Default>(
     ctx: &mut CommandContext<'_, '_>,
     subject_id: i64,
     kind: MessageType,
-    is_it: impl Fn(&H) -> bool,
-) -> Result<bool, Refusal> {
-    // Messages that were not checked may need the creation.
-    Ok(unbegun(ctx, subject_id)?.is_all && !supersede(ctx, subject_id, &[kind], is_it)?.is_empty())
+    is_match: impl Fn(&H) -> bool,
+) -> Result<bool, ApplyError> {
+    // Tasks beyond the scan limit may depend on the create.
+    Ok(unstarted_tasks(ctx, subject_id)?.is_complete && !supersede(ctx, subject_id, &[kind], is_match)?.is_empty())
 }
 
 /// Returns an empty name if the database was dropped.

@@ -1,5 +1,5 @@
-//! Replication of the logs to or from other clusters. Operators give the same configuration to every cluster. The rules
-//! and their texts are Milvus'.
+//! Configuration of cross-cluster WAL replication. Operators apply the same configuration to every cluster. The
+//! validation rules and error messages follow Milvus.
 
 mod check;
 
@@ -13,16 +13,16 @@ use serde::{Deserialize, Serialize};
 
 use check::{check, check_unchanged, is_target};
 
-use super::command::{BroadcastReply, Submit};
+use super::command::{BroadcastReply, SubmitBroadcast};
 use super::lock::ResourceKey;
 use super::message;
-use super::task::{self, Origin};
+use super::task::{self, TaskOrigin};
 use crate::error::Rejection;
 use crate::pb::common::{MilvusCluster, ReplicateConfiguration};
 use crate::pb::messages::{AlterReplicateConfigMessageBody, AlterReplicateConfigMessageHeader, MessageType};
 use crate::pb::store;
 use crate::state::channel::ChannelNames;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
 use crate::state::limits::MAX_REPLICATION_BYTES;
 use crate::state::pchannel;
@@ -39,14 +39,14 @@ pub struct UpdateReplication {
     pub force_promote: bool,
 }
 
-/// The first apply version with strict secondary clusters. They take their configuration from the primary, reject other
-/// changes, and stand alone after a forced promotion. Pchannels may be added.
-const COPIES_SINCE: u32 = 7;
+/// The first apply version with strict secondaries, which take their configuration from the primary, reject other
+/// changes, and become standalone after a force promote. This version also allows adding pchannels.
+const STRICT_SECONDARY_SINCE: u32 = 7;
 
-/// The first apply version in which a forced promotion ends when nodes have consumed it, as in Milvus.
-const FORCED_SINCE: u32 = 9;
+/// The first apply version in which a force promote completes only once nodes have consumed it, as in Milvus.
+const PROMOTE_SYNC_SINCE: u32 = 9;
 
-/// A configuration of the primary cluster that one of this secondary cluster's logs has delivered.
+/// Reports that one of this secondary cluster's WALs has delivered a configuration from the primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicatedUpdate {
     /// The broadcast's id in the primary cluster.
@@ -61,41 +61,46 @@ pub struct ReplicatedUpdate {
     pub cluster_id: String,
 }
 
-pub(super) fn update(ctx: &mut CommandContext<'_, '_>, command: &UpdateReplication) -> Result<BroadcastReply, Refusal> {
+pub(super) fn update(
+    ctx: &mut CommandContext<'_, '_>,
+    command: &UpdateReplication,
+) -> Result<BroadcastReply, ApplyError> {
     let UpdateReplication { configuration: bytes, cluster_id, force_promote } = command;
-    let asked = decoded(bytes)?;
+    let requested = decode_config(bytes)?;
     let old = REPLICATION.get(ctx.txn, &())?;
-    let before = old.as_ref().map(store::Replication::decoded).transpose()?;
+    let current = old.as_ref().map(store::Replication::decode_config).transpose()?;
     let was_secondary = old.is_some_and(|row| row.secondary);
     let pchannels = pchannels(ctx.txn)?;
-    let since = ctx.apply_version >= COPIES_SINCE;
-    let configuration = match &before {
-        Some(before) if since && *force_promote => alone(asked, before, cluster_id, &pchannels)?,
-        _ => asked,
+    let is_strict = ctx.apply_version >= STRICT_SECONDARY_SINCE;
+    let configuration = match &current {
+        Some(current) if is_strict && *force_promote => standalone_config(requested, current, cluster_id, &pchannels)?,
+        _ => requested,
     };
-    if since && before.as_ref() == Some(&configuration) {
+    if is_strict && current.as_ref() == Some(&configuration) {
         return Ok(BroadcastReply::Replicated { changed: false });
     }
     check(&configuration, cluster_id, &pchannels)?;
-    if let Some(before) = &before {
-        check_unchanged(before, &configuration, since)?;
+    if let Some(current) = &current {
+        check_unchanged(current, &configuration, is_strict)?;
     }
     let secondary = is_target(&configuration, cluster_id);
     if *force_promote && (secondary || !was_secondary) {
         let detail = "force promote is only for a secondary cluster, and to a configuration in which it is none";
         return Err(Rejection::invalid(detail).into());
     }
-    if since && was_secondary && !*force_promote {
+    if is_strict && was_secondary && !*force_promote {
         return Err(Rejection::NotPrimary.into());
     }
-    if before.as_ref() == Some(&configuration) {
+    if current.as_ref() == Some(&configuration) {
         return Ok(BroadcastReply::Replicated { changed: false });
     }
-    let count = |configuration: &ReplicateConfiguration| {
+    let pchannel_count = |configuration: &ReplicateConfiguration| {
         configuration.clusters.iter().map(|cluster| cluster.pchannels.len()).max().unwrap_or(0)
     };
     let header = AlterReplicateConfigMessageHeader {
-        is_pchannel_increasing: before.as_ref().is_some_and(|before| count(before) < count(&configuration)),
+        is_pchannel_increasing: current
+            .as_ref()
+            .is_some_and(|current| pchannel_count(current) < pchannel_count(&configuration)),
         replicate_configuration: Some(configuration.clone()),
         force_promote: *force_promote,
         ..AlterReplicateConfigMessageHeader::default()
@@ -105,41 +110,41 @@ pub(super) fn update(ctx: &mut CommandContext<'_, '_>, command: &UpdateReplicati
     Ok(BroadcastReply::Replicated { changed: true })
 }
 
-pub(super) fn objection(
+pub(super) fn validate(
     read: &dyn Read,
     configuration: &ReplicateConfiguration,
-    own: &str,
+    cluster_id: &str,
 ) -> io::Result<Option<Rejection>> {
-    Ok(check(configuration, own, &pchannels(read)?).err())
+    Ok(check(configuration, cluster_id, &pchannels(read)?).err())
 }
 
-/// Returns all pchannels that carry collections.
+/// Returns the names of all pchannels on which collections can be placed.
 fn pchannels(read: &dyn Read) -> io::Result<Vec<String>> {
     let names = ChannelNames::read(read)?;
-    Ok((0..pchannel::count(read)?).map(|number| names.of(number)).collect())
+    Ok((0..pchannel::count(read)?).map(|number| names.name(number)).collect())
 }
 
-fn decoded(bytes: &[u8]) -> Result<ReplicateConfiguration, Refusal> {
+fn decode_config(bytes: &[u8]) -> Result<ReplicateConfiguration, ApplyError> {
     if bytes.len() > MAX_REPLICATION_BYTES {
         let detail = format!("a configuration of {} bytes, at most {MAX_REPLICATION_BYTES}", bytes.len());
         return Err(Rejection::ParameterTooLarge { detail }.into());
     }
-    let unreadable = |error| Rejection::invalid(format!("the configuration cannot be read: {error}"));
-    Ok(ReplicateConfiguration::decode(bytes).map_err(unreadable)?)
+    let decode_error = |error| Rejection::invalid(format!("the configuration cannot be read: {error}"));
+    Ok(ReplicateConfiguration::decode(bytes).map_err(decode_error)?)
 }
 
-/// Returns the configuration for a forced promotion: only this cluster. An empty request keeps the cluster's present
-/// entry.
-fn alone(
-    asked: ReplicateConfiguration,
-    before: &ReplicateConfiguration,
-    own: &str,
+/// Returns the configuration for a force promote, which lists only this cluster. An empty request keeps the cluster's
+/// current entry.
+fn standalone_config(
+    requested: ReplicateConfiguration,
+    current: &ReplicateConfiguration,
+    cluster_id: &str,
     pchannels: &[String],
 ) -> Result<ReplicateConfiguration, Rejection> {
-    let is_own = |cluster: &&MilvusCluster| cluster.cluster_id == own;
-    let cluster = match asked.clusters.as_slice() {
-        [] => before.clusters.iter().find(is_own).cloned().unwrap_or_default(),
-        [cluster] if is_own(&cluster) && asked.cross_cluster_topology.is_empty() => return Ok(asked),
+    let is_local = |cluster: &&MilvusCluster| cluster.cluster_id == cluster_id;
+    let cluster = match requested.clusters.as_slice() {
+        [] => current.clusters.iter().find(is_local).cloned().unwrap_or_default(),
+        [cluster] if is_local(&cluster) && requested.cross_cluster_topology.is_empty() => return Ok(requested),
         _ => {
             let detail =
                 "force promote makes this cluster stand alone: its configuration names no other and no topology";
@@ -154,34 +159,34 @@ fn put(
     ctx: &mut CommandContext<'_, '_>,
     configuration: &ReplicateConfiguration,
     secondary: bool,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     let configuration = configuration.encode_to_vec();
     let row = store::Replication { configuration, secondary, updated_ms: ctx.now_ms, coming: None };
     REPLICATION.put(ctx.txn, &(), &row);
-    pchannel::touch(ctx)?;
+    pchannel::bump_revision(ctx)?;
     ctx.events.push(Event::ReplicationChanged);
     Ok(())
 }
 
-/// Applies a configuration when all logs have delivered it, so everything that was replicated earlier precedes it.
-/// Repeated deliveries succeed.
-pub(super) fn replicated(
+/// Applies a configuration once every WAL has delivered it, so that it follows everything replicated earlier.
+/// Idempotent.
+pub(super) fn apply_replicated(
     ctx: &mut CommandContext<'_, '_>,
     command: &ReplicatedUpdate,
-) -> Result<BroadcastReply, Refusal> {
+) -> Result<BroadcastReply, ApplyError> {
     let ReplicatedUpdate { broadcast_id, configuration: bytes, vchannels, vchannel, cluster_id } = command;
-    let asked = decoded(bytes)?;
+    let requested = decode_config(bytes)?;
     let Some(mut row) = REPLICATION.get(ctx.txn, &())? else { return Err(Rejection::NotSecondary.into()) };
-    let before = row.decoded()?;
+    let current = row.decode_config()?;
     // A cluster that was removed from the configuration is independent again.
-    let configuration = match asked.clusters.iter().any(|cluster| cluster.cluster_id == *cluster_id) {
-        true => asked,
+    let configuration = match requested.clusters.iter().any(|cluster| cluster.cluster_id == *cluster_id) {
+        true => requested,
         false => ReplicateConfiguration {
-            clusters: before.clusters.iter().filter(|cluster| cluster.cluster_id == *cluster_id).cloned().collect(),
+            clusters: current.clusters.iter().filter(|cluster| cluster.cluster_id == *cluster_id).cloned().collect(),
             cross_cluster_topology: Vec::new(),
         },
     };
-    if configuration == before {
+    if configuration == current {
         return Ok(BroadcastReply::Replicated { changed: false });
     }
     if !row.secondary {
@@ -196,79 +201,83 @@ pub(super) fn replicated(
         return Err(Rejection::invalid(detail).into());
     }
     check(&configuration, cluster_id, &pchannels)?;
-    let mut coming = row.coming.take().unwrap_or_default();
-    match coming.broadcast_id.cmp(broadcast_id) {
+    let mut incoming = row.coming.take().unwrap_or_default();
+    match incoming.broadcast_id.cmp(broadcast_id) {
         Ordering::Greater => return Ok(BroadcastReply::Replicated { changed: false }),
-        Ordering::Less => coming = store::ReplicatedConfiguration::default(),
+        Ordering::Less => incoming = store::ReplicatedConfiguration::default(),
         Ordering::Equal => {}
     }
-    let mut come: BTreeSet<String> = coming.vchannels.into_iter().collect();
-    come.insert(vchannel.clone());
-    if vchannels.iter().all(|one| come.contains(one)) {
+    let mut delivered: BTreeSet<String> = incoming.vchannels.into_iter().collect();
+    delivered.insert(vchannel.clone());
+    if vchannels.iter().all(|name| delivered.contains(name)) {
         let secondary = is_target(&configuration, cluster_id);
         put(ctx, &configuration, secondary)?;
         return Ok(BroadcastReply::Replicated { changed: true });
     }
-    let vchannels = come.into_iter().collect();
-    let coming =
+    let vchannels = delivered.into_iter().collect();
+    let incoming =
         store::ReplicatedConfiguration { broadcast_id: *broadcast_id, configuration: bytes.clone(), vchannels };
-    REPLICATION.put(ctx.txn, &(), &store::Replication { coming: Some(coming), ..row });
+    REPLICATION.put(ctx.txn, &(), &store::Replication { coming: Some(incoming), ..row });
     Ok(BroadcastReply::Replicated { changed: false })
 }
 
-/// Announces the configuration to every log. Its message separates what was replicated before and after the change.
+/// Broadcasts the configuration to every WAL, where the message marks the boundary between old and new topology.
 fn announce(
     ctx: &mut CommandContext<'_, '_>,
     header: &AlterReplicateConfigMessageHeader,
     pchannels: &[String],
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     let streaming = STREAMING.get_or_default(ctx.txn, &())?;
     if !streaming.ever_enabled {
         return Ok(());
     }
-    // The control channel represents its pchannel.
+    // On the pchannel that hosts the control channel, address the control channel instead.
     let channel = |name: &String| match *name == streaming.control_channel {
         true => message::control_channel(name),
         false => name.clone(),
     };
-    let submit = Submit {
+    let submit = SubmitBroadcast {
         message_type: MessageType::AlterReplicateConfig.into(),
         payload: AlterReplicateConfigMessageBody {}.encode_to_vec(),
         properties: message::properties(MessageType::AlterReplicateConfig, header),
         vchannels: pchannels.iter().map(channel).collect(),
         keys: vec![ResourceKey::cluster(false)],
-        ack_sync_up: header.force_promote && ctx.apply_version >= FORCED_SINCE,
+        ack_sync_up: header.force_promote && ctx.apply_version >= PROMOTE_SYNC_SINCE,
     };
-    task::insert(ctx, &submit, &Origin::Own { subject_id: 0, takes_away: false, creates: false, is_belated: false })?;
+    task::insert(
+        ctx,
+        &submit,
+        &TaskOrigin::Catalog { subject_id: 0, is_drop: false, is_create: false, is_backfill: false },
+    )?;
     Ok(())
 }
 
-/// Checks that the cluster is not secondary: only then may callers broadcast.
-pub(super) fn check_primary(ctx: &CommandContext<'_, '_>) -> Result<(), Refusal> {
+/// Rejects a caller's broadcast on a secondary cluster.
+pub(super) fn check_primary(ctx: &CommandContext<'_, '_>) -> Result<(), ApplyError> {
     if !is_secondary(ctx)? {
         return Ok(());
     }
-    if ctx.apply_version >= COPIES_SINCE {
+    if ctx.apply_version >= STRICT_SECONDARY_SINCE {
         return Err(Rejection::NotPrimary.into());
     }
     let detail = "this cluster is a replica of another one, and only that one may broadcast".to_owned();
     Err(Rejection::NotPermitted { detail }.into())
 }
 
-/// Checks that the cluster is not secondary: only then may the catalogue and access change.
-pub(in crate::state) fn check_may_change(ctx: &CommandContext<'_, '_>) -> Result<(), Refusal> {
-    match ctx.apply_version >= COPIES_SINCE && is_secondary(ctx)? {
+/// Rejects catalog and RBAC changes on a secondary cluster.
+pub(in crate::state) fn check_ddl_allowed(ctx: &CommandContext<'_, '_>) -> Result<(), ApplyError> {
+    match ctx.apply_version >= STRICT_SECONDARY_SINCE && is_secondary(ctx)? {
         true => Err(Rejection::NotPrimary.into()),
         false => Ok(()),
     }
 }
 
-fn is_secondary(ctx: &CommandContext<'_, '_>) -> Result<bool, Refusal> {
+fn is_secondary(ctx: &CommandContext<'_, '_>) -> Result<bool, ApplyError> {
     Ok(REPLICATION.get(ctx.txn, &())?.is_some_and(|row| row.secondary))
 }
 
 impl store::Replication {
-    pub fn decoded(&self) -> std::io::Result<ReplicateConfiguration> {
+    pub fn decode_config(&self) -> std::io::Result<ReplicateConfiguration> {
         ReplicateConfiguration::decode(self.configuration.as_slice())
             .map_err(|error| REPLICATION.undecodable(&REPLICATION.key(&()), &format!("configuration: {error}")))
     }

@@ -1,13 +1,13 @@
-//! Brings dropped collections back. A collection keeps its id and those of its partitions, indexes and segments,
-//! because they are in the names of its files. It gets new vchannels, because Milvus' nodes never reopen a dropped one.
+//! Undrop: restores dropped collections. The collection, partition, index and segment ids stay the same, because file
+//! paths contain them. The collection gets new vchannels, because Milvus nodes never reopen a dropped vchannel.
 //!
-//! - `keep`: what a drop remembers, and when garbage collection ends it;
-//! - `begin`: the operator's command; `step`: the leader's bounded steps; `publish`: the entry that shows the result;
+//! - `retain`: saves metadata during a drop, until garbage collection expires it;
+//! - `begin`: the operator's command; `step`: the leader's batches; `publish`: makes the collection visible;
 //! - `view`: queries for the leader and for operators.
 
 mod begin;
-mod keep;
 mod publish;
+mod retain;
 mod step;
 #[cfg(test)]
 mod tests;
@@ -22,14 +22,14 @@ use crate::state::table::Table;
 use crate::state::wording;
 
 pub use begin::UndropCollection;
-pub(in crate::state) use keep::{
-    expire, is_index_kept, keep_collection, keep_index, keep_partition, keep_segment, release,
+pub(in crate::state) use retain::{
+    expire, is_index_retained, release_to_gc, retain_collection, retain_index, retain_partition, retain_segment,
 };
-pub use step::TendDropped;
+pub use step::AdvanceDropped;
 pub use view::UndropView;
 
-/// The first apply version in which a drop remembers its collection.
-pub(in crate::state) const SINCE: u32 = 10;
+/// The first apply version in which a drop retains its collection for undrop.
+pub(in crate::state) const UNDROP_SINCE: u32 = 10;
 
 /// Keyed by collection.
 pub(in crate::state) const DROPPED: Table<i64, store::DroppedCollection> = Table::new(0x37, "dropped collection");
@@ -41,16 +41,16 @@ pub(in crate::state) const KEPT_PARTITIONS: Table<(i64, i64), store::Partition> 
 pub(in crate::state) const KEPT_INDEXES: Table<(i64, i64), store::Index> = Table::new(0x3a, "kept index");
 /// Keyed by collection, segment.
 pub(in crate::state) const KEPT_SEGMENTS: Table<(i64, i64), store::Present> = Table::new(0x3b, "kept segment");
-/// Keyed by the time of the drop or [`AT_ONCE`], collection. Contains the collections that the leader must look at.
+/// The collections that await a step by the leader. Keyed by drop time (or [`DUE_NOW`]), collection.
 pub(in crate::state) const DUE: Table<(u64, i64), store::Present> = Table::new(0x3c, "due dropped collection");
 
-/// The time in [`DUE`] of a collection whose next step does not wait.
-const AT_ONCE: u64 = 0;
+/// The time key in [`DUE`] for a step that is due immediately.
+const DUE_NOW: u64 = 0;
 
 /// Writes the row in a new state, and schedules the leader's next step.
-fn enter(txn: &mut Txn<'_>, row: &mut store::DroppedCollection, state: DroppedState) {
+fn transition(txn: &mut Txn<'_>, row: &mut store::DroppedCollection, state: DroppedState) {
     unschedule(txn, row);
-    let since_ms = if state == DroppedState::Kept { row.dropped_ms } else { AT_ONCE };
+    let since_ms = if state == DroppedState::Kept { row.dropped_ms } else { DUE_NOW };
     row.set_state(state);
     row.due_since_ms = Some(since_ms);
     DUE.put(txn, &(since_ms, row.id), &store::Present {});
@@ -70,8 +70,8 @@ fn remove(txn: &mut Txn<'_>, row: &mut store::DroppedCollection) -> io::Result<(
 }
 
 impl store::DroppedCollection {
-    /// Whether some segments may be live although the collection does not exist.
-    pub fn is_moving(&self) -> bool {
+    /// Whether an undrop is running or being rolled back, so that segments may be live without their collection.
+    pub fn is_undropping(&self) -> bool {
         matches!(self.state(), DroppedState::Returning | DroppedState::Leaving)
     }
 }

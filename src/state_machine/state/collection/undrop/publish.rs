@@ -1,5 +1,5 @@
-//! Shows a collection whose segments are back. One entry writes its name, counts, partitions and indexes, as a creation
-//! does, so that clients see all of it or nothing.
+//! Makes an undropped collection visible once its segments are restored. As in a create, one entry writes its name,
+//! counts, partitions and indexes, so that clients see all of it or nothing.
 
 use prost::Message;
 
@@ -7,25 +7,25 @@ use super::{DEFINITIONS, KEPT_INDEXES, KEPT_PARTITIONS};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::collection::{creator, resolve, revision};
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
-use crate::state::limits::{Limits, MAX_INDEXES, scaled};
+use crate::state::limits::{DdlLimits, MAX_INDEXES, scaled};
 use crate::state::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS, INDEXES, PARTITION_NAMES, PARTITIONS};
 use crate::state::{broadcast, channel, database, file_resource, orphan, partition, quarantine, totals};
 
-/// Checks the name and counts the collection against all limits. Returns the id of its database.
-pub(super) fn claim(
+/// Checks that the name is unused, and counts the collection against all limits. Returns its database id.
+pub(super) fn reserve(
     ctx: &mut CommandContext<'_, '_>,
     row: &store::DroppedCollection,
     collection: &store::Collection,
-    limits: &Limits,
-) -> Result<i64, Refusal> {
+    limits: &DdlLimits,
+) -> Result<i64, ApplyError> {
     let Some(database) = database::lookup(ctx.txn, &row.database)? else {
-        let gone = Rejection::DatabaseNotFound {
+        let error = Rejection::DatabaseNotFound {
             database: row.database.clone(),
             detail: "the collection's database was dropped; create it again first".to_owned(),
         };
-        return Err(gone.into());
+        return Err(error.into());
     };
     if resolve(ctx.txn, database.id, &row.new_name)?.is_some() {
         let (database, name) = (&database.name, &row.new_name);
@@ -37,32 +37,32 @@ pub(super) fn claim(
     totals::add_collection(ctx.txn, &database.name, limits)?;
     database::add_collection(ctx, &database, limits)?;
     totals::add_capacity(ctx.txn, collection.partitions.into(), collection.shards, limits)?;
-    creator::add_to(ctx, &collection.created_by, &database.name)?;
+    creator::charge_user(ctx, &collection.created_by, &database.name)?;
     Ok(database.id)
 }
 
-/// Writes the collection, whose name and counts are claimed.
+/// Writes the collection to the catalog. [`reserve`] must have succeeded first.
 pub(super) fn publish(
     ctx: &mut CommandContext<'_, '_>,
     row: &store::DroppedCollection,
     mut collection: store::Collection,
     database_id: i64,
-) -> Result<(), Refusal> {
+) -> Result<(), ApplyError> {
     let (collection_id, name) = (row.id, row.new_name.clone());
     let mut schema = collection.decoded_schema()?;
     // A resource may have been removed since the drop, and added again under another id.
-    let has_other_resources = file_resource::bind(ctx, collection_id, &mut schema)?;
-    if collection.name != name || has_other_resources {
+    let resources_changed = file_resource::bind(ctx, collection_id, &mut schema)?;
+    if collection.name != name || resources_changed {
         schema.name.clone_from(&name);
         collection.schema = schema.encode_to_vec();
         collection.name.clone_from(&name);
     }
     collection.database_id = database_id;
     collection.updated_ts = collection.updated_ts.max(row.returned_ts);
-    channel::occupy(ctx.txn, &collection.pchannels)?;
-    if ctx.apply_version >= orphan::SINCE && quarantine::length(ctx.txn)?.is_some() {
+    channel::acquire(ctx.txn, &collection.pchannels)?;
+    if ctx.apply_version >= orphan::SINCE && quarantine::duration(ctx.txn)?.is_some() {
         for vchannel in &collection.vchannels {
-            broadcast::start::begin_before_replay(ctx.txn, vchannel, row.returned_ts)?;
+            broadcast::start_position::start_at_recovery_checkpoint(ctx.txn, vchannel, row.returned_ts)?;
         }
     }
     revision::save(ctx, &mut collection);

@@ -1,4 +1,4 @@
-//! The leader's steps, each for a bounded number of rows. The tables hold the rest, so a new leader continues.
+//! Advances undrops and expires dropped collections in bounded batches. Progress is stored, so a new leader resumes.
 
 use std::fmt;
 use std::io;
@@ -7,35 +7,37 @@ use prost::Message;
 use roost_raft::kv::Txn;
 use serde::{Deserialize, Serialize};
 
-use super::keep::rows_of;
-use super::{DEFINITIONS, DROPPED, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS, enter, publish, remove, unschedule};
+use super::retain::data_rows;
+use super::{
+    DEFINITIONS, DROPPED, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS, publish, remove, transition, unschedule,
+};
 use crate::error::Rejection;
 use crate::pb::store::{self, DroppedState};
-use crate::state::context::{CommandContext, Outcome, Refusal};
-use crate::state::limits::{ERASED_ROWS, Limits, MAX_INDEXES, scaled};
+use crate::state::context::{ApplyError, CommandContext, CommandResult};
+use crate::state::limits::{DdlLimits, ERASE_BATCH, MAX_INDEXES, scaled};
 use crate::state::reply::Reply;
 use crate::state::table::Table;
 use crate::state::tables::{COLLECTION_SEGMENTS, INDEX_TOTALS, SEGMENTS};
 use crate::state::{segment, task, wording};
 
-/// The next step of a dropped collection, whatever its state. Succeeds if there is none.
+/// Proposed by the leader: runs the next step for a dropped collection in any state. Succeeds if there is none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TendDropped {
+pub struct AdvanceDropped {
     pub collection_id: i64,
-    /// A collection without segments is kept for this time.
+    /// How long a dropped collection without segments is retained.
     pub drop_tolerance_ms: u64,
-    pub limits: Limits,
+    pub limits: DdlLimits,
 }
 
-impl TendDropped {
-    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Outcome {
+impl AdvanceDropped {
+    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         if let Some(row) = DROPPED.get(ctx.txn, &self.collection_id)? {
             match row.state() {
                 DroppedState::Kept => self.expire(ctx, row)?,
-                DroppedState::Expired => forget(ctx.txn, row)?,
-                DroppedState::Returning => bring_back(ctx, row, &self.limits)?,
-                DroppedState::Leaving => drop_again(ctx, row.id)?,
-                DroppedState::Returned => queue_task(ctx, row)?,
+                DroppedState::Expired => purge(ctx.txn, row)?,
+                DroppedState::Returning => restore_batch(ctx, row, &self.limits)?,
+                DroppedState::Leaving => roll_back(ctx, row.id)?,
+                DroppedState::Returned => enqueue_tasks(ctx, row)?,
             }
         }
         let row = DROPPED.get(ctx.txn, &self.collection_id)?;
@@ -47,20 +49,20 @@ impl TendDropped {
             return Ok(());
         }
         if row.segments == 0 {
-            enter(ctx.txn, &mut row, DroppedState::Expired);
-            return forget(ctx.txn, row);
+            transition(ctx.txn, &mut row, DroppedState::Expired);
+            return purge(ctx.txn, row);
         }
-        // It stays as long as its files. Garbage collection schedules it again.
+        // The collection is retained as long as its files exist. Garbage collection reschedules it.
         unschedule(ctx.txn, &mut row);
         DROPPED.put(ctx.txn, &row.id, &row);
         Ok(())
     }
 }
 
-fn forget(txn: &mut Txn<'_>, mut row: store::DroppedCollection) -> io::Result<()> {
-    let segments_left = delete_some(txn, &KEPT_SEGMENTS, row.id)?;
-    let partitions_left = delete_some(txn, &KEPT_PARTITIONS, row.id)?;
-    let indexes_left = delete_some(txn, &KEPT_INDEXES, row.id)?;
+fn purge(txn: &mut Txn<'_>, mut row: store::DroppedCollection) -> io::Result<()> {
+    let segments_left = delete_batch(txn, &KEPT_SEGMENTS, row.id)?;
+    let partitions_left = delete_batch(txn, &KEPT_PARTITIONS, row.id)?;
+    let indexes_left = delete_batch(txn, &KEPT_INDEXES, row.id)?;
     if !segments_left && !partitions_left && !indexes_left {
         DEFINITIONS.delete(txn, &row.id);
         remove(txn, &mut row)?;
@@ -68,108 +70,108 @@ fn forget(txn: &mut Txn<'_>, mut row: store::DroppedCollection) -> io::Result<()
     Ok(())
 }
 
-/// Returns true if some rows of the collection may be left.
-fn delete_some<V: Message + Default>(txn: &mut Txn<'_>, table: &Table<(i64, i64), V>, id: i64) -> io::Result<bool> {
-    let page = table.page(txn, &id, None, scaled(ERASED_ROWS))?;
+/// Deletes one batch of the collection's rows. Returns true if more may remain.
+fn delete_batch<V: Message + Default>(txn: &mut Txn<'_>, table: &Table<(i64, i64), V>, id: i64) -> io::Result<bool> {
+    let page = table.page(txn, &id, None, scaled(ERASE_BATCH))?;
     page.iter().for_each(|(key, _)| table.delete(txn, key));
-    Ok(page.len() == scaled(ERASED_ROWS))
+    Ok(page.len() == scaled(ERASE_BATCH))
 }
 
-/// Moves some segments to the new vchannels, and publishes the collection after the last one.
-pub(super) fn bring_back(
+/// Moves a batch of segments to the new vchannels, and publishes the collection after the last batch.
+pub(super) fn restore_batch(
     ctx: &mut CommandContext<'_, '_>,
     mut row: store::DroppedCollection,
-    limits: &Limits,
-) -> Result<(), Refusal> {
+    limits: &DdlLimits,
+) -> Result<(), ApplyError> {
     let collection = DEFINITIONS.get(ctx.txn, &row.id)?.ok_or_else(|| DEFINITIONS.missing(&row.id))?;
-    let page = KEPT_SEGMENTS.page(ctx.txn, &row.id, None, scaled(ERASED_ROWS))?;
+    let page = KEPT_SEGMENTS.page(ctx.txn, &row.id, None, scaled(ERASE_BATCH))?;
     for (key, _) in &page {
-        let kept = SEGMENTS.get(ctx.txn, &key.1)?.ok_or_else(|| SEGMENTS.missing(&key.1))?;
+        let segment = SEGMENTS.get(ctx.txn, &key.1)?.ok_or_else(|| SEGMENTS.missing(&key.1))?;
         KEPT_SEGMENTS.delete(ctx.txn, key);
         row.segments = row.segments.saturating_sub(1);
-        row.rows = row.rows.saturating_sub(rows_of(&kept));
-        revive(ctx, &collection, kept)?;
+        row.rows = row.rows.saturating_sub(data_rows(&segment));
+        restore_segment(ctx, &collection, segment)?;
     }
-    if page.len() == scaled(ERASED_ROWS) {
+    if page.len() == scaled(ERASE_BATCH) {
         DROPPED.put(ctx.txn, &row.id, &row);
         return Ok(());
     }
-    let before = ctx.txn.mark();
-    match publish::claim(ctx, &row, &collection, limits) {
+    let mark = ctx.txn.savepoint();
+    match publish::reserve(ctx, &row, &collection, limits) {
         Ok(database_id) => {
             publish::publish(ctx, &row, collection, database_id)?;
             (row.after_partition, row.after_segment) = (i64::MIN, i64::MIN);
-            enter(ctx.txn, &mut row, DroppedState::Returned);
-            queue_task(ctx, row)
+            transition(ctx.txn, &mut row, DroppedState::Returned);
+            enqueue_tasks(ctx, row)
         }
-        // Another command has taken the name or the room since the first step.
-        Err(Refusal::Rejected(rejection)) => {
-            ctx.txn.rollback(before);
+        // Another command has taken the name or used up the quota since the undrop started.
+        Err(ApplyError::Rejected(rejection)) => {
+            ctx.txn.rollback(mark);
             record_failure(ctx, &mut row, &rejection);
-            enter(ctx.txn, &mut row, DroppedState::Leaving);
+            transition(ctx.txn, &mut row, DroppedState::Leaving);
             Ok(())
         }
         Err(other) => Err(other),
     }
 }
 
-/// The row itself holds only the code. [`super::UndropView`] fills the wording in.
-fn record_failure(ctx: &mut CommandContext<'_, '_>, row: &mut store::DroppedCollection, why: &Rejection) {
+/// The row stores only the error code. The message is stored separately, and [`super::UndropView`] fills it in.
+fn record_failure(ctx: &mut CommandContext<'_, '_>, row: &mut store::DroppedCollection, reason: &Rejection) {
     if ctx.apply_version < wording::SINCE {
-        row.failure = why.to_string();
+        row.failure = reason.to_string();
         return;
     }
-    row.failure = why.code().to_string();
-    wording::put(ctx.txn, &DROPPED.key(&row.id), why.to_string());
+    row.failure = reason.code().to_string();
+    wording::put(ctx.txn, &DROPPED.key(&row.id), reason.to_string());
 }
 
-fn revive(
+fn restore_segment(
     ctx: &mut CommandContext<'_, '_>,
     collection: &store::Collection,
-    kept: store::Segment,
-) -> Result<(), Refusal> {
-    let shard = segment::shard_of(&kept.vchannel).and_then(|number| number.checked_rem(collection.shards));
+    segment: store::Segment,
+) -> Result<(), ApplyError> {
+    let shard = segment::shard_of(&segment.vchannel).and_then(|number| number.checked_rem(collection.shards));
     let vchannel = shard.and_then(|shard| collection.vchannels.get(shard as usize));
-    let vchannel = vchannel.ok_or_else(|| SEGMENTS.corrupt(&SEGMENTS.key(&kept.id), "its vchannel has no shard"))?;
-    let id = kept.id;
+    let vchannel = vchannel.ok_or_else(|| SEGMENTS.corrupt(&SEGMENTS.key(&segment.id), "its vchannel has no shard"))?;
+    let id = segment.id;
     task::end_tasks(ctx, id)?;
-    segment::revive(ctx, kept, vchannel)?;
+    segment::revive(ctx, segment, vchannel)?;
     Ok(task::revive_indexes(ctx.txn, id)?)
 }
 
-/// Undoes [`bring_back`]. The segments are remembered as at the first drop, so that another attempt can follow.
-fn drop_again(ctx: &mut CommandContext<'_, '_>, id: i64) -> io::Result<()> {
+/// Undoes [`restore_batch`]. The segments are retained as in the original drop, so that the undrop can be retried.
+fn roll_back(ctx: &mut CommandContext<'_, '_>, id: i64) -> io::Result<()> {
     let collection = DEFINITIONS.get(ctx.txn, &id)?.ok_or_else(|| DEFINITIONS.missing(&id))?;
     for vchannel in &collection.vchannels {
-        if segment::drop_some(ctx, vchannel, scaled(ERASED_ROWS))? {
+        if segment::drop_batch(ctx, vchannel, scaled(ERASE_BATCH))? {
             return Ok(());
         }
     }
     for (key, _) in KEPT_INDEXES.page(ctx.txn, &id, None, scaled(MAX_INDEXES))? {
-        INDEX_TOTALS.delete_if_there(ctx.txn, &key)?;
+        INDEX_TOTALS.delete_if_exists(ctx.txn, &key)?;
     }
     let mut row = DROPPED.get(ctx.txn, &id)?.ok_or_else(|| DROPPED.missing(&id))?;
-    enter(ctx.txn, &mut row, DroppedState::Kept);
+    transition(ctx.txn, &mut row, DroppedState::Kept);
     Ok(())
 }
 
-/// Queues the sorts, indexes and statistics that some segments lack. Tasks need their collection, so this comes last.
-fn queue_task(ctx: &mut CommandContext<'_, '_>, mut row: store::DroppedCollection) -> Result<(), Refusal> {
+/// Enqueues missing sort, index and stats tasks for a batch of segments. Runs last, as tasks need their collection.
+fn enqueue_tasks(ctx: &mut CommandContext<'_, '_>, mut row: store::DroppedCollection) -> Result<(), ApplyError> {
     let after = (row.id, row.after_partition, row.after_segment);
-    let page = COLLECTION_SEGMENTS.page(ctx.txn, &row.id, Some(&after), scaled(ERASED_ROWS))?;
+    let page = COLLECTION_SEGMENTS.page(ctx.txn, &row.id, Some(&after), scaled(ERASE_BATCH))?;
     for ((_, partition_id, id), _) in &page {
         let segment = SEGMENTS.get(ctx.txn, id)?.ok_or_else(|| SEGMENTS.missing(id))?;
-        task::follow(ctx, &segment)?;
+        task::enqueue_next(ctx, &segment)?;
         (row.after_partition, row.after_segment) = (*partition_id, *id);
     }
-    match page.len() == scaled(ERASED_ROWS) {
+    match page.len() == scaled(ERASE_BATCH) {
         true => DROPPED.put(ctx.txn, &row.id, &row),
         false => remove(ctx.txn, &mut row)?,
     }
     Ok(())
 }
 
-impl fmt::Display for TendDropped {
+impl fmt::Display for AdvanceDropped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "tend dropped collection id={}", self.collection_id)
     }

@@ -1,4 +1,4 @@
-//! The commands and the world that the tests of garbage collection share.
+//! Shared fixtures and command builders for the garbage collection tests.
 
 mod origins;
 mod pauses;
@@ -13,31 +13,33 @@ use crate::state::testing::*;
 use crate::state::{Command, Reply};
 
 const HOUR_MS: u64 = 3_600_000;
-const SCHEDULE: Schedule = Schedule { interval_ms: HOUR_MS, scan_interval_ms: 3 * HOUR_MS };
-/// Ids begin at the time only if the clock is far from zero.
+const SCHEDULE: GcSchedule = GcSchedule { interval_ms: HOUR_MS, scan_interval_ms: 3 * HOUR_MS };
+/// Ids are time-based only if the clock is far from zero.
 const TODAY_MS: u64 = 1_800_000_000_000;
 
 impl World {
-    fn collect_at(&mut self, at_ms: u64, command: GarbageCommand) -> GarbageReply {
+    fn apply_gc_at(&mut self, at_ms: u64, command: GarbageCommand) -> GarbageReply {
         match self.run_at(at_ms, None, Command::Garbage(command)) {
             Reply::Garbage(reply) => reply,
             reply => panic!("{reply:?}"),
         }
     }
 
-    fn collect(&mut self, command: GarbageCommand) -> GarbageReply {
-        self.collect_at(START_MS, command)
+    fn apply_gc(&mut self, command: GarbageCommand) -> GarbageReply {
+        self.apply_gc_at(START_MS, command)
     }
 
-    fn begun_at(&mut self, at_ms: u64) -> Option<i64> {
-        match self.collect_at(at_ms, GarbageCommand::Begin(SCHEDULE)) {
+    fn begin_run_at(&mut self, at_ms: u64) -> Option<i64> {
+        match self.apply_gc_at(at_ms, GarbageCommand::Begin(SCHEDULE)) {
             GarbageReply::Begun { run } => run,
             reply => panic!("{reply:?}"),
         }
     }
 
-    fn ask(&mut self, dry: bool) -> i64 {
-        let GarbageReply::Asked { run } = self.collect(GarbageCommand::Ask { dry }) else { panic!("not asked") };
+    fn request_run(&mut self, dry: bool) -> i64 {
+        let GarbageReply::Requested { run } = self.apply_gc(GarbageCommand::Request { dry }) else {
+            panic!("not asked")
+        };
         run
     }
 
@@ -61,7 +63,7 @@ fn world() -> (World, store::Collection) {
         panic!("not created");
     };
     let collection = world.view().collection_by_id(collection_id).unwrap().unwrap();
-    assert_eq!(world.begun_at(START_MS), None);
+    assert_eq!(world.begin_run_at(START_MS), None);
     (world, collection)
 }
 
@@ -74,9 +76,9 @@ fn resume(collection_id: i64, ticket: &str) -> GarbageCommand {
 }
 
 fn step(run: i64, collections: &[i64]) -> GarbageCommand {
-    GarbageCommand::Step(Step { run, progress: Progress::default(), collections: collections.to_vec() })
+    GarbageCommand::Step(GcStep { run, progress: GcProgress::default(), collections: collections.to_vec() })
 }
 
 fn end(run: i64) -> GarbageCommand {
-    GarbageCommand::End { run, progress: Progress::default() }
+    GarbageCommand::End { run, progress: GcProgress::default() }
 }

@@ -1,4 +1,4 @@
-//! The way of segments and checkpoints out of the state.
+//! Tests how segment records and checkpoints are discarded and purged.
 
 use super::*;
 use crate::pb::common::SegmentState;
@@ -8,7 +8,7 @@ use crate::state::tables::{CHECKPOINTS, SEGMENT_FILES};
 
 impl World {
     /// Writes a segment that was dropped at the start, with rows up to timestamp 50.
-    fn dropped(&mut self, collection: &store::Collection, id: i64, inputs: &[i64]) {
+    fn add_dropped(&mut self, collection: &store::Collection, id: i64, inputs: &[i64]) {
         let row = store::Segment {
             id,
             collection_id: collection.id,
@@ -26,14 +26,14 @@ impl World {
         });
     }
 
-    fn save_up_to(&mut self, collection: &store::Collection, timestamp: u64) {
+    fn set_checkpoint(&mut self, collection: &store::Collection, timestamp: u64) {
         let position = Some(MsgPosition { timestamp, ..MsgPosition::default() });
         self.write(|txn| CHECKPOINTS.put(txn, &collection.vchannels[0], &store::Checkpoint { position }));
     }
 
     fn discard_at(&mut self, at_ms: u64, segments: &[i64]) -> u32 {
-        let discard = Discard { segments: segments.to_vec(), indexes: Vec::new(), drop_tolerance_ms: HOUR_MS };
-        match self.collect_at(at_ms, GarbageCommand::Discard(discard)) {
+        let discard = DiscardRecords { segments: segments.to_vec(), indexes: Vec::new(), drop_tolerance_ms: HOUR_MS };
+        match self.apply_gc_at(at_ms, GarbageCommand::Discard(discard)) {
             GarbageReply::Discarded { segments, .. } => segments,
             reply => panic!("{reply:?}"),
         }
@@ -41,36 +41,36 @@ impl World {
 }
 
 #[test]
-fn segments_are_discarded_when_nothing_can_return_to_them() {
+fn segments_are_discarded_once_nothing_needs_them() {
     let (mut world, collection) = world();
-    world.dropped(&collection, 1001, &[]);
-    world.dropped(&collection, 1002, &[1001]);
+    world.add_dropped(&collection, 1001, &[]);
+    world.add_dropped(&collection, 1002, &[1001]);
     let later = START_MS + HOUR_MS;
-    world.save_up_to(&collection, 49);
+    world.set_checkpoint(&collection, 49);
     assert_eq!(world.discard_at(later, &[1001]), 0, "a node would read its rows from the log again");
-    world.save_up_to(&collection, 50);
+    world.set_checkpoint(&collection, 50);
     assert_eq!(world.discard_at(later, &[1002]), 0, "its input is still there");
-    world.collect(pause(collection.id, "backup", 1000));
+    world.apply_gc(pause(collection.id, "backup", 1000));
     assert_eq!(world.discard_at(later, &[1001]), 0, "the collection is paused");
-    world.collect(resume(collection.id, "backup"));
+    world.apply_gc(resume(collection.id, "backup"));
     assert_eq!(world.discard_at(later, &[1001, 1002, 1003]), 2);
     assert!(world.view().segments().is_empty(collection.id, None).unwrap());
-    assert!(!world.garbage().is_clean(collection.id, Some(7)).unwrap());
+    assert!(!world.garbage().is_purged(collection.id, Some(7)).unwrap());
     assert_eq!(world.garbage().discarded_segments(Some(1001), 9).unwrap()[0].segment.as_ref().unwrap().id, 1002);
 
-    let forget = Forget { segments: vec![1001, 1002, 1003], ..Forget::default() };
-    world.collect(GarbageCommand::Forget(forget));
-    assert!(world.garbage().is_clean(collection.id, Some(7)).unwrap());
-    assert!(world.garbage().is_clean(collection.id, None).unwrap());
-    let too_many = Discard { segments: (0..65).collect(), ..Discard::default() };
-    world.rejected(Command::Garbage(GarbageCommand::Discard(too_many)));
+    let forget = PurgeRecords { segments: vec![1001, 1002, 1003], ..PurgeRecords::default() };
+    world.apply_gc(GarbageCommand::Purge(forget));
+    assert!(world.garbage().is_purged(collection.id, Some(7)).unwrap());
+    assert!(world.garbage().is_purged(collection.id, None).unwrap());
+    let too_many = DiscardRecords { segments: (0..65).collect(), ..DiscardRecords::default() };
+    world.run_rejected(Command::Garbage(GarbageCommand::Discard(too_many)));
 }
 
 #[test]
 fn a_segment_is_kept_for_the_tolerance_and_while_it_lives() {
     let (mut world, collection) = world();
-    world.save_up_to(&collection, 50);
-    world.dropped(&collection, 1001, &[]);
+    world.set_checkpoint(&collection, 50);
+    world.add_dropped(&collection, 1001, &[]);
     assert_eq!(world.discard_at(START_MS + HOUR_MS - 1, &[1001]), 0);
     let mut live = world.view().segments().get(1001).unwrap().unwrap();
     live.id = 1002;
@@ -87,22 +87,22 @@ fn a_segment_is_kept_for_the_tolerance_and_while_it_lives() {
 #[test]
 fn checkpoints_of_missing_collections_are_deleted_after_their_segments() {
     let (mut world, collection) = world();
-    world.save_up_to(&collection, 50);
-    world.dropped(&collection, 1001, &[]);
+    world.set_checkpoint(&collection, 50);
+    world.add_dropped(&collection, 1001, &[]);
     let vchannel = collection.vchannels[0].clone();
     let forget = |world: &mut World| {
-        let forget = Forget { vchannels: vec![vchannel.clone()], ..Forget::default() };
-        world.collect(GarbageCommand::Forget(forget));
+        let forget = PurgeRecords { vchannels: vec![vchannel.clone()], ..PurgeRecords::default() };
+        world.apply_gc(GarbageCommand::Purge(forget));
         world.view().segments().checkpoint(&vchannel).unwrap().is_none()
     };
     assert!(!forget(&mut world), "the collection exists");
     world.run(drop_collection("", "c"));
-    // A late report of a node may leave a checkpoint.
-    world.save_up_to(&collection, 60);
+    // A late report from a node may leave a checkpoint behind.
+    world.set_checkpoint(&collection, 60);
     assert!(!forget(&mut world), "a segment is left");
     assert_eq!(world.discard_at(START_MS + HOUR_MS, &[1001]), 1);
     assert!(!forget(&mut world), "its files are left");
-    world.collect(GarbageCommand::Forget(Forget { segments: vec![1001], ..Forget::default() }));
+    world.apply_gc(GarbageCommand::Purge(PurgeRecords { segments: vec![1001], ..PurgeRecords::default() }));
     assert_eq!(world.garbage().unused_channels().unwrap(), std::slice::from_ref(&vchannel));
     assert!(forget(&mut world));
 }

@@ -1,17 +1,17 @@
-//! When runs begin, and how long their rows are kept.
+//! Tests when runs start and how long their rows are retained.
 
 use super::*;
 use crate::pb::store::GarbageRunState;
 
 impl World {
-    /// Lets more dry runs than are kept pass a paused run, and returns that run.
+    /// Completes more dry runs than are retained while a paused run waits, and returns the paused run.
     fn overtaken_run(&mut self) -> i64 {
-        self.collect(pause(0, "backup", HOUR_MS));
-        let waiting = self.ask(false);
+        self.apply_gc(pause(0, "backup", HOUR_MS));
+        let waiting = self.request_run(false);
         for _ in 0..120 {
-            let run = self.ask(true);
-            assert_eq!(self.begun_at(START_MS), Some(run));
-            self.collect(end(run));
+            let run = self.request_run(true);
+            assert_eq!(self.begin_run_at(START_MS), Some(run));
+            self.apply_gc(end(run));
         }
         waiting
     }
@@ -21,25 +21,25 @@ impl World {
 fn runs_follow_the_schedule_and_continue_under_a_new_leader() {
     let (mut world, _) = world();
     assert!(!world.garbage().is_due(SCHEDULE).unwrap());
-    assert_eq!(world.begun_at(START_MS + HOUR_MS - 1), None);
-    let run = world.begun_at(START_MS + HOUR_MS).unwrap();
+    assert_eq!(world.begin_run_at(START_MS + HOUR_MS - 1), None);
+    let run = world.begin_run_at(START_MS + HOUR_MS).unwrap();
     assert!(!world.garbage().run(run).unwrap().unwrap().scan);
-    assert_eq!(world.begun_at(START_MS + HOUR_MS), Some(run), "a new leader continues it");
-    let mut progress = Progress { files: 3, failed_files: 1, ..Progress::default() };
-    (0..100).for_each(|number| progress.fail(format!("{number}{}", "é".repeat(600))));
-    world.collect(GarbageCommand::Step(Step { run, progress, collections: Vec::new() }));
-    world.collect(end(run));
+    assert_eq!(world.begin_run_at(START_MS + HOUR_MS), Some(run), "a new leader continues it");
+    let mut progress = GcProgress { files: 3, failed_files: 1, ..GcProgress::default() };
+    (0..100).for_each(|number| progress.add_error(format!("{number}{}", "é".repeat(600))));
+    world.apply_gc(GarbageCommand::Step(GcStep { run, progress, collections: Vec::new() }));
+    world.apply_gc(end(run));
     let ended = world.garbage().run(run).unwrap().unwrap();
     assert_eq!((ended.state(), ended.files), (GarbageRunState::PartiallyFailed, 3));
     assert!(ended.errors.len() == 10 && ended.errors.iter().all(|error| error.len() <= 500));
-    assert_eq!(world.collect(step(run, &[1])), GarbageReply::Over);
-    let scan = world.begun_at(START_MS + 4 * HOUR_MS).unwrap();
+    assert_eq!(world.apply_gc(step(run, &[1])), GarbageReply::Stop);
+    let scan = world.begin_run_at(START_MS + 4 * HOUR_MS).unwrap();
     assert!(world.garbage().run(scan).unwrap().unwrap().scan);
-    world.collect(end(scan));
+    world.apply_gc(end(scan));
     for _ in 0..120 {
-        let GarbageReply::Asked { run } = world.collect(GarbageCommand::Ask { dry: true }) else { panic!() };
-        assert_eq!(world.begun_at(START_MS), Some(run));
-        world.collect(end(run));
+        let GarbageReply::Requested { run } = world.apply_gc(GarbageCommand::Request { dry: true }) else { panic!() };
+        assert_eq!(world.begin_run_at(START_MS), Some(run));
+        world.apply_gc(end(run));
     }
     let runs = world.garbage().runs().unwrap();
     assert_eq!((runs.len(), runs[0].id), (100, scan + 120));
@@ -50,11 +50,11 @@ fn runs_follow_the_schedule_and_continue_under_a_new_leader() {
 fn a_waiting_run_keeps_its_row_however_many_pass_it() {
     let (mut world, _) = world();
     let waiting = world.overtaken_run();
-    world.collect(resume(0, "backup"));
-    assert_eq!(world.begun_at(START_MS), Some(waiting));
-    world.collect(end(waiting));
+    world.apply_gc(resume(0, "backup"));
+    assert_eq!(world.begin_run_at(START_MS), Some(waiting));
+    world.apply_gc(end(waiting));
     assert_eq!(world.garbage().run(waiting).unwrap().unwrap().state(), GarbageRunState::Completed);
-    world.ask(true);
+    world.request_run(true);
     assert_eq!((world.garbage().run(waiting).unwrap(), world.garbage().runs().unwrap().len()), (None, 100));
 }
 
@@ -64,14 +64,14 @@ fn a_run_whose_row_version_9_has_deleted_is_dropped_when_its_turn_comes() {
         let (mut world, _) = world();
         world.apply_version = 9;
         let lost = world.overtaken_run();
-        assert_eq!(world.begun_at(START_MS), None);
+        assert_eq!(world.begin_run_at(START_MS), None);
         let open = world.garbage().status().unwrap().open;
         assert_eq!((world.garbage().run(lost).unwrap(), open), (None, vec![lost]), "old entries have their results");
 
         world.apply_version = version;
-        let later = world.ask(false);
-        world.collect(resume(0, "backup"));
-        assert_eq!(world.begun_at(START_MS), Some(later));
+        let later = world.request_run(false);
+        world.apply_gc(resume(0, "backup"));
+        assert_eq!(world.begin_run_at(START_MS), Some(later));
         assert_eq!(world.garbage().status().unwrap().open, [later]);
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of the rules of imports: by example, and for random orders of results, failures and repeated attempts.
+//! Tests of bulk imports: examples, and random orderings of results, failures and retries.
 
 mod examples;
 mod random;
@@ -14,7 +14,7 @@ use crate::pb::common::SegmentState;
 use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::store::TaskKind;
 use crate::state::task::{AssignTask, BuiltIndex, FinishTask, SortedSegment, TaskOutput};
-use crate::state::testing::imports::{PATHS, arrivals, enable_streaming, submit};
+use crate::state::testing::imports::{PATHS, acks, enable_streaming, submit};
 use crate::state::testing::*;
 use crate::state::*;
 
@@ -23,14 +23,14 @@ const ROWS: i64 = 1500;
 const ALL_ROWS: i64 = ROWS * 2 * PATHS.len() as i64;
 
 /// A collection with two shards, an index and an import.
-struct Importing {
+struct ImportFixture {
     world: World,
     collection: store::Collection,
     partition: i64,
     job: i64,
 }
 
-impl Importing {
+impl ImportFixture {
     fn new() -> Self {
         Self::submitted(World::default(), ImportCommand::Submit)
     }
@@ -40,32 +40,32 @@ impl Importing {
         let database = world.view().database("").unwrap().unwrap();
         let collection = world.view().collection(database.id, "c").unwrap().unwrap();
         let partition = world.view().partitions(collection.id).unwrap()[0].id;
-        world.run(Command::Index(IndexCommand::Create(index_of(collection.id, 101, "v"))));
+        world.run(Command::Index(IndexCommand::Create(index_command(collection.id, 101, "v"))));
         let rows = {
             let mut txn = Txn::new(&world.tables);
             enable_streaming(&mut txn);
             txn.into_rows()
         };
         world.tables.commit(rows);
-        let mut importing = Importing { world, collection, partition, job: 0 };
-        let submit = submit(&importing.collection, &[partition]);
-        let ImportReply::Submitted { job } = importing.run(command(Box::new(submit))) else {
+        let mut fixture = ImportFixture { world, collection, partition, job: 0 };
+        let submit = submit(&fixture.collection, &[partition]);
+        let ImportReply::Submitted { job } = fixture.run(command(Box::new(submit))) else {
             panic!("not submitted");
         };
-        importing.job = job;
-        importing
+        fixture.job = job;
+        fixture
     }
 
-    /// Returns an import whose message is in all logs.
+    /// Returns an import whose message is in every WAL.
     fn announced() -> Self {
-        let mut importing = Self::new();
-        importing.arrive(TS);
-        importing
+        let mut fixture = Self::new();
+        fixture.ack_broadcast(TS);
+        fixture
     }
 
-    /// Puts the import's message into all logs.
-    fn arrive(&mut self, first_ts: u64) {
-        let arrivals = arrivals(&self.world.view(), &self.collection, first_ts);
+    /// Acknowledges the import message on every vchannel.
+    fn ack_broadcast(&mut self, first_ts: u64) {
+        let arrivals = acks(&self.world.view(), &self.collection, first_ts);
         arrivals.into_iter().for_each(|arrival| _ = self.world.run(Command::Broadcast(arrival)));
     }
 
@@ -118,7 +118,7 @@ impl Importing {
         ImportCommand::Write(WriteImport { job, task: id, attempt, segments, is_last: true })
     }
 
-    /// Assigns all tasks of the present stage to a node that finishes them.
+    /// Assigns all tasks of the current stage to a node that finishes them.
     fn finish_tasks(&mut self) {
         for task in self.open_tasks() {
             let ImportReply::Assigned { attempt } = self.assign(task.id) else { panic!("not assigned") };
@@ -153,9 +153,9 @@ impl Importing {
             }),
             kind => panic!("{kind:?}"),
         };
-        let assign = AssignTask { id: task.id, node: 3, node_revision: 9, logs: 10 };
+        let assign = AssignTask { id: task.id, node: 3, node_revision: 9, log_id_count: 10 };
         self.world.run(Command::Task(TaskCommand::Assign(assign)));
-        let finish = FinishTask { id: task.id, attempt: task.attempt + 1, made };
+        let finish = FinishTask { id: task.id, attempt: task.attempt + 1, output: made };
         self.world.run(Command::Task(TaskCommand::Finish(finish)));
     }
 
@@ -165,10 +165,10 @@ impl Importing {
         }
     }
 
-    /// Returns the rows of live segments, by whether they are still hidden.
+    /// Returns the row counts of live segments, keyed by whether the segments are still hidden.
     fn rows(&self) -> BTreeMap<bool, i64> {
         let mut rows = BTreeMap::new();
-        for segment in self.world.view().segments().of_collection(self.collection.id, None).unwrap() {
+        for segment in self.world.view().segments().by_collection(self.collection.id, None).unwrap() {
             if segment.state() != SegmentState::Dropped {
                 *rows.entry(segment.importing).or_default() += segment.rows;
             }
@@ -180,7 +180,7 @@ impl Importing {
     fn write_parts(&mut self, task: &store::ImportTask, parts: usize) -> ImportReply {
         let ImportReply::Assigned { attempt } = self.assign(task.id) else { panic!("not assigned") };
         let ImportCommand::Write(whole) = self.result(task, attempt) else { panic!("no segments") };
-        let all: Vec<_> = whole.segments.chunks(IMPORT_SEGMENTS_AT_ONCE).collect();
+        let all: Vec<_> = whole.segments.chunks(IMPORT_SEGMENT_BATCH).collect();
         let mut reply = ImportReply::Done;
         for (n, segments) in all.iter().enumerate().take(parts) {
             let (segments, is_last) = (segments.to_vec(), n + 1 == all.len());
@@ -194,7 +194,7 @@ impl Importing {
     }
 }
 
-/// Returns files with so many rows in two column groups.
+/// Returns binlogs with `rows` rows in two column groups.
 fn files(rows: i64, attempt: i64) -> store::SegmentFiles {
     let log = |log_id| Binlog {
         entries_num: rows,

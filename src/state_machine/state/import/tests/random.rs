@@ -1,4 +1,4 @@
-//! Nodes and leaders that act in any order.
+//! A property test in which nodes and leaders act in random order.
 
 use proptest::prelude::*;
 
@@ -10,8 +10,8 @@ proptest! {
     /// At every moment users see all rows of the import or none.
     #[test]
     fn users_see_all_rows_or_none(steps in prop::collection::vec((0..12u8, any::<prop::sample::Index>()), 0..60)) {
-        let mut importing = Importing::announced();
-        // Every task that a node ever had, with its attempt.
+        let mut importing = ImportFixture::announced();
+        // Every task that was ever assigned, with its attempt.
         let mut given: Vec<(store::ImportTask, i64)> = Vec::new();
         for (step, which) in steps {
             match step {
@@ -56,6 +56,6 @@ proptest! {
             ImportStage::Completed => prop_assert_eq!(importing.rows(), [(false, ALL_ROWS)].into()),
             stage => prop_assert!(stage == ImportStage::Failed && importing.rows().is_empty()),
         }
-        prop_assert!(importing.view().open().unwrap().is_empty());
+        prop_assert!(importing.view().open_job_ids().unwrap().is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of failed attempts.
+//! Tests of failed task attempts.
 
 use super::*;
 use crate::state::task::FailAttempt;
@@ -34,7 +34,7 @@ fn failed_attempts_are_counted_until_one_succeeds() {
     assert_eq!(events.len(), 3, "after 1, 2 and 4 failures");
     assert_eq!(events[2], "its sort: failed 4 times, last on data node 3: no file");
 
-    let made = sorted(2000, &flushed(0, &collection, 2000).1);
+    let made = sort_output(2000, &flushed(0, &collection, 2000).1);
     assert_eq!(world.finish_task(sort, 5, made.clone()), TaskReply::Gone, "no node has the task");
     let again = FailAttempt { id: sort, attempt: 5, reason: String::new(), is_final: false };
     assert_eq!(world.task_command(TaskCommand::FailAttempt(again)), TaskReply::Gone);
@@ -66,7 +66,7 @@ fn the_failures_of_merges_stay_with_their_segments() {
     world.add_sorted(5000, &collection, TS);
     world.add_sorted(5001, &collection, TS);
     for inputs in [&[5000][..], &[5000, 5001]] {
-        let merge = world.order_compactions(vec![compaction::order(TaskKind::Merge, &collection, inputs)])[0];
+        let merge = world.enqueue_compactions(vec![compaction::spec(TaskKind::Merge, &collection, inputs)])[0];
         world.fail_attempt(merge, "no file", true);
     }
     assert!(world.all_tasks().is_empty());

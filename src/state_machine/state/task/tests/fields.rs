@@ -1,15 +1,15 @@
 //! Tests of which indexes and statistics a segment gets for its fields.
 
-use super::super::worth::Candidate;
+use super::super::threshold::IndexCandidate;
 use super::*;
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 
-const ADDED: i64 = 102;
+const ADDED_FIELD_ID: i64 = 102;
 
 fn field(data_type: DataType, key: &str, value: &str) -> FieldSchema {
     FieldSchema {
-        field_id: ADDED,
+        field_id: ADDED_FIELD_ID,
         name: "added".into(),
         data_type: data_type.into(),
         element_type: DataType::FloatVector.into(),
@@ -28,13 +28,14 @@ impl World {
         let add = AddField {
             database: String::new(),
             collection: collection.name.clone(),
-            judged_id: collection.id,
+            expected_id: collection.id,
             field: field(DataType::FloatVector, "dim", "8").encode_to_vec(),
             ts: TS + 20,
             limits: FieldLimits { max_fields: 64, max_vector_fields: 4 },
         };
         world.run(Command::Collection(CollectionChange::AddField(add)));
-        let created = world.run(Command::Index(IndexCommand::Create(index_of(collection.id, ADDED, "added"))));
+        let created =
+            world.run(Command::Index(IndexCommand::Create(index_command(collection.id, ADDED_FIELD_ID, "added"))));
         let Reply::Index(IndexReply::Created { index_id, .. }) = created else { panic!("{created:?}") };
         world.task_command(TaskCommand::Start { collection_id: collection.id, index_id });
         (world, index_id)
@@ -53,7 +54,7 @@ fn a_segment_without_an_added_vector_field_gets_no_build() {
 }
 
 #[test]
-fn such_a_build_of_an_older_version_ends_without_a_node() {
+fn an_empty_build_queued_by_an_older_version_is_skipped() {
     let (mut world, index_id) = World::with_added_vectors(9);
     let build = world.all_tasks().remove(0).id;
     assert_eq!(world.assign_task(build), TaskReply::Assigned { attempt: 1 });
@@ -63,15 +64,16 @@ fn such_a_build_of_an_older_version_ends_without_a_node() {
     assert_eq!(world.index_state(index_id), IndexState::Finished);
 }
 
-/// Whether a segment with one log of the field gets an index.
+/// Whether a segment with this one binlog for the field gets an index.
 fn is_built(field: FieldSchema, metric: &str, log: Binlog) -> bool {
     let segment = store::Segment { rows: log.entries_num, ..store::Segment::default() };
-    let group = FieldBinlog { field_id: 2, child_fields: vec![ADDED], binlogs: vec![log], format: String::new() };
+    let group =
+        FieldBinlog { field_id: 2, child_fields: vec![ADDED_FIELD_ID], binlogs: vec![log], format: String::new() };
     let files = store::SegmentFiles { binlogs: vec![group], ..store::SegmentFiles::default() };
     let schema = CollectionSchema { fields: vec![field], ..CollectionSchema::default() };
     let index_params = vec![store::Property { key: "metric_type".into(), value: metric.into() }];
-    let index = store::Index { field_id: ADDED, index_params, ..store::Index::default() };
-    Candidate { segment: &segment, files: &files, schema: &schema, index: &index }.is_worth_building(10, 1024)
+    let index = store::Index { field_id: ADDED_FIELD_ID, index_params, ..store::Index::default() };
+    IndexCandidate { segment: &segment, files: &files, schema: &schema, index: &index }.is_worth_building(10, 1024)
 }
 
 #[test]
@@ -87,7 +89,8 @@ fn vectors_are_counted_and_not_rows() {
         assert_eq!(is_built(field(DataType::ArrayOfVector, "dim", "8"), metric, log), expected, "{rows} {vectors}");
     }
     for (nulls, expected) in [(976, true), (977, false)] {
-        let log = Binlog { entries_num: 2000, field_null_counts: [(ADDED, nulls)].into(), ..Binlog::default() };
+        let log =
+            Binlog { entries_num: 2000, field_null_counts: [(ADDED_FIELD_ID, nulls)].into(), ..Binlog::default() };
         assert_eq!(is_built(field(DataType::FloatVector, "dim", "8"), "L2", log), expected, "{nulls}");
     }
 }

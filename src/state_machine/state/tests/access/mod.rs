@@ -46,11 +46,11 @@ pub fn root() -> AccessCommand {
 
 pub fn change_group(name: &str, members: &[(&str, Option<PrivilegeLevel>)], add: bool) -> AccessCommand {
     let members = members.iter().map(|(name, level)| GroupMember { name: name.to_string(), level: *level }).collect();
-    AccessCommand::ChangeGroup(ChangeGroup { name: name.into(), members, add })
+    AccessCommand::ChangeGroup(AlterPrivilegeGroup { name: name.into(), members, add })
 }
 
 pub fn create_group(name: &str) -> AccessCommand {
-    AccessCommand::CreateGroup(CreateGroup { name: name.into() })
+    AccessCommand::CreateGroup(CreatePrivilegeGroup { name: name.into() })
 }
 
 impl World {
@@ -59,11 +59,11 @@ impl World {
     }
 
     /// Returns the code and the text of the rejection.
-    pub fn refused(&mut self, command: AccessCommand) -> (i32, String) {
-        let facts = self.facts();
-        let rejection = self.rejected(access(command));
+    pub fn access_error(&mut self, command: AccessCommand) -> (i32, String) {
+        let facts = self.data_rows();
+        let rejection = self.run_rejected(access(command));
         // The very first command creates the default database.
-        assert!(facts.is_empty() || self.facts() == facts, "a refused command changes nothing");
+        assert!(facts.is_empty() || self.data_rows() == facts, "a refused command changes nothing");
         (rejection.code(), rejection.reason())
     }
 }

@@ -1,4 +1,4 @@
-//! Compares random commands with sets and maps: every reply, every table and every index.
+//! Runs random access commands against a model of sets and maps, comparing every reply, table and index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -134,7 +134,7 @@ fn command() -> impl Strategy<Value = AccessCommand> {
         6 => grant_key().prop_map(|(key, of_group)| AccessCommand::Grant(grant(key, of_group))),
         2 => grant_key().prop_map(|(key, _)| AccessCommand::Revoke(Revoke { key })),
         2 => pick(&["g", "h"]).prop_map(|name| create_group(&name)),
-        1 => pick(&["g", "h"]).prop_map(|name| AccessCommand::DropGroup(DropGroup { name })),
+        1 => pick(&["g", "h"]).prop_map(|name| AccessCommand::DropGroup(DropPrivilegeGroup { name })),
     ]
 }
 
@@ -147,17 +147,17 @@ fn compare(world: &World, model: &Model) {
     let roles = view.roles(None, 99).unwrap();
     assert_eq!(roles.iter().map(|(name, _)| name.clone()).collect::<BTreeSet<_>>(), model.roles);
     for (role, row) in roles {
-        let of_role = view.grants_of(&role).unwrap();
+        let of_role = view.role_grants(&role).unwrap();
         assert_eq!(row.grants, of_role.len() as u64);
         assert!(of_role.iter().all(|(key, _)| key.role == role));
         grants.extend(of_role.into_iter().map(|(key, row)| (key, row.of_group)));
         let of: BTreeSet<_> = model.bound.iter().filter(|(_, of)| *of == role).map(|(user, _)| user.clone()).collect();
-        assert_eq!(view.users_of(&role).unwrap().into_iter().collect::<BTreeSet<_>>(), of);
+        assert_eq!(view.role_users(&role).unwrap().into_iter().collect::<BTreeSet<_>>(), of);
     }
     assert_eq!(grants, model.grants);
     for user in &users {
         let of: Vec<_> = model.bound.iter().filter(|(of, _)| of == user).map(|(_, role)| role.clone()).collect();
-        assert_eq!(view.roles_of(user).unwrap(), of);
+        assert_eq!(view.user_roles(user).unwrap(), of);
     }
     let groups: Vec<_> = view.groups().unwrap().into_iter().map(|(name, _)| name).collect();
     assert_eq!(groups, model.groups.keys().cloned().collect::<Vec<_>>());
@@ -179,12 +179,12 @@ proptest! {
         let (mut world, mut model) = (World::default(), Model::default());
         world.access(root());
         for command in log {
-            let before = world.facts();
+            let before = world.data_rows();
             let (reply, events) = world.apply(&entry(START_MS, None, access(command.clone())));
             let done = Reply::decode(&reply).unwrap() == Reply::AccessChanged;
             prop_assert_eq!(done, model.apply(&command), "{}", command);
             if !done {
-                prop_assert!(events.is_empty() && world.facts() == before);
+                prop_assert!(events.is_empty() && world.data_rows() == before);
             }
             compare(&world, &model);
         }

@@ -1,4 +1,5 @@
-//! Compares drops and renames with more grants than a command may change with a model that changes all of them.
+//! Tests drops and renames that affect more grants than one command may change, against a model that changes all at
+//! once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,21 +7,21 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::state::limits::{BINDINGS_AT_ONCE, GRANTS_AT_ONCE};
+use crate::state::limits::{BINDING_BATCH, GRANT_BATCH};
 
 /// More grants than one command may change.
-const MANY: usize = GRANTS_AT_ONCE + 6;
-const USERS: usize = BINDINGS_AT_ONCE + 6;
+const MANY: usize = GRANT_BATCH + 6;
+const USERS: usize = BINDING_BATCH + 6;
 
 #[derive(Clone, Debug)]
 enum Op {
     /// Grants this many different privileges on a collection to a role.
-    Fill(String, String, usize),
+    GrantMany(String, String, usize),
     Grant(GrantKey),
     Revoke(GrantKey),
     Condition(GrantKey),
     /// Grants a role to this many users.
-    Give(String, usize),
+    BindUsers(String, usize),
     Take(String, usize),
     DropUser(usize),
     CreateRole(String),
@@ -36,15 +37,15 @@ struct Model {
     roles: BTreeSet<String>,
     collections: BTreeSet<String>,
     users: BTreeSet<String>,
-    /// Roles and users.
-    bound: BTreeSet<(String, String)>,
+    /// (role, user) pairs.
+    bindings: BTreeSet<(String, String)>,
     /// The conditions of the grants.
     grants: BTreeMap<GrantKey, String>,
 }
 
 impl Model {
     /// Moves or deletes the grants on a collection.
-    fn moved(&mut self, from: &str, to: Option<&str>) {
+    fn move_grants(&mut self, from: &str, to: Option<&str>) {
         let is_on = |key: &GrantKey| key.object == from && key.object_type != ObjectType::User;
         let old: Vec<GrantKey> = self.grants.keys().filter(|key| is_on(key)).cloned().collect();
         for key in old {
@@ -63,7 +64,7 @@ fn user(number: usize) -> String {
 fn commands(op: &Op) -> Vec<Command> {
     let granted = |key: &GrantKey| access(AccessCommand::Grant(grant(key.clone(), false)));
     match op {
-        Op::Fill(role, object, count) => {
+        Op::GrantMany(role, object, count) => {
             (0..*count).map(|number| granted(&key(role, object, &format!("p{number}")))).collect()
         }
         Op::Grant(key) => vec![granted(key)],
@@ -72,7 +73,7 @@ fn commands(op: &Op) -> Vec<Command> {
             let condition = SetCondition { key: key.clone(), condition: "true".into() };
             vec![access(AccessCommand::SetCondition(condition))]
         }
-        Op::Give(role, count) => (0..*count).map(|number| access(bind(&user(number), role, true))).collect(),
+        Op::BindUsers(role, count) => (0..*count).map(|number| access(bind(&user(number), role, true))).collect(),
         Op::Take(role, number) => vec![access(bind(&user(*number), role, false))],
         Op::DropUser(number) => vec![access(AccessCommand::DropUser(DropUser { name: user(*number) }))],
         Op::CreateRole(name) => vec![access(create_role(name))],
@@ -84,9 +85,9 @@ fn commands(op: &Op) -> Vec<Command> {
     }
 }
 
-fn follow(model: &mut Model, op: &Op) {
+fn apply_to_model(model: &mut Model, op: &Op) {
     match op {
-        Op::Fill(role, object, count) if model.roles.contains(role) => {
+        Op::GrantMany(role, object, count) if model.roles.contains(role) => {
             for number in 0..*count {
                 model.grants.entry(key(role, object, &format!("p{number}"))).or_default();
             }
@@ -98,51 +99,51 @@ fn follow(model: &mut Model, op: &Op) {
                 *condition = "true".into();
             }
         }
-        Op::Give(role, count) if model.roles.contains(role) => {
+        Op::BindUsers(role, count) if model.roles.contains(role) => {
             let there = (0..*count).map(user).filter(|name| model.users.contains(name));
-            model.bound.extend(there.map(|name| (role.clone(), name)));
+            model.bindings.extend(there.map(|name| (role.clone(), name)));
         }
-        Op::Take(role, number) => _ = model.bound.remove(&(role.clone(), user(*number))),
+        Op::Take(role, number) => _ = model.bindings.remove(&(role.clone(), user(*number))),
         Op::DropUser(number) => {
             model.users.remove(&user(*number));
-            model.bound.retain(|(_, name)| *name != user(*number));
+            model.bindings.retain(|(_, name)| *name != user(*number));
         }
         Op::CreateRole(name) => _ = model.roles.insert(name.clone()),
         Op::DropRole(name) => {
             model.roles.remove(name);
-            model.bound.retain(|(role, _)| role != name);
+            model.bindings.retain(|(role, _)| role != name);
             model.grants.retain(|key, _| key.role != *name);
         }
         Op::Create(name) => _ = model.collections.insert(name.clone()),
-        Op::Drop(name) if model.collections.remove(name) => model.moved(name, None),
+        Op::Drop(name) if model.collections.remove(name) => model.move_grants(name, None),
         Op::Rename(from, to) if model.collections.contains(from) && !model.collections.contains(to) => {
             model.collections.remove(from);
             model.collections.insert(to.clone());
-            model.moved(from, Some(to));
+            model.move_grants(from, Some(to));
         }
         _ => {}
     }
 }
 
-fn seen(world: &World) -> BTreeMap<GrantKey, String> {
+fn visible_grants(world: &World) -> BTreeMap<GrantKey, String> {
     let whole = world.view();
     let view = whole.access();
     let roles = view.roles(None, 99).unwrap().into_iter().map(|(role, _)| role).filter(|role| !is_built_in(role));
-    let rows = roles.flat_map(|role| view.grants_of(&role).unwrap());
+    let rows = roles.flat_map(|role| view.role_grants(&role).unwrap());
     rows.map(|(key, row)| (key, row.condition)).collect()
 }
 
 /// Returns pairs of role and user, which both listings must contain.
-fn bound(world: &World) -> BTreeSet<(String, String)> {
+fn bindings(world: &World) -> BTreeSet<(String, String)> {
     let whole = world.view();
     let view = whole.access();
     let roles = view.roles(None, 99).unwrap().into_iter().map(|(role, _)| role);
     let of_roles: BTreeSet<_> = roles
-        .flat_map(|role| view.users_of(&role).unwrap().into_iter().map(move |user| (role.clone(), user)))
+        .flat_map(|role| view.role_users(&role).unwrap().into_iter().map(move |user| (role.clone(), user)))
         .collect();
     let users = view.users(None, usize::MAX).unwrap().into_iter().map(|(user, _)| user);
     let of_users: BTreeSet<_> = users
-        .flat_map(|user| view.roles_of(&user).unwrap().into_iter().map(move |role| (role, user.clone())))
+        .flat_map(|user| view.user_roles(&user).unwrap().into_iter().map(move |role| (role, user.clone())))
         .collect();
     assert_eq!(of_roles, of_users);
     of_roles
@@ -159,7 +160,7 @@ fn compare_rows(world: &World, model: &Model) {
         assert_eq!(view.role(role).unwrap().unwrap().grants, of as u64);
     }
     assert_eq!([0x74, 0x75, 0x79, 0x7a, 0x7b].map(|tag| world.count(tag)), [count, count, 0, 0, 0]);
-    assert_eq!([0x72, 0x73].map(|tag| world.count(tag)), [model.bound.len(); 2]);
+    assert_eq!([0x72, 0x73].map(|tag| world.count(tag)), [model.bindings.len(); 2]);
 }
 
 fn role() -> impl Strategy<Value = String> {
@@ -170,7 +171,7 @@ fn name() -> impl Strategy<Value = String> {
     proptest::sample::select(&["a", "b", "c"][..]).prop_map(str::to_owned)
 }
 
-fn one() -> impl Strategy<Value = GrantKey> {
+fn grant_key() -> impl Strategy<Value = GrantKey> {
     let object_type = prop_oneof![4 => Just(ObjectType::Collection), 1 => Just(ObjectType::User)];
     (role(), name(), object_type, 0..4).prop_map(|(role, object, object_type, number)| GrantKey {
         object_type,
@@ -181,11 +182,11 @@ fn one() -> impl Strategy<Value = GrantKey> {
 fn op() -> impl Strategy<Value = Op> {
     let count = prop_oneof![2 => Just(MANY), 1 => 1..5_usize];
     prop_oneof![
-        4 => (role(), name(), count).prop_map(|(role, object, count)| Op::Fill(role, object, count)),
-        2 => one().prop_map(Op::Grant),
-        2 => one().prop_map(Op::Revoke),
-        1 => one().prop_map(Op::Condition),
-        2 => (role(), prop_oneof![2 => Just(USERS), 1 => 1..5_usize]).prop_map(|(role, count)| Op::Give(role, count)),
+        4 => (role(), name(), count).prop_map(|(role, object, count)| Op::GrantMany(role, object, count)),
+        2 => grant_key().prop_map(Op::Grant),
+        2 => grant_key().prop_map(Op::Revoke),
+        1 => grant_key().prop_map(Op::Condition),
+        2 => (role(), prop_oneof![2 => Just(USERS), 1 => 1..5_usize]).prop_map(|(role, count)| Op::BindUsers(role, count)),
         1 => (role(), 0..3_usize).prop_map(|(role, number)| Op::Take(role, number)),
         1 => (0..3_usize).prop_map(Op::DropUser),
         2 => role().prop_map(Op::CreateRole),
@@ -215,9 +216,9 @@ fn run(world: &mut World, model: &mut Model, op: &Op) {
     let replies = world.apply_batch(&entries);
     let emitted = replies.iter().any(|(_, events)| !events.is_empty());
     assert!(!(emitted && matches!(op, Op::Sweep(_))), "a sweep makes no visible change");
-    follow(model, op);
-    assert_eq!(seen(world), model.grants, "{op:?}");
-    assert_eq!(bound(world), model.bound, "{op:?}");
+    apply_to_model(model, op);
+    assert_eq!(visible_grants(world), model.grants, "{op:?}");
+    assert_eq!(bindings(world), model.bindings, "{op:?}");
 }
 
 fn sweep(world: &mut World) {
@@ -243,8 +244,8 @@ proptest! {
             }
         }
         sweep(&mut world);
-        prop_assert_eq!(seen(&world), model.grants.clone());
-        prop_assert_eq!(bound(&world), model.bound.clone());
+        prop_assert_eq!(visible_grants(&world), model.grants.clone());
+        prop_assert_eq!(bindings(&world), model.bindings.clone());
         compare_rows(&world, &model);
     }
 }
@@ -255,7 +256,8 @@ proptest! {
 fn a_rename_back_leaves_no_grant_behind() {
     let (mut world, mut model) = world();
     let rename = |from: &str, to: &str| Op::Rename(from.into(), to.into());
-    let ops = [Op::Fill("s".into(), "a".into(), MANY), Op::Drop("b".into()), Op::Fill("s".into(), "b".into(), 1)];
+    let ops =
+        [Op::GrantMany("s".into(), "a".into(), MANY), Op::Drop("b".into()), Op::GrantMany("s".into(), "b".into(), 1)];
     for op in ops.into_iter().chain([rename("a", "b"), rename("b", "a")]) {
         run(&mut world, &mut model, &op);
     }
@@ -264,7 +266,7 @@ fn a_rename_back_leaves_no_grant_behind() {
 }
 
 /// Returns how much a command writes, whatever the number of grants.
-fn written(world: &mut World, op: &Op) -> usize {
+fn write_size(world: &mut World, op: &Op) -> usize {
     let (before, mut model) = (world.rows(), model_of(world));
     run(world, &mut model, op);
     let after = world.rows();
@@ -280,25 +282,25 @@ fn model_of(world: &World) -> Model {
         roles: roles.map(str::to_owned).collect(),
         collections: collections.map(str::to_owned).collect(),
         users: world.view().access().users(None, usize::MAX).unwrap().into_iter().map(|(name, _)| name).collect(),
-        bound: bound(world),
-        grants: seen(world),
+        bindings: bindings(world),
+        grants: visible_grants(world),
     }
 }
 
 #[test]
 fn a_large_drop_or_rename_is_a_small_apply() {
     let (mut world, mut model) = world();
-    run(&mut world, &mut model, &Op::Fill("r".into(), "a".into(), 2000));
-    run(&mut world, &mut model, &Op::Fill("s".into(), "a".into(), 2000));
+    run(&mut world, &mut model, &Op::GrantMany("r".into(), "a".into(), 2000));
+    run(&mut world, &mut model, &Op::GrantMany("s".into(), "a".into(), 2000));
     let steps = [Op::Rename("a".into(), "c".into()), Op::DropRole("s".into()), Op::Drop("c".into())];
     for op in steps {
-        let rows = written(&mut world, &op);
+        let rows = write_size(&mut world, &op);
         assert!(rows < 40, "{op:?} wrote {rows} rows");
     }
-    assert!(seen(&world).is_empty());
+    assert!(visible_grants(&world).is_empty());
     for _ in 0..100 {
-        let rows = written(&mut world, &Op::Sweep(1));
-        assert!(rows <= 4 * GRANTS_AT_ONCE + 8, "a step wrote {rows} rows");
+        let rows = write_size(&mut world, &Op::Sweep(1));
+        assert!(rows <= 4 * GRANT_BATCH + 8, "a step wrote {rows} rows");
     }
     sweep(&mut world);
     compare_rows(&world, &model_of(&world));
@@ -312,40 +314,40 @@ fn dropping_a_role_with_many_users_is_a_small_apply() {
         world.access(AccessCommand::CreateUser(CreateUser { max_users: 5000, ..one }));
         model.users.insert(user(number));
     }
-    run(&mut world, &mut model, &Op::Give("r".into(), 2000));
-    run(&mut world, &mut model, &Op::Fill("r".into(), "a".into(), MANY));
-    let rows = written(&mut world, &Op::DropRole("r".into()));
+    run(&mut world, &mut model, &Op::BindUsers("r".into(), 2000));
+    run(&mut world, &mut model, &Op::GrantMany("r".into(), "a".into(), MANY));
+    let rows = write_size(&mut world, &Op::DropRole("r".into()));
     assert!(rows < 10, "the drop wrote {rows} rows");
     world.access(create_role("r"));
     world.access(bind(&user(7), "r", true));
     let only = BTreeSet::from([("r".to_owned(), user(7))]);
-    assert_eq!(bound(&world), only);
+    assert_eq!(bindings(&world), only);
     // The users are checked before and after the sweep.
     world.access(bind(&user(8), "r", false));
     world.access(AccessCommand::DropUser(DropUser { name: user(9) }));
     while world.view().access().totals().unwrap().sweeps > 0 {
-        let rows = written(&mut world, &Op::Sweep(1));
-        assert!(rows <= 4 * GRANTS_AT_ONCE + 8, "a step wrote {rows} rows");
-        assert_eq!(bound(&world), only);
+        let rows = write_size(&mut world, &Op::Sweep(1));
+        assert!(rows <= 4 * GRANT_BATCH + 8, "a step wrote {rows} rows");
+        assert_eq!(bindings(&world), only);
     }
     compare_rows(&world, &model_of(&world));
 }
 
-/// Rows of an older version have no count of shifts, so they are the oldest.
+/// Rows written by an older apply version have no shift number, so they count as the oldest.
 #[test]
 fn before_version_8_all_users_lose_a_role_at_once() {
     let (mut world, mut model) = world();
     world.apply_version = 7;
-    run(&mut world, &mut model, &Op::Give("r".into(), USERS));
-    run(&mut world, &mut model, &Op::Give("s".into(), USERS));
-    run(&mut world, &mut model, &Op::Fill("r".into(), "a".into(), MANY));
+    run(&mut world, &mut model, &Op::BindUsers("r".into(), USERS));
+    run(&mut world, &mut model, &Op::BindUsers("s".into(), USERS));
+    run(&mut world, &mut model, &Op::GrantMany("r".into(), "a".into(), MANY));
     run(&mut world, &mut model, &Op::DropRole("r".into()));
     assert_eq!(world.count(0x73), USERS);
-    // The unswept cut of the role's grants does not apply to its users.
+    // The pending deletion of the role's grants does not apply to its users.
     run(&mut world, &mut model, &Op::CreateRole("r".into()));
-    run(&mut world, &mut model, &Op::Give("r".into(), 3));
+    run(&mut world, &mut model, &Op::BindUsers("r".into(), 3));
     world.apply_version = 8;
-    run(&mut world, &mut model, &Op::Give("r".into(), 4));
+    run(&mut world, &mut model, &Op::BindUsers("r".into(), 4));
     run(&mut world, &mut model, &Op::DropRole("s".into()));
     assert_eq!(world.count(0x73), USERS + 4);
     sweep(&mut world);
@@ -357,8 +359,8 @@ fn before_version_8_all_users_lose_a_role_at_once() {
 fn before_version_7_all_grants_are_changed_at_once() {
     let (mut world, mut model) = world();
     world.apply_version = 6;
-    run(&mut world, &mut model, &Op::Fill("r".into(), "a".into(), MANY));
-    run(&mut world, &mut model, &Op::Fill("s".into(), "b".into(), MANY));
+    run(&mut world, &mut model, &Op::GrantMany("r".into(), "a".into(), MANY));
+    run(&mut world, &mut model, &Op::GrantMany("s".into(), "b".into(), MANY));
     run(&mut world, &mut model, &Op::Rename("a".into(), "c".into()));
     compare_rows(&world, &model);
     world.apply_version = 7;
@@ -375,11 +377,11 @@ fn only_visible_grants_count_as_uses() {
     world.access(create_group("p0"));
     world.access(AccessCommand::Grant(grant(key("r", "a", "p0"), true)));
     let mut model = model_of(&world);
-    run(&mut world, &mut model, &Op::Fill("r".into(), "a".into(), MANY));
+    run(&mut world, &mut model, &Op::GrantMany("r".into(), "a".into(), MANY));
     run(&mut world, &mut model, &Op::Drop("a".into()));
-    world.access(AccessCommand::DropGroup(DropGroup { name: "p0".into() }));
+    world.access(AccessCommand::DropGroup(DropPrivilegeGroup { name: "p0".into() }));
     let drop = || AccessCommand::DropRole(DropRole { name: "r".into(), force: false });
-    let (code, text) = world.refused(drop());
+    let (code, text) = world.access_error(drop());
     assert_eq!(code, 2, "not known before more of them are swept: {text}");
     world.access(AccessCommand::Sweep);
     world.access(drop());

@@ -1,11 +1,11 @@
-//! Random commands of all subjects together, with limits so small that every cleanup and every step is reached. No
-//! command may meet a broken invariant, and the tables must agree after each.
+//! Fuzzes all subsystems together with random commands, under limits so small that every cleanup and batch step is
+//! reached. No command may hit a broken invariant, and the tables must be consistent after each command.
 
-mod catalogue;
+mod catalog;
 mod cluster;
 mod collection_snapshots;
 mod data;
-mod dice;
+mod picker;
 mod recording;
 mod resources_and_commits;
 mod schemas;
@@ -14,21 +14,21 @@ use std::collections::BTreeSet;
 
 use roost_raft::machine::Machine;
 
-use crate::state::limits::SCALED_TO;
+use crate::state::limits::LIMIT_OVERRIDE;
 use crate::state::testing::*;
 use crate::state::*;
-use dice::Dice;
+use picker::Picker;
 
-type Subject = fn(&mut Dice<'_>) -> Option<Command>;
+type Generator = fn(&mut Picker<'_>) -> Option<Command>;
 
-/// The subjects with the mean length of their turns, in which long chains of commands complete, and their weights.
-const SUBJECTS: [((Subject, u32), u32); 19] = [
-    ((catalogue::databases_and_collections, 5), 4),
-    ((catalogue::dropped_collections, 12), 2),
-    ((catalogue::parts, 5), 4),
-    ((catalogue::loads, 5), 2),
-    ((catalogue::resource_groups, 4), 1),
-    ((catalogue::roles_and_grants, 10), 2),
+/// ((generator, mean burst length), weight). Bursts from one generator let long chains of commands complete.
+const GENERATORS: [((Generator, u32), u32); 19] = [
+    ((catalog::databases_and_collections, 5), 4),
+    ((catalog::dropped_collections, 12), 2),
+    ((catalog::parts, 5), 4),
+    ((catalog::loads, 5), 2),
+    ((catalog::resource_groups, 4), 1),
+    ((catalog::roles_and_grants, 10), 2),
     ((cluster::keys, 6), 2),
     ((cluster::workers, 4), 1),
     ((cluster::pchannels, 4), 1),
@@ -44,36 +44,36 @@ const SUBJECTS: [((Subject, u32), u32); 19] = [
     ((collection_snapshots::any, 14), 3),
 ];
 
-/// Runs the commands of one seed. Returns the names of those that were accepted and changed rows of their subjects.
+/// Runs the commands of one seed. Returns the names of the accepted commands that changed their subsystem's rows.
 fn run(seed: u64, steps: u64, apply_version: u32) -> BTreeSet<&'static str> {
-    SCALED_TO.set(Some(2 + u8::from(seed % 2 == 1)));
-    let (mut world, mut random) = (World { apply_version, ..World::default() }, dice::seeded(seed));
+    LIMIT_OVERRIDE.set(Some(2 + u8::from(seed % 2 == 1)));
+    let (mut world, mut random) = (World { apply_version, ..World::default() }, picker::seeded(seed));
     cluster::set_up(|command| Some(world.run(command)));
-    let (mut effective, mut facts) = (BTreeSet::new(), world.facts());
-    let ((mut subject, mut turn), mut now_ms, mut request) = (SUBJECTS[0].0, START_MS, request(0));
-    // The others are new in version 10.
-    let subjects = if apply_version < 10 { &SUBJECTS[..17] } else { &SUBJECTS[..] };
+    let (mut effective, mut facts) = (BTreeSet::new(), world.data_rows());
+    let ((mut subject, mut turn), mut now_ms, mut request) = (GENERATORS[0].0, START_MS, request(0));
+    // The remaining generators need apply version 10.
+    let generators = if apply_version < 10 { &GENERATORS[..17] } else { &GENERATORS[..] };
     for step in 0..steps {
-        let mut dice = Dice::new(&mut random, &world, TS + (step << LOGICAL_BITS));
-        if dice.one_in(turn) {
-            (subject, turn) = dice.weighted(subjects);
+        let mut picker = Picker::new(&mut random, &world, TS + (step << LOGICAL_BITS));
+        if picker.one_in(turn) {
+            (subject, turn) = picker.weighted(generators);
         }
-        let command = subject(&mut dice).filter(|command| command.min_apply_version() <= apply_version);
+        let command = subject(&mut picker).filter(|command| command.min_apply_version() <= apply_version);
         let Some(command) = command else { continue };
-        now_ms += if dice.one_in(100) { 25 * 3_600_000 } else { 1000 };
-        request = dice.request_after(request);
-        let entry = entry(now_ms, dice.one_in(3).then_some(request), command);
+        now_ms += if picker.one_in(100) { 25 * 3_600_000 } else { 1000 };
+        request = picker.request_after(request);
+        let entry = entry(now_ms, picker.one_in(3).then_some(request), command);
         let _context = Context(format!("seed {seed}, step {step}: {entry}"));
-        assert_eq!(Roost.is_long(&entry.encode().unwrap()), entry.command.is_long());
+        assert_eq!(Roost.is_slow(&entry.encode().unwrap()), entry.command.is_long_running());
         let reply = Reply::decode(&world.apply(&entry).0).unwrap();
-        let before = std::mem::replace(&mut facts, world.facts());
+        let before = std::mem::replace(&mut facts, world.data_rows());
         if facts != before {
             assert!(!matches!(reply, Reply::Rejected(_)), "a rejected command has changed rows");
             effective.insert(entry.command.name());
         }
         assert_eq!(check::run(&world.tables, &|| false).unwrap().findings, []);
     }
-    SCALED_TO.set(None);
+    LIMIT_OVERRIDE.set(None);
     effective
 }
 
@@ -88,8 +88,8 @@ impl Drop for Context {
     }
 }
 
-/// Commands that must have had an effect: for each subject at least one, and the last ones of its chains.
-const REACHED: &str = "\
+/// Commands that must have had an effect: at least one per subsystem, and the last command of each chain.
+const REQUIRED_COMMANDS: &str = "\
     create_database drop_collection erase_collection rename_collection undrop_collection create_partition \
     drop_partition create_alias create_index alloc_id extend_tso load_collection create_resource_group record_serving \
     grant drop_role sweep_grants etcd_put etcd_revoke_lease register_worker assign_pchannels \
@@ -100,7 +100,7 @@ const REACHED: &str = "\
 /// Runs seeds until all these commands have had an effect.
 #[test]
 fn no_sequence_of_commands_breaks_an_invariant() {
-    let mut missed: BTreeSet<&str> = REACHED.split(' ').collect();
+    let mut missed: BTreeSet<&str> = REQUIRED_COMMANDS.split(' ').collect();
     for seed in 0..10 {
         missed = &missed - &run(seed, 1500, Roost::APPLY_VERSION);
         if missed.is_empty() {

@@ -1,25 +1,25 @@
-//! Records the logs of `released_logs`. Run it with the released logic, before the next apply version gets its first
-//! change.
+//! Records the Raft logs that `released_logs` replays. Run it on the released code, before the first change for the
+//! next apply version.
 
 use std::collections::BTreeSet;
 
-use super::dice::{self, Dice};
-use super::{SUBJECTS, Subject, cluster};
+use super::picker::{self, Picker};
+use super::{GENERATORS, Generator, cluster};
 use crate::state::testing::*;
 use crate::state::tests::golden;
-use crate::state::tests::released_logs::{EntryEffect, RecordedEntry, file_of, state_hash};
+use crate::state::tests::released_logs::{EntryEffect, RecordedEntry, log_path, state_hash};
 use crate::state::*;
 
-/// How many damaged copies of each command are tried.
-const DAMAGED_COPIES: usize = 30;
+/// How many mutated copies of each command are tried.
+const MUTATED_COPIES: usize = 30;
 
 struct LogRecorder {
     world: World,
     log: Vec<RecordedEntry>,
     now_ms: u64,
     request: RequestId,
-    /// The wordings that the log has, without their names and numbers.
-    wordings: BTreeSet<String>,
+    /// The rejection messages recorded so far, with names and numbers stripped.
+    messages: BTreeSet<String>,
 }
 
 impl LogRecorder {
@@ -27,7 +27,7 @@ impl LogRecorder {
     fn effect(&self, command: Command) -> Option<EntryEffect> {
         let is_known = command.min_apply_version() <= self.world.apply_version;
         let entry = Entry { source: String::new(), ..entry(self.now_ms, Some(self.request), command) };
-        is_known.then(|| EntryEffect::of(&self.world, entry.encode().unwrap()))
+        is_known.then(|| EntryEffect::execute(&self.world, entry.encode().unwrap()))
     }
 
     fn keep(&mut self, effect: EntryEffect) {
@@ -42,58 +42,58 @@ impl LogRecorder {
         Some(reply)
     }
 
-    /// Keeps the command only if it is rejected with words that the log lacks.
-    fn try_for_wording(&mut self, command: Command) {
+    /// Keeps the command only if it is rejected with a message that is not recorded yet.
+    fn keep_if_new_message(&mut self, command: Command) {
         let Some(effect) = self.effect(command).filter(|effect| !effect.meets_broken_invariant) else { return };
         let Reply::Rejected(rejection) = &effect.reply else { return };
         let reason = rejection.reason();
         let is_word = |word: &&str| word.len() > 2 && word.bytes().all(|letter| letter.is_ascii_lowercase());
         let words: String = reason.split([' ', ':', '[']).filter(is_word).collect();
-        if self.wordings.insert(format!("{words} {}", reason.is_ascii())) {
+        if self.messages.insert(format!("{words} {}", reason.is_ascii())) {
             self.keep(effect);
         }
     }
 }
 
-/// Changes one number or one text of a command. Returns `None` if no command results.
-fn damaged(dice: &mut Dice<'_>, command: &Command) -> Option<Command> {
+/// Mutates one number or string in a command. Returns `None` if the result is not a command.
+fn mutate(picker: &mut Picker<'_>, command: &Command) -> Option<Command> {
     let mut bytes = codec::encode(command).unwrap();
-    let place = dice.below(u32::try_from(bytes.len()).unwrap()) as usize;
-    if dice.one_in(2) {
-        bytes[place] = dice.pick(&[0, 1, 2, 3, 7, 100, 250])?;
+    let place = picker.below(u32::try_from(bytes.len()).unwrap()) as usize;
+    if picker.one_in(2) {
+        bytes[place] = picker.pick(&[0, 1, 2, 3, 7, 100, 250])?;
     } else {
-        // The quoting of these letters follows the compiler's tables of Unicode.
-        let text = dice.name(&["", " a", "a b", "$", "é\u{301}\u{200b}\"\n語", &"N".repeat(300)]);
+        // How these characters are escaped depends on the compiler's Unicode tables.
+        let text = picker.name(&["", " a", "a b", "$", "é\u{301}\u{200b}\"\n語", &"N".repeat(300)]);
         let end = bytes.len().min(place + 1 + usize::from(bytes[place]));
         bytes.splice(place..end, codec::encode(&text).unwrap().into_iter().skip(1));
     }
     codec::decode(&bytes).ok()
 }
 
-/// The commands that only have examples.
-fn example(dice: &mut Dice<'_>) -> Option<Command> {
-    Some(dice.pick(&golden::commands())?.1)
+/// Picks from the commands that have fixed examples but no random generator.
+fn example(picker: &mut Picker<'_>) -> Option<Command> {
+    Some(picker.pick(&golden::commands())?.1)
 }
 
 fn record(apply_version: u32, steps: u64) -> LogRecorder {
     let world = World { apply_version, ..World::default() };
     let mut recorder =
-        LogRecorder { world, log: Vec::new(), now_ms: START_MS, request: request(0), wordings: BTreeSet::new() };
+        LogRecorder { world, log: Vec::new(), now_ms: START_MS, request: request(0), messages: BTreeSet::new() };
     cluster::set_up(|command| recorder.run(command));
-    let mut random = dice::seeded(apply_version.into());
-    let subjects = [&SUBJECTS[..], &[((example as Subject, 5), 2)]].concat();
-    let (mut subject, mut turn) = SUBJECTS[0].0;
+    let mut random = picker::seeded(apply_version.into());
+    let subjects = [&GENERATORS[..], &[((example as Generator, 5), 2)]].concat();
+    let (mut subject, mut turn) = GENERATORS[0].0;
     for step in 0..steps {
-        let mut dice = Dice::new(&mut random, &recorder.world, TS + (step << LOGICAL_BITS));
-        if dice.one_in(turn) {
-            (subject, turn) = dice.weighted(&subjects);
+        let mut picker = Picker::new(&mut random, &recorder.world, TS + (step << LOGICAL_BITS));
+        if picker.one_in(turn) {
+            (subject, turn) = picker.weighted(&subjects);
         }
-        let Some(command) = subject(&mut dice) else { continue };
-        let copies: Vec<Command> = (0..DAMAGED_COPIES).filter_map(|_| damaged(&mut dice, &command)).collect();
+        let Some(command) = subject(&mut picker) else { continue };
+        let copies: Vec<Command> = (0..MUTATED_COPIES).filter_map(|_| mutate(&mut picker, &command)).collect();
         let last = RequestId { sequence: recorder.request.sequence.saturating_sub(1), ..recorder.request };
-        recorder.now_ms += if dice.one_in(100) { 25 * 3_600_000 } else { 1000 };
-        recorder.request = dice.request_after(last);
-        copies.into_iter().for_each(|copy| recorder.try_for_wording(copy));
+        recorder.now_ms += if picker.one_in(100) { 25 * 3_600_000 } else { 1000 };
+        recorder.request = picker.request_after(last);
+        copies.into_iter().for_each(|copy| recorder.keep_if_new_message(copy));
         recorder.run(command);
     }
     recorder
@@ -104,10 +104,10 @@ fn record(apply_version: u32, steps: u64) -> LogRecorder {
 fn record_a_released_log() {
     let Ok(version) = std::env::var("ROOST_RECORD_VERSION") else { return };
     let version: u32 = version.parse().unwrap();
-    assert!(!file_of(version).exists(), "a released log never changes");
+    assert!(!log_path(version).exists(), "a released log never changes");
     // No release ended at an earlier version, but a cluster can be held there.
     let recorder = record(version, if version < 8 { 400 } else { 4000 });
-    std::fs::write(file_of(version), codec::encode(&recorder.log).unwrap()).unwrap();
-    println!("{} entries, {} wordings", recorder.log.len(), recorder.wordings.len());
+    std::fs::write(log_path(version), codec::encode(&recorder.log).unwrap()).unwrap();
+    println!("{} entries, {} wordings", recorder.log.len(), recorder.messages.len());
     println!("add to RELEASED: ({version}, \"{}\"),", state_hash(&recorder.world));
 }

@@ -1,21 +1,21 @@
-//! Random changes of schemas that need nodes of Milvus 3.0.
+//! Generates random schema changes that need Milvus 3.0 nodes.
 
 use prost::Message;
 
-use super::dice::Dice;
+use super::picker::Picker;
 use crate::pb::schema::{DataType, FieldSchema, StructArrayFieldSchema};
 use crate::state::tables::DATABASES;
 use crate::state::testing::*;
 use crate::state::*;
 
-pub fn fields(dice: &mut Dice<'_>) -> Option<Command> {
-    let row = dice.collection()?;
-    let database = DATABASES.get(&dice.world.tables, &row.database_id).unwrap()?.name;
+pub fn fields(picker: &mut Picker<'_>) -> Option<Command> {
+    let row = picker.collection()?;
+    let database = DATABASES.get(&picker.world.tables, &row.database_id).unwrap()?.name;
     let schema = row.decoded_schema().unwrap();
-    let (collection, name, ts) = (row.name, dice.name(&["f", "g"]), dice.ts);
+    let (collection, name, ts) = (row.name, picker.name(&["f", "g"]), picker.ts);
     let added = FieldSchema { nullable: true, ..field(0, &name, DataType::Int64) };
     let add = AddField { database: database.clone(), ts, ..add_field(&collection, added.encode_to_vec()) };
-    Some(change(match dice.below(8) {
+    Some(change(match picker.below(8) {
         0 | 1 => CollectionChange::AddField(add),
         2 => {
             let member = field(0, &format!("{name}[m]"), DataType::Array);

@@ -1,4 +1,4 @@
-//! Examples of broadcasts.
+//! Tests of the broadcast task lifecycle.
 
 use super::*;
 use crate::pb::messages::{BroadcastHeader, ResourceDomain};
@@ -10,12 +10,12 @@ use crate::state::tables::BROADCAST_TOTALS;
 #[test]
 fn a_task_lives_from_its_submission_to_its_sweep() {
     let mut world = World::default();
-    let id = world.submitted(submit(&["a", "b"], &collection("c")));
+    let id = world.submit_task(submit(&["a", "b"], &collection("c")));
     let row = world.view().broadcasts().task(id).unwrap().unwrap();
-    assert_eq!((row.state(), row.begun, row.left(), row.created_ms), (BroadcastState::Pending, false, 2, START_MS));
-    // Tasks share the cluster unless they need it exclusively.
+    assert_eq!((row.state(), row.begun, row.unacked(), row.created_ms), (BroadcastState::Pending, false, 2, START_MS));
+    // Tasks take a shared lock on the cluster unless they need an exclusive one.
     assert_eq!(world.count(0xC1), 3);
-    assert_eq!(world.begun(&[id]), [id]);
+    assert_eq!(world.begin_tasks(&[id]), [id]);
     assert_eq!(world.broadcast(acked(id, &["b"], true)), BroadcastReply::Acked { left: Some(1) });
     assert_eq!(world.broadcast(BroadcastCommand::Finish { id }), BroadcastReply::Finished { changed: false });
     assert_eq!(world.broadcast(BroadcastCommand::Sweep { ids: vec![id] }), BroadcastReply::Swept { count: 0 });
@@ -35,51 +35,51 @@ fn a_task_lives_from_its_submission_to_its_sweep() {
 #[test]
 fn the_last_acknowledgement_may_end_the_task() {
     let mut world = World::default();
-    let id = world.submitted(submit(&["a"], &[]));
-    world.begun(&[id]);
+    let id = world.submit_task(submit(&["a"], &[]));
+    world.begin_tasks(&[id]);
     world.broadcast(acked(id, &["a"], true));
     assert_eq!(world.view().broadcasts().ids(BroadcastState::Tombstone, None, 9).unwrap(), [id]);
     assert!(world.view().broadcasts().ids(BroadcastState::Pending, None, 9).unwrap().is_empty());
 }
 
 #[test]
-fn turns_go_by_the_log() {
+fn tasks_begin_in_raft_log_order() {
     let mut world = World::default();
-    let first = world.submitted(submit(&["a"], &collection("c")));
-    let second = world.submitted(submit(&["a"], &collection("c")));
-    let elsewhere = world.submitted(submit(&["a"], &collection("d")));
-    let database = world.submitted(submit(&["a"], &[ResourceKey::database("default", false)]));
-    let cluster = world.submitted(submit(&["a"], &[ResourceKey::cluster(false)]));
-    let late = world.submitted(submit(&["a"], &[]));
+    let first = world.submit_task(submit(&["a"], &collection("c")));
+    let second = world.submit_task(submit(&["a"], &collection("c")));
+    let elsewhere = world.submit_task(submit(&["a"], &collection("d")));
+    let database = world.submit_task(submit(&["a"], &[ResourceKey::database("default", false)]));
+    let cluster = world.submit_task(submit(&["a"], &[ResourceKey::cluster(false)]));
+    let late = world.submit_task(submit(&["a"], &[]));
     let all = [first, second, elsewhere, database, cluster, late];
-    assert_eq!(world.begun(&all), [first, elsewhere]);
+    assert_eq!(world.begin_tasks(&all), [first, elsewhere]);
     let waits = |world: &World, id| {
         let whole = world.view();
         let view = whole.broadcasts();
-        view.waits_for(&view.task(id).unwrap().unwrap()).unwrap()
+        view.blocked_by(&view.task(id).unwrap().unwrap()).unwrap()
     };
     assert_eq!(waits(&world, second), Some(first));
     assert_eq!(waits(&world, late), Some(cluster));
-    let rejection = World { apply_version: 11, ..world.clone() }.rejected(command(acked(second, &["a"], true)));
+    let rejection = World { apply_version: 11, ..world.clone() }.run_rejected(command(acked(second, &["a"], true)));
     assert_eq!(rejection.reason(), format!("broadcast {second} has not begun: invalid parameter"));
     world.broadcast(acked(first, &["a"], true));
-    assert_eq!(world.begun(&all), [second, elsewhere]);
+    assert_eq!(world.begin_tasks(&all), [second, elsewhere]);
     world.broadcast(acked(elsewhere, &["a"], true));
     assert_eq!(waits(&world, database), Some(second));
     world.broadcast(acked(second, &["a"], true));
-    assert_eq!(world.begun(&all), [database]);
+    assert_eq!(world.begin_tasks(&all), [database]);
     world.broadcast(acked(database, &["a"], true));
-    assert_eq!(world.begun(&all), [cluster]);
+    assert_eq!(world.begin_tasks(&all), [cluster]);
     world.broadcast(acked(cluster, &["a"], true));
-    assert_eq!(world.begun(&all), [late]);
+    assert_eq!(world.begin_tasks(&all), [late]);
 }
 
 #[test]
 fn only_tasks_that_have_not_begun_can_be_cancelled() {
     let mut world = World::default();
-    let first = world.submitted(submit(&["a"], &collection("c")));
-    let second = world.submitted(submit(&["a"], &collection("c")));
-    world.begun(&[first]);
+    let first = world.submit_task(submit(&["a"], &collection("c")));
+    let second = world.submit_task(submit(&["a"], &collection("c")));
+    world.begin_tasks(&[first]);
     assert_eq!(world.broadcast(BroadcastCommand::Abandon { id: first }), BroadcastReply::Abandoned { changed: false });
     let before = world.count(0xC1);
     assert_eq!(world.broadcast(BroadcastCommand::Abandon { id: second }), BroadcastReply::Abandoned { changed: true });
@@ -91,13 +91,13 @@ fn only_tasks_that_have_not_begun_can_be_cancelled() {
 #[test]
 fn bad_submissions_leave_nothing() {
     let mut world = World::default();
-    let before = world.facts();
+    let before = world.data_rows();
     let long = "x".repeat(2000);
     let mut many = submit(&["a"], &[]);
     many.keys = (0..65).map(|n| ResourceKey::new(ResourceDomain::Privilege, n.to_string(), true)).collect();
-    let big = Submit { payload: vec![0; MAX_BROADCAST_BYTES], ..submit(&["a"], &[]) };
+    let big = SubmitBroadcast { payload: vec![0; MAX_BROADCAST_BYTES], ..submit(&["a"], &[]) };
     let some: Vec<String> = (0..1025).map(|n| format!("by-dev-rootcoord-dml_0_7v{n}")).collect();
-    let consumed = Submit { vchannels: some, ack_sync_up: true, ..submit(&[], &[]) };
+    let consumed = SubmitBroadcast { vchannels: some, ack_sync_up: true, ..submit(&[], &[]) };
     let bad = [
         consumed,
         submit(&["by-dev-rootcoord-dml_16_7v0"], &[]),
@@ -111,13 +111,13 @@ fn bad_submissions_leave_nothing() {
         big,
     ];
     for submit in bad {
-        world.rejected(command(BroadcastCommand::Submit(submit)));
+        world.run_rejected(command(BroadcastCommand::Submit(submit)));
     }
-    assert_eq!(world.facts().len(), before.len().max(2), "only the default database is there");
-    let id = world.submitted(submit(&["a"], &[]));
-    world.begun(&[id]);
-    world.rejected(command(acked(id, &["b"], true)));
-    world.rejected(command(BroadcastCommand::Begin { ids: vec![1; 257] }));
+    assert_eq!(world.data_rows().len(), before.len().max(2), "only the default database is there");
+    let id = world.submit_task(submit(&["a"], &[]));
+    world.begin_tasks(&[id]);
+    world.run_rejected(command(acked(id, &["b"], true)));
+    world.run_rejected(command(BroadcastCommand::Begin { ids: vec![1; 257] }));
     assert!(!world.view().broadcasts().task(id).unwrap().unwrap().channels[0].acked);
 }
 
@@ -132,14 +132,14 @@ fn set_totals(world: &mut World, totals: crate::pb::store::BroadcastTotals) {
 #[test]
 fn the_tables_do_not_grow_without_bound() {
     let mut world = World::default();
-    let ids: Vec<i64> = ["a", "b", "c"].map(|name| world.submitted(submit(&[name], &[]))).to_vec();
+    let ids: Vec<i64> = ["a", "b", "c"].map(|name| world.submit_task(submit(&[name], &[]))).to_vec();
     let mut totals = world.view().broadcasts().totals().unwrap();
-    world.begun(&ids);
+    world.begin_tasks(&ids);
     world.broadcast(acked(ids[1], &["b"], true));
     totals.pending = MAX_PENDING_BROADCASTS;
     totals.tombstones = MAX_TOMBSTONES;
     set_totals(&mut world, totals);
-    let rejection = world.rejected(command(BroadcastCommand::Submit(submit(&["a"], &[]))));
+    let rejection = world.run_rejected(command(BroadcastCommand::Submit(submit(&["a"], &[]))));
     assert!(rejection.reason().contains("wait for streaming nodes"), "{}", rejection.reason());
     world.broadcast(acked(ids[0], &["a"], true));
     let remembered = |world: &World| world.view().broadcasts().ids(BroadcastState::Tombstone, None, 9).unwrap();
@@ -152,19 +152,19 @@ fn the_tables_do_not_grow_without_bound() {
 #[test]
 fn every_copy_names_its_broadcast_and_vchannel() {
     let mut world = World::default();
-    let id = world.submitted(submit(&["a", "b"], &collection("c")));
+    let id = world.submit_task(submit(&["a", "b"], &collection("c")));
     let whole = world.view();
     let view = whole.broadcasts();
     let (task, carried) = (view.task(id).unwrap().unwrap(), view.message(id).unwrap().unwrap());
-    let original = message::Original::new(&task, &carried);
+    let original = message::MessageTemplate::new(&task, &carried);
     let copy = original.copy_for(&vchannel("b"));
-    assert_eq!(copy, message::Original::new(&task, &carried).copy_for(&vchannel("b")));
+    assert_eq!(copy, message::MessageTemplate::new(&task, &carried).copy_for(&vchannel("b")));
     assert_eq!((copy.payload.as_slice(), copy.properties["_t"].as_str()), ([1, 2, 3].as_slice(), "5"));
     assert_eq!(copy.properties[message::VCHANNEL], vchannel("b"));
     let added = message::VCHANNEL.len() + vchannel("b").len();
     let bytes: usize = copy.properties.iter().map(|(key, value)| key.len() + value.len()).sum();
     assert_eq!(original.copy_bytes(), copy.payload.len() + bytes - added);
-    let header: BroadcastHeader = message::decoded(&copy.properties[message::BROADCAST_HEADER]).unwrap();
+    let header: BroadcastHeader = message::decode_header(&copy.properties[message::BROADCAST_HEADER]).unwrap();
     assert_eq!((header.broadcast_id, header.vchannels.len()), (id.unsigned_abs(), 2));
     assert_eq!(header.resource_keys.len(), 3);
 }

@@ -10,9 +10,15 @@ use crate::state::tests::golden::check;
 #[test]
 fn entries() {
     let found: Vec<_> = [
-        ("submit", BroadcastCommand::Submit(Submit { vchannels: vec!["a".into()], ..submit(&[], &collection("c")) })),
+        (
+            "submit",
+            BroadcastCommand::Submit(SubmitBroadcast { vchannels: vec!["a".into()], ..submit(&[], &collection("c")) }),
+        ),
         ("begin", BroadcastCommand::Begin { ids: vec![300] }),
-        ("acked", BroadcastCommand::Acked(Acked { id: 300, checkpoints: vec![("a".into(), vec![7])], finish: true })),
+        (
+            "acked",
+            BroadcastCommand::Acked(AckBroadcast { id: 300, checkpoints: vec![("a".into(), vec![7])], finish: true }),
+        ),
         ("finish", BroadcastCommand::Finish { id: 300 }),
         ("abandon", BroadcastCommand::Abandon { id: 300 }),
         ("sweep", BroadcastCommand::Sweep { ids: vec![300] }),

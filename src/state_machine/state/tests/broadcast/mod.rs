@@ -1,18 +1,18 @@
 //! Tests of broadcasts: examples, stored bytes, and comparisons with a model.
 
-mod arrived;
 mod examples;
 mod golden;
 mod model_test;
 pub mod outbox;
+mod positions;
 mod replica_test;
 mod replicate;
 
-use crate::state::broadcast::{Acked, ResourceKey, Submit};
+use crate::state::broadcast::{AckBroadcast, ResourceKey, SubmitBroadcast};
 use crate::state::testing::*;
 use crate::state::*;
 
-/// Returns a vchannel of this cluster for a single letter. Other names stay.
+/// Expands a single letter to a vchannel name of this cluster. Other names are returned unchanged.
 fn vchannel(name: &str) -> String {
     match name.as_bytes() {
         [letter @ b'a'..=b'z'] => format!("by-dev-rootcoord-dml_{}_7v0", letter % 16),
@@ -20,8 +20,8 @@ fn vchannel(name: &str) -> String {
     }
 }
 
-fn submit(vchannels: &[&str], keys: &[ResourceKey]) -> Submit {
-    Submit {
+fn submit(vchannels: &[&str], keys: &[ResourceKey]) -> SubmitBroadcast {
+    SubmitBroadcast {
         message_type: 5,
         payload: vec![1, 2, 3],
         properties: vec![("_t".into(), "5".into())],
@@ -41,25 +41,25 @@ fn collection(name: &str) -> Vec<ResourceKey> {
 
 fn acked(id: i64, vchannels: &[&str], finish: bool) -> BroadcastCommand {
     let checkpoints = vchannels.iter().map(|name| (vchannel(name), vec![7])).collect();
-    BroadcastCommand::Acked(Acked { id, checkpoints, finish })
+    BroadcastCommand::Acked(AckBroadcast { id, checkpoints, finish })
 }
 
 impl World {
-    fn submitted(&mut self, submit: Submit) -> i64 {
+    fn submit_task(&mut self, submit: SubmitBroadcast) -> i64 {
         match self.run(command(BroadcastCommand::Submit(submit))) {
             Reply::Broadcast(BroadcastReply::Submitted { id }) => id,
             reply => panic!("{reply:?}"),
         }
     }
 
-    fn broadcast(&mut self, asked: BroadcastCommand) -> BroadcastReply {
-        match self.run(command(asked)) {
+    fn broadcast(&mut self, request: BroadcastCommand) -> BroadcastReply {
+        match self.run(command(request)) {
             Reply::Broadcast(reply) => reply,
             reply => panic!("{reply:?}"),
         }
     }
 
-    fn begun(&mut self, ids: &[i64]) -> Vec<i64> {
+    fn begin_tasks(&mut self, ids: &[i64]) -> Vec<i64> {
         match self.broadcast(BroadcastCommand::Begin { ids: ids.to_vec() }) {
             BroadcastReply::Begun { ids } => ids,
             reply => panic!("{reply:?}"),

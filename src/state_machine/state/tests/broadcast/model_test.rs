@@ -11,7 +11,7 @@ use crate::pb::messages::ResourceDomain;
 use crate::pb::store::BroadcastState;
 
 #[derive(Clone, Debug)]
-enum Do {
+enum Op {
     Submit { vchannels: Vec<&'static str>, keys: Vec<ResourceKey> },
     Begin(Vec<Index>),
     Acked { at: Index, vchannels: Vec<&'static str>, finish: bool },
@@ -31,16 +31,16 @@ fn key() -> impl Strategy<Value = ResourceKey> {
     (domain, "[xy]{0,2}", any::<bool>()).prop_map(|(domain, key, shared)| ResourceKey::new(domain, key, shared))
 }
 
-fn ctx() -> impl Strategy<Value = Do> {
+fn op() -> impl Strategy<Value = Op> {
     let vchannels = |least| subsequence(VCHANNELS.to_vec(), least..=3);
     prop_oneof![
-        3 => (vchannels(1), vec(key(), 0..3)).prop_map(|(vchannels, keys)| Do::Submit { vchannels, keys }),
-        3 => vec(any::<Index>(), 0..4).prop_map(Do::Begin),
+        3 => (vchannels(1), vec(key(), 0..3)).prop_map(|(vchannels, keys)| Op::Submit { vchannels, keys }),
+        3 => vec(any::<Index>(), 0..4).prop_map(Op::Begin),
         5 => (any::<Index>(), vchannels(0), any::<bool>())
-            .prop_map(|(at, vchannels, finish)| Do::Acked { at, vchannels, finish }),
-        2 => any::<Index>().prop_map(Do::Finish),
-        1 => any::<Index>().prop_map(Do::Abandon),
-        1 => vec(any::<Index>(), 0..3).prop_map(Do::Sweep),
+            .prop_map(|(at, vchannels, finish)| Op::Acked { at, vchannels, finish }),
+        2 => any::<Index>().prop_map(Op::Finish),
+        1 => any::<Index>().prop_map(Op::Abandon),
+        1 => vec(any::<Index>(), 0..3).prop_map(Op::Sweep),
     ]
 }
 
@@ -57,7 +57,7 @@ struct Task {
     open: BTreeSet<&'static str>,
     vchannels: Vec<&'static str>,
     begun: bool,
-    /// An acknowledgement has begun it, as after a restore.
+    /// The task was started by an acknowledgement, as happens after a restore.
     is_replayed: bool,
     stage: Stage,
 }
@@ -77,20 +77,20 @@ fn conflict(a: &Task, b: &Task) -> bool {
 }
 
 #[derive(Default)]
-struct Pair {
+struct Harness {
     world: World,
     tasks: Vec<Task>,
 }
 
-impl Pair {
-    fn has_turn(&self, at: usize) -> bool {
+impl Harness {
+    fn can_begin(&self, at: usize) -> bool {
         let earlier = self.tasks[..at].iter().filter(|task| task.stage == Stage::Pending);
         earlier.into_iter().all(|task| !conflict(task, &self.tasks[at]))
     }
 
-    fn run(&mut self, act: Do) {
-        if let Do::Submit { vchannels, keys } = act {
-            let id = self.world.submitted(submit(&vchannels, &keys));
+    fn run(&mut self, act: Op) {
+        if let Op::Submit { vchannels, keys } = act {
+            let id = self.world.submit_task(submit(&vchannels, &keys));
             let open = vchannels.iter().copied().collect();
             self.tasks.push(Task {
                 id,
@@ -108,21 +108,21 @@ impl Pair {
         }
         let count = self.tasks.len();
         match act {
-            Do::Submit { .. } => {}
-            Do::Begin(list) => {
+            Op::Submit { .. } => {}
+            Op::Begin(list) => {
                 let places: Vec<usize> = list.iter().map(|at| at.index(count)).collect();
                 let ids: Vec<i64> = places.iter().map(|at| self.tasks[*at].id).collect();
                 let mut expected = Vec::new();
                 for at in places {
-                    let begins = self.tasks[at].begun || self.has_turn(at);
+                    let begins = self.tasks[at].begun || self.can_begin(at);
                     if self.tasks[at].stage == Stage::Pending && begins {
                         self.tasks[at].begun = true;
                         expected.push(self.tasks[at].id);
                     }
                 }
-                assert_eq!(self.world.begun(&ids), expected);
+                assert_eq!(self.world.begin_tasks(&ids), expected);
             }
-            Do::Acked { at, vchannels, finish } => {
+            Op::Acked { at, vchannels, finish } => {
                 let task = &mut self.tasks[at.index(count)];
                 let asked = command(acked(task.id, &vchannels, finish));
                 let answer = self.world.run(asked).into_result();
@@ -143,7 +143,7 @@ impl Pair {
                 let left = Some(u32::try_from(task.open.len()).unwrap());
                 assert_eq!(answer, Ok(Reply::Broadcast(BroadcastReply::Acked { left })));
             }
-            Do::Finish(at) => {
+            Op::Finish(at) => {
                 let task = &mut self.tasks[at.index(count)];
                 let changed = task.stage == Stage::Pending && task.open.is_empty();
                 if changed {
@@ -152,7 +152,7 @@ impl Pair {
                 let reply = self.world.broadcast(BroadcastCommand::Finish { id: task.id });
                 assert_eq!(reply, BroadcastReply::Finished { changed });
             }
-            Do::Abandon(at) => {
+            Op::Abandon(at) => {
                 let task = &mut self.tasks[at.index(count)];
                 let changed = task.stage == Stage::Pending && !task.begun;
                 if changed {
@@ -161,7 +161,7 @@ impl Pair {
                 let reply = self.world.broadcast(BroadcastCommand::Abandon { id: task.id });
                 assert_eq!(reply, BroadcastReply::Abandoned { changed });
             }
-            Do::Sweep(list) => {
+            Op::Sweep(list) => {
                 let ids: Vec<i64> = list.iter().map(|at| self.tasks[at.index(count)].id).collect();
                 let mut swept = 0;
                 for at in list {
@@ -197,8 +197,8 @@ impl Pair {
             let row = view.task(task.id).unwrap().unwrap();
             locks += row.keys.len();
             assert_eq!(row.begun, task.begun);
-            assert_eq!(view.waits_for(&row).unwrap().is_none(), self.has_turn(at), "task {}", task.id);
-            assert!(!task.begun || task.is_replayed || self.has_turn(at), "a task began before its turn");
+            assert_eq!(view.blocked_by(&row).unwrap().is_none(), self.can_begin(at), "task {}", task.id);
+            assert!(!task.begun || task.is_replayed || self.can_begin(at), "a task began before its turn");
         }
         assert_eq!(self.world.count(0xC1), locks, "a lock is left over, or missing");
     }
@@ -208,8 +208,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn answers_and_rows_follow_the_model(steps in vec(ctx(), 1..60)) {
-        let mut pair = Pair::default();
+    fn answers_and_rows_follow_the_model(steps in vec(op(), 1..60)) {
+        let mut pair = Harness::default();
         for act in steps {
             pair.run(act);
             pair.compare();

@@ -1,4 +1,4 @@
-//! Tests of the messages that catalogue changes create for streaming nodes.
+//! Tests of the WAL messages that catalog changes broadcast to streaming nodes.
 
 use prost::Message;
 
@@ -17,7 +17,7 @@ use crate::state::tables::{BROADCAST_TOTALS, STREAMING};
 use crate::state::testing::imports::enable_streaming;
 use crate::state::tests::access::{bind, change_group, create_group, create_role, grant, key, root};
 
-/// Returns a world to which a streaming node once belonged.
+/// Returns a world that has had a streaming node.
 fn streaming() -> World {
     let mut world = World::default();
     world.run(alloc(1));
@@ -29,7 +29,7 @@ pub fn enable(world: &mut World) {
     put(world, enable_streaming);
 }
 
-/// Leaves the older collections to be announced.
+/// Assigns a pchannel, but leaves the existing collections unannounced.
 pub fn assign_first_channel(world: &mut World) {
     put(world, |txn| {
         let control_channel = "by-dev-rootcoord-dml_0".to_owned();
@@ -39,15 +39,15 @@ pub fn assign_first_channel(world: &mut World) {
 }
 
 /// Writes rows without a command.
-fn put(world: &mut World, with: impl FnOnce(&mut roost_raft::kv::Txn<'_>)) {
+fn put(world: &mut World, edit: impl FnOnce(&mut roost_raft::kv::Txn<'_>)) {
     let mut txn = roost_raft::kv::Txn::new(&world.tables);
-    with(&mut txn);
+    edit(&mut txn);
     let rows = txn.into_rows();
     world.tables.commit(rows);
 }
 
 impl World {
-    fn created(&mut self, name: &str) -> i64 {
+    fn create_named(&mut self, name: &str) -> i64 {
         let create = CreateCollection { shards: 2, ..create_collection("", name) };
         match self.run(Command::CreateCollection(create)) {
             Reply::CollectionCreated { collection_id, .. } => collection_id,
@@ -65,10 +65,10 @@ impl World {
     }
 
     /// Returns the header and the body of a task's message.
-    fn carried<H: Message + Default, B: Message + Default>(&self, id: i64) -> (H, B) {
+    fn decode_message<H: Message + Default, B: Message + Default>(&self, id: i64) -> (H, B) {
         let carried = self.view().broadcasts().message(id).unwrap().unwrap();
         let header = carried.properties.iter().find(|property| property.key == message::HEADER).unwrap();
-        (message::decoded(&header.value).unwrap(), B::decode(carried.payload.as_slice()).unwrap())
+        (message::decode_header(&header.value).unwrap(), B::decode(carried.payload.as_slice()).unwrap())
     }
 
     /// Delivers every message to every vchannel.
@@ -83,17 +83,17 @@ impl World {
         }
     }
 
-    /// Begins every pending task whose turn has come.
+    /// Begins every pending task that is not blocked.
     fn begin_all(&mut self) {
         let ids: Vec<i64> = self.pending().iter().map(|row| row.id).collect();
-        self.begun(&ids);
+        self.begin_tasks(&ids);
     }
 }
 
 #[test]
 fn no_messages_before_the_first_streaming_node() {
     let mut world = World::default();
-    world.created("c");
+    world.create_named("c");
     world.run(drop_collection("", "c"));
     assert_eq!(world.count(0xC0), 0);
 }
@@ -102,7 +102,7 @@ fn no_messages_before_the_first_streaming_node() {
 fn only_older_apply_versions_announce_a_collection_to_the_control_channel() {
     for (apply_version, copies) in [(9, 2), (10, 0)] {
         let mut world = World { apply_version, ..streaming() };
-        world.created("c");
+        world.create_named("c");
         world.run(create_partition("c", "p"));
         let channels = world.pending().into_iter().flat_map(|task| task.channels);
         assert_eq!(channels.filter(|channel| message::is_control_channel(&channel.vchannel)).count(), copies);
@@ -112,14 +112,14 @@ fn only_older_apply_versions_announce_a_collection_to_the_control_channel() {
 #[test]
 fn a_new_collection_is_announced_to_its_channels() {
     let mut world = streaming();
-    let id = world.created("c");
+    let id = world.create_named("c");
     let task = &world.pending()[0];
     assert!(task.own && task.subject_id == id);
     let channels: Vec<&str> = task.channels.iter().map(|channel| channel.vchannel.as_str()).collect();
     let row = world.view().collection_by_id(id).unwrap().unwrap();
     assert_eq!(channels, row.vchannels);
     assert_eq!(task.keys.len(), 3);
-    let (header, body): (CreateCollectionMessageHeader, CreateCollectionRequest) = world.carried(task.id);
+    let (header, body): (CreateCollectionMessageHeader, CreateCollectionRequest) = world.decode_message(task.id);
     assert_eq!((header.collection_id, header.partition_ids.len(), header.db_id), (id, 1, 1));
     assert_eq!((body.db_name.as_str(), body.virtual_channel_names), ("default", row.vchannels));
     assert_eq!(body.collection_schema.unwrap().fields.len(), 2);
@@ -128,17 +128,17 @@ fn a_new_collection_is_announced_to_its_channels() {
 #[test]
 fn rejected_commands_leave_no_messages() {
     let mut world = streaming();
-    world.created("c");
-    let before = world.facts();
-    world.rejected(create_database("default"));
-    world.rejected(create_partition("nowhere", "p"));
-    assert_eq!(world.facts(), before);
+    world.create_named("c");
+    let before = world.data_rows();
+    world.run_rejected(create_database("default"));
+    world.run_rejected(create_partition("nowhere", "p"));
+    assert_eq!(world.data_rows(), before);
 }
 
 #[test]
 fn a_drop_cancels_messages_that_have_not_begun() {
     let mut world = streaming();
-    let id = world.created("c");
+    let id = world.create_named("c");
     world.run(create_partition("c", "p"));
     world.run(alter("c", &[("k", "v")], &[]));
     assert_eq!(
@@ -148,14 +148,14 @@ fn a_drop_cancels_messages_that_have_not_begun() {
     world.run(drop_collection("", "c"));
     assert!(world.pending().is_empty(), "nodes never heard of it");
     assert_eq!([0xC0, 0xC1, 0xC2, 0xC3, 0xC4].map(|tag| world.count(tag)), [0; 5]);
-    let id = (world.created("c") != id).then(|| world.pending()[0].id).unwrap();
+    let id = (world.create_named("c") != id).then(|| world.pending()[0].id).unwrap();
     world.begin_all();
     world.run(create_partition("c", "p"));
     world.run(drop_collection("", "c"));
     assert_eq!(world.kinds(), [MessageType::CreateCollection, MessageType::DropCollection]);
     let drop = world.pending()[1].clone();
-    assert_eq!(world.view().broadcasts().waits_for(&drop).unwrap(), Some(id), "after its creation");
-    let (header, _): (DropCollectionMessageHeader, store::Present) = world.carried(drop.id);
+    assert_eq!(world.view().broadcasts().blocked_by(&drop).unwrap(), Some(id), "after its creation");
+    let (header, _): (DropCollectionMessageHeader, store::Present) = world.decode_message(drop.id);
     assert_eq!(header.collection_id, world.pending()[0].subject_id);
 }
 
@@ -166,7 +166,7 @@ fn no_message_overtakes_the_creation_of_a_collection_that_is_older_than_the_node
     for (later, kind) in [(truncate, MessageType::TruncateCollection), (evolve, MessageType::AlterCollection)] {
         let mut world = World::default();
         world.run(alloc(1));
-        let id = world.created("c");
+        let id = world.create_named("c");
         assign_first_channel(&mut world);
         world.run(later);
         world.run(command(BroadcastCommand::Announce { ids: vec![id], is_all: true }));
@@ -177,8 +177,8 @@ fn no_message_overtakes_the_creation_of_a_collection_that_is_older_than_the_node
 #[test]
 fn a_rename_keeps_the_order_of_its_collection_and_waits_for_no_other() {
     let mut world = streaming();
-    world.created("held");
-    world.created("free");
+    world.create_named("held");
+    world.create_named("free");
     world.deliver();
     world.run(change(CollectionChange::Truncate(truncate_collection("held", TS + 1))));
     world.begin_all();
@@ -200,14 +200,14 @@ fn a_rename_keeps_the_order_of_its_collection_and_waits_for_no_other() {
 #[test]
 fn a_newer_alteration_replaces_older_ones() {
     let mut world = streaming();
-    world.created("c");
+    world.create_named("c");
     world.begin_all();
     world.run(alter("c", &[("k", "v")], &[]));
     world.run(change(CollectionChange::Settings(alter_settings("c", "d"))));
     world.run(change(CollectionChange::EnableDynamicField(enable_dynamic_field("c"))));
     assert_eq!(world.kinds(), [MessageType::CreateCollection, MessageType::AlterCollection]);
     let id = world.pending()[1].id;
-    let (header, body): (AlterCollectionMessageHeader, AlterCollectionMessageBody) = world.carried(id);
+    let (header, body): (AlterCollectionMessageHeader, AlterCollectionMessageBody) = world.decode_message(id);
     assert_eq!(header.update_mask.unwrap().paths, ["description", "properties", "schema"]);
     let updates = body.updates.unwrap();
     assert_eq!((updates.description.as_str(), updates.collection_name.as_str()), ("d", "c"));
@@ -217,7 +217,8 @@ fn a_newer_alteration_replaces_older_ones() {
     assert_eq!(world.pending().len(), 2);
     world.run(alter("e", &[("k", "w")], &[]));
     assert_eq!(world.pending().len(), 3);
-    let (header, _): (AlterCollectionMessageHeader, AlterCollectionMessageBody) = world.carried(world.pending()[1].id);
+    let (header, _): (AlterCollectionMessageHeader, AlterCollectionMessageBody) =
+        world.decode_message(world.pending()[1].id);
     assert!(header.update_mask.unwrap().paths.contains(&"collection_name".to_owned()));
     // An alteration without a change sends no message.
     world.run(alter("e", &[("k", "w")], &[]));
@@ -246,10 +247,10 @@ fn every_kind_of_change_is_announced() {
         world.deliver();
     }
     let id = world.view().collection(1, "c").unwrap().unwrap().id;
-    world.run(Command::Index(IndexCommand::Create(index_of(id, 101, "i"))));
+    world.run(Command::Index(IndexCommand::Create(index_command(id, 101, "i"))));
     assert_eq!(world.kinds(), [M::CreateIndex]);
     world.deliver();
-    world.run(Command::Load(LoadCommand::Collection(load_of(id))));
+    world.run(Command::Load(LoadCommand::Collection(load_command(id))));
     assert_eq!(world.kinds(), [M::AlterLoadConfig]);
     world.run(Command::Load(LoadCommand::ReleaseCollection(ReleaseCollection { collection_id: id })));
     assert_eq!(world.kinds(), [M::DropLoadConfig], "unbegun messages are cancelled");
@@ -261,12 +262,12 @@ fn every_kind_of_change_is_announced() {
 #[test]
 fn too_many_pending_messages_block_additions_but_not_removals() {
     let mut world = streaming();
-    world.created("c");
+    world.create_named("c");
     world.begin_all();
     let mut totals = world.view().broadcasts().totals().unwrap();
     totals.pending = MAX_PENDING_BROADCASTS;
     put(&mut world, |txn| BROADCAST_TOTALS.put(txn, &(), &totals));
-    let refused = world.rejected(Command::CreateCollection(create_collection("", "d")));
+    let refused = world.run_rejected(Command::CreateCollection(create_collection("", "d")));
     assert!(refused.reason().contains("wait for streaming nodes"), "{}", refused.reason());
     assert!(world.view().collection(1, "d").unwrap().is_none());
     world.run(drop_collection("", "c")).into_result().unwrap();
@@ -276,14 +277,14 @@ fn too_many_pending_messages_block_additions_but_not_removals() {
 #[test]
 fn an_index_is_announced_with_all_parameters() {
     let mut world = streaming();
-    let id = world.created("c");
+    let id = world.create_named("c");
     world.deliver();
-    world.run(Command::Index(IndexCommand::Create(index_of(id, 101, "i"))));
+    world.run(Command::Index(IndexCommand::Create(index_command(id, 101, "i"))));
     let task = world.pending().remove(0);
     assert_eq!((task.channels.len(), task.channels[0].vchannel.as_str()), (1, "by-dev-rootcoord-dml_0_vcchan"));
     let keys: Vec<(u32, &str, bool)> = task.keys.iter().map(|key| (key.domain, key.key.as_str(), key.shared)).collect();
     assert_eq!(keys, [(2, "default:c", false), (3, "default", true), (127, "", true)]);
-    let (header, body): (CreateIndexMessageHeader, CreateIndexMessageBody) = world.carried(task.id);
+    let (header, body): (CreateIndexMessageHeader, CreateIndexMessageBody) = world.decode_message(task.id);
     let index = tables::INDEXES.page(&world.tables, &id, None, 9).unwrap().remove(0).1;
     assert_eq!((header.db_id, header.collection_id, header.field_id), (1, id, 101));
     assert_eq!((header.index_id, header.index_name.as_str()), (index.id, "i"));
@@ -291,7 +292,7 @@ fn an_index_is_announced_with_all_parameters() {
     let info = told.index_info.unwrap();
     assert_eq!((told.create_time, told.deleted, info.index_id, info.collection_id), (TS, false, index.id, id));
     assert_eq!((info.type_params.len(), info.index_params.len(), info.user_index_params.len()), (1, 2, 2));
-    // Messages that have not begun are cancelled with the drop of their subject.
+    // Messages that have not begun are cancelled when the object they describe is dropped.
     let alter = AlterIndex {
         collection_id: id,
         index_id: index.id,
@@ -305,7 +306,7 @@ fn an_index_is_announced_with_all_parameters() {
     let drop = Command::Index(IndexCommand::Drop(DropIndex { collection_id: id, name: "i".into() }));
     world.run(drop.clone());
     assert!(world.pending().is_empty());
-    world.run(Command::Index(IndexCommand::Create(index_of(id, 101, "i"))));
+    world.run(Command::Index(IndexCommand::Create(index_command(id, 101, "i"))));
     world.deliver();
     world.run(drop);
     assert_eq!(world.kinds(), [MessageType::DropIndex]);
@@ -324,7 +325,7 @@ fn changes_of_access_are_announced_one_after_the_other() {
         max_users: 100,
     });
     let of_group = key("r", "c", "g");
-    let restore = Restore {
+    let restore = RestoreRbac {
         users: vec![RestoredUser { name: "v".into(), password_hash: "h".into(), roles: vec!["s".into()] }],
         roles: vec![("s".into(), "t".into())],
         grants: vec![grant(key("s", "c", "PrivilegeLoad"), false)],
@@ -345,7 +346,7 @@ fn changes_of_access_are_announced_one_after_the_other() {
         (AccessCommand::Revoke(Revoke { key: of_group.clone() }), &[M::DropPrivilege]),
         (AccessCommand::Revoke(Revoke { key: of_group }), &[]),
         (change_group("g", load, false), &[M::DropPrivilegeGroup]),
-        (AccessCommand::DropGroup(DropGroup { name: "g".into() }), &[M::DropPrivilegeGroup]),
+        (AccessCommand::DropGroup(DropPrivilegeGroup { name: "g".into() }), &[M::DropPrivilegeGroup]),
         (bind("u", "r", false), &[M::DropUserRole]),
         (AccessCommand::DropRole(DropRole { name: "r".into(), force: true }), &[M::DropRole]),
         (AccessCommand::DropUser(DropUser { name: "u".into() }), &[M::DropUser]),
@@ -368,7 +369,7 @@ fn changes_of_access_are_announced_one_after_the_other() {
     let credential = AlterUserMessageBody::decode(body(0).as_slice()).unwrap().credential_info.unwrap();
     assert_eq!((credential.username.as_str(), credential.encrypted_password.as_str()), ("u", "hash"));
     let header = told[5].1.properties.iter().find(|property| property.key == message::HEADER).unwrap();
-    let granted: AlterPrivilegeMessageHeader = message::decoded(&header.value).unwrap();
+    let granted: AlterPrivilegeMessageHeader = message::decode_header(&header.value).unwrap();
     let entity = granted.entity.unwrap();
     assert_eq!(entity.grantor.unwrap().privilege.unwrap().name, "PrivilegeGroupg");
     assert_eq!((entity.object.unwrap().name.as_str(), entity.object_name.as_str()), ("Collection", "c"));
@@ -381,9 +382,9 @@ fn changes_of_access_are_announced_one_after_the_other() {
 fn older_versions_do_not_announce_indexes_and_access() {
     let mut world = streaming();
     world.apply_version = 6;
-    let id = world.created("c");
+    let id = world.create_named("c");
     world.deliver();
-    world.run(Command::Index(IndexCommand::Create(index_of(id, 101, "i"))));
+    world.run(Command::Index(IndexCommand::Create(index_command(id, 101, "i"))));
     world.access(root());
     world.access(create_role("r"));
     world.access(bind(ROOT, "r", true));
@@ -393,7 +394,7 @@ fn older_versions_do_not_announce_indexes_and_access() {
 #[test]
 fn unchecked_messages_are_not_assumed_to_be_sent() {
     let mut world = streaming();
-    let id = world.created("c");
+    let id = world.create_named("c");
     for n in 0..1023 {
         world.run(create_partition("c", &format!("p{n}")));
     }
@@ -408,7 +409,7 @@ fn unchecked_messages_are_not_assumed_to_be_sent() {
 #[test]
 fn the_drop_of_a_known_alias_is_sent_even_if_its_collection_is_dropped() {
     let mut world = streaming();
-    world.created("c");
+    world.create_named("c");
     world.run(create_alias("", "a", "c"));
     world.deliver();
     world.run(drop_alias("", "a"));

@@ -1,6 +1,6 @@
-//! Checks that a replica built from the messages for streaming nodes ends up equal to this cluster, whenever nodes are
-//! away. Changes are random, and messages begin and are acknowledged in between. The replica rejects messages that name
-//! missing objects or create existing ones.
+//! Checks that a mirror built only from broadcast messages converges to this cluster, no matter when streaming nodes
+//! are down. Random changes are interleaved with deliveries and acknowledgements. The mirror rejects messages that
+//! refer to missing objects or create existing ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::state::access::*;
 use crate::state::broadcast::message;
 use crate::state::tests::access::{access, bind, change_group, create_group, create_role, grant, key, root};
 
-/// The contents of a replica, built only from messages.
+/// The state of a secondary cluster, built only from messages.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Mirror {
     /// Users with the hashes of their passwords.
@@ -47,21 +47,21 @@ fn members(info: &PrivilegeGroupInfo) -> BTreeSet<String> {
     info.privileges.iter().map(|member| member.name.clone()).collect()
 }
 
-fn shown(index: &crate::pb::index::FieldIndex) -> String {
+fn format_index(index: &crate::pb::index::FieldIndex) -> String {
     let info = index.index_info.clone().unwrap();
     info.user_index_params.into_iter().find(|pair| pair.key == "mmap.enabled").map_or(String::new(), |pair| pair.value)
 }
 
 impl Mirror {
-    fn take(&mut self, row: &store::BroadcastTask, carried: &store::BroadcastMessage) {
-        let header = carried.properties.iter().find(|property| property.key == message::HEADER).unwrap();
+    fn apply(&mut self, row: &store::BroadcastTask, message: &store::BroadcastMessage) {
+        let header = message.properties.iter().find(|property| property.key == message::HEADER).unwrap();
         fn read<H: Message + Default>(header: &store::Property) -> H {
-            message::decoded(&header.value).unwrap()
+            message::decode_header(&header.value).unwrap()
         }
         let kind = MessageType::try_from(row.message_type).unwrap();
         match kind {
             MessageType::AlterUser => {
-                let body = AlterUserMessageBody::decode(carried.payload.as_slice()).unwrap();
+                let body = AlterUserMessageBody::decode(message.payload.as_slice()).unwrap();
                 let credential = body.credential_info.unwrap();
                 let new = self.users.insert(credential.username, credential.encrypted_password).is_none();
                 assert_eq!(new, row.creates);
@@ -128,16 +128,16 @@ impl Mirror {
             }
             MessageType::CreateIndex => {
                 let header: CreateIndexMessageHeader = read(header);
-                let body = CreateIndexMessageBody::decode(carried.payload.as_slice()).unwrap();
+                let body = CreateIndexMessageBody::decode(message.payload.as_slice()).unwrap();
                 assert!(self.collections.contains(&header.collection_id));
                 let place = (header.collection_id, header.index_id);
-                assert_eq!(self.indexes.insert(place, shown(&body.field_index.unwrap())), None);
+                assert_eq!(self.indexes.insert(place, format_index(&body.field_index.unwrap())), None);
             }
             MessageType::AlterIndex => {
                 let header: AlterIndexMessageHeader = read(header);
-                let body = AlterIndexMessageBody::decode(carried.payload.as_slice()).unwrap();
+                let body = AlterIndexMessageBody::decode(message.payload.as_slice()).unwrap();
                 let index = self.indexes.get_mut(&(header.collection_id, header.index_ids[0])).unwrap();
-                *index = shown(&body.field_indexes[0]);
+                *index = format_index(&body.field_indexes[0]);
             }
             MessageType::DropIndex => {
                 let header: DropIndexMessageHeader = read(header);
@@ -166,48 +166,48 @@ impl Mirror {
     }
 
     /// Returns the contents of the tables.
-    fn of(world: &World) -> Self {
-        let mut copy = Mirror::default();
+    fn from_world(world: &World) -> Self {
+        let mut mirror = Mirror::default();
         let whole = world.view();
         let view = whole.access();
         let read = &world.tables;
         for (name, row) in view.users(None, usize::MAX).unwrap().into_iter().filter(|(name, _)| name != ROOT) {
-            copy.bindings.extend(view.roles_of(&name).unwrap().into_iter().map(|role| (name.clone(), role)));
-            copy.users.insert(name, row.password_hash);
+            mirror.bindings.extend(view.user_roles(&name).unwrap().into_iter().map(|role| (name.clone(), role)));
+            mirror.users.insert(name, row.password_hash);
         }
         for (name, row) in view.roles(None, usize::MAX).unwrap().into_iter().filter(|(name, _)| !is_built_in(name)) {
-            let grants = view.grants_of(&name).unwrap().into_iter();
-            copy.grants.extend(grants.map(|(key, _)| (name.clone(), key.privilege)));
-            copy.roles.insert(name, row.description);
+            let grants = view.role_grants(&name).unwrap().into_iter();
+            mirror.grants.extend(grants.map(|(key, _)| (name.clone(), key.privilege)));
+            mirror.roles.insert(name, row.description);
         }
         for (name, row) in view.groups().unwrap() {
-            copy.groups.insert(name, row.privileges.into_iter().collect());
+            mirror.groups.insert(name, row.privileges.into_iter().collect());
         }
         for id in world.view().collection_ids(DEFAULT_DATABASE_ID, None, usize::MAX).unwrap() {
-            copy.collections.insert(id);
+            mirror.collections.insert(id);
             for (_, row) in tables::INDEXES.page(read, &id, None, usize::MAX).unwrap() {
                 let value = row.user_params.iter().find(|pair| pair.key == "mmap.enabled");
-                copy.indexes.insert((id, row.id), value.map_or(String::new(), |pair| pair.value.clone()));
+                mirror.indexes.insert((id, row.id), value.map_or(String::new(), |pair| pair.value.clone()));
             }
             let partitions = tables::PARTITIONS.page(read, &id, None, usize::MAX).unwrap();
-            copy.partitions.extend(partitions.into_iter().map(|(_, row)| (id, row.id)));
+            mirror.partitions.extend(partitions.into_iter().map(|(_, row)| (id, row.id)));
         }
         for ((_, name), row) in tables::ALIASES.page(read, &DEFAULT_DATABASE_ID, None, usize::MAX).unwrap() {
-            copy.aliases.insert(name, row.id);
+            mirror.aliases.insert(name, row.id);
         }
-        copy
+        mirror
     }
 }
 
 #[derive(Clone, Debug)]
-enum Do {
+enum Op {
     Change(Command),
     /// Creates an index, by the name of the collection.
     Index {
         collection: String,
         act: u8,
     },
-    /// Begins this many of the tasks whose turn has come.
+    /// Begins this many of the unblocked tasks.
     Begin(usize),
     /// Acknowledges this many of the begun tasks.
     Finish(usize),
@@ -229,7 +229,7 @@ fn changes() -> impl Strategy<Value = Command> {
     };
     let password = |name: String, hash: u8| {
         let password_hash = Some(format!("h{hash}"));
-        AccessCommand::UpdateUser(UpdateUser { name, password_hash, description: None, known: None })
+        AccessCommand::UpdateUser(UpdateUser { name, password_hash, description: None, verified_generation: None })
     };
     let describe = |name: String, n: u8| AccessCommand::AlterRole(AlterRole { name, description: format!("d{n}") });
     let of_access = prop_oneof![
@@ -243,7 +243,7 @@ fn changes() -> impl Strategy<Value = Command> {
         (name("r"), name("p")).prop_map(|(role, name)| AccessCommand::Grant(grant(key(&role, "o", &name), false))),
         (name("r"), name("p")).prop_map(|(role, name)| AccessCommand::Revoke(Revoke { key: key(&role, "o", &name) })),
         name("g").prop_map(|name| create_group(&name)),
-        name("g").prop_map(|name| AccessCommand::DropGroup(DropGroup { name })),
+        name("g").prop_map(|name| AccessCommand::DropGroup(DropPrivilegeGroup { name })),
         (name("g"), name("p"), any::<bool>()).prop_map(|(group, name, add)| change_group(
             &group,
             &[(&name, Some(PrivilegeLevel::Collection))],
@@ -267,30 +267,30 @@ fn changes() -> impl Strategy<Value = Command> {
     ]
 }
 
-fn ctx() -> impl Strategy<Value = Do> {
+fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
-        8 => changes().prop_map(Do::Change),
-        2 => (name("c"), 0..4_u8).prop_map(|(collection, act)| Do::Index { collection, act }),
-        1 => (0..4_usize).prop_map(Do::Begin),
-        1 => (0..4_usize).prop_map(Do::Finish),
+        8 => changes().prop_map(Op::Change),
+        2 => (name("c"), 0..4_u8).prop_map(|(collection, act)| Op::Index { collection, act }),
+        1 => (0..4_usize).prop_map(Op::Begin),
+        1 => (0..4_usize).prop_map(Op::Finish),
     ]
 }
 
-struct Pair {
+struct Harness {
     world: World,
-    copy: Mirror,
+    mirror: Mirror,
 }
 
-impl Pair {
-    fn run(&mut self, act: Do) {
+impl Harness {
+    fn run(&mut self, act: Op) {
         match act {
             // Many commands are rejected and leave no messages.
-            Do::Change(command) => _ = self.world.run(command),
-            Do::Index { collection, act } => {
+            Op::Change(command) => _ = self.world.run(command),
+            Op::Index { collection, act } => {
                 let Some(row) = self.world.view().collection(1, &collection).unwrap() else { return };
                 let index = tables::INDEXES.page(&self.world.tables, &row.id, None, 1).unwrap().pop();
                 let command = match (act, index) {
-                    (0, _) => IndexCommand::Create(index_of(row.id, 101, "i")),
+                    (0, _) => IndexCommand::Create(index_command(row.id, 101, "i")),
                     (1, _) => IndexCommand::Drop(DropIndex { collection_id: row.id, name: "i".into() }),
                     (value, Some((_, index))) => IndexCommand::Alter(AlterIndex {
                         collection_id: row.id,
@@ -304,8 +304,8 @@ impl Pair {
                 };
                 self.world.run(Command::Index(command));
             }
-            Do::Begin(count) => _ = self.begin(count),
-            Do::Finish(count) => _ = self.finish(count),
+            Op::Begin(count) => _ = self.begin(count),
+            Op::Finish(count) => _ = self.finish(count),
         }
     }
 
@@ -314,7 +314,7 @@ impl Pair {
             let whole = self.world.view();
             let view = whole.broadcasts();
             let tasks = view.tasks(None, usize::MAX).unwrap().into_iter();
-            let may = tasks.filter(|row| row.is_pending() && !row.begun && view.waits_for(row).unwrap().is_none());
+            let may = tasks.filter(|row| row.is_pending() && !row.begun && view.blocked_by(row).unwrap().is_none());
             let mut may: Vec<_> = may.collect();
             // From version 11 on, only its id orders a notice among the messages of other channels.
             if self.world.apply_version < 11 {
@@ -326,10 +326,10 @@ impl Pair {
             }
             may.into_iter().take(count).map(|row| (view.message(row.id).unwrap().unwrap(), row)).collect()
         };
-        for (carried, row) in &may {
-            assert_eq!(self.world.begun(&[row.id]), [row.id]);
+        for (message, row) in &may {
+            assert_eq!(self.world.begin_tasks(&[row.id]), [row.id]);
             // The task has begun, so the message will be delivered.
-            self.copy.take(row, carried);
+            self.mirror.apply(row, message);
         }
         may.len()
     }
@@ -339,7 +339,7 @@ impl Pair {
         let begun: Vec<_> = tasks.filter(|row| row.is_pending() && row.begun).take(count).collect();
         for row in &begun {
             let checkpoints = row.channels.iter().map(|channel| (channel.vchannel.clone(), Vec::new())).collect();
-            self.world.broadcast(BroadcastCommand::Acked(Acked { id: row.id, checkpoints, finish: true }));
+            self.world.broadcast(BroadcastCommand::Acked(AckBroadcast { id: row.id, checkpoints, finish: true }));
         }
         begun.len()
     }
@@ -349,20 +349,20 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn a_copy_has_what_this_cluster_has(steps in vec(ctx(), 1..300), apply_version in 10..=11_u32) {
+    fn the_mirror_converges_to_this_cluster(steps in vec(op(), 1..300), apply_version in 10..=11_u32) {
         let mut world = World { apply_version, ..World::default() };
         world.access(root());
         enable(&mut world);
-        let mut pair = Pair { world, copy: Mirror::default() };
+        let mut pair = Harness { world, mirror: Mirror::default() };
         for act in steps {
             pair.run(act);
         }
         while pair.begin(usize::MAX) + pair.finish(usize::MAX) > 0 {}
-        prop_assert_eq!(&pair.copy, &Mirror::of(&pair.world));
+        prop_assert_eq!(&pair.mirror, &Mirror::from_world(&pair.world));
         prop_assert_eq!(pair.world.view().broadcasts().totals().unwrap().pending, 0);
     }
 
-    /// Nodes that were away from the first change on receive no messages about objects that no longer exist.
+    /// Nodes that were down since the first change receive no messages about objects that no longer exist.
     #[test]
     fn removed_objects_leave_no_messages(steps in vec(changes(), 1..120)) {
         let mut world = World::default();
@@ -376,15 +376,15 @@ proptest! {
         let roles = access.roles(None, usize::MAX).unwrap().into_iter().map(|(name, _)| name);
         let roles: Vec<String> = roles.filter(|name| !is_built_in(name)).collect();
         let groups: Vec<String> = access.groups().unwrap().into_iter().map(|(name, _)| name).collect();
-        let aliases = Mirror::of(&world).aliases;
+        let aliases = Mirror::from_world(&world).aliases;
         users.into_iter().for_each(|name| world.access(AccessCommand::DropUser(DropUser { name })));
         roles.into_iter().for_each(|name| world.access(AccessCommand::DropRole(DropRole { name, force: true })));
-        groups.into_iter().for_each(|name| world.access(AccessCommand::DropGroup(DropGroup { name })));
+        groups.into_iter().for_each(|name| world.access(AccessCommand::DropGroup(DropPrivilegeGroup { name })));
         aliases.into_keys().for_each(|name| _ = world.run(drop_alias("", &name)));
         for n in 0..3 {
             world.run(drop_collection("", &format!("c{n}")));
         }
-        prop_assert_eq!(Mirror::of(&world), Mirror::default());
+        prop_assert_eq!(Mirror::from_world(&world), Mirror::default());
         prop_assert_eq!(world.view().broadcasts().totals().unwrap().pending, 0);
         prop_assert_eq!([0xC0, 0xC1, 0xC2, 0xC3, 0xC4].map(|tag| world.count(tag)), [0; 5]);
     }

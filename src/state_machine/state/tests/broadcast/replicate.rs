@@ -1,4 +1,4 @@
-//! Tests of the replicate configuration.
+//! Tests of the cross-cluster replication configuration.
 
 use prost::Message;
 
@@ -49,12 +49,12 @@ fn a_configuration_is_stored_and_idempotent() {
     assert_eq!(world.run(update(&primary, false)), replicated(true));
     assert_eq!(world.run(update(&primary, false)), replicated(false));
     let row = world.view().broadcasts().replication().unwrap().unwrap();
-    assert_eq!((row.decoded().unwrap(), row.secondary), (primary, false));
+    assert_eq!((row.decode_config().unwrap(), row.secondary), (primary, false));
     assert_eq!(world.count(0xC0), 0, "no streaming node was ever there");
 }
 
 /// Returns a configuration with only this cluster and the given number of pchannels.
-fn alone(channels: usize) -> ReplicateConfiguration {
+fn standalone(channels: usize) -> ReplicateConfiguration {
     ReplicateConfiguration { clusters: vec![cluster("own", channels)], cross_cluster_topology: Vec::new() }
 }
 
@@ -63,9 +63,9 @@ fn a_secondary_rejects_changes_until_it_is_promoted() {
     let mut world = World::default();
     world.run(Command::CreateCollection(create_collection("", "c")));
     let id = world.view().collection(1, "c").unwrap().unwrap().id;
-    world.rejected(update(&alone(16), true));
+    world.run_rejected(update(&standalone(16), true));
     world.run(update(&configuration(FROM_B), false));
-    let load = Command::Load(LoadCommand::Collection(load_of(id)));
+    let load = Command::Load(LoadCommand::Collection(load_command(id)));
     let changes = [
         command(BroadcastCommand::Submit(submit(&["a"], &[]))),
         create_database("d"),
@@ -78,33 +78,33 @@ fn a_secondary_rejects_changes_until_it_is_promoted() {
         create_partition("c", "p"),
         drop_partition("c", "p"),
         create_alias("", "a", "c"),
-        Command::Index(IndexCommand::Create(index_of(id, 101, "i"))),
+        Command::Index(IndexCommand::Create(index_command(id, 101, "i"))),
         load.clone(),
         Command::Access(create_role("r")),
     ];
-    let before = world.facts();
+    let before = world.data_rows();
     for asked in &changes {
-        assert_eq!(world.rejected(asked.clone()), Rejection::NotPrimary, "{asked}");
+        assert_eq!(world.run_rejected(asked.clone()), Rejection::NotPrimary, "{asked}");
     }
-    assert_eq!(world.facts(), before);
-    // Commands outside the catalogue still work.
+    assert_eq!(world.data_rows(), before);
+    // Commands outside the catalog still work.
     world.run(alloc(1)).into_result().unwrap();
     world.run(erase_collection(id)).into_result().unwrap();
     world.access(root());
-    // After its promotion the cluster is alone, and repeated configurations change nothing.
-    for other in [configuration(FROM_B), configuration(&[]), alone(15)] {
-        world.rejected(update(&other, true));
+    // After its promotion the cluster is standalone, and repeated configurations change nothing.
+    for other in [configuration(FROM_B), configuration(&[]), standalone(15)] {
+        world.run_rejected(update(&other, true));
     }
     assert_eq!(world.run(update(&ReplicateConfiguration::default(), true)), replicated(true));
     assert_eq!(world.run(update(&ReplicateConfiguration::default(), true)), replicated(false));
-    assert_eq!(world.run(update(&alone(16), true)), replicated(false));
+    assert_eq!(world.run(update(&standalone(16), true)), replicated(false));
     let row = world.view().broadcasts().replication().unwrap().unwrap();
-    assert_eq!((row.decoded().unwrap(), row.secondary), (alone(16), false));
-    world.submitted(submit(&["a"], &[]));
+    assert_eq!((row.decode_config().unwrap(), row.secondary), (standalone(16), false));
+    world.submit_task(submit(&["a"], &[]));
     world.run(Command::Access(create_role("r"))).into_result().unwrap();
 }
 
-fn come(configuration: &ReplicateConfiguration, broadcast_id: u64, channel: &str) -> Command {
+fn deliver(configuration: &ReplicateConfiguration, broadcast_id: u64, channel: &str) -> Command {
     command(BroadcastCommand::Replicated(ReplicatedUpdate {
         broadcast_id,
         configuration: configuration.encode_to_vec(),
@@ -117,26 +117,26 @@ fn come(configuration: &ReplicateConfiguration, broadcast_id: u64, channel: &str
 #[test]
 fn roles_switch_once_all_logs_have_delivered_the_configuration() {
     let mut world = World::default();
-    assert_eq!(world.rejected(come(&configuration(FROM_OWN), 7, "a")), Rejection::NotSecondary);
+    assert_eq!(world.run_rejected(deliver(&configuration(FROM_OWN), 7, "a")), Rejection::NotSecondary);
     world.run(update(&configuration(FROM_B), false));
     let switched = configuration(FROM_OWN);
-    assert_eq!(world.rejected(update(&switched, false)), Rejection::NotPrimary, "it comes by the logs");
+    assert_eq!(world.run_rejected(update(&switched, false)), Rejection::NotPrimary, "it comes by the logs");
     let is_secondary = |world: &World| world.view().broadcasts().replication().unwrap().unwrap().secondary;
-    assert_eq!(world.run(come(&switched, 7, "a")), replicated(false));
-    assert_eq!(world.run(come(&switched, 7, "a")), replicated(false), "again");
-    world.rejected(come(&switched, 7, "c"));
+    assert_eq!(world.run(deliver(&switched, 7, "a")), replicated(false));
+    assert_eq!(world.run(deliver(&switched, 7, "a")), replicated(false), "again");
+    world.run_rejected(deliver(&switched, 7, "c"));
     // A newer configuration replaces an older one, which is then ignored.
-    assert_eq!(world.run(come(&switched, 9, "b")), replicated(false));
-    assert_eq!(world.run(come(&switched, 7, "b")), replicated(false));
+    assert_eq!(world.run(deliver(&switched, 9, "b")), replicated(false));
+    assert_eq!(world.run(deliver(&switched, 7, "b")), replicated(false));
     assert!(is_secondary(&world));
-    assert_eq!(world.run(come(&switched, 9, "a")), replicated(true));
+    assert_eq!(world.run(deliver(&switched, 9, "a")), replicated(true));
     assert!(!is_secondary(&world));
-    assert_eq!(world.run(come(&switched, 9, "b")), replicated(false), "a late copy");
-    assert_eq!(world.rejected(come(&configuration(FROM_B), 9, "b")), Rejection::NotSecondary);
+    assert_eq!(world.run(deliver(&switched, 9, "b")), replicated(false), "a late copy");
+    assert_eq!(world.run_rejected(deliver(&configuration(FROM_B), 9, "b")), Rejection::NotSecondary);
     world.run(create_database("d")).into_result().unwrap();
     // The operator can switch back, because this cluster is now the primary.
     assert_eq!(world.run(update(&configuration(FROM_B), false)), replicated(true));
-    assert_eq!(world.rejected(create_database("e")), Rejection::NotPrimary);
+    assert_eq!(world.run_rejected(create_database("e")), Rejection::NotPrimary);
 }
 
 #[test]
@@ -147,10 +147,10 @@ fn a_removed_secondary_is_independent() {
         clusters: vec![cluster("b", 16), cluster("c", 16)],
         cross_cluster_topology: vec![edge("b", "c")],
     };
-    world.run(come(&without, 1, "a"));
-    assert_eq!(world.run(come(&without, 1, "b")), replicated(true));
+    world.run(deliver(&without, 1, "a"));
+    assert_eq!(world.run(deliver(&without, 1, "b")), replicated(true));
     let row = world.view().broadcasts().replication().unwrap().unwrap();
-    assert_eq!((row.decoded().unwrap(), row.secondary), (alone(16), false));
+    assert_eq!((row.decode_config().unwrap(), row.secondary), (standalone(16), false));
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn pchannels_may_be_added_under_a_configuration() {
     super::outbox::enable(&mut world);
     world.run(update(&configuration(FROM_OWN), false));
     world.run(Command::PChannel(PChannelCommand::Add { names: (0..18).map(pchannel_name).collect() }));
-    assert!(world.rejected(update(&configuration(&[]), false)).reason().contains("current pchannels do not match"));
+    assert!(world.run_rejected(update(&configuration(&[]), false)).reason().contains("current pchannels do not match"));
     let grown = ReplicateConfiguration {
         clusters: vec![cluster("own", 18), cluster("b", 18), cluster("c", 18)],
         ..configuration(FROM_OWN)
@@ -169,7 +169,7 @@ fn pchannels_may_be_added_under_a_configuration() {
     let says = |id| {
         let carried = world.view().broadcasts().message(id).unwrap().unwrap();
         let header = carried.properties.into_iter().find(|property| property.key == message::HEADER).unwrap();
-        let header: AlterReplicateConfigMessageHeader = message::decoded(&header.value).unwrap();
+        let header: AlterReplicateConfigMessageHeader = message::decode_header(&header.value).unwrap();
         header.is_pchannel_increasing
     };
     assert_eq!((says(tasks[0].id), says(tasks[1].id), tasks[1].channels.len()), (false, true, 18));
@@ -229,18 +229,18 @@ fn a_configuration_that_contradicts_itself_is_refused() {
         (configuration(&[("own", "b"), ("b", "c")]), "no center node found"),
     ];
     for (bad, expected) in cases {
-        let refused = world.rejected(update(&bad, false)).reason();
+        let refused = world.run_rejected(update(&bad, false)).reason();
         assert!(refused.contains(expected), "{refused}, not {expected}");
     }
     let noise = UpdateReplication { configuration: vec![255], cluster_id: "own".into(), force_promote: false };
-    world.rejected(command(BroadcastCommand::Replicate(noise)));
+    world.run_rejected(command(BroadcastCommand::Replicate(noise)));
     assert_eq!(world.count(0xC8), 0);
     // Existing clusters cannot change.
     world.run(update(&good, false));
     let moved = edited(&|bad| bad.clusters[1].connection_param.as_mut().unwrap().uri = "http://else:1".into());
-    assert!(world.rejected(update(&moved, false)).reason().contains("connection_param.uri cannot be changed"));
+    assert!(world.run_rejected(update(&moved, false)).reason().contains("connection_param.uri cannot be changed"));
     let token = edited(&|bad| bad.clusters[1].connection_param.as_mut().unwrap().token.clear());
-    assert!(world.rejected(update(&token, false)).reason().contains("connection_param.token cannot be changed"));
+    assert!(world.run_rejected(update(&token, false)).reason().contains("connection_param.token cannot be changed"));
     let renamed = edited(&|bad| bad.clusters[1].pchannels[0] = "other".into());
-    assert!(world.rejected(update(&renamed, false)).reason().contains("pchannels cannot be changed"));
+    assert!(world.run_rejected(update(&renamed, false)).reason().contains("pchannels cannot be changed"));
 }

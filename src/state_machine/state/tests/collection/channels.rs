@@ -1,4 +1,4 @@
-//! Tests of the choice of pchannels: always those with the fewest vchannels, with and without the index.
+//! Tests that new collections get the pchannels with the fewest vchannels, with and without the usage index.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ fn a_new_cluster_may_have_fewer_channels_and_then_fewer_shards() {
         assert_eq!(create_sharded(&mut world, name, 2), [pchannel_name(0), pchannel_name(1)]);
     }
     let three = CreateCollection { shards: 3, ..create_collection("", "c") };
-    let refused = world.rejected(Command::CreateCollection(three)).reason();
+    let refused = world.run_rejected(Command::CreateCollection(three)).reason();
     assert!(refused.starts_with("shard num (3) exceeds max configuration (2)"), "{refused}");
     assert!(!set_channels(&mut world, 1, &[]) && !set_channels(&mut world, 2, &["t"]), "the channels are in use");
     add(&mut world, 0, 3);
@@ -46,11 +46,11 @@ fn a_new_cluster_may_have_fewer_channels_and_then_fewer_shards() {
 fn channels_have_the_names_of_topics_that_were_made_in_advance() {
     let mut world = World::default();
     for (count, topic) in [(0, "a"), (17, "a"), (16, "a_v"), (16, "a b")] {
-        world.rejected(Command::PChannel(PChannelCommand::SetChannels { count, topics: vec![topic.into()] }));
+        world.run_rejected(Command::PChannel(PChannelCommand::SetChannels { count, topics: vec![topic.into()] }));
     }
     assert!(set_channels(&mut world, 16, &["red", "green_1", "red"]));
     assert_eq!(create_sharded(&mut world, "a", 2), ["red", "green_1"]);
-    world.rejected(Command::PChannel(PChannelCommand::Add { names: vec![pchannel_name(0)] }));
+    world.run_rejected(Command::PChannel(PChannelCommand::Add { names: vec![pchannel_name(0)] }));
     assert!(set_channels(&mut world, 16, &["blue", "red"]));
     world.run(Command::PChannel(PChannelCommand::Add { names: ["red", "green_1", "blue"].map(Into::into).into() }));
     assert_eq!(create_sharded(&mut world, "b", 3), ["blue", "red", "green_1"]);
@@ -59,13 +59,13 @@ fn channels_have_the_names_of_topics_that_were_made_in_advance() {
 
 /// Returns the order in the index.
 fn order(world: &World) -> Vec<(u64, u16)> {
-    let rows = tables::CHANNELS_BY_USE.page(&world.tables, &(), None, usize::MAX).unwrap();
+    let rows = tables::CHANNELS_BY_USAGE.page(&world.tables, &(), None, usize::MAX).unwrap();
     rows.into_iter().map(|(key, _)| key).collect()
 }
 
-/// Returns the pchannels that a collection gets. Since version 9, names decide between equally used ones.
+/// Returns the pchannels that a collection gets. Since version 9, ties are broken by name.
 fn least_used(world: &World, channels: u16, shards: u32) -> Vec<String> {
-    let mut first = counted(world, channels);
+    let mut first = order_by_count(world, channels);
     if world.apply_version >= 9 {
         first.truncate(64);
         first.sort_by_key(|(count, number)| (*count, number.to_string()));
@@ -74,15 +74,15 @@ fn least_used(world: &World, channels: u16, shards: u32) -> Vec<String> {
 }
 
 /// Returns the order by the counts.
-fn counted(world: &World, channels: u16) -> Vec<(u64, u16)> {
-    let count = |number| (world.view().vchannels_on(&pchannel_name(number)).unwrap(), number);
+fn order_by_count(world: &World, channels: u16) -> Vec<(u64, u16)> {
+    let count = |number| (world.view().vchannel_count(&pchannel_name(number)).unwrap(), number);
     let mut all: Vec<(u64, u16)> = (0..channels).map(count).collect();
     all.sort_unstable();
     all
 }
 
 #[derive(Clone, Debug)]
-enum Do {
+enum Op {
     Create(u32),
     Drop(prop::sample::Index),
     /// Adds this many pchannels.
@@ -91,12 +91,12 @@ enum Do {
     Upgrade,
 }
 
-fn ctx() -> impl Strategy<Value = Do> {
+fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
-        5 => (1..6_u32).prop_map(Do::Create),
-        3 => any::<prop::sample::Index>().prop_map(Do::Drop),
-        1 => (1..5_u16).prop_map(Do::Add),
-        1 => Just(Do::Upgrade),
+        5 => (1..6_u32).prop_map(Op::Create),
+        3 => any::<prop::sample::Index>().prop_map(Op::Drop),
+        1 => (1..5_u16).prop_map(Op::Add),
+        1 => Just(Op::Upgrade),
     ]
 }
 
@@ -104,37 +104,37 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_least_used_are_taken_before_and_after_an_upgrade(steps in prop::collection::vec(ctx(), 1..60)) {
+    fn the_least_used_are_taken_before_and_after_an_upgrade(steps in prop::collection::vec(op(), 1..60)) {
         let mut world = World { apply_version: 6, ..World::default() };
         world.run(extend(START_MS));
         let (mut channels, mut live, mut next) = (PCHANNELS, BTreeMap::new(), 0);
-        for ctx in steps {
-            match ctx {
-                Do::Create(shards) => {
+        for op in steps {
+            match op {
+                Op::Create(shards) => {
                     next += 1;
                     let expected = least_used(&world, channels, shards);
                     let got = create_sharded(&mut world, &format!("c{next}"), shards);
                     prop_assert_eq!(&got, &expected);
                     live.insert(next, got);
                     if world.apply_version >= 7 {
-                        prop_assert_eq!(order(&world), counted(&world, channels));
+                        prop_assert_eq!(order(&world), order_by_count(&world, channels));
                     }
                 }
-                Do::Drop(at) => {
+                Op::Drop(at) => {
                     let Some(number) = live.keys().nth(at.index(live.len().max(1))).copied() else { continue };
                     live.remove(&number);
                     world.run(drop_collection("", &format!("c{number}")));
                 }
-                Do::Add(more) => {
+                Op::Add(more) => {
                     add(&mut world, 0, channels + more);
                     channels += more;
                 }
-                Do::Upgrade => world.apply_version = if world.apply_version < 7 { 7 } else { Roost::APPLY_VERSION },
+                Op::Upgrade => world.apply_version = if world.apply_version < 7 { 7 } else { Roost::APPLY_VERSION },
             }
             let order = order(&world);
             prop_assert!(order.is_empty() || world.apply_version >= 7, "older members have no such rows");
             let known = order.len() as u16;
-            prop_assert_eq!(order, counted(&world, known), "every count is where it belongs");
+            prop_assert_eq!(order, order_by_count(&world, known), "every count is where it belongs");
         }
     }
 }
@@ -150,7 +150,7 @@ fn a_creation_reads_only_the_channels_it_takes() {
     // A creation that reads beyond the first rows of the index would fail.
     let mut txn = Txn::new(&world.tables);
     for number in 100..10_000_u16 {
-        txn.put(roost_raft::kv::Space::STATE, tables::CHANNEL_USE.key(&number), b"damaged".to_vec());
+        txn.put(roost_raft::kv::Space::STATE, tables::CHANNEL_USAGE.key(&number), b"damaged".to_vec());
     }
     let rows = txn.into_rows();
     world.tables.commit(rows);
@@ -168,7 +168,7 @@ fn a_creation_reads_nothing_before_the_least_used_channel() {
     create_sharded(&mut world, "one", 1);
     let mut txn = Txn::new(&world.tables);
     for count in 0..3 {
-        txn.put(roost_raft::kv::Space::STATE, tables::CHANNELS_BY_USE.key(&(count, 9)), b"damaged".to_vec());
+        txn.put(roost_raft::kv::Space::STATE, tables::CHANNELS_BY_USAGE.key(&(count, 9)), b"damaged".to_vec());
     }
     let rows = txn.into_rows();
     world.tables.commit(rows);

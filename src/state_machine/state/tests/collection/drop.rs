@@ -1,7 +1,7 @@
-//! Tests of drops in several steps.
+//! Tests of collection drops that take several Raft entries.
 
 use crate::pb::store;
-use crate::state::limits::ERASED_ROWS;
+use crate::state::limits::ERASE_BATCH;
 use crate::state::testing::*;
 use crate::state::*;
 
@@ -10,7 +10,7 @@ fn world(partitions: usize) -> World {
     let mut world = World::default();
     world.run(extend(START_MS));
     let partitions = (0..partitions).map(|number| format!("p{number}")).collect();
-    let limits = Limits { max_partitions: 5000, ..Limits::default() };
+    let limits = DdlLimits { max_partitions: 5000, ..DdlLimits::default() };
     let create = CreateCollection { partitions, limits, shards: 2, ..create_collection("", "wide") };
     assert!(matches!(world.run(Command::CreateCollection(create)), Reply::CollectionCreated { .. }));
     world
@@ -18,11 +18,11 @@ fn world(partitions: usize) -> World {
 
 #[test]
 fn a_large_collection_is_hidden_at_once_and_deleted_in_steps() {
-    let mut world = world(2 * ERASED_ROWS + 1);
+    let mut world = world(2 * ERASE_BATCH + 1);
     let before = world.rows().len();
     assert_eq!(world.run(drop_collection("", "wide")), Reply::CollectionDropped { collection_id: Some(100) });
     let deleted = before - world.rows().len();
-    assert!(deleted <= 2 * ERASED_ROWS + 2, "{deleted} rows in one entry");
+    assert!(deleted <= 2 * ERASE_BATCH + 2, "{deleted} rows in one entry");
 
     let view = world.view();
     assert_eq!(view.collection(1, "wide").unwrap(), None);
@@ -31,12 +31,12 @@ fn a_large_collection_is_hidden_at_once_and_deleted_in_steps() {
     assert_eq!(view.collections(1, None, 10).unwrap(), []);
     assert_eq!(view.collection_ids(1, None, 10).unwrap(), [0_i64; 0]);
     let row = view.collection_in_any_state(100).unwrap().unwrap();
-    assert_eq!((row.state(), row.partitions as usize), (store::CollectionState::Dropping, ERASED_ROWS + 1));
-    assert_eq!(view.partitions_of(&row).unwrap().len(), ERASED_ROWS + 1);
+    assert_eq!((row.state(), row.partitions as usize), (store::CollectionState::Dropping, ERASE_BATCH + 1));
+    assert_eq!(view.partitions_of(&row).unwrap().len(), ERASE_BATCH + 1);
     assert_eq!(view.dropping(None, 10).unwrap(), [(1, 100)]);
     assert_eq!(view.dropping_in(1, None, 10).unwrap(), [100]);
     let totals = view.totals().unwrap();
-    assert_eq!((totals.collections, totals.general_capacity, view.collections_in(1).unwrap()), (0, 0, 0));
+    assert_eq!((totals.collections, totals.general_capacity, view.collection_count(1).unwrap()), (0, 0, 0));
 
     assert_eq!(world.run(erase_collection(100)), Reply::CollectionErased { more: true });
     assert_eq!(world.run(erase_collection(100)), Reply::CollectionErased { more: false });
@@ -48,7 +48,7 @@ fn a_large_collection_is_hidden_at_once_and_deleted_in_steps() {
 
 #[test]
 fn the_name_can_be_used_again_before_the_drop_has_ended() {
-    let mut world = world(ERASED_ROWS + 1);
+    let mut world = world(ERASE_BATCH + 1);
     world.run(drop_collection("", "wide"));
     let again = Command::CreateCollection(create_collection("", "wide"));
     let Reply::CollectionCreated { collection_id, existed: false } = world.run(again) else { panic!("not created") };
@@ -65,14 +65,14 @@ fn the_name_can_be_used_again_before_the_drop_has_ended() {
 #[test]
 fn a_collection_that_is_not_being_dropped_is_not_erased() {
     let mut world = world(3);
-    let before = world.facts();
+    let before = world.data_rows();
     assert_eq!(world.run(erase_collection(100)), Reply::CollectionErased { more: false });
-    assert_eq!(world.facts(), before);
+    assert_eq!(world.data_rows(), before);
 }
 
 #[test]
 fn clients_cannot_reach_a_collection_that_is_being_dropped() {
-    let mut world = world(ERASED_ROWS + 1);
+    let mut world = world(ERASE_BATCH + 1);
     world.run(drop_collection("", "wide"));
     for command in [
         create_partition("wide", "q"),
@@ -80,7 +80,7 @@ fn clients_cannot_reach_a_collection_that_is_being_dropped() {
         alter("wide", &[("k", "v")], &[]),
         Command::Collection(CollectionChange::Rename(rename_collection("wide", "narrow"))),
     ] {
-        assert_eq!(world.rejected(command).code(), 100);
+        assert_eq!(world.run_rejected(command).code(), 100);
     }
     assert_eq!(world.run(drop_collection("", "wide")), Reply::CollectionDropped { collection_id: None });
 }
@@ -89,7 +89,7 @@ fn clients_cannot_reach_a_collection_that_is_being_dropped() {
 fn a_database_can_be_dropped_before_its_last_collection_is_deleted() {
     let mut world = World::default();
     world.run(create_database("shelf"));
-    let partitions = (0..=ERASED_ROWS).map(|number| format!("p{number}")).collect();
+    let partitions = (0..=ERASE_BATCH).map(|number| format!("p{number}")).collect();
     let create = CreateCollection { partitions, ..create_collection("shelf", "wide") };
     let Reply::CollectionCreated { collection_id, .. } = world.run(Command::CreateCollection(create)) else {
         panic!("not created")
@@ -102,7 +102,7 @@ fn a_database_can_be_dropped_before_its_last_collection_is_deleted() {
 
 #[test]
 fn members_of_apply_version_3_drop_in_one_step() {
-    let mut world = world(3 * ERASED_ROWS);
+    let mut world = world(3 * ERASE_BATCH);
     world.apply_version = 3;
     world.run(drop_collection("", "wide"));
     assert_eq!([0x30, 0x35, 0x40, 0x41].map(|tag| world.count(tag)), [0; 4]);

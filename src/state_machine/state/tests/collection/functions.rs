@@ -45,12 +45,12 @@ fn world() -> World {
     world
 }
 
-fn now(world: &World) -> CollectionSchema {
+fn current_schema(world: &World) -> CollectionSchema {
     world.view().collection(1, "books").unwrap().unwrap().decoded_schema().unwrap()
 }
 
 fn outputs(world: &World) -> Vec<String> {
-    now(world).fields.into_iter().filter(|field| field.is_function_output).map(|field| field.name).collect()
+    current_schema(world).fields.into_iter().filter(|field| field.is_function_output).map(|field| field.name).collect()
 }
 
 #[test]
@@ -58,20 +58,20 @@ fn a_function_is_added_altered_and_dropped() {
     let mut world = world();
     let changed = |changed| Reply::CollectionAltered { collection_id: 100, changed };
     assert_eq!(world.run(add(&function("embed", "vector"))), changed(true));
-    let added = now(&world).functions.pop().unwrap();
+    let added = current_schema(&world).functions.pop().unwrap();
     assert_eq!((added.id, added.input_field_ids, added.output_field_ids), (101, vec![102], vec![101]));
     assert_eq!(outputs(&world), ["vector", "sparse"]);
 
     let elsewhere = function("embed", "other");
     assert_eq!(world.run(alter(&elsewhere)), changed(true));
     assert_eq!(world.run(alter(&elsewhere)), changed(false), "repeated without a change");
-    let altered = now(&world).functions.pop().unwrap();
+    let altered = current_schema(&world).functions.pop().unwrap();
     assert_eq!((altered.id, altered.output_field_ids), (101, vec![103]));
     assert_eq!(outputs(&world), ["other", "sparse"]);
 
     assert_eq!(world.run(remove("embed")), changed(true));
     assert_eq!(world.run(remove("embed")), changed(false), "dropping what is not there is a success");
-    assert_eq!((now(&world).functions.len(), now(&world).version), (1, 3));
+    assert_eq!((current_schema(&world).functions.len(), current_schema(&world).version), (1, 3));
     assert_eq!(outputs(&world), ["sparse"]);
 }
 
@@ -79,7 +79,7 @@ fn a_function_is_added_altered_and_dropped() {
 fn functions_that_do_not_fit_are_refused() {
     let mut world = world();
     world.run(add(&function("embed", "vector")));
-    let before = world.facts();
+    let before = world.data_rows();
     let blind = FunctionSchema { input_field_names: vec!["none".into()], ..function("new", "other") };
     for (command, text) in [
         (add(&function("embed", "other")), "function name already exists: embed"),
@@ -91,8 +91,8 @@ fn functions_that_do_not_fit_are_refused() {
         (alter(&function("bm25", "sparse")), "currently does not support alter BM25 function"),
         (remove("bm25"), "currently does not support droping BM25 function"),
     ] {
-        let refusal = world.rejected(command);
-        assert_eq!((refusal.code(), refusal.reason()), (1100, format!("{text}: invalid parameter")));
+        let error = world.run_rejected(command);
+        assert_eq!((error.code(), error.reason()), (1100, format!("{text}: invalid parameter")));
     }
-    assert_eq!(world.facts(), before);
+    assert_eq!(world.data_rows(), before);
 }

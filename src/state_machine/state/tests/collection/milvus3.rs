@@ -1,4 +1,4 @@
-//! Tests of the changes of schemas that need nodes of Milvus 3.0.
+//! Tests of schema changes that need Milvus 3.0 nodes.
 
 use prost::Message;
 
@@ -36,13 +36,13 @@ fn books(world: &World) -> store::Collection {
 }
 
 /// Returns the only pending message about a change of the collection.
-fn announced(world: &World) -> (AlterCollectionMessageHeader, AlterCollectionMessageBody) {
+fn pending_message(world: &World) -> (AlterCollectionMessageHeader, AlterCollectionMessageBody) {
     let mut tasks = world.view().broadcasts().tasks(None, usize::MAX).unwrap();
     tasks.retain(|task| task.is_pending() && task.message_type == i32::from(MessageType::AlterCollection));
     assert_eq!(tasks.len(), 1);
     let carried = world.view().broadcasts().message(tasks[0].id).unwrap().unwrap();
     let header = carried.properties.iter().find(|property| property.key == message::HEADER).unwrap();
-    (message::decoded(&header.value).unwrap(), Message::decode(carried.payload.as_slice()).unwrap())
+    (message::decode_header(&header.value).unwrap(), Message::decode(carried.payload.as_slice()).unwrap())
 }
 
 #[test]
@@ -50,9 +50,9 @@ fn a_dropped_field_leaves_its_indexes_and_its_load_and_keeps_its_id() {
     let mut world = world("3.0.0");
     let id = books(&world).id;
     for (field_id, name) in [(101, "vector"), (103, "until")] {
-        world.run(Command::Index(IndexCommand::Create(index_of(id, field_id, name))));
+        world.run(Command::Index(IndexCommand::Create(index_command(id, field_id, name))));
     }
-    let load = LoadCollection { fields: vec![100, 101, 102, 103], ..load_of(id) };
+    let load = LoadCollection { fields: vec![100, 101, 102, 103], ..load_command(id) };
     world.run(Command::Load(LoadCommand::Collection(load)));
     world.run(drop_field("until"));
     let indexed: Vec<i64> = world.view().indexes(id).unwrap().iter().map(|index| index.field_id).collect();
@@ -61,7 +61,7 @@ fn a_dropped_field_leaves_its_indexes_and_its_load_and_keeps_its_id() {
     world.run(add("until", DataType::Int64));
     assert_eq!(books(&world).decoded_schema().unwrap().fields.last().unwrap().field_id, 104);
     for command in [alter("books", &[("max_field_id", "101")], &[]), alter("books", &[], &["max_field_id"])] {
-        assert!(world.rejected(command).reason().contains("reserved collection property"));
+        assert!(world.run_rejected(command).reason().contains("reserved collection property"));
     }
 }
 
@@ -71,7 +71,7 @@ fn a_message_names_the_dropped_fields_of_those_that_it_replaces() {
     world.run(drop_field("until"));
     world.run(drop_field("year"));
     world.run(alter("books", &[("k", "v")], &[]));
-    let (header, body) = announced(&world);
+    let (header, body) = pending_message(&world);
     assert_eq!(header.dropped_field_ids, [102, 103]);
     assert_eq!(header.update_mask.unwrap().paths, ["properties", "schema"]);
     assert_eq!(body.updates.unwrap().schema.unwrap().version, 4);
@@ -81,7 +81,7 @@ fn a_message_names_the_dropped_fields_of_those_that_it_replaces() {
 fn a_field_for_expiry_reaches_nodes_in_a_schema_of_the_same_version() {
     let mut world = world("3.0.0");
     world.run(alter("books", &[("ttl_field", "until")], &[]));
-    let (header, body) = announced(&world);
+    let (header, body) = pending_message(&world);
     assert_eq!(header.update_mask.unwrap().paths, ["properties", "schema"]);
     let schema = body.updates.unwrap().schema.unwrap();
     assert_eq!(schema.version, 2);
@@ -89,11 +89,11 @@ fn a_field_for_expiry_reaches_nodes_in_a_schema_of_the_same_version() {
 }
 
 #[test]
-fn only_a_change_that_succeeds_ends_the_way_back() {
+fn only_a_successful_change_blocks_rollback() {
     let mut world = world("3.0.0");
-    let has_ended = |world: &World| worker::has_way_back_ended(&world.tables).unwrap();
-    assert_eq!(world.rejected(drop_field("id")).code(), 1100);
-    assert_eq!(world.rejected(alter("books", &[("ttl_field", "year")], &[])).code(), 1100);
+    let has_ended = |world: &World| worker::is_rollback_blocked(&world.tables).unwrap();
+    assert_eq!(world.run_rejected(drop_field("id")).code(), 1100);
+    assert_eq!(world.run_rejected(alter("books", &[("ttl_field", "year")], &[])).code(), 1100);
     assert!(!has_ended(&world));
     world.run(drop_field("year"));
     assert!(has_ended(&world));
@@ -104,9 +104,9 @@ fn an_older_node_keeps_the_features_closed() {
     let mut world = world("2.6.20");
     assert!(books(&world).properties.iter().all(|property| property.key != "max_field_id"));
     for command in [drop_field("year"), add_struct_field("books", Vec::new())] {
-        assert_eq!(world.rejected(command).code(), 10);
+        assert_eq!(world.run_rejected(command).code(), 10);
     }
-    assert_eq!(world.rejected(alter("books", &[("warmup.vectorIndex", "async")], &[])).code(), 10);
+    assert_eq!(world.run_rejected(alter("books", &[("warmup.vectorIndex", "async")], &[])).code(), 10);
 }
 
 #[test]

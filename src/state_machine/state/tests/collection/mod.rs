@@ -1,4 +1,4 @@
-//! Examples of collections.
+//! Tests of creating, dropping and altering collections.
 
 mod channels;
 mod drop;
@@ -16,7 +16,7 @@ use crate::state::testing::*;
 use crate::state::*;
 
 /// Makes a valid value invalid in one way.
-type Spoil<T> = fn(&mut T);
+type Corruption<T> = fn(&mut T);
 
 fn create(name: &str) -> Command {
     Command::CreateCollection(create_collection("", name))
@@ -77,9 +77,9 @@ fn create_is_idempotent_only_for_the_same_declaration() {
     for change in differ {
         let mut other = create_collection("", "books");
         change(&mut other);
-        let refusal = world.rejected(Command::CreateCollection(other));
+        let error = world.run_rejected(Command::CreateCollection(other));
         let text = "create duplicate collection with different parameters, collection: books: invalid parameter";
-        assert_eq!(refusal.reason(), text);
+        assert_eq!(error.reason(), text);
     }
     assert_eq!(world.rows(), before);
 }
@@ -119,7 +119,7 @@ fn partitions_of_a_partition_key_belong_to_the_declaration() {
     world.run(keyed(&["_default_0", "_default_1"]));
     assert!(matches!(world.run(keyed(&["_default_0", "_default_1"])), Reply::CollectionCreated { existed: true, .. }));
     for other in [&["_default_0"][..], &["_default_0", "_default_1", "_default_2"]] {
-        assert_eq!(world.rejected(keyed(other)).code(), 1100);
+        assert_eq!(world.run_rejected(keyed(other)).code(), 1100);
     }
 }
 
@@ -127,7 +127,7 @@ fn partitions_of_a_partition_key_belong_to_the_declaration() {
 fn drop_frees_everything_at_once_and_is_idempotent() {
     let mut world = World::default();
     world.run(extend(START_MS));
-    let empty = world.facts();
+    let empty = world.data_rows();
     world.run(create("books"));
     let (reply, events) = world.apply(&entry(START_MS, None, drop_collection("", "books")));
     assert_eq!(Reply::decode(&reply).unwrap(), Reply::CollectionDropped { collection_id: Some(100) });
@@ -135,10 +135,10 @@ fn drop_frees_everything_at_once_and_is_idempotent() {
     for missing in [drop_collection("", "books"), drop_collection("nowhere", "books")] {
         assert_eq!(world.run(missing), Reply::CollectionDropped { collection_id: None });
     }
-    let forget = undrop::TendDropped { collection_id: 100, drop_tolerance_ms: 0, limits: Limits::default() };
-    world.run(change(CollectionChange::TendDropped(forget)));
+    let forget = undrop::AdvanceDropped { collection_id: 100, drop_tolerance_ms: 0, limits: DdlLimits::default() };
+    world.run(change(CollectionChange::AdvanceDropped(forget)));
     // Only zero counts, the order of channels and the id counter remain.
-    let mut rows = world.facts();
+    let mut rows = world.data_rows();
     rows.retain(|key, value| !(matches!(key[0], 0x04 | 0x22 | 0x50) && value.is_empty()));
     rows.retain(|key, _| !matches!(key[0], 0x02 | 0x51 | 0x52));
     assert_eq!(rows, empty);
@@ -165,24 +165,21 @@ fn shards_go_to_the_least_used_channels() {
 #[test]
 fn limits_come_with_the_command() {
     let mut world = World::default();
-    let with = |name: &str, limits: Limits| {
+    let with = |name: &str, limits: DdlLimits| {
         Command::CreateCollection(CreateCollection { limits, ..create_collection("", name) })
     };
-    let default = Limits::default();
+    let default = DdlLimits::default();
     world.run(create("one"));
-    assert_eq!(world.rejected(with("x", Limits { max_collections: 1, ..default })).code(), 102);
-    assert_eq!(world.rejected(with("x", Limits { max_collections_per_database: 1, ..default })).code(), 102);
-    let refusal = world.rejected(with("x", Limits { max_general_capacity: 1, ..default }));
-    assert_eq!(refusal.code(), 250);
-    assert_eq!(world.rejected(with("x", Limits { max_shards: 0, ..default })).code(), 1100);
-    let refusal = world.rejected(with("x", Limits { max_partitions: 0, ..default }));
-    assert_eq!(
-        refusal.reason(),
-        "partition number (1) exceeds max configuration (0), collection: x: invalid parameter"
-    );
+    assert_eq!(world.run_rejected(with("x", DdlLimits { max_collections: 1, ..default })).code(), 102);
+    assert_eq!(world.run_rejected(with("x", DdlLimits { max_collections_per_database: 1, ..default })).code(), 102);
+    let error = world.run_rejected(with("x", DdlLimits { max_general_capacity: 1, ..default }));
+    assert_eq!(error.code(), 250);
+    assert_eq!(world.run_rejected(with("x", DdlLimits { max_shards: 0, ..default })).code(), 1100);
+    let error = world.run_rejected(with("x", DdlLimits { max_partitions: 0, ..default }));
+    assert_eq!(error.reason(), "partition number (1) exceeds max configuration (0), collection: x: invalid parameter");
     // Since version 9, an existing name counts as a new collection, as in Milvus.
-    let full = Limits { max_collections: 1, ..default };
-    assert_eq!(world.rejected(with("one", full)).code(), 102);
+    let full = DdlLimits { max_collections: 1, ..default };
+    assert_eq!(world.run_rejected(with("one", full)).code(), 102);
     world.apply_version = 8;
     assert_eq!(world.run(with("one", full)), Reply::CollectionCreated { collection_id: 100, existed: true });
     assert_eq!(world.view().totals().unwrap().collections, 1);
@@ -190,7 +187,7 @@ fn limits_come_with_the_command() {
 
 #[test]
 fn malformed_commands_are_refused() {
-    let bad: [(Spoil<CreateCollection>, i32); 13] = [
+    let bad: [(Corruption<CreateCollection>, i32); 13] = [
         (|command| command.name = "1x".into(), 1100),
         (|command| command.name.clear(), 1100),
         (|command| command.database = "nowhere".into(), 800),
@@ -209,14 +206,14 @@ fn malformed_commands_are_refused() {
         let mut world = World::default();
         let mut command = create_collection("", "books");
         spoil(&mut command);
-        assert_eq!(world.rejected(Command::CreateCollection(command)).code(), code, "case {number}");
+        assert_eq!(world.run_rejected(Command::CreateCollection(command)).code(), code, "case {number}");
         assert_eq!(world.view().next_id().unwrap(), 100, "case {number}");
     }
 }
 
 #[test]
 fn schemas_have_one_key_and_no_duplicates() {
-    let spoiled: [(Spoil<CollectionSchema>, &str); 4] = [
+    let spoiled: [(Corruption<CollectionSchema>, &str); 4] = [
         (|schema| schema.fields[0].is_primary_key = false, "primary key is not specified: missing parameter"),
         (
             |schema| schema.fields[1].is_primary_key = true,
@@ -229,7 +226,7 @@ fn schemas_have_one_key_and_no_duplicates() {
         let mut declared = schema("books");
         spoil(&mut declared);
         let command = CreateCollection { schema: declared.encode_to_vec(), ..create_collection("", "books") };
-        assert_eq!(World::default().rejected(Command::CreateCollection(command)).reason(), text);
+        assert_eq!(World::default().run_rejected(Command::CreateCollection(command)).reason(), text);
     }
 }
 
@@ -244,8 +241,8 @@ fn properties_are_set_or_deleted() {
     let row = world.view().collection(1, "books").unwrap().unwrap();
     assert_eq!((row.properties.len(), row.properties[1].value.as_str(), row.updated_ts), (2, "60", TS + 1));
 
-    assert_eq!(world.rejected(alter("missing", &[("a", "b")], &[])).code(), 100);
-    let refusal = world.rejected(alter("books", &[], &[]));
-    assert_eq!(refusal.reason(), "no properties or delete keys provided: invalid parameter");
-    assert_eq!(world.rejected(alter("books", &[("a", "b")], &["ttl"])).code(), 1100);
+    assert_eq!(world.run_rejected(alter("missing", &[("a", "b")], &[])).code(), 100);
+    let error = world.run_rejected(alter("books", &[], &[]));
+    assert_eq!(error.reason(), "no properties or delete keys provided: invalid parameter");
+    assert_eq!(world.run_rejected(alter("books", &[("a", "b")], &["ttl"])).code(), 1100);
 }

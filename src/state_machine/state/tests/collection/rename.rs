@@ -1,4 +1,4 @@
-//! Examples of renames.
+//! Tests of renaming collections.
 
 use crate::state::testing::*;
 use crate::state::*;
@@ -46,7 +46,7 @@ fn a_collection_moves_between_databases_with_its_counts() {
     world.run(rename(command));
     assert_eq!(world.view().collection(1, "books").unwrap(), None);
     assert_eq!(world.view().collection(shelf, "books").unwrap().unwrap().id, id);
-    assert_eq!((world.view().collections_in(1).unwrap(), world.view().collections_in(shelf).unwrap()), (1, 2));
+    assert_eq!((world.view().collection_count(1).unwrap(), world.view().collection_count(shelf).unwrap()), (1, 2));
     assert!(world.view().collection_ids(shelf, None, 9).unwrap().contains(&id));
     // Moves the collection back from a database that is not the default one.
     let command = RenameCollection {
@@ -65,12 +65,12 @@ fn refusals_have_milvus_texts_and_change_nothing() {
         name: "secret".into(),
         properties: vec![("cipher.enabled".into(), "true".into())],
         ts: TS,
-        limits: Limits::default(),
+        limits: DdlLimits::default(),
     };
     world.run(Command::CreateDatabase(encrypted));
-    let before = world.facts();
+    let before = world.data_rows();
     let to = |database: &str, command: RenameCollection| RenameCollection { new_database: database.into(), ..command };
-    let few = Limits { max_collections_per_database: 1, ..Limits::default() };
+    let few = DdlLimits { max_collections_per_database: 1, ..DdlLimits::default() };
     for (command, code, text) in [
         (
             rename_collection("books", "books"),
@@ -107,8 +107,8 @@ fn refusals_have_milvus_texts_and_change_nothing() {
             "exceeded the limit number of collections[dbName=shelf][limit=1]",
         ),
     ] {
-        let refusal = world.rejected(rename(command));
-        assert_eq!((refusal.code(), refusal.reason().as_str()), (code, text));
+        let error = world.run_rejected(rename(command));
+        assert_eq!((error.code(), error.reason().as_str()), (code, text));
     }
-    assert_eq!(world.facts(), before);
+    assert_eq!(world.data_rows(), before);
 }

@@ -37,8 +37,8 @@ fn settings_change_beside_the_schema() {
     assert_eq!(row.decoded_schema().unwrap().description, "all books");
     assert_eq!(world.run(settings(Some("all books"), Some(0), &[("ttl", "1")])), changed(false));
     assert_eq!(world.run(settings(None, None, &[])), changed(false));
-    assert_eq!(world.rejected(settings(None, Some(9), &[])).code(), 1100);
-    assert_eq!(world.rejected(settings(Some(&"x".repeat(70 << 10)), None, &[])).code(), 1102);
+    assert_eq!(world.run_rejected(settings(None, Some(9), &[])).code(), 1100);
+    assert_eq!(world.run_rejected(settings(Some(&"x".repeat(70 << 10)), None, &[])).code(), 1102);
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn the_time_of_a_truncation_only_increases() {
     let row = world.view().collection(1, "books").unwrap().unwrap();
     assert_eq!((row.truncated_ts, row.updated_ts), (TS + 9, TS));
     world.run(drop_collection("", "books"));
-    assert_eq!(world.rejected(truncate(TS + 10)).code(), 100);
+    assert_eq!(world.run_rejected(truncate(TS + 10)).code(), 100);
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn the_order_of_parameters_does_not_matter() {
     let mut old = World { apply_version: 3, ..World::default() };
     old.run(declared([0, 1]));
     assert_eq!(old.run(declared([0, 1])), existed);
-    assert_eq!(old.rejected(declared([1, 0])).code(), 1100, "as members of that version have it");
+    assert_eq!(old.run_rejected(declared([1, 0])).code(), 1100, "as members of that version have it");
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_changed_collection_differs_from_its_declaration() {
     let mut world = world();
     world.run(settings(Some("all books"), None, &[]));
     let again = Command::CreateCollection(create_collection("", "books"));
-    assert_eq!(world.rejected(again).code(), 1100);
+    assert_eq!(world.run_rejected(again).code(), 1100);
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn a_collection_takes_its_time_zone_from_its_database() {
         name: "shelf".into(),
         properties: vec![pair("Asia/Shanghai")],
         ts: TS,
-        limits: Limits::default(),
+        limits: DdlLimits::default(),
     };
     let Reply::DatabaseCreated { database_id } = world.run(Command::CreateDatabase(shelf)) else { panic!("refused") };
     let create = create_collection("shelf", "books");
@@ -108,7 +108,7 @@ fn a_collection_takes_its_time_zone_from_its_database() {
         assert!(matches!(world.run(Command::CreateCollection(again)), Reply::CollectionCreated { existed: true, .. }));
     }
     let other = CreateCollection { properties: vec![pair("UTC")], ..create };
-    assert_eq!(world.rejected(Command::CreateCollection(other)).code(), 1100);
+    assert_eq!(world.run_rejected(Command::CreateCollection(other)).code(), 1100);
 }
 
 #[test]

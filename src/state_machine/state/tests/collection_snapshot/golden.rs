@@ -8,10 +8,10 @@ fn stored_bytes() {
     let of = |command| codec::encode(&Command::CollectionSnapshot(command)).unwrap();
     let reply = |reply| Reply::CollectionSnapshot(reply).encode().unwrap();
     let create = CreateSnapshot { collection_id: 1, name: "s".into(), description: "d".into(), protection_ms: 5 };
-    let (name, database, new_name, limits) = ("s".into(), "d".into(), "n".into(), Limits::default());
+    let (name, database, new_name, limits) = ("s".into(), "d".into(), "n".into(), DdlLimits::default());
     let mut restore =
         of(SnapshotCommand::Restore(RestoreSnapshot { collection_id: 1, name, database, new_name, ts: 5, limits }));
-    // The limits follow, which are pinned with the creation of a collection.
+    // The remaining bytes are the limits, which the golden test of CreateCollection pins.
     restore.truncate(11);
     let found = [
         ("create", of(SnapshotCommand::Create(create))),
@@ -19,7 +19,7 @@ fn stored_bytes() {
         ("pin", of(SnapshotCommand::Pin { collection_id: 1, name: "s".into(), for_ms: 5 })),
         ("unpin", of(SnapshotCommand::Unpin { pin: 1 })),
         ("restore", restore),
-        ("tend", of(SnapshotCommand::Tend { id: 1 })),
+        ("tend", of(SnapshotCommand::Advance { id: 1 })),
         ("assign", of(SnapshotCommand::Assign(AssignCopy { job: 1, task: 3, node: 2, node_revision: 4 }))),
         ("finish", of(SnapshotCommand::Finish { job: 1, task: 3, attempt: 2 })),
         ("fail", of(SnapshotCommand::Fail { job: 1, reason: "r".into() })),
@@ -27,7 +27,7 @@ fn stored_bytes() {
         ("gone", reply(SnapshotReply::Gone)),
         ("created", reply(SnapshotReply::Created { id: 1 })),
         ("name", NAMES.key(&(1, "s".into()))),
-        ("segment", MEMBERS.key(&(1, LEFT_OUT, 3))),
+        ("segment", SNAPSHOT_SEGMENTS.key(&(1, EXCLUDED_GROUP, 3))),
         ("hold", HOLDS.key(&(3, 1))),
         ("task", TASKS.key(&(1, 3))),
         ("due", DUE.key(&(5, 1))),

@@ -1,7 +1,7 @@
-//! Tests of snapshots of collections: what they hold and for how long, their restores, and the stored bytes.
+//! Tests of collection snapshots: what they retain and for how long, restores, and the stored bytes.
 
 mod golden;
-mod life;
+mod lifecycle;
 mod restores;
 
 use roost_raft::kv::Txn;
@@ -11,48 +11,48 @@ use crate::pb::common::IndexState;
 use crate::pb::msg::MsgPosition;
 use crate::pb::store::{self, WorkerRole};
 use crate::state::collection_snapshot::*;
-use crate::state::limits::SCALED_TO;
+use crate::state::limits::LIMIT_OVERRIDE;
 use crate::state::testing::segments::flushed;
 use crate::state::testing::*;
 use crate::state::*;
 
 const ROWS: i64 = 2000;
 /// The checkpoint of both shards. The segments are older.
-const SAVED_TS: u64 = TS + 100;
-/// Segment N has the build N + this.
-const BUILDS: i64 = 1_000_000;
+const CHECKPOINT_TS: u64 = TS + 100;
+/// A segment's build id is its id plus this offset.
+const BUILD_ID_OFFSET: i64 = 1_000_000;
 
 /// A collection with two shards, two partitions and an index, in a cluster with a data node of Milvus 3.0.
-struct Shelf {
+struct Fixture {
     world: World,
     books: store::Collection,
     partitions: Vec<i64>,
     index: i64,
 }
 
-fn at(vchannel: &str, timestamp: u64) -> Option<MsgPosition> {
+fn position_at(vchannel: &str, timestamp: u64) -> Option<MsgPosition> {
     Some(MsgPosition { channel_name: vchannel.into(), msg_id: vec![1], timestamp, ..MsgPosition::default() })
 }
 
-impl Shelf {
+impl Fixture {
     /// Each entry handles three rows at most.
     fn new() -> Self {
-        SCALED_TO.set(Some(3));
+        LIMIT_OVERRIDE.set(Some(3));
         let mut world = World::with_workers();
         world.register(RegisterWorker { version: "3.0.0".into(), ..registration("data", WorkerRole::DataNode) });
         let partitions = vec![DEFAULT_PARTITION.into(), "p".into()];
         let create = CreateCollection { shards: 2, partitions, ..create_collection("", "books") };
         let reply = world.run(Command::CreateCollection(create));
         let Reply::CollectionCreated { collection_id: id, .. } = reply else { panic!("{reply:?}") };
-        let reply = world.run(Command::Index(IndexCommand::Create(index_of(id, 101, "v"))));
+        let reply = world.run(Command::Index(IndexCommand::Create(index_command(id, 101, "v"))));
         let Reply::Index(IndexReply::Created { index_id: index, .. }) = reply else { panic!("{reply:?}") };
         let books = world.view().collection_by_id(id).unwrap().unwrap();
         let partitions = world.view().partitions(id).unwrap().iter().map(|partition| partition.id).collect();
-        let mut shelf = Shelf { world, books: books.clone(), partitions, index };
+        let mut fixture = Fixture { world, books: books.clone(), partitions, index };
         for vchannel in &books.vchannels {
-            shelf.edit(|txn| segment::begin_channel(txn, &at(vchannel, SAVED_TS).unwrap()).unwrap());
+            fixture.edit(|txn| segment::init_checkpoint(txn, &position_at(vchannel, CHECKPOINT_TS).unwrap()).unwrap());
         }
-        shelf
+        fixture
     }
 
     fn edit(&mut self, change: impl FnOnce(&mut Txn<'_>)) {
@@ -62,21 +62,21 @@ impl Shelf {
         self.world.tables.commit(rows);
     }
 
-    /// Returns a sorted segment of the default partition, on the shard that its id leaves.
+    /// Returns a sorted segment of the default partition. Its shard is its id modulo the shard count.
     fn sorted(&self, id: i64) -> store::Segment {
         let vchannel = self.books.vchannels[usize::from(id % 2 == 1)].clone();
-        let (start_position, dml_position) = (at(&vchannel, TS + 1), at(&vchannel, TS + 9));
+        let (start_position, dml_position) = (position_at(&vchannel, TS + 1), position_at(&vchannel, TS + 9));
         let (partition_id, plain) = (self.partitions[0], flushed(id, &self.books, ROWS).0);
         store::Segment { vchannel, partition_id, start_position, dml_position, sorted: true, invisible: false, ..plain }
     }
 
-    /// Writes a segment, with a finished index if it counts for one.
+    /// Writes a segment, with a finished index if it is indexable.
     fn put(&mut self, row: store::Segment) {
         let built = store::SegmentIndex {
             segment_id: row.id,
             index_id: self.index,
             collection_id: row.collection_id,
-            build_id: row.id + BUILDS,
+            build_id: row.id + BUILD_ID_OFFSET,
             rows: row.rows,
             state: IndexState::Finished.into(),
             version: 1,
@@ -92,7 +92,7 @@ impl Shelf {
         ids.for_each(|id| self.put(self.sorted(id)));
     }
 
-    /// Executes a command, after which all tables must agree.
+    /// Executes a command, and checks that all tables are consistent afterwards.
     fn run_at(&mut self, at_ms: u64, command: Command) -> Reply {
         let reply = self.world.run_at(at_ms, None, command);
         assert_eq!(check::run(&self.world.tables, &|| false).unwrap().findings, []);
@@ -108,28 +108,28 @@ impl Shelf {
     }
 
     #[track_caller]
-    fn refused(&mut self, command: SnapshotCommand) -> i32 {
-        self.world.rejected(Command::CollectionSnapshot(command)).code()
+    fn error_code(&mut self, command: SnapshotCommand) -> i32 {
+        self.world.run_rejected(Command::CollectionSnapshot(command)).code()
     }
 
-    fn creation(&self, name: &str, protection_ms: u64) -> SnapshotCommand {
+    fn create_command(&self, name: &str, protection_ms: u64) -> SnapshotCommand {
         let (collection_id, name) = (self.books.id, name.to_owned());
         SnapshotCommand::Create(CreateSnapshot { collection_id, name, description: String::new(), protection_ms })
     }
 
-    fn take(&mut self, name: &str) {
-        self.run(self.creation(name, 0));
-        self.tend(START_MS);
+    fn take_snapshot(&mut self, name: &str) {
+        self.run(self.create_command(name, 0));
+        self.run_due_steps(START_MS);
     }
 
-    fn removal(&self, name: &str) -> SnapshotCommand {
+    fn drop_command(&self, name: &str) -> SnapshotCommand {
         SnapshotCommand::Drop { collection_id: self.books.id, name: name.into() }
     }
 
     /// Executes the leader's steps until none is due.
-    fn tend(&mut self, at_ms: u64) {
+    fn run_due_steps(&mut self, at_ms: u64) {
         while let [id] = self.snapshots().due(at_ms, 1).unwrap()[..] {
-            let reply = self.run_at(at_ms, Command::CollectionSnapshot(SnapshotCommand::Tend { id }));
+            let reply = self.run_at(at_ms, Command::CollectionSnapshot(SnapshotCommand::Advance { id }));
             assert_eq!(reply, Reply::CollectionSnapshot(SnapshotReply::Done));
         }
     }
@@ -145,40 +145,40 @@ impl Shelf {
     }
 
     /// Returns the segments that any snapshot holds.
-    fn held(&self) -> Vec<i64> {
-        (0..100).filter(|id| self.snapshots().holds(*id).unwrap()).collect()
+    fn retained_segments(&self) -> Vec<i64> {
+        (0..100).filter(|id| self.snapshots().is_held(*id).unwrap()).collect()
     }
 
     /// Counts the rows of all tables of snapshots and restores.
-    fn own_rows(&self) -> usize {
+    fn snapshot_row_count(&self) -> usize {
         (SNAPSHOTS.tag()..=DUE.tag()).map(|tag| self.world.count(tag)).sum()
     }
 }
 
-impl Drop for Shelf {
+impl Drop for Fixture {
     fn drop(&mut self) {
-        SCALED_TO.set(None);
+        LIMIT_OVERRIDE.set(None);
     }
 }
 
 #[test]
-fn the_checks_notice_rows_that_a_snapshot_or_a_segment_promises_in_vain() {
-    let mut shelf = Shelf::new();
-    shelf.put(store::Segment { files_revision: 1, ..shelf.sorted(1) });
+fn the_checks_detect_dangling_snapshot_and_segment_references() {
+    let mut fixture = Fixture::new();
+    fixture.put(store::Segment { files_revision: 1, ..fixture.sorted(1) });
     let create = CreateSnapshot {
-        collection_id: shelf.books.id,
+        collection_id: fixture.books.id,
         name: "s".into(),
         description: String::new(),
         protection_ms: 0,
     };
-    shelf.world.run(Command::CollectionSnapshot(SnapshotCommand::Create(create)));
-    shelf.edit(|txn| {
-        let members = &crate::state::collection_snapshot::MEMBERS;
+    fixture.world.run(Command::CollectionSnapshot(SnapshotCommand::Create(create)));
+    fixture.edit(|txn| {
+        let members = &crate::state::collection_snapshot::SNAPSHOT_SEGMENTS;
         let (key, mut member) = members.page(txn, &(), None, 1).unwrap().remove(0);
         member.segment.as_mut().unwrap().rows -= 1;
         members.put(txn, &key, &member);
         crate::state::tables::SEGMENT_FILES.delete(txn, &1);
     });
-    let findings = check::run(&shelf.world.tables, &|| false).unwrap().findings;
+    let findings = check::run(&fixture.world.tables, &|| false).unwrap().findings;
     assert_eq!(Vec::from_iter(findings.iter().map(|finding| finding.table)), ["collection snapshot", "segment"]);
 }

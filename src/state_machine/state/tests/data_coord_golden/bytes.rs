@@ -1,4 +1,4 @@
-//! The released bytes. Lines are only ever added.
+//! The golden bytes of released versions. Lines are only ever added.
 
 pub const SEGMENT_ENTRIES: &[(&str, &str)] = &[
     ("alloc_segment", "01140002040601760801"),

@@ -1,17 +1,17 @@
-//! An example of each command, in the order of the variants. Of two flags, each is set alone in some example.
+//! An example of each command, in variant order. Each flag is set alone in some example, to detect swapped flags.
 
 use crate::state::garbage::*;
 use crate::state::import::*;
 use crate::state::segment::*;
 use crate::state::task::*;
 
-fn position() -> Position {
-    Position { message_id: vec![21], group: "g".into(), timestamp: 22, wal: 23 }
+fn position() -> WalPosition {
+    WalPosition { message_id: vec![21], group: "g".into(), timestamp: 22, wal: 23 }
 }
 
 fn save(flags: [bool; 3]) -> SegmentCommand {
     let [flushed, dropped, unsorted] = flags;
-    let change = |kept| vec![GroupChange { kept, added: vec![20] }];
+    let change = |kept| vec![BinlogGroupChange { kept, added: vec![20] }];
     let files =
         FilesChange { base: 7, binlogs: change(8), statslogs: change(9), deltalogs: change(10), bm25_logs: change(11) };
     SegmentCommand::Save(Box::new(SaveSegment {
@@ -26,13 +26,13 @@ fn save(flags: [bool; 3]) -> SegmentCommand {
         dropped,
         unsorted,
         files,
-        saved: Some(position()),
-        begins: vec![(12, position())],
+        checkpoint: Some(position()),
+        start_positions: vec![(12, position())],
         manifest_path: "m".into(),
     }))
 }
 
-pub fn of_segments() -> Vec<SegmentCommand> {
+pub fn segment_commands() -> Vec<SegmentCommand> {
     let alloc = AllocSegment {
         segment_id: 1,
         collection_id: 2,
@@ -47,7 +47,7 @@ pub fn of_segments() -> Vec<SegmentCommand> {
         save([false, true, false]),
         SegmentCommand::Checkpoints(SaveCheckpoints { node: 1, positions: vec![("v".into(), position())] }),
         SegmentCommand::DropChannel { vchannel: "v".into() },
-        SegmentCommand::SetState(SetState { segments: vec![1], state: 2 }),
+        SegmentCommand::SetState(SetSegmentState { segments: vec![1], state: 2 }),
         SegmentCommand::SweepPartition { collection_id: 1, partition_id: 2 },
         SegmentCommand::SweepChannel { vchannel: "v".into() },
         SegmentCommand::AllocWithDetails(
@@ -77,8 +77,8 @@ pub fn outputs() -> Vec<TaskOutput> {
     ]
 }
 
-pub fn of_tasks() -> Vec<TaskCommand> {
-    let order = OrderCompaction {
+pub fn task_commands() -> Vec<TaskCommand> {
+    let order = CompactionSpec {
         kind: 2,
         collection_id: 3,
         partition_id: 4,
@@ -88,13 +88,13 @@ pub fn of_tasks() -> Vec<TaskCommand> {
         request: 7,
     };
     vec![
-        TaskCommand::Assign(AssignTask { id: 1, node: 2, node_revision: 3, logs: 4 }),
-        TaskCommand::Finish(FinishTask { id: 1, attempt: 2, made: TaskOutput::Sorted(sorted()) }),
+        TaskCommand::Assign(AssignTask { id: 1, node: 2, node_revision: 3, log_id_count: 4 }),
+        TaskCommand::Finish(FinishTask { id: 1, attempt: 2, output: TaskOutput::Sorted(sorted()) }),
         TaskCommand::Fail { id: 1, attempt: 2, reason: "r".into() },
         TaskCommand::Start { collection_id: 1, index_id: 2 },
         TaskCommand::Compact(vec![order.clone()]),
-        TaskCommand::BeginCompaction { collection_id: 1, orders: vec![order] },
-        TaskCommand::GiveUp { id: 1, attempt: 2 },
+        TaskCommand::BeginCompaction { collection_id: 1, plans: vec![order] },
+        TaskCommand::Abandon { id: 1, attempt: 2 },
         TaskCommand::FailAttempt(FailAttempt { id: 1, attempt: 2, reason: "r".into(), is_final: true }),
         TaskCommand::Statistics { segments: vec![1] },
         TaskCommand::EndClustering(EndClustering {
@@ -123,7 +123,7 @@ pub fn of_tasks() -> Vec<TaskCommand> {
     ]
 }
 
-pub fn of_imports() -> Vec<ImportCommand> {
+pub fn import_commands() -> Vec<ImportCommand> {
     let written = WrittenSegment { id: 4, rows: 5, manifest_path: "m".into(), files: vec![6] };
     let submit = SubmitImport {
         collection_id: 1,
@@ -135,7 +135,7 @@ pub fn of_imports() -> Vec<ImportCommand> {
         timeout_ms: 5,
     };
     vec![
-        ImportCommand::Forget { job: 1 },
+        ImportCommand::Purge { job: 1 },
         ImportCommand::Submit(Box::new(submit.clone())),
         ImportCommand::Assign(AssignImport { job: 1, task: 2, node: 3, node_revision: 4 }),
         ImportCommand::Scan { job: 1, task: 2, attempt: 3, files: vec![4] },
@@ -153,8 +153,8 @@ pub fn of_imports() -> Vec<ImportCommand> {
     ]
 }
 
-pub fn of_garbage() -> Vec<GarbageCommand> {
-    let progress = Progress {
+pub fn gc_commands() -> Vec<GarbageCommand> {
+    let progress = GcProgress {
         files: 11,
         bytes: 12,
         failed_files: 13,
@@ -166,15 +166,15 @@ pub fn of_garbage() -> Vec<GarbageCommand> {
     vec![
         GarbageCommand::Resume { collection_id: 1, ticket: "t".into() },
         GarbageCommand::Pause { collection_id: 1, ticket: "t".into(), for_ms: 3 },
-        GarbageCommand::Ask { dry: true },
+        GarbageCommand::Request { dry: true },
         GarbageCommand::Hold { reason: "r".into() },
         GarbageCommand::Release,
-        GarbageCommand::Begin(Schedule { interval_ms: 1, scan_interval_ms: 2 }),
-        GarbageCommand::Step(Step { run: 1, progress: progress.clone(), collections: vec![2] }),
+        GarbageCommand::Begin(GcSchedule { interval_ms: 1, scan_interval_ms: 2 }),
+        GarbageCommand::Step(GcStep { run: 1, progress: progress.clone(), collections: vec![2] }),
         GarbageCommand::End { run: 1, progress },
-        GarbageCommand::Discard(Discard { segments: vec![1], indexes: vec![(2, 3)], drop_tolerance_ms: 5 }),
-        GarbageCommand::Forget(Forget { segments: vec![1], indexes: vec![(2, 3)], vchannels: vec!["v".into()] }),
-        GarbageCommand::Found(Findings {
+        GarbageCommand::Discard(DiscardRecords { segments: vec![1], indexes: vec![(2, 3)], drop_tolerance_ms: 5 }),
+        GarbageCommand::Purge(PurgeRecords { segments: vec![1], indexes: vec![(2, 3)], vchannels: vec!["v".into()] }),
+        GarbageCommand::RecordFindings(ScanFindings {
             run: 1,
             missing_files: 3,
             incomplete_collections: vec!["c".into()],

@@ -11,9 +11,9 @@ use crate::state::testing::entry;
 use crate::state::tests::golden::check;
 use crate::state::*;
 
-/// Checks that the examples are all variants of their enum, in order. So a new variant fails until it has an example.
+/// Checks that the examples cover all variants of their enum in order, so a new variant fails until it has an example.
 #[track_caller]
-fn complete<T: serde::Serialize + DeserializeOwned>(examples: Vec<T>) -> Vec<T> {
+fn assert_exhaustive<T: serde::Serialize + DeserializeOwned>(examples: Vec<T>) -> Vec<T> {
     let mut variants: Vec<u8> = examples.iter().map(|example| codec::encode(example).unwrap()[1]).collect();
     variants.dedup();
     let count = u8::try_from(variants.len()).unwrap();
@@ -25,58 +25,64 @@ fn complete<T: serde::Serialize + DeserializeOwned>(examples: Vec<T>) -> Vec<T> 
 }
 
 fn check_entries(commands: impl IntoIterator<Item = Command>, golden: &[(&str, &str)]) {
-    let mut found = Vec::new();
+    let mut actual = Vec::new();
     for command in commands {
         let entry = entry(1, None, command);
         let bytes = entry.encode().unwrap();
         assert_eq!(Entry::decode(&bytes).unwrap(), entry);
         // The fields before the command are pinned in `golden`.
-        found.push((entry.command.name(), codec::encode(&entry.command).unwrap()));
+        actual.push((entry.command.name(), codec::encode(&entry.command).unwrap()));
     }
-    check(&found, golden);
+    check(&actual, golden);
 }
 
 #[test]
 fn segment_entries() {
-    check_entries(complete(commands::of_segments()).into_iter().map(Command::Segment), bytes::SEGMENT_ENTRIES);
+    check_entries(
+        assert_exhaustive(commands::segment_commands()).into_iter().map(Command::Segment),
+        bytes::SEGMENT_ENTRIES,
+    );
 }
 
 #[test]
 fn task_entries() {
-    check_entries(complete(commands::of_tasks()).into_iter().map(Command::Task), bytes::TASK_ENTRIES);
+    check_entries(assert_exhaustive(commands::task_commands()).into_iter().map(Command::Task), bytes::TASK_ENTRIES);
 }
 
 #[test]
 fn task_outputs() {
-    let outputs = complete(commands::outputs());
-    let found: Vec<_> = outputs.iter().map(|output| ("output", codec::encode(output).unwrap())).collect();
-    check(&found, bytes::TASK_OUTPUTS);
+    let outputs = assert_exhaustive(commands::outputs());
+    let actual: Vec<_> = outputs.iter().map(|output| ("output", codec::encode(output).unwrap())).collect();
+    check(&actual, bytes::TASK_OUTPUTS);
 }
 
 #[test]
 fn import_entries() {
-    check_entries(complete(commands::of_imports()).into_iter().map(Command::Import), bytes::IMPORT_ENTRIES);
+    check_entries(
+        assert_exhaustive(commands::import_commands()).into_iter().map(Command::Import),
+        bytes::IMPORT_ENTRIES,
+    );
 }
 
 #[test]
 fn garbage_entries() {
-    check_entries(complete(commands::of_garbage()).into_iter().map(Command::Garbage), bytes::GARBAGE_ENTRIES);
+    check_entries(assert_exhaustive(commands::gc_commands()).into_iter().map(Command::Garbage), bytes::GARBAGE_ENTRIES);
 }
 
 #[test]
 fn replies() {
-    let segments = complete(vec![SegmentReply::Done, SegmentReply::Conflict, SegmentReply::More]);
-    let tasks = complete(vec![
+    let segments = assert_exhaustive(vec![SegmentReply::Done, SegmentReply::Conflict, SegmentReply::More]);
+    let tasks = assert_exhaustive(vec![
         TaskReply::Assigned { attempt: 1 },
         TaskReply::Gone,
         TaskReply::Done,
         TaskReply::Started { more: true },
-        TaskReply::Ordered { tasks: vec![1] },
+        TaskReply::Planned { tasks: vec![1] },
         TaskReply::Begun { id: 1, tasks: vec![2] },
         TaskReply::Held,
         TaskReply::Outdated,
     ]);
-    let imports = complete(vec![
+    let imports = assert_exhaustive(vec![
         ImportReply::Done,
         ImportReply::Submitted { job: 1 },
         ImportReply::Assigned { attempt: 1 },
@@ -84,13 +90,13 @@ fn replies() {
         ImportReply::More,
         ImportReply::NotReady,
     ]);
-    let garbage = complete(vec![
+    let garbage = assert_exhaustive(vec![
         GarbageReply::Done,
-        GarbageReply::Asked { run: 1 },
+        GarbageReply::Requested { run: 1 },
         GarbageReply::Begun { run: Some(1) },
-        GarbageReply::Go,
+        GarbageReply::Proceed,
         GarbageReply::Paused,
-        GarbageReply::Over,
+        GarbageReply::Stop,
         GarbageReply::Discarded { segments: 1, indexes: 2 },
     ]);
     let mut replies = Vec::new();
@@ -99,14 +105,14 @@ fn replies() {
     replies.extend(imports.into_iter().map(|reply| ("import", Reply::Import(reply))));
     replies.extend(garbage.into_iter().map(|reply| ("garbage", Reply::Garbage(reply))));
     replies.push(("serving", Reply::Serving(ServingReply::Recorded { changed: true })));
-    let found: Vec<_> = replies.into_iter().map(|(name, reply)| (name, reply.encode().unwrap())).collect();
-    check(&found, bytes::REPLIES);
+    let actual: Vec<_> = replies.into_iter().map(|(name, reply)| (name, reply.encode().unwrap())).collect();
+    check(&actual, bytes::REPLIES);
 }
 
 #[test]
 fn keys() {
     let name = || "v".to_owned();
-    let found = [
+    let actual = [
         ("serving", tables::SERVINGS.key(&1)),
         ("resource group", tables::RESOURCE_GROUPS.key(&name())),
         ("balance", tables::BALANCE.key(&())),
@@ -122,7 +128,7 @@ fn keys() {
         ("work queue", tables::TASK_QUEUE.key(&(1, 2))),
         ("segment's work", tables::SEGMENT_TASKS.key(&(1, 2, 3))),
         ("segment's index", tables::SEGMENT_INDEXES.key(&(1, 2))),
-        ("index start", tables::INDEX_STARTS.key(&(1, 2))),
+        ("index start", tables::INDEX_BACKFILLS.key(&(1, 2))),
         ("task rules", tables::TASK_RULES.key(&())),
         ("index totals", tables::INDEX_TOTALS.key(&(1, 2))),
         ("flushed totals", tables::FLUSHED_TOTALS.key(&1)),
@@ -144,5 +150,5 @@ fn keys() {
         ("collection's discarded segment", garbage::COLLECTION_DISCARDED.key(&(1, 2, 3))),
         ("discarded index", garbage::DISCARDED_INDEXES.key(&(1, 2))),
     ];
-    check(&found, bytes::KEYS);
+    check(&actual, bytes::KEYS);
 }

@@ -9,18 +9,18 @@ use crate::state::tests::golden::check;
 #[test]
 fn entries() {
     let Command::Load(LoadCommand::Partitions(partitions)) = load_partitions(100, &[101], 1) else { panic!("no load") };
-    let give_up = GiveUpLoad { collection_id: 100, load_ts: 1, partitions: vec![101], reason: "r".into() };
+    let give_up = AbortLoad { collection_id: 100, load_ts: 1, partitions: vec![101], reason: "r".into() };
     let found: Vec<_> = [
-        ("create index", create(index_of(100, 101, "i"))),
+        ("create index", create(index_command(100, 101, "i"))),
         ("alter index", alter_index(100, 102, &[("k", "v")], &["d"])),
         ("drop index", drop_index(100, "i")),
-        ("load collection", load(load_of(100))),
+        ("load collection", load(load_command(100))),
         ("load partitions", load_partitions(100, &[101], 1)),
         ("release collection", release(100)),
         ("release partitions", release_partitions(100, &[101])),
-        ("numbered collection", Command::Load(LoadCommand::NumberedCollection(load_of(100)))),
+        ("numbered collection", Command::Load(LoadCommand::NumberedCollection(load_command(100)))),
         ("numbered partitions", Command::Load(LoadCommand::NumberedPartitions(partitions))),
-        ("give up load", Command::Load(LoadCommand::GiveUp(give_up))),
+        ("give up load", Command::Load(LoadCommand::Abort(give_up))),
     ]
     .into_iter()
     .map(|(name, command)| (name, entry(1, None, command).encode().unwrap()))

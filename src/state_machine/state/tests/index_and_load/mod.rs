@@ -4,7 +4,7 @@ mod examples;
 mod golden;
 mod model;
 mod model_test;
-mod restraints;
+mod restrictions;
 
 use crate::state::testing::*;
 use crate::state::*;
@@ -43,7 +43,7 @@ fn load(load: LoadCollection) -> Command {
 }
 
 fn load_partitions(collection_id: i64, partitions: &[i64], replicas: usize) -> Command {
-    let LoadCollection { fields, ts, .. } = load_of(collection_id);
+    let LoadCollection { fields, ts, .. } = load_command(collection_id);
     let (partitions, replicas) = (partitions.to_vec(), vec!["g".to_owned(); replicas]);
     Command::Load(LoadCommand::Partitions(LoadPartitions { collection_id, partitions, replicas, fields, ts }))
 }

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Rejections are compared by their code.
-pub type Answer<T> = Result<T, i32>;
+pub type LoadModelResult<T> = Result<T, i32>;
 
 #[derive(Clone, Debug, Default)]
-pub struct Collection {
+pub struct LoadModel {
     pub partitions: BTreeMap<String, i64>,
     /// Field and metric, by name.
     pub indexes: BTreeMap<String, (i64, String)>,
@@ -24,9 +24,9 @@ pub struct Load {
 
 pub const VECTOR: i64 = 101;
 
-impl Collection {
+impl LoadModel {
     /// Returns whether the index is new.
-    pub fn create_index(&mut self, field: i64, name: &str, metric: &str) -> Answer<bool> {
+    pub fn create_index(&mut self, field: i64, name: &str, metric: &str) -> LoadModelResult<bool> {
         let of_field = self.indexes.iter().find(|(_, (of, _))| *of == field).map(|(name, _)| name.clone());
         let name = match (name, &of_field) {
             ("", Some(present)) => present.clone(),
@@ -44,7 +44,7 @@ impl Collection {
     }
 
     /// Returns whether the index existed.
-    pub fn drop_index(&mut self, name: &str) -> Answer<bool> {
+    pub fn drop_index(&mut self, name: &str) -> LoadModelResult<bool> {
         let named: Vec<String> = self.indexes.keys().filter(|key| name.is_empty() || *key == name).cloned().collect();
         if self.load.is_some() && named.iter().any(|name| self.indexes[name].0 == VECTOR) {
             return Err(1100);
@@ -59,7 +59,7 @@ impl Collection {
         }
     }
 
-    fn loadable(&self, fields: &BTreeSet<i64>) -> Answer<()> {
+    fn check_loadable(&self, fields: &BTreeSet<i64>) -> LoadModelResult<()> {
         if self.indexes.is_empty() {
             return Err(700);
         }
@@ -68,8 +68,8 @@ impl Collection {
     }
 
     /// Returns whether anything changed.
-    pub fn load(&mut self, replicas: usize, fields: BTreeSet<i64>) -> Answer<bool> {
-        self.loadable(&fields)?;
+    pub fn load(&mut self, replicas: usize, fields: BTreeSet<i64>) -> LoadModelResult<bool> {
+        self.check_loadable(&fields)?;
         let partitions = self.partitions.values().copied().collect();
         let new = Some(Load { whole: true, partitions, replicas, fields });
         let changed = self.load != new;
@@ -77,14 +77,19 @@ impl Collection {
         Ok(changed)
     }
 
-    pub fn load_partitions(&mut self, ids: &BTreeSet<i64>, replicas: usize, fields: BTreeSet<i64>) -> Answer<bool> {
+    pub fn load_partitions(
+        &mut self,
+        ids: &BTreeSet<i64>,
+        replicas: usize,
+        fields: BTreeSet<i64>,
+    ) -> LoadModelResult<bool> {
         if ids.is_empty() {
             return Err(1100);
         }
         if self.load.as_ref().is_some_and(|load| load.replicas != replicas) {
             return Err(1100);
         }
-        self.loadable(&fields)?;
+        self.check_loadable(&fields)?;
         let old = self.load.clone();
         let (whole, mut partitions) =
             old.as_ref().map_or((false, BTreeSet::new()), |l| (l.whole, l.partitions.clone()));
@@ -93,7 +98,7 @@ impl Collection {
         Ok(self.load != old)
     }
 
-    pub fn release_partitions(&mut self, ids: &BTreeSet<i64>) -> Answer<bool> {
+    pub fn release_partitions(&mut self, ids: &BTreeSet<i64>) -> LoadModelResult<bool> {
         if ids.is_empty() {
             return Err(1100);
         }
@@ -114,7 +119,7 @@ impl Collection {
         }
     }
 
-    pub fn drop_partition(&mut self, name: &str) -> Answer<()> {
+    pub fn drop_partition(&mut self, name: &str) -> LoadModelResult<()> {
         let Some(id) = self.partitions.get(name) else { return Ok(()) };
         if self.load.as_ref().is_some_and(|load| load.partitions.contains(id)) {
             return Err(1100);

@@ -1,4 +1,4 @@
-//! Examples of the etcd key space, with the replies of a real etcd 3.4.
+//! Tests of the etcd key space against the responses of a real etcd 3.4.
 
 use std::ops::ControlFlow;
 
@@ -14,16 +14,16 @@ fn revisions_and_versions_count_as_in_etcd() {
     let mut world = World::default();
     assert_eq!(revisions(&world.tables).unwrap(), Revisions { current: 1, compacted: 0 });
     assert_eq!((world.put("a", "1"), world.put("b", "1"), world.put("a", "2")), (2, 3, 4));
-    assert_eq!(show(&world.range(&all()).unwrap().kvs), "a=2@2-4v2 b=1@3-3v1");
+    assert_eq!(format_kvs(&world.range(&all()).unwrap().kvs), "a=2@2-4v2 b=1@3-3v1");
     let deleted = world.delete("a", "");
     assert_eq!((deleted.deleted, deleted.header.unwrap().revision), (1, 5));
-    assert_eq!(show(&deleted.prev_kvs), "a=2@2-4v2");
+    assert_eq!(format_kvs(&deleted.prev_kvs), "a=2@2-4v2");
     // Without a key to delete, the revision stays.
     let deleted = world.delete("a", "");
     assert_eq!((deleted.deleted, deleted.header.unwrap().revision), (0, 5));
     assert_eq!(world.put("a", "3"), 6);
-    assert_eq!(show(&world.range(&all()).unwrap().kvs), "a=3@6-6v1 b=1@3-3v1");
-    let at = |revision| show(&world.range(&api::RangeRequest { revision, ..all() }).unwrap().kvs);
+    assert_eq!(format_kvs(&world.range(&all()).unwrap().kvs), "a=3@6-6v1 b=1@3-3v1");
+    let at = |revision| format_kvs(&world.range(&api::RangeRequest { revision, ..all() }).unwrap().kvs);
     assert_eq!(at(1), "");
     assert_eq!(at(2), "a=1@2-2v1");
     assert_eq!(at(4), "a=2@2-4v2 b=1@3-3v1");
@@ -39,7 +39,7 @@ fn a_transaction_has_one_revision_and_reads_its_own_writes() {
         success: vec![range_op(all()), put_op("b", "2"), range_op(all()), delete_op("a", ""), range_op(all())],
         failure: vec![],
     };
-    assert!(!reads_only(&txn));
+    assert!(!is_read_only(&txn));
     let response = world.txn(&txn).unwrap();
     assert_eq!(response.header.unwrap().revision, 3);
     let ranges: Vec<_> = response
@@ -47,7 +47,7 @@ fn a_transaction_has_one_revision_and_reads_its_own_writes() {
         .into_iter()
         .filter_map(|op| match op.response.unwrap() {
             api::response_op::Response::ResponseRange(range) => {
-                Some((range.header.unwrap().revision, show(&range.kvs)))
+                Some((range.header.unwrap().revision, format_kvs(&range.kvs)))
             }
             _ => None,
         })
@@ -56,7 +56,7 @@ fn a_transaction_has_one_revision_and_reads_its_own_writes() {
     assert_eq!(ranges, expected.map(|(revision, rows)| (revision, rows.to_owned())));
     // A nested transaction without a change does not change the revision.
     let nested = api::TxnRequest { success: vec![txn_op(api::TxnRequest::default())], ..Default::default() };
-    assert!(reads_only(&nested));
+    assert!(is_read_only(&nested));
     let empty = api::TxnRequest { success: vec![delete_op("x", ""), txn_op(nested)], ..Default::default() };
     let response = world.txn(&empty).unwrap();
     assert_eq!(response.header.unwrap().revision, 3);
@@ -85,7 +85,7 @@ fn keys_are_deleted_with_their_lease() {
     assert_eq!(world.keyspace(expire(9)).0, Ok(KeyspaceReply::LeasesExpired { remaining: 0 }));
     assert_eq!(leases(&world.tables, None, 9).unwrap().len(), 1);
     assert_eq!(world.keyspace(expire(1)).0, Ok(KeyspaceReply::LeasesExpired { remaining: 0 }));
-    assert_eq!(show(&world.range(&all()).unwrap().kvs), "c=@4-7v2");
+    assert_eq!(format_kvs(&world.range(&all()).unwrap().kvs), "c=@4-7v2");
     assert_eq!(leases(&world.tables, None, 9).unwrap(), []);
     assert_eq!(revisions(&world.tables).unwrap().current, 9);
 }
@@ -120,7 +120,7 @@ fn compaction_leaves_the_newest_version_of_each_key() {
     assert_eq!(world.tables.len(Space::VERSIONS), 3);
     assert_eq!(world.range(&api::RangeRequest { revision: 6, ..all() }), Err(KeyspaceError::Compacted));
     let then = world.range(&api::RangeRequest { revision: 7, ..all() }).unwrap();
-    assert_eq!(show(&then.kvs), "a=2@2-4v2");
+    assert_eq!(format_kvs(&then.kvs), "a=2@2-4v2");
     world.keyspace(compact(8)).0.unwrap();
     world.sweep();
     assert_eq!(history(&world), [8]);

@@ -6,7 +6,7 @@ use crate::state::keyspace::*;
 use crate::state::testing::*;
 
 fn hashes(world: &World, revisions: std::ops::RangeInclusive<i64>) -> Vec<Result<u32, KeyspaceError>> {
-    revisions.map(|revision| hash(&world.tables, revision).map(|found| found.hash).map_err(refusal)).collect()
+    revisions.map(|revision| hash(&world.tables, revision).map(|found| found.hash).map_err(keyspace_error)).collect()
 }
 
 fn compact(world: &mut World, revision: i64) {
@@ -17,7 +17,7 @@ fn compact(world: &mut World, revision: i64) {
 fn hashes_are_those_of_a_real_etcd() {
     use KeyspaceError::{Compacted, FutureRevision};
     let mut world = World::default();
-    let empty = HashedKeys { hash: 1084519789, current_revision: 1, compact_revision: -1 };
+    let empty = KeyspaceHash { hash: 1084519789, current_revision: 1, compact_revision: -1 };
     assert_eq!(hash(&world.tables, 0).unwrap(), empty);
     for (key, value) in [("a", "1"), ("b", "1"), ("a", "2"), ("c", "1")] {
         world.put(key, value);

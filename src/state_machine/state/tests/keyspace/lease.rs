@@ -3,7 +3,7 @@
 use super::support::*;
 use crate::pb::etcd::api;
 use crate::state::keyspace::*;
-use crate::state::limits::{EXPIRE_KEYS, MAX_CHANGED_KEYS, MAX_LEASE_TTL_S, MAX_NAMED_LEASES};
+use crate::state::limits::{MAX_CHANGED_KEYS, MAX_EXPIRED_KEYS, MAX_LEASE_BATCH, MAX_LEASE_TTL_S};
 use crate::state::testing::*;
 use crate::state::*;
 
@@ -11,7 +11,7 @@ fn grant(world: &mut World, id: i64) {
     world.keyspace(KeyspaceCommand::GrantLease { id, ttl_s: 10 }).0.unwrap();
 }
 
-fn join(world: &mut World, key: &str, lease: i64) -> Result<api::PutResponse, KeyspaceError> {
+fn attach(world: &mut World, key: &str, lease: i64) -> Result<api::PutResponse, KeyspaceError> {
     world.put_request(api::PutRequest { key: key.into(), lease, ..Default::default() })
 }
 
@@ -39,7 +39,7 @@ fn a_lease_with_many_keys_expires_in_steps_and_accepts_no_new_keys() {
         grant(&mut world, id);
     }
     fill(&mut world, 1, 10);
-    fill(&mut world, 2, EXPIRE_KEYS);
+    fill(&mut world, 2, MAX_EXPIRED_KEYS);
     fill(&mut world, 3, 1);
     let before = revisions(&world.tables).unwrap().current;
     let all = [(1, 1), (2, 2), (3, 3)];
@@ -49,12 +49,12 @@ fn a_lease_with_many_keys_expires_in_steps_and_accepts_no_new_keys() {
     assert_eq!(events.iter().filter(|event| matches!(event, Event::LeaseEnded { id: 1 })).count(), 1);
     assert_eq!(revisions(&world.tables).unwrap().current, before + 2);
     assert_eq!(lease_keys(&world.tables, 2, None, 99).unwrap().len(), 10);
-    assert_eq!(join(&mut world, "x", 2), Err(KeyspaceError::LeaseNotFound));
-    assert_eq!(join(&mut world, "x", 3), Err(KeyspaceError::LeaseNotFound));
+    assert_eq!(attach(&mut world, "x", 2), Err(KeyspaceError::LeaseNotFound));
+    assert_eq!(attach(&mut world, "x", 3), Err(KeyspaceError::LeaseNotFound));
     let again = KeyspaceCommand::GrantLease { id: 2, ttl_s: 10 };
     assert_eq!(world.keyspace(again).0, Err(KeyspaceError::LeaseExists));
     // A key may still be detached from the lease.
-    join(&mut world, "2/0004095", 0).unwrap();
+    attach(&mut world, "2/0004095", 0).unwrap();
     let (remaining, events) = expire(&mut world, &all);
     assert_eq!((remaining, events.len()), (0, 4));
     assert_eq!(leases(&world.tables, None, 9).unwrap(), []);
@@ -71,7 +71,7 @@ fn an_outdated_generation_expires_nothing() {
     grant(&mut world, 7);
     world.keyspace(KeyspaceCommand::RevokeLease { id: 7 }).0.unwrap();
     grant(&mut world, 7);
-    join(&mut world, "k", 7).unwrap();
+    attach(&mut world, "k", 7).unwrap();
     assert_eq!(expire(&mut world, &[(7, 1)]), (0, vec![]));
     let note = |generation, left| KeyspaceCommand::CheckpointLeases { leases: vec![(7, generation, left)] };
     let left = |world: &World| lease(&world.tables, 7).unwrap().unwrap().remaining_ttl_s;
@@ -93,7 +93,7 @@ fn a_revocation_is_all_or_nothing() {
     let before = revisions(&world.tables).unwrap();
     assert_eq!(world.keyspace(revoke.clone()), (Err(KeyspaceError::TooManyKeys), vec![]));
     assert_eq!(revisions(&world.tables).unwrap(), before);
-    join(&mut world, "1/0000000", 0).unwrap();
+    attach(&mut world, "1/0000000", 0).unwrap();
     let (reply, events) = world.keyspace(revoke);
     assert_eq!(reply, Ok(KeyspaceReply::LeaseRevoked { revision: before.current + 2 }));
     assert!(matches!(&events[0], Event::KeysChanged(changed) if changed.events.is_none()));
@@ -107,8 +107,8 @@ fn invalid_numbers_are_rejected() {
         let grant = KeyspaceCommand::GrantLease { id, ttl_s };
         assert_eq!(world.keyspace(grant).0, Err(KeyspaceError::Malformed));
     }
-    let leases = vec![(1, 1); MAX_NAMED_LEASES + 1];
+    let leases = vec![(1, 1); MAX_LEASE_BATCH + 1];
     assert_eq!(world.keyspace(KeyspaceCommand::ExpireLeases { leases }).0, Err(KeyspaceError::Malformed));
-    let leases = vec![(1, 1, 1); MAX_NAMED_LEASES + 1];
+    let leases = vec![(1, 1, 1); MAX_LEASE_BATCH + 1];
     assert_eq!(world.keyspace(KeyspaceCommand::CheckpointLeases { leases }).0, Err(KeyspaceError::Malformed));
 }

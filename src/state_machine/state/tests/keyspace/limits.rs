@@ -8,8 +8,8 @@ use super::support::*;
 use crate::pb::etcd::api;
 use crate::state::keyspace::*;
 use crate::state::limits::{
-    MAX_CHANGED_KEYS, MAX_COPIED_BYTES, MAX_EVENT_BYTES, MAX_KEPT_REPLY_BYTES, MAX_KEYSPACE_REPLY_BYTES, MAX_TXN_DEPTH,
-    MAX_TXN_OPS, RECLAIM_ROWS,
+    MAX_CHANGED_KEYS, MAX_COPIED_BYTES, MAX_EVENT_BYTES, MAX_KEYSPACE_REPLY_BYTES, MAX_STORED_REPLY_BYTES,
+    MAX_TXN_DEPTH, MAX_TXN_OPS, RECLAIM_ROWS,
 };
 use crate::state::testing::*;
 use crate::state::*;
@@ -21,7 +21,7 @@ fn large_put(key: &str, bytes: usize) -> api::PutRequest {
 #[test]
 fn a_long_reply_is_returned_once() {
     let mut world = World::default();
-    world.put_request(large_put("k", MAX_KEPT_REPLY_BYTES + 1)).unwrap();
+    world.put_request(large_put("k", MAX_STORED_REPLY_BYTES + 1)).unwrap();
     let put = entry(START_MS, Some(request(0)), Command::Keyspace(put_command(&large_put("k", 1))));
     let (first, _) = world.apply(&put);
     assert!(matches!(Reply::decode(&first).unwrap(), Reply::Keyspace(KeyspaceReply::Done(_))));

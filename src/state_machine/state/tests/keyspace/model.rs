@@ -11,12 +11,12 @@ use crate::pb::etcd::kv::{Event, KeyValue};
 use crate::state::keyspace::KeyspaceError;
 
 pub type Keys = BTreeMap<Vec<u8>, KeyValue>;
-pub type Answer<T> = Result<T, KeyspaceError>;
+pub type KvModelResult<T> = Result<T, KeyspaceError>;
 
 #[derive(Clone)]
-pub struct Model {
+pub struct KvModel {
     /// The keys at each revision. Revision 0 is never read.
-    pub at: Vec<Keys>,
+    pub snapshots: Vec<Keys>,
     /// The events of each revision.
     pub changes: Vec<Vec<Event>>,
     pub compacted: i64,
@@ -25,20 +25,20 @@ pub struct Model {
     pub generation: u64,
 }
 
-impl Default for Model {
+impl Default for KvModel {
     fn default() -> Self {
         let (at, changes) = (vec![Keys::new(); 2], vec![Vec::new(); 2]);
-        Model { at, changes, compacted: 0, leases: BTreeMap::new(), generation: 0 }
+        KvModel { snapshots: at, changes, compacted: 0, leases: BTreeMap::new(), generation: 0 }
     }
 }
 
 /// A transaction that is being executed.
-struct Draft {
+struct PendingTxn {
     now: Keys,
     events: Vec<Event>,
 }
 
-pub fn within(key: &[u8], from: &[u8], end: &[u8]) -> bool {
+pub fn in_range(key: &[u8], from: &[u8], end: &[u8]) -> bool {
     match end {
         [] => key == from,
         [0] => key >= from,
@@ -46,57 +46,57 @@ pub fn within(key: &[u8], from: &[u8], end: &[u8]) -> bool {
     }
 }
 
-fn head(revision: i64) -> Option<ResponseHeader> {
+fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..Default::default() })
 }
 
-impl Model {
+impl KvModel {
     pub fn current(&self) -> i64 {
-        self.at.len() as i64 - 1
+        self.snapshots.len() as i64 - 1
     }
 
-    pub fn now(&self) -> &Keys {
-        self.at.last().unwrap()
+    pub fn latest(&self) -> &Keys {
+        self.snapshots.last().unwrap()
     }
 
-    fn draft(&self) -> Draft {
-        Draft { now: self.now().clone(), events: Vec::new() }
+    fn draft(&self) -> PendingTxn {
+        PendingTxn { now: self.latest().clone(), events: Vec::new() }
     }
 
     /// Returns the previous value in an event: the one before the event's revision.
-    fn before(&self, old: &Option<KeyValue>) -> Option<KeyValue> {
+    fn prev_kv(&self, old: &Option<KeyValue>) -> Option<KeyValue> {
         let old = old.as_ref()?;
-        if old.mod_revision > self.current() { self.now().get(&old.key).cloned() } else { Some(old.clone()) }
+        if old.mod_revision > self.current() { self.latest().get(&old.key).cloned() } else { Some(old.clone()) }
     }
 
-    fn revision(&self, draft: &Draft) -> i64 {
+    fn revision(&self, draft: &PendingTxn) -> i64 {
         self.current() + i64::from(!draft.events.is_empty())
     }
 
-    fn commit(&mut self, draft: Draft) {
+    fn commit(&mut self, draft: PendingTxn) {
         if !draft.events.is_empty() {
-            self.at.push(draft.now);
+            self.snapshots.push(draft.now);
             self.changes.push(draft.events);
         }
     }
 
-    pub fn range(&self, request: &RangeRequest) -> Answer<RangeResponse> {
+    pub fn range(&self, request: &RangeRequest) -> KvModelResult<RangeResponse> {
         self.range_in(&self.draft(), request)
     }
 
-    fn range_in(&self, draft: &Draft, request: &RangeRequest) -> Answer<RangeResponse> {
+    fn range_in(&self, draft: &PendingTxn, request: &RangeRequest) -> KvModelResult<RangeResponse> {
         let current = self.revision(draft);
         let keys = match request.revision {
             revision if revision > current => return Err(KeyspaceError::FutureRevision),
             revision if revision <= 0 || revision == current => &draft.now,
             revision if revision < self.compacted => return Err(KeyspaceError::Compacted),
-            revision => &self.at[revision as usize],
+            revision => &self.snapshots[revision as usize],
         };
         let mut kvs: Vec<KeyValue> = keys.values().cloned().collect();
-        kvs.retain(|kv| within(&kv.key, &request.key, &request.range_end));
+        kvs.retain(|kv| in_range(&kv.key, &request.key, &request.range_end));
         let count = kvs.len() as i64;
         if request.count_only {
-            return Ok(RangeResponse { header: head(current), kvs: vec![], more: false, count });
+            return Ok(RangeResponse { header: header(current), kvs: vec![], more: false, count });
         }
         let limit = if request.limit > 0 { request.limit as usize } else { usize::MAX };
         let filters = (request.min_mod_revision, request.max_mod_revision);
@@ -127,17 +127,17 @@ impl Model {
         if request.keys_only {
             kvs.iter_mut().for_each(|kv| kv.value.clear());
         }
-        Ok(RangeResponse { header: head(current), kvs, more, count })
+        Ok(RangeResponse { header: header(current), kvs, more, count })
     }
 
-    pub fn put(&mut self, request: &PutRequest) -> Answer<PutResponse> {
+    pub fn put(&mut self, request: &PutRequest) -> KvModelResult<PutResponse> {
         let mut draft = self.draft();
         let response = self.put_in(&mut draft, request)?;
         self.commit(draft);
         Ok(response)
     }
 
-    fn put_in(&self, draft: &mut Draft, request: &PutRequest) -> Answer<PutResponse> {
+    fn put_in(&self, draft: &mut PendingTxn, request: &PutRequest) -> KvModelResult<PutResponse> {
         if request.lease != 0 && !self.leases.contains_key(&request.lease) {
             return Err(KeyspaceError::LeaseNotFound);
         }
@@ -159,8 +159,8 @@ impl Model {
             lease,
         };
         draft.now.insert(request.key.clone(), kv.clone());
-        draft.events.push(Event { r#type: 0, kv: Some(kv), prev_kv: self.before(&old) });
-        Ok(PutResponse { header: head(revision), prev_kv: old.filter(|_| request.prev_kv) })
+        draft.events.push(Event { r#type: 0, kv: Some(kv), prev_kv: self.prev_kv(&old) });
+        Ok(PutResponse { header: header(revision), prev_kv: old.filter(|_| request.prev_kv) })
     }
 
     pub fn delete(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
@@ -170,21 +170,21 @@ impl Model {
         response
     }
 
-    fn delete_in(&self, draft: &mut Draft, request: &DeleteRangeRequest) -> DeleteRangeResponse {
+    fn delete_in(&self, draft: &mut PendingTxn, request: &DeleteRangeRequest) -> DeleteRangeResponse {
         let named: Vec<_> =
-            draft.now.keys().filter(|key| within(key, &request.key, &request.range_end)).cloned().collect();
+            draft.now.keys().filter(|key| in_range(key, &request.key, &request.range_end)).cloned().collect();
         let mut prev_kvs = Vec::new();
         for key in &named {
             let old = draft.now.remove(key);
             prev_kvs.extend(old.clone().filter(|_| request.prev_kv));
             let kv = KeyValue { key: key.clone(), mod_revision: self.current() + 1, ..Default::default() };
-            draft.events.push(Event { r#type: 1, kv: Some(kv), prev_kv: self.before(&old) });
+            draft.events.push(Event { r#type: 1, kv: Some(kv), prev_kv: self.prev_kv(&old) });
         }
-        DeleteRangeResponse { header: head(self.revision(draft)), deleted: named.len() as i64, prev_kvs }
+        DeleteRangeResponse { header: header(self.revision(draft)), deleted: named.len() as i64, prev_kvs }
     }
 
-    pub fn txn(&mut self, request: &TxnRequest) -> Answer<TxnResponse> {
-        let before = self.now().clone();
+    pub fn txn(&mut self, request: &TxnRequest) -> KvModelResult<TxnResponse> {
+        let before = self.latest().clone();
         let mut leaves = Vec::new();
         flatten(&before, request, &mut leaves);
         for op in &leaves {
@@ -209,13 +209,13 @@ impl Model {
         }
         let mut draft = self.draft();
         let mut response = self.txn_in(&before, &mut draft, request)?;
-        response.header = head(self.revision(&draft));
+        response.header = header(self.revision(&draft));
         self.commit(draft);
         Ok(response)
     }
 
-    fn txn_in(&self, before: &Keys, draft: &mut Draft, request: &TxnRequest) -> Answer<TxnResponse> {
-        let succeeded = request.compare.iter().all(|compare| holds(before, compare));
+    fn txn_in(&self, before: &Keys, draft: &mut PendingTxn, request: &TxnRequest) -> KvModelResult<TxnResponse> {
+        let succeeded = request.compare.iter().all(|compare| evaluate(before, compare));
         let mut responses = Vec::new();
         for op in if succeeded { &request.success } else { &request.failure } {
             let response = match op.request.as_ref().unwrap() {
@@ -226,10 +226,10 @@ impl Model {
             };
             responses.push(ResponseOp { response: Some(response) });
         }
-        Ok(TxnResponse { header: head(0), succeeded, responses })
+        Ok(TxnResponse { header: header(0), succeeded, responses })
     }
 
-    pub fn compact(&mut self, revision: i64) -> Answer<i64> {
+    pub fn compact(&mut self, revision: i64) -> KvModelResult<i64> {
         match revision {
             0 if self.compacted == 0 => {}
             revision if revision <= self.compacted => return Err(KeyspaceError::Compacted),
@@ -239,7 +239,7 @@ impl Model {
         Ok(self.current())
     }
 
-    pub fn grant(&mut self, id: i64, ttl_s: i64) -> Answer<i64> {
+    pub fn grant(&mut self, id: i64, ttl_s: i64) -> KvModelResult<i64> {
         if self.leases.contains_key(&id) {
             return Err(KeyspaceError::LeaseExists);
         }
@@ -249,10 +249,10 @@ impl Model {
     }
 
     pub fn keys_of(&self, lease: i64) -> BTreeSet<Vec<u8>> {
-        self.now().values().filter(|kv| kv.lease == lease).map(|kv| kv.key.clone()).collect()
+        self.latest().values().filter(|kv| kv.lease == lease).map(|kv| kv.key.clone()).collect()
     }
 
-    pub fn revoke(&mut self, id: i64) -> Answer<i64> {
+    pub fn revoke(&mut self, id: i64) -> KvModelResult<i64> {
         self.leases.get(&id).ok_or(KeyspaceError::LeaseNotFound)?;
         let mut draft = self.draft();
         for key in self.keys_of(id) {
@@ -274,10 +274,10 @@ impl Model {
                 let same = events[place + 1..].iter().find(later);
                 let after =
                     self.changes[revision as usize + 1..].iter().take((self.compacted - revision).max(0) as usize);
-                let overtaken = same.or_else(|| after.flatten().find(later)).is_some();
+                let superseded = same.or_else(|| after.flatten().find(later)).is_some();
                 // A deletion is never superseded, because the next put creates a new key. It is deleted when no watcher
                 // may request it.
-                let gone = if event.r#type == 1 { revision < self.compacted } else { overtaken };
+                let gone = if event.r#type == 1 { revision < self.compacted } else { superseded };
                 if revision > self.compacted || !gone {
                     left.push((revision, kv.key.clone()));
                 }
@@ -288,7 +288,7 @@ impl Model {
 }
 
 fn flatten<'t>(before: &Keys, request: &'t TxnRequest, leaves: &mut Vec<&'t Request>) {
-    let succeeded = request.compare.iter().all(|compare| holds(before, compare));
+    let succeeded = request.compare.iter().all(|compare| evaluate(before, compare));
     for op in if succeeded { &request.success } else { &request.failure } {
         match op.request.as_ref().unwrap() {
             Request::RequestTxn(nested) => flatten(before, nested, leaves),
@@ -297,15 +297,15 @@ fn flatten<'t>(before: &Keys, request: &'t TxnRequest, leaves: &mut Vec<&'t Requ
     }
 }
 
-fn holds(keys: &Keys, compare: &Compare) -> bool {
-    let named: Vec<_> = keys.values().filter(|kv| within(&kv.key, &compare.key, &compare.range_end)).collect();
+fn evaluate(keys: &Keys, compare: &Compare) -> bool {
+    let named: Vec<_> = keys.values().filter(|kv| in_range(&kv.key, &compare.key, &compare.range_end)).collect();
     if named.is_empty() {
-        return compare.target() != CompareTarget::Value && holds_for(&KeyValue::default(), compare);
+        return compare.target() != CompareTarget::Value && evaluate_kv(&KeyValue::default(), compare);
     }
-    named.into_iter().all(|kv| holds_for(kv, compare))
+    named.into_iter().all(|kv| evaluate_kv(kv, compare))
 }
 
-fn holds_for(kv: &KeyValue, compare: &Compare) -> bool {
+fn evaluate_kv(kv: &KeyValue, compare: &Compare) -> bool {
     let wanted = compare.target_union.clone().unwrap();
     let order = match (compare.target(), wanted) {
         (CompareTarget::Version, TargetUnion::Version(wanted)) => kv.version.cmp(&wanted),

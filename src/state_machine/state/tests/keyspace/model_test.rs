@@ -1,5 +1,5 @@
-//! Compares random logs with the model: every reply, event, old revision and row. The same log must always produce the
-//! same rows.
+//! Runs random Raft logs against the model, comparing every reply, event, old revision and row. The same Raft log must
+//! always produce the same rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -8,7 +8,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use roost_raft::kv::{KeyRange, Read, Space};
 
-use super::model::{Model, within};
+use super::model::{KvModel, in_range};
 use super::support::*;
 use crate::pb::etcd::api::compare::TargetUnion;
 use crate::pb::etcd::api::*;
@@ -30,7 +30,7 @@ pub enum Op {
     Reclaim,
 }
 
-/// Keys that are similar in every way: prefixes, zeros, the last byte.
+/// Keys that are easily confused: prefixes of each other, zero bytes, and the highest byte.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     let keys: &[&[u8]] = &[b"a", b"a\0", b"a\0\xff", b"a\0\x01", b"aa", b"ab", b"b", b"\0", b"\xff", b"\xff\xff"];
     proptest::sample::select(keys).prop_map(<[u8]>::to_vec)
@@ -116,7 +116,8 @@ fn compare() -> impl Strategy<Value = Compare> {
 }
 
 fn txn() -> impl Strategy<Value = TxnRequest> {
-    let leaf = prop_oneof![put().prop_map(put_of), delete().prop_map(delete_of), range_request().prop_map(range_op),];
+    let leaf =
+        prop_oneof![put().prop_map(to_put_op), delete().prop_map(to_delete_op), range_request().prop_map(range_op),];
     let txn = |op: BoxedStrategy<RequestOp>| {
         (vec(compare(), 0..2), vec(op.clone(), 0..4), vec(op, 0..4))
             .prop_map(|(compare, success, failure)| TxnRequest { compare, success, failure })
@@ -139,7 +140,7 @@ pub fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-pub fn command(op: &Op, model: &Model) -> KeyspaceCommand {
+pub fn command(op: &Op, model: &KvModel) -> KeyspaceCommand {
     let generation = |id: &i64| model.leases.get(id).map_or(1, |(generation, ..)| *generation);
     match op {
         Op::Put(request) => put_command(request),
@@ -154,15 +155,15 @@ pub fn command(op: &Op, model: &Model) -> KeyspaceCommand {
     }
 }
 
-fn reply_of<T: prost::Message>(answer: Result<T, KeyspaceError>) -> Result<KeyspaceReply, KeyspaceError> {
-    answer.map(|response| KeyspaceReply::Done(response.encode_to_vec()))
+fn to_reply<T: prost::Message>(result: Result<T, KeyspaceError>) -> Result<KeyspaceReply, KeyspaceError> {
+    result.map(|response| KeyspaceReply::Done(response.encode_to_vec()))
 }
 
-pub fn expected(op: &Op, model: &mut Model) -> Result<KeyspaceReply, KeyspaceError> {
+pub fn expected(op: &Op, model: &mut KvModel) -> Result<KeyspaceReply, KeyspaceError> {
     match op {
-        Op::Put(request) => reply_of(model.put(request)),
-        Op::Delete(request) => reply_of(Ok(model.delete(request))),
-        Op::Txn(request) => reply_of(model.txn(request)),
+        Op::Put(request) => to_reply(model.put(request)),
+        Op::Delete(request) => to_reply(Ok(model.delete(request))),
+        Op::Txn(request) => to_reply(model.txn(request)),
         Op::Compact(revision) => model.compact(*revision).map(|revision| KeyspaceReply::Compacted { revision }),
         Op::Grant(id) => model.grant(*id, 5).map(|revision| KeyspaceReply::LeaseGranted { revision }),
         Op::Revoke(id) => model.revoke(*id).map(|revision| KeyspaceReply::LeaseRevoked { revision }),
@@ -215,14 +216,14 @@ pub fn history(world: &World) -> Vec<(i64, Vec<u8>)> {
 }
 
 /// Compares every row and every old revision with the model.
-pub fn compare_all(world: &World, model: &Model, asked: &RangeRequest) {
+pub fn compare_all(world: &World, model: &KvModel, query: &RangeRequest) {
     let read = &world.tables;
     assert_eq!(revisions(read).unwrap(), Revisions { current: model.current(), compacted: model.compacted });
-    assert_eq!(world.range(asked), model.range(asked));
+    assert_eq!(world.range(query), model.range(query));
     for revision in 0..=model.current() + 1 {
         let request = RangeRequest { revision, ..all() };
         assert_eq!(world.range(&request), model.range(&request), "revision {revision}");
-        let one = RangeRequest { revision, key: asked.key.clone(), ..Default::default() };
+        let one = RangeRequest { revision, key: query.key.clone(), ..Default::default() };
         assert_eq!(world.range(&one), model.range(&one), "revision {revision}, one key");
     }
     let found: BTreeMap<_, _> = leases(read, None, 9)
@@ -235,19 +236,19 @@ pub fn compare_all(world: &World, model: &Model, asked: &RangeRequest) {
         let keys: BTreeSet<_> = lease_keys(read, id, None, 99).unwrap().into_iter().collect();
         assert_eq!(keys, model.keys_of(id));
     }
-    compare_changes(world, model, asked);
+    compare_changes(world, model, query);
 }
 
-fn compare_changes(world: &World, model: &Model, asked: &RangeRequest) {
+fn compare_changes(world: &World, model: &KvModel, request: &RangeRequest) {
     // At the compaction's own revision, superseded rows may be deleted.
     let first = model.compacted + 1;
     for from in [model.compacted - 1, first, first.max(model.current() - 1)] {
         for max_bytes in [1, 20, 1 << 20] {
             let mut seen = Vec::new();
             let visit = &mut |at, events| seen.push((at, events));
-            let next = changes(&world.tables, &asked.key, &asked.range_end, from, true, max_bytes, visit);
+            let next = changes(&world.tables, &request.key, &request.range_end, from, true, max_bytes, visit);
             if from < model.compacted {
-                assert_eq!(next.map_err(refusal), Err(KeyspaceError::Compacted));
+                assert_eq!(next.map_err(keyspace_error), Err(KeyspaceError::Compacted));
                 continue;
             }
             let next = next.unwrap();
@@ -255,7 +256,7 @@ fn compare_changes(world: &World, model: &Model, asked: &RangeRequest) {
             assert!(next > model.current() || max_bytes < 1 << 20);
             let of = |revision: i64| {
                 let mut events = model.changes.get(revision as usize).cloned().unwrap_or_default();
-                events.retain(|event| within(&event.kv.as_ref().unwrap().key, &asked.key, &asked.range_end));
+                events.retain(|event| in_range(&event.kv.as_ref().unwrap().key, &request.key, &request.range_end));
                 events
             };
             let wanted: Vec<_> =
@@ -270,23 +271,23 @@ proptest! {
 
     #[test]
     fn answers_and_rows_follow_the_model(log in vec((op(), range_request()), 1..30)) {
-        // The last version whose log deletes history. sweep.rs compares the later ones with the model.
-        let (mut world, mut model) = (World { apply_version: 9, ..World::default() }, Model::default());
+        // The last version that deletes history during apply. sweep.rs compares later versions with the model.
+        let (mut world, mut model) = (World { apply_version: 9, ..World::default() }, KvModel::default());
         world.put("first", "apply");
         model.put(&PutRequest { key: b"first".to_vec(), value: b"apply".to_vec(), ..Default::default() }).unwrap();
-        for (op, asked) in &log {
-            let (facts, before) = (world.facts(), model.current());
+        for (op, request) in &log {
+            let (facts, before) = (world.data_rows(), model.current());
             let command = command(op, &model);
             let wanted = expected(op, &mut model);
-            let (answer, events) = world.keyspace(command);
-            prop_assert_eq!(&answer, &wanted, "{:?}", op);
+            let (result, events) = world.keyspace(command);
+            prop_assert_eq!(&result, &wanted, "{:?}", op);
             let new = (before + 1..=model.current()).map(|at| (at, model.changes[at as usize].clone()));
             prop_assert_eq!(changed(&events), new.collect::<Vec<_>>());
-            if answer.is_err() {
+            if result.is_err() {
                 prop_assert!(events.is_empty());
-                prop_assert_eq!(world.facts(), facts);
+                prop_assert_eq!(world.data_rows(), facts);
             }
-            compare_all(&world, &model, asked);
+            compare_all(&world, &model, request);
             if matches!(op, Op::Reclaim) {
                 prop_assert_eq!(history(&world), model.history());
             }
@@ -300,7 +301,7 @@ proptest! {
     fn the_same_log_gives_the_same_rows_however_it_is_cut(log in vec(op(), 1..30), cut in 1_usize..9) {
         let log: Vec<_> = log
             .iter()
-            .map(|op| entry(START_MS, None, crate::state::Command::Keyspace(command(op, &Model::default()))))
+            .map(|op| entry(START_MS, None, crate::state::Command::Keyspace(command(op, &KvModel::default()))))
             .collect();
         let (mut one, mut many) = (World::default(), World::default());
         let replies: Vec<_> = log.iter().map(|entry| one.apply(entry)).collect();

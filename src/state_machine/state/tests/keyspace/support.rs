@@ -8,10 +8,10 @@ use crate::state::testing::*;
 use crate::state::*;
 
 /// The reply or error of a command, with its events.
-pub type Answered = (Result<KeyspaceReply, KeyspaceError>, Vec<Event>);
+pub type ReplyAndEvents = (Result<KeyspaceReply, KeyspaceError>, Vec<Event>);
 
 impl World {
-    pub fn keyspace(&mut self, command: KeyspaceCommand) -> Answered {
+    pub fn keyspace(&mut self, command: KeyspaceCommand) -> ReplyAndEvents {
         let (reply, events) = self.apply(&entry(START_MS, None, Command::Keyspace(command)));
         match Reply::decode(&reply).unwrap() {
             Reply::Keyspace(KeyspaceReply::Refused(error)) => (Err(error), events),
@@ -26,31 +26,31 @@ impl World {
     }
 
     pub fn put_request(&mut self, request: api::PutRequest) -> Result<api::PutResponse, KeyspaceError> {
-        self.keyspace(put_command(&request)).0.map(done)
+        self.keyspace(put_command(&request)).0.map(decode_response)
     }
 
     pub fn delete(&mut self, key: &str, range_end: &str) -> api::DeleteRangeResponse {
         let request = api::DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: true };
-        done(self.keyspace(delete_command(&request)).0.unwrap())
+        decode_response(self.keyspace(delete_command(&request)).0.unwrap())
     }
 
     pub fn txn(&mut self, request: &api::TxnRequest) -> Result<api::TxnResponse, KeyspaceError> {
-        self.keyspace(txn_command(request)).0.map(done)
+        self.keyspace(txn_command(request)).0.map(decode_response)
     }
 
     pub fn range(&self, request: &api::RangeRequest) -> Result<api::RangeResponse, KeyspaceError> {
-        range(&self.tables, request).map_err(refusal)
+        range(&self.tables, request).map_err(keyspace_error)
     }
 }
 
-pub fn refusal(error: QueryError) -> KeyspaceError {
+pub fn keyspace_error(error: MvccError) -> KeyspaceError {
     match error {
-        QueryError::Refused(error) => error,
-        QueryError::Storage(error) => panic!("{error}"),
+        MvccError::Rejected(error) => error,
+        MvccError::Storage(error) => panic!("{error}"),
     }
 }
 
-pub fn done<T: Message + Default>(reply: KeyspaceReply) -> T {
+pub fn decode_response<T: Message + Default>(reply: KeyspaceReply) -> T {
     match reply {
         KeyspaceReply::Done(bytes) => T::decode(bytes.as_slice()).unwrap(),
         reply => panic!("{reply:?}"),
@@ -61,7 +61,7 @@ pub fn all() -> api::RangeRequest {
     api::RangeRequest { key: b"\0".to_vec(), range_end: b"\0".to_vec(), ..Default::default() }
 }
 
-pub fn show(kvs: &[kv::KeyValue]) -> String {
+pub fn format_kvs(kvs: &[kv::KeyValue]) -> String {
     let one = |kv: &kv::KeyValue| {
         let (key, value) = (String::from_utf8_lossy(&kv.key), String::from_utf8_lossy(&kv.value));
         format!("{key}={value}@{}-{}v{}", kv.create_revision, kv.mod_revision, kv.version)
@@ -71,7 +71,7 @@ pub fn show(kvs: &[kv::KeyValue]) -> String {
 
 pub fn put_op(key: &str, value: &str) -> api::RequestOp {
     let put = api::PutRequest { key: key.into(), value: value.into(), prev_kv: true, ..Default::default() };
-    put_of(put)
+    to_put_op(put)
 }
 
 pub fn range_op(range: api::RangeRequest) -> api::RequestOp {
@@ -80,18 +80,18 @@ pub fn range_op(range: api::RangeRequest) -> api::RequestOp {
 
 pub fn delete_op(key: &str, range_end: &str) -> api::RequestOp {
     let delete = api::DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: false };
-    delete_of(delete)
+    to_delete_op(delete)
 }
 
 pub fn txn_op(txn: api::TxnRequest) -> api::RequestOp {
     api::RequestOp { request: Some(api::request_op::Request::RequestTxn(txn)) }
 }
 
-pub fn put_of(put: api::PutRequest) -> api::RequestOp {
+pub fn to_put_op(put: api::PutRequest) -> api::RequestOp {
     api::RequestOp { request: Some(api::request_op::Request::RequestPut(put)) }
 }
 
-pub fn delete_of(delete: api::DeleteRangeRequest) -> api::RequestOp {
+pub fn to_delete_op(delete: api::DeleteRangeRequest) -> api::RequestOp {
     api::RequestOp { request: Some(api::request_op::Request::RequestDeleteRange(delete)) }
 }
 

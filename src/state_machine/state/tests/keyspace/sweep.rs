@@ -1,11 +1,11 @@
-//! Tests of the sweeper: nobody can tell how far it has come, and in the end no dead row is left.
+//! Tests of the history sweeper: its progress is invisible to clients, and eventually no dead row is left.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
 use roost_raft::kv::{Batch, Space};
-use roost_raft::machine::Sweeper;
+use roost_raft::machine::RowSweeper;
 
-use super::model::Model;
+use super::model::KvModel;
 use super::model_test::{Op, command, compare_all, expected, history, op, put};
 use super::support::*;
 use crate::pb::etcd::api::PutRequest;
@@ -48,7 +48,7 @@ impl World {
 
 /// Returns the numbers of deleted ranges and of deleted single rows.
 fn deletions(batches: &[Batch]) -> (usize, usize) {
-    (batches.iter().map(|batch| batch.cleared.len()).sum(), batches.iter().map(|batch| batch.ops.len()).sum())
+    (batches.iter().map(|batch| batch.range_deletes.len()).sum(), batches.iter().map(|batch| batch.ops.len()).sum())
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn a_sweeper_reads_only_new_changes_and_finds_old_versions_far_apart() {
 #[test]
 fn a_deletion_that_one_compaction_kept_goes_with_the_next() {
     for steps in 0..8 {
-        let mut sweeper = HistorySweeper::new(SweepSizes { step_rows: 1, page_bytes: 1, run_rows: 1 });
+        let mut sweeper = HistorySweeper::new(SweepSizes { step_rows: 1, page_bytes: 1, min_run_rows: 1 });
         let mut world = World::default();
         world.put_keys(0..2);
         world.delete("0", "1");
@@ -140,26 +140,26 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn sizes() -> impl Strategy<Value = SweepSizes> {
-    let sizes = |(step_rows, page_bytes, run_rows)| SweepSizes { step_rows, page_bytes, run_rows };
+    let sizes = |(step_rows, page_bytes, run_rows)| SweepSizes { step_rows, page_bytes, min_run_rows: run_rows };
     (1_usize..8, 1_usize..2000, 1_usize..4).prop_map(sizes)
 }
 
 /// What a watcher of `key..end` gets from the compaction's own revision on.
-fn watched(world: &World, key: &[u8], end: &[u8]) -> Vec<(i64, Vec<Event>)> {
+fn watch_events(world: &World, key: &[u8], end: &[u8]) -> Vec<(i64, Vec<Event>)> {
     let (from, mut seen) = (revisions(&world.tables).unwrap().compacted, Vec::new());
     changes(&world.tables, key, end, from, true, 1 << 20, &mut |at, events| seen.push((at, events))).unwrap();
     seen
 }
 
-fn assert_alike(swept: &World, unswept: &World) {
+fn assert_equivalent(swept: &World, unswept: &World) {
     assert_eq!(swept.rows(), unswept.rows());
     let Revisions { current, compacted } = revisions(&swept.tables).unwrap();
     for revision in compacted..=current {
-        let hashed = |world: &World| hash(&world.tables, revision).map_err(refusal);
+        let hashed = |world: &World| hash(&world.tables, revision).map_err(keyspace_error);
         assert_eq!(hashed(swept), hashed(unswept), "the hash at {revision}");
     }
-    assert_eq!(watched(swept, b"a", b""), watched(unswept, b"a", b""));
-    assert_eq!(watched(swept, b"\0", b"\0"), watched(unswept, b"\0", b"\0"));
+    assert_eq!(watch_events(swept, b"a", b""), watch_events(unswept, b"a", b""));
+    assert_eq!(watch_events(swept, b"\0", b"\0"), watch_events(unswept, b"\0", b"\0"));
     assert_eq!(check::run(&swept.tables, &|| false).unwrap().findings, []);
 }
 
@@ -172,7 +172,7 @@ proptest! {
         sizes in sizes(),
         apply_version in 9_u32..=10,
     ) {
-        let (mut swept, mut model) = (World { apply_version, ..World::default() }, Model::default());
+        let (mut swept, mut model) = (World { apply_version, ..World::default() }, KvModel::default());
         swept.put("first", "apply");
         model.put(&PutRequest { key: b"first".to_vec(), value: b"apply".to_vec(), ..Default::default() }).unwrap();
         let (mut unswept, mut sweeper) = (swept.clone(), HistorySweeper::new(sizes));
@@ -184,7 +184,7 @@ proptest! {
                     for _ in 0..count {
                         if swept.sweep_step(&mut sweeper).is_some_and(|batch| !batch.is_empty()) {
                             compare_all(&swept, &model, &all());
-                            assert_alike(&swept, &unswept);
+                            assert_equivalent(&swept, &unswept);
                         }
                     }
                     continue;
@@ -203,7 +203,7 @@ proptest! {
             prop_assert_eq!(&swept.keyspace(command.clone()).0, &wanted);
             prop_assert_eq!(&unswept.keyspace(command).0, &wanted);
         }
-        // One more compaction, because the log may have deleted rows of the last one's own revision.
+        // Compact once more, because apply may have deleted rows at the previous compaction's own revision.
         let last = PutRequest { key: b"last".to_vec(), ..Default::default() };
         for op in [Op::Put(last), Op::Compact(model.current() + 1)] {
             for world in [&mut swept, &mut unswept] {
@@ -213,7 +213,7 @@ proptest! {
             expected(&op, &mut model).unwrap();
         }
         swept.sweep_with(&mut sweeper);
-        assert_alike(&swept, &unswept);
+        assert_equivalent(&swept, &unswept);
         prop_assert_eq!(history(&swept), model.history());
     }
 }

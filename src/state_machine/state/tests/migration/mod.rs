@@ -1,7 +1,7 @@
-//! Tests of an import from Milvus as a whole. The crate `src/migration` tests the records of each subject.
+//! End-to-end tests of an import from Milvus. The `src/migration` crate tests the individual record types.
 
-mod ends;
-mod refusals;
+mod abort_and_ownership;
+mod rejections;
 
 use roost_raft::kv::Txn;
 
@@ -16,8 +16,8 @@ use crate::pb::migration::{
 };
 use crate::pb::store::{self, WorkerRole};
 use crate::state::access::{AccessCommand, CreateRoot};
-use crate::state::migration::{Add, Begin, Digest};
-use crate::state::testing::migration::{Prepared, import, run};
+use crate::state::migration::{AddBatch, BatchDigest, BeginMigration};
+use crate::state::testing::migration::{PreparedImport, import, run};
 use crate::state::testing::*;
 use crate::state::{Command, Event, MigrationCommand, Reply, check, codec, journal, keyspace, migration, tables};
 
@@ -54,7 +54,7 @@ fn put(key: &str, value: &str) -> Command {
     Command::Keyspace(put_command(&PutRequest { key: key.into(), value: value.into(), ..Default::default() }))
 }
 
-/// Returns a cluster after the first work of its leader.
+/// Returns an empty cluster that its leader has initialized.
 fn empty() -> World {
     let mut world = World::with_workers();
     world.run(Command::Access(AccessCommand::CreateRoot(CreateRoot { password_hash: "own".into(), grants: vec![] })));
@@ -62,15 +62,15 @@ fn empty() -> World {
 }
 
 /// Returns a cluster that has executed the first commands of an import.
-fn after(commands: usize) -> (World, Prepared) {
+fn after(commands: usize) -> (World, PreparedImport) {
     let mut world = empty();
-    let prepared = Prepared::new(ROOT, records());
+    let prepared = PreparedImport::new(ROOT, records());
     prepared.commands().into_iter().take(commands).for_each(|command| run(&mut world, command).unwrap());
     (world, prepared)
 }
 
 fn row(world: &World) -> Import {
-    migration::import(&world.tables).unwrap()
+    migration::current(&world.tables).unwrap()
 }
 
 fn value(world: &World, key: &str) -> Option<String> {
@@ -83,18 +83,18 @@ fn actions(world: &World, kind: &str) -> Vec<String> {
 }
 
 #[track_caller]
-fn assert_sound(world: &World) {
+fn assert_consistent(world: &World) {
     assert_eq!(check::run(&world.tables, &|| false).unwrap().findings, []);
 }
 
 /// Asserts that the command is rejected with this text, and changes nothing.
 #[track_caller]
-fn assert_refused(world: &mut World, command: MigrationCommand, text: &str) {
-    let before = world.facts();
+fn assert_rejected(world: &mut World, command: MigrationCommand, text: &str) {
+    let before = world.data_rows();
     let revisions = keyspace::revisions(&world.tables).unwrap().current;
     let reason = run(world, command).unwrap_err().to_string();
     assert!(reason.contains(text), "{reason}");
-    assert!(world.facts() == before, "a rejected command has changed rows");
+    assert!(world.data_rows() == before, "a rejected command has changed rows");
     assert_eq!(keyspace::revisions(&world.tables).unwrap().current, revisions);
 }
 
@@ -108,7 +108,7 @@ fn ids_and_timestamps_go_on_above_the_imported_ones() {
     assert_eq!(world.run(extend(1)), Reply::TsoExtended { bound_ms: BOUND_MS });
     assert_eq!(value(&world, "woodpecker/version").as_deref(), Some("1"));
     assert_eq!(actions(&world, journal::MIGRATION), ["began", "finished"]);
-    assert_sound(&world);
+    assert_consistent(&world);
 }
 
 #[test]
@@ -167,17 +167,17 @@ fn any_command_may_be_repeated_or_come_early() {
         for early in prepared.batches.iter().skip(place + 1) {
             run(&mut repeating, MigrationCommand::Add(early.clone())).unwrap();
         }
-        assert!(plain.facts() == repeating.facts(), "after {command}");
-        assert_sound(&plain);
+        assert!(plain.data_rows() == repeating.data_rows(), "after {command}");
+        assert_consistent(&plain);
     }
     run(&mut plain, MigrationCommand::Finish { digest: prepared.begin.digest }).unwrap();
     plain.run(create_database("later"));
-    let done = plain.facts();
+    let done = plain.data_rows();
     commands.into_iter().for_each(|again| run(&mut plain, again).unwrap());
-    assert!(plain.facts() == done);
+    assert!(plain.data_rows() == done);
 }
 
-/// A node that replays its log applies many entries in one transaction.
+/// A node that replays its Raft log applies many entries in one transaction.
 #[test]
 fn a_replay_gives_the_same_rows() {
     let (mut single, prepared) = after(0);
@@ -204,11 +204,11 @@ fn other_commands_are_rejected_while_an_import_is_open() {
     };
     for steps in 1..=5 {
         let (mut world, _) = after(steps);
-        let before = world.facts();
+        let before = world.data_rows();
         for command in [create_database("d"), alloc(1), put("a", "b"), settings(vec![("c".into(), None)])] {
-            assert!(matches!(world.rejected(command), Rejection::NotReady { .. }));
+            assert!(matches!(world.run_rejected(command), Rejection::NotReady { .. }));
         }
-        assert!(world.facts() == before);
+        assert!(world.data_rows() == before);
         assert_eq!(world.run(extend(START_MS + 1)), Reply::TsoExtended { bound_ms: START_MS + 1 });
         assert_eq!(world.run(settings(Vec::new())), Reply::SettingsChanged);
     }
@@ -227,10 +227,10 @@ fn the_checks_find_a_gate_that_disagrees_with_the_import() {
 
 #[test]
 fn stored_bytes() {
-    let digest = Digest([7; 32]);
+    let digest = BatchDigest([7; 32]);
     let commands = [
-        MigrationCommand::Begin(Begin { digest, batches: 2, root: "r".into(), description: "d".into() }),
-        MigrationCommand::Add(Add { digest, number: 1, batch: b"secret".to_vec() }),
+        MigrationCommand::Begin(BeginMigration { digest, batches: 2, root: "r".into(), description: "d".into() }),
+        MigrationCommand::Add(AddBatch { digest, number: 1, batch: b"secret".to_vec() }),
         MigrationCommand::Verify { digest },
         MigrationCommand::Finish { digest },
         MigrationCommand::Fail { digest, problems: vec!["p".into()] },
@@ -241,9 +241,9 @@ fn stored_bytes() {
     assert_eq!(commands[1].to_string(), "add to migration 070707070707 batch=1 bytes=6");
     let encoded = |one: &MigrationCommand| (one.name(), codec::encode(&Command::Migration(one.clone())).unwrap());
     let mut found: Vec<_> = commands.iter().map(encoded).collect();
-    found.push(("migrated", Reply::Migrated.encode().unwrap()));
+    found.push(("migrated", Reply::MigrationAck.encode().unwrap()));
     found.push(("key", tables::MIGRATION.key(&())));
-    found.push(("former row", tables::FORMER_ROWS.key(&vec![0x70, 0x61])));
+    found.push(("former row", tables::REPLACED_ROWS.key(&vec![0x70, 0x61])));
     let hex = "07".repeat(32);
     let with_digest = [("00", "0201720164"), ("01", "0106736563726574"), ("02", ""), ("03", ""), ("04", "010170")];
     let mut pinned: Vec<String> = with_digest.iter().map(|(tag, rest)| format!("011c{tag}{hex}{rest}")).collect();

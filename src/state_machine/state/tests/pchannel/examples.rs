@@ -5,29 +5,29 @@ use super::*;
 #[test]
 fn a_channel_moves_between_nodes_under_new_terms() {
     let mut world = world(2);
-    assert_eq!(is(&world, 1), (1, 0, PChannelState::Uninitialized));
+    assert_eq!(status(&world, 1), (1, 0, PChannelState::Uninitialized));
     let (one, two) = (join(&mut world, WorkerRole::StreamingNode), join(&mut world, WorkerRole::StreamingNode));
     assert!(!world.view().streaming().unwrap().ever_enabled);
     assert_eq!(assign(&mut world, 1, 1, one), Some(2));
     assert!(world.view().streaming().unwrap().ever_enabled);
-    assert_eq!((is(&world, 1), holders(&world, 1)), ((2, one, PChannelState::Assigning), vec![]));
+    assert_eq!((status(&world, 1), holders(&world, 1)), ((2, one, PChannelState::Assigning), vec![]));
     assert_eq!(world.view().pchannels_assigning().unwrap(), [row(&world, 1)]);
-    assert!(!done(&mut world, 1, 1) && done(&mut world, 1, 2) && !done(&mut world, 1, 2));
-    assert_eq!(is(&world, 1), (2, one, PChannelState::Assigned));
+    assert!(!mark_assigned(&mut world, 1, 1) && mark_assigned(&mut world, 1, 2) && !mark_assigned(&mut world, 1, 2));
+    assert_eq!(status(&world, 1), (2, one, PChannelState::Assigned));
     assert_eq!((row(&world, 1).last_assigned_ms, row(&world, 1).changed_ms), (START_MS, START_MS));
     assert!(world.view().pchannels_assigning().unwrap().is_empty());
     assert_eq!(assign(&mut world, 1, 2, one), Some(2), "it has it already");
     assert_eq!(assign(&mut world, 1, 1, two), None, "somebody else ordered meanwhile");
     assert_eq!(assign(&mut world, 1, 2, two), Some(3));
-    assert_eq!((is(&world, 1), holders(&world, 1)), ((3, two, PChannelState::Assigning), vec![(one, 2)]));
-    assert!(!done(&mut world, 1, 2), "a late word of the old owner");
+    assert_eq!((status(&world, 1), holders(&world, 1)), ((3, two, PChannelState::Assigning), vec![(one, 2)]));
+    assert!(!mark_assigned(&mut world, 1, 2), "a late word of the old owner");
     // The second node did not open the channel. It moves back, and the first node may hold it under the oldest term.
     assert_eq!(assign(&mut world, 1, 3, one), Some(4));
     assert_eq!(holders(&world, 1), [(one, 2), (two, 3)]);
     assert_eq!(assign(&mut world, 1, 4, two), Some(5));
     assert_eq!(holders(&world, 1), [(two, 3), (one, 4)], "of each node the newest term");
-    assert!(done(&mut world, 1, 5));
-    assert_eq!((holders(&world, 1), is(&world, 0)), (vec![], (1, 0, PChannelState::Uninitialized)));
+    assert!(mark_assigned(&mut world, 1, 5));
+    assert_eq!((holders(&world, 1), status(&world, 0)), (vec![], (1, 0, PChannelState::Uninitialized)));
     let terms = world.view().pchannel_terms(&pchannel_name(1)).unwrap();
     let shown = |past: &store::PChannelTerm| (past.term, past.node.clone().unwrap().server_id, past.assigned_ms > 0);
     let terms: Vec<_> = terms.iter().map(shown).collect();
@@ -38,13 +38,17 @@ fn a_channel_moves_between_nodes_under_new_terms() {
 fn only_the_matching_term_makes_a_channel_unavailable() {
     let mut world = world(1);
     let node = join(&mut world, WorkerRole::StreamingNode);
-    assert!(!lost(&mut world, 0, 1), "not assigned");
+    assert!(!mark_unavailable(&mut world, 0, 1), "not assigned");
     assign(&mut world, 0, 1, node);
-    assert!(!lost(&mut world, 0, 2), "not opened yet");
-    done(&mut world, 0, 2);
-    assert!(!lost(&mut world, 0, 1) && !lost(&mut world, 0, 3) && lost(&mut world, 0, 2));
-    assert_eq!(is(&world, 0), (2, node, PChannelState::Unavailable));
-    assert!(!lost(&mut world, 0, 2) && !done(&mut world, 0, 2));
+    assert!(!mark_unavailable(&mut world, 0, 2), "not opened yet");
+    mark_assigned(&mut world, 0, 2);
+    assert!(
+        !mark_unavailable(&mut world, 0, 1)
+            && !mark_unavailable(&mut world, 0, 3)
+            && mark_unavailable(&mut world, 0, 2)
+    );
+    assert_eq!(status(&world, 0), (2, node, PChannelState::Unavailable));
+    assert!(!mark_unavailable(&mut world, 0, 2) && !mark_assigned(&mut world, 0, 2));
     assert_eq!(assign(&mut world, 0, 2, node), Some(3), "the same node may have it again, under another term");
     assert_eq!(holders(&world, 0), [(node, 2)]);
 }
@@ -79,16 +83,20 @@ fn the_version_rises_with_every_published_change() {
     rose(&world, "a node");
     assign(&mut world, 0, 1, node);
     rose(&world, "an order");
-    done(&mut world, 0, 2);
+    mark_assigned(&mut world, 0, 2);
     rose(&world, "a channel is taken");
-    lost(&mut world, 0, 2);
+    mark_unavailable(&mut world, 0, 2);
     rose(&world, "and lost");
     run(&mut world, PChannelCommand::Pin { name: pchannel_name(0), node: Some(node) });
     rose(&world, "an operator's order");
     leave(&mut world, node);
     rose(&world, "the node is gone");
     let before = world.view().assignment_version().unwrap();
-    assert!(!done(&mut world, 0, 2) && !lost(&mut world, 0, 2) && assign(&mut world, 0, 2, node).is_none());
+    assert!(
+        !mark_assigned(&mut world, 0, 2)
+            && !mark_unavailable(&mut world, 0, 2)
+            && assign(&mut world, 0, 2, node).is_none()
+    );
     assert_eq!(add(&mut world, 2), PChannelReply::Added { count: 0 });
     assert_eq!(world.view().assignment_version().unwrap(), before, "nothing changed");
 }
@@ -98,10 +106,10 @@ fn events_say_whether_a_channel_may_need_a_node() {
     let mut world = world(1);
     let node = join(&mut world, WorkerRole::StreamingNode);
     let mut seen = |command| world.apply(&entry(START_MS, None, Command::PChannel(command))).1;
-    let event = |revision, unsettled| [Event::AssignmentsChanged { revision, unsettled }];
+    let event = |revision, unsettled| [Event::AssignmentsChanged { revision, needs_balance: unsettled }];
     let (name, both) = (pchannel_name(0), |term| vec![(pchannel_name(0), term)]);
-    assert_eq!(seen(PChannelCommand::Assign { orders: vec![order(0, 1, node)] }), event(2, false));
-    assert_eq!(seen(PChannelCommand::AssignDone { taken: both(2) }), event(3, false));
+    assert_eq!(seen(PChannelCommand::Assign { assignments: vec![assignment(0, 1, node)] }), event(2, false));
+    assert_eq!(seen(PChannelCommand::AssignDone { accepted: both(2) }), event(3, false));
     assert_eq!(seen(PChannelCommand::MarkUnavailable { lost: both(1) }), []);
     assert_eq!(seen(PChannelCommand::MarkUnavailable { lost: both(2) }), event(4, true));
     assert_eq!(seen(PChannelCommand::Pin { name, node: Some(node) }), event(5, true));
@@ -115,13 +123,13 @@ fn channels_are_added_once_and_carry_collections_then() {
     assert_eq!(world.view().streaming().unwrap().control_channel, pchannel_name(0));
     assert_eq!(world.view().pchannels().unwrap().len(), 20);
     for bad in ["", "x", "by-dev-rootcoord-dml_", "by-dev-rootcoord-dml_01", "by-dev-rootcoord-dml_60000"] {
-        world.rejected(Command::PChannel(PChannelCommand::Add { names: vec![bad.into()] }));
+        world.run_rejected(Command::PChannel(PChannelCommand::Add { names: vec![bad.into()] }));
     }
     for number in 0..20 {
         let reply = world.run(Command::CreateCollection(create_collection("", &format!("c{number}"))));
         assert!(matches!(reply, Reply::CollectionCreated { .. }), "{reply:?}");
     }
-    let used: Vec<_> = (0..20).map(|number| world.view().vchannels_on(&pchannel_name(number)).unwrap()).collect();
+    let used: Vec<_> = (0..20).map(|number| world.view().vchannel_count(&pchannel_name(number)).unwrap()).collect();
     assert_eq!(used, [1; 20], "each got the least loaded one");
 }
 
@@ -129,9 +137,9 @@ fn channels_are_added_once_and_carry_collections_then() {
 fn operators_pin_freeze_and_turn_rebalancing_off() {
     let mut world = world(1);
     let pin = |number, node| PChannelCommand::Pin { name: pchannel_name(number), node };
-    world.rejected(Command::PChannel(pin(0, Some(1))));
+    world.run_rejected(Command::PChannel(pin(0, Some(1))));
     let node = join(&mut world, WorkerRole::StreamingNode);
-    world.rejected(Command::PChannel(pin(3, Some(node))));
+    world.run_rejected(Command::PChannel(pin(3, Some(node))));
     assert_eq!(run(&mut world, pin(0, Some(node))), PChannelReply::Pinned { changed: true });
     assert_eq!(run(&mut world, pin(0, Some(node))), PChannelReply::Pinned { changed: false });
     assert_eq!(row(&world, 0).pinned, node);
@@ -140,7 +148,11 @@ fn operators_pin_freeze_and_turn_rebalancing_off() {
     assign(&mut world, 0, 1, other);
     assert_eq!(row(&world, 0).pinned, 0, "its node is gone");
     let set = |allow_rebalance, freeze: &[i64], defreeze: &[i64]| {
-        PChannelCommand::SetPolicy(PolicyChange { allow_rebalance, freeze: freeze.into(), defreeze: defreeze.into() })
+        PChannelCommand::SetPolicy(BalancePolicyChange {
+            allow_rebalance,
+            freeze: freeze.into(),
+            defreeze: defreeze.into(),
+        })
     };
     assert_eq!(run(&mut world, set(Some(true), &[], &[])), PChannelReply::PolicySet { changed: false });
     assert_eq!(run(&mut world, set(Some(false), &[other], &[])), PChannelReply::PolicySet { changed: true });
@@ -149,15 +161,15 @@ fn operators_pin_freeze_and_turn_rebalancing_off() {
     assert_eq!(run(&mut world, set(None, &[], &[other, node])), PChannelReply::PolicySet { changed: true });
     assert!(world.view().streaming().unwrap().rebalance_off, "what is not named stays");
     assert!(!world.view().worker(other).unwrap().unwrap().frozen);
-    let before = world.facts();
-    world.rejected(Command::PChannel(set(Some(true), &[node], &[])));
-    world.rejected(Command::PChannel(set(Some(true), &[other], &[other])));
+    let before = world.data_rows();
+    world.run_rejected(Command::PChannel(set(Some(true), &[node], &[])));
+    world.run_rejected(Command::PChannel(set(Some(true), &[other], &[other])));
     let many: Vec<i64> = (1..=4097).collect();
     for (freeze, defreeze) in [(&many[..], &[][..]), (&[], &many)] {
-        let refused = world.rejected(Command::PChannel(set(None, freeze, defreeze)));
+        let refused = world.run_rejected(Command::PChannel(set(None, freeze, defreeze)));
         assert!(refused.reason().contains("at most 4096 may be"), "{}", refused.reason());
     }
-    assert_eq!(world.facts(), before, "all of it or nothing");
+    assert_eq!(world.data_rows(), before, "all of it or nothing");
 }
 
 #[test]
@@ -170,11 +182,11 @@ fn kept_terms_and_commands_are_bounded() {
     let terms = world.view().pchannel_terms(&pchannel_name(0)).unwrap();
     assert_eq!((terms.len(), terms[0].term, terms[63].term), (64, 38, 101));
     assert_eq!(holders(&world, 0).len(), 2);
-    let many = vec![order(0, 1, 1); 257];
-    world.rejected(Command::PChannel(PChannelCommand::Assign { orders: many }));
+    let many = vec![assignment(0, 1, 1); 257];
+    world.run_rejected(Command::PChannel(PChannelCommand::Assign { assignments: many }));
     let many = vec![(pchannel_name(0), 1); 257];
-    world.rejected(Command::PChannel(PChannelCommand::AssignDone { taken: many.clone() }));
-    world.rejected(Command::PChannel(PChannelCommand::MarkUnavailable { lost: many }));
+    world.run_rejected(Command::PChannel(PChannelCommand::AssignDone { accepted: many.clone() }));
+    world.run_rejected(Command::PChannel(PChannelCommand::MarkUnavailable { lost: many }));
 }
 
 #[test]
@@ -190,7 +202,7 @@ fn a_restored_cluster_uses_new_terms() {
     pchannel::skip_terms(&mut txn, 1000).unwrap();
     let rows = txn.into_rows();
     world.tables.commit(rows);
-    assert_eq!((is(&world, 0), holders(&world, 0)), ((1100, 0, PChannelState::Unavailable), vec![]));
+    assert_eq!((status(&world, 0), holders(&world, 0)), ((1100, 0, PChannelState::Unavailable), vec![]));
     assert!(world.view().pchannels_assigning().unwrap().is_empty());
     assert!(world.view().assignment_version().unwrap() >= version + 1000);
     assert_eq!(assign(&mut world, 0, 1100, node), Some(1101));
@@ -209,8 +221,12 @@ fn a_later_restore_assigns_higher_terms() {
         let rows = txn.into_rows();
         world.tables.commit(rows);
         let [first, second] = [minutes, minutes + 1].map(|minutes| {
-            let orders = vec![order(0, row(&world, 0).term, node)];
-            world.run_at(START_MS + minutes * 60_000, None, Command::PChannel(PChannelCommand::Assign { orders }));
+            let orders = vec![assignment(0, row(&world, 0).term, node)];
+            world.run_at(
+                START_MS + minutes * 60_000,
+                None,
+                Command::PChannel(PChannelCommand::Assign { assignments: orders }),
+            );
             row(&world, 0).term
         });
         assert_eq!(second, first + 1, "only the first term follows the time");

@@ -10,12 +10,15 @@ fn entries() {
     let both = vec![("a".to_owned(), 2)];
     let found: Vec<_> = [
         ("add", PChannelCommand::Add { names: vec!["a".into()] }),
-        ("assign", PChannelCommand::Assign { orders: vec![AssignOrder { name: "a".into(), term: 2, node: 300 }] }),
-        ("assign done", PChannelCommand::AssignDone { taken: both.clone() }),
+        (
+            "assign",
+            PChannelCommand::Assign { assignments: vec![AssignPChannel { name: "a".into(), term: 2, node: 300 }] },
+        ),
+        ("assign done", PChannelCommand::AssignDone { accepted: both.clone() }),
         ("mark unavailable", PChannelCommand::MarkUnavailable { lost: both }),
         (
             "set policy",
-            PChannelCommand::SetPolicy(PolicyChange {
+            PChannelCommand::SetPolicy(BalancePolicyChange {
                 allow_rebalance: Some(true),
                 freeze: vec![1],
                 defreeze: vec![2],
@@ -39,7 +42,7 @@ fn entries() {
 fn replies() {
     let found: Vec<_> = [
         ("added", PChannelReply::Added { count: 16 }),
-        ("ordered", PChannelReply::Ordered { terms: vec![Some(3), None] }),
+        ("ordered", PChannelReply::Assigning { terms: vec![Some(3), None] }),
         ("marked", PChannelReply::Marked { count: 1 }),
         ("policy set", PChannelReply::PolicySet { changed: true }),
         ("pinned", PChannelReply::Pinned { changed: false }),

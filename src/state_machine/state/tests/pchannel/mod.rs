@@ -53,24 +53,24 @@ fn leave(world: &mut World, id: i64) {
     world.run(Command::Worker(WorkerCommand::Leave { id }));
 }
 
-fn order(number: u16, term: i64, node: i64) -> AssignOrder {
-    AssignOrder { name: pchannel_name(number), term, node }
+fn assignment(number: u16, term: i64, node: i64) -> AssignPChannel {
+    AssignPChannel { name: pchannel_name(number), term, node }
 }
 
-/// Returns the new term of one order, or `None` if the order was ignored.
+/// Returns the new term, or `None` if the assignment was skipped.
 fn assign(world: &mut World, number: u16, term: i64, node: i64) -> Option<i64> {
-    match run(world, PChannelCommand::Assign { orders: vec![order(number, term, node)] }) {
-        PChannelReply::Ordered { terms } => terms[0],
+    match run(world, PChannelCommand::Assign { assignments: vec![assignment(number, term, node)] }) {
+        PChannelReply::Assigning { terms } => terms[0],
         other => panic!("{other:?}"),
     }
 }
 
-fn done(world: &mut World, number: u16, term: i64) -> bool {
-    run(world, PChannelCommand::AssignDone { taken: vec![(pchannel_name(number), term)] })
+fn mark_assigned(world: &mut World, number: u16, term: i64) -> bool {
+    run(world, PChannelCommand::AssignDone { accepted: vec![(pchannel_name(number), term)] })
         == PChannelReply::Marked { count: 1 }
 }
 
-fn lost(world: &mut World, number: u16, term: i64) -> bool {
+fn mark_unavailable(world: &mut World, number: u16, term: i64) -> bool {
     run(world, PChannelCommand::MarkUnavailable { lost: vec![(pchannel_name(number), term)] })
         == PChannelReply::Marked { count: 1 }
 }
@@ -80,12 +80,12 @@ fn row(world: &World, number: u16) -> store::PChannel {
 }
 
 /// Returns the term, the node (0 for none) and the state.
-fn is(world: &World, number: u16) -> (i64, i64, PChannelState) {
+fn status(world: &World, number: u16) -> (i64, i64, PChannelState) {
     let row = row(world, number);
     (row.term, row.node.as_ref().map_or(0, |node| node.server_id), row.state())
 }
 
-/// Returns node and term of the nodes that may still hold the pchannel.
+/// Returns (node, term) for each node that may still hold the pchannel.
 fn holders(world: &World, number: u16) -> Vec<(i64, i64)> {
     let node = |past: store::PChannelTerm| (past.node.unwrap().server_id, past.term);
     row(world, number).histories.into_iter().map(node).collect()

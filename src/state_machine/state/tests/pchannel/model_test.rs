@@ -12,7 +12,7 @@ use super::*;
 const CHANNELS: u16 = 3;
 
 #[derive(Clone, Debug)]
-enum Do {
+enum Op {
     Join,
     Leave(Index),
     /// `stale` simulates a sender that has read an older term.
@@ -31,16 +31,16 @@ enum Do {
     },
 }
 
-fn ctx() -> impl Strategy<Value = Do> {
+fn op() -> impl Strategy<Value = Op> {
     let number = || 0..CHANNELS;
     let behind = || prop_oneof![4 => Just(0_i64), 1 => -1_i64..=2];
     prop_oneof![
-        2 => Just(Do::Join),
-        1 => any::<Index>().prop_map(Do::Leave),
+        2 => Just(Op::Join),
+        1 => any::<Index>().prop_map(Op::Leave),
         6 => (number(), any::<Index>(), prop::bool::weighted(0.2))
-            .prop_map(|(number, node, stale)| Do::Assign { number, node, stale }),
-        5 => (number(), behind()).prop_map(|(number, behind)| Do::Done { number, behind }),
-        2 => (number(), behind()).prop_map(|(number, behind)| Do::Lost { number, behind }),
+            .prop_map(|(number, node, stale)| Op::Assign { number, node, stale }),
+        5 => (number(), behind()).prop_map(|(number, behind)| Op::Done { number, behind }),
+        2 => (number(), behind()).prop_map(|(number, behind)| Op::Lost { number, behind }),
     ]
 }
 
@@ -64,7 +64,7 @@ struct Model {
 
 fn compare(world: &World, model: &Model) {
     for (number, channel) in &model.channels {
-        assert_eq!(is(world, *number), (channel.term, channel.owner, channel.state));
+        assert_eq!(status(world, *number), (channel.term, channel.owner, channel.state));
         let held: BTreeMap<i64, i64> = holders(world, *number).into_iter().collect();
         assert_eq!(held, channel.may_hold);
     }
@@ -78,7 +78,7 @@ fn compare(world: &World, model: &Model) {
     assert_eq!(indexed, assigning);
 }
 
-fn play(steps: Vec<Do>) {
+fn play(steps: Vec<Op>) {
     let mut world = world(CHANNELS);
     let mut model = Model::default();
     for number in 0..CHANNELS {
@@ -86,20 +86,20 @@ fn play(steps: Vec<Do>) {
         model.channels.insert(number, channel);
     }
     let (mut ever, mut version) = (vec![1_000_000], world.view().assignment_version().unwrap());
-    for ctx in steps {
+    for op in steps {
         let before: Vec<i64> = model.channels.values().map(|channel| channel.term).collect();
-        match ctx {
-            Do::Join => {
+        match op {
+            Op::Join => {
                 let id = join(&mut world, WorkerRole::StreamingNode);
                 model.live.insert(id);
                 ever.push(id);
             }
-            Do::Leave(at) => {
+            Op::Leave(at) => {
                 let id = ever[at.index(ever.len())];
                 leave(&mut world, id);
                 model.live.remove(&id);
             }
-            Do::Assign { number, node, stale } => {
+            Op::Assign { number, node, stale } => {
                 let node = ever[node.index(ever.len())];
                 let channel = model.channels.get_mut(&number).unwrap();
                 let seen = channel.term - i64::from(stale);
@@ -120,22 +120,22 @@ fn play(steps: Vec<Do>) {
                 };
                 assert_eq!(assign(&mut world, number, seen, node), expected);
             }
-            Do::Done { number, behind } => {
+            Op::Done { number, behind } => {
                 let channel = model.channels.get_mut(&number).unwrap();
                 let counts = behind == 0 && channel.state == PChannelState::Assigning;
                 if counts {
                     channel.state = PChannelState::Assigned;
                     channel.may_hold.clear();
                 }
-                assert_eq!(done(&mut world, number, channel.term - behind), counts);
+                assert_eq!(mark_assigned(&mut world, number, channel.term - behind), counts);
             }
-            Do::Lost { number, behind } => {
+            Op::Lost { number, behind } => {
                 let channel = model.channels.get_mut(&number).unwrap();
                 let counts = behind == 0 && channel.state == PChannelState::Assigned;
                 if counts {
                     channel.state = PChannelState::Unavailable;
                 }
-                assert_eq!(lost(&mut world, number, channel.term - behind), counts);
+                assert_eq!(mark_unavailable(&mut world, number, channel.term - behind), counts);
             }
         }
         compare(&world, &model);
@@ -150,7 +150,7 @@ fn play(steps: Vec<Do>) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
     #[test]
-    fn the_facts_follow_the_model(steps in vec(ctx(), 1..60)) {
+    fn the_rows_follow_the_model(steps in vec(op(), 1..60)) {
         play(steps);
     }
 }

@@ -1,18 +1,18 @@
-//! Logs of random commands, rejected ones included, as each released apply version executed them. The entries are kept
-//! as bytes, so that no later change of the tests' commands or of the random numbers changes them.
+//! Replays recorded Raft logs of random commands, including rejected ones, for each released apply version. The entries
+//! are stored as bytes, so later changes to the test commands or the random generator do not affect them.
 
 use std::path::{Path, PathBuf};
 
 use roost_raft::apply::StateHash;
-use roost_raft::kv::{Rows, Txn};
+use roost_raft::kv::{RowMap, Txn};
 use roost_raft::machine::{ApplyContext, Machine};
 use serde::{Deserialize, Serialize};
 
 use crate::state::testing::World;
 use crate::state::{Entry, Reply, Roost, codec, wording};
 
-/// The state hash at the end of each version's log. A line never changes.
-const RELEASED: [(u32, &str); 11] = [
+/// The state hash after each version's Raft log. Existing lines must never change.
+const RELEASED_HASHES: [(u32, &str); 11] = [
     (1, "76192fbc463c543cc3dc7fea966c47672085ddde53a5154da1f5bf27fc71c6f1"),
     (2, "5935f06f2be4d8cd7bae20d131aa4edcbe3bbb00d88e3c4266a3cefe0afcb9e3"),
     (3, "94b43c47b28ab0e1173def91bcde59453d93d87c9a4db4f9eec393d0958655c8"),
@@ -29,7 +29,7 @@ const RELEASED: [(u32, &str); 11] = [
 #[derive(Serialize, Deserialize)]
 pub struct RecordedEntry {
     entry: Vec<u8>,
-    /// Names the first entry that differs, even if its rows are deleted before the log ends.
+    /// Identifies the first diverging entry, even if its rows are deleted later in the Raft log.
     digest: [u8; 4],
 }
 
@@ -38,17 +38,17 @@ pub struct EntryEffect {
     pub reply: Reply,
     pub meets_broken_invariant: bool,
     recorded: RecordedEntry,
-    rows: Rows,
+    rows: RowMap,
 }
 
 impl EntryEffect {
     /// Executes the entry, and leaves the world as it is.
-    pub fn of(world: &World, entry: Vec<u8>) -> Self {
+    pub fn execute(world: &World, entry: Vec<u8>) -> Self {
         let context = ApplyContext { index: world.index + 1, term: 1, leader: 1, apply_version: world.apply_version };
         let mut txn = Txn::new(&world.tables);
         let reply = Roost.apply(&context, &entry, &mut txn, &mut Vec::new()).unwrap();
-        let meets_broken_invariant = txn.is_doubted();
-        // These bytes decide how many commands of a shared entry are executed.
+        let meets_broken_invariant = txn.is_suspect();
+        // This size decides how many commands of a batched entry are executed.
         let counted = txn.bytes() + Roost.counted_bytes(world.apply_version, &reply);
         let rows = txn.into_rows();
         let recorded = RecordedEntry { entry, digest: digest(counted, rows.clone()) };
@@ -62,10 +62,10 @@ impl EntryEffect {
     }
 }
 
-fn digest(counted: usize, rows: Rows) -> [u8; 4] {
+fn digest(counted: usize, rows: RowMap) -> [u8; 4] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&codec::encode(&counted).unwrap());
-    for (space, key, value) in rows.into_ops().filter(|(space, key, _)| wording::row_of(*space, key).is_none()) {
+    for (space, key, value) in rows.into_ops().filter(|(space, key, _)| wording::to_row_key(*space, key).is_none()) {
         hasher.update(&codec::encode(&(space.0, key, value)).unwrap());
     }
     *hasher.finalize().as_bytes().first_chunk().unwrap()
@@ -77,15 +77,15 @@ pub fn state_hash(world: &World) -> StateHash {
     hash
 }
 
-pub fn file_of(apply_version: u32) -> PathBuf {
+pub fn log_path(apply_version: u32) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("state/tests/released_logs/{apply_version}.log"))
 }
 
-fn replayed(apply_version: u32) -> World {
-    let log: Vec<RecordedEntry> = codec::decode(&std::fs::read(file_of(apply_version)).unwrap()).unwrap();
+fn replay(apply_version: u32) -> World {
+    let log: Vec<RecordedEntry> = codec::decode(&std::fs::read(log_path(apply_version)).unwrap()).unwrap();
     let mut world = World { apply_version, ..World::default() };
     for RecordedEntry { entry, digest } in log {
-        let effect = EntryEffect::of(&world, entry);
+        let effect = EntryEffect::execute(&world, entry);
         assert!(
             effect.recorded.digest == digest,
             "version {apply_version} is released, but its entry {} has another result now:\n{}\n{:?}",
@@ -100,13 +100,13 @@ fn replayed(apply_version: u32) -> World {
 
 #[test]
 fn each_released_log_leads_to_its_hash() {
-    for (apply_version, hash) in RELEASED {
-        assert_eq!(state_hash(&replayed(apply_version)).to_string(), hash, "version {apply_version}");
+    for (apply_version, hash) in RELEASED_HASHES {
+        assert_eq!(state_hash(&replay(apply_version)).to_string(), hash, "version {apply_version}");
     }
 }
 
 #[test]
 fn every_version_before_the_newest_has_a_log() {
-    let recorded = RELEASED.map(|(apply_version, _)| apply_version);
+    let recorded = RELEASED_HASHES.map(|(apply_version, _)| apply_version);
     assert!((1..Roost::APPLY_VERSION).all(|version| recorded.contains(&version)), "see all_subjects/recording.rs");
 }

@@ -1,9 +1,9 @@
-//! Examples of workers: both ways to register, the effects of session keys, and the list of changes.
+//! Tests of workers: both ways to register, the effects of session keys, and the change history.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use roost_raft::kv::{KeyRange, MemTables, Read, Space, Txn, Visit};
+use roost_raft::kv::{KeyRange, MemTables, Read, Space, Txn, Visitor};
 use roost_raft::machine::{ApplyContext, Machine};
 
 use super::*;
@@ -102,7 +102,7 @@ fn a_key_by_the_etcd_api_is_a_worker_as_long_as_it_is_a_session() {
     world.put_with_lease(&key, &good, 7);
     let (_, events) = world.keyspace(KeyspaceCommand::ExpireLeases { leases: vec![(7, 1)] });
     assert!(events.contains(&Event::WorkerChanged { id: 5 }), "{events:?}");
-    assert_eq!((row(&world), world.view().worker_book().unwrap().workers), (None, 0));
+    assert_eq!((row(&world), world.view().worker_meta().unwrap().workers), (None, 0));
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn one_server_id_may_have_several_roles() {
         world.put_with_lease(&session_key(role, 5), &milvus_session(5, role, "h:1", ""), 7);
     }
     assert_eq!(world.worker(5).unwrap().role(), WorkerRole::StreamingNode);
-    let role = |world: &World, role| world.view().worker_as(5, role).unwrap();
+    let role = |world: &World, role| world.view().worker_with_role(5, role).unwrap();
     assert!(world.alter_worker(WorkerCommand::Drain { id: 5, draining: true }));
     assert!(role(&world, WorkerRole::QueryNode).unwrap().draining && world.worker(5).unwrap().draining);
     world.delete(&session_key("streamingnode", 5), "");
@@ -122,7 +122,7 @@ fn one_server_id_may_have_several_roles() {
 }
 
 #[test]
-fn orders_survive_a_new_value_of_the_key_but_not_a_new_session() {
+fn operator_flags_survive_a_key_update_but_not_a_new_session() {
     let mut world = World::with_workers();
     let (id, ..) = world.register(registration("a", WorkerRole::StreamingNode));
     assert!(world.alter_worker(WorkerCommand::Freeze { ids: vec![id], frozen: true }));
@@ -142,7 +142,7 @@ fn orders_survive_a_new_value_of_the_key_but_not_a_new_session() {
     assert_eq!((worker.frozen, worker.draining, worker.request.len()), (false, false, 0), "under another lease");
     assert_eq!(world.count(0xa3), 0);
     let missing = WorkerCommand::Freeze { ids: vec![id, 99], frozen: true };
-    assert_eq!(world.rejected(Command::Worker(missing)), Rejection::NodeNotFound { node: 99 });
+    assert_eq!(world.run_rejected(Command::Worker(missing)), Rejection::NodeNotFound { node: 99 });
     assert!(!world.worker(id).unwrap().frozen, "all or none");
 }
 
@@ -150,20 +150,20 @@ fn orders_survive_a_new_value_of_the_key_but_not_a_new_session() {
 fn setting_the_root_registers_existing_sessions() {
     let mut world = World::default();
     let register = Command::Worker(WorkerCommand::Register(registration("a", WorkerRole::Proxy)));
-    assert!(matches!(world.rejected(register), Rejection::NotReady { .. }));
+    assert!(matches!(world.run_rejected(register), Rejection::NotReady { .. }));
     world.grant(7);
     for (root, id) in [("by-dev", 1), ("by-dev", 2), ("other", 3)] {
         let key = format!("{root}/meta/session/proxy-{id}");
         world.put_with_lease(&key, &milvus_session(id, "proxy", "h:1", ""), 7);
     }
     assert_eq!(world.count(0xa0), 0);
-    world.run(found("by-dev"));
+    world.run(set_root("by-dev"));
     assert_eq!(ids(&world.view().workers().unwrap()), [1, 2]);
-    assert_eq!(world.run(found("by-dev")), Reply::Worker(WorkerReply::Founded { changed: false }));
-    world.run(found("other"));
+    assert_eq!(world.run(set_root("by-dev")), Reply::Worker(WorkerReply::Founded { changed: false }));
+    world.run(set_root("other"));
     assert_eq!(ids(&world.view().workers().unwrap()), [3]);
-    assert_eq!(world.view().worker_book().unwrap().workers, 1);
-    assert!(matches!(world.rejected(found("")), Rejection::ParameterInvalid { .. }));
+    assert_eq!(world.view().worker_meta().unwrap().workers, 1);
+    assert!(matches!(world.run_rejected(set_root("")), Rejection::ParameterInvalid { .. }));
 }
 
 #[test]
@@ -175,14 +175,14 @@ fn changes_can_be_read_from_a_revision() {
     assert_eq!((all.reset, ids(&all.changed)), (true, vec![first, second]));
     let from = all.revision;
     let none = world.view().worker_changes(from).unwrap();
-    assert_eq!((none.reset, none.changed.len(), none.gone.len()), (false, 0, 0));
+    assert_eq!((none.reset, none.changed.len(), none.removed.len()), (false, 0, 0));
     world.run(Command::Worker(WorkerCommand::Leave { id: first }));
     for frozen in [true, false, true] {
         world.alter_worker(WorkerCommand::Freeze { ids: vec![second], frozen });
     }
     let (third, ..) = world.register(registration("c", WorkerRole::DataNode));
     let changes = world.view().worker_changes(from).unwrap();
-    assert_eq!((changes.reset, changes.gone), (false, vec![(first, WorkerRole::DataNode)]));
+    assert_eq!((changes.reset, changes.removed), (false, vec![(first, WorkerRole::DataNode)]));
     assert_eq!(ids(&changes.changed), [second, third], "each once, as it is now");
     assert!(changes.changed[0].frozen && changes.revision == from + 5);
     // A later revision must come from another cluster.
@@ -190,7 +190,7 @@ fn changes_can_be_read_from_a_revision() {
     for turn in 0..MAX_WORKERS as u64 {
         world.alter_worker(WorkerCommand::Freeze { ids: vec![second], frozen: turn % 2 == 1 });
     }
-    let now = world.view().worker_book().unwrap();
+    let now = world.view().worker_meta().unwrap();
     assert_eq!(world.count(0xa2), MAX_WORKERS);
     assert!(world.view().worker_changes(now.changes_from - 2).unwrap().reset);
     assert!(!world.view().worker_changes(now.changes_from - 1).unwrap().reset);
@@ -205,7 +205,7 @@ fn the_number_of_workers_is_limited() {
     }
     assert_eq!(world.count(0xa0), MAX_WORKERS);
     let register = Command::Worker(WorkerCommand::Register(registration("a", WorkerRole::Proxy)));
-    assert!(matches!(world.rejected(register.clone()), Rejection::QuotaExceeded { .. }));
+    assert!(matches!(world.run_rejected(register.clone()), Rejection::QuotaExceeded { .. }));
     world.delete(&session_key("proxy", 1), "");
     assert!(matches!(world.run(register), Reply::Worker(WorkerReply::Registered { .. })));
 }
@@ -234,18 +234,18 @@ fn registrations_out_of_bounds_are_refused() {
     ];
     for command in bad {
         let shown = format!("{command:?}");
-        world.rejected(Command::Worker(WorkerCommand::Register(command)));
+        world.run_rejected(Command::Worker(WorkerCommand::Register(command)));
         assert_eq!(world.count(0xa0), 0, "{shown}");
     }
     world.put("by-dev/meta/session/id", "many");
-    assert!(matches!(world.rejected(Command::Worker(WorkerCommand::Register(good()))), Rejection::Internal { .. }));
+    assert!(matches!(world.run_rejected(Command::Worker(WorkerCommand::Register(good()))), Rejection::Internal { .. }));
 }
 
 #[test]
 fn a_restored_cluster_assigns_new_ids_and_resets_subscribers() {
     let mut world = World::with_workers();
     let (first, ..) = world.register(registration("a", WorkerRole::DataNode));
-    let before = world.view().worker_book().unwrap().revision;
+    let before = world.view().worker_meta().unwrap().revision;
     let mut txn = Txn::new(&world.tables);
     worker::skip_revisions(&mut txn, 1_000_000_000).unwrap();
     let rows = txn.into_rows();
@@ -264,15 +264,15 @@ fn a_restored_cluster_assigns_new_ids_and_resets_subscribers() {
 }
 
 /// Counts the reads of the tables.
-struct Counting<'a>(&'a MemTables, AtomicUsize);
+struct CountingReader<'a>(&'a MemTables, AtomicUsize);
 
-impl Read for Counting<'_> {
+impl Read for CountingReader<'_> {
     fn get(&self, space: Space, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         self.1.fetch_add(1, Ordering::Relaxed);
         self.0.get(space, key)
     }
 
-    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visit<'_>) -> io::Result<()> {
+    fn scan(&self, space: Space, range: KeyRange<'_>, reverse: bool, visit: &mut Visitor<'_>) -> io::Result<()> {
         self.1.fetch_add(1, Ordering::Relaxed);
         self.0.scan(space, range, reverse, visit)
     }
@@ -281,7 +281,7 @@ impl Read for Counting<'_> {
 #[test]
 fn a_put_of_an_ordinary_key_reads_nothing_for_workers() {
     let reads = |world: &World, key: &str| {
-        let tables = Counting(&world.tables, AtomicUsize::new(0));
+        let tables = CountingReader(&world.tables, AtomicUsize::new(0));
         let mut txn = Txn::new(&tables);
         let context = ApplyContext { index: 99, term: 1, leader: 1, apply_version: Roost::APPLY_VERSION };
         let put = put_command(&api::PutRequest { key: key.into(), ..Default::default() });
@@ -292,7 +292,7 @@ fn a_put_of_an_ordinary_key_reads_nothing_for_workers() {
     let mut world = World::default();
     world.run(alloc(1));
     let before = reads(&world, "by-dev/meta/root-coord/x");
-    world.run(found(ROOT));
+    world.run(set_root(ROOT));
     for key in ["x", "by-dev/meta/root-coord/x", "by-dev/meta/session", "by-dev/kv/gid/timestamp"] {
         assert_eq!(reads(&world, key), before, "{key}");
     }

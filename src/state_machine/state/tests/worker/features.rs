@@ -1,9 +1,9 @@
-//! When the features of Milvus 3.0 open, and what their first use ends.
+//! Tests of when Milvus 3.0 features become available, and that their first use blocks a rollback.
 
 use roost_raft::kv::Txn;
 
 use super::*;
-use crate::state::context::{CommandContext, Refusal};
+use crate::state::context::{ApplyError, CommandContext};
 use crate::state::worker::{self, Feature};
 
 const OLD: &str = "2.6.20";
@@ -30,8 +30,8 @@ fn begin(world: &mut World, feature: Feature) -> Result<(), String> {
         source: "",
         events: &mut events,
     };
-    match worker::begin_use(&mut ctx, feature) {
-        Err(Refusal::Rejected(rejection)) => return Err(rejection.to_status().reason),
+    match worker::use_feature(&mut ctx, feature) {
+        Err(ApplyError::Rejected(rejection)) => return Err(rejection.to_status().reason),
         outcome => outcome.unwrap(),
     }
     let rows = txn.into_rows();
@@ -39,7 +39,7 @@ fn begin(world: &mut World, feature: Feature) -> Result<(), String> {
     Ok(())
 }
 
-fn told(world: &World) -> Vec<String> {
+fn journaled_features(world: &World) -> Vec<String> {
     let events = journal::page(&world.tables, 0, 100).unwrap().into_iter();
     events.filter(|event| event.kind == journal::FEATURE).map(|event| event.subject).collect()
 }
@@ -47,28 +47,28 @@ fn told(world: &World) -> Vec<String> {
 #[test]
 fn a_feature_waits_only_for_the_nodes_that_it_needs() {
     let mut world = cluster(&[(WorkerRole::DataNode, NEW), (WorkerRole::QueryNode, OLD)]);
-    assert!(!worker::runs_3(&world.tables).unwrap());
+    assert!(!worker::runs_milvus3(&world.tables).unwrap());
     assert_eq!(begin(&mut world, Feature::Snapshots), Ok(()));
     for feature in [Feature::FileResources, Feature::DropField] {
-        let refusal = begin(&mut world, feature).unwrap_err();
-        assert!(refusal.contains("needs Milvus 3.0, but querynode 2 runs 2.6.20"), "{refusal}");
+        let error = begin(&mut world, feature).unwrap_err();
+        assert!(error.contains("needs Milvus 3.0, but querynode 2 runs 2.6.20"), "{error}");
     }
     world.run(Command::Worker(WorkerCommand::Leave { id: 2 }));
-    assert!(worker::runs_3(&world.tables).unwrap());
+    assert!(worker::runs_milvus3(&world.tables).unwrap());
     assert_eq!(begin(&mut world, Feature::FileResources), Ok(()));
-    assert!(!worker::has_way_back_ended(&world.tables).unwrap());
+    assert!(!worker::is_rollback_blocked(&world.tables).unwrap());
 }
 
 #[test]
 fn neither_an_empty_cluster_nor_a_proxy_alone_opens_a_feature() {
     for nodes in [&[][..], &[(WorkerRole::Proxy, NEW)]] {
-        let refusal = begin(&mut cluster(nodes), Feature::MinHash).unwrap_err();
-        assert!(refusal.contains("no streaming, query or data node"), "{refusal}");
+        let error = begin(&mut cluster(nodes), Feature::MinHash).unwrap_err();
+        assert!(error.contains("no streaming, query or data node"), "{error}");
     }
 }
 
 #[test]
-fn the_first_use_is_recorded_and_told_once_and_outlives_the_nodes() {
+fn the_first_use_is_recorded_once_and_outlives_the_nodes() {
     let mut world = cluster(&[(WorkerRole::StreamingNode, NEW)]);
     begin(&mut world, Feature::DropField).unwrap();
     let first = worker::first_uses(&world.tables).unwrap();
@@ -76,8 +76,8 @@ fn the_first_use_is_recorded_and_told_once_and_outlives_the_nodes() {
     world.run(Command::Worker(WorkerCommand::Leave { id: 1 }));
     begin(&mut world, Feature::DropField).unwrap();
     assert_eq!(worker::first_uses(&world.tables).unwrap(), first);
-    assert_eq!(told(&world), ["dropping a field"]);
-    assert!(worker::runs_3(&world.tables).unwrap());
+    assert_eq!(journaled_features(&world), ["dropping a field"]);
+    assert!(worker::runs_milvus3(&world.tables).unwrap());
 }
 
 #[test]
@@ -90,12 +90,12 @@ fn entries_of_released_versions_know_no_features() {
 }
 
 #[test]
-fn a_log_that_began_below_the_root_path_ends_the_way_back() {
+fn a_wal_under_the_root_path_blocks_rollback() {
     for (key, has_ended) in [("woodpecker/instance", false), ("by-dev/woodpecker/instance", true)] {
         let mut world = cluster(&[(WorkerRole::StreamingNode, NEW)]);
         let put = api::PutRequest { key: key.into(), ..Default::default() };
         world.run(Command::Keyspace(crate::state::tests::keyspace::support::put_command(&put)));
-        world.run(Command::PChannel(PChannelCommand::AssignDone { taken: Vec::new() }));
-        assert_eq!(worker::has_way_back_ended(&world.tables).unwrap(), has_ended, "{key}");
+        world.run(Command::PChannel(PChannelCommand::AssignDone { accepted: Vec::new() }));
+        assert_eq!(worker::is_rollback_blocked(&world.tables).unwrap(), has_ended, "{key}");
     }
 }

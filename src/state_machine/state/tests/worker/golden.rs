@@ -74,7 +74,7 @@ fn keys_and_rows() {
         &[
             ("worker's key", tables::WORKERS.key(&(300, 2))),
             ("worker", worker.encode_to_vec()),
-            ("book's key", tables::WORKER_BOOK.key(&())),
+            ("book's key", tables::WORKER_META.key(&())),
             ("book", book.encode_to_vec()),
             ("change's key", tables::WORKER_CHANGES.key(&5)),
             ("request's key", tables::WORKER_REQUESTS.key(&b"a".to_vec())),

@@ -10,12 +10,12 @@ use crate::pb::etcd::api;
 use crate::pb::store::{self, WorkerRole};
 use crate::state::keyspace::KeyspaceCommand;
 use crate::state::testing::*;
-use crate::state::worker::Capacity;
+use crate::state::worker::NodeCapacity;
 use crate::state::*;
 
 pub const ROOT: &str = "by-dev";
 
-pub fn found(root: &str) -> Command {
+pub fn set_root(root: &str) -> Command {
     Command::Worker(WorkerCommand::SetPrefix { root: root.into() })
 }
 
@@ -27,7 +27,7 @@ pub fn registration(request: &str, role: WorkerRole) -> RegisterWorker {
         version: "2.6.18".into(),
         hostname: "h".into(),
         labels: [("zone".to_owned(), "a".to_owned())].into(),
-        capacity: Some(Capacity { cpu_millis: 4000, memory_bytes: 8 << 30, ..Capacity::default() }),
+        capacity: Some(NodeCapacity { cpu_millis: 4000, memory_bytes: 8 << 30, ..NodeCapacity::default() }),
         ttl_s: 10,
     }
 }
@@ -48,7 +48,7 @@ impl World {
     /// Returns a world whose leader has set the prefix of sessions.
     pub fn with_workers() -> Self {
         let mut world = World::default();
-        assert_eq!(world.run(found(ROOT)), Reply::Worker(WorkerReply::Founded { changed: true }));
+        assert_eq!(world.run(set_root(ROOT)), Reply::Worker(WorkerReply::Founded { changed: true }));
         world
     }
 

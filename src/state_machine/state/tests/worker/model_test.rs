@@ -1,5 +1,5 @@
-//! Checks random logs. After each command the rows match the session keys, and the worker book has the right count. A
-//! subscriber that reads changes from its last revision has the same workers, and no server id is used twice.
+//! Runs random commands. After each, the rows must match the session keys and the worker count must be right. A
+//! subscriber that reads changes from its last revision sees the same workers, and no server id is used twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -15,7 +15,7 @@ use crate::state::tests::keyspace::support::*;
 #[derive(Clone, Debug)]
 enum Op {
     Register { request: u8, role: i32 },
-    Put { role: &'static str, id: i64, stopping: bool, lease: i64, sound: bool },
+    Put { role: &'static str, id: i64, stopping: bool, lease: i64, is_valid: bool },
     Delete { role: &'static str, from: i64, to: i64 },
     Txn { role: &'static str, id: i64 },
     Expire(i64),
@@ -35,7 +35,7 @@ fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
         3 => (0..6_u8, 1..5_i32).prop_map(|(request, role)| Op::Register { request, role }),
         4 => (role(), id(), any::<bool>(), lease, proptest::bool::weighted(0.8))
-            .prop_map(|(role, id, stopping, lease, sound)| Op::Put { role, id, stopping, lease, sound }),
+            .prop_map(|(role, id, stopping, lease, is_valid)| Op::Put { role, id, stopping, lease, is_valid }),
         2 => (role(), id(), id()).prop_map(|(role, from, to)| Op::Delete { role, from, to }),
         1 => (role(), id()).prop_map(|(role, id)| Op::Txn { role, id }),
         2 => id().prop_map(Op::Expire),
@@ -46,8 +46,8 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-fn session(role: &str, id: i64, stopping: bool, sound: bool) -> String {
-    let id = if sound { id } else { id + 1 };
+fn session(role: &str, id: i64, stopping: bool, is_valid: bool) -> String {
+    let id = if is_valid { id } else { id + 1 };
     milvus_session(id, role, "h:1", if stopping { ",\"Stopping\":true" } else { "" })
 }
 
@@ -67,8 +67,8 @@ fn run(world: &mut World, op: &Op) -> Option<Reply> {
             let role = WorkerRole::try_from(*role).unwrap();
             WorkerCommand::Register(registration(&request.to_string(), role))
         }
-        Op::Put { role, id, stopping, lease, sound } => {
-            world.put_with_lease(&session_key(role, *id), &session(role, *id, *stopping, *sound), *lease);
+        Op::Put { role, id, stopping, lease, is_valid } => {
+            world.put_with_lease(&session_key(role, *id), &session(role, *id, *stopping, *is_valid), *lease);
             return None;
         }
         Op::Delete { role, from, to } => {
@@ -82,7 +82,7 @@ fn run(world: &mut World, op: &Op) -> Option<Reply> {
                 lease: 7,
                 ..Default::default()
             };
-            let ops = vec![delete_op(&session_key(role, *id), ""), put_of(put)];
+            let ops = vec![delete_op(&session_key(role, *id), ""), to_put_op(put)];
             // A transaction with the same key twice may be rejected. The rows must match the keys in either case.
             let _ = world.txn(&api::TxnRequest { success: ops, ..Default::default() });
             return None;
@@ -101,14 +101,14 @@ fn run(world: &mut World, op: &Op) -> Option<Reply> {
 }
 
 /// Returns server id, role and lease of every session key.
-fn said_by_keys(world: &World, folder: &str) -> BTreeSet<(i64, String, i64)> {
+fn sessions_from_keys(world: &World, prefix: &str) -> BTreeSet<(i64, String, i64)> {
     let mut said = BTreeSet::new();
     let visit = &mut |key: &[u8], row: &[u8]| {
         let row = store::KeyRow::decode(row).unwrap();
         let name = String::from_utf8(key.to_vec()).unwrap();
         let value: Option<serde_json::Value> = serde_json::from_slice(&row.value).ok();
         if let (Some((role, id)), Some(value)) =
-            (name.strip_prefix(folder).and_then(|name| name.split_once('-')), value)
+            (name.strip_prefix(prefix).and_then(|name| name.split_once('-')), value)
         {
             let id: i64 = id.parse().unwrap();
             if ["streamingnode", "querynode", "datanode", "proxy"].contains(&role)
@@ -120,7 +120,7 @@ fn said_by_keys(world: &World, folder: &str) -> BTreeSet<(i64, String, i64)> {
         }
         Ok(ControlFlow::Continue(()))
     };
-    world.tables.scan_prefix(Space::KEYS, folder.as_bytes(), visit).unwrap();
+    world.tables.scan_prefix(Space::KEYS, prefix.as_bytes(), visit).unwrap();
     said
 }
 
@@ -132,24 +132,24 @@ proptest! {
         let mut world = World::with_workers();
         let (mut followed, mut revision) = (BTreeMap::new(), 0);
         let mut given = BTreeMap::new();
-        for (turn, op) in ops.iter().enumerate() {
+        for (step, op) in ops.iter().enumerate() {
             let reply = run(&mut world, op);
             if let Some(Reply::Worker(WorkerReply::Registered { server_id, lease, existed, .. })) = reply {
                 // Each root has its own counter.
-                let folder = world.view().worker_book().unwrap().session_prefix;
-                let before = given.insert((folder, server_id), lease);
+                let prefix = world.view().worker_meta().unwrap().session_prefix;
+                let before = given.insert((prefix, server_id), lease);
                 prop_assert!(before.is_none_or(|before| existed && before == lease), "{server_id} came twice");
             }
-            let book = world.view().worker_book().unwrap();
+            let book = world.view().worker_meta().unwrap();
             let workers = world.view().workers().unwrap();
             let rows: BTreeSet<_> = workers
                 .iter()
                 .map(|worker| (worker.id, worker::role_name(worker.role()).to_owned(), worker.lease))
                 .collect();
-            prop_assert_eq!(&rows, &said_by_keys(&world, &book.session_prefix), "after {:?}", op);
+            prop_assert_eq!(&rows, &sessions_from_keys(&world, &book.session_prefix), "after {:?}", op);
             prop_assert_eq!(book.workers, workers.len() as u64);
             // Reads changes only now and then, so that several accumulate.
-            if turn % 3 == 0 {
+            if step % 3 == 0 {
                 let changes = world.view().worker_changes(revision).unwrap();
                 if changes.reset {
                     followed.clear();
@@ -157,7 +157,7 @@ proptest! {
                 for worker in changes.changed {
                     followed.insert((worker.id, worker.role), worker);
                 }
-                for (id, role) in changes.gone {
+                for (id, role) in changes.removed {
                     followed.remove(&(id, i32::from(role)));
                 }
                 revision = changes.revision;

@@ -1,4 +1,4 @@
-//! A cluster with many sorted and indexed segments, prepared as a backup.
+//! Builds a state with many sorted and indexed segments offline, and starts a cluster from its backup.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,67 +15,68 @@ use roost_core::state::{
 use roost_raft::machine::Machine;
 
 use crate::cluster::Cluster;
-use crate::lab::Lab;
-use crate::offline::{NOW_MS, State, VECTOR_FIELD, collection};
+use crate::env::BenchEnv;
+use crate::offline::{NOW_MS, OfflineState, VECTOR_FIELD, collection};
 
-/// The server id of the streaming node that owns all channels. The load plays its part.
+/// The server id of the streaming node that owns all channels. The load generator acts as this node.
 pub const OWNER: i64 = 7;
-/// Number of saves that fill a segment. Each adds a file to every group of columns, and one of statistics.
+/// Number of SaveBinlogPaths calls that fill a segment. Each adds one binlog per column group and one stats log.
 pub const SAVES: i64 = 5;
-/// The groups of columns with their fields.
+/// The id of each column group, with its field ids.
 const GROUPS: [(i64, &[i64]); 3] = [(0, &[100, 0, 1]), (1, &[102, 103]), (VECTOR_FIELD, &[VECTOR_FIELD])];
-const ROWS_OF_A_FILE: i64 = 50_000;
-/// Above all ids that the cluster assigns, and as long when encoded.
+const ROWS_PER_BINLOG: i64 = 50_000;
+/// Larger than any id that the cluster allocates, but with the same encoded length.
 const FIRST_ID: i64 = 1 << 60;
-/// Ids of a segment, its input, its index and its files.
-const IDS_OF_A_SEGMENT: i64 = 64;
-const TS: u64 = NOW_MS << LOGICAL_BITS;
+/// Each segment reserves ids for itself, its compaction input, its index build and its binlogs.
+const IDS_PER_SEGMENT: i64 = 64;
+const BASE_TS: u64 = NOW_MS << LOGICAL_BITS;
 
-/// A collection, as far as its segments refer to it.
-pub struct Home {
+/// The metadata of a collection that its segments refer to.
+pub struct CollectionMeta {
     pub collection_id: i64,
     pub partition_id: i64,
     pub vchannels: Vec<String>,
     pub index_id: i64,
-    /// The prepared segments, on the vchannels in turn.
+    /// The ids of the prepared segments, which are assigned to the vchannels round-robin.
     pub segments: Vec<i64>,
 }
 
-/// Returns the id of the segment with this number.
 pub fn segment_id(number: usize) -> i64 {
-    FIRST_ID + number as i64 * IDS_OF_A_SEGMENT
+    FIRST_ID + number as i64 * IDS_PER_SEGMENT
 }
 
-/// Returns a state whose collections have these numbers of segments, each with the files of so many saves.
-pub fn prepare(sizes: &[usize], saves: i64) -> Result<(State, Vec<Home>)> {
-    let mut state = State::new(Roost::APPLY_VERSION);
-    let mut homes = create(&mut state, sizes.len())?;
-    // Collections grow at the same time, so the ids of each are spread over the whole range.
-    let places =
-        sizes.iter().enumerate().flat_map(|(home, &size)| (0..size).map(move |own| ((own << 32) / size, home, own)));
-    let mut places: Vec<_> = places.collect();
-    places.sort_unstable();
-    for (number, (_, home, own)) in places.into_iter().enumerate() {
-        let (row, index) = finished(&homes[home], segment_id(number), own);
+/// Builds a state in which collection `i` has `sizes[i]` segments, each with `saves` binlogs per column group.
+pub fn prepare(sizes: &[usize], saves: i64) -> Result<(OfflineState, Vec<CollectionMeta>)> {
+    let mut state = OfflineState::new(Roost::APPLY_VERSION);
+    let mut metas = create_collections(&mut state, sizes.len())?;
+    // Real collections grow concurrently, so spread each collection's segment ids over the whole range.
+    let order = sizes
+        .iter()
+        .enumerate()
+        .flat_map(|(meta_idx, &size)| (0..size).map(move |nth| ((nth << 32) / size, meta_idx, nth)));
+    let mut order: Vec<_> = order.collect();
+    order.sort_unstable();
+    for (number, (_, meta_idx, nth)) in order.into_iter().enumerate() {
+        let (row, index) = indexed_segment(&metas[meta_idx], segment_id(number), nth);
         state.write(|txn| segment::insert(txn, &row, &files(row.id, saves), &[index]))?;
-        homes[home].segments.push(row.id);
+        metas[meta_idx].segments.push(row.id);
     }
-    Ok((state, homes))
+    Ok((state, metas))
 }
 
-pub async fn start(lab: &Lab, settings: &str, state: State) -> Result<Cluster> {
-    let backup = tempfile::NamedTempFile::new_in(&lab.data)?;
+pub async fn start(env: &BenchEnv, settings: &str, state: OfflineState) -> Result<Cluster> {
+    let backup = tempfile::NamedTempFile::new_in(&env.data_dir)?;
     state.save(backup.path())?;
-    Cluster::restored(lab, settings, backup.path()).await
+    Cluster::from_backup(env, settings, backup.path()).await
 }
 
-/// Waits until the servers use less than half a core, because RocksDB merges the restored rows for a while.
-pub async fn rest(cluster: &Cluster) -> Result<()> {
-    const LOOK: Duration = Duration::from_secs(2);
+/// Waits until the servers use less than half a core, because RocksDB compacts the restored rows for a while.
+pub async fn wait_until_idle(cluster: &Cluster) -> Result<()> {
+    const POLL_INTERVAL: Duration = Duration::from_secs(2);
     for _ in 0..300 {
         let before = cluster.cpu()?;
-        tokio::time::sleep(LOOK).await;
-        if cluster.cpu()? - before < LOOK / 2 {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if cluster.cpu()? - before < POLL_INTERVAL / 2 {
             return Ok(());
         }
     }
@@ -83,17 +84,23 @@ pub async fn rest(cluster: &Cluster) -> Result<()> {
 }
 
 /// Creates collections with an index each, and assigns their channels.
-fn create(state: &mut State, count: usize) -> Result<Vec<Home>> {
-    let (mut homes, mut pchannels) = (Vec::new(), BTreeSet::new());
+fn create_collections(state: &mut OfflineState, count: usize) -> Result<Vec<CollectionMeta>> {
+    let (mut metas, mut pchannels) = (Vec::new(), BTreeSet::new());
     for number in 0..count {
         let created = state.apply(Command::CreateCollection(collection(&format!("c{number}"))))?;
         let Reply::CollectionCreated { collection_id, .. } = created else { bail!("{created:?}") };
-        let indexed = state.apply(Command::Index(IndexCommand::Create(index(collection_id))))?;
+        let indexed = state.apply(Command::Index(IndexCommand::Create(index_command(collection_id))))?;
         let Reply::Index(IndexReply::Created { index_id, .. }) = indexed else { bail!("{indexed:?}") };
         let row = state.view().collection_by_id(collection_id)?.context("no collection")?;
         let partition_id = state.view().partitions(collection_id)?.first().context("no partition")?.id;
         pchannels.extend(row.pchannels);
-        homes.push(Home { collection_id, partition_id, vchannels: row.vchannels, index_id, segments: Vec::new() });
+        metas.push(CollectionMeta {
+            collection_id,
+            partition_id,
+            vchannels: row.vchannels,
+            index_id,
+            segments: Vec::new(),
+        });
     }
     state.apply(Command::PChannel(PChannelCommand::Add { names: pchannels.iter().cloned().collect() }))?;
     state.write(|txn| {
@@ -102,15 +109,15 @@ fn create(state: &mut State, count: usize) -> Result<Vec<Home>> {
             let row = store::PChannel { node, ..PCHANNEL_ROWS.get_or_default(txn, name)? };
             PCHANNEL_ROWS.put(txn, name, &row);
         }
-        for vchannel in homes.iter().flat_map(|home| &home.vchannels) {
+        for vchannel in metas.iter().flat_map(|meta| &meta.vchannels) {
             CHECKPOINTS.put(txn, vchannel, &store::Checkpoint { position: Some(position(vchannel, FIRST_ID)) });
         }
         Ok(())
     })?;
-    Ok(homes)
+    Ok(metas)
 }
 
-fn index(collection_id: i64) -> CreateIndex {
+fn index_command(collection_id: i64) -> CreateIndex {
     let params = vec![("index_type".to_owned(), "HNSW".to_owned()), ("metric_type".to_owned(), "L2".to_owned())];
     CreateIndex {
         collection_id,
@@ -122,19 +129,19 @@ fn index(collection_id: i64) -> CreateIndex {
         user_params: params,
         is_auto: false,
         metric_is_default: false,
-        // Not after the load, or each node would be sent the index's definition again and again.
+        // Must not be later than the load timestamp, or the index definition would be resent to each node repeatedly.
         ts: 1,
     }
 }
 
-/// Returns the collection's segment number `own`, and its index. The first two of each vchannel are small, as merges
-/// leave them.
-fn finished(home: &Home, id: i64, own: usize) -> (store::Segment, store::SegmentIndex) {
-    let Home { collection_id, partition_id, index_id, .. } = *home;
-    let vchannel = &home.vchannels[own % home.vchannels.len()];
-    let bytes = if own < 2 * home.vchannels.len() { 200 << 20 } else { 900 << 20 };
-    let at = |id| Some(MsgPosition { msg_id: Vec::new(), ..position(vchannel, id) });
-    let rows = SAVES * ROWS_OF_A_FILE;
+/// Returns the collection's segment number `ordinal` and its finished index. The first two segments of each vchannel
+/// are small, like the leftovers of compaction.
+fn indexed_segment(meta: &CollectionMeta, id: i64, ordinal: usize) -> (store::Segment, store::SegmentIndex) {
+    let CollectionMeta { collection_id, partition_id, index_id, .. } = *meta;
+    let vchannel = &meta.vchannels[ordinal % meta.vchannels.len()];
+    let bytes = if ordinal < 2 * meta.vchannels.len() { 200 << 20 } else { 900 << 20 };
+    let position_at = |id| Some(MsgPosition { msg_id: Vec::new(), ..position(vchannel, id) });
+    let rows = SAVES * ROWS_PER_BINLOG;
     let segment = store::Segment {
         id,
         collection_id,
@@ -143,8 +150,8 @@ fn finished(home: &Home, id: i64, own: usize) -> (store::Segment, store::Segment
         state: SegmentState::Flushed.into(),
         level: SegmentLevel::L1.into(),
         rows,
-        start_position: at(id),
-        dml_position: at(id + SAVES),
+        start_position: position_at(id),
+        dml_position: position_at(id + SAVES),
         storage_version: 2,
         sorted: true,
         compaction_from: vec![id - 1],
@@ -169,24 +176,24 @@ fn finished(home: &Home, id: i64, own: usize) -> (store::Segment, store::Segment
     (segment, index)
 }
 
-/// Returns a position that rises with the id.
+/// Returns a WAL position that increases with `id`.
 pub fn position(vchannel: &str, id: i64) -> MsgPosition {
     let (channel_name, msg_id) = (vchannel.to_owned(), id.to_le_bytes().to_vec());
     MsgPosition { channel_name, msg_id, timestamp: timestamp(id), ..Default::default() }
 }
 
 fn timestamp(id: i64) -> u64 {
-    TS + id.abs_diff(FIRST_ID)
+    BASE_TS + id.abs_diff(FIRST_ID)
 }
 
-/// Returns the files of a segment after some saves.
+/// Returns the binlogs that a segment has after `saves` SaveBinlogPaths calls.
 pub fn files(id: i64, saves: i64) -> store::SegmentFiles {
     let group = |number: usize, field_id, fields: &[i64]| {
         let file = |save: i64| {
             let log_id = id + 2 + number as i64 * SAVES + save;
             let size = (16 << 20) + log_id.wrapping_mul(0x9e37_79b9).rem_euclid(1 << 20);
             Binlog {
-                entries_num: ROWS_OF_A_FILE,
+                entries_num: ROWS_PER_BINLOG,
                 timestamp_from: timestamp(id + save),
                 timestamp_to: timestamp(id + save + 1),
                 log_id,

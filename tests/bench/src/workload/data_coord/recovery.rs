@@ -1,4 +1,4 @@
-//! Requests a recovery view and decodes it into whole records of segments, as Milvus' own processes do.
+//! Requests a recovery view (GetRecoveryInfoV2) and decodes every `SegmentInfo` in full, as Milvus nodes do.
 
 use anyhow::Result;
 use roost_core::pb::common::Status;
@@ -11,7 +11,7 @@ use tonic::transport::Channel;
 const METHOD: &str = "/milvus.proto.data.DataCoord/GetRecoveryInfoV2";
 
 #[derive(prost::Message)]
-pub struct View {
+pub struct RecoveryView {
     #[prost(message, optional, tag = "1")]
     pub status: Option<Status>,
     #[prost(message, repeated, tag = "2")]
@@ -20,7 +20,7 @@ pub struct View {
     pub segments: Vec<SegmentInfo>,
 }
 
-pub async fn view(channel: Channel, collection_id: i64) -> Result<View> {
+pub async fn fetch_view(channel: Channel, collection_id: i64) -> Result<RecoveryView> {
     let mut client = Grpc::new(channel);
     client.ready().await?;
     let request = Request::new(GetRecoveryInfoRequestV2 { collection_id, ..Default::default() });

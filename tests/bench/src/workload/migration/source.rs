@@ -1,4 +1,4 @@
-//! An etcd with the keys of a Milvus that has stopped, and its snapshot.
+//! The import source: an etcd that holds the keys of a stopped Milvus, and a snapshot of that etcd.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,21 +9,21 @@ use roost_core::pb::etcd::api::kv_client::KvClient;
 use roost_core::pb::etcd::api::{PutRequest, RequestOp, TxnRequest, request_op};
 use roost_core::pb::store::IdCounter;
 use roost_core::state::tables::ID_COUNTER;
-use roost_migration::Target;
+use roost_migration::KvSink;
 use tempfile::TempDir;
 
 use crate::cluster::wait_for_write;
 use crate::connect::connect;
-use crate::lab::Lab;
+use crate::env::BenchEnv;
 use crate::ports;
 use crate::process::Server;
-use crate::workload::data_coord::{OF_EACH, fixture};
+use crate::workload::data_coord::{SEGMENTS_EACH, fixture};
 
-/// A sorted segment has one file for each group of columns.
+/// A sorted segment has one binlog per column group.
 const SAVES: i64 = 1;
-const KEYS_OF_A_TRANSACTION: usize = 128;
-const TRANSACTIONS_AT_ONCE: usize = 64;
-/// The most that etcd recommends.
+const KEYS_PER_TXN: usize = 128;
+const CONCURRENT_TXNS: usize = 64;
+/// The largest quota that etcd recommends.
 const QUOTA_BYTES: u64 = 8 << 30;
 
 pub struct Source {
@@ -32,27 +32,28 @@ pub struct Source {
     pub segments: usize,
     pub keys: usize,
     _server: Server,
-    _home: TempDir,
+    _dir: TempDir,
 }
 
 impl Source {
-    pub async fn start(lab: &Lab, collections: usize) -> Result<Self> {
-        let home = tempfile::Builder::new().prefix("roost-bench-").tempdir_in(&lab.data)?;
-        let endpoint = format!("127.0.0.1:{}", ports::free()?);
-        let mut server = start_etcd(lab, home.path(), &endpoint)?;
+    pub async fn start(env: &BenchEnv, collections: usize) -> Result<Self> {
+        let dir = tempfile::Builder::new().prefix("roost-bench-").tempdir_in(&env.data_dir)?;
+        let endpoint = format!("127.0.0.1:{}", ports::allocate()?);
+        let mut server = start_etcd(env, dir.path(), &endpoint)?;
         wait_for_write(&mut server, &endpoint).await?;
-        let puts = exported(collections)?;
+        let puts = export_keys(collections)?;
         let keys = puts.len();
         fill(&endpoint, puts).await?;
-        let snapshot = home.path().join("snapshot.db").display().to_string();
-        let saved = Command::new("etcdctl").args(["--endpoints", &endpoint, "snapshot", "save", &snapshot]).output()?;
-        ensure!(saved.status.success(), "etcdctl: {}", String::from_utf8_lossy(&saved.stderr));
-        Ok(Source { endpoint, snapshot, segments: collections * OF_EACH, keys, _server: server, _home: home })
+        let snapshot = dir.path().join("snapshot.db").display().to_string();
+        let output =
+            Command::new("etcdctl").args(["--endpoints", &endpoint, "snapshot", "save", &snapshot]).output()?;
+        ensure!(output.status.success(), "etcdctl: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(Source { endpoint, snapshot, segments: collections * SEGMENTS_EACH, keys, _server: server, _dir: dir })
     }
 }
 
-fn start_etcd(lab: &Lab, home: &Path, endpoint: &str) -> Result<Server> {
-    let peer = format!("http://127.0.0.1:{}", ports::free()?);
+fn start_etcd(env: &BenchEnv, dir: &Path, endpoint: &str) -> Result<Server> {
+    let peer = format!("http://127.0.0.1:{}", ports::allocate()?);
     let arguments = [
         format!("--listen-client-urls=http://{endpoint}"),
         format!("--advertise-client-urls=http://{endpoint}"),
@@ -61,12 +62,12 @@ fn start_etcd(lab: &Lab, home: &Path, endpoint: &str) -> Result<Server> {
         format!("--initial-cluster=default={peer}"),
         format!("--quota-backend-bytes={QUOTA_BYTES}"),
     ];
-    Server::start("etcd", home, &lab.etcd.program, arguments)
+    Server::start("etcd", dir, &env.etcd.program, arguments)
 }
 
-fn exported(collections: usize) -> Result<Vec<PutRequest>> {
-    let (mut state, _) = fixture::prepare(&vec![OF_EACH; collections], SAVES)?;
-    let counter = IdCounter { next: fixture::segment_id(collections * OF_EACH), backup_ms: 0 };
+fn export_keys(collections: usize) -> Result<Vec<PutRequest>> {
+    let (mut state, _) = fixture::prepare(&vec![SEGMENTS_EACH; collections], SAVES)?;
+    let counter = IdCounter { next: fixture::segment_id(collections * SEGMENTS_EACH), backup_ms: 0 };
     state.write(|txn| {
         ID_COUNTER.put(txn, &(), &counter);
         Ok(())
@@ -76,7 +77,7 @@ fn exported(collections: usize) -> Result<Vec<PutRequest>> {
         puts.push(PutRequest { key, value, ..PutRequest::default() });
         Ok(())
     };
-    let report = roost_migration::export(&state.view(), &mut Target::new("by-dev", &mut write))?;
+    let report = roost_migration::export(&state.view(), &mut KvSink::new("by-dev", &mut write))?;
     ensure!(report.refusals.is_empty(), "{:?}", report.refusals);
     Ok(puts)
 }
@@ -88,6 +89,6 @@ async fn fill(endpoint: &str, puts: Vec<PutRequest>) -> Result<()> {
         let mut client = client.clone();
         async move { client.txn(TxnRequest { success, ..TxnRequest::default() }).await.map(drop) }
     };
-    let transactions = futures::stream::iter(operations).chunks(KEYS_OF_A_TRANSACTION).map(send);
-    Ok(transactions.buffer_unordered(TRANSACTIONS_AT_ONCE).try_collect().await?)
+    let transactions = futures::stream::iter(operations).chunks(KEYS_PER_TXN).map(send);
+    Ok(transactions.buffer_unordered(CONCURRENT_TXNS).try_collect().await?)
 }

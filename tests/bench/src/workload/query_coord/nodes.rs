@@ -1,5 +1,5 @@
-//! Simulated nodes without rows or files, which execute each order at once. They keep their reports encoded, because
-//! they share the cores with the servers.
+//! Simulated nodes that hold no data and complete each task immediately. They cache their distribution reports in
+//! encoded form, because they compete with the servers for CPU.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,29 +15,29 @@ use roost_core::pb::data::{
 use roost_core::pb::index::{CreateTaskRequest, JobState, QueryTaskRequest, QueryTaskResponse};
 use roost_core::pb::query::*;
 
-/// The fields of `GetDataDistributionResponse` with segments, channels and views.
-const SEGMENTS: u32 = 3;
-const CHANNELS: u32 = 4;
-const VIEWS: u32 = 5;
+/// The protobuf field numbers of the segments, channels and leader views in `GetDataDistributionResponse`.
+const SEGMENTS_TAG: u32 = 3;
+const CHANNELS_TAG: u32 = 4;
+const VIEWS_TAG: u32 = 5;
 /// Sorted segments are so small that they need no index.
 const SORTED_ROWS: i64 = 500;
 
-/// All nodes. Clones share them.
+/// A shared handle to all simulated nodes.
 #[derive(Clone, Default)]
-pub struct Nodes(Arc<Mutex<World>>);
+pub struct SimNodes(Arc<Mutex<SimState>>);
 
 #[derive(Default)]
-pub struct World {
+pub struct SimState {
     nodes: BTreeMap<i64, Node>,
-    /// The results of sorts, by task.
-    sorted: BTreeMap<String, Vec<u8>>,
-    /// When a delegator last received a target with a further segment.
-    pub grew_at: Option<Instant>,
+    /// The encoded results of sort compactions, by task id.
+    sort_results: BTreeMap<String, Vec<u8>>,
+    /// When a delegator last received a target with an additional segment.
+    pub target_grew_at: Option<Instant>,
 }
 
 #[derive(Default)]
 struct Node {
-    changed: i64,
+    modify_ts: i64,
     segments: BTreeMap<i64, Vec<u8>>,
     shards: BTreeMap<String, Shard>,
 }
@@ -45,12 +45,12 @@ struct Node {
 #[derive(Default)]
 struct Shard {
     view: LeaderView,
-    searched: Option<usize>,
+    searchable_count: Option<usize>,
     encoded: Option<Vec<u8>>,
 }
 
-impl Nodes {
-    pub fn lock(&self) -> MutexGuard<'_, World> {
+impl SimNodes {
+    pub fn lock(&self) -> MutexGuard<'_, SimState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -67,21 +67,21 @@ pub fn index(index_id: i64, build_id: i64) -> FieldIndexInfo {
     }
 }
 
-impl World {
-    fn change(&mut self, node: i64) -> &mut Node {
+impl SimState {
+    fn touch(&mut self, node: i64) -> &mut Node {
         let node = self.nodes.entry(node).or_default();
-        node.changed += 1;
+        node.modify_ts += 1;
         node
     }
 
     fn shard(&mut self, node: i64, collection: i64, channel: &str) -> &mut Shard {
-        let shard = self.change(node).shards.entry(channel.to_owned()).or_default();
+        let shard = self.touch(node).shards.entry(channel.to_owned()).or_default();
         (shard.view.collection, shard.view.channel, shard.encoded) = (collection, channel.to_owned(), None);
         shard.view.status = Some(LeaderViewStatus { serviceable: true, ..Default::default() });
         shard
     }
 
-    /// Puts a segment on a worker, and gives its delegator the route.
+    /// Loads a segment on a worker and adds it to the delegator's leader view.
     pub fn load(&mut self, delegator: i64, worker: i64, info: SegmentLoadInfo) {
         let SegmentLoadInfo { segment_id: id, collection_id: collection, insert_channel: channel, index_infos, .. } =
             info;
@@ -91,13 +91,13 @@ impl World {
             .insert(id, SegmentDist { node_id: worker, version: id });
         let index_info = index_infos.into_iter().map(|index| (index.index_id, index)).collect();
         let segment = SegmentVersionInfo { id, collection, channel, version: id, index_info, ..Default::default() };
-        let mut encoded = Vec::with_capacity(message::encoded_len(SEGMENTS, &segment));
-        message::encode(SEGMENTS, &segment, &mut encoded);
-        self.change(worker).segments.insert(id, encoded);
+        let mut encoded = Vec::with_capacity(message::encoded_len(SEGMENTS_TAG, &segment));
+        message::encode(SEGMENTS_TAG, &segment, &mut encoded);
+        self.touch(worker).segments.insert(id, encoded);
     }
 
-    /// Returns the answer of a node to a call. Calls that the workload does not need get an empty success.
-    pub fn answer(&mut self, node: i64, method: &str, request: &[u8]) -> Result<Vec<u8>, DecodeError> {
+    /// Handles an RPC to `node`. Methods that the workload does not need return an empty success.
+    pub fn handle(&mut self, node: i64, method: &str, request: &[u8]) -> Result<Vec<u8>, DecodeError> {
         match method {
             "GetDataDistribution" => {
                 return Ok(self.report(node, GetDataDistributionRequest::decode(request)?.last_update_ts));
@@ -108,7 +108,7 @@ impl World {
             }
             "ReleaseSegments" => {
                 let ReleaseSegmentsRequest { node_id, segment_i_ds, .. } = Message::decode(request)?;
-                segment_i_ds.iter().for_each(|id| _ = self.change(node_id).segments.remove(id));
+                segment_i_ds.iter().for_each(|id| _ = self.touch(node_id).segments.remove(id));
             }
             "SyncDistribution" => self.sync(node, Message::decode(request)?),
             "QuerySlot" => {
@@ -117,11 +117,13 @@ impl World {
             }
             "CreateTask" => self.sort(&CompactionPlan::decode(CreateTaskRequest::decode(request)?.payload.as_slice())?),
             "QueryTask" => {
-                let done =
-                    QueryTaskRequest::decode(request)?.properties.get("task_id").and_then(|id| self.sorted.get(id));
-                let state = if done.is_some() { JobState::Finished } else { JobState::InProgress };
+                let result = QueryTaskRequest::decode(request)?
+                    .properties
+                    .get("task_id")
+                    .and_then(|id| self.sort_results.get(id));
+                let state = if result.is_some() { JobState::Finished } else { JobState::InProgress };
                 let properties = [("task_state".to_owned(), state.as_str_name().to_owned())].into();
-                let (status, payload) = (Some(common::Status::default()), done.cloned().unwrap_or_default());
+                let (status, payload) = (Some(common::Status::default()), result.cloned().unwrap_or_default());
                 return Ok(QueryTaskResponse { status, payload, properties }.encode_to_vec());
             }
             _ => {}
@@ -130,19 +132,19 @@ impl World {
     }
 
     fn report(&mut self, id: i64, since: i64) -> Vec<u8> {
-        let Node { changed, segments, shards } = self.nodes.entry(id).or_default();
-        let head =
-            GetDataDistributionResponse { node_id: id, last_modify_ts: *changed, ..Default::default() }.encode_to_vec();
-        if since == *changed {
+        let Node { modify_ts, segments, shards } = self.nodes.entry(id).or_default();
+        let head = GetDataDistributionResponse { node_id: id, last_modify_ts: *modify_ts, ..Default::default() }
+            .encode_to_vec();
+        if since == *modify_ts {
             return head;
         }
         let views = shards.values_mut().map(|Shard { view, encoded, .. }| {
             &*encoded.get_or_insert_with(|| {
                 let mut bytes = Vec::new();
-                let watched =
+                let channel =
                     ChannelVersionInfo { channel: view.channel.clone(), collection: view.collection, version: 1 };
-                message::encode(CHANNELS, &watched, &mut bytes);
-                message::encode(VIEWS, view, &mut bytes);
+                message::encode(CHANNELS_TAG, &channel, &mut bytes);
+                message::encode(VIEWS_TAG, view, &mut bytes);
                 bytes
             })
         });
@@ -158,13 +160,13 @@ impl World {
             }
             shard.view.target_version = action.target_version;
             let count = action.sealed_in_target.iter().filter(|id| shard.view.segment_dist.contains_key(id)).count();
-            if shard.searched.replace(count).is_some_and(|before| before < count) {
-                self.grew_at = Some(Instant::now());
+            if shard.searchable_count.replace(count).is_some_and(|before| before < count) {
+                self.target_grew_at = Some(Instant::now());
             }
         }
     }
 
-    /// Finishes a sort. Other compactions never end.
+    /// Completes a sort compaction immediately. Other compactions never complete.
     fn sort(&mut self, plan: &CompactionPlan) {
         if plan.r#type() != CompactionType::SortCompaction {
             return;
@@ -176,6 +178,7 @@ impl World {
             vec![CompactionSegment { segment_id, num_of_rows: SORTED_ROWS, insert_logs, ..Default::default() }];
         let state = CompactionTaskState::Completed.into();
         let results = vec![CompactionPlanResult { plan_id: plan.plan_id, state, segments, ..Default::default() }];
-        self.sorted.insert(plan.plan_id.to_string(), CompactionStateResponse { status: None, results }.encode_to_vec());
+        self.sort_results
+            .insert(plan.plan_id.to_string(), CompactionStateResponse { status: None, results }.encode_to_vec());
     }
 }

@@ -1,4 +1,4 @@
-//! The common part of Milvus' grammar of filters. It lacks arithmetic, comparisons of two fields, and most functions.
+//! Parses a subset of Milvus' filter expressions, without arithmetic, field-to-field comparisons and most functions.
 
 use std::cmp::Ordering::{self, Equal, Greater, Less};
 use std::collections::BTreeMap;
@@ -9,22 +9,22 @@ use super::templates::constants;
 use super::{FieldPath, Filter, ValueCheck};
 use crate::proxy::rows::TemplateValue;
 
-/// The most parentheses and negations around a test. Each takes stack, in the parser and wherever the filter is used.
+/// The maximum nesting of parentheses and negations. Each level uses stack, both in parsing and in evaluation.
 pub const DEPTH_MAX: usize = 100;
-/// How much of a filter an error quotes.
-const QUOTED_LETTERS: usize = 40;
+/// The number of characters that an error quotes on each side of its position.
+const CONTEXT_CHARS: usize = 40;
 /// No field can have these names.
 const KEYWORDS: [&str; 8] = ["and", "or", "not", "in", "like", "exists", "true", "false"];
 
 impl Filter {
-    /// `templates` are the values of the names in braces. The error says where the text is not understood.
+    /// `templates` holds the values of the `{name}` placeholders. The error gives the position of the syntax error.
     pub fn parse(text: &str, templates: &BTreeMap<String, TemplateValue>) -> Result<Self, String> {
         filters::whole(text, &constants(templates)).map_err(|error| {
             let (before, _) = text.split_at_checked(error.location.offset).unwrap_or_default();
-            let read = before.chars().count();
+            let position = before.chars().count();
             let quoted: String =
-                text.chars().skip(read.saturating_sub(QUOTED_LETTERS)).take(2 * QUOTED_LETTERS).collect();
-            format!("the filter `{quoted}`: at character {} it expects {}", read + 1, error.expected)
+                text.chars().skip(position.saturating_sub(CONTEXT_CHARS)).take(2 * CONTEXT_CHARS).collect();
+            format!("the filter `{quoted}`: at character {} it expects {}", position + 1, error.expected)
         })
     }
 }
@@ -41,7 +41,7 @@ peg::parser! {
         rule all(depth: usize) -> Filter
             = parts:(tight(depth) / comparison()) ++ (_ ("&&" / word("and")) _) { joined(parts, Filter::All) }
 
-        // What `not` can precede. In Milvus it binds tighter than a comparison, so `not a == 1` is an error.
+        // The operands of `not`. In Milvus it binds tighter than a comparison, so `not a == 1` is an error.
         rule tight(depth: usize) -> Filter
             = "(" _ shallow(depth) inner:any(depth + 1) _ ")" { inner }
             / not() _ shallow(depth) inner:tight(depth + 1) { negated(true, inner) }
@@ -175,17 +175,17 @@ fn negated(negate: bool, filter: Filter) -> Filter {
     if negate { Filter::Not(Box::new(filter)) } else { filter }
 }
 
-fn compared(path: FieldPath, orders: &'static [Ordering], constant: Value) -> Filter {
-    match orders {
-        // As a list, it lets a delete name its key.
+fn compared(path: FieldPath, orderings: &'static [Ordering], constant: Value) -> Filter {
+    match orderings {
+        // Equality becomes an `in` list, so that a delete can take its key from the filter.
         [Equal] => Filter::Test(path, ValueCheck::In(vec![constant])),
-        _ => Filter::Test(path, ValueCheck::Compared(orders, constant)),
+        _ => Filter::Test(path, ValueCheck::Compared(orderings, constant)),
     }
 }
 
-/// Returns the sign for exchanged sides.
-fn mirrored(orders: &'static [Ordering]) -> &'static [Ordering] {
-    match orders {
+/// Returns the equivalent operator for swapped operands.
+fn mirrored(orderings: &'static [Ordering]) -> &'static [Ordering] {
+    match orderings {
         [Less] => &[Greater],
         [Less, Equal] => &[Equal, Greater],
         [Greater] => &[Less],

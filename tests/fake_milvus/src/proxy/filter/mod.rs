@@ -1,5 +1,6 @@
-//! Filters of queries, searches and deletes, and what they mean. As in Milvus 2.6.20, a test of a null, of a missing
-//! JSON key or of a JSON value of another type is unknown. So is its negation, and only rows with a true filter pass.
+//! Evaluates the filters of queries, searches and deletes in three-valued logic. As in Milvus 2.6.20, a test on a null,
+//! a missing JSON key or a JSON value of another type is unknown, as is its negation. A row matches only if its filter
+//! is true.
 
 mod grammar;
 mod templates;
@@ -10,7 +11,7 @@ use std::cmp::Ordering;
 
 use serde_json::{Number, Value};
 
-/// A condition on a row. Chains of `and` and `or` are flat, so that only the limited nesting needs stack.
+/// A condition on a row. `and` and `or` chains are flat, so recursion depth is bounded by the nesting limit.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Filter {
     All(Vec<Filter>),
@@ -19,24 +20,24 @@ pub enum Filter {
     Test(FieldPath, ValueCheck),
 }
 
-/// What a test reads in a row.
+/// The field, or part of a field, that a [`Filter::Test`] reads.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FieldPath {
     pub field: String,
     /// The keys and indexes that lead into a JSON value or an array.
     pub steps: Vec<String>,
-    /// Whether the test reads the length of the array there.
+    /// Whether the test reads the length of the array instead of its value.
     pub is_length: bool,
 }
 
-/// What a test asks of a value. The constants are booleans, numbers and texts.
+/// The condition that a [`Filter::Test`] applies to a value. Constants are booleans, numbers and strings.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ValueCheck {
     /// The list is sorted.
     In(Vec<Value>),
-    /// The orders that a value may have relative to the constant.
+    /// A comparison, given as the allowed orderings of the value relative to the constant.
     Compared(&'static [Ordering], Value),
-    /// The parts of a pattern between its `%`. `None` stands for any letter.
+    /// A LIKE pattern, split at each `%`. `None` matches any character.
     Like(Vec<Vec<Option<char>>>),
     Null,
     ContainsAll(Vec<Value>),
@@ -49,22 +50,22 @@ impl Filter {
     }
 
     /// Returns whether a row passes, or `None` if that is unknown. `read` returns the whole value of a field.
-    pub fn truth<E>(&self, read: &impl Fn(&str) -> Result<Value, E>) -> Result<Option<bool>, E> {
-        let (parts, decisive) = match self {
+    pub fn evaluate<E>(&self, read: &impl Fn(&str) -> Result<Value, E>) -> Result<Option<bool>, E> {
+        let (parts, short_circuit) = match self {
             Filter::All(parts) => (parts, false),
             Filter::Any(parts) => (parts, true),
-            Filter::Not(inner) => return Ok(inner.truth(read)?.map(|truth| !truth)),
-            Filter::Test(path, check) => return Ok(check.truth(&path.follow(read(&path.field)?), path)),
+            Filter::Not(inner) => return Ok(inner.evaluate(read)?.map(|result| !result)),
+            Filter::Test(path, check) => return Ok(check.evaluate(&path.extract(read(&path.field)?), path)),
         };
-        let mut truth = Some(!decisive);
+        let mut result = Some(!short_circuit);
         for part in parts {
-            match part.truth(read)? {
-                Some(known) if known == decisive => return Ok(Some(decisive)),
+            match part.evaluate(read)? {
+                Some(value) if value == short_circuit => return Ok(Some(short_circuit)),
                 Some(_) => {}
-                None => truth = None,
+                None => result = None,
             }
         }
-        Ok(truth)
+        Ok(result)
     }
 
     pub fn tests_mut(&mut self) -> Vec<(&mut FieldPath, &mut ValueCheck)> {
@@ -78,20 +79,20 @@ impl Filter {
     /// Returns the keys that pass, if the filter lists them and needs no other field.
     pub fn keys(&self, primary: &str) -> Option<Vec<&Value>> {
         let mut passing = Vec::new();
-        for key in self.list_of(primary)? {
+        for key in self.candidates(primary)? {
             let read = |field: &str| if field == primary { Ok(key.clone()) } else { Err(()) };
-            if self.truth(&read).ok()? == Some(true) {
+            if self.evaluate(&read).ok()? == Some(true) {
                 passing.push(key);
             }
         }
         Some(passing)
     }
 
-    /// Returns a list that has this field's value for each row that passes.
-    fn list_of(&self, field: &str) -> Option<&[Value]> {
+    /// Returns an `in` list that contains this field's value for every matching row.
+    fn candidates(&self, field: &str) -> Option<&[Value]> {
         match self {
             Filter::Test(path, ValueCheck::In(list)) if path.field == field => Some(list),
-            Filter::All(parts) => parts.iter().find_map(|part| part.list_of(field)),
+            Filter::All(parts) => parts.iter().find_map(|part| part.candidates(field)),
             _ => None,
         }
     }
@@ -99,7 +100,7 @@ impl Filter {
 
 impl FieldPath {
     /// Returns the part of a field's value that the path names; null if there is none.
-    fn follow(&self, mut value: Value) -> Value {
+    fn extract(&self, mut value: Value) -> Value {
         for step in &self.steps {
             let inner = match &mut value {
                 Value::Array(items) => step.parse().ok().and_then(|index: usize| items.get_mut(index)),
@@ -113,8 +114,8 @@ impl FieldPath {
 
 impl ValueCheck {
     fn one_of(mut list: Vec<Value>) -> Self {
-        list.sort_by(list_order);
-        list.dedup_by(|one, other| list_order(one, other).is_eq());
+        list.sort_by(total_order);
+        list.dedup_by(|left, right| total_order(left, right).is_eq());
         ValueCheck::In(list)
     }
 
@@ -126,63 +127,69 @@ impl ValueCheck {
         }
     }
 
-    fn truth(&self, value: &Value, path: &FieldPath) -> Option<bool> {
-        let has = |items: &[Value], wanted| items.iter().any(|item| order(item, wanted) == Some(Ordering::Equal));
+    fn evaluate(&self, value: &Value, path: &FieldPath) -> Option<bool> {
+        let has = |items: &[Value], expected| items.iter().any(|item| compare(item, expected) == Some(Ordering::Equal));
         match self {
             ValueCheck::Null if path.steps.is_empty() => Some(value.is_null()),
-            ValueCheck::Null => Some(is_hollow(value)),
+            ValueCheck::Null => Some(is_missing(value)),
             _ if value.is_null() => None,
-            ValueCheck::In(list) if list.binary_search_by(|item| list_order(item, value)).is_ok() => Some(true),
-            // The list is sorted by type first, so its ends show whether all of it has the value's type.
+            ValueCheck::In(list) if list.binary_search_by(|item| total_order(item, value)).is_ok() => Some(true),
+            // The list is sorted by type first, so its first and last items show whether all have the value's type.
             ValueCheck::In(list) => {
-                list.first().into_iter().chain(list.last()).all(|end| order(end, value).is_some()).then_some(false)
+                list.first().into_iter().chain(list.last()).all(|end| compare(end, value).is_some()).then_some(false)
             }
-            ValueCheck::Compared(orders, constant) => order(value, constant).map(|order| orders.contains(&order)),
+            ValueCheck::Compared(orderings, constant) => {
+                compare(value, constant).map(|order| orderings.contains(&order))
+            }
             ValueCheck::Like(parts) => value.as_str().map(|text| is_like(text, parts)),
-            ValueCheck::ContainsAll(list) => value.as_array().map(|items| list.iter().all(|one| has(items, one))),
-            ValueCheck::ContainsAny(list) => value.as_array().map(|items| list.iter().any(|one| has(items, one))),
+            ValueCheck::ContainsAll(list) => value.as_array().map(|items| list.iter().all(|item| has(items, item))),
+            ValueCheck::ContainsAny(list) => value.as_array().map(|items| list.iter().any(|item| has(items, item))),
         }
     }
 }
 
-/// Milvus takes a JSON key for missing if it holds nothing but nulls and empty containers.
-fn is_hollow(value: &Value) -> bool {
+/// Milvus treats a JSON key as missing if it holds only nulls and empty containers.
+fn is_missing(value: &Value) -> bool {
     match value {
-        Value::Array(items) => items.iter().all(is_hollow),
-        Value::Object(members) => members.values().all(is_hollow),
+        Value::Array(items) => items.iter().all(is_missing),
+        Value::Object(members) => members.values().all(is_missing),
         other => other.is_null(),
     }
 }
 
-/// Compares two booleans, numbers or texts; `None` for any other pair.
-fn order(one: &Value, other: &Value) -> Option<Ordering> {
-    // Large integers that are the same float still differ.
+/// Compares two booleans, numbers or strings; `None` for any other pair.
+fn compare(left: &Value, right: &Value) -> Option<Ordering> {
+    // Distinguish large integers that round to the same float.
     let exact = |number: &Number| number.as_f64().map(|float| (float, number.as_i128().unwrap_or(float as i128)));
-    match (one, other) {
-        (Value::Bool(one), Value::Bool(other)) => Some(one.cmp(other)),
-        (Value::Number(one), Value::Number(other)) => exact(one).partial_cmp(&exact(other)),
-        (Value::String(one), Value::String(other)) => Some(one.cmp(other)),
+    match (left, right) {
+        (Value::Bool(left), Value::Bool(right)) => Some(left.cmp(right)),
+        (Value::Number(left), Value::Number(right)) => exact(left).partial_cmp(&exact(right)),
+        (Value::String(left), Value::String(right)) => Some(left.cmp(right)),
         _ => None,
     }
 }
 
 /// Orders the constants of a list, which may have different types.
-fn list_order(one: &Value, other: &Value) -> Ordering {
+fn total_order(left: &Value, right: &Value) -> Ordering {
     let kind = |value: &Value| (value.is_boolean(), value.is_number(), value.is_string());
-    order(one, other).unwrap_or_else(|| kind(one).cmp(&kind(other)))
+    compare(left, right).unwrap_or_else(|| kind(left).cmp(&kind(right)))
 }
 
 fn is_like(text: &str, parts: &[Vec<Option<char>>]) -> bool {
-    let letters: Vec<char> = text.chars().collect();
-    let fits = |part: &[Option<char>], at: usize| {
-        let there = letters.get(at..at + part.len());
-        there.is_some_and(|there| part.iter().zip(there).all(|(wanted, is)| wanted.is_none_or(|wanted| wanted == *is)))
+    let chars: Vec<char> = text.chars().collect();
+    let matches_at = |part: &[Option<char>], at: usize| {
+        let window = chars.get(at..at + part.len());
+        window.is_some_and(|window| {
+            part.iter().zip(window).all(|(expected, actual)| expected.is_none_or(|expected| expected == *actual))
+        })
     };
     let [first, middle @ .., last] = parts else {
-        return parts.iter().all(|only| only.len() == letters.len() && fits(only, 0));
+        return parts.iter().all(|only| only.len() == chars.len() && matches_at(only, 0));
     };
-    // The earliest place of each part leaves the most room for the others.
-    let past = |from: usize, part: &Vec<_>| Some((from..=letters.len()).find(|at| fits(part, *at))? + part.len());
-    let end = middle.iter().try_fold(first.len(), past);
-    fits(first, 0) && end.is_some_and(|end| end + last.len() <= letters.len() && fits(last, letters.len() - last.len()))
+    // Matching each part as early as possible leaves the most text for the later parts.
+    let skip_past =
+        |from: usize, part: &Vec<_>| Some((from..=chars.len()).find(|at| matches_at(part, *at))? + part.len());
+    let end = middle.iter().try_fold(first.len(), skip_past);
+    matches_at(first, 0)
+        && end.is_some_and(|end| end + last.len() <= chars.len() && matches_at(last, chars.len() - last.len()))
 }

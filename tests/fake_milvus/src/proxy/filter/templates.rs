@@ -1,4 +1,4 @@
-//! The values that a client sends beside a filter, for its names in braces.
+//! Converts template values, which a client sends for the `{name}` placeholders in a filter.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Filters by example, and random ones against a model.
+//! Example tests of filters, and property tests against a model.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -22,7 +22,7 @@ fn parse(text: &str) -> Result<Filter, String> {
 
 fn truth(text: &str, row: &Value) -> Option<bool> {
     let filter = parse(text).unwrap_or_else(|error| panic!("{error}"));
-    filter.truth(&|field| Ok::<_, Infallible>(row[field].clone())).unwrap()
+    filter.evaluate(&|field| Ok::<_, Infallible>(row[field].clone())).unwrap()
 }
 
 /// Checks which of these values of `x` pass each filter.
@@ -108,7 +108,7 @@ fn paths_lead_into_objects_and_arrays() {
 }
 
 #[test]
-fn what_is_not_understood_is_no_filter() {
+fn invalid_syntax_is_rejected() {
     let lists = ["x in [1", "x in 1", "x in [1 2]", "x in [,]", "x in [[1]]", "x in {seven}", "x == {even}"];
     let constants = ["x == 99999999999999999999", "x == 1e999", "x == 010", "x == -", "x == {other}", "x == null"];
     let texts = ["x == 'a", "x == 'a\"", r"x == '\q'", "x like 1", "x == 1 é"];
@@ -151,8 +151,8 @@ fn keys_that_are_listed_need_no_search() {
 /// The values of `x` for random filters. The last one is null.
 const VALUES: [Option<i64>; 4] = [Some(0), Some(1), Some(2), None];
 
-/// A filter's text, and its truth for each value: 0 is false, 1 unknown and 2 true. `and` is then the minimum.
-fn modelled() -> impl Strategy<Value = (String, [u8; 4])> {
+/// Generates a filter and its result for each value: 0 is false, 1 unknown and 2 true, so `and` is the minimum.
+fn filter_with_model() -> impl Strategy<Value = (String, [u8; 4])> {
     let test = (0..5_usize, 0..3_i64).prop_map(|(form, n)| {
         let texts = [format!("x == {n}"), format!("{n} < x"), format!("x not in [{n}, 0]"), format!("0 < x <= {n}")];
         let holds = |x: i64| [x == n, n < x, x != n && x != 0, 0 < x && x <= n][form];
@@ -164,9 +164,9 @@ fn modelled() -> impl Strategy<Value = (String, [u8; 4])> {
     test.prop_recursive(5, 40, 3, |inner| {
         (0..4, [inner.clone(), inner.clone(), inner]).prop_map(|(form, [(a, p), (b, q), (c, r)])| match form {
             0 => (format!("not ({a})"), p.map(|truth| 2 - truth)),
-            1 => (format!("{a} && {b}"), std::array::from_fn(|at| p[at].min(q[at]))),
-            2 => (format!("({a} || {b})"), std::array::from_fn(|at| p[at].max(q[at]))),
-            _ => (format!("({a} or {b} and {c})"), std::array::from_fn(|at| p[at].max(q[at].min(r[at])))),
+            1 => (format!("{a} && {b}"), std::array::from_fn(|i| p[i].min(q[i]))),
+            2 => (format!("({a} || {b})"), std::array::from_fn(|i| p[i].max(q[i]))),
+            _ => (format!("({a} or {b} and {c})"), std::array::from_fn(|i| p[i].max(q[i].min(r[i])))),
         })
     })
 }
@@ -175,25 +175,27 @@ fn is_like(text: &[u8], pattern: &[u8]) -> bool {
     match pattern {
         [] => text.is_empty(),
         [b'%', rest @ ..] => (0..=text.len()).any(|skipped| is_like(&text[skipped..], rest)),
-        [wanted, rest @ ..] => text.first().is_some_and(|is| [b'_', *is].contains(wanted) && is_like(&text[1..], rest)),
+        [expected, rest @ ..] => {
+            text.first().is_some_and(|actual| [b'_', *actual].contains(expected) && is_like(&text[1..], rest))
+        }
     }
 }
 
 proptest! {
     #[test]
-    fn random_filters_agree_with_a_model((text, expected) in modelled()) {
-        let found = VALUES.map(|x| truth(&text, &json!({ "x": x })).map_or(1, |truth| 2 * u8::from(truth)));
-        prop_assert_eq!(found, expected);
+    fn random_filters_agree_with_a_model((text, expected) in filter_with_model()) {
+        let actual = VALUES.map(|x| truth(&text, &json!({ "x": x })).map_or(1, |truth| 2 * u8::from(truth)));
+        prop_assert_eq!(actual, expected);
     }
 
     #[test]
     fn random_patterns_agree_with_a_model(text in "[ab]{0,5}", pattern in "[ab%%_]{0,5}") {
-        let found = truth(&format!("x like '{pattern}'"), &json!({ "x": text }));
-        prop_assert_eq!(found, Some(is_like(text.as_bytes(), pattern.as_bytes())));
+        let actual = truth(&format!("x like '{pattern}'"), &json!({ "x": text }));
+        prop_assert_eq!(actual, Some(is_like(text.as_bytes(), pattern.as_bytes())));
     }
 
     #[test]
-    fn a_damaged_filter_causes_no_panic((text, _) in modelled(), at: prop::sample::Index, damage in "[ -~é]{0,3}") {
+    fn a_damaged_filter_causes_no_panic((text, _) in filter_with_model(), at: prop::sample::Index, damage in "[ -~é]{0,3}") {
         let (before, after) = text.split_at(at.index(text.len()));
         let _ = parse(&format!("{before}{damage}{}", &after[1..]));
     }

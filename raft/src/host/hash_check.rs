@@ -1,0 +1,161 @@
+//! Detects corruption by comparing state hashes. Once a minute the leader commits an entry with its hash at an earlier
+//! index, and every node compares its own hash at that index. On a mismatch the node fetches the hashes of all voters.
+//! If a majority agrees on a different hash, the node steps down and stops. A node never declares another node corrupt,
+//! and never stops unless a majority disagrees with it.
+//!
+//! A node whose state machine finds inconsistent rows compares immediately: if no other node has those rows, it has
+//! rejected a command that the others executed.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::start::HostCore;
+use crate::apply::StateHash;
+use crate::codec;
+use crate::machine::Machine;
+use crate::network::proto::StateHashRequest;
+use crate::system::{Alarm, AlarmKind, SystemCommand};
+use crate::types::NodeId;
+
+/// The node id of an alarm that concerns no particular node.
+const NO_NODE: NodeId = 0;
+/// How long voters may be behind or unreachable before an undecided comparison raises an alarm.
+const UNDECIDED_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a node keeps comparing after it has found inconsistent rows. Further reports wait until this window ends.
+const SUSPECT_WINDOW: Duration = Duration::from_secs(5);
+
+/// State that the housekeeping task keeps between comparisons.
+pub(super) struct HashComparison {
+    last_run: Instant,
+    undecided_since: Option<Instant>,
+    suspect_until: Instant,
+}
+
+impl HashComparison {
+    pub fn new() -> Self {
+        HashComparison { last_run: Instant::now(), undecided_since: None, suspect_until: Instant::now() }
+    }
+}
+
+/// The result of comparing this node's hash with those of the voters.
+#[derive(Debug, PartialEq, Eq)]
+enum HashOutcome {
+    /// A majority has the same hash.
+    Match,
+    /// A majority has another hash.
+    Mismatch,
+    Undecided,
+}
+
+/// Compares this node's hash with `votes`, the hashes of the voters that answered.
+fn compare_with_majority(local: StateHash, votes: &[StateHash], voters: usize) -> HashOutcome {
+    let has_majority = |hash: &StateHash| votes.iter().filter(|vote| *vote == hash).count() > voters / 2;
+    match votes.iter().find(|vote| has_majority(vote)) {
+        Some(agreed) if *agreed == local => HashOutcome::Match,
+        Some(_) => HashOutcome::Mismatch,
+        None => HashOutcome::Undecided,
+    }
+}
+
+impl<M: Machine> HostCore<M> {
+    pub(super) async fn compare_states(&self, state: &mut HashComparison) {
+        let mut index = self.shared.mismatch_index();
+        if state.last_run.elapsed() >= self.config.compare_interval {
+            state.last_run = Instant::now();
+            if self.leadership.borrow().is_self {
+                // A freshly started node has no checkpoint yet, but this entry creates one.
+                let (at, hash) = self.shared.last_checkpoint().unwrap_or_default();
+                self.try_submit(&SystemCommand::CompareHash { at, hash }).await;
+                // The leader never differs from its own hash, so it always requests those of the voters.
+                index = index.or(Some(at));
+            }
+        }
+        let suspect_index = self.suspect_checkpoint(state).await;
+        let Some(at) = index.or(suspect_index) else { return };
+        let Some(local) = self.shared.checkpoint_hash(at) else {
+            state.undecided_since = None;
+            return self.shared.clear_mismatch();
+        };
+        let voters = self.voters();
+        let votes = join_all(voters.iter().map(|voter| self.fetch_hash(*voter, at))).await;
+        let votes: Vec<StateHash> = votes.into_iter().flatten().collect();
+        match compare_with_majority(local, &votes, voters.len()) {
+            HashOutcome::Match => {
+                state.undecided_since = None;
+                self.shared.clear_mismatch();
+            }
+            HashOutcome::Mismatch => self.stop_as_corrupt(at).await,
+            // All voters that answered have the same hash.
+            HashOutcome::Undecided
+                if self.shared.mismatch_index().is_none() && votes.iter().all(|vote| *vote == local) => {}
+            HashOutcome::Undecided => {
+                let since = *state.undecided_since.get_or_insert_with(Instant::now);
+                let alarm = Alarm { kind: AlarmKind::Corrupt, node: NO_NODE };
+                if since.elapsed() > UNDECIDED_TIMEOUT && !self.shared.system().alarms.contains(&alarm) {
+                    tracing::error!(at, "the members' states differ, and no majority of the voters agrees on one");
+                    self.try_submit(&SystemCommand::RaiseAlarm(alarm)).await;
+                }
+            }
+        }
+    }
+
+    /// Returns the index to compare while this node's rows are suspect.
+    async fn suspect_checkpoint(&self, state: &mut HashComparison) -> Option<u64> {
+        if Instant::now() >= state.suspect_until {
+            if !self.shared.take_suspect() {
+                return None;
+            }
+            // This entry creates a checkpoint on every node after the command that found the inconsistency.
+            let (at, hash) = self.shared.last_checkpoint().unwrap_or_default();
+            self.try_submit(&SystemCommand::CompareHash { at, hash }).await;
+            state.suspect_until = Instant::now() + SUSPECT_WINDOW;
+        }
+        self.shared.last_checkpoint().map(|(at, _)| at)
+    }
+
+    /// Stops this node: its replies are unreliable, and its snapshots would damage others.
+    async fn stop_as_corrupt(&self, at: u64) {
+        let alarm = Alarm { kind: AlarmKind::Corrupt, node: self.identity.node_id };
+        self.try_submit(&SystemCommand::RaiseAlarm(alarm)).await;
+        if self.leadership.borrow().is_self {
+            // If no voter is ready to take over, there is an election.
+            let _ = self.start_transfer(None).await;
+        }
+        self.mark_disk_unusable(&format!("this node's state differed from that of most voters at index {at}"));
+    }
+
+    /// Returns a voter's hash at a checkpoint, if the voter still has it.
+    async fn fetch_hash(&self, voter: NodeId, at: u64) -> Option<StateHash> {
+        if voter == self.identity.node_id {
+            return self.shared.checkpoint_hash(at);
+        }
+        let client = self.transport.client(voter, &self.member(voter)?);
+        let reply = client.rpc().ok()?.state_hash(client.sign_with_timeout(StateHashRequest { at })).await.ok()?;
+        codec::decode(&reply.into_inner().record).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::Space;
+
+    #[test]
+    fn only_a_majority_of_all_voters_decides_whose_state_is_wrong() {
+        let [local, other, third] = [b"a", b"b", b"c"].map(|key| {
+            let mut hash = StateHash::default();
+            hash.add(Space::STATE, key, b"");
+            hash
+        });
+        assert_eq!(compare_with_majority(local, &[local, local, other], 3), HashOutcome::Match);
+        assert_eq!(compare_with_majority(local, &[local, other, other], 3), HashOutcome::Mismatch);
+        assert_eq!(compare_with_majority(local, &[local, other], 3), HashOutcome::Undecided);
+        assert_eq!(compare_with_majority(local, &[local, other, third], 3), HashOutcome::Undecided);
+        assert_eq!(compare_with_majority(local, &[local, other], 2), HashOutcome::Undecided);
+        assert_eq!(compare_with_majority(local, &[local], 1), HashOutcome::Match);
+        // A learner has no vote.
+        assert_eq!(compare_with_majority(local, &[other], 1), HashOutcome::Mismatch);
+    }
+}

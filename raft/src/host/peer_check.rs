@@ -1,0 +1,308 @@
+//! Every second, a node asks the other members for their identity and their record of this node. This is how it learns
+//! that its disk or its cluster has been superseded. A restarted node runs this check before it votes.
+//!
+//! A single member's reply stops a node only if it is proof: a cluster restored from this one has elected a leader, or
+//! this node lacks entries that it has acknowledged. Any other claim needs a majority.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::start::HostCore;
+use crate::codec;
+use crate::lineage::{self, Ancestor, LINEAGE_SINCE, Lineage};
+use crate::machine::Machine;
+use crate::network::proto::{HelloReply, HelloRequest};
+use crate::random;
+use crate::system::SystemCommand;
+use crate::types::NodeId;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// This node's own state, read after the replies have arrived.
+struct LocalInfo {
+    cluster: Ancestor,
+    /// The disk was restored and has not seen a leader yet, so it cannot be told from earlier restores of its backup.
+    awaits_lineage: bool,
+    disk: u64,
+    term: u64,
+    entries: u64,
+}
+
+/// The reply that was received from a member's address.
+struct PeerReport {
+    node: NodeId,
+    is_voter: bool,
+    /// The peer and this node have applied different entries at some index.
+    has_conflict: bool,
+    reply: HelloReply,
+}
+
+/// Why a node must stop.
+#[derive(Debug, PartialEq, Eq)]
+enum StopReason {
+    /// A cluster that was restored or recovered from this one is running at the given member's address.
+    Descendant(NodeId),
+    /// A majority of voters belongs to another restore of the same backup.
+    Sibling,
+    /// A majority of voters has recorded a different disk for this node.
+    OtherDisk,
+    /// A majority of voters has applied entries that differ from this node's.
+    Forked,
+    /// This node lacks entries that it has acknowledged to the given member.
+    RolledBack(NodeId),
+}
+
+/// Whether any member has a different entry at the compared index.
+enum LogComparison {
+    Agreed,
+    Disputed,
+}
+
+impl PeerReport {
+    fn lineage(&self) -> Option<Lineage> {
+        codec::decode(&self.reply.lineage).ok()
+    }
+
+    fn ids_match(&self, local: &LocalInfo) -> bool {
+        self.reply.node_id == self.node && self.reply.cluster_id == local.cluster.cluster.to_string()
+    }
+
+    fn is_sibling_of(&self, local: &LocalInfo) -> bool {
+        self.ids_match(local) && lineage::epochs_differ(self.lineage().map(|remote| remote.epoch), local.cluster.epoch)
+    }
+
+    fn descends_from(&self, local: &LocalInfo) -> bool {
+        self.lineage().is_some_and(|remote| remote.descends_from(local.cluster))
+    }
+
+    fn has_forked_from(&self, local: &LocalInfo) -> bool {
+        self.ids_match(local) && self.has_conflict
+    }
+
+    fn expects_other_disk(&self, local: &LocalInfo) -> bool {
+        let recorded = &self.reply.your_incarnation;
+        // A node that was removed before it announced itself is recorded with incarnation 0.
+        self.ids_match(local)
+            && !recorded.trim_start_matches('0').is_empty()
+            && *recorded != format!("{:016x}", local.disk)
+    }
+
+    /// A later leader may have truncated the log, so only an acknowledgement in this node's term or later counts.
+    fn shows_lost_entries(&self, local: &LocalInfo) -> bool {
+        let is_member = self.ids_match(local) && !self.is_sibling_of(local) && !self.expects_other_disk(local);
+        is_member && self.reply.your_term >= local.term && self.reply.your_entries > local.entries
+    }
+}
+
+fn find_stop_reason(local: &LocalInfo, reports: &[PeerReport], voters: usize) -> Option<StopReason> {
+    let majority = |predicate: fn(&PeerReport, &LocalInfo) -> bool| {
+        reports.iter().filter(|report| report.is_voter && predicate(report, local)).count() > voters / 2
+    };
+    let descendant = reports.iter().find(|report| report.is_voter && report.descends_from(local));
+    if let Some(descendant) = descendant.filter(|_| !local.awaits_lineage || majority(PeerReport::descends_from)) {
+        return Some(StopReason::Descendant(descendant.node));
+    }
+    if majority(PeerReport::is_sibling_of) {
+        return Some(StopReason::Sibling);
+    }
+    if majority(PeerReport::expects_other_disk) {
+        return Some(StopReason::OtherDisk);
+    }
+    if majority(PeerReport::has_forked_from) {
+        return Some(StopReason::Forked);
+    }
+    reports.iter().find(|report| report.shows_lost_entries(local)).map(|leader| StopReason::RolledBack(leader.node))
+}
+
+pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
+    // Wait for a round trip to Raft, which publishes the membership before it responds.
+    let _ = core.raft.is_initialized().await;
+    // The compared index lags by one round, because a newly reachable leader may append its entries to a forked log.
+    let mut compared_index = core.applied_index_or_zero();
+    while core.failure().borrow().is_none() {
+        let applied_index = core.applied_index_or_zero();
+        match core.check_peers(compared_index).await {
+            Ok(LogComparison::Agreed) => compared_index = applied_index,
+            Ok(LogComparison::Disputed) => {}
+            Err(error) => tracing::debug!(%error, "could not judge the answers of the members"),
+        }
+        if !core.peers_checked.swap(true, Ordering::AcqRel) {
+            core.update_electability();
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+impl<M: Machine> HostCore<M> {
+    /// Returns the identity of the cluster, once it has one.
+    pub fn lineage(&self) -> io::Result<Option<Lineage>> {
+        Lineage::read(&self.view()?)
+    }
+
+    /// Whether this disk was restored, and its cluster will have a lineage soon.
+    pub fn awaits_lineage(&self) -> io::Result<bool> {
+        let is_restored = lineage::pending_ancestors(self.shared.engine.as_ref())?.is_some();
+        Ok(is_restored && self.config.offered_version::<M>() >= LINEAGE_SINCE && self.lineage()?.is_none())
+    }
+
+    /// Records the cluster's lineage, if this node is the leader and none is recorded yet.
+    pub(super) async fn record_lineage(&self) -> io::Result<()> {
+        let may_record = self.leadership.borrow().is_self && self.shared.system().apply_version >= LINEAGE_SINCE;
+        if may_record && self.lineage()?.is_none() {
+            let inherited = lineage::pending_ancestors(self.shared.engine.as_ref())?;
+            let (epoch, is_restored, ancestors) =
+                (random::next_u64(), inherited.is_some(), inherited.unwrap_or_default());
+            self.try_submit(&SystemCommand::RecordLineage(Lineage { epoch, is_restored, ancestors })).await;
+        }
+        Ok(())
+    }
+
+    /// Queries the members concurrently. A reply may come from a different node that now has the member's address.
+    pub(super) async fn query_members(&self, nodes: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, HelloReply> {
+        self.send_hello(nodes, HelloRequest::default()).await
+    }
+
+    async fn send_hello(
+        &self,
+        nodes: impl Iterator<Item = NodeId>,
+        request: HelloRequest,
+    ) -> BTreeMap<NodeId, HelloReply> {
+        let query = async |node| {
+            let client = self.transport.client(node, &self.member(node)?);
+            let mut rpc = client.rpc().ok()?;
+            let call = tokio::time::timeout(self.config.lease(), rpc.hello(client.sign(request.clone())));
+            let result = call.await.inspect_err(|_| client.reconnect()).ok()?;
+            Some((node, result.ok()?.into_inner()))
+        };
+        join_all(nodes.filter(|node| *node != self.node_id()).map(query)).await.into_iter().flatten().collect()
+    }
+
+    async fn check_peers(&self, applied_index: u64) -> io::Result<LogComparison> {
+        let members = self.members().into_iter().map(|(node, _)| node);
+        let replies = self.send_hello(members, HelloRequest { applied_index, address: self.local_address() }).await;
+        self.find_moved_members(&replies).await;
+        let Some(local) = self.local_info()? else { return Ok(LogComparison::Agreed) };
+        let voters = self.voters();
+        let report = |(node, reply)| {
+            let has_conflict = self.conflicts_with(&reply)?;
+            Ok(PeerReport { node, is_voter: voters.contains(&node), has_conflict, reply })
+        };
+        let reports = replies.into_iter().map(report).collect::<io::Result<Vec<_>>>()?;
+        match find_stop_reason(&local, &reports, voters.len()) {
+            None => {}
+            Some(StopReason::Descendant(node)) => self.fence(&format!(
+                "a cluster that was restored or recovered from this one runs at the address of node {node}"
+            )),
+            Some(StopReason::Sibling) => self.fence("most voters belong to another restore of the same backup"),
+            Some(StopReason::Forked) => self.fence(
+                "most voters have executed other entries than this node. One of them has returned from an earlier copy \
+                 of its disk, and only this one may have some acknowledged writes",
+            ),
+            Some(StopReason::OtherDisk) => {
+                self.mark_disk_unusable(
+                    "most voters have another disk on record for this node: it was wiped or swapped",
+                );
+            }
+            Some(StopReason::RolledBack(node)) => self.mark_disk_unusable(&format!(
+                "it lacks entries that this node has acknowledged to node {node}, so it is an earlier copy"
+            )),
+        }
+        let is_disputed = reports.iter().any(|report| report.has_forked_from(&local));
+        Ok(if is_disputed { LogComparison::Disputed } else { LogComparison::Agreed })
+    }
+
+    fn local_info(&self) -> io::Result<Option<LocalInfo>> {
+        let Some(cluster) = self.cluster_id() else { return Ok(None) };
+        let epoch = self.lineage()?.map(|local| local.epoch);
+        let last = self.log.last().max(*self.shared.applied.borrow());
+        // Read the term after the log, because a vote is stored before its leader truncates the log.
+        let term = self.log.term();
+        let entries = last.map_or(0, |last| last.index() + 1);
+        let (cluster, awaits_lineage) = (Ancestor { cluster, epoch }, self.awaits_lineage()?);
+        Ok(Some(LocalInfo { cluster, awaits_lineage, disk: self.identity.incarnation, term, entries }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::marker::ClusterId;
+
+    const LOCAL: LocalInfo = LocalInfo {
+        cluster: Ancestor { cluster: ClusterId(7), epoch: Some(1) },
+        awaits_lineage: false,
+        disk: 5,
+        term: 3,
+        entries: 100,
+    };
+
+    fn report(node: NodeId, cluster: u128, epoch: u64, ancestors: &[Ancestor]) -> PeerReport {
+        let lineage =
+            codec::encode(&Lineage { epoch, is_restored: true, ancestors: ancestors.to_vec() }).unwrap().into();
+        let cluster_id = ClusterId(cluster).to_string();
+        PeerReport {
+            node,
+            is_voter: true,
+            has_conflict: false,
+            reply: HelloReply { node_id: node, cluster_id, lineage, ..Default::default() },
+        }
+    }
+
+    fn member_report(node: NodeId, change: impl Fn(&mut HelloReply)) -> PeerReport {
+        let mut report = report(node, 7, 1, &[]);
+        change(&mut report.reply);
+        report
+    }
+
+    #[test]
+    fn one_descendant_suffices_unless_its_ancestor_has_another_epoch() {
+        assert_eq!(find_stop_reason(&LOCAL, &[report(2, 8, 2, &[LOCAL.cluster])], 3), Some(StopReason::Descendant(2)));
+        let namesake = Ancestor { epoch: Some(9), ..LOCAL.cluster };
+        assert_eq!(find_stop_reason(&LOCAL, &[report(2, 8, 2, &[namesake]), report(3, 8, 2, &[])], 3), None);
+    }
+
+    #[test]
+    fn a_fresh_restore_does_not_yield_to_one_descendant_of_an_earlier_one() {
+        let fresh = LocalInfo { cluster: Ancestor { epoch: None, ..LOCAL.cluster }, awaits_lineage: true, ..LOCAL };
+        let descendant = |node| report(node, 8, 2, &[LOCAL.cluster]);
+        assert_eq!(find_stop_reason(&fresh, &[descendant(3)], 3), None);
+        assert_eq!(find_stop_reason(&fresh, &[descendant(2), descendant(3)], 3), Some(StopReason::Descendant(2)));
+    }
+
+    #[test]
+    fn of_two_histories_the_minority_stops() {
+        let forked = |node| PeerReport { has_conflict: true, ..member_report(node, |_| {}) };
+        assert_eq!(find_stop_reason(&LOCAL, &[forked(2), member_report(3, |_| {})], 3), None);
+        assert_eq!(find_stop_reason(&LOCAL, &[forked(2), forked(3)], 3), Some(StopReason::Forked));
+    }
+
+    #[test]
+    fn claims_without_a_proof_need_most_voters() {
+        let sibling = |node| report(node, 7, 2, &[]);
+        assert_eq!(find_stop_reason(&LOCAL, &[sibling(2)], 3), None);
+        assert_eq!(find_stop_reason(&LOCAL, &[sibling(2), PeerReport { is_voter: false, ..sibling(4) }], 3), None);
+        assert_eq!(find_stop_reason(&LOCAL, &[sibling(2), sibling(3)], 3), Some(StopReason::Sibling));
+
+        let accuser = |node| member_report(node, |reply| reply.your_incarnation = format!("{:016x}", 6));
+        assert_eq!(find_stop_reason(&LOCAL, &[accuser(2)], 3), None);
+        assert_eq!(find_stop_reason(&LOCAL, &[accuser(2), accuser(3)], 3), Some(StopReason::OtherDisk));
+    }
+
+    #[test]
+    fn only_a_current_acknowledgement_shows_a_rollback() {
+        let leader = |term, entries| {
+            [member_report(2, |reply| {
+                reply.your_term = term;
+                reply.your_entries = entries;
+            })]
+        };
+        assert_eq!(find_stop_reason(&LOCAL, &leader(3, 100), 3), None);
+        assert_eq!(find_stop_reason(&LOCAL, &leader(2, 500), 3), None);
+        assert_eq!(find_stop_reason(&LOCAL, &leader(3, 101), 3), Some(StopReason::RolledBack(2)));
+    }
+}

@@ -1,0 +1,27 @@
+//! The client that fetches the status of another cluster member.
+
+use tonic::Request;
+
+use crate::cluster::peers::{MemberAddress, Peers};
+use crate::limits;
+use crate::pb::admin::admin_client::AdminClient;
+use crate::pb::admin::{NodeStatus, StatusRequest};
+
+/// Queries the other members. This is a trait, so that tests need no network.
+#[tonic::async_trait]
+pub trait MemberClient: Send + Sync + 'static {
+    /// Returns the status of the node at this address, or an error message after at most a short timeout.
+    async fn status(&self, member: MemberAddress<'_>) -> Result<NodeStatus, String>;
+}
+
+#[tonic::async_trait]
+impl MemberClient for Peers {
+    async fn status(&self, member: MemberAddress<'_>) -> Result<NodeStatus, String> {
+        let mut request = Request::new(StatusRequest {});
+        request.set_timeout(limits::MEMBER_STATUS_TIMEOUT);
+        let response = self.call(member, limits::MEMBER_STATUS_TIMEOUT, |channel| async move {
+            AdminClient::new(channel).max_decoding_message_size(limits::ADMIN_MESSAGE_BYTES_MAX).status(request).await
+        });
+        response.await
+    }
+}

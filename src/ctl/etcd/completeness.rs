@@ -1,0 +1,51 @@
+//! Rejects a copy of Milvus' root path that would leave out metadata. Milvus would start on such a copy and lose rows.
+
+use std::collections::BTreeSet;
+
+use roost_core::pb::etcd::api::RangeRequest;
+use roost_core::state::quarantine::WOODPECKER_PREFIX;
+
+use super::super::exit::CtlError;
+use super::client::EtcdClient;
+use super::pages::{self, PageReader, RangeDigest};
+
+const STREAMING_NODE_META: &str = "/meta/streamingnode-meta/";
+
+pub(super) async fn check(from: &mut EtcdClient, to: &mut EtcdClient, prefix: &str) -> Result<(), CtlError> {
+    let reject = |reason: String| Err(CtlError::Failed(format!("{reason}. With --partial only '{prefix}' is copied")));
+    let roots = find_root_paths(from, prefix).await?;
+    for root in &roots {
+        if !has_keys(from, &format!("{root}/meta/root-coord/")).await? {
+            return reject(format!("{root} lacks Milvus' catalogue, which Roost keeps: use `roostctl export milvus`"));
+        }
+    }
+    if roots.is_empty() || WOODPECKER_PREFIX.starts_with(prefix) {
+        return Ok(());
+    }
+    let source = RangeDigest::compute(from, WOODPECKER_PREFIX.as_bytes(), 0).await?;
+    if source.keys > 0 && source.hash() != RangeDigest::compute(to, WOODPECKER_PREFIX.as_bytes(), 0).await?.hash() {
+        return reject(format!(
+            "Woodpecker's log has keys outside the root path: first copy --prefix {WOODPECKER_PREFIX}"
+        ));
+    }
+    Ok(())
+}
+
+/// Returns the root paths of the clusters whose streaming nodes have keys with this prefix.
+async fn find_root_paths(client: &mut EtcdClient, prefix: &str) -> Result<BTreeSet<String>, CtlError> {
+    let (mut roots, mut pages) = (BTreeSet::new(), PageReader::new(prefix.as_bytes(), None, 0).without_values());
+    loop {
+        let rows = pages.next(client).await?;
+        if rows.is_empty() {
+            return Ok(roots);
+        }
+        let keys = rows.iter().filter_map(|row| str::from_utf8(&row.key).ok());
+        roots.extend(keys.filter_map(|key| Some(key.split_once(STREAMING_NODE_META)?.0.to_owned())));
+    }
+}
+
+async fn has_keys(client: &mut EtcdClient, prefix: &str) -> Result<bool, CtlError> {
+    let (key, range_end) = pages::prefix_range(prefix.as_bytes());
+    let request = RangeRequest { key, range_end, limit: 1, keys_only: true, ..RangeRequest::default() };
+    Ok(!client.range(request).await?.kvs.is_empty())
+}

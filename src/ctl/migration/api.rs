@@ -1,0 +1,118 @@
+//! A client for the Migration service. All calls are idempotent, and are retried after a disconnect or leader change.
+
+use std::cell::{Cell, RefCell};
+
+use roost_core::pb::migration::migration_client::MigrationClient;
+use roost_core::pb::migration::{
+    AbortImportRequest, AddBatchRequest, BeginImportRequest, CheckSettingsRequest, CheckSettingsResponse,
+    FinishImportRequest, GetImportRequest, Import, PrepareExportRequest, ReopenRequest,
+};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Code, Request, Status};
+
+use crate::connect::CtlDialer;
+use crate::exit::{self, CtlError};
+use crate::limits::CTL_RETRY_DELAY;
+use crate::session::AuthChannel;
+
+#[derive(Clone)]
+pub enum MigrationRpc {
+    Get,
+    Begin(BeginImportRequest),
+    Add(AddBatchRequest),
+    Finish(FinishImportRequest),
+    Abort,
+    /// Only `closed_index` is set in the response.
+    PrepareExport,
+    Reopen,
+}
+
+pub struct MigrationApi<'a> {
+    dialer: &'a CtlDialer,
+    /// The node's address and the connection, which concurrent calls share.
+    connection: RefCell<Option<(String, AuthChannel)>>,
+    /// The time of the first failure since the last successful call.
+    failing_since: Cell<Option<Instant>>,
+}
+
+impl<'a> MigrationApi<'a> {
+    pub fn new(dialer: &'a CtlDialer) -> Self {
+        MigrationApi { dialer, connection: RefCell::default(), failing_since: Cell::default() }
+    }
+
+    pub async fn call(&self, call: MigrationRpc) -> Result<Import, CtlError> {
+        let resp = self.retry(|channel| self.send(channel, call.clone())).await?;
+        resp.ok_or_else(|| {
+            CtlError::Failed("this cluster's version of Roost cannot import or export Milvus".to_owned())
+        })
+    }
+
+    /// Returns `None` if the cluster's version does not implement this RPC.
+    pub async fn check_settings(&self, files: &[String]) -> Result<Option<CheckSettingsResponse>, CtlError> {
+        self.retry(|channel| async move {
+            let request = self.request(CheckSettingsRequest { files: files.to_vec() });
+            Ok(MigrationClient::new(channel).check_settings(request).await?.into_inner())
+        })
+        .await
+    }
+
+    /// Retries a call until no call has succeeded for `--timeout`. Returns `None` if the RPC is unimplemented.
+    async fn retry<T, F>(&self, send: impl Fn(AuthChannel) -> F) -> Result<Option<T>, CtlError>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        loop {
+            let (node, channel) = self.connect().await?;
+            let resp = timeout(self.dialer.timeout, send(channel)).await;
+            let status = match resp.unwrap_or_else(|_| Err(Status::deadline_exceeded(""))) {
+                Ok(resp) => {
+                    self.failing_since.set(None);
+                    return Ok(Some(resp));
+                }
+                Err(status) if status.code() == Code::Unimplemented => return Ok(None),
+                Err(status) => status,
+            };
+            let since = self.failing_since.get().unwrap_or_else(Instant::now);
+            self.failing_since.set(Some(since));
+            let is_transient =
+                exit::is_transient(&status) || matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled);
+            if !is_transient || since.elapsed() >= self.dialer.timeout {
+                return Err(CtlError::from_status(&node, &status));
+            }
+            self.connection.take();
+            sleep(CTL_RETRY_DELAY).await;
+        }
+    }
+
+    async fn connect(&self) -> Result<(String, AuthChannel), CtlError> {
+        let cached = self.connection.borrow().clone();
+        if let Some(connection) = cached {
+            return Ok(connection);
+        }
+        let session = self.dialer.with_leader().await?;
+        Ok(self.connection.borrow_mut().get_or_insert((session.node, session.channel)).clone())
+    }
+
+    async fn send(&self, channel: AuthChannel, call: MigrationRpc) -> Result<Import, Status> {
+        let mut client = MigrationClient::new(channel);
+        let resp = match call {
+            MigrationRpc::Get => client.get_import(self.request(GetImportRequest {})).await,
+            MigrationRpc::Begin(request) => client.begin_import(self.request(request)).await,
+            MigrationRpc::Add(request) => client.add_batch(self.request(request)).await,
+            MigrationRpc::Finish(request) => client.finish_import(self.request(request)).await,
+            MigrationRpc::Abort => client.abort_import(self.request(AbortImportRequest {})).await,
+            MigrationRpc::Reopen => client.reopen(self.request(ReopenRequest {})).await,
+            MigrationRpc::PrepareExport => {
+                let resp = client.prepare_export(self.request(PrepareExportRequest {})).await;
+                resp.map(|resp| resp.map(|reply| Import { closed_index: reply.closed_index, ..Import::default() }))
+            }
+        };
+        Ok(resp?.into_inner())
+    }
+
+    fn request<Q>(&self, message: Q) -> Request<Q> {
+        let mut request = Request::new(message);
+        request.set_timeout(self.dialer.timeout);
+        request
+    }
+}

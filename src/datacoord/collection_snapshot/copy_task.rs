@@ -1,0 +1,189 @@
+//! Runs the segment copy tasks of restore jobs on data nodes. Every attempt starts from the committed state, so a new
+//! leader resumes polling assigned tasks and reassigns lost ones.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use futures::future::{AbortHandle, abortable};
+use futures::stream::{self, FuturesUnordered};
+use roost_core::cluster::raft_node::StateChange;
+use roost_core::pb::store::{self, RestoreStage, TaskKind};
+use roost_core::process::backoff::Backoff;
+use roost_core::state::Event;
+use roost_core::state::collection_snapshot::{AssignCopy, SnapshotCommand, SnapshotReply, SnapshotView};
+use roost_core::state::task::kind_rank;
+
+use super::propose;
+use super::request::{CopySpec, SLOTS};
+use crate::context::TermContext;
+use crate::data_nodes::node::{DataNode, TaskKey};
+use crate::data_nodes::poll::{AttemptError, TaskPoller};
+use crate::data_nodes::{DataNodes, QueueTicket};
+use crate::limits;
+use crate::task::time_limit::TimeLimit;
+
+/// Maximum number of queued or running tasks per job.
+const CONCURRENT_TASKS_MAX: usize = 64;
+/// Bounds of the exponential backoff before a task is reassigned.
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// The job fails after this many failures of one task. A single failure may be a transient object store error.
+const FAULTS_MAX: u32 = 3;
+
+/// Runs the tasks of every job that is in the copying stage.
+pub(super) async fn run(shared: &TermContext) {
+    let mut changes = shared.leader.changes();
+    let (mut running, mut handles) = (FuturesUnordered::new(), BTreeMap::<i64, AbortHandle>::new());
+    let mut is_stale = true;
+    loop {
+        if is_stale {
+            let jobs = match shared.leader.read(|view| copying_jobs(SnapshotView::new(view.as_ref()))).await {
+                Ok(jobs) => jobs,
+                Err(error) => {
+                    tracing::error!(%error, "could not read the restores");
+                    tokio::time::sleep(limits::TASK_RETRY_DELAY).await;
+                    continue;
+                }
+            };
+            handles.iter().filter(|(id, _)| !jobs.contains_key(id)).for_each(|(_, handle)| handle.abort());
+            handles.retain(|id, _| jobs.contains_key(id));
+            for (id, tasks) in jobs {
+                handles.entry(id).or_insert_with(|| {
+                    let (job, handle) = abortable(execute(shared, id, tasks));
+                    running.push(job);
+                    handle
+                });
+            }
+        }
+        is_stale = tokio::select! {
+            change = changes.next() => affects_snapshots(&change),
+            Some(_) = running.next() => false,
+        };
+    }
+}
+
+fn affects_snapshots(change: &StateChange) -> bool {
+    change.may_include(|event| matches!(event, Event::CollectionSnapshotsChanged { .. }))
+}
+
+/// Returns the jobs that are copying, each with its number of tasks.
+fn copying_jobs(snapshots: SnapshotView<'_>) -> io::Result<BTreeMap<i64, u64>> {
+    let jobs = snapshots.jobs(None, usize::MAX)?.into_iter();
+    Ok(jobs.filter(|job| job.stage() == RestoreStage::Copying).map(|job| (job.id, job.tasks)).collect())
+}
+
+async fn execute(shared: &TermContext, job: i64, tasks: u64) {
+    let run_task = |number| CopyTask { shared, job, number }.execute();
+    stream::iter(0..tasks).for_each_concurrent(CONCURRENT_TASKS_MAX, run_task).await;
+}
+
+struct CopyTask<'s> {
+    shared: &'s TermContext,
+    job: i64,
+    number: u64,
+}
+
+/// Drops an attempt on its data node when the leader stops polling it, including when the job has ended.
+struct AttemptGuard<'n> {
+    nodes: &'n DataNodes,
+    node: &'n DataNode,
+    key: TaskKey,
+}
+
+impl Drop for AttemptGuard<'_> {
+    fn drop(&mut self) {
+        self.nodes.abandon(self.node.id, self.node.revision, self.key);
+    }
+}
+
+impl CopyTask<'_> {
+    /// Returns when the task is finished, or its job has stopped copying.
+    async fn execute(self) {
+        let (mut backoff, mut faults) = (Backoff::new(BACKOFF_MIN, BACKOFF_MAX), 0);
+        // A previous leader may already have assigned the task.
+        let mut outcome = self.resume().await;
+        while let Err(reason) = outcome {
+            faults += u32::from(matches!(reason, AttemptError::Failed(_)) || is_rejected_by_node(&reason));
+            let delay = backoff.next_delay();
+            tracing::info!(job = self.job, task = self.number, %reason, faults, "a task of a restore has failed");
+            tokio::time::sleep(delay).await;
+            outcome = if faults < FAULTS_MAX { self.attempt().await } else { self.fail(reason).await };
+        }
+    }
+
+    async fn fail(&self, reason: AttemptError) -> Result<(), AttemptError> {
+        let command = SnapshotCommand::Fail { job: self.job, reason: reason.to_string() };
+        propose(self.shared, command).await.map(drop).map_err(|_| reason)
+    }
+
+    /// Returns `None` if nothing is left to do.
+    fn read_spec(&self) -> io::Result<Option<CopySpec>> {
+        let view = self.shared.leader.view()?;
+        let snapshots = SnapshotView::new(view.as_ref());
+        let job = snapshots.job(self.job)?.filter(|job| job.stage() == RestoreStage::Copying);
+        let task = snapshots.task(self.job, self.number)?.filter(|task| !task.done);
+        let Some((job, task)) = job.zip(task) else { return Ok(None) };
+        let sources = task.copies.iter().map(|copy| snapshots.source(&job, &task, copy.source));
+        let sources = sources.collect::<io::Result<_>>()?;
+        Ok(Some(CopySpec { job_id: job.id, task, sources }))
+    }
+
+    async fn resume(&self) -> Result<(), AttemptError> {
+        let Some(spec) = self.read_spec()? else { return Ok(()) };
+        if spec.task.node == 0 {
+            return self.attempt().await;
+        }
+        let node = self.shared.nodes.find(spec.task.node, spec.task.node_revision)?.ok_or(AttemptError::NodeGone)?;
+        self.wait_for_copy(&spec, &AttemptGuard { nodes: &self.shared.nodes, node: &node, key: spec.key() }).await
+    }
+
+    async fn attempt(&self) -> Result<(), AttemptError> {
+        let Some(CopySpec { task, .. }) = self.read_spec()? else { return Ok(()) };
+        let ticket = QueueTicket {
+            priority: kind_rank(TaskKind::Index),
+            collection_id: self.job,
+            task_id: task.id,
+            failed_on: task.node,
+        };
+        let node = self.shared.nodes.acquire(ticket, SLOTS).await;
+        let assign = AssignCopy { job: self.job, task: self.number, node: node.id, node_revision: node.revision };
+        propose(self.shared, SnapshotCommand::Assign(assign)).await?;
+        let Some(spec) = self.read_spec()? else { return Ok(()) };
+        // A data node would fail a task that has no segments.
+        if spec.sources.is_empty() {
+            return self.finish(&spec.task).await;
+        }
+        let guard = AttemptGuard { nodes: &self.shared.nodes, node: &node, key: spec.key() };
+        let request = spec.to_request(&self.shared.cluster.name, &self.shared.config.get().object_storage);
+        node.create_task(&request, &guard.key).await?;
+        self.wait_for_copy(&spec, &guard).await
+    }
+
+    /// Polls a node until it has finished the attempt.
+    async fn wait_for_copy(&self, spec: &CopySpec, guard: &AttemptGuard<'_>) -> Result<(), AttemptError> {
+        let (mut poller, started) = (TaskPoller::new(guard.nodes, guard.node, guard.key), Instant::now());
+        while !spec.is_copied(poller.next().await?)? {
+            let limit = TimeLimit::new(&self.shared.config.get().compaction, spec.task.attempt, started.elapsed());
+            if limit.is_exceeded() {
+                return Err(limit.to_error());
+            }
+        }
+        self.finish(&spec.task).await
+    }
+
+    async fn finish(&self, task: &store::RestoreTask) -> Result<(), AttemptError> {
+        let command = SnapshotCommand::Finish { job: self.job, task: self.number, attempt: task.attempt };
+        match propose(self.shared, command).await? {
+            // An assignment whose outcome was unknown may have replaced this attempt.
+            SnapshotReply::Gone => Err(AttemptError::Retry("the attempt no longer counts".to_owned())),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Whether a ready node rejected the task, e.g. a Milvus 2.6 node, which does not know this task type.
+fn is_rejected_by_node(reason: &AttemptError) -> bool {
+    matches!(reason, AttemptError::Node(_)) && reason.is_task_failure()
+}

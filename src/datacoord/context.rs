@@ -1,0 +1,31 @@
+//! The context that the leader's loops (tasks, compactions, imports, garbage collection) share during one term.
+
+use std::sync::Arc;
+
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::Leader;
+use roost_core::config::LiveConfig;
+use roost_core::error::Rejection;
+use roost_core::nodes::milvus_channel::MilvusCluster;
+use roost_core::state::{Command, Reply, TaskCommand, TaskReply};
+
+use crate::data_nodes::DataNodes;
+
+pub(crate) struct TermContext {
+    pub(crate) leader: Leader,
+    pub(crate) nodes: Arc<DataNodes>,
+    pub(crate) cluster: MilvusCluster,
+    pub(crate) config: LiveConfig,
+}
+
+impl TermContext {
+    pub(crate) async fn propose(&self, command: TaskCommand) -> Result<TaskReply, CallError> {
+        match self.leader.propose(Command::Task(command)).await? {
+            Reply::Task(reply) => Ok(reply),
+            other => {
+                tracing::error!(?other, "unexpected reply to a build command");
+                Err(Rejection::Internal { detail: "unexpected reply of the state machine".into() }.into())
+            }
+        }
+    }
+}

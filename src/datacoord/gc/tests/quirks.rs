@@ -1,0 +1,93 @@
+//! Tests GC runs and markers against the quirks of real object stores, and the memory use of a large scan.
+
+use roost_core::objects::testing::{MockBucket, StoreQuirk, with_every_store};
+use roost_core::pb::data::Binlog;
+
+use super::*;
+
+impl Fixture {
+    async fn collect_in(&self, bucket: &MockBucket, dry: bool) -> GarbageRun {
+        self.run(Command::Garbage(GarbageCommand::Request { dry })).await;
+        let begin = GarbageCommand::Begin(GcSchedule { interval_ms: 0, scan_interval_ms: 0 });
+        let GarbageReply::Begun { run } = propose(&self.leader(), begin).await.unwrap() else { panic!() };
+        self.execute(run.unwrap(), StorageClient::connect(&bucket.settings).await.unwrap().with_list_retries())
+            .await
+            .unwrap()
+    }
+
+    fn orphan(&self, number: i64) -> String {
+        format!("insert_log/{}/7/5/0/{number}", self.collection.id)
+    }
+}
+
+#[tokio::test]
+async fn a_run_deletes_dropped_segments_and_orphans_in_every_store() {
+    with_every_store(async |bucket| {
+        let (site, habit) = (Fixture::new().await, bucket.quirk);
+        for id in [10, 20] {
+            site.add(id, &[]).await;
+            bucket.add(site.names(id));
+        }
+        site.drop_segment(20);
+        bucket.add((1..=6).map(|number| site.orphan(number)));
+        let run = site.collect_in(&bucket, false).await;
+        assert_eq!((run.files, run.errors), (9, Vec::new()), "{habit:?}");
+        let kept: Vec<String> = site.names(10).iter().map(|name| format!("files/{name}")).collect();
+        assert_eq!(Vec::from_iter(bucket.files.lock().keys().cloned()), kept, "{habit:?}");
+        let odd = if habit == StoreQuirk::HasInvalidKeys { (4 * SCAN_PREFIXES.len() as u64, 10) } else { (0, 0) };
+        assert_eq!((run.odd_keys, run.odd_examples.len()), odd, "{habit:?}");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn markers_are_renewed_found_and_dismissed_in_every_store() {
+    with_every_store(async |bucket| {
+        let (site, habit) = (Fixture::new().await, bucket.quirk);
+        let store = StorageClient::connect(&bucket.settings).await.unwrap();
+        let markers = Markers::new(&store, site.raft.as_ref(), &site.settings).unwrap();
+        assert_eq!(markers.renew(Default::default()).await, Ok(()), "{habit:?}");
+        bucket.add(["roost_clusters/other"]);
+        assert!(markers.hold_reason().await.unwrap().unwrap().contains("roost_clusters/other"), "{habit:?}");
+        assert_eq!(markers.delete_foreign().await, Ok(()), "{habit:?}");
+        assert_eq!(markers.hold_reason().await, Ok(None), "{habit:?}");
+        assert!(MarkerHeartbeat::decode(&markers.read_own().await.unwrap()).is_some(), "{habit:?}");
+    })
+    .await;
+}
+
+/// Half of the objects are orphans, and the others have records. One recorded file is missing.
+async fn fixture_with(objects: i64) -> (Fixture, Arc<MockBucket>) {
+    let (bucket, site) = (MockBucket::start(StoreQuirk::FullPages).await, Fixture::new().await);
+    for id in (10..).take(objects as usize / 200) {
+        let (segment, mut files) = flushed(id, &site.collection, 10);
+        files.binlogs[0].binlogs = (1..=98).map(|log_id| Binlog { log_id, ..Binlog::default() }).collect();
+        site.raft.write(|txn| write(txn, &segment, &files));
+        bucket.add(site.names(id));
+    }
+    bucket.files.lock().pop_first();
+    bucket.add((1..=objects / 2).map(|number| site.orphan(number)));
+    (site, bucket)
+}
+
+fn peak_kib() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+    peak.trim_end_matches("kB").trim().parse().unwrap()
+}
+
+/// Uses dry runs, because deletions would free memory in the in-process bucket and skew the measurement.
+#[tokio::test]
+#[ignore = "it takes minutes, and measures the whole process"]
+async fn a_million_objects_need_no_more_memory_than_a_hundred_thousand() {
+    let sites = [(100_000, fixture_with(100_000).await), (1_000_000, fixture_with(1_000_000).await)];
+    let mut peaks = vec![peak_kib()];
+    for (objects, (site, bucket)) in &sites {
+        let run = site.collect_in(bucket, true).await;
+        assert_eq!((run.files, run.findings.unwrap().missing_files), (objects / 2, 1));
+        peaks.push(peak_kib());
+    }
+    println!("KiB before the scans and after each: {peaks:?}");
+    // Eight bytes for each recorded file would exceed this.
+    assert!(peaks[2] < peaks[1] + 3 * 1024, "{peaks:?}");
+}

@@ -1,0 +1,112 @@
+//! Builds the import requests for data nodes: PreImport counts the rows of files, and Import writes them.
+
+use prost::Message;
+use roost_core::config::{Config, ObjectStoreConfig, TasksConfig};
+use roost_core::pb::data::{IdRange, ImportRequest, ImportRequestSegment, PreImportRequest};
+use roost_core::pb::internal::ImportFile;
+use roost_core::pb::schema::CollectionSchema;
+use roost_core::pb::store;
+use roost_core::state::to_pairs;
+
+use super::task::ImportSpec;
+use crate::data_nodes::node::{TaskKey, TaskRequest};
+
+const PRE_IMPORT: &str = "PreImport";
+const IMPORT: &str = "Import";
+/// The format of new segments.
+const STORAGE_VERSION: i64 = 2;
+
+pub(super) fn task_key(task: &store::ImportTask) -> TaskKey {
+    TaskKey { id: task.task_id(), kind: if task.writes { IMPORT } else { PRE_IMPORT } }
+}
+
+/// Returns the key for DropTask. Nodes keep both task types in one registry, so the type is always `Import`.
+pub(super) fn drop_key(task: &store::ImportTask) -> TaskKey {
+    TaskKey { id: task.task_id(), kind: IMPORT }
+}
+
+/// Returns the slots that the task needs. Each shard of a partition has a buffer.
+pub(super) fn slots(spec: &ImportSpec, settings: &TasksConfig) -> i64 {
+    let buffers = match spec.task.writes {
+        true => spec.job.vchannels.len().saturating_mul(spec.job.partitions.len()),
+        false => 1,
+    };
+    let bytes = if spec.job.is_l0 {
+        settings.import_delete_buffer_bytes
+    } else {
+        settings.import_buffer_bytes.saturating_mul(buffers as u64)
+    };
+    let memory_slots = bytes / settings.import_slot_bytes.max(1);
+    let file_slots = spec.task.files.len() as u64 / u64::from(settings.import_files_per_slot.max(1));
+    i64::try_from(memory_slots.max(file_slots).max(1)).unwrap_or(i64::MAX)
+}
+
+pub(super) fn build(spec: &ImportSpec, slots: i64, cluster: &str, config: &Config) -> TaskRequest {
+    let storage = &config.object_storage;
+    let payload = match spec.task.writes {
+        true => build_import(spec, slots, cluster, storage, config.milvus.auto_id_prefix()).encode_to_vec(),
+        false => build_pre_import(spec, slots, storage).encode_to_vec(),
+    };
+    TaskRequest { payload, properties: vec![("task_slot", slots.to_string())] }
+}
+
+pub(super) fn build_pre_import(spec: &ImportSpec, slots: i64, storage: &ObjectStoreConfig) -> PreImportRequest {
+    let ImportSpec { job, input, task } = spec;
+    PreImportRequest {
+        job_id: job.id,
+        task_id: task.task_id(),
+        collection_id: job.collection_id,
+        partition_i_ds: job.partitions.clone(),
+        vchannels: job.vchannels.clone(),
+        schema: schema(input),
+        import_files: files(spec),
+        options: to_pairs(&input.options),
+        storage_config: Some(storage.to_proto()),
+        task_slot: slots,
+        ..PreImportRequest::default()
+    }
+}
+
+pub(super) fn build_import(
+    spec: &ImportSpec,
+    slots: i64,
+    cluster: &str,
+    storage: &ObjectStoreConfig,
+    key_prefix: i64,
+) -> ImportRequest {
+    let ImportSpec { job, input, task } = spec;
+    let first_id = task.first_id | key_prefix;
+    let segment = |(placement, segment_id): (&store::ImportPlace, i64)| ImportRequestSegment {
+        segment_id,
+        partition_id: job.partitions.get(placement.partition as usize).copied().unwrap_or_default(),
+        vchannel: job.vchannels.get(placement.vchannel as usize).cloned().unwrap_or_default(),
+    };
+    ImportRequest {
+        cluster_id: cluster.to_owned(),
+        job_id: job.id,
+        task_id: task.task_id(),
+        collection_id: job.collection_id,
+        partition_i_ds: job.partitions.clone(),
+        vchannels: job.vchannels.clone(),
+        schema: schema(input),
+        files: files(spec),
+        options: to_pairs(&input.options),
+        ts: job.data_ts,
+        id_range: Some(IdRange { begin: first_id, end: first_id.saturating_add(task.ids) }),
+        request_segments: task.places.iter().zip(task.first_segment..).map(segment).collect(),
+        storage_config: Some(storage.to_proto()),
+        task_slot: slots,
+        storage_version: STORAGE_VERSION,
+        ..ImportRequest::default()
+    }
+}
+
+/// Returns the schema. The state machine has already decoded it once.
+pub(super) fn schema(input: &store::ImportInput) -> Option<CollectionSchema> {
+    CollectionSchema::decode(input.schema.as_slice()).ok()
+}
+
+pub(super) fn files(spec: &ImportSpec) -> Vec<ImportFile> {
+    let file = |file: &store::ImportedFile| spec.input.files.get(file.position as usize).cloned();
+    spec.task.files.iter().filter_map(file).collect()
+}

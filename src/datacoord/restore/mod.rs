@@ -1,0 +1,231 @@
+//! Handles Milvus WALs that may be ahead of the metadata: after a restore, a recovery, an import or an undone export.
+//!
+//! - `woodpecker`: reconciles Woodpecker's metadata with its files; `replayed_drops`: drops made after the backup;
+//! - this file: the leader task that ends the quarantine (`roost_core::state::quarantine`). It never skips part of a
+//!   WAL unless an operator accepts the loss.
+
+mod replayed_drops;
+mod woodpecker;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prost::Message;
+use roost_core::client::data::{SkipWalRequest, SkipWalResponse};
+use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::Leader;
+use roost_core::cluster::leader::cleanup::CleanupTask;
+use roost_core::config::{ObjectStoreConfig, StorageKind};
+use roost_core::error::Rejection;
+use roost_core::objects::StorageClient;
+use roost_core::pb::etcd::api::request_op::Request;
+use roost_core::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
+use roost_core::rpc::handler::CallContext;
+use roost_core::state::keyspace::{KeyspaceCommand, KeyspaceReply};
+use roost_core::state::undrop::UndropView;
+use roost_core::state::{Command, LOGICAL_BITS, Reply, quarantine};
+
+use self::woodpecker::{StoredSegments, Wal, WalLoss};
+use crate::DataCoord;
+use crate::gc::Markers;
+
+/// etcd's limit on the operations of a transaction is 128.
+const PUTS_PER_TXN: usize = 100;
+/// Delay between two file listings while the operator restores the missing files or decides to accept the loss.
+const LOSS_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Waits until the old cluster's streaming nodes have exited, then prepares Milvus' WALs for the new nodes.
+pub(crate) struct QuarantineTask {
+    storage: Arc<ObjectStoreConfig>,
+    /// The term in which the wait completed. A new leader starts over, as it cannot know how long its predecessor
+    /// waited.
+    waited_term: Mutex<Option<u64>>,
+    /// Why the last attempt has not ended the quarantine.
+    blocker: Mutex<Option<RestoreFinding>>,
+    /// Serializes attempts by the leader task and by operators.
+    attempt_lock: tokio::sync::Mutex<()>,
+}
+
+impl QuarantineTask {
+    pub(crate) fn new(storage: Arc<ObjectStoreConfig>) -> Arc<Self> {
+        let (waited_term, blocker, attempt_lock) = Default::default();
+        Arc::new(QuarantineTask { storage, waited_term, blocker, attempt_lock })
+    }
+
+    /// Ends the quarantine, unless that causes a loss other than `accepted_loss`. Returns the loss, empty if none.
+    async fn try_end(&self, leader: &Leader, accepted_loss: &str) -> Result<String, CallError> {
+        let _guard = self.attempt_lock.lock().await;
+        if quarantine::duration(leader.view()?.as_ref())?.is_none() {
+            return Ok(String::new());
+        }
+        if *self.waited_term.lock() != Some(leader.term()) {
+            return Err(Rejection::invalid("the cluster still waits for the old streaming nodes to end").into());
+        }
+        let plan = self.plan(leader).await;
+        *self.blocker.lock() = match &plan {
+            Ok((_, loss)) => (!loss.is_empty()).then(|| RestoreFinding::WalLoss(loss.clone())),
+            Err(error) => Some(RestoreFinding::Quarantine(error.to_string())),
+        };
+        let (puts, loss) = plan?;
+        if !loss.is_empty() {
+            if loss != accepted_loss {
+                return Ok(loss);
+            }
+            tracing::warn!(loss, "an operator has accepted that a part of the WAL is skipped");
+        }
+        self.put_all(leader, puts).await?;
+        self.propose(leader, quarantine::end_command()).await?;
+        *self.blocker.lock() = None;
+        tracing::info!("the keys agree with the WAL: streaming nodes may take channels");
+        Ok(loss)
+    }
+
+    /// Returns the puts that reconcile Woodpecker's metadata with its files, and a description of any data loss.
+    async fn plan(&self, leader: &Leader) -> Result<(Vec<PutRequest>, String), CallError> {
+        // A node would discard the vchannels that it replays while they belong to no collection.
+        if UndropView::new(leader.view()?.as_ref()).has_running_undrop()? {
+            return Err(unavailable("an undrop is still running".to_owned()));
+        }
+        let wals = woodpecker::read_wals(leader.view()?.as_ref())?;
+        let (store, stored) = match self.stored_segments(&wals).await {
+            Ok(listing) => listing.unzip(),
+            Err(reason) if self.storage.is_configured() => {
+                return Err(unavailable(format!("Woodpecker's files cannot be listed: {reason}")));
+            }
+            // Milvus' nodes may use an object store that is not configured in Roost.
+            Err(_) => (None, None),
+        };
+        let stored = stored.unwrap_or_default();
+        let mut puts = Vec::new();
+        if !quarantine::is_restoring(leader.view()?.as_ref())? {
+            // Imported metadata is up to date, unless the files show otherwise.
+            if !wals.iter().any(|wal| wal.has_newer_segments(&stored)) {
+                return Ok((puts, String::new()));
+            }
+            puts.push(quarantine::restore_marker());
+        }
+        // If the original cluster is still running, it appends to the same WALs.
+        if let Some(store) = store.filter(|_| stored.values().any(|segments| !segments.is_empty())) {
+            Markers::new(&store, leader.raft().as_ref(), &self.storage)?
+                .check_exclusive()
+                .await
+                .map_err(unavailable)?;
+        }
+        let now_ms = leader.view()?.clock_ms()?;
+        // A restore puts garbage collection on hold, dated at the time of the backup.
+        let backup_ms = leader.view()?.garbage().status()?.held_at_ms;
+        let age_ms = if backup_ms > 0 { now_ms.saturating_sub(backup_ms) } else { 0 };
+        let mut losses: BTreeMap<WalLoss, Vec<&str>> = BTreeMap::new();
+        for wal in &wals {
+            let (wal_puts, loss) = wal.reconcile(&stored, age_ms);
+            puts.extend(wal_puts);
+            if let Some(loss) = loss {
+                losses.entry(loss).or_default().push(wal.name());
+            }
+        }
+        puts.extend(woodpecker::skip_log_ids(leader.view()?.as_ref(), now_ms)?);
+        puts.push(quarantine::end_marker(leader.now_ms() << LOGICAL_BITS));
+        let describe = |(loss, names): (&WalLoss, &Vec<&str>)| {
+            format!("{loss} ({} of {} WALs, such as {})", names.len(), wals.len(), names.first().unwrap_or(&""))
+        };
+        Ok((puts, losses.iter().map(describe).collect::<Vec<_>>().join("; ")))
+    }
+
+    /// Returns the object store and the WAL segments in it, or `None` if there is no Woodpecker WAL.
+    async fn stored_segments(&self, wals: &[Wal]) -> Result<Option<(StorageClient, StoredSegments)>, String> {
+        if wals.is_empty() {
+            return Ok(None);
+        }
+        let store = StorageClient::connect(&self.storage).await?;
+        let stored = match self.storage.kind == StorageKind::Local {
+            true => woodpecker::segments_on_disk(&store).await?,
+            false => woodpecker::segments_in_bucket(&store, wals).await?,
+        };
+        Ok(Some((store, stored)))
+    }
+
+    async fn put_all(&self, leader: &Leader, puts: Vec<PutRequest>) -> Result<(), CallError> {
+        for batch in puts.chunks(PUTS_PER_TXN) {
+            let success = batch.iter().map(|put| RequestOp { request: Some(Request::RequestPut(put.clone())) });
+            let txn = TxnRequest { success: success.collect(), ..TxnRequest::default() };
+            self.propose(leader, Command::Keyspace(KeyspaceCommand::Txn(txn.encode_to_vec()))).await?;
+        }
+        Ok(())
+    }
+
+    async fn propose(&self, leader: &Leader, command: Command) -> Result<(), CallError> {
+        match leader.propose(command).await? {
+            Reply::Keyspace(KeyspaceReply::Done(_)) => Ok(()),
+            other => Err(Rejection::Internal { detail: format!("keys were not written: {other:?}") }.into()),
+        }
+    }
+}
+
+fn unavailable(detail: String) -> CallError {
+    Rejection::Unavailable { detail }.into()
+}
+
+#[tonic::async_trait]
+impl CleanupTask for QuarantineTask {
+    fn name(&self) -> &'static str {
+        "quarantine"
+    }
+
+    async fn clean(&self, leader: &Leader) -> Result<(), CallError> {
+        let duration = quarantine::duration(leader.view()?.as_ref())?;
+        let Some(duration) = duration else { return Ok(()) };
+        if *self.waited_term.lock() != Some(leader.term()) {
+            let seconds = duration.as_secs();
+            tracing::info!(seconds, "waiting until the old streaming nodes have ended");
+            tokio::time::sleep(duration).await;
+            *self.waited_term.lock() = Some(leader.term());
+        }
+        if !self.try_end(leader, "").await?.is_empty() {
+            tokio::time::sleep(LOSS_RETRY_DELAY).await;
+        }
+        Ok(())
+    }
+}
+
+/// Why a restored cluster is not fully operational yet.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum RestoreFinding {
+    #[error("the restored cluster assigns no channel yet: {0}")]
+    Quarantine(String),
+    /// Why a part of the WAL cannot be replayed.
+    #[error(
+        "the restored cluster assigns no channel, because it would lose writes that the backup lacks: {0}; \
+         `roostctl backup skip-wal` accepts that"
+    )]
+    WalLoss(String),
+    /// The names of the collections.
+    #[error(
+        "collections that were dropped after the backup, or partitions of them, take no writes: {0}; \
+         flush each, then run `roostctl collection drop NAME` and `roostctl collection undrop NAME`; \
+         if the flush fails, copy its rows into a new collection at once instead: an undrop keeps only flushed writes, \
+         and queries lose the others at its next load"
+    )]
+    ClosedChannels(String),
+}
+
+impl DataCoord {
+    /// Must run on the leader.
+    pub fn restore_problem(&self) -> Result<Option<RestoreFinding>, CallError> {
+        let view = self.metastore.local_view()?;
+        let Some(duration) = quarantine::duration(view.as_ref())? else {
+            return Ok(replayed_drops::closed_collections(view.as_ref())?.map(RestoreFinding::ClosedChannels));
+        };
+        let reason =
+            format!("it waits {} s, until the streaming nodes of the old cluster have ended", duration.as_secs());
+        Ok(self.quarantine.blocker.lock().clone().or(Some(RestoreFinding::Quarantine(reason))))
+    }
+
+    /// Must run on the leader.
+    pub(crate) async fn skip_wal(&self, request: &CallContext<SkipWalRequest>) -> Result<SkipWalResponse, CallError> {
+        self.metastore.read_barrier(&request.call).await?;
+        let leader = Leader::current(self.metastore.proposer())?;
+        Ok(SkipWalResponse { loss: self.quarantine.try_end(&leader, &request.message.accepted_loss).await? })
+    }
+}

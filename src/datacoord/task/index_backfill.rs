@@ -1,0 +1,41 @@
+//! Queues the builds of a new index for existing segments, one batch of segments per Raft log entry.
+
+use std::sync::Arc;
+
+use roost_core::cluster::call_error::CallError;
+use roost_core::state::{TaskCommand, TaskReply};
+
+use super::wait_for_change;
+use crate::context::TermContext;
+use crate::limits;
+
+/// Maximum number of indexes that are backfilled per round.
+const INDEXES_PER_ROUND: usize = 16;
+
+/// Runs until it is cancelled.
+pub(super) async fn run(ctx: &Arc<TermContext>) {
+    let mut changes = ctx.leader.changes();
+    loop {
+        while let Err(error) = backfill(ctx).await {
+            tracing::warn!(term = ctx.leader.term(), %error, "could not start an index; retrying");
+            tokio::time::sleep(limits::TASK_RETRY_DELAY).await;
+        }
+        wait_for_change(&mut changes).await;
+    }
+}
+
+/// Executes one step for each index in turn until none is left, so that a large collection does not delay the others.
+async fn backfill(ctx: &TermContext) -> Result<(), CallError> {
+    loop {
+        let pending = ctx.leader.view()?.tasks().backfills(INDEXES_PER_ROUND)?;
+        if pending.is_empty() {
+            return Ok(());
+        }
+        for (collection_id, index_id) in pending {
+            match ctx.propose(TaskCommand::Start { collection_id, index_id }).await? {
+                TaskReply::Started { .. } => {}
+                other => tracing::error!(?other, "unexpected reply to the start of an index"),
+            }
+        }
+    }
+}

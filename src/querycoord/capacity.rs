@@ -1,0 +1,37 @@
+//! Checks whether there are enough nodes for the replicas: each needs its own streaming node and query node.
+
+use std::collections::BTreeMap;
+
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::pb::store::WorkerRole;
+use roost_core::state::View;
+
+/// `groups` contains the resource group of each replica, which must exist. `is_new` means that the replicas do not
+/// exist yet.
+pub(super) fn check(view: &View<'_>, groups: &[String], is_new: bool) -> Result<(), CallError> {
+    let needs_nodes = is_new && view.streaming()?.ever_enabled;
+    if needs_nodes {
+        let streamers = view.workers()?;
+        let streamers = streamers.iter().filter(|node| node.role() == WorkerRole::StreamingNode && !node.draining);
+        let (replicas, nodes) = (to_u64(groups.len()), to_u64(streamers.count()));
+        if replicas > nodes {
+            return Err(Rejection::TooFewStreamingNodes { replicas, nodes }.into());
+        }
+    }
+    let existing = view.resource_groups()?;
+    let mut required = BTreeMap::<&String, u64>::new();
+    groups.iter().for_each(|group| *required.entry(group).or_default() += 1);
+    for (group, required) in required {
+        let not_found = || Rejection::ResourceGroupNotFound { group: group.clone() };
+        let nodes = to_u64(existing.get(group).ok_or_else(not_found)?.nodes.len());
+        if needs_nodes && required > nodes {
+            return Err(Rejection::TooFewNodes { group: group.clone(), nodes, wanted: required }.into());
+        }
+    }
+    Ok(())
+}
+
+fn to_u64(length: usize) -> u64 {
+    u64::try_from(length).unwrap_or(u64::MAX)
+}

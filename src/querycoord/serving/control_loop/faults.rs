@@ -1,0 +1,107 @@
+//! Tracks faults inferred from failed actions (exhausted nodes, slow target switches), and explains why a load is
+//! waiting. Faults are kept per collection, so that other collections are unaffected.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::io;
+use std::time::{Duration, Instant};
+
+use litemap::LiteMap;
+use roost_core::error::code::OUT_OF_RESOURCES;
+use roost_core::state::{Command, SLOW_SWITCHES_SINCE, ServingCommand};
+use roost_raft::mutation;
+
+use super::super::action::Action;
+use super::super::node::QueryNodeError;
+use super::super::plan::{LoadPlan, QueryNodeView};
+use super::super::switch::{self, SLOW_SWITCH_DEADLINE};
+use super::ControlLoop;
+
+/// Consecutive switch timeouts after which a node counts as slow. A paused node is marked unresponsive before that.
+const LATE_SWITCHES_MIN: u32 = 2;
+/// How long the extended switch deadline stays in effect after a node was slow.
+const SLOW_SWITCHES_TTL: Duration = Duration::from_secs(600);
+/// An action that has been pending this long is reported to operators.
+const SLOW_ACTION_THRESHOLD: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct Faults {
+    /// Nodes that ran out of memory or disk, and the time until which they get no more data of this collection.
+    exhausted: BTreeMap<i64, Instant>,
+    /// When a delegator was last too slow for a switch.
+    slow_at: Option<Instant>,
+    /// Mirrors the flag in the committed serving state.
+    pub has_slow_switches: bool,
+}
+
+impl Faults {
+    pub fn is_exhausted(&self, node: i64) -> bool {
+        self.exhausted.get(&node).is_some_and(|until| *until > Instant::now())
+    }
+
+    /// Returns the node views with this collection's exhausted nodes marked as avoided.
+    pub fn apply_to<'v>(&self, views: &'v LiteMap<i64, QueryNodeView>) -> Cow<'v, LiteMap<i64, QueryNodeView>> {
+        let mut views = Cow::Borrowed(views);
+        for node in self.exhausted.keys().filter(|node| self.is_exhausted(**node)) {
+            if let Some(view) = views.to_mut().get_mut(node) {
+                (view.avoided, view.exhausted) = (true, true);
+            }
+        }
+        views
+    }
+}
+
+impl ControlLoop<'_> {
+    pub(super) fn record_failure(&mut self, id: i64, action: &Action, error: &QueryNodeError) {
+        // Ignore maintenance failures: an index that does not fit must not block smaller segments.
+        let Some(state) = self.collections.get_mut(&id).filter(|_| !action.is_maintenance()) else { return };
+        let (faults, now) = (&mut state.faults, Instant::now());
+        state.timer.has_failed = true;
+        match error {
+            QueryNodeError::Refused { code, .. } if OUT_OF_RESOURCES.contains(code) => {
+                let until = now + Duration::from_millis(self.config.query.exhausted_pause_ms);
+                faults.exhausted.retain(|_, until| *until > now);
+                faults.exhausted.insert(action.worker().unwrap_or(action.callee()), until);
+            }
+            QueryNodeError::Late(_) if mutation::active("starve-busy-delegator") => {}
+            QueryNodeError::Late(_) if self.tracker.failure_count(id, action) >= LATE_SWITCHES_MIN => {
+                faults.slow_at = Some(now)
+            }
+            _ => {}
+        }
+    }
+
+    /// Commits the slow-switch flag, and clears it once the last extended deadline has passed.
+    pub(super) fn record_slow_switches(&mut self, id: i64, recorded: bool) -> io::Result<()> {
+        let Some(Faults { slow_at, has_slow_switches, .. }) = self.collections.get_mut(&id).map(|s| &mut s.faults)
+        else {
+            return Ok(());
+        };
+        *has_slow_switches = recorded;
+        let since = slow_at.or(recorded.then_some(self.started));
+        let are_slow = since.is_some_and(|at| at.elapsed() < SLOW_SWITCHES_TTL + SLOW_SWITCH_DEADLINE * 2);
+        if are_slow != recorded && self.leader.view()?.apply_version()? >= SLOW_SWITCHES_SINCE {
+            self.propose(id, Command::Serving(ServingCommand::SetSlowSwitches { collection_id: id, are_slow }));
+        }
+        Ok(())
+    }
+
+    pub(super) fn switch_deadline(&self, id: i64) -> Duration {
+        let faults = self.collections.get(&id).map(|state| &state.faults).filter(|f| f.has_slow_switches);
+        switch::deadline(faults.is_some_and(|f| f.slow_at.unwrap_or(self.started).elapsed() < SLOW_SWITCHES_TTL))
+    }
+
+    /// Returns why a plan is waiting even though no action has failed.
+    pub(super) fn wait_reason(&self, id: i64, plan: &LoadPlan) -> Option<String> {
+        if (plan.ready && !plan.is_lagging) || plan.stuck.is_some() {
+            return plan.stuck.clone();
+        }
+        let distribution = self.task.cache.dist(id);
+        if let Some(lagging) = distribution.delegators.iter().find(|d| d.shard.catching_up) {
+            return Some(format!("node {} still reads old messages of {}", lagging.node, lagging.channel));
+        }
+        let (action, is_sent, age) = self.tracker.oldest(id).filter(|(_, _, age)| *age >= SLOW_ACTION_THRESHOLD)?;
+        let status = if is_sent { "has been running" } else { "has waited behind the node's other loads" };
+        Some(format!("the order to {action} {status} for {} s", age.as_secs()))
+    }
+}

@@ -1,0 +1,90 @@
+//! Reads the committed state of a loaded collection, and its target.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use roost_core::pb::common::SegmentState;
+use roost_core::pb::schema::{DataType, FieldSchema};
+use roost_core::pb::store;
+use roost_core::state::vector::is_vector_field;
+use roost_core::state::{View, physical_ms};
+
+use super::super::node_data::Distribution;
+use super::super::sources;
+use super::super::target::QueryTarget;
+
+pub(super) struct CollectionMeta {
+    pub load: store::Load,
+    pub recorded: store::Serving,
+    /// The streaming node that owns each vchannel's WAL.
+    pub owners: BTreeMap<String, i64>,
+    /// The ids of all vector fields, and of the JSON fields whose statistics are to be loaded.
+    vector_fields: Vec<i64>,
+    json_fields: Vec<i64>,
+}
+
+impl CollectionMeta {
+    pub fn read(view: &View<'_>, row: &store::Collection, load: store::Load, json_shredding: bool) -> io::Result<Self> {
+        let mut owners = BTreeMap::new();
+        for (vchannel, pchannel) in row.vchannels.iter().zip(&row.pchannels) {
+            if let Some(node) = view.pchannel(pchannel)?.and_then(|row| row.node) {
+                owners.insert(vchannel.clone(), node.server_id);
+            }
+        }
+        let schema = row.decoded_schema()?;
+        let fields = schema.fields.iter().chain(schema.struct_array_fields.iter().flat_map(|parent| &parent.fields));
+        let vector_fields = fields.filter(|field| is_vector_field(field)).map(|field| field.field_id).collect();
+        let is_json = |field: &&FieldSchema| field.data_type() == DataType::Json;
+        let json_fields = schema.fields.iter().filter(is_json).map(|field| field.field_id);
+        let json_fields = json_fields.filter(|id| json_shredding && load.fields.contains(id)).collect();
+        Ok(CollectionMeta { load, recorded: view.serving(row.id)?, owners, vector_fields, json_fields })
+    }
+
+    /// Returns the load's creation time in Unix nanoseconds, which is comparable with target versions.
+    pub fn load_started(&self) -> i64 {
+        i64::try_from(Duration::from_millis(physical_ms(self.load.created_ts)).as_nanos()).unwrap_or_default()
+    }
+
+    /// Builds a target with version 0. Returns `None` until the collection's creation has reached the WAL.
+    pub fn read_target(
+        &self,
+        view: &View<'_>,
+        old: Option<&QueryTarget>,
+        distribution: &Distribution,
+    ) -> io::Result<Option<QueryTarget>> {
+        let id = self.load.collection_id;
+        let partitions = view.partitions(id)?.into_iter().map(|partition| partition.id);
+        let partitions = partitions.filter(|partition| self.load.includes(*partition)).collect();
+        let Some(mut new) = QueryTarget::from_recovery(sources::recovery_info(view, id)?, partitions, 0) else {
+            return Ok(None);
+        };
+        let indexes = view.indexes(id)?;
+        let vector_indexes = indexes.iter().filter(|index| self.vector_fields.contains(&index.field_id));
+        new.late_index =
+            vector_indexes.filter(|index| index.created_ts > self.load.created_ts).map(|index| index.id).max();
+        new.vector_fields = self.vector_fields.as_slice().into();
+        new.load_started = self.load_started();
+        let indexes = indexes.iter().map(|index| index.id).collect();
+        new.add_indexes(indexes, old, |segment, index| view.tasks().index(segment, index))?;
+        new.add_statistics(&self.json_fields, old, |segment| view.segments().files(segment))?;
+        mark_dropped(view, distribution, &mut new)?;
+        Ok(Some(new))
+    }
+}
+
+/// Marks growing segments as retired if they were dropped so long ago that DataCoord no longer lists them. Delegators
+/// may still search them, although their rows are now in other segments.
+fn mark_dropped(view: &View<'_>, distribution: &Distribution, new: &mut QueryTarget) -> io::Result<()> {
+    for delegator in &distribution.delegators {
+        let Some(channel) = new.channels.get_mut(&*delegator.channel) else { continue };
+        for segment in &delegator.shard.growing {
+            let is_dropped = |row: store::Segment| row.state() == SegmentState::Dropped;
+            if !channel.retired.contains(segment) && view.segments().get(*segment)?.is_some_and(is_dropped) {
+                channel.info.dropped_segment_ids.push(*segment);
+                channel.retired.insert(*segment);
+            }
+        }
+    }
+    Ok(())
+}

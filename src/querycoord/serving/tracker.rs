@@ -1,0 +1,347 @@
+//! Tracks pending actions and their retries. Loads wait in a per-node priority queue. An action is complete once every
+//! node that it changed has sent a report that was requested after the action finished.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use roost_core::process::backoff::Backoff;
+use tokio::task::AbortHandle;
+
+use super::action::{Action, ActionKey, LoadCause};
+use super::load_queue::{LoadQueue, QueueTicket, TrackerKey};
+use super::target::QueryTarget;
+use crate::limits;
+
+/// Delay before repeating an action that a node executed without the expected effect.
+const REPEAT_DELAY: Duration = Duration::from_secs(1);
+/// For maintenance the delay doubles up to this cap, because nodes ignore statistics that their settings disable.
+const REPEAT_DELAY_MAX: Duration = Duration::from_secs(600);
+/// The number of consecutive failures after which an action is reported to operators.
+const FAILURE_THRESHOLD: u32 = 3;
+
+/// Tracks actions by collection and action key.
+#[derive(Default)]
+pub struct ActionTracker {
+    pending: BTreeMap<TrackerKey, Entry>,
+    failed: BTreeMap<TrackerKey, Failure>,
+    /// By node.
+    queues: BTreeMap<i64, LoadQueue>,
+    last_ticket: u64,
+    /// The target version and send time of recent actions that may leave a node's report unchanged.
+    repeatable: BTreeMap<TrackerKey, (i64, Instant)>,
+    /// Executed maintenance actions by collection, and when each may be sent again.
+    cooldowns: BTreeMap<(i64, Action), (Backoff, Instant)>,
+}
+
+struct Entry {
+    action: Action,
+    stage: Stage,
+    since: Instant,
+}
+
+enum Stage {
+    Waiting(QueueTicket),
+    /// The handle is `None` until the request has been built and sent.
+    Running(Option<AbortHandle>),
+    /// The RPC succeeded, and `nodes` have yet to confirm it in a report.
+    Done {
+        at: Instant,
+        nodes: BTreeSet<i64>,
+    },
+}
+
+struct Failure {
+    backoff: Backoff,
+    retry_at: Instant,
+    count: u32,
+    error: String,
+    is_maintenance: bool,
+    /// The delegator that cannot serve the target without this action.
+    delegator: Option<i64>,
+}
+
+fn entries<T>(map: &BTreeMap<TrackerKey, T>, collection: i64) -> impl Iterator<Item = (&ActionKey, &T)> {
+    let all = map.range((collection, ActionKey::Shard(String::new(), i64::MIN))..);
+    all.take_while(move |((id, _), _)| *id == collection).map(|((_, key), value)| (key, value))
+}
+
+impl ActionTracker {
+    /// Returns the keys of actions that are pending or awaiting a retry. For a load, the value is its worker.
+    pub fn busy_keys(&self, collection: i64) -> BTreeMap<ActionKey, Option<i64>> {
+        let backing_off = entries(&self.failed, collection).filter(|(_, failure)| failure.retry_at > Instant::now());
+        let pending = entries(&self.pending, collection)
+            .map(|(key, entry)| (key, entry.action.segment_to_load().and(entry.action.worker())));
+        backing_off.map(|(key, _)| (key, None)).chain(pending).map(|(key, worker)| (key.clone(), worker)).collect()
+    }
+
+    pub fn has_pending(&self, collection: i64) -> bool {
+        entries(&self.pending, collection).next().is_some()
+    }
+
+    /// Whether a pending action changes which data nodes hold. Maintenance counts only if it delays a segment release.
+    pub fn has_blocking(&self, collection: i64, target: &QueryTarget) -> bool {
+        let is_obsolete =
+            |key: &ActionKey| matches!(key, ActionKey::Segment(segment, _) if !target.has_segment(*segment));
+        entries(&self.pending, collection).any(|(key, entry)| !entry.action.is_maintenance() || is_obsolete(key))
+    }
+
+    /// Whether pending actions make progress towards this target. Actions that failed before do not count, as they may
+    /// never succeed. Always false while a watch is queued, because a new delegator needs the newest target.
+    pub fn is_advancing(&self, collection: i64, target: &QueryTarget) -> bool {
+        let mut advancing = false;
+        for (key, entry) in entries(&self.pending, collection) {
+            let is_needed = match &entry.action {
+                Action::Watch { .. } if matches!(entry.stage, Stage::Waiting(_)) => return false,
+                Action::Load { cause: LoadCause::Drain | LoadCause::Balance, .. } => false,
+                Action::Load { segment, .. } | Action::Route { segment, .. } => {
+                    !advancing && target.has_segment(*segment)
+                }
+                Action::Sync { .. } => true,
+                _ => false,
+            };
+            advancing |= is_needed && !self.failed.contains_key(&(collection, key.clone()));
+        }
+        advancing
+    }
+
+    /// Whether a non-maintenance action is awaiting a retry.
+    pub fn is_retrying(&self, collection: i64) -> bool {
+        entries(&self.failed, collection)
+            .any(|(_, failure)| !failure.is_maintenance && failure.retry_at > Instant::now())
+    }
+
+    /// Whether any load of the collection is queued.
+    pub fn is_waiting(&self, collection: i64) -> bool {
+        entries(&self.pending, collection).any(|(_, entry)| matches!(entry.stage, Stage::Waiting(_)))
+    }
+
+    /// Whether a non-maintenance action of the collection is running.
+    pub fn is_running(&self, collection: i64) -> bool {
+        entries(&self.pending, collection)
+            .any(|(_, entry)| matches!(entry.stage, Stage::Running(_)) && !entry.action.is_maintenance())
+    }
+
+    /// Returns the oldest non-maintenance action, whether it was sent, and its age.
+    pub fn oldest(&self, collection: i64) -> Option<(&Action, bool, Duration)> {
+        let tracker =
+            entries(&self.pending, collection).map(|(_, entry)| entry).filter(|entry| !entry.action.is_maintenance());
+        let entry = tracker.min_by_key(|entry| entry.since)?;
+        Some((&entry.action, !matches!(entry.stage, Stage::Waiting(_)), entry.since.elapsed()))
+    }
+
+    /// Returns the number of consecutive failures of an action.
+    pub fn failure_count(&self, collection: i64, action: &Action) -> u32 {
+        self.failed.get(&(collection, action.key())).map_or(0, |failure| failure.count)
+    }
+
+    /// Returns the delegators that cannot reach the target because an action keeps failing.
+    pub fn failing_delegators(&self, collection: i64) -> BTreeSet<i64> {
+        let failures = entries(&self.failed, collection).map(|(_, failure)| failure);
+        failures.filter(|failure| failure.count >= FAILURE_THRESHOLD).filter_map(|failure| failure.delegator).collect()
+    }
+
+    /// Returns the shard keys of the delegators that have a load or route RPC in flight.
+    pub fn loading_shards(&self, collection: i64) -> BTreeSet<ActionKey> {
+        let running = entries(&self.pending, collection).filter(|(_, entry)| matches!(entry.stage, Stage::Running(_)));
+        let shard = |action: &Action| match action {
+            Action::Load { channel, delegator, .. } | Action::Route { channel, delegator, .. } => {
+                Some(ActionKey::Shard(channel.clone(), *delegator))
+            }
+            _ => None,
+        };
+        running.filter_map(|(_, entry)| shard(&entry.action)).collect()
+    }
+
+    /// Whether an action of the collection has failed recently.
+    pub fn has_failed(&self, collection: i64) -> bool {
+        entries(&self.failed, collection).next().is_some()
+    }
+
+    /// Returns the error of an action that keeps failing.
+    pub fn persistent_error(&self, collection: i64) -> Option<String> {
+        let is_needed = |key: &ActionKey, failure: &Failure| {
+            failure.retry_at > Instant::now() || self.pending.contains_key(&(collection, key.clone()))
+        };
+        let failing =
+            entries(&self.failed, collection).find(|(key, f)| f.count >= FAILURE_THRESHOLD && is_needed(key, f));
+        failing.map(|(_, failure)| failure.error.clone())
+    }
+
+    /// Returns all pending actions as (collection id, action, whether it was sent).
+    pub fn all(&self) -> impl ExactSizeIterator<Item = (i64, &Action, bool)> {
+        self.pending.iter().map(|((id, _), entry)| (*id, &entry.action, !matches!(entry.stage, Stage::Waiting(_))))
+    }
+
+    /// Returns the number of a node's running and waiting loads.
+    pub fn backlog(&self, node: i64) -> usize {
+        self.queues.get(&node).map_or(0, LoadQueue::len)
+    }
+
+    /// Adds an action unless its key is taken. Returns true if the action is not queued and must be sent now.
+    pub fn add(&mut self, collection: i64, action: &Action) -> bool {
+        let key = (collection, action.key());
+        if self.pending.contains_key(&key) {
+            return false;
+        }
+        let stage = action.queue().map_or(Stage::Running(None), |(node, cause)| {
+            self.last_ticket += 1;
+            self.queues.entry(node).or_default().add((cause, self.last_ticket), key.clone());
+            Stage::Waiting((cause, self.last_ticket))
+        });
+        self.pending.insert(key, Entry { action: action.clone(), stage, since: Instant::now() });
+        action.queue().is_none()
+    }
+
+    /// Pops the most urgent queued action whose node has a free slot. The caller must send or cancel it.
+    pub fn pop_ready(&mut self) -> Option<(i64, Action)> {
+        let ready = self.queues.values_mut().filter_map(|queue| Some((queue.peek()?, queue)));
+        let (ticket, queue) = ready.min_by_key(|(ticket, _)| *ticket)?;
+        let key = queue.start(ticket)?;
+        let entry = self.pending.get_mut(&key)?;
+        entry.stage = Stage::Running(None);
+        Some((key.0, entry.action.clone()))
+    }
+
+    pub fn mark_sent(&mut self, key: &TrackerKey, task: AbortHandle) {
+        if let Some(entry) = self.pending.get_mut(key) {
+            entry.stage = Stage::Running(Some(task));
+        }
+    }
+
+    /// Whether the same action was sent within `REPEAT_DELAY` for this target version. If not, records it.
+    pub fn is_repeated(&mut self, key: TrackerKey, target: i64) -> bool {
+        let now = Instant::now();
+        match self.repeatable.get(&key) {
+            Some((version, at)) if *version == target && now < *at + REPEAT_DELAY => true,
+            _ => {
+                self.repeatable.insert(key, (target, now));
+                false
+            }
+        }
+    }
+
+    /// Returns when a maintenance action's cooldown ends, or `None` if it may run now.
+    pub fn cooldown_end(&self, collection: i64, action: &Action) -> Option<Instant> {
+        self.cooldowns.get(&(collection, action.clone())).map(|(_, at)| *at).filter(|at| *at > Instant::now())
+    }
+
+    fn start_cooldown(&mut self, collection: i64, action: &Action, now: Instant) {
+        let initial = (Backoff::new(REPEAT_DELAY, REPEAT_DELAY_MAX), now);
+        let (backoff, next_at) = self.cooldowns.entry((collection, action.clone())).or_insert(initial);
+        // No report shows this action's effect, so it is always planned again.
+        if matches!(action, Action::DefineIndex { .. }) {
+            backoff.skip_to_max();
+        }
+        *next_at = now + backoff.next_delay();
+    }
+
+    /// Clears a released collection's cooldowns, because its next load may need the same maintenance immediately.
+    pub fn clear_cooldowns(&mut self, collection: i64) {
+        let first = (collection, Action::Watch { channel: String::new(), node: 0, replica: 0 });
+        let keys = self.cooldowns.range(first..).map(|(key, _)| key).take_while(|(id, _)| *id == collection);
+        for key in keys.cloned().collect::<Vec<_>>() {
+            self.cooldowns.remove(&key);
+        }
+    }
+
+    /// Records the result of an RPC. A failed action is retried with exponential backoff.
+    pub fn record_result(&mut self, collection: i64, action: &Action, outcome: Result<(), String>) {
+        let (key, now) = ((collection, action.key()), Instant::now());
+        // The action may have been cancelled just after its RPC finished.
+        if !self
+            .pending
+            .get(&key)
+            .is_some_and(|entry| entry.action == *action && matches!(entry.stage, Stage::Running(_)))
+        {
+            return;
+        }
+        self.cancel(&key);
+        let initial = (Backoff::new(limits::SERVING_RETRY_MIN, limits::SERVING_RETRY_MAX), 0);
+        let (mut backoff, count) = self.failed.remove(&key).map_or(initial, |last| (last.backoff, last.count));
+        if let Err(error) = outcome {
+            let (retry_at, error) = (now + backoff.next_delay(), format!("{action}: {error}"));
+            let is_maintenance = action.is_maintenance();
+            let delegator = match action {
+                Action::Load { cause: LoadCause::Drain | LoadCause::Balance, .. } => None,
+                Action::Load { .. } | Action::Route { .. } | Action::Watch { .. } | Action::Sync { .. } => {
+                    Some(action.callee())
+                }
+                _ => None,
+            };
+            let count = count.saturating_add(1);
+            self.failed.insert(key, Failure { backoff, retry_at, count, error, is_maintenance, delegator });
+            return;
+        }
+        if action.is_maintenance() {
+            self.start_cooldown(collection, action, now);
+        }
+        action.nodes().for_each(|node| self.queues.entry(node).or_default().unconfirmed.push_back((now, key.clone())));
+        let stage = Stage::Done { at: now, nodes: action.nodes().collect() };
+        self.pending.insert(key, Entry { action: action.clone(), stage, since: now });
+    }
+
+    /// Removes an action and aborts its RPC.
+    pub fn cancel(&mut self, key: &TrackerKey) {
+        let Some(Entry { action, stage, .. }) = self.pending.remove(key) else { return };
+        if let Stage::Running(Some(task)) = &stage {
+            task.abort();
+        }
+        match (stage, action.queue().and_then(|(node, _)| self.queues.get_mut(&node))) {
+            (Stage::Waiting(ticket), Some(queue)) => _ = queue.remove(ticket),
+            (Stage::Running(_), Some(queue)) => queue.finish(key.0),
+            _ => {}
+        }
+    }
+
+    /// Cancels the actions for which `predicate(action, was_sent)` holds. Returns their collections.
+    pub fn cancel_where(&mut self, predicate: impl Fn(&Action, bool) -> bool) -> Vec<i64> {
+        let matching = self.all().filter(|(_, action, sent)| predicate(action, *sent));
+        let keys: Vec<TrackerKey> = matching.map(|(id, action, _)| (id, action.key())).collect();
+        keys.iter().for_each(|key| self.cancel(key));
+        keys.into_iter().map(|(id, _)| id).collect()
+    }
+
+    pub fn cancel_waiting(&mut self, collection: i64) {
+        let waiting = entries(&self.pending, collection).filter(|(_, entry)| matches!(entry.stage, Stage::Waiting(_)));
+        let keys: Vec<TrackerKey> = waiting.map(|(key, _)| (collection, key.clone())).collect();
+        keys.iter().for_each(|key| self.cancel(key));
+    }
+
+    /// Processes a node's report that was requested at `sent_at`. Returns the collections whose actions it completes.
+    pub fn confirm(&mut self, node: i64, sent_at: Instant) -> Vec<i64> {
+        let Some(LoadQueue { unconfirmed, .. }) = self.queues.get_mut(&node) else { return Vec::new() };
+        let mut completed = Vec::new();
+        for (_, key) in unconfirmed.drain(..unconfirmed.partition_point(|(done_at, _)| *done_at <= sent_at)) {
+            if let Some(Entry { stage: Stage::Done { at, nodes }, .. }) = self.pending.get_mut(&key)
+                && *at <= sent_at
+                && nodes.remove(&node)
+                && nodes.is_empty()
+            {
+                self.pending.remove(&key);
+                completed.push(key.0);
+            }
+        }
+        completed
+    }
+
+    /// Whether an action needs a report from this node to complete.
+    pub fn needs_report(&self, node: i64) -> bool {
+        self.queues.get(&node).is_some_and(|queue| !queue.unconfirmed.is_empty())
+    }
+
+    /// Cancels the actions of a dead or unresponsive node. Returns their collections.
+    pub fn remove_node(&mut self, node: i64) -> Vec<i64> {
+        let collections = self.cancel_where(|action, _| action.nodes().any(|id| id == node));
+        self.queues.remove(&node);
+        // Actions on other nodes may have failed because of this node.
+        self.failed.clear();
+        collections
+    }
+
+    /// Removes expired failures and cooldowns.
+    pub fn prune(&mut self) {
+        self.failed.retain(|_, failure| failure.retry_at.elapsed() < limits::FULL_CHECK_INTERVAL);
+        self.repeatable.retain(|_, (_, at)| at.elapsed() < REPEAT_DELAY);
+        self.cooldowns.retain(|_, (_, next_at)| next_at.elapsed() < limits::FULL_CHECK_INTERVAL);
+    }
+}

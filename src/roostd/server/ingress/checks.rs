@@ -1,0 +1,104 @@
+//! Authentication, authorization and quota checks on the node where a client call enters the cluster. Credentials are
+//! checked before the body is read, and the request before it runs or is forwarded. The leader does not check again.
+
+use bytes::Bytes;
+use http::{Request, Response};
+use roost_core::access::guard::{AccessGuard, Caller};
+use roost_core::access::{AccessRequest, AccessRule};
+use roost_core::cluster::call::Call;
+use roost_core::error::Rejection;
+use roost_core::quota::{RateLimitedMethod, RateLimiter};
+use roost_core::rpc::{AuthProof, fields, remote_addr};
+use roost_core::trace::{self, CallPhase};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::audit::{AuditLog, CallRequest, DenialLog};
+
+/// The access rule of one call and the guard that enforces it.
+#[derive(Clone, Copy)]
+pub(super) struct AccessCheck<'a> {
+    /// `None` if authorization is disabled.
+    pub guard: Option<&'a AccessGuard>,
+    pub rule: &'a AccessRule,
+}
+
+/// The quota that applies to one call.
+#[derive(Clone, Copy)]
+pub(super) struct QuotaCheck<'a> {
+    pub gate: &'a RateLimiter,
+    pub counted: &'a RateLimitedMethod,
+}
+
+impl QuotaCheck<'_> {
+    /// Fails if the call exceeds a rate limit or a quota denies it.
+    pub async fn admit(&self, call: &Call, parts: &http::request::Parts, body: &Bytes) -> Result<(), Rejection> {
+        self.gate.read_barrier(call).await?;
+        // A body that is not exactly one message is rejected when it is decoded.
+        let message = fields::unframe(body).unwrap_or_default();
+        self.gate.admit(self.counted, message, &parts.headers)
+    }
+}
+
+/// The result of authenticating a call, which is used to authorize its request.
+pub(super) struct AuthContext<'a> {
+    /// `None` if the call is not one of Milvus'.
+    checks: Option<AccessCheck<'a>>,
+    caller: Option<Caller>,
+}
+
+impl<'a> AuthContext<'a> {
+    /// Verifies the password and sets the call's principal.
+    pub async fn new(
+        checks: Option<AccessCheck<'a>>,
+        request: &mut Request<Body>,
+        call: &mut Call,
+        denials: &DenialLog,
+    ) -> Result<Self, Status> {
+        let Some(AccessCheck { guard: Some(guard), .. }) = checks else {
+            return Ok(AuthContext { checks, caller: None });
+        };
+        let _phase = trace::enter(CallPhase::Authentication);
+        let caller = guard.authenticate(request.headers(), call).await;
+        let record = |error: &Status| {
+            denials.record_status(&call.principal, remote_addr(request), request.uri().path(), error);
+        };
+        let caller = caller.inspect_err(record)?;
+        call.principal = caller.name.to_string();
+        request.extensions_mut().insert(AuthProof::Password);
+        Ok(AuthContext { checks, caller: Some(caller) })
+    }
+
+    /// Whether the caller's privileges are checked.
+    pub fn is_user(&self) -> bool {
+        self.caller.is_some()
+    }
+
+    /// Returns the database and object that the request accesses, for the audit log.
+    pub fn access_request<'r>(&'r self, request: CallRequest<'r>) -> Option<AccessRequest<'r>> {
+        AccessRequest::new(self.checks?.rule, fields::unframe(request.body)?, &request.parts.headers).ok()
+    }
+
+    pub async fn authorize(&self, request: CallRequest<'_>, audit: &AuditLog) -> Result<(), Response<Body>> {
+        let (Some(AccessCheck { guard: Some(guard), rule }), Some(caller)) = (self.checks, &self.caller) else {
+            return Ok(());
+        };
+        let _phase = trace::enter(CallPhase::Authorization);
+        let deny = |access: Option<&AccessRequest<'_>>, status: Status| {
+            // Without a quorum the grants cannot be read, which says nothing about the caller.
+            if status.code() != tonic::Code::Unavailable {
+                audit.record_denial(request, access, &status);
+            }
+            status.into_http()
+        };
+        let Some(message) = fields::unframe(request.body) else {
+            let reason = "a call has one request; a compressed one needs grpc-encoding";
+            return Err(deny(None, Status::unimplemented(reason)));
+        };
+        let access = match AccessRequest::new(rule, message, &request.parts.headers) {
+            Ok(access) => access,
+            Err(malformed) => return Err(deny(None, Status::invalid_argument(malformed.to_string()))),
+        };
+        guard.authorize(caller, request.call, access).await.map_err(|status| deny(Some(&access), status))
+    }
+}

@@ -1,0 +1,112 @@
+//! Feeds the call recorder: starts a record for each call and sets its outcome from the reply, which is not modified.
+
+use std::time::Instant;
+
+use http::{Request, Response};
+use roost_core::access::AuthenticatedOperator;
+use roost_core::cluster::peers::OPERATOR_KEY;
+use roost_core::rpc::remote_addr;
+use roost_core::trace::Timeline;
+use tonic::body::Body;
+
+use super::audit::{AuditRedactor, is_rest_audited};
+use super::dispatch::{Ingress, ListenerKind};
+use super::methods::MethodInfo;
+use super::reply_status::{ReplyFormat, ReplyStatus, observe};
+use super::rest;
+use crate::monitor::calls::{CallOutcome, CallRecord, IncomingCall, RecordedResult};
+
+const REASON_BYTES_MAX: usize = 256;
+const HIDDEN: &str = "(hidden, because it may repeat a secret of the request)";
+
+pub(super) struct CallTracker {
+    pub record: CallRecord,
+    /// `None` for the REST API.
+    method: Option<MethodInfo>,
+    /// The requests of audited methods may contain secrets, which the audit log finds.
+    is_audited: bool,
+    secrets: Option<AuditRedactor>,
+}
+
+impl Ingress {
+    /// Health, reflection and unknown methods get no record.
+    pub(super) fn start_record(
+        &self,
+        side: ListenerKind,
+        method: Option<MethodInfo>,
+        request: &mut Request<Body>,
+    ) -> (Option<CallTracker>, Timeline) {
+        let path = request.uri().path();
+        let (index, is_audited) = match method {
+            Some(method) => (method.index, method.audited),
+            None if side == ListenerKind::Client && rest::is_rest_path(path) => {
+                (self.recorder.rest_method(path), is_rest_audited(path))
+            }
+            None => return (None, Timeline::new(Instant::now(), None, false)),
+        };
+        let operator = (side == ListenerKind::Internal).then(|| operator_name(request)).flatten();
+        let arrival = IncomingCall {
+            method: index,
+            user: operator.as_deref().unwrap_or_default(),
+            is_operator_read: operator.is_some() && !is_audited,
+            source: remote_addr(request),
+        };
+        let (record, timeline) = self.recorder.begin(&arrival, request.headers_mut());
+        (Some(CallTracker { record, method, is_audited, secrets: None }), timeline)
+    }
+}
+
+/// Returns an operator's name as it appears in the audit log.
+fn operator_name(request: &Request<Body>) -> Option<String> {
+    let claimed = || Some(request.headers().get(OPERATOR_KEY)?.to_str().ok()?.to_owned());
+    request.extensions().get().map(AuthenticatedOperator::principal).or_else(claimed)
+}
+
+impl CallTracker {
+    /// Must run in the call's trace scope. If the status is in the reply body, the record ends with the last chunk;
+    /// otherwise it ends now.
+    pub fn track_response(mut self, mut response: Response<Body>) -> Response<Body> {
+        self.secrets = self.is_audited.then(|| response.extensions_mut().remove()).flatten();
+        if let Some(failure) = ReplyStatus::from_grpc_error(response.headers()) {
+            self.record_status(failure);
+            return response;
+        }
+        let format = match self.method {
+            None => ReplyFormat::Rest(response.status()),
+            // gRPC's own errors have the status 200.
+            Some(_) if !response.status().is_success() => {
+                self.record_status(ReplyStatus::Rest(response.status(), Vec::new()));
+                return response;
+            }
+            Some(MethodInfo { status: Some(location), server_streaming: false, .. }) => ReplyFormat::Grpc(location),
+            Some(_) => {
+                self.record_status(ReplyStatus::Success);
+                return response;
+            }
+        };
+        self.record.begin_reply();
+        response.map(|body| observe(body, Some(format), move |status| self.record_status(status)))
+    }
+
+    fn record_status(&mut self, status: ReplyStatus) {
+        let mut result = classify_status(status, self.method.is_some_and(|method| method.proxied));
+        if result.outcome != CallOutcome::Ok {
+            let may_leak = self.is_audited && matches!(result.outcome, CallOutcome::Refused | CallOutcome::Error);
+            result.reason = match self.secrets.clone() {
+                None if may_leak => HIDDEN.to_owned(),
+                secrets => secrets.unwrap_or_default().scrub(&result.reason, REASON_BYTES_MAX),
+            };
+        }
+        self.record.set_result(result);
+    }
+}
+
+pub(super) fn classify_status(status: ReplyStatus, is_proxied: bool) -> RecordedResult {
+    match status {
+        ReplyStatus::Success => RecordedResult::OK,
+        ReplyStatus::Milvus(status) => RecordedResult::from_milvus(status, is_proxied),
+        ReplyStatus::Grpc(status) => RecordedResult::from_grpc(&status),
+        ReplyStatus::Rest(status, body) => RecordedResult::from_rest(status, &body),
+        ReplyStatus::Aborted(error) => RecordedResult { outcome: CallOutcome::Error, reason: error.message().into() },
+    }
+}

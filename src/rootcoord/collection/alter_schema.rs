@@ -1,0 +1,97 @@
+//! The schema RPCs added in Milvus 3.0, and the choice of which Milvus version's rules validate a schema.
+
+use prost::Message;
+use roost_core::cluster::call_error::CallError;
+use roost_core::limits::{Limits, MilvusDialect};
+use roost_core::pb::common::Status;
+use roost_core::pb::milvus::{
+    AddCollectionStructFieldRequest, AlterCollectionSchemaRequest, AlterCollectionSchemaResponse,
+};
+use roost_core::rpc::handler::CallContext;
+use roost_core::schema::{self, SchemaAction};
+use roost_core::state::worker::PatchChange;
+use roost_core::state::worker::{self, Feature};
+use roost_core::state::{self, AddStructField, CollectionChange, DropField, FieldLimits};
+
+use crate::catalog::Catalog;
+
+impl Catalog {
+    /// Must run on the leader. Adds a field (supported with nodes of any version), or drops a field or a function.
+    pub async fn alter_collection_schema(
+        &self,
+        request: &CallContext<AlterCollectionSchemaRequest>,
+    ) -> Result<AlterCollectionSchemaResponse, CallError> {
+        let (call, collection) = (&request.call, &request.message.collection_name);
+        let database = request.database(&request.message.db_name);
+        match schema::parse_schema_action(&request.message) {
+            Ok(SchemaAction::Add(field)) => self.add_field(call, database, collection, field).await?,
+            Ok(SchemaAction::Drop(part)) => {
+                let ts = self.metastore.timestamp(call).await?;
+                let command = DropField { database: database.to_owned(), collection: collection.clone(), part, ts };
+                self.change_collection(call, CollectionChange::DropField(command)).await?;
+            }
+            Err(error) => {
+                // Milvus looks up the collection first.
+                self.get_collection(call, database, collection).await?;
+                return Err(error.into());
+            }
+        }
+        Ok(AlterCollectionSchemaResponse { status: Some(Status::default()) })
+    }
+
+    /// Must run on the leader. Adds a nullable struct field.
+    pub async fn add_collection_struct_field(
+        &self,
+        request: &CallContext<AddCollectionStructFieldRequest>,
+    ) -> Result<(), CallError> {
+        let (call, message) = (&request.call, &request.message);
+        let database = request.database(&message.db_name);
+        let limits = self.schema_limits_for(MilvusDialect::Milvus3)?;
+        let validate = async {
+            let row = self.get_collection(call, database, &message.collection_name).await?;
+            worker::check_available(self.metastore.local_view()?.as_ref(), Feature::AddStructField)?;
+            Ok(schema::prepare_new_struct(message.struct_array_field_schema.as_deref(), &row.name, &limits)?)
+        };
+        let field = match validate.await {
+            Ok(field) => field,
+            Err(error) => return self.unless_committed(call, Err(error)).await,
+        };
+        self.check_next_field_id(call, database, &message.collection_name).await?;
+        let command = AddStructField {
+            database: database.to_owned(),
+            collection: message.collection_name.clone(),
+            field: field.encode_to_vec(),
+            ts: self.metastore.timestamp(call).await?,
+            limits: FieldLimits::from(&limits),
+        };
+        self.change_collection(call, CollectionChange::AddStructField(command)).await
+    }
+
+    /// Must run on the leader. Returns the version of Milvus whose rules apply.
+    pub(crate) fn dialect(&self) -> Result<MilvusDialect, CallError> {
+        Ok(state::dialect(self.metastore.local_view()?.as_ref())?)
+    }
+
+    /// Must run on the leader. Returns the limits and rules for validating schemas.
+    pub(super) fn schema_limits(&self) -> Result<Limits, CallError> {
+        self.schema_limits_for(self.dialect()?)
+    }
+
+    fn schema_limits_for(&self, dialect: MilvusDialect) -> Result<Limits, CallError> {
+        let like_in_any_case = PatchChange::LikeInAnyCase.is_in_any_node(self.metastore.local_view()?.as_ref())?;
+        Ok(Limits { like_in_any_case, ..self.metastore.config().limits.with_dialect(dialect) })
+    }
+
+    /// During an upgrade, rejects Milvus 3.0 features with an error that names the outdated node. The 2.6 rules would
+    /// merely report them as invalid.
+    pub(super) fn check_features(&self, features: &[Feature]) -> Result<(), CallError> {
+        if features.is_empty() {
+            return Ok(());
+        }
+        let view = self.metastore.local_view()?;
+        if state::has_seen_milvus3(view.as_ref())? {
+            features.iter().try_for_each(|feature| worker::check_available(view.as_ref(), *feature))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,269 @@
+//! Creates a collection snapshot. A large snapshot takes several Raft entries, but captures the segments as of the
+//! first entry. It is copy-on-write: a segment is copied before it changes, and the leader copies the rest in batches.
+
+use std::io;
+
+use roost_raft::kv::{Read, Txn};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    BATCH_SIZE, DATA_GROUP, DEFINITIONS, EXCLUDED_GROUP, HOLDS, IN_PROGRESS, L0_GROUP, NAMES, SNAPSHOT_SEGMENTS,
+    SNAPSHOTS, SnapshotReply, SnapshotResult, SnapshotView, save,
+};
+use crate::error::Rejection;
+use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
+use crate::pb::messages::MessageType;
+use crate::pb::msg::MsgPosition;
+use crate::pb::store::{self, CollectionSnapshotState};
+use crate::state::context::{ApplyError, CommandContext};
+use crate::state::limits::{MAX_NAME_BYTES, MAX_PROPERTY_BYTES, MAX_SCANNED_BROADCASTS, scaled};
+use crate::state::segment::SegmentView;
+use crate::state::tables::{
+    BROADCASTS, CHECKPOINTS, COLLECTION_SEGMENTS, DATABASES, PARTITIONS, SEGMENT_FILES, SEGMENTS, SUBJECT_BROADCASTS,
+    TRUNCATIONS,
+};
+use crate::state::task::TaskView;
+use crate::state::worker::{Feature, use_feature};
+use crate::state::{collection, id, index, journal};
+
+/// Maximum number of snapshots per collection. Dropping a collection processes all of them in one Raft entry.
+pub(super) const MAX_SNAPSHOTS: usize = 1024;
+/// The oldest JSON stats format that query nodes can read. Older stats are rebuilt after a restore.
+const JSON_FORMAT_MIN: i64 = 2;
+
+/// Not idempotent: an existing name is rejected.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateSnapshot {
+    pub collection_id: i64,
+    pub name: String,
+    pub description: String,
+    /// How long the snapshot's segments are protected from compaction.
+    pub protection_ms: u64,
+}
+
+impl CreateSnapshot {
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> SnapshotResult {
+        use_feature(ctx, Feature::Snapshots)?;
+        self.validate(ctx.txn)?;
+        let collection = collection::find_by_id(ctx.txn, self.collection_id)?;
+        check_not_busy(ctx.txn, &collection, ctx.apply_version)?;
+        let partitions = PARTITIONS.page(ctx.txn, &collection.id, None, collection.partitions as usize)?;
+        let partitions: Vec<store::Partition> = partitions.into_iter().map(|(_, partition)| partition).collect();
+        let indexes = index::list(ctx.txn, collection.id)?;
+        let row = store::CollectionSnapshot {
+            id: id::alloc(ctx, 1)?,
+            collection_id: collection.id,
+            name: self.name.clone(),
+            description: self.description.clone(),
+            state: CollectionSnapshotState::Taking.into(),
+            created_ms: ctx.now_ms,
+            protected_until_ms: if self.protection_ms == 0 { 0 } else { ctx.now_ms.saturating_add(self.protection_ms) },
+            positions: checkpoints(ctx.txn, &collection)?,
+            partitions: partitions.iter().map(|partition| partition.id).collect(),
+            indexes: indexes.iter().map(|index| index.id).collect(),
+            pins: Vec::new(),
+            size: None,
+            database: DATABASES.get_or_default(ctx.txn, &collection.database_id)?.name,
+            collection: collection.name.clone(),
+        };
+        let id = row.id;
+        DEFINITIONS.put(ctx.txn, &id, &store::SnapshotDefinition { collection: Some(collection), partitions, indexes });
+        let progress = store::SnapshotProgress { snapshot_id: id, after_partition: i64::MIN, ..Default::default() };
+        IN_PROGRESS.put(ctx.txn, &row.collection_id, &progress);
+        save(ctx, &row)?;
+        copy_batch(ctx, row)?;
+        Ok(SnapshotReply::Created { id })
+    }
+
+    fn validate(&self, read: &dyn Read) -> Result<(), ApplyError> {
+        let CreateSnapshot { collection_id, name, description, .. } = self;
+        if name.is_empty() || name.len() > MAX_NAME_BYTES {
+            return Err(Rejection::invalid(format!("a snapshot name has 1 to {MAX_NAME_BYTES} bytes")).into());
+        }
+        if description.len() > MAX_PROPERTY_BYTES {
+            let detail = format!("description of {} bytes, at most {MAX_PROPERTY_BYTES}", description.len());
+            return Err(Rejection::ParameterTooLarge { detail }.into());
+        }
+        if NAMES.get(read, &(*collection_id, name.clone()))?.is_some() {
+            let detail = format!("snapshot name {name} already exists in collection {collection_id}");
+            return Err(Rejection::invalid(detail).into());
+        }
+        if NAMES.page(read, collection_id, None, scaled(MAX_SNAPSHOTS))?.len() == scaled(MAX_SNAPSHOTS) {
+            return Err(Rejection::invalid(format!("a collection may have {MAX_SNAPSHOTS} snapshots at most")).into());
+        }
+        if may_use_storage_v3(read, *collection_id)? {
+            let detail = "Roost does not support snapshots with segments of Storage V3".to_owned();
+            return Err(Rejection::Unimplemented { detail }.into());
+        }
+        Ok(())
+    }
+}
+
+/// Storage V3 segments are not indexed by collection. If there are too many to scan, assume the collection has one.
+fn may_use_storage_v3(read: &dyn Read, collection_id: i64) -> io::Result<bool> {
+    let segments = SegmentView::new(read).v3_segments(BATCH_SIZE)?;
+    Ok(segments.len() == BATCH_SIZE || segments.iter().any(|segment| segment.collection_id == collection_id))
+}
+
+/// Rejects a collection whose segments are in the middle of an operation that spans several Raft entries.
+fn check_not_busy(read: &dyn Read, collection: &store::Collection, apply_version: u32) -> Result<(), ApplyError> {
+    let id = collection.id;
+    let reason = if IN_PROGRESS.get(read, &id)?.is_some() {
+        "another snapshot of it is being taken"
+    } else if SnapshotView::new(read).is_restoring(id)? {
+        "it is being restored"
+    } else if is_truncating(read, collection, apply_version)? {
+        "it is being truncated"
+    } else {
+        return Ok(());
+    };
+    Err(Rejection::Unavailable { detail: format!("no snapshot of collection {id} now: {reason}") }.into())
+}
+
+/// The first apply version that assumes a truncation is pending if there are too many broadcasts to scan.
+const FULL_PAGE_SINCE: u32 = 11;
+
+fn is_truncating(read: &dyn Read, collection: &store::Collection, apply_version: u32) -> io::Result<bool> {
+    for vchannel in &collection.vchannels {
+        if TRUNCATIONS.get(read, vchannel)?.is_some() {
+            return Ok(true);
+        }
+    }
+    let is_truncate = |task: store::BroadcastTask| task.message_type == i32::from(MessageType::TruncateCollection);
+    let page = SUBJECT_BROADCASTS.page(read, &collection.id, None, scaled(MAX_SCANNED_BROADCASTS))?;
+    if page.len() == scaled(MAX_SCANNED_BROADCASTS) && apply_version >= FULL_PAGE_SINCE {
+        return Ok(true);
+    }
+    for ((_, id), _) in page {
+        if BROADCASTS.get(read, &id)?.is_some_and(is_truncate) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn checkpoints(read: &dyn Read, collection: &store::Collection) -> Result<Vec<MsgPosition>, ApplyError> {
+    let missing = || Rejection::Internal { detail: "no valid channel seek position for snapshot".to_owned() };
+    let mut positions = Vec::with_capacity(collection.vchannels.len());
+    for vchannel in &collection.vchannels {
+        let position = CHECKPOINTS.get_or_default(read, vchannel)?.position.ok_or_else(missing)?;
+        positions.push(MsgPosition { channel_name: vchannel.clone(), ..position });
+    }
+    Ok(positions)
+}
+
+/// Copies the next batch of segments, and marks the snapshot as ready after the last batch.
+pub(super) fn copy_batch(ctx: &mut CommandContext<'_, '_>, mut row: store::CollectionSnapshot) -> io::Result<()> {
+    let collection_id = row.collection_id;
+    let mut progress = IN_PROGRESS.get(ctx.txn, &collection_id)?.ok_or_else(|| IN_PROGRESS.missing(&collection_id))?;
+    let after = (collection_id, progress.after_partition, progress.after_segment);
+    let page = COLLECTION_SEGMENTS.page(ctx.txn, &collection_id, Some(&after), scaled(BATCH_SIZE))?;
+    for ((_, partition_id, id), _) in &page {
+        if !is_processed(ctx.txn, row.id, *id)? {
+            let segment = SEGMENTS.get(ctx.txn, id)?.ok_or_else(|| SEGMENTS.missing(id))?;
+            copy_segment(ctx.txn, &row, &segment, &mut progress)?;
+        }
+        (progress.after_partition, progress.after_segment) = (*partition_id, *id);
+    }
+    if page.len() == scaled(BATCH_SIZE) {
+        IN_PROGRESS.put(ctx.txn, &collection_id, &progress);
+        return Ok(());
+    }
+    IN_PROGRESS.delete(ctx.txn, &collection_id);
+    row.set_state(CollectionSnapshotState::Ready);
+    row.size = progress.size;
+    save(ctx, &row)?;
+    let size = row.size.unwrap_or_default();
+    let detail = format!("{} segments, {} rows", size.segments, size.rows);
+    journal::event(journal::COLLECTION_SNAPSHOT, "created", &row.name)
+        .collection(collection_id)
+        .detail(detail)
+        .write(ctx)
+}
+
+/// The copy-on-write hook. Must be called before a segment or its file list is written. `old` is `None` if it is new.
+pub(in crate::state) fn before_segment_write(
+    txn: &mut Txn<'_>,
+    old: Option<&store::Segment>,
+    new: &store::Segment,
+) -> io::Result<()> {
+    let Some(mut progress) = IN_PROGRESS.get(txn, &new.collection_id)? else { return Ok(()) };
+    let id = progress.snapshot_id;
+    let is_scanned = (new.partition_id, new.id) <= (progress.after_partition, progress.after_segment);
+    if is_scanned || is_processed(txn, id, new.id)? {
+        return Ok(());
+    }
+    let row = SNAPSHOTS.get(txn, &id)?.ok_or_else(|| SNAPSHOTS.missing(&id))?;
+    match old {
+        Some(old) if copy_segment(txn, &row, old, &mut progress)? => {
+            IN_PROGRESS.put(txn, &new.collection_id, &progress)
+        }
+        _ => SNAPSHOT_SEGMENTS.put(txn, &(id, EXCLUDED_GROUP, new.id), &store::SnapshotSegment::default()),
+    }
+    Ok(())
+}
+
+fn is_processed(read: &dyn Read, snapshot_id: i64, segment_id: i64) -> io::Result<bool> {
+    Ok(HOLDS.get(read, &(segment_id, snapshot_id))?.is_some()
+        || SNAPSHOT_SEGMENTS.get(read, &(snapshot_id, EXCLUDED_GROUP, segment_id))?.is_some())
+}
+
+/// Copies the segment's records if it belongs to the snapshot, and returns whether it does.
+fn copy_segment(
+    txn: &mut Txn<'_>,
+    row: &store::CollectionSnapshot,
+    segment: &store::Segment,
+    progress: &mut store::SnapshotProgress,
+) -> io::Result<bool> {
+    if !includes(row, segment) {
+        return Ok(false);
+    }
+    let files = with_relative_paths(segment, SEGMENT_FILES.get_or_default(txn, &segment.id)?);
+    // A data node fails the whole copy task if one segment has no binlogs.
+    if files.binlogs.iter().chain(&files.deltalogs).all(|group| group.binlogs.is_empty()) {
+        return Ok(false);
+    }
+    let mut indexes = TaskView::new(txn).indexes(segment.id)?;
+    indexes.retain(|index| index.state() == IndexState::Finished && !index.files.is_empty());
+    indexes.retain(|index| row.indexes.binary_search(&index.index_id).is_ok());
+
+    let group = if segment.level() == SegmentLevel::L0 { L0_GROUP } else { DATA_GROUP };
+    let rows = if group == DATA_GROUP { u64::try_from(segment.rows).unwrap_or(0) } else { 0 };
+    let bytes = indexes.iter().map(|index| index.disk_bytes).fold(segment.disk_bytes, u64::saturating_add);
+    let size = progress.size.get_or_insert_default();
+    size.segments += 1;
+    size.rows = size.rows.saturating_add(rows);
+    size.bytes = size.bytes.saturating_add(bytes);
+
+    let copy = store::SnapshotSegment { segment: Some(segment.clone()), files: Some(files), indexes };
+    copy.held_ids().for_each(|id| HOLDS.put(txn, &(id, row.id), &store::Present {}));
+    SNAPSHOT_SEGMENTS.put(txn, &(row.id, group, segment.id), &copy);
+    Ok(true)
+}
+
+/// As in Milvus, a segment must start before its channel's checkpoint: deletes of later rows may not be flushed yet.
+fn includes(row: &store::CollectionSnapshot, segment: &store::Segment) -> bool {
+    let is_hidden = segment.importing || (segment.invisible && segment.created_by_compaction);
+    // The segments of a dropped partition may still be live for a moment.
+    let has_partition = segment.partition_id < 0 || row.partitions.binary_search(&segment.partition_id).is_ok();
+    let begin_ts = segment.begin_ts();
+    let precedes =
+        |checkpoint: &MsgPosition| checkpoint.channel_name == segment.vchannel && begin_ts < checkpoint.timestamp;
+    segment.state() != SegmentState::Dropped && !is_hidden && has_partition && row.positions.iter().any(precedes)
+}
+
+/// Makes the paths of stats files relative to their field's prefix, so that they are also valid for a copy.
+fn with_relative_paths(segment: &store::Segment, mut files: store::SegmentFiles) -> store::SegmentFiles {
+    files.json_stats.retain(|_, json| json.json_key_stats_data_format >= JSON_FORMAT_MIN);
+    let texts = files.text_stats.iter_mut().map(|(field_id, text)| (field_id, &mut text.files));
+    let json = files.json_stats.iter_mut().map(|(field_id, json)| (field_id, &mut json.files));
+    for (field_id, names) in texts.chain(json) {
+        let prefix = format!("/{}/{}/{field_id}/", segment.partition_id, segment.id);
+        for name in names {
+            if let Some((_, relative)) = name.split_once(&prefix) {
+                *name = relative.to_owned();
+            }
+        }
+    }
+    files
+}

@@ -1,0 +1,161 @@
+//! A pool of append streams, one per pchannel, each to the current owner. A stream is opened on demand and reused while
+//! the same node owns the pchannel in the same term.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use roost_core::cluster::leader::Leader;
+use roost_core::nodes::milvus_channel::{NodeChannel, dial_for_term};
+use roost_core::nodes::streaming::StreamingNodeClients;
+use roost_core::pb::messages::Message;
+use roost_core::pb::store::{PChannelState, StreamingNode};
+use roost_core::pb::streaming::ProduceMessageResponseResult;
+use roost_core::state::broadcast::message::to_pchannel;
+use roost_core::state::{Command, PChannelCommand};
+
+use super::producer::{Owner, ProduceError, Producer};
+use crate::limits;
+
+/// How often an in-flight append checks whether its node still owns the channel.
+const OWNER_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The stream of one pchannel. The slot stays locked while the stream is being opened, so other callers wait.
+#[derive(Default)]
+struct Slot {
+    producer: Option<Arc<Producer>>,
+    /// The last term that the node rejected and that was reported to the balancer.
+    reported_term: i64,
+}
+
+impl Slot {
+    /// Closes a stream to an earlier owner, so that no caller keeps waiting for its responses.
+    fn close_if_stale(&mut self, owner: &Owner) {
+        if let Some(outdated) = self.producer.take_if(|producer| producer.owner.term < owner.term) {
+            outdated.close();
+        }
+    }
+}
+
+/// The append streams of one leader term.
+pub(super) struct ProducerPool {
+    leader: Leader,
+    nodes: Arc<StreamingNodeClients>,
+    /// Whether each stream has a connection of its own.
+    is_dedicated: bool,
+    /// By pchannel. Only existing pchannels have an entry, which bounds the map.
+    slots: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Slot>>>>,
+}
+
+impl ProducerPool {
+    pub(super) fn new(leader: Leader, nodes: Arc<StreamingNodeClients>) -> Self {
+        ProducerPool { leader, nodes, is_dedicated: false, slots: Mutex::default() }
+    }
+
+    /// Creates a pool for messages that must not arrive late. Dropping a stream resets its connection, so the kernel
+    /// does not deliver buffered bytes after a network partition heals.
+    pub(super) fn with_dedicated_connections(leader: Leader, nodes: Arc<StreamingNodeClients>) -> Self {
+        ProducerPool { is_dedicated: true, ..ProducerPool::new(leader, nodes) }
+    }
+
+    fn connection(&self, owner: &Owner) -> Result<NodeChannel, ProduceError> {
+        if !self.is_dedicated {
+            return self.nodes.channel(&owner.node).map_err(|error| owner.stream_error(error));
+        }
+        let StreamingNode { server_id, address, .. } = &owner.node;
+        let result = dial_for_term(self.nodes.cluster(), *server_id, address, limits::NODE_STATUS_TIMEOUT);
+        result.map_err(|error| owner.stream_error(error))
+    }
+
+    /// Returns the stream to the owner of the vchannel's pchannel.
+    pub(super) async fn get(&self, vchannel: &str) -> Result<Arc<Producer>, ProduceError> {
+        let owner = self.owner(to_pchannel(vchannel))?;
+        let slot = self.slots.lock().entry(owner.pchannel.clone()).or_default().clone();
+        let mut slot = slot.lock().await;
+        if let Some(producer) = &slot.producer
+            && producer.owner == owner
+            && !producer.is_closed()
+        {
+            return Ok(producer.clone());
+        }
+        slot.close_if_stale(&owner);
+        slot.producer = None;
+        match Producer::open(self.connection(&owner)?, owner.clone()).await {
+            Ok(producer) => {
+                let producer = Arc::new(producer);
+                slot.producer = Some(producer.clone());
+                Ok(producer)
+            }
+            Err(error) => {
+                if error.is_not_owner() && slot.reported_term != owner.term {
+                    slot.reported_term = owner.term;
+                    self.report_unavailable(&owner).await;
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// Like [`ProducerPool::get`], but confirms leadership; call it right before an append. Nodes accept any caller, so a
+    /// paused former leader could otherwise append a stale message after its successor's newer ones.
+    pub(super) async fn get_as_leader(&self, vchannel: &str) -> Result<Arc<Producer>, ProduceError> {
+        let producer = self.get(vchannel).await?;
+        self.leader.raft().confirm_leader(self.leader.term()).await.map_err(|_| ProduceError::NotLeader)?;
+        Ok(producer)
+    }
+
+    pub(super) async fn append(
+        &self,
+        vchannel: &str,
+        message: Message,
+    ) -> Result<ProduceMessageResponseResult, ProduceError> {
+        let producer = self.get_as_leader(vchannel).await?;
+        producer.recv(producer.send(message).await?).await
+    }
+
+    /// Waits until the vchannel's current owner has lost it. Returns immediately if there is no owner.
+    pub(super) async fn wait_for_owner_change(&self, vchannel: &str) -> ProduceError {
+        let owner = match self.owner(to_pchannel(vchannel)) {
+            Ok(owner) => owner,
+            Err(error) => return error,
+        };
+        while self.owner(&owner.pchannel).is_ok_and(|current| current == owner) {
+            tokio::time::sleep(OWNER_POLL_INTERVAL).await;
+        }
+        owner.stream_error("the node has lost the channel")
+    }
+
+    /// Closes the streams of pchannels that have a new owner. A stream stays open while its pchannel is moving: the old
+    /// owner may still respond, and a message without a response would be appended twice.
+    pub(super) fn close_stale(&self) {
+        let slots: Vec<_> = self.slots.lock().values().cloned().collect();
+        for slot in slots {
+            // A locked slot is already connecting to the current owner.
+            let Ok(mut slot) = slot.try_lock() else { continue };
+            let Some(producer) = &slot.producer else { continue };
+            if let Ok(owner) = self.owner(&producer.owner.pchannel) {
+                slot.close_if_stale(&owner);
+            }
+        }
+    }
+
+    fn owner(&self, pchannel: &str) -> Result<Owner, ProduceError> {
+        let view = self.leader.view()?;
+        let row = view.pchannel(pchannel)?;
+        let owner = row.filter(|row| row.state() == PChannelState::Assigned).and_then(|row| {
+            let node = row.node?;
+            Some(Owner { pchannel: row.name, term: row.term, access_mode: row.access_mode, node })
+        });
+        owner.ok_or_else(|| ProduceError::NoOwner(pchannel.to_owned()))
+    }
+
+    /// Reports to the balancer that a live node does not have the pchannel, so that it is assigned again.
+    async fn report_unavailable(&self, owner: &Owner) {
+        let lost = vec![(owner.pchannel.clone(), owner.term)];
+        let command = Command::PChannel(PChannelCommand::MarkUnavailable { lost });
+        if let Err(error) = self.leader.propose(command).await {
+            tracing::warn!(pchannel = owner.pchannel, %error, "could not report a missing pchannel");
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! The delegator serves reads for one vchannel. It consumes the WAL, holds the growing segments and the delete buffer,
+//! and knows which node has each sealed segment. Visibility follows the rules of Milvus' query nodes, so a wrong
+//! request from the coordinator shows up as missing, duplicated or resurrected rows.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
+
+use super::segments::{RowSet, read_binlogs};
+use super::{MilvusError, code};
+use crate::message;
+use crate::store::Row;
+use crate::wal::{Wal, WalRecord};
+use crate::world::World;
+use roost_core::pb::data::SegmentLevel;
+use roost_core::pb::messages::{InsertMessageHeader, MessageType};
+use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::query::WatchDmChannelsRequest;
+
+/// The node id in a route whose worker is unreachable.
+const OFFLINE: i64 = -1;
+
+/// The shard leader of one virtual channel.
+pub struct Delegator {
+    pub collection_id: i64,
+    pub version: i64,
+    vchannel: String,
+    world: Arc<World>,
+    wal: Arc<Wal>,
+    state: Mutex<DelegatorState>,
+    /// The offset after the last consumed message.
+    visible: watch::Sender<u64>,
+    closed: watch::Sender<bool>,
+}
+
+#[derive(Default)]
+pub(super) struct DelegatorState {
+    /// The searchable partitions.
+    pub partitions: BTreeSet<i64>,
+    pub growing: BTreeMap<i64, GrowingSegment>,
+    /// Segments whose inserts are ignored, because they are served as sealed segments or were dropped.
+    pub excluded: BTreeSet<i64>,
+    pub routes: BTreeMap<i64, SegmentRoute>,
+    /// The delete buffer, in WAL order.
+    pub deletes: Vec<Row>,
+    pub target_version: i64,
+    /// The row count of each sealed segment in the target.
+    pub target: BTreeMap<i64, i64>,
+    /// Whether the coordinator has synced a target version since the channel was watched.
+    pub synced: bool,
+    /// The time tick of the last schema change in the WAL.
+    pub schema_tick: u64,
+    /// The statistics version of each partition. A new delegator has none, regardless of its VchannelInfo.
+    pub partition_statistics: BTreeMap<i64, i64>,
+}
+
+#[derive(Default)]
+pub(super) struct GrowingSegment {
+    pub partition_id: i64,
+    pub start: Option<MsgPosition>,
+    pub rows: RowSet,
+    /// Rows up to this time tick were loaded from binlogs.
+    pub saved_up_to: u64,
+}
+
+/// The worker that serves a sealed segment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SegmentRoute {
+    pub node: i64,
+    pub version: i64,
+    pub partition_id: i64,
+    pub readable: bool,
+}
+
+impl Delegator {
+    /// Creates a delegator from a WatchDmChannels request, and starts consuming the WAL at the seek position.
+    pub fn watch(world: &Arc<World>, request: &WatchDmChannelsRequest) -> Result<Arc<Self>, MilvusError> {
+        let invalid = |reason: &str| MilvusError(code::INTERNAL, reason.to_owned());
+        let info = request.infos.first().ok_or_else(|| invalid("no channel"))?;
+        let vchannel = info.channel_name.clone();
+        let seek = info.seek_position.clone().ok_or_else(|| MilvusError(2, "no seek position".to_owned()))?;
+        let start = message::offset_of(&seek).ok_or_else(|| invalid("its seek position has no id"))?;
+        let pchannel = vchannel.rsplit_once('_').map_or(vchannel.as_str(), |(pchannel, _)| pchannel);
+        let wal = world.wals.get(pchannel).map_err(|error| invalid(&error.cause))?;
+        let mut state = DelegatorState {
+            partitions: request.partition_i_ds.iter().copied().collect(),
+            excluded: info.flushed_segment_ids.iter().chain(&info.dropped_segment_ids).copied().collect(),
+            target_version: request.target_version,
+            target: request.sealed_segment_row_count.clone().into_iter().collect(),
+            schema_tick: request.load_meta.as_ref().map_or(0, |meta| meta.schema_version),
+            ..DelegatorState::default()
+        };
+        for id in info.unflushed_segment_ids.iter().chain(&info.level_zero_segment_ids) {
+            let segment = request.segment_infos.get(id);
+            let segment = segment.ok_or_else(|| invalid(&format!("segment {id} is named and not described")))?;
+            let deletes = read_binlogs(&world.store, &segment.deltalogs)?;
+            state.deletes.extend(deletes);
+            if segment.level() != SegmentLevel::L0 {
+                let rows = read_binlogs(&world.store, segment.binlogs.get(..1).unwrap_or_default())?;
+                let saved_up_to = segment.dml_position.as_ref().map_or(0, |position| position.timestamp);
+                let (partition_id, start) = (segment.partition_id, segment.start_position.clone());
+                let rows = RowSet::new(rows);
+                state.growing.insert(*id, GrowingSegment { partition_id, start, rows, saved_up_to });
+            }
+        }
+        let (growing, deletes) = (&mut state.growing, &state.deletes);
+        growing.values_mut().for_each(|growing| growing.rows.delete(deletes));
+        let delegator = Arc::new(Delegator {
+            collection_id: request.collection_id,
+            version: request.version,
+            vchannel,
+            world: world.clone(),
+            wal,
+            state: Mutex::new(state),
+            visible: watch::Sender::new(start),
+            closed: watch::Sender::new(false),
+        });
+        tokio::spawn(delegator.clone().consume(seek.timestamp));
+        Ok(delegator)
+    }
+
+    pub fn vchannel(&self) -> &str {
+        &self.vchannel
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, DelegatorState> {
+        self.state.lock()
+    }
+
+    pub(super) fn world(&self) -> &Arc<World> {
+        &self.world
+    }
+
+    pub fn close(&self) {
+        self.closed.send_replace(true);
+    }
+
+    /// Whether the WAL has messages that the delegator has not consumed yet.
+    pub fn is_behind(&self) -> bool {
+        *self.visible.borrow() < *self.wal.end_offset().borrow()
+    }
+
+    async fn consume(self: Arc<Self>, after: u64) {
+        let (mut end, mut closed) = (self.wal.end_offset(), self.closed.subscribe());
+        loop {
+            end.mark_unchanged();
+            let records = self.wal.records(*self.visible.borrow(), usize::MAX);
+            if let Some(last) = records.last() {
+                let mut state = self.state.lock();
+                for record in records.iter().filter(|record| record.time_tick > after) {
+                    self.apply(&mut state, record);
+                }
+                drop(state);
+                self.visible.send_replace(last.offset + 1);
+            }
+            tokio::select! {
+                _ = end.changed() => {}
+                _ = closed.wait_for(|closed| *closed) => return,
+            }
+        }
+    }
+
+    fn apply(&self, state: &mut DelegatorState, record: &WalRecord) {
+        let properties = &record.message.properties;
+        if message::vchannel(properties) != Some(self.vchannel()) {
+            return;
+        }
+        match message::kind(properties) {
+            Some(MessageType::Insert) => {
+                let header: InsertMessageHeader = message::header(properties);
+                for partition in header.partitions {
+                    let id = partition.segment_assignment.unwrap_or_default().segment_id;
+                    if state.excluded.contains(&id) {
+                        continue;
+                    }
+                    let growing = state.growing.entry(id).or_default();
+                    growing.partition_id = partition.partition_id;
+                    if record.time_tick > growing.saved_up_to {
+                        let position = || message::position(&self.vchannel, record.offset, record.time_tick);
+                        growing.start.get_or_insert_with(position);
+                        growing.rows.insert(message::rows(record));
+                    }
+                }
+            }
+            Some(MessageType::Delete) => {
+                let deletes = message::rows(record);
+                state.growing.values_mut().for_each(|growing| growing.rows.delete(&deletes));
+                for (id, route) in &mut state.routes {
+                    match self.world.node(route.node) {
+                        Some(node) => node.query_state().segments.delete(*id, &deletes),
+                        // A copy that has missed a delete is not searched until the coordinator routes to it again.
+                        None => (route.node, route.version) = (OFFLINE, 0),
+                    }
+                }
+                state.deletes.extend(deletes);
+            }
+            Some(MessageType::AlterCollection | MessageType::SchemaChange) => state.schema_tick = record.time_tick,
+            _ => {}
+        }
+    }
+
+    /// Whether a target is synced and all its rows are routed to running workers.
+    pub(super) fn is_serviceable(&self, state: &DelegatorState) -> bool {
+        let is_routed = |id: &i64| state.routes.get(id).is_some_and(|route| self.world.node(route.node).is_some());
+        let target_rows: i64 = state.target.values().sum();
+        let routed_rows: i64 = state.target.iter().filter(|(id, _)| is_routed(id)).map(|(_, rows)| rows).sum();
+        state.synced && routed_rows == target_rows && (target_rows > 0 || state.target.is_empty())
+    }
+
+    /// Catches up with the WAL, then returns all rows of these partitions. An empty list means all loaded partitions.
+    pub async fn rows(&self, partitions: &[i64]) -> Result<Vec<Row>, MilvusError> {
+        let end = *self.wal.end_offset().borrow();
+        let _ = self.visible.subscribe().wait_for(|visible| *visible >= end).await;
+        let state = self.state.lock();
+        if !self.is_serviceable(&state) {
+            return Err(MilvusError(code::CHANNEL_NOT_AVAILABLE, format!("{} is not serviceable", self.vchannel)));
+        }
+        if let Some(absent) = partitions.iter().find(|id| !state.partitions.contains(id)) {
+            return Err(MilvusError(code::PARTITION_NOT_LOADED, format!("partition not loaded[partition={absent}]")));
+        }
+        let searched = if partitions.is_empty() { &state.partitions } else { &partitions.iter().copied().collect() };
+        let mut rows = Vec::new();
+        for growing in state.growing.values().filter(|growing| searched.contains(&growing.partition_id)) {
+            rows.extend(growing.rows.iter());
+        }
+        let visible = |route: &SegmentRoute| route.readable && searched.contains(&route.partition_id);
+        for (id, route) in state.routes.iter().filter(|(_, route)| visible(route)) {
+            let segment_rows = self.world.node(route.node).and_then(|node| node.query_state().segments.rows(*id));
+            let not_found = || MilvusError(code::NODE_NOT_FOUND, format!("node {} has no segment {id}", route.node));
+            rows.extend(segment_rows.ok_or_else(not_found)?);
+        }
+        Ok(rows)
+    }
+}

@@ -1,0 +1,180 @@
+//! Sealed segments in a query node's memory, read from the object store.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use parking_lot::Mutex;
+
+use super::indexes::SegmentIndexes;
+use super::{MilvusError, code};
+use crate::engine;
+use crate::node::Node;
+use crate::store::{Row, SimStore, with_commit_ts};
+use roost_core::pb::data::FieldBinlog;
+use roost_core::pb::query::{LoadScope, LoadSegmentsRequest, SegmentLoadInfo, SegmentVersionInfo};
+
+/// The sealed segments that one node has loaded.
+#[derive(Default)]
+pub struct SealedSegments {
+    by_id: Mutex<BTreeMap<i64, LoadedSegment>>,
+}
+
+struct LoadedSegment {
+    info: SegmentLoadInfo,
+    version: i64,
+    rows: RowSet,
+    indexes: SegmentIndexes,
+}
+
+impl SealedSegments {
+    /// Loads a segment, or adds indexes or statistics to a loaded one. A partial load of a missing segment is ignored.
+    pub fn load(&self, node: &Node, request: &LoadSegmentsRequest, info: &SegmentLoadInfo) -> Result<(), MilvusError> {
+        let (store, is_v3) = (&node.world.store, node.is_v3());
+        let is_full = node.metrics().memory_percent >= 100;
+        if is_v3 && request.load_scope() == LoadScope::Index {
+            return Err(MilvusError(code::INTERNAL, "load scope 2 is no longer supported".to_owned()));
+        }
+        let schema = request.schema.as_ref().ok_or_else(|| MilvusError(code::INTERNAL, "no schema".to_owned()))?;
+        for index in info.index_infos.iter().filter(|index| !index.index_file_paths.is_empty()) {
+            let (vector_version, scalar_version) = (index.current_index_version, index.current_scalar_index_version);
+            let error = engine::IndexSpec { params: &index.index_params, vector_version, scalar_version }
+                .unsupported_reason(is_v3);
+            error.map_or(Ok(()), |error| Err(MilvusError(code::SEGCORE, error)))?;
+        }
+        let mut by_id = self.by_id.lock();
+        if let Some(loaded) = by_id.get_mut(&info.segment_id) {
+            match request.load_scope() {
+                LoadScope::Reopen | LoadScope::Stats if is_v3 => {
+                    loaded.indexes = SegmentIndexes::new(store, schema, info)?
+                }
+                // Milvus 2.6 does not report what a reopen has loaded.
+                LoadScope::Reopen => {}
+                LoadScope::Index => loaded.indexes.load(store, schema, info)?,
+                LoadScope::Stats => loaded.indexes.load_statistics(info),
+                _ => loaded.version = loaded.version.max(request.version),
+            }
+            return Ok(());
+        }
+        if request.load_scope() != LoadScope::Full {
+            return Ok(());
+        }
+        if is_full {
+            let reason = "segment request resource failed[resourceType=Memory]";
+            return Err(MilvusError(code::SEGMENT_REQUEST_RESOURCE_FAILED, reason.to_owned()));
+        }
+        let rows = read_rows(store, info)?;
+        if i64::try_from(rows.len()) != Ok(info.num_of_rows) {
+            let reason = format!("segment {} has {} rows and not {}", info.segment_id, rows.len(), info.num_of_rows);
+            return Err(MilvusError(code::INTERNAL, reason));
+        }
+        read_binlogs(store, &info.statslogs)?;
+        let indexes = SegmentIndexes::new(store, schema, info)?;
+        let mut rows = RowSet::new(with_commit_ts(rows, info.commit_timestamp));
+        rows.delete(&read_binlogs(store, &info.deltalogs)?);
+        by_id.insert(info.segment_id, LoadedSegment { info: info.clone(), version: request.version, rows, indexes });
+        Ok(())
+    }
+
+    /// Applies a loaded segment's deltalogs, because it misses deletes while no delegator routes to it.
+    pub fn load_deletes(&self, store: &SimStore, info: &SegmentLoadInfo, version: i64) -> Result<(), MilvusError> {
+        if let Some(loaded) = self.by_id.lock().get_mut(&info.segment_id) {
+            loaded.rows.delete(&read_binlogs(store, &info.deltalogs)?);
+            loaded.version = loaded.version.max(version);
+        }
+        Ok(())
+    }
+
+    pub fn drop_indexes(&self, segment_id: i64, ids: &[i64]) {
+        if let Some(loaded) = self.by_id.lock().get_mut(&segment_id) {
+            loaded.indexes.remove(ids);
+        }
+    }
+
+    /// Returns whether the segment was loaded.
+    pub fn release(&self, segment_id: i64) -> bool {
+        self.by_id.lock().remove(&segment_id).is_some()
+    }
+
+    pub fn delete(&self, segment_id: i64, deletes: &[Row]) {
+        if let Some(loaded) = self.by_id.lock().get_mut(&segment_id) {
+            loaded.rows.delete(deletes);
+        }
+    }
+
+    pub fn rows(&self, segment_id: i64) -> Option<Vec<Row>> {
+        self.by_id.lock().get(&segment_id).map(|loaded| loaded.rows.iter().collect())
+    }
+
+    pub fn clear(&self) {
+        self.by_id.lock().clear();
+    }
+
+    /// Describes the segments for GetDataDistribution.
+    pub fn to_proto(&self) -> Vec<SegmentVersionInfo> {
+        let to_proto = |(id, loaded): (&i64, &LoadedSegment)| SegmentVersionInfo {
+            id: *id,
+            collection: loaded.info.collection_id,
+            partition: loaded.info.partition_id,
+            channel: loaded.info.insert_channel.clone(),
+            version: loaded.version,
+            index_info: loaded.indexes.to_proto(),
+            json_stats_info: loaded.indexes.statistics.clone(),
+            level: loaded.info.level,
+            is_sorted: loaded.info.is_sorted,
+            manifest_path: loaded.info.manifest_path.clone(),
+            ..SegmentVersionInfo::default()
+        };
+        self.by_id.lock().iter().map(to_proto).collect()
+    }
+}
+
+/// The rows of a segment, indexed by key so that a delete needs no full scan.
+#[derive(Default)]
+pub struct RowSet(BTreeMap<i64, BTreeSet<Row>>);
+
+impl RowSet {
+    pub fn new(rows: Vec<Row>) -> Self {
+        let mut set = RowSet::default();
+        set.insert(rows);
+        set
+    }
+
+    pub fn insert(&mut self, rows: Vec<Row>) {
+        rows.into_iter().for_each(|row| _ = self.0.entry(row.key).or_default().insert(row));
+    }
+
+    /// Removes the rows that were written before their key was deleted.
+    pub fn delete(&mut self, deletes: &[Row]) {
+        for delete in deletes {
+            self.0.entry(delete.key).and_modify(|rows| rows.retain(|row| row.time_tick >= delete.time_tick));
+        }
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = Row> {
+        self.0.values().flatten().copied()
+    }
+}
+
+fn read_rows(store: &SimStore, info: &SegmentLoadInfo) -> Result<Vec<Row>, MilvusError> {
+    // Every column group has all rows.
+    let first = info.binlog_paths.first().map_or(&[][..], std::slice::from_ref);
+    let rows = read_binlogs(store, first)?;
+    for group in info.binlog_paths.get(1..).unwrap_or_default() {
+        if read_binlogs(store, std::slice::from_ref(group))?.len() != rows.len() {
+            let reason = format!("segment {}: the groups of columns differ in length", info.segment_id);
+            return Err(MilvusError(code::INTERNAL, reason));
+        }
+    }
+    Ok(rows)
+}
+
+/// Reads all rows of the binlogs, by path.
+pub fn read_binlogs(store: &SimStore, groups: &[FieldBinlog]) -> Result<Vec<Row>, MilvusError> {
+    let mut rows = Vec::new();
+    for binlog in groups.iter().flat_map(|binlog| &binlog.binlogs) {
+        let file_rows = store.open(&binlog.log_path);
+        let file_rows =
+            file_rows.ok_or_else(|| MilvusError(code::SEGMENT_NOT_FOUND, format!("no file `{}`", binlog.log_path)))?;
+        rows.extend(file_rows);
+    }
+    Ok(rows)
+}

@@ -1,0 +1,200 @@
+//! Buffers the rows of growing segments, writes them to binlogs, and reports the binlogs with SaveBinlogPaths.
+
+use tonic::Status;
+
+use super::flusher::SaveMode;
+use super::flusher_calls::call_datacoord;
+use super::manifest;
+use super::node::Node;
+use super::store::Row;
+use roost_core::objects::files::{BinlogKind, SegmentPath};
+use roost_core::pb::common::MsgBase;
+use roost_core::pb::data::{
+    CheckPoint, FieldBinlog, SaveBinlogPathsRequest, SegmentInfo, SegmentLevel, SegmentStartPosition,
+};
+use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::schema::CollectionSchema;
+
+const STORAGE_VERSION: i64 = 2;
+
+/// Returns the storage version of the node's new segments.
+pub fn storage_version(node: &Node) -> i64 {
+    if node.knobs().storage_v3 && node.is_v3() { manifest::V3 } else { STORAGE_VERSION }
+}
+
+/// The write buffer of one growing segment.
+pub struct WriteBuffer {
+    pub partition_id: i64,
+    rows: Vec<Row>,
+    start: Option<MsgPosition>,
+    first_unsaved: Option<MsgPosition>,
+    /// Rows up to this time tick are saved in binlogs.
+    saved_up_to: u64,
+    /// The binlogs saved so far.
+    binlogs: Vec<FieldBinlog>,
+    statslogs: Vec<FieldBinlog>,
+    pub storage_version: i64,
+    manifest: String,
+}
+
+impl WriteBuffer {
+    /// Returns the time tick of the first row that is not saved.
+    pub fn unsaved_since(&self) -> u64 {
+        self.rows.first().map_or(0, |row| row.time_tick)
+    }
+
+    pub fn new(partition_id: i64, storage_version: i64) -> Self {
+        let (rows, binlogs, statslogs, manifest) = (Vec::new(), Vec::new(), Vec::new(), String::new());
+        WriteBuffer {
+            partition_id,
+            rows,
+            start: None,
+            first_unsaved: None,
+            saved_up_to: 0,
+            binlogs,
+            statslogs,
+            storage_version,
+            manifest,
+        }
+    }
+
+    /// Whether a real node could resume writing the segment from this description.
+    pub fn can_recover(segment: &SegmentInfo) -> bool {
+        let has_formats = segment.binlogs.iter().all(|group| group.format == manifest::FORMAT);
+        segment.storage_version != manifest::V3 || (has_formats && !segment.manifest_path.is_empty())
+    }
+
+    /// Restores the buffer from the coordinator's segment info.
+    pub fn recover(segment: SegmentInfo) -> Self {
+        WriteBuffer {
+            saved_up_to: segment.dml_position.map_or(0, |position| position.timestamp),
+            binlogs: segment.binlogs,
+            statslogs: segment.statslogs,
+            manifest: segment.manifest_path,
+            ..WriteBuffer::new(segment.partition_id, segment.storage_version)
+        }
+    }
+
+    pub fn add(&mut self, position: &MsgPosition, rows: Vec<Row>) {
+        if position.timestamp > self.saved_up_to {
+            self.start.get_or_insert_with(|| position.clone());
+            self.first_unsaved.get_or_insert_with(|| position.clone());
+            self.rows.extend(rows);
+        }
+    }
+
+    pub fn unsaved_rows(&self) -> usize {
+        self.rows.len()
+    }
+
+    pub fn first_unsaved(&self) -> Option<&MsgPosition> {
+        self.first_unsaved.as_ref()
+    }
+}
+
+/// Saves the segments of one vchannel.
+pub struct SegmentWriter<'a> {
+    pub node: &'a Node,
+    pub server_id: i64,
+    pub vchannel: String,
+    pub collection_id: i64,
+}
+
+impl SegmentWriter<'_> {
+    /// Writes the buffered rows, and reports all binlogs of the segment to the coordinator.
+    pub async fn save(
+        &self,
+        segment_id: i64,
+        buffer: &mut WriteBuffer,
+        schema: &CollectionSchema,
+        position: &MsgPosition,
+        mode: SaveMode,
+    ) -> Result<(), Status> {
+        let rows = std::mem::take(&mut buffer.rows);
+        if !rows.is_empty() {
+            let mut ids = Vec::new();
+            // Allocate a log id for each column group, and one for the statistics.
+            for _ in 0..schema.fields.len() + 2 {
+                ids.push(self.node.world.alloc_id().await?);
+            }
+            let location =
+                SegmentPath { collection_id: self.collection_id, partition_id: buffer.partition_id, segment_id };
+            let written = self.node.world.store.write(location, schema, &rows, || ids.pop().unwrap_or_default());
+            merge_binlogs(&mut buffer.binlogs, written.inserts);
+            if buffer.storage_version == manifest::V3 {
+                buffer.binlogs.iter_mut().for_each(|group| manifest::FORMAT.clone_into(&mut group.format));
+                buffer.manifest = manifest::commit(&self.node.world.store, location, &buffer.manifest);
+            } else {
+                merge_binlogs(&mut buffer.statslogs, written.stats);
+            }
+        }
+        let start_position = buffer.start.take();
+        let start_positions =
+            start_position.map(|start| SegmentStartPosition { start_position: Some(start), segment_id });
+        let num_of_rows = buffer.binlogs.first().map_or(0, |log| log.binlogs.iter().map(|log| log.entries_num).sum());
+        let request = SaveBinlogPathsRequest {
+            segment_id,
+            partition_id: buffer.partition_id,
+            field2_binlog_paths: buffer.binlogs.clone(),
+            field2_statslog_paths: buffer.statslogs.clone(),
+            check_points: vec![CheckPoint { segment_id, position: Some(position.clone()), num_of_rows }],
+            start_positions: start_positions.into_iter().collect(),
+            flushed: mode == SaveMode::Flushed,
+            dropped: mode == SaveMode::Dropped,
+            seg_level: SegmentLevel::L1.into(),
+            storage_version: buffer.storage_version,
+            manifest_path: buffer.manifest.clone(),
+            ..self.base_request()
+        };
+        self.send(request).await?;
+        (buffer.first_unsaved, buffer.saved_up_to) = (None, position.timestamp);
+        Ok(())
+    }
+
+    /// Saves deletes as a new L0 segment.
+    pub async fn save_deletes(
+        &self,
+        deletes: Vec<Row>,
+        first_unsaved: MsgPosition,
+        last: &MsgPosition,
+    ) -> Result<(), Status> {
+        let (segment_id, log_id) = (self.node.world.alloc_id().await?, self.node.world.alloc_id().await?);
+        let location = SegmentPath { collection_id: self.collection_id, partition_id: -1, segment_id };
+        let deltalogs = vec![self.node.world.store.write_binlog(BinlogKind::Deltas, location, 100, log_id, &deletes)];
+        let request = SaveBinlogPathsRequest {
+            segment_id,
+            partition_id: location.partition_id,
+            deltalogs,
+            check_points: vec![CheckPoint { segment_id, position: Some(last.clone()), num_of_rows: 0 }],
+            start_positions: vec![SegmentStartPosition { start_position: Some(first_unsaved), segment_id }],
+            flushed: true,
+            seg_level: SegmentLevel::L0.into(),
+            ..self.base_request()
+        };
+        self.send(request).await
+    }
+
+    fn base_request(&self) -> SaveBinlogPathsRequest {
+        SaveBinlogPathsRequest {
+            base: Some(MsgBase { source_id: self.server_id, ..MsgBase::default() }),
+            collection_id: self.collection_id,
+            channel: self.vchannel.clone(),
+            with_full_binlogs: true,
+            ..SaveBinlogPathsRequest::default()
+        }
+    }
+
+    async fn send(&self, request: SaveBinlogPathsRequest) -> Result<(), Status> {
+        call_datacoord!(self.node, SaveBinlogPaths, save_binlog_paths, request).await.map(drop)
+    }
+}
+
+/// Appends new binlogs to those of the same column group.
+fn merge_binlogs(groups: &mut Vec<FieldBinlog>, new: Vec<FieldBinlog>) {
+    for entry in new {
+        match groups.iter_mut().find(|group| group.field_id == entry.field_id) {
+            Some(group) => group.binlogs.extend(entry.binlogs),
+            None => groups.push(entry),
+        }
+    }
+}
