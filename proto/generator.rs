@@ -58,15 +58,17 @@ impl Generator {
         let reply = if method.server_streaming { format!("tonic::Streaming<{output}>") } else { output };
         let conversion = if method.client_streaming { "into_streaming_request" } else { "into_request" };
         let body = match streaming_kind(method) {
-            None => "rpc::reply(rpc::call(&mut self.inner, path, rpc::request(request)).await)".to_owned(),
+            None => {
+                "rpc::decode_response(rpc::call(&mut self.inner, path, rpc::encode_request(request)).await)".to_owned()
+            }
             Some(kind) => format!(
                 "rpc::ready(&mut self.inner).await?; self.inner.{kind}(request, path, {codec}::default()).await"
             ),
         };
         format!(
-            "pub async fn {name}(&mut self, request: {request}) -> rpc::Answer<{reply}> {{
+            "pub async fn {name}(&mut self, request: {request}) -> rpc::RpcResult<{reply}> {{
                 let mut request = request.{conversion}();
-                let path = rpc::address({path:?}, request.extensions_mut());
+                let path = rpc::method_path({path:?}, request.extensions_mut());
                 {body}
             }}\n"
         )
@@ -85,7 +87,7 @@ impl Generator {
                 #[tonic::async_trait]
                 pub trait {name}: Send + Sync + 'static {{ {signatures} }}
                 rpc::server!({name}Server, {name});
-                fn route<T: {name}>(service: std::sync::Arc<T>, call: rpc::Call) -> rpc::Serving {{
+                fn route<T: {name}>(service: std::sync::Arc<T>, call: rpc::ServerCall) -> rpc::ResponseFuture {{
                     match call.path() {{ {routes} _ => rpc::unimplemented() }}
                 }}
             }}\n"
@@ -97,14 +99,15 @@ impl Generator {
         let Method { name, .. } = method;
         let path = path(service, method);
         let Some(kind) = streaming_kind(method) else {
-            let handler = format!("|service, request| Ok(rpc::encoded(service.{name}(rpc::decoded(request)?)))");
+            let handler =
+                format!("|service, request| Ok(rpc::encode_response(service.{name}(rpc::decode_request(request)?)))");
             return format!("{path:?} => call.unary(service, {handler}),\n");
         };
         let request = request_type(method);
         format!(
             "{path:?} => {{
                 let (mut grpc, request) = call.streaming({codec}::default());
-                let handler = rpc::Handler::new(service, |service, request: {request}| service.{name}(request));
+                let handler = rpc::StreamHandler::new(service, |service, request: {request}| service.{name}(request));
                 Box::pin(async move {{ Ok(grpc.{kind}(handler, request).await) }})
             }}\n"
         )
@@ -130,7 +133,12 @@ fn signature(method: &Method) -> String {
         _ = writeln!(code, "type {stream}: {bounds} + Send + 'static;");
         reply = format!("Self::{stream}");
     }
-    _ = writeln!(code, "async fn {}(&self, request: {}) -> rpc::Answer<{reply}>;", method.name, request_type(method));
+    _ = writeln!(
+        code,
+        "async fn {}(&self, request: {}) -> rpc::RpcResult<{reply}>;",
+        method.name,
+        request_type(method)
+    );
     code
 }
 

@@ -19,44 +19,44 @@ use crate::codec::BytesCodec;
 pub use crate::{client, server};
 
 /// The result of a call.
-pub type Answer<T> = Result<Response<T>, Status>;
-pub type HandlerFuture<'a, T> = Pin<Box<dyn Future<Output = Answer<T>> + Send + 'a>>;
+pub type RpcResult<T> = Result<Response<T>, Status>;
+pub type HandlerFuture<'a, T> = Pin<Box<dyn Future<Output = RpcResult<T>> + Send + 'a>>;
 /// The future that resolves to a server's HTTP response.
-pub type Serving = tonic::codegen::BoxFuture<http::Response<Body>, Infallible>;
+pub type ResponseFuture = tonic::codegen::BoxFuture<http::Response<Body>, Infallible>;
 /// Decodes a request and starts its handler.
 pub type UnaryMethod<T> = fn(&T, Request<Bytes>) -> Result<HandlerFuture<'_, Vec<u8>>, Status>;
 
 /// A server's message size limits. `None` selects tonic's default.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Limits {
+pub struct MessageLimits {
     pub decoding: Option<usize>,
     pub encoding: Option<usize>,
 }
 
 /// An incoming request that has not been dispatched to its method yet.
-pub struct Call {
+pub struct ServerCall {
     pub request: http::Request<Body>,
-    pub limits: Limits,
+    pub limits: MessageLimits,
 }
 
-impl Call {
+impl ServerCall {
     pub fn path(&self) -> &str {
         self.request.uri().path()
     }
 
-    pub fn unary<T: Send + Sync + 'static>(self, service: Arc<T>, method: UnaryMethod<T>) -> Serving {
+    pub fn unary<T: Send + Sync + 'static>(self, service: Arc<T>, method: UnaryMethod<T>) -> ResponseFuture {
         self.serve(ErasedHandler(Some(Box::new(move |request| {
             Box::pin(async move { method(&service, request)?.await })
         }))))
     }
 
-    fn serve(self, handler: ErasedHandler) -> Serving {
+    fn serve(self, handler: ErasedHandler) -> ResponseFuture {
         let (mut grpc, request) = self.streaming(BytesCodec);
         Box::pin(async move { Ok(grpc.unary(handler, request).await) })
     }
 
     pub fn streaming<C: Codec>(self, codec: C) -> (tonic::server::Grpc<C>, http::Request<Body>) {
-        let Limits { decoding, encoding } = self.limits;
+        let MessageLimits { decoding, encoding } = self.limits;
         (tonic::server::Grpc::new(codec).apply_max_message_size_config(decoding, encoding), self.request)
     }
 }
@@ -79,18 +79,18 @@ impl tonic::server::UnaryService<Bytes> for ErasedHandler {
 }
 
 /// The handler of a streaming method.
-pub struct Handler<T, R, A> {
+pub struct StreamHandler<T, R, A> {
     service: Arc<T>,
     method: fn(&T, R) -> HandlerFuture<'_, A>,
 }
 
-impl<T, R, A> Handler<T, R, A> {
+impl<T, R, A> StreamHandler<T, R, A> {
     pub fn new(service: Arc<T>, method: fn(&T, R) -> HandlerFuture<'_, A>) -> Self {
-        Handler { service, method }
+        StreamHandler { service, method }
     }
 }
 
-impl<T: Send + Sync + 'static, R: Send + 'static, A: 'static> Service<R> for Handler<T, R, A> {
+impl<T: Send + Sync + 'static, R: Send + 'static, A: 'static> Service<R> for StreamHandler<T, R, A> {
     type Response = Response<A>;
     type Error = Status;
     type Future = HandlerFuture<'static, A>;
@@ -107,12 +107,12 @@ impl<T: Send + Sync + 'static, R: Send + 'static, A: 'static> Service<R> for Han
 }
 
 /// Responds to a call to an unknown method.
-pub fn unimplemented() -> Serving {
+pub fn unimplemented() -> ResponseFuture {
     Box::pin(async { Ok(Status::unimplemented("").into_http()) })
 }
 
 /// Decodes a request on the server side.
-pub fn decoded<M: Message + Default>(request: Request<Bytes>) -> Result<Request<M>, Status> {
+pub fn decode_request<M: Message + Default>(request: Request<Bytes>) -> Result<Request<M>, Status> {
     let (metadata, extensions, bytes) = request.into_parts();
     match M::decode(&bytes[..]) {
         Ok(message) => Ok(Request::from_parts(metadata, extensions, message)),
@@ -121,7 +121,7 @@ pub fn decoded<M: Message + Default>(request: Request<Bytes>) -> Result<Request<
 }
 
 /// Encodes a response on the server side.
-pub fn encoded<'a, M: Message + 'a>(future: HandlerFuture<'a, M>) -> HandlerFuture<'a, Vec<u8>> {
+pub fn encode_response<'a, M: Message + 'a>(future: HandlerFuture<'a, M>) -> HandlerFuture<'a, Vec<u8>> {
     Box::pin(async move {
         let (metadata, message, extensions) = future.await?.into_parts();
         Ok(Response::from_parts(metadata, message.encode_to_vec(), extensions))
@@ -129,13 +129,13 @@ pub fn encoded<'a, M: Message + 'a>(future: HandlerFuture<'a, M>) -> HandlerFutu
 }
 
 /// Encodes a request on the client side.
-pub fn request<M: Message>(request: Request<M>) -> Request<Vec<u8>> {
+pub fn encode_request<M: Message>(request: Request<M>) -> Request<Vec<u8>> {
     let (metadata, extensions, message) = request.into_parts();
     Request::from_parts(metadata, extensions, message.encode_to_vec())
 }
 
 /// Decodes a response on the client side.
-pub fn reply<M: Message + Default>(result: Answer<Bytes>) -> Answer<M> {
+pub fn decode_response<M: Message + Default>(result: RpcResult<Bytes>) -> RpcResult<M> {
     let (metadata, bytes, extensions) = result?.into_parts();
     match M::decode(&bytes[..]) {
         Ok(message) => Ok(Response::from_parts(metadata, message, extensions)),
@@ -148,7 +148,7 @@ fn decode_error(error: &prost::DecodeError) -> Status {
 }
 
 /// Returns a method's path, and stores its name in `extensions` for the client's interceptors.
-pub fn address(path: &'static str, extensions: &mut http::Extensions) -> PathAndQuery {
+pub fn method_path(path: &'static str, extensions: &mut http::Extensions) -> PathAndQuery {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
     extensions.insert(tonic::GrpcMethod::new(service, method));
     PathAndQuery::from_static(path)
@@ -164,7 +164,7 @@ pub async fn call<T>(
     client: &mut tonic::client::Grpc<T>,
     path: PathAndQuery,
     request: Request<Vec<u8>>,
-) -> Answer<Bytes>
+) -> RpcResult<Bytes>
 where
     T: GrpcService<Body>,
     T::ResponseBody: HttpBody<Data = Bytes> + Send + 'static,
@@ -231,7 +231,7 @@ macro_rules! server {
         #[derive(Debug)]
         pub struct $server<T> {
             service: std::sync::Arc<T>,
-            limits: $crate::rpc::Limits,
+            limits: $crate::rpc::MessageLimits,
         }
 
         impl<T> $server<T> {
@@ -269,14 +269,14 @@ macro_rules! server {
         impl<T: $service> tonic::codegen::Service<tonic::codegen::http::Request<tonic::body::Body>> for $server<T> {
             type Response = tonic::codegen::http::Response<tonic::body::Body>;
             type Error = std::convert::Infallible;
-            type Future = $crate::rpc::Serving;
+            type Future = $crate::rpc::ResponseFuture;
 
             fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
                 std::task::Poll::Ready(Ok(()))
             }
 
             fn call(&mut self, request: tonic::codegen::http::Request<tonic::body::Body>) -> Self::Future {
-                route(self.service.clone(), $crate::rpc::Call { request, limits: self.limits })
+                route(self.service.clone(), $crate::rpc::ServerCall { request, limits: self.limits })
             }
         }
     };

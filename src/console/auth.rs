@@ -12,7 +12,7 @@ use roost_core::cluster::peers::{OPERATOR_KEY, secret_proof};
 use roost_core::rpc::AuthProof;
 use roost_core::state::operator::Role;
 use roost_raft::network::SharedSecret;
-use roostctl::embedded::Services;
+use roostctl::embedded::AuthChannel;
 use serde::Deserialize;
 use tonic::Status;
 use tonic::body::Body;
@@ -134,7 +134,7 @@ impl ConsoleUser {
     }
 
     /// Wraps the node's services so that each request carries this user's identity. The ingress enforces the role.
-    pub fn services(self, internal: BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>) -> Services {
+    pub fn services(self, internal: BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>) -> AuthChannel {
         let ConsoleUser { connection, proof, operator } = self;
         let attach_identity = move |mut request: Request<Body>| {
             *request.version_mut() = Version::HTTP_2;
@@ -146,6 +146,6 @@ impl ConsoleUser {
             }
             request
         };
-        Services::new(internal.map_request(attach_identity).map_err(|never| match never {}))
+        AuthChannel::new(internal.map_request(attach_identity).map_err(|never| match never {}))
     }
 }

@@ -18,7 +18,7 @@ use super::login::CtlLogin;
 use super::output::{self, Printer};
 use super::*;
 
-pub use super::session::AuthChannel as Services;
+pub use super::session::AuthChannel;
 
 /// Short, because console pages poll frequently, and calls that wait for a leader must not pile up.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
@@ -106,7 +106,7 @@ pub struct CommandOutput {
 }
 
 /// Runs a command as if with `--yes`, and blocks the thread meanwhile. `node` names the node in messages.
-pub fn run(line: &CommandLine, node: &str, services: Services, runtime: &Handle) -> CommandOutput {
+pub fn run(line: &CommandLine, node: &str, services: AuthChannel, runtime: &Handle) -> CommandOutput {
     let (output, captured) = Printer::capturing();
     let (result, notes) = output::capture_notes(|| {
         let dialer = CtlDialer::local(node, services, line.validate()?);

@@ -4,7 +4,7 @@ use clap::Subcommand;
 
 use super::Context;
 use super::exit::{CtlError, one_line};
-use super::output::{Report as Shown, format_pairs, or_dash, table};
+use super::output::{Report, format_pairs, or_dash, table};
 use roost_core::pb::internal::GetQuotaMetricsRequest;
 use roost_core::proxies::ProxyStatus;
 use roost_core::proxies::report::{DenialInfo, FactorInfo, ObjectCount, QuotaReport, RateInfo};
@@ -49,7 +49,7 @@ struct Counts {
     counts: Vec<ObjectCount>,
 }
 
-impl Shown for Counts {
+impl Report for Counts {
     fn table(&self) -> String {
         let row = |ObjectCount { what, database, used, limit }: &ObjectCount| {
             let scope = if database.is_empty() { "(cluster)" } else { database };
@@ -59,7 +59,7 @@ impl Shown for Counts {
     }
 }
 
-impl Shown for QuotaReport {
+impl Report for QuotaReport {
     fn table(&self) -> String {
         let head = format_pairs(&[
             ("enabled", self.enabled.to_string()),

@@ -11,7 +11,7 @@ use clap::{Arg, ArgAction, Command, CommandFactory};
 use roost_core::admin::testing;
 
 use super::*;
-use page::{assert_generated, assert_true_to_the_program, is_placeholder, pages, with_end, words};
+use page::{assert_generated, assert_no_mismatches, is_placeholder, pages, replace_generated_tail, words};
 
 fn parse(line: &str) -> Result<Cli, clap::Error> {
     Cli::try_parse_from(std::iter::once("roostctl").chain(line.split_whitespace()))
@@ -419,7 +419,7 @@ fn command_lines_of_the_manual_parse() {
         }
     }
     assert!(seen > 50, "{seen}");
-    assert_true_to_the_program(wrong);
+    assert_no_mismatches(wrong);
 }
 
 #[test]
@@ -501,5 +501,5 @@ fn the_manual_has_every_command() {
     }
     text += &format!("\n## Options and commands of roostd\n\n{}", format_arguments(&server, ""));
     text.extend(server.get_subcommands().filter(|sub| !sub.is_hide_set()).map(|sub| format_commands("", sub)));
-    assert_generated("docs/reference/commands.md", |page| with_end(page, &text));
+    assert_generated("docs/reference/commands.md", |page| replace_generated_tail(page, &text));
 }

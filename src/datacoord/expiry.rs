@@ -28,13 +28,10 @@ mod tests {
     fn properties_override_the_default_and_the_2_6_default_is_ignored_on_3_0() {
         let tables = MemTables::default();
         let mut txn = Txn::new(&tables);
-        let of = |txn: &Txn<'_>, key: &str, value: &str, default_ttl_is_of_2_6| {
+        let of = |txn: &Txn<'_>, key: &str, value: &str, ttl_from_milvus_2_6| {
             let properties = vec![store::Property { key: key.into(), value: value.into() }];
-            let settings = CompactionConfig {
-                default_ttl_ms: 60_000,
-                ttl_from_milvus_2_6: default_ttl_is_of_2_6,
-                ..CompactionConfig::default()
-            };
+            let settings =
+                CompactionConfig { default_ttl_ms: 60_000, ttl_from_milvus_2_6, ..CompactionConfig::default() };
             ttl_ms(&View::new(txn), &store::Collection { properties, ..Default::default() }, &settings).unwrap()
         };
         assert_eq!(of(&txn, "other", "", true), Some(60_000));

@@ -1,7 +1,7 @@
 //! Manual balancing: operator requests that move segments and vchannels off a query node, within their replica.
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::raft_node;
+use roost_core::cluster::raft_node::RaftNodeError;
 use roost_core::error::Rejection;
 use roost_core::pb::{milvus, query};
 use roost_core::rpc::handler::CallContext;
@@ -150,7 +150,7 @@ impl QueryCoord {
     async fn ensure_ready(&self) -> Result<(), CallError> {
         match self.serving.with_state(|state| state.first_round_done).await? {
             true => Ok(()),
-            false => Err(raft_node::RaftNodeError::NotLeader.into()),
+            false => Err(RaftNodeError::NotLeader.into()),
         }
     }
 }

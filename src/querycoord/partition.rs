@@ -7,7 +7,7 @@ use std::time::Instant;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::reply;
-use roost_core::cluster::raft_node;
+use roost_core::cluster::raft_node::RaftNodeError;
 use roost_core::pb::query::SyncNewCreatedPartitionRequest;
 use roost_core::pb::store::WorkerRole;
 use roost_core::rpc::handler::CallContext;
@@ -60,7 +60,7 @@ impl QueryCoord {
             Err(CallError::unfinished(detail, partition))
         } else {
             // Not `NotLeader`, which would tell the caller that nothing was done.
-            Err(CallError::Retry(raft_node::RaftNodeError::Unknown("another node leads now".into())))
+            Err(CallError::Retry(RaftNodeError::Unknown("another node leads now".into())))
         }
     }
 }

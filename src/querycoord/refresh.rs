@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::raft_node;
+use roost_core::cluster::raft_node::RaftNodeError;
 use roost_core::error::Rejection;
 use roost_core::trace::{self, CallPhase};
 
@@ -27,7 +27,7 @@ impl QueryCoord {
         self.switch_all(call, collection).await.map_err(|failure| match failure {
             CallError::Rejected(_) | CallError::Committed(Rejection::Unfinished { .. }) => failure,
             // Not `NotLeader`, which would tell the caller that nothing was done.
-            other => CallError::Retry(raft_node::RaftNodeError::Unknown(other.to_string())),
+            other => CallError::Retry(RaftNodeError::Unknown(other.to_string())),
         })
     }
 
@@ -40,7 +40,7 @@ impl QueryCoord {
         }
         // Losing leadership also clears the reports, so verify that the term is unchanged.
         if self.serving.with_state(|state| state.term()).await? != term {
-            return Err(raft_node::RaftNodeError::NotLeader.into());
+            return Err(RaftNodeError::NotLeader.into());
         }
         Ok(())
     }
@@ -87,7 +87,7 @@ impl QueryCoord {
                 return Ok(());
             }
             if Instant::now() > wait_deadline(call, None) {
-                return Err(raft_node::RaftNodeError::NotLeader.into());
+                return Err(RaftNodeError::NotLeader.into());
             }
             tokio::time::sleep(limits::FAST_POLL_INTERVAL).await;
         }

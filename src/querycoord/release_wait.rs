@@ -6,7 +6,7 @@ use std::io;
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::raft_node;
+use roost_core::cluster::raft_node::RaftNodeError;
 use roost_core::state::View;
 
 use super::QueryCoord;
@@ -72,7 +72,7 @@ impl QueryCoord {
                 Err(CallError::unfinished(format!("the release continues, but {reason}"), step))
             }
             // Not `NotLeader`, which would tell the caller that nothing was done.
-            Err(failure) => Err(CallError::Retry(raft_node::RaftNodeError::Unknown(failure.to_string()))),
+            Err(failure) => Err(CallError::Retry(RaftNodeError::Unknown(failure.to_string()))),
         }
     }
 
@@ -107,7 +107,7 @@ impl QueryCoord {
         let (current, unreported) =
             self.serving.with_state(move |state| (state.term(), state.unreported_delegator(collection))).await?;
         if current != term {
-            return Err(raft_node::RaftNodeError::NotLeader.into());
+            return Err(RaftNodeError::NotLeader.into());
         }
         Ok(unreported.map(|node| (format!("node {node} has not reported what it searches"), 0)))
     }

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::tso::{self, TsoAllocator};
+use roost_core::cluster::leader::tso::{TsoAllocator, TsoError};
 use roost_core::error::Rejection;
 
 use std::time::Duration;
@@ -18,7 +18,7 @@ pub async fn allocate_after(oracle: &TsoAllocator, call: &Call, count: u32, bloc
     loop {
         if block_ts > 0 {
             oracle.wait_past(block_ts, deadline).await.map_err(|error| match error {
-                tso::TsoError::Stalled => Rejection::TimestampRefused {
+                TsoError::Stalled => Rejection::TimestampRefused {
                     detail: format!("the oracle does not pass {block_ts} within the time of this call"),
                 }
                 .into(),

@@ -90,8 +90,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut config = prost_build::Config::new();
     config
         .service_generator(Box::new(generator))
-        .bytes([".roost.relay.v1"]) // commands are handed on as they came, without a copy
-        .btree_map(["."]) // a message's bytes must depend on its value alone: rows and state hashes are made of them
+        .bytes([".roost.relay.v1"]) // forward commands without copying
+        .btree_map(["."]) // rows and state hashes need a deterministic encoding
         .include_file("packages.rs");
     for path in SERIALIZED_PATHS {
         config.message_attribute(path, "#[derive(serde::Serialize)]");

@@ -9,7 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use prost::Message as _;
 use roost::pb::messages::{BroadcastHeader, Message, MessageType, ResourceKey};
 use roost::pb::sim::Power;
-use roost::pb::streaming::consume_request::Request as Wanted;
+use roost::pb::streaming::consume_request::Request as RequestKind;
 use roost::pb::streaming::consume_response::Response as Read;
 use roost::pb::streaming::deliver_policy::Policy;
 use roost::pb::streaming::streaming_coord_broadcast_service_client::StreamingCoordBroadcastServiceClient;
@@ -102,7 +102,7 @@ async fn read(address: &str, info: PChannelInfo, vchannel: &str, min_count: usiz
         ..CreateVChannelConsumerRequest::default()
     };
     let create = CreateVChannelConsumersRequest { create_vchannels: vec![consumer] };
-    let wanted = ConsumeRequest { request: Some(Wanted::CreateVchannelConsumers(create)) };
+    let wanted = ConsumeRequest { request: Some(RequestKind::CreateVchannelConsumers(create)) };
     let mut request = Request::new(tokio_stream::StreamExt::chain(
         tokio_stream::iter([wanted]),
         tokio_stream::pending::<ConsumeRequest>(),

@@ -153,12 +153,12 @@ fn to_changes(message: WatchResponse) -> Vec<Change> {
 /// Returns the events of each watcher of a stream, up to a revision for each watcher.
 async fn collect(stream: &mut Streaming<WatchResponse>, until: &[(i64, i64)]) -> Vec<Vec<Change>> {
     let mut all: Vec<Vec<Change>> = until.iter().map(|_| Vec::new()).collect();
-    let is_done = |all: &[Vec<Change>], place: usize| all[place].last().is_some_and(|last| last.0 >= until[place].1);
-    while (0..until.len()).any(|place| !is_done(&all, place)) {
+    let is_done = |all: &[Vec<Change>], index: usize| all[index].last().is_some_and(|last| last.0 >= until[index].1);
+    while (0..until.len()).any(|index| !is_done(&all, index)) {
         let message = next(stream).await;
         assert!(!message.canceled, "{message:?}");
-        let place = until.iter().position(|(id, _)| *id == message.watch_id).unwrap();
-        all[place].extend(to_changes(message));
+        let index = until.iter().position(|(id, _)| *id == message.watch_id).unwrap();
+        all[index].extend(to_changes(message));
     }
     all
 }
@@ -174,10 +174,10 @@ async fn a_watcher_on_a_paused_node_receives_all_events_of_a_snapshot() {
         assert!(created.created && created.watch_id == id, "{created:?}");
     }
     fixture.write(20, 0).await;
-    let place = fixture.follower;
-    fixture.cluster.node(place).pause();
+    let follower = fixture.follower;
+    fixture.cluster.node(follower).pause();
     fixture.write_until_purged().await;
-    fixture.cluster.node(place).resume();
+    fixture.cluster.node(follower).resume();
     fixture.write(20, 0).await;
     fixture.wait_for_catch_up().await;
     fixture.write(20, 0).await;
@@ -189,8 +189,8 @@ async fn a_watcher_on_a_paused_node_receives_all_events_of_a_snapshot() {
     ];
     let until: Vec<(i64, i64)> = (1..=3).zip(expected.iter().map(|wanted| wanted.last().unwrap().0)).collect();
     let found = collect(&mut stream, &until).await;
-    for (place, (found, expected)) in found.iter().zip(&expected).enumerate() {
-        assert_equal(found, expected, &format!("watcher {}", place + 1));
+    for (index, (found, expected)) in found.iter().zip(&expected).enumerate() {
+        assert_equal(found, expected, &format!("watcher {}", index + 1));
     }
     fixture.cluster.hash().await;
 }
@@ -203,12 +203,12 @@ async fn a_watcher_resumes_on_a_killed_node_after_its_restart() {
     assert!(next(&mut stream).await.created);
     fixture.write(20, 0).await;
     let mut all = collect(&mut stream, &[(1, fixture.last_revision())]).await.remove(0);
-    let place = fixture.follower;
-    fixture.cluster.node(place).kill();
+    let follower = fixture.follower;
+    fixture.cluster.node(follower).kill();
     drop(stream);
     fixture.write_until_purged().await;
     let missed = fixture.last_revision();
-    fixture.cluster.node(place).start();
+    fixture.cluster.node(follower).start();
     // The node serves before it has caught up. One watcher resumes, and one starts at a revision that the node has not
     // applied yet.
     let creates = vec![watch_request("w/", 1, all.last().unwrap().0 + 1), watch_request("w/", 2, missed + 1)];
@@ -236,8 +236,8 @@ async fn a_watcher_whose_events_were_compacted_is_cancelled() {
     let mut stream = fixture.watch(vec![watch_request("w/", 1, 0)]).await;
     assert!(next(&mut stream).await.created);
     fixture.write(20, 0).await;
-    let place = fixture.follower;
-    fixture.cluster.node(place).pause();
+    let follower = fixture.follower;
+    fixture.cluster.node(follower).pause();
     fixture.write_until_purged().await;
     let begin = fixture.last_revision() - 10;
     let compact = CompactionRequest { revision: begin, physical: true };
@@ -245,7 +245,7 @@ async fn a_watcher_whose_events_were_compacted_is_cancelled() {
     fixture.write(20, 4 << 10).await;
     // The snapshot must cover the Raft log entries since the compaction.
     fixture.write_until_purged().await;
-    fixture.cluster.node(place).resume();
+    fixture.cluster.node(follower).resume();
     fixture.wait_for_catch_up().await;
     fixture.write(5, 0).await;
     let mut found = Vec::new();
@@ -277,8 +277,8 @@ async fn a_watcher_whose_events_were_compacted_is_cancelled() {
 fn assert_equal(found: &[Change], expected: &[Change], label: &str) {
     let differs = found.iter().zip(expected).position(|(to_change, other)| to_change != other);
     let short = |seen: Option<&Change>| seen.map(|seen| (seen.0, seen.1.clone(), seen.2.is_some(), seen.3.is_some()));
-    if let Some(place) = differs {
-        panic!("{label}, event {place}: {:?} instead of {:?}", short(found.get(place)), short(expected.get(place)));
+    if let Some(index) = differs {
+        panic!("{label}, event {index}: {:?} instead of {:?}", short(found.get(index)), short(expected.get(index)));
     }
     assert_eq!(found.len(), expected.len(), "{label}");
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use roost_core::pb::messages::Message;
-use roost_core::pb::streaming::assignment_discover_response::Response as Told;
+use roost_core::pb::streaming::assignment_discover_response::Response as Discovered;
 use roost_core::pb::streaming::produce_message_response::Response as Appended;
 use roost_core::pb::streaming::produce_response::Response as Produced;
 use roost_core::pb::streaming::streaming_coord_assignment_service_client::StreamingCoordAssignmentServiceClient;
@@ -65,7 +65,7 @@ impl Discovery {
     /// Waits for the next assignment without a time limit.
     pub async fn next(&mut self) -> Result<Assignment, Status> {
         let reply = self.responses.message().await?.ok_or_else(|| Status::unavailable("the stream ended"))?;
-        let Some(Told::FullAssignment(full)) = reply.response else {
+        let Some(Discovered::FullAssignment(full)) = reply.response else {
             return Err(Status::internal("not an assignment"));
         };
         let version = full.version_by_revision.map_or((0, 0), |version| (version.global, version.local));

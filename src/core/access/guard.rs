@@ -269,8 +269,8 @@ impl AccessGuard {
             return Ok(affected.iter().all(|name| allows(ANY, resolve(name).as_deref().unwrap_or(name))));
         }
         let is_allowed = |name: &&str| {
-            let resolve = resolve(name);
-            let object = resolve.as_deref().unwrap_or(name);
+            let collection = resolve(name);
+            let object = collection.as_deref().unwrap_or(name);
             allows(object, object)
         };
         // Moving an alias also requires the privilege on the collection that it currently points to.

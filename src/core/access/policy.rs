@@ -296,7 +296,7 @@ pub fn compile_grant<'a>(key: &'a GrantKey, groups: &GroupMembers) -> Vec<Policy
         "PrivilegeGroupReadOnly" | "PrivilegeGroupReadWrite" => for_all_types(object, legacy_set(privilege, groups)),
         name => match (BuiltInGroup::from_stored_name(name), Privilege::from_stored_name(name)) {
             (Some(group), _) => split_by_type(built_in_set(group, groups), database, object),
-            (None, Some(kind)) => vec![for_type(*object_type, object, kind.with_implied())],
+            (None, Some(privilege)) => vec![for_type(*object_type, object, privilege.with_implied())],
             (None, None) => {
                 let mut entries = split_by_type(groups.expand(name), database, object);
                 entries.push(for_type(ObjectType::Global, object, PrivilegeSet::VISIBILITY));

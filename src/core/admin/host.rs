@@ -15,7 +15,7 @@ use roost_raft::types::Member;
 use super::node::{AdminNode, SnapshotSource};
 use super::vitals::VitalsSource;
 use super::{AdminError, invariant};
-use crate::cluster::leader::tso::{self, TsoAllocator};
+use crate::cluster::leader::tso::{TsoAllocator, TsoError};
 use crate::cluster::proposer::Proposer;
 use crate::cluster::raft_node::removal_message;
 use crate::limits;
@@ -144,7 +144,7 @@ impl<M: Machine> AdminNode for HostNode<M> {
 
     async fn timestamp(&self, deadline: Instant) -> Result<u64, AdminError> {
         self.oracle.allocate(1, deadline).await.map_err(|error| match error {
-            tso::TsoError::NotLeader => AdminError::NotLeader(error.to_string()),
+            TsoError::NotLeader => AdminError::NotLeader(error.to_string()),
             _ => AdminError::Failed(error.to_string()),
         })
     }

@@ -3,8 +3,9 @@
 
 use tonic::{Response, Status};
 
-use crate::cluster::leader::tso;
-use crate::cluster::{raft_node, retry};
+use crate::cluster::leader::tso::TsoError;
+use crate::cluster::raft_node::RaftNodeError;
+use crate::cluster::retry;
 use crate::error::Rejection;
 use crate::pb::common;
 
@@ -18,7 +19,7 @@ pub enum CallError {
     Committed(Rejection),
     /// The ingress may send the call again, to this node or to another one.
     #[error(transparent)]
-    Retry(raft_node::RaftNodeError),
+    Retry(RaftNodeError),
 }
 
 impl CallError {
@@ -38,25 +39,27 @@ impl CallError {
     }
 }
 
-impl From<raft_node::RaftNodeError> for CallError {
-    fn from(error: raft_node::RaftNodeError) -> Self {
-        use raft_node::RaftNodeError as Cause;
+impl From<RaftNodeError> for CallError {
+    fn from(error: RaftNodeError) -> Self {
         match error {
-            Cause::Busy => CallError::Rejected(Rejection::RateLimited { detail: error.to_string() }),
-            Cause::TooLarge(detail) => CallError::Rejected(Rejection::ParameterTooLarge { detail }),
-            Cause::DiskFull(detail) => CallError::Rejected(Rejection::DiskFull { detail }),
-            Cause::Unsupported(detail) => CallError::Rejected(Rejection::NotSupported { detail }),
-            Cause::NotLeader | Cause::Unknown(_) | Cause::NoQuorum(_) | Cause::Stopped(_) => CallError::Retry(error),
+            RaftNodeError::Busy => CallError::Rejected(Rejection::RateLimited { detail: error.to_string() }),
+            RaftNodeError::TooLarge(detail) => CallError::Rejected(Rejection::ParameterTooLarge { detail }),
+            RaftNodeError::DiskFull(detail) => CallError::Rejected(Rejection::DiskFull { detail }),
+            RaftNodeError::Unsupported(detail) => CallError::Rejected(Rejection::NotSupported { detail }),
+            RaftNodeError::NotLeader
+            | RaftNodeError::Unknown(_)
+            | RaftNodeError::NoQuorum(_)
+            | RaftNodeError::Stopped(_) => CallError::Retry(error),
         }
     }
 }
 
-impl From<tso::TsoError> for CallError {
-    fn from(error: tso::TsoError) -> Self {
+impl From<TsoError> for CallError {
+    fn from(error: TsoError) -> Self {
         match error {
-            tso::TsoError::ZeroCount | tso::TsoError::CountTooLarge(_) => Rejection::invalid(error.to_string()).into(),
-            tso::TsoError::NotLeader => CallError::Retry(raft_node::RaftNodeError::NotLeader),
-            tso::TsoError::Stalled => Rejection::TimestampRefused { detail: error.to_string() }.into(),
+            TsoError::ZeroCount | TsoError::CountTooLarge(_) => Rejection::invalid(error.to_string()).into(),
+            TsoError::NotLeader => CallError::Retry(RaftNodeError::NotLeader),
+            TsoError::Stalled => Rejection::TimestampRefused { detail: error.to_string() }.into(),
         }
     }
 }

@@ -24,6 +24,7 @@ const MOVING_DIR: &str = "restore.moving";
 const OLD_DIR: &str = "restore.old";
 /// The entries that make up a node's data. All others, such as `lost+found` and the operator's files, are left alone.
 const DATA_ENTRIES: [&str; 4] = ["db", "snapshots", "synced.mark", FENCE_FILE];
+const STICKY_BIT: u32 = 0o1000;
 
 /// The result of [`replace`].
 #[derive(Debug)]
@@ -66,7 +67,8 @@ fn make_private(dir: &Path) -> io::Result<()> {
 
 /// Sets mode 0700, and returns whether that succeeded. Skips sticky directories such as /tmp, which are shared.
 fn restrict_to_owner(path: &Path) -> bool {
-    let is_owned = |meta: fs::Metadata| meta.uid() == rustix::process::geteuid().as_raw() && meta.mode() & 0o1000 == 0;
+    let is_owned =
+        |meta: fs::Metadata| meta.uid() == rustix::process::geteuid().as_raw() && meta.mode() & STICKY_BIT == 0;
     path.metadata().is_ok_and(is_owned) && fs::set_permissions(path, Permissions::from_mode(0o700)).is_ok()
 }
 

@@ -1,7 +1,7 @@
 //! Lookups of databases and collections that return Milvus' not-found errors for missing ones.
 
 use crate::cluster::call_error::CallError;
-use crate::cluster::raft_node;
+use crate::cluster::raft_node::RaftNodeError;
 use crate::error::Rejection;
 use crate::limits;
 use crate::pb::store;
@@ -13,7 +13,7 @@ pub fn require_database(view: &View<'_>, database: &str) -> Result<store::Databa
         Some(db) => Ok(db),
         // The first Raft log entry creates the default database, and the first leader is about to propose it.
         None if database == DEFAULT_DATABASE => {
-            Err(CallError::Retry(raft_node::RaftNodeError::NoQuorum("the cluster is being initialized".into())))
+            Err(CallError::Retry(RaftNodeError::NoQuorum("the cluster is being initialized".into())))
         }
         None => Err(Rejection::DatabaseNotFound { database: database.to_owned(), detail: String::new() }.into()),
     }

@@ -9,10 +9,11 @@ use bytes::Bytes;
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
 use crate::cluster::leader::clock::GuardedClock;
-use crate::cluster::raft_node::{self, Proposal, RaftNode};
+use crate::cluster::raft_node::{Proposal, RaftNode, RaftNodeError};
 use crate::error::Rejection;
 use crate::limits;
-use crate::state::{Command, Entry, Reply, RequestId, codec, invariant};
+use crate::state::codec::CodecError;
+use crate::state::{Command, Entry, Reply, RequestId, invariant};
 use crate::trace::{self, CallPhase};
 
 /// Delay before returning the rejection of a command that broke an invariant. The task will probably propose the same
@@ -60,25 +61,25 @@ impl Proposer {
         let proposal = build_proposal(&entry, is_urgent, Some(term))?;
         match tokio::time::timeout_at(call.deadline.into(), self.raft.propose(proposal)).await {
             Ok(applied) => Ok(applied?.reply),
-            Err(_) => Err(raft_node::RaftNodeError::Unknown("no answer from the log in time".into()).into()),
+            Err(_) => Err(RaftNodeError::Unknown("no answer from the log in time".into()).into()),
         }
     }
 
     /// Returns the term that this node leads, once its clock is verified for that term. Replicated time never goes
     /// back, so an unverified clock must not stamp any entry. The stamp is valid for that term only.
-    async fn verified_term(&self) -> Result<u64, raft_node::RaftNodeError> {
+    async fn verified_term(&self) -> Result<u64, RaftNodeError> {
         let mut leadership = self.raft.leadership();
         let status = *leadership.borrow_and_update();
         if !status.is_self {
-            return Err(raft_node::RaftNodeError::NotLeader);
+            return Err(RaftNodeError::NotLeader);
         }
         if self.clock.verified_term() == status.term {
             return Ok(status.term);
         }
         tokio::select! {
             () = self.clock.wait_verified(status.term) => Ok(status.term),
-            _ = leadership.changed() => Err(raft_node::RaftNodeError::NotLeader),
-            () = tokio::time::sleep(limits::CLOCK_SETTLE_TIMEOUT) => Err(raft_node::RaftNodeError::NotLeader),
+            _ = leadership.changed() => Err(RaftNodeError::NotLeader),
+            () = tokio::time::sleep(limits::CLOCK_SETTLE_TIMEOUT) => Err(RaftNodeError::NotLeader),
         }
     }
 
@@ -131,16 +132,16 @@ async fn delay_if_broken(reply: &Reply, delay: Duration) {
     }
 }
 
-async fn with_timeout<T>(future: impl Future<Output = Result<T, raft_node::RaftNodeError>>) -> Result<T, CallError> {
+async fn with_timeout<T>(future: impl Future<Output = Result<T, RaftNodeError>>) -> Result<T, CallError> {
     match tokio::time::timeout(limits::CALL_TIMEOUT_DEFAULT, future).await {
         Ok(result) => Ok(result?),
-        Err(_) => Err(raft_node::RaftNodeError::Unknown("no answer from the log in time".into()).into()),
+        Err(_) => Err(RaftNodeError::Unknown("no answer from the log in time".into()).into()),
     }
 }
 
 fn build_proposal(entry: &Entry, urgent: bool, term: Option<u64>) -> Result<Proposal, CallError> {
     let command = entry.encode().map(Bytes::from).map_err(|error| match error {
-        codec::CodecError::TooLong { .. } => Rejection::ParameterTooLarge { detail: format!("the command is {error}") },
+        CodecError::TooLong { .. } => Rejection::ParameterTooLarge { detail: format!("the command is {error}") },
         error => Rejection::Internal { detail: format!("cannot encode: {error}") },
     })?;
     Ok(Proposal { command, min_apply_version: entry.command.min_apply_version(), urgent, term })
@@ -156,7 +157,7 @@ fn into_result(reply: Reply) -> Result<Reply, CallError> {
         Reply::Expired => Err(CallError::Committed(Rejection::OutcomeUnknown {
             detail: "this request was abandoned earlier; its outcome is no longer known".into(),
         })),
-        Reply::WindowFull => Err(raft_node::RaftNodeError::Busy.into()),
+        Reply::WindowFull => Err(RaftNodeError::Busy.into()),
         reply => reply.into_result().map_err(CallError::Committed),
     }
 }

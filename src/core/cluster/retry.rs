@@ -6,7 +6,7 @@
 use http::HeaderMap;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-use crate::cluster::raft_node;
+use crate::cluster::raft_node::RaftNodeError;
 use crate::error::Rejection;
 
 /// The metadata key that carries the hint.
@@ -26,10 +26,10 @@ pub enum AttemptOutcome {
 }
 
 /// Converts a Raft node error to a gRPC status with a retry hint.
-pub fn to_status(error: &raft_node::RaftNodeError) -> tonic::Status {
+pub fn to_status(error: &RaftNodeError) -> tonic::Status {
     let mut status = tonic::Status::unavailable(error.to_string());
     let value = match error {
-        raft_node::RaftNodeError::Unknown(_) => UNKNOWN,
+        RaftNodeError::Unknown(_) => UNKNOWN,
         _ => NOT_DONE,
     };
     status.metadata_mut().insert(HINT_KEY, MetadataValue::from_static(value));
@@ -80,8 +80,8 @@ mod tests {
     #[test]
     fn the_mark_is_read_back() {
         let headers = |error| to_status(&error).into_http::<tonic::body::Body>().headers().clone();
-        assert_eq!(retry_hint(&headers(raft_node::RaftNodeError::NotLeader)), Some(AttemptOutcome::NotExecuted));
-        assert_eq!(retry_hint(&headers(raft_node::RaftNodeError::Unknown("x".into()))), Some(AttemptOutcome::Unknown));
+        assert_eq!(retry_hint(&headers(RaftNodeError::NotLeader)), Some(AttemptOutcome::NotExecuted));
+        assert_eq!(retry_hint(&headers(RaftNodeError::Unknown("x".into()))), Some(AttemptOutcome::Unknown));
         assert_eq!(retry_hint(&HeaderMap::new()), None);
         assert!(!is_inconclusive(&HeaderMap::new()));
         let refused = mark_rejected(()).into_parts().0.into_headers();

@@ -73,7 +73,7 @@ macro_rules! section {
         }
 
         impl $name {
-            fn widened(&self) -> TlsSection {
+            fn to_section(&self) -> TlsSection {
                 let $name { mode, certificate, key, authority, $($key),* } = self.clone();
                 TlsSection { mode, certificate, key, authority, $($key),*, ..TlsSection::default() }
             }
@@ -182,12 +182,12 @@ impl TlsConfig {
 
     fn section(&self, kind: LinkKind) -> TlsSection {
         match kind {
-            LinkKind::Client => self.client.widened(),
+            LinkKind::Client => self.client.to_section(),
             LinkKind::Internal => self.internal.clone(),
-            LinkKind::Peer => self.peer.widened(),
-            LinkKind::Http => self.http.widened(),
-            LinkKind::Milvus => self.milvus.widened(),
-            LinkKind::Proxy => self.proxy.widened(),
+            LinkKind::Peer => self.peer.to_section(),
+            LinkKind::Http => self.http.to_section(),
+            LinkKind::Milvus => self.milvus.to_section(),
+            LinkKind::Proxy => self.proxy.to_section(),
         }
     }
 

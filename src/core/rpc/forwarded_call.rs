@@ -11,7 +11,7 @@ use tonic::body::Body;
 use super::{Dispatch, HttpService, Middleware, call_local};
 use crate::cluster::call::Call;
 use crate::cluster::peers::CLUSTER_KEY;
-use crate::cluster::raft_node::{self, RaftNode};
+use crate::cluster::raft_node::{RaftNode, RaftNodeError};
 use crate::cluster::retry;
 
 /// Reads the stamps of forwarded calls. Must be behind a [`super::ClusterSecretLayer`], because the stamps are trusted.
@@ -28,11 +28,11 @@ impl ForwardedCallLayer {
     }
 
     /// Attaches the stamp that the call carries. A call that a peer makes for itself has no stamp and needs none.
-    fn attach_stamp(&self, request: &mut Request<Body>) -> Result<(), raft_node::RaftNodeError> {
+    fn attach_stamp(&self, request: &mut Request<Body>) -> Result<(), RaftNodeError> {
         let Some(stamp) = Call::from_headers(request.headers()) else { return Ok(()) };
         let cluster = request.headers().get(CLUSTER_KEY).map_or(&[][..], http::HeaderValue::as_bytes);
         if cluster != self.raft.cluster_id().as_bytes() {
-            return Err(raft_node::RaftNodeError::NotLeader);
+            return Err(RaftNodeError::NotLeader);
         }
         request.extensions_mut().insert(stamp);
         Ok(())
@@ -57,8 +57,7 @@ impl Middleware for ForwardedCallLayer {
         Dispatch::Respond(Box::pin(async move {
             let mut task = task;
             // The task panicked or the node is stopping, so the entry may or may not be in the Raft log.
-            let aborted =
-                |_| retry::to_status(&raft_node::RaftNodeError::Unknown("the call was cut off".into())).into_http();
+            let aborted = |_| retry::to_status(&RaftNodeError::Unknown("the call was cut off".into())).into_http();
             (&mut task.0).await.unwrap_or_else(aborted)
         }))
     }

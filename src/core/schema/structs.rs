@@ -4,7 +4,7 @@
 use crate::error::Rejection;
 use crate::limits::Limits;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, StructArrayFieldSchema};
-use crate::state::name::subfield_name as short_name;
+use crate::state::name::subfield_name;
 use crate::state::param_key::MAX_CAPACITY;
 use crate::state::vector::is_vector;
 
@@ -120,7 +120,7 @@ fn check_same_capacity(parent: &StructArrayFieldSchema, limits: &Limits) -> Resu
 /// Renames all members to `struct[member]`.
 pub(super) fn qualify_names(StructArrayFieldSchema { name, fields, .. }: &mut StructArrayFieldSchema) {
     for member in fields {
-        member.name = format!("{name}[{}]", short_name(name, &member.name));
+        member.name = format!("{name}[{}]", subfield_name(name, &member.name));
     }
 }
 
@@ -128,7 +128,7 @@ pub(super) fn qualify_names(StructArrayFieldSchema { name, fields, .. }: &mut St
 pub(super) fn unqualify_names(schema: &mut CollectionSchema) {
     for StructArrayFieldSchema { name, fields, .. } in &mut schema.struct_array_fields {
         for member in fields {
-            member.name = short_name(name, &member.name).to_owned();
+            member.name = subfield_name(name, &member.name).to_owned();
         }
     }
 }
@@ -139,10 +139,10 @@ mod tests {
 
     #[test]
     fn members_have_a_short_and_a_long_name() {
-        assert_eq!(short_name("clips", "clips[start]"), "start");
-        assert_eq!(short_name("clips", "start"), "start");
-        assert_eq!(short_name("clips", "other[start]"), "other[start]");
-        assert_eq!(short_name("a", "a[]"), "");
+        assert_eq!(subfield_name("clips", "clips[start]"), "start");
+        assert_eq!(subfield_name("clips", "start"), "start");
+        assert_eq!(subfield_name("clips", "other[start]"), "other[start]");
+        assert_eq!(subfield_name("a", "a[]"), "");
         let member = FieldSchema { name: "start".into(), ..FieldSchema::default() };
         let parent =
             StructArrayFieldSchema { name: "clips".into(), fields: vec![member], ..StructArrayFieldSchema::default() };

@@ -24,8 +24,9 @@ use crate::process::throttle::LogThrottle;
 /// The first byte of a TLS handshake. Neither HTTP nor a Raft frame starts with it.
 const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 const TLS_REQUIRED_RESPONSE: &[u8] = b"HTTP/1.0 400 Bad Request\r\nContent-Length: 24\r\n\r\nThis port requires TLS.\n";
-/// How many clients' handshake failures are logged per period, and the period. Each client is logged once in it.
-const FAILURE_LOG_LIMIT: (u32, Duration) = (20, Duration::from_secs(60));
+/// How many clients' handshake failures are logged per period. Each client is logged once in it.
+const LOGGED_FAILURES_MAX: u32 = 20;
+const FAILURE_LOG_PERIOD: Duration = Duration::from_secs(60);
 
 /// Accepts the TLS and, if allowed, plaintext connections of one listener.
 pub struct MaybeTlsAcceptor {
@@ -65,7 +66,7 @@ impl MaybeTlsAcceptor {
             identity: identity.ok_or(TlsError::Unset("tls.certificate"))?,
             client_cas: settings.verify_clients.then_some(ca_bundle).transpose()?,
             allowed_names: settings.allowed_names.iter().map(|name| server_name(name)).collect::<Result<_, _>>()?,
-            log_throttle: LogThrottle::new(FAILURE_LOG_LIMIT.1, 1, FAILURE_LOG_LIMIT.0),
+            log_throttle: LogThrottle::new(FAILURE_LOG_PERIOD, 1, LOGGED_FAILURES_MAX),
             plain_connections: plain.get_or_create_owned(&[("listener", settings.kind.name())]),
         })))
     }

@@ -22,7 +22,7 @@ const LOGIN_HINT: &str = "--etcd-user, and --etcd-password-file or ROOSTCTL_ETCD
 #[derive(clap::Args, Debug)]
 // clap leaves a struct's implicit argument group empty if the struct flattens another, so list the arguments here.
 #[group(args = ["etcd_user", "etcd_password_file", "etcd_cacert", "etcd_cert", "etcd_key"])]
-pub struct Login {
+pub struct EtcdLoginArgs {
     /// User name for the etcd; its password is in ROOSTCTL_ETCD_PASSWORD or --etcd-password-file
     #[arg(long, value_name = "NAME")]
     etcd_user: Option<String>,
@@ -33,7 +33,7 @@ pub struct Login {
     tls: EtcdTlsArgs,
 }
 
-impl Login {
+impl EtcdLoginArgs {
     /// Reads the TLS and password files. The client connects lazily, on its first call.
     pub fn client(&self, ctx: &Context, endpoints: Vec<Endpoint>) -> Result<EtcdClient, CtlError> {
         let tls = self.tls.connector(&endpoints)?;

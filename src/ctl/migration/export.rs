@@ -9,7 +9,7 @@ use roost_migration::source::{KeySorter, SnapshotState, SortedKeys, temporary_fi
 use roost_migration::{KvSink, MigrationReport};
 
 use super::api::{MigrationApi, MigrationRpc};
-use super::etcd_args::{self, Login};
+use super::etcd_args::{self, EtcdLoginArgs};
 use super::file_error;
 use super::summary::{MigrationResult, MigrationSummary};
 use super::target::{EtcdContent, ExportTarget};
@@ -41,7 +41,7 @@ pub struct ExportMilvusArgs {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    login: Login,
+    login: EtcdLoginArgs,
 }
 
 pub async fn run(ctx: &Context, args: ExportMilvusArgs) -> Result<(), CtlError> {

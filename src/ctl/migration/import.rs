@@ -11,7 +11,7 @@ use roost_migration::MetaKv;
 
 use super::api::{MigrationApi, MigrationRpc};
 use super::batches::ImportBatches;
-use super::etcd_args::Login;
+use super::etcd_args::EtcdLoginArgs;
 use super::meter::ProgressMeter;
 use super::preflight::Preflight;
 use super::source::ImportSource;
@@ -54,7 +54,7 @@ pub struct ImportMilvusArgs {
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     etcd: Vec<Endpoint>,
     /// A file of `etcdctl snapshot save`
-    #[arg(long, value_name = "FILE", conflicts_with = "Login")]
+    #[arg(long, value_name = "FILE", conflicts_with = "EtcdLoginArgs")]
     snapshot: Option<PathBuf>,
     /// Milvus' etcd.rootPath
     #[arg(long, value_name = "PATH", default_value = "by-dev", value_parser = parse_root_path)]
@@ -63,13 +63,13 @@ pub struct ImportMilvusArgs {
     #[arg(long)]
     dry_run: bool,
     /// Show the open or the finished import
-    #[arg(long, conflicts_with_all = ["dry_run", "root_path", "Login"])]
+    #[arg(long, conflicts_with_all = ["dry_run", "root_path", "EtcdLoginArgs"])]
     status: bool,
     /// Abort the open import, so that the cluster is empty again
-    #[arg(long, conflicts_with_all = ["dry_run", "root_path", "Login"])]
+    #[arg(long, conflicts_with_all = ["dry_run", "root_path", "EtcdLoginArgs"])]
     abort: bool,
     #[command(flatten)]
-    login: Login,
+    login: EtcdLoginArgs,
 }
 
 /// Strips trailing slashes, which Milvus ignores.

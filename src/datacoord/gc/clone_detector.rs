@@ -34,8 +34,10 @@ pub struct CloneDetector {
     initial: MarkerWriter,
     /// The highest index that this leader is known to have reached.
     max_index: u64,
-    /// The token of the last other writer, and the times of its first writes.
-    other_writer: (u64, BTreeSet<u64>),
+    /// The token of the last other writer.
+    other_token: u64,
+    /// The times of its first writes.
+    other_write_times: BTreeSet<u64>,
 }
 
 impl CloneDetector {
@@ -44,7 +46,7 @@ impl CloneDetector {
     }
 
     fn new(initial: MarkerWriter) -> Self {
-        CloneDetector { initial, max_index: initial.index, other_writer: Default::default() }
+        CloneDetector { initial, max_index: initial.index, other_token: 0, other_write_times: BTreeSet::new() }
     }
 
     /// Returns the writer identity to put in the next marker.
@@ -75,10 +77,11 @@ impl CloneDetector {
         if writer.token == self.initial.token {
             return false;
         }
-        if self.other_writer.0 != writer.token {
-            self.other_writer = (writer.token, BTreeSet::new());
+        if self.other_token != writer.token {
+            self.other_token = writer.token;
+            self.other_write_times.clear();
         }
-        let times = &mut self.other_writer.1;
+        let times = &mut self.other_write_times;
         if times.len() <= PREDECESSOR_WRITES_MAX {
             times.insert(written_ms);
         }

@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use roost_core::objects::files::INDEX_PREFIX as INDEXES;
+use roost_core::objects::files::INDEX_PREFIX;
 use roost_core::pb::common::{IndexState, SegmentState};
 use roost_core::pb::data::FieldBinlog;
 use roost_core::pb::store;
@@ -17,7 +17,7 @@ use roost_core::state::task::RANK_ASSIGNED;
 use roost_raft::kv::Read;
 
 use super::paths::{JSON_STATS, LEGACY_JSON, TEXT_LOG, strip_cluster_id};
-use crate::compaction::clustering::PARTITION_STATS_PREFIX as PARTITION_STATS;
+use crate::compaction::clustering::PARTITION_STATS_PREFIX;
 
 /// The prefixes that are scanned for orphans.
 pub(crate) const SCAN_PREFIXES: [&str; 10] = [
@@ -28,8 +28,8 @@ pub(crate) const SCAN_PREFIXES: [&str; 10] = [
     TEXT_LOG,
     JSON_STATS,
     LEGACY_JSON,
-    INDEXES,
-    PARTITION_STATS,
+    INDEX_PREFIX,
+    PARTITION_STATS_PREFIX,
     "analyze_stats",
 ];
 const PAGE_SIZE: usize = 1024;
@@ -113,8 +113,8 @@ pub fn is_orphan(read: &dyn Read, name: &str) -> io::Result<bool> {
 /// Whether the path has canonical decimal ids in all the positions where Milvus' nodes write them.
 fn has_expected_layout(parts: &[&str]) -> bool {
     let id_count = match parts.first().copied().unwrap_or_default() {
-        PARTITION_STATS => 2,
-        INDEXES => 4,
+        PARTITION_STATS_PREFIX => 2,
+        INDEX_PREFIX => 4,
         TEXT_LOG | LEGACY_JSON => 5,
         JSON_STATS => 6,
         _ => 3,
@@ -173,8 +173,8 @@ impl<'v> FileMatcher<'v> {
             "insert_log" | "stats_log" | "delta_log" | "bm25_stats" => 1,
             TEXT_LOG | LEGACY_JSON => 3,
             JSON_STATS => 4,
-            INDEXES => return self.index_orphan_owner(id_at(1), id_at(2), id_at(4)),
-            PARTITION_STATS => return self.stats_orphan_owner(&parts),
+            INDEX_PREFIX => return self.index_orphan_owner(id_at(1), id_at(2), id_at(4)),
+            PARTITION_STATS_PREFIX => return self.stats_orphan_owner(&parts),
             "analyze_stats" => return self.collection_orphan_owner(id_at(3)),
             _ => return Ok(None),
         };

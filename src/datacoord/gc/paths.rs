@@ -1,6 +1,6 @@
 //! Maps metadata records to object paths, and extracts ids from paths.
 
-use roost_core::objects::files::{BinlogKind, INDEX_PREFIX as INDEXES, SegmentPath, TEXT_LOG_PREFIX, binlog_path};
+use roost_core::objects::files::{BinlogKind, INDEX_PREFIX, SegmentPath, TEXT_LOG_PREFIX, binlog_path};
 use roost_core::pb::common::IndexState;
 use roost_core::pb::store;
 
@@ -73,14 +73,15 @@ pub(super) fn index_files(row: &store::DiscardedIndex) -> RecordFiles {
 /// Returns an index build's prefix, or `None` if nothing had to be built. The scan finds files of other attempts.
 fn index_prefix(index: &store::SegmentIndex) -> Option<String> {
     let needs_no_files = index.state() == IndexState::Finished && index.version == 0;
-    (!needs_no_files && index.build_id != 0).then(|| format!("{INDEXES}/{}", index.build_id))
+    (!needs_no_files && index.build_id != 0).then(|| format!("{INDEX_PREFIX}/{}", index.build_id))
 }
 
 /// Returns the highest id in a path, or 0 if there is none. The cluster that wrote the file allocated that id.
 pub(super) fn highest_id(name: &str) -> i64 {
     let (dirs, file) = name.rsplit_once('/').unwrap_or_default();
     // Index libraries choose these file names, so a number there is not an id.
-    let has_custom_name = [INDEXES, TEXT_LOG, JSON_STATS, LEGACY_JSON].iter().any(|prefix| name.starts_with(prefix));
+    let has_custom_name =
+        [INDEX_PREFIX, TEXT_LOG, JSON_STATS, LEGACY_JSON].iter().any(|prefix| name.starts_with(prefix));
     let log_id = file.parse().ok().filter(|_| !has_custom_name).map(strip_cluster_id);
     dirs.split('/').filter_map(|part| part.parse().ok()).chain(log_id).max().unwrap_or(0)
 }

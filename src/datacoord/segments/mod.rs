@@ -22,7 +22,7 @@ pub(crate) use rejected::RejectedSaves;
 pub use sweep::SegmentSweeper;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::raft_node;
+use roost_core::cluster::raft_node::RaftNodeError;
 use roost_core::pb::data;
 use roost_core::state::segment::to_info;
 use roost_core::state::{SegmentReply, View};
@@ -53,5 +53,5 @@ fn ensure_done(reply: &SegmentReply) -> Result<(), CallError> {
 
 /// Returns an error that allows the caller to retry.
 fn conflict_error() -> CallError {
-    CallError::Retry(raft_node::RaftNodeError::Unknown("too many concurrent changes".into()))
+    CallError::Retry(RaftNodeError::Unknown("too many concurrent changes".into()))
 }

@@ -24,6 +24,21 @@ const MAX_NODE_BYTES: u64 = 128 << 20;
 /// Each branch has at least two children, and real trees have about five levels.
 const MAX_DEPTH: u32 = 40;
 
+// Field offsets in a meta page, a page header and an element.
+const META_VERSION: usize = 20;
+const META_PAGE_SIZE: usize = 24;
+const META_ROOT: usize = 32;
+const META_PAGE_COUNT: usize = 56;
+const META_TXID: usize = 64;
+const META_CHECKSUM: usize = 72;
+const PAGE_FLAGS: usize = 8;
+const PAGE_ELEMENTS: usize = 10;
+const PAGE_OVERFLOW: usize = 12;
+const BRANCH_CHILD: usize = 8;
+const LEAF_POS: usize = 4;
+const LEAF_KEY_SIZE: usize = 8;
+const LEAF_VALUE_SIZE: usize = 12;
+
 pub(super) fn damaged(problem: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("it is damaged: {problem}"))
 }
@@ -69,18 +84,25 @@ impl Meta {
             io::ErrorKind::UnexpectedEof => io::Error::other("it is truncated within its first two pages"),
             _ => error,
         })?;
-        if !has_magic(&page) || fnv1a(slice_at(&page, HEADER_BYTES, 56)?) != u64_at(&page, 72)? {
+        if !has_magic(&page)
+            || fnv1a(slice_at(&page, HEADER_BYTES, META_CHECKSUM - HEADER_BYTES)?) != u64_at(&page, META_CHECKSUM)?
+        {
             return Err(damaged("a meta page does not match its checksum"));
         }
-        let version = u32_at(&page, 20)?;
+        let version = u32_at(&page, META_VERSION)?;
         if version != VERSION {
             return Err(io::Error::other(format!("it has version {version} of bbolt's format, and not {VERSION}")));
         }
-        let page_bytes = u64::from(u32_at(&page, 24)?);
+        let page_bytes = u64::from(u32_at(&page, META_PAGE_SIZE)?);
         if !page_bytes.is_power_of_two() || page_bytes < 512 {
             return Err(damaged(format_args!("its pages have {page_bytes} bytes")));
         }
-        Ok(Meta { page_bytes, root: u64_at(&page, 32)?, pages: u64_at(&page, 56)?, txid: u64_at(&page, 64)? })
+        Ok(Meta {
+            page_bytes,
+            root: u64_at(&page, META_ROOT)?,
+            pages: u64_at(&page, META_PAGE_COUNT)?,
+            txid: u64_at(&page, META_TXID)?,
+        })
     }
 }
 
@@ -148,11 +170,12 @@ struct Walk<'a> {
 impl Walk<'_> {
     fn visit_tree(&mut self, id: u64, depth: u32, visit: &mut Visit<'_>) -> io::Result<()> {
         let node = self.read_node(id)?;
-        if u16_at(&node, 8)? != BRANCH {
+        if u16_at(&node, PAGE_FLAGS)? != BRANCH {
             return self.visit_leaf(&node, visit);
         }
-        let children =
-            element_offsets(&node)?.map(|start| u64_at(&node, start + 8)).collect::<io::Result<Vec<u64>>>()?;
+        let children = element_offsets(&node)?
+            .map(|start| u64_at(&node, start + BRANCH_CHILD))
+            .collect::<io::Result<Vec<u64>>>()?;
         drop(node);
         if children.is_empty() || depth == MAX_DEPTH {
             return Err(damaged(format_args!("page {id} leads to no leaf")));
@@ -168,7 +191,7 @@ impl Walk<'_> {
         }
         let mut node = vec![0; page_bytes as usize];
         self.file.read_exact_at(&mut node, id * page_bytes)?;
-        let length = u64::from(u32_at(&node, 12)?) + 1;
+        let length = u64::from(u32_at(&node, PAGE_OVERFLOW)?) + 1;
         if u64_at(&node, 0)? != id || length > pages - id || length * page_bytes > MAX_NODE_BYTES {
             return Err(damaged(format_args!("page {id} has a wrong header")));
         }
@@ -180,17 +203,17 @@ impl Walk<'_> {
     }
 
     fn visit_leaf(&mut self, node: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
-        if u16_at(node, 8)? != LEAF {
+        if u16_at(node, PAGE_FLAGS)? != LEAF {
             return Err(damaged("a page of a tree is neither a branch nor a leaf"));
         }
         // Keys and values follow the elements without a gap.
         let mut next = HEADER_BYTES + element_offsets(node)?.len() * ELEMENT_BYTES;
         for start in element_offsets(node)? {
-            if start + u32_at(node, start + 4)? as usize != next {
+            if start + u32_at(node, start + LEAF_POS)? as usize != next {
                 return Err(damaged("the elements of a page do not follow each other"));
             }
-            let key = slice_at(node, next, u32_at(node, start + 8)? as usize)?;
-            let value = slice_at(node, next + key.len(), u32_at(node, start + 12)? as usize)?;
+            let key = slice_at(node, next, u32_at(node, start + LEAF_KEY_SIZE)? as usize)?;
+            let value = slice_at(node, next + key.len(), u32_at(node, start + LEAF_VALUE_SIZE)? as usize)?;
             next += key.len() + value.len();
             if key <= self.last_key.as_slice() {
                 return Err(damaged("its keys are out of order"));
@@ -203,5 +226,5 @@ impl Walk<'_> {
 }
 
 fn element_offsets(node: &[u8]) -> io::Result<impl ExactSizeIterator<Item = usize> + use<>> {
-    Ok((0..usize::from(u16_at(node, 10)?)).map(|index| HEADER_BYTES + index * ELEMENT_BYTES))
+    Ok((0..usize::from(u16_at(node, PAGE_ELEMENTS)?)).map(|index| HEADER_BYTES + index * ELEMENT_BYTES))
 }

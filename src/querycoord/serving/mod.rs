@@ -44,7 +44,7 @@ use parking_lot::Mutex;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::clock::{Clock, SystemClock};
 use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::cluster::raft_node::{self, RaftNode};
+use roost_core::cluster::raft_node::{RaftNode, RaftNodeError};
 use roost_core::config::{LiveConfig, SegmentPolicy};
 use roost_core::nodes::milvus_channel::MilvusCluster;
 use roost_core::nodes::proxy;
@@ -119,10 +119,10 @@ impl ServingTask {
         callback: impl FnOnce(&mut ControlLoop<'_>) -> T + Send + 'static,
     ) -> Result<T, CallError> {
         let (sender, receiver) = oneshot::channel();
-        let callbacks = self.callbacks.lock().clone().ok_or(raft_node::RaftNodeError::NotLeader)?;
+        let callbacks = self.callbacks.lock().clone().ok_or(RaftNodeError::NotLeader)?;
         let callback: StateCallback = Box::new(move |state| _ = sender.send(callback(state)));
-        callbacks.send(callback).await.map_err(|_| raft_node::RaftNodeError::NotLeader)?;
-        Ok(receiver.await.map_err(|_| raft_node::RaftNodeError::NotLeader)?)
+        callbacks.send(callback).await.map_err(|_| RaftNodeError::NotLeader)?;
+        Ok(receiver.await.map_err(|_| RaftNodeError::NotLeader)?)
     }
 }
 

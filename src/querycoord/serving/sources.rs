@@ -7,17 +7,17 @@ use roost_core::objects::files::{BinlogKind, SegmentPath, add_text_paths, with_p
 use roost_core::pb::data::SegmentInfo;
 use roost_core::pb::index;
 use roost_core::state::View;
-use roost_datacoord::recovery::{RecoveryInfo, recovery_info as whole, successor_deltalogs};
-use roost_datacoord::{builds, segments as records, to_index_info};
+use roost_datacoord::recovery::{self, RecoveryInfo, successor_deltalogs};
+use roost_datacoord::{builds, segments, to_index_info};
 
 /// Returns all segments of a collection that must be loaded, and the WAL seek positions of its vchannels.
 pub fn recovery_info(view: &View<'_>, collection_id: i64) -> io::Result<RecoveryInfo> {
-    whole(view, collection_id, &[])
+    recovery::recovery_info(view, collection_id, &[])
 }
 
 /// Returns segment infos with full binlog paths under the object store's root path.
 pub fn segments(view: &View<'_>, ids: &[i64], root: &str) -> io::Result<Vec<SegmentInfo>> {
-    let mut infos = records::segment_infos(view, ids)?;
+    let mut infos = segments::segment_infos(view, ids)?;
     for info in &mut infos {
         let SegmentInfo { collection_id, partition_id, id, .. } = *info;
         let location = SegmentPath { collection_id, partition_id, segment_id: id };

@@ -68,6 +68,10 @@ impl MemoryAccount {
         unpack_state(self.state.load(Relaxed))
     }
 
+    pub(super) fn used(&self) -> isize {
+        self.state().1
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.calls.load(Relaxed) == 0 && !self.has_open_write()
     }

@@ -21,7 +21,7 @@ type AccountsByAddress = HashMap<Option<IpAddr>, Vec<Arc<MemoryAccount>>>;
 /// Selects the connections that may be evicted.
 type EvictionFilter = fn(&MemoryAccount) -> bool;
 
-const IDLE: EvictionFilter = |account| account.is_idle() && account.state().1 > IDLE_BYTES_MAX;
+const IDLE: EvictionFilter = |account| account.is_idle() && account.used() > IDLE_BYTES_MAX;
 const NOT_WRITING: EvictionFilter = |account| !account.has_open_write();
 const ANY: EvictionFilter = |_| true;
 
@@ -65,7 +65,7 @@ impl MemoryBudget {
         }
         // Free extra headroom, or each chunk of a growing request would trigger a scan.
         self.evict_while(group, &[IDLE], || self.free(group) < target + self.capacity(group) / HEADROOM_DIVISOR);
-        let used = |accounts: &[Arc<MemoryAccount>]| accounts.iter().map(|account| account.state().1).sum::<isize>();
+        let used = |accounts: &[Arc<MemoryAccount>]| accounts.iter().map(|account| account.used()).sum::<isize>();
         let half = self.capacity(group) / 2;
         let mut others = self.candidates(group, NOT_WRITING);
         others.retain(|address, accounts| *address != caller.address && used(accounts) > half);

@@ -31,6 +31,8 @@ const BYTES_MAX: u64 = 2 << 30;
 /// Connection limits of an anonymous group and of an authenticated group.
 const ANON_CONNECTIONS_MAX: u64 = 4096;
 const CONNECTIONS_MAX: u64 = 16_384;
+/// The reserved and the shared parts of the budget add up to this many shares.
+const SHARES: isize = 32;
 
 /// Callers that share a part of the budget. A connection only ever moves to a later group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -115,7 +117,7 @@ impl MemoryBudget {
 
     /// Anonymous callers and clients get at most three quarters of `open_files`, so the database can open its files.
     pub fn new(bytes: usize, open_files: u64) -> Arc<Self> {
-        let (part, anon_max) = (bytes.cast_signed() / 32, ANON_CONNECTIONS_MAX.min(open_files / 16));
+        let (part, anon_max) = (bytes.cast_signed() / SHARES, ANON_CONNECTIONS_MAX.min(open_files / 16));
         let pools = CallerGroup::ALL.map(|group| {
             let (reserved, connections_max) = match group {
                 CallerGroup::AnonClient | CallerGroup::AnonHttp => (3 * part, anon_max),

@@ -117,7 +117,7 @@ impl Interceptor for EtcdGuard {
 
 impl fmt::Debug for EtcdGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.is_open() { "Guard(open)" } else { "Guard(secret)" })
+        f.write_str(if self.is_open() { "EtcdGuard(open)" } else { "EtcdGuard(secret)" })
     }
 }
 

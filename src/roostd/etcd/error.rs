@@ -2,7 +2,7 @@
 //! and 3.5 differ, this module follows 3.5.
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::raft_node;
+use roost_core::cluster::raft_node::RaftNodeError;
 use roost_core::error::Rejection;
 use roost_core::state::keyspace::{KeyspaceError, MvccError};
 use tonic::{Code, Status};
@@ -126,15 +126,15 @@ fn rejection_status(rejection: &Rejection) -> Status {
 }
 
 /// etcd's clients retry reads on Unavailable by themselves, but never writes. That suits an unknown outcome.
-fn from_raft_error(error: &raft_node::RaftNodeError) -> EtcdError {
+fn from_raft_error(error: &RaftNodeError) -> EtcdError {
     match error {
-        raft_node::RaftNodeError::NotLeader => NO_LEADER,
-        raft_node::RaftNodeError::Unknown(_) | raft_node::RaftNodeError::NoQuorum(_) => TIMEOUT,
-        raft_node::RaftNodeError::Busy => TOO_MANY_REQUESTS,
-        raft_node::RaftNodeError::TooLarge(_) => REQUEST_TOO_LARGE,
-        raft_node::RaftNodeError::DiskFull(_) => NO_SPACE,
-        raft_node::RaftNodeError::Unsupported(_) => UNHEALTHY_CLUSTER,
-        raft_node::RaftNodeError::Stopped(_) => STOPPED,
+        RaftNodeError::NotLeader => NO_LEADER,
+        RaftNodeError::Unknown(_) | RaftNodeError::NoQuorum(_) => TIMEOUT,
+        RaftNodeError::Busy => TOO_MANY_REQUESTS,
+        RaftNodeError::TooLarge(_) => REQUEST_TOO_LARGE,
+        RaftNodeError::DiskFull(_) => NO_SPACE,
+        RaftNodeError::Unsupported(_) => UNHEALTHY_CLUSTER,
+        RaftNodeError::Stopped(_) => STOPPED,
     }
 }
 
@@ -148,21 +148,18 @@ mod tests {
             let status = status(failure);
             (status.code(), status.message().to_owned())
         };
-        let from_raft_error = |error: raft_node::RaftNodeError| told(CallError::Retry(error));
-        assert_eq!(
-            from_raft_error(raft_node::RaftNodeError::NotLeader),
-            (Code::Unavailable, "etcdserver: no leader".into())
-        );
+        let from_raft_error = |error: RaftNodeError| told(CallError::Retry(error));
+        assert_eq!(from_raft_error(RaftNodeError::NotLeader), (Code::Unavailable, "etcdserver: no leader".into()));
         let timed_out = (Code::Unavailable, "etcdserver: request timed out".to_owned());
-        assert_eq!(from_raft_error(raft_node::RaftNodeError::Unknown("x".into())), timed_out);
-        assert_eq!(from_raft_error(raft_node::RaftNodeError::NoQuorum("x".into())), timed_out);
+        assert_eq!(from_raft_error(RaftNodeError::Unknown("x".into())), timed_out);
+        assert_eq!(from_raft_error(RaftNodeError::NoQuorum("x".into())), timed_out);
         assert_eq!(told(CallError::Committed(Rejection::OutcomeUnknown { detail: "x".into() })), timed_out);
         let busy = (Code::ResourceExhausted, "etcdserver: too many requests".to_owned());
-        assert_eq!(told(raft_node::RaftNodeError::Busy.into()), busy);
+        assert_eq!(told(RaftNodeError::Busy.into()), busy);
         let full = (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded".to_owned());
-        assert_eq!(told(raft_node::RaftNodeError::DiskFull("x".into()).into()), full);
+        assert_eq!(told(RaftNodeError::DiskFull("x".into()).into()), full);
         let large = (Code::InvalidArgument, "etcdserver: request is too large".to_owned());
-        assert_eq!(told(raft_node::RaftNodeError::TooLarge("x".into()).into()), large);
+        assert_eq!(told(RaftNodeError::TooLarge("x".into()).into()), large);
         assert_eq!(keyspace_status(KeyspaceError::Compacted).code(), Code::OutOfRange);
     }
 }

@@ -9,7 +9,7 @@ use roost_core::cluster::raft_node::RaftNode;
 use roost_core::cluster::relay::Relay;
 use roost_core::pb::etcd::api;
 use roost_core::pb::etcd::api::request_op::Request as Op;
-use roost_core::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, MvccError};
+use roost_core::state::keyspace::{self, KeyspaceCommand, KeyspaceError, KeyspaceReply, MvccError};
 use roost_core::state::{Command, Reply, quarantine, woodpecker};
 use roost_raft::kv::Read;
 use tokio::sync::Semaphore;
@@ -181,7 +181,7 @@ impl EtcdKeyspace {
         query: fn(&dyn Read, &R, usize) -> Result<T, MvccError>,
     ) -> Result<T, Status> {
         let attempt = self.read(call, barrier, cost, move |read| match query(read, &request, NORMAL_REPLY_BYTES_MAX) {
-            Err(MvccError::Rejected(keyspace::KeyspaceError::TooManyKeys)) => Ok(Err(request)),
+            Err(MvccError::Rejected(KeyspaceError::TooManyKeys)) => Ok(Err(request)),
             reply => reply.map(Ok),
         });
         let limit = self.reply_bytes_max;

@@ -9,7 +9,7 @@ use roost_core::cluster::call::Call;
 use roost_core::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
 use roost_core::pb::etcd::api::range_request::{SortOrder, SortTarget};
 use roost_core::pb::etcd::api::request_op::Request as Op;
-use roost_core::pb::etcd::api::response_op::Response as Answer;
+use roost_core::pb::etcd::api::response_op::Response as OpResponse;
 use roost_core::pb::etcd::api::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest,
     TxnResponse,
@@ -283,7 +283,7 @@ fn created_at(key: &[u8], revision: i64) -> Compare {
 
 fn take_ranges(response: &mut TxnResponse) -> Vec<RangeResponse> {
     let range = |reply| match reply {
-        Some(Answer::ResponseRange(range)) => Some(range),
+        Some(OpResponse::ResponseRange(range)) => Some(range),
         _ => None,
     };
     response.responses.drain(..).filter_map(|reply| range(reply.response)).collect()

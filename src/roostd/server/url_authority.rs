@@ -17,6 +17,12 @@ const FRAME_HEADER: usize = 9;
 const HEADERS: u8 = 1;
 const PADDED: u8 = 0x08;
 const WITH_PRIORITY: u8 = 0x20;
+// Bits in the first byte of an HPACK field or string.
+const INDEXED: u8 = 0x80;
+const INCREMENTAL_INDEXING: u8 = 0x40;
+const TABLE_SIZE_UPDATE: u8 = 0x20;
+const TABLE_SIZE_UPDATE_MASK: u8 = 0xe0;
+const HUFFMAN: u8 = 0x80;
 /// Longer frames are passed on as they are. Only clients that send much metadata need them.
 const FRAME_BYTES_MAX: usize = 16 << 10;
 /// The index of `:authority` in HPACK's static table.
@@ -188,20 +194,20 @@ fn find_authority(block: &[u8]) -> Option<Range<usize>> {
     let mut pos = 0;
     loop {
         let first = *block.get(pos)?;
-        if first & 0x80 != 0 {
+        if first & INDEXED != 0 {
             (_, pos) = decode_integer(block, pos, 7)?;
             continue;
         }
-        if first & 0xe0 == 0x20 {
+        if first & TABLE_SIZE_UPDATE_MASK == TABLE_SIZE_UPDATE {
             (_, pos) = decode_integer(block, pos, 5)?;
             continue;
         }
-        let (name, next) = decode_integer(block, pos, if first & 0x40 != 0 { 6 } else { 4 })?;
+        let (name, next) = decode_integer(block, pos, if first & INCREMENTAL_INDEXING != 0 { 6 } else { 4 })?;
         pos = next;
         if name == 0 {
             pos = string_range(block, pos)?.end;
         }
-        let is_huffman = *block.get(pos)? & 0x80 != 0;
+        let is_huffman = *block.get(pos)? & HUFFMAN != 0;
         let value = string_range(block, pos)?;
         if name == AUTHORITY {
             return is_huffman.then_some(value);

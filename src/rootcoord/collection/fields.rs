@@ -21,6 +21,9 @@ use roost_core::state::{
 
 use crate::catalog::Catalog;
 
+/// Skips the check of the expected collection id.
+const ANY_COLLECTION_ID: i64 = 0;
+
 impl Catalog {
     /// Must run on the leader. Adds a nullable field.
     pub async fn add_collection_field(
@@ -150,7 +153,7 @@ impl Catalog {
             return self.metastore.wait_until_usable(&request.call, &BarrierScope::Collection(row.id)).await;
         }
         let change = FunctionChange::Drop(function_name.clone());
-        self.change_function(&request.call, database, collection_name, 0, change).await
+        self.change_function(&request.call, database, collection_name, ANY_COLLECTION_ID, change).await
     }
 
     /// `replaced` is the name of the function to alter, or `None` for a new one.

@@ -13,6 +13,7 @@ use crate::pb::common::ErrorCode;
 const MAX_ERROR_FIELD_BYTES: usize = 8 << 10;
 /// Maximum bytes of an error's detail, which may quote several values.
 const MAX_ERROR_DETAIL_BYTES: usize = 16 << 10;
+const UNEXPECTED_CODE: i32 = 65535;
 
 #[derive(Debug)]
 pub(super) struct ErrorKind {
@@ -245,10 +246,12 @@ pub(super) static OUTCOME_UNKNOWN: ErrorKind =
     ErrorKind::permanent(10001, "deadline exceeded, the outcome is unknown").grpc(Code::DeadlineExceeded);
 /// Errors from Milvus' broadcaster and WAL, which have no specific codes.
 pub(super) static NOT_PRIMARY: ErrorKind =
-    ErrorKind::permanent(65535, "cluster is not primary, cannot do any DDL/DCL").grpc(Code::FailedPrecondition);
+    ErrorKind::permanent(UNEXPECTED_CODE, "cluster is not primary, cannot do any DDL/DCL")
+        .grpc(Code::FailedPrecondition);
 pub(super) static NOT_SECONDARY: ErrorKind =
-    ErrorKind::permanent(65535, "replicate message cannot be received in primary role").grpc(Code::FailedPrecondition);
+    ErrorKind::permanent(UNEXPECTED_CODE, "replicate message cannot be received in primary role")
+        .grpc(Code::FailedPrecondition);
 /// Milvus' code for errors without a specific code, and therefore without a base text.
-pub(super) static UNEXPECTED: ErrorKind = ErrorKind::permanent(65535, "").grpc(Code::FailedPrecondition);
+pub(super) static UNEXPECTED: ErrorKind = ErrorKind::permanent(UNEXPECTED_CODE, "").grpc(Code::FailedPrecondition);
 /// Like `UNEXPECTED`, but marked as an input error.
-pub(super) static UNEXPECTED_INPUT: ErrorKind = ErrorKind::input(65535, "");
+pub(super) static UNEXPECTED_INPUT: ErrorKind = ErrorKind::input(UNEXPECTED_CODE, "");

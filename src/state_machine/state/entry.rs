@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::codec;
+use super::codec::CodecError;
 use super::command::Command;
 
 /// Uniquely identifies a request. Retries carry the same node, boot and sequence, and get the original reply.
@@ -62,11 +63,11 @@ impl Entry {
         !is_put && Entry::decode(bytes).is_ok_and(|entry| entry.command.is_long_running())
     }
 
-    pub fn encode(&self) -> Result<Vec<u8>, codec::CodecError> {
+    pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
         codec::encode(self)
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Entry, codec::CodecError> {
+    pub fn decode(bytes: &[u8]) -> Result<Entry, CodecError> {
         codec::decode(bytes)
     }
 }

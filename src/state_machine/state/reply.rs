@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::backup::BackupReply;
 use super::broadcast::BroadcastReply;
 use super::codec;
+use super::codec::CodecError;
 use super::collection_snapshot::SnapshotReply;
 use super::garbage::GarbageReply;
 use super::import::ImportReply;
@@ -117,11 +118,11 @@ pub enum Reply {
 }
 
 impl Reply {
-    pub fn encode(&self) -> Result<Vec<u8>, codec::CodecError> {
+    pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
         codec::encode(self)
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Reply, codec::CodecError> {
+    pub fn decode(bytes: &[u8]) -> Result<Reply, CodecError> {
         codec::decode(bytes)
     }
 

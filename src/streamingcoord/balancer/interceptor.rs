@@ -105,13 +105,19 @@ impl Interceptor for AuditInterceptor {
 pub struct RateLimitInterceptor {
     config: LiveConfig,
     clock: Arc<dyn Clock>,
-    bucket: Mutex<(f64, u64)>,
+    bucket: Mutex<TokenBucket>,
+}
+
+#[derive(Debug)]
+struct TokenBucket {
+    tokens: f64,
+    updated_ms: u64,
 }
 
 impl RateLimitInterceptor {
     /// The bucket starts full, whatever its size. It always has capacity for at least one move.
     pub fn new(config: LiveConfig, clock: Arc<dyn Clock>) -> Self {
-        let bucket = Mutex::new((f64::INFINITY, clock.monotonic_ms()));
+        let bucket = Mutex::new(TokenBucket { tokens: f64::INFINITY, updated_ms: clock.monotonic_ms() });
         RateLimitInterceptor { config, clock, bucket }
     }
 }
@@ -128,13 +134,13 @@ impl Interceptor for RateLimitInterceptor {
         }
         let mut bucket = self.bucket.lock();
         let now_ms = self.clock.monotonic_ms();
-        let elapsed_s = now_ms.saturating_sub(bucket.1) as f64 / 1000.0;
-        let tokens = (bucket.0 + elapsed_s * rate).min(rate.max(1.0));
+        let elapsed_s = now_ms.saturating_sub(bucket.updated_ms) as f64 / 1000.0;
+        let tokens = (bucket.tokens + elapsed_s * rate).min(rate.max(1.0));
         if tokens < 1.0 {
             return Err(format!("the limit of {rate} moves for balance per second is reached"));
         }
         if !dry_run {
-            *bucket = (tokens - 1.0, now_ms);
+            *bucket = TokenBucket { tokens: tokens - 1.0, updated_ms: now_ms };
         }
         Ok(())
     }

@@ -45,7 +45,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::clock::Clock;
 use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::cluster::loads::WorkerLoads;
-use roost_core::cluster::raft_node::{self, RaftNode};
+use roost_core::cluster::raft_node::{RaftNode, RaftNodeError};
 use roost_core::cluster::relay::Relay;
 use roost_core::config::LiveConfig;
 use roost_core::error::Rejection;
@@ -171,7 +171,7 @@ impl Balancer {
     /// Makes the balancer plan at once. Must run on the leader.
     pub fn trigger(&self) -> Result<(), CallError> {
         if self.requests.lock().is_none() {
-            return Err(raft_node::RaftNodeError::NotLeader.into());
+            return Err(RaftNodeError::NotLeader.into());
         }
         self.wake.notify_one();
         Ok(())
@@ -189,7 +189,7 @@ impl Balancer {
     }
 
     async fn request_plan(&self, call: &Call, force: bool, execute: bool) -> Result<PlanResponse, CallError> {
-        let requests = self.requests.lock().clone().ok_or(raft_node::RaftNodeError::NotLeader)?;
+        let requests = self.requests.lock().clone().ok_or(RaftNodeError::NotLeader)?;
         let (reply, receiver) = oneshot::channel();
         // A closed queue drops the request, which the receiver below reports.
         if let Err(TrySendError::Full(_)) = requests.try_send(PlanCommand { execute, force, reply }) {
@@ -198,7 +198,7 @@ impl Balancer {
         match tokio::time::timeout_at(call.deadline.into(), receiver).await {
             Ok(Ok(result)) => result,
             // The leader's term is over, or the balancer is restarting.
-            Ok(Err(_)) => Err(raft_node::RaftNodeError::NotLeader.into()),
+            Ok(Err(_)) => Err(RaftNodeError::NotLeader.into()),
             Err(_) => Err(Rejection::Unavailable { detail: "the balancer did not answer in time".into() }.into()),
         }
     }

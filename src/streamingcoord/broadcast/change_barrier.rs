@@ -12,7 +12,7 @@ use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::change_barrier::{BarrierScope, ChangeBarrier};
 use roost_core::cluster::delivery::{DeliveryOutcome, has_streaming_node, wait_for_wal};
-use roost_core::cluster::raft_node::{self, RaftNode};
+use roost_core::cluster::raft_node::{RaftNode, RaftNodeError};
 use roost_core::pb::store::{BroadcastState, BroadcastTask};
 use roost_core::proxies::ProxyRegistry;
 use roost_core::state::View;
@@ -143,7 +143,7 @@ impl ChangeBarrier for CatalogBarrier {
         // Only the leader tracks proxy invalidations. On retry, the next leader finds the change by its request id.
         let is_deposed = !initial.is_self || *leadership.borrow() != initial;
         if is_deposed && !matches!(change, BarrierScope::ControlChannel) {
-            return Err(CallError::Retry(raft_node::RaftNodeError::Unknown("another node leads now".into())));
+            return Err(CallError::Retry(RaftNodeError::Unknown("another node leads now".into())));
         }
         outcome
     }

@@ -13,9 +13,9 @@ use roost_core::nodes::milvus_channel::NodeChannel;
 use roost_core::nodes::streaming_error::streaming_error;
 use roost_core::pb::messages::Message;
 use roost_core::pb::store;
-use roost_core::pb::streaming::produce_message_response::Response as Outcome;
+use roost_core::pb::streaming::produce_message_response::Response as AppendResponse;
 use roost_core::pb::streaming::produce_request::Request as RequestKind;
-use roost_core::pb::streaming::produce_response::Response as Answer;
+use roost_core::pb::streaming::produce_response::Response as ResponseKind;
 use roost_core::pb::streaming::streaming_node_handler_service_client::StreamingNodeHandlerServiceClient;
 use roost_core::pb::streaming::{
     CloseProducerRequest, CreateProducerRequest, PChannelInfo, ProduceMessageRequest, ProduceMessageResponseResult,
@@ -154,7 +154,7 @@ impl Producer {
         let mut responses = client.produce(request).await.map_err(|status| owner.status_error(&status))?.into_inner();
         match responses.message().await.map_err(|status| owner.status_error(&status))?.and_then(|frame| frame.response)
         {
-            Some(Answer::Create(_)) => Ok((requests, responses)),
+            Some(ResponseKind::Create(_)) => Ok((requests, responses)),
             _ => Err(owner.stream_error("unexpected first reply")),
         }
     }
@@ -244,15 +244,15 @@ impl Owner {
 async fn recv_loop(mut responses: Streaming<ProduceResponse>, waiters: Arc<Waiters>) {
     while let Ok(Some(frame)) = responses.message().await {
         let response = match frame.response {
-            Some(Answer::Produce(response)) => response,
-            Some(Answer::Close(_)) => break,
+            Some(ResponseKind::Produce(response)) => response,
+            Some(ResponseKind::Close(_)) => break,
             // Rate limits concern only inserts and deletes, and newer nodes may send frames that are unknown here.
-            Some(Answer::RateLimit(_) | Answer::Create(_)) | None => continue,
+            Some(ResponseKind::RateLimit(_) | ResponseKind::Create(_)) | None => continue,
         };
         let sender = waiters.lock().as_mut().and_then(|waiters| waiters.remove(&response.request_id));
         let outcome = match response.response {
-            Some(Outcome::Result(result)) => Ok(result),
-            Some(Outcome::Error(error)) => Err(error),
+            Some(AppendResponse::Result(result)) => Ok(result),
+            Some(AppendResponse::Error(error)) => Err(error),
             None => Err(StreamingError { code: StreamingCode::Unknown.into(), cause: "an empty answer".to_owned() }),
         };
         if let Some(sender) = sender {

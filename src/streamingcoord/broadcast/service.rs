@@ -10,7 +10,7 @@ use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::{Metastore, reply};
 use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::cluster::raft_node::{self, RaftNode};
+use roost_core::cluster::raft_node::{RaftNode, RaftNodeError};
 use roost_core::cluster::retry;
 use roost_core::error::Rejection;
 use roost_core::nodes::streaming_error::streaming_status;
@@ -70,7 +70,7 @@ impl BroadcastService {
             changes.borrow_and_update();
             if !leadership.borrow_and_update().is_self {
                 // The next leader continues the task, and the caller finds it again under the same request id.
-                return Err(CallError::Retry(raft_node::RaftNodeError::Unknown("another node leads now".into())));
+                return Err(CallError::Retry(RaftNodeError::Unknown("another node leads now".into())));
             }
             let error = match self.progress.status(id, channels) {
                 BroadcastStatus::Complete(results) => return Ok(results),

@@ -7,7 +7,7 @@ use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
 use roost_core::cluster::metastore::reply;
-use roost_core::cluster::raft_node;
+use roost_core::cluster::raft_node::RaftNodeError;
 use roost_core::error::Rejection;
 use roost_core::nodes::streaming::StreamingNodeClients;
 use roost_core::pb::messages::Message;
@@ -53,13 +53,13 @@ impl WalWriter {
         let mut leadership = self.service.raft.leadership();
         let initial = *leadership.borrow_and_update();
         if !initial.is_self {
-            return Err(CallError::Retry(raft_node::RaftNodeError::NotLeader));
+            return Err(CallError::Retry(RaftNodeError::NotLeader));
         }
         let leader = Leader::new(self.service.metastore.proposer().clone(), initial.term);
         let producers = ProducerPool::new(leader, self.nodes.clone());
         tokio::select! {
             result = append_with_retry(call.deadline, &producers, vchannel, &message) => Ok(result?),
-            _ = leadership.wait_for(|current| *current != initial) => Err(CallError::Retry(raft_node::RaftNodeError::NotLeader)),
+            _ = leadership.wait_for(|current| *current != initial) => Err(CallError::Retry(RaftNodeError::NotLeader)),
         }
     }
 }

@@ -10,6 +10,8 @@ use roost_raft::snapshot::{SnapshotHeader, SnapshotReader, write_snapshot};
 
 const MAGIC: &[u8] = b"ROOSTSN1";
 const CHUNK_TAG: &[u8] = &[1];
+/// The space byte and two lengths.
+const ROW_HEADER_BYTES: usize = 9;
 
 /// Decoded rows must never be larger than the file, and a file with one flipped bit must be rejected.
 pub fn check(input: &[u8]) -> bool {
@@ -24,7 +26,7 @@ pub fn check(input: &[u8]) -> bool {
         [&with_header(&codec::encode(&header(StateHash::default())).unwrap()), CHUNK_TAG, &length(input)].concat();
     let file = [&file, &checksum(input)[..], input].concat();
     let rows = SnapshotReader::open(file.as_slice()).unwrap().next_chunk();
-    let bytes = rows.iter().flatten().flatten().map(|(_, key, value)| 9 + key.len() + value.len());
+    let bytes = rows.iter().flatten().flatten().map(|(_, key, value)| ROW_HEADER_BYTES + key.len() + value.len());
     assert!(rows.is_err() || bytes.sum::<usize>() == input.len());
     is_file || is_header || rows.is_ok()
 }

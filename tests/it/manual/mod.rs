@@ -13,7 +13,7 @@ use roost::config::milvus_keys::{self, Key, KeyEffect};
 use roost::config::{Config, ConfigError, RoostdArgs, SettingScope};
 use serde_json::Value;
 
-use page::{Page, assert_generated, assert_true_to_the_program, is_placeholder, pages, root, words};
+use page::{Page, assert_generated, assert_no_mismatches, is_placeholder, pages, root, words};
 
 const SETTINGS: &str = "docs/reference/settings.md";
 /// Milvus settings, and Milvus' configuration file, whose names look like Roost settings.
@@ -51,7 +51,7 @@ fn scripts_have_the_options_that_are_named() {
         }
     }
     assert!(usages.len() >= 5, "{:?}", usages.keys());
-    assert_true_to_the_program(wrong);
+    assert_no_mismatches(wrong);
 }
 
 /// Returns the words of the script's `--help`.
@@ -139,7 +139,7 @@ fn every_setting_is_listed_with_its_default() {
         }
     }
     wrong.extend(defaults.keys().filter(|key| !listed.contains(*key)).map(|key| format!("{key} is not listed")));
-    assert_true_to_the_program(wrong);
+    assert_no_mismatches(wrong);
 }
 
 /// Fills in a settings row's scopes and Milvus keys from the code. Other lines are returned unchanged.
@@ -163,7 +163,7 @@ fn the_manual_has_the_scopes_of_settings_and_their_keys_in_milvus() {
     assert_generated(SETTINGS, |page| page.lines().map(|line| regenerate_row(line) + "\n").collect());
     let page = Page::read(Path::new(SETTINGS));
     let incomplete = page.tables().into_iter().filter(|(head, row)| head[0] == "Key" && row.len() != 5);
-    assert_true_to_the_program(incomplete.map(|(_, row)| format!("{} needs five cells", row[0])).collect());
+    assert_no_mismatches(incomplete.map(|(_, row)| format!("{} needs five cells", row[0])).collect());
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn settings_exist_wherever_they_are_named() {
             }
         }
     }
-    assert_true_to_the_program(wrong);
+    assert_no_mismatches(wrong);
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn examples_of_configurations_are_valid() {
         }
     }
     assert!(seen >= 2, "{seen}");
-    assert_true_to_the_program(wrong);
+    assert_no_mismatches(wrong);
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn ports_are_the_default_ones() {
         }
     }
     assert!(seen >= 4, "{seen}");
-    assert_true_to_the_program(wrong);
+    assert_no_mismatches(wrong);
 }
 
 #[test]
@@ -257,7 +257,7 @@ fn links_and_files_exist() {
             }
         }
     }
-    assert_true_to_the_program(wrong);
+    assert_no_mismatches(wrong);
 }
 
 #[test]
@@ -270,5 +270,5 @@ fn figures_of_the_readme_are_those_of_the_page_about_performance() {
         figures.extend([row[1], row[2]].map(|cell| cell.split(" (").next().unwrap_or_default().to_owned()));
     }
     assert!(figures.len() >= 10, "{figures:?}");
-    assert_true_to_the_program(figures.into_iter().filter(|figure| !performance.contains(figure)).collect());
+    assert_no_mismatches(figures.into_iter().filter(|figure| !performance.contains(figure)).collect());
 }

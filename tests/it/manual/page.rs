@@ -101,7 +101,7 @@ pub fn pages() -> Vec<Page> {
 }
 
 #[track_caller]
-pub fn assert_true_to_the_program(mismatches: Vec<String>) {
+pub fn assert_no_mismatches(mismatches: Vec<String>) {
     assert!(mismatches.is_empty(), "the manual differs from the program:\n  {}", mismatches.join("\n  "));
 }
 
@@ -118,7 +118,7 @@ pub fn assert_generated(path: &str, expected: impl FnOnce(&str) -> String) {
 }
 
 /// Replaces the generated section at the end of a page.
-pub fn with_end(page: &str, end: &str) -> String {
+pub fn replace_generated_tail(page: &str, end: &str) -> String {
     const MARKER: &str = "<!-- A test generates the rest of this page from the code. -->\n";
     format!("{}{MARKER}{end}", page.split_once(MARKER).unwrap().0)
 }

@@ -10,7 +10,7 @@ use roost::pb::milvus::{
 use roost::pb::schema::{DataType, FieldSchema};
 use roost::pb::sim::Knobs;
 
-use super::leader::ask;
+use super::leader::call;
 use super::life::{NAME, TestEnv};
 use crate::support::soon;
 
@@ -37,7 +37,7 @@ async fn a_proxy_sees_a_field_or_a_partition_only_when_the_logs_have_it() {
     let adding = tokio::spawn(async move { client.milvus.add_collection_field(request).await });
     soon("a proxy sees the field", async || {
         let request = DescribeCollectionRequest { collection_id: env.collection_id, ..Default::default() };
-        let schema = ask!(env, rootcoord.describe_collection(request)).schema?;
+        let schema = call!(env, rootcoord.describe_collection(request)).schema?;
         schema.fields.iter().any(|field| field.name == "added").then_some(())
     })
     .await;
@@ -50,7 +50,7 @@ async fn a_proxy_sees_a_field_or_a_partition_only_when_the_logs_have_it() {
     let creating = tokio::spawn(async move { client.milvus.create_partition(request).await });
     soon("a proxy sees the partition", async || {
         let request = ShowPartitionsRequest { collection_id: env.collection_id, ..Default::default() };
-        ask!(env, rootcoord.show_partitions(request)).partition_names.contains(&"new".to_owned()).then_some(())
+        call!(env, rootcoord.show_partitions(request)).partition_names.contains(&"new".to_owned()).then_some(())
     })
     .await;
     assert_eq!(pending_broadcasts(&env).await, 0, "the partition");
@@ -64,11 +64,11 @@ async fn a_proxy_sees_a_field_or_a_partition_only_when_the_logs_have_it() {
         let request =
             HasPartitionRequest { collection_name: NAME.into(), partition_name: "next".into(), ..Default::default() };
         let started = Instant::now();
-        ask!(env, milvus.has_partition(request), Ok).value.then(|| started.elapsed())
+        call!(env, milvus.has_partition(request), Ok).value.then(|| started.elapsed())
     })
     .await;
     let request = ShowPartitionsRequest { collection_id: env.collection_id, ..Default::default() };
-    let proxy_sees_it = ask!(env, rootcoord.show_partitions(request)).partition_names.contains(&"next".to_owned());
+    let proxy_sees_it = call!(env, rootcoord.show_partitions(request)).partition_names.contains(&"next".to_owned());
     assert!(proxy_sees_it || waited >= Duration::from_secs(3), "the client has waited for only {waited:?}");
     creating.await.unwrap().unwrap();
     env.finish().await;

@@ -8,7 +8,7 @@ use std::process::Command;
 use roost::pb::sim::Power;
 
 use super::TIMEOUT;
-use super::leader::ask;
+use super::leader::call;
 use super::life::{NAME, TestEnv};
 use super::slow_logs::new_field;
 use super::upgrade::{DATA, STREAMING};
@@ -135,7 +135,7 @@ async fn a_new_field_does_not_get_the_column_of_one_that_a_restore_has_undone() 
     env.insert(0..10, 0).await;
     env.ctl("backup now").await;
     let undone = new_field("undone");
-    ask!(env, milvus.add_collection_field(undone));
+    call!(env, milvus.add_collection_field(undone));
     env.insert(10..20, 0).await;
 
     env.restore_backup(&[]).await;
@@ -150,7 +150,7 @@ async fn a_new_field_does_not_get_the_column_of_one_that_a_restore_has_undone() 
 
     env.sim.power(DATA[0], Power::Running).await.unwrap();
     let other = new_field("other");
-    ask!(env, milvus.add_collection_field(other));
+    call!(env, milvus.add_collection_field(other));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -187,7 +187,7 @@ async fn a_restore_undoes_the_drop_of_a_partition_and_a_new_field() {
     env.ctl("backup now").await;
     env.drop_partition("old").await;
     let undone = new_field("undone");
-    ask!(env, milvus.add_collection_field(undone));
+    call!(env, milvus.add_collection_field(undone));
 
     env.restore_backup(&[]).await;
     env.power_all(Power::Running).await;

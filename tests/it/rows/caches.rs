@@ -11,7 +11,7 @@ use tonic::Request;
 use tonic::client::Grpc;
 use tonic_prost::ProstCodec;
 
-use super::leader::ask;
+use super::leader::call;
 use super::life::{NAME, TestEnv};
 use super::operator::SESSION_S;
 use crate::support::client::{channel, new_collection};
@@ -83,33 +83,33 @@ async fn a_proxy_forgets_what_is_taken_away_before_that_is_answered() {
         partition_names: vec![partition.into()],
         ..Default::default()
     };
-    ask!(env, milvus.release_partitions(release("part")));
+    call!(env, milvus.release_partitions(release("part")));
     assert_eq!(count(proxy, NAME, &["part"]).await, PARTITION_NOT_LOADED);
     env.drop_partition("part").await;
     assert_eq!(count(proxy, NAME, &["part"]).await, INVALID);
 
     let alias = CreateAliasRequest { alias: "alias".into(), collection_name: NAME.into(), ..Default::default() };
-    ask!(env, milvus.create_alias(alias));
+    call!(env, milvus.create_alias(alias));
     assert_eq!(count(proxy, "alias", &[]).await, 0);
-    ask!(env, milvus.create_collection(new_collection("other").into_inner()));
+    call!(env, milvus.create_collection(new_collection("other").into_inner()));
     let alias = AlterAliasRequest { alias: "alias".into(), collection_name: "other".into(), ..Default::default() };
-    ask!(env, milvus.alter_alias(alias));
+    call!(env, milvus.alter_alias(alias));
     assert_eq!(count(proxy, "alias", &[]).await, NOT_LOADED);
-    ask!(env, milvus.drop_alias(DropAliasRequest { alias: "alias".into(), ..Default::default() }));
+    call!(env, milvus.drop_alias(DropAliasRequest { alias: "alias".into(), ..Default::default() }));
     assert_eq!(count(proxy, "alias", &[]).await, NOT_FOUND);
 
     assert_eq!(count(proxy, NAME, &[]).await, 0);
-    ask!(env, milvus.release_partitions(release("_default")));
+    call!(env, milvus.release_partitions(release("_default")));
     assert_eq!(count(proxy, NAME, &[]).await, NOT_LOADED, "the last partition releases the collection");
     env.load().await;
     assert_eq!(count(proxy, NAME, &[]).await, 0);
     let rename = RenameCollectionRequest { old_name: NAME.into(), new_name: "new".into(), ..Default::default() };
-    ask!(env, milvus.rename_collection(rename));
+    call!(env, milvus.rename_collection(rename));
     assert_eq!(count(proxy, NAME, &[]).await, NOT_FOUND);
     assert_eq!(count(proxy, "new", &[]).await, 0);
     env.client().remove("new").await.unwrap();
     assert_eq!(count(proxy, "new", &[]).await, NOT_FOUND);
-    ask!(env, milvus.create_collection(new_collection("new").into_inner()));
+    call!(env, milvus.create_collection(new_collection("new").into_inner()));
     assert_eq!(count(proxy, "new", &[]).await, NOT_LOADED);
     env.finish().await;
 }

@@ -5,7 +5,7 @@ use roost::pb::milvus::{FlushAllRequest, FlushRequest, GetFlushAllStateRequest, 
 use roost::pb::sim::Power;
 
 use super::TIMEOUT;
-use super::leader::ask;
+use super::leader::call;
 use super::life::{NAME, TestEnv};
 use crate::support::client::{ClientError, check_status};
 use crate::support::config::Settings;
@@ -26,7 +26,7 @@ impl TestEnv {
 
     async fn flushed_rows(&mut self) -> i64 {
         let request = GetPersistentSegmentInfoRequest { collection_name: NAME.into(), ..Default::default() };
-        let segments = ask!(self, milvus.get_persistent_segment_info(request)).infos;
+        let segments = call!(self, milvus.get_persistent_segment_info(request)).infos;
         segments.iter().filter(|segment| segment.state() == SegmentState::Flushed).map(|segment| segment.num_rows).sum()
     }
 }
@@ -37,12 +37,12 @@ async fn every_flush_all_flushes_the_rows_before_it() {
     let mut before = 0;
     for round in 1..=3 {
         env.insert(round * 10..round * 10 + 10, 0).await;
-        let flush_all_ts = ask!(env, milvus.flush_all(FlushAllRequest::default())).flush_all_ts;
+        let flush_all_ts = call!(env, milvus.flush_all(FlushAllRequest::default())).flush_all_ts;
         assert!(flush_all_ts > before, "round {round} got the answer of an earlier one");
         before = flush_all_ts;
         let request = GetFlushAllStateRequest { flush_all_ts, ..GetFlushAllStateRequest::default() };
         eventually("all is flushed", TIMEOUT, async || {
-            ask!(env, milvus.get_flush_all_state(request)).flushed.then_some(())
+            call!(env, milvus.get_flush_all_state(request)).flushed.then_some(())
         })
         .await;
         assert_eq!(env.flushed_rows().await, round * 10);

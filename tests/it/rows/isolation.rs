@@ -14,7 +14,7 @@ use roost::pb::sim::{Knobs, Power};
 use tonic::Request;
 
 use super::TIMEOUT;
-use super::leader::ask;
+use super::leader::call;
 use super::life::{NAME, TestEnv};
 use super::operator::{SESSION_S, items};
 use crate::support::client::{check_status, new_collection, with_timeout};
@@ -33,7 +33,7 @@ fn alter_ttl(collection: &str) -> AlterCollectionRequest {
 
 impl TestEnv {
     pub async fn compaction_state(&mut self, compaction_id: i64) -> CompactionState {
-        ask!(self, milvus.get_compaction_state(GetCompactionStateRequest { compaction_id })).state()
+        call!(self, milvus.get_compaction_state(GetCompactionStateRequest { compaction_id })).state()
     }
 
     /// Waits for the end of a compaction, and returns the levels of the segments that are left.
@@ -54,20 +54,20 @@ async fn partitions_rotate_while_one_of_two_replicas_is_lost() {
     env.insert(0..50, first).await;
     env.flush().await;
     let load = LoadCollectionRequest { collection_name: NAME.into(), replica_number: 2, ..Default::default() };
-    ask!(env, milvus.load_collection(load));
+    call!(env, milvus.load_collection(load));
     env.wait_loaded().await;
     let lost = env.pick_node("querynode").await;
     env.sim.power(lost, Power::Crashed).await.unwrap();
     for round in 1..3 {
         let partition_id = env.ensure_partition(&format!("part_{round}")).await;
         let request = GetLoadStateRequest { collection_name: NAME.into(), ..Default::default() };
-        assert_eq!(ask!(env, milvus.get_load_state(request)).state(), LoadState::Loaded);
+        assert_eq!(call!(env, milvus.get_load_state(request)).state(), LoadState::Loaded);
         env.insert(round * 100..round * 100 + 50, partition_id).await;
         env.check_rows("written to a new partition").await;
         env.flush().await;
         let partition_names = vec![format!("part_{}", round - 1)];
         let release = ReleasePartitionsRequest { collection_name: NAME.into(), partition_names, ..Default::default() };
-        ask!(env, milvus.release_partitions(release));
+        call!(env, milvus.release_partitions(release));
         env.keys.retain(|key| *key >= round * 100);
         env.check_rows("the oldest is released").await;
     }
@@ -84,9 +84,9 @@ async fn a_wal_that_does_not_answer_holds_up_only_the_changes_of_its_own_collect
     let mut env = TestEnv::start_with(Vec::new(), SESSION_S).await;
     let mut request = new_collection("healthy").into_inner();
     request.shards_num = 1;
-    ask!(env, milvus.create_collection(request));
+    call!(env, milvus.create_collection(request));
     let request = DescribeCollectionRequest { collection_name: "healthy".into(), ..Default::default() };
-    let healthy = ask!(env, milvus.describe_collection(request));
+    let healthy = call!(env, milvus.describe_collection(request));
     let owner = env.ctl(&format!("channel describe {}", healthy.physical_channel_names[0])).await["node"].clone();
     let mut streaming = env.sim.nodes().await.unwrap();
     streaming.retain(|node| node.role == "streamingnode");
@@ -97,7 +97,7 @@ async fn a_wal_that_does_not_answer_holds_up_only_the_changes_of_its_own_collect
     let mut client = env.client();
     let flushed = with_timeout(client.milvus.flush_all(with_deadline(FlushAllRequest::default()))).await;
     assert!(flushed.and_then(|response| check_status(response.status)).is_err());
-    ask!(env, milvus.alter_collection(alter_ttl("healthy")));
+    call!(env, milvus.alter_collection(alter_ttl("healthy")));
     let pending = env.ctl("broadcast list").await;
     assert!(items(&pending["broadcasts"]).iter().any(|task| task["type"] == "FlushAll"), "{pending}");
 
@@ -120,8 +120,8 @@ async fn a_wal_that_does_not_answer_holds_up_only_the_changes_of_its_own_collect
     let lookup = HasPartitionRequest { collection_name, partition_name, ..Default::default() };
     eventually("reads wait no longer for the stuck changes", TIMEOUT, async || {
         let started = Instant::now();
-        let is_found = ask!(env, rootcoord.has_partition(lookup), Ok).value;
-        ask!(env, rootcoord.describe_collection(request));
+        let is_found = call!(env, rootcoord.has_partition(lookup), Ok).value;
+        call!(env, rootcoord.describe_collection(request));
         (is_found && started.elapsed() < Duration::from_secs(1)).then_some(())
     })
     .await;
@@ -142,11 +142,11 @@ async fn compactions_wait_for_sorts_and_indexes_but_not_for_later_rows() {
         env.flush().await;
     }
     let request = ManualCompactionRequest { collection_id: env.collection_id, ..Default::default() };
-    let id = ask!(env, milvus.manual_compaction(request)).compaction_id;
+    let id = call!(env, milvus.manual_compaction(request)).compaction_id;
     env.cluster.wait_for_problem("tasks_late").await;
     assert!(env.cluster.ctl(&["problems"]).await.stdout.contains("frozen or draining"));
     assert_eq!(env.compaction_state(id).await, CompactionState::Executing);
-    assert_eq!(ask!(env, milvus.manual_compaction(request)).compaction_id, id);
+    assert_eq!(call!(env, milvus.manual_compaction(request)).compaction_id, id);
     let follower = env.cluster.followers().await[0];
     env.cluster.transfer_to(follower).await;
     for node in items(&nodes["nodes"]) {
@@ -159,7 +159,7 @@ async fn compactions_wait_for_sorts_and_indexes_but_not_for_later_rows() {
     env.insert(10_000..10_100, 0).await;
     soon("both shards have a growing segment", async || (env.records().await.segments.len() == 6).then_some(())).await;
     let deletes = ManualCompactionRequest { l0_compaction: true, ..request };
-    let id = ask!(env, milvus.manual_compaction(deletes)).compaction_id;
+    let id = call!(env, milvus.manual_compaction(deletes)).compaction_id;
     assert_eq!(env.levels_after(id).await, [SegmentLevel::L1; 4]);
     env.load().await;
     env.check_rows("compacted").await;

@@ -58,25 +58,25 @@ impl Leader {
     }
 }
 
-/// `ask!(env, client.method(request))` returns the first successful response. The call must be safe to retry.
-macro_rules! ask {
+/// `call!(env, client.method(request))` returns the first successful response. The call must be safe to retry.
+macro_rules! call {
     // The operator API reports errors only through the gRPC status.
-    ($life:expr, operator.$method:ident($request:expr)) => {
-        ask!($life, operator.$method($request), Ok)
+    ($env:expr, operator.$method:ident($request:expr)) => {
+        call!($env, operator.$method($request), Ok)
     };
-    ($life:expr, $client:ident.$method:ident($request:expr)) => {
-        ask!($life, $client.$method($request), $crate::rows::leader::HasStatus::into_result)
+    ($env:expr, $client:ident.$method:ident($request:expr)) => {
+        call!($env, $client.$method($request), $crate::rows::leader::HasStatus::into_result)
     };
-    ($life:expr, $client:ident.$method:ident($request:expr), $check:path) => {{
+    ($env:expr, $client:ident.$method:ident($request:expr), $check:path) => {{
         let request = &$request;
         let call = async |mut leader: $crate::rows::leader::Leader| {
-            let answer = $crate::support::client::with_timeout(leader.$client.$method(Clone::clone(request))).await?;
-            $check(answer)
+            let response = $crate::support::client::with_timeout(leader.$client.$method(Clone::clone(request))).await?;
+            $check(response)
         };
-        $life.leader.retry(&mut $life.cluster, stringify!($method), call).await
+        $env.leader.retry(&mut $env.cluster, stringify!($method), call).await
     }};
 }
-pub(super) use ask;
+pub(super) use call;
 
 /// A response that carries a Milvus status.
 pub trait HasStatus: Sized {

@@ -14,7 +14,7 @@ use roost::pb::sim::{Node, Power, WriteRequest};
 use tempfile::TempDir;
 
 use super::TIMEOUT;
-use super::leader::{Leader, ask};
+use super::leader::{Leader, call};
 use crate::support::client::{new_collection, new_index, with_timeout};
 use crate::support::config::{Settings, slow_elections};
 use crate::support::etcd::enabled;
@@ -91,9 +91,9 @@ impl TestEnv {
         let mut env = TestEnv { cluster, sim, store, leader, collection_id: 0, schema, keys, unknown };
         let mut request = new_collection(NAME).into_inner();
         request.shards_num = 2;
-        ask!(env, milvus.create_collection(request));
+        call!(env, milvus.create_collection(request));
         let request = DescribeCollectionRequest { collection_name: NAME.into(), ..Default::default() };
-        let described = ask!(env, milvus.describe_collection(request));
+        let described = call!(env, milvus.describe_collection(request));
         TestEnv { collection_id: described.collection_id, schema: described.schema.unwrap(), ..env }
     }
 
@@ -127,30 +127,30 @@ impl TestEnv {
     pub async fn ensure_partition(&mut self, name: &str) -> i64 {
         let request =
             CreatePartitionRequest { collection_name: NAME.into(), partition_name: name.into(), ..Default::default() };
-        ask!(self, milvus.create_partition(request));
+        call!(self, milvus.create_partition(request));
         self.partition_id(name).await
     }
 
     pub async fn partition_id(&mut self, name: &str) -> i64 {
         let request = ShowPartitionsRequest { collection_name: NAME.into(), ..Default::default() };
-        let shown = ask!(self, milvus.show_partitions(request));
+        let shown = call!(self, milvus.show_partitions(request));
         shown.partition_i_ds[shown.partition_names.iter().position(|shown| shown == name).unwrap()]
     }
 
     pub async fn drop_partition(&mut self, name: &str) {
         let request =
             DropPartitionRequest { collection_name: NAME.into(), partition_name: name.into(), ..Default::default() };
-        ask!(self, milvus.drop_partition(request));
+        call!(self, milvus.drop_partition(request));
     }
 
     pub async fn release(&mut self) {
         let request = ReleaseCollectionRequest { collection_name: NAME.into(), ..Default::default() };
-        ask!(self, milvus.release_collection(request));
+        call!(self, milvus.release_collection(request));
     }
 
     pub async fn create_index(&mut self) {
         let request = new_index(NAME);
-        ask!(self, milvus.create_index(request));
+        call!(self, milvus.create_index(request));
     }
 
     /// Waits until the index covers all flushed rows.
@@ -168,7 +168,7 @@ impl TestEnv {
 
     pub async fn load(&mut self) {
         let request = LoadCollectionRequest { collection_name: NAME.into(), ..LoadCollectionRequest::default() };
-        ask!(self, milvus.load_collection(request));
+        call!(self, milvus.load_collection(request));
         self.wait_loaded().await;
     }
 

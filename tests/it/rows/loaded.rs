@@ -9,7 +9,7 @@ use roost::pb::query::{GetDataDistributionRequest, GetDataDistributionResponse, 
 use roost::pb::schema::{CollectionSchema, DataType, FieldSchema};
 
 use super::TIMEOUT;
-use super::leader::ask;
+use super::leader::call;
 use super::life::{NAME, TestEnv};
 use super::operator::SESSION_S;
 use crate::support::client::{channel, new_collection, with_timeout};
@@ -50,12 +50,12 @@ pub(super) async fn create_index(env: &mut TestEnv, field: &str, index_type: &st
         extra_params: vec![KeyValuePair { key: "index_type".into(), value: index_type.into() }],
         ..Default::default()
     };
-    ask!(env, milvus.create_index(request));
+    call!(env, milvus.create_index(request));
 }
 
 pub(super) async fn drop_index(env: &mut TestEnv, name: &str) {
     let request = DropIndexRequest { collection_name: NAME.into(), index_name: name.into(), ..Default::default() };
-    ask!(env, milvus.drop_index(request));
+    call!(env, milvus.drop_index(request));
 }
 
 /// Replaces the collection by one with a clustering key and a JSON field.
@@ -72,9 +72,9 @@ pub(super) async fn recreate_with_scalars(env: &mut TestEnv) {
         });
     }
     request.schema = prost::Message::encode_to_vec(&schema);
-    ask!(env, milvus.create_collection(request));
+    call!(env, milvus.create_collection(request));
     let request = DescribeCollectionRequest { collection_name: NAME.into(), ..Default::default() };
-    env.collection_id = ask!(env, milvus.describe_collection(request)).collection_id;
+    env.collection_id = call!(env, milvus.describe_collection(request)).collection_id;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -122,13 +122,13 @@ async fn no_search_finds_a_row_after_its_truncation_is_answered() {
     for round in 0..5 {
         env.insert(round * 100..round * 100 + 100, 0).await;
         env.check_rows("written").await;
-        ask!(env, milvus.truncate_collection(truncation));
+        call!(env, milvus.truncate_collection(truncation));
         env.keys.clear();
         env.check_rows("truncated by a client").await;
     }
     env.insert(1000..1100, 0).await;
     env.check_rows("written").await;
-    ask!(env, rootcoord.truncate_collection(truncation));
+    call!(env, rootcoord.truncate_collection(truncation));
     env.keys.clear();
     env.check_rows("truncated by a proxy").await;
     env.finish().await;

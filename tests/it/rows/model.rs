@@ -30,7 +30,7 @@ use roost::pb::milvus::{DropCollectionRequest, DropIndexRequest};
 use roost::pb::sim::{Knobs, Power};
 
 use super::files::files_in;
-use super::leader::ask;
+use super::leader::call;
 use super::life::{NAME, TestEnv};
 use super::{TIMEOUT, env_number};
 use crate::support::client::with_timeout;
@@ -260,10 +260,10 @@ impl Model {
             if step == Step::ApplyDeletes {
                 self.flush().await;
             }
-            let id = ask!(self.env, operator.run_compaction(request)).id?;
+            let id = call!(self.env, operator.run_compaction(request)).id?;
             // A compaction request has no subtasks (`parts`) while it waits for sorts and index builds.
             let has_parts = eventually("the request is planned", TIMEOUT, async || {
-                let described = ask!(self.env, operator.describe_compaction(DescribeCompactionRequest { id }));
+                let described = call!(self.env, operator.describe_compaction(DescribeCompactionRequest { id }));
                 (!described.parts.is_empty() || described.compaction?.state != "running")
                     .then_some(!described.parts.is_empty())
             });
@@ -273,7 +273,7 @@ impl Model {
         self.interleave(concurrent).await;
         let parts = eventually("the compaction ends", TIMEOUT, async || {
             self.env.check_rows("during a compaction").await;
-            let parts = ask!(self.env, operator.describe_compaction(DescribeCompactionRequest { id })).parts;
+            let parts = call!(self.env, operator.describe_compaction(DescribeCompactionRequest { id })).parts;
             parts.iter().all(|part| matches!(part.state.as_str(), "completed" | "failed")).then_some(parts)
         })
         .await;
@@ -300,7 +300,7 @@ impl Model {
             self.interleave(&[&SHORT_STEPS[..], &[Step::Merge, Step::ApplyDeletes]].concat()).await;
         } else if step == Step::AbortedImport {
             self.wait_for_import(id, &["scanning", "writing"]).await;
-            ask!(self.env, operator.abort_import_job(AbortImportJobRequest { id }));
+            call!(self.env, operator.abort_import_job(AbortImportJobRequest { id }));
         }
         let (state, ended) = self.wait_for_import(id, &["scanning", "writing", "building"]).await;
         if state != "completed" {
@@ -344,7 +344,7 @@ impl Model {
     }
 
     async fn last_import(&mut self) -> Option<i64> {
-        let jobs = ask!(self.env, operator.list_import_jobs(Filter::default())).jobs;
+        let jobs = call!(self.env, operator.list_import_jobs(Filter::default())).jobs;
         jobs.last().map(|job| job.id)
     }
 
@@ -355,7 +355,7 @@ impl Model {
         eventually("the import advances", TIMEOUT, async || {
             let found = self.env.check_rows("during an import").await;
             let sent_at = Instant::now();
-            let job = ask!(self.env, operator.describe_import_job(DescribeImportJobRequest { id })).job.unwrap();
+            let job = call!(self.env, operator.describe_import_job(DescribeImportJobRequest { id })).job.unwrap();
             assert!(job.state == "completed" || found.is_disjoint(&self.env.unknown), "rows are found of {job:?}");
             if states.contains(&job.state.as_str()) {
                 last_seen = sent_at;
@@ -379,7 +379,7 @@ impl Model {
     async fn drop_index(&mut self) {
         self.env.release().await;
         let request = DropIndexRequest { collection_name: NAME.into(), ..Default::default() };
-        ask!(self.env, milvus.drop_index(request));
+        call!(self.env, milvus.drop_index(request));
         let indexes = self.env.store.path().join("index_files");
         assert!(!self.env.records().await.files.iter().any(|file| file.starts_with(&indexes)));
         self.env.create_index().await;
@@ -390,7 +390,7 @@ impl Model {
     /// Succeeds if inputs of a merge were loaded in its place.
     async fn fall_back(&mut self) -> Option<()> {
         let pause = PauseGarbageCollectionRequest { seconds: 3600, ..Default::default() };
-        ask!(self.env, operator.pause_garbage_collection(pause));
+        call!(self.env, operator.pause_garbage_collection(pause));
         self.compact(Step::Merge, &[]).await;
         self.delete(self.env.keys.iter().copied().take(2).collect()).await;
         self.compact(Step::ApplyDeletes, &[]).await;
@@ -398,9 +398,9 @@ impl Model {
         self.drop_index().await;
         self.env.check_rows("without indexes").await;
         let request = GetRecoveryInfoRequestV2 { collection_id: self.env.collection_id, ..Default::default() };
-        let loaded = ask!(self.env, datacoord.get_recovery_info_v2(request)).segments;
+        let loaded = call!(self.env, datacoord.get_recovery_info_v2(request)).segments;
         let records = self.env.records().await;
-        ask!(self.env, operator.resume_garbage_collection(ResumeGarbageCollectionRequest::default()));
+        call!(self.env, operator.resume_garbage_collection(ResumeGarbageCollectionRequest::default()));
         self.switch_data_nodes(Power::Running).await;
         loaded.iter().any(|segment| records.state(segment.id).is_none()).then_some(())
     }
@@ -423,13 +423,13 @@ impl Model {
 
     /// Requests a GC run, and waits until no run is scanning for orphan files.
     async fn run_gc(&mut self) {
-        let id = ask!(self.env, operator.start_garbage_run(StartGarbageRunRequest { dry: false })).id;
+        let id = call!(self.env, operator.start_garbage_run(StartGarbageRunRequest { dry: false })).id;
         eventually("the run ends", TIMEOUT, async || {
-            let runs = ask!(self.env, operator.list_garbage_runs(ListGarbageRunsRequest {})).runs;
+            let runs = call!(self.env, operator.list_garbage_runs(ListGarbageRunsRequest {})).runs;
             runs.iter().all(|run| !run.scan || run.ended_ms != 0).then_some(())
         })
         .await;
-        let run = ask!(self.env, operator.describe_garbage_run(DescribeGarbageRunRequest { id }));
+        let run = call!(self.env, operator.describe_garbage_run(DescribeGarbageRunRequest { id }));
         assert_eq!(run.failed_files, 0, "{run:?}");
     }
 
@@ -486,11 +486,11 @@ impl Model {
         let rows = self.env.check_rows("loaded from the files that are left").await.len();
 
         let request = DropCollectionRequest { collection_name: NAME.into(), ..Default::default() };
-        ask!(self.env, milvus.drop_collection(request));
+        call!(self.env, milvus.drop_collection(request));
         let request = GcConfirmRequest { collection_id: self.env.collection_id, partition_id: -1 };
         eventually("no record and no file is left", TIMEOUT, async || {
             self.run_gc().await;
-            let confirmed = ask!(self.env, datacoord.gc_confirm(request)).gc_finished;
+            let confirmed = call!(self.env, datacoord.gc_confirm(request)).gc_finished;
             (confirmed && files_in(self.env.store.path()).is_empty()).then_some(())
         })
         .await;

@@ -8,7 +8,7 @@ use roost::pb::query::SyncNewCreatedPartitionRequest;
 use roost::pb::sim::Power;
 use tonic::Request;
 
-use super::leader::{Leader, ask};
+use super::leader::{Leader, call};
 use super::life::{NAME, TestEnv};
 use super::operator::SESSION_S;
 use crate::support::client::{check_status, with_timeout};
@@ -34,7 +34,7 @@ async fn a_new_partition_is_searched_as_soon_as_its_creation_is_answered() {
     env.create_index().await;
     let partition_names = vec!["_default".to_owned()];
     let request = LoadPartitionsRequest { collection_name: NAME.into(), partition_names, ..Default::default() };
-    ask!(env, milvus.load_partitions(request));
+    call!(env, milvus.load_partitions(request));
     env.wait_loaded().await;
 
     // Retry the call only if an election interrupted it.
@@ -48,10 +48,10 @@ async fn a_new_partition_is_searched_as_soon_as_its_creation_is_answered() {
     env.insert(0..100, partition_id).await;
     env.check_rows("created by a client").await;
 
-    ask!(env, rootcoord.create_partition(create_request("by_a_proxy")));
+    call!(env, rootcoord.create_partition(create_request("by_a_proxy")));
     let (collection_id, partition_id) = (env.collection_id, env.partition_id("by_a_proxy").await);
     let request = SyncNewCreatedPartitionRequest { collection_id, partition_id, ..Default::default() };
-    ask!(env, querycoord.sync_new_created_partition(request));
+    call!(env, querycoord.sync_new_created_partition(request));
     env.insert(100..200, partition_id).await;
     env.check_rows("created by a proxy").await;
 

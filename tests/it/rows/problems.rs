@@ -11,7 +11,7 @@ use roost::pb::milvus::DescribeCollectionRequest;
 use roost::pb::sim::{Knobs, Metrics, Power};
 use roost_core::state::pchannel::RecoveryCheckpoint;
 
-use super::leader::ask;
+use super::leader::call;
 use super::life::{NAME, TestEnv};
 use super::upgrade::{DATA, NEW, QUERY};
 use crate::support::etcd::EtcdClient;
@@ -89,11 +89,11 @@ async fn rows_that_do_not_reach_the_store_are_problems() {
         files: vec![ImportFile { id: 0, paths: vec!["/import/0-9.json".to_owned()] }],
         ..Default::default()
     };
-    ask!(env, datacoord.import_v2(import), Ok);
+    call!(env, datacoord.import_v2(import), Ok);
     env.cluster.wait_for_problem("import_failing").await;
 
     let request = DescribeCollectionRequest { collection_name: NAME.into(), ..Default::default() };
-    let described = ask!(env, milvus.describe_collection(request));
+    let described = call!(env, milvus.describe_collection(request));
     let owner = env.ctl(&format!("channel describe {}", described.physical_channel_names[0])).await;
     let binlogs = vec![Binlog { entries_num: 5, log_id: 1, ..Default::default() }];
     let save = SaveBinlogPathsRequest {

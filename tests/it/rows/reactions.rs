@@ -8,7 +8,7 @@ use roost::pb::data::{
 use roost::pb::milvus::DescribeCollectionRequest;
 use roost_sim::reactions::{FlusherCall, FlusherReaction};
 
-use super::leader::{Leader, ask};
+use super::leader::{Leader, call};
 use super::life::{NAME, TestEnv};
 use crate::support::client::{ClientError, with_timeout};
 
@@ -79,7 +79,7 @@ impl CallTarget {
 async fn no_report_about_what_is_gone_stops_a_streaming_node() {
     let mut env = TestEnv::start_with(Vec::new(), super::operator::SESSION_S).await;
     let request = DescribeCollectionRequest { collection_name: NAME.into(), ..Default::default() };
-    let described = ask!(env, milvus.describe_collection(request));
+    let described = call!(env, milvus.describe_collection(request));
     let (pchannel, vchannel) = (&described.physical_channel_names[0], &described.virtual_channel_names[0]);
     let owner = env.ctl(&format!("channel describe {pchannel}")).await["node"].as_i64().unwrap();
     let id = env.collection_id;

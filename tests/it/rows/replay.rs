@@ -5,7 +5,7 @@ use roost::pb::sim::{Knobs, Power, WriteRequest};
 use tempfile::TempDir;
 
 use super::TIMEOUT;
-use super::leader::ask;
+use super::leader::call;
 use super::life::{NAME, TestEnv};
 use crate::backup::settings;
 use crate::support::client::new_collection;
@@ -34,7 +34,7 @@ impl TestEnv {
     async fn create(&mut self, name: &str, shards: i32) -> i64 {
         let mut request = new_collection(name).into_inner();
         request.shards_num = shards;
-        ask!(self, milvus.create_collection(request));
+        call!(self, milvus.create_collection(request));
         self.client().describe(name).await.unwrap().collection_id
     }
 

@@ -14,7 +14,7 @@ use roost::pb::sim::{Knobs, Power};
 use serde_json::Value;
 use tonic::Request;
 
-use super::leader::ask;
+use super::leader::call;
 use super::life::{NAME, TestEnv};
 use super::operator::items;
 use crate::support::client::{check_status, with_timeout};
@@ -96,7 +96,7 @@ async fn changes_behind_many_aliases_are_in_the_logs_when_they_are_answered() {
     env.set_wal_knobs(Knobs { slow_ms: SYNC_MS, ..Knobs::default() }).await;
     for number in 0..200 {
         let alias = format!("alias_{number}");
-        ask!(
+        call!(
             env,
             milvus.create_alias(CreateAliasRequest {
                 alias: alias.clone(),
@@ -105,7 +105,7 @@ async fn changes_behind_many_aliases_are_in_the_logs_when_they_are_answered() {
             })
         );
     }
-    ask!(env, milvus.truncate_collection(truncate_request()));
+    call!(env, milvus.truncate_collection(truncate_request()));
     env.keys.clear();
     env.check_rows("truncated").await;
     env.insert(1000..1050, 0).await;
@@ -152,7 +152,7 @@ async fn a_change_that_the_logs_lack_is_neither_a_success_nor_unknown() {
 async fn a_partition_that_the_logs_lack_is_hidden_from_proxies_and_awaited_under_any_name() {
     let mut env = TestEnv::start().await;
     let alias = CreateAliasRequest { alias: "other".into(), collection_name: NAME.into(), ..Default::default() };
-    ask!(env, milvus.create_alias(alias.clone()));
+    call!(env, milvus.create_alias(alias.clone()));
     env.cluster.wait_for_broadcasts().await;
     env.set_wal_knobs(Knobs { mute: true, ..Knobs::default() }).await;
     let mut client = env.client();
@@ -160,7 +160,7 @@ async fn a_partition_that_the_logs_lack_is_hidden_from_proxies_and_awaited_under
         CreatePartitionRequest { collection_name: "other".into(), partition_name: "new".into(), ..Default::default() };
     let creating = tokio::spawn(async move { client.milvus.create_partition(partition).await });
     soon("it is committed", async || (!env.pending_broadcasts().await.is_empty()).then_some(())).await;
-    ask!(env, milvus.drop_alias(DropAliasRequest { alias: "other".into(), ..Default::default() }));
+    call!(env, milvus.drop_alias(DropAliasRequest { alias: "other".into(), ..Default::default() }));
     let shown = async |env: &mut TestEnv| {
         let request = ShowPartitionsRequest { collection_id: env.collection_id, ..Default::default() };
         env.client().rootcoord.show_partitions(request).await.unwrap().into_inner()
@@ -224,9 +224,9 @@ async fn a_second_copy_of_any_message_costs_no_row() {
     env.keys = before;
     env.load().await;
     env.write_around_duplicate(0, "a dropped partition").await;
-    ask!(env, milvus.add_collection_field(new_field("added")));
+    call!(env, milvus.add_collection_field(new_field("added")));
     env.write_around_duplicate(0, "a new field").await;
-    ask!(env, milvus.truncate_collection(truncate_request()));
+    call!(env, milvus.truncate_collection(truncate_request()));
     env.keys.clear();
     env.write_around_duplicate(0, "truncated").await;
     env.finish().await;

@@ -10,7 +10,7 @@ use roost::pb::schema::{DataType, FieldSchema};
 use roost::pb::sim::{Knobs, Power};
 
 use super::TIMEOUT;
-use super::leader::{HasStatus, ask};
+use super::leader::{HasStatus, call};
 use super::life::{NAME, TestEnv};
 use super::operator::SESSION_S;
 use crate::support::client::{ClientError, new_index, with_timeout};
@@ -81,7 +81,7 @@ impl TestEnv {
             schema: field.encode_to_vec(),
             ..Default::default()
         };
-        ask!(self, milvus.add_collection_field(request), allow_duplicate);
+        call!(self, milvus.add_collection_field(request), allow_duplicate);
     }
 }
 
@@ -94,7 +94,7 @@ async fn operators_and_clients_see_why_a_task_fails() {
     env.wait_for_output(&format!("index explain {NAME} vector"), &["must be sorted first", NO_FILE]).await;
     env.wait_for_output("event list --kind segment", &["retrying", NO_FILE]).await;
     let request = DescribeIndexRequest { collection_name: NAME.into(), ..Default::default() };
-    let index = ask!(env, milvus.describe_index(request)).index_descriptions.remove(0);
+    let index = call!(env, milvus.describe_index(request)).index_descriptions.remove(0);
     assert!(index.index_state_fail_reason.contains(NO_FILE), "{index:?}");
 
     env.hide_binlogs(false);
@@ -171,7 +171,7 @@ async fn existing_segments_follow_added_fields() {
 
     env.add_field(field("added", DataType::FloatVector), &[("dim", "8")]).await;
     let request = CreateIndexRequest { field_name: "added".into(), ..new_index(NAME) };
-    ask!(env, milvus.create_index(request));
+    call!(env, milvus.create_index(request));
     env.wait_for_output(&format!("index show {NAME} added"), &["finished"]).await;
 
     env.add_field(FieldSchema { is_clustering_key: true, ..field("key", DataType::Int64) }, &[]).await;
@@ -199,7 +199,7 @@ async fn existing_segments_follow_added_fields() {
 async fn a_compaction_does_not_wait_for_sorts_that_keep_failing() {
     let (mut env, _) = TestEnv::with_failing_sorts(Vec::new()).await;
     let request = ManualCompactionRequest { collection_id: env.collection_id, ..Default::default() };
-    let id = ask!(env, milvus.manual_compaction(request)).compaction_id;
+    let id = call!(env, milvus.manual_compaction(request)).compaction_id;
     eventually("the compaction ends", TIMEOUT, async || {
         (env.compaction_state(id).await == CompactionState::Completed).then_some(())
     })

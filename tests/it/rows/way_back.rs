@@ -10,7 +10,7 @@ use roost::pb::sim::{Knobs, Power};
 
 use super::TIMEOUT;
 use super::files::files_in;
-use super::leader::ask;
+use super::leader::call;
 use super::life::{NAME, TestEnv};
 use super::loaded::{create_index, drop_index, loaded_segments, recreate_with_scalars, wait_for_indexes};
 use super::operator::items;
@@ -22,7 +22,7 @@ use crate::support::eventually;
 /// Returns the id of the JSON field that `recreate_with_scalars` adds.
 async fn json_field(env: &mut TestEnv) -> i64 {
     let request = roost::pb::milvus::DescribeCollectionRequest { collection_name: NAME.into(), ..Default::default() };
-    let fields = ask!(env, milvus.describe_collection(request)).schema.unwrap().fields;
+    let fields = call!(env, milvus.describe_collection(request)).schema.unwrap().fields;
     fields.iter().find(|field| field.name == "notes").unwrap().field_id
 }
 
@@ -44,7 +44,7 @@ async fn automatic_json_index(env: &mut TestEnv, key: &str) -> String {
         is_auto_index: true,
         ..Default::default()
     };
-    ask!(env, datacoord.create_index(request));
+    call!(env, datacoord.create_index(request));
     let request = ListIndexesRequest { collection_id: env.collection_id };
     let all = with_timeout(env.leader.datacoord.list_indexes(request)).await.unwrap().index_infos;
     let params = all.into_iter().find(|info| info.index_name == key).unwrap().index_params;
@@ -97,7 +97,7 @@ async fn new_index_versions_and_kinds_wait_for_the_last_node() {
     assert_eq!(scalar_versions(&env, "BITMAP").await, [4].into());
     assert_eq!(used_features(&env).await, ["a newer index version"]);
 
-    ask!(env, milvus.create_index(sorted));
+    call!(env, milvus.create_index(sorted));
     assert_eq!(automatic_json_index(&mut env, "late").await, "HYBRID");
     wait_for_indexes(&env, &["IVF_FLAT", "BITMAP", "INVERTED", "STL_SORT", "HYBRID"]).await;
     assert_eq!(used_features(&env).await.len(), 2);

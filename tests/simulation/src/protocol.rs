@@ -9,8 +9,7 @@ use roost::cluster::call::Call;
 use roost::cluster::call_error::CallError;
 use roost::cluster::leader::tso::TsoAllocator;
 use roost::cluster::proposer::Proposer;
-use roost::cluster::raft_node;
-use roost::cluster::raft_node::RaftNode;
+use roost::cluster::raft_node::{RaftNode, RaftNodeError};
 use roost::pb::etcd::api::RangeRequest;
 use roost::state::{Command, DEFAULT_DATABASE_ID, RequestId, View, keyspace};
 use roost_raft::codec;
@@ -127,7 +126,7 @@ impl Handler {
     fn to_response(&self, reply: Result<Vec<u8>, CallError>) -> Response {
         match reply {
             Ok(reply) => Response::Reply(reply),
-            Err(CallError::Retry(raft_node::RaftNodeError::NotLeader)) => self.not_leader(),
+            Err(CallError::Retry(RaftNodeError::NotLeader)) => self.not_leader(),
             // Rejected before it reached the Raft log.
             Err(CallError::Rejected(_)) => Response::NotNow,
             Err(CallError::Retry(_) | CallError::Committed(_)) => Response::Unknown,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::cluster::call_error::CallError;
 use crate::cluster::proposer::Proposer;
-use crate::cluster::raft_node::{self, ChangeFeed, RaftNode};
+use crate::cluster::raft_node::{ChangeFeed, RaftNode, RaftNodeError};
 use crate::limits;
 use crate::state::{Command, Reply, View};
 
@@ -22,13 +22,9 @@ impl Leader {
     }
 
     /// Returns a handle for the current term, for an RPC that does a leader task's work. Fails unless this node leads.
-    pub fn current(proposer: &Arc<Proposer>) -> Result<Self, raft_node::RaftNodeError> {
+    pub fn current(proposer: &Arc<Proposer>) -> Result<Self, RaftNodeError> {
         let status = *proposer.raft().leadership().borrow();
-        if status.is_self {
-            Ok(Leader::new(proposer.clone(), status.term))
-        } else {
-            Err(raft_node::RaftNodeError::NotLeader)
-        }
+        if status.is_self { Ok(Leader::new(proposer.clone(), status.term)) } else { Err(RaftNodeError::NotLeader) }
     }
 
     pub fn term(&self) -> u64 {
@@ -82,8 +78,8 @@ impl Leader {
 
     /// Waits for clock verification. Replicated time never goes back, so an unverified clock must not stamp any entry.
     /// Only RPC handlers, and tasks that start right at the election, ever block here.
-    async fn ensure_clock_verified(&self) -> Result<(), raft_node::RaftNodeError> {
+    async fn ensure_clock_verified(&self) -> Result<(), RaftNodeError> {
         let result = tokio::time::timeout(limits::CLOCK_SETTLE_TIMEOUT, self.wait_clock_verified()).await;
-        result.map_err(|_| raft_node::RaftNodeError::NotLeader)
+        result.map_err(|_| RaftNodeError::NotLeader)
     }
 }

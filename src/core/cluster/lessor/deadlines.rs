@@ -48,13 +48,16 @@ pub(super) enum RenewStatus {
     Expired,
 }
 
+/// Id and generation.
+pub(super) type LeaseRef = (i64, u64);
+/// Id, generation and remaining time in seconds.
+pub(super) type LeaseCheckpoint = (i64, u64, i64);
+
 /// The leases that need a proposal now.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct DueLeases {
-    /// Id and generation.
-    pub expired: Vec<(i64, u64)>,
-    /// Id, generation and remaining time in seconds.
-    pub checkpoints: Vec<(i64, u64, i64)>,
+    pub expired: Vec<LeaseRef>,
+    pub checkpoints: Vec<LeaseCheckpoint>,
 }
 
 impl LeaseEntry {
@@ -187,12 +190,12 @@ impl LeaseDeadlines {
     }
 
     /// Returns one batch of checkpoints to clear. A remaining time of 0 clears a checkpoint.
-    pub fn outdated_checkpoints(&self) -> Vec<(i64, u64, i64)> {
+    pub fn outdated_checkpoints(&self) -> Vec<LeaseCheckpoint> {
         let ids = self.outdated.iter().take(CHECKPOINT_BATCH_MAX);
         ids.filter_map(|id| Some((*id, self.leases.get(id)?.generation, 0))).collect()
     }
 
-    pub fn mark_cleared(&mut self, checkpoints: &[(i64, u64, i64)]) {
+    pub fn mark_cleared(&mut self, checkpoints: &[LeaseCheckpoint]) {
         for (id, generation, _) in checkpoints {
             self.outdated.remove(id);
             if let Some(entry) = self.leases.get_mut(id).filter(|entry| entry.generation == *generation) {

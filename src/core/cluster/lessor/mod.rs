@@ -22,12 +22,12 @@ use tokio::sync::{Notify, watch};
 use crate::cluster::call_error::CallError;
 use crate::cluster::leader::clock::Clock;
 use crate::cluster::leader::{Leader, LeaderTask};
-use crate::cluster::raft_node::{self, ChangeFeed, RaftNode, StateChange};
+use crate::cluster::raft_node::{ChangeFeed, RaftNode, RaftNodeError, StateChange};
 use crate::limits;
 use crate::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, Lease};
 use crate::state::limits::{MAX_DELETED_KEY_BYTES, MAX_EXPIRED_KEYS};
 use crate::state::{Command, Event, Reply};
-use deadlines::{LeaseDeadlines, RenewStatus};
+use deadlines::{LeaseCheckpoint, LeaseDeadlines, LeaseRef, RenewStatus};
 
 /// Maximum interval between two checks of lease deadlines.
 const TICK: Duration = Duration::from_millis(250);
@@ -138,7 +138,7 @@ impl Lessor {
         if let Some(lease) = lease.as_ref().filter(|_| status == RenewStatus::AfterCheckpoint) {
             self.clear_needed.notify_one();
             while self.with_deadlines(term, |deadlines, _| deadlines.has_checkpoint(id, lease.generation))? {
-                cleared.changed().await.map_err(|_| raft_node::RaftNodeError::NotLeader)?;
+                cleared.changed().await.map_err(|_| RaftNodeError::NotLeader)?;
             }
         }
         self.raft.confirm_leader(term).await?;
@@ -162,19 +162,15 @@ impl Lessor {
     /// Returns the current term, and the lease from the leader's tables. Once the term's deadlines are loaded, the
     /// tables contain every acknowledged write.
     fn find_lease(&self, id: i64) -> Result<(u64, Option<Lease>), CallError> {
-        let term = self.state.lock().as_ref().ok_or(raft_node::RaftNodeError::NotLeader)?.term;
+        let term = self.state.lock().as_ref().ok_or(RaftNodeError::NotLeader)?.term;
         let view = self.raft.view()?;
         Ok((term, keyspace::lease(view.as_ref(), id)?))
     }
 
     /// Calls `f` with the deadlines and the current time. Fails if `term` has ended.
-    fn with_deadlines<T>(
-        &self,
-        term: u64,
-        f: impl FnOnce(&mut LeaseDeadlines, u64) -> T,
-    ) -> Result<T, raft_node::RaftNodeError> {
+    fn with_deadlines<T>(&self, term: u64, f: impl FnOnce(&mut LeaseDeadlines, u64) -> T) -> Result<T, RaftNodeError> {
         let mut state = self.state.lock();
-        let state = state.as_mut().filter(|state| state.term == term).ok_or(raft_node::RaftNodeError::NotLeader)?;
+        let state = state.as_mut().filter(|state| state.term == term).ok_or(RaftNodeError::NotLeader)?;
         let now_ms = state.now_ms(self.clock.as_ref());
         Ok(f(&mut state.deadlines, now_ms))
     }
@@ -185,7 +181,7 @@ impl Lessor {
         self.raft.read_barrier(Instant::now() + limits::CALL_TIMEOUT_DEFAULT).await?;
         let raft = self.raft.clone();
         let leases = tokio::task::spawn_blocking(move || all_leases(raft.view()?.as_ref())).await;
-        let leases = leases.map_err(|error| raft_node::RaftNodeError::Stopped(error.to_string()))??;
+        let leases = leases.map_err(|error| RaftNodeError::Stopped(error.to_string()))??;
         let mut state = self.state.lock();
         let loaded = state.get_or_insert_with(|| {
             let last_tick_ms = self.clock.monotonic_ms();
@@ -276,7 +272,7 @@ impl Lessor {
     }
 
     /// Proposes checkpoints, and returns whether they were applied. A lost one is retried or superseded by the next.
-    async fn checkpoint(&self, leader: &Leader, checkpoints: &[(i64, u64, i64)]) -> bool {
+    async fn checkpoint(&self, leader: &Leader, checkpoints: &[LeaseCheckpoint]) -> bool {
         let command = KeyspaceCommand::CheckpointLeases { leases: checkpoints.to_vec() };
         match leader.propose(Command::Keyspace(command)).await {
             Ok(Reply::Keyspace(KeyspaceReply::LeasesCheckpointed)) => true,
@@ -289,7 +285,7 @@ impl Lessor {
     }
 
     /// Expires leases in batches that are sized by their keys. Retries are safe, because commands carry generations.
-    async fn expire(&self, leader: &Leader, leases: &[(i64, u64)]) {
+    async fn expire(&self, leader: &Leader, leases: &[LeaseRef]) {
         let mut rest = leases;
         while !rest.is_empty() {
             let (batch, tail) = rest.split_at(self.batch_len(rest).await);
@@ -303,7 +299,7 @@ impl Lessor {
     }
 
     /// Returns how many leases from the start of the slice fit into one expiry command, at least 1.
-    async fn batch_len(&self, leases: &[(i64, u64)]) -> usize {
+    async fn batch_len(&self, leases: &[LeaseRef]) -> usize {
         let ids: Vec<i64> = leases.iter().map(|(id, _)| *id).collect();
         let raft = self.raft.clone();
         let count =
@@ -314,7 +310,7 @@ impl Lessor {
         }
     }
 
-    async fn expire_batch(&self, leader: &Leader, leases: &[(i64, u64)]) {
+    async fn expire_batch(&self, leader: &Leader, leases: &[LeaseRef]) {
         loop {
             let command = KeyspaceCommand::ExpireLeases { leases: leases.to_vec() };
             match leader.propose(Command::Keyspace(command)).await {

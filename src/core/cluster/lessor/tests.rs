@@ -148,7 +148,7 @@ async fn a_revoked_lease_is_not_renewed() {
 async fn only_the_leader_renews() {
     let tables = Arc::default();
     let (first, second) = (Fixture::new(1, &tables), Fixture::new(2, &tables));
-    let elsewhere = Err(CallError::Retry(raft_node::RaftNodeError::NotLeader));
+    let elsewhere = Err(CallError::Retry(RaftNodeError::NotLeader));
     assert_eq!(first.lessor.renew(7).await, elsewhere);
     first.lead(1).await;
     first.grant(7, 10).await;

@@ -31,12 +31,13 @@ pub use crate::cluster::lessor::{LeaseRenewal, LeaseTime};
 use crate::cluster::loads::WorkerLoads;
 use crate::cluster::peers::Peers;
 use crate::cluster::proposer::{Proposer, decode_reply};
-use crate::cluster::raft_node::{self, RaftNode};
+use crate::cluster::raft_node::{RaftNode, RaftNodeError};
 use crate::error::Rejection;
 use crate::limits;
 use crate::pb::relay::{KeepAlive, question};
 use crate::process::backoff::{Backoff, sleep_until_change};
 use crate::process::metrics::Metrics;
+use crate::state::codec::CodecError;
 use crate::state::{Command, Reply, codec};
 use crate::trace::{self, CallPhase};
 use leader_stream::LeaderStream;
@@ -141,7 +142,7 @@ impl Relay {
             match self.try_send(call, &mut send).await {
                 // The members of a new or partly upgraded cluster may not support the command yet.
                 Err(CallError::Rejected(error @ Rejection::NotSupported { .. })) => unsupported = Some(error),
-                Err(CallError::Retry(raft_node::RaftNodeError::Unknown(_))) => maybe_executed = true,
+                Err(CallError::Retry(RaftNodeError::Unknown(_))) => maybe_executed = true,
                 Err(CallError::Retry(_)) => {}
                 // This attempt was rejected without being proposed, but an earlier one may still take effect.
                 Err(CallError::Rejected(_)) if maybe_executed => {}
@@ -176,8 +177,7 @@ impl Relay {
                 RelayRequest::KeepAlive(inner) => with_deadline(call.deadline, self.handler.keep_alive(*inner)).await,
             }
         } else {
-            let stream =
-                status.leader.and_then(|leader| self.stream_to(leader)).ok_or(raft_node::RaftNodeError::NotLeader)?;
+            let stream = status.leader.and_then(|leader| self.stream_to(leader)).ok_or(RaftNodeError::NotLeader)?;
             let message = wire::build_request(call.deadline, self.to_proto(call, request)?);
             self.metrics.inc_forwarded();
             let _phase = trace::enter(CallPhase::Forwarding);
@@ -202,7 +202,7 @@ impl Relay {
         if let Some((bytes, _)) = encoded {
             return Ok(wire::encode_proposal(call, bytes.clone()));
         }
-        let too_large = |error: codec::CodecError| Rejection::ParameterTooLarge { detail: error.to_string() };
+        let too_large = |error: CodecError| Rejection::ParameterTooLarge { detail: error.to_string() };
         let bytes = Bytes::from(codec::encode(command).map_err(too_large)?);
         let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         let permit =
@@ -239,9 +239,9 @@ fn rate_limited(what: &str) -> CallError {
 fn deadline_error(request: &RelayRequest<'_>, maybe_executed: bool) -> CallError {
     let error = match request {
         RelayRequest::Propose(..) if maybe_executed => {
-            raft_node::RaftNodeError::Unknown("no answer in time; the request may or may not take effect".into())
+            RaftNodeError::Unknown("no answer in time; the request may or may not take effect".into())
         }
-        _ => raft_node::RaftNodeError::NoQuorum("no leader answered in time; nothing was done".into()),
+        _ => RaftNodeError::NoQuorum("no leader answered in time; nothing was done".into()),
     };
     CallError::Retry(error)
 }

@@ -17,7 +17,7 @@ use crate::cluster::loads::WorkerLoads;
 use crate::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use crate::cluster::peers::CLUSTER_KEY;
 use crate::cluster::proposer::Proposer;
-use crate::cluster::raft_node::{self, RaftNode};
+use crate::cluster::raft_node::{RaftNode, RaftNodeError};
 use crate::cluster::retry;
 use crate::limits;
 use crate::pb::relay::relay_server::Relay as RelayApi;
@@ -76,7 +76,7 @@ impl LeaderHandler {
             Some(question::Ask::TimeToLive(lease)) => with_deadline(deadline, self.time_to_live(lease)).await,
             Some(question::Ask::KeepAlive(request)) => with_deadline(deadline, self.keep_alive(request)).await,
             // The request comes from a newer version, which another leader may support.
-            None => Err(CallError::Retry(raft_node::RaftNodeError::NotLeader)),
+            None => Err(CallError::Retry(RaftNodeError::NotLeader)),
         };
         let commit_us = proposed_at.map_or(0, |at| u32::try_from(at.elapsed().as_micros()).unwrap_or(u32::MAX));
         Answer { id, is: Some(wire::encode_response(response)), commit_us }
@@ -88,7 +88,7 @@ pub(super) async fn with_deadline(
     deadline: Instant,
     response: impl Future<Output = Result<RelayResponse, CallError>>,
 ) -> Result<RelayResponse, CallError> {
-    let timed_out = |_| Err(CallError::Retry(raft_node::RaftNodeError::NoQuorum("no answer in time".into())));
+    let timed_out = |_| Err(CallError::Retry(RaftNodeError::NoQuorum("no answer in time".into())));
     tokio::time::timeout_at(deadline.into(), response).await.unwrap_or_else(timed_out)
 }
 
@@ -110,7 +110,7 @@ impl RelayApi for RelayService {
     async fn submit(&self, request: Request<Streaming<SubmitBatch>>) -> Result<Response<Self::SubmitStream>, Status> {
         let cluster_id = request.metadata().get(CLUSTER_KEY).map_or(&[][..], |value| value.as_bytes());
         if cluster_id != self.handler.raft.cluster_id().as_bytes() {
-            return Err(retry::to_status(&raft_node::RaftNodeError::NotLeader));
+            return Err(retry::to_status(&RaftNodeError::NotLeader));
         }
         let answers = Batcher::new();
         let messages = answers.messages().map(|answers| Ok(AnswerBatch { answers }));

@@ -224,8 +224,8 @@ async fn a_broken_stream_is_reopened_and_its_requests_are_resent() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_timeout_reports_whether_the_command_may_take_effect() {
     let nodes = cluster().await;
-    let not_done = |failure| matches!(failure, CallError::Retry(raft_node::RaftNodeError::NoQuorum(_)));
-    let unknown = |failure| matches!(failure, CallError::Retry(raft_node::RaftNodeError::Unknown(_)));
+    let not_done = |failure| matches!(failure, CallError::Retry(RaftNodeError::NoQuorum(_)));
+    let unknown = |failure| matches!(failure, CallError::Retry(RaftNodeError::Unknown(_)));
     nodes[0].raft.stall.store(true, Ordering::Relaxed);
     assert!(unknown(nodes[0].alloc(SHORT_TIMEOUT).await.unwrap_err()));
     assert!(unknown(nodes[1].alloc(SHORT_TIMEOUT).await.unwrap_err()), "it was sent");
@@ -277,13 +277,7 @@ async fn unknown_peers_are_rejected() {
     *nodes[1].raft.cluster.lock() = "another".into();
     let failure = nodes[1].alloc(SHORT_TIMEOUT).await.unwrap_err();
     // The caller cannot know the outcome of an attempt that the timeout interrupted.
-    assert!(
-        matches!(
-            failure,
-            CallError::Retry(raft_node::RaftNodeError::NoQuorum(_) | raft_node::RaftNodeError::Unknown(_))
-        ),
-        "{failure:?}"
-    );
+    assert!(matches!(failure, CallError::Retry(RaftNodeError::NoQuorum(_) | RaftNodeError::Unknown(_))), "{failure:?}");
     assert_eq!(nodes[0].applied_count().await, 0);
 
     let open = async |secret: Option<&str>, cluster: Option<&'static str>| {

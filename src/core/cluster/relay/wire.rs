@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::cluster::call::{Call, RequestId};
 use crate::cluster::call_error::CallError;
 use crate::cluster::lessor::LeaseTime;
-use crate::cluster::raft_node;
+use crate::cluster::raft_node::RaftNodeError;
 use crate::cluster::retry::AttemptOutcome;
 use crate::error::Rejection;
 use crate::limits;
@@ -62,14 +62,14 @@ pub(super) fn encode_response(response: Result<RelayResponse, CallError>) -> ans
             Err(error) => answer::Is::Again(relay::Again { maybe_executed: true, why: error.to_string() }),
         },
         CallError::Retry(error) => {
-            let maybe_executed = matches!(error, raft_node::RaftNodeError::Unknown(_));
+            let maybe_executed = matches!(error, RaftNodeError::Unknown(_));
             answer::Is::Again(relay::Again { maybe_executed, why: error.to_string() })
         }
     }
 }
 
 pub(super) fn decode_response(result: Result<answer::Is, AttemptOutcome>) -> Result<RelayResponse, CallError> {
-    let unknown = |reason: String| CallError::Retry(raft_node::RaftNodeError::Unknown(reason));
+    let unknown = |reason: String| CallError::Retry(RaftNodeError::Unknown(reason));
     match result {
         Ok(answer::Is::Reply(reply)) => Ok(RelayResponse::Reply(reply)),
         Ok(answer::Is::Lease(relay::LeaseTime { remaining_s, granted_s })) => {
@@ -81,9 +81,7 @@ pub(super) fn decode_response(result: Result<answer::Is, AttemptOutcome>) -> Res
             Err(error) => Err(unknown(error.to_string())),
         },
         Ok(answer::Is::Again(relay::Again { maybe_executed: true, why: reason })) => Err(unknown(reason)),
-        Ok(answer::Is::Again(_)) | Err(AttemptOutcome::NotExecuted) => {
-            Err(CallError::Retry(raft_node::RaftNodeError::NotLeader))
-        }
+        Ok(answer::Is::Again(_)) | Err(AttemptOutcome::NotExecuted) => Err(CallError::Retry(RaftNodeError::NotLeader)),
         Err(AttemptOutcome::Unknown) => Err(unknown("the stream to the leader broke".into())),
     }
 }

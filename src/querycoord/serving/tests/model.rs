@@ -16,7 +16,7 @@ use super::super::action::{Action, ActionKey};
 use super::super::node_data::{Distribution, LoadedParts, LoadedSegment, NodeDist, ShardView};
 use super::super::plan::{LoadPlan, PlanInput, QueryNodeView, TransferPins, build_plan};
 use super::super::replica_nodes::{ReplicaNodes, assign_nodes};
-use super::super::target::{QueryTarget, TargetChannel, TargetSegment as Wanted};
+use super::super::target::{QueryTarget, TargetChannel, TargetSegment};
 
 #[derive(Clone, Copy, Debug)]
 pub enum SimEvent {
@@ -212,7 +212,7 @@ impl World {
             let sealed = wal
                 .sealed
                 .iter()
-                .map(|(id, rows)| (*id, Wanted { partition: 1, rows: *rows, ..Wanted::default() }))
+                .map(|(id, rows)| (*id, TargetSegment { partition: 1, rows: *rows, ..TargetSegment::default() }))
                 .collect();
             let info = VchannelInfo { channel_name: name.clone(), ..Default::default() };
             (name.clone(), TargetChannel { info, sealed, retired: wal.retired.clone() })

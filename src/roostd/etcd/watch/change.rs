@@ -12,6 +12,11 @@ use roost_core::state::keyspace::KeysChanged;
 const EVENTS_FIELD: u32 = 11;
 /// Approximate size of an event without its keys and values.
 const EVENT_OVERHEAD: usize = 64;
+pub(super) const HEADER_FIELD: u32 = 1;
+// Field numbers in `Event`.
+const TYPE_FIELD: u32 = 1;
+const KV_FIELD: u32 = 2;
+const PREV_KV_FIELD: u32 = 3;
 
 /// The changes of one revision, shared by every stream that receives some of them.
 pub struct WatchChange {
@@ -76,15 +81,15 @@ fn event_size(event: &kv::Event) -> usize {
 /// event.
 fn encode(event: &kv::Event, prev: Option<&kv::KeyValue>) -> Bytes {
     let row = |field: u32, row: Option<&kv::KeyValue>| row.map_or(0, |row| encoding::message::encoded_len(field, row));
-    let type_len = if event.r#type == 0 { 0 } else { encoding::int32::encoded_len(1, &event.r#type) };
-    let length = type_len + row(2, event.kv.as_ref()) + row(3, prev);
+    let type_len = if event.r#type == 0 { 0 } else { encoding::int32::encoded_len(TYPE_FIELD, &event.r#type) };
+    let length = type_len + row(KV_FIELD, event.kv.as_ref()) + row(PREV_KV_FIELD, prev);
     let mut buffer = BytesMut::with_capacity(length + 2 * encoding::encoded_len_varint(length as u64));
     encoding::encode_key(EVENTS_FIELD, WireType::LengthDelimited, &mut buffer);
     encoding::encode_varint(length as u64, &mut buffer);
     if event.r#type != 0 {
-        encoding::int32::encode(1, &event.r#type, &mut buffer);
+        encoding::int32::encode(TYPE_FIELD, &event.r#type, &mut buffer);
     }
-    for (field, row) in [(2, event.kv.as_ref()), (3, prev)] {
+    for (field, row) in [(KV_FIELD, event.kv.as_ref()), (PREV_KV_FIELD, prev)] {
         if let Some(row) = row {
             encoding::message::encode(field, row, &mut buffer);
         }
@@ -94,7 +99,7 @@ fn encode(event: &kv::Event, prev: Option<&kv::KeyValue>) -> Bytes {
 
 /// Encodes a header as the field of a WatchResponse.
 pub fn encode_header(header: &impl Message, buffer: &mut BytesMut) {
-    encoding::message::encode(1, header, buffer);
+    encoding::message::encode(HEADER_FIELD, header, buffer);
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use roost_core::pb::etcd::kv::event::EventType;
 use roost_core::rpc::encoded::EncodedMessage;
 use roost_raft::mutation;
 
-use super::change::encode_header;
+use super::change::{HEADER_FIELD, encode_header};
 use super::queue::{EventMatches, WatchItem};
 use crate::etcd::HeaderBuilder;
 
@@ -18,6 +18,9 @@ use crate::etcd::HeaderBuilder;
 const WATCH_RESPONSE_BYTES: usize = 256 << 10;
 /// Fragment size for watchers that requested fragmentation: etcd's request size limit plus its overhead allowance.
 const WATCH_FRAGMENT_BYTES: usize = (1536 << 10) + (512 << 10);
+// Field numbers in `WatchResponse`.
+const WATCH_ID_FIELD: u32 = 2;
+const FRAGMENT_FIELD: u32 = 7;
 
 /// One watcher of a stream.
 pub struct Watcher {
@@ -63,10 +66,10 @@ impl EncodedMessage for WatchFrame {
             WatchFrame::Whole(bytes) => buffer.put(bytes),
             WatchFrame::Events { watch_id, fragment, body } => {
                 if watch_id != 0 {
-                    encoding::int64::encode(2, &watch_id, buffer);
+                    encoding::int64::encode(WATCH_ID_FIELD, &watch_id, buffer);
                 }
                 if fragment {
-                    encoding::bool::encode(7, &fragment, buffer);
+                    encoding::bool::encode(FRAGMENT_FIELD, &fragment, buffer);
                 }
                 buffer.put(body);
             }
@@ -77,8 +80,8 @@ impl EncodedMessage for WatchFrame {
         match self {
             WatchFrame::Whole(bytes) => bytes.len(),
             WatchFrame::Events { watch_id, fragment, body } => {
-                let id = if *watch_id == 0 { 0 } else { encoding::int64::encoded_len(2, watch_id) };
-                id + if *fragment { encoding::bool::encoded_len(7, fragment) } else { 0 } + body.len()
+                let id = if *watch_id == 0 { 0 } else { encoding::int64::encoded_len(WATCH_ID_FIELD, watch_id) };
+                id + if *fragment { encoding::bool::encoded_len(FRAGMENT_FIELD, fragment) } else { 0 } + body.len()
             }
         }
     }
@@ -191,7 +194,7 @@ fn flush(headers: &HeaderBuilder, parts: &mut Vec<Bytes>, revision: i64, fragmen
     }
     let count = fragments.len();
     for (index, (bytes, chunk)) in fragments.into_iter().enumerate() {
-        let mut buffer = BytesMut::with_capacity(bytes + encoding::message::encoded_len(1, &header));
+        let mut buffer = BytesMut::with_capacity(bytes + encoding::message::encoded_len(HEADER_FIELD, &header));
         encode_header(&header, &mut buffer);
         chunk.into_iter().for_each(|part| buffer.put(part));
         out.push((index + 1 < count, buffer.freeze()));

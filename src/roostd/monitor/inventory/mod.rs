@@ -21,7 +21,7 @@ use roost_core::cluster::call_error::{CallError, to_grpc};
 use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::cluster::raft_node::{self, ChangeFeed};
+use roost_core::cluster::raft_node::{ChangeFeed, RaftNodeError};
 use roost_core::pb::inventory::inventory_server::{self, InventoryServer};
 use roost_core::pb::inventory::{ListStorageRequest, ListStorageResponse};
 use roost_core::rpc::component::{Component, limited};
@@ -85,9 +85,9 @@ impl InventoryService {
     async fn list(&self, call: &Call, request: ListStorageRequest) -> Result<ListStorageResponse, CallError> {
         self.metastore.read_barrier(call).await?;
         let (sender, response) = oneshot::channel();
-        let queries = self.queries.lock().clone().ok_or(raft_node::RaftNodeError::NotLeader)?;
-        queries.send((request, sender)).await.map_err(|_| raft_node::RaftNodeError::NotLeader)?;
-        response.await.map_err(|_| raft_node::RaftNodeError::NotLeader)?
+        let queries = self.queries.lock().clone().ok_or(RaftNodeError::NotLeader)?;
+        queries.send((request, sender)).await.map_err(|_| RaftNodeError::NotLeader)?;
+        response.await.map_err(|_| RaftNodeError::NotLeader)?
     }
 
     async fn run_loop(&self, leader: &Leader) -> io::Result<()> {

@@ -6,20 +6,26 @@ use roost_core::process::series::Series;
 
 /// `USER_HZ`, the time unit of `/proc`, which is independent of the kernel's tick rate.
 const TICKS_PER_SECOND: f64 = 100.0;
+// Field numbers in /proc/self/stat.
+const UTIME: usize = 14;
+const STIME: usize = 15;
+const NUM_THREADS: usize = 20;
+const STARTTIME: usize = 22;
+const VSIZE: usize = 23;
 
 /// Omits the metrics that cannot be read.
 pub(super) fn series() -> Vec<Series> {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let seconds = |number| field(&stat, number).map(|ticks| ticks / TICKS_PER_SECOND);
-    let cpu = seconds(14).zip(seconds(15)).map(|(user, system)| user + system);
-    let started = number_after("/proc/stat", "btime").zip(seconds(22)).map(|(boot, since)| boot + since);
+    let cpu = seconds(UTIME).zip(seconds(STIME)).map(|(user, system)| user + system);
+    let started = number_after("/proc/stat", "btime").zip(seconds(STARTTIME)).map(|(boot, since)| boot + since);
     let open = fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64);
     let gauge = |name, help, value: Option<f64>| value.map(|value| Series::gauge(name, help, value));
     let all = [
         gauge("process_cpu_seconds", "User and system CPU time of this process", cpu).map(Series::counter),
         gauge("process_start_time_seconds", "Unix time at which this process started", started),
-        gauge("process_threads", "Threads of this process", field(&stat, 20)),
-        gauge("process_virtual_memory_bytes", "Virtual memory of this process", field(&stat, 23)),
+        gauge("process_threads", "Threads of this process", field(&stat, NUM_THREADS)),
+        gauge("process_virtual_memory_bytes", "Virtual memory of this process", field(&stat, VSIZE)),
         gauge("process_open_fds", "Open file descriptors", open),
         gauge("process_max_fds", "Limit of open file descriptors", number_after("/proc/self/limits", "Max open files")),
     ];

@@ -7,7 +7,7 @@ use roost_core::objects::sample;
 use roost_core::pb::store::TaskFailure;
 use roost_core::state::param_key::INDEX_TYPE;
 use roost_core::state::segment::collection_of;
-use roost_datacoord::{DataCoordFinding as Data, RejectedSave, StoreFault, task_name};
+use roost_datacoord::{DataCoordFinding, RejectedSave, StoreFault, task_name};
 
 use super::draft::{ProblemDraft, degraded, full_name, sentence, with_period};
 use super::serving::has_lost_channels;
@@ -32,33 +32,38 @@ fn brief_error(error: &str) -> String {
 }
 
 impl Diagnosis<'_> {
-    pub(super) fn data_problems(&self, finding: &Data, all: &[Finding]) -> Vec<ProblemDraft> {
+    pub(super) fn data_problems(&self, finding: &DataCoordFinding, all: &[Finding]) -> Vec<ProblemDraft> {
         let is_store_lost = |item: &Finding| {
-            matches!(item, Finding::Data(Data::Store(StoreFault::Unreachable(_) | StoreFault::AccessDenied(_))))
+            matches!(
+                item,
+                Finding::Data(DataCoordFinding::Store(StoreFault::Unreachable(_) | StoreFault::AccessDenied(_)))
+            )
         };
         let item = match finding {
-            Data::TasksFailing { failures, .. } => return self.failing_tasks(failures),
-            Data::IndexFailed { collection_id, index_id, reason, .. } => {
+            DataCoordFinding::TasksFailing { failures, .. } => return self.failing_tasks(failures),
+            DataCoordFinding::IndexFailed { collection_id, index_id, reason, .. } => {
                 self.failed_index(*collection_id, *index_id, reason)
             }
-            Data::WorkOverdue { .. } if all.iter().any(|item| matches!(item, Finding::NoDataNode)) => None,
-            Data::WorkOverdue { collection_id, description: task, age_ms, cause, .. } => {
+            DataCoordFinding::WorkOverdue { .. } if all.iter().any(|item| matches!(item, Finding::NoDataNode)) => None,
+            DataCoordFinding::WorkOverdue { collection_id, description: task, age_ms, cause, .. } => {
                 self.late_tasks(*collection_id, &format!("{task} is unfinished after {} s: {cause}", age_ms / 1000))
             }
-            Data::Store(fault) => Some(self.store_problem(fault)),
-            Data::FilesMissing(files) => Some(self.missing_files(files)),
-            Data::GcRunFailed { .. } if all.iter().any(is_store_lost) => None,
-            Data::GcRunFailed { run, error, ended_ms } => Some(gc_failed(*run, error, *ended_ms)),
-            Data::GcHeld { reason, blocker, is_reviewed } => Some(gc_held(reason, blocker.as_ref(), *is_reviewed)),
-            Data::CheckpointLag { .. } if has_lost_channels(all) => None,
-            Data::CheckpointLag { vchannel, checkpoint_ms, lag_ms } => {
+            DataCoordFinding::Store(fault) => Some(self.store_problem(fault)),
+            DataCoordFinding::FilesMissing(files) => Some(self.missing_files(files)),
+            DataCoordFinding::GcRunFailed { .. } if all.iter().any(is_store_lost) => None,
+            DataCoordFinding::GcRunFailed { run, error, ended_ms } => Some(gc_failed(*run, error, *ended_ms)),
+            DataCoordFinding::GcHeld { reason, blocker, is_reviewed } => {
+                Some(gc_held(reason, blocker.as_ref(), *is_reviewed))
+            }
+            DataCoordFinding::CheckpointLag { .. } if has_lost_channels(all) => None,
+            DataCoordFinding::CheckpointLag { vchannel, checkpoint_ms, lag_ms } => {
                 Some(self.checkpoint_lag(vchannel, *checkpoint_ms, *lag_ms))
             }
-            Data::SaveRejected(save) => self.rejected_save(save),
-            Data::StorageV3 { segment, .. } => Some(storage_v3(*segment)),
-            Data::ImportFailing { job, reason } => Some(failing_import(*job, reason)),
-            Data::UnrestrictedImportDirs(reason) => Some(open_import_dirs(reason)),
-            Data::ResourceSyncFailing { nodes, reason } => Some(missing_resources(*nodes, reason)),
+            DataCoordFinding::SaveRejected(save) => self.rejected_save(save),
+            DataCoordFinding::StorageV3 { segment, .. } => Some(storage_v3(*segment)),
+            DataCoordFinding::ImportFailing { job, reason } => Some(failing_import(*job, reason)),
+            DataCoordFinding::UnrestrictedImportDirs(reason) => Some(open_import_dirs(reason)),
+            DataCoordFinding::ResourceSyncFailing { nodes, reason } => Some(missing_resources(*nodes, reason)),
         };
         Vec::from_iter(item)
     }

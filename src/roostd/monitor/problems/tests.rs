@@ -11,7 +11,7 @@ use roost_core::pb::admin::{Alarm, ClusterStatusResponse, Disk, Member, MemberRe
 use roost_core::pb::serving::Load;
 use roost_core::pb::store::WorkerRole;
 use roost_core::state::testing::World;
-use roost_datacoord::{DataCoordFinding as Data, StoreFault};
+use roost_datacoord::{DataCoordFinding, StoreFault};
 
 use super::*;
 use crate::monitor::finding::{CollectionFault, WorkerFault};
@@ -116,9 +116,9 @@ fn a_dead_query_node_without_effect_is_its_own_problem() {
 
 #[test]
 fn a_refused_key_explains_a_failed_run() {
-    let run = Finding::Data(Data::GcRunFailed { run: 1, error: "403".into(), ended_ms: 5 });
+    let run = Finding::Data(DataCoordFinding::GcRunFailed { run: 1, error: "403".into(), ended_ms: 5 });
     let error = "GET ... 403: <Error><Code>InvalidAccessKeyId</Code>\n<Message>No such\nkey</Message></Error>";
-    let findings = [Finding::Data(Data::Store(StoreFault::AccessDenied(error.into()))), run];
+    let findings = [Finding::Data(DataCoordFinding::Store(StoreFault::AccessDenied(error.into()))), run];
     let found = leader_problems(&findings, &[], &WorkerTracker::default());
     assert_eq!(kinds(&found), [OBJECT_STORE]);
     assert!(found[0].cause.ends_with("answers: InvalidAccessKeyId: No such key."), "{}", found[0].cause);
@@ -142,7 +142,7 @@ fn the_worst_comes_first_and_then_the_cause() {
 fn the_manual_explains_every_kind() {
     let rows = EXPLAINED.map(|[kind, meaning, remedy]| format!("| `{kind}` |{meaning} |{remedy} |\n"));
     let table = format!("\n| Kind | Meaning | What to do |\n| --- | --- | --- |\n{}", rows.concat());
-    page::assert_generated("docs/reference/problems.md", |text| page::with_end(text, &table));
+    page::assert_generated("docs/reference/problems.md", |text| page::replace_generated_tail(text, &table));
 }
 
 #[test]

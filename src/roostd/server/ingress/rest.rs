@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use http::{Method as Verb, Request, Response, StatusCode, header};
+use http::{Method, Request, Response, StatusCode, header};
 use roost_core::access::{AccessGuard, Credential};
 use roost_core::cluster::call::Call;
 use roost_core::error::Rejection;
@@ -58,7 +58,7 @@ pub(super) async fn serve(
     let mut call = Call { request: None, principal: String::new(), source: source.unwrap_or_default(), deadline };
     if let Some(guard) = guard {
         let Some(credential) = Credential::from_rest_headers(request.headers()) else {
-            if request.method() == Verb::OPTIONS || Credential::is_api_key(request.headers()) {
+            if request.method() == Method::OPTIONS || Credential::is_api_key(request.headers()) {
                 return serve_unverified(ingress, plane, request).await;
             }
             ingress.user_denials.record("", addr, request.uri().path(), NOT_AUTHENTICATED.1);
@@ -93,7 +93,8 @@ async fn serve_unverified(ingress: &Ingress, plane: &DataPlane, request: Request
 }
 
 fn is_repeatable(request: &Request<Body>) -> bool {
-    request.method() == Verb::GET || READ_ACTIONS.contains(&request.uri().path().rsplit('/').next().unwrap_or_default())
+    request.method() == Method::GET
+        || READ_ACTIONS.contains(&request.uri().path().rsplit('/').next().unwrap_or_default())
 }
 
 /// Writes are audited under the principal of `call`.
@@ -112,7 +113,7 @@ async fn forward(plane: &DataPlane, request: Request<Body>, require_auth: bool, 
             }
         };
     let (path, prefix) = (parts.uri.path(), buffered.bytes.clone());
-    let audited = call.filter(|_| parts.method == Verb::POST && audit::is_rest_audited(path));
+    let audited = call.filter(|_| parts.method == Method::POST && audit::is_rest_audited(path));
     let pending = audited.and_then(|call| audit::begin_rest(&call.principal, &call.source, path, &prefix));
     let forwarded =
         ForwardedRequest { protocol: ProxyProtocol::Rest, parts: &parts, prefix, tail, repeatable, require_auth };

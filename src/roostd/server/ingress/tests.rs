@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use prost::Message;
 use roost_core::access::{AccessGuard, PasswordHasher};
 use roost_core::cluster::call_error::{CallError, to_response};
-use roost_core::cluster::raft_node::{Proposal, RaftNode};
-use roost_core::cluster::{raft_node, retry};
+use roost_core::cluster::raft_node::{Proposal, RaftNode, RaftNodeError};
+use roost_core::cluster::retry;
 use roost_core::config::Config;
 use roost_core::error::Rejection;
 use roost_core::pb::common;
@@ -118,9 +118,9 @@ async fn create(script: Vec<Result<(), CallError>>) -> (common::Status, usize) {
 
 #[tokio::test]
 async fn a_refusal_does_not_hide_that_an_earlier_attempt_may_take_effect() {
-    let full = || Err(CallError::from(raft_node::RaftNodeError::DiskFull("disks are full".into())));
-    let lost = || Err(CallError::from(raft_node::RaftNodeError::Unknown("lost".into())));
-    let not_done = || Err(CallError::from(raft_node::RaftNodeError::NotLeader));
+    let full = || Err(CallError::from(RaftNodeError::DiskFull("disks are full".into())));
+    let lost = || Err(CallError::from(RaftNodeError::Unknown("lost".into())));
+    let not_done = || Err(CallError::from(RaftNodeError::NotLeader));
     let decided = || Err(CallError::Committed(Rejection::DatabaseLimit { limit: 3 }));
     let code = |rejection: Rejection| rejection.code();
     let unknown = code(Rejection::OutcomeUnknown { detail: String::new() });
@@ -132,7 +132,7 @@ async fn a_refusal_does_not_hide_that_an_earlier_attempt_may_take_effect() {
     assert_eq!(status.code, disk_full, "nothing that came before it was done");
     for error in [
         full(),
-        Err(CallError::from(raft_node::RaftNodeError::Busy)),
+        Err(CallError::from(RaftNodeError::Busy)),
         Err(roost_core::cluster::leader::tso::TsoError::Stalled.into()),
     ] {
         let (status, attempts) = create(vec![lost(), error.clone()]).await;
@@ -191,7 +191,7 @@ async fn a_grpc_error_does_not_hide_an_unknown_outcome() {
     let attempts = Arc::new(AtomicUsize::new(0));
     let inner = tower::service_fn(move |_: Request<Body>| {
         let error = match attempts.fetch_add(1, Ordering::Relaxed) {
-            0 => retry::to_status(&raft_node::RaftNodeError::Unknown("lost".into())),
+            0 => retry::to_status(&RaftNodeError::Unknown("lost".into())),
             _ => tonic::Status::unauthenticated("another secret"),
         };
         std::future::ready(Ok(error.into_http()))
@@ -290,7 +290,7 @@ async fn a_call_that_has_waited_is_authorized_again() {
             attempts.fetch_add(1, Ordering::SeqCst);
             let drop_eve = AccessCommand::DropUser(DropUser { name: name.clone() });
             _ = proposer.propose_internal(1, Command::Access(drop_eve)).await;
-            Ok::<_, Infallible>(status_reply(Err(raft_node::RaftNodeError::NotLeader.into())))
+            Ok::<_, Infallible>(status_reply(Err(RaftNodeError::NotLeader.into())))
         }
     });
     let login = BASE64_STANDARD.encode("eve:secret");

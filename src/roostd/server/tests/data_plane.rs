@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicBool;
 
 use ::http::HeaderMap;
 use axum::Router;
-use axum::extract::Request as Asked;
+use axum::extract::Request as HttpRequest;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -28,7 +28,7 @@ fn framed(message: &impl Message) -> Vec<u8> {
     body
 }
 
-async fn handle(received: RequestLog, request: Asked) -> ::http::Response<axum::body::Body> {
+async fn handle(received: RequestLog, request: HttpRequest) -> ::http::Response<axum::body::Body> {
     let (parts, body) = request.into_parts();
     let bytes = axum::body::to_bytes(body, usize::MAX).await.unwrap();
     let path = parts.uri.path().to_owned();
@@ -64,7 +64,7 @@ fn serve(listener: TcpListener) -> (RequestLog, ProxyRuntime) {
 fn serve_until(listener: TcpListener, hangs: Arc<AtomicBool>) -> (RequestLog, ProxyRuntime) {
     let received = RequestLog::default();
     let seen = received.clone();
-    let router = Router::new().fallback(move |request: Asked| {
+    let router = Router::new().fallback(move |request: HttpRequest| {
         let (seen, hangs) = (seen.clone(), hangs.clone());
         async move {
             if hangs.load(Ordering::Relaxed) {
@@ -289,7 +289,7 @@ async fn rejected_inserts_do_not_reach_a_proxy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_rest_api_reaches_a_proxy_that_checks_users() {
     let (listener, address) = listen().await;
-    let router = Router::new().fallback(async |request: Asked| {
+    let router = Router::new().fallback(async |request: HttpRequest| {
         if request.headers().contains_key("authorization") {
             return handle(RequestLog::default(), request).await;
         }

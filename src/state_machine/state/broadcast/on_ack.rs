@@ -21,12 +21,14 @@ const WAL_POSITIONS_SINCE: u32 = 9;
 pub const PARTITION_ANNOUNCED_SINCE: u32 = 11;
 /// The first apply version in which every duplicate AlterCollection message advances the collection's timestamp.
 const DUPLICATE_ACKS_SINCE: u32 = 11;
+/// A vchannel and its encoded `AckedCheckpoint`.
+type ChannelAck = (String, Vec<u8>);
 
 /// Records new acks. Each is a vchannel with its encoded `streaming.AckedCheckpoint`.
 pub(super) fn record(
     ctx: &mut CommandContext<'_, '_>,
     task: &store::BroadcastTask,
-    acks: &[(String, Vec<u8>)],
+    acks: &[ChannelAck],
 ) -> Result<(), ApplyError> {
     if ctx.apply_version < WAL_POSITIONS_SINCE || !task.own || acks.is_empty() {
         return Ok(());
@@ -61,7 +63,7 @@ pub(super) fn record(
 pub(super) fn record_duplicates(
     ctx: &mut CommandContext<'_, '_>,
     task: &store::BroadcastTask,
-    acks: &[(String, Vec<u8>)],
+    acks: &[ChannelAck],
 ) -> Result<(), ApplyError> {
     if ctx.apply_version < DUPLICATE_ACKS_SINCE || !task.own || task.kind() != MessageType::AlterCollection {
         return Ok(());
@@ -70,11 +72,7 @@ pub(super) fn record_duplicates(
 }
 
 /// Whether these duplicate acks of a schema change would advance the collection's timestamp.
-pub fn is_newer_duplicate(
-    view: &View<'_>,
-    task: &store::BroadcastTask,
-    acks: &[(String, Vec<u8>)],
-) -> io::Result<bool> {
+pub fn is_newer_duplicate(view: &View<'_>, task: &store::BroadcastTask, acks: &[ChannelAck]) -> io::Result<bool> {
     if !task.own || task.kind() != MessageType::AlterCollection || view.apply_version()? < DUPLICATE_ACKS_SINCE {
         return Ok(false);
     }
@@ -85,7 +83,7 @@ pub fn is_newer_duplicate(
 fn update_collection(
     ctx: &mut CommandContext<'_, '_>,
     task: &store::BroadcastTask,
-    acks: &[(String, Vec<u8>)],
+    acks: &[ChannelAck],
 ) -> Result<(), ApplyError> {
     let created = i32::from(CollectionState::Created);
     let Some(mut row) = COLLECTIONS.get(ctx.txn, &task.subject_id)?.filter(|row| row.state == created) else {
@@ -115,7 +113,7 @@ fn complete_import(ctx: &mut CommandContext<'_, '_>, task: &store::BroadcastTask
 }
 
 /// Decodes the checkpoints. Skips any that were too large to store or that the node left empty.
-fn decode_acks(acks: &[(String, Vec<u8>)]) -> impl Iterator<Item = (&str, AckedCheckpoint)> {
+fn decode_acks(acks: &[ChannelAck]) -> impl Iterator<Item = (&str, AckedCheckpoint)> {
     acks.iter().filter_map(|(vchannel, checkpoint)| {
         let checkpoint = AckedCheckpoint::decode(checkpoint.as_slice()).ok()?;
         (checkpoint.time_tick > 0).then_some((vchannel.as_str(), checkpoint))

@@ -11,6 +11,8 @@ use crate::state::operator;
 use crate::state::tables::*;
 use crate::state::wording;
 
+const REVISION_KEY_BYTES: usize = 16;
+
 pub(super) fn check(checker: &mut Checker<'_>) {
     checker.count(&ID_COUNTER);
     checker.count(&TSO_BOUND);
@@ -89,7 +91,7 @@ fn check_keys(checker: &mut Checker<'_>) {
             row.require(row.read.get(Space::STATE, owner_key)?.is_some(), "it is the wording of a missing row");
             return Ok(());
         }
-        let revision = key.last_chunk::<16>().map_or(&[][..], |revision| revision);
+        let revision = key.last_chunk::<REVISION_KEY_BYTES>().map_or(&[][..], |revision| revision);
         // The sweeper deletes a superseded version's revision before the version itself.
         let is_valid = row.read.get(Space::REVISIONS, revision)?.is_some() || keyspace::is_superseded(row.read, key)?;
         row.require(is_valid, "its revision is missing in the history");

@@ -180,7 +180,7 @@ pub(super) fn reveal(ctx: &mut CommandContext<'_, '_>, id: i64) -> Result<(), Ap
     row.set_state(SegmentState::Flushed);
     segment::write(ctx.txn, &row)?;
     for index in TaskView::new(ctx.txn).indexes(id)? {
-        if task::counts_for_indexes(&row) && INDEXES.get(ctx.txn, &(index.collection_id, index.index_id))?.is_some() {
+        if task::is_indexable(&row) && INDEXES.get(ctx.txn, &(index.collection_id, index.index_id))?.is_some() {
             // Delete the row first, or `put_index` would subtract it from a progress that never counted it.
             SEGMENT_INDEXES.delete(ctx.txn, &(id, index.index_id));
             task::put_index(ctx.txn, &index)?;

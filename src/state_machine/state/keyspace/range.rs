@@ -16,6 +16,7 @@ use crate::pb::etcd::kv::KeyValue;
 
 /// Number of rows beyond the limit that are held before the surplus is discarded.
 const SORT_SLACK: usize = 256;
+pub(super) const KV_FRAMING_BYTES: usize = 8;
 
 pub(super) fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..ResponseHeader::default() })
@@ -177,5 +178,5 @@ impl Collector<'_> {
 
 /// Returns the size of a row in the response, with its tag and length.
 fn wire_size(kv: &KeyValue) -> usize {
-    kv.encoded_len() + 8
+    kv.encoded_len() + KV_FRAMING_BYTES
 }

@@ -12,7 +12,7 @@ use super::command::KeysChanged;
 use super::error::KeyspaceError;
 use super::lease;
 use super::query::{MvccError, Revisions};
-use super::range::header;
+use super::range::{KV_FRAMING_BYTES, header};
 use super::rows::{self, KeySpan, Revision, TOMBSTONE, key_space, key_value, version_key, walk};
 use crate::pb::etcd::api::{DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse};
 use crate::pb::etcd::kv;
@@ -20,6 +20,8 @@ use crate::pb::store;
 use crate::state::limits::{MAX_CHANGED_KEYS, MAX_DELETED_KEY_BYTES, MAX_EVENT_BYTES};
 use crate::state::tables::KEY_SPACE;
 use crate::state::{Event, settings, worker};
+
+const PREV_KV_OVERHEAD_BYTES: usize = 64;
 
 /// The changes of one main revision. Reads at earlier revisions do not see them. [`Writer::finish`] makes the revision
 /// current.
@@ -103,7 +105,7 @@ impl<'w, 't> Writer<'w, 't> {
         }
         let previous = match &old {
             Some(old) if prev_kv => {
-                budget.charge_bytes(key.len() + old.value.len() + 64)?;
+                budget.charge_bytes(key.len() + old.value.len() + PREV_KV_OVERHEAD_BYTES)?;
                 Some(key_value(key.clone(), old.clone()))
             }
             _ => None,
@@ -171,7 +173,7 @@ impl<'w, 't> Writer<'w, 't> {
             }
             let kv = load()?;
             if with_values {
-                budget.charge_bytes(kv.encoded_len() + 8)?;
+                budget.charge_bytes(kv.encoded_len() + KV_FRAMING_BYTES)?;
             }
             event_bytes += 2 * key.len() + kv.value.len();
             let keep = with_values || event_bytes <= MAX_EVENT_BYTES;

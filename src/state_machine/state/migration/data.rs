@@ -91,7 +91,7 @@ fn put_segment(
     let row = segment::save_files(ctx, row, &files)?;
     let mut indexed = 0;
     for index in &record.indexes {
-        if task::counts_for_indexes(&row) && collection.indexes.contains(&index.index_id) {
+        if task::is_indexable(&row) && collection.indexes.contains(&index.index_id) {
             task::put_index(ctx.txn, index)?;
             indexed += 1;
         } else {

@@ -27,6 +27,7 @@ const CREATED_SINCE: u32 = 9;
 /// The first apply version in which a group that is emptied hands all its nodes to its successor.
 const SUCCESSORS_SINCE: u32 = 10;
 const PAGE_SIZE: usize = 1024;
+const MAX_LABEL_BYTES: usize = MAX_REPLICAS * 64;
 
 /// A resource group's configuration, as supplied by the user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,7 +135,7 @@ impl GroupConfig {
         }
         let label_bytes = self.node_labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
         if self.transfer_from.len() + self.transfer_to.len() > 2 * scaled(MAX_RESOURCE_GROUPS)
-            || label_bytes > MAX_REPLICAS * 64
+            || label_bytes > MAX_LABEL_BYTES
         {
             return reject("the configuration is too long".to_owned());
         }

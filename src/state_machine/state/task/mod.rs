@@ -46,7 +46,7 @@ pub use outcome::{BuiltIndex, CompactedSegment, SortedSegment, TaskOutput, Writt
 pub use queue::{RANK_ASSIGNED, RANK_URGENT, is_compaction, kind_rank};
 pub(super) use revive::{end_tasks, revive_indexes};
 pub use rules::TaskRules;
-pub(super) use totals::{is_indexable as counts_for_indexes, on_segment_written, put as put_index};
+pub(super) use totals::{is_indexable, on_segment_written, put as put_index};
 pub(super) use trigger::enqueue_next;
 pub use trigger::{STATISTICS_BATCH_SIZE, missing_statistics};
 pub use view::TaskView;

@@ -8,7 +8,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
 use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::raft_node::{self, RaftNode};
+use roost_core::cluster::raft_node::{RaftNode, RaftNodeError};
 use roost_core::cluster::relay::Relay;
 use roost_core::nodes::streaming::StreamingNodeClients;
 use roost_core::pb::streaming::PChannelInfo;
@@ -145,7 +145,7 @@ async fn channels_are_located_and_marked_as_lost_under_their_term() {
 }
 
 fn is_not_leader(failure: &CallError) -> bool {
-    matches!(failure, CallError::Retry(raft_node::RaftNodeError::NotLeader))
+    matches!(failure, CallError::Retry(RaftNodeError::NotLeader))
 }
 
 #[tokio::test]

@@ -13,9 +13,9 @@ use prost::Message as _;
 use roost_core::nodes::streaming_error::streaming_status;
 use roost_core::pb::common::MessageId;
 use roost_core::pb::messages::{BroadcastHeader, Message};
-use roost_core::pb::streaming::produce_message_response::Response as Outcome;
+use roost_core::pb::streaming::produce_message_response::Response as AppendResponse;
 use roost_core::pb::streaming::produce_request::Request as RequestKind;
-use roost_core::pb::streaming::produce_response::Response as Answer;
+use roost_core::pb::streaming::produce_response::Response as ResponseKind;
 use roost_core::pb::streaming::streaming_node_handler_service_server::{
     StreamingNodeHandlerService, StreamingNodeHandlerServiceServer,
 };
@@ -131,7 +131,7 @@ impl StreamingNodeHandlerService for Handler {
         let (wals, faults, mut request) = (self.wals.clone(), self.faults.clone(), request.into_inner());
         tokio::spawn(async move {
             let created = CreateProducerResponse { producer_server_id: 1, ..Default::default() };
-            let _ = send.send(Ok(ProduceResponse { response: Some(Answer::Create(created)) })).await;
+            let _ = send.send(Ok(ProduceResponse { response: Some(ResponseKind::Create(created)) })).await;
             let mut ids = BTreeSet::new();
             while let Ok(Some(ProduceRequest { request: Some(RequestKind::Produce(produce)) })) =
                 request.message().await
@@ -141,18 +141,18 @@ impl StreamingNodeHandlerService for Handler {
                     continue;
                 }
                 let outcome = match wals.append(&name, term, produce.message.unwrap()) {
-                    Ok(place) => Outcome::Result(ProduceMessageResponseResult {
+                    Ok(place) => AppendResponse::Result(ProduceMessageResponseResult {
                         id: Some(MessageId { id: place.to_string(), wal_name: 1 }),
                         timetick: place as u64,
                         ..Default::default()
                     }),
-                    Err(error) => Outcome::Error(error),
+                    Err(error) => AppendResponse::Error(error),
                 };
                 if faults.hangs.load(Ordering::Relaxed) {
                     continue;
                 }
                 let response = ProduceMessageResponse { request_id: produce.request_id, response: Some(outcome) };
-                let _ = send.send(Ok(ProduceResponse { response: Some(Answer::Produce(response)) })).await;
+                let _ = send.send(Ok(ProduceResponse { response: Some(ResponseKind::Produce(response)) })).await;
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))

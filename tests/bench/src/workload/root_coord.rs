@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use prost::Message;
-use roost_core::pb::common::{MsgBase, MsgType, Status as Answer};
+use roost_core::pb::common::{MsgBase, MsgType, Status as MilvusStatus};
 use roost_core::pb::milvus::{
     CreateCollectionRequest, DescribeCollectionRequest, HasCollectionRequest, ShowCollectionsRequest,
 };
@@ -153,7 +153,7 @@ fn with_cluster<T>(message: T) -> Request<T> {
     request
 }
 
-fn check(status: Option<Answer>) -> Result<(), Status> {
+fn check(status: Option<MilvusStatus>) -> Result<(), Status> {
     check_status(&status.unwrap_or_default())
 }
 

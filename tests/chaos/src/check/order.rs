@@ -24,7 +24,7 @@ impl Allocation {
 /// Checks that no number was assigned twice.
 pub fn check_unique(checker: Checker, allocs: &[Allocation]) -> Vec<Violation> {
     let mut by_first: Vec<&Allocation> = allocs.iter().collect();
-    by_first.sort_by_key(|allocs| allocs.first);
+    by_first.sort_by_key(|alloc| alloc.first);
     let overlap = by_first.windows(2).find_map(|pair| match pair {
         [prev, next] if prev.end() > next.first => Some(format!("assigned twice: {prev:?} and {next:?}")),
         _ => None,
@@ -37,20 +37,20 @@ pub fn check_unique(checker: Checker, allocs: &[Allocation]) -> Vec<Violation> {
 pub fn check_ascending(checker: Checker, allocs: &[Allocation]) -> Vec<Violation> {
     let mut by_called: Vec<&Allocation> = allocs.iter().collect();
     let mut by_returned = by_called.clone();
-    by_called.sort_by_key(|allocs| allocs.called);
-    by_returned.sort_by_key(|allocs| allocs.returned);
+    by_called.sort_by_key(|alloc| alloc.called);
+    by_returned.sort_by_key(|alloc| alloc.returned);
     let mut returned = by_returned.into_iter().peekable();
     let mut greatest: Option<&Allocation> = None;
-    for allocs in by_called {
-        while let Some(earlier) = returned.next_if(|earlier| earlier.returned < allocs.called) {
+    for alloc in by_called {
+        while let Some(earlier) = returned.next_if(|earlier| earlier.returned < alloc.called) {
             if greatest.is_none_or(|greatest| greatest.end() < earlier.end()) {
                 greatest = Some(earlier);
             }
         }
         if let Some(earlier) = greatest
-            && earlier.end() > allocs.first
+            && earlier.end() > alloc.first
         {
-            return vec![checker.violation(format!("not ascending: {allocs:?} after {earlier:?}"))];
+            return vec![checker.violation(format!("not ascending: {alloc:?} after {earlier:?}"))];
         }
     }
     Vec::new()

@@ -148,7 +148,7 @@ impl<'c> Search<'c> {
     /// Returns the rows for each query, best first. Each key appears once.
     pub fn run(&self, fields: &FieldStore, rows: &[Row]) -> Result<Vec<Vec<Hit>>, Status> {
         let row_refs: Vec<_> = rows.iter().map(|row| fields.find(row.id)).collect();
-        let a = |query: &Vec<f32>| -> Result<Vec<Hit>, Status> {
+        let search_one = |query: &Vec<f32>| -> Result<Vec<Hit>, Status> {
             let mut hits = Vec::new();
             for (row, row_ref) in rows.iter().zip(&row_refs) {
                 let column =
@@ -163,7 +163,7 @@ impl<'c> Search<'c> {
             hits.retain(|(row, _)| keys.insert(row.key));
             Ok(hits)
         };
-        self.queries.iter().map(a).collect()
+        self.queries.iter().map(search_one).collect()
     }
 }
 

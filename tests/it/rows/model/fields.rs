@@ -11,7 +11,7 @@ use roost::pb::milvus::{
 use roost::pb::schema::{DataType, FieldSchema};
 
 use super::super::TIMEOUT;
-use super::super::leader::ask;
+use super::super::leader::call;
 use super::super::life::NAME;
 use super::{MANY_ROWS, Model, SHORT_STEPS};
 use crate::support::eventually;
@@ -25,7 +25,7 @@ impl Model {
         let extra_params = vec![KeyValuePair { key: "index_type".into(), value: "INVERTED".into() }];
         let (collection_name, field_name) = (NAME.to_owned(), FIELD.to_owned());
         let request = CreateIndexRequest { collection_name, field_name, extra_params, ..Default::default() };
-        ask!(self.env, milvus.create_index(request));
+        call!(self.env, milvus.create_index(request));
         let keys = self.new_keys(MANY_ROWS, self.default_partition);
         self.env.insert(keys, self.default_partition).await;
         self.flush().await;
@@ -51,7 +51,7 @@ impl Model {
         let info = FieldInfo { field_schema: Some(field.encode_to_vec()), ..Default::default() };
         self.alter_schema(Op::AddRequest(AddRequest { field_infos: vec![info], ..Default::default() })).await;
         let request = DescribeCollectionRequest { collection_name: NAME.into(), ..Default::default() };
-        let schema = ask!(self.env, milvus.describe_collection(request)).schema.unwrap();
+        let schema = call!(self.env, milvus.describe_collection(request)).schema.unwrap();
         schema.fields.iter().find(|field| field.name == FIELD).unwrap().field_id
     }
 
@@ -63,11 +63,11 @@ impl Model {
     async fn alter_schema(&mut self, op: Op) {
         let action = Some(Action { op: Some(op) });
         let request = AlterCollectionSchemaRequest { collection_name: NAME.into(), action, ..Default::default() };
-        ask!(self.env, milvus.alter_collection_schema(request));
+        call!(self.env, milvus.alter_collection_schema(request));
     }
 
     async fn indexes(&mut self) -> Vec<IndexDescription> {
         let request = DescribeIndexRequest { collection_name: NAME.into(), ..Default::default() };
-        ask!(self.env, milvus.describe_index(request)).index_descriptions
+        call!(self.env, milvus.describe_index(request)).index_descriptions
     }
 }

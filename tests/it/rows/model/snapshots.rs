@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{Model, Step};
 use crate::rows::TIMEOUT;
-use crate::rows::leader::ask;
+use crate::rows::leader::call;
 use crate::rows::life::NAME;
 use crate::support::eventually;
 
@@ -29,13 +29,13 @@ impl Model {
 
         let id = self.restore().await;
         let request = LoadCollectionRequest { collection_name: RESTORED.into(), ..Default::default() };
-        ask!(self.env, milvus.load_collection(request));
+        call!(self.env, milvus.load_collection(request));
         let found = eventually("the copy is loaded", TIMEOUT, async || self.env.sim.keys(id).await.ok()).await;
         assert_eq!(found.len(), keys.len(), "seed {}: the number of restored rows", self.seed);
         assert!(BTreeSet::from_iter(found) == keys, "seed {}: other rows were restored", self.seed);
 
         let request = DropCollectionRequest { collection_name: RESTORED.into(), ..Default::default() };
-        ask!(self.env, milvus.drop_collection(request));
+        call!(self.env, milvus.drop_collection(request));
         eventually("the snapshot is dropped", TIMEOUT, async || {
             self.snapshot_ctl(&["drop", NAME, SNAPSHOT]).await;
             self.snapshot_ctl(&["list"]).await?["snapshots"].as_array()?.is_empty().then_some(())

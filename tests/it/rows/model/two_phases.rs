@@ -8,7 +8,7 @@ use roost::pb::data::AbortImportRequest;
 
 use super::{MANY_ROWS, Model, SHORT_STEPS, Step};
 use crate::rows::TIMEOUT;
-use crate::rows::leader::ask;
+use crate::rows::leader::call;
 use crate::support::eventually;
 
 const VERSION: &str = "3.0.0";
@@ -18,7 +18,7 @@ impl Model {
     pub(super) async fn import_in_two_phases(&mut self) {
         self.upgrade_nodes().await;
         let (aborted, _) = self.prepare_import(100).await;
-        ask!(self.env, datacoord.abort_import(AbortImportRequest { base: None, job_id: aborted }));
+        call!(self.env, datacoord.abort_import(AbortImportRequest { base: None, job_id: aborted }));
         assert_eq!(self.wait_for_import(aborted, &[]).await.0, "failed");
         self.env.unknown.clear();
 
@@ -32,7 +32,7 @@ impl Model {
         self.env.unknown.extend(keys.clone());
         assert_eq!(self.wait_for_import(id, &[]).await.0, "uncommitted");
 
-        ask!(self.env, operator.commit_import_job(CommitImportJobRequest { id }));
+        call!(self.env, operator.commit_import_job(CommitImportJobRequest { id }));
         self.delete(vec![keys.start + 2]).await;
         eventually("the committed rows are found", TIMEOUT, async || {
             self.env.check_rows("after a commit").await.is_superset(&self.env.unknown).then_some(())

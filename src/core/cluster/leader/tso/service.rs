@@ -9,7 +9,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::oracle::{TsoAllocator, TsoError};
 use crate::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use crate::cluster::{raft_node, retry};
+use crate::cluster::raft_node::RaftNodeError;
+use crate::cluster::retry;
 use crate::limits;
 use crate::pb::tso::timestamp_server::Timestamp;
 use crate::pb::tso::{AllocateRequest, AllocateResponse, ClockRequest, ClockResponse};
@@ -67,7 +68,7 @@ impl TimestampService {
 
 /// Returns the status that ends the stream. The client then opens a new stream, which goes to the new leader.
 fn not_leader() -> Status {
-    retry::to_status(&raft_node::RaftNodeError::NotLeader)
+    retry::to_status(&RaftNodeError::NotLeader)
 }
 
 impl TimestampService {

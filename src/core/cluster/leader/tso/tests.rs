@@ -16,7 +16,7 @@ use crate::cluster::leader::clock::GuardedClock;
 use crate::cluster::leader::clock::fake::FakeClock;
 use crate::cluster::leader::{self, LeaderTask};
 use crate::cluster::proposer::Proposer;
-use crate::cluster::raft_node::{self, RaftNode};
+use crate::cluster::raft_node::{RaftNode, RaftNodeError};
 use crate::limits;
 use crate::state::{AllocId, Command, Reply, RequestId};
 use crate::testing::SoloRaftNode;
@@ -313,7 +313,7 @@ async fn nothing_is_stamped_before_the_clock_is_verified_for_the_term() {
     // No other voter has returned its time yet.
     *wrong.clocks.0.lock() = Some(Vec::new());
     wrong.raft.lead(2);
-    assert_eq!(wrong.allocate_id(1, 1).await, Err(CallError::Retry(raft_node::RaftNodeError::NotLeader)));
+    assert_eq!(wrong.allocate_id(1, 1).await, Err(CallError::Retry(RaftNodeError::NotLeader)));
     assert_eq!(wrong.replicated_ms(), START_MS);
     *wrong.clocks.0.lock() = Some(vec![START_MS, START_MS + 5]);
     while wrong.allocate_id(1, 1).await.is_err() {}
@@ -322,13 +322,13 @@ async fn nothing_is_stamped_before_the_clock_is_verified_for_the_term() {
     *wrong.clocks.0.lock() = Some(Vec::new());
     wrong.clock.set_wall(START_MS + 2 * YEAR_MS);
     wrong.raft.lead(3);
-    assert_eq!(wrong.allocate_id(2, 1).await, Err(CallError::Retry(raft_node::RaftNodeError::NotLeader)));
+    assert_eq!(wrong.allocate_id(2, 1).await, Err(CallError::Retry(RaftNodeError::NotLeader)));
 }
 
 #[tokio::test]
 async fn a_write_on_a_new_leader_waits_for_its_clock_and_no_longer() {
     let node = node(SoloRaftNode::new(), START_MS);
-    assert_eq!(node.allocate_id(1, 1).await, Err(CallError::Retry(raft_node::RaftNodeError::NotLeader)));
+    assert_eq!(node.allocate_id(1, 1).await, Err(CallError::Retry(RaftNodeError::NotLeader)));
     node.raft.lead(1);
     let started = Instant::now();
     node.allocate_id(1, 1).await.unwrap();

@@ -13,6 +13,12 @@ const UNSCANNED_BYTES_MAX: u64 = 512;
 const UNREADABLE_FACTOR: usize = 256;
 /// The decoder's own limit.
 const DEPTH_MAX: usize = 100;
+const VARINT_BYTES_MAX: u32 = 10;
+// Protobuf wire types.
+const VARINT: u64 = 0;
+const FIXED64: u64 = 1;
+const LENGTH_DELIMITED: u64 = 2;
+const FIXED32: u64 = 5;
 
 /// What the scanner expects next.
 #[derive(Clone, Copy, Debug)]
@@ -110,7 +116,7 @@ impl FootprintScan {
             }
         }
         let is_mid_field = matches!(self.state, ScanState::Varint | ScanState::Length(_)) || self.value_bytes > 0;
-        if is_mid_field && (self.value_bytes >= 10 || self.offset >= self.innermost_end()) {
+        if is_mid_field && (self.value_bytes >= VARINT_BYTES_MAX || self.offset >= self.innermost_end()) {
             self.mark_unreadable();
         }
     }
@@ -135,13 +141,13 @@ impl FootprintScan {
     fn begin_field(&mut self, tag: u64) {
         let field = self.stack.last().and_then(|(message, _)| self.layouts.field(*message, tag >> 3));
         match tag & 7 {
-            0 => {
+            VARINT => {
                 self.add(usize::from(matches!(field, Some(FieldLayout::Varints))), NUMBER_BYTES);
                 self.state = ScanState::Varint;
             }
-            1 => self.begin_content(None, 8),
-            2 => self.state = ScanState::Length(field),
-            5 => self.begin_content(None, 4),
+            FIXED64 => self.begin_content(None, 8),
+            LENGTH_DELIMITED => self.state = ScanState::Length(field),
+            FIXED32 => self.begin_content(None, 4),
             _ => self.mark_unreadable(),
         }
     }

@@ -32,15 +32,17 @@ const ROLE: &str = "role";
 const BINDING: &str = "binding";
 const GRANT: &str = "grant";
 const GROUP: &str = "group";
+const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
 
 /// Hashes the names into a negative subject id (FNV-1a). Hashes may collide, so callers compare a message's header
 /// before they cancel it.
 fn subject(kind: &str, names: &[&str]) -> i64 {
-    let mut hash = 0xcbf2_9ce4_8422_2325_u64;
+    let mut hash = FNV_OFFSET_BASIS;
     for name in [kind].iter().chain(names) {
         // Names never contain the byte 0xff.
         for byte in name.bytes().chain([0xff]) {
-            hash = (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
+            hash = (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
         }
     }
     !i64::try_from(hash >> 1).unwrap_or(i64::MAX)

@@ -83,7 +83,7 @@ impl Fixture {
             files: vec!["HNSW".into()],
             ..store::SegmentIndex::default()
         };
-        let indexes = Vec::from_iter((row.sorted && task::counts_for_indexes(&row)).then_some(built));
+        let indexes = Vec::from_iter((row.sorted && task::is_indexable(&row)).then_some(built));
         let files = flushed(row.id, &self.books, ROWS).1;
         self.edit(|txn| segment::insert(txn, &row, &files, &indexes).unwrap());
     }

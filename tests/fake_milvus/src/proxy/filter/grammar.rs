@@ -19,7 +19,7 @@ const KEYWORDS: [&str; 8] = ["and", "or", "not", "in", "like", "exists", "true",
 impl Filter {
     /// `templates` holds the values of the `{name}` placeholders. The error gives the position of the syntax error.
     pub fn parse(text: &str, templates: &BTreeMap<String, TemplateValue>) -> Result<Self, String> {
-        filters::whole(text, &constants(templates)).map_err(|error| {
+        filters::expression(text, &constants(templates)).map_err(|error| {
             let (before, _) = text.split_at_checked(error.location.offset).unwrap_or_default();
             let position = before.chars().count();
             let quoted: String =
@@ -31,66 +31,66 @@ impl Filter {
 
 peg::parser! {
     grammar filters(templates: &BTreeMap<&str, Value>) for str {
-        pub rule whole() -> Filter
-            = _ filter:any(0) _ { filter }
+        pub rule expression() -> Filter
+            = _ filter:or_expr(0) _ { filter }
             / _ { Filter::All(Vec::new()) }
 
-        rule any(depth: usize) -> Filter
-            = parts:all(depth) ++ (_ ("||" / word("or")) _) { joined(parts, Filter::Any) }
+        rule or_expr(depth: usize) -> Filter
+            = parts:and_expr(depth) ++ (_ ("||" / keyword("or")) _) { combine(parts, Filter::Any) }
 
-        rule all(depth: usize) -> Filter
-            = parts:(tight(depth) / comparison()) ++ (_ ("&&" / word("and")) _) { joined(parts, Filter::All) }
+        rule and_expr(depth: usize) -> Filter
+            = parts:(unary(depth) / comparison()) ++ (_ ("&&" / keyword("and")) _) { combine(parts, Filter::All) }
 
         // The operands of `not`. In Milvus it binds tighter than a comparison, so `not a == 1` is an error.
-        rule tight(depth: usize) -> Filter
-            = "(" _ shallow(depth) inner:any(depth + 1) _ ")" { inner }
-            / not() _ shallow(depth) inner:tight(depth + 1) { negated(true, inner) }
-            / not() _ shallow(depth) comparison() {? Err("parentheses around the comparison after `not`") }
+        rule unary(depth: usize) -> Filter
+            = "(" _ check_depth(depth) inner:or_expr(depth + 1) _ ")" { inner }
+            / not() _ check_depth(depth) inner:unary(depth + 1) { negate_if(true, inner) }
+            / not() _ check_depth(depth) comparison() {? Err("parentheses around the comparison after `not`") }
             / contains()
-            / path:path() _ word("like") _ pattern:constant() {?
+            / path:path() _ keyword("like") _ pattern:constant() {?
                 let parts = pattern.as_str().and_then(|pattern| patterns::parts(pattern).ok()).ok_or("a pattern")?;
                 Ok(Filter::Test(path, ValueCheck::Like(parts)))
             }
-            / path:path() _ word("is") _ no:(word("not") _)? word("null") {
-                negated(no.is_some(), Filter::Test(path, ValueCheck::Null))
+            / path:path() _ keyword("is") _ negation:(keyword("not") _)? keyword("null") {
+                negate_if(negation.is_some(), Filter::Test(path, ValueCheck::Null))
             }
 
-        rule shallow(depth: usize) = {? if depth < DEPTH_MAX { Ok(()) } else { Err("less nesting") } }
+        rule check_depth(depth: usize) = {? if depth < DEPTH_MAX { Ok(()) } else { Err("less nesting") } }
 
-        rule not() = "!" / word("not")
+        rule not() = "!" / keyword("not")
 
         rule comparison() -> Filter
-            = low:constant() _ first:below() _ path:path() _ second:below() _ high:constant() {
-                Filter::All(vec![compared(path.clone(), mirrored(first), low), compared(path, second, high)])
+            = low:constant() _ first:less() _ path:path() _ second:less() _ high:constant() {
+                Filter::All(vec![compare(path.clone(), flip(first), low), compare(path, second, high)])
             }
-            / high:constant() _ first:above() _ path:path() _ second:above() _ low:constant() {
-                Filter::All(vec![compared(path.clone(), mirrored(first), high), compared(path, second, low)])
+            / high:constant() _ first:greater() _ path:path() _ second:greater() _ low:constant() {
+                Filter::All(vec![compare(path.clone(), flip(first), high), compare(path, second, low)])
             }
-            / constant:constant() _ sign:sign() _ path:operand() { compared(path, mirrored(sign), constant) }
-            / path:operand() _ sign:sign() _ constant:constant() { compared(path, sign, constant) }
-            / path:path() _ no:(not() _)? word("in") _ list:list() {
-                negated(no.is_some(), Filter::Test(path, ValueCheck::one_of(list)))
+            / constant:constant() _ operator:operator() _ path:operand() { compare(path, flip(operator), constant) }
+            / path:operand() _ operator:operator() _ constant:constant() { compare(path, operator, constant) }
+            / path:path() _ negation:(not() _)? keyword("in") _ list:list() {
+                negate_if(negation.is_some(), Filter::Test(path, ValueCheck::one_of(list)))
             }
 
-        rule sign() -> &'static [Ordering] = "==" { &[Equal] } / "!=" { &[Less, Greater] } / below() / above()
-        rule below() -> &'static [Ordering] = "<=" { &[Less, Equal] } / "<" { &[Less] }
-        rule above() -> &'static [Ordering] = ">=" { &[Equal, Greater] } / ">" { &[Greater] }
+        rule operator() -> &'static [Ordering] = "==" { &[Equal] } / "!=" { &[Less, Greater] } / less() / greater()
+        rule less() -> &'static [Ordering] = "<=" { &[Less, Equal] } / "<" { &[Less] }
+        rule greater() -> &'static [Ordering] = ">=" { &[Equal, Greater] } / ">" { &[Greater] }
 
         rule contains() -> Filter
-            = (word("array_contains") / word("json_contains")) path:argument() one:constant() _ ")" {
-                Filter::Test(path, ValueCheck::ContainsAll(vec![one]))
+            = (keyword("array_contains") / keyword("json_contains")) path:argument() item:constant() _ ")" {
+                Filter::Test(path, ValueCheck::ContainsAll(vec![item]))
             }
-            / (word("array_contains_all") / word("json_contains_all")) path:argument() list:list() _ ")" {
+            / (keyword("array_contains_all") / keyword("json_contains_all")) path:argument() list:list() _ ")" {
                 Filter::Test(path, ValueCheck::ContainsAll(list))
             }
-            / (word("array_contains_any") / word("json_contains_any")) path:argument() list:list() _ ")" {
+            / (keyword("array_contains_any") / keyword("json_contains_any")) path:argument() list:list() _ ")" {
                 Filter::Test(path, ValueCheck::ContainsAny(list))
             }
 
         rule argument() -> FieldPath = _ "(" _ path:path() _ "," _ { path }
 
         rule operand() -> FieldPath
-            = word("array_length") _ "(" _ path:path() _ ")" { FieldPath { is_length: true, ..path } }
+            = keyword("array_length") _ "(" _ path:path() _ ")" { FieldPath { is_length: true, ..path } }
             / path()
 
         rule path() -> FieldPath
@@ -103,11 +103,11 @@ peg::parser! {
             / expected!("a field")
 
         rule list() -> Vec<Value>
-            = "[" _ list:(one:constant() _ ("," _ / &"]") { one })* "]" { list }
+            = "[" _ list:(item:constant() _ ("," _ / &"]") { item })* "]" { list }
             / value:template() {? value.as_array().cloned().ok_or("a template with a list") }
 
         rule constant() -> Value
-            = quiet! { word("true") { true.into() } / word("false") { false.into() } / number() }
+            = quiet! { keyword("true") { true.into() } / keyword("false") { false.into() } / number() }
             / text:text() { text.into() }
             / value:template() {? if value.is_array() { Err("a template with one value") } else { Ok(value) } }
             / expected!("a constant")
@@ -127,13 +127,13 @@ peg::parser! {
         rule digits() = ['0'..='9']+
 
         rule text() -> String
-            = quote:quiet! { ['"' | '\''] } letters:quiet! { letter(quote)* } closing(quote) {
-                letters.into_iter().collect()
+            = quote:quiet! { ['"' | '\''] } characters:quiet! { character(quote)* } closing(quote) {
+                characters.into_iter().collect()
             }
 
         rule closing(quote: char) = quiet! { [c if c == quote] } / expected!("a closing quote")
 
-        rule letter(quote: char) -> char
+        rule character(quote: char) -> char
             = [c if c != quote && !matches!(c, '\\' | '\n' | '\r')]
             / "\\" c:['\\' | '"' | '\''] { c }
             / "\\n" { '\n' } / "\\r" { '\r' } / "\\t" { '\t' }
@@ -144,9 +144,9 @@ peg::parser! {
                 u32::from_str_radix(hex, 16).ok().and_then(char::from_u32).ok_or("")
             }
 
-        rule word(wanted: &'static str)
-            = quiet! { name:name() {? if name.eq_ignore_ascii_case(wanted) { Ok(()) } else { Err("") } } }
-            / expected!(wanted)
+        rule keyword(text: &'static str)
+            = quiet! { name:name() {? if name.eq_ignore_ascii_case(text) { Ok(()) } else { Err("") } } }
+            / expected!(text)
 
         rule name() -> &'input str
             = quiet! { $(['a'..='z' | 'A'..='Z' | '_'] ['a'..='z' | 'A'..='Z' | '_' | '0'..='9']*) }
@@ -157,9 +157,9 @@ peg::parser! {
 
 peg::parser! {
     grammar patterns() for str {
-        pub rule parts() -> Vec<Vec<Option<char>>> = (letter()*) ++ "%"
+        pub rule parts() -> Vec<Vec<Option<char>>> = (character()*) ++ "%"
 
-        rule letter() -> Option<char> = "\\" c:[_] { Some(c) } / "_" { None } / c:[^ '%'] { Some(c) }
+        rule character() -> Option<char> = "\\" c:[_] { Some(c) } / "_" { None } / c:[^ '%'] { Some(c) }
     }
 }
 
@@ -167,15 +167,15 @@ fn is_keyword(name: &str) -> bool {
     KEYWORDS.iter().any(|keyword| keyword.eq_ignore_ascii_case(name))
 }
 
-fn joined(parts: Vec<Filter>, join: fn(Vec<Filter>) -> Filter) -> Filter {
+fn combine(parts: Vec<Filter>, join: fn(Vec<Filter>) -> Filter) -> Filter {
     <[Filter; 1]>::try_from(parts).map_or_else(join, |[only]| only)
 }
 
-fn negated(negate: bool, filter: Filter) -> Filter {
+fn negate_if(negate: bool, filter: Filter) -> Filter {
     if negate { Filter::Not(Box::new(filter)) } else { filter }
 }
 
-fn compared(path: FieldPath, orderings: &'static [Ordering], constant: Value) -> Filter {
+fn compare(path: FieldPath, orderings: &'static [Ordering], constant: Value) -> Filter {
     match orderings {
         // Equality becomes an `in` list, so that a delete can take its key from the filter.
         [Equal] => Filter::Test(path, ValueCheck::In(vec![constant])),
@@ -184,7 +184,7 @@ fn compared(path: FieldPath, orderings: &'static [Ordering], constant: Value) ->
 }
 
 /// Returns the equivalent operator for swapped operands.
-fn mirrored(orderings: &'static [Ordering]) -> &'static [Ordering] {
+fn flip(orderings: &'static [Ordering]) -> &'static [Ordering] {
     match orderings {
         [Less] => &[Greater],
         [Less, Equal] => &[Equal, Greater],
