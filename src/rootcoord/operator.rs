@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::lookup::require_collection;
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_core::cluster::method_table::ApiKind;
 use roost_core::error::Rejection;
 use roost_core::pb::catalog::{
     AlterCollectionRequest, CreateCollectionRequest, DropCollectionRequest, InspectCollectionRequest,
@@ -12,7 +12,7 @@ use roost_core::pb::catalog::{
 };
 use roost_core::pb::store::CollectionState;
 use roost_core::pb::{common, milvus};
-use roost_core::rpc::handler::{CallContext, handlers};
+use roost_core::rpc::handler::{CallContext, service};
 use roost_core::schema;
 use roost_querycoord::collection_percent;
 
@@ -100,26 +100,17 @@ impl CatalogService {
     }
 }
 
-impl CatalogService {
-    pub const METHODS: MethodTable = MethodTable {
-        service: "roost.catalog.v1.Catalog",
-        api: ApiKind::Internal,
-        methods: &[
-            MethodSpec::write("CreateCollection"),
-            MethodSpec::write("AlterCollection"),
-            MethodSpec::write("DropCollection"),
-            MethodSpec::local("InspectCollection").unaudited().viewer(),
-        ],
-    };
-}
+service! {
+    impl catalog_server::Catalog for CatalogService;
+    name = "roost.catalog.v1.Catalog";
+    api = ApiKind::Internal;
 
-#[tonic::async_trait]
-impl catalog_server::Catalog for CatalogService {
-    handlers! {
-        create_collection(CreateCollectionRequest) -> common::Status = |this, request| this.create(request);
-        alter_collection(AlterCollectionRequest) -> common::Status = |this, request| this.alter(request);
-        drop_collection(DropCollectionRequest) -> common::Status = |this, request| this.drop(request);
-        inspect_collection(InspectCollectionRequest) -> InspectCollectionResponse =
-            |this, request| this.inspect(request);
-    }
+    create_collection(CreateCollectionRequest) -> common::Status:
+        write("CreateCollection") => |this, request| this.create(request);
+    alter_collection(AlterCollectionRequest) -> common::Status:
+        write("AlterCollection") => |this, request| this.alter(request);
+    drop_collection(DropCollectionRequest) -> common::Status:
+        write("DropCollection") => |this, request| this.drop(request);
+    inspect_collection(InspectCollectionRequest) -> InspectCollectionResponse:
+        local("InspectCollection").unaudited().viewer() => |this, request| this.inspect(request);
 }

@@ -10,7 +10,7 @@ use roost_core::admin::system_info::SystemInfo;
 use roost_core::admin::webui::MetricsQuery;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::tso::TsoAllocator;
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_core::cluster::method_table::ApiKind;
 use roost_core::pb::internal::{
     BackupEzkRequest, BackupEzkResponse, ChannelTimeTickMsg, CredentialInfo, GetQuotaMetricsRequest,
     GetQuotaMetricsResponse, GetStatisticsChannelRequest, GetTimeTickChannelRequest, ListPolicyRequest,
@@ -46,11 +46,10 @@ use roost_core::pb::rootcoord::{
 };
 use roost_core::pb::{common, store};
 use roost_core::proxies::{ProxyRegistry, QuotaReporter};
-use roost_core::rpc::handler::{CallContext, handlers};
+use roost_core::rpc::handler::{CallContext, service};
 use roost_core::schema::RequestOrigin;
 use roost_datacoord::DataCoord;
 use roost_querycoord::QueryCoord;
-use tonic::{Request, Response, Status};
 
 use super::{Catalog, DroppedCollectionGc, EncodedListing, ListingSource, LookupScope, MetadataCache, allocate_after};
 use crate::visibility::Reader;
@@ -172,226 +171,174 @@ impl ListingSource for RootCoordService {
     }
 }
 
-impl RootCoordService {
-    pub const METHODS: MethodTable = MethodTable {
-        service: "milvus.proto.rootcoord.RootCoord",
-        api: ApiKind::Internal,
-        methods: &[
-            MethodSpec::local("GetComponentStates").unaudited(),
-            MethodSpec::write("CreateCollection"),
-            MethodSpec::write("DropCollection"),
-            MethodSpec::local("HasCollection").unaudited(),
-            MethodSpec::local("DescribeCollection").unaudited(),
-            MethodSpec::local("DescribeCollectionInternal").unaudited(),
-            MethodSpec::local("ShowCollections").unaudited().listing().viewer(),
-            MethodSpec::local("ShowCollectionIDs").unaudited().listing(),
-            MethodSpec::write("AlterCollection"),
-            MethodSpec::write("AlterCollectionField"),
-            MethodSpec::write("AddCollectionField"),
-            MethodSpec::write("AddCollectionStructField"),
-            MethodSpec::write("AlterCollectionSchema"),
-            MethodSpec::write("AddCollectionFunction"),
-            MethodSpec::write("AlterCollectionFunction"),
-            MethodSpec::write("DropCollectionFunction"),
-            MethodSpec::write("TruncateCollection"),
-            MethodSpec::write("RenameCollection"),
-            MethodSpec::write("CreatePartition"),
-            MethodSpec::write("CreatePartitionV2"),
-            MethodSpec::write("DropPartition"),
-            MethodSpec::local("HasPartition").unaudited(),
-            // Not marked as a listing: it waits for the WALs and must not hold a listing permit meanwhile.
-            MethodSpec::local("ShowPartitions").unaudited().viewer(),
-            MethodSpec::local("ShowPartitionsInternal").unaudited().listing(),
-            MethodSpec::write("AddFileResource"),
-            MethodSpec::write("RemoveFileResource"),
-            MethodSpec::local("ListFileResources").unaudited(),
-            MethodSpec::write("CreateAlias"),
-            MethodSpec::write("DropAlias"),
-            MethodSpec::write("AlterAlias"),
-            MethodSpec::local("DescribeAlias").unaudited().viewer(),
-            MethodSpec::local("ListAliases").unaudited().listing().viewer(),
-            MethodSpec::write("CreateDatabase"),
-            MethodSpec::write("DropDatabase"),
-            MethodSpec::local("ListDatabases").unaudited().listing().viewer(),
-            MethodSpec::local("DescribeDatabase").unaudited().viewer(),
-            MethodSpec::write("AlterDatabase"),
-            MethodSpec::leader("AllocTimestamp").unaudited(),
-            MethodSpec::write("AllocID").unaudited(),
-            MethodSpec::local("CheckHealth").unaudited(),
-            MethodSpec::local("ShowConfigurations").unaudited(),
-            MethodSpec::local("GetMetrics").unaudited(),
-            MethodSpec::local("GetTimeTickChannel").unaudited(),
-            MethodSpec::local("GetStatisticsChannel").unaudited(),
-            MethodSpec::local("UpdateChannelTimeTick").unaudited(),
-            // Only the leader has the list of proxies.
-            MethodSpec::leader("InvalidateCollectionMetaCache").unaudited(),
-            MethodSpec::local("GetPChannelInfo").unaudited().listing(),
-            MethodSpec::local("ShowSegments").unaudited(),
-            MethodSpec::local("BackupEzk"),
-            MethodSpec::write("CreateCredential"),
-            MethodSpec::write("UpdateCredential"),
-            MethodSpec::write("DeleteCredential"),
-            MethodSpec::local("ListCredUsers").unaudited().listing(),
-            // The reply contains the hash of a password.
-            MethodSpec::local("GetCredential"),
-            MethodSpec::write("CreateRole"),
-            MethodSpec::write("AlterRole"),
-            MethodSpec::write("DropRole"),
-            MethodSpec::write("OperateUserRole"),
-            MethodSpec::local("SelectRole").unaudited().listing().viewer(),
-            MethodSpec::local("SelectUser").unaudited().listing().viewer(),
-            MethodSpec::write("OperatePrivilege"),
-            MethodSpec::local("SelectGrant").unaudited().listing(),
-            MethodSpec::local("ListPolicy").unaudited().listing(),
-            MethodSpec::local("BackupRBAC").listing(),
-            MethodSpec::write("RestoreRBAC"),
-            MethodSpec::write("CreatePrivilegeGroup"),
-            MethodSpec::write("DropPrivilegeGroup"),
-            MethodSpec::local("ListPrivilegeGroups").unaudited(),
-            MethodSpec::write("OperatePrivilegeGroup"),
-            MethodSpec::leader("GetQuotaMetrics").unaudited().listing().viewer(),
-        ],
-    };
-}
+service! {
+    impl RootCoord for RootCoordService;
+    name = "milvus.proto.rootcoord.RootCoord";
+    api = ApiKind::Internal;
 
-#[tonic::async_trait]
-impl RootCoord for RootCoordService {
-    async fn get_component_states(
-        &self,
-        _request: Request<GetComponentStatesRequest>,
-    ) -> Result<Response<ComponentStates>, Status> {
-        Ok(Response::new(self.health.component_states("rootcoord")))
-    }
+    check_health(CheckHealthRequest) -> CheckHealthResponse:
+        local("CheckHealth").unaudited() => raw |this, request| this.health.check(request).await;
+    get_component_states(GetComponentStatesRequest) -> ComponentStates:
+        local("GetComponentStates").unaudited() => raw |this, _| this.health.component_states("rootcoord");
+    show_configurations(ShowConfigurationsRequest) -> ShowConfigurationsResponse:
+        local("ShowConfigurations").unaudited() => |this, request| this.operations.show_configurations(request);
+    get_metrics(GetMetricsRequest) -> GetMetricsResponse:
+        local("GetMetrics").unaudited() => |this, request| this.metrics(request);
+    get_time_tick_channel(GetTimeTickChannelRequest) -> StringResponse:
+        local("GetTimeTickChannel").unaudited() => |this, _| this.operations.time_tick_channel();
+    get_statistics_channel(GetStatisticsChannelRequest) -> StringResponse:
+        local("GetStatisticsChannel").unaudited() => |this, _| this.operations.statistics_channel();
+    update_channel_time_tick(ChannelTimeTickMsg) -> common::Status:
+        local("UpdateChannelTimeTick").unaudited() => |this, request| this.operations.time_tick(request);
+    // Only the leader has the list of proxies.
+    invalidate_collection_meta_cache(InvalidateCollMetaCacheRequest) -> common::Status:
+        leader("InvalidateCollectionMetaCache").unaudited() => |this, request| this.invalidate(request);
+    get_p_channel_info(GetPChannelInfoRequest) -> GetPChannelInfoResponse:
+        local("GetPChannelInfo").unaudited().listing() => |this, request| this.catalog.channel_info(request);
+    show_segments(ShowSegmentsRequest) -> ShowSegmentsResponse:
+        local("ShowSegments").unaudited() => |_, _| no_segments();
+    backup_ezk(BackupEzkRequest) -> BackupEzkResponse:
+        local("BackupEzk") => |this, request| this.catalog.backup_ezk(request);
 
-    async fn check_health(
-        &self,
-        request: Request<CheckHealthRequest>,
-    ) -> Result<Response<CheckHealthResponse>, Status> {
-        Ok(Response::new(self.health.check(&request).await))
-    }
+    alloc_timestamp(AllocTimestampRequest) -> AllocTimestampResponse:
+        leader("AllocTimestamp").unaudited() => |this, request| this.alloc_timestamps(request);
+    alloc_id(AllocIdRequest) -> AllocIdResponse:
+        write("AllocID").unaudited() => |this, request| this.catalog.allocate_ids(request);
 
-    handlers! {
-        show_configurations(ShowConfigurationsRequest) -> ShowConfigurationsResponse =
-            |this, request| this.operations.show_configurations(request);
-        get_metrics(GetMetricsRequest) -> GetMetricsResponse = |this, request| this.metrics(request);
-        get_time_tick_channel(GetTimeTickChannelRequest) -> StringResponse =
-            |this, _| this.operations.time_tick_channel();
-        get_statistics_channel(GetStatisticsChannelRequest) -> StringResponse =
-            |this, _| this.operations.statistics_channel();
-        update_channel_time_tick(ChannelTimeTickMsg) -> common::Status = |this, request| this.operations.time_tick(request);
-        invalidate_collection_meta_cache(InvalidateCollMetaCacheRequest) -> common::Status =
-            |this, request| this.invalidate(request);
-        get_p_channel_info(GetPChannelInfoRequest) -> GetPChannelInfoResponse =
-            |this, request| this.catalog.channel_info(request);
-        show_segments(ShowSegmentsRequest) -> ShowSegmentsResponse = |_, _| no_segments();
-        backup_ezk(BackupEzkRequest) -> BackupEzkResponse = |this, request| this.catalog.backup_ezk(request);
+    get_quota_metrics(GetQuotaMetricsRequest) -> GetQuotaMetricsResponse:
+        leader("GetQuotaMetrics").unaudited().listing().viewer() => |this, request| this.quota.metrics(request);
 
-        alloc_timestamp(AllocTimestampRequest) -> AllocTimestampResponse = |this, request| this.alloc_timestamps(request);
-        alloc_id(AllocIdRequest) -> AllocIdResponse = |this, request| this.catalog.allocate_ids(request);
+    // Collections.
+    create_collection(CreateCollectionRequest) -> common::Status:
+        write("CreateCollection") =>
+        |this, request| this.catalog.create_collection_at(request, None, RequestOrigin::Proxy);
+    drop_collection(DropCollectionRequest) -> common::Status:
+        write("DropCollection") => |this, request| this.catalog.drop_collection(request);
+    has_collection(HasCollectionRequest) -> BoolResponse:
+        local("HasCollection").unaudited() => |this, request| this.catalog.has_collection(request);
+    describe_collection(DescribeCollectionRequest) -> DescribeCollectionResponse:
+        local("DescribeCollection").unaudited() => |this, request| this.describe(request);
+    describe_collection_internal(DescribeCollectionRequest) -> DescribeCollectionResponse:
+        local("DescribeCollectionInternal").unaudited() =>
+        |this, request| this.catalog.describe_collection(request, LookupScope::AnyState);
+    show_collections(ShowCollectionsRequest) -> ShowCollectionsResponse:
+        local("ShowCollections").unaudited().listing().viewer() => |this, request| this.collections(request);
+    show_collection_i_ds(ShowCollectionIDsRequest) -> ShowCollectionIDsResponse:
+        local("ShowCollectionIDs").unaudited().listing() => |this, request| this.catalog.show_collection_ids(request);
+    alter_collection(AlterCollectionRequest) -> common::Status:
+        write("AlterCollection") => |this, request| this.catalog.alter_collection(request);
+    alter_collection_field(AlterCollectionFieldRequest) -> common::Status:
+        write("AlterCollectionField") => |this, request| this.catalog.alter_collection_field(request);
+    add_collection_field(AddCollectionFieldRequest) -> common::Status:
+        write("AddCollectionField") => |this, request| this.catalog.add_collection_field(request);
+    add_collection_struct_field(AddCollectionStructFieldRequest) -> common::Status:
+        write("AddCollectionStructField") => |this, request| this.catalog.add_collection_struct_field(request);
+    alter_collection_schema(AlterCollectionSchemaRequest) -> AlterCollectionSchemaResponse:
+        write("AlterCollectionSchema") => |this, request| this.catalog.alter_collection_schema(request);
+    add_collection_function(AddCollectionFunctionRequest) -> common::Status:
+        write("AddCollectionFunction") =>
+        |this, request| this.catalog.add_collection_function(request, RequestOrigin::Proxy);
+    alter_collection_function(AlterCollectionFunctionRequest) -> common::Status:
+        write("AlterCollectionFunction") =>
+        |this, request| this.catalog.alter_collection_function(request, RequestOrigin::Proxy);
+    drop_collection_function(DropCollectionFunctionRequest) -> common::Status:
+        write("DropCollectionFunction") => |this, request| this.catalog.drop_collection_function(request);
+    truncate_collection(TruncateCollectionRequest) -> TruncateCollectionResponse:
+        write("TruncateCollection") => |this, request| this.catalog.truncate_collection(request, &this.querycoord);
+    rename_collection(RenameCollectionRequest) -> common::Status:
+        write("RenameCollection") => |this, request| this.catalog.rename_collection(request);
 
-        get_quota_metrics(GetQuotaMetricsRequest) -> GetQuotaMetricsResponse = |this, request| this.quota.metrics(request);
+    // Partitions.
+    create_partition(CreatePartitionRequest) -> common::Status:
+        write("CreatePartition") => |this, request| this.catalog.create_partition(request).map_ok(drop);
+    create_partition_v2(CreatePartitionRequest) -> CreatePartitionResponse:
+        write("CreatePartitionV2") => |this, request| this.catalog.create_partition(request).map_ok(partition_response);
+    drop_partition(DropPartitionRequest) -> common::Status:
+        write("DropPartition") => |this, request| this.catalog.drop_partition(request);
+    has_partition(HasPartitionRequest) -> BoolResponse:
+        local("HasPartition").unaudited() => |this, request| this.catalog.has_partition(request);
+    // Not marked as a listing: it waits for the WALs and must not hold a listing permit meanwhile.
+    show_partitions(ShowPartitionsRequest) -> ShowPartitionsResponse:
+        local("ShowPartitions").unaudited().viewer() => |this, request| this.partitions(request, LookupScope::Existing);
+    show_partitions_internal(ShowPartitionsRequest) -> ShowPartitionsResponse:
+        local("ShowPartitionsInternal").unaudited().listing() =>
+        |this, request| this.partitions(request, LookupScope::AnyState);
 
-        // Collections.
-        create_collection(CreateCollectionRequest) -> common::Status =
-            |this, request| this.catalog.create_collection_at(request, None, RequestOrigin::Proxy);
-        drop_collection(DropCollectionRequest) -> common::Status = |this, request| this.catalog.drop_collection(request);
-        has_collection(HasCollectionRequest) -> BoolResponse = |this, request| this.catalog.has_collection(request);
-        describe_collection(DescribeCollectionRequest) -> DescribeCollectionResponse =
-            |this, request| this.describe(request);
-        describe_collection_internal(DescribeCollectionRequest) -> DescribeCollectionResponse =
-            |this, request| this.catalog.describe_collection(request, LookupScope::AnyState);
-        show_collections(ShowCollectionsRequest) -> ShowCollectionsResponse =
-            |this, request| this.collections(request);
-        show_collection_i_ds(ShowCollectionIDsRequest) -> ShowCollectionIDsResponse =
-            |this, request| this.catalog.show_collection_ids(request);
-        alter_collection(AlterCollectionRequest) -> common::Status = |this, request| this.catalog.alter_collection(request);
-        alter_collection_field(AlterCollectionFieldRequest) -> common::Status =
-            |this, request| this.catalog.alter_collection_field(request);
-        add_collection_field(AddCollectionFieldRequest) -> common::Status =
-            |this, request| this.catalog.add_collection_field(request);
-        add_collection_struct_field(AddCollectionStructFieldRequest) -> common::Status =
-            |this, request| this.catalog.add_collection_struct_field(request);
-        alter_collection_schema(AlterCollectionSchemaRequest) -> AlterCollectionSchemaResponse =
-            |this, request| this.catalog.alter_collection_schema(request);
-        add_collection_function(AddCollectionFunctionRequest) -> common::Status =
-            |this, request| this.catalog.add_collection_function(request, RequestOrigin::Proxy);
-        alter_collection_function(AlterCollectionFunctionRequest) -> common::Status =
-            |this, request| this.catalog.alter_collection_function(request, RequestOrigin::Proxy);
-        drop_collection_function(DropCollectionFunctionRequest) -> common::Status =
-            |this, request| this.catalog.drop_collection_function(request);
-        truncate_collection(TruncateCollectionRequest) -> TruncateCollectionResponse =
-            |this, request| this.catalog.truncate_collection(request, &this.querycoord);
-        rename_collection(RenameCollectionRequest) -> common::Status =
-            |this, request| this.catalog.rename_collection(request);
+    // Aliases.
+    create_alias(CreateAliasRequest) -> common::Status:
+        write("CreateAlias") => |this, request| this.catalog.create_alias(request);
+    drop_alias(DropAliasRequest) -> common::Status:
+        write("DropAlias") => |this, request| this.catalog.drop_alias(request);
+    alter_alias(AlterAliasRequest) -> common::Status:
+        write("AlterAlias") => |this, request| this.catalog.alter_alias(request);
+    describe_alias(DescribeAliasRequest) -> DescribeAliasResponse:
+        local("DescribeAlias").unaudited().viewer() => |this, request| this.catalog.describe_alias(request);
+    list_aliases(ListAliasesRequest) -> ListAliasesResponse:
+        local("ListAliases").unaudited().listing().viewer() => |this, request| this.catalog.list_aliases(request);
 
-        // Partitions.
-        create_partition(CreatePartitionRequest) -> common::Status =
-            |this, request| this.catalog.create_partition(request).map_ok(drop);
-        create_partition_v2(CreatePartitionRequest) -> CreatePartitionResponse =
-            |this, request| this.catalog.create_partition(request).map_ok(partition_response);
-        drop_partition(DropPartitionRequest) -> common::Status = |this, request| this.catalog.drop_partition(request);
-        has_partition(HasPartitionRequest) -> BoolResponse = |this, request| this.catalog.has_partition(request);
-        show_partitions(ShowPartitionsRequest) -> ShowPartitionsResponse =
-            |this, request| this.partitions(request, LookupScope::Existing);
-        show_partitions_internal(ShowPartitionsRequest) -> ShowPartitionsResponse =
-            |this, request| this.partitions(request, LookupScope::AnyState);
+    // File resources.
+    add_file_resource(AddFileResourceRequest) -> common::Status:
+        write("AddFileResource") => |this, request| this.datacoord.add_file_resource(request);
+    remove_file_resource(RemoveFileResourceRequest) -> common::Status:
+        write("RemoveFileResource") => |this, request| this.datacoord.remove_file_resource(request);
+    list_file_resources(ListFileResourcesRequest) -> ListFileResourcesResponse:
+        local("ListFileResources").unaudited() => |this, request| this.datacoord.list_file_resources(&request.call);
 
-        // Aliases.
-        create_alias(CreateAliasRequest) -> common::Status = |this, request| this.catalog.create_alias(request);
-        drop_alias(DropAliasRequest) -> common::Status = |this, request| this.catalog.drop_alias(request);
-        alter_alias(AlterAliasRequest) -> common::Status = |this, request| this.catalog.alter_alias(request);
-        describe_alias(DescribeAliasRequest) -> DescribeAliasResponse =
-            |this, request| this.catalog.describe_alias(request);
-        list_aliases(ListAliasesRequest) -> ListAliasesResponse = |this, request| this.catalog.list_aliases(request);
-
-        // File resources.
-        add_file_resource(AddFileResourceRequest) -> common::Status =
-            |this, request| this.datacoord.add_file_resource(request);
-        remove_file_resource(RemoveFileResourceRequest) -> common::Status =
-            |this, request| this.datacoord.remove_file_resource(request);
-        list_file_resources(ListFileResourcesRequest) -> ListFileResourcesResponse =
-            |this, request| this.datacoord.list_file_resources(&request.call);
-
-        // Databases.
-        create_database(CreateDatabaseRequest) -> common::Status = |this, request| this.catalog.create_database(request);
-        drop_database(DropDatabaseRequest) -> common::Status = |this, request| this.catalog.drop_database(request);
-        list_databases(ListDatabasesRequest) -> ListDatabasesResponse =
-            |this, request| this.databases(request);
-        describe_database(DescribeDatabaseRequest) -> DescribeDatabaseResponse =
-            |this, request| this.database(request);
-        alter_database(AlterDatabaseRequest) -> common::Status = |this, request| {
+    // Databases.
+    create_database(CreateDatabaseRequest) -> common::Status:
+        write("CreateDatabase") => |this, request| this.catalog.create_database(request);
+    drop_database(DropDatabaseRequest) -> common::Status:
+        write("DropDatabase") => |this, request| this.catalog.drop_database(request);
+    list_databases(ListDatabasesRequest) -> ListDatabasesResponse:
+        local("ListDatabases").unaudited().listing().viewer() => |this, request| this.databases(request);
+    describe_database(DescribeDatabaseRequest) -> DescribeDatabaseResponse:
+        local("DescribeDatabase").unaudited().viewer() => |this, request| this.database(request);
+    alter_database(AlterDatabaseRequest) -> common::Status:
+        write("AlterDatabase") => |this, request| {
             let AlterDatabaseRequest { db_name, properties, delete_keys, .. } = &request.message;
             this.catalog.alter_database(&request.call, db_name, properties, delete_keys)
         };
 
-        // Users, roles and grants.
-        create_credential(CredentialInfo) -> common::Status = |this, request| this.accounts.create_hashed(request);
-        update_credential(CredentialInfo) -> common::Status = |this, request| this.accounts.update_hashed(request);
-        delete_credential(DeleteCredentialRequest) -> common::Status =
-            |this, request| this.accounts.delete_credential(request);
-        list_cred_users(ListCredUsersRequest) -> ListCredUsersResponse = |this, request| this.accounts.list_users(request);
-        get_credential(GetCredentialRequest) -> GetCredentialResponse =
-            |this, request| this.accounts.get_credential(request);
-        create_role(CreateRoleRequest) -> common::Status = |this, request| this.accounts.create_role(request);
-        alter_role(AlterRoleRequest) -> common::Status = |this, request| this.accounts.alter_role(request);
-        drop_role(DropRoleRequest) -> common::Status = |this, request| this.accounts.drop_role(request);
-        operate_user_role(OperateUserRoleRequest) -> common::Status =
-            |this, request| this.accounts.operate_user_role(request);
-        select_role(SelectRoleRequest) -> SelectRoleResponse = |this, request| this.accounts.select_role(request);
-        select_user(SelectUserRequest) -> SelectUserResponse = |this, request| this.accounts.select_user(request);
-        operate_privilege(OperatePrivilegeRequest) -> common::Status =
-            |this, request| this.accounts.operate_privilege_from_proxy(request);
-        select_grant(SelectGrantRequest) -> SelectGrantResponse = |this, request| this.accounts.select_grant(request);
-        list_policy(ListPolicyRequest) -> ListPolicyResponse = |this, request| this.accounts.list_policy(request);
-        backup_rbac(BackupRbacMetaRequest) -> BackupRbacMetaResponse = |this, request| this.accounts.backup(request);
-        restore_rbac(RestoreRbacMetaRequest) -> common::Status = |this, request| this.accounts.restore(request);
-        create_privilege_group(CreatePrivilegeGroupRequest) -> common::Status =
-            |this, request| this.accounts.create_privilege_group(request);
-        drop_privilege_group(DropPrivilegeGroupRequest) -> common::Status =
-            |this, request| this.accounts.drop_privilege_group(request);
-        list_privilege_groups(ListPrivilegeGroupsRequest) -> ListPrivilegeGroupsResponse =
-            |this, request| this.accounts.list_privilege_groups(request);
-        operate_privilege_group(OperatePrivilegeGroupRequest) -> common::Status =
-            |this, request| this.accounts.operate_privilege_group(request);
-    }
+    // Users, roles and grants.
+    create_credential(CredentialInfo) -> common::Status:
+        write("CreateCredential") => |this, request| this.accounts.create_hashed(request);
+    update_credential(CredentialInfo) -> common::Status:
+        write("UpdateCredential") => |this, request| this.accounts.update_hashed(request);
+    delete_credential(DeleteCredentialRequest) -> common::Status:
+        write("DeleteCredential") => |this, request| this.accounts.delete_credential(request);
+    list_cred_users(ListCredUsersRequest) -> ListCredUsersResponse:
+        local("ListCredUsers").unaudited().listing() => |this, request| this.accounts.list_users(request);
+    // The reply contains the hash of a password.
+    get_credential(GetCredentialRequest) -> GetCredentialResponse:
+        local("GetCredential") => |this, request| this.accounts.get_credential(request);
+    create_role(CreateRoleRequest) -> common::Status:
+        write("CreateRole") => |this, request| this.accounts.create_role(request);
+    alter_role(AlterRoleRequest) -> common::Status:
+        write("AlterRole") => |this, request| this.accounts.alter_role(request);
+    drop_role(DropRoleRequest) -> common::Status:
+        write("DropRole") => |this, request| this.accounts.drop_role(request);
+    operate_user_role(OperateUserRoleRequest) -> common::Status:
+        write("OperateUserRole") => |this, request| this.accounts.operate_user_role(request);
+    select_role(SelectRoleRequest) -> SelectRoleResponse:
+        local("SelectRole").unaudited().listing().viewer() => |this, request| this.accounts.select_role(request);
+    select_user(SelectUserRequest) -> SelectUserResponse:
+        local("SelectUser").unaudited().listing().viewer() => |this, request| this.accounts.select_user(request);
+    operate_privilege(OperatePrivilegeRequest) -> common::Status:
+        write("OperatePrivilege") => |this, request| this.accounts.operate_privilege_from_proxy(request);
+    select_grant(SelectGrantRequest) -> SelectGrantResponse:
+        local("SelectGrant").unaudited().listing() => |this, request| this.accounts.select_grant(request);
+    list_policy(ListPolicyRequest) -> ListPolicyResponse:
+        local("ListPolicy").unaudited().listing() => |this, request| this.accounts.list_policy(request);
+    backup_rbac(BackupRbacMetaRequest) -> BackupRbacMetaResponse:
+        local("BackupRBAC").listing() => |this, request| this.accounts.backup(request);
+    restore_rbac(RestoreRbacMetaRequest) -> common::Status:
+        write("RestoreRBAC") => |this, request| this.accounts.restore(request);
+    create_privilege_group(CreatePrivilegeGroupRequest) -> common::Status:
+        write("CreatePrivilegeGroup") => |this, request| this.accounts.create_privilege_group(request);
+    drop_privilege_group(DropPrivilegeGroupRequest) -> common::Status:
+        write("DropPrivilegeGroup") => |this, request| this.accounts.drop_privilege_group(request);
+    list_privilege_groups(ListPrivilegeGroupsRequest) -> ListPrivilegeGroupsResponse:
+        local("ListPrivilegeGroups").unaudited() => |this, request| this.accounts.list_privilege_groups(request);
+    operate_privilege_group(OperatePrivilegeGroupRequest) -> common::Status:
+        write("OperatePrivilegeGroup") => |this, request| this.accounts.operate_privilege_group(request);
 }

@@ -1,4 +1,4 @@
-//! Support for declaring the handlers of Milvus' unary RPCs, one line per method. The `handlers!` macro unpacks each
+//! Support for declaring a service of Milvus' unary RPCs, one row per method. The `service!` macro unpacks each
 //! request into a `CallContext`, and converts a rejection into the method's reply type.
 
 use http::HeaderMap;
@@ -50,33 +50,67 @@ pub async fn unsupported<T>(method: &str) -> Result<T, CallError> {
 
 pub use roost_state_machine::replies::StatusResponse;
 
-/// Defines handlers inside the `impl` of a service: `name(Request) -> Reply = |service, request| future;`. The future
-/// returns a `Result<impl Into<Reply>, CallError>`. Expands to the same code as an `async fn` with `async_trait`.
+/// Implements a gRPC service and defines its `METHODS` table, from one row per method:
+///
+/// ```text
+/// has_partition(HasPartitionRequest) -> BoolResponse:
+///     local("HasPartition").unaudited() => |this, request| this.has_partition(request);
+/// ```
+///
+/// The calls before `=>` build the `MethodSpec`. The handler borrows a [`CallContext`], and returns a future of
+/// `Result<impl Into<Reply>, CallError>`. A handler marked `raw` borrows tonic's request, and returns the reply itself.
 #[macro_export]
-macro_rules! handlers {
-    ($($name:ident($request:ty) -> $reply:ty = |$service:pat_param, $context:pat_param| $body:expr;)*) => { $(
-        fn $name<'s, 'async_trait>(
-            &'s self,
-            request: ::tonic::Request<$request>,
-        ) -> ::std::pin::Pin<
-            Box<dyn Future<Output = Result<::tonic::Response<$reply>, ::tonic::Status>> + Send + 'async_trait>,
-        >
-        where
-            's: 'async_trait,
-            Self: 'async_trait,
-        {
-            Box::pin(async move {
-                let $service = self;
-                let context = $crate::rpc::handler::CallContext::from_request(request)?;
-                let $context = &context;
-                let result: Result<_, $crate::cluster::call_error::CallError> = $body.await;
-                $crate::cluster::call_error::to_response(
-                    result.map(<$reply>::from),
-                    <$reply as $crate::rpc::handler::StatusResponse>::from_status,
-                )
-            })
+macro_rules! service {
+    (
+        impl $($server:ident)::+ for $service:ty;
+        name = $name:literal;
+        api = $api:expr;
+        $(
+            $method:ident($message:ty) -> $reply:ty:
+                $route:ident($rpc:literal) $(.$option:ident($($value:expr)?))* =>
+                $($raw:ident)? |$this:pat_param, $context:pat_param| $body:expr;
+        )*
+    ) => {
+        impl $service {
+            pub const METHODS: $crate::cluster::method_table::MethodTable = $crate::cluster::method_table::MethodTable {
+                service: $name,
+                api: $api,
+                methods: &[$($crate::cluster::method_table::MethodSpec::$route($rpc) $(.$option($($value)?))*),*],
+            };
         }
-    )* };
+
+        impl $($server)::+ for $service { $(
+            // The signature that `async_trait` gives an `async fn`.
+            fn $method<'s, 'async_trait>(
+                &'s self,
+                request: ::tonic::Request<$message>,
+            ) -> ::std::pin::Pin<
+                Box<dyn Future<Output = Result<::tonic::Response<$reply>, ::tonic::Status>> + Send + 'async_trait>,
+            >
+            where
+                's: 'async_trait,
+                Self: 'async_trait,
+            {
+                Box::pin(async move {
+                    let $this = self;
+                    $crate::service!(@respond [$($raw)?] request, $reply, $context, $body)
+                })
+            }
+        )* }
+    };
+    (@respond [] $request:ident, $reply:ty, $context:pat_param, $body:expr) => {{
+        let context = $crate::rpc::handler::CallContext::from_request($request)?;
+        let $context = &context;
+        let result: Result<_, $crate::cluster::call_error::CallError> = $body.await;
+        $crate::cluster::call_error::to_response(
+            result.map(<$reply>::from),
+            <$reply as $crate::rpc::handler::StatusResponse>::from_status,
+        )
+    }};
+    (@respond [raw] $request:ident, $reply:ty, $context:pat_param, $body:expr) => {{
+        let $context = &$request;
+        Ok(::tonic::Response::new($body))
+    }};
 }
 
-pub use handlers;
+pub use service;
