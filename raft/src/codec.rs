@@ -100,11 +100,11 @@ pub fn encode_entry_into(entry: &LogEntry, out: &mut Vec<u8>) -> io::Result<()> 
 /// Decodes the output of [`encode_entry`]. The payload shares `bytes`.
 pub fn decode_entry(mut bytes: Bytes) -> io::Result<LogEntry> {
     if bytes.len() < HEADER_BYTES {
-        return Err(corrupt(format!("log entry of {} bytes is shorter than its header", bytes.len())));
+        return Err(corrupt(format!("Raft log entry of {} bytes is shorter than its header", bytes.len())));
     }
     let version = take::<1>(&mut bytes)?[0];
     if version != VERSION {
-        return Err(corrupt(format!("log entry version {version}; this binary reads version {VERSION}")));
+        return Err(corrupt(format!("Raft log entry version {version}; this binary reads version {VERSION}")));
     }
     let term = u64::from_be_bytes(take(&mut bytes)?);
     let index = u64::from_be_bytes(take(&mut bytes)?);
@@ -121,7 +121,7 @@ pub fn decode_entry(mut bytes: Bytes) -> io::Result<LogEntry> {
             proposer: u64::from_be_bytes(take(&mut bytes)?),
             data: bytes,
         }),
-        tag => return Err(corrupt(format!("log entry {index} has the unknown tag {tag}"))),
+        tag => return Err(corrupt(format!("Raft log entry {index} has the unknown tag {tag}"))),
     };
     Ok(LogEntry { log_id: LogId::new(CommittedLeaderId::new(term), index), payload })
 }
@@ -169,7 +169,7 @@ pub fn decode_batch(mut bytes: Bytes) -> io::Result<Vec<Bytes>> {
 
 fn take<const N: usize>(bytes: &mut Bytes) -> io::Result<[u8; N]> {
     if bytes.len() < N {
-        return Err(corrupt("truncated log entry"));
+        return Err(corrupt("truncated Raft log entry"));
     }
     let mut out = [0; N];
     out.copy_from_slice(&bytes.split_to(N));

@@ -18,7 +18,7 @@ pub enum ProposeError {
     Busy,
     #[error("a proposal of {bytes} bytes is over the limit of {limit}")]
     TooLarge { bytes: usize, limit: usize },
-    #[error("the NOSPACE alarm is raised, and the voters that have disk space are no majority")]
+    #[error("the NOSPACE alarm is raised, and the voters with free disk space do not form a majority")]
     NoSpace,
     #[error("the command needs apply version {needed}; the cluster runs {current} until every member is upgraded")]
     Unsupported { needed: u32, current: u32 },
@@ -37,7 +37,7 @@ pub enum ReadError {
     NoQuorum,
     #[error("this node did not apply the entries up to the read index in time")]
     Behind,
-    #[error("this node is short of disk space and does not follow the log; use another node")]
+    #[error("this node is short of disk space and does not follow the Raft log; use another node")]
     Paused,
     #[error("this node has stopped")]
     Stopped,

@@ -99,7 +99,7 @@ async fn apply_remaining<M: Machine>(log: &mut LogStore, store: &mut StateStore<
         let next = applied.map_or(0, |id| id.index() + 1);
         let entries = log.entries(next, u64::MAX)?;
         if entries.first().is_none_or(|first| first.log_id.index() != next || Some(first.log_id) < applied) {
-            return Err(corrupt(format!("log entry {next} is missing; use another node or a backup")));
+            return Err(corrupt(format!("Raft log entry {next} is missing; use another node or a backup")));
         }
         store.apply(stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await?;
     }
@@ -121,9 +121,12 @@ fn read_identity(engine: &dyn Engine, expected: Option<NodeId>) -> io::Result<(N
 fn to_recovery_error(error: LogOpenError) -> io::Error {
     let reason = match error {
         LogOpenError::Io(error) => return error,
-        LogOpenError::NoMark => format!("{MARK_FILE} is missing or damaged, so the log may be incomplete"),
+        LogOpenError::NoMark => format!("{MARK_FILE} is missing or damaged, so the Raft log may be incomplete"),
         LogOpenError::Lost { found_index, synced, .. } => {
-            format!("the disk has lost data: its log ends at index {found_index}, but {} was durable", synced.index)
+            format!(
+                "the disk has lost data: its Raft log ends at index {found_index}, but {} was durable",
+                synced.index
+            )
         }
     };
     corrupt(format!("{reason}; use another node or a backup"))

@@ -237,7 +237,7 @@ nodes_log_in() {
     local file=$ROOST_HOME/log_kind
     [[ -f $file ]] || echo "$1" >"$file"
     [[ $(<"$file") == "$1" ]] ||
-        die "the logs of this cluster's collections are in $(<"$file"), not in $1; start a new cluster:" \
+        die "the WALs of this cluster's collections are in $(<"$file"), not in $1; start a new cluster:" \
             'scripts/cluster down --wipe && scripts/cluster up'
 }
 

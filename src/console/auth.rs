@@ -76,7 +76,7 @@ impl ConsoleDeps {
         let source = connection.remote_addr();
         if let Some(token) = bearer_token(request) {
             return self.verify_token(token, connection).await?.ok_or_else(|| {
-                let error = Status::unauthenticated("the login has ended");
+                let error = Status::unauthenticated("the login has expired");
                 (self.on_denied)("", source, request.uri.path(), &error);
                 error.into()
             });

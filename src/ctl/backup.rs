@@ -34,7 +34,7 @@ With a node's configuration, it lists all backups at its backup.url instead (off
 JSON: {\"backups\": [{\"name\", \"time_ms\", \"bytes\", \"index\", \"cluster_id\", \"node_id\", \"missing\": bool}]}
       the newest first";
 const VERIFY_JSON: &str = "\
-With a node's configuration, it works here, in TMPDIR (offline).
+With a node's configuration, it runs locally, in TMPDIR (offline).
 The exit code is 1 if the backup cannot be restored, or if a file is missing.
 JSON: {\"name\", \"collections\", \"segments\", \"files\", \"missing_files\", \"examples\": [file]}";
 const RESTORE_JSON: &str = "\
@@ -63,7 +63,7 @@ pub enum Command {
     /// Restore a backup into a scratch folder, and check that the object store has its files
     #[command(after_help = VERIFY_JSON)]
     Verify {
-        /// The backup; the newest without it
+        /// Name of the backup; default: the newest
         name: Option<String>,
         #[command(flatten)]
         files: ConfigFiles,
@@ -71,7 +71,7 @@ pub enum Command {
     /// Create the data of one member of a new cluster from a backup (offline)
     #[command(after_help = RESTORE_JSON)]
     Restore {
-        /// The backup; the newest without it
+        /// Name of the backup; default: the newest
         name: Option<String>,
         #[command(flatten)]
         node: NodeArgs,
@@ -79,7 +79,7 @@ pub enum Command {
     /// Let a restored cluster go on without the part of Milvus' WAL that it cannot replay
     #[command(after_help = SKIP_JSON)]
     SkipWal,
-    /// Remove a backup before its time, so that its files can be collected
+    /// Remove a backup before it expires, so that its files can be garbage-collected
     #[command(after_help = REMOVE_JSON)]
     Remove { name: String },
 }
@@ -253,7 +253,7 @@ async fn check_files(
         }
         Ok(Verification { missing_files, .. }) => {
             return Err(to_error(format!(
-                "the object store lacks {missing_files} files of the newest backup, {name}: find a whole one with \
+                "the object store lacks {missing_files} files of the newest backup, {name}: find a complete one with \
                  `roostctl backup verify NAME`, and name the one you mean"
             )));
         }

@@ -23,7 +23,7 @@ const LIST_JSON: &str = "\
 JSON: {\"snapshots\": [{\"name\", \"id\", \"database\", \"collection\", \"collection_id\", \"state\", \"description\",
   \"created_ms\", \"complete_until_ms\", \"protected_until_ms\": or null, \"segments\", \"rows\", \"bytes\",
   \"pins\": [{\"id\", \"expires_ms\": or null, \"of_restore\"}]}], \"next\": value for --after, or null at the end}
-The state is taking, ready, or orphaned: its collection is dropped, and it goes with its last pin.
+The state is taking, ready, or orphaned: its collection is dropped, and it is removed with its last pin.
 The rows include deleted ones. Snapshots share their bytes with the collection and with each other.";
 const SHOW_JSON: &str = "JSON: as in list, and \"partitions\": [name], \"indexes\": [name]";
 const CREATE_HELP: &str = "\
@@ -54,14 +54,14 @@ pub enum Command {
     Create {
         #[command(flatten)]
         snapshot: SnapshotArgs,
-        /// A note for people
+        /// A free-form description
         #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
         description: Option<String>,
         /// Do not merge its segments for this time
         #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = value_parser!(i64).range(0..))]
         protect: i64,
     },
-    /// Drop a snapshot; garbage collection takes the files that only it has kept
+    /// Drop a snapshot; garbage collection deletes the files that nothing else references
     #[command(after_help = DROP_JSON)]
     Drop(SnapshotArgs),
     /// End a client's pin, so that its snapshot can be dropped
@@ -177,7 +177,7 @@ async fn remove(ctx: &Context, snapshot: SnapshotArgs) -> Result<(), CtlError> {
 }
 
 async fn unpin(ctx: &Context, id: i64) -> Result<(), CtlError> {
-    confirm(ctx.yes, &format!("End pin {id}? A snapshot whose collection is dropped goes with its last pin."))?;
+    confirm(ctx.yes, &format!("End pin {id}? A snapshot whose collection is dropped is removed with its last pin."))?;
     let rpc = |mut client: Client, request| async move { client.unpin_collection_snapshot(request).await };
     if !call(ctx, Route::Leader, UnpinCollectionSnapshotRequest { pin_id: id }, rpc).await?.changed {
         return Err(CtlError::Failed(format!("no client has a pin {id}")));

@@ -61,10 +61,10 @@ pub enum Command {
         #[command(flatten)]
         scope: PauseScope,
     },
-    /// Allow deletions that were held back, after a look at a dry run
+    /// Allow deletions that were held back, after reviewing a dry run
     #[command(after_help = DONE_JSON)]
     Release {
-        /// Also delete the foreign files of that dry run: their cluster is gone for good
+        /// Also delete the foreign files of that dry run: their cluster is permanently gone
         #[arg(long)]
         adopt: bool,
     },
@@ -220,7 +220,7 @@ impl Report for GarbageRun {
 fn format_findings(run: &GarbageRun) -> Vec<String> {
     let mut lines = Vec::new();
     if run.odd_keys > 0 {
-        lines.push(format!("odd: {} keys are no file names, and are kept:", run.odd_keys));
+        lines.push(format!("odd: {} keys are not valid file names, and are kept:", run.odd_keys));
         lines.extend(run.odd_examples.iter().map(|key| one_line(key)));
     }
     if run.foreign_files > 0 {

@@ -41,7 +41,7 @@ pub enum Command {
     /// Show one bulk import with its files
     #[command(after_help = SHOW_JSON)]
     Show { id: i64 },
-    /// Show the rows of a bulk import with auto_commit=false that is uncommitted
+    /// Commit a bulk import with auto_commit=false, which makes its rows visible
     #[command(after_help = DONE_JSON)]
     Commit { id: i64 },
     /// End a bulk import; none of its rows becomes visible

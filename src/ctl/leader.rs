@@ -22,7 +22,7 @@ pub enum Command {
     /// Transfer the leadership to another voter and wait for the outcome
     #[command(after_help = TRANSFER_JSON)]
     Transfer {
-        /// The new leader; default: the voter that has most of the log
+        /// The new leader; default: the voter with the most up-to-date Raft log
         #[arg(value_name = "NODE_ID")]
         to: Option<u64>,
     },

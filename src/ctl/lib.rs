@@ -186,7 +186,7 @@ enum Noun {
     /// Show and start compactions
     #[command(subcommand)]
     Compaction(compaction::Command),
-    /// Show what fills the object store, and when it goes
+    /// Show object store usage, and when garbage is deleted
     #[command(subcommand)]
     Storage(storage::Command),
     /// Show and cancel the tasks of data nodes

@@ -18,13 +18,13 @@ const LEVEL_JSON: &str = "JSON: {\"confirmed\": [NODE], \"unconfirmed\": [{\"nod
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Show committed log entries of a node, oldest first
+    /// Show committed Raft log entries of a node, oldest first
     #[command(after_help = JSON_HELP)]
     Tail {
         /// Number of the newest entries to show
         #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 20, conflicts_with = "from")]
         last: u32,
-        /// Show every entry from this log index on
+        /// Show every entry from this Raft log index on
         #[arg(long, value_name = "INDEX")]
         from: Option<u64>,
         /// Continue with new entries as they are committed

@@ -13,7 +13,7 @@ use crate::limits;
 /// TLS to Roost's nodes.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct TlsArgs {
-    /// Use TLS, and trust the authorities in this PEM file
+    /// Use TLS, and trust the CAs in this PEM file
     #[arg(long, value_name = "FILE", global = true, env = "ROOSTCTL_CACERT")]
     cacert: Option<PathBuf>,
     /// A client's certificate as PEM, for nodes that verify their callers
@@ -36,7 +36,7 @@ impl TlsArgs {
 /// TLS to an etcd.
 #[derive(clap::Args, Debug)]
 pub struct EtcdTlsArgs {
-    /// Use TLS to the etcd, and trust the authorities in this PEM file
+    /// Use TLS to the etcd, and trust the CAs in this PEM file
     #[arg(long, value_name = "FILE")]
     etcd_cacert: Option<PathBuf>,
     /// The client's certificate for the etcd, as PEM

@@ -80,7 +80,7 @@ pub struct KvEntry {
 impl KvEntry {
     fn new((key, value): KvPair, prefix_len: usize) -> Result<Self> {
         let key = String::from_utf8(key)
-            .map_err(|error| MigrationError::damaged(&String::from_utf8_lossy(error.as_bytes()), "it is no UTF-8"))?;
+            .map_err(|error| MigrationError::damaged(&String::from_utf8_lossy(error.as_bytes()), "it is not UTF-8"))?;
         Ok(KvEntry { key, value, prefix_len })
     }
 

@@ -126,9 +126,11 @@ impl QueryCoord {
         let id = overall.load.collection_id;
         let failure = overall.serving.as_ref().map_or("", |serving| &serving.failure);
         let detail = match self.serving.cache.abort_reason(id) {
-            _ if !failure.is_empty() => format!("some partitions were given up, while the others go on: {failure}"),
+            _ if !failure.is_empty() => {
+                format!("loading some partitions was aborted; the others keep serving: {failure}")
+            }
             Some(reason) if overall.has_pending_replicas() => {
-                format!("the new replicas do not search, while the others go on: {reason}")
+                format!("the new replicas are not serving; the others keep serving: {reason}")
             }
             _ => return Ok(()),
         };

@@ -295,7 +295,7 @@ async fn data_is_listed_and_its_files_are_collected_on_request() {
     }
     cluster.ctl(&["segment", "explain", "7"]).await.fails_with(1, "segment not found[segment=7]");
     cluster.ctl(&["index", "explain", "books", "v"]).await.fails_with(1, "index not found");
-    cluster.ctl(&["compaction", "show", "7"]).await.fails_with(1, "there is no compaction 7");
+    cluster.ctl(&["compaction", "show", "7"]).await.fails_with(1, "compaction 7 does not exist");
     let nothing = serde_json::json!({ "id": null, "parts": 0 });
     assert_eq!(json(&cluster, &["compaction", "run", "books"]).await, nothing);
     cluster.ctl(&["import-job", "abort", "7"]).await.fails_with(5, "--yes");

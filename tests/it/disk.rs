@@ -153,7 +153,7 @@ async fn one_full_disk_fails_no_call() {
     assert!(events.message().await.unwrap().unwrap().created);
     let writers = Writers::start(&cluster, &[3], 1);
     disk.fill_until(CRITICAL_MIB);
-    wait_for_readyz(&cluster, "it has stopped following the log").await;
+    wait_for_readyz(&cluster, "it has stopped following the Raft log").await;
     let ended = tokio::time::timeout(crate::support::etcd::CALL_TIMEOUT, events.message()).await.unwrap();
     assert_eq!(ended.unwrap_err().code(), Code::Unavailable);
     let paused_at = last_log_index(&cluster, 2).await;
@@ -189,7 +189,7 @@ async fn a_full_disk_beside_a_dead_node_refuses_writes_and_recovers() {
     cluster.ctl(&["load", "start", "before"]).await.ok();
 
     disk.fill_until(CRITICAL_MIB);
-    wait_for_readyz(&cluster, "it has stopped following the log").await;
+    wait_for_readyz(&cluster, "it has stopped following the Raft log").await;
     cluster.node(3).kill();
     wait_for_readyz(&cluster, "OK").await;
     soon("writes are refused", async || {
@@ -261,7 +261,7 @@ async fn a_paused_node_without_its_peers_sends_milvus_away() {
     let Some((mut cluster, disk)) = start("a_paused_node_without_its_peers_sends_milvus_away").await else { return };
     cluster.transfer_to(1).await;
     disk.fill_until(CRITICAL_MIB);
-    wait_for_readyz(&cluster, "it has stopped following the log").await;
+    wait_for_readyz(&cluster, "it has stopped following the Raft log").await;
     cluster.node(1).pause();
     cluster.node(3).pause();
     crate::redirect::wait_for_redirect(&cluster, 2).await;

@@ -77,7 +77,7 @@ async fn a_log_that_does_not_fence_never_has_two_writers() {
     fixture.forwarder.kill().await;
     fixture.wait_for_log_line("it keeps its channels for its session").await;
     let health = fixture.cluster.ctl(&["health"]).await.stdout;
-    assert!(health.contains(&format!("8 channels wait for an answer of node {old}")), "{health}");
+    assert!(health.contains(&format!("8 channels wait for node {old} to respond")), "{health}");
     fixture.cluster.wait_for_problem("channel_waiting").await;
 
     fixture.cluster.ctl(&["channel", "move", name, "--node", &new, "--no-wait"]).await.ok();

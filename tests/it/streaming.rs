@@ -243,7 +243,7 @@ async fn an_operator_moves_a_channel_and_its_history_records_the_move() {
     assert_eq!((plan["policy"].as_str(), plan["nodes"].as_array().unwrap().len()), (Some("vchannelFair"), 3));
     assert!(cluster.ctl(&["channel", "describe", &name]).await.ok().stdout.contains(&node));
     cluster.ctl(&["channel", "describe", "nonsense"]).await.fails_with(1, "there is no pchannel nonsense");
-    assert!(cluster.ctl(&["channel", "balance", "--no-wait"]).await.ok().stdout.contains("looks at all"));
+    assert!(cluster.ctl(&["channel", "balance", "--no-wait"]).await.ok().stdout.contains("was triggered"));
     assert_invariants(&sim).await;
 }
 

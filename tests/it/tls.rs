@@ -99,7 +99,7 @@ async fn a_running_cluster_moves_to_tls_and_to_another_authority() {
     cluster.ctl(&["--cacert", &old.path("ca.crt"), "cluster", "status"]).await.fails_with(3, "not signed by");
     let health = ["--cacert", &new.path("ca.crt"), "-o", "json", "cluster", "health"];
     // An idle node keeps reporting one slow sync on the tests' shared disk.
-    let is_slowness = |reason: &str| reason.contains("syncs its log in") || reason.contains("waits for a processor");
+    let is_slowness = |reason: &str| reason.contains("syncs its Raft log") || reason.contains("waits for a processor");
     soon("the members reach each other", async || {
         let verdict: serde_json::Value = serde_json::from_str(&cluster.ctl(&health).await.stdout).ok()?;
         verdict["reasons"].as_array()?.iter().all(|reason| reason.as_str().is_some_and(is_slowness)).then_some(())
@@ -173,7 +173,7 @@ async fn certificates_are_renewed_by_their_own_authority_only() {
     ours.issue(&["node:23125"]).await.fails_with(2, "without a port");
     ours.issue(&["node,a", "node,b"]).await.fails_with(2, "two certificates");
     fs::copy(other.path("ca.key"), ours.path("ca.key")).unwrap();
-    ours.issue(&["node"]).await.fails_with(1, "no valid authority");
+    ours.issue(&["node"]).await.fails_with(1, "no valid CA");
     assert_eq!(files(), renewed);
 
     let issued = other.issue(&["-o", "json", "--milvus", "node"]).await.json();

@@ -132,7 +132,7 @@ def move_back(cluster: Moving, tenants: Tenants) -> None:
     assert cluster.ctl(*EXPORT, "--dry-run")["outcome"] == "checked"
     assert cluster.try_ctl(*EXPORT).returncode == 1, "Milvus' processes still run"
     assert moving.keys("") == set()
-    with timed("WRITES WERE AWAY on the way back"):
+    with timed("WRITES WERE AWAY during the rollback"):
         with timed("  stop, until the sessions have ended"):
             cluster.stop()
             eventually("the sessions end", lambda: not cluster.ctl("node", "list")["nodes"])

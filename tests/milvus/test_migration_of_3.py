@@ -173,7 +173,7 @@ def test_the_features_move_in_and_out(cluster: Moving) -> None:
     eventually("the sessions end", lambda: not cluster.ctl("node", "list")["nodes"])
     report = cluster.ctl(*EXPORT)
     assert_moved(report)
-    assert "only Milvus 3.0 can go on" in "".join(report["changed"]["lines"])
+    assert "only Milvus 3.0 can use this export" in "".join(report["changed"]["lines"])
     cluster.roost.command("down")
     cluster.start_under_mixcoord()
     user.reconnect()

@@ -79,7 +79,7 @@ def test_the_node_holds_a_token_to_its_role_and_its_password(cluster: WatchedClu
         assert any('user="operator:olga"' in line and "PauseGarbage" in line for line in cluster.log(2).splitlines())
         cluster.ctl("operator", "password", "olga", "--password-file", "password")
         assert call(cluster, "run", PAUSE, Authorization=token)[0] == 401
-        assert any('outcome="denied"' in line and "login has ended" in line for line in cluster.log(1).splitlines())
+        assert any('outcome="denied"' in line and "login has expired" in line for line in cluster.log(1).splitlines())
 
 
 def test_the_secret_is_an_admin_and_reaches_no_file_of_the_node(cluster: WatchedCluster) -> None:

@@ -24,7 +24,7 @@ NODES = (1, 2, 3)
 RELEASED_OFFSET = 5000
 # A backup would add files to the store, and keep those whose deletion a test awaits.
 NO_BACKUPS = {"ROOST_BACKUP_URL": "", "ROOST_BACKUP_SCHEDULE": "", "ROOST_BACKUP_EXTERNAL": "true"}
-SLOW_SYNCS = re.compile(r"node \d (syncs its log [^;]*; |waits for a processor )[^;]*(; )?")
+SLOW_SYNCS = re.compile(r"node \d (syncs its (?:Raft )?log [^;]*; |waits for a processor )[^;]*(; )?")
 
 
 class LocalCluster:

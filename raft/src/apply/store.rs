@@ -263,7 +263,7 @@ fn execute<M: Machine>(
                 apply_version: system::apply_version(txn)?,
             };
             let decode_error =
-                |error| corrupt(format!("log entry {} cannot be executed by this binary: {error}", entry.log_id));
+                |error| corrupt(format!("Raft log entry {} cannot be executed by this binary: {error}", entry.log_id));
             if command.kind == CommandKind::App {
                 let reply = shared.machine.apply(&context, &command.data, txn, events);
                 return reply.map(EntryOutcome::Reply).map_err(decode_error);

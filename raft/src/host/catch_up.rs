@@ -76,7 +76,9 @@ impl<M: Machine> HostCore<M> {
         let engine = self.shared.engine.clone();
         blocking(move || disk::delete_ticket(engine.as_ref())).await?;
         while self.enrolment()?.awaits_vote {
-            on_wait("this node has the state, and the leader gives it a vote unless a member of its name is alive");
+            on_wait(
+                "this node has caught up; the leader promotes it to voter unless a member with the same name is alive",
+            );
             tokio::time::sleep(self.retry_delay).await;
         }
         Ok(())

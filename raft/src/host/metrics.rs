@@ -18,7 +18,7 @@ impl<M: Machine> Host<M> {
     pub fn register_metrics(&self, registry: &mut Registry, has_quorum: impl Fn() -> bool + Send + Sync + 'static) {
         let core = self.core();
         core.batcher.register_metrics(registry);
-        let help = "Elections that this node has seen won since its first leader";
+        let help = "Leader changes seen by this node";
         registry.register("raft_leader_changes", help, core.leader_changes.total.clone());
         let help = "Time of a sync of the write-ahead log";
         registry.register_with_unit("wal_sync", help, Unit::Seconds, core.wal.seconds.clone());
@@ -79,11 +79,11 @@ impl<M: Machine> RaftCollector<M> {
             ("raft_is_leader", "1 on the leader while it has a quorum", u64::from(is_leader)),
             ("raft_has_leader", "1 while a leader with a quorum confirms this node's reads", u64::from(has_leader)),
             ("raft_voters", "Members that vote", voters as u64),
-            ("raft_last_log_index", "Last log index held", last),
+            ("raft_last_log_index", "Last Raft log index held", last),
             ("raft_committed_index", "Last committed index", index(metrics.local_committed)),
             ("raft_applied_index", "Last index executed", index(metrics.last_applied)),
             ("raft_snapshot_index", "Last index in the newest snapshot", snapshot),
-            ("raft_purged_index", "Last index purged from the log", index(metrics.purged)),
+            ("raft_purged_index", "Last index purged from the Raft log", index(metrics.purged)),
             (
                 "raft_slowest_follower_lag",
                 "Entries the slowest member lacks; leader only",
@@ -109,7 +109,7 @@ impl<M: Machine> RaftCollector<M> {
         let core = &self.core;
         let snapshot = core.raft.metrics().borrow_watched().snapshot.map_or(0, |id| id.index());
         let bytes = [
-            ("raft_log_since_snapshot", "Log since the newest snapshot", core.log.bytes_after(snapshot)),
+            ("raft_log_since_snapshot", "Raft log since the newest snapshot", core.log.bytes_after(snapshot)),
             ("storage_size", "Approximate size of the replicated tables", core.stored_bytes()),
             (
                 "storage_free",

@@ -118,7 +118,7 @@ impl RowCheck {
         if position.hash == self.hash {
             return Ok(CheckStatus::HashVerified);
         }
-        Ok(CheckStatus::Damaged(format!("its rows are not those that it had at index {}", position.index())))
+        Ok(CheckStatus::Damaged(format!("its rows do not match the state hash at index {}", position.index())))
     }
 }
 

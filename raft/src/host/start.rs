@@ -182,7 +182,7 @@ impl<M: Machine> Host<M> {
             // A core that has already stopped returns an error.
             let _ = core.raft.shutdown().await;
             if let Err(error) = core.wal.barrier().await {
-                tracing::warn!(%error, "could not sync the log while stopping");
+                tracing::warn!(%error, "could not sync the Raft log while stopping");
             }
         });
         let _ = tokio::time::timeout(STOP_TIMEOUT, task).await;

@@ -7,7 +7,7 @@ use crate::system::{Enrolment, MemberRecord};
 use crate::types::{Member, NodeId};
 
 pub const NO_QUORUM: &str = "the cluster has no leader with a quorum, so it admits no node. Start its other members. \
-                             If most of their disks are lost for good, run `roostctl cluster recover` on a survivor";
+                             If most of their disks are permanently lost, run `roostctl cluster recover` on a survivor";
 
 /// The present and former nodes of a cluster.
 #[derive(Debug, Default)]
@@ -36,7 +36,7 @@ impl MemberRegistry {
             && let Some(removed) = self.find_removed(name, peer)
         {
             return Err(format!(
-                "node {removed} had this name or address and was removed. To take it back, run `roostctl member add \
+                "node {removed} had this name or address and was removed. To add it again, run `roostctl member add \
                  {peer}`"
             ));
         }

@@ -36,9 +36,9 @@ const POINT_DELETES_MAX: u64 = 4096;
 #[derive(Debug, thiserror::Error)]
 pub enum LogOpenError {
     #[error(
-        "this disk has lost acknowledged data: its log ends at index {found_index} (vote of term {found_term}), but \
-         index {} (vote of term {}) was durable before. Keep the directory for diagnosis; start this node on an empty \
-         directory under a new node id and run `roostctl member replace`", synced.index, synced.vote_term
+        "this disk has lost acknowledged data: its Raft log ends at index {found_index} (vote of term {found_term}), \
+         but index {} (vote of term {}) was durable before. Keep the directory for diagnosis; start this node on an \
+         empty directory under a new node id and run `roostctl member replace`", synced.index, synced.vote_term
     )]
     Lost { found_index: u64, found_term: u64, synced: SyncedPosition },
     #[error(
@@ -194,7 +194,11 @@ impl LogStore {
             if let Some(last) = entries.last()
                 && last.index() + 1 != entry.index()
             {
-                return Err(corrupt(format!("log entries between {} and {} are missing", last.index(), entry.index())));
+                return Err(corrupt(format!(
+                    "Raft log entries between {} and {} are missing",
+                    last.index(),
+                    entry.index()
+                )));
             }
             entries.push(entry);
             Ok(ControlFlow::Continue(()))
@@ -238,7 +242,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
                             let next = last.index() + 1;
                             Some((entries.into_iter().map(Ok).collect(), Some(next)))
                         }
-                        _ => Some((vec![Err(corrupt(format!("log entry {start} is missing")))], None)),
+                        _ => Some((vec![Err(corrupt(format!("Raft log entry {start} is missing")))], None)),
                     },
                 }
             }
@@ -265,7 +269,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             return Ok(Vec::new());
         }
         match entries.first() {
-            Some(first) if first.index() != start => Err(corrupt(format!("log entry {start} is missing"))),
+            Some(first) if first.index() != start => Err(corrupt(format!("Raft log entry {start} is missing"))),
             _ => Ok(entries),
         }
     }

@@ -202,7 +202,7 @@ impl NodeIdentity {
             _ => {}
         }
         if lineage::epochs_differ(claims.epoch, self.epoch()) {
-            return refuse(format!("node {from} belongs to another restore of the backup from which this node is"));
+            return refuse(format!("node {from} belongs to another restore of the same backup"));
         }
         self.check_caller(from, claims.from_disk)?;
         if let Some(expected) = claims.to_disk

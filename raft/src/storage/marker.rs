@@ -82,8 +82,8 @@ pub enum DiskError {
     )]
     Unusable(String),
     #[error(
-        "this disk is fenced: {0}. To go on with this disk, stop the other cluster for good, and delete the file \
-         `fenced` or run `roostctl cluster recover`. To give it up and join that cluster, start on an empty directory"
+        "this disk is fenced: {0}. To keep this disk, stop the other cluster permanently, and delete the file \
+         `fenced` or run `roostctl cluster recover`. To discard it and join that cluster, start on an empty directory"
     )]
     Fenced(String),
     #[error("the storage marker cannot be read: {0}")]

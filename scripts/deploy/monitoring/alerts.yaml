@@ -54,7 +54,7 @@ groups:
         annotations:
           summary: A node of Roost is short of disk space
           description: >-
-            Node {{ $labels.node }} of {{ $labels.job }} withdraws. Writes fail once the others are no majority.
+            Node {{ $labels.node }} of {{ $labels.job }} withdraws. Writes fail once the others lack a majority.
           runbook_url: file:///usr/share/doc/roost/manual/alerts.md#roostdiskfull
 
       - alert: RoostDiskFills
@@ -135,7 +135,7 @@ groups:
         annotations:
           summary: Written rows are not flushed
           description: >-
-            The oldest checkpoint of {{ $labels.job }} is {{ $value | humanizeDuration }} old, so the log grows.
+            The oldest checkpoint of {{ $labels.job }} is {{ $value | humanizeDuration }} old, so the WAL grows.
           runbook_url: file:///usr/share/doc/roost/manual/alerts.md#roostcheckpointlags
 
       - alert: RoostErrors

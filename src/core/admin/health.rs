@@ -94,7 +94,7 @@ impl fmt::Display for MemberFinding {
                 write!(f, "node {} raised {}: {}", alarm.node_id, alarm.kind, alarm.message)
             }
             Self::OutOfSpace => {
-                f.write_str("the voters that have disk space are no majority; only essential writes are accepted")
+                f.write_str("the voters that have disk space are not a majority; only essential writes are accepted")
             }
             Self::Unresponsive { node, error } => write!(f, "node {node} does not answer: {error}"),
             Self::Removed { text, .. } => f.write_str(text),
@@ -106,7 +106,10 @@ impl fmt::Display for MemberFinding {
             Self::Isolated { node } => write!(f, "node {node} does not follow the leader"),
             Self::PeerUnreachable { node, peer } => write!(f, "node {node} does not reach node {peer}"),
             Self::SlowDisk { node, sync_ms, max_ms } => {
-                write!(f, "node {node} syncs its log in {sync_ms} ms (p99); more than {max_ms} ms endangers its leases")
+                write!(
+                    f,
+                    "node {node} syncs its Raft log in {sync_ms} ms (p99); more than {max_ms} ms endangers its leases"
+                )
             }
             Self::CpuStarved { node, percent } => {
                 write!(f, "node {node} waits for a processor {percent} % of the time")
@@ -346,7 +349,7 @@ mod tests {
         let health = evaluate_reports(reports);
         assert_eq!(health.verdict(), Verdict::Degraded);
         assert_eq!(health.reasons.len(), 1, "{:?}", health.reasons);
-        assert!(health.reasons[0].contains("node 3 syncs its log in 40 ms"));
+        assert!(health.reasons[0].contains("node 3 syncs its Raft log in 40 ms"));
     }
 
     #[test]

@@ -15,7 +15,7 @@ pub(super) fn alarms(read: &dyn Read) -> io::Result<Vec<Alarm>> {
 }
 
 fn to_proto((command, row): (String, BrokenInvariant)) -> Alarm {
-    let mut message = format!("{command} in log entry {} was rolled back: {}", row.first_index, row.invariant);
+    let mut message = format!("{command} in Raft log entry {} was rolled back: {}", row.first_index, row.invariant);
     if row.count > 1 {
         message.push_str(&format!(" ({} times, last in entry {})", row.count, row.last_index));
     }

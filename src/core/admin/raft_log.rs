@@ -40,9 +40,9 @@ pub fn tail(
 fn start_index(status: &NodeStatus, request: &LogTailRequest) -> Result<u64, AdminError> {
     let first = status.first_log_index;
     match request.from_index {
-        Some(from) if from < first && from > 0 => {
-            Err(AdminError::NotFound(format!("the log begins at {first}; earlier entries are only in the snapshot")))
-        }
+        Some(from) if from < first && from > 0 => Err(AdminError::NotFound(format!(
+            "the Raft log begins at {first}; earlier entries are only in the snapshot"
+        ))),
         Some(from) => Ok(from.max(first)),
         None => Ok((status.committed_index + 1).saturating_sub(u64::from(request.last)).max(first)),
     }
@@ -69,7 +69,7 @@ async fn send_entries(node: &dyn AdminNode, mut from: u64, follow: bool, tx: &En
                 () = tx.closed() => return Ok(()),
             }
             if from < node.status()?.first_log_index {
-                return Err(AdminError::NotFound(format!("the log was truncated past {from}; call again")));
+                return Err(AdminError::NotFound(format!("the Raft log was truncated past {from}; call again")));
             }
         }
     }

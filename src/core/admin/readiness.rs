@@ -177,8 +177,8 @@ impl NodeHealth {
             reasons.push(removed);
         } else if let Some(withdrawal) = self.raft.low_space_state() {
             let effect = match withdrawal {
-                LowDiskMode::FollowerOnly => "it does not lead, and will soon stop following the log",
-                LowDiskMode::Paused => "it has stopped following the log",
+                LowDiskMode::FollowerOnly => "it does not lead, and will soon stop following the Raft log",
+                LowDiskMode::Paused => "it has stopped following the Raft log",
             };
             reasons.push(format!("node {} is short of disk space: {effect}", self.raft.node_id()));
         } else if self.raft.leadership().borrow().leader.is_none() {

@@ -61,7 +61,7 @@ impl Proposer {
         let proposal = build_proposal(&entry, is_urgent, Some(term))?;
         match tokio::time::timeout_at(call.deadline.into(), self.raft.propose(proposal)).await {
             Ok(applied) => Ok(applied?.reply),
-            Err(_) => Err(RaftNodeError::Unknown("no answer from the log in time".into()).into()),
+            Err(_) => Err(RaftNodeError::Unknown("no answer from the Raft log in time".into()).into()),
         }
     }
 
@@ -135,7 +135,7 @@ async fn delay_if_broken(reply: &Reply, delay: Duration) {
 async fn with_timeout<T>(future: impl Future<Output = Result<T, RaftNodeError>>) -> Result<T, CallError> {
     match tokio::time::timeout(limits::CALL_TIMEOUT_DEFAULT, future).await {
         Ok(result) => Ok(result?),
-        Err(_) => Err(RaftNodeError::Unknown("no answer from the log in time".into()).into()),
+        Err(_) => Err(RaftNodeError::Unknown("no answer from the Raft log in time".into()).into()),
     }
 }
 

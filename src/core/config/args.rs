@@ -71,7 +71,7 @@ pub enum RoostdCommand {
 
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Say what becomes of each changed key of Milvus, and list warnings and errors. Exits with 2 for errors.
+    /// Show how Roost treats each changed Milvus key, and list warnings and errors. Exits with 2 for errors.
     Check,
     /// Print all settings as YAML, with their origins and without secrets.
     Print,

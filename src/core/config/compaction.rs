@@ -167,13 +167,13 @@ pub(super) fn check_range(
 
 /// Returns `(key, reason)` if the ratio is negative or not finite.
 pub(super) fn check_ratio((key, value): (&'static str, f64)) -> Option<(&'static str, String)> {
-    (!(0.0..=f64::MAX).contains(&value)).then(|| (key, format!("{value} must be a number from 0 on")))
+    (!(0.0..=f64::MAX).contains(&value)).then(|| (key, format!("{value} must be a number of 0 or more")))
 }
 
 /// Rejects a tiny ratio, with which clustering would create a segment for nearly every key.
 fn check_clustering_ratio((key, value): (&'static str, f64)) -> Option<(&'static str, String)> {
     const MIN: f64 = 0.01;
-    (!(MIN..=f64::MAX).contains(&value)).then(|| (key, format!("{value} must be a number from {MIN} on")))
+    (!(MIN..=f64::MAX).contains(&value)).then(|| (key, format!("{value} must be a number of {MIN} or more")))
 }
 
 #[cfg(test)]

@@ -51,7 +51,7 @@ enum PublishError {
     #[error("{0} of another coordinator is registered under the same root: {1}")]
     ForeignCoordinator(&'static str, String),
     #[error(
-        "{0} holds the catalogue of a Milvus with its own coordinators; set `etcd.publish_coordinators` \
+        "{0} holds the catalog of a Milvus with its own coordinators; set `etcd.publish_coordinators` \
          to `false` if this is intended, or to `true` to make this cluster the coordinator"
     )]
     ForeignCatalog(String),

@@ -422,7 +422,7 @@ async fn the_wal_kind_of_the_first_streaming_nodes_is_pinned() {
     assert_eq!(open(first, WalName::WoodPecker).await, None);
     assert!(change_to("").is_none() && change_to("WoodPecker").is_none());
     let refusal = change_to("kafka").unwrap().reason;
-    assert!(refusal.starts_with("mq.type is kafka, but this cluster's log is woodpecker"), "{refusal}");
+    assert!(refusal.starts_with("mq.type is kafka, but this cluster's WAL is woodpecker"), "{refusal}");
     fixture.wait_until("mq.type is stored", |_| fixture.key("by-dev/config/mqtype").is_some()).await;
     let complaint = open(second, WalName::Kafka).await.unwrap();
     assert!(complaint.ends_with(&format!("{second} is in kafka, {first} is in woodpecker")), "{complaint}");

@@ -73,7 +73,7 @@ pub fn pending_release(read: &dyn Read, root: &str, pchannel: &str) -> io::Resul
         return Ok(None);
     }
     let holders = holders.join(" and ");
-    Ok(Some(format!("the release by {holders} or the end of its session, as the log is not known to fence")))
+    Ok(Some(format!("the release by {holders} or the end of its session, as the WAL is not known to fence")))
 }
 
 /// Maps each `mq.type` that streaming nodes have used to one example pchannel.
@@ -118,6 +118,6 @@ pub fn check_unchanged(read: &dyn Read, config: &Config) -> io::Result<Option<Co
         return Ok(None);
     }
     let used = used.join(" and ");
-    let reason = format!("mq.type is {new_kind}, but this cluster's log is {used}, and Roost cannot change the log");
+    let reason = format!("mq.type is {new_kind}, but this cluster's WAL is {used}, and Roost cannot change the WAL");
     Ok(Some(ConfigProblem { key: "streaming.wal".to_owned(), reason }))
 }

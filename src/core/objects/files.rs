@@ -165,7 +165,7 @@ fn without_path(binlog: &Binlog) -> Result<Binlog, Rejection> {
     // Bounded sizes keep sums over all segments of a cluster from overflowing.
     let sizes = [binlog.entries_num, log_size, binlog.memory_size];
     if let Some(size) = sizes.iter().find(|size| !(0..=FILE_SIZE_MAX).contains(*size)) {
-        return Err(Rejection::invalid(format!("log {} cannot have {size} rows or bytes", binlog.log_id)));
+        return Err(Rejection::invalid(format!("binlog {} cannot have {size} rows or bytes", binlog.log_id)));
     }
     let log_id = match binlog.log_path.as_str() {
         "" => binlog.log_id,

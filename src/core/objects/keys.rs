@@ -39,6 +39,6 @@ fn s3_credential(keys: StoreCredentials) -> Result<AwsCredential> {
 
 fn azure_credential(keys: StoreCredentials) -> Result<AzureCredential> {
     let unusable =
-        |_| Error::Generic { store: "Azure", source: "object_storage.secret_access_key is no Base64".into() };
+        |_| Error::Generic { store: "Azure", source: "object_storage.secret_access_key is not valid Base64".into() };
     AzureAccessKey::try_new(keys.secret_access_key.expose()).map(AzureCredential::AccessKey).map_err(unusable)
 }

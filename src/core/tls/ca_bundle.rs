@@ -45,7 +45,7 @@ impl CaBundle {
         parse: fn(&[Pem; 1]) -> Result<TrustStore, TlsError>,
     ) -> Result<Arc<Self>, TlsError> {
         let setting = file.setting.clone();
-        Ok(Arc::new(CaBundle { setting, source: TrustSource::File(Reloadable::load("authority", [file], parse)?) }))
+        Ok(Arc::new(CaBundle { setting, source: TrustSource::File(Reloadable::load("CA", [file], parse)?) }))
     }
 
     pub(super) fn current(&self) -> Arc<TrustStore> {

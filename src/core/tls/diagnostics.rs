@@ -53,7 +53,7 @@ pub(super) fn from_webpki(error: webpki::Error) -> Error {
     match error {
         CertExpired { time, not_after } => CertificateError::ExpiredContext { time, not_after }.into(),
         CertNotValidYet { time, not_before } => CertificateError::NotValidYetContext { time, not_before }.into(),
-        InvalidCertValidity => invalid("has expired before its start", SIGN_AGAIN_HINT),
+        InvalidCertValidity => invalid("has expired: its notAfter is before its notBefore", SIGN_AGAIN_HINT),
         UnknownIssuer | InvalidSignatureForPublicKey | UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
             CertificateError::UnknownIssuer.into()
         }
@@ -79,7 +79,9 @@ pub(super) fn from_path_error(error: webpki::Error, leaf_has_supported_signature
     use webpki::Error::*;
     let flaw = match error {
         CertExpired { not_after, .. } => format!("expired at {}", format_date(not_after.as_secs().cast_signed())),
-        RequiredEkuNotFoundContext(_) => "lacks this role in its extendedKeyUsage".to_owned(),
+        RequiredEkuNotFoundContext(_) => {
+            "lacks the required serverAuth or clientAuth in its extendedKeyUsage".to_owned()
+        }
         UnsupportedCriticalExtension => UNKNOWN_EXTENSION.to_owned(),
         UnsupportedSignatureAlgorithmContext(_) if leaf_has_supported_signature => UNKNOWN_SIGNATURE.to_owned(),
         other => return from_webpki(other),
@@ -134,7 +136,7 @@ pub(super) fn explain_protocol(error: &Error) -> String {
         Error::NoApplicationProtocol => explain_alert(AlertDescription::NoApplicationProtocol),
         Error::InvalidMessage(_) => "the other side does not speak TLS".to_owned(),
         Error::DecryptError => "a message cannot be decrypted; the other side may have refused the certificate".into(),
-        _ => "the other side breaks the rules of TLS".to_owned(),
+        _ => "the other side violates the TLS protocol".to_owned(),
     }
 }
 
@@ -145,7 +147,7 @@ fn explain_alert(alert: AlertDescription) -> String {
         UnknownCA => "the other side does not trust this side's CA; add it there: `cat issuer.crt >> ca.crt`".into(),
         CertificateExpired => format!("the other side finds this side's certificate out of date; {SIGN_AGAIN_HINT}"),
         BadCertificate | UnsupportedCertificate | CertificateRevoked | CertificateUnknown | DecryptError => {
-            "the other side refuses this side's certificate, or misses one; its log says why".to_owned()
+            "the other side refuses this side's certificate, or received none; its log says why".to_owned()
         }
         HandshakeFailure => format!(
             "the other side finds no common cipher, or demands a client's certificate, or has a key that Roost does \
@@ -154,7 +156,7 @@ fn explain_alert(alert: AlertDescription) -> String {
         ),
         ProtocolVersion | InsufficientSecurity => NO_COMMON_VERSION.to_owned(),
         NoApplicationProtocol => "the two sides have no version of HTTP in common; check the port".to_owned(),
-        UnrecognisedName => "the other side has no certificate for the name by which it is called".to_owned(),
+        UnrecognisedName => "the other side has no certificate for the requested server name".to_owned(),
         other => format!("the other side has ended TLS with alert {}; its log says why", u8::from(other)),
     }
 }

@@ -35,8 +35,10 @@ fn parse_identity([certificate_file, key_file]: &[Pem; 2]) -> Result<CertifiedKe
     let Some(key) = signing_key(&key).or_else(|| signing_key(&with_public_key(&key, &first)?)) else {
         return Err(match first.unsupported_key() {
             Some(kind) => certificate_file.error(diagnostics::unsupported_key(&kind)),
-            None => key_file
-                .error(format!("is no key that Roost can use ({SUPPORTED_KEYS}); {}", diagnostics::reissue_hint(None))),
+            None => key_file.error(format!(
+                "is not a key that Roost can use ({SUPPORTED_KEYS}); {}",
+                diagnostics::reissue_hint(None)
+            )),
         });
     };
     let has_key = |cert: Certificate| key.public_key().is_some_and(|public| *public == *cert.public_key());

@@ -94,7 +94,7 @@ impl TlsLinks {
         registry.register("tls_plain_connections", help, self.plain_connections.clone());
         let files = self.files.clone();
         on_scrape(registry, move || {
-            let help = "Unix time at which the certificate in force ends, by the setting that names its file";
+            let help = "Unix time at which the current certificate expires, by the setting that names its file";
             vec![Series::by_label("tls_certificate_expiry_timestamp_seconds", help, "setting", files.expiries())]
         });
     }

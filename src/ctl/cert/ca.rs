@@ -45,7 +45,7 @@ impl CertAuthority {
         }
         let read = |path: &Path| read_text(path).map_err(|error| CtlError::io(path.display(), &error));
         let invalid_ca = |reason: &dyn std::fmt::Display| {
-            CtlError::Failed(format!("{} has no valid authority of this command ({reason})", dir.display()))
+            CtlError::Failed(format!("{} has no valid CA created by this command ({reason})", dir.display()))
         };
         let key = KeyPair::from_pem(&read(&key_file)?).map_err(|error| invalid_ca(&error))?;
         let issuer = Issuer::new(ca_params(&key), key);

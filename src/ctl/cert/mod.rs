@@ -23,7 +23,7 @@ const DEFAULT_SERVER_NAMES: [&str; 2] = [MILVUS_SERVER_NAME, "127.0.0.1"];
 const MILVUS: &str = "milvus";
 
 const HELP: &str = "\
-The authority is ca.crt and ca.key in --dir. It is made if it is not there, and lasts 20 years. Run the command again
+The CA is ca.crt and ca.key in --dir. It is created if it is missing, and lasts 20 years. Run the command again
 to add or renew certificates. Each holder gets a folder to copy to its machine; ca.key belongs on none of them.
 JSON: {\"authority\", \"authority_is_new\", \"days\", \"certificates\": [{\"certificate\", \"key\", \"names\"}]}";
 
@@ -39,7 +39,7 @@ pub struct CreateArgs {
     /// The host names and IP addresses of one node, such as roost-1,10.0.0.1; the first names its folder
     #[arg(value_name = "NAMES", required_unless_present_any = ["milvus", "client"])]
     nodes: Vec<HostNames>,
-    /// The folder of the authority and the certificates
+    /// Directory for the CA and the certificates
     #[arg(long, default_value = "certs")]
     dir: PathBuf,
     /// Make Milvus' certificate anew, with these further names; without this option only a missing one is made

@@ -68,7 +68,7 @@ pub enum Command {
         /// Remove the pin and let the balancer decide again
         #[arg(long, conflicts_with = "node")]
         anywhere: bool,
-        /// Return once the order is accepted, not once the node owns the channel
+        /// Return once the request is accepted, not once the node owns the channel
         #[arg(long)]
         no_wait: bool,
     },
@@ -99,7 +99,7 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
                 Some(plan) => ctx.output.print(&PlanView::new(plan, true)),
                 None => ctx.output.print(
                     &DoneReport { kind: "channels", name: "all", done: "are looked at" }
-                        .with_text("the balancer now looks at all channels".to_owned()),
+                        .with_text("a balancer run over all channels was triggered".to_owned()),
                 ),
             }
         }

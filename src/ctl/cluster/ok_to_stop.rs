@@ -12,8 +12,8 @@ use crate::output::Report;
 
 pub const HELP: &str = "\
 JSON: {\"node\", \"ok\": bool, \"reason\"}
-A node may stop if the other voters are a majority that follows the log, and reach each other. So may the only voter,
-and a node that is part of no majority anyway. Otherwise the exit code is 6.";
+A node may stop if the other voters are a majority that follows the Raft log, and reach each other. So may the only
+voter, and a node that is part of no majority anyway. Otherwise the exit code is 6.";
 
 pub async fn run(ctx: &Context) -> Result<(), CtlError> {
     let session = ctx.dialer.any_node().await?;

@@ -13,12 +13,12 @@ use roost_core::cluster::data_dir::{self, ReplaceOutcome};
 use roost_core::cluster::recover::{RecoveredCluster, recover};
 
 pub const HELP: &str = "\
-Use it only if a majority of the voters is lost for good, and only on one node: the survivor with the newest log. Stop
-all nodes of the old cluster first. The command executes the node's whole log, and makes the node the only voter of a
-cluster with a new id. Writes that never reached this node are lost. As after a restore, ids and revisions skip ahead,
-and no files are deleted until `gc release`. The old data is kept in DIR/replaced-<time>. If the command is interrupted,
-repeat it. Then start the node, and the others with empty directories. Without cluster.join, they need `member add`
-and `member promote`.
+Use it only if a majority of the voters is permanently lost, and only on one node: the survivor with the newest Raft
+log. Stop all nodes of the old cluster first. The command applies the node's whole Raft log, and makes the node the
+only voter of a cluster with a new id. Writes that never reached this node are lost. As after a restore, ids and
+revisions skip ahead, and no files are deleted until `gc release`. The old data is kept in DIR/replaced-<time>. If the
+command is interrupted, repeat it. Then start the node, and the others with empty directories. Without cluster.join,
+they need `member add` and `member promote`.
 JSON: {\"data_dir\", \"node_id\", \"old_cluster_id\", \"applied_index\": before the command, \"last_log_index\",
        \"cluster_id\", \"replaced\": folder with the old data}";
 

@@ -25,7 +25,7 @@ pub(super) async fn check(from: &mut EtcdClient, to: &mut EtcdClient, prefix: &s
     let source = RangeDigest::compute(from, WOODPECKER_PREFIX.as_bytes(), 0).await?;
     if source.keys > 0 && source.hash() != RangeDigest::compute(to, WOODPECKER_PREFIX.as_bytes(), 0).await?.hash() {
         return reject(format!(
-            "Woodpecker's log has keys outside the root path: first copy --prefix {WOODPECKER_PREFIX}"
+            "The Woodpecker WAL has keys outside the root path: first copy --prefix {WOODPECKER_PREFIX}"
         ));
     }
     Ok(())

@@ -24,7 +24,7 @@ const LIST_JSON: &str = "\
 JSON: {\"term\", \"leader\": id or null, \"members\": [{\"id\", \"name\", \"role\": voter|learner,
        \"address\": {\"peer\", \"client\", \"internal\"}, \"incarnation\", \"matched_index\", \"lag_entries\"}]}
 Only the leader returns matched_index and lag_entries; other nodes return null.";
-const CHANGE_JSON: &str = "JSON: {\"index\": log index of the change, \"members\": [as member list]}";
+const CHANGE_JSON: &str = "JSON: {\"index\": Raft log index of the change, \"members\": [as member list]}";
 const REPLACE_JSON: &str = "\
 Adds the new member as a learner, waits until it has caught up, swaps the voters in one step and removes the old member.
 If the command is interrupted, repeat it to continue. --timeout limits the time without progress, not the whole
@@ -35,7 +35,7 @@ pub enum Command {
     /// List the members
     #[command(after_help = LIST_JSON)]
     List,
-    /// Add a started, empty node as a learner: it receives the log but does not vote
+    /// Add a started, empty node as a learner: it receives the Raft log but does not vote
     #[command(after_help = CHANGE_JSON)]
     Add(AddMemberArgs),
     /// Make a caught-up learner a voter
@@ -46,7 +46,7 @@ pub enum Command {
         #[command(flatten)]
         force: ForceArg,
     },
-    /// Remove a member for good
+    /// Remove a member permanently
     #[command(after_help = CHANGE_JSON)]
     Remove {
         #[arg(value_name = "NODE_ID")]
@@ -263,7 +263,7 @@ async fn promote(ctx: &Context, request: MemberPromoteRequest) -> Result<(), Ctl
 }
 
 async fn remove(ctx: &Context, request: MemberRemoveRequest) -> Result<(), CtlError> {
-    confirm(ctx.yes, &format!("Remove member {} for good? Its id can never be used again.", request.id))?;
+    confirm(ctx.yes, &format!("Remove member {} permanently? Its id can never be used again.", request.id))?;
     let rpc = ctx.dialer.call_leader(request, async |mut client, req| client.member_remove(req).await);
     let change = MembershipChange::from(rpc.await?);
     ctx.output.print(&change)

@@ -30,7 +30,7 @@ impl ImportBatches {
         let mut report = roost_migration::import(keys, root_path, &mut writer)?;
         if writer.max_batch_bytes > MAX_BATCH_BYTES {
             let bytes = writer.max_batch_bytes;
-            report.refusals.add(format!("a record has {bytes} bytes, and a log entry holds {MAX_BATCH_BYTES}"));
+            report.refusals.add(format!("a record has {bytes} bytes, and a Raft log entry holds {MAX_BATCH_BYTES}"));
         }
         Ok((writer.finish().map_err(file_error)?, report))
     }

@@ -12,8 +12,8 @@ use crate::output::warn;
 
 /// Small enough for a remote object store to respond within `--timeout`.
 const FILES_PER_CALL: usize = 128;
-const ROCKSMQ_ERROR: &str = "the log is RocksMQ, which only a standalone Milvus can open, and Roost cannot change it: switch \
-                       the running Milvus to Woodpecker first (docs/migration.md, \"A standalone Milvus\")";
+const ROCKSMQ_ERROR: &str = "the WAL is RocksMQ, which only a standalone Milvus can open, and Roost cannot change it: \
+    switch the running Milvus to Woodpecker first (docs/migration.md, \"A standalone Milvus\")";
 
 /// The result of checking the object store for a sample of the files that the metadata references.
 #[derive(Debug, Serialize)]
@@ -126,7 +126,7 @@ fn doubled_root_error(needs: &ImportRequirements, roost: &CheckSettingsResponse)
 fn wal_mismatch(needs: &ImportRequirements, ours: &str) -> Option<String> {
     let theirs = needs.wals.first().filter(|_| !ours.is_empty() && !needs.wals.contains(ours))?;
     Some(format!(
-        "Milvus' log is {theirs}, but Roost's streaming.wal (mq.type) is {ours}, so Roost would not start again: \
+        "Milvus' WAL is {theirs}, but Roost's streaming.wal (mq.type) is {ours}, so Roost would not start again: \
          correct it"
     ))
 }

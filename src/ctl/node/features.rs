@@ -21,7 +21,7 @@ impl Report for ListFeaturesResponse {
             true => "Nodes can still go back to Milvus 2.6.",
             false => "Nodes cannot go back to Milvus 2.6: a feature that prevents the rollback was used.",
         };
-        let header = ["FEATURE", "ENDS_WAY_BACK", "FIRST_USED", "OPEN"];
+        let header = ["FEATURE", "BLOCKS_ROLLBACK", "FIRST_USED", "OPEN"];
         format!("{}\n{summary}", table(&header, self.features.iter().map(row)))
     }
 }

@@ -56,14 +56,14 @@ pub enum Command {
     /// Create the data directory of one member of a new cluster from a snapshot file (offline)
     #[command(after_help = RESTORE_JSON)]
     Restore(RestoreArgs),
-    /// Show a node's newest snapshot and the range of its log, or check a snapshot file (offline)
+    /// Show a node's newest snapshot and the range of its Raft log, or check a snapshot file (offline)
     #[command(after_help = STATUS_JSON)]
     Status {
         /// A file written by `snapshot save`, to be read completely and verified
         #[arg(value_name = "FILE")]
         file: Option<PathBuf>,
     },
-    /// Build a snapshot on a node now, so that its log can be purged
+    /// Build a snapshot on a node now, so that its Raft log can be purged
     #[command(after_help = TRIGGER_JSON)]
     Trigger,
 }

@@ -177,7 +177,7 @@ impl CopyTask<'_> {
         let command = SnapshotCommand::Finish { job: self.job, task: self.number, attempt: task.attempt };
         match propose(self.shared, command).await? {
             // An assignment whose outcome was unknown may have replaced this attempt.
-            SnapshotReply::Gone => Err(AttemptError::Retry("the attempt no longer counts".to_owned())),
+            SnapshotReply::Gone => Err(AttemptError::Retry("the attempt was superseded".to_owned())),
             _ => Ok(()),
         }
     }

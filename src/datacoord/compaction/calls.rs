@@ -100,7 +100,9 @@ impl DataCoord {
                     Reply::Task(TaskReply::Begun { id, .. }) => return Ok(id),
                     other => {
                         tracing::error!(?other, "unexpected reply to a compaction");
-                        return Err(Rejection::Internal { detail: "unexpected reply of the log".into() }.into());
+                        return Err(
+                            Rejection::Internal { detail: "unexpected reply from the state machine".into() }.into()
+                        );
                     }
                 },
                 NextStep::Running(id) => return Ok(id),

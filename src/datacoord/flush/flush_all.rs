@@ -64,7 +64,7 @@ impl DataCoord {
             (names, view.streaming()?.control_channel)
         };
         if pchannels.is_empty() {
-            let detail = "no streaming node was ever there, so there are no logs to flush".to_owned();
+            let detail = "no streaming node has ever joined, so there is no WAL to flush".to_owned();
             return Err(Rejection::Unavailable { detail }.into());
         }
         let control_channel = message::control_channel(&control);

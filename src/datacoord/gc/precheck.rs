@@ -80,7 +80,7 @@ impl Collector {
         if keys == 0 {
             return Ok(());
         }
-        tracing::warn!(keys, ?examples, "keys that are no file names are left alone");
+        tracing::warn!(keys, ?examples, "skipping object keys that are not valid file names");
         match self.propose(GarbageCommand::Skipped { run: self.run.id, keys, examples }).await {
             // During an upgrade, the keys are only logged.
             Ok(_) | Err(CallError::Rejected(Rejection::NotSupported { .. })) => Ok(()),

@@ -80,7 +80,7 @@ pub(super) fn add_missing(read: &dyn Read, owner: i64, files: u64, findings: &mu
     } else if let Some(dropped) = UndropView::new(read).get(owner)?.filter(|row| row.state() == DroppedState::Kept) {
         // Count 0 files: missing files put GC on hold, and dropping the collection is how operators clear that.
         findings.add_missing(
-            &format!("{}.{} (dropped, and lacks {files} files to return)", dropped.database, dropped.name),
+            &format!("{}.{} (dropped; {files} files needed for an undrop are missing)", dropped.database, dropped.name),
             0,
         );
     }

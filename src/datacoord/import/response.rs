@@ -103,7 +103,7 @@ fn parse_placements(spec: &ImportSpec, stats: &ImportFileStats) -> Result<Vec<st
         }
     }
     match placements.is_empty() && stats.total_rows > 0 {
-        true => Err(format!("a data node found {} rows without a place", stats.total_rows)),
+        true => Err(format!("a data node reported {} rows without a shard or partition", stats.total_rows)),
         false => Ok(placements),
     }
 }

@@ -179,12 +179,12 @@ impl<'a> Explainer<'a> {
         if segment.importing {
             reasons.push("a bulk import has not finished (see `roostctl import-job list`)".to_owned());
         } else if segment.state() != SegmentState::Flushed {
-            reasons.push("it is still being written, so searches read its rows from the log".to_owned());
+            reasons.push("it is still being written, so searches read its rows from the WAL".to_owned());
         } else if segment.invisible && segment.created_by_compaction {
             reasons.push("the compaction that writes it has not finished".to_owned());
         } else if segment.invisible {
             let sort = self.sort_status(segment)?;
-            reasons.push(format!("searches read its rows from the log until it is sorted: {sort}"));
+            reasons.push(format!("searches read its rows from the WAL until it is sorted: {sort}"));
         } else if self.is_served_by_inputs(segment)? {
             reasons.push("searches read the segments that it was made from until its indexes are built".to_owned());
         }

@@ -92,7 +92,7 @@ pub(super) fn describe(read: &dyn Read, id: i64) -> Result<DescribeCompactionRes
         let waits_for = waits_for.to_owned();
         return Ok(DescribeCompactionResponse { compaction: Some(manual_to_proto(&manual)), parts, waits_for });
     }
-    let not_found = || Rejection::invalid(format!("there is no compaction {id}, or no more"));
+    let not_found = || Rejection::invalid(format!("compaction {id} does not exist or has ended"));
     let task = view.tasks().task(id)?.filter(is_compaction).ok_or_else(not_found)?;
     let waits_for = RegisteredNodes::read(&view)?.wait_reason(&view, &task)?;
     Ok(DescribeCompactionResponse { compaction: Some(task_to_proto(&task)), parts: Vec::new(), waits_for })
@@ -118,7 +118,7 @@ pub(super) fn to_manual_request(
         "cluster" => (false, true),
         other => {
             let name = truncate(other).escape_debug();
-            return Err(Rejection::invalid(format!("no kind of compaction is called {name}")).into());
+            return Err(Rejection::invalid(format!("unknown compaction kind {name}")).into());
         }
     };
     Ok(ManualCompactionRequest {

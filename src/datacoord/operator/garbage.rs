@@ -31,7 +31,7 @@ pub(super) fn list(read: &dyn Read) -> Result<ListGarbageRunsResponse, CallError
 }
 
 pub(super) fn describe(read: &dyn Read, id: i64) -> Result<GarbageRun, CallError> {
-    let not_found = || Rejection::invalid(format!("there is no run {id} of garbage collection, or no more"));
+    let not_found = || Rejection::invalid(format!("garbage collection run {id} does not exist or has expired"));
     Ok(GarbageView::new(read).run(id)?.map(to_proto).ok_or_else(not_found)?)
 }
 
@@ -139,6 +139,6 @@ fn retention_reason(
         GarbageView::new(read).unused_segments(before, 1, settings.gc_drop_tolerance_ms, &mut BTreeSet::new())?;
     Ok(match unused.iter().any(|unused| unused.id == row.id) {
         true => "nothing needs it, so the next run deletes it unless query nodes still use it".to_owned(),
-        false => format!("streaming nodes may still read its rows from the log of {}", row.vchannel),
+        false => format!("streaming nodes may still read its rows from the WAL of {}", row.vchannel),
     })
 }

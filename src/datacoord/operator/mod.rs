@@ -64,7 +64,7 @@ impl OperatorService {
         let (metastore, message) = (self.0.metastore.clone(), request.into_inner());
         let handle = tokio::task::spawn_blocking(move || read(metastore.local_view()?.as_ref(), &message));
         to_grpc(handle.await.unwrap_or_else(|error| {
-            Err(Rejection::Internal { detail: format!("a listing was cut off: {error}") }.into())
+            Err(Rejection::Internal { detail: format!("the read task failed: {error}") }.into())
         }))
     }
 

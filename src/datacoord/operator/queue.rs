@@ -55,7 +55,7 @@ pub(super) fn list(
 
 /// Builds the command that fails a task's current attempt. Only compactions end permanently; other tasks are required.
 pub(crate) fn cancel_command(view: &View<'_>, id: i64) -> Result<Command, CallError> {
-    let not_found = || Rejection::invalid(format!("there is no task {id}, or no more"));
+    let not_found = || Rejection::invalid(format!("task {id} does not exist or has ended"));
     let task = view.tasks().task(id)?.ok_or_else(not_found)?;
     let (attempt, is_final) = (task.attempt, is_compaction(task.kind()));
     Ok(Command::Task(TaskCommand::FailAttempt(FailAttempt { id, attempt, reason: CANCELLED.to_owned(), is_final })))

@@ -102,7 +102,7 @@ fn describe_discarded(read: &dyn Read, id: i64) -> Result<DescribeSegmentRespons
     let record = GarbageView::new(read).discarded_segment(id)?;
     let record = record.ok_or(Rejection::SegmentNotFound { segment: id })?;
     let text = match BackupPins::read(read)?.pins_record(id, record.at_ms) {
-        true => "a kept backup names its files (see `roostctl backup list`)".to_owned(),
+        true => "a retained backup references its files (see `roostctl backup list`)".to_owned(),
         false => "its files are being deleted (see `roostctl gc list` for errors)".to_owned(),
     };
     Ok(DescribeSegmentResponse {

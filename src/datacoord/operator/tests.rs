@@ -127,7 +127,7 @@ fn a_segment_explains_itself_until_it_is_replaced() {
     let expected = [
         format!("indexed: it must be sorted first: {no_node}"),
         "merged: only sorted segments are merged".to_owned(),
-        format!("visible: searches read its rows from the log until it is sorted: {no_node}"),
+        format!("visible: searches read its rows from the WAL until it is sorted: {no_node}"),
         "visible: its collection is not loaded".to_owned(),
         "deleted: it is in use".to_owned(),
     ];
@@ -319,7 +319,7 @@ fn a_dry_run_and_a_pause_are_listed() {
     assert_eq!((found.runs[0].id, found.runs[0].dry, found.runs[0].state.as_str()), (run, true, "pending"));
     assert_eq!((found.pauses[0].collection_id, &found.pauses[0].ticket), (collection_id, &ticket));
     assert_eq!(garbage::describe(&site.world.tables, run).unwrap(), found.runs[0]);
-    assert!(error_message(garbage::describe(&site.world.tables, run + 1)).contains("no run"));
+    assert!(error_message(garbage::describe(&site.world.tables, run + 1)).contains("does not exist"));
 
     site.flush(5000, |segment| segment.set_state(SegmentState::Dropped));
     let paused = "deleted: garbage collection is paused for 2 more minutes (ticket \"backup\")".to_owned();

@@ -31,7 +31,7 @@ impl DataCoord {
             if view.segments().checkpoint(&vchannel)?.is_some_and(|position| is_dropped(&position)) {
                 return Err(not_available().into());
             }
-            let detail = format!("collection {collection_id} has no place in the log of {vchannel} yet");
+            let detail = format!("collection {collection_id} has no WAL position on {vchannel} yet");
             // An orphaned vchannel never gets a position, and its node persists nothing from the WAL while waiting.
             let error =
                 if collection.vchannels.contains(&vchannel) { Rejection::NotReady { detail } } else { not_available() };

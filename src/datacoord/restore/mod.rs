@@ -78,7 +78,7 @@ impl QuarantineTask {
         self.put_all(leader, puts).await?;
         self.propose(leader, quarantine::end_command()).await?;
         *self.blocker.lock() = None;
-        tracing::info!("the keys agree with the WAL: streaming nodes may take channels");
+        tracing::info!("the metadata matches the WAL; channels can now be assigned to streaming nodes");
         Ok(loss)
     }
 

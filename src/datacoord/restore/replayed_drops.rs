@@ -56,7 +56,7 @@ impl DataCoord {
                 && save.map_or(Ok(true), |save| has_partition(&view, save))?
         };
         if is_replayed {
-            tracing::warn!(vchannel, "the log has a drop from after the backup; the collection keeps its rows");
+            tracing::warn!(vchannel, "the WAL has a drop from after the backup; the collection keeps its rows");
             let put = PutRequest { key: format!("{CLOSED_PREFIX}{vchannel}").into_bytes(), ..PutRequest::default() };
             let command = Command::Keyspace(KeyspaceCommand::Put(put.encode_to_vec()));
             // The call has no request id, but the put is idempotent.

@@ -157,7 +157,7 @@ pub(super) async fn segments_on_disk(store: &StorageClient) -> Result<StoredSegm
     }
     match Vec::from_iter(dirs).as_slice() {
         [first, second, ..] => {
-            Err(format!("both {first} and {second} have some: move away the folder that is not in use"))
+            Err(format!("both {first} and {second} contain WAL files: move the unused directory away"))
         }
         _ => Ok(stored),
     }

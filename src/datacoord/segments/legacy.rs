@@ -25,7 +25,8 @@ impl DataCoord {
     }
 
     pub(crate) async fn assign_segment_id(&self) -> Result<AssignSegmentIdResponse, CallError> {
-        let detail = "AssignSegmentID: streaming nodes begin segments themselves, and tell by AllocSegment".to_owned();
+        let detail =
+            "AssignSegmentID: streaming nodes create segments themselves and report them with AllocSegment".to_owned();
         Err(Rejection::Unimplemented { detail }.into())
     }
 }

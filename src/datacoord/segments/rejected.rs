@@ -46,7 +46,7 @@ impl RejectedSaves {
         for code in NON_RETRIED_CODES {
             self.by_code.get_or_create(&[("code", code)]).inc_by(0);
         }
-        let help = "Saves of streaming nodes that were rejected for good, by Milvus' code";
+        let help = "Saves of streaming nodes that were rejected permanently, by Milvus error code";
         registry.register("segment_saves_rejected", help, self.by_code.clone());
     }
 }
@@ -100,7 +100,7 @@ impl DataCoord {
             rows = entry_count(&request.field2_binlog_paths),
             deletes = entry_count(&request.deltalogs),
             code,
-            "save rejected; the node forgets its rows"
+            "save rejected; the node discards its rows"
         );
     }
 }

@@ -123,7 +123,7 @@ fn with_log_ids(groups: &[FieldBinlog]) -> Result<Vec<FieldBinlog>, String> {
     let convert = |log: &Binlog| {
         let last = log.log_path.rsplit('/').next().unwrap_or_default();
         let log_id = match log.log_id {
-            0 => last.parse().map_err(|_| format!("has a log `{}` without a number", log.log_path))?,
+            0 => last.parse().map_err(|_| format!("has a binlog `{}` without a number", log.log_path))?,
             id => id,
         };
         Ok(Binlog { log_id, log_path: String::new(), ..log.clone() })

@@ -35,8 +35,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time reserved for responding before the call's deadline.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
 
-const NOT_RETAINED: &str = "no such dropped collection is kept: garbage collection has taken it, a version before 0.3.0 \
-                        dropped it, or it was never dropped";
+const NOT_RETAINED: &str = "no such dropped collection is kept: garbage collection has removed it, a version before \
+    0.3.0 dropped it, or it was never dropped";
 
 pub(crate) fn list(
     read: &dyn Read,
@@ -155,7 +155,7 @@ impl DataCoord {
     ) -> Result<T, CallError> {
         let metastore = self.metastore.clone();
         let handle = tokio::task::spawn_blocking(move || read(metastore.local_view()?.as_ref()));
-        let join_error = |error| Rejection::Internal { detail: format!("a listing was cut off: {error}") };
+        let join_error = |error| Rejection::Internal { detail: format!("the read task failed: {error}") };
         handle.await.map_err(join_error)?
     }
 }

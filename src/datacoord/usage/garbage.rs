@@ -108,7 +108,7 @@ impl GcBlockers {
             return Some("the end of a pause: see `roostctl gc list`".to_owned());
         }
         let discarded_ms = if let Stage::Discarded { at_ms } = stage { at_ms } else { u64::MAX };
-        let backup = || "the removal of a backup that names the files: see `roostctl backup list`".to_owned();
+        let backup = || "the removal of a backup that references the files: see `roostctl backup list`".to_owned();
         self.global.clone().or_else(|| self.pins.pins_record(id, discarded_ms).then(backup))
     }
 }

@@ -55,7 +55,7 @@ impl Importer<'_> {
             let entry = entry?;
             let Some([name]) = self.split_key(&entry) else { continue };
             let fields = self.parse_json(&entry, &USER_FIELDS)?;
-            let stored = StoredUser::deserialize(fields).map_err(|_| entry.damaged("its value is no user"))?;
+            let stored = StoredUser::deserialize(fields).map_err(|_| entry.damaged("its value is not a user"))?;
             let user = User {
                 name: name.to_owned(),
                 password_hash: stored.encrypted_password,
@@ -74,7 +74,7 @@ impl Importer<'_> {
             let entry = entry?;
             let Some([name]) = self.split_key(&entry) else { continue };
             let fields = self.parse_json(&entry, &["description"])?;
-            let stored = StoredRole::deserialize(fields).map_err(|_| entry.damaged("its value is no role"))?;
+            let stored = StoredRole::deserialize(fields).map_err(|_| entry.damaged("its value is not a role"))?;
             if !is_built_in(name) {
                 let role = Role { name: name.to_owned(), description: stored.description };
                 self.add(&format!("role {name}"), Kind::Role(role))?;
@@ -141,7 +141,7 @@ impl Importer<'_> {
             match Privilege::from_name(name).filter(|privilege| !privilege.is_group()) {
                 Some(privilege) if members.contains(&privilege) => {}
                 Some(privilege) => members.push(privilege),
-                None => self.report.changed.add(format!("{label} loses {name}, which is no single privilege")),
+                None => self.report.changed.add(format!("{label} loses {name}, which is not a single privilege")),
             }
         }
         for member in &members {
@@ -166,7 +166,8 @@ impl Importer<'_> {
     fn parse_json(&mut self, entry: &KvEntry, known_fields: &[&str]) -> Result<Value> {
         let mut fields = Map::new();
         if !entry.value.is_empty() {
-            fields = serde_json::from_slice(&entry.value).map_err(|_| entry.damaged("its value is no JSON object"))?;
+            fields =
+                serde_json::from_slice(&entry.value).map_err(|_| entry.damaged("its value is not a JSON object"))?;
         }
         for name in fields.keys().filter(|name| !known_fields.contains(&name.as_str())) {
             self.report.unknown.add(format!("field {name:?} (key {})", entry.key));

@@ -27,9 +27,9 @@ pub(crate) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut Migrat
     for row in UndropView::new(view.as_ref()).page(None, usize::MAX)? {
         let label = format!("dropped collection {}.{} (id {})", row.database, row.name, row.id);
         if row.is_undropping() {
-            report.refusals.add(format!("{label} is being brought back: wait until that has ended"));
+            report.refusals.add(format!("{label} is being undropped: wait until that has finished"));
         } else if row.state() == DroppedState::Kept {
-            report.changed.add(format!("{label} can no longer be brought back"));
+            report.changed.add(format!("{label} can no longer be undropped"));
         }
     }
     Ok(())

@@ -51,7 +51,7 @@ impl Importer<'_> {
             let entry = entry?;
             let DatabaseInfo { id, name, created_time, properties, .. } = entry.decode()?;
             if entry.ids::<1>()? != [id] {
-                return Err(entry.damaged("its value has another id"));
+                return Err(entry.damaged("the id in its value differs"));
             }
             let label = format!("database {name}");
             if !names.insert(name.clone()) {
@@ -79,7 +79,7 @@ impl Importer<'_> {
             let [db_id, id] = entry.ids()?;
             let info = CollectionInfo { db_id, ..entry.decode()? };
             if info.id != id || CollectionState::try_from(info.state).is_err() {
-                return Err(entry.damaged("its value has another id or an unknown state"));
+                return Err(entry.damaged("its value has a different id or an unknown state"));
             }
             if stored.insert(id, info).is_some() {
                 return Err(entry.damaged("another database has the same collection"));

@@ -24,7 +24,7 @@ impl Importer<'_> {
             let FieldIndex { index_info, deleted, create_time } = entry.decode()?;
             let info = index_info.unwrap_or_default();
             if entry.ids::<1>()? != [info.index_id] {
-                return Err(entry.damaged("its value has another id"));
+                return Err(entry.damaged("the id in its value differs"));
             }
             if deleted {
                 self.report.skip("dropped indexes");

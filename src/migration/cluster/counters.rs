@@ -38,7 +38,7 @@ pub(super) fn import(meta: &MetaKv<'_>, records: &mut dyn RecordSink, report: &m
     records.add(Subject::Counters(Counters { next_id, tso_bound_ms }))?;
     let Some(entry) = meta.get(SERVER_ID)? else { return Ok(()) };
     if worker::parse_counter(&entry.value).is_none() {
-        return Err(entry.damaged("it is no number; an export into this etcd may not have ended"));
+        return Err(entry.damaged("it is not a number; an export into this etcd may not have ended"));
     }
     records.add(Subject::Key(Key { key: entry.key.into_bytes(), value: entry.value }))
 }
@@ -46,7 +46,7 @@ pub(super) fn import(meta: &MetaKv<'_>, records: &mut dyn RecordSink, report: &m
 /// Returns the first millisecond that an allocator has not used.
 fn bound_ms(meta: &MetaKv<'_>, path: &str) -> Result<Option<u64>> {
     let Some(entry) = meta.get_key(&format!("{}/{path}", meta.root_path))? else { return Ok(None) };
-    let bytes = entry.value.as_slice().try_into().map_err(|_| entry.damaged("it is no time of 8 bytes"))?;
+    let bytes = entry.value.as_slice().try_into().map_err(|_| entry.damaged("it is not an 8-byte timestamp"))?;
     Ok(Some(u64::from_be_bytes(bytes) / NS_PER_MS + 1))
 }
 

@@ -65,7 +65,7 @@ pub(crate) fn check_version(meta: &MetaKv<'_>) -> Result<()> {
         return Err(MigrationError::Unsupported(format!("{problem}: upgrade it first")));
     };
     let version = std::str::from_utf8(&entry.value).ok().filter(|text| parse_version(text).is_some());
-    let version = version.ok_or_else(|| entry.damaged("it is no version"))?;
+    let version = version.ok_or_else(|| entry.damaged("it is not a version"))?;
     if supported.excludes(version) {
         return Err(MigrationError::Unsupported(format!(
             "the metadata is that of Milvus {version}, but Roost serves {supported}"
@@ -96,7 +96,9 @@ pub(crate) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut Migrat
     let reasons = milvus3::used_features(view, sink.root_path)?;
     sink.put(VERSION, if reasons.is_empty() { EXPORTED_VERSION } else { EXPORTED_VERSION_3 }.into())?;
     if !reasons.is_empty() {
-        report.changed.add(format!("only Milvus 3.0 can go on, because the cluster has used: {}", reasons.join(", ")));
+        report
+            .changed
+            .add(format!("only Milvus 3.0 can use this export, because the cluster has used: {}", reasons.join(", ")));
     }
     counters::export(view, sink)?;
     node_keys::export(view, sink, report)

@@ -82,7 +82,7 @@ pub(super) fn import(
 fn refuse_wal_switch(key: &[u8], value: &[u8], report: &mut MigrationReport) {
     if key.ends_with(b"/consume-checkpoint") && Checkpoint::decode(value).is_ok_and(|cp| cp.alter_wal_state.is_some()) {
         let advice = "start Milvus, and let it finish";
-        report.refusals.add(format!("a change of the log is under way ({}): {advice}", key.escape_ascii()));
+        report.refusals.add(format!("a WAL switch is in progress ({}): {advice}", key.escape_ascii()));
     }
 }
 

@@ -159,7 +159,7 @@ fn a_wal_switch_is_refused() {
     let checkpoint = key("streamingnode-meta/wal/by-dev-rootcoord-dml_3/consume-checkpoint");
     prost::encoding::bytes::encode(6, &Vec::new(), keys.get_mut(&checkpoint).unwrap());
     let refusals = report(&keys).refusals.lines;
-    assert!(refusals[0].starts_with("a change of the log is under way"), "{refusals:?}");
+    assert!(refusals[0].starts_with("a WAL switch is in progress"), "{refusals:?}");
 }
 
 #[test]

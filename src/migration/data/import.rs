@@ -114,7 +114,7 @@ fn import_partition_stats(
 /// Returns the versions of a partition's statistics up to the current one, in order.
 fn stats_versions(meta: &MetaKv<'_>, current: &KvEntry) -> Result<Vec<i64>> {
     let latest = str::from_utf8(&current.value).ok().and_then(|text| text.parse::<i64>().ok());
-    let latest = latest.ok_or_else(|| current.damaged("its value is no number"))?;
+    let latest = latest.ok_or_else(|| current.damaged("its value is not a number"))?;
     let mut versions = Vec::new();
     for entry in meta.scan(&format!("{}{}/", path::PARTITION_STATS, current.suffix())) {
         let [version] = entry?.ids()?;

@@ -119,7 +119,7 @@ fn resolve(
         job.set_stage(ImportStage::Completed);
         "its rows are written, so it is completed".to_owned()
     } else {
-        "it begins anew under its id, so keep its files".to_owned()
+        "it restarts with the same id, so keep its files".to_owned()
     };
     let state = old.state().as_str_name();
     report.unfinished.add(format!("The bulk import {} into {} is {state}: {outcome}.", job.id, job.collection_name));

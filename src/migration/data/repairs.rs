@@ -10,10 +10,10 @@ use roost_core::pb::store;
 
 use crate::MigrationReport;
 
-const POSITIONS: &str = "Segments get their positions from the times of their logs, so that no delete misses its rows";
-const ROWS: &str = "Segments get their numbers of rows from their logs";
-const UNCOUNTED: &str = "Segments keep their numbers of rows, which only some of their logs tell";
-const SIZES: &str = "Segments get the sizes of their logs in memory from those on disk";
+const POSITIONS: &str = "Segments get their positions from their binlog timestamps, so that no delete misses its rows";
+const ROWS: &str = "Segments get their row counts from their binlogs";
+const UNCOUNTED: &str = "Segments keep their row counts, because some of their binlogs have none";
+const SIZES: &str = "Segments get their binlog memory sizes from the disk sizes";
 
 /// For each kind of repair, the number of live segments affected and the id of the first.
 #[derive(Default)]

@@ -238,7 +238,7 @@ impl<'a> SegmentReader<'a> {
         let name = &collection.row.name;
         if !collection.row.vchannels.contains(&row.vchannel) {
             let store::Segment { id, vchannel, .. } = row;
-            report.refusals.add(format!("The segment {id} is on {vchannel:?}, which is no vchannel of {name}."));
+            report.refusals.add(format!("The segment {id} is on {vchannel:?}, which is not a vchannel of {name}."));
         }
         if row.is_v3() && self.refused.insert(row.collection_id) {
             report.refusals.add(format!(

@@ -22,7 +22,7 @@ pub(crate) fn import(meta: &MetaKv<'_>, records: &mut dyn RecordSink, report: &m
         let entry = entry?;
         let resource: FileResourceInfo = entry.decode()?;
         if entry.ids()? != [resource.id] || !names.insert(resource.name.clone()) {
-            return Err(entry.damaged("its value has another id, or the name of another resource"));
+            return Err(entry.damaged("its value has a different id, or the name of another resource"));
         }
         if let Err(reason) = file_resource::validate(&resource.name, &resource.path) {
             report.refusals.add(format!("file resource {}: {reason}: add it under other names", resource.id));

@@ -43,7 +43,7 @@ impl EtcdSnapshot {
     pub fn read(path: &Path, filter: &mut dyn FnMut(&[u8]) -> bool) -> io::Result<Self> {
         // Opening a pipe would wait for its writer.
         if !path.metadata()?.is_file() {
-            return Err(io::Error::other(format!("it is no regular file: {USAGE_HINT}")));
+            return Err(io::Error::other(format!("it is not a regular file: {USAGE_HINT}")));
         }
         let file = &File::open(path)?;
         check_magic(file)?;
@@ -75,7 +75,7 @@ fn check_magic(file: &File) -> io::Result<()> {
     Err(io::Error::other(match OTHER_FILES.iter().find(|(magic, _)| start.starts_with(magic)) {
         Some((_, message)) => (*message).to_owned(),
         None if start.is_empty() => "it is empty".to_owned(),
-        None => format!("it is no snapshot of etcd: {USAGE_HINT}"),
+        None => format!("it is not an etcd snapshot: {USAGE_HINT}"),
     }))
 }
 

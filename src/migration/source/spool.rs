@@ -63,7 +63,7 @@ fn checked_len(bytes: &[u8]) -> io::Result<u32> {
 /// Adds the temporary directory to an error, because the file has no name that the operator could look for.
 fn add_context(error: io::Error) -> io::Error {
     let dir = std::env::temp_dir();
-    let text = format!("a temporary file in {}: {error}; TMPDIR chooses another folder", dir.display());
+    let text = format!("a temporary file in {}: {error}; set TMPDIR to use another directory", dir.display());
     io::Error::new(error.kind(), text)
 }
 

@@ -65,7 +65,7 @@ fn a_saved_snapshot_and_its_database_give_the_recorded_keys() {
 #[test]
 fn other_files_are_refused_with_the_cause() {
     assert_refused(b"", "it is empty");
-    assert_refused(b"{\"key\": 1}", "no snapshot of etcd");
+    assert_refused(b"{\"key\": 1}", "not an etcd snapshot");
     assert_refused(b"ROOSTSN1 and more", "a snapshot of Roost");
     assert_refused(include_bytes!("../../../tests/takeover/etcd.snapshot.gz"), "gzip");
     assert_refused(&SNAPSHOT[..100], "truncated");
@@ -77,7 +77,7 @@ fn other_files_are_refused_with_the_cause() {
         assert_refused(&bytes, cause);
     }
     let prefix = EtcdSnapshot::read(&std::env::temp_dir(), &mut |_| true).err().unwrap();
-    assert!(prefix.to_string().contains("no regular file"), "{prefix}");
+    assert!(prefix.to_string().contains("not a regular file"), "{prefix}");
 }
 
 fn header(id: u64, kind: u16, count: usize) -> Vec<u8> {

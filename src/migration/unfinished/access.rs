@@ -20,7 +20,7 @@ pub(super) fn alter_user(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome>
     let info = task.required(task.body::<AlterUserMessageBody>()?.credential_info, "user")?;
     let path = format!("{USERS}{}", info.username);
     let mut stored: Map<String, Value> = match keys.get(&path)? {
-        Some(entry) => serde_json::from_slice(&entry.value).map_err(|_| entry.damaged("it is no JSON object"))?,
+        Some(entry) => serde_json::from_slice(&entry.value).map_err(|_| entry.damaged("it is not a JSON object"))?,
         None => Map::new(),
     };
     if !info.encrypted_password.is_empty() {

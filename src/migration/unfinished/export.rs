@@ -74,7 +74,7 @@ fn name(task: &store::BroadcastTask) -> String {
 fn report_external(task: &store::BroadcastTask, report: &mut MigrationReport) {
     let name = name(task);
     if task.begun && kind(task) != MessageType::FlushAll {
-        report.refusals.add(format!("{name} may be in some of its logs and not in others: {ADVICE}"));
+        report.refusals.add(format!("{name} may have reached only some of its WALs: {ADVICE}"));
     } else {
         report.unfinished.add(format!("{name} is not done: repeat the call if it is needed"));
     }
@@ -126,7 +126,7 @@ impl Exporter<'_, '_, '_> {
             && !creations.iter().chain(&changes).any(|task| task.begun)
             && !self.is_known_to_nodes(row)?;
         if has_drop || !(changes.is_empty() || is_untouched) {
-            self.report.refusals.add(format!("several messages about {subject} have not reached its logs: {ADVICE}"));
+            self.report.refusals.add(format!("several messages about {subject} have not reached its WALs: {ADVICE}"));
         } else if row.decoded_schema()?.fields.iter().any(|field| field.data_type() == DataType::Text) {
             self.report.refusals.add(format!("{subject} has a Text field, which stops streaming nodes: drop it"));
         } else {
@@ -217,7 +217,7 @@ impl Exporter<'_, '_, '_> {
             acked_vchannel_bitmap: checkpoints.iter().map(|checkpoint| u8::from(checkpoint.is_some())).collect(),
             acked_checkpoints: checkpoints.into_iter().map(Option::unwrap_or_default).collect(),
         };
-        self.report.unfinished.add(format!("{} of {subject}: Milvus sends it to logs that lack it", name(&task)));
+        self.report.unfinished.add(format!("{} of {subject}: Milvus sends it to WALs that lack it", name(&task)));
         self.sink.put(&format!("{TASKS}{}", task.id), stored.encode_to_vec())
     }
 }

@@ -69,7 +69,7 @@ pub(crate) fn replay<'a>(meta: &MetaKv<'a>, report: &mut MigrationReport) -> Res
         match replay_task(&mut state.keys, &task, report)? {
             Outcome::Finished(subject) => report.unfinished.add(format!("{name} of {subject} is finished")),
             Outcome::NeedsAppend(subject, collection_id) => {
-                report.unfinished.add(format!("{name} of {subject} is finished; Roost sends it to logs that lack it"));
+                report.unfinished.add(format!("{name} of {subject} is finished; Roost sends it to WALs that lack it"));
                 state.pending.push(task.into_record(collection_id));
             }
             Outcome::Discarded(subject) => {
@@ -119,8 +119,8 @@ fn replay_task(keys: &mut Overlay<'_>, task: &Task, report: &mut MigrationReport
         Import => catalog::bulk_import(keys, task),
         // A node that has received the message merely flushes early.
         FlushAll => Ok(Outcome::Discarded("all collections".to_owned())),
-        CommitImport | RollbackImport => Ok(Outcome::Refused("it decides on a bulk import")),
-        AlterWal => Ok(Outcome::Refused("Roost cannot change the kind of the logs")),
+        CommitImport | RollbackImport => Ok(Outcome::Refused("it commits or rolls back a bulk import")),
+        AlterWal => Ok(Outcome::Refused("Roost cannot switch the WAL type")),
         AlterReplicateConfig => Ok(Outcome::Refused("Roost does not replicate between clusters")),
         _ => Ok(Outcome::Refused("Roost does not know this type of broadcast")),
     }

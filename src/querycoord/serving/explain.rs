@@ -36,8 +36,8 @@ pub fn explain(
                 (None, None) => (0, MISSING, "has no delegator yet"),
             };
             let reason = match owners.get(name) {
-                Some(owner) if *owner == node => format!("{role}; it writes the log"),
-                Some(owner) => format!("{role}; node {owner} writes the log"),
+                Some(owner) if *owner == node => format!("{role}; it owns the WAL"),
+                Some(owner) => format!("{role}; node {owner} owns the WAL"),
                 None => role.to_owned(),
             };
             let (channel, state) = (name.clone(), state.to_owned());

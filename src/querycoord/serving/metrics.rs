@@ -63,7 +63,7 @@ impl ServingMetrics {
         let registry = registry.sub_registry_with_prefix("serving");
         registry.register("rounds", "Rounds that planned all loaded collections", self.rounds.clone());
         registry.register("round_seconds", "Duration of the last round over all loads", self.round_seconds.clone());
-        registry.register("orders", "Orders to query nodes that are not complete", self.actions.clone());
+        registry.register("orders", "Unfinished query node tasks", self.actions.clone());
     }
 
     pub fn clear(&self) {

@@ -68,7 +68,7 @@ impl BackupContext {
             BackupReply::Begun { name } => self.read(|read| BACKUPS.get(read, &name))?,
             _ => None,
         };
-        Ok(row.ok_or_else(|| "the backup was given up as it began".to_owned())?)
+        Ok(row.ok_or_else(|| "the backup was aborted right after it started".to_owned())?)
     }
 }
 

@@ -284,7 +284,7 @@ impl EtcdKeyspace {
 
 /// Returns the error for a reply that does not match its command.
 pub(super) fn unexpected_reply() -> Status {
-    Status::internal("etcdserver: the log gave an answer that does not fit the request")
+    Status::internal("etcdserver: the state machine's reply does not match the request")
 }
 
 /// Returns whether all operations are serializable reads. A compare-only transaction must be linearizable.

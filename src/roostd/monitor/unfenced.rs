@@ -16,8 +16,7 @@ pub(super) fn wait_reasons(read: &dyn Read, root: &str, has_failed: impl Fn(&str
         let owner = row.node.map_or(0, |node| node.server_id);
         let is_unresponsive = has_failed(&format!("{}-{owner}", role_name(WorkerRole::StreamingNode)));
         if is_unresponsive && !wal_kind::can_fence(read, root, &row.name)? {
-            let cause =
-                format!("an answer of node {owner} or the end of its session, as the log is not known to fence");
+            let cause = format!("node {owner} to respond or its session to end, as the WAL is not known to fence");
             *counts.entry(cause).or_default() += 1;
         } else if !row.histories.is_empty()
             && let Some(cause) = wal_kind::pending_release(read, root, &row.name)?

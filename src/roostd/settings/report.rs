@@ -89,7 +89,9 @@ pub fn change_response(
         match ignored {
             Some(ignored) => response.unconfirmed.push(Unconfirmed { node, reason: ignored.reason }),
             None if member.current => response.confirmed.push(node),
-            None => response.unconfirmed.push(Unconfirmed { node, reason: "it has not caught up with the log".into() }),
+            None => {
+                response.unconfirmed.push(Unconfirmed { node, reason: "it has not caught up with the Raft log".into() })
+            }
         }
     }
     response.confirmed.sort_unstable();

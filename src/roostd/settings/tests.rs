@@ -95,7 +95,7 @@ fn a_change_is_refused_with_its_key() {
         (&[("security", Some("{}"))], "security is a group"),
         (&[("cluster.secret", Some("0123456789abcdef"))], "cluster.secret can be set only"),
         (&[("minio.bucketName", Some("b"))], "object_storage.bucket can be set only"),
-        (&[("mq.type", Some("kafka"))], "mq.type: the log"),
+        (&[("mq.type", Some("kafka"))], "mq.type: the WAL"),
         (&[("index.auto_float", Some("{index_type: NONE, metric_type: L2}"))], "index.auto_float"),
         (&[("tso.window_ms", None)], "tso.max_clock_ahead_ms"),
         (&twice, "limits.max_partitions is set twice"),

@@ -62,7 +62,7 @@ pub fn check_wal_kind(raft: &dyn RaftNode, config: &Config) -> Result<(), Config
     match raft.view().and_then(|view| wal_kind::check_unchanged(view.as_ref(), config)) {
         Ok(Some(problem)) => return Err(ConfigError::Invalid { problems: vec![problem] }),
         Ok(None) => {}
-        Err(error) => tracing::error!(%error, "cannot read which log the cluster has used"),
+        Err(error) => tracing::error!(%error, "cannot read which WAL the cluster has used"),
     }
     Ok(())
 }
@@ -127,7 +127,9 @@ impl SettingsUpdater {
                     let updater = self.clone();
                     let _ = tokio::task::spawn_blocking(move || updater.update_credentials(&old, new)).await;
                 }
-                Err(error) if previous != last_error => tracing::warn!(%error, "the store's keys stay as they are"),
+                Err(error) if previous != last_error => {
+                    tracing::warn!(%error, "cannot reload the object store credentials; keeping the current ones")
+                }
                 _ => {}
             }
         }

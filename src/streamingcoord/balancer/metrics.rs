@@ -108,7 +108,11 @@ impl BalancerMetrics {
         registry.register("streaming_vetoed", "Assignments that an interceptor rejected", self.vetoed.clone());
         registry.register("streaming_assignments", "Assignments that ended, by outcome", self.assignments.clone());
         let histogram = self.assignment_seconds.clone();
-        registry.register("streaming_assignment_seconds", "Time from an order to the node's answer", histogram);
+        registry.register(
+            "streaming_assignment_seconds",
+            "Time from the start of an assignment to the node's response",
+            histogram,
+        );
         let unresponsive = self.unresponsive_nodes.clone();
         registry.register(
             "streaming_nodes_silent",

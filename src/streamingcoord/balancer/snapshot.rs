@@ -140,10 +140,10 @@ fn format_notes(recent: usize, lagging: usize, ctx: &SnapshotContext<'_>) -> Vec
     let (interval_ms, lag_ms) = (ctx.config.balancer_min_interval_ms, ctx.config.balancer_max_recovery_lag_ms);
     let mut notes = Vec::new();
     if recent > 0 {
-        notes.push(format!("{recent} channels stay: they were taken less than {interval_ms} ms ago"));
+        notes.push(format!("{recent} channels stay: they were assigned less than {interval_ms} ms ago"));
     }
     if lagging > 0 {
-        notes.push(format!("{lagging} channels stay: their logs have more than {lag_ms} ms to recover"));
+        notes.push(format!("{lagging} channels stay: their WAL recovery lag exceeds {lag_ms} ms"));
     }
     notes
 }

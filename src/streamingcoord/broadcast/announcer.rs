@@ -34,7 +34,7 @@ impl LeaderTask for CollectionAnnouncer {
                 Ok(false) => {}
                 // Members of an older version do not support the command.
                 Err(CallError::Rejected(Rejection::NotSupported { .. })) => {}
-                Err(error) => tracing::warn!(%error, "could not announce collections to the logs; retrying"),
+                Err(error) => tracing::warn!(%error, "could not announce collections to the WALs; retrying"),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -107,7 +107,7 @@ impl CatalogBarrier {
     async fn wait_for_collection(&self, collection_id: i64, deadline: Instant) -> Result<(), CallError> {
         while awaits_announcer(&self.raft.view()?, collection_id)? {
             if Instant::now() >= deadline {
-                return Err(CallError::unfinished("no streaming node has opened its logs", collection_id));
+                return Err(CallError::unfinished("no streaming node has opened its WALs", collection_id));
             }
             let _phase = trace::enter(CallPhase::Wal);
             tokio::time::sleep(ANNOUNCER_POLL_INTERVAL).await;

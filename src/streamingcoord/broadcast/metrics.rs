@@ -39,7 +39,7 @@ impl BroadcastMetrics {
             registry.register("broadcast_appends", appends, this.appends.clone());
             let help = "Time of one append of a broadcast";
             registry.register("broadcast_append_seconds", help, this.append_seconds.clone());
-            let help = "Time from a broadcast's turn to its end";
+            let help = "Time from acquiring a broadcast's locks to its completion";
             registry.register("broadcast_seconds", help, this.seconds.clone());
             let waiting = "Broadcasts that wait for an earlier one, on the leader";
             registry.register("broadcasts_waiting", waiting, this.waiting.clone());

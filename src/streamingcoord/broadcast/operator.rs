@@ -29,7 +29,7 @@ pub async fn list(
     let state = match request.state.as_str() {
         "" | "pending" => BroadcastState::Pending,
         "tombstone" => BroadcastState::Tombstone,
-        other => return Err(Rejection::invalid(format!("no state of a broadcast is called {}", escape(other))).into()),
+        other => return Err(Rejection::invalid(format!("unknown broadcast state {}", escape(other))).into()),
     };
     let read = move |view: &View<'_>| {
         let view = view.broadcasts();
@@ -57,7 +57,7 @@ pub async fn describe(
     let view = metastore.view(call).await?;
     let view = view.broadcasts();
     let Some(row) = view.task(id)? else {
-        return Err(Rejection::invalid(format!("there is no broadcast {id}, or no more")).into());
+        return Err(Rejection::invalid(format!("broadcast {id} does not exist or was deleted")).into());
     };
     let channel = |channel: &store::BroadcastChannel| {
         let checkpoint = AckedCheckpoint::decode(channel.checkpoint.as_slice()).unwrap_or_default();

@@ -165,7 +165,7 @@ impl Producer {
 
     /// Queues a message after all earlier ones, without waiting for the response.
     pub(super) async fn send(&self, message: Message) -> Result<PendingAppend, ProduceError> {
-        let closed = || self.owner.stream_error("the stream is over");
+        let closed = || self.owner.stream_error("the stream is closed");
         let permit = tokio::time::timeout(RESPONSE_TIMEOUT, self.requests.reserve());
         let permit =
             permit.await.map_err(|_| self.owner.stream_error("too many appends in flight"))?.map_err(|_| closed())?;

@@ -80,7 +80,7 @@ impl BroadcastService {
                 }
                 // The broadcast was delivered and deleted, or abandoned by an earlier leader or an interrupted call.
                 BroadcastStatus::Running(_) | BroadcastStatus::Finished(_) if is_deleted => {
-                    let detail = format!("broadcast {id} is not remembered any more");
+                    let detail = format!("broadcast {id} has been deleted");
                     return Err(CallError::Committed(Rejection::OutcomeUnknown { detail }));
                 }
                 BroadcastStatus::Running(error) | BroadcastStatus::Abandoning(error) => error,
@@ -147,7 +147,7 @@ impl BroadcastService {
                 }
             }
             Acknowledgement::Foreign(kind) => {
-                tracing::warn!(kind, "ignoring a catalogue change of the primary cluster");
+                tracing::warn!(kind, "ignoring a catalog change of the primary cluster");
             }
         }
         Ok(BroadcastAckResponse {})

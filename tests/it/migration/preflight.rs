@@ -51,7 +51,7 @@ async fn other_names_and_a_silent_store_fail_the_dry_run() {
     fill(&etcd).await;
     let dry_run = format!("import milvus --etcd {} --dry-run --timeout 4s", etcd.endpoint());
     let refusals = failure_report(run(&cluster, &dry_run).await, 1, "3 reasons")["refusals"].to_string();
-    for text in ["give other-rootcoord-dml_0", "log is kafka", "cannot look for the recorded files"] {
+    for text in ["give other-rootcoord-dml_0", "WAL is kafka", "cannot look for the recorded files"] {
         assert!(refusals.contains(text), "{refusals}");
     }
     // A cluster without files can be imported even if the object store does not respond.

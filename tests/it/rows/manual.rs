@@ -60,7 +60,7 @@ impl TestEnv {
             assert!(started.elapsed() < TIMEOUT, "{line}: {output:?}");
             // Print every attempt, because the last one alone would not explain a timeout.
             eprintln!("repeating {line}: {output:?}");
-            if output.stdout.contains("syncs its log in") || output.stdout.contains("[slow_disk]") {
+            if output.stdout.contains("syncs its Raft log in") || output.stdout.contains("[slow_disk]") {
                 self.sync_more().await;
             }
             tokio::time::sleep(Duration::from_millis(100)).await;

@@ -128,7 +128,7 @@ async fn operators_list_and_cancel_tasks() {
     })
     .await;
     let missing = env.cluster.ctl(&["-y", "task", "cancel", "7"]).await;
-    assert!(missing.code != 0 && missing.stderr.contains("there is no task 7"), "{}", missing.stderr);
+    assert!(missing.code != 0 && missing.stderr.contains("task 7 does not exist"), "{}", missing.stderr);
     slow_down(&env, 0).await;
     env.hide_binlogs(false);
     env.wait_indexed(3000).await;

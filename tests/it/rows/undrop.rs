@@ -89,7 +89,7 @@ async fn garbage_collection_ends_the_chance_and_leaves_nothing() {
         env.list_dropped().await.is_empty().then_some(())
     })
     .await;
-    env.cluster.ctl(&["collection", "undrop", NAME]).await.fails_with(1, "garbage collection has taken it");
+    env.cluster.ctl(&["collection", "undrop", NAME]).await.fails_with(1, "garbage collection has removed it");
     env.finish().await;
 }
 

@@ -82,7 +82,7 @@ async fn a_disk_that_has_lost_a_row_is_refused_without_another_node() {
     engine.sync().unwrap();
     drop(engine);
     let refused = start_error(HostConfig::new(1, cluster.dir(1), Default::default(), SECRET)).await;
-    assert!(refused.to_string().contains("its rows are not those"), "{refused}");
+    assert!(refused.to_string().contains("its rows do not match"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -23,7 +23,7 @@ export function map(collection, stored) {
     writer(channels?.find((one) => one.name === collection.physical_channels[at]));
   const titles = shards.map((name, at) => h("th", { scope: "col" }, `Shard ${at}`, detail(name)));
   const rows = [
-    row("Log", "takes the writes", shards.map(log)),
+    row("WAL", "takes the writes", shards.map(log)),
     replicaRows(collection),
     row(
       "Object store",

@@ -37,7 +37,7 @@ export function storage() {
   const runs = read("gc list");
   const resources = read("file-resource list", { everyMs: 5000 }).data?.resources ?? [];
   return [
-    heading("Storage", "The files of segments and indexes in the object store. Milvus' log is not counted."),
+    heading("Storage", "The files of segments and indexes in the object store. Milvus' WAL is not counted."),
     tiles([
       ["All files", total && bytes(storedBytes(total)), total && counted(total.collections, "collection")],
       ["Rows", total && bytes(total.data_bytes), total && counted(total.segments, "segment")],

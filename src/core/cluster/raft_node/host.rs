@@ -140,7 +140,7 @@ impl RaftNode for HostRaftNode {
         let mut failure = self.host.failure();
         match failure.wait_for(Option::is_some).await {
             Ok(reason) => reason.clone().unwrap_or_default(),
-            Err(_) => "the replica was closed".into(),
+            Err(_) => "the Raft node was closed".into(),
         }
     }
 

@@ -41,7 +41,7 @@ pub enum RaftNodeError {
     #[error("too many proposals in flight")]
     Busy,
     /// Not executed: the command exceeds the size limit of a Raft log entry.
-    #[error("the request is too large for the log: {0}")]
+    #[error("the request is too large for the Raft log: {0}")]
     TooLarge(String),
     /// Not executed: the disks of a quorum are full.
     #[error("{0}")]

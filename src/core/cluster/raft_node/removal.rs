@@ -23,7 +23,7 @@ fn format_removal(node: u64, removal: NodeRemoval) -> String {
     let when = removal.at.and_then(unix_ms).and_then(DateTime::from_timestamp_millis);
     let when = when.map(|when| when.format(" at %Y-%m-%d %H:%M:%S UTC").to_string()).unwrap_or_default();
     format!(
-        "node {node} was removed from this cluster{when}, for good. To use its machine again: stop it, empty \
+        "node {node} was removed from this cluster{when}, permanently. To use its machine again: stop it, empty \
          node.data_dir, start it, and run `roostctl member add`. Without cluster.join it needs a new node.id, and no \
          cluster.initial_members"
     )
@@ -51,10 +51,10 @@ mod tests {
         let at = Some(SystemTime::UNIX_EPOCH + Duration::from_secs(1_798_001_769));
         let said = format_removal(3, NodeRemoval { at });
         assert!(
-            said.starts_with("node 3 was removed from this cluster at 2026-12-23 04:56:09 UTC, for good."),
+            said.starts_with("node 3 was removed from this cluster at 2026-12-23 04:56:09 UTC, permanently."),
             "{said}"
         );
         let said = format_removal(3, NodeRemoval { at: None });
-        assert!(said.starts_with("node 3 was removed from this cluster, for good."), "{said}");
+        assert!(said.starts_with("node 3 was removed from this cluster, permanently."), "{said}");
     }
 }

@@ -132,7 +132,7 @@ impl Relay {
 
     /// Retries a request until it gets a response or the deadline expires.
     async fn send(&self, call: &Call, mut send: RelayRequest<'_>) -> Result<RelayResponse<Reply>, CallError> {
-        let _permit = self.request_permits.try_acquire().map_err(|_| rate_limited("questions to the leader"))?;
+        let _permit = self.request_permits.try_acquire().map_err(|_| rate_limited("requests to the leader"))?;
         let mut leadership = self.handler.raft.leadership();
         let mut maybe_executed = false;
         let mut unsupported = None;

@@ -5,7 +5,7 @@ use super::Key;
 const STORAGE_V3: &str = "it concerns Storage V3, which Roost does not serve";
 const EXTERNAL: &str = "Roost does not serve external collections";
 const IN_RAFT_STATE: &str = "Roost keeps the records of snapshots in its state, not in the object store";
-const OWN_BACKOFF: &str = "Roost has pauses of its own between attempts";
+const OWN_BACKOFF: &str = "Roost has its own retry backoff";
 
 pub(super) const KEYS: &[Key] = &[
     Key::unused("dataCoord.compaction.bumpSchemaVersion.enabled", "false", STORAGE_V3),

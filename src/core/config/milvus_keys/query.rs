@@ -8,7 +8,7 @@ const SESSION_EVENTS: &str = "every change of a session is handled at once";
 const COST_BASED: &str = "a segment moves only if that gains more than its new load costs";
 const FIXED_SCORE: &str = "Roost's MultipleTargetBalancer counts each segment as 100,000 rows";
 const GREEDY_BALANCE: &str = "Roost takes the best moves, up to query.balance_max_moves, and tries no others";
-const FOLLOWS_WAL: &str = "a delegator runs on the streaming node that writes its log";
+const FOLLOWS_WAL: &str = "a delegator runs on the streaming node that writes its WAL";
 const ALL_COLLECTIONS: &str = "every check of a collection also balances it";
 const FIXED_CONCURRENCY: &str = "Roost sends a query node up to 32 loads at once, the most urgent first";
 const FIXED_TIMEOUT: &str =
@@ -110,7 +110,7 @@ pub(super) const KEYS: &[Key] = &[
     Key::unused("queryCoord.segmentTaskTimeout", "120000", FIXED_TIMEOUT),
     Key::unused("queryCoord.brokerTimeout", "5000", "all coordinators read the same state, without calls"),
     Key::unused("queryCoord.observerTaskParallel", "16", "one loop checks all collections"),
-    Key::unused("queryCoord.dispatchInterval", "500", "orders are sent as soon as a node has room"),
+    Key::unused("queryCoord.dispatchInterval", "500", "tasks are dispatched as soon as a node has capacity"),
     Key::unused("queryCoord.NextTargetSurviveTime", "300", EVENT_DRIVEN),
     Key::unused("queryCoord.UpdateNextTargetInterval", "10", EVENT_DRIVEN),
     Key::unused("queryCoord.checkInterval", "1000", EVENT_DRIVEN),

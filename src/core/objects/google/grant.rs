@@ -132,7 +132,7 @@ async fn impersonate(
         .header(CONTENT_TYPE, "application/json");
     let response = client.fetch_json(request, body.to_string()).await?;
     let expiry = chrono::DateTime::parse_from_rfc3339(required(&response, "expireTime")?);
-    let expiry_s = u64::try_from(expiry.map_err(|_| "expireTime is no time")?.timestamp()).unwrap_or(0);
+    let expiry_s = u64::try_from(expiry.map_err(|_| "expireTime is not a valid timestamp")?.timestamp()).unwrap_or(0);
     let now_s = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     Ok(AccessToken::new(required(&response, "accessToken")?, expiry_s.saturating_sub(now_s).min(lifetime_s)))
 }

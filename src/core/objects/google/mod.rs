@@ -80,7 +80,7 @@ impl GoogleTokenProvider {
         };
         let retry_at = Instant::now() + RETRY_DELAY;
         let Some(old) = cached.as_mut().filter(|old| retry_at < old.expires_at) else { return Err(error) };
-        tracing::warn!(%error, "cannot get a new token from Google; using the old one until it ends");
+        tracing::warn!(%error, "cannot get a new token from Google; using the old one until it expires");
         (old.credential, old.renew_at) = (credential, retry_at);
         Ok(old.bearer.clone())
     }

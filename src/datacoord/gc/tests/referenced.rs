@@ -60,5 +60,5 @@ fn missing_files_of_a_dropped_collection_are_reported_without_a_hold() {
     let (files, _) = scan(&world);
     world.run(drop_collection("", "c"));
     world.run(Command::Segment(SegmentCommand::DropChannel { vchannel: collection.vchannels[0].clone() }));
-    assert_eq!(scan(&world), (0, format!("default.c (dropped, and lacks {files} files to return)")));
+    assert_eq!(scan(&world), (0, format!("default.c (dropped; {files} files needed for an undrop are missing)")));
 }

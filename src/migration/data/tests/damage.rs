@@ -98,8 +98,8 @@ fn rows_are_recounted_only_if_binlogs_have_counts() {
     let (world, report) = run_import(&keys);
     assert_eq!([1, 2].map(|id| row(&world, id).rows), [ROWS, 2 * ROWS]);
     assert_eq!(report.rows[crate::data::tally::OVERCOUNTED], 2000);
-    assert_mentions(&report.changed, "numbers of rows from their logs: 1, such as 1.");
-    assert_mentions(&report.changed, "only some of their logs tell: 1, such as 2.");
+    assert_mentions(&report.changed, "row counts from their binlogs: 1, such as 1.");
+    assert_mentions(&report.changed, "some of their binlogs have none: 1, such as 2.");
     assert_mentions(&report.changed, "4000 rows (such as 3) that name no files");
 }
 

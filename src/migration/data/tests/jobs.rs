@@ -69,7 +69,7 @@ fn a_job_restarts_unless_a_segment_is_visible() {
         if visible == 0 {
             assert_eq!((job.stage(), live(&world), tasks.len()), (ImportStage::Scanning, vec![], 1));
             assert_eq!(world.view().imports().l0_retention_ts(VCHANNEL).unwrap(), Some(DATA_TS));
-            assert_mentions(&report.unfinished, "The bulk import 700 into c is IndexBuilding: it begins anew");
+            assert_mentions(&report.unfinished, "The bulk import 700 into c is IndexBuilding: it restarts");
         } else {
             assert_eq!((job.stage(), live(&world), tasks[0].rows), (ImportStage::Completed, vec![3, 4], 2 * ROWS));
         }

@@ -124,7 +124,7 @@ fn segments_without_a_collection_or_a_partition_are_dropped() {
 fn segments_that_roost_cannot_serve_are_refused() {
     for (info, text) in [
         (SegmentInfo { storage_version: 3, ..flushed(1, &[]) }, "storage format V3"),
-        (SegmentInfo { insert_channel: "other".into(), ..flushed(1, &[]) }, "which is no vchannel of"),
+        (SegmentInfo { insert_channel: "other".into(), ..flushed(1, &[]) }, "which is not a vchannel of"),
         (SegmentInfo { partition_id: -1, ..flushed(2, &[]) }, "The segment 2 has several keys"),
         (SegmentInfo { manifest_path: "x".repeat(8 << 20), ..flushed(1, &[]) }, "too many files"),
     ] {

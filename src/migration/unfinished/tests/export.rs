@@ -102,7 +102,7 @@ fn a_drop_does_not_lock_the_name_of_a_new_collection() {
 #[test]
 fn messages_whose_order_matters_are_refused() {
     let world = world_after([create_partition("articles", "fr"), create_partition("articles", "it")]);
-    assert!(refusals(&world)[0].contains("default.articles have not reached its logs: start the streaming nodes"));
+    assert!(refusals(&world)[0].contains("default.articles have not reached its WALs: start the streaming nodes"));
     let mut world = world_after([create("new")]);
     let id = world.view().broadcasts().pending_ids_for(collection(&world, 1, "new").id, 1).unwrap()[0];
     world.run(Command::Broadcast(BroadcastCommand::Begin { ids: vec![id] }));

@@ -342,7 +342,7 @@ fn what_roost_cannot_finish_is_refused() {
     let restored = BroadcastTask { acked_checkpoints: vec![checkpoint(LATE_TS)], ..plain(MessageType::RestoreRbac) };
     let foreign = BroadcastTask { state: BroadcastTaskState::Replicated.into(), ..plain(MessageType::DropAlias) };
     for (task, reason) in [
-        (plain(MessageType::AlterWal), "the kind of the logs"),
+        (plain(MessageType::AlterWal), "the WAL type"),
         (plain(MessageType::AlterReplicateConfig), "does not replicate"),
         (plain(MessageType::Insert), "does not know this type"),
         (encrypted, "encrypted"),

@@ -75,7 +75,7 @@ impl ControlLoop<'_> {
 
     fn send(&mut self, id: i64, actions: Vec<Action>) {
         let calls = self.build_calls(id, &actions).unwrap_or_else(|error| {
-            tracing::warn!(collection = id, %error, "could not build the orders for query nodes");
+            tracing::warn!(collection = id, %error, "could not build the actions for query nodes");
             Vec::new()
         });
         let mut calls = calls.into_iter();
@@ -177,7 +177,7 @@ impl ControlLoop<'_> {
             self.supersede_target(collection);
             return self.queue.schedule(collection, Instant::now() + limits::SERVING_RETRY_MIN);
         };
-        tracing::debug!(collection, %order, "sending an order to a query node");
+        tracing::debug!(collection, %order, "sending an action to a query node");
         let (leader, switch_deadline) = (self.leader.clone(), self.switch_deadline(collection));
         let task = self.calls.spawn(async move {
             let outcome = node::execute(&leader, channel, call, switch_deadline).await;
@@ -193,7 +193,7 @@ impl ControlLoop<'_> {
         // A report confirms the change, or shows that a node has died.
         order.nodes().for_each(|node| self.nodes.get_mut(&node).into_iter().for_each(TrackedNode::refresh_soon));
         let Err(error) = outcome else { return };
-        tracing::warn!(collection, %order, %error, "query node failed an order");
+        tracing::warn!(collection, %order, %error, "query node failed an action");
         self.record_failure(collection, order, &error);
         // The segment's files are deleted, or the node may already have a newer schema.
         if matches!(error, QueryNodeError::Refused { code: SEGMENT_NOT_FOUND | INTERNAL, .. }) {

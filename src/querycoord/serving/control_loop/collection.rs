@@ -133,7 +133,7 @@ impl ControlLoop<'_> {
         let lag = state.pacer.lag();
         let duration = started.elapsed();
         let aborted = &meta.recorded.failure;
-        let failure = failure.or((!aborted.is_empty()).then(|| format!("a part of it was given up: {aborted}")));
+        let failure = failure.or((!aborted.is_empty()).then(|| format!("part of the load was aborted: {aborted}")));
         state.health = CollectionHealth { is_loaded, replicas, serving_replicas, failure, lag, time_ms, duration };
         state.pins.take_if(|(_, until)| *until < started);
         state.handoff.deadline().into_iter().for_each(|end| self.queue.schedule(id, end));
@@ -204,7 +204,7 @@ impl ControlLoop<'_> {
     /// Records for operators why a load cannot be planned yet.
     fn mark_waiting(&mut self, id: i64, reason: &str) {
         if self.task.cache.set_wait_reason(id, Some(reason.to_owned())) {
-            tracing::info!(collection = id, reason, "a load waits");
+            tracing::info!(collection = id, reason, "load is waiting");
         }
         self.task.cache.set_settled(id, false);
         self.collections.entry(id).or_insert_with(CollectionState::new).health.failure = Some(reason.to_owned());
@@ -274,7 +274,7 @@ impl ControlLoop<'_> {
         let meta = Arc::new(CollectionMeta::read(&view, &row, load, self.config.compaction.json_shredding)?);
         let target = self.update_target(&view, id, &meta)?;
         if target.is_none() {
-            self.mark_waiting(id, "no streaming node has reported a position of the collection in its log yet");
+            self.mark_waiting(id, "no streaming node has reported a WAL position for the collection yet");
             // Without nodes the collection's creation cannot reach the WAL, so retrying is pointless.
             if !self.nodes.is_empty() {
                 self.check_later(id);

@@ -102,6 +102,6 @@ impl ControlLoop<'_> {
         }
         let (action, is_sent, age) = self.tracker.oldest(id).filter(|(_, _, age)| *age >= SLOW_ACTION_THRESHOLD)?;
         let status = if is_sent { "has been running" } else { "has waited behind the node's other loads" };
-        Some(format!("the order to {action} {status} for {} s", age.as_secs()))
+        Some(format!("the action to {action} {status} for {} s", age.as_secs()))
     }
 }

@@ -72,7 +72,7 @@ impl ControlLoop<'_> {
             }
             return Ok(());
         }
-        tracing::warn!(collection = id, percent = plan.percent, reason, "a load makes no progress; giving it up");
+        tracing::warn!(collection = id, percent = plan.percent, reason, "load made no progress; aborting it");
         cache.set_abort_reason(id, Some(reason.clone()));
         let command = if meta.recorded.target_version == 0 && self.leader.view()?.apply_version()? < LOAD_ABORT_SINCE {
             LoadCommand::ReleaseCollection(ReleaseCollection { collection_id: id })

@@ -87,9 +87,9 @@ async fn a_load_without_a_position_says_so() {
         Vec::new()
     });
     fixture.load().await;
-    until("a reason", || fixture.stall_reason().contains("has reported a position")).await;
+    until("a reason", || fixture.stall_reason().contains("reported a WAL position")).await;
     assert!(
-        fixture.querycoord.loads(&context(()).call, None).await.unwrap()[0].error.contains("has reported a position")
+        fixture.querycoord.loads(&context(()).call, None).await.unwrap()[0].error.contains("reported a WAL position")
     );
 }
 

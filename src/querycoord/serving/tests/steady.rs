@@ -170,7 +170,7 @@ async fn the_callers_of_a_replica_without_a_query_node_get_the_reason_and_search
     until("its callers are told", || fixture.querycoord.serving.cache.abort_reason(fixture.collection.id).is_some())
         .await;
     let error = fixture.progress(&[]).await.unwrap_err();
-    assert!(error.contains("the new replicas do not search"), "{error}");
+    assert!(error.contains("the new replicas are not serving"), "{error}");
     let rows = [1, 4].map(|node| fixture.nodes.search(node, &fixture.vchannel()).map(|(rows, _)| rows));
     assert!(rows.contains(&Some(10)) && !fixture.is_loaded(), "{rows:?}");
     load(&[DEFAULT_GROUP], TS + 2).await;

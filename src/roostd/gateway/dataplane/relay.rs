@@ -129,7 +129,7 @@ impl DataPlane {
             (None, ProxyProtocol::Grpc) => (&self.grpc, &self.grpc_permits),
             (None, ProxyProtocol::Rest) => (&self.rest, &self.rest_permits),
         };
-        let overloaded = |_| Rejection::RateLimited { detail: "too many calls about rows are in progress".into() };
+        let overloaded = |_| Rejection::RateLimited { detail: "too many data plane calls are in progress".into() };
         let permit = permits.clone().try_acquire_owned().map_err(overloaded)?;
         let account = MemoryAccount::for_request(&parts.extensions);
         let charge = MemoryCharge::new(account, 0);
@@ -240,7 +240,7 @@ async fn call_for_status(client: &Client, request: Request<Body>) -> Result<toni
     let body =
         Limited::new(body, PROBE_REPLY_BYTES_MAX).collect().await.map_err(|error| error_chain(error.as_ref()))?;
     let status = body.trailers().into_iter().chain([&parts.headers]).find_map(tonic::Status::from_header_map);
-    status.ok_or_else(|| "the answer has no status of gRPC".to_owned())
+    status.ok_or_else(|| "the response has no gRPC status".to_owned())
 }
 
 fn forwarded_headers(protocol: ProxyProtocol, headers: &HeaderMap) -> HeaderMap {

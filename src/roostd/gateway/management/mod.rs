@@ -105,7 +105,7 @@ fn check_ready(ctx: &RouteContext<'_>) -> RouteResult {
 fn alter_wal(ctx: &RouteContext<'_>) -> RouteResult {
     ctx.require_method(&http::Method::POST)?;
     Err(RouteError::not_implemented(
-        "Roost cannot change the log of a cluster (/management/wal/alter): \
-         start a new cluster on the other log, and move the collections with milvus-backup",
+        "Roost cannot change the WAL of a cluster (/management/wal/alter): \
+         start a new cluster on the other WAL, and move the collections with milvus-backup",
     ))
 }

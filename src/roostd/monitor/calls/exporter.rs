@@ -162,7 +162,7 @@ impl Collector {
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?;
         if self.settings.protocol == TraceProtocol::Grpc {
             let status = body.trailers().into_iter().chain([&parts.headers]).find_map(tonic::Status::from_header_map);
-            let status = status.ok_or("the answer has no status of gRPC")?;
+            let status = status.ok_or("the response has no gRPC status")?;
             if status.code() != tonic::Code::Ok {
                 return Err(format!("{:?}: {}", status.code(), status.message()).into());
             }

@@ -48,12 +48,7 @@ fn catalog_objects(summary: &InventorySummary, basics: &BasicStats) -> Series {
         ("role", basics.access.roles),
         ("grant", basics.access.grants),
     ];
-    Series::by_label(
-        "catalog_objects",
-        "Objects of the catalogue",
-        "kind",
-        counts.map(|(kind, count)| (kind, count as f64)),
-    )
+    Series::by_label("catalog_objects", "Catalog objects", "kind", counts.map(|(kind, count)| (kind, count as f64)))
 }
 
 fn collections(stats: &ClusterStats, summary: &InventorySummary) -> [Series; 5] {
@@ -62,7 +57,7 @@ fn collections(stats: &ClusterStats, summary: &InventorySummary) -> [Series; 5] 
         Series::gauge("rows", "Rows in the segments that are not dropped", summary.live.rows as f64),
         Series::gauge(
             "index_builds_failed",
-            "Indexes of segments that have failed for good",
+            "Segment index builds that have failed permanently",
             summary.failed_builds as f64,
         ),
         Series::gauge("collections_loaded", "Collections whose load is complete", summary.loaded as f64),
@@ -87,7 +82,7 @@ fn segments(summary: &InventorySummary) -> [Series; 2] {
     let bytes = bytes.map(|(kind, bytes)| (kind, bytes as f64));
     [
         Series::gauges("segments", "Segments by state and level", samples),
-        Series::by_label("object_store_bytes", "Size of the files that the records name", "kind", bytes),
+        Series::by_label("object_store_bytes", "Size of the files that the metadata references", "kind", bytes),
     ]
 }
 

@@ -44,7 +44,7 @@ pub(super) fn series(stats: &ClusterStats, oracle: &TsoAllocator) -> Vec<Series>
     }
     if let Some(serving) = &samples.serving {
         let task_counts = serving.actions.iter().map(|(kind, count)| (kind, *count as f64));
-        let help = "Orders to query nodes that are not complete";
+        let help = "Unfinished query node tasks";
         all.push(Series::by_label("milvus_querycoord_task_num", help, "querycoord_task_type", task_counts));
     }
     all

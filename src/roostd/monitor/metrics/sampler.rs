@@ -238,7 +238,7 @@ impl LeaderTask for StatsSampler {
 async fn repeat<T, F: Future<Output = SampleResult<T>>>(read: impl Fn() -> F) {
     loop {
         if let Err(error) = read().await {
-            tracing::debug!(%error, "could not count for the metrics");
+            tracing::debug!(%error, "could not sample cluster statistics");
         }
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }

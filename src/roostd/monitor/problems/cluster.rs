@@ -36,8 +36,8 @@ pub(super) fn import(progress: &str) -> ProblemDraft {
 pub(super) fn exported() -> ProblemDraft {
     unhealthy(EXPORTED, "export to Milvus")
         .title("The cluster was exported to Milvus, so it serves no clients")
-        .cause("Milvus' own coordinators may use its logs and its files now.")
-        .remedy("Stop the Roost nodes. Only if Milvus has never run on the export, take it back.")
+        .cause("Milvus' own coordinators may use its WALs and its files now.")
+        .remedy("Stop the Roost nodes. Only if Milvus has never run on the export, undo the export.")
         .command("export undo --help")
 }
 
@@ -90,7 +90,7 @@ pub(super) fn denied(denial: Denial, is_out_of_space: bool) -> Option<ProblemDra
         ErrorCode::MemoryQuotaExhausted => {
             ("A memory quota", "Give Milvus' nodes more memory, or release collections.")
         }
-        ErrorCode::TimeTickLongDelay => ("A delay of the log", "Write less, or start more streaming and query nodes."),
+        ErrorCode::TimeTickLongDelay => ("WAL lag", "Write less, or start more streaming and query nodes."),
         _ => ("An operator's setting", "Set quota.force_deny_writing, _reading or _ddl to false when that is over."),
     };
     let draft = degraded(REQUESTS_DENIED, format!("{operations}: {}", denial.code.as_str_name()))
@@ -102,9 +102,9 @@ pub(super) fn denied(denial: Denial, is_out_of_space: bool) -> Option<ProblemDra
 
 pub(super) fn late_broadcast(oldest: &BroadcastTask, pending: u64) -> ProblemDraft {
     degraded(BROADCAST_LATE, "broadcasts")
-        .title("Changes of the catalogue are slow to reach Milvus' logs, so their callers wait")
+        .title("Catalog changes are slow to reach Milvus' WALs, so their callers wait")
         .cause(format!("{} Pending broadcasts: {pending}.", sentence(&oldest.timeout_reason())))
-        .remedy("Read the log of the channel's streaming node: usually it cannot write to its log in time.")
+        .remedy("Read the log of the channel's streaming node: usually it cannot write to its WAL in time.")
         .since(Some(oldest.created_ms))
         .command_with("broadcast show", &[&oldest.id.to_string()])
         .command("broadcast list")
@@ -112,7 +112,7 @@ pub(super) fn late_broadcast(oldest: &BroadcastTask, pending: u64) -> ProblemDra
 
 pub(super) fn wal_kind_mismatch(mismatch: &str) -> ProblemDraft {
     degraded(LOG_MISMATCH, "channels")
-        .title("Streaming nodes use different kinds of log, so a channel that moves loses its messages")
+        .title("Streaming nodes use different kinds of WAL, so a channel that moves loses its messages")
         .cause(sentence(mismatch))
         .remedy("Give all nodes of Milvus the mq.type with which the cluster began, and restart those that differ.")
         .command("channel list")
@@ -144,11 +144,11 @@ pub(super) fn restore(finding: &RestoreFinding) -> ProblemDraft {
             .command("backup skip-wal --help"),
         RestoreFinding::ClosedChannels(names) => degraded(RESTORE_UNFINISHED, "collections")
             .title("Some restored collections take no writes")
-            .cause(format!("They or their partitions were dropped after the backup, which closed their logs: {names}."))
+            .cause(format!("They or their partitions were dropped after the backup, which closed their WALs: {names}."))
             .remedy(
                 "Flush each with a client, and if that succeeds, run `roostctl collection drop NAME` and `roostctl \
                  collection undrop NAME`. If it fails, all of the collection was dropped, and its latest inserts and \
-                 deletes are only in the log. An undrop would lose them: read its rows with a client now, and insert \
+                 deletes are only in the WAL. An undrop would lose them: read its rows with a client now, and insert \
                  them into a new collection.",
             )
             .command("collection list"),

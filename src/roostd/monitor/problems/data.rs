@@ -198,7 +198,7 @@ impl Diagnosis<'_> {
     fn failed_index(&self, collection_id: i64, index_id: i64, reason: &str) -> Option<ProblemDraft> {
         let failures = self.view.tasks().index_failures(collection_id, index_id, 1).unwrap_or_default();
         let draft = self
-            .index_problem(collection_id, index_id, "has failed for good")?
+            .index_problem(collection_id, index_id, "has failed permanently")?
             .cause(format!("A data node has given up segment {}", with_period(reason)))
             .remedy("Remove the cause of this error. Then drop the index and create it again: Roost does not retry.");
         Some(draft.since(failures.first().map(|failure| failure.at_ms)))
@@ -227,7 +227,7 @@ impl Diagnosis<'_> {
 
     fn checkpoint_lag(&self, vchannel: &str, checkpoint_ms: u64, lag_ms: u64) -> ProblemDraft {
         let draft = degraded(CHECKPOINT_LAG, "checkpoints")
-            .title("New rows are not saved to the object store in time, so the log grows and restarts take long")
+            .title("New rows are not saved to the object store in time, so the WAL grows and restarts take long")
             .cause(format!("The checkpoint of {vchannel} is {} minutes old. Others may lag too.", lag_ms / 60_000))
             .remedy("Read the log of the channel's streaming node: usually it cannot write to the object store.")
             .since(Some(checkpoint_ms))
@@ -257,7 +257,7 @@ fn gc_held(reason: &str, blocker: Option<&String>, is_reviewed: bool) -> Problem
     match blocker {
         Some(blocker) => draft.remedy(sentence(blocker)).command(dry_run),
         None if reason == roost_core::state::garbage::HOLD_CLONED => draft
-            .remedy("Stop the copy for good. On the cluster that stays, look at a dry run, then allow deletions.")
+            .remedy("Stop the copy permanently. On the cluster that stays, look at a dry run, then allow deletions.")
             .command(dry_run)
             .command("gc release"),
         None if is_reviewed => {

@@ -24,14 +24,14 @@ kinds! {
     /// The stored state of a node, or of the whole cluster, is damaged.
     /// Replace that node with an empty one and clear the alarm. If it is the whole cluster, restore a backup.
     CORRUPT_STATE = "corrupt_state",
-    /// A node's disk is nearly full. Writes fail if the other nodes are no majority.
+    /// A node's disk is nearly full. Writes fail unless the other nodes form a majority.
     /// Enlarge the disk, or delete other programs' files. The node then catches up by itself.
     DISK_FULL = "disk_full",
     /// A Roost node does not answer, or is stopping.
     /// Start it again or repair the network. If its disk is lost, replace it as the report says.
     MEMBER_DOWN = "member_down",
     /// A node was removed from the cluster, but still runs.
-    /// Stop it. To take it back, start it with an empty data directory and use `roostctl member add`.
+    /// Stop it. To add it again, start it with an empty data directory and use `roostctl member add`.
     MEMBER_REMOVED = "member_removed",
     /// A node has the data directory of another cluster.
     /// Start it with its own data directory, or with an empty one.
@@ -45,26 +45,26 @@ kinds! {
     /// There were more than four new leaders in 15 minutes.
     /// Look for restarts, slow disks, CPU limits and lost packets, or raise the election timeouts.
     FREQUENT_ELECTIONS = "frequent_elections",
-    /// Fewer nodes vote than `cluster.join` lists, so fewer failures stop the cluster.
+    /// Fewer nodes vote than `cluster.join` lists, so the cluster tolerates fewer failures.
     /// Start the others with empty data directories, or take them out of the list.
     FEW_VOTERS = "few_voters",
     /// A node lags behind the leader, or cannot reach another node.
     /// After a restart it catches up by itself. Otherwise check its disk and its network.
     MEMBER_BEHIND = "member_behind",
-    /// A command met rows that contradict each other, and was rejected.
+    /// A command found inconsistent metadata and was rejected.
     /// Report this bug with the output of `roostctl doctor` and a debug bundle. Then clear the alarm.
     BROKEN_INVARIANT = "broken_invariant",
-    /// An import from Milvus is open, so the cluster serves no clients.
+    /// An import from Milvus is unfinished, so the cluster serves no clients.
     /// Let `roostctl import milvus` finish. If it was interrupted, repeat it or abort it.
     MIGRATION_OPEN = "migration_open",
     /// The cluster was exported to Milvus, so it serves no clients.
     /// Stop the Roost nodes. Use `roostctl export undo` only if Milvus has never run on the export.
     EXPORTED = "exported",
-    /// The leader gives no timestamps, so writes and searches fail.
+    /// The leader cannot allocate timestamps, so writes and searches fail.
     /// Check that the nodes' clocks agree. If only the leader's is wrong, use `roostctl leader transfer`.
     NO_TIMESTAMPS = "no_timestamps",
     /// The leader is not ready, so calls may fail.
-    /// This passes within seconds at a start or a stop. If it lasts, use `roostctl leader transfer`.
+    /// This is normal for a few seconds during startup or shutdown. If it lasts, use `roostctl leader transfer`.
     LEADER_NOT_READY = "leader_not_ready",
     /// Timestamps are ahead of the leader's clock, so new rows expire late.
     /// Correct the clocks. Timestamps never go back, so this lasts until the real time has caught up.
@@ -72,10 +72,10 @@ kinds! {
     /// The object store cannot be reached, refuses Roost's key, or is read-only.
     /// Repair the store, or correct the settings of `object_storage` and restart the nodes one at a time.
     OBJECT_STORE = "object_store",
-    /// A restored cluster assigns no channel yet, or some of its collections take no writes.
+    /// A restored cluster assigns no channel yet, or some of its collections reject writes.
     /// Stop the old cluster and its streaming nodes, and wait. For the WAL or single collections, follow the report.
     RESTORE_UNFINISHED = "restore_unfinished",
-    /// A Milvus process has another root path in etcd, channel prefix, store, bucket or kind of WAL than Roost.
+    /// A Milvus process has a different etcd root path, channel prefix, store, bucket or WAL type than Roost.
     /// Correct the side that is wrong, and restart it. With `milvus.config_dir`, Roost reads Milvus' own files.
     NAME_MISMATCH = "name_mismatch",
     /// Streaming nodes use different kinds of WAL, so a channel that moves loses its messages.
@@ -87,14 +87,14 @@ kinds! {
     /// Channels cannot move yet, because their old streaming node might still write.
     /// Make sure that the old process has ended. The channels then move by themselves.
     CHANNEL_WAITING = "channel_waiting",
-    /// Changes of the catalogue are slow to reach Milvus' WALs, so their callers wait.
+    /// Catalog changes are slow to reach Milvus' WALs, so their callers wait.
     /// Read the log of the streaming node. Usually it cannot write to its WAL in time.
     BROADCAST_LATE = "broadcast_late",
     /// Rows of a collection could not be saved, and may be lost.
-    /// Count the collection's rows, and write the missing ones again. The report ends after an hour.
+    /// Count the collection's rows, and write the missing ones again. This problem clears after an hour.
     SAVE_REJECTED = "save_rejected",
     /// The object store lacks files of collections or of their snapshots.
-    /// Correct `object_storage`, put the files back, or drop what lacks them. Then use `roostctl gc run --dry-run`.
+    /// Correct `object_storage`, put the files back, or drop their owners. Then use `roostctl gc run --dry-run`.
     FILES_MISSING = "files_missing",
     /// No replica of a loaded collection answers, so its searches fail.
     /// Start the missing query or streaming node. Roost then loads the collection by itself.
@@ -108,19 +108,19 @@ kinds! {
     /// A Milvus node is short of memory, so loads and writes may be refused.
     /// Give it more memory, start another node of its kind, or release collections.
     WORKER_MEMORY = "worker_memory",
-    /// A quota or an operator's setting denies reads, writes or changes of the catalogue.
+    /// A quota or an operator's setting denies reads, writes or catalog changes.
     /// `roostctl quota describe` names the quota. Free what it limits, raise it, or turn the denial off.
     REQUESTS_DENIED = "requests_denied",
     /// Searches use old segments, so they may miss imported rows.
-    /// Wait while large segments load. Otherwise relieve the node that the report names, or add the one that it lacks.
+    /// Wait while large segments load. Otherwise reduce the load on the reported node, or add the missing node.
     COLLECTION_STALE = "collection_stale",
     /// Searches work, but a replica is missing or a load fails.
     /// Start the missing nodes, or give them more memory. Each replica needs nodes of its own.
     COLLECTION_DEGRADED = "collection_degraded",
-    /// The builds of an index keep failing, or have failed for good.
-    /// Remove the cause on the data node. If the index has failed for good, drop it and create it again.
+    /// The builds of an index keep failing, or have failed permanently.
+    /// Remove the cause on the data node. If the index has failed permanently, drop it and create it again.
     INDEX_FAILING = "index_failing",
-    /// Other tasks of a collection keep failing, so its segments are not sorted or merged.
+    /// Compactions or other non-index tasks of a collection keep failing, so its segments are not sorted or merged.
     /// Remove the cause on the data node, whose log says more. Roost tries again by itself.
     TASKS_FAILING = "tasks_failing",
     /// A sort, an index or a compaction is unfinished after `compaction.task_wait_max_ms`.
@@ -141,7 +141,7 @@ kinds! {
     /// Garbage collection is held back, because a deletion could destroy rows.
     /// Remove the reason, look at `roostctl gc run --dry-run`, and then use `roostctl gc release`.
     GC_HELD = "gc_held",
-    /// A run of garbage collection has failed, so unused files stay.
+    /// A garbage collection run has failed, so unused files stay.
     /// Remove the cause that the report names, and use `roostctl gc run`.
     GC_FAILING = "gc_failing",
     /// Segments have the storage format V3, so their deletes are never compacted.
@@ -156,11 +156,11 @@ kinds! {
     /// A load is not complete, so searches of that collection are refused.
     /// Wait while it advances. If it does not, `roostctl load explain` says what it waits for.
     COLLECTION_LOADING = "collection_loading",
-    /// A setting that is stored in the cluster is not in force.
+    /// A setting that is stored in the cluster is ignored.
     /// Set a valid value with `roostctl config set`, or remove it with `roostctl config unset`.
     SETTING_IGNORED = "setting_ignored",
     /// The nodes have different settings, so the cluster acts differently after an election.
-    /// `roostctl config diff` lists them. Make the files equal, and restart the nodes that differ.
+    /// `roostctl config diff` lists them. Make the configuration files match, and restart the nodes that differ.
     SETTINGS_DIFFER = "settings_differ",
     /// A node's TLS certificate expires within 14 days.
     /// Put a new certificate and its key into the same files. The node reads them without a restart.

@@ -95,7 +95,7 @@ impl MemberDiagnosis<'_> {
             PeerUnreachable { node, peer } => self.partitioned(*node, &self.name(*peer)),
             Lagging { node, entries } => degraded(MEMBER_BEHIND, subject(*node))
                 .title(format!("Roost {} is behind the leader, so its calls are slow", self.name(*node)))
-                .cause(format!("It has not applied the last {entries} entries of the log."))
+                .cause(format!("It has not applied the last {entries} Raft log entries."))
                 .remedy("After a restart it catches up by itself. If the number grows, check its disk and network.")
                 .command("status"),
             SlowDisk { node, sync_ms, max_ms } => degraded(SLOW_DISK, subject(*node))
@@ -156,7 +156,7 @@ impl MemberDiagnosis<'_> {
             .cause(format!("{} The cluster needs {majority} nodes.", causes.join(" ")))
             .remedy(format!(
                 "Start roostd again on {nodes}; the cluster continues by itself when {missing} more can be reached. \
-                 If roostd runs there, repair the network to node {local}. Only if those disks are lost for good, \
+                 If roostd runs there, repair the network to node {local}. Only if those disks are permanently lost, \
                  stop all nodes and run `roostctl cluster recover` on a survivor, which may lack the latest changes."
             ))
             .since(since_ms)

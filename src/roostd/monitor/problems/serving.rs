@@ -186,7 +186,7 @@ impl Diagnosis<'_> {
         if lost == 0 {
             let draft = degraded(CHANNEL_UNSERVED, "channels")
                 .title(format!("{opening} of {count} channels are being opened, so writes to them wait"))
-                .cause("Their streaming nodes have not finished the recovery of the logs.")
+                .cause("Their streaming nodes have not finished WAL recovery.")
                 .remedy("This takes seconds. If it lasts, read the logs of those nodes, and check the message queue.");
             return Some(draft.command("channel list"));
         }

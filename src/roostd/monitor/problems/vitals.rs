@@ -29,7 +29,7 @@ fn expiring_cert(node: u64, vitals: &Vitals, now_ms: u64) -> Option<ProblemDraft
     let remaining_ms = vitals.certificate_ends_ms.saturating_sub(now_ms);
     (!vitals.certificate.is_empty() && remaining_ms < CERTIFICATE_NOTICE_MS).then(|| {
         degraded(CERTIFICATE_ENDS, format!("node {node}"))
-            .title(format!("A certificate of Roost node {node} ends soon, and connections will then fail"))
+            .title(format!("A certificate of Roost node {node} expires soon, and connections will then fail"))
             .cause(format!("The one of {} has {} whole days left.", vitals.certificate, remaining_ms / DAY_MS))
             .remedy("Put a new certificate and its key into the same files. The node reads them without a restart.")
             .command("config show tls")
@@ -52,7 +52,7 @@ fn elections(nodes: &[(u64, &Vitals)]) -> Option<ProblemDraft> {
     let draft = degraded(FREQUENT_ELECTIONS, "cluster")
         .title("The leader keeps changing, and calls wait for about a second each time")
         .cause(format!("There were {count} new leaders in the last 15 minutes."))
-        .remedy("Look for restarts, slow disks, starved processors and lost packets. Or raise the times of elections.");
+        .remedy("Look for restarts, slow disks, starved processors and lost packets. Or raise the election timeouts.");
     Some(draft.command("event list --kind leader"))
 }
 

@@ -16,7 +16,7 @@ use super::until_shutdown::UntilShutdown;
 use crate::etcd::error::STOPPED;
 
 fn detached_error() -> Status {
-    Rejection::Unavailable { detail: "this node does not follow the log; use another node".into() }.to_tonic()
+    Rejection::Unavailable { detail: "this node does not follow the Raft log; use another node".into() }.to_tonic()
 }
 
 impl Ingress {

@@ -15,7 +15,7 @@ const UNIMPLEMENTED: i32 = 10;
 /// The rejected calls, and a phrase from each reason.
 const REJECTED: [(&str, &str); 8] = [
     ("DataCoord/AddFileResource", "not served"),
-    ("DataCoord/AssignSegmentID", "begin segments themselves"),
+    ("DataCoord/AssignSegmentID", "create segments themselves"),
     ("DataCoord/CreateSnapshot", "needs Milvus 3.0"),
     ("DataCoord/GetInsertBinlogPaths", "not served"),
     ("DataCoord/ListFileResources", "not served"),

@@ -132,7 +132,7 @@ async fn a_node_without_its_pchannel_is_reported_once_per_term() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_that_finds_its_broadcast_deleted_waits_for_the_reason() {
     let fixture = Fixture::new(config::BroadcastConfig::default()).await;
-    for (is_answered, expected) in [(true, "was cancelled: asked"), (false, "not remembered any more")] {
+    for (is_answered, expected) in [(true, "was cancelled: asked"), (false, "has been deleted")] {
         let pending = fixture.spawn_broadcast(message(&[0], "c"));
         wait_until("it is pending", || !fixture.tasks().is_empty()).await;
         let id = fixture.tasks()[0].id;

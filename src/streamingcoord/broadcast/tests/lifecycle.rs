@@ -93,7 +93,7 @@ async fn deleted_broadcasts_are_not_reported_as_abandoned() {
     fixture.propose(Command::Broadcast(BroadcastCommand::Sweep { ids: vec![id] })).await;
     fixture.service.progress.clear();
     let unknown = fixture.broadcast_as(call, message(&[0], "c")).await.unwrap_err();
-    assert!(unknown.message().contains("not remembered any more"), "{unknown:?}");
+    assert!(unknown.message().contains("has been deleted"), "{unknown:?}");
     assert_eq!(fixture.wals.broadcast_ids(&vchannel(0)).len(), 1);
 }
 

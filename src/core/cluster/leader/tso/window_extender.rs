@@ -53,7 +53,7 @@ enum ExtendError {
     Storage(#[from] std::io::Error),
     #[error("this node's clock is suspect, and no other voter returned its time")]
     ClocksUnknown,
-    #[error("most voters have another time than this node, or do not answer")]
+    #[error("most voters disagree with this node's clock, or do not respond")]
     ClocksDisagree,
     #[error("unexpected reply to ExtendTso")]
     UnexpectedReply,
@@ -99,7 +99,7 @@ impl LeaderTask for WindowExtender {
             {
                 last_rewind = Some(Instant::now());
                 if let Err(error) = self.rewind_clock(leader).await {
-                    tracing::warn!(%error, "the replicated clock is ahead, and cannot be taken back");
+                    tracing::warn!(%error, "the replicated clock is ahead, and cannot be rewound");
                 }
             }
             if !window.is_half_used(self.oracle.clock.now_ms(), self.oracle.window_ms) {
@@ -200,7 +200,7 @@ impl WindowExtender {
         }
         leader.propose(Command::RewindClock(RewindClock { to_ms })).await?;
         clock.trust(to_ms);
-        tracing::warn!(to_ms, "the replicated clock was ahead of the voters' clocks, and was taken back");
+        tracing::warn!(to_ms, "the replicated clock was ahead of the voters' clocks, and was rewound");
         Ok(())
     }
 

@@ -55,7 +55,7 @@ fn assert_rejected((status, body): (u16, Value), expected: u16, cause: &str) {
 async fn every_refusal_names_its_cause() {
     let nodes = cluster().await;
     for (method, route, body, status, cause) in [
-        ("POST", "wal/alter", r#"{"target_wal_name":"kafka"}"#, 501, "cannot change the log"),
+        ("POST", "wal/alter", r#"{"target_wal_name":"kafka"}"#, 501, "cannot change the WAL"),
         ("GET", "wal/alter", "", 405, "use POST"),
         ("GET", "stop?role=mixcoord", "", 501, "SIGTERM"),
         ("GET", "rootcoord/ez/backup?db_name=default", "", 500, "no encrypted databases"),

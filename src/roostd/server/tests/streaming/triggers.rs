@@ -105,7 +105,7 @@ async fn time_triggers_a_plan_that_moves_channels_past_their_minimum_stay() {
     while seen.nodes.len() < 2 {
         seen = plan().await;
     }
-    let early = seen.notes.iter().any(|note| note.contains("channels stay: they were taken less than 2000 ms ago"));
+    let early = seen.notes.iter().any(|note| note.contains("channels stay: they were assigned less than 2000 ms ago"));
     assert!(early || !seen.moves.is_empty(), "{seen:?}");
     cluster.wait_assigned(&[1031, 1032]).await;
     assert!(cluster.plan_count("timer").await > 1);
