@@ -18,9 +18,9 @@ use crate::cluster::data_dir;
 use crate::cluster::restore::{RestoreOptions, restore};
 use crate::config::Config;
 use crate::objects::StorageClient;
-use crate::objects::files::{BinlogKind, INDEX_PREFIX, SegmentPath, binlog_path};
+use crate::objects::files::segment_file_paths;
 use crate::pb::backup::Verification;
-use crate::pb::common::{IndexState, SegmentState};
+use crate::pb::common::SegmentState;
 use crate::pb::store::{self, Backup};
 use crate::state::tables::{COLLECTION_NAMES, SEGMENTS};
 use crate::state::{Roost, View};
@@ -127,26 +127,28 @@ fn collect_files(read: &dyn Read, dir: PathBuf) -> io::Result<(Verification, Ref
 }
 
 fn segment_files(view: &View<'_>, segment: &store::Segment) -> io::Result<BTreeSet<String>> {
-    let mut names = BTreeSet::new();
-    let &store::Segment { collection_id, partition_id, id: segment_id, .. } = segment;
-    let (location, files) =
-        (SegmentPath { collection_id, partition_id, segment_id }, view.segments().files(segment_id)?);
-    let lists = [
-        (BinlogKind::Insert, files.binlogs),
-        (BinlogKind::Stats, files.statslogs),
-        (BinlogKind::Deltas, files.deltalogs),
-        (BinlogKind::Bm25, files.bm25_logs),
-    ];
-    for (kind, groups) in lists {
-        for group in groups {
-            names.extend(
-                group.binlogs.iter().map(|binlog| binlog_path("", kind, location, group.field_id, binlog.log_id)),
-            );
+    let (files, indexes) = (view.segments().files(segment.id)?, view.tasks().indexes(segment.id)?);
+    Ok(segment_file_paths(segment, &files, &indexes).into_iter().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use roost_raft::kv::{MemTables, Txn};
+
+    use super::*;
+    use crate::pb::data::{Binlog, FieldBinlog};
+    use crate::state::segment;
+
+    #[test]
+    fn binlog_paths_are_not_derived_for_a_segment_with_a_manifest() {
+        let binlogs = vec![FieldBinlog { binlogs: vec![Binlog::default()], ..Default::default() }];
+        let files = store::SegmentFiles { binlogs, ..Default::default() };
+        for (manifest_path, expected) in [("", 1), ("manifest", 0)] {
+            let tables = MemTables::default();
+            let mut txn = Txn::new(&tables);
+            let row = store::Segment { id: 1, manifest_path: manifest_path.into(), ..Default::default() };
+            segment::insert(&mut txn, &row, &files, &[]).unwrap();
+            assert_eq!(segment_files(&View::new(&txn), &row).unwrap().len(), expected);
         }
     }
-    for index in view.tasks().indexes(segment_id)?.iter().filter(|index| index.state() == IndexState::Finished) {
-        let prefix = format!("{INDEX_PREFIX}/{}/{}/{partition_id}/{segment_id}", index.build_id, index.version);
-        names.extend(index.files.iter().map(|file| format!("{prefix}/{file}")));
-    }
-    Ok(names)
 }
