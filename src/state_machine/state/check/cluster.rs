@@ -42,7 +42,7 @@ fn check_replies(checker: &mut Checker<'_>) {
     let retired = checker.for_each(&RETIRED_REPLIES, |row, (node, _), _| row.require_key(&SESSIONS, node));
     checker.singleton(&CLOCK, |row, clock| {
         row.require_count("ended sessions", clock.retired, retired);
-        let is_migrating = MIGRATION.get_or_default(row.read, &())?.is_in_progress();
+        let is_migrating = MIGRATION.get_or_default(row.read, &())?.blocks_serving();
         row.require(clock.migrating == is_migrating, "it disagrees with the phase of the import from Milvus");
         Ok(())
     });

@@ -247,6 +247,7 @@ impl World<'_> {
         let is_refused = self.site.try_command(&format!("db create {name}")).await.is_err();
         Promise::SingleOwner.require(is_refused, || "the exported cluster creates databases".to_owned())?;
         self.site.expect_problem(&["exported"]).await?;
+        self.site.command("doctor").await?;
         if reimport && self.site.is_whole() && self.snapshot.is_none() {
             return self.import_into_empty_cluster(&addrs).await;
         }
