@@ -68,8 +68,8 @@ impl World<'_> {
             _ => self.overload(&[STREAMING_NODES, QUERY_NODES].concat()).await?,
         }
         self.check_rows().await?;
-        // Imported rows appear only if every coordinator still makes progress.
-        self.import("import").await
+        // Imported rows appear only if every coordinator still makes progress. Busy delegators need version 12.
+        if self.older.is_empty() { self.import("import").await } else { Ok(()) }
     }
 
     async fn overload(&self, numbers: &[u32]) -> Result<()> {
