@@ -48,7 +48,7 @@ def main() -> None:
     parser.add_argument("address", metavar="HOST:PORT", help="of a node that is not the leader")
     parser.add_argument("kill", nargs="+", metavar="COMMAND", help="kills the leader")
     options = parser.parse_args()
-    # A call that fails for good is reported once, by its exception.
+    # A call that fails permanently is reported once, by its exception.
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL)
 
     client = MilvusClient(f"http://{options.address}", timeout=CALL_SECONDS)

@@ -1,6 +1,6 @@
 """One collection of a Milvus client through its whole life at one address: a node of Roost.
 
-Prints what each call answered and how long it took. Ends with an error where an answer is not what it must be.
+Prints each call's result and duration. Exits with an error on an unexpected result.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Walk:
         seen: Callable[[Any], object] | None = None,
         **named: object,
     ) -> object:
-        """`expected`: what the answer must be; `seen`: what of it is told and compared."""
+        """`expected`: the required result; `seen`: extracts the part of the response to print and compare."""
         started = time.monotonic()
         try:
             answer = getattr(self.client, method)(*arguments, timeout=CALL_SECONDS, **named)
@@ -71,7 +71,7 @@ def schema() -> CollectionSchema:
 
 
 def wait_for_proxy(client: MilvusClient) -> None:
-    """A node of Roost hands rows on as soon as it has found a proxy."""
+    """Retries an insert until the Roost node has found a proxy to forward it to."""
     deadline = time.monotonic() + PROXY_SECONDS
     while True:
         try:
@@ -95,7 +95,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("address", metavar="HOST:PORT", help="of any node of Roost")
     options = parser.parse_args()
-    # What fails is told once, by itself.
+    # Silence pymilvus' logging, so that each failure is reported only once.
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL)
 
     walk = Walk(options.address)

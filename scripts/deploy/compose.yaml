@@ -47,7 +47,7 @@ x-milvus: &milvus
     GRPC_CLIENT_KEEPALIVETIMEOUT: "2000"
 
 services:
-  # A node's name is its host name, by which it replaces its old self after the loss of its volume.
+  # A node's name is its host name. After losing its volume, the node replaces the old member with that name.
   roost-1: { <<: *roost, hostname: roost-1, volumes: ["roost-1:/var/lib/roost"], ports: ["19530:19530"] }
   roost-2: { <<: *roost, hostname: roost-2, volumes: ["roost-2:/var/lib/roost"], ports: ["19540:19530"] }
   roost-3: { <<: *roost, hostname: roost-3, volumes: ["roost-3:/var/lib/roost"], ports: ["19550:19530"] }

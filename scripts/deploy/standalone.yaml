@@ -19,7 +19,7 @@ x-settings: &settings
 x-milvus: &milvus
   <<: *common
   image: milvusdb/milvus:${MILVUS_VERSION:?set it in .env}
-  # Before the import, these would begin a new WAL among the files of the old one.
+  # Before the import, these services would start a new WAL among the files of the old one.
   profiles: [imported]
   security_opt: ["seccomp:unconfined"]
   volumes: [*data, *settings]
@@ -72,10 +72,10 @@ services:
     command: milvus run mixture -proxy -querynode -streamingnode
     ports: &ports ["19530:19530", "9091:9091"]
 
-  # A mixture that includes the data node would start no client of the WAL.
+  # A `mixture` process that includes the data node would not start a WAL client.
   datanode: { <<: *milvus, command: milvus run datanode }
 
-  # Until the import, these two replace a standalone with an embedded etcd, which cannot finish a change of its WAL.
+  # Until the import, these two services replace a standalone with embedded etcd, which cannot finish a WAL switch.
   etcd:
     profiles: [embedded]
     restart: unless-stopped

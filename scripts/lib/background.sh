@@ -4,19 +4,19 @@
 
 background_jobs=() background_logs=()
 
-# background_start FUNCTION...: runs these one after the other, in the background.
+# background_start FUNCTION...: runs the functions one after the other, in the background.
 background_start() {
     local log name
     log=$(mktemp)
     note "in the background: $*; the output follows, and is in $log meanwhile"
-    # With job control they get a process group of their own, and bash does not make them ignore SIGINT.
+    # With job control the jobs get a process group of their own, and bash does not make them ignore SIGINT.
     set -m
     (for name in "$@"; do part "$name"; done) </dev/null >"$log" 2>&1 &
     set +m
     background_jobs+=("$!") background_logs+=("$log")
 }
 
-# Waits for all of them. Fails if one was killed; a failed part is only recorded.
+# Waits for all background jobs. Fails if one was killed; a failed part is only recorded.
 background_wait() {
     local number status=0
     for number in "${!background_jobs[@]}"; do
@@ -28,7 +28,7 @@ background_wait() {
     return "$status"
 }
 
-# Interrupts them as Ctrl-C would, so that tests remove their clusters. Shows what they have printed.
+# Interrupts the background jobs as Ctrl-C would, so that tests remove their clusters. Shows what they have printed.
 background_stop() {
     local job
     for job in "${background_jobs[@]}"; do kill -INT -- "-$job" 2>/dev/null || true; done

@@ -1,8 +1,8 @@
-# Builds the image from the programs, the libraries that they load on this machine, BusyBox and Mozilla's authorities.
+# Builds the image from the programs, the libraries that they load on this machine, BusyBox and Mozilla's CA bundle.
 # Needs setup.sh and the variables of scripts/package.
 # shellcheck shell=bash
 
-# This machine's bundle in /etc/ssl may hold private authorities too.
+# This machine's bundle in /etc/ssl may hold private CAs too.
 IMAGE_AUTHORITIES=/usr/share/ca-certificates/mozilla
 # The Debian packages from which files are taken.
 IMAGE_PACKAGES=(busybox ca-certificates libc6 libgcc-s1 libstdc++6)

@@ -36,7 +36,7 @@ node_port() {
     echo $((base + step * ($1 - 1) + PORT_OFFSET))
 }
 
-# Where Milvus' proxy, or a simulated one, takes clients' calls. The nodes hand calls about rows on to it.
+# The client port of the real or simulated Milvus proxy. Roost's nodes forward data requests to it.
 proxy_port() { echo $((19560 + PORT_OFFSET)); }
 
 # Where Milvus' nodes keep rows and indexes.
@@ -122,7 +122,7 @@ node_configure() {
             echo 'log: { level: info, format: text }'
         } >"$config.new"
         mv "$config.new" "$config"
-        # The leader lists it, and reports a missing one.
+        # The leader lists the storage directory, and reports a problem if it is missing.
         mkdir -p "$(nodes_storage)"
     )
 }
@@ -157,7 +157,7 @@ node_start() {
     node_configure "$node"
     # In a separate session, so that the node outlives this script and the terminal. 9 is the lock of scripts/cluster.
     # The settings that differ between nodes come from their files, whatever the caller has exported. Other ROOST_*
-    # pass.
+    # variables are inherited.
     env -u ROOST_CLUSTER_SECRET -u ROOST_NODE_ID -u ROOST_NODE_DATA_DIR \
         setsid "$ROOSTD" --config "$(node_config "$node")" </dev/null >>"$(node_log "$node")" 2>&1 9>&- &
     pid=$!
@@ -231,8 +231,8 @@ nodes_wait_ready() {
 
 node_show_log() { show_log "node $1" "$(node_log "$1")"; }
 
-# nodes_log_in KIND: checks that the logs of this cluster's collections are of this kind. They cannot move to another one:
-# Milvus' nodes end if they are to read a log from a place that does not exist there.
+# nodes_log_in KIND: checks that this cluster's collections use this kind of WAL. The kind cannot change: Milvus nodes
+# exit when told to read from a position that does not exist in the WAL.
 nodes_log_in() {
     local file=$ROOST_HOME/log_kind
     [[ -f $file ]] || echo "$1" >"$file"

@@ -9,7 +9,7 @@ parts_begin() { parts_results=$(mktemp); }
 # Never call this in a condition or before || or &&: there bash would let the function go on after a failure.
 part() {
     local started=$SECONDS status result=passed
-    # A program that handles Ctrl-C ends like a failed one, and the next part would start.
+    # A program that handles Ctrl-C exits as if it had failed, so without this trap the next part would start.
     trap 'exit 130' INT
     printf '%s\t%s\n' "$1" 'DID NOT END' >>"$parts_results"
     set +e

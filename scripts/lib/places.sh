@@ -14,7 +14,7 @@ CACHE=${XDG_CACHE_HOME:-${HOME:?HOME is not set}/.cache}
 # Outside the checkout: RocksDB takes minutes to compile, and a fresh clone can reuse it.
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$CACHE/roost-target}
 
-# A first build is quicker without the data for later ones. Set it to 1 if you run the scripts after each edit.
+# A first build is faster without incremental compilation. Set this to 1 if you run the scripts after each edit.
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 
 # Python with pymilvus and pytest, for the demo and the client tests.

@@ -17,14 +17,14 @@ TYPESCRIPT_VERSION=7.1.2
 BIOME_VERSION=2.6.11
 WEB_TOOLS_DATE=2026-12-27
 
-# The MinIO of Milvus' own Compose file. It has the conditional writes with which Woodpecker fences a log.
+# The MinIO of Milvus' own Compose file. It has the conditional writes with which Woodpecker fences a WAL.
 MINIO_VERSION=2024.12.18.13.15.44
 CARGO_DENY_VERSION=0.19.0
 NEXTEST_VERSION=0.9.132
 HELM_VERSION=4.2.0
 COMPOSE_VERSION=5.5.1
 KUBERNETES_VERSION=1.34.3
-# The oldest on conda-forge that the chart admits.
+# The oldest version on conda-forge that the chart supports.
 OLD_KUBERNETES_VERSION=1.29.4
 # A client of conda-forge that pip installs.
 RATTLER_VERSION=0.28.0
@@ -256,7 +256,7 @@ setup_milvus() {
 }
 
 # Builds the programs with the cargo features in BUILD_FEATURES, and those of the packages in BUILD_ALSO. With
-# BUILD_FOR_DEMO, a short build counts for more than quick programs.
+# BUILD_FOR_DEMO, build time takes priority over runtime speed.
 setup_build() {
     local features=() packages=()
     # shellcheck disable=SC2086 # one word a package
@@ -280,7 +280,7 @@ setup_release() {
     git -C "$CHECKOUT" cat-file -e "$1" 2>/dev/null || die "the history lacks the release $1; run: git fetch --unshallow"
     step "Building the release $1"
     mkdir -p "$sources"
-    # With their old times, cargo would take the sources for those of the release that it built before.
+    # Reset the modification times, or cargo would mistake the sources for those of the previously built release.
     git -C "$CHECKOUT" archive "$1" | tar --extract --touch --directory "$sources"
     (cd "$sources" && with_progress building cargo build --locked --bin roostd --target-dir "$RELEASES/target") >&2
     mv "$RELEASES/target/debug/roostd" "$RELEASES/$1/roostd"

@@ -3,7 +3,7 @@
 # shellcheck shell=bash
 
 SIM_HOME=$ROOST_HOME/sim
-# Streaming nodes; the numbers of the others come after theirs.
+# The number of streaming nodes. The other nodes are numbered after them.
 SIM_NODES=3
 SIM_OTHERS=(--query-nodes 1 --data-nodes 1 --proxies 1)
 # Their version of Milvus; empty: roost-sim's default.

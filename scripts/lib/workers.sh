@@ -4,13 +4,13 @@
 
 WORKERS_HOME=$ROOST_HOME/workers
 WORKERS=(streamingnode querynode datanode proxy)
-# How long they may take to be healthy, in seconds.
+# How long the workers may take to become healthy, in seconds.
 WORKERS_READY_SECONDS=120
 
 worker_home() { echo "$WORKERS_HOME/$1"; }
 worker_log() { echo "$WORKERS_HOME/$1/milvus.log"; }
 
-# Of its own listener; /healthz is at the next one, and a streaming node holds a query node at the one after that.
+# worker_port ROLE: prints the worker's port. /healthz is at port + 1, and a streaming node's query node at port + 2.
 worker_port() {
     local index
     for index in "${!WORKERS[@]}"; do
@@ -42,7 +42,7 @@ workers_find() {
     beside=$(dirname "$WORKER_PROGRAM")
     WORKER_CONFIGS=${MILVUSCONF:-$(first_with milvus.yaml "$beside/configs" "$beside/../configs" /etc/milvus/configs)} ||
         die "there is no configs/milvus.yaml beside $1; name its folder in MILVUSCONF"
-    # Where there is none, the system knows it.
+    # If no directory has the library, rely on the system's library path.
     WORKER_LIBRARIES=$(first_with 'libmilvus_core.so*' "$beside/lib" "$beside/../lib" "$beside/../lib/milvus") || true
     WORKER_LIBRARIES+=${LD_LIBRARY_PATH:+${WORKER_LIBRARIES:+:}$LD_LIBRARY_PATH}
     # ldd fails for a script that starts the program.
@@ -51,7 +51,7 @@ workers_find() {
     [[ -z $missing ]] || die "$1 lacks these libraries: $missing; their folder belongs into LD_LIBRARY_PATH"
 }
 
-# workers_log KIND ADDRESS: sets WORKER_LOG, by which they find their log.
+# workers_log KIND ADDRESS: sets WORKER_LOG, the environment variables that configure the workers' WAL.
 workers_log() {
     local kind=$1 host=${2%:*} port=${2##*:}
     if [[ $kind != woodpecker ]]; then
@@ -62,7 +62,7 @@ workers_log() {
     case $kind in
         kafka) WORKER_LOG+=(KAFKA_BROKERLIST="$2") ;;
         pulsar) WORKER_LOG+=(PULSAR_ADDRESS="pulsar://$2") ;;
-        # One machine is the one case in which a folder is a store that all nodes reach.
+        # A local directory works as shared storage only because all nodes run on one machine.
         woodpecker)
             WORKER_LOG+=(WOODPECKER_STORAGE_TYPE=local WOODPECKER_STORAGE_FORCELOCALSTORAGE=true
                 WOODPECKER_STORAGE_ROOTPATH="$(nodes_storage)/woodpecker")
@@ -70,7 +70,7 @@ workers_log() {
     esac
 }
 
-# worker_start ROLE: if it does not run.
+# worker_start ROLE: starts the worker unless it is running.
 worker_start() {
     local home port query_port node folder endpoints='' pid
     home=$(worker_home "$1") port=$(worker_port "$1")
@@ -86,7 +86,7 @@ worker_start() {
     done
     (
         cd "$home" || exit
-        # Not an argument, which ps would show. Without users, Roost asks for no password and Milvus goes on.
+        # Not passed as an argument, which ps would show. Without users, Roost needs no password and Milvus continues.
         ETCD_AUTH_PASSWORD=$(nodes_secret)
         export ETCD_AUTH_PASSWORD ETCD_AUTH_ENABLED=true ETCD_AUTH_USERNAME=root
         exec env "${WORKER_LOG[@]}" MILVUSCONF="$WORKER_CONFIGS" LD_LIBRARY_PATH="$WORKER_LIBRARIES" \
@@ -102,7 +102,7 @@ worker_start() {
     disown "$pid"
 }
 
-# Until all say that they are healthy, or one ended.
+# Waits until all workers report healthy, and fails if one exits.
 workers_wait_ready() {
     local role deadline=$((SECONDS + WORKERS_READY_SECONDS))
     for role in "${WORKERS[@]}"; do

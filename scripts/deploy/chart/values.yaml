@@ -45,14 +45,14 @@ maintenance: false
 
 # The Deployment NAME-rollout replaces outdated pods, and none while another is down. Its Role lets it evict these pods.
 rollout:
-  # With false, Kubernetes' own rolling update does that. It deletes a pod while another is down.
+  # If false, Kubernetes' own rolling update replaces the pods. It deletes a pod even while another is down.
   enabled: true
   resources:
     requests: { cpu: 10m, memory: 32Mi }
     limits: { cpu: 200m, memory: 128Mi }
   podAnnotations: {}
 
-# A deleted pod goes on while the majority needs it, for at most this long.
+# A deleted pod keeps running while the quorum needs it, for at most this long.
 terminationGracePeriodSeconds: 600
 
 persistence:
@@ -83,7 +83,7 @@ networkPolicy:
 
 # For the Prometheus operator and Grafana, as in kube-prometheus-stack. networkPolicy.monitoring must admit Prometheus.
 monitoring:
-  # Those by which your Prometheus selects PodMonitors and rules, such as release: kube-prometheus-stack.
+  # The labels by which your Prometheus selects PodMonitors and rules, such as release: kube-prometheus-stack.
   labels: {}
   podMonitor:
     enabled: false
@@ -93,15 +93,15 @@ monitoring:
     endpoint: {}
   rules:
     enabled: false
-    # The label job of these pods, if you scrape them without the PodMonitor.
+    # The `job` label of these pods, if you scrape them without the PodMonitor.
     job: ""
     # Names of alerts that you do not want.
     disabled: []
-    # Where your people can read docs/alerts.md.
+    # The URL at which your team can read docs/alerts.md.
     runbookUrl: ""
   dashboard:
     enabled: false
-    # Those by which Grafana's sidecar finds the ConfigMap.
+    # The labels by which Grafana's sidecar finds the ConfigMap.
     labels: { grafana_dashboard: "1" }
 
 # The Service NAME-client.

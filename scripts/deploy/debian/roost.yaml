@@ -1,7 +1,7 @@
 # This file and the three files of secrets are the same on all nodes.
 # /usr/share/doc/roost/manual has the next steps in install.md, and all settings in reference/settings.md.
 cluster:
-  # The names or addresses of all nodes, such as [roost-1, roost-2, roost-3]. Only this machine: a single node.
+  # The names or addresses of all nodes, such as [roost-1, roost-2, roost-3]. For a single node, list only this machine.
   join: []
   # The addresses of Milvus' processes, such as [10.0.1.0/24]. They can act as root.
   trusted_networks: []
@@ -23,7 +23,7 @@ etcd:
 milvus:
   password_file: /etc/roost/milvus-password
 
-# Into the folder roost_backups below the root path of the object store.
+# Backups are written under the prefix roost_backups, below the object store's root path.
 backup:
   url: store
   schedule: 6h

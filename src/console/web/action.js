@@ -1,4 +1,4 @@
-// Buttons that change something. Each asks again, and shows the line of roostctl that it runs.
+// Buttons that change something. Each asks for confirmation, and shows the roostctl command that it runs.
 
 import { execute, shellLine } from "./api.js";
 import { h, typed, update } from "./dom.js";
@@ -13,7 +13,7 @@ import { commandLine, notice } from "./widgets.js";
  * @property {Command | ((text: string) => Command)} command A function gets the text of `field`.
  * @property {{label: string, value: string}} [field]
  * @property {Role} [role] The role that the node requires; default: operator.
- * @property {boolean} [isGrave] Calls fail or data goes.
+ * @property {boolean} [isGrave] The action makes calls fail or deletes data.
  */
 
 const ROLES = ["viewer", "operator", "admin"];

@@ -1,7 +1,7 @@
 // The calls of the console's API, and the token of the login.
 
 const TOKEN = "roost.token";
-/** A node that hangs must not look healthy. Reads end after 3 s on the node. */
+/** A node that hangs must not look healthy. Reads time out after 3 s on the node. */
 const READ_WAIT_MS = 6000;
 
 /** How far the node's clock is ahead of the browser's. */

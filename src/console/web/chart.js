@@ -44,7 +44,7 @@ export function sparkline(values) {
   return h("span.sparkline", {}, drawing([series], highest(series.values) || 1));
 }
 
-/** The last step is still being counted, and would look like a fall. @param {(number | null)[]} values */
+/** Omits the last step, which is incomplete and would look like a drop. @param {(number | null)[]} values */
 function complete(values) {
   return values.slice(0, -1);
 }
@@ -68,7 +68,7 @@ function points(values, top) {
   const point = (/** @type {number | null} */ value, /** @type {number} */ step) => {
     if (value === null) return "";
     const place = `${((100 * step) / Math.max(values.length - 1, 1)).toFixed(2)} ${(100 - (100 * value) / top).toFixed(1)}`;
-    // The line of no length makes a single value a dot.
+    // A zero-length line renders an isolated value as a dot.
     return (values[step - 1] ?? null) === null ? `M${place}h0` : `L${place}`;
   };
   return values.map(point).join("");
@@ -79,7 +79,7 @@ function highest(values) {
   return Math.max(0, ...values.map((value) => value ?? 0));
 }
 
-/** Returns the next number whose half is round too. @param {number} value */
+/** Rounds up to an axis maximum whose half is also a round number. @param {number} value */
 function roundedUp(value) {
   if (value <= 0) return 1;
   const unit = 10 ** Math.floor(Math.log10(value));

@@ -15,7 +15,7 @@ export function hasQuorum() {
   return !problems().data?.problems.some((problem) => problem.kind === "no_quorum");
 }
 
-/** A leader without a majority still names itself, but leads nothing. */
+/** Ignores a leader that has lost its quorum but still reports itself as the leader. */
 export function leader() {
   const { data, error } = status();
   if (!data || error) return undefined;

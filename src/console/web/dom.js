@@ -1,4 +1,4 @@
-// Builds elements, and brings those on the screen up to date. A string always becomes text, never markup.
+// Builds DOM elements and updates the rendered ones. A string always becomes text, never markup.
 
 /** @typedef {Node | string | number | false | null | undefined | Children} Child */
 /** @typedef {Child[]} Children */
@@ -71,7 +71,7 @@ function isElement(node) {
   return node.nodeType === Node.ELEMENT_NODE;
 }
 
-/** An element with another key is another thing, and does not inherit the focus. @param {Node} node */
+/** An element with a different key is replaced, and does not inherit the focus. @param {Node} node */
 function keyOf(node) {
   return isElement(node) ? node.dataset.key : undefined;
 }

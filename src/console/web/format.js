@@ -1,11 +1,11 @@
-// Numbers and times for people.
+// Human-readable formatting of numbers and times.
 
 import { now } from "./api.js";
 
 const WHOLE = new Intl.NumberFormat("en");
 const SHORT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 const ROUNDED = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
-// Sweden writes dates as ISO 8601 does.
+// The Swedish locale formats dates as ISO 8601 does.
 const DATE = new Intl.DateTimeFormat("sv", { dateStyle: "short", timeStyle: "medium" });
 
 export const count = (/** @type {number} */ value) => WHOLE.format(value);
@@ -25,7 +25,7 @@ export function bytes(value) {
   return `${ROUNDED.format(value / 1024 ** power)} ${units[power]}`;
 }
 
-/** The time that a call takes. @param {number | null} ms */
+/** Formats a call's latency. @param {number | null} ms */
 export function latency(ms) {
   if (ms === null) return "–";
   return ms < 1000 ? `${ROUNDED.format(ms)} ms` : `${ROUNDED.format(ms / 1000)} s`;

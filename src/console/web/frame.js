@@ -1,4 +1,4 @@
-// What surrounds every page: the navigation, the verdict and the visitor.
+// The layout around every page: the navigation, the health status and the current user.
 
 import { isLoggedIn } from "./api.js";
 import { leader, problems, status, verdict } from "./cluster.js";

@@ -1,17 +1,17 @@
-// Keeps the screen up to date. A page reads reports while it is drawn. Each is fetched again for as long as it is read,
-// and every answer draws the page again.
+// Keeps the screen up to date. A page reads reports while it renders. Each report is polled for as long as the page
+// reads it, and every response renders the page again.
 
 import { ask, Refusal } from "./api.js";
 
 const EVERY_MS = 2000;
 const TICK_MS = 100;
-/** A browser has six connections to a node. Those of a page must leave room for the verdict and for actions. */
+/** A browser has six connections to a node. Page queries must leave some for the health status and for actions. */
 const PAGE_CALLS_MAX = 3;
 /** The frame around every page shows these. */
 const URGENT = new Set(["problems", "cluster status"]);
-/** These print one document a line. */
+/** These commands print one JSON document per line. */
 const LINES = new Set(["event list"]);
-/** A node answers these by itself. Others would only wait for their timeout. */
+/** A node serves these commands without a quorum. Other commands would only time out. */
 const WITHOUT_QUORUM = new Set([...URGENT, "alarm list", "call list", "config show", "event list", "node list"]);
 const NO_QUORUM = "This needs a quorum, and the cluster has none.";
 
@@ -19,7 +19,7 @@ const NO_QUORUM = "This needs a quorum, and the cluster has none.";
 
 /** @type {Map<string, Query>} */
 let queries = new Map();
-/** Those of the drawing before the present one. @type {Map<string, Query>} */
+/** The queries of the previous render. @type {Map<string, Query>} */
 let earlier = new Map();
 let hasQuorum = true;
 let isScheduled = false;
@@ -36,7 +36,7 @@ export function start(handlers) {
  * @template {keyof Reports} Verb
  * @param {Verb} verb
  * @param {Omit<Command, "verb"> & {everyMs?: number, steady?: boolean}} [how]
- *   With `steady`, the last answer to other options stays until the first to these, so that typing does not flicker.
+ *   With `steady`, changed options keep the old response until the new one arrives, so that typing does not flicker.
  * @returns {Reading<Reports[Verb]>}
  */
 export function read(verb, { everyMs = EVERY_MS, steady = false, ...rest } = {}) {
@@ -99,7 +99,7 @@ async function fetchOne(query) {
     query.error = error instanceof Error ? error.message : String(error);
   }
   query.isOpen = false;
-  // A slow report is asked for less often, so that an open page never keeps a node busy.
+  // A slow report is polled less often, so that an open page never keeps a node busy.
   const took = performance.now() - began;
   query.dueMs =
     performance.now() + (URGENT.has(query.command.verb) ? query.everyMs : Math.max(query.everyMs, took * 4));
@@ -110,7 +110,7 @@ async function fetchOne(query) {
 async function fetched(command) {
   if (!hasQuorum && !WITHOUT_QUORUM.has(command.verb)) throw new Error(NO_QUORUM);
   const { output, error } = await ask(command);
-  // A verdict is printed, and then ends with an error.
+  // A health command prints its report and then exits with an error, so output takes precedence.
   if (error && output.length === 0) throw new Error(error);
   return LINES.has(command.verb) ? output : output[0];
 }

@@ -1,4 +1,4 @@
-// Starts the console, and chooses what to draw: the login, or the page that the address names.
+// Starts the console, and chooses what to render: the login form, or the page in the URL.
 
 import { setRole } from "./action.js";
 import * as api from "./api.js";
@@ -65,7 +65,7 @@ async function identify() {
     setRole(visitor.role);
     redraw();
   } catch (error) {
-    // On loopback, a visitor whose login has ended may need none.
+    // On loopback, a user whose session has expired may not need to log in.
     if (error instanceof api.Refusal && error.status === 401) return wasLoggedIn ? identify() : refuse();
     setTimeout(identify, RETRY_MS);
   }

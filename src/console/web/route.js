@@ -1,4 +1,4 @@
-// The page and its filters are in the address, so that a link or a reload shows the same.
+// The page and its filters are stored in the URL, so that a link or a reload shows the same view.
 
 import { redraw } from "./live.js";
 

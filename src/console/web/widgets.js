@@ -1,4 +1,4 @@
-// The parts of which all pages are made.
+// The UI components that all pages share.
 
 import { h, typed } from "./dom.js";
 import { date, relative, sentence } from "./format.js";
@@ -146,7 +146,7 @@ export function commandLine(line) {
   const copy = (/** @type {Event} */ event) => {
     const text = /** @type {Element} */ (event.currentTarget).previousSibling;
     if (text) getSelection()?.selectAllChildren(text);
-    // Without TLS there is no clipboard, and the selection must do.
+    // The clipboard API needs TLS. Without it, the text is only selected.
     void navigator.clipboard?.writeText(line);
   };
   const button = h("button.bare", { type: "button", "aria-label": "Copy the command", onclick: copy }, icon("copy"));
@@ -176,7 +176,7 @@ export function pager(size, total) {
   return h("footer", {}, h("span.muted", {}, place), h("div.tools", {}, previous, next));
 }
 
-/** For the lists that go on with `--after`. @param {string} name The filter. @param {string | null} next */
+/** Page links for lists that paginate with `--after`. @param {string} name The filter. @param {string | null} next */
 export function continuation(name, next) {
   if (!next && !filter(name)) return null;
   const links = [filter(name) && pageLink("First", { [name]: "" }), next && pageLink("Next", { [name]: next })];

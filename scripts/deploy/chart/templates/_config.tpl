@@ -35,14 +35,14 @@ tls:
 {{ mergeOverwrite (include "roost.ownSettings" . | fromYaml) .Values.config | toYaml }}
 {{- end }}
 
-{{/* Takes the context and the name of a listener. Gives the scheme by which the pod itself is called there. */}}
+{{/* Takes the context and the name of a listener. Returns the URL scheme of that listener on the pod. */}}
 {{- define "roost.scheme" -}}
 {{- $config := include "roost.config" (first .) | fromYaml -}}
 {{- $mode := dig "tls" (last .) "mode" (dig "tls" "mode" "off" $config) $config -}}
 {{- eq (toString $mode) "require" | ternary "https" "http" -}}
 {{- end }}
 
-{{/* As variables, because the pods of an older version read the new ConfigMap if they restart during an upgrade. */}}
+{{/* Environment variables, because older pods read the new ConfigMap if they restart during an upgrade. */}}
 {{- define "roost.defaultBackups" -}}
 {{- $given := .Values.config.backup | default dict | keys }}
 {{- range .Values.extraEnv }}

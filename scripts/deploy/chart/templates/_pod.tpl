@@ -1,6 +1,6 @@
-{{/* What the nodes and the controller of rollouts share. */}}
+{{/* Settings shared by the nodes and the rollout controller. */}}
 {{- define "roost.podSettings" -}}
-# The variables of the Service roost-client would look like settings.
+# Roost would mistake the environment variables of the roost-client Service for settings.
 enableServiceLinks: false
 securityContext: {{ toJson .Values.podSecurityContext }}
 imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
@@ -20,7 +20,7 @@ securityContext:
   capabilities: { drop: [ALL] }
 {{- end }}
 
-{{/* Before 0.4.0, the programs have neither the controller of rollouts nor backups into the cluster's bucket. */}}
+{{/* Before 0.4.0, the programs have neither the rollout controller nor backups into the cluster's bucket. */}}
 {{- define "roost.hasOldImage" -}}
 {{ if regexMatch `^v?0\.[1-3]\.` (toString .Values.image.tag) }}yes{{ end }}
 {{- end }}

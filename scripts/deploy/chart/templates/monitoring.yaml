@@ -7,7 +7,7 @@
 {{- $scheme := include "roost.scheme" (list . "http") }}
 {{- $endpoint := dict "port" "http" "scheme" $scheme "interval" "15s" }}
 {{- if and .Values.tls.existingSecret (eq $scheme "https") }}
-{{- /* Prometheus calls a pod's address, which no certificate has. */}}
+{{- /* Prometheus connects to the pod IP, which is in no certificate. */}}
 {{- $authority := dict "secret" (dict "name" .Values.tls.existingSecret "key" "ca.crt") }}
 {{- $_ := set $endpoint "tlsConfig" (dict "ca" $authority "serverName" "localhost") }}
 {{- end }}

@@ -22,7 +22,7 @@ spec:
               {{- include "roost.rolloutSelector" . | nindent 14 }}
     - ports: [{ port: 19530 }]
       from: {{ .Values.networkPolicy.clients | default list | toJson }}
-    {{- /* An empty `from` admits all, so these rules go with their lists. */}}
+    {{- /* An empty `from` admits all, so omit each rule whose list is empty. */}}
     {{- with .Values.networkPolicy.milvus }}
     - ports: [{ port: 19530 }, { port: 22125 }]
       from: {{ toJson . }}

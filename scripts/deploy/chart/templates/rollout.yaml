@@ -33,7 +33,7 @@ metadata:
   name: {{ $name }}
   {{- include "roost.metadata" . | nindent 2 }}
 spec:
-  # A rollout rightly waits for as long as a pod is down. This value turns the deadline off.
+  # A rollout must wait for as long as a pod is down. This value turns the deadline off.
   progressDeadlineSeconds: 2147483647
   selector: { matchLabels: {{ toJson $selector }} }
   template:

@@ -13,12 +13,12 @@ metadata:
 spec:
   serviceName: {{ include "roost.name" . }}
   replicas: {{ .Values.replicas }}
-  # A new cluster needs all its pods, and an old one a majority, before the first is ready.
+  # Before any pod is ready, a new cluster needs all its pods running, and an existing cluster a majority.
   podManagementPolicy: Parallel
   minReadySeconds: 10
   updateStrategy:
     {{- if include "roost.hasRollout" . }}
-    # Kubernetes' rolling update takes a pod while another is down. See rollout.yaml.
+    # Kubernetes' rolling update deletes a pod even while another is down. See rollout.yaml.
     type: OnDelete
     {{- else }}
     type: RollingUpdate
@@ -51,7 +51,7 @@ spec:
           {{- if .Values.maintenance }}
           command: [sleep, "2147483647"]
           {{- else }}
-          # A pod keeps its first valid settings. Otherwise a crash would hand it those at which a rollout has halted.
+          # A pod keeps its first valid settings. Otherwise a crash would load the settings that stalled a rollout.
           command:
             - sh
             - -ec
@@ -67,7 +67,7 @@ spec:
               fi
               exec roostd $own
           lifecycle:
-            # Kubernetes learns late that another pod is down. The last seconds let this one leave the Services.
+            # Kubernetes is slow to notice that another pod is down. The final sleep lets this pod leave the Services.
             preStop:
               exec:
                 command:
@@ -84,7 +84,7 @@ spec:
             periodSeconds: 2
             failureThreshold: 150
             terminationGracePeriodSeconds: 60
-          # It asks for no majority: restarts would only prolong an outage.
+          # Liveness does not require a quorum: restarts would only prolong an outage.
           livenessProbe:
             httpGet: { path: /livez, port: http, scheme: {{ $scheme }} }
             timeoutSeconds: 5
@@ -96,7 +96,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 4
-            # A drain takes the next pod at once. So this one must have followed the log for some seconds.
+            # A drain evicts the next pod at once, so this pod must have followed the Raft log for a few seconds.
             successThreshold: 3
           env:
             - { name: ROOST_NODE_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
@@ -119,7 +119,7 @@ spec:
             - { name: peer, containerPort: 23125 }
             - { name: http, containerPort: 9091 }
           resources: {{ toJson .Values.resources }}
-          # Whole folders, because Kubernetes does not renew a file that is mounted with subPath.
+          # Mount whole directories, because Kubernetes does not update a file that is mounted with subPath.
           volumeMounts:
             - { name: data, mountPath: /var/lib/roost }
             - { name: tmp, mountPath: /tmp }
@@ -138,12 +138,12 @@ spec:
         - name: settings-of-milvus
           configMap:
             name: {{ quote . }}
-            # None has all keys. A node does not start without any of them.
+            # No ConfigMap has all of these keys. A node needs at least one of them to start.
             optional: true
             items:
               - { key: default.yaml, path: default.yaml }
               - { key: user.yaml, path: user.yaml }
-              # That of a customConfigMap adds to the shipped file. Under its own name it would replace it.
+              # A customConfigMap's milvus.yaml extends the shipped file, but would replace it under the same name.
               - { key: milvus.yaml, path: _test.yaml }
         {{- end }}
         {{- range $volume, $secret := $secrets }}

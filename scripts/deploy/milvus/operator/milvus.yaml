@@ -11,7 +11,7 @@ spec:
     msgStreamType: woodpecker
     etcd:
       external: true
-      # With the namespace, because the operator calls them too.
+      # Fully qualified names, because the operator connects to these endpoints too.
       endpoints:
         - roost-0.roost.default.svc.cluster.local:19530
         - roost-1.roost.default.svc.cluster.local:19530

@@ -7,7 +7,7 @@ spec:
     etcd:
       external: true
       inCluster: null
-      # With the namespace, because the operator calls them too.
+      # Fully qualified names, because the operator connects to these endpoints too.
       endpoints:
         - roost-0.roost.default.svc.cluster.local:19530
         - roost-1.roost.default.svc.cluster.local:19530

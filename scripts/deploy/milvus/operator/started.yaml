@@ -1,4 +1,4 @@
-# A patch for your Milvus resource: all but the coordinator run. Enter your own numbers.
+# A patch for your Milvus resource: starts everything but the coordinator. Enter your own replica counts.
 spec:
   components:
     proxy: { replicas: 1 }

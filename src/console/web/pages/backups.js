@@ -1,4 +1,4 @@
-// The backups that the cluster keeps: how far back it can go.
+// The cluster's retained backups, and how far back they reach.
 
 import { button } from "../action.js";
 import { bytes, date, relative } from "../format.js";

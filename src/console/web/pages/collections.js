@@ -1,4 +1,4 @@
-// The list of collections. The node searches, sorts and pages, so its size does not matter here.
+// The collection list. The server filters, sorts and paginates it, so its size does not matter here.
 
 import { button } from "../action.js";
 import { bytes, count } from "../format.js";
@@ -35,7 +35,7 @@ function list(page) {
     ["Segments", (one) => count(one.segments), "number"],
     ["Size", (one) => bytes(one.data_bytes + one.index_bytes), "number"],
     ["Id", (one) => mono(one.id), "number"],
-    // Without its database, only files are left of it.
+    // If the database name is unknown, only the collection's files are left.
     ["Actions", (one) => one.dropped && one.database && undrop(one), "actions"],
   ]);
   return [rows, pager(PAGE_ROWS, page.matched)];

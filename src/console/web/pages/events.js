@@ -6,14 +6,14 @@ import { read } from "../live.js";
 import { filter, withFilters } from "../route.js";
 import { card, choice, detail, empty, heading, moment, search, table, when } from "../widgets.js";
 
-/** @typedef {[Change, ...Change[]]} Run Like events of one moment, the newest first. */
+/** @typedef {[Change, ...Change[]]} Run Similar events from about the same time, newest first. */
 
 const SHOWN = 200;
 const TIMELINE_ROWS = 7;
 const MOMENT_MS = 2000;
 /** A longer run becomes one row. */
 const UNFOLDED_MAX = 3;
-/** Roost's nodes and Milvus' have the same numbers. @type {Record<string, string>} */
+/** Roost and Milvus node ids overlap, so the label says which is meant. @type {Record<string, string>} */
 const NOUNS = { node: "Milvus node", leader: "Roost node", "collection-snapshot": "snapshot" };
 
 export function events() {

@@ -1,4 +1,4 @@
-// The map of a collection. Each shard is a column, from its log, through the query nodes of each replica, to its
+// The map of a collection. Each shard is a column, from its WAL, through the query nodes of each replica, to its
 // segments in the object store.
 
 import { h } from "../dom.js";
@@ -66,7 +66,7 @@ function replicaRows({ database, name, load_percent, virtual_channels: shards })
   return replicas.map(replicaRow);
 }
 
-/** The query node inside a streaming node counts as that, as on the other pages. @param {Replica} replica */
+/** The query node inside a streaming node counts as a streaming node, as elsewhere. @param {Replica} replica */
 function members({ nodes }) {
   const registered = read("node list", { options: { stale: true } }).data?.nodes;
   if (!registered) return counted(nodes.length, "node");
@@ -117,7 +117,7 @@ function box(title, about, content) {
 }
 
 /**
- * A mark for each segment, wider for more rows. Those with a trouble come first, so that the limit hides none.
+ * A mark for each segment, wider for more rows. Unserved segments come first, so that the limit hides none.
  * @template {{rows: number, state: string}} T
  * @param {T[]} segments
  * @param {(segment: T) => [style: string, title: string]} describe

@@ -1,4 +1,4 @@
-// The first screen: is all well; if not, what is wrong, since when, why, and what to do.
+// The landing page: the cluster's health, and each problem with its start time, cause and remedy.
 
 import { now } from "../api.js";
 import { alarmsOf, hasQuorum, problems, stateOf, status, toneOf, verdict } from "../cluster.js";
@@ -13,7 +13,7 @@ import { timeline } from "./events.js";
 import { processes } from "./nodes.js";
 import { storedBytes } from "./storage.js";
 
-/** Events of segments are so many that they would hide all others. */
+/** Omits segment events, which are so frequent that they would hide all others. */
 const NOTABLE = "leader,node,channel,database,collection,setting,operator,migration";
 
 export function overview() {
@@ -60,7 +60,7 @@ function cards(all) {
   return [...alike.values()].map((same) => same[0] && problem(same[0], same));
 }
 
-/** @param {Problem} one @param {Problem[]} same All of its card. */
+/** @param {Problem} one @param {Problem[]} same All problems on the same card. */
 function problem(one, same) {
   const tone = toneOf(one.state);
   const sinceMs = Math.min(...same.map((each) => each.since_ms));

@@ -44,7 +44,7 @@ function meaning(key) {
   return meanings?.get(key) ?? [...(meanings ?? [])].find(([entry]) => entry.startsWith(`${key}.`))?.[1];
 }
 
-/** Says a time or a size in its largest unit. @param {Setting} setting */
+/** Formats a time or a size in its largest unit. @param {Setting} setting */
 function withUnit({ key, value }) {
   const amount = Number(value);
   if (!(amount > 0)) return null;

@@ -1,4 +1,4 @@
-// What fills the object store, and when it goes.
+// Object store usage, and when garbage is deleted.
 
 import { button } from "../action.js";
 import { now } from "../api.js";
