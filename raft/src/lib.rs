@@ -9,11 +9,8 @@ pub mod error;
 pub mod failpoint;
 pub mod host;
 pub mod join;
-pub mod kv;
 pub mod lineage;
 pub mod log;
-pub mod machine;
-pub mod mutation;
 pub mod network;
 mod offload;
 pub mod random;
@@ -27,3 +24,4 @@ pub mod system;
 pub mod types;
 
 pub use host::Host;
+pub use roost_machine::{kv, machine, mutation};

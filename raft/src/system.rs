@@ -6,6 +6,7 @@ use std::fmt;
 use std::io;
 use std::ops::ControlFlow;
 
+use roost_machine::system::{INITIAL_VERSION_KEY, VERSION_KEY};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,8 @@ use crate::codec;
 use crate::kv::{Read, Space, Txn};
 use crate::lineage::Lineage;
 use crate::types::NodeId;
+
+pub use roost_machine::system::{FIRST_APPLY_VERSION, apply_version, is_created_since};
 
 /// A condition that needs attention until an operator or the node itself clears it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -125,14 +128,10 @@ pub enum SystemReply {
     Refused(String),
 }
 
-/// The apply version of a cluster before it is raised for the first time.
-pub const FIRST_APPLY_VERSION: u32 = 1;
 /// The first apply version at which a new cluster records its initial version.
 const INITIAL_VERSION_SINCE: u32 = 10;
 /// The first apply version in which nodes have names.
 pub const ENROLMENT_SINCE: u32 = 10;
-const VERSION_KEY: &[u8] = b"apply-version";
-const INITIAL_VERSION_KEY: &[u8] = b"founding-version";
 const NODE_PREFIX: &[u8] = b"node/";
 const ENROLMENT_PREFIX: &[u8] = b"enrolment/";
 const ALARM_PREFIX: &[u8] = b"alarm/";
@@ -143,23 +142,6 @@ fn node_key(node: NodeId) -> Vec<u8> {
 
 fn alarm_key(alarm: Alarm) -> Vec<u8> {
     [ALARM_PREFIX, &[alarm.kind as u8], &alarm.node.to_be_bytes()].concat()
-}
-
-/// Returns the version with which entries are executed.
-pub fn apply_version(read: &dyn Read) -> io::Result<u32> {
-    match read.get(Space::SYSTEM, VERSION_KEY)? {
-        Some(bytes) => codec::decode(&bytes),
-        None => Ok(FIRST_APPLY_VERSION),
-    }
-}
-
-/// Whether the cluster was created with this apply version or a later one, rather than upgraded to it. A cluster that
-/// has not raised its version yet is still being created, and so counts too.
-pub fn is_created_since(read: &dyn Read, version: u32) -> io::Result<bool> {
-    match read.get(Space::SYSTEM, INITIAL_VERSION_KEY)? {
-        Some(bytes) => Ok(codec::decode::<u32>(&bytes)? >= version),
-        None => Ok(apply_version(read)? == FIRST_APPLY_VERSION),
-    }
 }
 
 /// Returns the cluster's record of `node`.

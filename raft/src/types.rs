@@ -6,8 +6,7 @@ use bytes::Bytes;
 use openraft::impls::{ProgressResponder, leader_id_std};
 use serde::{Deserialize, Serialize};
 
-/// A node id. It is never reused within a cluster.
-pub type NodeId = u64;
+pub use roost_machine::NodeId;
 
 /// The addresses of a member. Stored in the replicated membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -60,7 +60,9 @@ impl Source {
 
     /// Returns whether the code is part of the product.
     fn is_product(&self) -> bool {
-        ["src/", "raft/src/", "tests/fake_milvus/src/"].iter().any(|start| self.path.starts_with(start))
+        ["src/", "raft/src/", "raft/machine/", "tests/fake_milvus/src/"]
+            .iter()
+            .any(|start| self.path.starts_with(start))
             && !self.is_test()
     }
 }
@@ -173,7 +175,7 @@ fn files_have_a_limited_length() {
 fn clippy_limits_the_length_of_functions_in_every_crate() {
     let sources = sources();
     let is_root = |path: &str| {
-        matches!(path, "raft/src/lib.rs" | "src/roostd/lib.rs" | "src/ctl/lib.rs")
+        matches!(path, "raft/src/lib.rs" | "raft/machine/lib.rs" | "src/roostd/lib.rs" | "src/ctl/lib.rs")
             || CRATES.iter().any(|name| path == format!("src/{name}/lib.rs"))
     };
     let lint = "#![cfg_attr(not(test), warn(clippy::too_many_lines))]";

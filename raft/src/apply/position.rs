@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::hash::StateHash;
+use super::StateHash;
 use crate::codec;
 use crate::kv::{Batch, Read, Space};
 use crate::record::{self, StableFormat};

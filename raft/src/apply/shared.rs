@@ -10,7 +10,7 @@ use parking_lot::{Mutex, RwLock};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::{broadcast, watch};
 
-use super::hash::StateHash;
+use super::StateHash;
 use super::position::AppliedPosition;
 use crate::failpoint;
 use crate::kv::{Batch, KeyRange, Read, Space, Visitor};

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
 use super::context::{ApplyError, CommandContext, CommandResult};

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use roost_raft::kv::Txn;
-use roost_raft::machine::ApplyContext;
+use roost_machine::kv::Txn;
+use roost_machine::machine::ApplyContext;
 
 use super::command::Command;
 use super::context::CommandContext;

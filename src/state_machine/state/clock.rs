@@ -3,7 +3,7 @@
 
 use std::io;
 
-use roost_raft::kv::{Read, Txn};
+use roost_machine::kv::{Read, Txn};
 
 use super::tables::{CLOCK, DATABASE_NAMES, DATABASES};
 use super::{DEFAULT_DATABASE, DEFAULT_DATABASE_ID};

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use roost_raft::kv::{Savepoint, Txn};
+use roost_machine::kv::{Savepoint, Txn};
 
 use super::event::Event;
 use super::name;

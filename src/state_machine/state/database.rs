@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::str::FromStr;
 
-use roost_raft::kv::{Read, Txn};
+use roost_machine::kv::{Read, Txn};
 use serde::{Deserialize, Serialize};
 
 use super::context::{ApplyError, CommandContext, CommandResult};

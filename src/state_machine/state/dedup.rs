@@ -9,8 +9,8 @@
 
 use std::io;
 
-use roost_raft::kv::{Read, Txn};
-use roost_raft::mutation;
+use roost_machine::kv::{Read, Txn};
+use roost_machine::mutation;
 
 use super::entry::RequestId;
 use super::limits::{

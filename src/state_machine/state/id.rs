@@ -6,8 +6,8 @@
 use std::fmt;
 use std::io;
 
-use roost_raft::kv::Read;
-use roost_raft::mutation;
+use roost_machine::kv::Read;
+use roost_machine::mutation;
 use serde::{Deserialize, Serialize};
 
 use super::context::{ApplyError, CommandContext, CommandResult};

@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::{fmt, io};
 
-use roost_raft::kv::{Read, Txn};
+use roost_machine::kv::{Read, Txn};
 use serde::{Deserialize, Serialize};
 
 use super::context::{CommandContext, CommandResult};

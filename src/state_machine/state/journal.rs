@@ -4,7 +4,7 @@
 use std::fmt::Display;
 use std::io;
 
-use roost_raft::kv::{Read, Txn};
+use roost_machine::kv::{Read, Txn};
 
 use super::context::CommandContext;
 use super::event::Event;

@@ -231,8 +231,8 @@ pub mod worker;
 
 use std::io;
 
-use roost_raft::kv::{Read, Txn};
-use roost_raft::machine::{ApplyContext, Machine, RowSweeper};
+use roost_machine::kv::{Read, Txn};
+use roost_machine::machine::{ApplyContext, Machine, RowSweeper};
 
 pub use alias::AliasCommand;
 pub use broadcast::{BroadcastCommand, BroadcastReply, PARTITION_ANNOUNCED_SINCE};

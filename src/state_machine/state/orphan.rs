@@ -11,8 +11,8 @@ use std::io;
 use std::ops::ControlFlow;
 
 use prost::Message;
-use roost_raft::kv::{Read, Space};
-use roost_raft::mutation;
+use roost_machine::kv::{Read, Space};
+use roost_machine::mutation;
 
 use super::broadcast::message::to_pchannel;
 use super::keyspace::{self, KeyspaceCommand};

@@ -12,7 +12,7 @@ use std::io;
 use std::time::Duration;
 
 use prost::Message;
-use roost_raft::kv::{Read, Txn};
+use roost_machine::kv::{Read, Txn};
 
 use super::context::CommandContext;
 use super::keyspace::{self, KeyspaceCommand};
@@ -130,7 +130,7 @@ pub(super) fn has_closed_vchannel(read: &dyn Read, row: &store::Collection) -> i
 
 /// Whether commands must expect nodes to report replayed WAL messages that are unknown to the restored state.
 pub(super) fn expects_replay(read: &dyn Read) -> io::Result<bool> {
-    Ok(is_restored(read)? && roost_raft::system::apply_version(read)? >= REPLAY_SINCE)
+    Ok(is_restored(read)? && roost_machine::system::apply_version(read)? >= REPLAY_SINCE)
 }
 
 /// Whether [`blocks_write`] can be true for this key. This cheap check saves most writes a state lookup.

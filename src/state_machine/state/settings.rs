@@ -7,7 +7,7 @@ use std::io;
 use std::ops::ControlFlow;
 
 use prost::Message;
-use roost_raft::kv::{Read, Space};
+use roost_machine::kv::{Read, Space};
 use serde::{Deserialize, Serialize};
 
 use super::context::{ApplyError, CommandContext, CommandResult};

@@ -7,7 +7,7 @@ use std::marker::PhantomData;
 use std::ops::{Bound, ControlFlow};
 
 use prost::Message;
-use roost_raft::kv::{KeyRange, Read, Space, Txn, prefix_end};
+use roost_machine::kv::{KeyRange, Read, Space, Txn, prefix_end};
 
 use super::invariant;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use super::access::AccessView;
 use super::broadcast::BroadcastView;
@@ -331,17 +331,17 @@ impl<'a> View<'a> {
 
     /// Whether the cluster was created by Roost 0.2 or older. Stricter defaults must not lock its users out.
     pub fn has_old_defaults(&self) -> io::Result<bool> {
-        Ok(!roost_raft::system::is_created_since(self.as_ref(), STRICT_DEFAULTS_SINCE)?)
+        Ok(!roost_machine::system::is_created_since(self.as_ref(), STRICT_DEFAULTS_SINCE)?)
     }
 
     /// Returns the apply version that all members support.
     pub fn apply_version(&self) -> io::Result<u32> {
-        roost_raft::system::apply_version(self.as_ref())
+        roost_machine::system::apply_version(self.as_ref())
     }
 
     /// Whether the cluster may still have a node of Roost 0.2 or older, or be downgraded to such a version.
     pub fn may_run_old_nodes(&self) -> io::Result<bool> {
-        Ok(self.has_old_defaults()? && roost_raft::system::apply_version(self.as_ref())? < STRICT_DEFAULTS_SINCE)
+        Ok(self.has_old_defaults()? && roost_machine::system::apply_version(self.as_ref())? < STRICT_DEFAULTS_SINCE)
     }
 
     /// Returns 0 until the first leader has set the bound.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::{Bound, ControlFlow};
 
-use roost_raft::kv::{KeyRange, Read, Space};
+use roost_machine::kv::{KeyRange, Read, Space};
 
 use super::{keyspace, pchannel};
 use crate::pb::etcd::api::request_op::Request;

@@ -7,7 +7,7 @@
 
 use std::io;
 
-use roost_raft::kv::{Read, Space, Txn};
+use roost_machine::kv::{Read, Space, Txn};
 
 /// The first apply version that keeps rejection messages out of the rows.
 pub(super) const SINCE: u32 = 11;

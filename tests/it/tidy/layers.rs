@@ -18,6 +18,17 @@ fn the_state_machine_is_deterministic() {
 }
 
 #[test]
+fn the_state_machine_does_not_depend_on_its_host() {
+    let mut found = Vec::new();
+    for dir in ["src/state_machine", "raft/machine"] {
+        let manifest = fs::read_to_string(repo_root().join(dir).join("Cargo.toml")).unwrap();
+        let used = ["roost-raft", "openraft", "rocksdb"].into_iter().filter(|name| manifest.contains(name));
+        found.extend(used.map(|name| format!("{dir} uses {name}")));
+    }
+    assert_none(found, "the state machine uses only roost-machine, so that it is compiled beside Raft and RocksDB");
+}
+
+#[test]
 fn core_gets_no_new_service() {
     let sources = sources();
     let in_core = |source: &Source| source.is_product() && source.crate_name() == Some("core");

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
 use super::cascade::sweep_pending_error;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
 use super::{check_name, grant};

@@ -16,7 +16,7 @@ pub(super) mod user;
 
 use std::io;
 
-use roost_raft::kv::{Read, Txn};
+use roost_machine::kv::{Read, Txn};
 
 pub use command::{AccessCommand, AccessEvent};
 pub use grant::{Grant, GrantKey, ObjectType, Revoke, SetCondition};

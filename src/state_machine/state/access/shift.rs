@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use super::command::AccessEvent;
 use super::grant::{GrantKey, ObjectType};

@@ -15,7 +15,7 @@ use std::io;
 
 use chrono::DateTime;
 use prost::Message;
-use roost_raft::kv::{Read, Txn};
+use roost_machine::kv::{Read, Txn};
 use serde::{Deserialize, Serialize};
 
 use super::collection_snapshot::SnapshotView;

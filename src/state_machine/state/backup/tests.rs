@@ -1,7 +1,7 @@
 //! Tests of the backup commands, their encoding, and the files that backups pin.
 
-use roost_raft::kv::MemTables;
-use roost_raft::machine::{ApplyContext, Machine};
+use roost_machine::kv::MemTables;
+use roost_machine::machine::{ApplyContext, Machine};
 
 use super::*;
 use crate::state::{Command, Entry, RewindClock, Roost, codec};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use roost_raft::kv::{Read, Txn};
+use roost_machine::kv::{Read, Txn};
 use serde::{Deserialize, Serialize};
 
 use crate::pb::messages::ResourceDomain;

@@ -5,7 +5,7 @@ use std::io;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use crate::pb::messages::{BroadcastHeader, Message, MessageType, ResourceDomain, ResourceKey};
 use crate::pb::store;

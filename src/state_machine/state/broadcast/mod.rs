@@ -22,8 +22,8 @@ mod task;
 
 use std::io;
 
-use roost_raft::kv::Read;
-use roost_raft::mutation;
+use roost_machine::kv::Read;
+use roost_machine::mutation;
 
 pub use command::{AckBroadcast, BroadcastCommand, BroadcastReply, SubmitBroadcast};
 pub use lock::{LockName, ResourceKey};

@@ -9,7 +9,7 @@ use std::io;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use roost_raft::kv::{Read, Txn};
+use roost_machine::kv::{Read, Txn};
 
 use super::message::to_pchannel;
 use crate::pb::common::{MessageId, WalName};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use roost_raft::kv::{Read, Txn};
-use roost_raft::mutation;
+use roost_machine::kv::{Read, Txn};
+use roost_machine::mutation;
 
 use super::command::{AckBroadcast, BroadcastReply, SubmitBroadcast};
 use super::message::{is_control_channel, to_pchannel};

@@ -6,7 +6,7 @@ use std::io;
 use std::ops::ControlFlow;
 
 use prost::Message;
-use roost_raft::kv::{Read, Space, Txn};
+use roost_machine::kv::{Read, Space, Txn};
 
 use super::{CheckFinding, CheckReport, MAX_FINDINGS};
 use crate::pb::store::Present;

@@ -1,7 +1,7 @@
 //! Consistency checks for stored replies, events, the etcd key space, workers, backups, settings and operators.
 
 use prost::Message;
-use roost_raft::kv::Space;
+use roost_machine::kv::Space;
 
 use super::checker::{Checker, enum_key};
 use crate::pb::store::{self, WorkerName};

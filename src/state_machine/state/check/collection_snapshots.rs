@@ -3,7 +3,7 @@
 
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use super::checker::{Checker, RowCheck, count_rows, index_entry};
 use super::segments::data_rows;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use super::checker::{Checker, count_rows, index_entry};
 use super::segments::data_rows;

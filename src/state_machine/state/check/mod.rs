@@ -16,7 +16,7 @@ mod tasks;
 
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use checker::Checker;
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use crate::error::Rejection;
 use crate::limits::MilvusDialect;
@@ -19,7 +19,7 @@ const WARMUP_ASYNC: &str = "async";
 
 /// Returns the cluster's current dialect.
 pub fn dialect(read: &dyn Read) -> io::Result<MilvusDialect> {
-    for_version(read, roost_raft::system::apply_version(read)?)
+    for_version(read, roost_machine::system::apply_version(read)?)
 }
 
 /// Returns the dialect for the command that is being applied.

@@ -23,7 +23,7 @@ pub mod undrop;
 
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use super::context::{ApplyError, CommandContext};
 use super::tables::{COLLECTION_NAMES, COLLECTIONS};

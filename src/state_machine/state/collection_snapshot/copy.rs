@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
 use super::{DEFINITIONS, JOBS, SnapshotReply, SnapshotResult, SnapshotView, TASKS, restore, save_job};

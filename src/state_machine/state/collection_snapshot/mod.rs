@@ -17,7 +17,7 @@ mod view;
 
 use std::io;
 
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 
 use super::context::{ApplyError, CommandContext};
 use super::event::Event;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use super::{
     BATCH_SIZE, DATA_GROUP, DEFINITIONS, DUE, HOLDS, IN_PROGRESS, JOBS, L0_GROUP, NAMES, PROTECTING, SNAPSHOT_SEGMENTS,

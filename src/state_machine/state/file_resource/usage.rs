@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use prost::Message;
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 use serde_json::Value;
 
 use super::{FILE_RESOURCE_USERS, FILE_RESOURCES, SINCE};

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
 use super::{COLLECTION_DISCARDED, DISCARDED_INDEXES, DISCARDED_SEGMENTS, GARBAGE, GarbageReply, pause};

@@ -7,7 +7,7 @@
 use std::io;
 use std::ops::Range;
 
-use roost_raft::kv::{Read, Txn};
+use roost_machine::kv::{Read, Txn};
 use serde::{Deserialize, Serialize};
 
 use super::run::{self, push_bounded};

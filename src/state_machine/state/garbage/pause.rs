@@ -3,7 +3,7 @@
 
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use super::{GarbageReply, PAUSES};
 use crate::error::Rejection;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use super::discard::{is_channel_unused, is_index_unused, is_purged, is_segment_unused};
 use super::{

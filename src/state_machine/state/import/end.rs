@@ -3,7 +3,7 @@
 
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use super::command::ImportReply;
 use super::segments::ImportSegments;

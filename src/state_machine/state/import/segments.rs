@@ -2,7 +2,7 @@
 
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use super::tables::IMPORT_TASKS;
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};

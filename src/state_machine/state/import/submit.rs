@@ -1,7 +1,7 @@
 //! Starts an import job: validates the request, broadcasts it to the WALs, and then creates the scan tasks.
 
 use prost::Message;
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
 use super::command::ImportReply;

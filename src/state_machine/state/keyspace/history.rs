@@ -10,7 +10,7 @@
 use std::io;
 use std::ops::{Bound, ControlFlow};
 
-use roost_raft::kv::{KeyRange, Read, Space, Txn};
+use roost_machine::kv::{KeyRange, Read, Space, Txn};
 
 use super::command::KeyspaceReply;
 use super::error::KeyspaceError;

@@ -3,7 +3,7 @@
 use std::io;
 use std::ops::{Bound, ControlFlow};
 
-use roost_raft::kv::{KeyRange, Read, Space, prefix_end};
+use roost_machine::kv::{KeyRange, Read, Space, prefix_end};
 
 use super::budget::Budget;
 use super::error::KeyspaceError;

@@ -4,7 +4,7 @@ use std::io;
 use std::ops::{Bound, ControlFlow};
 
 use prost::Message;
-use roost_raft::kv::{KeyRange, Read, Space, Txn, prefix_end};
+use roost_machine::kv::{KeyRange, Read, Space, Txn, prefix_end};
 
 use super::query::Revisions;
 use crate::pb::etcd::kv;

@@ -18,8 +18,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::{Bound, ControlFlow, Range};
 
-use roost_raft::kv::{Batch, KeyRange, Read, Space};
-use roost_raft::machine::RowSweeper;
+use roost_machine::kv::{Batch, KeyRange, Read, Space};
+use roost_machine::machine::RowSweeper;
 
 use super::history::{SWEEPER_SINCE, is_creation, is_tombstone, read_page};
 use super::rows::{Revision, SEEK_THRESHOLD, key_space, split_version, version_key, version_prefix};

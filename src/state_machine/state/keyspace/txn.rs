@@ -4,7 +4,7 @@
 use std::ops::ControlFlow;
 
 use prost::Message;
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use super::budget::Budget;
 use super::error::KeyspaceError;

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use prost::Message;
-use roost_raft::kv::{Read, Space, Txn};
+use roost_machine::kv::{Read, Space, Txn};
 
 use super::budget::Budget;
 use super::command::KeysChanged;

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 use serde::{Deserialize, Serialize};
 
 use super::{LoadReply, ReleaseCollection, ReleasePartitions};

@@ -10,7 +10,7 @@ mod settings;
 use std::collections::BTreeSet;
 use std::io;
 
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 use serde::{Deserialize, Serialize};
 
 use super::context::{ApplyError, CommandContext, CommandResult};

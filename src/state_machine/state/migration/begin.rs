@@ -3,7 +3,7 @@
 use std::io;
 use std::ops::ControlFlow;
 
-use roost_raft::kv::{Read, Space};
+use roost_machine::kv::{Read, Space};
 use serde::{Deserialize, Serialize};
 
 use super::records::format_key;

@@ -1,7 +1,7 @@
 //! Writes migrated databases, collections, partitions, aliases and indexes. They already exist in Milvus, so neither
 //! quotas nor the rules for new names apply.
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use crate::error::Rejection;
 use crate::pb::migration::catalogue_record::Kind;

@@ -5,7 +5,7 @@ use std::io;
 use std::ops::{Bound, ControlFlow};
 
 use prost::Message;
-use roost_raft::kv::{KeyRange, Read, Space};
+use roost_machine::kv::{KeyRange, Read, Space};
 
 use super::records::{PreservedKeys, write_keys};
 use crate::pb::migration::Import;

@@ -25,7 +25,7 @@ mod streaming;
 
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use super::context::ApplyError;
 use super::tables::{DATABASES, MIGRATION};

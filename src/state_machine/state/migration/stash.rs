@@ -4,7 +4,7 @@
 use std::io;
 use std::ops::ControlFlow;
 
-use roost_raft::kv::{Read, Space, Txn};
+use roost_machine::kv::{Read, Space, Txn};
 
 use crate::pb::migration::FormerRow;
 use crate::pb::store::AccessTotals;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use crate::pb::store;
 use crate::state::limits::{MAX_NAME_BYTES, MAX_PCHANNEL_TERMS, MAX_PCHANNELS, scaled};

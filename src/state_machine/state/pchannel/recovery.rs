@@ -3,7 +3,7 @@
 use std::io;
 
 use prost::Message;
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use crate::pb::common::MessageId;
 use crate::state::keyspace;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 
 use super::read::{all, streaming_meta};
 use crate::pb::store::{PChannel, PChannelState};

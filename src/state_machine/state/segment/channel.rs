@@ -2,7 +2,7 @@
 
 use std::io;
 
-use roost_raft::kv::{Read, Txn};
+use roost_machine::kv::{Read, Txn};
 use serde::{Deserialize, Serialize};
 
 use super::alloc::check_vchannel_name;

@@ -3,8 +3,8 @@
 use std::io;
 
 use prost::Message;
-use roost_raft::kv::Read;
-use roost_raft::mutation;
+use roost_machine::kv::Read;
+use roost_machine::mutation;
 
 use super::channel::{is_dropped, is_initial};
 use super::summary::SegmentSummary;

@@ -3,7 +3,7 @@
 use std::io;
 
 use prost::DecodeError;
-use roost_raft::kv::{Read, Txn};
+use roost_machine::kv::{Read, Txn};
 
 use super::encoded::{EncodedFiles, FileTotals};
 use super::{format, state_key};

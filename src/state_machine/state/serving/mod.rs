@@ -11,7 +11,7 @@ mod transfer;
 use std::fmt;
 use std::io;
 
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 use serde::{Deserialize, Serialize};
 
 use super::context::{ApplyError, CommandContext, CommandResult};

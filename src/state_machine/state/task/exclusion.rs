@@ -7,7 +7,7 @@
 
 use std::io;
 
-use roost_raft::kv::{Read, Txn};
+use roost_machine::kv::{Read, Txn};
 
 use super::queue::kind_key;
 use crate::pb::store::{self, TaskKind};

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use roost_raft::kv::{Read, Txn};
+use roost_machine::kv::{Read, Txn};
 
 use super::command::{AssignTask, TaskReply};
 use super::{deletes, exclusion, outcome, totals, trigger};

@@ -5,7 +5,7 @@ mod failures;
 mod fields;
 
 use prost::Message;
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 
 use super::{AssignTask, BuiltIndex, FinishTask, SortedSegment, TaskCommand, TaskOutput, TaskReply};
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};

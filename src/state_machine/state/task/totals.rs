@@ -2,7 +2,7 @@
 
 use std::io;
 
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 
 use super::view::segment_indexes;
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};

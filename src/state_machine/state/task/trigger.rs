@@ -1,7 +1,7 @@
 //! Queues the next tasks of a segment: first a sort, then a build for each index of its collection, and the text and
 //! JSON statistics.
 
-use roost_raft::machine::Machine;
+use roost_machine::machine::Machine;
 
 use super::command::TaskReply;
 use super::queue::enqueue;

@@ -1,7 +1,7 @@
 //! Test helpers that build the commands to start a bulk import.
 
 use prost::Message;
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 
 use super::{World, schema};
 use crate::pb::store;

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use prost::Message;
-use roost_raft::kv::{KeyRange, MemTables, Read, Space, Txn};
-use roost_raft::machine::{ApplyContext, Machine};
+use roost_machine::kv::{KeyRange, MemTables, Read, Space, Txn};
+use roost_machine::machine::{ApplyContext, Machine};
 
 use crate::error::Rejection;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};

@@ -1,7 +1,7 @@
 //! Test helpers that write flushed segments directly to the tables.
 
-use roost_raft::kv::Txn;
-use roost_raft::machine::Machine;
+use roost_machine::kv::Txn;
+use roost_machine::machine::Machine;
 
 use super::{START_MS, TS};
 use crate::pb::common::{SegmentLevel, SegmentState};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 
 use crate::pb::store;
 use crate::state::limits::{MAX_ALIASES, MAX_DATABASE_ALIASES};

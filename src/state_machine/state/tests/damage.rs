@@ -3,8 +3,8 @@
 
 use proptest::prelude::*;
 use prost::Message;
-use roost_raft::kv::{Read, Space, Txn};
-use roost_raft::machine::Machine;
+use roost_machine::kv::{Read, Space, Txn};
+use roost_machine::machine::Machine;
 
 use super::access::*;
 use crate::pb::schema::{DataType, FieldSchema};
@@ -147,8 +147,12 @@ fn use_everything(world: &World, books: i64) {
     let _ = (view.indexes(books), view.load(books));
     for entry in commands(books) {
         let mut txn = Txn::new(&world.tables);
-        let context =
-            roost_raft::machine::ApplyContext { index: 1000, term: 1, leader: 1, apply_version: Roost::APPLY_VERSION };
+        let context = roost_machine::machine::ApplyContext {
+            index: 1000,
+            term: 1,
+            leader: 1,
+            apply_version: Roost::APPLY_VERSION,
+        };
         Roost.apply(&context, &entry.encode().unwrap(), &mut txn, &mut Vec::new()).unwrap();
         assert_no_panic(&txn);
     }

@@ -1,8 +1,8 @@
 //! Tests of Raft entry encoding: invalid bytes are rejected, and encoded entries always decode.
 
 use proptest::prelude::*;
-use roost_raft::kv::{MemTables, Txn};
-use roost_raft::machine::{ApplyContext, Machine};
+use roost_machine::kv::{MemTables, Txn};
+use roost_machine::machine::{ApplyContext, Machine};
 
 use crate::state::limits::MAX_ENTRY_BYTES;
 use crate::state::testing::*;

@@ -1,7 +1,7 @@
 //! Tests of file resources, and of the collections that use them.
 
 use prost::Message;
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 
 use super::golden;
 use crate::error::Rejection;

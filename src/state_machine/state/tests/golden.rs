@@ -2,7 +2,7 @@
 //! disk and in every Raft log, so it needs a new version, not an updated constant.
 
 use prost::Message;
-use roost_raft::kv::Space;
+use roost_machine::kv::Space;
 
 use crate::error::Rejection;
 use crate::pb::etcd::api;

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use roost_raft::kv::{KeyRange, MemTables, Read, Space, Txn, Visitor};
-use roost_raft::machine::{ApplyContext, Machine};
+use roost_machine::kv::{KeyRange, MemTables, Read, Space, Txn, Visitor};
+use roost_machine::machine::{ApplyContext, Machine};
 
 use super::golden;
 use crate::pb::common::{IndexState, SegmentState};

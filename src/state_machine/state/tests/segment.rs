@@ -1,7 +1,7 @@
 //! Tests of segments, including repeated and reordered reports from streaming nodes.
 
 use proptest::prelude::*;
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 
 use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};

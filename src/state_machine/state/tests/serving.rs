@@ -202,7 +202,7 @@ fn records_apply_only_to_their_own_load() {
     };
     assert_eq!(world.serve(record(TS)), Ok(false), "it is not loaded");
     let row = store::Load { collection_id, updated_ts: TS, ..Default::default() };
-    let mut txn = roost_raft::kv::Txn::new(&world.tables);
+    let mut txn = roost_machine::kv::Txn::new(&world.tables);
     tables::LOADS.put(&mut txn, &collection_id, &row);
     let rows = txn.into_rows();
     world.tables.commit(rows);

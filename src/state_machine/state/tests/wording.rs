@@ -1,7 +1,7 @@
 //! Tests that a rejection's message is stored for duplicate requests, but is not part of the state hash.
 
-use roost_raft::kv::{Space, Txn};
-use roost_raft::machine::{ApplyContext, Machine};
+use roost_machine::kv::{Space, Txn};
+use roost_machine::machine::{ApplyContext, Machine};
 
 use super::released_logs::state_hash;
 use crate::state::invariant::{ApplyGuard, DisarmAlarm, alarms, violation};

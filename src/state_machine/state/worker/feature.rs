@@ -3,7 +3,7 @@
 
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use super::{all, parse_version, role_name};
 use crate::error::Rejection;
@@ -126,7 +126,7 @@ pub fn first_uses(read: &dyn Read) -> io::Result<Vec<(String, store::FirstUse)>>
 
 /// Returns why a feature is unavailable, or `None` if it is available.
 pub fn blocker(read: &dyn Read, feature: Feature) -> io::Result<Option<String>> {
-    if roost_raft::system::apply_version(read)? < SINCE {
+    if roost_machine::system::apply_version(read)? < SINCE {
         return Ok(Some("not all nodes of Roost are upgraded".to_owned()));
     }
     milvus_blocker(read, feature)

@@ -17,7 +17,7 @@ mod version;
 use std::collections::BTreeSet;
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use super::limits::{MAX_WORKERS, scaled};
 use super::tables::{WORKER_CHANGES, WORKER_META, WORKERS};

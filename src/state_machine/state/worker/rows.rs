@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::ControlFlow;
 
-use roost_raft::kv::{Read, Space, Txn};
+use roost_machine::kv::{Read, Space, Txn};
 
 use super::session::{SessionKey, SessionValue, role_name, session_prefix};
 use super::version::VersionRange;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use prost_types::FieldMask;
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use super::{
     FULL_OUTBOX_SINCE, Outgoing, PendingTasks, cancel_create, control_channel, database_name, has_type, pending_tasks,

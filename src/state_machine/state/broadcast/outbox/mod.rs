@@ -13,7 +13,7 @@ mod index;
 
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use super::command::{BroadcastReply, SubmitBroadcast};
 use super::lock::ResourceKey;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use prost::Message as _;
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
 use check::{check, check_unchanged, is_target};

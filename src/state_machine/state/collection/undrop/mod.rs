@@ -15,7 +15,7 @@ mod view;
 
 use std::io;
 
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 
 use crate::pb::store::{self, DroppedState};
 use crate::state::table::Table;

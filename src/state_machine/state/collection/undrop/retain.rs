@@ -2,7 +2,7 @@
 
 use std::io;
 
-use roost_raft::kv::{Read, Txn};
+use roost_machine::kv::{Read, Txn};
 
 use super::{DEFINITIONS, DROPPED, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS, UNDROP_SINCE, remove, transition};
 use crate::pb::common::{SegmentLevel, SegmentState};

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 
 use prost::Message;
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 use serde::{Deserialize, Serialize};
 
 use super::retain::data_rows;

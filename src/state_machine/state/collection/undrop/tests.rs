@@ -1,6 +1,6 @@
 //! Tests of undrop: what is restored, rejections, and races with garbage collection and late calls from nodes.
 
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 
 use super::*;
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};

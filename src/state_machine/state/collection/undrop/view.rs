@@ -2,7 +2,7 @@
 
 use std::io;
 
-use roost_raft::kv::Read;
+use roost_machine::kv::Read;
 
 use super::{DEFINITIONS, DROPPED, DUE, DUE_NOW, KEPT_INDEXES, KEPT_SEGMENTS};
 use crate::pb::common::IndexState;

@@ -6,7 +6,7 @@ mod records;
 mod releases;
 mod runs;
 
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 
 use super::*;
 use crate::state::testing::*;

@@ -1,7 +1,7 @@
 //! Examples of imports that succeed, fail, or are rejected.
 
 use prost::Message;
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 
 use super::*;
 use crate::error::Rejection;

@@ -7,7 +7,7 @@ mod two_phases;
 use std::collections::BTreeMap;
 
 use prost::Message;
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 
 use super::*;
 use crate::pb::common::SegmentState;

@@ -12,7 +12,7 @@ mod schemas;
 
 use std::collections::BTreeSet;
 
-use roost_raft::machine::Machine;
+use roost_machine::machine::Machine;
 
 use crate::state::limits::LIMIT_OVERRIDE;
 use crate::state::testing::*;

@@ -123,7 +123,7 @@ fn bad_submissions_leave_nothing() {
 
 /// Sets the counts as after many tasks, which would take long to create.
 fn set_totals(world: &mut World, totals: crate::pb::store::BroadcastTotals) {
-    let mut txn = roost_raft::kv::Txn::new(&world.tables);
+    let mut txn = roost_machine::kv::Txn::new(&world.tables);
     BROADCAST_TOTALS.put(&mut txn, &(), &totals);
     let rows = txn.into_rows();
     world.tables.commit(rows);

@@ -70,7 +70,7 @@ fn a_collection_begins_at_its_creation_in_the_logs() {
     // On an idle WAL only the timestamp advances, and a flush waits for that.
     let name = row.pchannels[0].clone();
     let owned = store::PChannel { node: Some(store::StreamingNode::default()), ..store::PChannel::default() };
-    let mut txn = roost_raft::kv::Txn::new(&world.tables);
+    let mut txn = roost_machine::kv::Txn::new(&world.tables);
     PCHANNEL_ROWS.put(&mut txn, &name, &owned);
     let rows = txn.into_rows();
     world.tables.commit(rows);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 
 use super::*;
 
@@ -150,7 +150,7 @@ fn a_creation_reads_only_the_channels_it_takes() {
     // A creation that reads beyond the first rows of the index would fail.
     let mut txn = Txn::new(&world.tables);
     for number in 100..10_000_u16 {
-        txn.put(roost_raft::kv::Space::STATE, tables::CHANNEL_USAGE.key(&number), b"damaged".to_vec());
+        txn.put(roost_machine::kv::Space::STATE, tables::CHANNEL_USAGE.key(&number), b"damaged".to_vec());
     }
     let rows = txn.into_rows();
     world.tables.commit(rows);
@@ -168,7 +168,7 @@ fn a_creation_reads_nothing_before_the_least_used_channel() {
     create_sharded(&mut world, "one", 1);
     let mut txn = Txn::new(&world.tables);
     for count in 0..3 {
-        txn.put(roost_raft::kv::Space::STATE, tables::CHANNELS_BY_USAGE.key(&(count, 9)), b"damaged".to_vec());
+        txn.put(roost_machine::kv::Space::STATE, tables::CHANNELS_BY_USAGE.key(&(count, 9)), b"damaged".to_vec());
     }
     let rows = txn.into_rows();
     world.tables.commit(rows);

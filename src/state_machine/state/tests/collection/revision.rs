@@ -1,6 +1,6 @@
 //! Tests of revisions and of conditional changes.
 
-use roost_raft::machine::Machine;
+use roost_machine::machine::Machine;
 
 use crate::state::testing::*;
 use crate::state::*;

@@ -1,7 +1,7 @@
 //! Tests of description, consistency level and truncation, and of the allowed differences between equal declarations.
 
 use prost::Message;
-use roost_raft::machine::Machine;
+use roost_machine::machine::Machine;
 
 use crate::pb::common::KeyValuePair;
 use crate::state::testing::*;

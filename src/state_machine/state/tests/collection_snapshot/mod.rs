@@ -4,7 +4,7 @@ mod golden;
 mod lifecycle;
 mod restores;
 
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 
 use super::worker::registration;
 use crate::pb::common::IndexState;

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use roost_raft::kv::{KeyRange, Read, Space};
+use roost_machine::kv::{KeyRange, Read, Space};
 
 use super::support::*;
 use crate::pb::etcd::api;

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use prost::Message;
-use roost_raft::kv::Space;
+use roost_machine::kv::Space;
 
 use super::support::*;
 use crate::pb::etcd::api;

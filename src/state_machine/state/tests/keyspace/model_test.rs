@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use roost_raft::kv::{KeyRange, Read, Space};
+use roost_machine::kv::{KeyRange, Read, Space};
 
 use super::model::{KvModel, in_range};
 use super::support::*;

@@ -2,8 +2,8 @@
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use roost_raft::kv::{Batch, Space};
-use roost_raft::machine::RowSweeper;
+use roost_machine::kv::{Batch, Space};
+use roost_machine::machine::RowSweeper;
 
 use super::model::KvModel;
 use super::model_test::{Op, command, compare_all, expected, history, op, put};

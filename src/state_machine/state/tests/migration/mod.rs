@@ -3,7 +3,7 @@
 mod abort_and_ownership;
 mod rejections;
 
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 
 use super::golden;
 use super::keyspace::support::put_command;

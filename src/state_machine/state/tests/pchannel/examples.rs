@@ -198,7 +198,7 @@ fn a_restored_cluster_uses_new_terms() {
         assign(&mut world, 0, term, [node, other][term as usize % 2]);
     }
     assert_eq!(world.view().pchannel_terms(&pchannel_name(0)).unwrap().len(), 64);
-    let (version, mut txn) = (world.view().assignment_version().unwrap(), roost_raft::kv::Txn::new(&world.tables));
+    let (version, mut txn) = (world.view().assignment_version().unwrap(), roost_machine::kv::Txn::new(&world.tables));
     pchannel::skip_terms(&mut txn, 1000).unwrap();
     let rows = txn.into_rows();
     world.tables.commit(rows);
@@ -215,7 +215,7 @@ fn a_later_restore_assigns_higher_terms() {
     let first_term = |apply_version: u32, restores: u32, minutes: u64| {
         let mut world = World { apply_version, ..world(1) };
         let node = join(&mut world, WorkerRole::StreamingNode);
-        let mut txn = roost_raft::kv::Txn::new(&world.tables);
+        let mut txn = roost_machine::kv::Txn::new(&world.tables);
         crate::state::quarantine::begin(&mut txn).unwrap();
         pchannel::skip_terms(&mut txn, restores << 20).unwrap();
         let rows = txn.into_rows();

@@ -3,9 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use roost_raft::apply::StateHash;
-use roost_raft::kv::{RowMap, Txn};
-use roost_raft::machine::{ApplyContext, Machine};
+use roost_machine::StateHash;
+use roost_machine::kv::{RowMap, Txn};
+use roost_machine::machine::{ApplyContext, Machine};
 use serde::{Deserialize, Serialize};
 
 use crate::state::testing::World;

@@ -1,8 +1,8 @@
 //! Tests of damaged rows of workers. They must cause a rejection or be read as another value, but never cause a panic.
 
 use proptest::prelude::*;
-use roost_raft::kv::{Read, Space, Txn};
-use roost_raft::machine::{ApplyContext, Machine};
+use roost_machine::kv::{Read, Space, Txn};
+use roost_machine::machine::{ApplyContext, Machine};
 
 use super::*;
 use crate::state::tests::keyspace::support::*;

@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use roost_raft::kv::{KeyRange, MemTables, Read, Space, Txn, Visitor};
-use roost_raft::machine::{ApplyContext, Machine};
+use roost_machine::kv::{KeyRange, MemTables, Read, Space, Txn, Visitor};
+use roost_machine::machine::{ApplyContext, Machine};
 
 use super::*;
 use crate::error::Rejection;

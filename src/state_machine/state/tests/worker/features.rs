@@ -1,6 +1,6 @@
 //! Tests of when Milvus 3.0 features become available, and that their first use blocks a rollback.
 
-use roost_raft::kv::Txn;
+use roost_machine::kv::Txn;
 
 use super::*;
 use crate::state::context::{ApplyError, CommandContext};

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use prost::Message;
-use roost_raft::kv::{Read, Space};
+use roost_machine::kv::{Read, Space};
 
 use super::*;
 use crate::state::tests::keyspace::support::*;

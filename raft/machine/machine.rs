@@ -2,8 +2,8 @@
 
 use std::io;
 
+use crate::NodeId;
 use crate::kv::{Batch, Read, Txn};
-use crate::types::NodeId;
 
 /// The position of a command in the log, and its proposer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -48,7 +48,7 @@ impl Space {
     }
 
     /// Returns the position in [`Space::ALL`].
-    pub(crate) fn index(self) -> usize {
+    pub fn index(self) -> usize {
         usize::from(self.0)
     }
 }
@@ -162,7 +162,7 @@ pub struct Txn<'a> {
 }
 
 /// The memory that a write uses in a [`Txn`] on top of its bytes. It affects which commands of a batched entry are
-/// executed (see `ENTRY_WRITE_BYTES_MAX` in apply/store.rs), so changing it needs a new apply version.
+/// executed (see `ENTRY_WRITE_BYTES_MAX` in `roost-raft`), so changing it needs a new apply version.
 const ROW_OVERHEAD: usize = 128;
 
 /// A point in a [`Txn`] to roll back to.
@@ -215,7 +215,7 @@ impl<'a> Txn<'a> {
     }
 
     /// Releases all savepoints, so that the next command reuses their memory while it is still in the CPU cache.
-    pub(crate) fn release_savepoints(&mut self) {
+    pub fn release_savepoints(&mut self) {
         self.undo.clear();
     }
 

@@ -6,8 +6,8 @@
 pub fn active(name: &str) -> bool {
     use std::sync::OnceLock;
 
-    static FIRST_AUTO_LEASE: OnceLock<Option<String>> = OnceLock::new();
-    FIRST_AUTO_LEASE.get_or_init(|| std::env::var("ROOST_MUTATION").ok()).as_deref() == Some(name)
+    static SELECTED: OnceLock<Option<String>> = OnceLock::new();
+    SELECTED.get_or_init(|| std::env::var("ROOST_MUTATION").ok()).as_deref() == Some(name)
 }
 
 /// Returns `false`: this build has no mutations.
